@@ -4,8 +4,10 @@
  * @module
  */
 
+import { firstOf, withTimeout } from "../../../internal/util/time_outs.ts";
 import type { CompanionWorker } from "../../../runtime/delivery/companion_link.ts";
 import { publishDue } from "../publish_due.ts";
+import type { StoredTimer } from "../store.ts";
 import type { Timer } from "../timer.ts";
 import type { Demand } from "./demand.ts";
 import { BATCH, LEASE_MS, type Line, type LineParts } from "./line.ts";
@@ -51,6 +53,8 @@ export class Feeder {
   /** The fingerprints of the last bodies that were released, the newest last. */
   readonly #released: Set<number> = new Set();
   #releasing: Promise<void> | undefined;
+  /** The published entries whose removal has no answer yet. */
+  #removing: readonly StoredTimer[] = [];
   #upkeep: Promise<unknown> | undefined;
   #ahead = 0;
   /** The length of the present rest, if keys at their caps are its cause, in milliseconds. */
@@ -152,9 +156,18 @@ export class Feeder {
 
   /** The same for all its calls. It sends the last totals. */
   async close(): Promise<void> {
-    await Promise.all([this.#releasing, this.#upkeep]);
+    await Promise.all([this.#releasing, this.#upkeep, this.#repeatLateRemoval()]);
     const { totals } = this.#line;
     if (totals.hasUnsent && !this.#parts.calls.isDown) await totals.exchange().catch(() => {});
+  }
+
+  /** A stop may end before a call that hangs has timed out, and its entries would be released again. */
+  async #repeatLateRemoval(): Promise<void> {
+    const releasing = this.#releasing;
+    if (releasing === undefined) return;
+    const { clock } = this.#parts.host;
+    await withTimeout(BACK_OFF_MS, clock, undefined, (late) => firstOf(releasing, late, () => {}));
+    if (this.#removing.length > 0) await this.#line.remove(this.#removing).catch(() => {});
   }
 
   #keepUp(work: Promise<void>): void {
@@ -182,7 +195,11 @@ export class Feeder {
     );
     line.totals.released([...sent, ...unsent, ...unreadable]);
     if (unsent.length > 0) this.#rest(BACK_OFF_MS);
-    await line.remove(sent).finally(removed);
+    this.#removing = sent;
+    await line.remove(sent).finally(() => {
+      this.#removing = [];
+      removed();
+    });
     await line.handOver([...unsent, ...unreadable]);
     await line.putBack([
       ...spare.map(({ entry }) => [entry, line.rounds.head] as const),

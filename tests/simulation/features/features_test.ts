@@ -69,6 +69,10 @@ test("tenants whose calls hang leave room in the look-ahead", async () => {
   await expectGreen(2_000_029, "features");
 });
 
+test("a removal that hangs through a short stop repeats no message", async () => {
+  await expectGreen(1_000_233, "features");
+});
+
 test("a backlog is swept while messages that wait for a keyed limit fill the prefetch", async () => {
   await expectGreen(1_000_564, "features");
 });

@@ -46,6 +46,11 @@ export class KeyRoom {
     return this.#beyondCap(key) < this.#bufferOf(key);
   }
 
+  /** Returns the number of messages that a key has room for. */
+  leftFor(key: Key): number {
+    return Math.max(0, this.#bufferOf(key) - this.#beyondCap(key));
+  }
+
   /** Returns true when a key has room, and has used up half of its buffer. */
   runsLow(key: Key): boolean {
     return this.has(key) && this.#beyondCap(key) <= this.#bufferOf(key) / 2;

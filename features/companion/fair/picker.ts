@@ -14,6 +14,9 @@ import type { KeyRoom } from "./key_room.ts";
 import { BATCH, type Line } from "./line.ts";
 import { type Key, Turns } from "./turns.ts";
 
+/** A claim of so many entries is cheap and may find new keys, so caps do not cut it further. */
+const SMALL_CLAIM = 20;
+
 interface Claimed {
   readonly entry: StoredTimer;
   readonly message: Timer["message"];
@@ -65,7 +68,7 @@ export class Picker {
   async claim(max: number): Promise<Picked | undefined> {
     const { shares } = this.#demand;
     const round = this.#hasMetFullKey ? Math.round(this.turns.roundSize) : 0;
-    const size = Math.max(max + shares.skipsBefore(max), round);
+    const size = Math.max(Math.min(max + shares.skipsBefore(max), this.#usable()), round);
     this.isFutile = this.#hasMetFullKey = false;
     this.turns.beginClaim();
     const entries = await this.#line.claim(Math.min(size, BATCH));
@@ -78,6 +81,20 @@ export class Picker {
     }
     const picked = countsKeys ? this.#pick(read, max) : { due: read, skipped: [], spare: [] };
     return entries.length > 0 ? { ...picked, unreadable } : undefined;
+  }
+
+  /**
+   * Idle slots may ask for far more than capped keys can take. So a claim ends one round after the last key is full.
+   * If all are still full after a rest, the claim is a search for other keys, and has no such bound.
+   */
+  #usable(): number {
+    const keys = this.#demand.hasCap ? this.turns.keys() : [];
+    if (keys.length === 0) return Infinity;
+    const room = this.#demand.keyRoom(this.#coming);
+    const rounds = Math.max(...keys.map((key) => room.leftFor(key)));
+    if (rounds === 0 && this.isFutile) return Infinity;
+    const roundSize = Math.max(keys.length, Math.round(this.turns.roundSize));
+    return Math.max(SMALL_CLAIM, (rounds + 1) * roundSize);
   }
 
   #pick(read: readonly Claimed[], max: number): Omit<Picked, "unreadable"> {

@@ -86,6 +86,15 @@ dayTest("the buffers of capped slow tenants do not keep every slot", async (day)
   assert.equal(day.startsOf("quick"), 200);
 });
 
+dayTest("a capped tenant beside many idle slots costs few put-backs", async (day) => {
+  day.jobMs = () => 20;
+  await day.publish("alone", 3_000);
+  day.worker({ max: 100, perKey: 50 });
+  await day.measure(1);
+  assertWithin(day.starts.length, 2_250, 2_550);
+  assertWithin(day.counts.putBacks / day.starts.length, 0, 2);
+});
+
 dayTest("the messages of a batch count as one slot", async (day) => {
   const urn = "urn:babel:files:index";
   let batched = 0;

@@ -66,6 +66,8 @@ export class Line {
   readonly #parts: LineParts;
   /** Entries that must not be released again, and that the store has not removed yet. */
   #unremoved: readonly StoredTimer[] = [];
+  /** The lease of the last claim whose answer was lost. Nobody releases the entries that it has taken. */
+  #lostLease: number | undefined;
   #warnedOfBound = false;
 
   constructor(parts: LineParts, queue: string) {
@@ -158,12 +160,17 @@ export class Line {
     await this.remove([]);
     const untilMs = CLAIMED + Math.floor(host.clock.now()) + LEASE_MS;
     const claim = { queues: [this.name], nowMs: CLAIMED - 1, untilMs, max, maxBytes: BATCH_BYTES };
-    const { timers, nextDueAtMs } = await calls.call(
-      "claim from a fair queue",
-      (store, signal) => store.claim(claim, signal),
-    );
-    this.observe(nextDueAtMs);
-    return timers;
+    try {
+      const { timers, nextDueAtMs } = await calls.call(
+        "claim from a fair queue",
+        (store, signal) => store.claim(claim, signal),
+      );
+      this.observe(nextDueAtMs);
+      return timers;
+    } catch (error) {
+      if (isUncertain(asError(error))) this.#lostLease = untilMs;
+      throw error;
+    }
   }
 
   /** Removes entries, with those of earlier calls that have failed. */
@@ -208,7 +215,7 @@ export class Line {
     this.isActive = this.hasWaiting = true;
   }
 
-  /** Puts the entries whose lease has ended at the front. A claim would only reach them behind all others. */
+  /** Puts the entries whose lease has ended or was lost at the front. A claim would only reach them behind all others. */
   async recover(): Promise<void> {
     const { calls, host } = this.#parts;
     await this.remove([]);
@@ -218,7 +225,9 @@ export class Line {
       "read a fair queue",
       (store, signal) => store.list(this.name, range, signal),
     );
-    const ended = claimed.filter(({ dueAtMs }) => dueAtMs <= endedAt);
+    const ended = claimed.filter(({ dueAtMs }) =>
+      dueAtMs <= endedAt || dueAtMs === this.#lostLease
+    );
     // Each gets a round of its own, because a new key waits for the whole round at the head.
     const first = this.rounds.head - ended.length;
     // With a new version, a slower worker cannot put it back again once it is claimed anew.

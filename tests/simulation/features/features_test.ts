@@ -69,6 +69,10 @@ test("tenants whose calls hang leave room in the look-ahead", async () => {
   await expectGreen(2_000_029, "features");
 });
 
+test("the entries of a claim whose answer is lost do not wait for the end of its lease", async () => {
+  await expectGreen(1_000_361, "features");
+});
+
 test("a removal that hangs through a short stop repeats no message", async () => {
   await expectGreen(1_000_233, "features");
 });

@@ -11,7 +11,9 @@ const ONCE = 'export { publishOnce } from "../features/edge/mod.ts";';
 const PUBLISHER = 'export { BabelPublisher, defineMessage } from "../features/edge/mod.ts";';
 const CLIENT = 'export { BabelQueue } from "../mod.ts";';
 const SQS = 'export * from "../transports/sqs/fetch/mod.ts";';
-const REDIS = 'export * from "../transports/redis/http/mod.ts";';
+const REDIS = 'export { redisHttp } from "../transports/redis/http/mod.ts";';
+const HTTP_COMPANION = 'export { redisHttpCompanion } from "../transports/redis/http/mod.ts";';
+const JOBS = 'export { Jobs } from "../features/jobs/mod.ts";';
 /** It carries the companion, because `companion: true` must work in one file too. */
 const FULL_REDIS = 'export { redis } from "../transports/redis/mod.ts";';
 const SERVICE_BUS = 'export * from "../transports/azure-service-bus/rest/mod.ts";';
@@ -24,6 +26,8 @@ const BUNDLES: readonly (readonly [name: string, source: string, budgetKiB: numb
   ["BabelPublisher + redisHttp", PUBLISHER + REDIS, 29],
   ["BabelQueue + sqsFetch", CLIENT + SQS, 77.75],
   ["BabelQueue + redisHttp", CLIENT + REDIS, 74.75],
+  ["BabelQueue + redisHttp + companion", CLIENT + REDIS + HTTP_COMPANION, 110],
+  ["BabelQueue + redisHttp + companion + Jobs", CLIENT + REDIS + HTTP_COMPANION + JOBS, 120],
   ["BabelQueue + redis, without ioredis", CLIENT + FULL_REDIS, 146.25],
 ];
 
@@ -44,8 +48,13 @@ async function gzippedBytes(source: string): Promise<number> {
     entry,
   ]);
   if (code !== 0) throw new Error(`Cannot bundle ${source}: ${output}`);
+  const text = await Deno.readTextFile(bundle);
+  const isForEdge = !source.includes(FULL_REDIS);
+  if (isForEdge && /(from|import)\s*"node:/.test(text)) {
+    problems.push(`${source} needs Node's modules`);
+  }
   // A warning's code that only the companion emits.
-  if (!source.includes(FULL_REDIS) && (await Deno.readTextFile(bundle)).includes("companionDown")) {
+  if (isForEdge && !source.includes(HTTP_COMPANION) && text.includes("companionDown")) {
     problems.push(`${source} carries the companion`);
   }
   const gzip = (await Deno.open(bundle)).readable.pipeThrough(new CompressionStream("gzip"));

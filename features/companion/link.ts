@@ -81,6 +81,8 @@ export class Link implements CompanionLink {
   readonly jobListeners: Map<string, Set<() => void>>;
   /** Set by `Jobs`: the removals of spare timers, which must end before the store is closed. */
   jobSpares: { close(signal: AbortSignal): Promise<void> } | undefined;
+  /** As in the store. It does not hold for a client that runs messages. */
+  readonly skipsUpkeep: boolean;
   readonly #lastRuns: LastRuns;
   readonly writer: TimerWriter;
   readonly #retries: Retries;
@@ -107,7 +109,10 @@ export class Link implements CompanionLink {
     this.#detach = detach;
     const names = this.names = new Names(host.transport);
     this.environment = new Environment(store, host, names.scope);
-    const calls = this.calls = new StoreCalls(store, host, () => this.environment.used());
+    this.skipsUpkeep = store.skipsUpkeep === true;
+    const calls = this.calls = new StoreCalls(store, host, () => {
+      if (!this.skipsUpkeep || this.#workers.size > 0) this.environment.used();
+    });
     this.counts = new TimerCounts(calls, names, host.clock);
     this.releaser = new Releaser(calls, host, () => this.#served(), () => this.#workers.size > 0);
     this.writer = new TimerWriter(calls, names, host, this.releaser);

@@ -133,6 +133,13 @@ export interface CompanionStore {
    */
   readonly place?: object | undefined;
   /**
+   * True where clients live for one request, and each call counts against a quota. They leave the periodic checks and
+   * the removal of expired jobs to the workers.
+   *
+   * @internal
+   */
+  readonly skipsUpkeep?: boolean;
+  /**
    * Stores timers with different ids. Each replaces the timer with the same id, on any queue.
    *
    * @param evenIfFull True for a write without which a message cannot end, such as its retry. A store that refuses

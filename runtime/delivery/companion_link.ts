@@ -173,7 +173,7 @@ export function companionSlot(option: Companion | true, host: CompanionHost): Co
     refuseOption(
       "companion",
       true,
-      `redisCompanion(url), sqlCompanion(executor) or memoryCompanion(): '${name}' has no store of its own`,
+      `redisCompanion(url), redisHttpCompanion(server), sqlCompanion(executor) or memoryCompanion(): '${name}' has no store of its own`,
     );
   const slot: CompanionSlot = {
     ready: loading.then((own) => slot.link = (own as Companion).attach(host) as CompanionLink),

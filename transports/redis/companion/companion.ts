@@ -5,19 +5,12 @@
  */
 
 import { type Companion, type CompanionOptions, defineCompanion } from "@bq/core/companion";
-import {
-  checkOptions,
-  type OptionCheck,
-  plainName,
-  refuseOption,
-  urlAndOptions,
-  withUrlKeys,
-} from "@bq/core/transport";
+import { checkOptions, type OptionCheck, urlAndOptions, withUrlKeys } from "@bq/core/transport";
 import { adapted, isClient, type RedisClientLike } from "../clients/adapt.ts";
 import { type RedisOptions, type ResolvedOptions, resolveOptions } from "../options.ts";
 import { withOptionsOfUrl } from "../connecting/url_keys.ts";
-import { KEY_PREFIX } from "./keys.ts";
-import { RedisCompanionStore } from "./store.ts";
+import { checkKeyPrefix, KEY_PREFIX } from "./keys.ts";
+import { RedisCompanionStore } from "./tcp_store.ts";
 
 /**
  * Options of {@linkcode redisCompanion}. The connection options are the same as those of `redis()`.
@@ -55,12 +48,7 @@ const CHECKS: Record<keyof RedisCompanionOptions, OptionCheck> = {
   credentialsRefreshMs: later,
   minReplicas: later,
   name: later,
-  keyPrefix: (name, value) => {
-    plainName(name, value);
-    if (!/^[^{}]+$|^[^{}]*\{[^{}]+\}/.test(value as string)) {
-      refuseOption(name, value, "a name without braces, or with a hash tag such as '{shop}'");
-    }
-  },
+  keyPrefix: checkKeyPrefix,
 };
 
 /**

@@ -5,10 +5,19 @@
  */
 
 import type { StoredTimer, TimerVersion } from "@bq/core/companion";
+import { plainName, refuseOption } from "@bq/core/transport";
 import { bytesOf, type RedisReply, replyText } from "../client.ts";
 
 /** The prefix of `companion: true`, and the default of `redisCompanion`. */
 export const KEY_PREFIX = "bq:companion";
+
+/** Checks the option `keyPrefix`. */
+export function checkKeyPrefix(name: string, value: unknown): void {
+  plainName(name, value);
+  if (!/^[^{}]+$|^[^{}]*\{[^{}]+\}/.test(value as string)) {
+    refuseOption(name, value, "a name without braces, or with a hash tag such as '{shop}'");
+  }
+}
 
 /** The keys of one prefix. They share a hash tag. */
 export interface CompanionKeys {
@@ -49,7 +58,7 @@ export function companionKeys(prefix: string): CompanionKeys {
 }
 
 const LINE_FEED = 10;
-const encoder: TextEncoder = new TextEncoder();
+const encoder: TextEncoder = /* @__PURE__ */ new TextEncoder();
 
 /** Returns the first line of a record: the queue, and the version unless it is the id. */
 export function headOf({ id, version, queue }: TimerVersion): string {

@@ -1,22 +1,20 @@
 /**
  * The store of a companion on Redis. Each call is one script, which names every key that it touches.
  *
+ * Edge bundles load this file, so it must not reach a module of Node.
+ *
  * @module
  */
 
-import type { Finding } from "@bq/core/transport";
 import {
   type ClaimedTimers,
-  type ClientKind,
   type CompanionStore,
   type CounterChange,
-  isPlainClient,
   KEPT_MS,
   type MinuteCount,
   processName,
   type StoredPause,
   type StoredTimer,
-  type StoreWarning,
   type TimerClaim,
   type TimerCount,
   type TimerSwap,
@@ -30,64 +28,37 @@ import {
   type Script,
   type ScriptCall,
 } from "../client.ts";
-import type { ResolvedOptions } from "../options.ts";
-import { checkServer } from "../admin/server_checks.ts";
 import { type CompanionKeys, companionKeys, headOf, recordOf, timerOf } from "./keys.ts";
 import * as scripts from "./lua/scripts.ts";
-import { Session } from "./session.ts";
 
-/** The life of minutes, counters and rows after their last write, in milliseconds. */
-const LIFE_MS = `${KEPT_MS + 60_000}`;
+/** Minutes, counters and rows outlive `KEPT_MS` by so many milliseconds. */
+const GRACE_MS = 60_000;
 
-/** The clients of the libraries. A cluster also has one place, because all keys of a companion have one hash tag. */
-const CLIENTS: ClientKind = {
-  methods: ["callBuffer", "sendCommand", "send"],
-  signs: [
-    ...["silentEmit", "refreshSlotsCache"], // ioredis and iovalkey
-    ...["_executeMulti", "idleClients", "getSlotMaster"], // node-redis
-    "execStatusReply", // @db/redis
-    "bufferedAmount", // Bun
-  ],
-};
-
-/** Keeps a companion under one key prefix. */
-export class RedisCompanionStore implements CompanionStore {
+/** Keeps a companion under one key prefix. A subclass takes the scripts to the server. */
+export abstract class ScriptStore implements CompanionStore {
   readonly name = "Redis";
   readonly processName: string | undefined = processName();
-  readonly #options: ResolvedOptions;
-  readonly #keys: CompanionKeys;
-  readonly #warns: boolean;
-  readonly #listeners: Set<(warning: StoreWarning) => void> = new Set();
-  #session: Session | undefined;
+  protected readonly keys: CompanionKeys;
 
-  /** @param warns False where a transport has the same server and settings, and so the same warnings. */
-  constructor(options: ResolvedOptions, keyPrefix: string, warns: boolean) {
-    this.#options = options;
-    this.#keys = companionKeys(keyPrefix);
-    this.#warns = warns;
+  constructor(keyPrefix: string) {
+    this.keys = companionKeys(keyPrefix);
   }
 
-  get place(): object | undefined {
-    const { client } = this.#options;
-    return client === undefined || isPlainClient(client, CLIENTS) ? this : undefined;
-  }
-
-  onWarning(listener: (warning: StoreWarning) => void): () => void {
-    if (this.#warns) this.#listeners.add(listener);
-    return () => void this.#listeners.delete(listener);
-  }
-
-  async diagnose(signal: AbortSignal): Promise<readonly Finding[]> {
-    if (!this.#warns) return [];
-    return await checkServer(
-      async (section) => [await this.#opened().info(section, signal)],
-      "timers",
-    );
-  }
+  /**
+   * Runs a script.
+   *
+   * @param stores True for a write whose caller must know whether it was made.
+   * @throws {PublishUncertainError} when such a write may have been made.
+   */
+  protected abstract run(
+    call: ScriptCall,
+    signal: AbortSignal,
+    stores?: boolean,
+  ): Promise<RedisReply>;
 
   async now(signal: AbortSignal): Promise<number> {
-    const call = { script: scripts.NOW, keys: [this.#keys.workers], args: [] };
-    return Number(await this.#run(call, signal));
+    const call = { script: scripts.NOW, keys: [this.keys.workers], args: [] };
+    return Number(await this.run(call, signal));
   }
 
   async put(
@@ -117,7 +88,7 @@ export class RedisCompanionStore implements CompanionStore {
     ids: readonly string[],
     signal: AbortSignal,
   ): Promise<readonly (Omit<StoredTimer, "dueAtMs"> | undefined)[]> {
-    const call = { script: scripts.READ, keys: [this.#keys.timers], args: ["HMGET", ...ids] };
+    const call = { script: scripts.READ, keys: [this.keys.timers], args: ["HMGET", ...ids] };
     const records = await this.#list(call, signal);
     return ids.map((id, at) => records[at] ? timerOf(id, 0, records[at]) : undefined);
   }
@@ -166,7 +137,7 @@ export class RedisCompanionStore implements CompanionStore {
   }
 
   async countEach(queues: readonly string[], signal: AbortSignal): Promise<readonly TimerCount[]> {
-    const call = { script: scripts.COUNT, keys: queues.map(this.#keys.due), args: [] };
+    const call = { script: scripts.COUNT, keys: queues.map(this.keys.due), args: [] };
     return groupsOf(await this.#list(call, signal), 2).map(([count, next]) => ({
       count: Number(count),
       ...(Number(count) > 0 && { nextDueAtMs: Number(replyText(next)) }),
@@ -178,7 +149,7 @@ export class RedisCompanionStore implements CompanionStore {
     { max, maxBytes = Number.MAX_SAFE_INTEGER, after }: Parameters<CompanionStore["list"]>[1],
     signal: AbortSignal,
   ): Promise<readonly StoredTimer[]> {
-    const keys = [this.#keys.timers, this.#keys.due(queue)];
+    const keys = [this.keys.timers, this.keys.due(queue)];
     const args = [`${max}`, `${maxBytes}`, ...(after ? [`${after.dueAtMs}`, after.id] : [])];
     const found = await this.#list({ script: scripts.LIST, keys, args }, signal);
     return groupsOf(found, 3).map(([id, dueAtMs, record]) =>
@@ -187,22 +158,22 @@ export class RedisCompanionStore implements CompanionStore {
   }
 
   queues(signal: AbortSignal): Promise<readonly string[]> {
-    return this.#read(this.#keys.queues, ["SMEMBERS"], signal);
+    return this.#read(this.keys.queues, ["SMEMBERS"], signal);
   }
 
   async report(report: WorkerReport, signal: AbortSignal): Promise<readonly string[]> {
     const { id, row, nowMs, untilMs, counts } = report;
-    const { workers, workerEnds, pauses, minutes } = this.#keys;
+    const { workers, workerEnds, pauses, minutes } = this.keys;
     const keys = [workers, workerEnds, pauses, ...counts.map(({ queue }) => minutes(queue))];
     const args = [
-      ...[id, row ?? "", row === null ? "" : untilMs, nowMs, nowMs - KEPT_MS, LIFE_MS],
+      ...[id, row ?? "", row === null ? "" : untilMs, nowMs, nowMs - KEPT_MS, KEPT_MS + GRACE_MS],
       ...counts.flatMap(({ minuteMs, handled, failed }) => [minuteMs, handled, failed]),
     ].map(String);
     return (await this.#list({ script: scripts.REPORT, keys, args }, signal)).map(replyText);
   }
 
   async workers(nowMs: number, signal: AbortSignal): Promise<readonly string[]> {
-    const keys = [this.#keys.workers, this.#keys.workerEnds];
+    const keys = [this.keys.workers, this.keys.workerEnds];
     const call = { script: scripts.WORKERS, keys, args: [`${nowMs}`] };
     return (await this.#list(call, signal)).map(replyText);
   }
@@ -213,7 +184,7 @@ export class RedisCompanionStore implements CompanionStore {
     signal: AbortSignal,
   ): Promise<readonly MinuteCount[]> {
     const command = ["ZRANGEBYSCORE", `${sinceMs}`, "+inf"];
-    return (await this.#read(this.#keys.minutes(queue), command, signal)).map((member) => {
+    return (await this.#read(this.keys.minutes(queue), command, signal)).map((member) => {
       const [minuteMs, handled, failed] = member.split(" ").map(Number) as [number, number, number];
       return { minuteMs, handled, failed };
     });
@@ -221,12 +192,12 @@ export class RedisCompanionStore implements CompanionStore {
 
   async setPause(queue: string, note: string | null, signal: AbortSignal): Promise<boolean> {
     const args = note === null ? [queue] : [queue, note];
-    const call = { script: scripts.PAUSE, keys: [this.#keys.pauses], args };
-    return Number(await this.#run(call, signal, true)) === 1;
+    const call = { script: scripts.PAUSE, keys: [this.keys.pauses], args };
+    return Number(await this.run(call, signal, true)) === 1;
   }
 
   async pauses(signal: AbortSignal): Promise<readonly StoredPause[]> {
-    const texts = await this.#read(this.#keys.pauses, ["HGETALL"], signal);
+    const texts = await this.#read(this.keys.pauses, ["HGETALL"], signal);
     return groupsOf(texts, 2).map(([queue, note]) => ({ queue: queue!, note: note! }));
   }
 
@@ -236,21 +207,15 @@ export class RedisCompanionStore implements CompanionStore {
     signal: AbortSignal,
   ): Promise<readonly number[]> {
     if (changes.length === 0) return [];
-    const keys = changes.map(({ key }) => this.#keys.counter(key));
-    const args = [LIFE_MS, ...changes.map(({ by }) => `${by ?? ""}`)];
+    const keys = changes.map(({ key }) => this.keys.counter(key));
+    const args = [`${KEPT_MS + GRACE_MS}`, ...changes.map(({ by }) => `${by ?? ""}`)];
     return (await this.#list({ script: scripts.CHANGE, keys, args }, signal)).map(Number);
-  }
-
-  async close(): Promise<void> {
-    const session = this.#session;
-    this.#session = undefined;
-    await session?.close();
   }
 
   async #settle(timers: readonly TimerVersion[], due: string, signal: AbortSignal): Promise<void> {
     const { queues, numberOf } = queuesOf(timers);
     const args = [due, ...timers.flatMap((one) => [one.id, numberOf(one), headOf(one)])];
-    await this.#run(this.#onTimers(scripts.SETTLE, queues, args), signal);
+    await this.run(this.#onTimers(scripts.SETTLE, queues, args), signal);
   }
 
   /** Runs a script that takes timers out of their queues. It names the queues that it lacks, and then runs again. */
@@ -261,14 +226,14 @@ export class RedisCompanionStore implements CompanionStore {
     signal: AbortSignal,
   ): Promise<RedisReply> {
     for (;;) {
-      const reply = await this.#run(this.#onTimers(script, queues, args), signal, true);
+      const reply = await this.run(this.#onTimers(script, queues, args), signal, true);
       if (!Array.isArray(reply)) return reply;
       queues = [...queues, ...new Set(reply.map(replyText))];
     }
   }
 
   #onTimers(script: Script, queues: readonly string[], args: readonly RedisArgument[]): ScriptCall {
-    const { timers, claimed, queues: names, due } = this.#keys;
+    const { timers, claimed, queues: names, due } = this.keys;
     return {
       script,
       keys: [timers, claimed, names, ...queues.map(due)],
@@ -281,19 +246,7 @@ export class RedisCompanionStore implements CompanionStore {
   }
 
   #list(call: ScriptCall, signal: AbortSignal): Promise<readonly RedisReply[]> {
-    return this.#run(call, signal) as Promise<readonly RedisReply[]>;
-  }
-
-  #run(call: ScriptCall, signal: AbortSignal, stores = false): Promise<RedisReply> {
-    return this.#opened().run(call, signal, stores);
-  }
-
-  #opened(): Session {
-    return this.#session ??= new Session(this.#options, this.#keys.timers, (event) => {
-      if (event.type !== "warning") return;
-      const warning = { code: event.code, message: `the companion (Redis): ${event.message}` };
-      for (const listener of this.#listeners) listener(warning);
-    });
+    return this.run(call, signal) as Promise<readonly RedisReply[]>;
   }
 }
 

@@ -1,12 +1,12 @@
 /**
- * Sends Redis commands over HTTP: a POST of a JSON array, answered by `{ result }` or `{ error }`.
+ * Sends the commands of a publisher over HTTP.
  *
  * @module
  */
 
 import {
   backOffMs,
-  ConnectionError,
+  type ConnectionError,
   messageOf,
   type TransportContext,
   withTimeout,
@@ -15,6 +15,7 @@ import type { Command, RedisArgument, RedisReply } from "../client.ts";
 import { UnsentError } from "../errors.ts";
 import type { PublishConnection } from "../publisher.ts";
 import { type RedisHttpOptions, tokenOf } from "./options.ts";
+import { failureOf, type HttpAnswer, post } from "./request.ts";
 
 const REQUEST_TIMEOUT_MS = 30_000;
 const MAX_BACK_OFF_MS = 2_000;
@@ -68,16 +69,8 @@ export class HttpConnection implements PublishConnection {
       this.#context.clock,
       this.#closing,
       async (signal) => {
-        const headers = {
-          "authorization": `Bearer ${await this.#token(signal)}`,
-          "content-type": "application/json",
-          "upstash-encoding": "base64",
-        };
-        const request = { method: "POST", headers, body, redirect: "manual", signal } as const;
-        const response = await fetch(this.#options.url, request).catch((cause) => {
-          throw new ConnectionError(`no answer: ${messageOf(cause)}`, { cause });
-        });
-        return this.#reply(response.status, Object(await response.json().catch(() => {})));
+        const answer = await post(this.#options.url, await this.#token(signal), body, signal);
+        return this.#reply(answer);
       },
     );
   }
@@ -91,23 +84,14 @@ export class HttpConnection implements PublishConnection {
     }
   }
 
-  #reply(status: number, { result, error }: { result?: unknown; error?: unknown }): number {
+  #reply(answer: HttpAnswer): number {
+    const { status, result, text } = answer;
     // Each publish command answers with a count. Any other answer confirms nothing.
     if (status === 200 && typeof result === "number") {
       this.#failures = 0;
       return result;
     }
-    const text = typeof error === "string" ? error : `HTTP status ${status}`;
-    if (status === 429) throw this.#backOff(text);
-    // A gateway can fail after Redis has run the command.
-    if (status >= 500 || (status < 300 && error === undefined)) {
-      throw new ConnectionError(`no reply from Redis: ${text}`);
-    }
-    const denied = status === 401 || status === 403;
-    const reply = denied
-      ? `DENIED by HTTP status ${status}: check the token in 'credentials'`
-      : text;
-    throw Object.assign(new Error(reply), { name: "ReplyError" });
+    throw status === 429 ? this.#backOff(text) : failureOf(answer);
   }
 
   /** Requests that fail during a back-off share it. */

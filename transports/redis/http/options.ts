@@ -10,6 +10,7 @@ import {
   cleanUrl,
   namePart,
   oneOf,
+  type OptionCheck,
   refuseOption,
   unwrap,
 } from "@bq/core/transport";
@@ -43,9 +44,17 @@ export interface RedisHttpOptions {
   readonly prefix?: string;
 }
 
-/** Checks the options and fills in the defaults. No error contains the URL or the token. */
-export function resolveHttpOptions(given: RedisHttpOptions): Required<RedisHttpOptions> {
+/**
+ * Checks the options and fills in the defaults. No error contains the URL or the token.
+ *
+ * @param more The checks of further options.
+ */
+export function resolveHttpOptions(
+  given: RedisHttpOptions,
+  more?: Record<string, OptionCheck>,
+): Required<RedisHttpOptions> {
   const options = checkOptions(given, {
+    ...more,
     url: () => {},
     credentials: () => {},
     layout: oneOf("legacy", "zset"),

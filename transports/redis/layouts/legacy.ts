@@ -88,7 +88,8 @@ export function legacyPublishLayout(leases: boolean): PublishLayout {
     headers: true,
     publishDelay: Object.freeze({
       kind: "none",
-      why: "the legacy layout cannot delay a message; the zset layout can, `layout: 'zset'`",
+      why: "the legacy layout cannot delay a message; the zset layout can, `layout: 'zset'`, " +
+        "if the workers switch to it too",
     }),
     order: "queue",
     keys: false,

@@ -6,8 +6,10 @@
  */
 
 import type { Clock } from "../../core/clock.ts";
+import { ConnectionError } from "../../core/errors.ts";
 import { messageOf, orUndefined } from "../../core/thrown.ts";
 import { plainName } from "../../internal/util/option_checks.ts";
+import { withTimeout } from "../../internal/util/time_outs.ts";
 import type { ActiveDelivery } from "../delivery/active_delivery.ts";
 import type { Outcome } from "../delivery/decide.ts";
 import type { EventHub, PauseReason } from "../api/events.ts";
@@ -21,6 +23,8 @@ import { SlidingWindows } from "./sliding_window.ts";
 const MIN_PAUSE_MS = 100;
 /** Longest time for which an open circuit sends a pushed message away, in milliseconds. */
 const MAX_OUTAGE_TURN_MS = 900_000;
+/** Longest time for which a pushed batch waits for a store to take a pause, in milliseconds. */
+const PAUSE_WRITE_TIMEOUT_MS = 1_000;
 
 /** The parts of its client that a gate uses. */
 export interface GateEnvironment {
@@ -43,6 +47,8 @@ export class Gate {
   readonly #queue: string;
   readonly #env: GateEnvironment;
   readonly #listeners: Set<() => void> = new Set();
+  /** The pauses that a store has not confirmed yet. */
+  readonly #pauseWrites: Set<Promise<void>> = new Set();
   #unused: AbortController = new AbortController();
   #byHand = false;
   #byOperator = false;
@@ -249,6 +255,28 @@ export class Gate {
     return true;
   }
 
+  /** Waits briefly until the stores have taken the pauses so far, and reports a store that has not. */
+  async flushPauses(signal: AbortSignal | undefined): Promise<void> {
+    const writes = [...this.#pauseWrites];
+    if (writes.length === 0) return;
+    const { clock, hub } = this.#env;
+    try {
+      await withTimeout(
+        PAUSE_WRITE_TIMEOUT_MS,
+        clock,
+        signal,
+        () => Promise.all(writes),
+        () => new ConnectionError(`no answer within ${PAUSE_WRITE_TIMEOUT_MS} ms`),
+      );
+    } catch (cause) {
+      // A write may never end, and later batches must not wait for it again.
+      for (const write of writes) this.#pauseWrites.delete(write);
+      const error = new ConnectionError("the store has not confirmed a pause in time", { cause });
+      const queue = this.#queue;
+      hub.emit({ level: "warn", type: "rateLimitStoreFailed", queue, error, backOffMs: 0 });
+    }
+  }
+
   #configure({ rateLimits, breaker }: Flow): void {
     const before = this.#breaker;
     if (breaker && before && breaker.window === before.options.window) before.options = breaker;
@@ -266,6 +294,10 @@ export class Gate {
       random,
       ended: () => this.#unused.signal,
       changed: () => this.#notify(),
+      pausing: (write) => {
+        this.#pauseWrites.add(write);
+        void write.then(() => this.#pauseWrites.delete(write));
+      },
       failed: (error, backOffMs) =>
         hub.emit({ level: "warn", type: "rateLimitStoreFailed", queue, error, backOffMs }),
     });

@@ -35,6 +35,8 @@ export interface SharedLimitEnvironment {
   failed(error: Error, backOffMs: number): void;
   /** An answer has come. */
   changed(): void;
+  /** A pause is on its way to the store. The promise never rejects. */
+  pausing(write: Promise<void>): void;
 }
 
 interface Request {
@@ -101,9 +103,8 @@ export class SharedLimit {
   pause(name: string, forMs: number): void {
     const known = this.#known.get(name);
     if (known) known.pausedUntilMs = this.#env.clock.elapsed() + forMs;
-    promiseOf(async () => await this.#store.pause?.(name, forMs)).catch((error) =>
-      this.#failed(error)
-    );
+    const write = promiseOf(async () => await this.#store.pause?.(name, forMs));
+    this.#env.pausing(write.catch((error) => this.#failed(error)));
   }
 
   async #serve(name: string): Promise<void> {

@@ -186,6 +186,9 @@ export class WorkerPool {
     });
     this.#runs.add(run);
     await run;
+    // Once the sender has its answer, workerd ends all I/O and Lambda freezes the process. A pause
+    // that is still on its way to a shared store would then never reach the other clients.
+    await this.gates.of(queue).flushPauses(given.forceSignal);
     return Math.ceil(this.gates.of(queue).turnMs);
   }
 

@@ -23,12 +23,12 @@ const BUNDLES: readonly (readonly [name: string, source: string, budgetKiB: numb
   ["publishOnce + sqsFetch", ONCE + SQS, 23],
   ["publishOnce + redisHttp", ONCE + REDIS, 14.25],
   ["publishOnce + serviceBusRest", ONCE + SERVICE_BUS, 20],
-  ["BabelPublisher + redisHttp", PUBLISHER + REDIS, 29],
-  ["BabelQueue + sqsFetch", CLIENT + SQS, 77.75],
-  ["BabelQueue + redisHttp", CLIENT + REDIS, 74.75],
+  ["BabelPublisher + redisHttp", PUBLISHER + REDIS, 29.25],
+  ["BabelQueue + sqsFetch", CLIENT + SQS, 78.25],
+  ["BabelQueue + redisHttp", CLIENT + REDIS, 75.25],
   ["BabelQueue + redisHttp + companion", CLIENT + REDIS + HTTP_COMPANION, 110],
   ["BabelQueue + redisHttp + companion + Jobs", CLIENT + REDIS + HTTP_COMPANION + JOBS, 120],
-  ["BabelQueue + redis, without ioredis", CLIENT + FULL_REDIS, 146.25],
+  ["BabelQueue + redis, without ioredis", CLIENT + FULL_REDIS, 146.75],
 ];
 
 const lines: string[] = [];

@@ -46,6 +46,7 @@ export class JobWorker {
     this.#records = records;
     this.#groups = groups;
     this.#keepMs = keepMs;
+    records.runsJobs = true;
     records.link.releaser.onRound ??= () => records.sweep();
   }
 

@@ -9,7 +9,7 @@
  * @module
  */
 
-import { BabelQueueError } from "../../core/errors.ts";
+import { BabelQueueError, PublishUncertainError } from "../../core/errors.ts";
 import { projectionOf } from "../../core/projection.ts";
 import { codeOf } from "../../core/thrown.ts";
 import {
@@ -28,6 +28,7 @@ import {
 } from "../../runtime/api/publish_options.ts";
 import { namingItem, reportThrown } from "../../runtime/publish/publish_errors.ts";
 import type { StoredTimer } from "../companion/store.ts";
+import { isUncertain } from "../companion/store_calls.ts";
 import { inheritedCancel } from "./cancelling.ts";
 import { DirectSends } from "./direct_sends.ts";
 import { DEFAULT_DEADLINE_MS, newGroup, partIdsOf } from "./groups.ts";
@@ -119,7 +120,10 @@ export class JobPublisher {
           timerId: isDirect ? undefined : timers[0]!.id,
           cancelledAtMs: inheritedCancel(found.record, ready.body),
         });
-        const written = await records.replace(id, found, { record, timers });
+        const written = await records.replace(id, found, { record, timers }).catch((error) => {
+          // A record without a timer starts nothing.
+          throw isRepeatable ? publishErrorOf(error) : error;
+        });
         if (written === undefined) continue;
         if (!isDirect) return;
         if (!needsBroker) {
@@ -168,6 +172,7 @@ export class JobPublisher {
       reportThrown(this.#client, ready.queue, error);
       throw error;
     };
+    const writeFailed = (error: Error): never => failed(publishErrorOf(error));
     while (true) {
       const found = options.messageId === undefined ? {} : await records.read(id).catch(failed);
       const isNew = startsAnew(ready, found.record, restart);
@@ -192,7 +197,7 @@ export class JobPublisher {
         return { id: part.id, record: lasting, timers: [timer] };
       });
       options.signal?.throwIfAborted();
-      if (parent && !await records.replace(id, found, parent).catch(failed)) continue;
+      if (parent && !await records.replace(id, found, parent).catch(writeFailed)) continue;
       const caller = {};
       const stored = await Promise.allSettled(
         writes.map((write) => records.replace(write.id, {}, write, caller)),
@@ -200,7 +205,7 @@ export class JobPublisher {
       const failure = stored.find((one) => one.status === "rejected");
       if (failure === undefined) return id;
       if (options.messageId === undefined) await abandon(id).catch(() => {});
-      return failed(failure.reason);
+      return writeFailed(failure.reason);
     }
   }
 
@@ -318,6 +323,11 @@ function startsAnew(ready: Ready, record: JobRecord | undefined, restart: boolea
     `Cannot publish job '${ready.id}' as '${urnOf(ready)}': a job of '${urn}' has that id, ` +
       "and an id counts for all queues; put the kind of job into the id",
   );
+}
+
+/** When the answer to the write of a job's timer is lost, the job may run. */
+function publishErrorOf(error: Error): Error {
+  return isUncertain(error) ? new PublishUncertainError(error.message, { cause: error }) : error;
 }
 
 function urnOf({ body }: Ready): string | undefined {

@@ -43,6 +43,8 @@ export type Edit = (
 export class Records {
   readonly link: Link;
   readonly clock: Clock;
+  /** True once this client has a handler of jobs. */
+  runsJobs = false;
   readonly #queue: string;
   readonly #reads: CallLine<string, Omit<StoredTimer, "dueAtMs"> | undefined>;
   readonly #swaps: CallLine<TimerSwap, boolean>;
@@ -135,7 +137,7 @@ export class Records {
     if (!await this.#swaps.ask(swap, { id: own.id, bytes, caller, evenIfFull })) return undefined;
     for (const timer of timers) releaser.stored(timer);
     for (const listener of jobListeners.get(own.id) ?? []) listener();
-    this.sweep();
+    if (this.runsJobs || !this.link.skipsUpkeep) this.sweep();
     return { record, version: own.version };
   }
 

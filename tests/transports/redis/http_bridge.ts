@@ -19,11 +19,17 @@ export interface Bridge {
   readonly commands: string[][];
   /** Responses for the next requests, which then run no command. */
   readonly faults: Response[];
+  /** Stands between a request and Redis. `run` runs the command, and returns its response. */
+  intercept?:
+    | ((run: () => Promise<Response>, command: string[]) => Response | Promise<Response>)
+    | undefined;
 }
 
 function encoded(answer: Answer): unknown {
   if (Array.isArray(answer)) return answer.map(encoded);
-  return answer instanceof Uint8Array ? toBase64Text(answer) : answer;
+  if (!(answer instanceof Uint8Array)) return answer;
+  const text = toBase64Text(answer);
+  return text === btoa("OK") ? "OK" : text;
 }
 
 /** Runs a bridge to the Redis on a port while `work` runs. */
@@ -42,10 +48,13 @@ export async function withBridge(
       return Response.json({ error: "ERR this bridge needs base64 replies" }, { status: 400 });
     }
     if (bridge.faults.length > 0) return bridge.faults.shift()!;
-    bridge.commands.push(command);
-    return await redis.call(...command).then(
-      (answer) => Response.json({ result: encoded(answer) }),
-      ({ message }) => Response.json({ error: message }, { status: 400 }),
-    );
+    const run = (): Promise<Response> => {
+      bridge.commands.push(command);
+      return redis.call(...command).then(
+        (answer) => Response.json({ result: encoded(answer) }),
+        ({ message }) => Response.json({ error: message }, { status: 400 }),
+      );
+    };
+    return await (bridge.intercept?.(run, command) ?? run());
   }, (url) => work(Object.assign(bridge, { url }))).finally(() => redis.close());
 }

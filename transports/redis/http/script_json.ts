@@ -4,7 +4,13 @@
  * @module
  */
 
-import { bytesOf, type RedisArgument, type RedisReply, type ScriptCall } from "../client.ts";
+import {
+  bytesOf,
+  type RedisArgument,
+  type RedisReply,
+  replyText,
+  type ScriptCall,
+} from "../client.ts";
 import { argumentText } from "./connection.ts";
 
 /** Lua that turns each character from U+0080 to U+00FF in the arguments back into one byte. */
@@ -50,6 +56,29 @@ function decoded(result: unknown): RedisReply {
   return new Uint8Array(text.length).map((_, at) => text.charCodeAt(at));
 }
 
-function fits(call: ScriptCall, reply: RedisReply): boolean {
-  return call.script.name !== "read" || Array.isArray(reply);
+/** A result of another shape would read as a stored timer, or as a job that does not exist. */
+function fits({ script, keys, args }: ScriptCall, reply: RedisReply): boolean {
+  // The arguments of a script on timers begin with one queue for each key after the third.
+  const queueCount = keys.length - 3;
+  const isFurtherQueue = (one: RedisReply): boolean =>
+    (one instanceof Uint8Array || one === "OK") &&
+    !args.slice(0, queueCount).includes(replyText(one));
+  const asksForQueues = (): boolean =>
+    Array.isArray(reply) && reply.length > 0 && reply.every(isFurtherQueue);
+  switch (script.name) {
+    case "put": {
+      const conditions = Number(args[queueCount + 1]);
+      return reply instanceof Uint8Array ? reply.length === conditions : asksForQueues();
+    }
+    case "cancel":
+      return typeof reply === "number" || asksForQueues();
+    case "now":
+    case "pause":
+    case "settle":
+      return typeof reply === "number";
+    case "read":
+      return Array.isArray(reply) && (args[0] !== "HMGET" || reply.length === args.length - 1);
+    default:
+      return Array.isArray(reply);
+  }
 }

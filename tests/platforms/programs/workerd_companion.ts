@@ -1,0 +1,24 @@
+/**
+ * A Worker that makes the posted call on a new client. All requests share one companion over HTTP.
+ *
+ * @module
+ */
+
+import { Jobs } from "../../../features/jobs/mod.ts";
+import { BabelQueue } from "../../../mod.ts";
+import { redisHttp, redisHttpCompanion } from "../../../transports/redis/http/mod.ts";
+
+let companion: ReturnType<typeof redisHttpCompanion> | undefined;
+
+async function answer(request: Request, env: { url: string; token: string }): Promise<Response> {
+  if (request.method !== "POST") return new Response();
+  const { on, method, args } = await request.json();
+  const server = { url: env.url, credentials: { token: env.token } };
+  companion ??= redisHttpCompanion(server);
+  await using bq = new BabelQueue(redisHttp(server), { companion });
+  const target = on === "jobs" ? new Jobs(bq) : bq;
+  return Response.json(await Reflect.get(target, method).apply(target, args) ?? null);
+}
+
+const worker: { fetch: typeof answer } = { fetch: answer };
+export default worker;

@@ -4,6 +4,7 @@
  * @module
  */
 
+import { BabelQueueError } from "../core/errors.ts";
 import { orUndefined } from "../core/thrown.ts";
 import { refuseTransaction } from "../internal/sql/executor.ts";
 import {
@@ -18,6 +19,7 @@ import {
   sqliteRunner,
   type SqlRunner,
 } from "../internal/sql/mod.ts";
+import { batchClientName } from "./batch_clients.ts";
 
 /** Listens to a channel of PostgreSQL; resolves when it stops listening. */
 export type Listen = (channel: string, wake: () => void, signal: AbortSignal) => Promise<void>;
@@ -40,12 +42,20 @@ interface Shape {
  *
  * @param dialect The database.
  * @param given A client, a transaction, or a runner.
- * @throws {BabelQueueError} `invalid_option` when it is none of this database.
+ * @throws {BabelQueueError} `invalid_option` when it is none of this database, or a client of D1, Neon or libSQL.
  */
 export function runnerOf(dialect: SqlDialect, given: unknown): SqlRunner {
   const shape = shapeOf(given);
   const is = (part: unknown): boolean => typeof part === "function";
   if (shape.dialect === dialect && is(shape.query) && is(shape.execute)) return given as SqlRunner;
+  const batching = batchClientName(dialect, given);
+  if (batching !== undefined) {
+    throw new BabelQueueError(
+      "invalid_option",
+      `Cannot write to the outbox: a client of ${batching} is not supported as a transaction; ` +
+        "put the result of outbox.statement() into your batch instead",
+    );
+  }
   if (shape.dialect === undefined) {
     if (dialect === "sqlite" && is(shape.prepare)) return sqliteRunner(given as SqliteDatabase);
     if (dialect === "mysql" && is(shape.query) && is(shape.execute)) {

@@ -41,6 +41,7 @@ export type {
   OutboxFailure,
   OutboxRecord,
   OutboxReservation,
+  OutboxStatement,
   OutboxStore,
   OutboxWriterStore,
 } from "./store.ts";

@@ -12,7 +12,12 @@ import { orUndefined } from "../core/thrown.ts";
 import type { BabelQueue } from "../runtime/babel_queue.ts";
 import { type MessageDefinition, queueOf } from "../runtime/api/message.ts";
 import type { PublishOptions } from "../runtime/api/publish_options.ts";
-import type { OutboxDetails, OutboxReservation, OutboxWriterStore } from "./store.ts";
+import type {
+  OutboxDetails,
+  OutboxReservation,
+  OutboxStatement,
+  OutboxWriterStore,
+} from "./store.ts";
 
 /**
  * Writes messages into the outbox. Definitions, plug-ins and the codec of the client apply as in
@@ -92,6 +97,45 @@ export class Outbox {
     }
   }
 
+  /**
+   * Returns the INSERT of one message without running it, for a batch of D1, Neon or libSQL.
+   * Schemas and plug-ins run in this call, and the store needs no client.
+   *
+   * @param message The URN, or a definition whose schema the data must satisfy.
+   * @param data The payload.
+   * @param options As in `publish`. A delay begins when the statement runs.
+   * @returns The statement, its values, and `meta.id` of the message.
+   * @throws the errors that `publish` throws before it sends, and `unsupported` if the store has no SQL.
+   */
+  async statement<Input = object>(
+    message: string | MessageDefinition<Input, unknown>,
+    data: NoInfer<Input>,
+    options?: PublishOptions,
+  ): Promise<OutboxStatement> {
+    const statementOfRow = this.#store.statementOfRow?.bind(this.#store);
+    if (statementOfRow === undefined) {
+      throw new BabelQueueError(
+        "unsupported",
+        "Cannot make a statement: the store has no SQL; use postgresStore, mysqlStore or sqliteStore",
+      );
+    }
+    const made: Omit<OutboxStatement, "id">[] = [];
+    const id = await this.#bq.internals.publishInto(
+      ({ body, queue, ...details }) => {
+        made.push(statementOfRow(decoder.decode(body), queue, detailsOf(details)));
+        return Promise.resolve();
+      },
+      message as MessageDefinition<unknown, unknown>,
+      data,
+      options,
+    );
+    if (made.length === 1) return { id, ...made[0]! };
+    throw new BabelQueueError(
+      "unsupported",
+      `Cannot make a statement: the plug-ins passed on ${made.length} messages, and a statement holds one`,
+    );
+  }
+
   #reserve(
     transaction: unknown,
     message: unknown,
@@ -136,16 +180,19 @@ export class Outbox {
   #save(
     encoded: string,
     queue: string,
-    { key, headers, delayMs }: Loose<OutboxDetails>,
+    details: Loose<OutboxDetails>,
     transaction: unknown,
   ): Promise<string> {
-    const details = {
-      ...(key === undefined ? {} : { key }),
-      ...(headers === undefined ? {} : { headers }),
-      ...(delayMs === undefined ? {} : { delayMs }),
-    };
-    return this.#store.save(encoded, queue, details, transaction);
+    return this.#store.save(encoded, queue, detailsOf(details), transaction);
   }
+}
+
+function detailsOf({ key, headers, delayMs }: Loose<OutboxDetails>): OutboxDetails {
+  return {
+    ...(key === undefined ? {} : { key }),
+    ...(headers === undefined ? {} : { headers }),
+    ...(delayMs === undefined ? {} : { delayMs }),
+  };
 }
 
 type Loose<T> = { readonly [Name in keyof T]?: T[Name] | undefined };

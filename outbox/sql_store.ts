@@ -19,9 +19,11 @@ import { retryingConflicts } from "../internal/sql/conflicts.ts";
 import type { SqlDialect, SqlRow, SqlRunner } from "../internal/sql/mod.ts";
 import { storeRows } from "../internal/sql/names.ts";
 import { MAX_BATCH_BYTES } from "./batch_bytes.ts";
+import { batchClientRunner } from "./batch_clients.ts";
 import { Claims } from "./claims.ts";
 import { type Listen, runnerOf } from "./clients.ts";
 import { errorText, toColumns, toRecord } from "./columns.ts";
+import { insertInto, newRow, notifying, textsOf, WRITTEN_COLUMNS } from "./insert.ts";
 import { mayEndAtOnce, Reservation } from "./reservation.ts";
 import { migrate, type OutboxTableOptions, type TableName, tableOf } from "./schema.ts";
 import {
@@ -43,6 +45,7 @@ import type {
   OutboxFailure,
   OutboxRecord,
   OutboxReservation,
+  OutboxStatement,
 } from "./store.ts";
 
 /** Options of a store in a database. */
@@ -60,7 +63,8 @@ export interface SqlOutboxOptions extends OutboxTableOptions {
    */
   readonly parkedStopsKey?: boolean;
   /**
-   * If true, a write wakes the relays, on PostgreSQL. A store notifies at most every 10 ms.
+   * If true, a write wakes the relays, on PostgreSQL. A store notifies at most every 10 ms,
+   * and in each result of `outbox.statement`.
    *
    * @default {true}
    */
@@ -164,7 +168,9 @@ export class SqlOutboxStore implements LeasingOutboxStore {
    * @param client The client for the statements; by default the store's own client.
    */
   async migrate(client?: unknown): Promise<void> {
-    const runner = client === undefined ? this.#db : runnerOf(this.#kind, client);
+    const runner = client === undefined
+      ? this.#db
+      : batchClientRunner(this.#kind, client) ?? runnerOf(this.#kind, client);
     await migrate(runner, this.#name);
   }
 
@@ -188,16 +194,11 @@ export class SqlOutboxStore implements LeasingOutboxStore {
     const runner = transaction instanceof Reservation
       ? transaction
       : runnerOf(this.#kind, transaction);
-    const { key, keyType, headers, delayMs } = toColumns(queue, details);
-    const { now, stamp, id } = this.#dialect;
-    const columns =
-      "queue, body, status, attempts, created_at, message_key, key_type, headers, deliver_at";
-    const row = `?, ?, 'pending', 0, ${stamp}, ?, ?, ?, ${
-      delayMs === null ? "NULL" : `${now} + ?`
-    }`;
-    const values = [queue, encoded, key, keyType, headers, ...(delayMs === null ? [] : [delayMs])];
-    if (runner instanceof Reservation) return await runner.fill(columns, row, values);
-    const insert = `INSERT INTO ${this.#name.quoted} (${columns}) VALUES (${row})`;
+    const { expressions, values } = newRow(this.#kind, encoded, queue, details);
+    if (runner instanceof Reservation) {
+      return await runner.fill(WRITTEN_COLUMNS, expressions, values);
+    }
+    const insert = insertInto(this.#name.quoted, expressions);
     if (this.#kind === "mysql") {
       await runner.execute(insert, values);
       return String((await storeRows(runner, "SELECT LAST_INSERT_ID() AS id"))[0]?.["id"]);
@@ -205,12 +206,30 @@ export class SqlOutboxStore implements LeasingOutboxStore {
     const nowMs = systemClock.elapsed();
     const notifies = this.#notify && nowMs - this.#notifiedAtMs >= WAKE_INTERVAL_MS;
     if (notifies) this.#notifiedAtMs = nowMs;
-    // Prisma cannot read a column of the type void.
     const sql = notifies
-      ? `WITH written AS (${insert} RETURNING id) ` +
-        `SELECT ${id} AS id, pg_notify('${this.#channel}', '')::text FROM written`
-      : `${insert} RETURNING ${id} AS id`;
+      ? notifying(insert, this.#channel)
+      : `${insert} RETURNING ${this.#dialect.id} AS id`;
     return String((await storeRows(runner, sql, values))[0]?.["id"]);
+  }
+
+  /**
+   * Returns the INSERT of one row, without running it. `Outbox` calls it.
+   *
+   * @param encoded The encoded envelope.
+   * @param queue Queue to publish to.
+   * @param details Key, headers and delay.
+   * @returns The statement and its values.
+   */
+  statementOfRow(
+    encoded: string,
+    queue: string,
+    details: OutboxDetails,
+  ): Omit<OutboxStatement, "id"> {
+    const { expressions, values } = newRow(this.#kind, encoded, queue, details);
+    const insert = insertInto(this.#name.quoted, expressions);
+    // The store cannot know when a statement runs, so each one notifies.
+    const sql = this.#notify ? notifying(insert, this.#channel) : insert;
+    return { ...textsOf(this.#kind, sql), params: values };
   }
 
   /**

@@ -10,13 +10,14 @@ import {
   sqliteExecutor,
   type SqlRunner,
 } from "../internal/sql/mod.ts";
+import { batchClientRunner } from "./batch_clients.ts";
 import { listenerOf, runnerOf } from "./clients.ts";
 import { type SqlOutboxOptions, SqlOutboxStore } from "./sql_store.ts";
 
 /**
  * A store in PostgreSQL 12 or newer.
  *
- * @param client The result of `postgres(url)` or `new pg.Pool()`, or an executor for another
+ * @param client The result of `postgres(url)`, `neon(url)` or `new pg.Pool()`, or an executor for another
  *   client. A store that only writes needs none, since each write is given its transaction.
  * @param options Table, retention, order, wake-up.
  * @returns The store.
@@ -44,8 +45,8 @@ export function mysqlStore(client?: unknown, options?: SqlOutboxOptions): SqlOut
  * `executor.transaction()` of the same executor: every statement on a connection with an open
  * transaction becomes part of that transaction.
  *
- * @param client A `DatabaseSync` of `node:sqlite` or a `Database` of `bun:sqlite`, or an executor. A store that only
- * writes needs none.
+ * @param client A `DatabaseSync` of `node:sqlite`, a `Database` of `bun:sqlite`, a client of D1 or
+ *   libSQL, or an executor. A store that only writes needs none.
  * @param options Table, retention, order.
  * @returns The store.
  * @throws {BabelQueueError} `invalid_option`, with the option, its value and the limit.
@@ -56,6 +57,8 @@ export function sqliteStore(client?: unknown, options?: SqlOutboxOptions): SqlOu
 
 function make(dialect: SqlDialect, client: unknown, options?: SqlOutboxOptions): SqlOutboxStore {
   if (client === undefined) return new SqlOutboxStore(dialect, undefined, undefined, options);
+  const batching = batchClientRunner(dialect, client);
+  if (batching !== undefined) return new SqlOutboxStore(dialect, batching, undefined, options);
   const given = runnerOf(dialect, client);
   const raw = given !== client;
   // The executors of one database wait for each other's transactions.

@@ -35,6 +35,18 @@ export interface OutboxRecord extends OutboxDetails {
   readonly ageMs?: number;
 }
 
+/** The INSERT of one message, which has not run. */
+export interface OutboxStatement {
+  /** `meta.id` of the message. */
+  readonly id: string;
+  /** The statement, with `$1`, `$2` and so on for PostgreSQL, and otherwise `?`. */
+  readonly sql: string;
+  /** The values of its placeholders, in order. */
+  readonly params: (string | number | null)[];
+  /** The texts around the placeholders, to call a template tag as `tag(strings, ...params)`. */
+  readonly strings: TemplateStringsArray;
+}
+
 /** The part of a store that the writer needs. */
 export interface OutboxWriterStore {
   /**
@@ -53,6 +65,19 @@ export interface OutboxWriterStore {
     details?: OutboxDetails,
     transaction?: unknown,
   ): Promise<string>;
+  /**
+   * Returns the INSERT of one encoded envelope, without running it.
+   *
+   * @param encoded The encoded envelope.
+   * @param queue Queue to publish to.
+   * @param details Key, headers and delay.
+   * @returns The statement and its values.
+   */
+  statementOfRow?(
+    encoded: string,
+    queue: string,
+    details: OutboxDetails,
+  ): Omit<OutboxStatement, "id">;
   /**
    * Reserves a row whose message is not ready yet, for a transaction that may end before it is.
    *

@@ -90,3 +90,9 @@ export declare const RedisConsumer: new (
   handlers: Record<string, (envelope: Envelope) => unknown>,
   options: { maxTries: number },
 ) => { run(shouldContinue: () => boolean): Promise<void> };
+
+/** The part of a binding of Cloudflare D1 that samples use. */
+export type D1Database = {
+  prepare(sql: string): { bind(...values: unknown[]): unknown };
+  batch(statements: unknown[]): Promise<unknown>;
+};

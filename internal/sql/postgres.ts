@@ -4,6 +4,7 @@
  * @module
  */
 
+import { BabelQueueError } from "../../core/errors.ts";
 import { surviveErrors } from "../util/client_errors.ts";
 import { type ClientKind, isPlainClient, routesOnAcquire } from "../util/plain_client.ts";
 import {
@@ -119,13 +120,27 @@ export function postgresRunner(tx: PostgresConnection): SqlRunner {
     unpipelined(
       tx,
       async (on) =>
-        await on.unsafe(numbered(sql), values as never[], { prepare: values.length > 0 }),
+        checkHasRun(
+          await on.unsafe(numbered(sql), values as never[], { prepare: values.length > 0 }),
+        ),
     ).catch(failed);
   return {
     dialect: "postgres",
     query: async (sql, values = []) => Array.from(await run(sql, values)) as SqlRow[],
     execute: async (sql, values = []) => (await run(sql, values)).count ?? 0,
   };
+}
+
+/** The `unsafe` of Neon's HTTP client runs nothing: it returns `{ sql }`, which would count as a result without rows. */
+function checkHasRun(result: PostgresRows): PostgresRows {
+  const isFragment = typeof Object(result).sql === "string" && result.length === undefined &&
+    Object.keys(result).length === 1;
+  if (!isFragment) return result;
+  throw new BabelQueueError(
+    "invalid_option",
+    "Cannot run a statement: the client's 'unsafe' only returns a piece of SQL, as that of Neon's HTTP " +
+      "client does; for an outbox, pass neon(url) itself to postgresStore and write with outbox.statement()",
+  );
 }
 
 /** The part of a client of `pg` that runs a statement; structural, so that no version of it is a dependency. */

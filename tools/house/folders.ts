@@ -169,7 +169,14 @@ const OPEN: Readonly<Record<string, readonly string[]>> = {
   ],
   "features/redrive": ["batch.ts", "head.ts", "options.ts", "plan.ts", "source.ts", "strays.ts"],
   "features/idempotency": ["redis_client.ts", "store.ts"],
-  "internal/sql": ["conflicts.ts", "executor.ts", "failover.ts", "names.ts", "store_table.ts"],
+  "internal/sql": [
+    "conflicts.ts",
+    "executor.ts",
+    "failover.ts",
+    "names.ts",
+    "placeholders.ts",
+    "store_table.ts",
+  ],
 };
 
 /** Places a file by its absolute path, or by its path from the repository's root. */

@@ -15,9 +15,10 @@ async function answer(request: Request, env: { url: string; token: string }): Pr
   const { on, method, args } = await request.json();
   const server = { url: env.url, credentials: { token: env.token } };
   companion ??= redisHttpCompanion(server);
-  await using bq = new BabelQueue(redisHttp(server), { companion });
+  const bq = new BabelQueue(redisHttp(server), { companion });
   const target = on === "jobs" ? new Jobs(bq) : bq;
-  return Response.json(await Reflect.get(target, method).apply(target, args) ?? null);
+  const result = Reflect.get(target, method).apply(target, args);
+  return Response.json(await result.finally(() => bq.close()) ?? null);
 }
 
 const worker: { fetch: typeof answer } = { fetch: answer };

@@ -37,11 +37,11 @@ type Call = (bq: BabelQueue) => Promise<unknown>;
 /** Makes a call on a client of its own, as a function does. */
 async function once({ url, token }: Bridge, call: Call): Promise<unknown> {
   const server = { url, credentials: { token } };
-  await using bq = new BabelQueue(redisHttp(server), {
+  const bq = new BabelQueue(redisHttp(server), {
     companion: redisHttpCompanion(server),
     onEvent() {},
   });
-  return await call(bq);
+  return await call(bq).finally(() => bq.close());
 }
 
 const delay: Call = (bq) => bq.publish(URN, {}, LATER);
@@ -159,11 +159,11 @@ httpTest("options are checked and used, and refusals lead to the companion", asy
     });
   }
   assert.throws(() => new BabelQueue(redisHttp(server), { companion: true }), /redisHttpCompanion/);
-  await using plain = new BabelQueue(redisHttp(server), { onEvent() {} });
-  await assert.rejects(delay(plain), /workers switch/);
+  const plain = new BabelQueue(redisHttp(server), { onEvent() {} });
+  await assert.rejects(delay(plain).finally(() => plain.close()), /workers switch/);
   const companion = redisHttpCompanion({ ...server, keyPrefix: "shop" });
-  await using bq = new BabelQueue(redisHttp(server), { companion });
-  await delay(bq);
+  const bq = new BabelQueue(redisHttp(server), { companion });
+  await delay(bq).finally(() => bq.close());
   assert.equal(await bridge.redis.call("HLEN", "{shop}:timers"), 1);
 });
 
@@ -190,7 +190,7 @@ httpTest("workerd starts and follows what a worker runs over TCP", async ({ url,
     assert.equal(await ask("jobs", "cancel", cancelled), true);
     const id = await ask("jobs", "publish", JOB, { text: "é😀" });
 
-    await using bq = new BabelQueue(redis(broker().url), {
+    const bq = new BabelQueue(redis(broker().url), {
       companion: true,
       deadLetter: true,
       onEvent() {},
@@ -202,7 +202,7 @@ httpTest("workerd starts and follows what a worker runs over TCP", async ({ url,
     await eventually(async () => {
       assert.equal((await ask("jobs", "status", id)).result, "é😀");
       assert.deepEqual(texts, ["new"]);
-    });
+    }).finally(() => bq.close());
     assert.equal((await ask("jobs", "status", cancelled)).state, "cancelled");
   } finally {
     await edge.stop();

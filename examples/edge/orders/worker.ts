@@ -1,0 +1,33 @@
+/**
+ * An ordinary worker that packs the orders. It reaches the same Redis over TCP.
+ * Run it alone with: bun examples/edge/orders/worker.ts redis://localhost:6379
+ *
+ * @module
+ */
+
+import process from "node:process";
+import { BabelQueue } from "@bq/core";
+import { Jobs } from "@bq/core/jobs";
+import { shutdownSignal } from "@bq/core/process";
+import { redis } from "@bq/redis";
+import { type Order, PACK, QUEUE } from "./order.ts";
+
+const bq = new BabelQueue(redis(process.argv[2] ?? "redis://localhost:6379"), {
+  queue: QUEUE,
+  companion: true,
+  deadLetter: true,
+  retry: { baseMs: 1_000 },
+});
+
+new Jobs(bq).handle<Order>(PACK, async ({ quantity }, ctx) => {
+  for (let packed = 1; packed <= quantity; packed++) {
+    ctx.signal.throwIfAborted();
+    await new Promise((resolve) => setTimeout(resolve, 300)); // packs one lamp
+    await ctx.progress({ percent: Math.round(100 * packed / quantity) });
+  }
+  return `${quantity} packed`;
+});
+
+const { stop, force } = shutdownSignal();
+await bq.run({ concurrency: 5, signal: stop, forceSignal: force });
+await bq.close();

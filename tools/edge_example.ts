@@ -1,0 +1,39 @@
+/**
+ * Starts `examples/edge/orders` on this machine: Redis, its HTTP gateway, workerd and a Bun worker.
+ *
+ * @module
+ */
+
+import { spawn } from "node:child_process";
+import { once } from "node:events";
+import process from "node:process";
+import { shutdownSignal } from "@bq/core/process";
+import { startRedis } from "../tests/fixtures/brokers/redis.ts";
+import { platformPath } from "../tests/fixtures/child.ts";
+import { startWorkerd, workerd } from "../tests/fixtures/workerd_program.ts";
+import { withBridge } from "../tests/transports/redis/http_bridge.ts";
+
+const EXAMPLE = "examples/edge/orders";
+
+const bun = platformPath("bun");
+if (bun === null || workerd === undefined) {
+  console.error("Cannot start the example: Bun or workerd is missing; run 'npm ci'");
+  process.exit(1);
+}
+
+const { stop } = shutdownSignal();
+const redis = await startRedis({ own: true });
+await withBridge(Number(new URL(redis.url).port), async ({ url, token }) => {
+  const edge = await startWorkerd(`${EXAMPLE}/edge.ts`, { REDIS_URL: url, REDIS_TOKEN: token });
+  try {
+    if (stop.aborted) return;
+    const worker = spawn(bun, [`${EXAMPLE}/worker.ts`, redis.url], { env: {}, stdio: "inherit" });
+    stop.addEventListener("abort", () => worker.kill("SIGTERM"));
+    console.log(`Open ${edge.url} and place an order. Ctrl-C stops the example.`);
+    await once(worker, "close");
+    if (!stop.aborted) process.exitCode = 1;
+  } finally {
+    await edge.stop();
+    process.stderr.write(edge.log());
+  }
+}).finally(() => redis.stop());

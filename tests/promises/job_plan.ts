@@ -6,6 +6,7 @@
 
 import { BabelQueue, type BabelQueueOptions } from "@bq/core";
 import { Jobs } from "@bq/core/jobs";
+import { redisHttpCompanion, type RedisHttpOptions } from "@bq/redis/http";
 import { companionAt } from "./companion_at.ts";
 import { URNS, type WorkerPlan } from "./plan.ts";
 import { transportOf } from "./transports.ts";
@@ -20,7 +21,10 @@ export const SINGLES = 20;
 /** The data of a job. One that `hangs` runs until it is cancelled. */
 export type Step = { n: number; hangs?: true };
 
-export type JobPlace = Pick<WorkerPlan, "trial" | "url" | "queue" | "storeUrl">;
+export type JobPlace = Pick<WorkerPlan, "trial" | "url" | "queue" | "storeUrl"> & {
+  /** If set, the client reaches the store through this HTTP gateway. */
+  readonly gateway?: RedisHttpOptions;
+};
 
 export interface JobClient {
   readonly bq: BabelQueue;
@@ -32,7 +36,9 @@ export async function jobClientOf(
   place: JobPlace,
   options: BabelQueueOptions = { onEvent() {} },
 ): Promise<JobClient> {
-  const { companion, close } = companionAt(place.storeUrl);
+  const { companion, close } = place.gateway
+    ? { companion: redisHttpCompanion(place.gateway), close: undefined }
+    : companionAt(place.storeUrl);
   const bq = new BabelQueue(await transportOf(place), {
     queue: place.queue,
     deadLetter: true,

@@ -13,6 +13,7 @@ import type { Jobs, JobStatus } from "@bq/core/jobs";
 import type { RunningBroker } from "../fixtures/brokers/mod.ts";
 import { childEnvironment } from "../fixtures/brokers/shell.ts";
 import { eventually, platformPath } from "../fixtures/harness.ts";
+import { withBridge } from "../transports/redis/http_bridge.ts";
 import {
   failsForGood,
   jobClientOf,
@@ -44,6 +45,7 @@ export async function playJobs(
   setUp: SetUpName,
   broker: RunningBroker,
   store: RunningBroker,
+  publishers: "TCP" | "HTTP" = "TCP",
 ): Promise<void> {
   const trial: Trial = { setUp, feature: COMPANION, event: "three kills", handlers: 10 };
   const [{ url }, queue] = [broker, `jobs-${crypto.randomUUID()}`];
@@ -54,22 +56,28 @@ export async function playJobs(
   const workers = new Workers(plan, ledger, WORKER);
   const { jobs, close } = await jobClientOf(place);
   const stateOf = (id: string) => jobs.status(id).then((one) => one?.state, () => undefined);
+  const publishing = (work: Publishing) =>
+    publishers === "HTTP" ? overHttp(place, store, work) : work(place, jobs);
   try {
     await SET_UP_BY_NAME[setUp].create?.(place);
     await Promise.all([workers.start(), workers.start()]);
     for (const round of ROUNDS) {
-      await publishAndDie(place, { round, afterMs: 2 * round });
-      await eventually(() => publishRound(jobs, round).then(() => true), { timeoutMs: 30_000 });
+      await publishing(async (place, jobs) => {
+        await publishAndDie(place, { round, afterMs: 2 * round });
+        await eventually(() => publishRound(jobs, round).then(() => true), { timeoutMs: 30_000 });
+      });
       const begun = () => ledger.of("begun").filter(({ n }) => partsOf(round).includes(n));
       await ledger.until("parts run", () => begun().length >= 10);
       await Promise.all([workers.kill(begun().at(-1)!.worker), round > 0 && store.restart()]);
     }
     const earliestMs = Date.now() + DEADLINE_MS;
-    await publishAndDie(place, { round: ABANDONED, afterMs: 0, deadlineMs: DEADLINE_MS });
+    await publishing((place) =>
+      publishAndDie(place, { round: ABANDONED, afterMs: 0, deadlineMs: DEADLINE_MS })
+    );
 
     const hanging = await jobs.publish(STEP, { n: HANGING, hangs: true });
     await ledger.until("a job hangs", async () => await stateOf(hanging) === "running");
-    assert.equal(await jobs.cancel(hanging), true);
+    await publishing(async (_, jobs) => assert.equal(await jobs.cancel(hanging), true));
     await ledger.until("its handler is aborted", () => ledger.of("turnedAway").length > 0);
 
     const rounds = [...ROUNDS, ABANDONED];
@@ -84,6 +92,17 @@ export async function playJobs(
     await workers.killAll();
     await close();
   }
+}
+
+type Publishing = (place: JobPlace, jobs: Jobs) => Promise<void>;
+
+/** Each step gets a new client, as at the edge, and a new bridge, which would not survive a restart of the store. */
+function overHttp(direct: JobPlace, store: RunningBroker, work: Publishing): Promise<void> {
+  return withBridge(store.port, async ({ url, token }) => {
+    const place = { ...direct, gateway: { url, credentials: { token } } };
+    const { jobs, close } = await jobClientOf(place);
+    await work(place, jobs).finally(close);
+  });
 }
 
 async function publishAndDie(place: JobPlace, how: object): Promise<void> {

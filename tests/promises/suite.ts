@@ -85,6 +85,12 @@ export async function ledgerTests(
       });
     }
   }
+  if (name === "redis" && !IS_SHORT_RUN) {
+    test("jobs get their final states when publishers reach the companion over HTTP", async () => {
+      const own = await startRedis({ own: true, persistent: true });
+      await playJobs(setUp, broker(), own, "HTTP").finally(() => own.stop());
+    }, { ignore, timeoutMs: TIMEOUT_MS, sanitize: false });
+  }
   // A busy machine can keep the window of one trial closed, but not of all.
   test("some of these trials had an open window", () => {
     assert.ok(ahead.some((count) => count > 0), `messages ahead of the handlers: ${ahead}`);

@@ -28,7 +28,8 @@ await withBridge(Number(new URL(redis.url).port), async ({ url, token }) => {
   try {
     if (stop.aborted) return;
     const worker = spawn(bun, [`${EXAMPLE}/worker.ts`, redis.url], { env: {}, stdio: "inherit" });
-    stop.addEventListener("abort", () => worker.kill("SIGTERM"));
+    // Ctrl-C also ends Redis and discards its data, so the worker has nothing to finish.
+    stop.addEventListener("abort", () => worker.kill("SIGKILL"));
     console.log(`Open ${edge.url} and place an order. Ctrl-C stops the example.`);
     await once(worker, "close");
     if (!stop.aborted) process.exitCode = 1;

@@ -2,7 +2,7 @@
  * Starts the example of orders as `deno task edge` does, and follows an order from workerd to Bun.
  *
  * @module
- * @level quick
+ * @level short
  */
 
 import assert from "node:assert/strict";

@@ -2,7 +2,7 @@
  * The store suite over HTTP, on a bridge to a real Redis.
  *
  * @module
- * @level quick
+ * @level short
  */
 
 import assert from "node:assert/strict";

@@ -2,7 +2,7 @@
  * Delays and jobs over HTTP: their requests, a gateway that fails, and workerd.
  *
  * @module
- * @level quick
+ * @level short
  */
 
 import assert from "node:assert/strict";

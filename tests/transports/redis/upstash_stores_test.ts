@@ -2,7 +2,7 @@
  * The stores of idempotency and rate limits on Upstash's client, with a new client for each pushed message.
  *
  * @module
- * @level quick
+ * @level short
  */
 
 import assert from "node:assert/strict";

@@ -39,8 +39,9 @@ export interface RedisHttpCompanionOptions extends RedisHttpOptions, CompanionOp
  * import { redisHttp, redisHttpCompanion } from "@bq/redis/http";
  *
  * const server = { url: "https://example.upstash.io", credentials: { token: "secret" } };
- * await using bq = new BabelQueue(redisHttp(server), { companion: redisHttpCompanion(server) });
+ * const bq = new BabelQueue(redisHttp(server), { companion: redisHttpCompanion(server) });
  * await bq.publish("urn:babel:orders:remind", { order_id: 1042 }, { delayMs: 86_400_000 });
+ * await bq.close();
  * ```
  */
 export function redisHttpCompanion(server: RedisHttpCompanionOptions): Companion {

@@ -81,8 +81,8 @@ export class Link implements CompanionLink {
   readonly jobListeners: Map<string, Set<() => void>>;
   /** Set by `Jobs`: the removals of spare timers, which must end before the store is closed. */
   jobSpares: { close(signal: AbortSignal): Promise<void> } | undefined;
-  /** As in the store. It does not hold for a client that runs messages. */
-  readonly skipsUpkeep: boolean;
+  /** As in the store. A client that runs messages does the upkeep all the same. */
+  readonly isAtEdge: boolean;
   readonly #lastRuns: LastRuns;
   readonly writer: TimerWriter;
   readonly #retries: Retries;
@@ -109,9 +109,9 @@ export class Link implements CompanionLink {
     this.#detach = detach;
     const names = this.names = new Names(host.transport);
     this.environment = new Environment(store, host, names.scope);
-    this.skipsUpkeep = store.skipsUpkeep === true;
+    this.isAtEdge = store.isAtEdge === true;
     const calls = this.calls = new StoreCalls(store, host, () => {
-      if (!this.skipsUpkeep || this.#workers.size > 0) this.environment.used();
+      if (!this.isAtEdge || this.#workers.size > 0) this.environment.used();
     });
     this.counts = new TimerCounts(calls, names, host.clock);
     this.releaser = new Releaser(calls, host, () => this.#served(), () => this.#workers.size > 0);

@@ -134,11 +134,11 @@ export interface CompanionStore {
   readonly place?: object | undefined;
   /**
    * True where clients live for one request, and each call counts against a quota. They leave the periodic checks and
-   * the removal of expired jobs to the workers.
+   * the removal of expired jobs to the workers, and report an unconfirmed job as `publish_uncertain`.
    *
    * @internal
    */
-  readonly skipsUpkeep?: boolean;
+  readonly isAtEdge?: boolean;
   /**
    * Stores timers with different ids. Each replaces the timer with the same id, on any queue.
    *

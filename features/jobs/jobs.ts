@@ -176,7 +176,7 @@ export class Jobs {
    * @param options Those of `bq.publish`, and the parts that the job waits for.
    * @returns The id of the job, which is `meta.id` of its message.
    * @throws {BabelQueueError} as `bq.publish`; `connection` when the companion is down;
-   *   `publish_uncertain` when it has not confirmed a job that may run;
+   *   `publish_uncertain` when a companion over HTTP has not confirmed a job that may run;
    *   `job_cancelled` for the id of a cancelled job whose message is still on its way;
    *   `invalid_option` for the id of a job with another URN.
    *

@@ -122,7 +122,7 @@ export class JobPublisher {
         });
         const written = await records.replace(id, found, { record, timers }).catch((error) => {
           // A record without a timer starts nothing.
-          throw isRepeatable ? publishErrorOf(error) : error;
+          throw isRepeatable ? publishErrorOf(error, records) : error;
         });
         if (written === undefined) continue;
         if (!isDirect) return;
@@ -172,7 +172,7 @@ export class JobPublisher {
       reportThrown(this.#client, ready.queue, error);
       throw error;
     };
-    const writeFailed = (error: Error): never => failed(publishErrorOf(error));
+    const writeFailed = (error: Error): never => failed(publishErrorOf(error, records));
     while (true) {
       const found = options.messageId === undefined ? {} : await records.read(id).catch(failed);
       const isNew = startsAnew(ready, found.record, restart);
@@ -325,9 +325,14 @@ function startsAnew(ready: Ready, record: JobRecord | undefined, restart: boolea
   );
 }
 
-/** When the answer to the write of a job's timer is lost, the job may run. */
-function publishErrorOf(error: Error): Error {
-  return isUncertain(error) ? new PublishUncertainError(error.message, { cause: error }) : error;
+/**
+ * When the answer to the write of a job's timer is lost, the job may run. Programs with other companions than that of
+ * the edge repeat such a publish on `connection`, so they get that code.
+ */
+function publishErrorOf(error: Error, { link }: Records): Error {
+  return link.isAtEdge && isUncertain(error)
+    ? new PublishUncertainError(error.message, { cause: error })
+    : error;
 }
 
 function urnOf({ body }: Ready): string | undefined {

@@ -137,7 +137,7 @@ export class Records {
     if (!await this.#swaps.ask(swap, { id: own.id, bytes, caller, evenIfFull })) return undefined;
     for (const timer of timers) releaser.stored(timer);
     for (const listener of jobListeners.get(own.id) ?? []) listener();
-    if (this.runsJobs || !this.link.skipsUpkeep) this.sweep();
+    if (this.runsJobs || !this.link.isAtEdge) this.sweep();
     return { record, version: own.version };
   }
 

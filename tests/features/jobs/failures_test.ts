@@ -154,6 +154,15 @@ test("a job that a plug-in ends is done, and a record that cannot be read stops 
     ]);
   }));
 
+test("a job that an ordinary companion has not confirmed fails with 'connection'", () =>
+  withJobs({}, async (fixture) => {
+    const lost = Object.assign(new Error("the answer is lost"), { code: "publish_uncertain" });
+    fixture.fault = (method) => method === "swap" ? Promise.reject(lost) : undefined;
+    for (const options of [{ messageId: "a" }, { after: [{ message: JOB, data: {} }] }]) {
+      await assert.rejects(fixture.jobs.publish(JOB, {}, options), { code: "connection" });
+    }
+  }));
+
 test("a publish that fails leaves no job that waits for ever", () =>
   withJobs({}, async (fixture) => {
     const { jobs, bq, records } = fixture;

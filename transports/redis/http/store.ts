@@ -26,7 +26,7 @@ const MAX_BACK_OFF_MS = 2_000;
 
 /** Its calls share no state, because on workerd they may belong to different requests. */
 export class HttpCompanionStore extends ScriptStore {
-  readonly skipsUpkeep = true;
+  readonly isAtEdge = true;
   readonly #options: RedisHttpOptions;
 
   constructor(options: RedisHttpOptions, keyPrefix: string) {

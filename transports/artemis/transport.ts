@@ -40,7 +40,7 @@ import { artemisPolicy } from "./policy.ts";
 import { BATCH_LIMITS, outcomeOf, Publisher } from "./publisher.ts";
 import { type Arrival, Uncounted } from "./receiving/receiver.ts";
 import { ArtemisSource, type SourceSetup } from "./subscription.ts";
-import { decodeProperties, encodeProperties } from "./timer_properties.ts";
+import { decodeProperties, encodeProperties } from "./wire/timer_properties.ts";
 import { toolSupport } from "./admin/tool_support.ts";
 import { Topics } from "./admin/topics.ts";
 import { withOptionsOfUrl } from "./connecting/url_keys.ts";

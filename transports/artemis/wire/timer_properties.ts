@@ -6,9 +6,9 @@
  */
 
 import { Buffer } from "node:buffer";
-import type { AmqpMessage, Codec } from "./client.ts";
-import { beyondHeaders } from "./message.ts";
-import { Received } from "./wire/decode.ts";
+import type { AmqpMessage, Codec } from "../client.ts";
+import { beyondHeaders } from "../message.ts";
+import { Received } from "./decode.ts";
 
 /** Returns the stored form; undefined for a message that its body and headers describe fully. */
 export function encodeProperties(received: Received): string | undefined {

@@ -32,8 +32,9 @@ process.on("uncaughtException", (error) => {
 });
 
 // Node tells the name of the link that started it, and a compiled program knows its own.
+// Bun and pnpm tell the file behind the link, which is `babelqueue.js` after an install from a git URL.
 const paths = [process.argv[1] ?? "", process.argv0];
-const hasLongName = paths.some((path) => basename(path, ".exe") === "babelqueue");
+const hasLongName = paths.some((path) => /^babelqueue(\.exe|\.js)?$/.test(basename(path)));
 
 const code = await run(process.argv.slice(2), {
   get stdin() {

@@ -12,26 +12,35 @@ import { widened } from "./widened_types.js";
 
 const ts = createRequire(import.meta.url)("typescript-5.6");
 
+const COMMAND = "cli/bin.ts";
+
 const compilerOptions = {
   target: ts.ScriptTarget.ES2022,
   module: ts.ModuleKind.ESNext,
   verbatimModuleSyntax: true,
 };
 
-/** Writes `dist/` in the working directory, and points its `package.json` there. */
+/** Writes `dist/` in the working directory, and points its `package.json` and its program there. */
 export function compileInPlace() {
   const manifest = JSON.parse(readFileSync("package.json", "utf8"));
   // Without `scripts`, npm does not run `prepare` again when it packs the clone.
   for (const field of ["scripts", "workspaces", "devDependencies"]) delete manifest[field];
-  /** @type {Set<string>} */
-  const sources = new Set();
+  const sources = new Set([COMMAND]);
   for (const [name, source] of Object.entries(manifest.exports)) {
     sources.add(posix.normalize(source));
     manifest.exports[name] = { types: output(source, ".d.ts"), default: output(source, ".js") };
   }
   // The loop also visits what it adds.
   for (const source of sources) for (const imported of compile(source)) sources.add(imported);
-  const complete = { ...manifest, sideEffects: false, files: ["dist", "CHANGELOG.md"] };
+
+  // npm links the path that it read before `prepare`, so the launcher must stay where it is.
+  const launcher = manifest.bin.babelqueue;
+  const command = output(COMMAND, ".js");
+  const specifier = posix.relative(posix.dirname(launcher), command);
+  writeFileSync(launcher, `#!/usr/bin/env node\nimport "${specifier}";\n`);
+
+  const files = ["dist", posix.normalize(launcher), "CHANGELOG.md"];
+  const complete = { ...manifest, sideEffects: [launcher, command], files };
   writeFileSync("package.json", JSON.stringify(complete, null, 2) + "\n");
 }
 

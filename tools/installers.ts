@@ -1,6 +1,7 @@
 /**
  * Runs the commands of `docs/getting-started/install.md` with the newest npm, pnpm, Bun and Deno, each in an empty
- * project, and handles a message there. It is a step of the long run.
+ * project, and handles a message there. After an install from a git URL it also tries the command.
+ * It is a step of the long run.
  *
  * @module
  */
@@ -8,6 +9,7 @@
 import { dirname } from "node:path";
 import { startRedis } from "../tests/fixtures/brokers/mod.ts";
 import { platformPath } from "../tests/fixtures/harness.ts";
+import { checkGitCommand } from "./install/git_command.ts";
 import { repositoryOfTree } from "./install/git_url.ts";
 import { HANDLED } from "./install/programs.ts";
 import { Project, type Setup } from "./install/project.ts";
@@ -58,15 +60,20 @@ async function checkNpm(): Promise<void> {
   await project.expect("node24", ["main.ts"], HANDLED);
   project.write(".npmrc", /Put `(.*?)` into your project's `\.npmrc`/.exec(page)![1]!);
   await project.expectOf("npm", ["ci"], []);
+  await checkGitCommand(project);
   await project.expect("node24", ["main.ts"], HANDLED);
 }
 
 async function checkPnpm(): Promise<void> {
-  await (await follow("pnpm")).expect("node24", ["main.ts"], HANDLED);
+  const project = await follow("pnpm");
+  await checkGitCommand(project);
+  await project.expect("node24", ["main.ts"], HANDLED);
 }
 
 async function checkBun(): Promise<void> {
-  await (await follow("bun")).expectOf("bun", ["main.ts"], HANDLED);
+  const project = await follow("bun");
+  await checkGitCommand(project);
+  await project.expectOf("bun", ["main.ts"], HANDLED);
 }
 
 async function checkDeno(): Promise<void> {

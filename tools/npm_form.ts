@@ -42,11 +42,12 @@ export async function npmForm({ config, folder }: Package, scratch: string): Pro
   const path = `${inside}/package/package.json`;
   const packed = JSON.parse(await Deno.readTextFile(path));
   const npm: NpmFields = JSON.parse(await Deno.readTextFile(`${cwd}package.json`));
-  const { description, engines, dependencies = {} } = npm;
-  // The peers of the root are for an install from a git URL, where it holds the brokers too.
-  const { peerDependencies, peerDependenciesMeta }: Partial<NpmFields> = folder === "" ? {} : npm;
+  const { description, engines } = npm;
+  // From a git URL the root also holds the brokers and the command. Its dependencies, peers and program are theirs.
+  const own: NpmFields = folder === "" ? {} : npm;
+  const { dependencies = {}, peerDependencies, peerDependenciesMeta } = own;
   const fields = { description, engines, sideEffects: false, dependencies, peerDependencies };
-  const programs = await programsOf(npm, `${inside}/package`);
+  const programs = await programsOf(own, `${inside}/package`);
   const complete = { ...packed, ...fields, peerDependenciesMeta, ...programs };
   await Deno.writeTextFile(path, JSON.stringify(complete, null, 2) + "\n");
   await Deno.copyFile(`${root}LICENSE`, `${inside}/package/LICENSE`);

@@ -13,6 +13,7 @@ interface Manifest {
   readonly name: string;
   readonly version: string;
   readonly exports: Readonly<Record<string, string>>;
+  readonly bin?: Readonly<Record<string, string>>;
   readonly workspace?: readonly string[];
   readonly workspaces?: readonly string[];
   readonly imports?: Readonly<Record<string, string>>;
@@ -53,6 +54,7 @@ const packageJson: Manifest = JSON.parse(read("package.json"));
 const members = (denoJson.workspace ?? []).map((path) => path.replace(/^\.\/|\/$/g, ""));
 const DEVELOPMENT = "tools/development";
 const development: Manifest = JSON.parse(read(`${DEVELOPMENT}/package.json`));
+const cli: Manifest = JSON.parse(read("cli/package.json"));
 const brokerFolders = members.filter((path) => path.startsWith("transports/"));
 const brokers = brokerFolders.map((path): Manifest => JSON.parse(read(`${path}/package.json`)));
 
@@ -61,13 +63,17 @@ const BEFORE_ONE: Readonly<Record<string, string>> = {
   "npm:@platformatic/wasm-utils@0": ">=0.2.1 <1",
 };
 
-/** The entry points of the brokers' packages, as subpaths of the root. */
+/** The entry points of the other packages, as subpaths of the root. The command's program is the root's `bin`. */
 const subpaths = Object.fromEntries(
-  brokers.flatMap(({ name, exports }, index) =>
-    Object.entries(typeof exports === "string" ? { ".": exports } : exports).map((
-      [entry, file],
-    ) => [name.replace("@bq", ".") + entry.slice(1), `./${brokerFolders[index]}${file.slice(1)}`])
-  ),
+  members.flatMap((folder) => {
+    const { name, exports }: Manifest = JSON.parse(read(`${folder}/package.json`));
+    return Object.entries(typeof exports === "string" ? { ".": exports } : exports)
+      .filter(([entry]) => entry !== "./bin")
+      .map(([entry, file]) => [
+        name.replace("@bq", ".") + entry.slice(1),
+        `./${folder}${file.slice(1)}`,
+      ]);
+  }),
 );
 
 /** Packages of other people: everything but this repository's own names. */
@@ -134,21 +140,26 @@ test("the root has the client of every broker as an optional peer, in the broker
 
 test("from a registry, the command fetches its clients of SQL in the ranges of its peers", () => {
   const fetched = read("cli/companions.ts").matchAll(/"npm:(\w+)@([^"/]+)/g);
-  const { peerDependencies = {} }: Manifest = JSON.parse(read("cli/package.json"));
+  const { peerDependencies = {} } = cli;
   assert.deepEqual(
     Object.fromEntries([...fetched].map(([, name, range]) => [name, range])),
     Object.fromEntries(foreign(peerDependencies)),
   );
 });
 
-test("an install from a git URL downloads only the compiler", () => {
+test("an install from a git URL needs only the compiler to build", () => {
   assert.deepEqual(Object.keys(packageJson.devDependencies ?? {}), ["typescript-5.6"]);
   assert.equal(packageJson.optionalDependencies, undefined);
 });
 
-// Contract: C319.
-test("the core depends on nothing at run time", () => {
-  assert.deepEqual(foreign(packageJson.dependencies ?? {}), []);
+// Contract: C319. `deno task pack` checks that the packed core has none of them.
+test("the root has the command's dependencies, and none of its own", () => {
+  assert.deepEqual(packageJson.dependencies, cli.dependencies);
+});
+
+test("the root's only program is babelqueue, because bq would hide Google's in npm scripts", () => {
+  assert.deepEqual(Object.keys(packageJson.bin ?? {}), ["babelqueue"]);
+  assert.match(read(packageJson.bin!["babelqueue"]!), /^#!\/usr\/bin\/env bun\n/);
 });
 
 test("the changelog begins with the package's version, or with what is not released yet", () => {

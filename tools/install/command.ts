@@ -93,12 +93,14 @@ function closedPort(): number {
 /** Adds the command's tarball to a project whose core came from a git URL, with the brokers in it. */
 export async function checkCommandBesideGitUrl(
   project: Project,
+  installer: "npm" | "bun",
   tarballs: readonly string[],
 ): Promise<void> {
-  await project.add("npm", tarballs.filter((path) => /bq-cli-\d/.test(path)));
+  await project.add(installer, tarballs.filter((path) => /bq-cli-\d/.test(path)));
   const stats = ["stats", "beside-git", "--url", project.setup.redisUrl];
+  const platform = installer === "npm" ? "node22" : "bun";
   for (const bin of [BIN, LONG_BIN]) {
-    await project.expect("node22", [bin, ...stats], ["beside-git.dlq"]);
+    await project.expect(platform, [bin, ...stats], ["beside-git.dlq"]);
   }
 }
 

@@ -1,5 +1,5 @@
 /**
- * Checks an install from a git URL, by npm and by Bun: its size, the errors of missing clients, and a message.
+ * Checks an install from a git URL, by npm and by Bun: its size, the errors of missing clients, a message, and the command.
  *
  * @module
  */
@@ -7,6 +7,7 @@
 import { must } from "../npm_form.ts";
 import { root, run } from "../shell.ts";
 import { checkCommandBesideGitUrl } from "./command.ts";
+import { checkGitCommand, checkLibraryAlone } from "./git_command.ts";
 import { CLIENTS, HANDLED } from "./programs.ts";
 import { Project, type Setup } from "./project.ts";
 
@@ -30,8 +31,10 @@ export async function checkGitUrl(
     await project.expect(platform, ["clients.js"], errors);
     await project.add(installer, [wanted("ioredis")!]);
     await project.expect(platform, ["main.ts"], HANDLED);
-    if (installer === "npm") await checkCommandBesideGitUrl(project, await tarballs);
-    else {
+    await checkLibraryAlone(project, platform);
+    await checkGitCommand(project);
+    await checkCommandBesideGitUrl(project, installer, await tarballs);
+    if (installer === "bun") {
       await checkCompiled(project, errors);
       await checkBunTypes(project);
     }

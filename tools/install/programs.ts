@@ -40,11 +40,11 @@ for (const transport of transports) {
 `;
 }
 
-/** Imports every entry point of every package, save the one that runs `bq`. A git URL brings no `@bq/cli`. */
+/** Imports every entry point of every package, save the one that runs `bq`. */
 export function entriesProgram(prefix: string): string {
   return packages().flatMap(({ config: { name }, folder, entries }) =>
     entries.map(([entry]) => (folder === "" ? name : name.replace("@bq/", prefix)) + entry.slice(1))
-  ).filter((specifier) => !/^@bq\/(cli\/bin|core\/cli)/.test(specifier)).map((specifier, index) =>
+  ).filter((specifier) => !specifier.endsWith("/cli/bin")).map((specifier, index) =>
     `export * as entry${index} from "${specifier}";\n`
   ).join("");
 }

@@ -10,6 +10,8 @@ import { must } from "../npm_form.ts";
 import { type Finished, root, run } from "../shell.ts";
 import { clientsProgram, entriesProgram, messageProgram } from "./programs.ts";
 
+const TIMEOUT_MS = 300_000;
+
 /** What all projects share. */
 export interface Setup {
   /** The folder in which they are made. */
@@ -23,7 +25,7 @@ export interface Setup {
 export class Project {
   readonly setup: Setup;
   readonly folder: string;
-  readonly #name: string;
+  readonly name: string;
   readonly #environment: Readonly<Record<string, string>>;
 
   /**
@@ -36,10 +38,11 @@ export class Project {
     prefix: string,
     environment: Readonly<Record<string, string>> = {},
   ) {
-    this.#environment = environment;
+    const PATH = `${dirname(programOf("node22"))}:${Deno.env.get("PATH")}`;
+    this.#environment = { PATH, AWS_EC2_METADATA_DISABLED: "true", ...environment };
     this.setup = setup;
     this.folder = `${setup.scratch}/${name}`;
-    this.#name = name;
+    this.name = name;
     Deno.mkdirSync(this.folder);
     this.write("package.json", `{ "type": "module", "private": true }\n`);
     this.write("message.ts", messageProgram(prefix, setup.redisUrl));
@@ -64,14 +67,24 @@ export class Project {
 
   /** Records a problem. */
   say(problem: string): void {
-    this.setup.problems.push(`${this.#name}: ${problem}`);
+    this.setup.problems.push(`${this.name}: ${problem}`);
   }
 
   /** Runs a program in the project. `node` is Node 22 there, for npm too. */
   run(program: string, args: readonly string[]): Promise<Finished> {
-    const PATH = `${dirname(programOf("node22"))}:${Deno.env.get("PATH")}`;
-    const env = { PATH, AWS_EC2_METADATA_DISABLED: "true", ...this.#environment };
-    return run(program, args, { cwd: this.folder, env, timeoutMs: 300_000 });
+    return run(program, args, { cwd: this.folder, env: this.#environment, timeoutMs: TIMEOUT_MS });
+  }
+
+  /** Starts a program that runs until the caller ends it. */
+  start(program: string, args: readonly string[]): Deno.ChildProcess {
+    return new Deno.Command(program, {
+      args: [...args],
+      cwd: this.folder,
+      env: this.#environment,
+      stdin: "null",
+      stdout: "piped",
+      signal: AbortSignal.timeout(TIMEOUT_MS),
+    }).spawn();
   }
 
   /** Installs packages, or ends the check. */
@@ -89,7 +102,7 @@ export class Project {
     // A new release can need a version of another package that the cached list of versions does not have yet.
     let installed = await install(true);
     if (installed.code !== 0) installed = await install(false);
-    must(`install into '${this.#name}'`, installed);
+    must(`install into '${this.name}'`, installed);
   }
 
   /** Runs a platform, which must end well and print every text. Returns what it printed. */
@@ -113,7 +126,7 @@ export class Project {
     const missing = texts.filter((text) => !output.includes(text));
     if (code !== 0 || missing.length > 0) {
       this.say(`${what}: exit code ${code}, missing ${JSON.stringify(missing)}\n${output}`);
-    } else console.log(`ok  ${this.#name}: ${what} (${seconds.toFixed(1)} s)`);
+    } else console.log(`ok  ${this.name}: ${what} (${seconds.toFixed(1)} s)`);
     return output;
   }
 

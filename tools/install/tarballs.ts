@@ -16,6 +16,7 @@ export async function installTarballs(setup: Setup, tarballs: readonly string[])
 
 /** Uses the project of npm, and one that Bun installs. */
 export async function checkTarballs(project: Project, tarballs: readonly string[]): Promise<void> {
+  checkBareCore(project);
   await project.expect("node22", ["main.ts"], HANDLED);
   await project.expect("node24", ["main.ts"], HANDLED);
   const permissions = ["--allow-net", "--allow-env"];
@@ -29,4 +30,15 @@ export async function checkTarballs(project: Project, tarballs: readonly string[
   await bun.add("bun", tarballs);
   await bun.expect("bun", ["main.ts"], HANDLED);
   await bun.expect("bun", ["clients.js"], CLIENTS.map((client) => `${client}: speaks`));
+}
+
+/** The root's manifest also serves the brokers and the command. None of that may reach the packed core. */
+function checkBareCore(project: Project): void {
+  const path = `${project.folder}/node_modules/@bq/core/package.json`;
+  const manifest = JSON.parse(Deno.readTextFileSync(path));
+  // Contract: C319.
+  for (const field of ["dependencies", "optionalDependencies", "peerDependencies", "bin"]) {
+    const names = Object.keys(manifest[field] ?? {});
+    if (names.length > 0) project.say(`the packed core has ${field}: ${names.join(", ")}`);
+  }
 }

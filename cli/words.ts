@@ -4,7 +4,7 @@
  * @module
  */
 
-import type { FoundWorker, Plan } from "@bq/core/operations";
+import type { FoundWorker, Plan, QueueStatus } from "@bq/core/operations";
 
 /** `4,000`; a dash for what the broker does not tell. */
 export function number(value: number | null | undefined): string {
@@ -61,6 +61,12 @@ export function workerState({ state, paused, stalled }: FoundWorker): string {
   const name = stalled && state === "working" ? "stalled" : state;
   const text = why === undefined || why === "manual" ? name : `${name} (${why})`;
   return text.replace(/[A-Z]/g, (letter) => ` ${letter.toLowerCase()}`);
+}
+
+/** The reason of a status, with the end of a pause after a 429. */
+export function statusReason({ reason, pausedUntilMs }: QueueStatus): string {
+  if (pausedUntilMs === undefined) return reason;
+  return `${reason} The pause ends at ${utc(pausedUntilMs)} (${due(pausedUntilMs)}).`;
 }
 
 /** A text as one word of a POSIX shell. */

@@ -98,6 +98,7 @@ export function addLook(program: CommandUnknownOpts, session: Session): void {
   const { out, io: { signal } } = session;
 
   program.command("stats")
+    .alias("status")
     .description("show the status of queues, and count their messages, timers and dead letters")
     .argument(
       "[queues...]",
@@ -239,6 +240,7 @@ async function countQueues(
     for (const { queue, status, further } of out.json ? [] : all) {
       for (const one of status.cure ? [status, ...further] : []) {
         out.line(`${queue}: `, ...statusParts(one));
+        if (one.cure) out.line({ text: "  cure   ", style: "cyan" }, one.cure);
       }
     }
     if (named.length > 0 && !out.json) all.forEach((row) => printUrns(out, row));

@@ -20,7 +20,7 @@ import { examples } from "../arguments.ts";
 import type { Column, Output, Part } from "../output.ts";
 import { isProblem } from "../problems.ts";
 import type { Session } from "../session.ts";
-import { age, number, workerState } from "../words.ts";
+import { age, number, statusReason, workerState } from "../words.ts";
 import { chartLines } from "../work_chart.ts";
 
 const WORKERS: readonly Column<FoundWorker & { readonly isSilent?: boolean }>[] = [
@@ -105,8 +105,11 @@ async function statusesOf(
 
 /** The label of a status, and its reason. */
 export function statusParts(status: QueueStatus): [Part, Part] {
-  const { label, reason } = status;
-  return [isProblem(status) ? { text: label, style: "yellow" } : label, `. ${reason}`];
+  const { label } = status;
+  return [
+    isProblem(status) ? { text: label, style: "yellow" } : label,
+    `. ${statusReason(status)}`,
+  ];
 }
 
 /** `paused for 3m: deploy`. */

@@ -170,6 +170,7 @@ export class Presence {
     const { options: { flow: { concurrency, rateLimits } }, counts: { handled, failed } } = worker;
     const { hasStallLimit } = worker.client;
     if (rateLimits.length > 0 && worker.isLimited()) member.limitedAtMs = clock.elapsed();
+    const leftMs = paused === "retryAfter" && worker.pauseLeftMs?.();
     const group = transport.forCompanion?.copyFor?.(queue);
     const all = [...worker.deliveries()].filter(({ isAtWork }) => isAtWork);
     const oldest = all.sort((a, b) => a.startedAtMs - b.startedAtMs).slice(0, MAX_RUNNING);
@@ -192,6 +193,7 @@ export class Presence {
       ...(group !== undefined && { group }),
       state,
       ...(paused && { paused }),
+      ...(leftMs && { pausedUntilMs: Math.round(clock.now() + leftMs) }),
       ...(stalled && { stalled }),
       concurrency,
       runningCount: all.length,

@@ -133,6 +133,8 @@ export interface WorkerQueue extends Pick<QueueHealth, "queue" | "state" | "paus
   readonly fullName: string;
   /** The group or subscription, with its topic, where the broker has one. */
   readonly group?: string;
+  /** The end of its pause after a 429, in Unix milliseconds; absent in the row of an older worker. */
+  readonly pausedUntilMs?: number;
   /** The number of handler slots. */
   readonly concurrency: number;
   /** The number of messages whose handler runs. */

@@ -28,6 +28,8 @@ export interface QueueStatus {
   readonly condition?: "failing" | "scheduleLate";
   /** True for the pause of an operator or of the program itself, for a `rateLimit`, and for their backlog. None is an outage. */
   readonly planned?: true;
+  /** For a pause after a 429: when the first of the paused workers goes on, in Unix milliseconds. */
+  readonly pausedUntilMs?: number;
   /** The state in words, such as `workers stalled`. */
   readonly label: string;
   /** The reason, in plain sentences. */

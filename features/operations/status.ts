@@ -206,7 +206,13 @@ function paused({ work, nowMs }: Facts): QueueStatus | undefined {
   const status = statusOf("paused", reason, "Read the logs of the workers.");
   return work!.workers.every((one) => one.paused === "manual")
     ? { ...status, planned: true }
-    : status;
+    : { ...status, ...pauseEnd(work!.workers) };
+}
+
+/** Each worker meets its own 429, so work goes on when the first of their pauses ends. */
+function pauseEnd(some: readonly FoundWorker[]): Pick<QueueStatus, "pausedUntilMs"> {
+  const ends = some.flatMap(({ pausedUntilMs }) => pausedUntilMs ?? []);
+  return ends.length > 0 ? { pausedUntilMs: Math.min(...ends) } : {};
 }
 
 function pauseReason({ queue, by, sinceMs, reason }: Pause, nowMs: number): string {
@@ -253,7 +259,7 @@ function stalled({ work, nowMs }: Facts): QueueStatus | undefined {
     OBSTACLES[reason]
   }.`;
   return unplanned.length > 0
-    ? statusOf("stalled", text, STALL_CURE)
+    ? { ...statusOf("stalled", text, STALL_CURE), ...(reason === "retryAfter" && pauseEnd(named)) }
     : { ...statusOf("stalled", text, LIMIT_CURE), planned: true };
 }
 

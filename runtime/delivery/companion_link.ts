@@ -60,6 +60,8 @@ export interface CompanionWorker {
   isolates(): boolean;
   /** Returns true while a rate limit keeps the next message from starting. */
   isLimited(): boolean;
+  /** Returns the time that is left of a pause after a 429, in milliseconds. Ask only during one. */
+  pauseLeftMs?(): number;
   /** Sets or ends the pause of an operator. */
   hold(isHeld: boolean): void;
 }

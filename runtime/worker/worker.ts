@@ -168,6 +168,7 @@ export class Worker implements DeliveryManagerOwner {
       keyOf: (delivery) => this.#manager.keyOf(delivery),
       isolates: () => this.#manager.isolation.isNarrow,
       isLimited: () => this.#manager.load().obstacle === "rateLimit",
+      pauseLeftMs: () => this.#gate.waitMs,
       hold: (isHeld) => this.#gate.hold(isHeld),
     };
     // Without a link the subscription fails, and reports the cause.

@@ -6,7 +6,7 @@
  */
 
 import { inspector } from "@bq/cli/inspector";
-import { BabelQueue, memory } from "@bq/core";
+import { BabelQueue, memory, RateLimitError } from "@bq/core";
 import { companionAdmin, memoryCompanion } from "@bq/core/companion";
 import { statuses, workers } from "@bq/core/operations";
 import { systemClock } from "@bq/core/transport";
@@ -207,4 +207,33 @@ crewTest("no page shows a planned pause or its backlog as an outage", async (cre
     first: ['ready">paused', 'ready">falling behind'],
     workers: ['ready">paused', 'ready">paused'],
   });
+});
+
+crewTest("stats, also named status, prints the cure below a problem", async (crew) => {
+  await crew.client().publish(ORDER, {});
+  for (const command of ["stats", "status"]) {
+    assert.match(
+      ended(await crew.bq(command)).stdout,
+      /orders: no worker\..*\n +cure +Start a worker/,
+    );
+    assert.equal(valuesIn(ended(await crew.bq(`${command} --json`))).length, 1);
+  }
+});
+
+crewTest("a pause after a 429 shows when it ends", async (crew) => {
+  const worker = crew.client("web-1").handle(ORDER, () => {
+    throw new RateLimitError(600_000);
+  });
+  await worker.publish(ORDER, {});
+  const startMs = Date.now();
+  void worker.run();
+  await eventually(async () => await stateOf(worker) === "paused");
+  const { status } = valuesIn(ended(await crew.bq("stats --json")))[0];
+  const pausedAtMs = status.pausedUntilMs - 600_000;
+  // The wall clock counts whole milliseconds.
+  assert.ok(pausedAtMs >= startMs - 1 && pausedAtMs <= Date.now());
+  assert.equal(status.reason, "Every worker has paused, because a handler has asked for a pause.");
+  const end = /The pause ends at \S+Z \(in \d+m\)/;
+  assert.match(ended(await crew.bq("stats")).stdout, end);
+  assert.match(await pageOf(worker, "/"), end);
 });

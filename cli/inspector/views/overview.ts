@@ -7,6 +7,7 @@
 import type { QueueStats, QueueStatus, QueueWithStatus } from "@bq/core/operations";
 import { html } from "hono/html";
 import { isProblem } from "../../problems.ts";
+import { statusReason } from "../../words.ts";
 import type { Depth, Site } from "../site.ts";
 import { count, counted, duration, errorText, type Html, shown } from "./format.ts";
 import { emptyState, layout, warningList } from "./layout.ts";
@@ -162,12 +163,13 @@ export function pause(): Html {
 }
 
 /** A status with its reason. */
-export function statusLine({ state, label, reason, cure, planned }: QueueStatus): Html {
+export function statusLine(status: QueueStatus): Html {
+  const { state, label, cure, planned } = status;
   const tone = planned ? "ready" : cure ? "warn" : state === "working" && "inFlight";
   return html`
     <p
       class="status"><span class="chip ${tone}">${label}</span> <span class="quiet">${shown(
-        reason,
+        statusReason(status),
         500,
       )}</span></p>
   `;

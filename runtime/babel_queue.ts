@@ -492,7 +492,13 @@ export class BabelQueue implements AsyncDisposable {
 
   #addHandler(...route: Parameters<Router["add"]>): void {
     if (this.#closing) throw closedError("add a handler", "the client is closed");
-    this.#router.add(...route);
+    const { urn, retry: { baseMs = 0, maxMs: ownMaxMs } = {} } = this.#router.add(...route);
+    const { maxMs } = this.#options.retry;
+    if (ownMaxMs === undefined && maxMs > 0 && baseMs > maxMs) {
+      const message = `the retry.baseMs of '${urn}', ${baseMs}, is cut to the client's ` +
+        `retry.maxMs of ${maxMs}; give the handler its own, or 'maxMs: 0' for no cap`;
+      this.#hub.emit({ level: "warn", type: "warning", code: "delayCut", message });
+    }
     if ((route[2].queue ?? queueOf(route[0])) !== undefined) this.#pool.warnOfUnread();
   }
 

@@ -192,7 +192,7 @@ export class Router {
     given: HandleBatchOptions,
     takesBatches: boolean,
     around?: Middleware,
-  ): void {
+  ): HandlerRoute {
     const definition = typeof message === "string" ? undefined : message;
     const urn = typeof message === "string" ? message : message?.urn;
     if (typeof urn !== "string" || isBlank(urn)) {
@@ -245,6 +245,7 @@ export class Router {
       batch,
     });
     this.#routes.set(urn, routes);
+    return routes.at(-1)!;
   }
 
   /** The handler for `urn` on `queue`. */

@@ -261,3 +261,27 @@ test("handle() refuses a wrong `retry`, and names the field", () => {
   assert.throws(() => bq.handle(URN, nothing, { retry: { baseMs: -1 } }), /'retry\.baseMs'/);
   assert.throws(() => bq.handle(URN, nothing, { retry: 5 as never }), /'retry'.*an object/);
 });
+
+test("handle() warns only where a handler's own baseMs exceeds the maxMs that it inherits", async () => {
+  const capped = { maxMs: 30_000 };
+  const rows = [
+    { client: capped, retry: { baseMs: 30_001 }, count: 1 },
+    { client: capped, retry: { baseMs: 30_000, multiplier: 3 }, count: 0 },
+    { client: capped, retry: { baseMs: 60_000, maxMs: 0 }, count: 0 },
+    { client: capped, retry: { baseMs: 60_000, maxMs: 10_000 }, count: 0 },
+    { client: { ...capped, baseMs: 60_000 }, retry: { multiplier: 2 }, count: 0 },
+    { client: {}, retry: { baseMs: 60_000 }, count: 0 },
+  ];
+  for (const { client, retry, count } of rows) {
+    const warnings: string[] = [];
+    const bq = new BabelQueue(memory(), {
+      retry: client,
+      onEvent(event) {
+        if (event.type === "warning") warnings.push(`${event.code}: ${event.message}`);
+      },
+    });
+    await bq.handle("urn:babel:webhooks:deliver", () => {}, { retry }).close();
+    assert.equal(warnings.length, count, JSON.stringify({ client, retry }));
+    for (const text of warnings) assert.match(text, /^delayCut: .*webhooks:deliver.*maxMs: 0/);
+  }
+});

@@ -55,6 +55,47 @@ await Promise.all(pools.map((pool) => pool.end()));
 console.log(JSON.stringify({ most, done }));
 `;
 
+/**
+ * The first sweep never gets from a publish to its update, as after a kill. The scheduled ones then meet
+ * that row again, a broken rule, and a rule that its customer changes in the middle of a sweep.
+ */
+const SWEEPS = `
+import * as core from "@bq/core";
+import * as feature from "@bq/core/jobs";
+import { setTimeout as sleep } from "node:timers/promises";
+const bq = new core.BabelQueue(core.memory(), { queue: "reports", companion: true, deadLetter: true });
+const runs = [];
+const jobs = new feature.Jobs(bq).handle("urn:babel:reports:send", ({ customer }) => void runs.push(customer));
+await db.query(MIGRATION);
+for (const name of ["cut off", "broken", "changed", "removed"]) await setRule(name, "2998-01-01T00:00:00", "UTC");
+await db.query("UPDATE report_rules SET due_at = to_timestamp(id)");
+await db.query("UPDATE report_rules SET cron = 'nonsense' WHERE customer = 'broken'");
+await db.query("DELETE FROM report_rules WHERE customer = 'removed'");
+await new Promise((cutOff) => sweep({
+  publish: (...given) => jobs.publish(...given).then(() => new Promise(() => cutOff())),
+}));
+await bq.consume({ waitMs: 0 });
+bq.use({
+  name: "change",
+  async publish({ data }, next) {
+    if (data.customer === "changed") await setRule("changed", "2999-01-01T00:00:00", "UTC");
+    return await next();
+  },
+});
+let failures = 0;
+console.error = () => failures++;
+await startSweep(bq, jobs, 100);
+const running = bq.run({ queues: { sweeps: 1 } });
+while (failures < 2) await sleep(10);
+await bq.stop();
+await running;
+await bq.consume({ waitMs: 0 });
+const { rows } = await db.query("SELECT due_at FROM report_rules ORDER BY id");
+console.log(JSON.stringify({ runs: runs.sort(), dueIn: rows.map((row) => row.due_at.getUTCFullYear()) }));
+await bq.close();
+await db.end();
+`;
+
 const ignore = await absentSql("postgres");
 
 test(
@@ -69,10 +110,17 @@ test(
   { ignore },
 );
 
+test(
+  "the recipe with a sweep runs each due time once, and keeps a customer's change",
+  () =>
+    assertPrints(2, SWEEPS, { runs: ["broken", "changed", "cut off"], dueIn: [2998, 1970, 2999] }),
+  { ignore },
+);
+
 async function assertPrints(index: number, use: string, expected: object): Promise<void> {
   const page = readFileSync(`${root}docs/guides/recipes.md`, "utf8");
   const samples = [...page.matchAll(/^```ts ignore\n([^]*?)^```/gm)];
-  assert.equal(samples.length, 2);
+  assert.equal(samples.length, 3);
   const database = await startSql("postgres", { own: true });
   mkdirSync(`${root}.out`, { recursive: true });
   const folder = mkdtempSync(`${root}.out/recipe-`);

@@ -7,6 +7,35 @@
 import type { FoundJob } from "@bq/core/operations";
 import { counted, number } from "./words.ts";
 
+/** The states by which jobs are listed. */
+export const JOB_STATES: readonly FoundJob["state"][] = [
+  "waiting",
+  "running",
+  "retrying",
+  "done",
+  "failed",
+  "cancelled",
+];
+
+/** A search that has reached the limit of a request. */
+export const SEARCH_CUT = "Incomplete: there are more records than one request reads.";
+
+/** A search that cannot name the exact place to go on. */
+export const SEARCH_SKIPS =
+  "Other queues have too many records of one millisecond. The search skips the rest of it, and may miss a job there.";
+
+/** A list that has not read all older records. */
+export const STUCK_JOBS = "A job that has hung for over five minutes may be missing.";
+
+/** Why a list of failures is short. */
+export const FAILURES_EXPIRE =
+  "The record of a failed job expires, by default after an hour. Older failures are in the dead letters";
+
+/** A search without a match. `isWhole` is false for one of several answers. */
+export function noneFound(state: FoundJob["state"], isWhole: boolean): string {
+  return `No ${state} job was found${isWhole ? "" : " in this part of the records"}.`;
+}
+
 /** An empty list. */
 export const NO_JOBS = "No job runs, and none waits for its parts.";
 

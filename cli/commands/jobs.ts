@@ -5,26 +5,48 @@
  */
 
 import type { BabelQueue } from "@bq/core";
-import { cancelJob, findJob, type JobDetails, listJobs, locationOf } from "@bq/core/operations";
-import type { CommandUnknownOpts } from "@commander-js/extra-typings";
+import {
+  cancelJob,
+  findJob,
+  type JobDetails,
+  listJobs,
+  locationOf,
+  searchJobs,
+} from "@bq/core/operations";
+import { type CommandUnknownOpts, Option } from "@commander-js/extra-typings";
 import { examples } from "../arguments.ts";
 import { confirm } from "../consent.ts";
 import { EXIT, UsageError } from "../exit.ts";
 import {
   cancelEffect,
+  FAILURES_EXPIRE,
   filterOf,
   isUnfinished,
+  JOB_STATES,
   jobProgress,
   NO_JOBS,
   NO_RECORD,
+  noneFound,
   partCounts,
+  SEARCH_CUT,
+  SEARCH_SKIPS,
   SOME_JOBS,
+  STUCK_JOBS,
 } from "../job_words.ts";
 import type { Column } from "../output.ts";
+import { maxOption } from "../selection.ts";
 import type { Session } from "../session.ts";
 import { placeLine, placeValue } from "../whereabouts.ts";
 import { age, number, shellWord } from "../words.ts";
 import { checkCanAsk, dryRunOption, type WriterOptions, yesOption } from "../writer.ts";
+import { TERMINAL_ROWS } from "./dlq_look.ts";
+
+interface ListOptions {
+  readonly queues?: readonly string[];
+  readonly urn?: string;
+  readonly max?: number;
+  readonly after?: string;
+}
 
 const NAMES: readonly Column<JobDetails>[] = [
   { title: "QUEUE", cell: ({ queue }) => queue ?? "" },
@@ -32,34 +54,41 @@ const NAMES: readonly Column<JobDetails>[] = [
   { title: "URN", cell: ({ urn }) => urn ?? "-" },
 ];
 
+const UPDATED: Column<JobDetails> = {
+  title: "UPDATED",
+  cell: ({ updatedAtMs }) => age(updatedAtMs),
+  right: true,
+};
+
 const ACTIVE: readonly Column<JobDetails>[] = [
   ...NAMES,
   { title: "STATE", cell: ({ state }) => state, whole: true },
   { title: "FOR", cell: ({ sinceMs }) => age(sinceMs), right: true },
-  { title: "UPDATED", cell: ({ updatedAtMs }) => age(updatedAtMs), right: true },
+  UPDATED,
   { title: "PROGRESS", cell: (job) => jobProgress(job) ?? "" },
 ];
 
 /** Adds the commands. */
 export function addJobs(program: CommandUnknownOpts, session: Session): void {
-  const { out, io: { signal } } = session;
+  const { out } = session;
   const jobs = program.command("jobs")
     .description("list, show and cancel jobs")
     .addHelpText("after", examples("bq jobs list", "bq jobs cancel --help"));
 
   jobs.command("list")
     .alias("ls")
-    .description("list the jobs that run, and those that wait for their parts")
+    .description("list the jobs that run or wait for their parts, or those in one state")
     .argument("[queues...]", "default: those of the config, or all")
-    .addHelpText("after", examples("bq jobs list", "bq jobs list exports"))
-    .action(async (named) => {
-      const bq = await session.companionClient("list jobs");
-      const found = await listJobs(bq, { ...await session.queues(named), signal });
-      out.table(ACTIVE, found.jobs);
-      if (!found.isComplete) {
-        out.note({ text: SOME_JOBS, style: "yellow" });
-        session.exitCode = EXIT.partly;
-      } else if (found.jobs.length === 0) out.note(NO_JOBS);
+    .addOption(new Option("--state <state>", "list the jobs in this state").choices(JOB_STATES))
+    .option("--urn <urn>", "only the jobs with this URN")
+    .addOption(
+      maxOption(`with --state: the maximum number (default: ${TERMINAL_ROWS} on a terminal)`),
+    )
+    .option("--after <place>", "with --state: go on where the last answer has stopped")
+    .addHelpText("after", examples("bq jobs list", "bq jobs list exports --state failed"))
+    .action(async (named, { state, ...given }) => {
+      const options = { ...given, ...await session.queues(named) };
+      await (state ? listByState(session, state, options) : listActive(session, options));
     });
 
   jobs.command("show")
@@ -82,6 +111,59 @@ export function addJobs(program: CommandUnknownOpts, session: Session): void {
     .action((id, options) => cancel(session, id, options));
 }
 
+async function listActive(
+  session: Session,
+  { queues, urn, max, after }: ListOptions,
+): Promise<void> {
+  const { out, io: { signal } } = session;
+  if (max !== undefined || after !== undefined) {
+    throw new UsageError("Cannot list jobs: --max and --after need --state");
+  }
+  const bq = await session.companionClient("list jobs");
+  const found = await listJobs(bq, { queues, urn, signal });
+  out.table(ACTIVE, found.jobs);
+  if (!found.isComplete) {
+    out.note({ text: SOME_JOBS, style: "yellow" });
+    session.exitCode = EXIT.partly;
+  } else if (found.mayLackStuck) out.note(`${STUCK_JOBS} To find it, add --state running`);
+  else if (found.jobs.length === 0) out.note(NO_JOBS);
+}
+
+async function listByState(
+  session: Session,
+  state: JobDetails["state"],
+  options: ListOptions,
+): Promise<void> {
+  const { out, io: { signal } } = session;
+  const { queues, urn, after } = options;
+  const max = options.max ?? (session.io.stdout.isTTY && !out.json ? TERMINAL_ROWS : undefined);
+  const bq = await session.companionClient("list jobs");
+  const { jobs, next, isCut, skips } = await searchJobs(bq, state, {
+    queues,
+    urn,
+    max,
+    after,
+    signal,
+  });
+  const hasErrors = state === "failed" || state === "retrying";
+  out.table(hasErrors ? [...NAMES, UPDATED, errorColumn(out)] : ACTIVE, jobs);
+  if (jobs.length === 0) out.note(noneFound(state, !next && !after));
+  if (state === "failed") out.note(`${FAILURES_EXPIRE}: ${session.name} dlq list <queue>`);
+  if (isCut) {
+    out.note({ text: skips ? `${SEARCH_CUT} ${SEARCH_SKIPS}` : SEARCH_CUT, style: "yellow" });
+    session.exitCode = EXIT.partly;
+  }
+  if (next) out.note(`For more, repeat the command with --after ${next}`);
+}
+
+function errorOf(out: Session["out"], { error }: JobDetails): string | undefined {
+  return error && out.redact(`${error.name}: ${error.message}`);
+}
+
+function errorColumn(out: Session["out"]): Column<JobDetails> {
+  return { title: "ERROR", cell: (job) => errorOf(out, job) ?? "" };
+}
+
 async function jobOf(
   session: Session,
   bq: BabelQueue,
@@ -94,8 +176,6 @@ async function jobOf(
 }
 
 function show({ out, name: command }: Session, bq: BabelQueue, job: JobDetails): void {
-  const errorOf = ({ error }: JobDetails): string | undefined =>
-    error && out.redact(`${error.name}: ${error.message}`);
   const { state, sinceMs, attempt, failedParts = [] } = job;
   const facts = Object.entries({
     Job: job.id,
@@ -108,7 +188,7 @@ function show({ out, name: command }: Session, bq: BabelQueue, job: JobDetails):
     Progress: JSON.stringify(job.progress),
     Parts: partCounts(job),
     "Part of": job.parentId,
-    Error: errorOf(job),
+    Error: errorOf(out, job),
   });
   for (const [name, value] of facts) {
     if (value) out.line({ text: name.padEnd(10), style: "bold" }, value);
@@ -118,7 +198,7 @@ function show({ out, name: command }: Session, bq: BabelQueue, job: JobDetails):
     const isCut = failedParts.length < (job.parts?.failed ?? 0);
     const text = isCut ? `${number(failedParts.length)} of the failed parts` : "Failed parts";
     out.line({ text, style: "bold" });
-    out.table([...NAMES, { title: "ERROR", cell: (part) => errorOf(part) ?? "" }], failedParts);
+    out.table([...NAMES, errorColumn(out)], failedParts);
   }
   const failed = [job, ...failedParts].filter(({ state, queue }) => state === "failed" && queue);
   for (const queue of new Set(failed.map(({ queue }) => queue!))) {
@@ -138,6 +218,8 @@ async function cancel(session: Session, id: string, options: WriterOptions): Pro
   if (!isUnfinished(job) && job.state !== "cancelled") {
     throw new Error(`Cannot cancel job '${id}': it has ended as ${job.state}`);
   }
+  const allowed = await session.queues();
+  await cancelJob(bq, id, { ...allowed, dryRun: true });
   const location = locationOf(bq);
   const print = dryRun && !out.json ? out.line.bind(out) : out.note.bind(out);
   const home = job.queue === null ? "" : ` of '${job.queue}'`;
@@ -147,7 +229,7 @@ async function cancel(session: Session, id: string, options: WriterOptions): Pro
   print(`  ${cancelEffect(job)}`);
   if (!yes && !dryRun) await confirm(session, "Cancel the job?");
   session.io.signal.throwIfAborted();
-  const cancelled = !dryRun && await cancelJob(bq, id);
+  const cancelled = !dryRun && await cancelJob(bq, id, allowed);
   if (out.json) out.value({ ...job, ...placeValue(session, location), dryRun, cancelled });
   else if (dryRun) out.note("Dry run: nothing was changed.");
   else out.line(cancelled ? `Cancelled '${id}'.` : `'${id}' had ended already.`);

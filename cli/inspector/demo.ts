@@ -8,6 +8,7 @@ import { BabelQueue, type Clock, memory, NonRetriableError, systemClock } from "
 import { memoryCompanion } from "@bq/core/companion";
 import { AesGcmCipher, gdpr } from "@bq/core/gdpr";
 import { mapProvider } from "@bq/core/schema";
+import { addJobs, runJobs } from "./demo_jobs.ts";
 
 const QUEUES = ["orders", "payments", "inventory", "shipping", "emails"];
 const CARRIERS = ["post", "express", "freight"];
@@ -60,9 +61,11 @@ export async function startDemo(): Promise<Demo> {
 
   const ended = new AbortController();
   const { signal } = ended;
+  const jobs = await addJobs(bq, signal);
   const running = Promise.all([
     ...QUEUES.map((queue) => bq.run({ queues: [queue], concurrency: 1, signal })),
     customers(bq, signal),
+    runJobs(bq, jobs, signal),
   ]);
   return {
     bq,

@@ -4,13 +4,21 @@
  * @module
  */
 
-import { cancelJob, findJob, hasCompanion, type JobDetails, listJobs } from "@bq/core/operations";
+import {
+  cancelJob,
+  findJob,
+  hasCompanion,
+  type JobDetails,
+  listJobs,
+  searchJobs,
+} from "@bq/core/operations";
 import type { Context, Hono } from "hono";
 import { HTTPException } from "hono/http-exception";
-import { isUnfinished, NO_RECORD } from "../job_words.ts";
+import { isUnfinished, JOB_STATES, NO_RECORD } from "../job_words.ts";
 import type { Site } from "./site.ts";
-import { jobsPage, jobsWithoutCompanion } from "./views/job_list.ts";
+import { jobSearchPage, jobsPage, jobsWithoutCompanion } from "./views/job_list.ts";
 import { cancelPage, jobStatusPage } from "./views/job_status.ts";
+import { PAGE_SIZE } from "./views/pager.ts";
 import { writableOn } from "./writing.ts";
 
 /** Adds the pages. Without `write`, those of a cancel are refused. */
@@ -20,12 +28,25 @@ export function addJobRoutes(app: Hono, site: Site): void {
   app.get("/jobs", async (c) => {
     if (!hasCompanion(bq)) return c.html(jobsWithoutCompanion(site));
     if (c.req.query("id") !== undefined) return c.html(jobStatusPage(site, await jobOf(c, site)));
-    const found = await listJobs(bq, { queues, signal: c.req.raw.signal });
-    return c.html(jobsPage(site, found, c.req.query("page")));
+    const [named, urn, after] = ["state", "urn", "after"].map((name) =>
+      c.req.query(name)?.trim() || undefined
+    );
+    const options = { queues, urn, signal: c.req.raw.signal };
+    if (named === undefined && after === undefined) {
+      return c.html(jobsPage(site, await listJobs(bq, options), urn, c.req.query("page")));
+    }
+    const state = JOB_STATES.find((one) => one === named);
+    if (state === undefined) {
+      const message = `Cannot list jobs: the state must be one of ${JOB_STATES.join(", ")}.`;
+      throw new HTTPException(400, { message });
+    }
+    const found = await searchJobs(bq, state, { ...options, after, max: PAGE_SIZE });
+    return c.html(jobSearchPage(site, found, { state, urn, after }));
   });
 
   app.get("/cancel", writableOn(site), async (c) => {
     const job = await jobOf(c, site);
+    await cancelJob(bq, job.id, { queues, dryRun: true });
     if (isUnfinished(job)) return c.html(cancelPage(site, job));
     return c.redirect(site.link("jobs", { id: job.id }), 303);
   });

@@ -108,10 +108,18 @@ export class MemoryCompanionStore implements CompanionStore {
   ): Promise<readonly StoredTimer[]> {
     const line = this.#lines.get(queue) ?? [];
     const from = after === undefined ? 0 : indexBehind(line, after);
-    let bytes = 0;
-    const fits = ({ data }: StoredTimer): boolean =>
-      (bytes += data.length) - data.length < maxBytes;
-    return Promise.resolve(line.slice(from, from + max).filter(fits));
+    return Promise.resolve(fitting(line.slice(from, from + max), maxBytes));
+  }
+
+  listBack(
+    queue: string,
+    { max, maxBytes = Infinity, after }: Parameters<CompanionStore["list"]>[1],
+  ): Promise<readonly StoredTimer[]> {
+    const line = this.#lines.get(queue) ?? [];
+    let end = after === undefined ? line.length : indexBehind(line, after);
+    const last = line[end - 1];
+    if (after && last?.id === after.id && last.dueAtMs === after.dueAtMs) end--;
+    return Promise.resolve(fitting(line.slice(Math.max(0, end - max), end).reverse(), maxBytes));
   }
 
   queues(): Promise<readonly string[]> {
@@ -201,4 +209,10 @@ function indexBehind(line: readonly Position[], { dueAtMs, id }: Position): numb
     else high = middle;
   }
   return low;
+}
+
+/** Returns the timers up to the one whose data reaches `maxBytes`. */
+function fitting(timers: readonly StoredTimer[], maxBytes: number): readonly StoredTimer[] {
+  let bytes = 0;
+  return timers.filter(({ data }) => (bytes += data.length) - data.length < maxBytes);
 }

@@ -55,7 +55,7 @@ export class SqlCompanionStore extends SqlTimers implements CompanionStore {
   constructor(db: SqlExecutor, name: TableName, migrates: boolean) {
     const calls = new SqlCalls(db, name, migrates);
     const rowsOf = (part: Part): Rows => new Rows(db.dialect, tableText(db.dialect, name, part));
-    super(calls, rowsOf("timers"));
+    super(calls, rowsOf("timers"), db.dialect);
     this.name = TITLES[db.dialect];
     this.#seconds = SECONDS[db.dialect];
     this.#db = db;

@@ -4,7 +4,7 @@
  * @module
  */
 
-import type { SqlRow, SqlRunner, SqlValue } from "../../internal/sql/executor.ts";
+import type { SqlExecutor, SqlRow, SqlRunner, SqlValue } from "../../internal/sql/executor.ts";
 import { storeRows } from "../../internal/sql/names.ts";
 import type { SqlCalls } from "./sql_calls.ts";
 import { countsOf, KEY_BYTES, nextTimes } from "./sql_heads.ts";
@@ -29,6 +29,7 @@ interface Range {
   readonly from: Position | undefined;
   readonly untilMs: number;
   readonly max: number;
+  readonly backwards?: boolean;
 }
 
 /** The room that a claim has left. */
@@ -41,9 +42,11 @@ interface Room {
 export class SqlTimers {
   readonly #calls: SqlCalls;
   readonly #rows: Rows;
+  readonly #dialect: SqlExecutor["dialect"];
   readonly #keys: Map<string, Promise<Uint8Array>> = new Map();
 
-  constructor(calls: SqlCalls, rows: Rows) {
+  constructor(calls: SqlCalls, rows: Rows, dialect: SqlExecutor["dialect"]) {
+    this.#dialect = dialect;
     this.#calls = calls;
     this.#rows = rows;
   }
@@ -151,13 +154,30 @@ export class SqlTimers {
     return await this.#calls.read(signal, (db) => countsOf(db, this.#rows.name, keys, max));
   }
 
-  async list(
+  list(
+    queue: string,
+    range: Parameters<CompanionStore["list"]>[1],
+    signal: AbortSignal,
+  ): Promise<readonly StoredTimer[]> {
+    return this.#inOrder(queue, range, signal, false);
+  }
+
+  listBack(
+    queue: string,
+    range: Parameters<CompanionStore["list"]>[1],
+    signal: AbortSignal,
+  ): Promise<readonly StoredTimer[]> {
+    return this.#inOrder(queue, range, signal, true);
+  }
+
+  async #inOrder(
     queue: string,
     { max, maxBytes, after }: Parameters<CompanionStore["list"]>[1],
     signal: AbortSignal,
+    backwards: boolean,
   ): Promise<readonly StoredTimer[]> {
     const from = after && [after.dueAtMs, bytesOf(after.id)] as const;
-    const range = { from, untilMs: Number.MAX_SAFE_INTEGER, max };
+    const range = { from, untilMs: Number.MAX_SAFE_INTEGER, max, backwards };
     const rows = await this.#calls.read(
       signal,
       (db) =>
@@ -238,22 +258,30 @@ export class SqlTimers {
     maxBytes: number,
   ): Promise<readonly SqlRow[]> {
     const [page, values] = await this.#pageQuery(queue, "due_at, LENGTH(data) AS size", range);
-    const before = "SUM(size) OVER (ORDER BY due_at, id ROWS UNBOUNDED PRECEDING) - size";
+    const before = `SUM(size) OVER (ORDER BY ${orderOf(range)} ROWS UNBOUNDED PRECEDING) - size`;
     const summed = `SELECT id AS page_id, ${before} AS bytes_before FROM (${page}) AS sized`;
     const sql = `SELECT id, ${COLUMNS} FROM (${summed}) AS summed ` +
-      `JOIN ${this.#rows.name} ON id = page_id WHERE bytes_before < ? ORDER BY due_at, id`;
+      `JOIN ${this.#rows.name} ON id = page_id WHERE bytes_before < ? ORDER BY ${orderOf(range)}`;
     return await storeRows(db, sql, [...values, Math.min(maxBytes, Number.MAX_SAFE_INTEGER)]);
   }
 
   async #pageQuery(
     queue: string,
     columns: string,
-    { from, untilMs, max }: Range,
+    range: Range,
   ): Promise<[sql: string, values: SqlValue[]]> {
-    const behind = from ? " AND due_at >= ? AND (due_at > ? OR id > ?)" : "";
+    const { from, untilMs, max, backwards } = range;
+    const key = await this.keyOf(queue);
+    const past = backwards ? "<" : ">";
+    const behind = from ? ` AND due_at ${past}= ? AND (due_at ${past} ? OR id ${past} ?)` : "";
+    // Given `queue_key = ?`, MariaDB reads backwards from the end of the queue, and not from the position.
+    const [ofQueue, order, keys] = backwards && this.#dialect === "mysql"
+      ? ["queue_key >= ? AND queue_key <= ?", `queue_key DESC, ${orderOf(range)}`, [key, key]]
+      : ["queue_key = ?", orderOf(range), [key]];
     const sql = `SELECT id, ${columns} FROM ${this.#rows.name} ` +
-      `WHERE queue_key = ? AND due_at <= ?${behind} ORDER BY due_at, id LIMIT ?`;
-    const values: SqlValue[] = [await this.keyOf(queue), untilMs];
+      `WHERE ${ofQueue} AND due_at <= ?${behind} ORDER BY ${order} LIMIT ?`;
+    // Of two upper bounds, SQLite seeks to only one, so both are the position.
+    const values: SqlValue[] = [...keys, backwards && from ? from[0] : untilMs];
     if (from) values.push(from[0], ...from);
     return [sql, [...values, Math.min(max, Number.MAX_SAFE_INTEGER)]];
   }
@@ -264,6 +292,10 @@ export class SqlTimers {
     const rows = await this.#rows.lock(tx, timers.map(({ id }) => bytesOf(id)), "version", "wait");
     return idsOf(rows.filter(({ id, version }) => given.has(`${textOf(version)}\n${textOf(id)}`)));
   }
+}
+
+function orderOf({ backwards }: Range): string {
+  return backwards ? "due_at DESC, id DESC" : "due_at, id";
 }
 
 function answerOf(timers: readonly StoredTimer[], times: readonly number[]): ClaimedTimers {

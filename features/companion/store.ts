@@ -196,6 +196,12 @@ export interface CompanionStore {
     },
     signal: AbortSignal,
   ): Promise<readonly StoredTimer[]>;
+  /** As `list`, in the opposite order. With it, the tools list the newest finished jobs first. */
+  listBack?(
+    queue: string,
+    range: Parameters<CompanionStore["list"]>[1],
+    signal: AbortSignal,
+  ): Promise<readonly StoredTimer[]>;
   /** Lists the queues that have a timer. */
   queues(signal: AbortSignal): Promise<readonly string[]>;
   /** Writes the row and the counts of a worker, and returns the paused queues. */

@@ -6,27 +6,25 @@
 
 import { BabelQueueError } from "../../core/errors.ts";
 import { asError } from "../../core/thrown.ts";
-import { EventLoopYield } from "../../internal/util/event_loop_yield.ts";
-import { abortSignal, checkOptions, text } from "../../internal/util/option_checks.ts";
+import { abortSignal, checkOptions, flag, text } from "../../internal/util/option_checks.ts";
 import type { BabelQueue } from "../../runtime/babel_queue.ts";
 import { linkOf } from "../companion/admin.ts";
 import { rowsAt } from "../companion/reports.ts";
-import { PAGE_BYTES } from "../companion/waiting_timers.ts";
-import { SILENT_MS } from "../companion/worker_row.ts";
 import { cancelJob as cancel } from "../jobs/cancelling.ts";
 import { Groups, partIdsOf } from "../jobs/groups.ts";
 import {
   decodeRecord,
+  DEFAULT_KEEP_MS,
   isFinal,
   type JobRecord,
   MAX_ID_LENGTH,
   recordIdOf,
-  UNFINISHED_MS,
 } from "../jobs/record.ts";
 import { Records } from "../jobs/records.ts";
 import { clientOf } from "./client_of.ts";
 import type { TraceOptions } from "./find.ts";
 import { type FoundJob, foundJobOf, isAmong } from "./job_records.ts";
+import { END_MS, JobScan, PAGE, renewedFrom } from "./job_scan.ts";
 import { queueList } from "./queues.ts";
 import { untilAborted } from "./timers.ts";
 import { workersIn } from "./workers.ts";
@@ -54,28 +52,33 @@ type Entry = readonly [id: string, record: JobRecord];
 
 const CHECKS = { queues: queueList, signal: abortSignal };
 
-/** The most records of one call. */
-const PAGE = 500;
-/** A list reads no further when it has reached one of these. */
-const MAX_LISTED = { records: 25_000, bytes: 16 * 2 ** 20 } as const;
+/** A list looks for jobs that hang among so many records that were not renewed. */
+const MAX_OLDER = 2_000;
 const MAX_FAILED_PARTS = 50;
 
 /**
  * Lists the jobs that run, and those that wait for their parts.
  *
  * @param bq A client with a companion.
- * @param options The only queues whose jobs it shows.
+ * @param options The only queues and the only URN whose jobs it shows.
  * @returns The jobs, the oldest first. `isComplete` is false when there were too many records to read them all.
+ * `mayLackStuck` is true when that holds for the older records, among which are the jobs that hang.
  * @internal Exported for the packages of this library.
  */
 export async function listJobs(
   bq: BabelQueue,
-  options: Pick<TraceOptions, "queues" | "signal"> = {},
-): Promise<{ readonly jobs: readonly JobDetails[]; readonly isComplete: boolean }> {
-  const { queues, signal } = checkOptions(options, CHECKS);
+  options: Pick<TraceOptions, "queues" | "signal"> & { readonly urn?: string | undefined } = {},
+): Promise<
+  {
+    readonly jobs: readonly JobDetails[];
+    readonly isComplete: boolean;
+    readonly mayLackStuck?: boolean;
+  }
+> {
+  const { queues, signal, urn } = checkOptions(options, { ...CHECKS, urn: text });
   const records = new Records(await linkOf(clientOf(bq)));
   const runs = await untilAborted(runsOf(records), signal);
-  const { active, parents, isComplete } = await scan(records, signal);
+  const { active, parents, isComplete, mayLackStuck } = await scan(records, signal);
   // Workers name their oldest runs, and a part names its parent, however many records lie before theirs.
   for await (const [id, record] of read(records, [...runs.keys()], signal)) {
     active.set(id, record);
@@ -84,9 +87,14 @@ export async function listJobs(
   const unread = [...parents].filter((id) => !active.has(id));
   for await (const [id, record] of read(records, unread, signal)) active.set(id, record);
   const jobs = [...active].filter(([, record]) => isActive(record) && isAmong(queues, record))
+    .filter(([, record]) => urn === undefined || record.urn === urn)
     .map(([id, record]) => detailsOf(id, record, runs));
   const timeOf = ({ sinceMs, updatedAtMs }: JobDetails): number => sinceMs ?? updatedAtMs;
-  return { jobs: jobs.sort((a, b) => timeOf(a) - timeOf(b)), isComplete };
+  return {
+    jobs: jobs.sort((a, b) => timeOf(a) - timeOf(b)),
+    isComplete,
+    ...(mayLackStuck && { mayLackStuck }),
+  };
 }
 
 /**
@@ -133,7 +141,7 @@ export async function findJob(
  *
  * @param bq A client with a companion.
  * @param id The id of the job.
- * @param options The only queues whose jobs it may change.
+ * @param options The only queues whose jobs it may change. `dryRun` only checks them, and returns false.
  * @returns True if the job was known and had not ended.
  * @throws {BabelQueueError} `invalid_option` when a part that has not ended is on another queue.
  * @internal Exported for the packages of this library.
@@ -141,9 +149,9 @@ export async function findJob(
 export async function cancelJob(
   bq: BabelQueue,
   id: string,
-  options: Pick<TraceOptions, "queues"> = {},
+  options: Pick<TraceOptions, "queues"> & { readonly dryRun?: boolean } = {},
 ): Promise<boolean> {
-  const { queues } = checkOptions(options, { queues: queueList });
+  const { queues, dryRun } = checkOptions(options, { queues: queueList, dryRun: flag });
   text("id", id);
   const records = new Records(await linkOf(clientOf(bq)));
   const [[, record] = []] = await Array.fromAsync(read(records, [id]));
@@ -155,14 +163,19 @@ export async function cancelJob(
     const message = `Cannot cancel job '${id}': some of its parts are outside the allowed queues`;
     throw new BabelQueueError("invalid_option", message);
   }
-  return await cancel(records, new Groups(records), id);
+  return !dryRun && await cancel(records, new Groups(records), id);
 }
 
 function isActive({ state, group }: JobRecord): boolean {
   return state === "running" || (state === "waiting" && group !== undefined);
 }
 
-function detailsOf(id: string, record: JobRecord, runs?: ReadonlyMap<string, Run>): JobDetails {
+/** Returns a record as the tools show it, with its run if a worker reports one. */
+export function detailsOf(
+  id: string,
+  record: JobRecord,
+  runs?: ReadonlyMap<string, Run>,
+): JobDetails {
   const { state, group, queue, urn, updatedAtMs } = record;
   const run = state === "running" ? runs?.get(id) : undefined;
   return {
@@ -174,7 +187,7 @@ function detailsOf(id: string, record: JobRecord, runs?: ReadonlyMap<string, Run
 }
 
 /** Returns the runs that workers report, by the id of their message. */
-async function runsOf(records: Records): Promise<ReadonlyMap<string, Run>> {
+export async function runsOf(records: Records): Promise<ReadonlyMap<string, Run>> {
   const workers = workersIn(await rowsAt(records.link, records.now()));
   return new Map(
     workers.flatMap(({ name: worker, queue, running }) =>
@@ -219,35 +232,32 @@ async function storedOf(
 /**
  * The store orders records by their expiry. That of a job which runs or waits for parts is at least a week away, and
  * that of a finished one is usually near. So the scan starts a week from now, less the silence of a worker that hangs.
+ * A job that has hung for longer lies before that start, so a second, short scan goes back from there.
  */
 async function scan(
   records: Records,
   signal: AbortSignal | undefined,
-): Promise<{ active: Map<string, JobRecord>; parents: Set<string>; isComplete: boolean }> {
-  const queue = records.link.names.jobs;
-  const prefix = recordIdOf(queue, "");
-  const [active, parents] = [new Map<string, JobRecord>(), new Set<string>()];
-  let after = { dueAtMs: records.now() + UNFINISHED_MS - SILENT_MS, id: prefix };
-  // SQLite answers at once, so a long read would block its own signal.
-  const turns = new EventLoopYield(records.clock);
-  try {
-    for (let [count, bytes] = [0, 0]; count < MAX_LISTED.records && bytes < MAX_LISTED.bytes;) {
-      await turns.ifOverdue();
-      const range = { max: PAGE, maxBytes: PAGE_BYTES, after };
-      const asked = records.call("read jobs", (store, signal) => store.list(queue, range, signal));
-      const page = await untilAborted(asked, signal);
-      if (page.length === 0) return { active, parents, isComplete: true };
-      for (const { id, data } of page) {
-        const record = decodeRecord(data);
-        if (record && isActive(record)) active.set(id.slice(prefix.length), record);
-        if (record?.parentId !== undefined) parents.add(record.parentId);
-        bytes += data.length;
-      }
-      count += page.length;
-      after = page.at(-1)!;
-    }
-    return { active, parents, isComplete: false };
-  } finally {
-    turns.close();
+): Promise<
+  {
+    active: Map<string, JobRecord>;
+    parents: Set<string>;
+    isComplete: boolean;
+    mayLackStuck: boolean;
   }
+> {
+  const [active, parents] = [new Map<string, JobRecord>(), new Set<string>()];
+  const borderMs = renewedFrom(records.now());
+  const recent = new JobScan(records, signal);
+  for await (const page of recent.pages({ fromMs: borderMs, untilMs: END_MS })) {
+    for (const { id, record } of page) {
+      if (record && isActive(record)) active.set(id, record);
+      if (record?.parentId !== undefined) parents.add(record.parentId);
+    }
+  }
+  const older = new JobScan(records, signal, MAX_OLDER);
+  const fromMs = records.now() + DEFAULT_KEEP_MS;
+  for await (const page of older.pages({ fromMs, untilMs: borderMs, backwards: true })) {
+    for (const { id, record } of page) if (record && isActive(record)) active.set(id, record);
+  }
+  return { active, parents, isComplete: !recent.isCut, mayLackStuck: older.isCut };
 }

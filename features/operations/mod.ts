@@ -93,4 +93,5 @@ export {
 } from "./writers.ts";
 export type { Finding } from "../../transports/kit/transport.ts";
 export type { FoundJob } from "./job_records.ts";
+export { type JobSearch, searchJobs } from "./job_search.ts";
 export { cancelJob, findJob, type JobDetails, listJobs } from "./jobs.ts";

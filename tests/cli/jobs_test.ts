@@ -146,20 +146,27 @@ jobTest("an inspector keeps to its queues, and cancels only with write", async (
   });
 });
 
-jobTest("a look-up reads no timer, and a list no finished job", async (crew, jobs) => {
-  await storeRecords(crew, 2_000, "done", 3_600_000);
-  await crew.timer(1);
-  await jobs.publish(ORDER, {}, { messageId: "one", after: [{ message: ORDER, data: {} }] });
-  const listed = countListed(crew);
-  const page = await visitOf(crew).get("/trace?id=done-1000007");
-  assert.match(words(page), /State done/);
-  assert.equal(listed.timers, 0);
-  const found = await listJobs(crew.client());
-  assert.deepEqual(
-    { ids: found.jobs.map(({ id }) => id), isComplete: found.isComplete, read: listed.timers },
-    { ids: ["one"], isComplete: true, read: 2 },
-  );
-});
+jobTest(
+  "a look-up reads no timer, and a list at most one page of finished jobs",
+  async (crew, jobs) => {
+    await storeRecords(crew, 2_000, "done", 3_599_000);
+    await crew.timer(1);
+    await jobs.publish(ORDER, {}, { messageId: "one", after: [{ message: ORDER, data: {} }] });
+    const listed = countListed(crew);
+    const page = await visitOf(crew).get("/trace?id=done-1000007");
+    assert.match(words(page), /State done/);
+    assert.equal(listed.timers, 0);
+    const listBack = crew.store.listBack.bind(crew.store);
+    let olderPages = 0;
+    crew.store.listBack = (...args) => (olderPages++, listBack(...args));
+    const found = await listJobs(crew.client());
+    assert.equal(olderPages, 1);
+    assert.deepEqual(
+      { ids: found.jobs.map(({ id }) => id), isComplete: found.isComplete, read: listed.timers },
+      { ids: ["one"], isComplete: true, read: 2 },
+    );
+  },
+);
 
 jobTest(
   "behind a backlog, a list says so, and has the runs and their parents",

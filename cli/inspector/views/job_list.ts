@@ -1,32 +1,51 @@
 /**
- * The page "Jobs": those that run, and those that wait for their parts.
+ * The page "Jobs": those that run or wait for their parts, or those in one state.
  *
  * @module
  */
 
-import type { JobDetails } from "@bq/core/operations";
+import type { JobDetails, JobSearch, listJobs } from "@bq/core/operations";
 import { html } from "hono/html";
-import { jobProgress, NO_JOBS, SOME_JOBS } from "../../job_words.ts";
+import {
+  FAILURES_EXPIRE,
+  JOB_STATES,
+  jobProgress,
+  NO_JOBS,
+  noneFound,
+  SEARCH_CUT,
+  SEARCH_SKIPS,
+  SOME_JOBS,
+  STUCK_JOBS,
+} from "../../job_words.ts";
 import type { Site } from "../site.ts";
 import { ago, count, duration, type Html, shown } from "./format.ts";
-import { jobHeader } from "./job_status.ts";
-import { emptyState, type Frame, layout, warningList } from "./layout.ts";
+import { errorOf, jobHeader } from "./job_status.ts";
+import { emptyState, type Frame, icon, layout, warningList } from "./layout.ts";
 import { paged } from "./pager.ts";
+
+/** What the address asks for. */
+interface Query {
+  readonly state?: JobDetails["state"];
+  readonly urn: string | undefined;
+  readonly after?: string | undefined;
+}
 
 /** The page. A list that has reached its limit is costly, and is renewed less often. */
 export function jobsPage(
   site: Site,
-  { jobs, isComplete }: { readonly jobs: readonly JobDetails[]; readonly isComplete: boolean },
+  { jobs, isComplete, mayLackStuck }: Awaited<ReturnType<typeof listJobs>>,
+  urn: string | undefined,
   page: string | undefined,
 ): Html {
   const isRunning = ({ state }: JobDetails): boolean => state === "running";
   const [running, waiting] = [jobs.filter(isRunning), jobs.filter((job) => !isRunning(job))];
-  const linkTo = (page: string): string => site.link("jobs", { page });
+  const linkTo = (page: string): string => site.link("jobs", { urn, page });
   const { items, pager } = paged([...running, ...waiting], page, linkTo);
+  const allRunning = site.link("jobs", { state: "running", urn });
   const content = html`
     ${warningList(site, isComplete ? [] : [SOME_JOBS])}
-    ${jobs.length === 0 && isComplete &&
-      emptyState("inbox", "No jobs at work", `${NO_JOBS} To see any other job, search for its id.`)}
+    ${jobs.length === 0 && isComplete && !mayLackStuck &&
+      emptyState("inbox", "No jobs at work", `${NO_JOBS} To see others, choose a state.`)}
     ${table(site, `${count(running.length)} running`, items.filter(isRunning))}
     ${table(
       site,
@@ -34,8 +53,35 @@ export function jobsPage(
       items.filter((job) => !isRunning(job)),
     )}
     ${pager}
+    ${mayLackStuck &&
+      html`<p class="quiet">${STUCK_JOBS} To find it, choose <a href="${allRunning}">Running</a>.</p>`}
   `;
-  return frame(site, content, { everyMs: isComplete ? 5_000 : 30_000 });
+  return frame(site, content, { urn }, { everyMs: isComplete ? 5_000 : 30_000 });
+}
+
+/** One answer of a search. It may have read many records, so it is never renewed. */
+export function jobSearchPage(
+  site: Site,
+  { jobs, next, isCut, skips }: JobSearch,
+  query: Required<Query>,
+): Html {
+  const { state, urn, after } = query;
+  const isWhole = !next && !after;
+  const title = `${count(jobs.length)} ${state}${isWhole ? "" : " on this page"}`;
+  const onward = site.link("jobs", { state, urn, after: next });
+  const pager = html`
+    <nav class="heading" aria-label="Pages">
+      <a class="button" href="${onward}">${isCut ? "Search further" : "Next"}</a>
+    </nav>
+  `;
+  const content = html`
+    ${warningList(site, isCut ? [SEARCH_CUT, ...(skips ? [SEARCH_SKIPS] : [])] : [])}
+    ${jobs.length === 0 && emptyState("inbox", "No match", noneFound(state, isWhole))}
+    ${table(site, title, jobs)}
+    ${next && pager}
+    ${state === "failed" && html`<p class="quiet">${FAILURES_EXPIRE} of each queue.</p>`}
+  `;
+  return frame(site, content, query);
 }
 
 /** The page of a client that cannot have jobs. */
@@ -44,11 +90,31 @@ export function jobsWithoutCompanion(site: Site): Html {
   return frame(site, emptyState("inbox", "No companion", text));
 }
 
-function frame(site: Site, content: Html, live?: Frame["live"]): Html {
+function choices(site: Site, { state, urn }: Query): Html {
+  const tabs = [undefined, ...JOB_STATES].map((one) => {
+    const name = one ? one[0]!.toUpperCase() + one.slice(1) : "At work";
+    const href = site.link("jobs", { state: one, urn });
+    return html`<a href="${href}" aria-current="${one === state ? "page" : "false"}">${name}</a>`;
+  });
+  return html`
+    <nav class="tabs" aria-label="States">${tabs}</nav>
+    <form class="filter" role="search" aria-label="Jobs" action="${site.link("jobs")}">
+      ${state && html`<input type="hidden" name="state" value="${state}">`}
+      <span class="field">
+        ${icon("search")}
+        <input name="urn" value="${urn}" aria-label="URN" placeholder="Only the jobs with this URN">
+      </span>
+      <button class="button">Filter</button>
+    </form>
+  `;
+}
+
+function frame(site: Site, content: Html, query?: Query, live?: Frame["live"]): Html {
   const page = html`
     <div class="heading">
       <h1>Jobs</h1>
     </div>
+    ${query && choices(site, query)}
     <div id="jobs" data-live>${content}</div>
   `;
   return layout(site, { title: "Jobs", parents: [], ...(live && { live }) }, page);
@@ -57,14 +123,24 @@ function frame(site: Site, content: Html, live?: Frame["live"]): Html {
 function table(site: Site, title: string, jobs: readonly JobDetails[]): Html | undefined {
   if (jobs.length === 0) return undefined;
   const nowMs = site.now();
-  const rows = jobs.map((job) =>
-    html`
-      <tr>
-        ${jobHeader(site, job)}
+  const hasErrors = jobs.every(({ state }) => state === "failed" || state === "retrying");
+  const cellsOf = (job: JobDetails): Html =>
+    hasErrors
+      ? html`
+        <td data-label="Error">${errorOf(job) ?? "–"}</td>
+        <td data-label="Attempt">${count(job.attempt)}</td>
+      `
+      : html`
         <td data-label="Progress">${shown(jobProgress(job) ?? "–", 80)}</td>
         <td data-label="Age">${duration(
           job.sinceMs === undefined ? null : nowMs - job.sinceMs,
         )}</td>
+      `;
+  const rows = jobs.map((job) =>
+    html`
+      <tr>
+        ${jobHeader(site, job)}
+        ${cellsOf(job)}
         <td data-label="Updated">${ago(job.updatedAtMs, nowMs)}</td>
       </tr>
     `
@@ -78,8 +154,8 @@ function table(site: Site, title: string, jobs: readonly JobDetails[]): Html | u
         <thead>
           <tr>
             <th>Job</th>
-            <th>Progress</th>
-            <th>Age</th>
+            <th>${hasErrors ? "Error" : "Progress"}</th>
+            <th>${hasErrors ? "Attempt" : "Age"}</th>
             <th>Updated</th>
           </tr>
         </thead>

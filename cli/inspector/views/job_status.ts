@@ -115,7 +115,8 @@ export function cancelPage(site: Site, job: JobDetails): Html {
   return layout(site, { title: "Cancel this job", parents }, content);
 }
 
-function errorOf({ error }: JobDetails): string | undefined {
+/** The last error of a job. */
+export function errorOf({ error }: JobDetails): string | undefined {
   return error && `${shown(error.name)}: ${errorText(error, 1_000)}`;
 }
 

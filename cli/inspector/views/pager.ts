@@ -8,7 +8,7 @@ import { html } from "hono/html";
 import { count, type Html } from "./format.ts";
 
 /** The items on one page. */
-const PAGE_SIZE = 50;
+export const PAGE_SIZE = 50;
 
 /** Returns the items of a page, and the links to its neighbours. A page that does not exist gives the nearest one. */
 export function paged<T>(

@@ -9,6 +9,7 @@
 
 import { Jobs } from "@bq/core/jobs";
 import assert from "node:assert/strict";
+import { startDemo } from "../../../cli/inspector/demo.ts";
 import { absentChromium } from "../../fixtures/brokers/chromium.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
 import { Crew } from "../crew.ts";
@@ -53,4 +54,31 @@ test("an operator finds the dead letter of a part, and cancels its job", async (
   } finally {
     await crew.close();
   }
+}, { ignore: await absentChromium(), sanitize: false });
+
+test("support finds the demo's jobs by state and URN, and sees progress move", async () => {
+  const demo = await startDemo();
+  await inChromium(demo.bq, async (open) => {
+    const page = await open({ viewport: { width: 375, height: 700 } });
+    await page.getByRole("link", { name: "Jobs" }).click();
+    const progress = page.getByText('{"rows":');
+    const first = await progress.innerText();
+    await progress.filter({ hasNotText: first }).waitFor();
+    const expected = {
+      Waiting: "export-shop-3",
+      Running: "export-all-",
+      Retrying: "answered 503",
+      Done: "export-shop-1",
+      Cancelled: "export-shop-4",
+      Failed: "Unknown format 'xls'",
+    };
+    for (const [name, text] of Object.entries(expected)) {
+      await page.getByRole("link", { name, exact: true }).click();
+      await page.getByText(text).waitFor();
+    }
+    await assertAccessible(page);
+    await page.getByRole("textbox", { name: "URN" }).fill("urn:shop:exports:upload");
+    await page.getByRole("button", { name: "Filter" }).click();
+    await page.getByText("No failed job was found.").waitFor();
+  }).finally(() => demo.stop());
 }, { ignore: await absentChromium(), sanitize: false });

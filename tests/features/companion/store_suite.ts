@@ -95,6 +95,25 @@ const CASES: Readonly<Record<string, Case>> = {
     );
   },
 
+  async "a list backwards starts before its position, and keeps to its queue and limits"(store) {
+    const data = new Uint8Array(10_000);
+    const late = timer("0", { data, dueAtMs: timer("a").dueAtMs + 1 });
+    await store.put([
+      late,
+      timer("x", { queue: "r" }),
+      ...["a", "b", "c"].map((id) => timer(id, { data })),
+    ], NEVER);
+    const idsOf = async (after?: StoredTimer, maxBytes?: number) =>
+      (await store.listBack!("q", { max: 3, maxBytes, after }, NEVER)).map(({ id }) => id).join("");
+    assert.deepEqual({
+      fromEnd: await idsOf(),
+      fitting: await idsOf(late, 10_001),
+      sameTime: await idsOf(timer("c")),
+      removed: await idsOf(timer("bb")),
+      atStart: await idsOf(timer("a")),
+    }, { fromEnd: "0cb", fitting: "cb", sameTime: "ba", removed: "ba", atStart: "" });
+  },
+
   async "a swap writes all its timers or none, by the version of one"(store) {
     await store.put([timer("a"), timer("b"), timer("c"), timer("d")], NEVER);
     const moved = (id: string) => timer(id, { version: "v2", queue: "moved" });

@@ -144,13 +144,34 @@ export abstract class ScriptStore implements CompanionStore {
     }));
   }
 
-  async list(
+  list(
+    queue: string,
+    range: Parameters<CompanionStore["list"]>[1],
+    signal: AbortSignal,
+  ): Promise<readonly StoredTimer[]> {
+    return this.#inOrder(queue, range, signal, false);
+  }
+
+  listBack(
+    queue: string,
+    range: Parameters<CompanionStore["list"]>[1],
+    signal: AbortSignal,
+  ): Promise<readonly StoredTimer[]> {
+    return this.#inOrder(queue, range, signal, true);
+  }
+
+  async #inOrder(
     queue: string,
     { max, maxBytes = Number.MAX_SAFE_INTEGER, after }: Parameters<CompanionStore["list"]>[1],
     signal: AbortSignal,
+    backwards: boolean,
   ): Promise<readonly StoredTimer[]> {
     const keys = [this.keys.timers, this.keys.due(queue)];
-    const args = [`${max}`, `${maxBytes}`, ...(after ? [`${after.dueAtMs}`, after.id] : [])];
+    const args = [
+      `${backwards ? -max : max}`,
+      `${maxBytes}`,
+      ...(after ? [`${after.dueAtMs}`, after.id] : []),
+    ];
     const found = await this.#list({ script: scripts.LIST, keys, args }, signal);
     return groupsOf(found, 3).map(([id, dueAtMs, record]) =>
       timerOf(replyText(id), Number(replyText(dueAtMs)), record)

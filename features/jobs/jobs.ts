@@ -30,6 +30,17 @@ import { checkedOptions, JobPublisher } from "./publishing.ts";
 import { DEFAULT_KEEP_MS, MAX_ID_LENGTH, statusOf } from "./record.ts";
 import { Records } from "./records.ts";
 import type {
+  AnyDefinition,
+  HandlerOf,
+  InputOf,
+  JobId,
+  NoJob,
+  OnlyJob,
+  ResultOf,
+  StatusOf,
+  Typed,
+} from "./typed.ts";
+import type {
   JobHandler,
   JobPublishOptions,
   JobsOptions,
@@ -107,6 +118,15 @@ export class Jobs {
     );
   }
 
+  // Subclasses and test doubles declare only the untyped form of a method. They compile as long as
+  // that overload is the last, and both have equally many type parameters, without constraints.
+
+  /** Registers the handler of a {@linkcode Job}, whose result and progress must have its types. */
+  handle<Definition, Output>(
+    message: Definition & AnyDefinition<Output> & OnlyJob<Definition>,
+    handler: NoInfer<HandlerOf<Definition & object, Output>>,
+    options?: HandleOptions,
+  ): this;
   /**
    * Registers the handler of a job, as `bq.handle` does. What it returns is the job's result. It
    * also follows a message that was published in any other way, from its first run.
@@ -136,6 +156,11 @@ export class Jobs {
    * ```
    */
   handle<Input = JsonObject, Output = Input>(
+    message: string | (MessageDefinition<Input, Output> & NoJob),
+    handler: NoInfer<JobHandler<Output>>,
+    options?: HandleOptions,
+  ): this;
+  handle<Input = JsonObject, Output = Input>(
     message: string | MessageDefinition<Input, Output>,
     handler: NoInfer<JobHandler<Output>>,
     options: HandleOptions = {},
@@ -164,6 +189,12 @@ export class Jobs {
     return this;
   }
 
+  /** Publishes a {@linkcode Job}, and returns an id that carries its types. */
+  publish<Definition>(
+    message: Definition & AnyDefinition & OnlyJob<Definition>,
+    data: NoInfer<InputOf<Definition & object>>,
+    options?: JobPublishOptions,
+  ): Promise<JobId<Definition>>;
   /**
    * Publishes a job, as `bq.publish` does, and stores its record.
    *
@@ -194,6 +225,11 @@ export class Jobs {
    * await bq.close();
    * ```
    */
+  publish<Input = object>(
+    message: string | MessageDefinition<Input, unknown>,
+    data: NoInfer<Input>,
+    options?: JobPublishOptions,
+  ): Promise<string>;
   async publish<Input = object>(
     message: string | MessageDefinition<Input, unknown>,
     data: NoInfer<Input>,
@@ -206,6 +242,8 @@ export class Jobs {
       : publisher.publishGroup(message as Message, data, checked, (id) => this.cancel(id)));
   }
 
+  /** Reads the status of a job, with the types of its {@linkcode JobId}. */
+  status<Id>(id: Id & string & Typed): Promise<StatusOf<Id> | undefined>;
   /**
    * Reads the status of a job.
    *
@@ -227,6 +265,7 @@ export class Jobs {
    * await bq.close();
    * ```
    */
+  status<Result = unknown>(id: string): Promise<JobStatus<Result> | undefined>;
   async status<Result = unknown>(id: string): Promise<JobStatus<Result> | undefined> {
     const { records } = await this.#loaded();
     const { record } = await records.read(checkedId(id));
@@ -265,6 +304,8 @@ export class Jobs {
     return await groups.partsOf(record) as JobStatus<Result>[];
   }
 
+  /** Yields each status of a job, with the types of its {@linkcode JobId}. */
+  watch<Id>(id: Id & string & Typed, options?: JobWatchOptions): AsyncGenerator<StatusOf<Id>, void>;
   /**
    * Yields the status of a job, and then each change that it sees, until the job has ended. It
    * waits through an outage of the companion.
@@ -289,6 +330,10 @@ export class Jobs {
    * await running;
    * ```
    */
+  watch<Result = unknown>(
+    id: string,
+    options?: JobWatchOptions,
+  ): AsyncGenerator<JobStatus<Result>, void>;
   async *watch<Result = unknown>(
     id: string,
     options: JobWatchOptions = {},
@@ -301,6 +346,8 @@ export class Jobs {
     yield* changesOf(records, checkedId(id), checked) as AsyncGenerator<JobStatus<Result>, void>;
   }
 
+  /** Waits for the result of a job, which has the type of its {@linkcode JobId}. */
+  result<Id>(id: Id & string & Typed, options?: JobWatchOptions): Promise<ResultOf<Id>>;
   /**
    * Waits for the end of a job.
    *
@@ -326,6 +373,7 @@ export class Jobs {
    * await running;
    * ```
    */
+  result<Result = unknown>(id: string, options?: JobWatchOptions): Promise<Result>;
   async result<Result = unknown>(id: string, options: JobWatchOptions = {}): Promise<Result> {
     for await (const { state, result, error } of this.watch<Result>(id, options)) {
       if (state === "done") return result as Result;

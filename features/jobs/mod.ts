@@ -21,6 +21,7 @@
  */
 
 export { Jobs } from "./jobs.ts";
+export type { Job, JobId } from "./typed.ts";
 export type {
   JobContext,
   JobHandler,

@@ -13,7 +13,7 @@ import type { MessageOptions, PublishOptions } from "../../runtime/api/publish_o
 export type JobState = "waiting" | "running" | "retrying" | "done" | "failed" | "cancelled";
 
 /** What is known of a job. It is plain JSON, so it can be sent to a browser as it is. */
-export interface JobStatus<Result = unknown> {
+export interface JobStatus<Result = unknown, Progress = unknown> {
   /** `meta.id` of its message. */
   readonly id: string;
   /** Its state. A job that takes less than a quarter of a second never shows `running`. */
@@ -21,7 +21,7 @@ export interface JobStatus<Result = unknown> {
   /** The number of its latest attempt; 0 before the first, also when it was cancelled then. */
   readonly attempt: number;
   /** The last value that its handler gave to `ctx.progress`. */
-  readonly progress?: unknown;
+  readonly progress?: Progress;
   /** The value that its handler returned, once it is `done`. A `cancelled` job has one if the cancel came too late. */
   readonly result?: Result;
   /** The error of its last attempt, while it is `retrying` and when it has `failed`. */
@@ -39,7 +39,7 @@ export interface JobStatus<Result = unknown> {
 }
 
 /** The context of a job's handler. Its `signal` is also aborted when the job is cancelled. */
-export interface JobContext extends HandlerContext {
+export interface JobContext<Progress = unknown> extends HandlerContext {
   /**
    * Reports progress: any JSON value of up to 4 KiB. It is stored at most four times a second, in
    * the background. Any other value is left out, with the warning `progressIgnored`.
@@ -49,12 +49,12 @@ export interface JobContext extends HandlerContext {
    *   double may return anything.
    */
   // deno-lint-ignore no-explicit-any
-  progress(value: unknown): any;
+  progress(value: Progress): any;
   /**
    * The last progress of any earlier run of this job, from which it can go on. After a crash it can
    * be a quarter of a second old, so the steps after it must bear a repeat.
    */
-  readonly lastProgress?: unknown;
+  readonly lastProgress?: Progress;
   /**
    * Reads the status of each part, in the order of `after`. At the deadline some may not have
    * ended. A job without parts gets an empty list.

@@ -48,9 +48,11 @@ for (const [path, rare] of Object.entries(RARE_METHODS)) {
       ...text.slice(text.indexOf("\nexport class ")).split("\n}\n")[0]!.matchAll(METHOD),
     ];
     assert.ok(methods.some(([, , name]) => name === "publish"));
-    const without = methods.filter(([, comment, name]) =>
-      !new RegExp(`@example .*\\n.*\`\`\`ts\\n[^]*\\b(bq|jobs)\\.${name}[<(]`).test(comment!)
-    );
-    assert.deepEqual(without.map(([, , name]) => name), rare);
+    const shown = methods.filter(([, comment, name]) =>
+      new RegExp(`@example .*\\n.*\`\`\`ts\\n[^]*\\b(bq|jobs)\\.${name}[<(]`).test(comment!)
+    ).map(([, , name]) => name);
+    // The overloads of a method share one example.
+    const without = methods.map(([, , name]) => name).filter((name) => !shown.includes(name));
+    assert.deepEqual(without, rare);
   });
 }

@@ -1,0 +1,57 @@
+/**
+ * The types of a job's result and progress. The type checker makes half of these assertions.
+ *
+ * @module
+ * @level short
+ */
+
+import { defineMessage } from "@bq/core";
+import type { Job, JobId, Jobs } from "@bq/core/jobs";
+import assert from "node:assert/strict";
+import { z } from "zod";
+import { test } from "../../fixtures/harness.ts";
+import { JOB, withJobs } from "./fixture.ts";
+
+const Message = defineMessage(JOB, z.object({ rows: z.string().transform(Number) }));
+const Count: Job<typeof Message, { kind: "csv"; rows: number }, number> = Message;
+
+test("a typed job ties its handler and its id to one result and progress", () =>
+  withJobs({}, async ({ jobs, run, client }) => {
+    jobs.handle(Count, async ({ rows }, ctx) => {
+      await ctx.progress((ctx.lastProgress ?? 0) + 1);
+      return { kind: "csv", rows };
+    });
+    // @ts-expect-error The result lacks its rows.
+    client().jobs.handle(Count, () => ({ kind: "csv" }));
+    client().jobs.handle(Count, ({ rows }, ctx) => {
+      // @ts-expect-error The progress is a number.
+      ctx.progress("half");
+      return { kind: "csv", rows };
+    });
+    // @ts-expect-error A publish takes the input of the schema.
+    await assert.rejects(jobs.publish(Count, { rows: 3 }));
+    const id: JobId<typeof Count> = await jobs.publish(Count, { rows: "3" });
+    await run(1_000);
+    assert.equal((await jobs.result(id)).rows, 3);
+    // @ts-expect-error The result has no such field.
+    assert.equal((await jobs.result(id)).url, undefined);
+    assert.equal((await jobs.status(id))?.progress?.toFixed(), "1");
+    assert.equal((await Array.fromAsync(jobs.watch(id)))[0]?.result?.kind, "csv");
+  }));
+
+test("a double that passes its arguments on, and an id of type any, need no typed job", () =>
+  withJobs({}, async ({ jobs, run }) => {
+    const double: Pick<Jobs, "handle" | "publish" | "status" | "watch" | "result"> = {
+      handle: (message, handler, options) => jobs.handle(message, handler, options),
+      publish: (message, data, options) => jobs.publish(message, data, options),
+      status: (id) => jobs.status(id),
+      watch: (id) => jobs.watch(id),
+      result: (id) => jobs.result(id),
+    };
+    double.handle(Message, ({ rows }) => rows);
+    const id = JSON.parse(`"${await double.publish(Message, { rows: "3" })}"`);
+    await run(1_000);
+    const inferred: number = await double.result(id);
+    assert.equal(inferred, 3);
+    assert.equal((await double.result<number>(id)).toFixed(), "3");
+  }));

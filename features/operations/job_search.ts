@@ -16,7 +16,7 @@ import type { BabelQueue } from "../../runtime/babel_queue.ts";
 import { linkOf } from "../companion/admin.ts";
 import { DEFAULT_KEEP_MS, expiryOf, isFinal } from "../jobs/record.ts";
 import { Records } from "../jobs/records.ts";
-import type { JobState } from "../jobs/types.ts";
+import type { JobState } from "../jobs/mod.ts";
 import { clientOf } from "./client_of.ts";
 import type { TraceOptions } from "./find.ts";
 import { isAmong } from "./job_records.ts";

@@ -120,6 +120,7 @@ export class Jobs {
 
   // Subclasses and test doubles declare only the untyped form of a method. They compile as long as
   // that overload is the last, and both have equally many type parameters, without constraints.
+  // An id of type `any` takes the first overload, so the methods that read a job also start with an untyped one.
 
   /** Registers the handler of a {@linkcode Job}, whose result and progress must have its types. */
   handle<Definition, Output>(
@@ -242,6 +243,8 @@ export class Jobs {
       : publisher.publishGroup(message as Message, data, checked, (id) => this.cancel(id)));
   }
 
+  /** Reads the status of a job; undefined when it has no record. */
+  status<Result = unknown>(id: string & NoJob): Promise<JobStatus<Result> | undefined>;
   /** Reads the status of a job, with the types of its {@linkcode JobId}. */
   status<Id>(id: Id & string & Typed): Promise<StatusOf<Id> | undefined>;
   /**
@@ -304,6 +307,11 @@ export class Jobs {
     return await groups.partsOf(record) as JobStatus<Result>[];
   }
 
+  /** Yields the status of a job, and then each change, until the job has ended. */
+  watch<Result = unknown>(
+    id: string & NoJob,
+    options?: JobWatchOptions,
+  ): AsyncGenerator<JobStatus<Result>, void>;
   /** Yields each status of a job, with the types of its {@linkcode JobId}. */
   watch<Id>(id: Id & string & Typed, options?: JobWatchOptions): AsyncGenerator<StatusOf<Id>, void>;
   /**
@@ -346,6 +354,8 @@ export class Jobs {
     yield* changesOf(records, checkedId(id), checked) as AsyncGenerator<JobStatus<Result>, void>;
   }
 
+  /** Waits for the result of a job. Throws if the job fails or is cancelled. */
+  result<Result = unknown>(id: string & NoJob, options?: JobWatchOptions): Promise<Result>;
   /** Waits for the result of a job, which has the type of its {@linkcode JobId}. */
   result<Id>(id: Id & string & Typed, options?: JobWatchOptions): Promise<ResultOf<Id>>;
   /**

@@ -66,7 +66,7 @@ export type OnlyJob<Definition> = 0 extends 1 & Definition ? never
   : never;
 
 /**
- * Refuses a `Job`, whose wrong handler would otherwise pass through the untyped overload.
+ * Refuses a `Job` and its id, which would otherwise lose their types in an untyped overload.
  *
  * @internal
  */
@@ -84,8 +84,7 @@ export type InputOf<Definition> = Definition extends MessageDefinition<infer Inp
   : any;
 
 /**
- * The result behind an id. A call such as `result<Report>(id)` with an id of type `any` reaches the
- * typed overload too, and there the type argument is the result itself.
+ * The result behind an id.
  *
  * @internal
  */

@@ -6,7 +6,7 @@
  */
 
 import { defineMessage } from "@bq/core";
-import type { Job, JobId, Jobs } from "@bq/core/jobs";
+import type { Job, JobId, Jobs, JobStatus } from "@bq/core/jobs";
 import assert from "node:assert/strict";
 import { z } from "zod";
 import { test } from "../../fixtures/harness.ts";
@@ -53,5 +53,10 @@ test("a double that passes its arguments on, and an id of type any, need no type
     await run(1_000);
     const inferred: number = await double.result(id);
     assert.equal(inferred, 3);
+    const result = <T>(): Promise<T> => jobs.result<T>(id);
+    const status = <T>(): Promise<JobStatus<T> | undefined> => jobs.status<T>(id);
+    const watch = <T>(): AsyncIterable<JobStatus<T>> => jobs.watch<T>(id);
+    assert.equal(await result(), 3);
+    assert.deepEqual(await Array.fromAsync(watch()), [await status()]);
     assert.equal((await double.result<number>(id)).toFixed(), "3");
   }));

@@ -37,7 +37,9 @@ export function noneFound(state: FoundJob["state"], isWhole: boolean): string {
 }
 
 /** An empty list. */
-export const NO_JOBS = "No job runs, and none waits for its parts.";
+export function noJobs(urn: string | undefined): string {
+  return `No job${urn === undefined ? "" : " with this URN"} runs, and none waits for its parts.`;
+}
 
 /** A list that has stopped reading. */
 export const SOME_JOBS =

@@ -24,8 +24,8 @@ import {
   isUnfinished,
   JOB_STATES,
   jobProgress,
-  NO_JOBS,
   NO_RECORD,
+  noJobs,
   noneFound,
   partCounts,
   SEARCH_CUT,
@@ -126,7 +126,7 @@ async function listActive(
     out.note({ text: SOME_JOBS, style: "yellow" });
     session.exitCode = EXIT.partly;
   } else if (found.mayLackStuck) out.note(`${STUCK_JOBS} To find it, add --state running`);
-  else if (found.jobs.length === 0) out.note(NO_JOBS);
+  else if (found.jobs.length === 0) out.note(noJobs(urn));
 }
 
 async function listByState(

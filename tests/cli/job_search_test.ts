@@ -116,6 +116,11 @@ crewTest("the page links onward, and refuses a wrong state or place", async (cre
   }
 });
 
+crewTest("an empty list for one URN does not deny that other jobs run", async (crew) => {
+  await store(crew, ["other"], { state: "running" });
+  assert.match(ended(await crew.bq(`jobs list --urn ${ORDER}`)).stderr, /No job with this URN/);
+});
+
 crewTest("a job that hangs stays in the list, or the list says how to find it", async (crew) => {
   await store(crew, ["stuck"], { state: "running", updatedAtMs: Date.now() - 2 * DAY_MS });
   assert.equal(valuesIn(ended(await crew.bq("jobs list --json")))[0].id, "stuck");

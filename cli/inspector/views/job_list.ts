@@ -10,7 +10,7 @@ import {
   FAILURES_EXPIRE,
   JOB_STATES,
   jobProgress,
-  NO_JOBS,
+  noJobs,
   noneFound,
   SEARCH_CUT,
   SEARCH_SKIPS,
@@ -45,7 +45,7 @@ export function jobsPage(
   const content = html`
     ${warningList(site, isComplete ? [] : [SOME_JOBS])}
     ${jobs.length === 0 && isComplete && !mayLackStuck &&
-      emptyState("inbox", "No jobs at work", `${NO_JOBS} To see others, choose a state.`)}
+      emptyState("inbox", "No jobs at work", `${noJobs(urn)} To see others, choose a state.`)}
     ${table(site, `${count(running.length)} running`, items.filter(isRunning))}
     ${table(
       site,

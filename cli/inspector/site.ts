@@ -97,7 +97,8 @@ export class Site {
   /** The address of a page. Names go into the query, where any text is safe. */
   link(page: string, query: Query = {}): string {
     const given = Object.entries(query).filter(([, value]) => value);
-    const text = new URLSearchParams(given.map(([name, value]) => [name, `${value}`])).toString();
+    const pairs = given.map(([name, value]): [string, string] => [name, `${value}`]);
+    const text = new URLSearchParams(pairs).toString();
     return `${this.base}/${page}${text === "" ? "" : "?"}${text}`;
   }
 

@@ -63,7 +63,7 @@ export function jobsPage(
 export function jobSearchPage(
   site: Site,
   { jobs, next, isCut, skips }: JobSearch,
-  query: Required<Query>,
+  query: Query & Pick<JobDetails, "state">,
 ): Html {
   const { state, urn, after } = query;
   const isWhole = !next && !after;

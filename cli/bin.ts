@@ -7,10 +7,10 @@
 import { messageOf } from "@bq/core/transport";
 import { basename } from "node:path";
 import process from "node:process";
-import { EXIT } from "./exit.ts";
-import { printable } from "./printable.ts";
+import { EXIT } from "./terminal/exit.ts";
+import { printable } from "./text/printable.ts";
 import { run } from "./run.ts";
-import { redact } from "./secrets.ts";
+import { redact } from "./text/secrets.ts";
 
 /** A launcher such as npx passes on the signal that the terminal has already sent to both. */
 const ECHO_MS = 500;

@@ -13,6 +13,6 @@
  * @module
  */
 
-export { type Config, defineConfig } from "./config.ts";
-export type { Io, OutputStream } from "./io.ts";
+export { type Config, defineConfig } from "./setup/config.ts";
+export type { Io, OutputStream } from "./terminal/io.ts";
 export { run } from "./run.ts";

@@ -6,7 +6,7 @@
 
 import { messageOf } from "@bq/core/transport";
 import { Command, CommanderError, type CommandUnknownOpts } from "@commander-js/extra-typings";
-import { examples, positive } from "./arguments.ts";
+import { examples, positive } from "./terminal/arguments.ts";
 import { addChecks } from "./commands/checks.ts";
 import { addCompletion } from "./commands/completion.ts";
 import { addDlqLook } from "./commands/dlq_look.ts";
@@ -21,14 +21,14 @@ import { addTimers } from "./commands/timers.ts";
 import { addTrace } from "./commands/trace.ts";
 import { addTransfer } from "./commands/transfer.ts";
 import { addWorkers } from "./commands/workers.ts";
-import { Declined } from "./consent.ts";
+import { Declined } from "./steps/consent.ts";
 import { addContracts } from "./contracts/commands.ts";
-import { codeOf, EXIT, exitCodeOf } from "./exit.ts";
-import type { Io } from "./io.ts";
-import { secretsOf } from "./secrets.ts";
-import { FilterUsageError } from "./selection.ts";
-import { Session } from "./session.ts";
-import { VERSION } from "./version.ts";
+import { codeOf, EXIT, exitCodeOf } from "./terminal/exit.ts";
+import type { Io } from "./terminal/io.ts";
+import { secretsOf } from "./text/secrets.ts";
+import { FilterUsageError } from "./terminal/selection.ts";
+import { Session } from "./setup/session.ts";
+import { VERSION } from "./setup/version.ts";
 
 const EXIT_CODES = `
 Exit codes:

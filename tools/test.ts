@@ -116,7 +116,9 @@ function printLeftOut(): void {
   const left = BROKERS.filter((broker) => !met.includes(broker));
   const { length } = select(["--rest"], named).jobs;
   console.log(`This quick run met ${met.length === 0 ? "no broker" : met.join(", ")}.`);
-  console.log(`It left out these brokers, with the conformance cases that need them: ${left.join(", ")}.`);
+  console.log(
+    `It left out these brokers, with the conformance cases that need them: ${left.join(", ")}.`,
+  );
   console.log(
     "It also left out SQL servers, killed workers, other SDKs, the command and the samples.",
   );

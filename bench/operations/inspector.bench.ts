@@ -10,7 +10,7 @@ import { BabelQueue } from "@bq/core";
 import { EnvelopeCodec } from "@bq/core/codec";
 import { redis } from "@bq/redis";
 import type { Link } from "../../features/companion/link.ts";
-import { encodeTimer } from "../../features/companion/timer.ts";
+import { encodeTimer } from "../../features/companion/timers/timer.ts";
 import { startRedis } from "../../tests/fixtures/brokers/redis.ts";
 import { dataOf, URN } from "../support/load.ts";
 import { platform, report } from "../support/measure.ts";

@@ -7,13 +7,13 @@
 import { checkEnvelope, diagnose } from "@bq/core/operations";
 import { type ConnectionError, type Finding, fromBase64 } from "@bq/core/transport";
 import type { CommandUnknownOpts } from "@commander-js/extra-typings";
-import { examples } from "../arguments.ts";
-import { EXIT, exitCodeOf, UsageError } from "../exit.ts";
-import { refusal } from "../files.ts";
-import { valuesOf } from "../json_values.ts";
-import type { Part } from "../output.ts";
-import type { Session } from "../session.ts";
-import { counted, number } from "../words.ts";
+import { examples } from "../terminal/arguments.ts";
+import { EXIT, exitCodeOf, UsageError } from "../terminal/exit.ts";
+import { refusal } from "../files/files.ts";
+import { valuesOf } from "../files/json_values.ts";
+import type { Part } from "../terminal/output.ts";
+import type { Session } from "../setup/session.ts";
+import { counted, number } from "../text/words.ts";
 
 const STYLES = { ok: "green", warning: "yellow", error: "red" } as const;
 

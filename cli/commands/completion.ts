@@ -6,8 +6,8 @@
 
 import tab from "@bomb.sh/tab/commander";
 import { type Command, type CommandUnknownOpts, Option } from "@commander-js/extra-typings";
-import { examples } from "../arguments.ts";
-import type { Session } from "../session.ts";
+import { examples } from "../terminal/arguments.ts";
+import type { Session } from "../setup/session.ts";
 
 /** Adds the commands. They know the commands that were added before. */
 export function addCompletion(program: CommandUnknownOpts, { io, name }: Session): void {

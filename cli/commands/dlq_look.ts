@@ -6,12 +6,12 @@
 
 import { type Group, groups, search } from "@bq/core/operations";
 import type { CommandUnknownOpts } from "@commander-js/extra-typings";
-import { revealOf } from "../application.ts";
-import { examples } from "../arguments.ts";
-import { mayLook } from "../consent.ts";
-import { COLUMNS, printList, printMessage, shownOf } from "../messages.ts";
-import type { Column } from "../output.ts";
-import { withProgress } from "../progress.ts";
+import { revealOf } from "../setup/application.ts";
+import { examples } from "../terminal/arguments.ts";
+import { mayLook } from "../steps/consent.ts";
+import { COLUMNS, printList, printMessage, shownOf } from "../terminal/messages.ts";
+import type { Column } from "../terminal/output.ts";
+import { withProgress } from "../steps/progress.ts";
 import {
   idArgument,
   maxOption,
@@ -19,10 +19,10 @@ import {
   revealOption,
   selectionOf,
   whereOption,
-} from "../selection.ts";
-import type { Session } from "../session.ts";
-import { explainEmpty } from "../whereabouts.ts";
-import { age, counted, number, shellWord } from "../words.ts";
+} from "../terminal/selection.ts";
+import type { Session } from "../setup/session.ts";
+import { explainEmpty } from "../steps/whereabouts.ts";
+import { age, counted, number, shellWord } from "../text/words.ts";
 
 const GROUPS: readonly Column<Group>[] = [
   { title: "COUNT", cell: ({ count }) => number(count), right: true },

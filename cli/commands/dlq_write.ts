@@ -7,14 +7,20 @@
 import type { JsonObject } from "@bq/core";
 import { type FoundMessage, planDrop, planEdit, planRedrive } from "@bq/core/operations";
 import type { CommandUnknownOpts } from "@commander-js/extra-typings";
-import { applicationOf } from "../application.ts";
-import { examples, repeated } from "../arguments.ts";
-import { mayPlan } from "../consent.ts";
-import { changeOf, refuseClearValues } from "../data_changes.ts";
-import { UsageError } from "../exit.ts";
-import { idArgument, maxOption, receiveOption, selectionOf, whereOption } from "../selection.ts";
-import type { Session } from "../session.ts";
-import { drop, dryRunOption, keepOption, rateOption, write, yesOption } from "../writer.ts";
+import { applicationOf } from "../setup/application.ts";
+import { examples, repeated } from "../terminal/arguments.ts";
+import { mayPlan } from "../steps/consent.ts";
+import { changeOf, refuseClearValues } from "../files/data_changes.ts";
+import { UsageError } from "../terminal/exit.ts";
+import {
+  idArgument,
+  maxOption,
+  receiveOption,
+  selectionOf,
+  whereOption,
+} from "../terminal/selection.ts";
+import type { Session } from "../setup/session.ts";
+import { drop, dryRunOption, keepOption, rateOption, write, yesOption } from "../steps/writer.ts";
 
 /** Adds the commands to `dlq`. */
 export function addDlqWrite(dlq: CommandUnknownOpts, session: Session): void {

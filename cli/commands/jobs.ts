@@ -14,9 +14,9 @@ import {
   searchJobs,
 } from "@bq/core/operations";
 import { type CommandUnknownOpts, Option } from "@commander-js/extra-typings";
-import { examples } from "../arguments.ts";
-import { confirm } from "../consent.ts";
-import { EXIT, UsageError } from "../exit.ts";
+import { examples } from "../terminal/arguments.ts";
+import { confirm } from "../steps/consent.ts";
+import { EXIT, UsageError } from "../terminal/exit.ts";
 import {
   cancelEffect,
   FAILURES_EXPIRE,
@@ -32,13 +32,13 @@ import {
   SEARCH_SKIPS,
   SOME_JOBS,
   STUCK_JOBS,
-} from "../job_words.ts";
-import type { Column } from "../output.ts";
-import { maxOption } from "../selection.ts";
-import type { Session } from "../session.ts";
-import { placeLine, placeValue } from "../whereabouts.ts";
-import { age, number, shellWord } from "../words.ts";
-import { checkCanAsk, dryRunOption, type WriterOptions, yesOption } from "../writer.ts";
+} from "../text/job_words.ts";
+import type { Column } from "../terminal/output.ts";
+import { maxOption } from "../terminal/selection.ts";
+import type { Session } from "../setup/session.ts";
+import { placeLine, placeValue } from "../steps/whereabouts.ts";
+import { age, number, shellWord } from "../text/words.ts";
+import { checkCanAsk, dryRunOption, type WriterOptions, yesOption } from "../steps/writer.ts";
 import { TERMINAL_ROWS } from "./dlq_look.ts";
 
 interface ListOptions {

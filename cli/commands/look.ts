@@ -15,16 +15,22 @@ import {
 } from "@bq/core/operations";
 import { messageOf } from "@bq/core/transport";
 import type { CommandUnknownOpts } from "@commander-js/extra-typings";
-import { revealOf } from "../application.ts";
-import { examples, positive } from "../arguments.ts";
-import { mayLook } from "../consent.ts";
-import { codeOf, EXIT, exitCodeOf, UsageError } from "../exit.ts";
-import { COLUMNS, printList } from "../messages.ts";
-import type { Column, Output, Part } from "../output.ts";
-import { maxOption, receiveOption, revealOption, selectionOf, whereOption } from "../selection.ts";
-import type { Session } from "../session.ts";
-import { explainEmpty } from "../whereabouts.ts";
-import { counted, due, duration, moment, number, runTime } from "../words.ts";
+import { revealOf } from "../setup/application.ts";
+import { examples, positive } from "../terminal/arguments.ts";
+import { mayLook } from "../steps/consent.ts";
+import { codeOf, EXIT, exitCodeOf, UsageError } from "../terminal/exit.ts";
+import { COLUMNS, printList } from "../terminal/messages.ts";
+import type { Column, Output, Part } from "../terminal/output.ts";
+import {
+  maxOption,
+  receiveOption,
+  revealOption,
+  selectionOf,
+  whereOption,
+} from "../terminal/selection.ts";
+import type { Session } from "../setup/session.ts";
+import { explainEmpty } from "../steps/whereabouts.ts";
+import { counted, due, duration, moment, number, runTime } from "../text/words.ts";
 import { type Round, watchStats } from "./stats_watch.ts";
 import { statusParts } from "./workers.ts";
 

@@ -13,13 +13,13 @@ import {
   planResume,
 } from "@bq/core/operations";
 import type { CommandUnknownOpts } from "@commander-js/extra-typings";
-import { examples } from "../arguments.ts";
-import { canAsk, confirm } from "../consent.ts";
-import { EXIT, UsageError } from "../exit.ts";
-import type { Session } from "../session.ts";
-import { placeLine, placeValue } from "../whereabouts.ts";
-import { counted, number } from "../words.ts";
-import { dryRunOption, type WriterOptions, yesOption } from "../writer.ts";
+import { examples } from "../terminal/arguments.ts";
+import { canAsk, confirm } from "../steps/consent.ts";
+import { EXIT, UsageError } from "../terminal/exit.ts";
+import type { Session } from "../setup/session.ts";
+import { placeLine, placeValue } from "../steps/whereabouts.ts";
+import { counted, number } from "../text/words.ts";
+import { dryRunOption, type WriterOptions, yesOption } from "../steps/writer.ts";
 import { pauseText } from "./workers.ts";
 
 const VERBS = {

@@ -5,11 +5,11 @@
  */
 
 import type { CommandUnknownOpts } from "@commander-js/extra-typings";
-import { applicationOf } from "../application.ts";
-import { durationMs, examples, instant, repeated } from "../arguments.ts";
-import { objectOf, pairOf } from "../data_changes.ts";
-import { UsageError } from "../exit.ts";
-import type { Session } from "../session.ts";
+import { applicationOf } from "../setup/application.ts";
+import { durationMs, examples, instant, repeated } from "../terminal/arguments.ts";
+import { objectOf, pairOf } from "../files/data_changes.ts";
+import { UsageError } from "../terminal/exit.ts";
+import type { Session } from "../setup/session.ts";
 
 /** Adds the command. */
 export function addPublish(program: CommandUnknownOpts, session: Session): void {

@@ -7,14 +7,20 @@
 import { companionAdmin, type Schedule } from "@bq/core/companion";
 import { locationOf, planRunSchedule } from "@bq/core/operations";
 import type { CommandUnknownOpts } from "@commander-js/extra-typings";
-import { examples } from "../arguments.ts";
-import { confirm } from "../consent.ts";
-import { UsageError } from "../exit.ts";
-import type { Column } from "../output.ts";
-import type { Session } from "../session.ts";
-import { placeLine, placeValue } from "../whereabouts.ts";
-import { due, SCHEDULE_REMOVAL, utc } from "../words.ts";
-import { checkCanAsk, dryRunOption, write, type WriterOptions, yesOption } from "../writer.ts";
+import { examples } from "../terminal/arguments.ts";
+import { confirm } from "../steps/consent.ts";
+import { UsageError } from "../terminal/exit.ts";
+import type { Column } from "../terminal/output.ts";
+import type { Session } from "../setup/session.ts";
+import { placeLine, placeValue } from "../steps/whereabouts.ts";
+import { due, SCHEDULE_REMOVAL, utc } from "../text/words.ts";
+import {
+  checkCanAsk,
+  dryRunOption,
+  write,
+  type WriterOptions,
+  yesOption,
+} from "../steps/writer.ts";
 
 /** The columns of a schedule and its next tick. */
 export const SCHEDULES: readonly Column<Schedule>[] = [

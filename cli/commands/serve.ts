@@ -6,11 +6,11 @@
 
 import type { BabelQueue, JsonObject } from "@bq/core";
 import { type CommandUnknownOpts, InvalidArgumentError } from "@commander-js/extra-typings";
-import { applicationOf } from "../application.ts";
-import { examples } from "../arguments.ts";
-import { UsageError } from "../exit.ts";
+import { applicationOf } from "../setup/application.ts";
+import { examples } from "../terminal/arguments.ts";
+import { UsageError } from "../terminal/exit.ts";
 import type { serveInspector } from "../inspector/serve.ts";
-import type { Session } from "../session.ts";
+import type { Session } from "../setup/session.ts";
 
 function port(text: string): number {
   if (/^\d{1,5}$/.test(text) && Number(text) <= 65_535) return Number(text);

@@ -5,10 +5,10 @@
  */
 
 import { messageOf, sleep, systemClock } from "@bq/core/transport";
-import { EXIT, exitCodeOf } from "../exit.ts";
-import type { Column } from "../output.ts";
-import type { Session } from "../session.ts";
-import { duration } from "../words.ts";
+import { EXIT, exitCodeOf } from "../terminal/exit.ts";
+import type { Column } from "../terminal/output.ts";
+import type { Session } from "../setup/session.ts";
+import { duration } from "../text/words.ts";
 
 /** The counts of a queue that its rates are made of. */
 interface Counts {

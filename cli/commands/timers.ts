@@ -13,14 +13,14 @@ import {
   searchTimers,
 } from "@bq/core/operations";
 import type { CommandUnknownOpts } from "@commander-js/extra-typings";
-import { revealOf } from "../application.ts";
-import { examples } from "../arguments.ts";
-import { COLUMNS, printList } from "../messages.ts";
-import type { Column } from "../output.ts";
-import { maxOption, revealOption, selectionOf, whereOption } from "../selection.ts";
-import type { Session } from "../session.ts";
-import { counted } from "../words.ts";
-import { drop, dryRunOption, keepOption, rateOption, write, yesOption } from "../writer.ts";
+import { revealOf } from "../setup/application.ts";
+import { examples } from "../terminal/arguments.ts";
+import { COLUMNS, printList } from "../terminal/messages.ts";
+import type { Column } from "../terminal/output.ts";
+import { maxOption, revealOption, selectionOf, whereOption } from "../terminal/selection.ts";
+import type { Session } from "../setup/session.ts";
+import { counted } from "../text/words.ts";
+import { drop, dryRunOption, keepOption, rateOption, write, yesOption } from "../steps/writer.ts";
 import { TERMINAL_ROWS } from "./dlq_look.ts";
 import { SCHEDULES } from "./schedules.ts";
 import { exportTo } from "./transfer.ts";

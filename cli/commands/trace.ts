@@ -14,19 +14,19 @@ import {
   lookCost,
 } from "@bq/core/operations";
 import type { CommandUnknownOpts } from "@commander-js/extra-typings";
-import { revealOf } from "../application.ts";
-import { examples } from "../arguments.ts";
-import { agrees, canAsk, wholeQueueNotice } from "../consent.ts";
-import { EXIT } from "../exit.ts";
-import { jobProgress } from "../job_words.ts";
-import { COLUMNS, printList } from "../messages.ts";
-import type { Column } from "../output.ts";
-import { withProgress } from "../progress.ts";
-import { gapLines, NOT_FOUND, searchedLines } from "../search_words.ts";
-import { receiveOption, revealOption } from "../selection.ts";
-import type { Session } from "../session.ts";
-import { explainEmpty } from "../whereabouts.ts";
-import { age, number } from "../words.ts";
+import { revealOf } from "../setup/application.ts";
+import { examples } from "../terminal/arguments.ts";
+import { agrees, canAsk, wholeQueueNotice } from "../steps/consent.ts";
+import { EXIT } from "../terminal/exit.ts";
+import { jobProgress } from "../text/job_words.ts";
+import { COLUMNS, printList } from "../terminal/messages.ts";
+import type { Column } from "../terminal/output.ts";
+import { withProgress } from "../steps/progress.ts";
+import { gapLines, NOT_FOUND, searchedLines } from "../text/search_words.ts";
+import { receiveOption, revealOption } from "../terminal/selection.ts";
+import type { Session } from "../setup/session.ts";
+import { explainEmpty } from "../steps/whereabouts.ts";
+import { age, number } from "../text/words.ts";
 
 const RUNNING: readonly Column<FoundHandler>[] = [
   { title: "QUEUE", cell: ({ queue }) => queue },

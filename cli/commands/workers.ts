@@ -16,12 +16,12 @@ import {
 } from "@bq/core/operations";
 import { messageOf, systemClock, withTimeout } from "@bq/core/transport";
 import type { CommandUnknownOpts } from "@commander-js/extra-typings";
-import { examples } from "../arguments.ts";
-import type { Column, Output, Part } from "../output.ts";
-import { isProblem } from "../problems.ts";
-import type { Session } from "../session.ts";
-import { age, number, statusReason, workerState } from "../words.ts";
-import { chartLines } from "../work_chart.ts";
+import { examples } from "../terminal/arguments.ts";
+import type { Column, Output, Part } from "../terminal/output.ts";
+import { isProblem } from "../text/problems.ts";
+import type { Session } from "../setup/session.ts";
+import { age, number, statusReason, workerState } from "../text/words.ts";
+import { chartLines } from "../terminal/work_chart.ts";
 
 const WORKERS: readonly Column<FoundWorker & { readonly isSilent?: boolean }>[] = [
   { title: "WORKER", cell: ({ name, group }) => group ? `${name} (${group})` : name },

@@ -7,7 +7,7 @@
 import { audit, mask, sensitivePaths } from "@bq/core/gdpr";
 import type { JsonSchema } from "@bq/core/schema";
 import { messageOf } from "@bq/core/transport";
-import type { Config } from "../config.ts";
+import type { Config } from "../setup/config.ts";
 
 /** A field that is marked, or whose name sounds personal. */
 export interface PersonalField {

@@ -13,10 +13,10 @@ import {
 } from "@bq/core/schema";
 import { statSync } from "node:fs";
 import { join, resolve } from "node:path";
-import { UsageError } from "../exit.ts";
-import { readJson, refusal } from "../files.ts";
-import type { Io } from "../io.ts";
-import type { Session } from "../session.ts";
+import { UsageError } from "../terminal/exit.ts";
+import { readJson, refusal } from "../files/files.ts";
+import type { Io } from "../terminal/io.ts";
+import type { Session } from "../setup/session.ts";
 import { isSchema } from "./schema_tree.ts";
 
 /** Schemas by URN, in the order of the URNs. A file with one schema has it under the empty URN. */

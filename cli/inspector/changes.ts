@@ -7,8 +7,8 @@
 import { BabelQueueError, type JsonObject, type JsonValue } from "@bq/core";
 import { mergePatch } from "@bq/core/operations";
 import { messageOf } from "@bq/core/transport";
-import { jsonText } from "../printable.ts";
-import { MASK, maskEncrypted } from "../secrets.ts";
+import { jsonText } from "../text/printable.ts";
+import { MASK, maskEncrypted } from "../text/secrets.ts";
 
 type Member = JsonValue | undefined;
 

@@ -14,7 +14,7 @@ import {
 } from "@bq/core/operations";
 import type { Context, Hono } from "hono";
 import { HTTPException } from "hono/http-exception";
-import { isUnfinished, JOB_STATES, NO_RECORD } from "../job_words.ts";
+import { isUnfinished, JOB_STATES, NO_RECORD } from "../text/job_words.ts";
 import type { Site } from "./site.ts";
 import { jobSearchPage, jobsPage, jobsWithoutCompanion } from "./views/job_list.ts";
 import { cancelPage, jobStatusPage } from "./views/job_status.ts";

@@ -6,7 +6,7 @@
  */
 
 import type { QueueWithStatus } from "@bq/core/operations";
-import { isProblem } from "../problems.ts";
+import { isProblem } from "../text/problems.ts";
 import { isKnown } from "./views/overview.ts";
 
 /** What the inspector has found out at one moment. */

@@ -13,7 +13,7 @@ import {
   plainName,
   refuseOption,
 } from "@bq/core/transport";
-import { labelForm } from "../label.ts";
+import { labelForm } from "../text/label.ts";
 
 /** Access control and permissions of the inspector. */
 export interface InspectorOptions {

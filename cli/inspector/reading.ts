@@ -21,8 +21,8 @@ import {
 import type { Context, Hono } from "hono";
 import { html, raw } from "hono/html";
 import { HTTPException } from "hono/http-exception";
-import { labelOf } from "../label.ts";
-import { unseenText, unsureText } from "../words.ts";
+import { labelOf } from "../text/label.ts";
+import { unseenText, unsureText } from "../text/words.ts";
 import { newestOf } from "./newest.ts";
 import type { Place, Site } from "./site.ts";
 import { briefly, findOn } from "./tracing.ts";

@@ -21,13 +21,13 @@ import type { BabelQueue } from "../../runtime/babel_queue.ts";
 import type { Finding, PeekOptions } from "../../transports/kit/transport.ts";
 import { BATCH, Line } from "./fair/line.ts";
 import type { Link } from "./link.ts";
-import { Releaser } from "./releaser.ts";
-import { reportsOf, rowsAt } from "./reports.ts";
-import { readRecords, type Schedule } from "./schedules/record.ts";
-import { KEPT_MS, type MinuteCount, type TimerCount } from "./store.ts";
-import { StoredQueues } from "./stored_queues.ts";
-import { type WaitingTimer, waitingTimers } from "./waiting_timers.ts";
-import type { WorkerRow } from "./worker_row.ts";
+import { Releaser } from "./timers/releaser.ts";
+import { reportsOf, rowsAt } from "./workers/reports.ts";
+import { readRecords, type Schedule } from "./ticks/record.ts";
+import { KEPT_MS, type MinuteCount, type TimerCount } from "./store/store.ts";
+import { StoredQueues } from "./timers/stored_queues.ts";
+import { type WaitingTimer, waitingTimers } from "./timers/waiting_timers.ts";
+import type { WorkerRow } from "./workers/worker_row.ts";
 
 export type { WaitingTimer };
 

@@ -8,8 +8,8 @@ import { checkOptions, refuseOption, text } from "../../internal/util/option_che
 import type { Companion } from "../../runtime/api/options.ts";
 import type { CompanionHost } from "../../runtime/delivery/companion_link.ts";
 import { Link } from "./link.ts";
-import { MemoryCompanionStore } from "./memory_store.ts";
-import type { CompanionStore } from "./store.ts";
+import { MemoryCompanionStore } from "./store/memory_store.ts";
+import type { CompanionStore } from "./store/store.ts";
 
 /** Options of every companion. */
 export interface CompanionOptions {

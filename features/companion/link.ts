@@ -25,31 +25,31 @@ import type {
   SubscribeOptions,
   Subscription,
 } from "../../transports/kit/transport.ts";
-import { CrashCounts } from "./crash_counts.ts";
-import { Environment } from "./environment.ts";
+import { CrashCounts } from "./workers/crash_counts.ts";
+import { Environment } from "./store/environment.ts";
 import { Durations } from "./fair/durations.ts";
 import { Intake } from "./fair/intake.ts";
 import type { Line } from "./fair/line.ts";
 import { Lines } from "./fair/lines.ts";
 import { isLineCursor, lineAgeMsOf, linePages } from "./fair/waiting.ts";
-import { LateSchedules } from "./late_schedules.ts";
-import { Names } from "./names.ts";
-import { keepsPublishDelay } from "./own_way.ts";
-import { Presence } from "./presence.ts";
-import { RecentRuns } from "./recent_runs.ts";
-import { Releaser } from "./releaser.ts";
-import { Retries } from "./retries.ts";
-import { asHandlerOf } from "./running_versions.ts";
+import { LateSchedules } from "./ticks/late_schedules.ts";
+import { Names } from "./store/names.ts";
+import { keepsPublishDelay } from "./timers/own_way.ts";
+import { Presence } from "./workers/presence.ts";
+import { RecentRuns } from "./workers/recent_runs.ts";
+import { Releaser } from "./timers/releaser.ts";
+import { Retries } from "./timers/retries.ts";
+import { asHandlerOf } from "./timers/running_versions.ts";
 import { LastRuns } from "./schedules/last_run.ts";
-import { SharedCalls } from "./schedules/shared_calls.ts";
+import { SharedCalls } from "./ticks/shared_calls.ts";
 import { Scheduler } from "./schedules/scheduler.ts";
-import type { CompanionStore } from "./store.ts";
-import { CALL_TIMEOUT_MS, StoreCalls } from "./store_calls.ts";
+import type { CompanionStore } from "./store/store.ts";
+import { CALL_TIMEOUT_MS, StoreCalls } from "./store/store_calls.ts";
 import { withCompanion } from "./subscription.ts";
-import { MAX_CHEAP_COUNT, TimerCounts } from "./timer_counts.ts";
-import { TimerWriter } from "./timer_writer.ts";
-import { outdating, spareIdOf } from "./versions.ts";
-import { isTimerCursor, overdueMsOf, waitingTimers } from "./waiting_timers.ts";
+import { MAX_CHEAP_COUNT, TimerCounts } from "./timers/timer_counts.ts";
+import { TimerWriter } from "./timers/timer_writer.ts";
+import { outdating, spareIdOf } from "./timers/versions.ts";
+import { isTimerCursor, overdueMsOf, waitingTimers } from "./timers/waiting_timers.ts";
 
 /** The least time that a worker which ends gives its last release, in milliseconds. */
 const MIN_LEAVE_MS = 500;

@@ -29,9 +29,9 @@ export {
   type WaitingTimer,
 } from "./admin.ts";
 export { type CompanionOptions, defineCompanion, memoryCompanion } from "./companion.ts";
-export { MemoryCompanionStore } from "./memory_store.ts";
-export type { Schedule } from "./schedules/record.ts";
-export { processName } from "./process_name.ts";
+export { MemoryCompanionStore } from "./store/memory_store.ts";
+export type { Schedule } from "./ticks/record.ts";
+export { processName } from "./workers/process_name.ts";
 export { type ClientKind, isPlainClient } from "../../internal/util/plain_client.ts";
 export {
   type SqlCompanion,
@@ -47,7 +47,7 @@ export type {
   UrnWork,
   WorkerQueue,
   WorkerRow,
-} from "./worker_row.ts";
+} from "./workers/worker_row.ts";
 export {
   type ClaimedTimers,
   type CompanionStore,
@@ -62,4 +62,4 @@ export {
   type TimerSwap,
   type TimerVersion,
   type WorkerReport,
-} from "./store.ts";
+} from "./store/store.ts";

@@ -16,8 +16,8 @@ import {
 } from "../../internal/util/option_checks.ts";
 import type { Companion } from "../../runtime/api/options.ts";
 import { type CompanionOptions, defineCompanion } from "./companion.ts";
-import { SqlCompanionStore } from "./sql_store.ts";
-import { creationsOf, makeTables, MAX_TABLE_LENGTH } from "./sql_tables.ts";
+import { SqlCompanionStore } from "./sql/sql_store.ts";
+import { creationsOf, makeTables, MAX_TABLE_LENGTH } from "./sql/sql_tables.ts";
 
 /** The location of a companion's tables. */
 export interface SqlCompanionTables {

@@ -11,9 +11,9 @@ import type {
   SettleResult,
   Subscription,
 } from "../../transports/kit/transport.ts";
-import type { CrashCounts } from "./crash_counts.ts";
+import type { CrashCounts } from "./workers/crash_counts.ts";
 import type { Intake } from "./fair/intake.ts";
-import type { Retries } from "./retries.ts";
+import type { Retries } from "./timers/retries.ts";
 
 /** The time in which a broker delivers what was just released, in milliseconds. */
 const ARRIVAL_MS = 1_000;

@@ -10,11 +10,11 @@ import { uuid } from "../../core/uuid.ts";
 import { EventLoopYield } from "../../internal/util/event_loop_yield.ts";
 import type { Outgoing, PublishOutcome } from "../../transports/kit/transport.ts";
 import type { Link } from "./link.ts";
-import { isTick, readRecord, readRecords } from "./schedules/record.ts";
-import type { StoredTimer } from "./store.ts";
-import { decodeTimer, encodeTimer, PARKED_AT_MS, type Timer } from "./timer.ts";
-import { hasMessageId, identityOf, outdatedAmong, outdating } from "./versions.ts";
-import { PAGE_BYTES, type WaitingTimer } from "./waiting_timers.ts";
+import { isTick, readRecord, readRecords } from "./ticks/record.ts";
+import type { StoredTimer } from "./store/store.ts";
+import { decodeTimer, encodeTimer, PARKED_AT_MS, type Timer } from "./timers/timer.ts";
+import { hasMessageId, identityOf, outdatedAmong, outdating } from "./timers/versions.ts";
+import { PAGE_BYTES, type WaitingTimer } from "./timers/waiting_timers.ts";
 
 /** A timer with its record in the store. */
 export interface ListedTimer extends Omit<WaitingTimer, "cursor"> {

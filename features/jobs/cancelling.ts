@@ -5,7 +5,7 @@
  */
 
 import { projectionOf } from "../../core/projection.ts";
-import { decodeTimer } from "../companion/timer.ts";
+import { decodeTimer } from "../companion/timers/timer.ts";
 import { type Groups, partIdsOf } from "./groups.ts";
 import { isFinal, type JobRecord, UNFINISHED_MS } from "./record.ts";
 import type { Found, Records } from "./records.ts";

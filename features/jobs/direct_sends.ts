@@ -7,8 +7,8 @@
 
 import { backOffMs, sleep } from "../../internal/util/time_outs.ts";
 import type { ClientInternals, EncodedMessage } from "../../runtime/api/internals.ts";
-import { CallLine } from "../companion/call_line.ts";
-import type { StoredTimer, TimerVersion } from "../companion/store.ts";
+import { CallLine } from "../companion/store/call_line.ts";
+import type { StoredTimer, TimerVersion } from "../companion/store/store.ts";
 import type { Found, Records } from "./records.ts";
 import { Spares } from "./spares.ts";
 

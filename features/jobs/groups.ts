@@ -9,9 +9,9 @@
 import { fromBase64, toBase64Text } from "../../core/base64.ts";
 import { uuid } from "../../core/uuid.ts";
 import { isWorkerd } from "../../internal/util/workerd.ts";
-import type { StoredTimer } from "../companion/store.ts";
-import { decodeTimer, DUE_MEMBER, encodeTimer } from "../companion/timer.ts";
-import { withMeta } from "../companion/versions.ts";
+import type { StoredTimer } from "../companion/store/store.ts";
+import { decodeTimer, DUE_MEMBER, encodeTimer } from "../companion/timers/timer.ts";
+import { withMeta } from "../companion/timers/versions.ts";
 import { type Group, isFinal, type JobRecord, statusOf, UNFINISHED_MS } from "./record.ts";
 import type { Edit, Found, Records, Write } from "./records.ts";
 import type { JobState, JobStatus } from "./types.ts";

@@ -10,7 +10,7 @@ import { sleep } from "../../internal/util/time_outs.ts";
 import { isWorkerd } from "../../internal/util/workerd.ts";
 import type { EndListener } from "../../runtime/api/internals.ts";
 import type { Link } from "../companion/link.ts";
-import { CALL_TIMEOUT_MS } from "../companion/store_calls.ts";
+import { CALL_TIMEOUT_MS } from "../companion/store/store_calls.ts";
 import type { EndedMessage } from "./ending.ts";
 
 /** The longest wait of a message for its note, and the time between two tries, in milliseconds. */

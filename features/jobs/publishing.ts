@@ -27,8 +27,8 @@ import {
   type PublishOptions,
 } from "../../runtime/api/publish_options.ts";
 import { namingItem, reportThrown } from "../../runtime/publish/publish_errors.ts";
-import type { StoredTimer } from "../companion/store.ts";
-import { isUncertain } from "../companion/store_calls.ts";
+import type { StoredTimer } from "../companion/store/store.ts";
+import { isUncertain } from "../companion/store/store_calls.ts";
 import { inheritedCancel } from "./cancelling.ts";
 import { DirectSends } from "./direct_sends.ts";
 import { DEFAULT_DEADLINE_MS, newGroup, partIdsOf } from "./groups.ts";

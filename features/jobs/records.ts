@@ -9,9 +9,9 @@ import { BabelQueueError } from "../../core/errors.ts";
 import { sleep } from "../../internal/util/time_outs.ts";
 import { ROOT, within } from "../../internal/util/trace_context.ts";
 import { isWorkerd } from "../../internal/util/workerd.ts";
-import { CallLine } from "../companion/call_line.ts";
+import { CallLine } from "../companion/store/call_line.ts";
 import type { Link } from "../companion/link.ts";
-import type { CompanionStore, StoredTimer, TimerSwap } from "../companion/store.ts";
+import type { CompanionStore, StoredTimer, TimerSwap } from "../companion/store/store.ts";
 import { decodeRecord, encodeRecord, type JobRecord, recordIdOf } from "./record.ts";
 
 /** The interval in which progress is stored, and in which watchers and running jobs may read, in milliseconds. */

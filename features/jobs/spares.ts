@@ -7,7 +7,7 @@
 
 import { firstOf } from "../../internal/util/time_outs.ts";
 import type { CompanionHost } from "../../runtime/delivery/companion_link.ts";
-import { afterOtherCall } from "../companion/store_calls.ts";
+import { afterOtherCall } from "../companion/store/store_calls.ts";
 
 /** The spare timers that one client has yet to remove. */
 export class Spares {

@@ -23,9 +23,9 @@
  * @module
  */
 
-export { checkEnvelope, type EnvelopeFault } from "./check.ts";
-export { diagnose } from "./diagnose.ts";
-export { mergePatch } from "./edit_data.ts";
+export { checkEnvelope, type EnvelopeFault } from "./model/check.ts";
+export { diagnose } from "./status/diagnose.ts";
+export { mergePatch } from "./changing/edit_data.ts";
 export { FilterError } from "./filter/error.ts";
 export type { Filter, FilterField, FilterOperator, FilterTerm, Where } from "./filter/fields.ts";
 export { durationOf, instantOf, momentOf } from "./filter/fields.ts";
@@ -40,12 +40,12 @@ export {
   type SearchGap,
   trace,
   type TraceOptions,
-} from "./find.ts";
-export { type Group, groups, type GroupsOptions, type GroupsResult } from "./groups.ts";
-export { type ImportOptions, planImport } from "./import.ts";
-export { locate, type Location, locationOf } from "./location.ts";
-export { type Look, lookCost } from "./look.ts";
-export type { FoundDeadLetter, FoundMessage } from "./message.ts";
+} from "./reading/find.ts";
+export { type Group, groups, type GroupsOptions, type GroupsResult } from "./reading/groups.ts";
+export { type ImportOptions, planImport } from "./changing/import.ts";
+export { locate, type Location, locationOf } from "./model/location.ts";
+export { type Look, lookCost } from "./reading/look.ts";
+export type { FoundDeadLetter, FoundMessage } from "./model/message.ts";
 export {
   type ApplyPauseOptions,
   type PauseOptions,
@@ -53,27 +53,27 @@ export {
   type PauseReport,
   planPause,
   planResume,
-} from "./pauses.ts";
-export type { ApplyOptions, Plan, Progress, QueuePlan, Report } from "./plan.ts";
-export type { QueueState, QueueStatus } from "./queue_status.ts";
-export { exportMessages, search, type SearchOptions } from "./search.ts";
-export { type CountOptions, type QueueStats, stats, type StatsOptions } from "./stats.ts";
-export { type QueueWithStatus, statuses } from "./status.ts";
-export { whyEmpty } from "./survey.ts";
+} from "./changing/pauses.ts";
+export type { ApplyOptions, Plan, Progress, QueuePlan, Report } from "./model/plan.ts";
+export type { QueueState, QueueStatus } from "./model/queue_status.ts";
+export { exportMessages, search, type SearchOptions } from "./reading/search.ts";
+export { type CountOptions, type QueueStats, stats, type StatsOptions } from "./reading/stats.ts";
+export { type QueueWithStatus, statuses } from "./status/status.ts";
+export { whyEmpty } from "./status/survey.ts";
 export {
   type FoundTimer,
   hasCompanion,
   searchTimers,
   statsWithTimers,
   type TimedQueueStats,
-} from "./timers.ts";
+} from "./reading/timers.ts";
 export {
   exportTimers,
   planDropTimers,
   planRunSchedule,
   planSendTimers,
   type TimerOptions,
-} from "./timer_writers.ts";
+} from "./changing/timer_writers.ts";
 export {
   barsOf,
   type FoundWorker,
@@ -81,7 +81,7 @@ export {
   workers,
   type WorkersOptions,
   type Workforce,
-} from "./workers.ts";
+} from "./reading/workers.ts";
 export {
   type DropOptions,
   type EditOptions,
@@ -90,8 +90,8 @@ export {
   planRedrive,
   type PlanRedriveOptions,
   type WriterOptions,
-} from "./writers.ts";
+} from "./changing/writers.ts";
 export type { Finding } from "../../transports/kit/transport.ts";
-export type { FoundJob } from "./job_records.ts";
-export { type JobSearch, searchJobs } from "./job_search.ts";
-export { cancelJob, findJob, type JobDetails, listJobs } from "./jobs.ts";
+export type { FoundJob } from "./model/job_records.ts";
+export { type JobSearch, searchJobs } from "./changing/job_search.ts";
+export { cancelJob, findJob, type JobDetails, listJobs } from "./changing/jobs.ts";

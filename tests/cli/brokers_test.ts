@@ -7,7 +7,7 @@
  */
 
 import { sqs } from "@bq/sqs";
-import { transportOf } from "../../cli/brokers.ts";
+import { transportOf } from "../../cli/setup/brokers.ts";
 import * as brokers from "../fixtures/brokers/mod.ts";
 import { test } from "../fixtures/harness.ts";
 import { Fixture } from "../transports/azure-service-bus/fixture.ts";

@@ -9,7 +9,7 @@ import { RateLimitError } from "@bq/core";
 import { companionAdmin } from "@bq/core/companion";
 import { barsOf, planPause, planResume, stats } from "@bq/core/operations";
 import assert from "node:assert/strict";
-import { chartLines } from "../../cli/work_chart.ts";
+import { chartLines } from "../../cli/terminal/work_chart.ts";
 import { eventually, test } from "../fixtures/harness.ts";
 import { ended, type Surroundings, valuesIn } from "./command.ts";
 import { crewTest, DAY_MS } from "./crew.ts";

@@ -8,8 +8,8 @@
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
 import stringWidth from "string-width";
-import { progressText } from "../../cli/progress.ts";
-import { maskEncrypted, redact } from "../../cli/secrets.ts";
+import { progressText } from "../../cli/steps/progress.ts";
+import { maskEncrypted, redact } from "../../cli/text/secrets.ts";
 import { test } from "../fixtures/harness.ts";
 import { bq, ended, folderWith, valuesIn } from "./command.ts";
 import { ORDER, orders, Shop } from "./shop.ts";

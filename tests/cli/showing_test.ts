@@ -11,7 +11,7 @@ import { AesGcmCipher, gdpr } from "@bq/core/gdpr";
 import { mapProvider } from "@bq/core/schema";
 import { toBase64Text } from "@bq/core/transport";
 import { RateMeter } from "../../cli/commands/stats_watch.ts";
-import { MASK, maskEncrypted } from "../../cli/secrets.ts";
+import { MASK, maskEncrypted } from "../../cli/text/secrets.ts";
 import { bytes, text } from "../fixtures/bytes.ts";
 import { test } from "../fixtures/harness.ts";
 import { Chance } from "../simulation/chance.ts";

@@ -9,7 +9,7 @@ import { memory } from "@bq/core";
 import { parseFilter, planDropTimers, planSendTimers } from "@bq/core/operations";
 import { rabbitmq } from "@bq/rabbitmq";
 import assert from "node:assert/strict";
-import { PARKED_AT_MS } from "../../features/companion/timer.ts";
+import { PARKED_AT_MS } from "../../features/companion/timers/timer.ts";
 import { bq, ended, folderWithConfig, valuesIn } from "./command.ts";
 import { type Crew, crewTest, DAY_MS } from "./crew.ts";
 import { linkTo, Visit, words } from "./inspector/site.ts";

@@ -7,9 +7,9 @@
 
 import { momentOf, parseFilter } from "@bq/core/operations";
 import assert from "node:assert/strict";
-import { instant } from "../../cli/arguments.ts";
+import { instant } from "../../cli/terminal/arguments.ts";
 import * as page from "../../cli/inspector/views/format.ts";
-import * as command from "../../cli/words.ts";
+import * as command from "../../cli/text/words.ts";
 import { test } from "../fixtures/harness.ts";
 
 const AT_MS = Date.parse("2030-01-31T09:00Z");

@@ -9,7 +9,7 @@ import { BabelQueue } from "@bq/core";
 import { locationOf } from "@bq/core/operations";
 import { redis } from "@bq/redis";
 import assert from "node:assert/strict";
-import { transportOf } from "../../cli/brokers.ts";
+import { transportOf } from "../../cli/setup/brokers.ts";
 import { absentRedis, brokerOfFile, startRedis } from "../fixtures/brokers/mod.ts";
 import { test } from "../fixtures/harness.ts";
 import { bq, ended, folderWithConfig, valuesIn } from "./command.ts";

@@ -14,7 +14,7 @@ import { readFileSync, writeFileSync } from "node:fs";
 import type { FileHandle } from "node:fs/promises";
 import { open } from "node:fs/promises";
 import { join } from "node:path";
-import { fromJsonForm, toJsonForm } from "../../features/operations/native.ts";
+import { fromJsonForm, toJsonForm } from "../../features/operations/model/native.ts";
 import { DLQ, fill, idsOn, record, records, URN, without } from "../features/operations/records.ts";
 import { test } from "../fixtures/harness.ts";
 import { bq, ended, folderWithConfig, type Ran, valuesIn } from "./command.ts";

@@ -10,8 +10,8 @@ import { redis } from "@bq/redis";
 import assert from "node:assert/strict";
 import { Buffer } from "node:buffer";
 import { readFileSync } from "node:fs";
-import { Names } from "../../features/companion/names.ts";
-import { decodeTimer } from "../../features/companion/timer.ts";
+import { Names } from "../../features/companion/store/names.ts";
+import { decodeTimer } from "../../features/companion/timers/timer.ts";
 import { BROKERS } from "../features/companion/fixture.ts";
 import { test } from "../fixtures/harness.ts";
 

@@ -12,7 +12,7 @@ import { BabelQueue, memory } from "@bq/core";
 import { sqlCompanion } from "@bq/core/companion";
 import { Outbox, OutboxRelay, sqliteStore } from "@bq/core/outbox";
 import { sqliteRunner, type SqlRunner } from "@bq/core/sql";
-import { SqlCompanionStore } from "../../features/companion/sql_store.ts";
+import { SqlCompanionStore } from "../../features/companion/sql/sql_store.ts";
 import { root } from "../../tools/shell.ts";
 import { type OpenDatabase, openSqlite } from "../fixtures/databases.ts";
 import { test } from "../fixtures/harness.ts";

@@ -59,7 +59,7 @@ test(
       await placeOrders(address() ?? assert.fail(printed));
     } finally {
       // After `example.kill()`, Deno reports the signal instead of the exit code.
-    if (example.exitCode === null) process.kill(example.pid!, "SIGTERM");
+      if (example.exitCode === null) process.kill(example.pid!, "SIGTERM");
       await closed;
     }
     assert.equal(example.exitCode, 0, printed);

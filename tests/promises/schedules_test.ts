@@ -13,7 +13,7 @@ import { fileURLToPath } from "node:url";
 import { BabelQueue } from "@bq/core";
 import { redis, redisCompanion } from "@bq/redis";
 import type { Link } from "../../features/companion/link.ts";
-import { readRecord, tickId } from "../../features/companion/schedules/record.ts";
+import { readRecord, tickId } from "../../features/companion/ticks/record.ts";
 import {
   absentRedis,
   absentSql,

@@ -139,7 +139,7 @@ test("the root has the client of every broker as an optional peer, in the broker
 });
 
 test("from a registry, the command fetches its clients of SQL in the ranges of its peers", () => {
-  const fetched = read("cli/companions.ts").matchAll(/"npm:(\w+)@([^"/]+)/g);
+  const fetched = read("cli/setup/companions.ts").matchAll(/"npm:(\w+)@([^"/]+)/g);
   const { peerDependencies = {} } = cli;
   assert.deepEqual(
     Object.fromEntries([...fetched].map(([, name, range]) => [name, range])),

@@ -7,8 +7,8 @@
 import type { MinuteCount, UrnWork } from "@bq/core/companion";
 import type { QueueWithStatus } from "@bq/core/operations";
 import { html } from "hono/html";
-import { redact } from "../../secrets.ts";
-import { runTime } from "../../words.ts";
+import { redact } from "../../text/secrets.ts";
+import { runTime } from "../../text/words.ts";
 import type { Site } from "../site.ts";
 import { ago, count, type Html, shown } from "./format.ts";
 import { minuteChart } from "./minute_chart.ts";

@@ -6,8 +6,8 @@
 
 import type { JsonObject } from "@bq/core";
 import { html } from "hono/html";
-import { isExactNumber } from "../../exact_numbers.ts";
-import { maskEncrypted, maskEncryptedText } from "../../secrets.ts";
+import { isExactNumber } from "../../text/exact_numbers.ts";
+import { maskEncrypted, maskEncryptedText } from "../../text/secrets.ts";
 import { type Html, shown } from "./format.ts";
 
 /** The most characters of a block of data or bytes. */

@@ -7,7 +7,7 @@
 import { unicodeEscape } from "@bq/core/transport";
 import { html } from "hono/html";
 import type { HtmlEscapedString } from "hono/utils/html";
-import { redact } from "../../secrets.ts";
+import { redact } from "../../text/secrets.ts";
 
 /** A piece of a page. */
 export type Html = HtmlEscapedString | Promise<HtmlEscapedString>;

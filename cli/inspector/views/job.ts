@@ -6,7 +6,7 @@
 
 import type { Plan, Progress, Report } from "@bq/core/operations";
 import { html } from "hono/html";
-import { targetStatus } from "../../words.ts";
+import { targetStatus } from "../../text/words.ts";
 import { type Job, TRIAL_SIZE } from "../jobs.ts";
 import type { Site } from "../site.ts";
 import type { Fate } from "../trial.ts";

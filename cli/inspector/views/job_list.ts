@@ -16,7 +16,7 @@ import {
   SEARCH_SKIPS,
   SOME_JOBS,
   STUCK_JOBS,
-} from "../../job_words.ts";
+} from "../../text/job_words.ts";
 import type { Site } from "../site.ts";
 import { ago, count, duration, type Html, shown } from "./format.ts";
 import { errorOf, jobHeader } from "./job_status.ts";

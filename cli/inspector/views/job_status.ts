@@ -6,7 +6,7 @@
 
 import { type JobDetails, locationOf } from "@bq/core/operations";
 import { html } from "hono/html";
-import { cancelEffect, filterOf, isUnfinished, partCounts } from "../../job_words.ts";
+import { cancelEffect, filterOf, isUnfinished, partCounts } from "../../text/job_words.ts";
 import type { Site } from "../site.ts";
 import { ago, count, counted, duration, errorText, type Html, shown } from "./format.ts";
 import { facts, layout, placeText } from "./layout.ts";

@@ -6,7 +6,7 @@
 
 import { type Location, locationOf } from "@bq/core/operations";
 import { html } from "hono/html";
-import { labelOf } from "../../label.ts";
+import { labelOf } from "../../text/label.ts";
 import { ASSETS } from "../assets/files.ts";
 import type { Site } from "../site.ts";
 import { ago, count, type Html, shown } from "./format.ts";

@@ -6,7 +6,7 @@
 
 import type { FoundMessage, FoundTimer } from "@bq/core/operations";
 import { html } from "hono/html";
-import { withExactNumbers } from "../../exact_numbers.ts";
+import { withExactNumbers } from "../../text/exact_numbers.ts";
 import type { Place, Site } from "../site.ts";
 import { bytesText, coloured, dataText, MAX_CODE } from "./code.ts";
 import { count, date, type Html, shown, size } from "./format.ts";

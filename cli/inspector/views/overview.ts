@@ -6,8 +6,8 @@
 
 import type { QueueStats, QueueStatus, QueueWithStatus } from "@bq/core/operations";
 import { html } from "hono/html";
-import { isProblem } from "../../problems.ts";
-import { statusReason } from "../../words.ts";
+import { isProblem } from "../../text/problems.ts";
+import { statusReason } from "../../text/words.ts";
 import type { Depth, Site } from "../site.ts";
 import { count, counted, duration, errorText, type Html, shown } from "./format.ts";
 import { emptyState, layout, warningList } from "./layout.ts";

@@ -7,7 +7,7 @@
 import type { Schedule } from "@bq/core/companion";
 import type { Location } from "@bq/core/operations";
 import { html } from "hono/html";
-import { SCHEDULE_REMOVAL } from "../../words.ts";
+import { SCHEDULE_REMOVAL } from "../../text/words.ts";
 import type { Site } from "../site.ts";
 import { counted, date, due, type Html, shown } from "./format.ts";
 import { layout, placeText } from "./layout.ts";

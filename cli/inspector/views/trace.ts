@@ -6,8 +6,8 @@
 
 import type { FindResult, FoundHandler, FoundJob, FoundMessage } from "@bq/core/operations";
 import { html } from "hono/html";
-import { jobProgress } from "../../job_words.ts";
-import { gapLines, NOT_FOUND, searchedLines } from "../../search_words.ts";
+import { jobProgress } from "../../text/job_words.ts";
+import { gapLines, NOT_FOUND, searchedLines } from "../../text/search_words.ts";
 import type { Place, Site } from "../site.ts";
 import { ago, count, counted, due, errorText, type Html, shown } from "./format.ts";
 import { jobChip } from "./job_status.ts";

@@ -7,7 +7,7 @@
 import type { Pause } from "@bq/core/companion";
 import type { FoundWorker, QueueWork, Workforce } from "@bq/core/operations";
 import { html } from "hono/html";
-import { workerState } from "../../words.ts";
+import { workerState } from "../../text/words.ts";
 import type { Site } from "../site.ts";
 import { ago, count, counted, duration, errorText, type Html, shown } from "./format.ts";
 import { emptyState, icon, layout } from "./layout.ts";

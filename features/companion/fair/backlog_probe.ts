@@ -6,7 +6,7 @@
 
 import { withTimeout } from "../../../internal/util/time_outs.ts";
 import type { CompanionHost } from "../../../runtime/delivery/companion_link.ts";
-import { CALL_TIMEOUT_MS } from "../store_calls.ts";
+import { CALL_TIMEOUT_MS } from "../store/store_calls.ts";
 
 /** A broker that could not count is asked again after this time, in milliseconds. */
 const UNCOUNTED_MS = 60_000;

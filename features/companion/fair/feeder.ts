@@ -6,9 +6,9 @@
 
 import { firstOf, withTimeout } from "../../../internal/util/time_outs.ts";
 import type { CompanionWorker } from "../../../runtime/delivery/companion_link.ts";
-import { publishDue } from "../publish_due.ts";
-import type { StoredTimer } from "../store.ts";
-import type { Timer } from "../timer.ts";
+import { publishDue } from "../timers/publish_due.ts";
+import type { StoredTimer } from "../store/store.ts";
+import type { Timer } from "../timers/timer.ts";
 import type { Demand } from "./demand.ts";
 import { BATCH, LEASE_MS, type Line, type LineParts } from "./line.ts";
 import { Picker } from "./picker.ts";

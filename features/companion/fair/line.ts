@@ -7,12 +7,12 @@
 import { asError } from "../../../core/thrown.ts";
 import type { CompanionHost } from "../../../runtime/delivery/companion_link.ts";
 import type { Delivery } from "../../../transports/kit/transport.ts";
-import type { Names } from "../names.ts";
-import type { Releaser } from "../releaser.ts";
-import type { StoredTimer } from "../store.ts";
-import { isUncertain, type StoreCalls } from "../store_calls.ts";
-import { copyOfDelivery } from "../timer.ts";
-import type { TimerWriter } from "../timer_writer.ts";
+import type { Names } from "../store/names.ts";
+import type { Releaser } from "../timers/releaser.ts";
+import type { StoredTimer } from "../store/store.ts";
+import { isUncertain, type StoreCalls } from "../store/store_calls.ts";
+import { copyOfDelivery } from "../timers/timer.ts";
+import type { TimerWriter } from "../timers/timer_writer.ts";
 import { Rounds } from "./rounds.ts";
 import { MAX_LINE_BYTES, MAX_LINE_MESSAGES, Totals } from "./totals.ts";
 

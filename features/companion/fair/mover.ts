@@ -6,7 +6,7 @@
 
 import { promiseOf, sleep } from "../../../internal/util/time_outs.ts";
 import type { Settlement, Subscription } from "../../../transports/kit/transport.ts";
-import type { StoredTimer } from "../store.ts";
+import type { StoredTimer } from "../store/store.ts";
 import type { Demand } from "./demand.ts";
 import { fits, type Held, type HeldMessage } from "./held.ts";
 import { type Added, BATCH, BATCH_BYTES, type Line, type LineParts } from "./line.ts";

@@ -7,8 +7,8 @@
 import { orUndefined } from "../../../core/thrown.ts";
 import type { CompanionWorker } from "../../../runtime/delivery/companion_link.ts";
 import { NO_HEADERS } from "../../../transports/kit/rules.ts";
-import type { StoredTimer } from "../store.ts";
-import { decodeTimer, type Timer } from "../timer.ts";
+import type { StoredTimer } from "../store/store.ts";
+import { decodeTimer, type Timer } from "../timers/timer.ts";
 import type { Demand } from "./demand.ts";
 import type { KeyRoom } from "./key_room.ts";
 import { BATCH, type Line } from "./line.ts";

@@ -5,9 +5,9 @@
  */
 
 import type { Clock } from "../../../core/clock.ts";
-import { hashOf } from "../hash.ts";
-import type { CounterChange, StoredTimer } from "../store.ts";
-import type { StoreCalls } from "../store_calls.ts";
+import { hashOf } from "../store/hash.ts";
+import type { CounterChange, StoredTimer } from "../store/store.ts";
+import type { StoreCalls } from "../store/store_calls.ts";
 
 /** The bounds of a line. Each worker may pass them by one batch. */
 export const MAX_LINE_MESSAGES = 200_000;

@@ -9,9 +9,9 @@ import { EventLoopYield } from "../../../internal/util/event_loop_yield.ts";
 import { refuseOption } from "../../../internal/util/option_checks.ts";
 import { NO_HEADERS } from "../../../transports/kit/rules.ts";
 import type { Peeked } from "../../../transports/kit/transport.ts";
-import type { StoredTimer } from "../store.ts";
-import { decodeTimer } from "../timer.ts";
-import { PAGE_BYTES, type TimerSource } from "../waiting_timers.ts";
+import type { StoredTimer } from "../store/store.ts";
+import { decodeTimer } from "../timers/timer.ts";
+import { PAGE_BYTES, type TimerSource } from "../timers/waiting_timers.ts";
 import { BATCH, CLAIMED } from "./line.ts";
 
 /** A message that waits in a line. */

@@ -13,13 +13,13 @@ import { tickMeta } from "../../../internal/util/tick_meta.ts";
 import type { ClientInternals } from "../../../runtime/api/internals.ts";
 import { PUBLISH_CHECKS } from "../../../runtime/api/publish_options.ts";
 import type { CompanionHost, DeclaredSchedule } from "../../../runtime/delivery/companion_link.ts";
-import { hashOf } from "../hash.ts";
-import type { Names } from "../names.ts";
-import { KEPT_MS, type StoredTimer, type TimerVersion } from "../store.ts";
-import type { StoreCalls } from "../store_calls.ts";
-import { DUE_MEMBER } from "../timer.ts";
-import type { TimerWriter } from "../timer_writer.ts";
-import { withMeta } from "../versions.ts";
+import { hashOf } from "../store/hash.ts";
+import type { Names } from "../store/names.ts";
+import { KEPT_MS, type StoredTimer, type TimerVersion } from "../store/store.ts";
+import type { StoreCalls } from "../store/store_calls.ts";
+import { DUE_MEMBER } from "../timers/timer.ts";
+import type { TimerWriter } from "../timers/timer_writer.ts";
+import { withMeta } from "../timers/versions.ts";
 import {
   encodeRecord,
   readRecord,
@@ -27,9 +27,9 @@ import {
   type ScheduleRecord,
   type Stored,
   tickId,
-} from "./record.ts";
+} from "../ticks/record.ts";
 import { type NextTick, nextTickOf, textOf } from "./rule.ts";
-import type { SharedCalls } from "./shared_calls.ts";
+import type { SharedCalls } from "../ticks/shared_calls.ts";
 
 /** The bounds of the time between two reviews without a tick. All times are milliseconds. */
 const REVIEW_MS = 20_000;

@@ -17,9 +17,9 @@ import {
   SKIPPED,
 } from "../../../runtime/delivery/companion_link.ts";
 import { forWorker } from "../../../runtime/delivery/outage.ts";
-import { hashOf } from "../hash.ts";
-import type { Names } from "../names.ts";
-import type { SharedCalls } from "./shared_calls.ts";
+import { hashOf } from "../store/hash.ts";
+import type { Names } from "../store/names.ts";
+import type { SharedCalls } from "../ticks/shared_calls.ts";
 
 /** A killed worker blocks its schedule for this long at most. All times are milliseconds. */
 const LEASE_MS = 30_000;

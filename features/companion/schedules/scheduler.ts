@@ -13,11 +13,11 @@ import { ROOT, within } from "../../../internal/util/trace_context.ts";
 import { isWorkerd } from "../../../internal/util/workerd.ts";
 import type { ClientInternals } from "../../../runtime/api/internals.ts";
 import type { DeclaredSchedule } from "../../../runtime/delivery/companion_link.ts";
-import { isLastingFault } from "../sql_faults.ts";
-import { KEPT_MS } from "../store.ts";
+import { isLastingFault } from "../sql/sql_faults.ts";
+import { KEPT_MS } from "../store/store.ts";
 import { Agenda } from "./agenda.ts";
 import { Declaration, removeTimers, type ScheduleParts, writeRecord } from "./declaration.ts";
-import { readAll, readRecord, readRecords } from "./record.ts";
+import { readAll, readRecord, readRecords } from "../ticks/record.ts";
 import { ignoredOptionsOf } from "./rule.ts";
 
 /** `schedule` waits for its store as long as a publish waits for the broker. All times are milliseconds. */

@@ -6,7 +6,7 @@
 
 import { isObject, own } from "../../../core/fold.ts";
 import { refuseOption } from "../../../internal/util/option_checks.ts";
-import type { Examined } from "../message.ts";
+import type { Examined } from "../model/message.ts";
 import { FilterError } from "./error.ts";
 import {
   durationOf,

@@ -8,9 +8,9 @@
 import assert from "node:assert/strict";
 import { systemClock } from "@bq/core/codec";
 import type { Delivery, Settlement, Subscription } from "@bq/core/transport";
-import { CrashCounts } from "../../../features/companion/crash_counts.ts";
-import { MemoryCompanionStore } from "../../../features/companion/memory_store.ts";
-import { StoreCalls } from "../../../features/companion/store_calls.ts";
+import { CrashCounts } from "../../../features/companion/workers/crash_counts.ts";
+import { MemoryCompanionStore } from "../../../features/companion/store/memory_store.ts";
+import { StoreCalls } from "../../../features/companion/store/store_calls.ts";
 import { withCompanion } from "../../../features/companion/subscription.ts";
 import { bytes } from "../../fixtures/bytes.ts";
 import { test } from "../../fixtures/harness.ts";

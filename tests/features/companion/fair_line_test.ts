@@ -9,7 +9,7 @@ import assert from "node:assert/strict";
 import { MemoryCompanionStore, type StoredTimer } from "@bq/core/companion";
 import { type FakeClock, fakeClock } from "@bq/core/testing";
 import { LEASE_MS, Line, type LineParts } from "../../../features/companion/fair/line.ts";
-import { StoreCalls } from "../../../features/companion/store_calls.ts";
+import { StoreCalls } from "../../../features/companion/store/store_calls.ts";
 import type { CompanionHost } from "../../../runtime/delivery/companion_link.ts";
 import { test } from "../../fixtures/harness.ts";
 

@@ -13,7 +13,7 @@ import type { ConcurrencyOptions, KeyOf } from "@bq/core/types";
 import { receiveMessages } from "@bq/core/webhook";
 import assert from "node:assert/strict";
 import { Rounds } from "../../../features/companion/fair/rounds.ts";
-import { hashOf } from "../../../features/companion/hash.ts";
+import { hashOf } from "../../../features/companion/store/hash.ts";
 import { markFull } from "../../../transports/kit/rules.ts";
 import { test } from "../../fixtures/harness.ts";
 

@@ -8,7 +8,10 @@
 
 import assert from "node:assert/strict";
 import { AsyncLocalStorage } from "node:async_hooks";
-import { asHandlerOf, runningVersionOf } from "../../../features/companion/running_versions.ts";
+import {
+  asHandlerOf,
+  runningVersionOf,
+} from "../../../features/companion/timers/running_versions.ts";
 import { test } from "../../fixtures/harness.ts";
 
 test("the context is disabled after the last handler, and works again for the next", async () => {

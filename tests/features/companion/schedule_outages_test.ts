@@ -14,7 +14,7 @@ import { fakeClock } from "@bq/core/testing";
 import assert from "node:assert/strict";
 import { DatabaseSync } from "node:sqlite";
 import type { Link } from "../../../features/companion/link.ts";
-import { readRecords } from "../../../features/companion/schedules/record.ts";
+import { readRecords } from "../../../features/companion/ticks/record.ts";
 import { test } from "../../fixtures/harness.ts";
 import { BROKERS, type Fixture, HOUR, SECOND, start, URN, withFixture } from "./fixture.ts";
 

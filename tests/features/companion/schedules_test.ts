@@ -16,7 +16,7 @@ import {
 import { fakeClock } from "@bq/core/testing";
 import { Cron } from "croner";
 import assert from "node:assert/strict";
-import { tickId } from "../../../features/companion/schedules/record.ts";
+import { tickId } from "../../../features/companion/ticks/record.ts";
 import { nextTickOf } from "../../../features/companion/schedules/rule.ts";
 import { test } from "../../fixtures/harness.ts";
 import {

@@ -16,7 +16,7 @@ import {
 import { sqliteRunner } from "@bq/core/sql";
 import assert from "node:assert/strict";
 import process from "node:process";
-import { SqlCompanionStore } from "../../../features/companion/sql_store.ts";
+import { SqlCompanionStore } from "../../../features/companion/sql/sql_store.ts";
 import { openSqlite } from "../../fixtures/databases.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
 import { testSqlStore } from "./store_sql_suite.ts";

@@ -9,7 +9,7 @@ import type { SqlExecutor } from "@bq/core/sql";
 import { fakeClock } from "@bq/core/testing";
 import assert from "node:assert/strict";
 import { BabelQueue, memory } from "@bq/core";
-import { SqlCompanionStore } from "../../../features/companion/sql_store.ts";
+import { SqlCompanionStore } from "../../../features/companion/sql/sql_store.ts";
 import { type OpenDatabase, tableName } from "../../fixtures/databases.ts";
 import { test, type TestOptions } from "../../fixtures/harness.ts";
 import { claimOf, NEVER, NOW, testStore, timer } from "./store_suite.ts";

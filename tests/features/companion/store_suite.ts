@@ -14,7 +14,7 @@ import {
 } from "@bq/core/companion";
 import assert from "node:assert/strict";
 import type { Link } from "../../../features/companion/link.ts";
-import { hasParkedTimers } from "../../../features/companion/waiting_timers.ts";
+import { hasParkedTimers } from "../../../features/companion/timers/waiting_timers.ts";
 import { eventually, test, type TestOptions } from "../../fixtures/harness.ts";
 
 /** An empty place for a companion. */

@@ -11,7 +11,7 @@ import { FilterError, parseFilter } from "@bq/core/operations";
 import fc from "fast-check";
 import { quoted } from "../../../features/operations/filter/fields.ts";
 import { selectionOf } from "../../../features/operations/filter/match.ts";
-import { Examined } from "../../../features/operations/message.ts";
+import { Examined } from "../../../features/operations/model/message.ts";
 import { DEFAULT_LIMITS } from "../../../core/limits.ts";
 import { bytes } from "../../fixtures/bytes.ts";
 import { test } from "../../fixtures/harness.ts";

@@ -9,7 +9,7 @@ import assert from "node:assert/strict";
 import { FilterError, groups, planDrop, planRedrive } from "@bq/core/operations";
 import { DEFAULT_LIMITS } from "../../../core/limits.ts";
 import { selectionOf } from "../../../features/operations/filter/match.ts";
-import { Examined } from "../../../features/operations/message.ts";
+import { Examined } from "../../../features/operations/model/message.ts";
 import { bytes } from "../../fixtures/bytes.ts";
 import { test } from "../../fixtures/harness.ts";
 import { DLQ, idsOn, message, record, testWith } from "./records.ts";

@@ -10,7 +10,7 @@ import assert from "node:assert/strict";
 import { BabelQueue, ConnectionError, memory } from "@bq/core";
 import { poisonBlock, poisonRecord } from "@bq/core/codec";
 import * as operations from "@bq/core/operations";
-import { foldError } from "../../../features/operations/fold_error.ts";
+import { foldError } from "../../../features/operations/model/fold_error.ts";
 import { bytes } from "../../fixtures/bytes.ts";
 import { test } from "../../fixtures/harness.ts";
 import {

@@ -13,7 +13,7 @@ import * as operations from "@bq/core/operations";
 import { redrive } from "@bq/core/redrive";
 import { fakeClock } from "@bq/core/testing";
 import fc from "fast-check";
-import { withData } from "../../../features/operations/edit_data.ts";
+import { withData } from "../../../features/operations/changing/edit_data.ts";
 import { text } from "../../fixtures/bytes.ts";
 import { test } from "../../fixtures/harness.ts";
 import {

@@ -11,7 +11,7 @@ import { Writable } from "node:stream";
 import { type BabelQueueEvent, logEvents } from "@bq/core";
 import { deadLetterBlock } from "@bq/core/codec";
 import { pino } from "pino";
-import { redact } from "../../../cli/secrets.ts";
+import { redact } from "../../../cli/text/secrets.ts";
 import { shortened } from "../../../core/shorten.ts";
 import { errorOf } from "../../../features/jobs/record.ts";
 import { recordFailure } from "../../../otel/functions.ts";

@@ -9,7 +9,7 @@
 import assert from "node:assert/strict";
 import { BabelQueue, type BabelQueueOptions, logEvents, memory } from "@bq/core";
 import { causesOf } from "../../../core/thrown.ts";
-import { foldError } from "../../../features/operations/fold_error.ts";
+import { foldError } from "../../../features/operations/model/fold_error.ts";
 import { redact } from "../../../gdpr/redact.ts";
 import { URN } from "../../fixtures/client.ts";
 import { test } from "../../fixtures/harness.ts";

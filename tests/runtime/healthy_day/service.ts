@@ -15,7 +15,7 @@ import { mapProvider } from "@bq/core/schema";
 import { type FakeClock, fakeClock } from "@bq/core/testing";
 import type { Delivery, Subscription, Transport } from "@bq/core/transport";
 import { AsyncLocalStorage } from "node:async_hooks";
-import type { StoredTimer } from "../../../features/companion/store.ts";
+import type { StoredTimer } from "../../../features/companion/store/store.ts";
 import { bytes, text } from "../../fixtures/bytes.ts";
 import type { Traits } from "../traits/simulated_broker.ts";
 

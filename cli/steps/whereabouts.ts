@@ -1,0 +1,47 @@
+/**
+ * Prints where a command acts, and why it may have found nothing there.
+ *
+ * @module
+ */
+
+import type { BabelQueue } from "@bq/core";
+import { locate, type Location, locationOf, whyEmpty } from "@bq/core/operations";
+import { labelOf } from "../text/label.ts";
+import type { Part } from "../terminal/output.ts";
+import type { Session } from "../setup/session.ts";
+
+/** The line of a plan that names its label and its broker. */
+export function placeLine({ label }: Session, { text }: Location): Part[] {
+  if (label === undefined) return [`  on ${text}`];
+  const { text: name, colour } = labelOf(label);
+  return ["  on ", { text: `[${name}]`, style: colour }, ` ${text}`];
+}
+
+/** The members of a plan in JSON that say the same. */
+export function placeValue(
+  { label }: Session,
+  location: Location,
+): { readonly label: string | null; readonly location: Location } {
+  return { label: label === undefined ? null : labelOf(label).text, location };
+}
+
+/**
+ * Follows an empty answer with the place that was looked at, and with the likely causes.
+ *
+ * @param missing The queues whose absence the command has reported already.
+ */
+export async function explainEmpty(
+  session: Session,
+  bq: BabelQueue,
+  queues: readonly string[],
+  missing: readonly string[] = [],
+): Promise<void> {
+  const { out, io: { signal } } = session;
+  const causes = (await whyEmpty(bq, queues, { signal }))
+    .filter((cause) => !missing.some((queue) => cause === `'${queue}' does not exist.`));
+  if (causes.length === 0 && out.json) return;
+  out.note(
+    ...placeLine(session, queues[0] === undefined ? locationOf(bq) : await locate(bq, queues[0])),
+  );
+  for (const cause of causes) out.problem("warning", cause);
+}

@@ -1,0 +1,193 @@
+/**
+ * The store of a companion in PostgreSQL, MySQL, MariaDB or SQLite: its timers, and what workers write.
+ *
+ * @module
+ */
+
+import {
+  hasOneDatabase,
+  type SqlExecutor,
+  type SqlRow,
+  type SqlValue,
+} from "../../../internal/sql/executor.ts";
+import { storeRows } from "../../../internal/sql/names.ts";
+import type { TableName } from "../../../internal/sql/store_table.ts";
+import { processName } from "../workers/process_name.ts";
+import { SqlCalls } from "./sql_calls.ts";
+import { bytesOf, idsOf, type NewRow, Rows, textOf } from "./sql_rows.ts";
+import { type Part, tableText } from "./sql_tables.ts";
+import { SqlTimers } from "./sql_timers.ts";
+import {
+  type CompanionStore,
+  type CounterChange,
+  KEPT_MS,
+  type MinuteCount,
+  type StoredPause,
+  type WorkerReport,
+} from "../store/store.ts";
+
+const TITLES = { postgres: "PostgreSQL", mysql: "MySQL", sqlite: "SQLite" } as const;
+
+/** A report deletes expired rows so often, in milliseconds, and so many of each table. */
+const PURGE_INTERVAL_MS = 60_000;
+const PURGE_ROWS = 500;
+
+/** The server's time in seconds. SQLite has the clock of its client. */
+const SECONDS: Readonly<Record<string, string>> = {
+  postgres: "EXTRACT(EPOCH FROM clock_timestamp())",
+  mysql: "UNIX_TIMESTAMP()",
+};
+
+/** It has no connection of its own, and so nothing to close. */
+export class SqlCompanionStore extends SqlTimers implements CompanionStore {
+  readonly name: string;
+  readonly processName: string | undefined = processName();
+  readonly #db: SqlExecutor;
+  readonly #calls: SqlCalls;
+  readonly #workers: Rows;
+  readonly #minutes: Rows;
+  readonly #pauses: Rows;
+  readonly #counters: Rows;
+  readonly #seconds: string | undefined;
+  #purgedAtMs = -Infinity;
+
+  /** @param migrates True makes the tables at the first call. */
+  constructor(db: SqlExecutor, name: TableName, migrates: boolean) {
+    const calls = new SqlCalls(db, name, migrates);
+    const rowsOf = (part: Part): Rows => new Rows(db.dialect, tableText(db.dialect, name, part));
+    super(calls, rowsOf("timers"), db.dialect);
+    this.name = TITLES[db.dialect];
+    this.#seconds = SECONDS[db.dialect];
+    this.#db = db;
+    this.#calls = calls;
+    this.#workers = rowsOf("workers");
+    this.#minutes = rowsOf("minutes");
+    this.#pauses = rowsOf("pauses");
+    this.#counters = rowsOf("counters");
+  }
+
+  get place(): object | undefined {
+    return hasOneDatabase(this.#db) ? this : undefined;
+  }
+
+  async report(report: WorkerReport, signal: AbortSignal): Promise<readonly string[]> {
+    const { row, nowMs, untilMs, counts } = report;
+    if (Math.abs(nowMs - this.#purgedAtMs) >= PURGE_INTERVAL_MS) await this.#purge(nowMs, signal);
+    const id = bytesOf(report.id);
+    const minutes = await this.#minuteRows(counts);
+    return await this.#calls.write(signal, async (tx) => {
+      if (row === null) await this.#workers.delete(tx, [id]);
+      else await this.#workers.write(tx, [{ id, data: bytesOf(row), expires_at: untilMs }]);
+      await this.#minutes.write(tx, minutes, ["handled", "failed"]);
+      return idsOf(await storeRows(tx, `SELECT id FROM ${this.#pauses.name}`)).map(textOf);
+    });
+  }
+
+  async now(signal: AbortSignal): Promise<number | undefined> {
+    if (this.#seconds === undefined) return undefined;
+    const [row] = await this.#select(`SELECT ${this.#seconds} AS seconds`, [], signal);
+    return Number(row!["seconds"]) * 1_000;
+  }
+
+  async workers(nowMs: number, signal: AbortSignal): Promise<readonly string[]> {
+    const sql = `SELECT data FROM ${this.#workers.name} WHERE expires_at > ?`;
+    return (await this.#select(sql, [nowMs], signal)).map((row) => textOf(row["data"]));
+  }
+
+  async minutes(
+    queue: string,
+    sinceMs: number,
+    signal: AbortSignal,
+  ): Promise<readonly MinuteCount[]> {
+    const sql = `SELECT minute_at, handled, failed FROM ${this.#minutes.name} ` +
+      "WHERE id > ? AND id < ? AND minute_at >= ? ORDER BY minute_at";
+    const key = await this.keyOf(queue);
+    const rows = await this.#select(sql, [key, Uint8Array.of(...key, 0xff), sinceMs], signal);
+    return rows.map((row) => ({
+      minuteMs: Number(row["minute_at"]),
+      handled: Number(row["handled"]),
+      failed: Number(row["failed"]),
+    }));
+  }
+
+  setPause(queue: string, note: string | null, signal: AbortSignal): Promise<boolean> {
+    const id = bytesOf(queue);
+    return this.#calls.write(signal, async (tx) => {
+      const hadOne = await this.#pauses.delete(tx, [id]) > 0;
+      if (note !== null) await this.#pauses.write(tx, [{ id, note: bytesOf(note) }]);
+      return hadOne;
+    });
+  }
+
+  async pauses(signal: AbortSignal): Promise<readonly StoredPause[]> {
+    const rows = await this.#select(`SELECT id, note FROM ${this.#pauses.name}`, [], signal);
+    return rows.map(({ id, note }) => ({ queue: textOf(id), note: textOf(note) }));
+  }
+
+  change(
+    changes: readonly CounterChange[],
+    nowMs: number,
+    signal: AbortSignal,
+  ): Promise<readonly number[]> {
+    const keys = [...new Set(changes.map(({ key }) => key))];
+    const rowOf = (key: string, total: number): NewRow => ({
+      id: bytesOf(key),
+      total,
+      expires_at: nowMs + KEPT_MS,
+    });
+    return this.#calls.write(signal, async (tx) => {
+      // Only a row that exists can be locked.
+      await this.#counters.write(tx, keys.map((key) => rowOf(key, 0)), ["total"]);
+      const rows = await this.#counters.lock(tx, keys.map(bytesOf), "total", "wait");
+      const totals = new Map(rows.map(({ id, total }) => [textOf(id), Number(total)]));
+      const values = changes.map(({ key, by }) => {
+        totals.set(key, by === null ? 0 : Math.max(0, totals.get(key)! + by));
+        return totals.get(key)!;
+      });
+      const after = keys.map((key) => rowOf(key, totals.get(key)!));
+      await this.#counters.write(tx, after.filter(({ total }) => total !== 0));
+      await this.#counters.delete(tx, idsOf(after.filter(({ total }) => total === 0)));
+      return values;
+    });
+  }
+
+  /** The id of a minute is the key of its queue, and then its time in digits. */
+  async #minuteRows(counts: WorkerReport["counts"]): Promise<NewRow[]> {
+    const rows: NewRow[] = [];
+    for (const same of Map.groupBy(counts, (one) => `${one.minuteMs} ${one.queue}`).values()) {
+      const { queue, minuteMs } = same[0]!;
+      rows.push({
+        id: Uint8Array.of(...await this.keyOf(queue), ...bytesOf(`${minuteMs}`)),
+        minute_at: minuteMs,
+        handled: same.reduce((sum, { handled }) => sum + handled, 0),
+        failed: same.reduce((sum, { failed }) => sum + failed, 0),
+        expires_at: minuteMs + KEPT_MS,
+      });
+    }
+    return rows;
+  }
+
+  /** While rows are left, the next report goes on. */
+  async #purge(nowMs: number, signal: AbortSignal): Promise<void> {
+    let isDone = true;
+    for (const table of [this.#workers, this.#minutes, this.#counters]) {
+      const sql = `SELECT id FROM ${table.name} WHERE expires_at < ? LIMIT ${PURGE_ROWS}`;
+      const ids = idsOf(await this.#select(sql, [nowMs], signal));
+      if (ids.length === 0) continue;
+      isDone &&= ids.length < PURGE_ROWS;
+      await this.#calls.write(signal, async (tx) => {
+        const rows = await table.lock(tx, ids, "expires_at", "skip");
+        await table.delete(tx, idsOf(rows.filter((row) => Number(row["expires_at"]) < nowMs)));
+      });
+    }
+    if (isDone) this.#purgedAtMs = nowMs;
+  }
+
+  #select(
+    sql: string,
+    values: readonly SqlValue[],
+    signal: AbortSignal,
+  ): Promise<readonly SqlRow[]> {
+    return this.#calls.read(signal, (db) => storeRows(db, sql, values));
+  }
+}

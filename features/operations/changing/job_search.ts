@@ -1,0 +1,170 @@
+/**
+ * Finds jobs by their state. No index knows a state, so a search reads all records, the likeliest first.
+ *
+ * @module
+ */
+
+import { orUndefined } from "../../../core/thrown.ts";
+import {
+  abortSignal,
+  checkOptions,
+  integer,
+  refuseOption,
+  text,
+} from "../../../internal/util/option_checks.ts";
+import type { BabelQueue } from "../../../runtime/babel_queue.ts";
+import { linkOf } from "../../companion/admin.ts";
+import { DEFAULT_KEEP_MS, expiryOf, isFinal } from "../../jobs/record.ts";
+import { Records } from "../../jobs/records.ts";
+import type { JobState } from "../../jobs/mod.ts";
+import { clientOf } from "../model/client_of.ts";
+import type { TraceOptions } from "../reading/find.ts";
+import { isAmong } from "../model/job_records.ts";
+import {
+  END_MS,
+  JobScan,
+  type Position,
+  renewedFrom,
+  type Scanned,
+  type Span,
+} from "../reading/job_scan.ts";
+import { detailsOf, type JobDetails, runsOf } from "./jobs.ts";
+import { queueList } from "../reading/queues.ts";
+import { untilAborted } from "../reading/timers.ts";
+
+/**
+ * One answer of a search for jobs.
+ *
+ * @internal Exported for the packages of this library.
+ */
+export interface JobSearch {
+  /** The jobs that match. */
+  readonly jobs: readonly JobDetails[];
+  /** The `after` of the next request; absent at the end. */
+  readonly next?: string;
+  /** True when the limit of a request has stopped it before it had `max` jobs. */
+  readonly isCut: boolean;
+  /** True when `next` skips the rest of a millisecond, in which other queues have more records than a request reads. */
+  readonly skips?: boolean;
+}
+
+/** Where a search goes on: the border between its spans, the number of its span, and the position in that. */
+interface Place {
+  readonly borderMs: number;
+  readonly span: number;
+  readonly position?: Position | undefined;
+}
+
+const CHECKS = { queues: queueList, signal: abortSignal, urn: text, max: integer(1), after: text };
+
+/** A worker's clock may be so many milliseconds ahead, and its jobs still come first. */
+const SKEW_MS = 60_000;
+
+/**
+ * Lists the jobs in one state.
+ *
+ * @param bq A client with a companion.
+ * @param state The state.
+ * @param options The only queues and the only URN whose jobs it shows, their most, and `next` of the last answer.
+ * @returns The jobs, and where to go on.
+ * @internal Exported for the packages of this library.
+ */
+export async function searchJobs(
+  bq: BabelQueue,
+  state: JobDetails["state"],
+  options: Pick<TraceOptions, "queues" | "signal"> & {
+    readonly urn?: string | undefined;
+    readonly max?: number | undefined;
+    readonly after?: string | undefined;
+  } = {},
+): Promise<JobSearch> {
+  const { queues, signal, urn, max = Infinity, after } = checkOptions(options, CHECKS);
+  const given = after === undefined ? undefined : decodePlace(state, after);
+  const records = new Records(await linkOf(clientOf(bq)));
+  const runs = state === "running" ? await untilAborted(runsOf(records), signal) : undefined;
+  const scan = new JobScan(records, signal);
+  const nowMs = records.now();
+  const borderMs = given?.borderMs ?? await borderOf(state, scan, nowMs);
+  const spans = spansOf(state, nowMs, borderMs);
+  const found = new Map<string, JobDetails>();
+  const jobs = (): JobDetails[] => inOrder(state, [...found.values()]);
+
+  for (let span = given?.span ?? 0; span < spans.length; span++) {
+    let position = span === given?.span ? given.position : undefined;
+    let last: Scanned | undefined;
+    const next = (): string => encodePlace(state, { borderMs, span, position });
+    for await (const page of scan.pages(spans[span]!, position)) {
+      for (last of page) {
+        const { id, record } = last;
+        const isVisible = isAmong(queues, record ?? {});
+        const matches = isVisible && record?.state === state && record.expiresAtMs > nowMs &&
+          (urn === undefined || record.urn === urn);
+        if (matches && found.size === max) return { jobs: jobs(), next: next(), isCut: false };
+        if (matches) found.set(id, detailsOf(id, record, runs));
+        // The caller sees the place, so it must not name a hidden job. The next request reads those of its time again.
+        if (isVisible) position = last;
+        else if (position?.dueAtMs !== last.dueAtMs) position = edgeOf(last, "start");
+      }
+    }
+    if (!scan.isCut) continue;
+    const skips = next() === after;
+    if (skips) position = edgeOf(last!, "end");
+    return { jobs: jobs(), next: next(), isCut: found.size < max, skips };
+  }
+  return { jobs: jobs(), isCut: false };
+}
+
+/** A job that was cancelled before it was due keeps its later expiry, so the store's order is not that of the cancels. */
+function inOrder(state: JobState, jobs: JobDetails[]): JobDetails[] {
+  return isFinal(state) ? jobs.sort((a, b) => b.updatedAtMs - a.updatedAtMs) : jobs;
+}
+
+/** Returns the position at which a scan enters or leaves the millisecond of a record. */
+function edgeOf({ dueAtMs, backwards }: Scanned, edge: "start" | "end"): Position {
+  const isUpper = edge === "start" ? backwards : !backwards;
+  return { dueAtMs: isUpper ? dueAtMs + 1 : dueAtMs, id: "" };
+}
+
+/** Returns the expiry at which a search starts. Only the workers know `keepMs`, but the first records reveal it. */
+async function borderOf(state: JobState, scan: JobScan, nowMs: number): Promise<number> {
+  if (state === "running" || state === "retrying") return renewedFrom(nowMs);
+  if (state === "cancelled") return nowMs;
+  let keepMs = DEFAULT_KEEP_MS;
+  for await (const page of scan.pages({ fromMs: nowMs, untilMs: END_MS })) {
+    for (const { record } of page) {
+      const followsKeepMs = record !== undefined && expiryOf(record, 0) === record.updatedAtMs;
+      if (followsKeepMs) keepMs = Math.max(keepMs, record.expiresAtMs - record.updatedAtMs);
+    }
+    break;
+  }
+  const borderMs = Math.min(END_MS, nowMs + keepMs + SKEW_MS);
+  return state === "waiting" ? Math.min(borderMs, renewedFrom(nowMs)) : borderMs;
+}
+
+/** A write moves an unfinished record to a later expiry. A scan backwards would miss it, so those are read forwards. */
+function spansOf(state: JobState, nowMs: number, borderMs: number): readonly Span[] {
+  const near = { fromMs: nowMs, untilMs: borderMs, backwards: true };
+  const far = { fromMs: borderMs, untilMs: END_MS, backwards: isFinal(state) };
+  if (state === "cancelled") return [far];
+  return isFinal(state) ? [near, far] : [far, near];
+}
+
+/** An id may have any character, and a place must pass through a shell unquoted. */
+function encodePlace(state: JobState, { borderMs, span, position }: Place): string {
+  const start = `${state}.${borderMs}.${span}`;
+  if (position === undefined) return start;
+  const bytes = new TextEncoder().encode(position.id);
+  const hex = Array.from(bytes, (byte) => byte.toString(16).padStart(2, "0")).join("");
+  return `${start}.${position.dueAtMs}x${hex}`;
+}
+
+function decodePlace(state: JobState, place: string): Place {
+  const [, itsState, borderMs, span, dueAtMs, hex = ""] =
+    /^(\w+)\.(\d{1,16})\.([01])(?:\.(\d{1,16})x([\da-f]*))?$/.exec(place) ?? [];
+  const id = orUndefined(() => decodeURIComponent(hex.replace(/..?/g, "%$&")));
+  if (itsState !== state || id === undefined) {
+    return refuseOption("after", place, `the place that a list of ${state} jobs has named`);
+  }
+  const position = dueAtMs === undefined ? undefined : { dueAtMs: Number(dueAtMs), id };
+  return { borderMs: Number(borderMs), span: Number(span), position };
+}

@@ -1,0 +1,522 @@
+/**
+ * The writers that take messages off a queue: redrive, drop and edit. `redrive/` has the rules of a move, and
+ * the order of its writes.
+ *
+ * @module
+ */
+
+import type { JsonObject } from "../../../core/envelope.ts";
+import { BabelQueueError } from "../../../core/errors.ts";
+import { isObject } from "../../../core/fold.ts";
+import { messageOf } from "../../../core/thrown.ts";
+import { batchesOf, isScattered, moveOf, type Step } from "../../redrive/batch.ts";
+import { MAX_HELD } from "../../redrive/head.ts";
+import type { RedriveItem, SignedBypassOptions } from "../../redrive/mod.ts";
+import { type ResolvedOptions, resolveOptions } from "../../redrive/options.ts";
+import { plan } from "../../redrive/plan.ts";
+import { removesInPlace } from "../../redrive/source.ts";
+import { strayTestOf } from "../../redrive/strays.ts";
+import type { BabelQueue } from "../../../runtime/babel_queue.ts";
+import {
+  callable,
+  checkOptions,
+  type OptionCheck,
+  plainName,
+  refuseOption,
+} from "../../../internal/util/option_checks.ts";
+import type { Delivery } from "../../../transports/kit/transport.ts";
+import { isLineCursor } from "../../companion/fair/waiting.ts";
+import { isDeadLetterQueue } from "../reading/backlog.ts";
+import { dropFromLine } from "./backlog_drop.ts";
+import { type DroppedJobs, droppedJobsOf } from "./dropped_jobs.ts";
+import { withData } from "./edit_data.ts";
+import { type Selection, selectionOf } from "../filter/match.ts";
+import { exportLine } from "../model/lines.ts";
+import { clientOf } from "../model/client_of.ts";
+import { type Look, LOOK_CHECKS, lookCost, mayHold, scan } from "../reading/look.ts";
+import { Examined, type FoundMessage } from "../model/message.ts";
+import {
+  applyOnce,
+  maxCount,
+  type QueuePlan,
+  SAMPLE_SIZE,
+  tally,
+  type Write,
+} from "../model/plan.ts";
+import { Review } from "./review.ts";
+import { remainingTimers } from "../reading/timers.ts";
+
+/** Options of every write operation that reads a queue. `signal` aborts the planning. */
+export interface WriterOptions extends Look {
+  /**
+   * Maximum number of messages to change.
+   *
+   * @default {Infinity}
+   */
+  readonly max?: number | undefined;
+  /**
+   * Selects only the messages with these values of `ref`. Each entry selects one message, even if
+   * there are identical copies.
+   *
+   * @default {any message}
+   */
+  readonly refs?: readonly string[] | undefined;
+}
+
+/** Options of {@linkcode planRedrive}. */
+export interface PlanRedriveOptions extends WriterOptions {
+  /**
+   * Target of every message.
+   *
+   * @default {dead_letter.original_queue, else meta.queue}
+   */
+  readonly toQueue?: string | undefined;
+  /**
+   * Marks each message as a replay, as the option of `redrive` does.
+   *
+   * @default {false}
+   */
+  readonly bypass?: boolean | SignedBypassOptions | undefined;
+  /**
+   * Sends each message to every group or subscription, as the option of `redrive` does.
+   *
+   * @default {false}
+   */
+  readonly everyGroup?: boolean | undefined;
+}
+
+/** Options of {@linkcode planDrop}. */
+export interface DropOptions extends WriterOptions {
+  /**
+   * Called with the export lines of each batch. The batch is removed only after it has resolved.
+   *
+   * @default {undefined}
+   */
+  readonly keep?: ((lines: readonly string[]) => unknown) | undefined;
+}
+
+/** Options of {@linkcode planEdit}. */
+export interface EditOptions extends PlanRedriveOptions {
+  /** Returns the new payload. It runs for the plan, and again for `apply`. */
+  readonly change: (data: JsonObject, found: FoundMessage) => JsonObject | Promise<JsonObject>;
+  /**
+   * Checks the new payload: it throws, rejects or returns false to refuse it.
+   *
+   * @default {undefined}
+   */
+  readonly check?: ((urn: string, data: JsonObject) => unknown) | undefined;
+}
+
+/** The reason why a message stays, or its move; undefined drops it. */
+type Choice = string | { readonly item: RedriveItem; readonly body: Uint8Array } | undefined;
+
+/** One kind of writer. */
+interface Writer {
+  readonly action: QueuePlan["action"];
+  readonly selection: Selection;
+  readonly rules?: ResolvedOptions;
+  readonly keep?: DropOptions["keep"];
+  choose(message: Examined): Choice | Promise<Choice>;
+}
+
+const refList: OptionCheck = (name, value) => {
+  if (!Array.isArray(value)) refuseOption(name, value, "a list of refs");
+  for (const ref of value) plainName(name, ref);
+};
+
+const CHECKS = { ...LOOK_CHECKS, max: maxCount, refs: refList };
+/** `resolveOptions` checks the last three. */
+const MOVE_CHECKS = { ...CHECKS, toQueue: () => {}, bypass: () => {}, everyGroup: () => {} };
+/** Up to so many messages, a plan remembers each one, and `apply` touches no other. */
+const MAX_REMEMBERED = 10_000;
+/** `apply` reads a queue so often at most, to find the messages that others have held or moved. */
+const MAX_PASSES = 3;
+
+/**
+ * Plans to send dead letters back to their queues, by the rules of `redrive`. A poison message is
+ * sent only if a filter selects it and its envelope is complete.
+ *
+ * @param bq The client.
+ * @param queue The dead-letter queue.
+ * @param options Filter, maximum, target and replay marker.
+ * @returns The plan.
+ * @throws {BabelQueueError} `unsupported` where browsing receives messages and `receive` is not
+ *   set.
+ */
+export async function planRedrive(
+  bq: BabelQueue,
+  queue: string,
+  options: PlanRedriveOptions = {},
+): Promise<QueuePlan> {
+  const checked = checkOptions(options, MOVE_CHECKS);
+  return await planOf(bq, queue, checked, mover(bq, queue, checked));
+}
+
+/**
+ * Plans to remove messages permanently, including those that cannot be read. A job that waits for
+ * one of them becomes `failed`.
+ *
+ * @param bq The client.
+ * @param queue The queue.
+ * @param options Filter, maximum, and a callback that saves the removed messages.
+ * @returns The plan.
+ * @throws {BabelQueueError} `unsupported` where browsing receives messages and `receive` is not
+ *   set.
+ */
+export async function planDrop(
+  bq: BabelQueue,
+  queue: string,
+  options: DropOptions = {},
+): Promise<QueuePlan> {
+  const checked = checkOptions(options, { ...CHECKS, keep: callable });
+  const selection = selectionOf(checked.where, clientOf(bq).internals.clock.now());
+  const { keep } = checked;
+  return await planOf(bq, queue, checked, {
+    action: "drop",
+    selection,
+    keep,
+    choose: () => void 0,
+  });
+}
+
+/**
+ * Plans to change the `data` of dead letters and redrive them. Unchanged values keep their exact
+ * bytes.
+ *
+ * @param bq The client.
+ * @param queue The dead-letter queue.
+ * @param options The change, its check, and the options of a redrive.
+ * @returns The plan.
+ * @throws {BabelQueueError} `invalid_data` when `change` or `check` fails for one message; the
+ *   error identifies the message.
+ */
+export async function planEdit(
+  bq: BabelQueue,
+  queue: string,
+  options: EditOptions,
+): Promise<QueuePlan> {
+  const checked = checkOptions(options, { ...MOVE_CHECKS, change: callable, check: callable });
+  callable("change", checked.change);
+  const redrive = mover(bq, queue, checked);
+  return await planOf(bq, queue, checked, {
+    ...redrive,
+    action: "edit",
+    async choose(message) {
+      const choice = await redrive.choose(message);
+      if (typeof choice !== "object") return choice;
+      return { item: choice.item, body: await edited(bq, message, checked) };
+    },
+  });
+}
+
+function mover(bq: BabelQueue, queue: string, options: PlanRedriveOptions): Writer {
+  const { where, toQueue, bypass, everyGroup } = options;
+  const { clock, limits } = clientOf(bq).internals;
+  const selection = selectionOf(where, clock.now());
+  const rules = resolveOptions(queue, {
+    ...(toQueue !== undefined && { toQueue }),
+    ...(bypass !== undefined && { bypass }),
+    ...(everyGroup !== undefined && { everyGroup }),
+    // A filter chooses as `select` does. Contract: C193.
+    ...(!selection.all && { select: () => true }),
+  }, limits);
+  const isStray = strayTestOf(bq.transport, queue);
+  return {
+    action: "redrive",
+    selection,
+    rules,
+    async choose({ stored }) {
+      const item = await plan(stored, queue, rules, isStray);
+      return item.skipped ?? { item, body: stored.body };
+    },
+  };
+}
+
+async function edited(
+  bq: BabelQueue,
+  message: Examined,
+  { change, check }: EditOptions,
+): Promise<Uint8Array> {
+  const found = message.found();
+  try {
+    const data = await change(found.data ?? {}, found);
+    if (!isObject(data)) throw new Error("'change' must return an object");
+    const body = withData(message.text, data);
+    const result = new Examined(message.queue, { body, headers: {} }, bq.internals.limits);
+    if (result.problem !== null) throw new Error(result.problem);
+    if (await check?.(found.urn, result.data!) === false) {
+      throw new Error("'check' refuses its data");
+    }
+    return body;
+  } catch (cause) {
+    const name = found.id === "" ? `ref:${found.ref}` : `'${found.id}'`;
+    const text = `Cannot edit the message ${name}: ${messageOf(cause)}`;
+    throw new BabelQueueError("invalid_data", text, { cause });
+  }
+}
+
+async function planOf(
+  bq: BabelQueue,
+  queue: string,
+  options: WriterOptions,
+  writer: Writer,
+): Promise<QueuePlan> {
+  const { where, signal, receive, onUnseen, onUnsure, onWholeQueue, refs } = options;
+  const { action, selection } = writer;
+  const max = Math.min(options.max ?? refs?.length ?? Infinity, selection.max);
+  const skipped = new Map<string, number>();
+  const targets = new Map<string, number>();
+  const sample: FoundMessage[] = [];
+  const review = new Review(bq, { ...writer.rules, source: queue, signal });
+  const extent: Extent = {
+    count: 0,
+    inLine: 0,
+    waiting: 0,
+    latestMs: -Infinity,
+    bodies: new Map(),
+  };
+  const wanted = refs && quotaOf(refs);
+  let live = 0;
+  let examined = 0;
+  let waiting = 0;
+  const unseen = (count: number): unknown => {
+    skipped.set("unseen", count);
+    return onUnseen?.(count);
+  };
+  const unsure = (workers: number): unknown => {
+    review.addUnsure(workers);
+    return onUnsure?.(workers);
+  };
+  const isAny = selection.all && refs === undefined;
+  // `apply` starts at the head again, so the messages of the plan must not end up behind the others.
+  const few = max > MAX_HELD ? undefined : {
+    expected: isAny ? max : Infinity,
+    mayReorder: false,
+    takesAny: isAny && action === "redrive",
+  };
+  const look = { signal, receive, onUnseen: unseen, onUnsure: unsure, onWholeQueue, few };
+  const unread: string[] = [];
+  const onUnread = (text: string): void => void unread.push(text);
+  scanning: for await (const batch of scan(bq, queue, { ...look, onUnread })) {
+    for (const stored of batch) {
+      const message = new Examined(queue, stored, bq.internals.limits);
+      examined++;
+      const isInLine = isLineCursor(stored.cursor);
+      if (message.state === "ready" && !isInLine) waiting++;
+      if (!selection.matches(message) || wanted?.(message) === false) {
+        review.addStaying(message);
+        continue;
+      }
+      const state = isInLine && action !== "drop" ? "inCompanion" : message.state;
+      const choice = state === "ready" ? await writer.choose(message) : state;
+      if (typeof choice === "string") {
+        review.addStaying(message);
+        tally(skipped, choice);
+        continue;
+      }
+      review.addTaken();
+      if (choice) tally(targets, choice.item.to);
+      if (choice) await review.addMove(message, choice.item.to);
+      if (sample.length < SAMPLE_SIZE) sample.push(message.found());
+      if (++extent.count > MAX_REMEMBERED) extent.bodies = undefined;
+      if (extent.bodies) tally(extent.bodies, message.bodyDigest);
+      extent.waiting = waiting;
+      if (isInLine) extent.inLine++;
+      extent.latestMs = Math.max(extent.latestMs, message.atMs ?? -Infinity);
+      if (message.deadLetter === null && message.homeQueue === queue) live++;
+      if (extent.count >= max) break scanning;
+    }
+  }
+  const { count } = extent;
+  const reviewed = await review.result(examined);
+  const dropsByFilter = action === "drop" && !selection.all && refs === undefined;
+  const timers = dropsByFilter ? await remainingTimers(bq, queue, { where, signal }) : [];
+  const endsJobs = action === "drop" && count > 0 && !isDeadLetterQueue(bq, queue);
+  const jobs = endsJobs ? await droppedJobsOf(bq, signal) : {};
+  // A drop stays in place, because it must also work on a server that is too full for a write.
+  const inPlace = removesInPlace(bq.transport) &&
+    (action === "drop" || refs !== undefined || !isDeadLetterQueue(bq, queue) ||
+      !isScattered(count, extent.waiting - count));
+  return {
+    action,
+    queue,
+    count,
+    examined,
+    skipped: Object.fromEntries(skipped),
+    targets: Object.fromEntries(targets),
+    sample,
+    ...reviewed,
+    warnings: [
+      ...reviewed.warnings,
+      ...selection.warnings,
+      ...unread,
+      ...timers,
+      ...jobs.warnings ?? [],
+    ],
+    notes: count === 0
+      ? []
+      : [...notesOf(bq, writer, live, inPlace ? undefined : queue), ...jobs.notes ?? []],
+    apply: applyOnce(bq, queue, count, writeOf(bq, writer, extent, inPlace, options, jobs)),
+  };
+}
+
+/** Makes a test that each entry of a list passes once. */
+function quotaOf(refs: readonly string[]): (message: Examined) => boolean {
+  const left = new Map<string, number>();
+  for (const ref of refs) tally(left, ref);
+  return ({ ref }) => {
+    const count = left.get(ref) ?? 0;
+    if (count > 0) left.set(ref, count - 1);
+    return count > 0;
+  };
+}
+
+/** The messages that a plan has counted. */
+interface Extent {
+  count: number;
+  /** Those of them that wait in the line of a fair queue. */
+  inLine: number;
+  /** Number of ready messages on the broker, up to the last one of the plan. */
+  waiting: number;
+  /** The latest failure among them. What fails later is no part of the plan. */
+  latestMs: number;
+  /** The number of copies of each body, by its digest, unless they are too many. */
+  bodies: Map<string, number> | undefined;
+}
+
+function writeOf(
+  bq: BabelQueue,
+  writer: Writer,
+  extent: Extent,
+  inPlace: boolean,
+  { refs, onWholeQueue }: WriterOptions,
+  jobs: DroppedJobs,
+): Write {
+  const { count, inLine, waiting, latestMs, bodies } = extent;
+  let left = count;
+  const wanted = refs && quotaOf(refs);
+  const isPlanned = (message: Examined): boolean => {
+    if (!writer.selection.matches(message)) return false;
+    // Equal bodies can differ in their headers, which only the ref tells.
+    if (wanted && inPlace && !wanted(message)) return false;
+    if (bodies === undefined) return (message.atMs ?? -Infinity) <= latestMs;
+    const { bodyDigest } = message;
+    const copies = bodies.get(bodyDigest) ?? 0;
+    if (copies > 0) bodies.set(bodyDigest, copies - 1);
+    return copies > 0;
+  };
+  const onBroker: Write = async function* (source, rate, stop) {
+    const decide = async (deliveries: readonly Delivery[]): Promise<Step[]> => {
+      const steps: Step[] = [];
+      const lines: string[] = [];
+      for (const delivery of deliveries) {
+        const message = new Examined(source.queue, delivery, bq.internals.limits);
+        const choice = left > 0 && isPlanned(message)
+          ? await writer.choose(message)
+          : "notSelected";
+        if (typeof choice === "string") {
+          steps.push({ delivery });
+          continue;
+        }
+        left--;
+        if (writer.keep) lines.push(exportLine(message, bq.transport.name));
+        const action = choice
+          ? await moveOf(choice.item, choice.body, source, writer.rules!)
+          : "drop";
+        steps.push({ delivery, action });
+      }
+      if (lines.length > 0) await writer.keep!(lines);
+      return steps;
+    };
+    // Only a peek meets the messages in the same order again. A snapshot bounds a pass that receives.
+    const pass = { decide, max: inPlace && !bodies ? waiting : Infinity, rate, inPlace, stop };
+    await source.takeTurn();
+    const few = mayHold(bq, source.queue) ? { expected: waiting, mayReorder: true } : undefined;
+    const { peek, size } = bq.transport.capabilities;
+    // Where the broker has a peek, a count can cost as much as the pass.
+    const counts = !inPlace && size && (!peek || removesInPlace(bq.transport));
+    const length = counts && (few || onWholeQueue) ? (await source.size()).ready : undefined;
+    const staying = { keepsOrder: true, few, length, onWholeQueue };
+    // Without the bodies, another pass could not tell the rest of the plan from other messages.
+    for (let passes = bodies ? MAX_PASSES : 1; passes > 0; passes--) {
+      const before = left;
+      for await (const batch of batchesOf(source, { ...pass, ...staying })) {
+        const { steps, done, errors, contested, unacknowledged } = batch;
+        const chosen = steps.filter(({ action }) => action !== undefined).length;
+        const failed = errors.length > 0 ? chosen - done.size : 0;
+        // A message whose acknowledgement came too late is still on the queue, beside its copy.
+        const isShared = contested || (!inPlace && unacknowledged > 0 && errors.length === 0);
+        const unended = await jobs.end?.(
+          [...done].map((one) => new Examined(source.queue, one, bq.internals.limits)),
+        );
+        const all = [...unended ?? [], ...isShared ? [secondRun(source.queue)] : errors];
+        yield { done: done.size, failed, errors: all };
+        if (left === 0) return;
+      }
+      if (stop.aborted || (left === before && passes < MAX_PASSES)) return;
+    }
+  };
+  if (writer.action !== "drop") return onBroker;
+  const takes = (message: Examined): boolean => isPlanned(message) && left-- > 0;
+  const line = { takes, keep: writer.keep, jobs };
+  // Workers move messages both ways, so the line is read before and after the broker.
+  return async function* (...run) {
+    if (inLine > 0) yield* dropFromLine(bq, { ...line, max: inLine })(...run);
+    if (left > 0) yield* onBroker(...run);
+    // What a companion that is down hides counts as missing.
+    if (left > 0) yield* dropFromLine(bq, { ...line, max: left, onUnread(): void {} })(...run);
+  };
+}
+
+function secondRun(queue: string): BabelQueueError {
+  const why = "another run or a worker takes the same messages; the last batch may exist twice";
+  return new BabelQueueError("lease_lost", `Cannot continue with '${queue}': ${why}`);
+}
+
+/**
+ * @param live Number of messages that lie on the queue that they were published to.
+ * @param received The queue, if `apply` receives from it.
+ */
+function notesOf(
+  bq: BabelQueue,
+  { action, rules, keep }: Writer,
+  live: number,
+  received: string | undefined,
+): string[] {
+  const { name, capabilities, forLooks } = bq.transport;
+  const notes = [lookCost(bq)];
+  if (live > 0) {
+    notes.push(
+      `This is a work queue: ${live} of the plan still wait for a worker, and are not dead letters.`,
+    );
+  }
+  if (received !== undefined && removesInPlace(bq.transport)) {
+    notes.push(
+      "The plan has too many scattered messages to remove them one by one, so the others are republished to " +
+        "the end of the queue, in their order. An interruption or a new dead letter changes that order.",
+    );
+  } else if (received !== undefined && mayHold(bq, received)) {
+    notes.push(
+      "Messages before those of the plan are put back in place, or else republished to the end of the queue.",
+    );
+  } else if (received !== undefined) {
+    notes.push(
+      `'${name}' cannot remove a single message. Unless this plan has the first ones, the others ` +
+        "are received and republished to the end of the queue, in their order.",
+    );
+    if (lookCost(bq) === undefined) notes.push(forLooks?.rewriteChanges, forLooks?.caution);
+    // A log is the kind of broker that keeps order by key and has no leases.
+    if (capabilities.order === "key" && !capabilities.leases) {
+      notes.push(
+        "Removing only commits or acknowledges: the broker keeps the bytes until its retention ends.",
+      );
+    }
+  }
+  if (rules?.marker && !capabilities.headers) {
+    notes.push(
+      `'${name}' does not support headers here, so handlers will not see the replay marker.`,
+    );
+  }
+  if (action === "drop" && keep === undefined) notes.push("No copy of the messages is kept.");
+  return notes.filter((note) => note !== undefined);
+}

@@ -1,0 +1,79 @@
+/**
+ * Names the rules of the contract that a body breaks. The codec's validation decides.
+ *
+ * @module
+ */
+
+import { type BodyLimits, DEFAULT_LIMITS, excessOf } from "../../../core/limits.ts";
+import { readEnvelope } from "../../../core/reading.ts";
+import { encodeUtf8 } from "../../../core/text.ts";
+import { limitsOf } from "../../../runtime/api/options.ts";
+
+/** A problem in an envelope. */
+export interface EnvelopeFault {
+  /** The number of the rule in docs/contract/, for instance `C46`. */
+  readonly rule: string;
+  /** A description of the problem. It never quotes the body. */
+  readonly message: string;
+  /**
+   * `error`: a worker treats the body as a poison message. `warning`: a worker still handles it.
+   */
+  readonly level: "error" | "warning";
+}
+
+/** The rule of each cause that the validation gives; any other breaks C44. */
+const RULES: readonly (readonly [part: string, rule: string])[] = [
+  ["UTF-8", "C66"],
+  ["byte order mark", "C1"],
+  ["nests deeper", "C68"],
+  ["finite double", "C70"],
+  ["data is not an object but []", "C35"],
+  ["neither job nor urn", "C45"],
+  [" is not a", "C46"],
+];
+
+const WARNING_RULES = { forbiddenKey: "C32", urnAlias: "C27", jobIgnored: "C26" };
+
+/**
+ * Validates a body as a worker does. If several fields have the wrong type, it reports the first.
+ *
+ * @param body The body.
+ * @param limits The workers' limits.
+ * @returns The faults, errors first; none for a valid envelope.
+ *
+ * @example Find a count that is a string
+ * ```ts
+ * import { checkEnvelope } from "@bq/core/operations";
+ * import assert from "node:assert/strict";
+ *
+ * const [fault] = checkEnvelope('{"job":"urn:babel:orders:created","attempts":"3"}');
+ * assert.equal(fault?.rule, "C46");
+ * ```
+ */
+export function checkEnvelope(
+  body: Uint8Array | string,
+  limits?: BodyLimits,
+): readonly EnvelopeFault[] {
+  const bytes = typeof body === "string" ? encodeUtf8(body) : body;
+  const excess = excessOf(bytes, limitsOf(limits, DEFAULT_LIMITS));
+  if (excess !== null) return [{ rule: "C44", message: excess, level: "error" }];
+  const reading = readEnvelope(body);
+  const validation = reading.validate();
+  const { status, cause, versionSupported, missing, warnings } = validation;
+  const faults: EnvelopeFault[] = [];
+  const add = (level: EnvelopeFault["level"], rule: string, message: string): void =>
+    void faults.push({ rule, message, level });
+  if (status !== "ok") {
+    add("error", RULES.find(([part]) => cause.includes(part))?.[1] ?? "C44", cause);
+  }
+  if (Object.keys(validation.envelope()).length === 0) return faults;
+  if (status === "poison" && reading.urn === "") add("error", "C45", "the body has no URN");
+  if (!versionSupported && !cause.startsWith("meta.schema_version")) {
+    add("error", "C47", "meta.schema_version is not 1");
+  }
+  for (const name of missing) {
+    if (!cause.startsWith(`${name} `)) add("warning", "C48", `${name} is missing`);
+  }
+  for (const { code, message } of warnings) add("warning", WARNING_RULES[code], message);
+  return faults;
+}

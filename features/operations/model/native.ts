@@ -1,0 +1,38 @@
+/**
+ * The JSON form of what a broker stores beside a body. A value that JSON lacks is an object with one member, whose
+ * name begins with `$`.
+ *
+ * @module
+ */
+
+import { fromBase64, toBase64Text } from "../../../core/base64.ts";
+
+/** Makes the JSON form. Members are sorted, so that equal values have equal texts. */
+export function toJsonForm(value: unknown): unknown {
+  if (value instanceof Uint8Array) return { $bytes: toBase64Text(value) };
+  if (value instanceof Date) return { $date: String(value.getTime()) };
+  if (typeof value === "bigint") return { $bigint: String(value) };
+  if (typeof value === "number" && !Number.isFinite(value)) return { $number: String(value) };
+  if (Array.isArray(value)) return value.map(toJsonForm);
+  if (typeof value !== "object" || value === null) return value;
+  const members = Object.entries(value).filter(([, member]) => member !== undefined)
+    .sort(([left], [right]) => left < right ? -1 : 1);
+  return Object.fromEntries(
+    members.map(([name, member]) => [name.startsWith("$") ? `$${name}` : name, toJsonForm(member)]),
+  );
+}
+
+/** Reads what {@linkcode toJsonForm} has made. */
+export function fromJsonForm(form: unknown): unknown {
+  if (Array.isArray(form)) return form.map(fromJsonForm);
+  if (typeof form !== "object" || form === null) return form;
+  const members = Object.entries(form);
+  const [tag, text] = members[0] ?? [];
+  if (tag === "$bytes") return fromBase64(text);
+  if (tag === "$date") return new Date(Number(text));
+  if (tag === "$bigint") return BigInt(text);
+  if (tag === "$number") return Number(text);
+  return Object.fromEntries(
+    members.map(([name, member]) => [name.replace(/^\$/, ""), fromJsonForm(member)]),
+  );
+}

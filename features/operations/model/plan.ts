@@ -1,0 +1,191 @@
+/**
+ * The plan of a writer, and the part of applying it that all writers share.
+ *
+ * @module
+ */
+
+import { BabelQueueError } from "../../../core/errors.ts";
+import { asError } from "../../../core/thrown.ts";
+import { messageRate } from "../../redrive/options.ts";
+import { Source } from "../../redrive/source.ts";
+import type { BabelQueue } from "../../../runtime/babel_queue.ts";
+import {
+  abortSignal,
+  callable,
+  checkOptions,
+  integer,
+  type OptionCheck,
+} from "../../../internal/util/option_checks.ts";
+import type { Location } from "./location.ts";
+import type { FoundMessage } from "./message.ts";
+import type { QueueStatus } from "./queue_status.ts";
+
+/** The changes that a write operation will make. Creating a plan changes nothing. */
+export interface Plan {
+  /** The kind of operation; `now` sends timers. */
+  readonly action: "redrive" | "drop" | "edit" | "import" | "now";
+  /** Set when its messages are timers of the companion. */
+  readonly timers?: true;
+  /** The queue that it reads; for an import, the queues that it writes to. */
+  readonly queue: string;
+  /** Number of messages that `apply` will change. It never changes more. */
+  readonly count: number;
+  /** Number of messages that were examined for the plan. */
+  readonly examined: number;
+  /** Matching messages that are skipped, by reason. */
+  readonly skipped: Readonly<Record<string, number>>;
+  /** The messages of `count`, by target queue. */
+  readonly targets: Readonly<Record<string, number>>;
+  /** Those of `warnings` which say that a target has no worker. */
+  readonly noWorkerWarnings?: readonly string[];
+  /** The broker that it acts on. */
+  readonly location: Location;
+  /**
+   * The number of consumers of each target that is not a dead-letter queue; null if neither the
+   * broker nor a companion reports it.
+   */
+  readonly consumers: Readonly<Record<string, number | null>>;
+  /**
+   * The status of the first 20 of those targets. A target that could not be counted in time is
+   * omitted.
+   */
+  readonly statuses: Readonly<Record<string, QueueStatus>>;
+  /** On Kafka and Pulsar: the messages of `count` that will run only in the group that failed, by its name. */
+  readonly groups: Readonly<Record<string, number>>;
+  /**
+   * Warnings, as sentences: a target that is missing, paused or not consumed, or the reason why the
+   * plan is empty.
+   */
+  readonly warnings: readonly string[];
+  /** The first few messages of `count`, as they are now. An import leaves out those over 4 MiB. */
+  readonly sample: readonly FoundMessage[];
+  /** The side effects on this broker, as sentences. */
+  readonly notes: readonly string[];
+  /**
+   * Makes the changes. If it ends early, it still resolves, and no message is lost.
+   *
+   * @throws {BabelQueueError} `invalid_option` for a wrong option, and on a second call: make a new plan.
+   */
+  apply(options?: ApplyOptions): Promise<Report>;
+}
+
+/** A plan that is not made for timers alone, so its action is never `now`. */
+export interface QueuePlan extends Plan {
+  /** The kind of operation. */
+  readonly action: "redrive" | "drop" | "edit" | "import";
+}
+
+/** Options of {@linkcode Plan.apply}. */
+export interface ApplyOptions {
+  /**
+   * Maximum number of messages to process per second.
+   *
+   * @default {Infinity}
+   */
+  readonly rate?: number | undefined;
+  /**
+   * Stops the operation after the writes in flight.
+   *
+   * @default {undefined}
+   */
+  readonly signal?: AbortSignal | undefined;
+  /**
+   * Called with the counts after each batch. The operation awaits it, and ends if it throws.
+   *
+   * @default {undefined}
+   */
+  readonly onProgress?: ((progress: Progress) => unknown) | undefined;
+}
+
+/** The counts of a plan that is being applied. */
+export interface Progress {
+  /** Messages that were moved, dropped or imported. */
+  readonly done: number;
+  /** The `count` of the plan. */
+  readonly total: number;
+  /** Messages whose write failed. They are still where they were. */
+  readonly failed: number;
+}
+
+/**
+ * The result of applying a plan. It is complete if `done` equals `total` and there is no `error`.
+ */
+export interface Report extends Progress {
+  /** True when the signal ended it early. */
+  readonly stopped: boolean;
+  /** The reason why it ended early. */
+  readonly error?: Error;
+  /**
+   * Messages of the plan that a run without `stopped` and `error` did not find again: a worker or another operator
+   * has taken them, or holds them. It is never 0.
+   */
+  readonly missing?: number;
+  /** Set only for an import that ended early: the value of `skip` that resumes it. */
+  readonly skip?: number;
+}
+
+/** The result of one batch of a writer. */
+export interface Advance {
+  readonly done: number;
+  readonly failed: number;
+  readonly errors: readonly unknown[];
+}
+
+/** Yields the result of each batch of a writer. */
+export type Write = (source: Source, rate: number, stop: AbortSignal) => AsyncIterable<Advance>;
+
+/** Number of messages in the sample of a plan. */
+export const SAMPLE_SIZE = 5;
+
+/** Checks a maximum number of messages. */
+export const maxCount: OptionCheck = (name, value) => {
+  if (value !== Infinity) integer(1)(name, value);
+};
+
+const CHECKS = { rate: messageRate, signal: abortSignal, onProgress: callable };
+
+/** Adds one to a count by its name. */
+export function tally(counts: Map<string, number>, name: string): void {
+  counts.set(name, (counts.get(name) ?? 0) + 1);
+}
+
+/** Makes the `apply` of a plan. */
+export function applyOnce(
+  bq: BabelQueue,
+  queue: string,
+  total: number,
+  write: Write,
+  needsBroker: boolean = true,
+): Plan["apply"] {
+  let applied = false;
+  return async (options = {}) => {
+    const checked = checkOptions(options, CHECKS);
+    const { rate = Infinity, signal: stop = new AbortController().signal, onProgress } = checked;
+    if (applied) {
+      throw new BabelQueueError("invalid_option", "Cannot apply a plan twice: make a new one");
+    }
+    applied = true;
+    const progress = { done: 0, total, failed: 0 };
+    if (total === 0) return { ...progress, stopped: false };
+    const errors: unknown[] = [];
+    const source = new Source(bq, queue, stop);
+    try {
+      if (needsBroker) await source.connect();
+      for await (const advance of write(source, rate, stop)) {
+        progress.done += advance.done;
+        progress.failed += advance.failed;
+        errors.push(...advance.errors);
+        await onProgress?.({ ...progress });
+        if (errors.length > 0 || progress.done >= total || stop.aborted) break;
+      }
+    } catch (error) {
+      errors.push(error);
+    }
+    await source.close().catch((error) => errors.push(error));
+    const failures = errors.filter((error) => !stop.aborted || error !== stop.reason);
+    const stopped = stop.aborted && progress.done < total;
+    if (failures.length > 0) return { ...progress, stopped, error: asError(failures[0]) };
+    const missing = stopped ? 0 : total - progress.done;
+    return { ...progress, stopped, ...(missing > 0 && { missing }) };
+  };
+}

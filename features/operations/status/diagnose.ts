@@ -1,0 +1,174 @@
+/**
+ * Finds what loses or stalls messages: the checks that hold for every broker, and those of the transport.
+ *
+ * @module
+ */
+
+import { BabelQueueError, ConnectionError } from "../../../core/errors.ts";
+import { messageOf } from "../../../core/thrown.ts";
+import type { BabelQueue } from "../../../runtime/babel_queue.ts";
+import { abortSignal, checkOptions } from "../../../internal/util/option_checks.ts";
+import { withTimeout } from "../../../internal/util/time_outs.ts";
+import type { Finding } from "../../../transports/kit/transport.ts";
+import { companionAdmin, linkOf } from "../../companion/admin.ts";
+import { hasParkedTimers } from "../../companion/timers/waiting_timers.ts";
+import { clientOf } from "../model/client_of.ts";
+import { answerOf, type Pair, queueList, queuesOf } from "../reading/queues.ts";
+import type { StatsOptions } from "../reading/stats.ts";
+import type { QueueState } from "../model/queue_status.ts";
+import { type QueueWithStatus, statuses } from "./status.ts";
+import { companionQueues, hasCompanion } from "../reading/timers.ts";
+
+/** Maximum wait for the connection, in milliseconds. */
+const CONNECT_TIMEOUT_MS = 10_000;
+/** The checks of the states that have one of their own. */
+const CHECKS: Partial<Record<QueueState, string>> = {
+  fallingBehind: "backlog",
+  timersOverdue: "timersOverdue",
+};
+/** The words with which brokers refuse a login. */
+const LOGIN = /auth|log ?in|password|credential|access|denied|permission|sasl|token|WRONGPASS/i;
+
+/**
+ * Checks the connection, the broker's set-up, the dead letters and the status of each queue. It
+ * changes nothing, and returns problems as findings instead of throwing.
+ *
+ * @param bq The client. Its `maxAttempts` and dead-letter queues should be those of the workers.
+ * @param options The queues; by default those that the broker lists, else the client's queue.
+ * @returns The findings, passed checks included.
+ */
+export async function diagnose(
+  bq: BabelQueue,
+  options: StatsOptions = {},
+): Promise<readonly Finding[]> {
+  const { queues, signal } = checkOptions(options, { queues: queueList, signal: abortSignal });
+  const { transport, internals: { queue, maxAttempts } } = clientOf(bq);
+  const connection = await connect(bq, signal);
+  const findings = [connection];
+  if (connection.level !== "ok") return findings;
+  const failed = (check: string, cure: string) => (error: unknown): [] => {
+    signal?.throwIfAborted();
+    const unsupported = error instanceof BabelQueueError && error.code === "unsupported";
+    if (!unsupported || check !== "queues") {
+      findings.push({ level: "warning", check, message: sentence(error), cure, unchecked: true });
+    }
+    return [];
+  };
+  let pairs: readonly Pair[] = await queuesOf(bq, queues, signal)
+    .then(({ pairs }) => pairs, failed("queues", "Name the queues, or let this user list them."));
+  if (queues === undefined && hasCompanion(bq)) {
+    // The checks of the companion report its failure.
+    const found = await companionQueues(bq).catch(() => undefined);
+    const listed = new Set(pairs.flatMap((pair) => [pair.queue, pair.deadLetterQueue]));
+    const idle = [...found?.used ?? [], ...found?.timed ?? []].filter((name) => !listed.has(name));
+    pairs = [...pairs, ...(await queuesOf(bq, idle, signal)).pairs];
+  }
+  if (pairs.length === 0) pairs = (await queuesOf(bq, [queue], signal)).pairs;
+  if (transport.diagnose !== undefined) {
+    const named = pairs.map(({ queue, deadLetterQueue }) => ({ queue, deadLetterQueue }));
+    const own = await answerOf(
+      bq,
+      "check the broker",
+      signal,
+      (signal) => transport.diagnose!({ queues: named, maxAttempts, signal }),
+    ).catch(failed("broker", "Run the checks with a user who may read the broker's settings."));
+    // A transport does not know of the companion, which keeps such retries out of the broker.
+    findings.push(...own.filter(({ check }) => check !== "lateRetries" || !hasCompanion(bq)));
+  }
+  if (bq.internals.companion !== undefined) {
+    const own = await companionFindings(bq, pairs)
+      .catch(failed("companion", "Check that the store of the companion runs."));
+    findings.push(...own);
+  }
+  if (!transport.capabilities.size) return findings;
+  const rows = await statuses(bq, { queues: pairs.map(({ queue }) => queue), signal });
+  return [...findings, ...rows.flatMap((row) => findingsOf(row, hasCompanion(bq)))];
+}
+
+async function companionFindings(bq: BabelQueue, pairs: readonly Pair[]): Promise<Finding[]> {
+  const [admin, link] = [await companionAdmin(bq), await linkOf(bq)];
+  const findings = [...await admin.diagnose()];
+  for (const { queue } of pairs) {
+    if (!await hasParkedTimers(link, queue)) continue;
+    findings.push({
+      level: "warning",
+      check: "timersParked",
+      queue,
+      message: `'${queue}' has parked timers, which are too large or unreadable.`,
+      cure: "List them with 'bq timers list' and the filter 'state:parked', then drop them.",
+    });
+  }
+  return findings;
+}
+
+async function connect(bq: BabelQueue, early: AbortSignal | undefined): Promise<Finding> {
+  const { name } = bq.transport;
+  try {
+    const { clock } = bq.internals;
+    await withTimeout(CONNECT_TIMEOUT_MS, clock, early, (signal) => bq.connect({ signal }));
+    if (!bq.internals.connected()) throw new Error(`The connection to '${name}' is down`);
+    return { level: "ok", check: "connection", message: `The connection to '${name}' works.` };
+  } catch (error) {
+    early?.throwIfAborted();
+    const message = sentence(error);
+    if (error instanceof ConnectionError && error.fatal && LOGIN.test(message)) {
+      const cure = "Check the user, the password and the user's permissions.";
+      return { level: "error", check: "login", message, cure };
+    }
+    const cure = "Check that the broker runs, and the host, port and TLS settings of the URL.";
+    return { level: "error", check: "connection", message, cure };
+  }
+}
+
+function findingsOf(stats: QueueWithStatus, seesWorkers: boolean): Finding[] {
+  const { queue, deadLetterQueue, deadLetters, error, status, further } = stats;
+  const findings: Finding[] = [];
+  const warn = (check: string, message: string, cure: string): void =>
+    void findings.push({ level: "warning", check, queue, message, cure });
+  if (error) warn("queue", sentence(error), "Check its name, and that this user may read it.");
+  if (deadLetters) {
+    warn(
+      "deadLetters",
+      `${deadLetters} dead ${
+        deadLetters === 1 ? "letter waits" : "letters wait"
+      } on '${deadLetterQueue}'.`,
+      "Group them by cause, fix the cause, then redrive or drop them.",
+    );
+  }
+  for (const { state, condition, label, reason, cure } of [status, ...further]) {
+    if (cure) warn(condition ?? CHECKS[state] ?? "status", `${label}. ${reason}`, cure);
+  }
+  if (deadLetters === null && !error) {
+    findings.push({
+      level: "warning",
+      check: "deadLetters",
+      queue,
+      message: `The dead letters on '${deadLetterQueue}' cannot be counted.`,
+      cure: "Check that this queue exists, and that this user may read it.",
+      unchecked: true,
+    });
+  }
+  // The broker's own checks report a missing queue.
+  if (error || stats.missing || status.cure) return findings;
+  const message = `${status.label}. ${status.reason}`;
+  const unchecked = (message: string, cure: string): Finding[] => [
+    ...findings,
+    { level: "warning", check: "status", queue, message, cure, unchecked: true },
+  ];
+  if (stats.timersError) return unchecked(message, "Check that the store of the companion runs.");
+  // Only a queue that is known to be empty can be judged without its workers.
+  const mayHoldWork = stats.delayed > 0 || stats.unknown !== undefined;
+  if (status.state === "unknown" || (!seesWorkers && mayHoldWork)) {
+    return unchecked(
+      `Not checked: whether the workers of '${queue}' run, hang or fail. Status: ${message}`,
+      "Give the workers and this tool the same companion, or watch the workers' metrics.",
+    );
+  }
+  if (findings.length > 0) return findings;
+  const counts = `'${queue}' has ${stats.ready} ready messages, and no dead letter was found.`;
+  return [{ level: "ok", check: "queue", queue, message: `${counts} Status: ${message}` }];
+}
+
+function sentence(error: unknown): string {
+  return messageOf(error).replace(/\.?$/, ".");
+}

@@ -1,11 +1,12 @@
 /**
  * Imports go down only, `transports/* → transports/kit → core` and
- * `runtime → transports/kit → core`, within `runtime/` too, and from another folder only what it opens.
+ * `runtime → transports/kit → core`, between subfolders too, and from another folder only what it opens.
  *
  * @module
  */
 
 import { isOpen, place, SHIPPED, WEB_ONLY, within } from "./folders.ts";
+import { orderProblemOf } from "./subfolders.ts";
 
 /** What every folder of the core package builds on. */
 const BASE = ["core", "internal/util", "transports/kit"] as const;
@@ -38,25 +39,6 @@ const BELOW: Readonly<Record<string, readonly string[]>> = {
   transports: [],
   cli: [],
 };
-
-/** The folders of `runtime/`, from the top down. Each may import those after it; "" stands for its own files. */
-const RUNTIME: readonly string[] = [
-  "",
-  "worker",
-  "flow",
-  "settle",
-  "publish",
-  "delivery",
-  "isolation",
-  "connection",
-  "api",
-];
-
-/** Returns the place of a file in {@linkcode RUNTIME}; -1 for a folder that is not listed. */
-function floorOf(path: string): number {
-  const parts = path.split("/");
-  return RUNTIME.indexOf(parts.length > 2 ? parts[1]! : "");
-}
 
 /** The places where a user's call or transport enters, which alone may import `internal/compat/`. */
 const ENTRANCES: readonly string[] = [
@@ -100,12 +82,8 @@ export const layers: Deno.lint.Rule = {
       const to = place(path);
       if (!path.endsWith(".ts")) return `'${specifier}' does not name a .ts file`;
       if (!within(to.folder, SHIPPED)) return `published code may not import ${to.folder}/`;
-      if (
-        from.folder === "runtime" && to.folder === "runtime" && floorOf(path) < floorOf(from.path)
-      ) {
-        return `${from.path} may not import ${path}, which stands above it`;
-      }
-      if (to.folder === from.folder || from.folder === "mod.ts") return null;
+      if (to.folder === from.folder) return orderProblemOf(from, to);
+      if (from.folder === "mod.ts") return null;
       if (!isOpen(to)) return `'${specifier}' is private to ${to.folder}/`;
       if (to.folder === "internal/compat" && ENTRANCES.includes(from.path)) return null;
       if (below !== undefined && !below.includes(to.folder)) {

@@ -7,6 +7,7 @@
 import type { ServiceBusClient as AzureClient, TokenCredential } from "@azure/service-bus";
 import type * as core from "@bq/core";
 import type * as idempotency from "@bq/core/idempotency";
+import type { JobContext } from "@bq/core/jobs";
 import type { Outbox } from "@bq/core/outbox";
 import type { shutdownSignal as ShutdownSignal } from "@bq/core/process";
 import type { SchemaProvider } from "@bq/core/schema";
@@ -34,6 +35,7 @@ export declare const DEFAULT_RETRY_TIERS_MS: typeof kafkaPackage.DEFAULT_RETRY_T
 
 // The reader's program.
 export declare const bq: core.BabelQueue;
+export declare const ctx: JobContext;
 export declare const transport: Transport;
 export declare const outbox: Outbox;
 export declare const client: Redis;

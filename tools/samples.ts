@@ -6,6 +6,7 @@
 
 import { mkdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { filesIn } from "./files.ts";
+import { joinSamples } from "./sample_scopes.ts";
 import { root } from "./shell.ts";
 
 /** `test.exclude` in `deno.json` lets `deno test` see this folder. */
@@ -43,25 +44,26 @@ export function samplesOf(path: string): Sample[] {
   }));
 }
 
+/** Returns the name of a sample that is a whole file: it begins with a comment such as `// client.ts`. */
+export function fileNameOf(code: string): string | undefined {
+  return /^\/\/ (\S+\.ts)\n/.exec(code)?.[1];
+}
+
 /**
  * Returns the `ts ignore` samples of a document as modules, each under a file name that says where it stands.
- * A sample can import the functions of an earlier one that begins with a comment such as `// handlers.ts`.
+ * A sample sees the names of the whole files above it.
  */
 function modulesOf(path: string): [name: string, code: string][] {
   const files = new Map<string, string>();
   return samplesOf(path).filter(({ mark }) => mark === "ts ignore").map(({ line, code }) => {
-    const name = `${path.replace(/\W/g, "_")}_${line}.ts`;
-    const file = /^\/\/ (\S+\.ts)\n/.exec(code)?.[1];
-    if (file) files.set(file, name);
-    const module = code
-      // Only the exports of this repository need explicit types.
-      .replace(/^export default /m, "void ").replace(
-        file ? /^export (?!function)/gm : /^export /gm,
-        "",
-      )
-      .replace(/"\.\/(messages|client)\.ts"/g, `"../../${NAMES}"`)
-      .replace(/(?<=from "\.\/)[^"]+/g, (imported) => files.get(imported) ?? imported);
-    return [name, `${module}export {};\n`];
+    const own = code.replace(
+      /"\.\/((?:messages|client)\.ts)"/g,
+      (written, name) => files.has(name) ? written : `"../../${NAMES}"`,
+    );
+    const module = joinSamples(files, own);
+    const file = fileNameOf(code);
+    if (file) files.set(file, own);
+    return [`${path.replace(/\W/g, "_")}_${line}.ts`, module];
   });
 }
 

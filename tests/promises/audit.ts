@@ -95,7 +95,7 @@ function lookGuilty(ledger: Ledger): number[] {
   return alone.filter((n, at) => alone.indexOf(n) < at);
 }
 
-/** The timers of one release, which arrive twice when their worker dies during it. See docs/guides/companion.md. */
+/** The timers of one release, which arrive twice when their worker dies during it. See docs/reference/delays.md. */
 const TIMERS_PER_RELEASE = 50;
 
 /** A kill excuses the repeat of a message that the killed worker had handled, for as many as it held. */

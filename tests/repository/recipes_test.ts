@@ -1,5 +1,5 @@
 /**
- * Runs the recipes that need PostgreSQL, as the page has them. The other recipes run with all samples.
+ * Runs the recipes as the page has them.
  *
  * @module
  * @level short
@@ -10,6 +10,15 @@ import { mkdirSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "nod
 import { root } from "../../tools/shell.ts";
 import { absentSql, startSql } from "../fixtures/brokers/mod.ts";
 import { child, test } from "../fixtures/harness.ts";
+
+const TRANSPORT = `
+import { BabelQueue, memory } from "@bq/core";
+const transport = memory();
+`;
+
+const CLIENT = `${TRANSPORT}
+const bq = new BabelQueue(transport, { companion: true, deadLetter: true, onEvent() {} });
+`;
 
 /** Delivers one order twice, and one whose handler fails after the insert, because its next message is refused. */
 const USE = `
@@ -100,37 +109,123 @@ const ignore = await absentSql("postgres");
 
 test(
   "the recipe with Drizzle writes and publishes once, or not at all",
-  () => assertPrints(0, USE, { invoices: [{ order_id: 1 }], published: 1 }),
+  () =>
+    assertPrints(CLIENT + recipe("Handle, write and publish") + USE, {
+      invoices: [{ order_id: 1 }],
+      published: 1,
+    }),
   { ignore },
 );
 
 test(
   "the recipe with a lock keeps one cap in a fleet, and lets another tenant pass",
-  () => assertPrints(1, FLEET, { most: 2, done: 400 }),
+  () => assertPrints(recipe("One cap for a tenant") + FLEET, { most: 2, done: 400 }),
   { ignore },
 );
 
 test(
   "the recipe with a sweep runs each due time once, and keeps a customer's change",
   () =>
-    assertPrints(2, SWEEPS, { runs: ["broken", "changed", "cut off"], dueIn: [2998, 1970, 2999] }),
+    assertPrints(recipe("Schedules set at run time") + SWEEPS, {
+      runs: ["broken", "changed", "cut off"],
+      dueIn: [2998, 1970, 2999],
+    }),
   { ignore },
 );
 
-async function assertPrints(index: number, use: string, expected: object): Promise<void> {
-  const page = readFileSync(`${root}docs/guides/recipes.md`, "utf8");
-  const samples = [...page.matchAll(/^```ts ignore\n([^]*?)^```/gm)];
-  assert.equal(samples.length, 3);
-  const database = await startSql("postgres", { own: true });
+test("the recipe with two queues sends a reset while newsletters fill their slots", () => {
+  const program = `${CLIENT}
+    const reset = Promise.withResolvers();
+    const send = (to) => to === "reader" ? reset.promise : reset.resolve(to);
+    for (let n = 0; n < 100; n++) {
+      await bq.publish("urn:babel:mail:newsletter", { to: "reader" }, { queue: "bulk" });
+    }
+    await bq.publish("urn:babel:mail:reset", { to: "ada" }, { queue: "urgent" });
+    reset.promise.then(() => bq.close());
+    ${recipe("Priority")}
+    console.log(JSON.stringify([await reset.promise, Newsletter.queue, Reset.queue]));`;
+  return assertPrints(program, ["ada", "bulk", "urgent"]);
+});
+
+test("the recipe with two schemas handles the old shape and the new", () => {
+  const program = `${CLIENT}${recipe("Change a schema")}
+    const invited = [];
+    const send = (to) => invited.push(to);
+    await bq.publish("urn:babel:team:invite", { email: "ada" });
+    await bq.publish(Invite, { emails: ["bob"] });
+    await bq.consume({ waitMs: 0 });
+    console.log(JSON.stringify(invited));
+    await bq.close();`;
+  return assertPrints(program, ["ada", "bob"]);
+});
+
+test("the recipe with plans delays only the tenant that is over its limit", () => {
+  const program = `${TRANSPORT}${recipe("A different limit")}
+    const served = [];
+    bq.handle("urn:babel:reports:export", ({ tenant }) => void served.push(tenant));
+    for (const data of [{ tenant: "ada", plan: "free" }, { tenant: "bob", plan: "pro" }]) {
+      for (let n = 0; n < 3; n++) await bq.publish("urn:babel:reports:export", data);
+    }
+    await bq.consume({ waitMs: 0 });
+    console.log(JSON.stringify({ served, delayed: (await bq.size()).delayed }));
+    await bq.close();`;
+  return assertPrints(program, { served: ["ada", "ada", "bob", "bob", "bob"], delayed: 1 });
+});
+
+test("the recipe with a progress bar streams a job up to its result", () => {
+  const program = `${CLIENT}${recipe("A progress bar")}
+    jobs.handle("urn:babel:users:export", ({ user }) => user + ".csv");
+    const running = bq.run();
+    const { id } = await (await app.request("/exports", { method: "POST" })).json();
+    const events = await (await app.request("/exports/" + id)).text();
+    const { state, result } = JSON.parse(events.match(/(?<=^data: ).*/gm).at(-1));
+    console.log(JSON.stringify({ state, result }));
+    await bq.close();
+    await running;`;
+  return assertPrints(program, { state: "done", result: "7.csv" });
+});
+
+test("the recipe with a failed part fails the parent, and a redrive finishes both", () => {
+  const program = `${CLIENT}${recipe("Fail a parent")}
+    import { redrive } from "@bq/core/redrive";
+    let isDiskFull = true;
+    jobs.handle("urn:babel:photos:resize", () => {
+      if (isDiskFull) throw new NonRetriableError("the disk is full");
+    });
+    const after = [{ message: "urn:babel:photos:resize", data: {} }];
+    const id = await jobs.publish("urn:babel:albums:zip", {}, { after });
+    await bq.consume({ waitMs: 0 });
+    const { state, parts } = await jobs.status(id);
+    isDiskFull = false;
+    await redrive(bq, "default.dlq");
+    await bq.consume({ waitMs: 0 });
+    console.log(JSON.stringify({ state, failed: parts.failed, result: await jobs.result(id) }));
+    await bq.close();`;
+  return assertPrints(program, { state: "failed", failed: 1, result: "album.zip" });
+});
+
+/** Returns the sample under the heading that begins with these words. */
+function recipe(heading: string): string {
+  const sections = readFileSync(`${root}docs/guides/recipes.md`, "utf8").split("\n## ");
+  const section = sections.find((text) => text.startsWith(heading));
+  const code = section?.match(/^```ts ignore\n([^]*?)^```/m)?.[1];
+  assert.ok(code, `no recipe "${heading}"`);
+  return code;
+}
+
+/** Runs a program, with a PostgreSQL database if it names one. */
+async function assertPrints(program: string, expected: object): Promise<void> {
+  const url = "postgres://app@db/shop";
+  const database = program.includes(url) ? await startSql("postgres", { own: true }) : undefined;
   mkdirSync(`${root}.out`, { recursive: true });
   const folder = mkdtempSync(`${root}.out/recipe-`);
   try {
     const file = `${folder}/main.ts`;
-    writeFileSync(file, (samples[index]![1] + use).replace("postgres://app@db/shop", database.url));
+    writeFileSync(file, database ? program.replace(url, database.url) : program);
     const { code, stdout, stderr } = await child("deno", ["run", "-A", file]);
     assert.deepEqual([code, stdout], [0, `${JSON.stringify(expected)}\n`], stderr);
   } finally {
     rmSync(folder, { recursive: true });
-    await database.stop();
+    await database?.stop();
   }
 }

@@ -24,7 +24,7 @@ for (const kind of ["postgres", "mysql", "mariadb", "sqlite"] as const) {
     test(
       `the recipe for ${orm} commits and rolls back on ${kind}, and a refusal names it`,
       async () => {
-        const recipe = samplesOf("docs/guides/outbox.md")
+        const recipe = samplesOf("docs/reference/outbox.md")
           .find(({ code }) => code.includes(`function ${orm}Runner`))!;
         mkdirSync(`${root}.out`, { recursive: true });
         const folder = mkdtempSync(`${root}.out/orm-`);

@@ -19,20 +19,36 @@ const pages = filesIn("", ".md");
 const tasks: Readonly<Record<string, string>> = JSON.parse(read("deno.json")).tasks;
 const scripts: Readonly<Record<string, string>> = JSON.parse(read("package.json")).scripts;
 
-test("the first screen of the README shows a program of ten lines, the demo and the tests", () => {
-  const screen = read("README.md").split("\n").slice(0, 30).join("\n");
-  const [, program = ""] = /```ts ignore\n([^]*?)```/.exec(screen) ?? [];
-  assert.equal(program.split("\n").filter(Boolean).length, 10);
-  assert.match(screen, /^npx -y deno@\S+ (task demo|run examples\/demo\.ts)\b/m);
-  assert.match(screen, /^npm ci && npm test\b/m);
+test("the README shows the install, a program that loses nothing, and then the commands", () => {
+  const [install = "", program = "", commands = ""] = read("README.md").match(
+    /```\w[^]*?```/g,
+  )!;
+  assert.match(install, /^bun add git/m);
+  for (const part of ["deadLetter: true", "retry:", "shutdownSignal()"]) {
+    assert.ok(program.includes(part), part);
+  }
+  assert.match(
+    commands,
+    /examples\/demo\.ts\nnpm ci && npm test\nnpx deno bench\n/,
+  );
   assert.ok(tasks["demo"] && tasks["test"] && scripts["test"]);
 });
 
 test("the first screen of the README names what a user gets, and the import for Bun and Node", () => {
   const screen = read("README.md").split("\n").slice(0, 30).join("\n");
-  const features = ["retries", "delays", "schedules", "progress", "fair queues", "page", "Python"];
+  const features = [
+    "retries",
+    "delays",
+    "schedules",
+    "progress",
+    "fair queues",
+    "page",
+    "Python",
+  ];
+  features.push("BabelQueue", "edge", "outbox", "tracing", "encryption");
   assert.deepEqual(features.filter((word) => !screen.includes(word)), []);
-  const [, subpath] = /from "@bq\/redis"; \/\/ on Bun and Node: "@bq\/core(.+)"/.exec(screen) ?? [];
+  const [, subpath] = /from "@bq\/redis"; \/\/ on Bun and Node: "@bq\/core(.+)"/.exec(screen) ??
+    [];
   assert.equal(
     JSON.parse(read("package.json")).exports[`.${subpath}`],
     "./transports/redis/mod.ts",
@@ -50,7 +66,17 @@ test("a heading of the guides answers each of the terms that people search for",
     "Priority",
     "Global concurrency",
   ];
-  assert.deepEqual(terms.filter((term) => !headings.some((text) => text.includes(term))), []);
+  assert.deepEqual(
+    terms.filter((term) => !headings.some((text) => text.includes(term))),
+    [],
+  );
+});
+
+test("no sample of a guide is wider than 76 columns", () => {
+  const lines = ["README.md", ...filesIn("docs/guides", ".md")]
+    .flatMap((page) => read(page).match(/```\w[^]*?```/g) ?? [])
+    .flatMap((sample) => sample.split("\n"));
+  assert.deepEqual(lines.filter((line) => line.length > 76), []);
 });
 
 test("docs/README.md links every page", () => {
@@ -61,7 +87,10 @@ test("docs/README.md links every page", () => {
 });
 
 test("no sample has a call commented out", () => {
-  assert.deepEqual(documents().filter((path) => /^[ *]*\/\/ await /m.test(read(path))), []);
+  assert.deepEqual(
+    documents().filter((path) => /^[ *]*\/\/ await /m.test(read(path))),
+    [],
+  );
 });
 
 test("only the changelog names a release by its commit", () => {
@@ -73,13 +102,21 @@ test("only the changelog names a release by its commit", () => {
 
 test("the page on testing lists every folder of the tests", () => {
   const page = read("docs/contributing/testing.md");
-  const folders = new Set(filesIn("tests", ".ts").map((path) => path.split("/", 2).join("/")));
-  assert.deepEqual([...folders].filter((folder) => !page.includes(`| \`${folder}\``)), []);
+  const folders = new Set(
+    filesIn("tests", ".ts").map((path) => path.split("/", 2).join("/")),
+  );
+  assert.deepEqual(
+    [...folders].filter((folder) => !page.includes(`| \`${folder}\``)),
+    [],
+  );
 });
 
 test("docs/contributing/benchmarks.md names every bench", () => {
   const page = read("docs/contributing/benchmarks.md");
-  assert.deepEqual(filesIn("bench", ".bench.ts").filter((path) => !page.includes(path)), []);
+  assert.deepEqual(
+    filesIn("bench", ".bench.ts").filter((path) => !page.includes(path)),
+    [],
+  );
 });
 
 /** Returns the anchors of a page's headings. */
@@ -90,7 +127,11 @@ function anchorsOf(page: URL): string[] {
 
 for (const page of pages) {
   test(`the links of ${page} lead to files and headings that exist`, () => {
-    for (const [link, path = "", anchor] of read(page).matchAll(/\]\(([^)#\s]*)#?([^)]*)\)/g)) {
+    for (
+      const [link, path = "", anchor] of read(page).matchAll(
+        /\]\(([^)#\s]*)#?([^)]*)\)/g,
+      )
+    ) {
       if (/^[a-z]+:/.test(path)) continue;
       const target = new URL(path, new URL(`../../${page}`, import.meta.url));
       assert.ok(existsSync(target), link);
@@ -109,10 +150,14 @@ for (const page of pages) {
   });
 
   test(`the tasks that ${page} names exist`, () => {
-    for (const [, name = ""] of read(page).matchAll(/\bdeno task ([a-z][\w:-]*)/g)) {
+    for (
+      const [, name = ""] of read(page).matchAll(/\bdeno task ([a-z][\w:-]*)/g)
+    ) {
       assert.ok(name in tasks, `deno task ${name}`);
     }
-    for (const [, name = ""] of read(page).matchAll(/\bnpm run ([a-z][\w:-]*)/g)) {
+    for (
+      const [, name = ""] of read(page).matchAll(/\bnpm run ([a-z][\w:-]*)/g)
+    ) {
       assert.ok(name in scripts, `npm run ${name}`);
     }
   });
@@ -120,10 +165,12 @@ for (const page of pages) {
 
 /** Returns the cells of the table rows whose first cell is code. */
 function rowsOf(page: string): [name: string, ...cells: string[]][] {
-  return page.split("\n").filter((line) => line.startsWith("| `")).map((line) => {
-    const [first = "", ...cells] = line.split("|").slice(1, -1).map((cell) => cell.trim());
-    return [first, ...cells];
-  });
+  return page.split("\n").filter((line) => line.startsWith("| `")).map(
+    (line) => {
+      const [first = "", ...cells] = line.split("|").slice(1, -1).map((cell) => cell.trim());
+      return [first, ...cells];
+    },
+  );
 }
 
 test("docs/reference/errors.md lists every code, and no other", () => {
@@ -135,8 +182,12 @@ test("docs/reference/errors.md lists every code, and no other", () => {
 });
 
 test("docs/reference/errors.md has every exported class of errors in the row of its code", async () => {
-  const entries: string[] = Object.values(JSON.parse(read("deno.json")).exports);
-  const modules = await Promise.all(entries.map((entry) => import(`../../${entry}`)));
+  const entries: string[] = Object.values(
+    JSON.parse(read("deno.json")).exports,
+  );
+  const modules = await Promise.all(
+    entries.map((entry) => import(`../../${entry}`)),
+  );
   const classes = new Set(
     modules.flatMap((module) => Object.entries(module))
       .filter(([, value]) => Object.prototype.isPrototypeOf.call(BabelQueueError, value as object))
@@ -153,27 +204,42 @@ test("docs/reference/errors.md has every exported class of errors in the row of 
   const codeOf = (name: string) =>
     name === "RateLimitError"
       ? new RateLimitError().code
-      : new RegExp(`class ${name} [^]*?super\\(\\s*"(\\w+)"`).exec(sources)?.[1];
-  const listed = rowsOf(read("docs/reference/errors.md")).flatMap(([code, names = ""]) =>
-    names.match(/\w+/g)!.filter((name) => name !== "BabelQueueError").map((name) =>
-      `${name} ${code}`
-    )
+      : new RegExp(`class ${name} [^]*?super\\(\\s*"(\\w+)"`).exec(sources)
+        ?.[1];
+  const listed = rowsOf(read("docs/reference/errors.md")).flatMap((
+    [code, names = ""],
+  ) =>
+    names.match(/\w+/g)!.filter((name) => name !== "BabelQueueError").map((
+      name,
+    ) => `${name} ${code}`)
   );
-  assert.deepEqual(listed.sort(), [...classes].map((name) => `${name} \`${codeOf(name)}\``).sort());
+  assert.deepEqual(
+    listed.sort(),
+    [...classes].map((name) => `${name} \`${codeOf(name)}\``).sort(),
+  );
 });
 
 test("docs/reference/events.md lists every type of event, and no other", () => {
-  const members = read("runtime/api/events.ts").match(/(?<=readonly type: )"\w+"( \| "\w+")*/g) ??
+  const members = read("runtime/api/events.ts").match(
+    /(?<=readonly type: )"\w+"( \| "\w+")*/g,
+  ) ??
     [];
   const types = members.join().match(/\w+/g)?.map((type) => `\`${type}\``);
-  const [events = ""] = read("docs/reference/events.md").split("\n## Warnings\n");
+  const [events = ""] = read("docs/reference/events.md").split(
+    "\n## Warnings\n",
+  );
   assert.deepEqual(rowsOf(events).map(([type]) => type).sort(), types?.sort());
 });
 
 test("the generated docs of the root leave out deprecated and internal names", async () => {
   const { stdout } = await child("deno", ["doc", "--json", "mod.ts"]);
-  type Documented = { name: string; declarations: { jsDoc?: { tags?: { kind: string }[] } }[] };
-  const [root] = Object.values<{ symbols: Documented[] }>(JSON.parse(stdout).nodes);
+  type Documented = {
+    name: string;
+    declarations: { jsDoc?: { tags?: { kind: string }[] } }[];
+  };
+  const [root] = Object.values<{ symbols: Documented[] }>(
+    JSON.parse(stdout).nodes,
+  );
   const has = ({ declarations }: Documented, tag: string) =>
     declarations.some(({ jsDoc }) => jsDoc?.tags?.some(({ kind }) => kind === tag));
   const shown = root!.symbols.filter((symbol) => !has(symbol, "internal"));

@@ -1,5 +1,5 @@
 /**
- * The check of the site's links, and the place of its generator.
+ * The check of the site's links, its tabs, and the place of its generator.
  *
  * @module
  * @level short
@@ -7,6 +7,7 @@
 
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
+import { withTabs } from "../../tools/site/.vitepress/tabs.js";
 import { faultsOfSite } from "../../tools/site_links.ts";
 import { test } from "../fixtures/harness.ts";
 
@@ -28,18 +29,29 @@ test("links within the site and to other hosts pass", () => {
     '<a href="../#start"><a class="x" href="/bq/guides/jobs.html"><a href="https://example.com/">' +
     '<link rel="icon" href="data:,"><link href="/bq/assets/style.css">';
   assert.deepEqual(
-    faultsOf(page, `a{src:url(font.woff2);mask:url("data:image/svg+xml,<a/>")}`),
+    faultsOf(
+      page,
+      `a{src:url(font.woff2);mask:url("data:image/svg+xml,<a/>")}`,
+    ),
     [],
   );
 });
 
 const FAULTS: readonly (readonly [page: string, style: string, fault: RegExp])[] = [
-  ['<a href="flow.html">', "", /guides\/jobs\.html: 'flow\.html' leads nowhere/],
+  [
+    '<a href="flow.html">',
+    "",
+    /guides\/jobs\.html: 'flow\.html' leads nowhere/,
+  ],
   ['<a href="/index.html">', "", /leads nowhere/],
   ['<a href="../index.html#end">', "", /has no such anchor/],
   ['<a href="file:///src/mod.ts">', "", /is a file of this machine/],
   ['<img alt="" src="chart.svg">', "", /leads nowhere/],
-  ['<script src="https://example.com/a.js">', "", /is loaded from another host/],
+  [
+    '<script src="https://example.com/a.js">',
+    "",
+    /is loaded from another host/,
+  ],
   ["", "a{src:url(//example.com/a.woff2)}", /is loaded from another host/],
   ["", '@import "https://example.com/a.css";', /is loaded from another host/],
 ];
@@ -55,4 +67,34 @@ test("no package and no workspace installs the generator of the site", () => {
   for (const path of ["package.json", "package-lock.json", "deno.lock"]) {
     assert.doesNotMatch(read(path), /vitepress|tools\/site/, path);
   }
+});
+
+const block = (mark: string, code: string): string => `\`\`\`${mark}\n${code}\n\`\`\``;
+
+test("a sample that imports a broker has a tab for each platform, with its own import", () => {
+  const line = 'import { redis } from "@bq/redis";';
+  const page = withTabs(
+    block("ts ignore", `${line} // Bun and Node: "@bq/core/redis"`),
+  );
+  assert.ok(page.includes(block("ts [Deno]", line)), page);
+  assert.ok(
+    page.includes(
+      block("ts [Node]", 'import { redis } from "@bq/core/redis";'),
+    ),
+    page,
+  );
+});
+
+test("alternative commands become tabs, and other blocks stay as they are", () => {
+  assert.ok(
+    withTabs(block("sh", "bun a.ts\nnode a.ts")).includes(
+      block("sh [Bun]", "bun a.ts"),
+    ),
+  );
+  const plain = [
+    block("sh", "npm ci\ndeno bench"),
+    block("sh", "cd shop\nbun a.ts"),
+    block("ts", 'import { Jobs } from "@bq/core/jobs";'),
+  ].join("\n\n");
+  assert.equal(withTabs(plain), plain);
 });

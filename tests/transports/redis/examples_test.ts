@@ -88,7 +88,7 @@ for (const platform of IS_SHORT_RUN ? ["deno"] as const : ["deno", "bun"] as con
   const options = { ignore: ignore || platformPath(platform) === null };
 
   test(
-    `the quick start of the README delays, retries and redrives a message, on ${platform}`,
+    `the quick start of the README handles, retries and redrives a message, on ${platform}`,
     async () => {
       const queue = freshQueue();
       const withLines = (lines: string): string =>

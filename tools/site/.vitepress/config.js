@@ -8,18 +8,10 @@
 import process from "node:process";
 import { asInRepository, slugOf } from "./markdown.js";
 import { isForUsers, NAVIGATION, OTHER_FILES, ROOT, sidebars } from "./pages.js";
-import { weightOf, wordsOf } from "./search.js";
+import { INDEX_OPTIONS } from "./search.js";
 
 /** The folder of the site on its host, such as `/bq/`. */
 const base = process.env["BQ_SITE_BASE"] || "/";
-
-/** Tables need the room that a wide screen has. On a phone they scroll, and their columns stay readable. */
-const STYLE = `
-  .VPDoc.has-aside .content-container { max-width: 920px !important; }
-  .vp-doc td, .vp-doc th { padding: 6px 10px !important; }
-  .vp-doc td:not(:first-child) { min-width: 9em; }
-  .vp-doc :is(p, li) > code { overflow-wrap: anywhere; }
-`;
 
 export default {
   title: "@bq",
@@ -29,10 +21,10 @@ export default {
   srcExclude: OTHER_FILES,
   outDir: `${ROOT}.out/site`,
   cacheDir: "./node_modules/.cache",
-  rewrites: { "README.md": "index.md" },
+  rewrites: { "tools/site/home.md": "index.md" },
   // `tools/site.ts` checks the finished site, with its anchors and the API reference.
   ignoreDeadLinks: true,
-  head: [["link", { rel: "icon", href: "data:," }], ["style", {}, STYLE]],
+  head: [["link", { rel: "icon", href: "data:," }]],
   markdown: {
     html: false,
     attrs: { disable: true },
@@ -45,6 +37,9 @@ export default {
       alias: [{
         find: /^vue(?=\/server-renderer$|$)/,
         replacement: `${ROOT}tools/site/node_modules/vue`,
+      }, {
+        find: /^minisearch$/,
+        replacement: `${ROOT}tools/site/.vitepress/search.js`,
       }],
     },
   },
@@ -59,9 +54,7 @@ export default {
         /** @type {(text: string, page: { relativePath: string }, markdown: { render: Function }) => string} */
         _render: (text, page, markdown) =>
           isForUsers(page.relativePath) ? markdown.render(text, page) : "",
-        miniSearch: {
-          searchOptions: { combineWith: "AND", tokenize: wordsOf, boostDocument: weightOf },
-        },
+        miniSearch: { options: INDEX_OPTIONS },
       },
     },
   },

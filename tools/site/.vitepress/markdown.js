@@ -8,6 +8,7 @@
 import { existsSync, readFileSync } from "node:fs";
 import { posix, relative } from "node:path";
 import { isPage, ROOT } from "./pages.js";
+import { withTabs } from "./tabs.js";
 
 /** The site adds the list of `tools/api_reference.ts` to this page. */
 const API_PAGE = "docs/reference/api.md";
@@ -41,7 +42,12 @@ export function slugOf(heading) {
 export function asInRepository(base, source) {
   return ({ core: { ruler } }) => {
     ruler.before("normalize", "api", (state) => {
-      if (fileOf(state) === API_PAGE) state.src += readFileSync(`${ROOT}.out/api/index.md`, "utf8");
+      if (fileOf(state) === API_PAGE) {
+        state.src += readFileSync(`${ROOT}.out/api/index.md`, "utf8");
+      }
+    });
+    ruler.before("normalize", "tabs", (state) => {
+      state.src = withTabs(state.src);
     });
     ruler.push("links", (state) => {
       const tokens = state.tokens.flatMap(({ children }) => children ?? []);
@@ -74,16 +80,23 @@ function relink(link, following, file, source) {
   const href = link.attrGet("href") ?? "";
   const [path = "", anchor] = href.split("#");
   const target = posix.join(posix.dirname(file), decodeURIComponent(path));
-  if (!existsSync(ROOT + target)) throw new Error(`Cannot link '${href}' in ${file}: no such file`);
+  if (!existsSync(ROOT + target)) {
+    throw new Error(`Cannot link '${href}' in ${file}: no such file`);
+  }
   const hash = anchor === undefined ? "" : `#${anchor}`;
   const page = [target, posix.join(target, "README.md")]
     .find((one) => isPage(one) && existsSync(ROOT + one));
   if (page !== undefined) {
-    return link.attrSet("href", `/${page === "README.md" ? "" : page}${hash}`);
+    return link.attrSet("href", `/${page}${hash}`);
   }
   if (source) return link.attrSet("href", `${source}/${target}${hash}`);
   link.attrs = [["title", `${target} in the repository`]];
-  for (const token of [link, following.find(({ type }) => type === "link_close")]) {
+  for (
+    const token of [
+      link,
+      following.find(({ type }) => type === "link_close"),
+    ]
+  ) {
     if (token) token.tag = "span";
   }
 }

@@ -18,12 +18,16 @@ export const ROOT = fileURLToPath(new URL("../../../", import.meta.url));
 /** The Markdown files that are no pages. */
 export const OTHER_FILES = ["tests/**", "transports/**"];
 
-const FOR_CONTRIBUTORS = ["CONTRIBUTING", "docs/architecture", "docs/contributing/"];
+const FOR_CONTRIBUTORS = [
+  "CONTRIBUTING",
+  "docs/architecture",
+  "docs/contributing/",
+];
 const CONTRACT = "docs/contract/";
 
 /** The links at the top of each page. */
 export const NAVIGATION = [
-  { text: "Manual", link: "/docs/getting-started/tutorial" },
+  { text: "Manual", link: "/docs/README" },
   { text: "API", link: "/docs/reference/api" },
   { text: "Wire contract", link: `/${CONTRACT}README` },
   { text: "Contributing", link: "/CONTRIBUTING" },
@@ -34,7 +38,8 @@ export const NAVIGATION = [
  * @returns {boolean}
  */
 export function isPage(path) {
-  return path.endsWith(".md") && !OTHER_FILES.some((glob) => path.startsWith(glob.slice(0, -2)));
+  return path.endsWith(".md") &&
+    !OTHER_FILES.some((glob) => path.startsWith(glob.slice(0, -2)));
 }
 
 /**
@@ -47,23 +52,36 @@ export function isForUsers(path) {
 
 /** @returns {Record<string, Section[]>} The sidebars, by the beginning of their pages' addresses. */
 export function sidebars() {
-  const sections = readFileSync(`${ROOT}docs/README.md`, "utf8").split(/^## /m).slice(1);
+  const sections = readFileSync(`${ROOT}docs/README.md`, "utf8").split(/^## /m)
+    .slice(1);
   const manual = sections
-    .map((text) => sectionOf(text.split("\n")[0] ?? "", linksOf(text, "docs").filter(isForUsers)))
+    .map((text) =>
+      sectionOf(
+        text.split("\n")[0] ?? "",
+        linksOf(text, "docs").filter(isForUsers),
+      )
+    )
     .filter(({ items }) => items.length > 0);
   const inside = linksOf(sections.at(-1) ?? "", "docs").filter((path) =>
     !path.startsWith(CONTRACT)
   );
   const contributing = [
-    sectionOf("For contributors", [...inside, ...pagesIn("docs/contributing/")]),
+    sectionOf("For contributors", [
+      ...inside,
+      ...pagesIn("docs/contributing/"),
+    ]),
   ];
   const start = `${CONTRACT}README.md`;
   const rules = linksOf(readFileSync(ROOT + start, "utf8"), CONTRACT)
     .filter((path) => path.startsWith(CONTRACT));
   return {
     "/": manual,
-    [`/${CONTRACT}`]: [sectionOf("Wire contract", [start, ...rules, ...pagesIn(CONTRACT)])],
-    ...Object.fromEntries(FOR_CONTRIBUTORS.map((start) => [`/${start}`, contributing])),
+    [`/${CONTRACT}`]: [
+      sectionOf("Wire contract", [start, ...rules, ...pagesIn(CONTRACT)]),
+    ],
+    ...Object.fromEntries(
+      FOR_CONTRIBUTORS.map((start) => [`/${start}`, contributing]),
+    ),
   };
 }
 
@@ -94,7 +112,10 @@ function sectionOf(text, paths) {
  * @returns {Link}
  */
 function linkTo(path) {
-  if (path === "README.md") return { text: "Overview and quick start", link: "/" };
-  const [, title = path] = /^# (.*)/m.exec(readFileSync(ROOT + path, "utf8")) ?? [];
+  if (path === "README.md") {
+    return { text: "Overview and quick start", link: "/README" };
+  }
+  const [, title = path] = /^# (.*)/m.exec(readFileSync(ROOT + path, "utf8")) ??
+    [];
   return { text: title.replaceAll("`", ""), link: `/${path}` };
 }

@@ -47,8 +47,7 @@ test("the first screen of the README names what a user gets, and the import for 
   ];
   features.push("BabelQueue", "edge", "outbox", "tracing", "encryption");
   assert.deepEqual(features.filter((word) => !screen.includes(word)), []);
-  const [, subpath] = /from "@bq\/redis"; \/\/ on Bun and Node: "@bq\/core(.+)"/.exec(screen) ??
-    [];
+  const [, subpath] = /from "@bq\/redis"; \/\/ on Bun and Node: "@bq\/core(.+)"/.exec(screen) ?? [];
   assert.equal(
     JSON.parse(read("package.json")).exports[`.${subpath}`],
     "./transports/redis/mod.ts",
@@ -87,10 +86,7 @@ test("docs/README.md links every page", () => {
 });
 
 test("no sample has a call commented out", () => {
-  assert.deepEqual(
-    documents().filter((path) => /^[ *]*\/\/ await /m.test(read(path))),
-    [],
-  );
+  assert.deepEqual(documents().filter((path) => /^[ *]*\/\/ await /m.test(read(path))), []);
 });
 
 test("only the changelog names a release by its commit", () => {
@@ -102,21 +98,13 @@ test("only the changelog names a release by its commit", () => {
 
 test("the page on testing lists every folder of the tests", () => {
   const page = read("docs/contributing/testing.md");
-  const folders = new Set(
-    filesIn("tests", ".ts").map((path) => path.split("/", 2).join("/")),
-  );
-  assert.deepEqual(
-    [...folders].filter((folder) => !page.includes(`| \`${folder}\``)),
-    [],
-  );
+  const folders = new Set(filesIn("tests", ".ts").map((path) => path.split("/", 2).join("/")));
+  assert.deepEqual([...folders].filter((folder) => !page.includes(`| \`${folder}\``)), []);
 });
 
 test("docs/contributing/benchmarks.md names every bench", () => {
   const page = read("docs/contributing/benchmarks.md");
-  assert.deepEqual(
-    filesIn("bench", ".bench.ts").filter((path) => !page.includes(path)),
-    [],
-  );
+  assert.deepEqual(filesIn("bench", ".bench.ts").filter((path) => !page.includes(path)), []);
 });
 
 /** Returns the anchors of a page's headings. */
@@ -127,11 +115,7 @@ function anchorsOf(page: URL): string[] {
 
 for (const page of pages) {
   test(`the links of ${page} lead to files and headings that exist`, () => {
-    for (
-      const [link, path = "", anchor] of read(page).matchAll(
-        /\]\(([^)#\s]*)#?([^)]*)\)/g,
-      )
-    ) {
+    for (const [link, path = "", anchor] of read(page).matchAll(/\]\(([^)#\s]*)#?([^)]*)\)/g)) {
       if (/^[a-z]+:/.test(path)) continue;
       const target = new URL(path, new URL(`../../${page}`, import.meta.url));
       assert.ok(existsSync(target), link);
@@ -150,14 +134,10 @@ for (const page of pages) {
   });
 
   test(`the tasks that ${page} names exist`, () => {
-    for (
-      const [, name = ""] of read(page).matchAll(/\bdeno task ([a-z][\w:-]*)/g)
-    ) {
+    for (const [, name = ""] of read(page).matchAll(/\bdeno task ([a-z][\w:-]*)/g)) {
       assert.ok(name in tasks, `deno task ${name}`);
     }
-    for (
-      const [, name = ""] of read(page).matchAll(/\bnpm run ([a-z][\w:-]*)/g)
-    ) {
+    for (const [, name = ""] of read(page).matchAll(/\bnpm run ([a-z][\w:-]*)/g)) {
       assert.ok(name in scripts, `npm run ${name}`);
     }
   });
@@ -165,12 +145,10 @@ for (const page of pages) {
 
 /** Returns the cells of the table rows whose first cell is code. */
 function rowsOf(page: string): [name: string, ...cells: string[]][] {
-  return page.split("\n").filter((line) => line.startsWith("| `")).map(
-    (line) => {
-      const [first = "", ...cells] = line.split("|").slice(1, -1).map((cell) => cell.trim());
-      return [first, ...cells];
-    },
-  );
+  return page.split("\n").filter((line) => line.startsWith("| `")).map((line) => {
+    const [first = "", ...cells] = line.split("|").slice(1, -1).map((cell) => cell.trim());
+    return [first, ...cells];
+  });
 }
 
 test("docs/reference/errors.md lists every code, and no other", () => {
@@ -182,12 +160,8 @@ test("docs/reference/errors.md lists every code, and no other", () => {
 });
 
 test("docs/reference/errors.md has every exported class of errors in the row of its code", async () => {
-  const entries: string[] = Object.values(
-    JSON.parse(read("deno.json")).exports,
-  );
-  const modules = await Promise.all(
-    entries.map((entry) => import(`../../${entry}`)),
-  );
+  const entries: string[] = Object.values(JSON.parse(read("deno.json")).exports);
+  const modules = await Promise.all(entries.map((entry) => import(`../../${entry}`)));
   const classes = new Set(
     modules.flatMap((module) => Object.entries(module))
       .filter(([, value]) => Object.prototype.isPrototypeOf.call(BabelQueueError, value as object))
@@ -204,30 +178,20 @@ test("docs/reference/errors.md has every exported class of errors in the row of 
   const codeOf = (name: string) =>
     name === "RateLimitError"
       ? new RateLimitError().code
-      : new RegExp(`class ${name} [^]*?super\\(\\s*"(\\w+)"`).exec(sources)
-        ?.[1];
-  const listed = rowsOf(read("docs/reference/errors.md")).flatMap((
-    [code, names = ""],
-  ) =>
-    names.match(/\w+/g)!.filter((name) => name !== "BabelQueueError").map((
-      name,
-    ) => `${name} ${code}`)
+      : new RegExp(`class ${name} [^]*?super\\(\\s*"(\\w+)"`).exec(sources)?.[1];
+  const listed = rowsOf(read("docs/reference/errors.md")).flatMap(([code, names = ""]) =>
+    names.match(/\w+/g)!.filter((name) => name !== "BabelQueueError").map((name) =>
+      `${name} ${code}`
+    )
   );
-  assert.deepEqual(
-    listed.sort(),
-    [...classes].map((name) => `${name} \`${codeOf(name)}\``).sort(),
-  );
+  assert.deepEqual(listed.sort(), [...classes].map((name) => `${name} \`${codeOf(name)}\``).sort());
 });
 
 test("docs/reference/events.md lists every type of event, and no other", () => {
-  const members = read("runtime/api/events.ts").match(
-    /(?<=readonly type: )"\w+"( \| "\w+")*/g,
-  ) ??
+  const members = read("runtime/api/events.ts").match(/(?<=readonly type: )"\w+"( \| "\w+")*/g) ??
     [];
   const types = members.join().match(/\w+/g)?.map((type) => `\`${type}\``);
-  const [events = ""] = read("docs/reference/events.md").split(
-    "\n## Warnings\n",
-  );
+  const [events = ""] = read("docs/reference/events.md").split("\n## Warnings\n");
   assert.deepEqual(rowsOf(events).map(([type]) => type).sort(), types?.sort());
 });
 

@@ -38,7 +38,12 @@ const SETTINGS = {
     noImplicitOverride: true,
     erasableSyntaxOnly: true,
   },
-  lint: { plugins: ["./tools/house/plugin.ts"], rules: { tags: ["recommended", "jsr"] } },
+  lint: {
+    // Only the type check leaves these out, because their packages are installed with the site.
+    exclude: ["config.js", "search.js", "theme/"].map((name) => `!tools/site/.vitepress/${name}`),
+    plugins: ["./tools/house/plugin.ts"],
+    rules: { tags: ["recommended", "jsr"] },
+  },
   // The negated pattern takes the samples of the documentation in; it leaves out no test.
   test: {
     exclude: ["!.out/samples/", "!.out/tutorial/", "!.out/unit/"],

@@ -29,29 +29,18 @@ test("links within the site and to other hosts pass", () => {
     '<a href="../#start"><a class="x" href="/bq/guides/jobs.html"><a href="https://example.com/">' +
     '<link rel="icon" href="data:,"><link href="/bq/assets/style.css">';
   assert.deepEqual(
-    faultsOf(
-      page,
-      `a{src:url(font.woff2);mask:url("data:image/svg+xml,<a/>")}`,
-    ),
+    faultsOf(page, `a{src:url(font.woff2);mask:url("data:image/svg+xml,<a/>")}`),
     [],
   );
 });
 
 const FAULTS: readonly (readonly [page: string, style: string, fault: RegExp])[] = [
-  [
-    '<a href="flow.html">',
-    "",
-    /guides\/jobs\.html: 'flow\.html' leads nowhere/,
-  ],
+  ['<a href="flow.html">', "", /guides\/jobs\.html: 'flow\.html' leads nowhere/],
   ['<a href="/index.html">', "", /leads nowhere/],
   ['<a href="../index.html#end">', "", /has no such anchor/],
   ['<a href="file:///src/mod.ts">', "", /is a file of this machine/],
   ['<img alt="" src="chart.svg">', "", /leads nowhere/],
-  [
-    '<script src="https://example.com/a.js">',
-    "",
-    /is loaded from another host/,
-  ],
+  ['<script src="https://example.com/a.js">', "", /is loaded from another host/],
   ["", "a{src:url(//example.com/a.woff2)}", /is loaded from another host/],
   ["", '@import "https://example.com/a.css";', /is loaded from another host/],
 ];

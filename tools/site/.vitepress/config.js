@@ -1,4 +1,3 @@
-// @ts-check
 /**
  * The settings of VitePress. The pages are the repository's Markdown files, where they are.
  *

@@ -80,9 +80,7 @@ function relink(link, following, file, source) {
   const href = link.attrGet("href") ?? "";
   const [path = "", anchor] = href.split("#");
   const target = posix.join(posix.dirname(file), decodeURIComponent(path));
-  if (!existsSync(ROOT + target)) {
-    throw new Error(`Cannot link '${href}' in ${file}: no such file`);
-  }
+  if (!existsSync(ROOT + target)) throw new Error(`Cannot link '${href}' in ${file}: no such file`);
   const hash = anchor === undefined ? "" : `#${anchor}`;
   const page = [target, posix.join(target, "README.md")]
     .find((one) => isPage(one) && existsSync(ROOT + one));
@@ -91,12 +89,7 @@ function relink(link, following, file, source) {
   }
   if (source) return link.attrSet("href", `${source}/${target}${hash}`);
   link.attrs = [["title", `${target} in the repository`]];
-  for (
-    const token of [
-      link,
-      following.find(({ type }) => type === "link_close"),
-    ]
-  ) {
+  for (const token of [link, following.find(({ type }) => type === "link_close")]) {
     if (token) token.tag = "span";
   }
 }

@@ -18,11 +18,7 @@ export const ROOT = fileURLToPath(new URL("../../../", import.meta.url));
 /** The Markdown files that are no pages. */
 export const OTHER_FILES = ["tests/**", "transports/**"];
 
-const FOR_CONTRIBUTORS = [
-  "CONTRIBUTING",
-  "docs/architecture",
-  "docs/contributing/",
-];
+const FOR_CONTRIBUTORS = ["CONTRIBUTING", "docs/architecture", "docs/contributing/"];
 const CONTRACT = "docs/contract/";
 
 /** The links at the top of each page. */
@@ -38,8 +34,7 @@ export const NAVIGATION = [
  * @returns {boolean}
  */
 export function isPage(path) {
-  return path.endsWith(".md") &&
-    !OTHER_FILES.some((glob) => path.startsWith(glob.slice(0, -2)));
+  return path.endsWith(".md") && !OTHER_FILES.some((glob) => path.startsWith(glob.slice(0, -2)));
 }
 
 /**
@@ -52,36 +47,23 @@ export function isForUsers(path) {
 
 /** @returns {Record<string, Section[]>} The sidebars, by the beginning of their pages' addresses. */
 export function sidebars() {
-  const sections = readFileSync(`${ROOT}docs/README.md`, "utf8").split(/^## /m)
-    .slice(1);
+  const sections = readFileSync(`${ROOT}docs/README.md`, "utf8").split(/^## /m).slice(1);
   const manual = sections
-    .map((text) =>
-      sectionOf(
-        text.split("\n")[0] ?? "",
-        linksOf(text, "docs").filter(isForUsers),
-      )
-    )
+    .map((text) => sectionOf(text.split("\n")[0] ?? "", linksOf(text, "docs").filter(isForUsers)))
     .filter(({ items }) => items.length > 0);
   const inside = linksOf(sections.at(-1) ?? "", "docs").filter((path) =>
     !path.startsWith(CONTRACT)
   );
   const contributing = [
-    sectionOf("For contributors", [
-      ...inside,
-      ...pagesIn("docs/contributing/"),
-    ]),
+    sectionOf("For contributors", [...inside, ...pagesIn("docs/contributing/")]),
   ];
   const start = `${CONTRACT}README.md`;
   const rules = linksOf(readFileSync(ROOT + start, "utf8"), CONTRACT)
     .filter((path) => path.startsWith(CONTRACT));
   return {
     "/": manual,
-    [`/${CONTRACT}`]: [
-      sectionOf("Wire contract", [start, ...rules, ...pagesIn(CONTRACT)]),
-    ],
-    ...Object.fromEntries(
-      FOR_CONTRIBUTORS.map((start) => [`/${start}`, contributing]),
-    ),
+    [`/${CONTRACT}`]: [sectionOf("Wire contract", [start, ...rules, ...pagesIn(CONTRACT)])],
+    ...Object.fromEntries(FOR_CONTRIBUTORS.map((start) => [`/${start}`, contributing])),
   };
 }
 

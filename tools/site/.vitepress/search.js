@@ -22,7 +22,7 @@ const SAME_PAGE_WEIGHT = 0.5;
 /** The options with which the index is built and read. */
 export const INDEX_OPTIONS = {
   /** @type {(text: string) => string[]} */
-  tokenize: (text) => [...wordsOf(text), ...joinedWordsOf(text)],
+  tokenize: (text) => [...wordsOf(text), ...joinedWordsOf(text), ...partsOfNames(text)],
   /** @type {(word: string) => string} */
   processTerm: (word) => stemmer(word),
 };
@@ -38,6 +38,14 @@ const wordsOf = (text) => text.match(/[\p{L}\p{N}]+/gu) ?? [];
 const joinedWordsOf = (text) =>
   (text.match(/\p{L}+-\p{L}+/gu) ?? []).map((pair) => pair.replace("-", ""));
 
+/**
+ * An option such as `maxAttempts` is also found by its single words.
+ *
+ * @type {(text: string) => string[]}
+ */
+const partsOfNames = (text) =>
+  (text.match(/\b[a-z]+[A-Z]\w*/g) ?? []).flatMap((name) => name.split(/(?=[A-Z])/));
+
 /** @type {(query: string) => string[]} */
 function subjectOf(query) {
   const subject = wordsOf(query).filter((word) => !FILLER.test(word));
@@ -45,12 +53,12 @@ function subjectOf(query) {
 }
 
 /**
- * A guide comes first. The history and the table of contents come last.
+ * A guide comes first. The history and the lists of contents come last.
  *
  * @type {(address: string) => number}
  */
 function weightOf(address) {
-  if (/CHANGELOG|upgrading|deprecated|docs\/README/.test(address)) return 0.2;
+  if (/CHANGELOG|upgrading|deprecated|reference\/api|docs\/README/.test(address)) return 0.2;
   return address.includes("/guides/") ? 1.8 : 1;
 }
 

@@ -88,7 +88,8 @@ for (const options of [{ max: 1 }, { max: 3, fetch_types: false }]) {
   test(
     `postgres 3 loses no write when its pipelines are full: ${JSON.stringify(options)}`,
     async () => {
-      const sql = postgres3(database().url, { ...options, max_pipeline: 2, max_lifetime: null });
+      const settings = { ...options, max_pipeline: 2, max_lifetime: null };
+      const sql = postgres3(database().url, settings);
       const executor = postgresExecutor(sql);
       const rows = await committedBy((table) =>
         Promise.all(NUMBERS.map(async (n) => {

@@ -4,6 +4,7 @@
  * @module
  */
 
+import { toHex } from "../../../core/hex.ts";
 import { orUndefined } from "../../../core/thrown.ts";
 import {
   abortSignal,
@@ -153,8 +154,7 @@ function spansOf(state: JobState, nowMs: number, borderMs: number): readonly Spa
 function encodePlace(state: JobState, { borderMs, span, position }: Place): string {
   const start = `${state}.${borderMs}.${span}`;
   if (position === undefined) return start;
-  const bytes = new TextEncoder().encode(position.id);
-  const hex = Array.from(bytes, (byte) => byte.toString(16).padStart(2, "0")).join("");
+  const hex = toHex(new TextEncoder().encode(position.id));
   return `${start}.${position.dueAtMs}x${hex}`;
 }
 

@@ -15,6 +15,7 @@ import {
   outgoingHeaders,
   type Projection,
   projectionOf,
+  versionGate,
 } from "@bq/core/transport";
 import type { AmqpMap, AmqpMessage, AmqpOutgoing } from "./client.ts";
 import type { Received, TypedParts } from "./wire/decode.ts";
@@ -73,6 +74,7 @@ export interface MessageOptions {
 /**
  * Makes the message for a body. What it continues gives its foreign headers, and the properties that
  * the contract says nothing about: group, priority, expiry, reply-to, and the route that it came by.
+ * The producer's own values in the contract's slots stay too, because a queue's filter may read them.
  * Contract: X1, X3, X5, G9a, G50.
  *
  * @param outgoing The body, and what goes with it.
@@ -111,17 +113,18 @@ export function toMessage(
     ...annotationsOf(came),
     ...(delayed ? { [DELIVERY_TIME]: Math.ceil(nowMs + delayMs) } : {}),
   };
+  const keepsSlots = came !== undefined && (timer !== undefined || slots?.schemaVersion === 1);
   const properties = {
     ...foreignProperties(headers, origin, came),
     ...(slots === null ? {} : contractProperties(slots)),
-    ...(timer && came && only(came.properties, (name) => OF_THE_PRODUCER.has(name))),
+    ...(keepsSlots && producerProperties(origin, came)),
     ...(delayed ? { [DELAY]: String(Math.ceil(delayMs)) } : {}),
   };
   return {
     ...(slots === null ? {} : identityOf(slots)),
     ...kept(origin, came, expires && !timer),
-    ...(timer &&
-      defined({ correlation_id: came?.correlationId, creation_time: origin?.creation_time })),
+    ...(keepsSlots &&
+      defined({ correlation_id: came.correlationId, creation_time: origin?.creation_time })),
     durable: true,
     ...(Object.keys(annotations).length > 0 ? { message_annotations: annotations } : {}),
     ...(Object.keys(properties).length > 0 ? { application_properties: properties } : {}),
@@ -220,6 +223,15 @@ function contractProperties(
     bq_attempts: String(attempts),
     bq_app_id: "babelqueue",
   };
+}
+
+/** The contract's properties as the producer wrote them, without a version that would gate a redriven message again. */
+function producerProperties(origin: AmqpMessage | undefined, came: TypedParts): AmqpMap {
+  const passes = versionGate(own(origin?.application_properties ?? {}, SCHEMA_VERSION)) === "pass";
+  return only(
+    came.properties,
+    (name) => name === SCHEMA_VERSION ? passes : OF_THE_PRODUCER.has(name),
+  );
 }
 
 /** Headers as properties; what came goes on as the type that it was, also what has no text. */

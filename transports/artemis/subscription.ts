@@ -28,6 +28,7 @@ import type { AmqpOutgoing } from "./client.ts";
 import { type BrokerConnection, SESSION_BUFFER } from "./connection.ts";
 import type { Topics } from "./admin/topics.ts";
 import type { DeliveryLimits } from "./admin/delivery_limits.ts";
+import type { Filters } from "./admin/filters.ts";
 import { connectionError } from "./errors.ts";
 import type { Leftovers } from "./receiving/leftovers.ts";
 import { ANSWERING } from "./admin/management.ts";
@@ -66,6 +67,8 @@ export interface SourceSetup {
   readonly leftovers: Leftovers;
   /** The broker's own limits of deliveries. */
   readonly limits: DeliveryLimits;
+  /** Warns of a filter that may discard copies. */
+  readonly filters: Filters;
   /** Keeps links from changing a multicast address. */
   readonly topics: Topics;
   /** Writes copies and records. */
@@ -406,8 +409,9 @@ export class ArtemisSource implements Source<Arrival> {
     outgoing: Outgoing,
     overrides?: MessageOptions,
   ): Promise<SettleResult> {
-    const { window, context: { clock } } = this.#setup;
+    const { window, filters, context: { clock } } = this.#setup;
     const { handle: arrival } = entry;
+    if (queue === this.#book.queue) void this.#book.track(filters.check(queue));
     const ours = await this.#book.write(entry, queue, (over) => {
       assertAddress(queue);
       return window.publish(

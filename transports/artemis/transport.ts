@@ -7,6 +7,7 @@
 import {
   type Capabilities,
   defineTransport,
+  type Delivery,
   type Driver,
   type DriverAdmin,
   optionsOfUrl,
@@ -30,6 +31,7 @@ import type { AmqpOutgoing } from "./client.ts";
 import { BrokerConnection, type Dialler } from "./connection.ts";
 import { DeliveryLimits } from "./admin/delivery_limits.ts";
 import { diagnose, schedulerFaults } from "./admin/diagnose.ts";
+import { Filters } from "./admin/filters.ts";
 import { dial, unanswered } from "./connecting/dial.ts";
 import { REFUSAL_TIMEOUT_MS } from "./errors.ts";
 import { Leftovers } from "./receiving/leftovers.ts";
@@ -102,6 +104,7 @@ export function artemis(
   // Both last over attempts to open.
   let refusals: Refusals | undefined;
   let dialler: Dialler | undefined;
+  let opened: Open | undefined;
   const natives: WeakMap<object, Received> = new WeakMap();
   const driver: Driver<Open, Arrival> = {
     name: "artemis",
@@ -112,6 +115,7 @@ export function artemis(
       sourceOf: (queue) => /^(.+)::/s.exec(queue)?.[1],
       propertiesOf(delivery) {
         const received = natives.get(delivery);
+        if (received) void opened?.filters.check((delivery as Delivery).queue);
         return received && encodeProperties(received);
       },
     },
@@ -120,7 +124,8 @@ export function artemis(
       refusals ??= new Refusals(context.clock, REFUSAL_TIMEOUT_MS);
       dialler ??= diallerOf(resolved, context);
       const connection = await connect(resolved, context, dialler, refusals, signal);
-      return partsOf(connection, context, natives, closed);
+      opened = partsOf(connection, context, natives, closed);
+      return opened;
     },
     publish({ window, context, connection, topics }, queue, messages, signal) {
       const nowMs = context.clock.now();
@@ -231,6 +236,7 @@ function partsOf(
 ): Open {
   const senders = new Map<string, Publisher>();
   const topics = new Topics(connection, context.clock);
+  const limits = new DeliveryLimits(connection, context);
   const window = new PublishWindow<AmqpOutgoing>({
     closed,
     limits: BATCH_LIMITS,
@@ -254,7 +260,8 @@ function partsOf(
     natives,
     uncounted: new Uncounted(),
     leftovers: new Leftovers(),
-    limits: new DeliveryLimits(connection, context),
+    limits,
+    filters: new Filters(connection, context, limits),
   };
 }
 

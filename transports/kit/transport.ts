@@ -95,6 +95,7 @@ export type PromiseException =
   | "lambdaCrash"
   | "artemisSingleDelivery"
   | "artemisLargeMessage"
+  | "artemisFilter"
   | "kafkaCommitMetadata"
   | "kafkaCrashLoop"
   | "kafkaMixedGroup"

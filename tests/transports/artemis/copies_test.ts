@@ -8,7 +8,7 @@
 import assert from "node:assert/strict";
 import { settleOne } from "@bq/core/testing";
 import { absentArtemis, brokerOfFile, startArtemis } from "../../fixtures/brokers/mod.ts";
-import { B0, b0, TP, TR, U } from "../../contract/vectors.ts";
+import { B0, b0, TP, U } from "../../contract/vectors.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
 import { type Fixture, nativeText, withFixture } from "./fixture.ts";
 
@@ -58,7 +58,7 @@ live(
     assert.equal(copy.delivery_count ?? 0, 0);
     assert.deepEqual({ ...copy, ...NATIVE }, { ...copy });
     assert.equal(copy["subject"], U);
-    assert.equal(copy.correlation_id, TR);
+    assert.equal(copy.correlation_id, "another");
     const { "x-opt-delivery-time": time, ...annotations } = { ...copy.message_annotations };
     assert.equal(typeof time, "number");
     assert.deepEqual(annotations, { "x-opt-jms-type": "another", "x-opt-own": "kept" });

@@ -1,5 +1,5 @@
 /**
- * A copy that has waited in the companion matches the filter that its original matched.
+ * A copy matches the filter that its original matched, or the worker warns.
  *
  * @module
  * @level short
@@ -14,9 +14,11 @@ import {
   planImport,
   planSendTimers,
 } from "@bq/core/operations";
+import { redrive } from "@bq/core/redrive";
 import assert from "node:assert/strict";
 import { linkOf } from "../../../features/companion/admin.ts";
 import { linePages } from "../../../features/companion/fair/waiting.ts";
+import { unsafeFields } from "../../../transports/artemis/admin/filters.ts";
 import { B0, U } from "../../contract/vectors.ts";
 import { absentArtemis, brokerOfFile, startArtemis } from "../../fixtures/brokers/mod.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
@@ -27,26 +29,39 @@ const broker = brokerOfFile(ignore, () => startArtemis());
 
 const HOUR = 3_600_000;
 const FILTER = "amount > 10 AND paid = TRUE AND note = '' AND region = 'north' AND " +
-  "bq_app_id = 'shop' AND AMQPriority > 5 AND JMSCorrelationID = 'c-1' AND JMSType = 'order'";
+  "bq_app_id = 'shop' AND AMQPriority > 5 AND JMSCorrelationID = 'c-1' AND JMSType = 'order' AND " +
+  "AMQTimestamp > 4000000000000 AND AMQDurable = 'DURABLE' AND bq_schema_version = 1";
 const FIELDS = {
   priority: 7,
   message_id: "m-1",
   correlation_id: "c-1",
+  creation_time: new Date(4_000_000_000_001),
   group_id: "g-1",
   subject: "order",
 };
-const PROPERTIES = { amount: 99.5, paid: true, note: "", region: "north", bq_app_id: "shop" };
+const PROPERTIES = {
+  amount: 99.5,
+  paid: true,
+  note: "",
+  region: "north",
+  bq_app_id: "shop",
+  bq_schema_version: 1,
+};
 
 function live(name: string, work: (fixture: Fixture) => Promise<void>): void {
   test(name, () => withFixture(broker().url, work), { ignore });
 }
 
-async function fill({ peer, queue }: Fixture, count: number): Promise<void> {
+async function fill(
+  { peer, queue }: Fixture,
+  count: number,
+  filter: string = FILTER,
+): Promise<void> {
   const settings = {
     "name": queue,
     "address": queue,
     "routing-type": "ANYCAST",
-    "filter-string": FILTER,
+    "filter-string": filter,
   };
   await peer.manage("broker", "createQueue", JSON.stringify(settings));
   for (let n = 0; n < count; n++) {
@@ -115,4 +130,54 @@ live("a moved backlog passes the filter, also after an export and an import", as
   await eventually(() => assert.equal(seen.of("handled").length, 40));
   await (await planImport(tool, () => lines)).apply();
   await eventually(() => assert.equal(seen.of("handled").length, 45));
+});
+
+live("a scheduled retry and a redrive pass the filter, without a warning", async (fixture) => {
+  await fill(fixture, 1);
+  const { bq, seen } = fixture.client({ deadLetter: true, maxAttempts: 2, retry: { baseMs: 20 } });
+  bq.handle(U, () => Promise.reject(new Error("busy")));
+  assert.equal((await bq.consume({ maxMessages: 2, waitMs: 10_000 })).deadLettered, 1);
+  await redrive(bq, fixture.dead, { toQueue: fixture.queue });
+  await eventually(async () => assert.equal((await bq.size()).ready, 1));
+  assert.deepEqual(seen.of("warning"), []);
+});
+
+for (const scheduler of [true, false]) {
+  const where = scheduler ? "the broker" : "the companion";
+  live(`a worker warns once of a filter that fails a retry in ${where}`, async (fixture) => {
+    await fill(fixture, 3, "bq_attempts IS NULL");
+    const options = {
+      retry: { baseMs: HOUR },
+      ...(!scheduler && { companion: memoryCompanion() }),
+    };
+    const { bq, seen } = fixture.client(options, artemis(fixture.url, { scheduler }));
+    const warnings = () => seen.of("warning").filter((one) => one.exception === "artemisFilter");
+    let calls = 0;
+    bq.handle(U, () => {
+      if (calls++ > 0) throw new Error("busy");
+    });
+    await bq.consume({ maxMessages: 1, waitMs: 10_000 });
+    assert.equal(warnings().length, 0);
+    assert.equal((await bq.consume({ maxMessages: 2, waitMs: 10_000 })).retried, 2);
+    await eventually(() => warnings().length > 0);
+    await bq.close();
+    assert.equal(warnings().length, 1);
+    assert.match(warnings()[0]!.message, /reads bq_attempts,/);
+  });
+}
+
+test("only a field that can fail a copy makes a filter unsafe", () => {
+  const expected = {
+    [FILTER]: [],
+    "note = 'it''s NOT AMQSize' AND my_bq_attempts = 1 AND JMSType IS NOT NULL": [],
+    "AMQDurable = 'NON_DURABLE'": ["AMQDurable"],
+    "not (AMQDurable = 'DURABLE')": ["AMQDurable"],
+    "AMQSize>1 AND AMQSize<900 AND AMQExpiration > 0": ["AMQSize", "AMQExpiration"],
+    "JMSCorrelationID is null OR AMQTimestamp = 0": ["JMSCorrelationID", "AMQTimestamp"],
+    "_AMQ_ORIG_ADDRESS = 'orders'": ["_AMQ_ORIG_ADDRESS"],
+    '"m.x-opt-delivery-time" IS NULL': ["m.x-opt-delivery-time"],
+  };
+  for (const [filter, fields] of Object.entries(expected)) {
+    assert.deepEqual(unsafeFields(filter), fields, filter);
+  }
 });

@@ -9,7 +9,7 @@ import type { BrokerConnection } from "../connection.ts";
 import { deliveryLimitOf } from "./diagnose.ts";
 
 /** Longest time for which the close of a subscription waits for the answer, in milliseconds. */
-const WAIT_MS = 2_000;
+export const WAIT_MS = 2_000;
 
 /** Asks once for each queue, because the broker logs each refusal. */
 export class DeliveryLimits {
@@ -18,10 +18,16 @@ export class DeliveryLimits {
   readonly #limits: Map<string, number> = new Map();
   /** The queues whose large messages were warned of. */
   readonly #withLarge: Once = new Once();
+  #isRefused = false;
 
   constructor(connection: BrokerConnection, context: TransportContext) {
     this.#connection = connection;
     this.#context = context;
+  }
+
+  /** True once the management has refused this user, or the broker has none. */
+  get isRefused(): boolean {
+    return this.#isRefused;
   }
 
   /** Returns the limit of a queue; infinite when it has none, or when it is not known. */
@@ -53,7 +59,8 @@ export class DeliveryLimits {
   async #ask(queue: string): Promise<void> {
     try {
       this.#limits.set(queue, await deliveryLimitOf(this.#connection, this.#context.clock, queue));
-    } catch {
+    } catch (error) {
+      if (Object(error).code === "unsupported") this.#isRefused = true;
       if (!this.#connection.up) this.#limits.delete(queue);
     }
     if (this.of(queue) > 1) return;

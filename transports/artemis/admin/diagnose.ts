@@ -172,7 +172,7 @@ async function addressFaults(
 }
 
 /** Returns the settings of the queue that a name stands for; undefined when it does not exist. */
-async function queueSettingsOf(
+export async function queueSettingsOf(
   broker: BrokerConnection,
   clock: Clock,
   queue: string,

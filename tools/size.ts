@@ -24,11 +24,11 @@ const BUNDLES: readonly (readonly [name: string, source: string, budgetKiB: numb
   ["publishOnce + redisHttp", ONCE + REDIS, 14.25],
   ["publishOnce + serviceBusRest", ONCE + SERVICE_BUS, 20],
   ["BabelPublisher + redisHttp", PUBLISHER + REDIS, 29.25],
-  ["BabelQueue + sqsFetch", CLIENT + SQS, 78.25],
-  ["BabelQueue + redisHttp", CLIENT + REDIS, 75.25],
+  ["BabelQueue + sqsFetch", CLIENT + SQS, 78.5],
+  ["BabelQueue + redisHttp", CLIENT + REDIS, 75.5],
   ["BabelQueue + redisHttp + companion", CLIENT + REDIS + HTTP_COMPANION, 110],
   ["BabelQueue + redisHttp + companion + Jobs", CLIENT + REDIS + HTTP_COMPANION + JOBS, 120],
-  ["BabelQueue + redis, without ioredis", CLIENT + FULL_REDIS, 146.75],
+  ["BabelQueue + redis, without ioredis", CLIENT + FULL_REDIS, 147],
 ];
 
 const lines: string[] = [];

@@ -124,7 +124,8 @@ export class Backlog {
 
   /** The number of deliveries that may be blocked. A failed probe makes room for a message of another unit. */
   get maxBlocked(): number {
-    return this.#turnedAway.size > 0 ? Math.max(this.lookAhead, LOOK_AHEAD) : this.lookAhead;
+    const room = this.#turnedAway.size > 0 ? Math.max(this.lookAhead, LOOK_AHEAD) : this.lookAhead;
+    return room + this.limited.kept;
   }
 
   get gathering(): Gathering {

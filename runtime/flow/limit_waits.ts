@@ -4,6 +4,7 @@
  * @module
  */
 
+import { projectionOf } from "../../core/projection.ts";
 import { BoundedMap } from "../../internal/util/bounded_map.ts";
 import type { Deadline } from "../../internal/util/deadlines.ts";
 import type { Delivery } from "../../transports/kit/transport.ts";
@@ -14,6 +15,9 @@ import type { DeliveryEnvironment } from "../delivery/environment.ts";
 
 /** Most names whose next turn is remembered; the oldest are forgotten. */
 const MAX_TURNS = 10_000;
+
+/** Most deliveries that wait here only to keep the broker's count. Further ones take a timer, and so block no key. */
+const MAX_KEPT = 100;
 
 /** The deliveries that wait under one name. */
 interface Lot {
@@ -36,6 +40,7 @@ export class LimitWaits {
   readonly #tryAgain: (deliveries: ActiveDelivery[]) => void;
   readonly #lots: Map<string, Lot> = new Map();
   readonly #lotOf: Map<ActiveDelivery, Lot> = new Map();
+  readonly #kept: Set<ActiveDelivery> = new Set();
   readonly #sinceMs: WeakMap<ActiveDelivery, number> = new WeakMap();
   readonly #turns: Map<string, Turns> = new BoundedMap(MAX_TURNS);
 
@@ -48,6 +53,11 @@ export class LimitWaits {
   /** The number of deliveries that wait. */
   get size(): number {
     return this.#lotOf.size;
+  }
+
+  /** The number of those that stay to keep the broker's count. They take no room from other keys. */
+  get kept(): number {
+    return this.#kept.size;
   }
 
   /** The longest time that a limit has told a delivery here to wait, in milliseconds. */
@@ -65,6 +75,11 @@ export class LimitWaits {
     const { name, waitMs, unused = 0, undecided, limit: { max, perMs, key } } = refusal;
     if (undecided) return undefined;
     const inTimer = key && companion?.link?.waitingPolicyOf(active.delivery);
+    const hidesCrash = inTimer && this.#mayHaveCrashed(active);
+    if (hidesCrash && this.kept < MAX_KEPT && !this.#env.mode.endsWithQueue) {
+      this.#kept.add(active);
+      return undefined;
+    }
     const { rateLimited } = inTimer ? choicesOf(inTimer) : choices;
     const nowMs = clock.elapsed();
     const waitedMs = nowMs - (this.#sinceMs.get(active) ?? nowMs);
@@ -75,6 +90,7 @@ export class LimitWaits {
     const ahead = this.#lots.get(name)?.deliveries.size ?? 0;
     const untilTurnMs = waitMs + Math.floor(ahead / max) * perMs;
     if (waitedMs + untilTurnMs <= maxLocalDelayMs && !(isFull && key)) return undefined;
+    if (hidesCrash) this.#warnOfRestart();
     // The messages of a name come back at the pace of its limit, so that each goes back about once. After a pause,
     // as many as the limit has starts left come together.
     const stepMs = perMs / max;
@@ -87,6 +103,28 @@ export class LimitWaits {
     const returnMs = Math.max(pacedMs, nowMs + untilTurnMs);
     this.#turns.set(name, { pacedMs, returnMs });
     return returnMs - nowMs;
+  }
+
+  /**
+   * On SQS and Service Bus, only the broker's count ends a crash loop, and a copy in a timer restarts that count. So a
+   * message stays here if retries do not explain its redelivery. They cannot once it is past its attempts, or once its
+   * body has a count, because from then on each retry is a copy too.
+   */
+  #mayHaveCrashed({ delivery: { body, counting: { floor } }, message }: ActiveDelivery): boolean {
+    const { choices, options } = this.#env;
+    if (!floor || choices.turnedAway !== "keep") return false;
+    const isPastAttempts = floor >= (message.maxAttempts ?? options.maxAttempts);
+    return isPastAttempts || (projectionOf(body)?.attempts ?? 0) > 0;
+  }
+
+  #warnOfRestart(): void {
+    const { queue, warned, hub } = this.#env;
+    const message = `a redelivered message of '${queue}' waits for its key in a timer, ` +
+      "which restarts the broker's count; if it crashes its worker, it may never be dead-lettered";
+    if (warned.has(message)) return;
+    warned.add(message);
+    // A listener may stop the worker, which must not happen while it places a delivery.
+    queueMicrotask(() => hub.emit({ level: "warn", type: "warning", code: "suspect", message }));
   }
 
   /** Keeps a delivery until its limit may have room. */
@@ -121,6 +159,7 @@ export class LimitWaits {
   remove(active: ActiveDelivery): void {
     const lot = this.#lotOf.get(active)!;
     this.#lotOf.delete(active);
+    this.#kept.delete(active);
     lot.deliveries.delete(active);
     if (lot.deliveries.size > 0) return;
     this.#lots.delete(lot.name);

@@ -13,6 +13,8 @@ import type { KeyedMessage } from "@bq/core/types";
 import { memoryCompanion } from "@bq/core/companion";
 import { sqlRateLimitStore } from "@bq/core/rate-limit";
 import { sqliteExecutor } from "@bq/core/sql";
+import { bytes } from "../../fixtures/bytes.ts";
+import { envelope } from "../../fixtures/client.ts";
 import { test } from "../../fixtures/harness.ts";
 import {
   KAFKA,
@@ -130,6 +132,38 @@ test("Service Bus: with a companion, a rate-limited message waits in a timer", (
       { started: [0], unsettled: 0, delaysMs: [TURN_MS] },
     );
   }));
+
+for (const [name, traits] of Object.entries({ "SQS": SQS, "Service Bus": SERVICE_BUS })) {
+  test(`${name}: a timer restarts no count that retries do not explain`, () =>
+    withBroker(traits, { ...LIMITED, companion: memoryCompanion() }, async (fixture) => {
+      const { broker, clock, start, started, seen } = fixture;
+      const copy = (n: number) => bytes(envelope({ data: `{"n":${n}}`, attempts: "1" }));
+      const retries = [{ earlier: 2 }, { body: copy(2) }];
+      broker.put([{}, ...retries, { earlier: 3 }, { body: copy(4), earlier: 1 }]);
+      await start(() => {});
+      await clock.advance(TURN_MS - 1_000);
+      assert.deepEqual(broker.settled.map(({ n }) => n), [0, 1, 2]);
+      await clock.advance(2 * TURN_MS);
+      assert.deepEqual([started, seen.of("warning")], [[0, 3, 4], []]);
+    }));
+
+  test(`${name}: messages that keep their count hold up no other key`, () => {
+    const key = ({ data }: KeyedMessage): string => Number(data.n) < 150 ? "big" : "small";
+    const options = {
+      companion: memoryCompanion(),
+      concurrency: { max: 4, perKey: 2, lookAhead: 2, key },
+      prefetch: 4,
+      rateLimit: { max: 1, perMs: TURN_MS, key },
+    };
+    return withBroker(traits, options, async ({ broker, clock, seen, start, started }) => {
+      broker.put([...Array(150).fill({ earlier: 3 }), {}]);
+      await start(() => {});
+      await clock.advance(1_000);
+      assert.deepEqual({ started, kept: broker.unsettled }, { started: [0, 150], kept: 100 });
+      assert.deepEqual(seen.of("warning").map(({ code }) => code), ["suspect"]);
+    });
+  });
+}
 
 test("with perKey above 1, the backlog of a limited key waits in the companion", () => {
   const key = ({ data }: KeyedMessage): string => Number(data.n) < 1_000 ? "big" : "small";

@@ -46,10 +46,6 @@ export function addCancelable(world: World): void {
 export function addCrasher(world: World): void {
   // Without dead letters, no count ends a crash loop.
   if (world.has("drops")) return;
-  // A message that waits for its key's limit is copied into a timer, and the broker's count begins again. With many
-  // tenants that can happen between any two crashes, so their number has no bound.
-  const keysWait = world.has("keyed limit") || world.has("429 of a tenant");
-  if (world.isFleet && world.kind.counts && keysWait) return;
   const isPlain = ({ kind, isUnknown, hasTwin }: Work): boolean =>
     kind === "plain" && !isUnknown && !hasTwin;
   const work = world.chance.pick(world.works.filter(isPlain));

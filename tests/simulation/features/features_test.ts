@@ -69,6 +69,10 @@ test("tenants whose calls hang leave room in the look-ahead", async () => {
   await expectGreen(2_000_029, "features");
 });
 
+test("a message that crashes is found although it waits for its key between crashes", async () => {
+  for (const seed of [2_000_189, 2_000_221]) await expectGreen(seed, "features");
+});
+
 test("the entries of a claim whose answer is lost do not wait for the end of its lease", async () => {
   await expectGreen(1_000_361, "features");
 });

@@ -73,6 +73,14 @@ export const FLOW_MUTANTS: readonly TraitMutant[] = [
     killedBy: "tests/runtime/traits/limits_test.ts",
   },
   {
+    name: "SQS: restarts the count of a message that may have crashed its worker",
+    file: "runtime/flow/limit_waits.ts",
+    symbol: "LimitWaits.#mayHaveCrashed",
+    text: `choices.turnedAway !== "keep"`,
+    instead: `true`,
+    killedBy: "tests/runtime/traits/limits_test.ts",
+  },
+  {
     name: "SQS: spends any number of deliveries on a rate limit",
     file: "runtime/flow/limit_waits.ts",
     symbol: "LimitWaits.delayOf",

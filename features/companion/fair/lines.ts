@@ -10,6 +10,9 @@ import { Line, type LineParts } from "./line.ts";
 const FAIR_LOOK_MS = 1_000;
 const PLAIN_LOOK_MS = 60_000;
 
+/** Multiples of this share fall evenly between two whole numbers, and never repeat. */
+const GOLDEN_SHARE = (Math.sqrt(5) - 1) / 2;
+
 interface Watched {
   readonly line: Line;
   /** Undefined while the queue has no worker. */
@@ -22,6 +25,8 @@ interface Watched {
 export class Lines {
   readonly #parts: LineParts;
   readonly #watched: Map<string, Watched> = new Map();
+  /** The number of looks that have found entries. */
+  #finds = 0;
 
   constructor(parts: LineParts) {
     this.#parts = parts;
@@ -55,11 +60,20 @@ export class Lines {
     const look = this.#haveEntries(alike.map(({ line }) => line.name)).then((have) => {
       for (const [at, one] of alike.entries()) {
         one.looking = undefined;
-        if (have[at]) one.line.isActive = one.line.hasWaiting = true;
+        if (have[at]) this.#found(one);
       }
     });
     for (const one of alike) Object.assign(one, { lookedAtMs: nowMs, looking: look });
     return look;
+  }
+
+  /**
+   * The broker may give a released message to a worker whose key is full, which moves it back for the next look. If
+   * looks kept step with the polls, the broker would choose that worker every time. So the next look is out of step.
+   */
+  #found(watched: Watched): void {
+    watched.line.isActive = watched.line.hasWaiting = true;
+    watched.lookedAtMs -= (++this.#finds * GOLDEN_SHARE % 1) * FAIR_LOOK_MS;
   }
 
   #haveEntries(queues: readonly string[]): Promise<readonly boolean[]> {

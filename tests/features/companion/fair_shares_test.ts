@@ -262,3 +262,39 @@ for (const [facts, isMoved] of RETRIES) {
     },
   );
 }
+
+/** Returns a transport whose deliveries take time. Like any `memory()`, it serves the oldest open receive first. */
+function distant(day: FairDay): Transport {
+  const transport = day.transport();
+  const subscribe = transport.subscribe.bind(transport);
+  transport.subscribe = async (...args) => {
+    const subscription = await subscribe(...args);
+    const receive = subscription.receive.bind(subscription);
+    subscription.receive = async (max, waitMs) => {
+      const deliveries = await receive(max, waitMs);
+      if (deliveries.length > 0) await day.clock.sleep(10);
+      return deliveries;
+    };
+    return subscription;
+  };
+  return transport;
+}
+
+for (const full of [1, 2]) {
+  for (const laterMs of [0, 250]) {
+    const name = `a message passes ${full} full workers for one that starts ${laterMs} ms later`;
+    dayTest(name, async (day) => {
+      const capped = { perKey: 2, lookAhead: 2 };
+      for (let n = 0; n < full; n++) {
+        day.worker(capped, distant(day));
+        await day.publish("slow", 2);
+        await day.measure(5);
+      }
+      await day.publish("slow", 1);
+      await day.clock.advance(2_000 + laterMs);
+      day.worker(capped, distant(day));
+      await day.measure(10, () => day.starts.length > 0);
+      assert.equal(day.running.slow, 2 * full + 1);
+    });
+  }
+}

@@ -31,7 +31,7 @@ import { Topic } from "./connecting/topics.ts";
 const DIAL_TIMEOUT_MS = 15_000;
 /** Time-out of a probe while there is another host to try, in milliseconds. */
 const HOST_TIMEOUT_MS = 5_000;
-/** Longest wait for the broker's answer to a close, in milliseconds. */
+/** The usual wait for the broker's answer to a close, in milliseconds. */
 const CLOSE_TIMEOUT_MS = 1_000;
 /** A starting broker refuses valid requests, so a refusal is fatal only after this many milliseconds. */
 const REFUSAL_TIMEOUT_MS = 10_000;
@@ -48,8 +48,12 @@ export interface Connection<T extends Endpoint> {
   open(): Promise<T>;
   /** Destroys the endpoint and reconnects. */
   drop(cause: Error): void;
-  /** Closes gracefully; destroys the endpoint after a time-out, or when `signal` is aborted. */
-  close(signal?: AbortSignal): Promise<void>;
+  /**
+   * Closes gracefully; destroys the endpoint after a time-out, or when `signal` is aborted.
+   *
+   * @param minTimeoutMs Lengthens the time-out.
+   */
+  close(signal?: AbortSignal, minTimeoutMs?: number): Promise<void>;
 }
 
 /** Creates the connections of one transport. */
@@ -137,12 +141,12 @@ export class Connections {
       },
       open: () => supervised.open().catch((error) => Promise.reject(this.#dialError(doing, error))),
       drop: (cause) => supervised.drop(cause),
-      close: async (signal) => {
+      close: async (signal, minTimeoutMs = 0) => {
         closing = true;
         const closed = supervised.current?.close();
         if (closed !== undefined) {
           await withTimeout(
-            CLOSE_TIMEOUT_MS,
+            Math.max(CLOSE_TIMEOUT_MS, minTimeoutMs),
             clock,
             signal,
             (over) => firstOf(closed, over, () => {}),

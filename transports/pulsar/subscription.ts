@@ -127,6 +127,8 @@ export class PulsarSource implements Source<Arrival> {
   #deliveries = 0;
   /** The number of arrivals when a silence was last found to be no stall. */
   #silentAt = -1;
+  /** When the open consumer last acknowledged a message, by `Clock.elapsed`. */
+  #acknowledgedAtMs = -Infinity;
 
   constructor(book: Book<Arrival>, setup: SourceSetup) {
     const { connections, publisher } = this.#setup = setup;
@@ -432,9 +434,18 @@ export class PulsarSource implements Source<Arrival> {
     if (left && this.#notes!.hasStoredList && this.#connection.current !== undefined) {
       await this.#noted(left, SLOW_LEAVE_TIMEOUT_MS);
     }
-    await this.#connection.close(this.#book.ended);
+    await this.#closeConsumer();
     this.#window.clear();
     if (this.#notes) await this.#noted(this.#notes.confirmLeave(), CONFIRM_LEAVE_TIMEOUT_MS);
+  }
+
+  /**
+   * A broker that pauses has not read the last acknowledgements, and loses them if the socket is destroyed. So after
+   * an acknowledgement, it has as long to answer the close as it has for a ping.
+   */
+  #closeConsumer(): Promise<void> {
+    const untilMs = this.#acknowledgedAtMs + this.#setup.connections.options.keepAliveMs;
+    return this.#connection.close(this.#book.ended, untilMs - this.#clock.elapsed());
   }
 
   /**
@@ -515,6 +526,7 @@ export class PulsarSource implements Source<Arrival> {
     this.#batches.clear();
     this.#repeats.clear();
     this.#silentAt = -1;
+    this.#acknowledgedAtMs = -Infinity;
     this.#window.clear();
     this.#book.lose(cause);
     this.#window.waiters.clear(connectionError(this.#doing, cause));
@@ -526,6 +538,7 @@ export class PulsarSource implements Source<Arrival> {
 
   #acknowledge(received: PulsarReceived): void {
     this.#connection.current?.acknowledge(received);
+    this.#acknowledgedAtMs = this.#clock.elapsed();
     this.#batches.acknowledged(received);
   }
 

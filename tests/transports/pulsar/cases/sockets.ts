@@ -5,6 +5,7 @@
  */
 
 import { BabelQueue, PublishUncertainError } from "@bq/core";
+import { fakeClock, settleOne } from "@bq/core/testing";
 import { pulsar } from "@bq/pulsar";
 import assert from "node:assert/strict";
 import { proxyTest } from "../../../fixtures/chaos/fixture.ts";
@@ -18,6 +19,7 @@ import {
 import { eventually } from "../../../fixtures/harness.ts";
 import { snapshotOf } from "../../../fixtures/queue_fixture.ts";
 import { opened } from "../harness.ts";
+import { backlog } from "../peer.ts";
 import { broker, ignore } from "../shared_broker.ts";
 
 const fixture = pulsarFixture(ignore, broker);
@@ -151,3 +153,49 @@ proxyTest(fixture, "a snapshot waits for a message on a slow socket", async (sce
   await transport.close();
   assert.equal(deliveries.length, 1);
 });
+
+for (
+  const { title, acknowledges, silentMs, waits } of [
+    {
+      title: "a close waits for a broker that pauses before it has read an acknowledgement",
+      acknowledges: true,
+      silentMs: 10_000,
+      waits: true,
+    },
+    {
+      title: "a close gives up on an acknowledgement after keepAliveMs",
+      acknowledges: true,
+      silentMs: 16_000,
+      waits: false,
+    },
+    {
+      title: "a close without an acknowledgement does not wait for a silent broker",
+      acknowledges: false,
+      silentMs: 2_000,
+      waits: false,
+    },
+  ]
+) {
+  proxyTest(fixture, title, async ({ url, queue }, proxy) => {
+    const clock = fakeClock();
+    const transport = await opened({ url, adminUrl: broker().adminUrl }, { clock });
+    try {
+      const receiving = new AbortController().signal;
+      const subscription = await transport.subscribe(queue, { prefetch: 2, receiving, lost() {} });
+      await transport.publish(queue, [{ body: new Uint8Array(1) }]);
+      const [delivery] = await subscription.receive(1, 60_000);
+      proxy.stall();
+      if (acknowledges) await settleOne(subscription, delivery!, { kind: "ack" });
+      let isClosed = false;
+      const closing = subscription.close().then(() => isClosed = true);
+      await clock.advance(silentMs);
+      assert.equal(isClosed, !waits);
+      proxy.resume();
+      if (waits) await eventually(async () => assert.equal(await backlog(broker(), queue), 0));
+      await clock.advance(10_000);
+      await closing;
+    } finally {
+      await transport.close({ signal: AbortSignal.abort() });
+    }
+  });
+}

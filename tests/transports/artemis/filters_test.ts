@@ -18,9 +18,13 @@ import { redrive } from "@bq/core/redrive";
 import assert from "node:assert/strict";
 import { linkOf } from "../../../features/companion/admin.ts";
 import { linePages } from "../../../features/companion/fair/waiting.ts";
-import { unsafeFields } from "../../../transports/artemis/admin/filters.ts";
+import { DeliveryLimits } from "../../../transports/artemis/admin/delivery_limits.ts";
+import { Filters, unsafeFields } from "../../../transports/artemis/admin/filters.ts";
+import { ANSWERING } from "../../../transports/artemis/admin/management.ts";
+import type { BrokerConnection } from "../../../transports/artemis/connection.ts";
 import { B0, U } from "../../contract/vectors.ts";
 import { absentArtemis, brokerOfFile, startArtemis } from "../../fixtures/brokers/mod.ts";
+import { context } from "../../fixtures/context.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
 import { type Fixture, withFixture } from "./fixture.ts";
 
@@ -179,5 +183,19 @@ test("only a field that can fail a copy makes a filter unsafe", () => {
   };
   for (const [filter, fields] of Object.entries(expected)) {
     assert.deepEqual(unsafeFields(filter), fields, filter);
+  }
+});
+
+test("a failed read of a filter is repeated only if the connection was down", async () => {
+  for (const up of [true, false]) {
+    let questions = 0;
+    const session = (): never => {
+      questions++;
+      throw new Error("no answer");
+    };
+    const connection = { up, product: ANSWERING, session } as unknown as BrokerConnection;
+    const filters = new Filters(connection, context(), new DeliveryLimits(connection, context()));
+    for (let copy = 0; copy < 3; copy++) await filters.check("orders");
+    assert.equal(questions, up ? 1 : 3);
   }
 });

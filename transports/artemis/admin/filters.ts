@@ -70,8 +70,9 @@ export class Filters {
 
   async #ask(queue: string): Promise<void> {
     const settings = await queueSettingsOf(this.#connection, this.#context.clock, queue).catch(
-      (error) => {
-        if (error.code !== "unsupported") this.#checked.delete(queue);
+      () => {
+        // On a working connection the failure may last, and each copy would then ask again.
+        if (!this.#connection.up) this.#checked.delete(queue);
       },
     );
     const fields = unsafeFields(String(settings?.["filter"] ?? "")).join(", ");

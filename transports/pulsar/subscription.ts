@@ -28,7 +28,7 @@ import { type CrashNotes, SLOW_LEAVE_TIMEOUT_MS } from "./receiving/crash_notes.
 import { DeadLetterQueues } from "./receiving/dead_letter_queues.ts";
 import { connectionError } from "./errors.ts";
 import type { Exceptions } from "./receiving/exceptions.ts";
-import { Flow, OPEN_RECEIVER_QUEUE, receiverQueueOf } from "./receiving/flow.ts";
+import { fairPermitsOf, Flow, OPEN_RECEIVER_QUEUE, receiverQueueOf } from "./receiving/flow.ts";
 import { handOver } from "./receiving/hand_over.ts";
 import {
   addressed,
@@ -98,7 +98,7 @@ export class PulsarSource implements Source<Arrival> {
   readonly #doing: string;
   readonly #connection: Connection<Consumer>;
   readonly #window: ReceiveWindow;
-  readonly #flow: Flow = new Flow();
+  readonly #flow: Flow;
   readonly #order: AnswerOrder = new AnswerOrder();
   readonly #topic: Topic;
   readonly #isNative: boolean;
@@ -139,6 +139,7 @@ export class PulsarSource implements Source<Arrival> {
     const name = this.#name = setup.notes.newName();
     this.#notes = keepsOrder && deadLetterQueue !== undefined ? setup.notes : undefined;
     this.#size = window;
+    this.#flow = new Flow(book.options.fair ? fairPermitsOf(prefetch) : Infinity);
     this.#clock = clock;
     this.ordered = options.subscriptionType !== "Shared";
     this.#addressee = { topic: withoutPartition(topic.name), subscription: options.subscription };
@@ -205,10 +206,11 @@ export class PulsarSource implements Source<Arrival> {
 
   /** Permits and the receiver queue cannot be taken back. So where they no longer fit, the worker resubscribes. */
   resize(window: number): void {
-    const { prefetch, recall } = this.#book.options;
+    const { prefetch, fair, recall } = this.#book.options;
     const promised = (this.#connection.current?.permits ?? 0) + this.#window.length;
+    const fitting = Math.max(2 * window + OPEN_FROM, fair ? fairPermitsOf(prefetch) : 0);
     const hoards = window < this.#size &&
-      (promised > 2 * window + OPEN_FROM || (this.#hasOpenQueue && window <= prefetch));
+      (promised > fitting || (this.#hasOpenQueue && window <= prefetch));
     const starves = this.#hasOpenQueue === false && window >= 2 * (prefetch + 2 * OPEN_FROM);
     this.#size = window;
     if (hoards || starves) recall?.();

@@ -20,9 +20,25 @@ export function receiverQueueOf(prefetch: number): number {
   return prefetch <= 1 ? 0 : Math.min(prefetch, MAX_RECEIVER_QUEUE);
 }
 
+/** A fair worker may have this many more permits open than its prefetch. */
+const FAIR_SPARE_PERMITS = 8;
+
+/**
+ * The most open permits of a fair worker. It asks for a whole backlog at once, and may stop receiving halfway.
+ * Whatever its remaining permits bring then would miss its turn, because the broker no longer counts it as ready.
+ */
+export function fairPermitsOf(prefetch: number): number {
+  return prefetch + FAIR_SPARE_PERMITS;
+}
+
 /** Counts the permits of one subscription: one for each message that a receive asks for. */
 export class Flow {
+  readonly #maxPermits: number;
   #largestBytes = 1;
+
+  constructor(maxPermits: number = Infinity) {
+    this.#maxPermits = maxPermits;
+  }
 
   /** Number of messages that may wait behind busy keys. */
   get lookAhead(): number {
@@ -48,7 +64,7 @@ export class Flow {
   ): number {
     // While a receive waits, every message in the window has a busy key.
     const blocked = wanted > 0 ? Math.min(length, this.lookAhead) : 0;
-    const missing = Math.min(wanted + blocked, left) - length - permits;
+    const missing = Math.min(wanted + blocked, left, this.#maxPermits) - length - permits;
     // Many permits go out in few frames.
     return 8 * missing > permits ? Math.max(0, missing) : 0;
   }

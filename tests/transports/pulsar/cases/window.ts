@@ -117,3 +117,21 @@ it("one handler keeps the order of a key through bursts of frames and many pause
   await eventually(() => runs.length >= all.length, { timeoutMs: 120_000 });
   assert.deepEqual(runs, all.map((_, n) => n));
 });
+
+it("a fair worker that stops receiving a backlog leaves the rest to others", async (fixture) => {
+  const transport = await fixture.transport();
+  const { signal: receiving } = new AbortController();
+  let recalls = 0;
+  const options = { prefetch: 4, fair: true, mayWait: true, recall: () => void recalls++ };
+  const fair = await transport.subscribe(fixture.queue, { ...options, receiving, lost() {} });
+  fair.resize!(504);
+  assert.deepEqual(await fair.receive(250, 1), []);
+  await fixture.client().bq.publishMany(numbered(100));
+  fair.resize!(1);
+  assert.equal(recalls, 0);
+
+  const other = await fixture.subscribe(transport);
+  let count = 0;
+  // The first has twelve permits, and a receiver queue of four.
+  await eventually(async () => (count += (await other.receive(100, 250)).length) >= 100 - 16);
+});

@@ -11,7 +11,7 @@ import { redrive } from "@bq/core/redrive";
 import { bytes } from "../../fixtures/bytes.ts";
 import { absentArtemis, brokerOfFile, startArtemis } from "../../fixtures/brokers/mod.ts";
 import { B0, U } from "../../contract/vectors.ts";
-import { test } from "../../fixtures/harness.ts";
+import { eventually, test } from "../../fixtures/harness.ts";
 import { type Fixture, nativeText, withFixture } from "./fixture.ts";
 
 const ignore = await absentArtemis();
@@ -96,7 +96,10 @@ live("address::queue is counted and redriven", async (fixture) => {
   assert.equal((await bq.size(queue)).ready, 5);
   assert.equal((await bq.size(`elsewhere::${fixture.queue}`)).ready, 0);
   await redrive(bq, queue, { toQueue: fixture.dead });
-  assert.deepEqual([(await bq.size(queue)).ready, (await bq.size(fixture.dead)).ready], [0, 5]);
+  // The broker's counts show acknowledgements a moment late.
+  await eventually(async () => {
+    assert.deepEqual([(await bq.size(queue)).ready, (await bq.size(fixture.dead)).ready], [0, 5]);
+  });
 });
 
 test("the dead-letter queue of address::queue is derived from the queue", () => {

@@ -112,14 +112,25 @@ export class Groups {
     return { record, timers: isDue ? await this.#dueNow(parent) : [] };
   }
 
-  /** Returns true while a job whose message has come must wait, because a part was redriven since. */
-  async awaitsParts({ group }: JobRecord): Promise<boolean> {
+  /** Returns true while a message of a job must wait: a part was redriven, or the job has started anew. */
+  async awaitsParts({ group, timerId }: JobRecord, body: Uint8Array): Promise<boolean> {
     if (group === undefined || group.ended === group.total) return false;
-    if (this.#records.now() >= (group.deadlineAtMs ?? -Infinity)) return false;
+    const isReopened = this.#records.now() < (group.deadlineAtMs ?? -Infinity);
+    if (!isReopened && !await this.#overtakesTimer(timerId!, body)) return false;
     // A worker of 0.7.0 notes no end in a job that has failed.
     const bits = fromBase64(group.bits)!;
     const open = await this.#read(partIdsOf(group).filter((_, index) => !hasBit(bits, index)));
     return open.some(({ record }) => !isFinal(record?.state));
+  }
+
+  /** Returns true for a message that comes while its job waits as another, such as a dead letter of an earlier start. */
+  async #overtakesTimer(timerId: string, body: Uint8Array): Promise<boolean> {
+    const stored = await this.#records.readTimer(timerId);
+    const timer = stored && decodeTimer(stored.data);
+    if (timer === undefined || timer.dueAtMs <= this.#records.now()) return false;
+    // When an operator sends the timer now, its message may arrive before the timer is removed.
+    const own = timer.message.body;
+    return own.length !== body.length || own.some((byte, at) => byte !== body[at]);
   }
 
   /** Returns the timer of a parent with its new time, or none if the deadline has made it due already. */

@@ -88,7 +88,7 @@ export class JobWorker {
   }
 
   /**
-   * Revives a job that is redriven, and lets a parent wait for those of its parts that are.
+   * Revives a job that is redriven, and lets a parent wait for parts that run again.
    *
    * @throws {ClaimedError} while a part runs again.
    */
@@ -103,7 +103,8 @@ export class JobWorker {
       await stored(ctx, run.write({ state: "running" }));
     }
     const current = run.found.record!;
-    if (isFinal(current.state) || !await stored(ctx, this.#groups.awaitsParts(current))) return;
+    if (isFinal(current.state)) return;
+    if (!await stored(ctx, this.#groups.awaitsParts(current, ctx.delivery.body))) return;
     if (current.state === "running") await stored(ctx, run.write({ state: "waiting" }));
     const why = `Cannot start job '${ctx.messageId}' yet: one of its parts runs again`;
     throw new ClaimedError(REDRIVE_WAIT_MS, why, { leaseMs: PARENT_WAIT_MS / 2, leftMs: 0 });

@@ -9,6 +9,7 @@ import { BabelQueue, memory, NonRetriableError } from "@bq/core";
 import { defineCompanion } from "@bq/core/companion";
 import { idempotent, InMemoryStore } from "@bq/core/idempotency";
 import { Jobs } from "@bq/core/jobs";
+import { planSendTimers } from "@bq/core/operations";
 import { redrive } from "@bq/core/redrive";
 import { drain } from "@bq/core/testing";
 import assert from "node:assert/strict";
@@ -103,6 +104,50 @@ for (const part of ["has failed", "was redriven"]) {
       assert.equal((await jobs.status(id))?.result, "report");
     }));
 }
+
+/** Lets a parent fail, starts it anew with a part that takes 20 s, and redrives it. Returns what each run saw. */
+async function restartAndRedrive(
+  { bq, jobs, clock, run }: Fixture,
+  deadlineMs: number,
+): Promise<string[]> {
+  const partStates: string[] = [];
+  let isFixed = false;
+  jobs.handle(PART, () => clock.sleep(isFixed ? 20_000 : 0));
+  jobs.handle(JOB, async (_, ctx) => {
+    if (!isFixed) fail();
+    partStates.push((await ctx.parts())[0]!.state);
+  });
+  const options = { ...ID, deadlineMs, after: [{ message: PART, data: {} }] };
+  await jobs.publish(JOB, {}, options);
+  await run(2_000);
+  isFixed = true;
+  await jobs.publish(JOB, {}, options);
+  await Promise.all([redrive(bq, "default.dlq"), clock.advance(5_000)]);
+  assert.deepEqual(partStates, []);
+  return partStates;
+}
+
+test("a parent that is restarted and also redriven waits for its new parts", () =>
+  withJobs({ concurrency: 4 }, async (fixture) => {
+    const partStates = await restartAndRedrive(fixture, HOUR);
+    await fixture.clock.advance(30_000);
+    assert.deepEqual(partStates, ["done", "done"]);
+  }));
+
+test("a parent that is restarted and also redriven runs at its deadline", () =>
+  withJobs({ concurrency: 4 }, async (fixture) => {
+    const partStates = await restartAndRedrive(fixture, 8_000);
+    await fixture.clock.advance(12_000);
+    assert.deepEqual(partStates, ["running", "running"]);
+  }));
+
+test("a parent that is restarted and also redriven runs when its timer is sent now", () =>
+  withJobs({ concurrency: 4 }, async (fixture) => {
+    const partStates = await restartAndRedrive(fixture, HOUR);
+    await (await planSendTimers(fixture.bq, "default")).apply();
+    await fixture.clock.advance(12_000);
+    assert.deepEqual(partStates, ["running", "running"]);
+  }));
 
 test("drain() runs a redriven parent of a failed part, on a clock that stands still", () =>
   withJobs({}, async ({ bq, jobs }) => {

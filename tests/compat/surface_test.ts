@@ -20,6 +20,7 @@ const RELEASES = [
   "bde973d",
   "3ea55be",
   "6a96b4b",
+  "f99c15b",
 ];
 
 /** The type arguments of the generic types that have no defaults. */

@@ -8,6 +8,9 @@ import { toBase64Text } from "../../../core/base64.ts";
 import { type Answer, RespClient } from "../../fixtures/brokers/mod.ts";
 import { withHttp } from "../../fixtures/http.ts";
 
+/** The token that a new bridge accepts. */
+export const TOKEN = "first-token";
+
 /** A running bridge. */
 export interface Bridge {
   url: string;
@@ -38,7 +41,7 @@ export async function withBridge(
   work: (bridge: Bridge) => Promise<void>,
 ): Promise<void> {
   const redis = await RespClient.connect(port);
-  const bridge: Bridge = { url: "", token: "first-token", redis, commands: [], faults: [] };
+  const bridge: Bridge = { url: "", token: TOKEN, redis, commands: [], faults: [] };
   await withHttp(async (request) => {
     const command: string[] = await request.json();
     if (request.headers.get("authorization") !== `Bearer ${bridge.token}`) {
@@ -57,4 +60,14 @@ export async function withBridge(
     };
     return await (bridge.intercept?.(run, command) ?? run());
   }, (url) => work(Object.assign(bridge, { url }))).finally(() => redis.close());
+}
+
+/** Starts a bridge that several tests share. */
+export function startBridge(port: number): Promise<{ url: string; close(): Promise<void> }> {
+  return new Promise((started, failed) => {
+    const closing = Promise.withResolvers<void>();
+    const close = (): Promise<void> => (closing.resolve(), closed);
+    const closed = withBridge(port, ({ url }) => (started({ url, close }), closing.promise));
+    closed.catch(failed);
+  });
 }

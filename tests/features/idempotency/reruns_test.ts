@@ -23,7 +23,9 @@ import { eventually, test } from "../../fixtures/harness.ts";
 
 const server = (await clientsOfFile()).find(({ name }) => name === "postgres")!;
 const CONFLICT = "DO 'BEGIN RAISE serialization_failure; END'";
-const Dated = defineMessage(URN, z.object({ at: z.number().transform((ms) => new Date(ms)) }));
+/** A class that the library cannot restore, so that a conflict starts the whole message again. */
+class Moment extends Date {}
+const Dated = defineMessage(URN, z.object({ at: z.number().transform((ms) => new Moment(ms)) }));
 const SWALLOWING: Plugin = { name: "swallowing", handle: (_, next) => next().catch(() => {}) };
 
 function on(
@@ -56,6 +58,20 @@ function conflicting(
     return "receipt";
   });
 }
+
+on("repeats only the transaction, with a Date as it was", {}, async ({ bq }, store) => {
+  const Paid = defineMessage(URN, z.object({ at: z.coerce.date() }));
+  const got: number[] = [];
+  const book = conflicting(store, 2, got);
+  let charges = 0;
+  bq.handle(Paid, (data, ctx) => {
+    charges++;
+    return book(data, ctx);
+  });
+  await bq.publish(Paid, { at: 7 });
+  await bq.consume({ waitMs: 0 });
+  assert.deepEqual({ got, charges }, { got: [7, 7, 7], charges: 1 });
+});
 
 on(
   "gives a job fresh data, although a middleware swallows the conflict",

@@ -179,7 +179,11 @@ export class BatchPublisher {
   ): Promise<Unconfirmed[]> {
     const { timeoutMs } = this.#options;
     const options = { timeoutMs, ...(signal && { signal }) };
-    const results = await this.#client.sendEncoded(rows.map(messageOfRow), options);
+    const results = await this.#client.sendEncoded(rows.map(messageOfRow), options).catch(asError);
+    // A closed client rejects the whole call. Its rows are released as in any outage, so that they do not wait for the lease.
+    if (results instanceof Error) {
+      return rows.map((record) => ({ record, error: results, uncertain: false, kind: "outage" }));
+    }
     const connected = this.#client.connected();
     const failures: Unconfirmed[] = [];
     let oldestMs = 0;

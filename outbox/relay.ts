@@ -22,6 +22,7 @@ import {
   resolveRelayOptions,
 } from "./relay_options.ts";
 import { type RelayStop, relayStop } from "./relay_stop.ts";
+import { refusesAll } from "./rows.ts";
 import type { LeasingOutboxStore, OutboxStore } from "./store.ts";
 import { SharedTimer } from "./shared_timer.ts";
 import { type KeepWaiting, type RelayStore, timedStore } from "./timed_store.ts";
@@ -52,6 +53,8 @@ interface BatchResult extends Omit<OutboxRelayResult, "attempted"> {
 
 /** A `drain` that was given no number ends after the rows of so many full batches. Contract: C231. */
 const MAX_BATCHES = 10_000;
+/** Most steps of the purge of one `drain`, because a platform may limit the queries of a call. */
+const MAX_PURGE_STEPS = 10;
 /** Most tries to mark the last rows of a run. */
 const MAX_MARK_TRIES = 3;
 
@@ -181,7 +184,8 @@ export class OutboxRelay {
    *
    * @returns The counts of these rows.
    * @throws what the database throws; published rows may be published again then.
-   * @throws {BabelQueueError} when the broker cannot be reached; the rows wait.
+   * @throws {BabelQueueError} when the broker cannot be reached or refuses the login, or the client is
+   *   closed; the rows wait.
    */
   // Contract: C230.
   async flush(): Promise<OutboxRelayResult> {
@@ -217,7 +221,8 @@ export class OutboxRelay {
 
   /**
    * Publishes batches until every due row is published or has failed: the remaining rows wait for
-   * their next attempt. For serverless functions and tests.
+   * their next attempt. For serverless functions and tests. Without `maxPasses` it then deletes up to
+   * 10,000 rows whose `keepPublishedMs` is over.
    *
    * @param maxPasses Maximum number of batches; 0 = as many rows as 10,000 full batches have.
    * @returns The counts of all batches; a row that failed in several batches counts in each.
@@ -253,7 +258,16 @@ export class OutboxRelay {
     } finally {
       await Promise.all(held.map((batch) => this.#release(batch)));
     }
+    if (maxPasses === 0 && this.#options.backlogIntervalMs > 0) {
+      await this.#purge((steps) => steps < MAX_PURGE_STEPS)
+        .catch((error) => this.#blocked(asError(error), 0));
+    }
     return { published, failed, attempted: published + failed };
+  }
+
+  /** Deletes the published rows that were kept long enough, step by step. */
+  async #purge(mayGoOn: (steps: number) => boolean): Promise<void> {
+    for (let steps = 0; mayGoOn(steps) && await this.#store.purge?.(); steps++) await turn();
   }
 
   /** While it publishes a full batch, it marks the previous batch and claims the next one. */
@@ -436,7 +450,7 @@ export class OutboxRelay {
         const { table } = this.#store;
         const backlog = await this.#store.backlog?.();
         if (backlog) this.#client.emit({ level: "info", type: "outboxBacklog", table, ...backlog });
-        while (!signal.aborted && await this.#store.purge?.()) await turn();
+        await this.#purge(() => !signal.aborted);
       } catch (error) {
         this.#blocked(asError(error), backlogIntervalMs);
       }
@@ -450,7 +464,7 @@ function isFinal(error: Error): boolean {
   const { code, fatal } = error as { code?: unknown; fatal?: unknown };
   // A database's client may say `fatal`, too, of a connection that recovers.
   return code === "closed" || code === "invalid_option" ||
-    (code === "connection" && fatal === true);
+    (code === "connection" && fatal === true && !refusesAll(error));
 }
 
 /** Prevents an unhandled rejection; the caller awaits the promise later. */

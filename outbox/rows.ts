@@ -67,17 +67,33 @@ export type FailureKind = "final" | "refused" | "outage";
  * @param connected True when the connection is still up.
  */
 export function failureKind(error: unknown, connected: boolean): FailureKind {
-  if (!connected) return "outage";
-  let at: unknown = error;
-  for (let depth = 0; depth < MAX_CAUSES && at !== undefined; depth++) {
+  if (!connected || refusesAll(error)) return "outage";
+  for (const at of causesOf(error)) {
     const code: unknown = sqlCodeOf(at);
     // The broker is up and says no, for instance to a missing queue. Other queues may work.
     if (code === "connection" && (at as { fatal?: unknown }).fatal === true) return "refused";
     if (typeof code === "string" && OUTAGE_CODES.includes(code)) return "outage";
     if (typeof code === "string" && FINAL_CODES.includes(code)) return "final";
-    at = orUndefined(() => (at as { cause?: unknown }).cause);
   }
   return "refused";
+}
+
+/**
+ * Returns true if the broker would refuse any row in the same way, for instance for an expired token. A transport
+ * over HTTP has no login at which that would show, so it sets `refusesAll` on the cause of its error.
+ */
+export function refusesAll(error: unknown): boolean {
+  return causesOf(error).some((at) => orUndefined(() => Object(at).refusesAll) === true);
+}
+
+/** Returns an error and its causes, the outermost first. */
+function causesOf(error: unknown): unknown[] {
+  const causes: unknown[] = [];
+  for (let at = error; at !== undefined && causes.length < MAX_CAUSES;) {
+    causes.push(at);
+    at = orUndefined(() => (at as { cause?: unknown }).cause);
+  }
+  return causes;
 }
 
 /** An error as a row keeps it: its name and its message, no stack. Contract: C226. */

@@ -6,17 +6,14 @@
  */
 
 import assert from "node:assert/strict";
-import { spawnSync } from "node:child_process";
-import { mkdirSync, rmSync, writeFileSync } from "node:fs";
-import { fileURLToPath } from "node:url";
 import { createClient } from "@libsql/client/http";
 import { neon, neonConfig } from "@neondatabase/serverless";
 import { BabelQueue, memory } from "../../mod.ts";
 import { Outbox, pgRunner, postgresRunner, postgresStore, sqliteStore } from "../../outbox/mod.ts";
 import { absentSql, brokerOfFile, startSql } from "../fixtures/brokers/mod.ts";
 import { openSqlite, tableName } from "../fixtures/databases.ts";
-import { child, test } from "../fixtures/harness.ts";
-import { absentWorkerd, workerd } from "../fixtures/workerd_program.ts";
+import { test } from "../fixtures/harness.ts";
+import { absentWorkerd, startWorkerd } from "../fixtures/workerd_program.ts";
 import { checkBatches, type Commit } from "./batch_scenario.ts";
 import { URN } from "./fixture.ts";
 import { libsqlGateway, neonGateway } from "./gateways.ts";
@@ -76,44 +73,10 @@ test("an outbox works in the batches of libSQL, whatever type its integers have"
   }
 });
 
-const D1_CONFIG = `using Workerd = import "/workerd/workerd.capnp";
-const config :Workerd.Config = (
-  services = [ (name = "main", worker = .main), (name = "files", disk = (path = ".", writable = true)) ]
-);
-const main :Workerd.Worker = (
-  modules = [ (name = "worker", esModule = embed "worker.js") ],
-  bindings = [
-    (name = "SERVER", durableObjectNamespace = "Server"),
-    (name = "DB", wrapped = (
-      moduleName = "cloudflare-internal:d1-api",
-      innerBindings = [ (name = "fetcher", service = "main") ]
-    ))
-  ],
-  durableObjectNamespaces = [ (className = "Server", uniqueKey = "server", enableSql = true) ],
-  durableObjectStorage = (localDisk = "files"),
-  compatibilityDate = "2026-01-01"
-);
-`;
-
 test("an outbox works in the batches of D1 and of its sessions, on workerd", async () => {
-  const cwd = fileURLToPath(new URL(`../../.out/d1-${crypto.randomUUID()}`, import.meta.url));
-  mkdirSync(cwd, { recursive: true });
-  const bundled = await child("bun", [
-    "build",
-    "tests/outbox/programs/d1.ts",
-    "--outfile",
-    `${cwd}/worker.js`,
-  ]);
-  assert.equal(bundled.code, 0, bundled.stderr);
-  writeFileSync(`${cwd}/config.capnp`, D1_CONFIG);
-  const ended = spawnSync(workerd ?? "", ["test", "config.capnp"], {
-    cwd,
-    encoding: "utf8",
-    env: {},
-    timeout: 120_000,
-  });
-  rmSync(cwd, { recursive: true });
-  assert.equal(ended.status, 0, ended.stdout + ended.stderr);
+  const edge = await startWorkerd("tests/outbox/programs/d1.ts", {}, true);
+  const answer = fetch(edge.url, { method: "POST" }).then((response) => response.text());
+  assert.equal(await answer.finally(edge.stop), "checked", edge.log());
 }, { ignore: absentWorkerd() });
 
 test("a synchronous database and a runner still write when they have a method 'batch'", async () => {

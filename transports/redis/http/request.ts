@@ -5,6 +5,13 @@
  */
 
 import { ConnectionError, messageOf } from "@bq/core/transport";
+import { isKeyRefused, isLoginRefused } from "../errors.ts";
+
+/** Upstash reports a spent quota as the failure of a command, with the status 400. */
+const QUOTA_SPENT =
+  /\b(requests?|bandwidth) limit exceeded|quota exceeded|database has been (suspended|temporarily)/i;
+/** A token that may not run the commands of a publish at all, such as a read-only one. */
+const CANNOT_PUBLISH = /^NOPERM .* '(rpush|eval)' command/i;
 
 /** What the HTTP service has answered. */
 export interface HttpAnswer {
@@ -50,5 +57,9 @@ export function failureOf({ status, hasError, text }: HttpAnswer): Error {
   }
   const denied = status === 401 || status === 403;
   const reply = denied ? `DENIED by HTTP status ${status}: check the token in 'credentials'` : text;
-  return Object.assign(new Error(reply), { name: "ReplyError" });
+  // The outbox reads this mark, and waits instead of counting the refusal against each row.
+  const refusesAll = denied
+    ? !isKeyRefused(text)
+    : isLoginRefused(text) || CANNOT_PUBLISH.test(text) || QUOTA_SPENT.test(text);
+  return Object.assign(new Error(reply), { name: "ReplyError", refusesAll });
 }

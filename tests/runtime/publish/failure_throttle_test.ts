@@ -7,7 +7,9 @@
 
 import assert from "node:assert/strict";
 import { type BabelQueue, DependencyError } from "@bq/core";
+import { fakeClock } from "@bq/core/testing";
 import { ownObserver } from "../../../runtime/api/plugin.ts";
+import { FailureThrottle } from "../../../runtime/api/failure_throttle.ts";
 import { URN, withClient } from "../../fixtures/client.ts";
 import { test } from "../../fixtures/harness.ts";
 
@@ -48,3 +50,11 @@ test("a plug-in that publishes each failed publish does so ten times a second", 
     await clock.advance(2_500);
     assert.equal(seen.of("publishFailed").length, 30);
   }));
+
+test("a sum counts each message of a failed batch", () => {
+  const counts: number[] = [];
+  const throttle = new FailureThrottle(fakeClock(), ({ count }) => void counts.push(count));
+  for (let n = 0; n < 13; n++) throttle.add({ queue: "a", count: 5 });
+  throttle.flush();
+  assert.deepEqual(counts.slice(10), [15]);
+});

@@ -42,13 +42,14 @@ interface Connection {
 /** A connection for one transaction. The pool takes it back when the server reports the end of that transaction. */
 export class HeldConnection {
   readonly #closed: PromiseWithResolvers<never> = Promise.withResolvers();
+  readonly #idle: PromiseWithResolvers<void> = Promise.withResolvers();
   readonly #connection: Connection;
   readonly #toPool: (query: Query) => void;
   readonly #waiting: Query[] = [];
   #isFull = false;
   #lostBy: unknown;
 
-  /** Waits for a connection. The first query on it must be the BEGIN. */
+  /** Waits for an idle connection. The first query on it must be the BEGIN. */
   static async from(pool: Pool): Promise<HeldConnection> {
     if (!(pool.options.max_pipeline > 0)) {
       throw new BabelQueueError(
@@ -66,6 +67,9 @@ export class HeldConnection {
         if (held === undefined || endsConnection(error)) throw error;
       });
     }
+    // After a change of the schema, the client repeats an earlier prepared query behind the empty statement. Until
+    // that is answered too, `send` would pass the BEGIN to the pool.
+    await Promise.race([held.#idle.promise, held.closed]);
     return held;
   }
 
@@ -74,7 +78,10 @@ export class HeldConnection {
     this.#toPool = toPool;
     this.closed.catch(() => {});
     // The empty statement is answered outside a transaction, and the connection must stay here then.
-    const keep = (): void => void (connection.reserved = this.#sendWaiting);
+    const keep = (): void => {
+      connection.reserved = this.#sendWaiting;
+      this.#idle.resolve();
+    };
     connection.reserved = Object.assign(keep, { release: true });
     connection.onclose = (error) => {
       this.#lostBy = error;

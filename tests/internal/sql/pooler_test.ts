@@ -105,6 +105,25 @@ for (const options of [{ max: 1 }, { max: 3, fetch_types: false }]) {
   );
 }
 
+test(
+  "postgres 3 begins a transaction behind a read that it repeats after a migration",
+  async () => {
+    const sql = postgres3(database().url, { max: 1, max_lifetime: null });
+    const rows = await committedBy(async (table) => {
+      const read = () => sql`SELECT * FROM ${sql(table)} WHERE n = ${1}`.execute();
+      await read();
+      await sql`ALTER TABLE ${sql(table)} ADD note text`;
+      await Promise.all([
+        read(),
+        postgresExecutor(sql).transaction((tx) => tx.execute(`INSERT INTO ${table} VALUES (1)`)),
+      ]);
+      await sql`INSERT INTO ${sql(table)} VALUES (2)`;
+    }).finally(() => sql.end());
+    assert.deepEqual(rows, [1, 2]);
+  },
+  { ignore, lingers: true },
+);
+
 test("a transaction of postgres 3 offers all that the client's own does", async () => {
   const sql = postgres3(database().url, { max_lifetime: null });
   const file = new URL("insert_row.sql", import.meta.url);

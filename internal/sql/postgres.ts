@@ -229,7 +229,15 @@ export function pgExecutor<Connection extends PgPooled>(
 
 /** A pool of `pg` emits `error` when the server closes an idle connection. Other clients are left as they are. */
 export function guardPgPool(client: unknown): void {
-  if (typeof Object(client).totalCount === "number") surviveErrors(client);
+  const pool = Object(client);
+  if (typeof pool.totalCount !== "number") return;
+  surviveErrors(pool);
+  if (pool.listeners?.("connect").includes(surviveErrors) !== false) return;
+  // A busy pool lends a connection while it still reads the server's last answer. If the server's shutdown notice
+  // follows in the same packet, the connection emits `error` before the caller of `connect()` can listen.
+  // A listener of `acquire` would count as routing, and end batching.
+  pool.on?.("connect", surviveErrors);
+  pool.on?.("release", (_error: unknown, connection: unknown) => surviveErrors(connection));
 }
 
 /** Returns the number of connections that are in use. */

@@ -10,9 +10,11 @@
 import assert from "node:assert/strict";
 import { BabelQueue, memory } from "@bq/core";
 import { recorder } from "@bq/core/testing";
+import pg from "pg";
 import postgres from "postgres";
 import postgres3 from "postgres-3";
 import {
+  pgExecutor,
   postgresExecutor,
   type SqlExecutor,
   sqlStore,
@@ -267,6 +269,27 @@ on(
       await sqlStore(app.executor, { table }).migrate().finally(app.close);
     });
   },
+);
+
+test(
+  "pg: an error of a connection that the pool has just lent does not end the process",
+  async () => {
+    const pool: pg.Pool = new pg.Pool({ connectionString: database().url, max: 2 });
+    const older = await pool.connect();
+    const executor = pgExecutor(pool);
+    const newer = await pool.connect();
+    const waiting = executor.transaction((tx) => tx.query("SELECT 1"));
+    older.release();
+    try {
+      for (const connection of [older, newer]) {
+        assert.doesNotThrow(() => connection.emit("error", new Error("terminating connection")));
+      }
+    } finally {
+      newer.release();
+      await waiting.finally(() => pool.end());
+    }
+  },
+  { ignore, lingers: true },
 );
 
 test("Bun.sql for another database is refused", async () => {

@@ -51,8 +51,12 @@ const TOPIC_REFUSALS = [
 ] as const;
 /** Longest wait of a new producer for the size limit of its topic, in milliseconds. */
 const LIMIT_TIMEOUT_MS = 2_000;
+/** Interval at which a consumer is asked whether it is connected, in milliseconds. */
+const CHECK_INTERVAL_MS = 5_000;
+/** So many failed checks in a row are an outage. A topic that moves disconnects its consumers too, but briefly. */
+const OUTAGE_CHECKS = 3;
 
-/** Adapts a native client. It reconnects by itself. */
+/** Adapts a native client. It reconnects by itself, and does not report that. */
 export class NativeAdapter implements Adapter {
   readonly #client: PulsarClient;
   readonly #admin: Admin;
@@ -139,7 +143,7 @@ export class NativeAdapter implements Adapter {
       nAckRedeliverTimeoutMs: REDELIVERY_DELAY_MS,
       ...(setup.name !== undefined && { consumerName: setup.name }),
     }).catch(withStatus);
-    return new NativeConsumer(consumer, setup.arrived, lost);
+    return new NativeConsumer(consumer, setup.arrived, lost, this.#clock);
   }
 }
 
@@ -156,6 +160,7 @@ class NativeConsumer implements Consumer {
   readonly #consumer: PulsarClientConsumer;
   readonly #arrived: ConsumerSetup["arrived"];
   readonly #lost: Dial["lost"];
+  readonly #closed: AbortController = new AbortController();
   /** Two calls of `receive` at a time can end in either order. */
   #receiving = false;
   #closing: Promise<void> | undefined;
@@ -164,10 +169,12 @@ class NativeConsumer implements Consumer {
     consumer: PulsarClientConsumer,
     arrived: ConsumerSetup["arrived"],
     lost: Dial["lost"],
+    clock: Clock,
   ) {
     this.#consumer = consumer;
     this.#arrived = arrived;
     this.#lost = lost;
+    this.#watch(clock).catch((error) => this.#failed(error));
   }
 
   permit(count: number): void {
@@ -189,11 +196,25 @@ class NativeConsumer implements Consumer {
   }
 
   close(): Promise<void> {
+    this.#closed.abort();
     return this.#closing ??= closeQuietly(this.#consumer);
   }
 
   destroy(): void {
     void this.close();
+  }
+
+  /** Rejects at an outage, and resolves when the consumer closes. */
+  async #watch(clock: Clock): Promise<void> {
+    if (this.#consumer.isConnected === undefined) return;
+    const { signal } = this.#closed;
+    let failedChecks = 0;
+    while (failedChecks < OUTAGE_CHECKS) {
+      await clock.sleep(CHECK_INTERVAL_MS, signal);
+      if (signal.aborted) return;
+      failedChecks = this.#consumer.isConnected() ? 0 : failedChecks + 1;
+    }
+    throw new Error("the client has lost its connection to the broker");
   }
 
   async #receive(): Promise<void> {

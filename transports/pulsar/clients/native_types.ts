@@ -53,6 +53,8 @@ export interface PulsarClientConsumer {
   acknowledge(message: PulsarClientMessage): Promise<unknown>;
   /** Asks for a redelivery. */
   negativeAcknowledge(message: PulsarClientMessage): void;
+  /** False while the client reconnects. Without this method, a worker notices no outage. */
+  isConnected?(): boolean;
   /** Closes the consumer. */
   close(): Promise<unknown>;
 }

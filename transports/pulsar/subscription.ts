@@ -28,8 +28,14 @@ import { type CrashNotes, SLOW_LEAVE_TIMEOUT_MS } from "./receiving/crash_notes.
 import { DeadLetterQueues } from "./receiving/dead_letter_queues.ts";
 import { connectionError } from "./errors.ts";
 import type { Exceptions } from "./receiving/exceptions.ts";
-import { fairPermitsOf, Flow, OPEN_RECEIVER_QUEUE, receiverQueueOf } from "./receiving/flow.ts";
-import { handOver } from "./receiving/hand_over.ts";
+import {
+  fairPermitsOf,
+  Flow,
+  MAX_EARNED_PERMITS,
+  OPEN_RECEIVER_QUEUE,
+  receiverQueueOf,
+} from "./receiving/flow.ts";
+import { HandOver } from "./receiving/hand_over.ts";
 import {
   addressed,
   type Addressee,
@@ -109,9 +115,9 @@ export class PulsarSource implements Source<Arrival> {
   /** True or false where the receiver queue follows the window: whether it was made for an open one. */
   readonly #hasOpenQueue: boolean | undefined;
   readonly #requeues: Requeues;
-  readonly #closing: AbortController = new AbortController();
+  /** Absent where a copy would change an order that the subscriber relies on. */
+  readonly #handOver: HandOver | undefined;
   #joining: Promise<void> | undefined;
-  #handingOver: Promise<void> | undefined;
   #size: number;
   readonly #deadLetterQueues: DeadLetterQueues;
   readonly #partitionWatch: PartitionWatch;
@@ -180,6 +186,9 @@ export class PulsarSource implements Source<Arrival> {
       (cause) => this.#lost(cause),
     );
     this.#requeues = new Requeues(book, this.#window, this.#connection, connections);
+    this.#handOver = !keepsOrder || this.ordered || book.options.ordersKeys
+      ? undefined
+      : this.#newHandOver();
   }
 
   get lookAhead(): number {
@@ -208,10 +217,13 @@ export class PulsarSource implements Source<Arrival> {
   resize(window: number): void {
     const { prefetch, fair, recall } = this.#book.options;
     const promised = (this.#connection.current?.permits ?? 0) + this.#window.length;
-    const fitting = Math.max(2 * window + OPEN_FROM, fair ? fairPermitsOf(prefetch) : 0);
+    // A fair worker keeps its consumer, because a replaced one would hold its receiver queue until its last job ends.
+    const fairPermits = fair ? fairPermitsOf(prefetch) + MAX_EARNED_PERMITS : 0;
+    const fitting = Math.max(2 * window + OPEN_FROM, fairPermits);
     const hoards = window < this.#size &&
       (promised > fitting || (this.#hasOpenQueue && window <= prefetch));
     const starves = this.#hasOpenQueue === false && window >= 2 * (prefetch + 2 * OPEN_FROM);
+    if (window < this.#size) this.#flow.narrow();
     this.#size = window;
     if (hoards || starves) recall?.();
   }
@@ -294,6 +306,7 @@ export class PulsarSource implements Source<Arrival> {
       this.#permit();
       const deliveries = await arrival;
       if (deliveries.length > 0 || !goesOn()) return deliveries;
+      this.#flow.narrow();
       // One check for each silence is enough; later ones are the consumer's own.
       const arrivals = this.#arrivals;
       const again = skipped < this.#skipped || this.#silentAt !== arrivals &&
@@ -338,9 +351,17 @@ export class PulsarSource implements Source<Arrival> {
         exceptions.delayIgnored(subscriptionType);
       }
       this.#window.push(received);
+      if (this.#book.options.fair) this.#fitFairPermits(received);
     }
     this.#permit();
     this.#finisher.arrived();
+  }
+
+  /** Further permits are safe only while the messages that they bring can be passed on. */
+  #fitFairPermits(received: PulsarReceived): void {
+    if (this.#handOver !== undefined && this.#mayCopy(received)) this.#flow.widen();
+    else this.#flow.narrow();
+    this.#handOver?.start();
   }
 
   /** Delivers nothing until the messages of a dead worker are listed, because one of them may end this one at once. */
@@ -409,6 +430,7 @@ export class PulsarSource implements Source<Arrival> {
 
   flush(): void {
     this.#requeues.flush();
+    this.#handOver?.start();
   }
 
   forget({ received }: Arrival): void {
@@ -421,14 +443,12 @@ export class PulsarSource implements Source<Arrival> {
 
   stop(): void {
     this.#window.waiters.clear();
-    const { keepsOrder, ordersKeys } = this.#book.options;
-    if (keepsOrder && !this.ordered && !ordersKeys) this.#handingOver = this.#handOver();
+    this.#handOver?.stopped();
   }
 
   async close(): Promise<void> {
-    this.#closing.abort();
     this.#setup.lastClosed.set(this.#book.queue, this.#name);
-    await this.#handingOver;
+    await this.#handOver?.close();
     const left = this.#notes?.leave(this.#name);
     if (left) await this.#noted(left, LEAVE_TIMEOUT_MS);
     await this.#finisher.finish(this.#connection, "all");
@@ -478,27 +498,30 @@ export class PulsarSource implements Source<Arrival> {
     await sleep(this.#clock, ms, firstOf(work, this.#book.ended, () => {}));
   }
 
-  #handOver(): Promise<void> {
+  #newHandOver(): HandOver {
     const { admin, publisher } = this.#setup;
-    const { queue, ended } = this.#book;
-    const closing = this.#closing.signal;
-    return handOver({
+    const { queue, ended, options: { fair, prefetch } } = this.#book;
+    return new HandOver({
       clock: this.#clock,
-      closing,
-      // A copy would lose the counts of a message, and batches have their own end.
-      spare: () =>
-        this.#window.messages.filter((one) =>
-          one.redeliveryCount === 0 && !one.batch && !this.#notes?.crashesOf(one)
-        ),
-      isWanted: () => admin.hasIdleConsumer(this.#topic, this.#name, closing),
+      window: this.#window,
+      connection: this.#connection,
+      maxKept: fair ? fairPermitsOf(prefetch) : Infinity,
+      mayCopy: (received) => this.#mayCopy(received),
+      hasIdleConsumer: (signal) => admin.hasIdleConsumer(this.#topic, this.#name, signal),
+      countReady: async () => (await admin.cheapSize(this.#topic)).ready,
       copy: (spare) =>
         publisher.publish(
           queue,
           spare.map((one) => this.#own({ ...one, deliverAfterMs: undefined })),
           ended,
         ),
-      replaced: (copied) => this.#window.drop(copied).forEach((one) => this.#acknowledge(one)),
+      acknowledge: (received) => this.#acknowledge(received),
     });
+  }
+
+  /** A copy would lose the counts of a message, and batches have their own end. */
+  #mayCopy(received: PulsarReceived): boolean {
+    return received.redeliveryCount === 0 && !received.batch && !this.#notes?.crashesOf(received);
   }
 
   #deliver(received: PulsarReceived, inUnit: boolean): Delivery {

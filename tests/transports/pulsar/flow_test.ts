@@ -27,3 +27,15 @@ test("messages of busy keys use no permits, up to a bound that large messages lo
   flow.arrived(1_024 * 1_024);
   assert.equal(flow.lookAhead, 64);
 });
+
+test("a fair worker earns permits with each arrival, up to a bound, and loses them at once", () => {
+  const flow = new Flow(13);
+  const roundTrip = (): number => {
+    const permits = flow.missing({ wanted: 250, length: 0 }, 0, Infinity);
+    for (let n = 0; n < permits; n++) flow.widen();
+    return permits;
+  };
+  assert.deepEqual(Array.from({ length: 6 }, roundTrip), [13, 26, 52, 104, 141, 141]);
+  flow.narrow();
+  assert.equal(roundTrip(), 13);
+});

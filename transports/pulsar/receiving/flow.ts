@@ -22,10 +22,12 @@ export function receiverQueueOf(prefetch: number): number {
 
 /** A fair worker may have this many more permits open than its prefetch. */
 const FAIR_SPARE_PERMITS = 8;
+/** While it receives a backlog, it earns up to this many more, to cover the distance to the broker. */
+export const MAX_EARNED_PERMITS = 128;
 
 /**
- * The most open permits of a fair worker. It asks for a whole backlog at once, and may stop receiving halfway.
- * Whatever its remaining permits bring then would miss its turn, because the broker no longer counts it as ready.
+ * The open permits with which a fair worker begins, and the most messages that may stay in its consumer. They miss
+ * their turn there, because the broker no longer counts them as ready.
  */
 export function fairPermitsOf(prefetch: number): number {
   return prefetch + FAIR_SPARE_PERMITS;
@@ -34,6 +36,7 @@ export function fairPermitsOf(prefetch: number): number {
 /** Counts the permits of one subscription: one for each message that a receive asks for. */
 export class Flow {
   readonly #maxPermits: number;
+  #earned = 0;
   #largestBytes = 1;
 
   constructor(maxPermits: number = Infinity) {
@@ -50,6 +53,16 @@ export class Flow {
     this.#largestBytes = Math.max(this.#largestBytes, bytes);
   }
 
+  /** Raises the bound on open permits by one. A call for each arrival doubles it in a round trip. */
+  widen(): void {
+    this.#earned = Math.min(this.#earned + 1, MAX_EARNED_PERMITS);
+  }
+
+  /** Returns to the first bound. */
+  narrow(): void {
+    this.#earned = 0;
+  }
+
   /**
    * Returns the number of permits to send now.
    *
@@ -64,7 +77,8 @@ export class Flow {
   ): number {
     // While a receive waits, every message in the window has a busy key.
     const blocked = wanted > 0 ? Math.min(length, this.lookAhead) : 0;
-    const missing = Math.min(wanted + blocked, left, this.#maxPermits) - length - permits;
+    const maxPermits = this.#maxPermits + this.#earned;
+    const missing = Math.min(wanted + blocked, left, maxPermits) - length - permits;
     // Many permits go out in few frames.
     return 8 * missing > permits ? Math.max(0, missing) : 0;
   }

@@ -7,6 +7,7 @@
 import assert from "node:assert/strict";
 import { U } from "../../../contract/vectors.ts";
 import { eventually } from "../../../fixtures/harness.ts";
+import { admin, topicPath } from "../peer.ts";
 import { it } from "../shared_broker.ts";
 
 const [QUICK, SLOW] = [200, 100];
@@ -135,3 +136,39 @@ it("a fair worker that stops receiving a backlog leaves the rest to others", asy
   // The first has twelve permits, and a receiver queue of four.
   await eventually(async () => (count += (await other.receive(100, 250)).length) >= 100 - 16);
 });
+
+for (const state of ["is busy", "has stopped receiving"]) {
+  it(`a fair worker fetches a backlog in large parts, and passes on the surplus when it ${state}`, async (fixture) => {
+    const transport = await fixture.transport();
+    const { bq } = fixture.client();
+    const stopping = new AbortController();
+    let recalls = 0;
+    const fair = await transport.subscribe(fixture.queue, {
+      prefetch: 4,
+      fair: true,
+      mayWait: true,
+      keepsOrder: true,
+      receiving: stopping.signal,
+      recall: () => void recalls++,
+      lost() {},
+    });
+    fair.resize!(504);
+    await bq.publishMany(numbered(150));
+    let count = 0;
+    while (count < 150) count += (await fair.receive(250, 30_000)).length;
+    // This receive leaves all permits open, as when another worker has taken the rest.
+    assert.deepEqual(await fair.receive(250, 1), []);
+    fair.resize!(1);
+    assert.equal(recalls, 0);
+    if (state !== "is busy") stopping.abort();
+
+    await bq.publishMany(numbered(100));
+    await eventually(async () => {
+      const { ready, inFlight } = await transport.size(fixture.queue, { cheap: true });
+      assert.equal(ready + inFlight, 250);
+      assert.ok(ready >= 100 - 16, `${ready} messages are ready`);
+      const stats = await admin(fixture.place, "GET", `${topicPath(fixture.queue)}/stats`);
+      assert.ok(JSON.parse(stats).msgInCounter > 250, "the permits have brought no surplus");
+    });
+  });
+}

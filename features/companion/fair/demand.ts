@@ -101,6 +101,12 @@ export class Demand {
     for (const { delivery } of batch) this.taken.delete(delivery);
   }
 
+  /** As {@linkcode Durations.quickestMsOf}. It is 0 without the option `fair`. */
+  quickestMsOf(keys: readonly Key[]): number {
+    return this.#durations?.quickestMsOf(keys, this.#worker.deliveries(), this.#clock.elapsed()) ??
+      0;
+  }
+
   /** Returns the room of the keys at this moment, if messages with the keys `coming` arrive too. */
   keyRoom(coming: readonly Key[] = []): KeyRoom {
     const perKey = this.hasCap ? this.#worker.options.flow.byKey!.perKey! : Infinity;

@@ -27,9 +27,11 @@ export interface Runs {
   readonly slowInARow: number;
   /** The part of a slot that its last message has taken. */
   readonly slots: number;
+  /** The end of its last run, as a time of `Clock.elapsed`. */
+  readonly endedAtMs: number;
 }
 
-const NO_RUNS: Runs = { count: 0, meanMs: 0, variance: 0, slowInARow: 0, slots: 1 };
+const NO_RUNS: Runs = { count: 0, meanMs: 0, variance: 0, slowInARow: 0, slots: 1, endedAtMs: 0 };
 
 /** The runs of one fair worker, failed ones included. */
 export class Durations {
@@ -61,6 +63,18 @@ export class Durations {
     }
     return all;
   }
+
+  /** Returns the lowest mean of some keys, or 0 if one may be quick: it is unknown, or its last run was short. */
+  quickestMsOf(keys: readonly Key[], deliveries: Iterable<ActiveDelivery>, nowMs: number): number {
+    let quickestMs = Infinity;
+    for (const [key, withRunning] of this.of(keys, deliveries, nowMs)) {
+      // One call that hangs does not make a quick key slow.
+      const { meanMs, slowInARow } = this.#runs.get(key) ?? withRunning;
+      if (slowInARow === 0) return 0;
+      quickestMs = Math.min(quickestMs, meanMs);
+    }
+    return quickestMs;
+  }
 }
 
 /**
@@ -88,6 +102,7 @@ function withRun(runs: Runs, active: ActiveDelivery, nowMs: number): Runs {
     variance: runs.variance + ((ms - runs.meanMs) * (ms - meanMs) - runs.variance) / count,
     slowInARow: ms >= SLOW_MS ? runs.slowInARow + 1 : 0,
     slots: slotsOf(active),
+    endedAtMs: nowMs,
   };
 }
 

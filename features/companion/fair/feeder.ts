@@ -30,7 +30,7 @@ const RECOVERY_MS = 5_000;
 /** The time between two exchanges of the totals, in milliseconds. */
 const TOTALS_MS = 500;
 
-/** The longest wait between two claims while all keys of the line seem to be at their caps, in milliseconds. */
+/** The longest wait between two claims because of keys at their caps, in milliseconds. */
 const MAX_SKIP_REST_MS = 2_000;
 
 /**
@@ -110,7 +110,10 @@ export class Feeder {
     const aheadMs = Math.max(MIN_AHEAD_MS, RELEASES_AHEAD * this.#releaseMs);
     const target = Math.min(ahead, Math.max(MIN_AHEAD, Math.floor(pace * aheadMs)));
     const nowMs = clock.elapsed();
-    if (Math.min(unservedMs, nowMs - this.#releasedAtMs) >= GONE_MS) this.ahead = 0;
+    if (this.ahead > 0 && Math.min(unservedMs, nowMs - this.#releasedAtMs) >= GONE_MS) {
+      this.ahead = 0;
+      this.#picker.missed();
+    }
     const lacking = wanted + target - this.ahead - held;
     if (lacking <= target / 2 || this.#restsAt(nowMs)) return;
     if (refusals.size > 0 && refusals.has(names.of(this.#line.queue))) return;
@@ -218,6 +221,8 @@ export class Feeder {
   }
 
   #restsAt(nowMs: number): boolean {
+    const gapMs = Math.min(MAX_SKIP_REST_MS, this.#picker.gapMs());
+    if (nowMs < this.#releasedAtMs + gapMs) return true;
     return nowMs < this.#restsUntilMs && !(this.#skipRestMs > 0 && this.#picker.anyKeyRunsLow());
   }
 

@@ -17,6 +17,9 @@ import { type Key, Turns } from "./turns.ts";
 /** A claim of so many entries is cheap and may find new keys, so caps do not cut it further. */
 const SMALL_CLAIM = 20;
 
+/** After a costly claim, a key may wait for this part of one of its runs. */
+const GAP_SHARE = 1 / 20;
+
 interface Claimed {
   readonly entry: StoredTimer;
   readonly message: Timer["message"];
@@ -46,7 +49,10 @@ export class Picker {
   readonly #coming: Key[] = [];
   /** The keys that have seemed new since the last release. */
   readonly #discovered: Set<Key> = new Set();
-  #hasMetFullKey = false;
+  /** The number of entries of the last claim whose keys were full. */
+  #fullSkips = 0;
+  /** True when the last claim has mostly met full keys, and no new one. */
+  #wasCostly = false;
 
   constructor({ line, demand, worker }: { line: Line; demand: Demand; worker: CompanionWorker }) {
     this.#line = line;
@@ -59,17 +65,33 @@ export class Picker {
     this.#coming.splice(0, this.#coming.length - count);
   }
 
+  /** Notes that other consumers have got what was released. Its keys still lack messages here, so no gap follows. */
+  missed(): void {
+    this.#wasCostly = false;
+  }
+
   /** Returns true when the worker needs more messages of a key that seems to wait in the line. */
   anyKeyRunsLow(room: KeyRoom = this.#demand.keyRoom(this.#coming)): boolean {
     return this.turns.keys().some((key) => room.runsLow(key));
   }
 
+  /**
+   * Returns the least time from the last claim to the next. Among many full keys, it takes a round of rewrites to find
+   * the one whose job has ended. After a gap, one round serves several keys. A quick key allows no gap.
+   */
+  gapMs(): number {
+    if (!this.#wasCostly || this.#coming.length > 0) return 0;
+    const claimsInRound = Math.max(1, this.turns.roundSize / BATCH);
+    return this.#demand.quickestMsOf(this.turns.keys()) * GAP_SHARE / claimsInRound;
+  }
+
   /** Claims enough to release up to `max` entries. Returns undefined when none waits. */
   async claim(max: number): Promise<Picked | undefined> {
     const { shares } = this.#demand;
-    const round = this.#hasMetFullKey ? Math.round(this.turns.roundSize) : 0;
+    const round = this.#fullSkips > 0 ? Math.round(this.turns.roundSize) : 0;
     const size = Math.max(Math.min(max + shares.skipsBefore(max), this.#usable()), round);
-    this.isFutile = this.#hasMetFullKey = false;
+    this.isFutile = this.#wasCostly = false;
+    this.#fullSkips = 0;
     this.turns.beginClaim();
     const entries = await this.#line.claim(Math.min(size, BATCH));
     const { countsKeys } = this.#demand;
@@ -106,7 +128,7 @@ export class Picker {
     for (const one of read) {
       const { key, entry: { data } } = one;
       if (!room.has(key)) {
-        this.#hasMetFullKey = true;
+        this.#fullSkips++;
         skipped.push(one);
       } else if (shares.mustYield(key, room.countOf(key))) {
         shares.skipped(key, data.length);
@@ -125,7 +147,8 @@ export class Picker {
     const hasNewKey = newKeys.some((key) => !this.#discovered.has(key));
     for (const key of newKeys) this.#discovered.add(key);
     if (due.length > 0) this.#discovered.clear();
-    this.isFutile = this.#hasMetFullKey && !hasNewKey && !this.anyKeyRunsLow(room);
+    this.#wasCostly = this.#fullSkips > Math.max(SMALL_CLAIM, due.length) && !hasNewKey;
+    this.isFutile = this.#fullSkips > 0 && !hasNewKey && !this.anyKeyRunsLow(room);
     return { due, skipped, spare };
   }
 

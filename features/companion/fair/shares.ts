@@ -83,8 +83,16 @@ export class Shares {
     if (count + 1 <= share) return false;
     // A key with one long job and many short ones would wait as if all were long.
     if (count === 0 && runs.slowInARow < MIN_RUNS) return false;
+    if (count === 0 && this.#hasBeenIdleFor(share, runs)) return false;
     // A fraction of a slot is left. The key gets the slot when the quick key has run as long as one of its jobs.
     return (this.#skipped.get(key) ?? 0) + 1 < runs.meanMs / this.#quickMs;
+  }
+
+  /** With a share of a quarter of a slot, a key is due again when it has been idle for three of its runs. */
+  #hasBeenIdleFor(share: number, { meanMs, slots, endedAtMs }: Runs): boolean {
+    const runMs = meanMs / slots;
+    const idleMs = this.#clock.elapsed() - endedAtMs;
+    return runMs <= share * (runMs + idleMs);
   }
 
   /** Returns the number of entries that will probably be skipped before so many are released. */

@@ -63,6 +63,18 @@ dayTest("two tenants share the time of one slot", async (day) => {
   assertWithin(day.startsOf("slow"), 8, 12);
 });
 
+dayTest("a slow tenant that has been idle for its share starts at its next turn", async (day) => {
+  day.jobMs = (tenant) => tenant === "rare" ? 5_000 : 500;
+  await day.publishFor(2, 100);
+  day.worker({ max: 1 });
+  for (let job = 1; job <= 5; job++) {
+    await day.publish("rare", 1);
+    await day.measure(3);
+    assert.deepEqual({ job, starts: day.startsOf("rare") }, { job, starts: 1 });
+    await day.measure(16);
+  }
+});
+
 dayTest("slow tenants use the slots that a capped quick one cannot", async (day) => {
   day.jobMs = (tenant) => tenant === "quick" ? 500 : 5_000;
   await day.publishFor(12, 15);
@@ -93,6 +105,22 @@ dayTest("a capped tenant beside many idle slots costs few put-backs", async (day
   await day.measure(1);
   assertWithin(day.starts.length, 2_250, 2_550);
   assertWithin(day.counts.putBacks / day.starts.length, 0, 2);
+});
+
+dayTest("many capped tenants cost few put-backs, and do not pace a quick one", async (day) => {
+  const tenants = 80;
+  day.jobMs = (tenant) => tenant === "quick" ? 20 : 5_000 + 10_000 * day.random();
+  await day.publishFor(tenants, 12);
+  day.worker({ max: 200, perKey: 2 });
+  await day.measure(10);
+  await day.measure(5);
+  assertWithin(day.counts.putBacks / day.starts.length, 0, 30);
+  const busy = Object.values(day.running).reduce((sum, count) => sum + count);
+  assertWithin(busy / (2 * tenants), 0.9, 1);
+
+  await day.publish("quick", 50);
+  await day.clock.advance(1_000);
+  assert.equal(day.startsOf("quick"), 50);
 });
 
 dayTest("the messages of a batch count as one slot", async (day) => {

@@ -1,6 +1,5 @@
 /**
- * The reference cipher of the contract: AES-GCM on WebCrypto, in the layout that every SDK reads, and a
- * ring of keys for rotation.
+ * The reference cipher of the contract: AES-GCM on WebCrypto, and a ring of keys for rotation.
  *
  * @module
  */
@@ -39,7 +38,8 @@ const KEY_BYTES: readonly number[] = [16, 24, 32];
 
 /**
  * AES-GCM. A ciphertext is the base64 of nonce (12 random bytes), encrypted bytes and tag (16 bytes), without
- * additional data; it is the same in Go, Node, Java, PHP, .NET and Python.
+ * additional data. The PHP SDK puts the tag before the encrypted bytes. This class reads that order too, but PHP needs
+ * the wrapper of the guide 'Other languages' to read ours.
  *
  * @example Encrypt and decrypt
  * ```ts
@@ -53,11 +53,7 @@ const KEY_BYTES: readonly number[] = [16, 24, 32];
  */
 // Contract: C272.
 export class AesGcmCipher implements Cipher {
-  readonly #material: Uint8Array<ArrayBuffer> | CryptoKey;
-  readonly #waves: Waves = new Waves();
-  #imported: Promise<CryptoKey> | undefined;
-  /** The key once it is imported: each await that is spared counts, for there is one a field. */
-  #key: CryptoKey | undefined;
+  readonly #key: GcmKey;
 
   /**
    * Takes a key. It is imported when it is first used, once.
@@ -67,11 +63,40 @@ export class AesGcmCipher implements Cipher {
    *   key.
    */
   constructor(key: AesKey) {
+    this.#key = new GcmKey(key);
+  }
+
+  /** As {@linkcode Cipher.encrypt}; each call draws a new nonce. */
+  encrypt(plaintext: Uint8Array<ArrayBuffer>): Promise<string> {
+    return this.#key.encrypt(plaintext);
+  }
+
+  /**
+   * As {@linkcode Cipher.decrypt}.
+   *
+   * @param ciphertext The ciphertext.
+   * @returns The bytes.
+   * @throws {MalformedCiphertextError} when it is not base64, or shorter than nonce and tag.
+   * @throws {DecryptError} when it was written with another key, or changed.
+   */
+  decrypt(ciphertext: string): Promise<Uint8Array<ArrayBuffer>> {
+    return decryptWith([this.#key], ciphertext, "it was written with another key");
+  }
+}
+
+/** One key, which is imported at its first use. */
+class GcmKey {
+  readonly #material: Uint8Array<ArrayBuffer> | CryptoKey;
+  readonly #waves: Waves = new Waves();
+  #imported: Promise<CryptoKey> | undefined;
+  /** The key once it is imported: each await that is spared counts, for there is one a field. */
+  #key: CryptoKey | undefined;
+
+  constructor(key: AesKey) {
     this.#material = materialOf(key);
     if (!(this.#material instanceof Uint8Array)) this.#key = this.#material;
   }
 
-  /** As {@linkcode Cipher.encrypt}; each call draws a new nonce. */
   async encrypt(plaintext: Uint8Array<ArrayBuffer>): Promise<string> {
     const iv = crypto.getRandomValues(new Uint8Array(NONCE_BYTES));
     const key = this.#key ?? await this.#import();
@@ -84,41 +109,12 @@ export class AesGcmCipher implements Cipher {
     return toBase64Text(bytes);
   }
 
-  /**
-   * As {@linkcode Cipher.decrypt}.
-   *
-   * @param ciphertext The ciphertext.
-   * @returns The bytes.
-   * @throws {MalformedCiphertextError} when it is not base64, or shorter than nonce and tag.
-   * @throws {DecryptError} when it was written with another key, or changed.
-   */
-  async decrypt(ciphertext: string): Promise<Uint8Array<ArrayBuffer>> {
-    const bytes = fromBase64(ciphertext);
-    if (bytes === null || bytes.length < NONCE_BYTES + TAG_BYTES) {
-      throw new MalformedCiphertextError(
-        bytes === null
-          ? "Cannot decrypt a value: it is no base64"
-          : `Cannot decrypt a value: it has ${bytes.length} bytes, at least ${
-            NONCE_BYTES + TAG_BYTES
-          } are needed`,
-      );
-    }
-    const key = this.#key ?? await this.#import();
-    try {
-      const iv = bytes.subarray(0, NONCE_BYTES);
-      const sealed = bytes.subarray(NONCE_BYTES);
-      const opening = crypto.subtle.decrypt({ name: "AES-GCM", iv }, key, sealed);
-      return new Uint8Array(await this.#waves.join(opening));
-    } catch (cause) {
-      // A clear token or hash. The chance that a ciphertext has only these digits is below 10^-18.
-      if (/^[0-9a-f]+$/i.test(ciphertext)) {
-        throw new MalformedCiphertextError("Cannot decrypt a value: it is hex, not base64");
-      }
-      throw new DecryptError(
-        "Cannot decrypt a value: it was written with another key, or it was changed",
-        { cause },
-      );
-    }
+  /** Decrypts nonce, encrypted bytes and tag, in this order. */
+  open(bytes: Uint8Array<ArrayBuffer>): Promise<ArrayBuffer> {
+    if (this.#key === undefined) return this.#import().then(() => this.open(bytes));
+    const iv = bytes.subarray(0, NONCE_BYTES);
+    const sealed = bytes.subarray(NONCE_BYTES);
+    return this.#waves.join(crypto.subtle.decrypt({ name: "AES-GCM", iv }, this.#key, sealed));
   }
 
   async #import(): Promise<CryptoKey> {
@@ -127,6 +123,48 @@ export class AesGcmCipher implements Cipher {
     this.#imported ??= crypto.subtle.importKey("raw", material, "AES-GCM", false, usages);
     return this.#key = await this.#imported;
   }
+}
+
+/** Tries our order with every key before that of PHP, so that our own values never pay for the second one. */
+async function decryptWith(
+  keys: readonly GcmKey[],
+  ciphertext: string,
+  whyNot: string,
+): Promise<Uint8Array<ArrayBuffer>> {
+  const bytes = fromBase64(ciphertext);
+  if (bytes === null || bytes.length < NONCE_BYTES + TAG_BYTES) {
+    throw new MalformedCiphertextError(
+      bytes === null
+        ? "Cannot decrypt a value: it is no base64"
+        : `Cannot decrypt a value: it has ${bytes.length} bytes, at least ${
+          NONCE_BYTES + TAG_BYTES
+        } are needed`,
+    );
+  }
+  let cause: unknown;
+  for (const isFromPhp of [false, true]) {
+    const ordered = isFromPhp ? withTagAtEnd(bytes) : bytes;
+    for (const key of keys) {
+      try {
+        return new Uint8Array(await key.open(ordered));
+      } catch (error) {
+        // A clear token or hash. The chance that a ciphertext has only these digits is below 10^-18.
+        if (/^[0-9a-f]+$/i.test(ciphertext)) {
+          throw new MalformedCiphertextError("Cannot decrypt a value: it is hex, not base64");
+        }
+        cause = error;
+      }
+    }
+  }
+  throw new DecryptError(`Cannot decrypt a value: ${whyNot}, or it was changed`, { cause });
+}
+
+/** Moves a tag that follows the nonce behind the encrypted bytes. */
+function withTagAtEnd(bytes: Uint8Array<ArrayBuffer>): Uint8Array<ArrayBuffer> {
+  const tagEnd = NONCE_BYTES + TAG_BYTES;
+  const moved = new Uint8Array(bytes).copyWithin(NONCE_BYTES, tagEnd);
+  moved.set(bytes.subarray(NONCE_BYTES, tagEnd), bytes.length - TAG_BYTES);
+  return moved;
 }
 
 /** Keys for rotation. */
@@ -139,7 +177,7 @@ export interface KeyRingOptions {
 
 /**
  * A cipher with several keys: it writes with the current one and reads what any of them wrote. A
- * ciphertext carries no key id, so another SDK that has the key can read it too; the current key is
+ * ciphertext carries no key id, so it has the form of {@linkcode AesGcmCipher}. The current key is
  * tried first.
  *
  * @param options The keys.
@@ -175,26 +213,13 @@ export function keyRing({ current, keys }: KeyRingOptions): Cipher {
   const readers = [writer, ...[...ciphers.values()].filter((cipher) => cipher !== writer)];
   return {
     encrypt: (plaintext) => writer.encrypt(plaintext),
-    async decrypt(ciphertext) {
-      let failure: unknown;
-      for (const reader of readers) {
-        try {
-          return await reader.decrypt(ciphertext);
-        } catch (error) {
-          if (error instanceof MalformedCiphertextError) throw error;
-          failure = error;
-        }
-      }
-      throw new DecryptError("Cannot decrypt a value: no key of the ring fits, or it was changed", {
-        cause: failure,
-      });
-    },
+    decrypt: (ciphertext) => decryptWith(readers, ciphertext, "no key of the ring fits"),
   };
 }
 
-function named(name: string, key: AesKey): AesGcmCipher {
+function named(name: string, key: AesKey): GcmKey {
   try {
-    return new AesGcmCipher(key);
+    return new GcmKey(key);
   } catch (error) {
     if (!(error instanceof InvalidKeySizeError)) throw error;
     throw new InvalidKeySizeError(`${error.message} (key '${name}')`);

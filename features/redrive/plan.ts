@@ -10,6 +10,7 @@ import type { DeadLetter, Envelope } from "../../core/envelope.ts";
 import { versionGate } from "../../core/version_gate.ts";
 import { readEnvelope } from "../../core/reading.ts";
 import type { Delivery } from "../../transports/kit/transport.ts";
+import { homeOf, queueNameOf } from "./home.ts";
 import type { ResolvedOptions } from "./options.ts";
 import type { RedriveItem, SkipReason } from "./result.ts";
 import type { StrayTest } from "./strays.ts";
@@ -48,24 +49,18 @@ export async function plan(
   const skip = (skipped: SkipReason): RedriveItem => ({ ...item, skipped });
   if (!readable) return skip(tooLarge ? "tooLarge" : "unreadable");
   if (item.reason === "poison" && !(select && EnvelopeCodec.accepts(stored))) return skip("poison");
-  const to = toQueue ?? nonBlank(record.original_queue) ??
-    homeOf(nonBlank(cause?.queue), reading.metaQueue);
+  const recorded = nonBlank(record.original_queue);
+  const to = toQueue ??
+    (recorded ? queueNameOf(recorded) : homeOf(nonBlank(cause?.queue), reading.metaQueue));
   if (select) {
     // One foreign message without `data` or `meta` must not make every filter throw.
     const envelope = { ...stored, data: body.data ?? {}, meta: body.meta } as unknown as Envelope;
     if (!await select(envelope, record)) return skip("notSelected");
   }
   if (to === null || to === from) return skip("noTarget");
-  if (toQueue === undefined && await isStray(to)) return skip("noTarget");
+  const hasOnlyExpiredThere = cause?.reason === "expired" && to !== reading.metaQueue;
+  if (toQueue === undefined && await isStray(to, hasOnlyExpiredThere)) return skip("noTarget");
   return { ...(dryRun ? skip("dryRun") : item), to };
-}
-
-/** The broker names the last queue of a message. That may be a side queue of its own, which no worker reads. */
-function homeOf(last: string | undefined, own: string | null): string | null {
-  if (last === undefined) return own;
-  const isSideQueue = own !== null && last.startsWith(own) &&
-    /^[.-](dlq|dead|delay\.|retry)/.test(last.slice(own.length));
-  return isSideQueue ? own : last;
 }
 
 function nonBlank(value: unknown): string | undefined {

@@ -17,7 +17,7 @@ export type SkipReason =
   | "poison"
   /** `select` returned false. */
   | "notSelected"
-  /** Neither `toQueue` nor the message names another queue, or the message names a topic or an exchange. */
+  /** Neither `toQueue` nor the message names another queue, or the message names a topic, an exchange or a delay queue. */
   | "noTarget"
   /** A real run would move it to `to`. */
   | "dryRun"

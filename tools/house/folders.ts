@@ -167,7 +167,15 @@ const OPEN: Readonly<Record<string, readonly string[]>> = {
     "workers/reports.ts",
     "workers/worker_row.ts",
   ],
-  "features/redrive": ["batch.ts", "head.ts", "options.ts", "plan.ts", "source.ts", "strays.ts"],
+  "features/redrive": [
+    "batch.ts",
+    "head.ts",
+    "home.ts",
+    "options.ts",
+    "plan.ts",
+    "source.ts",
+    "strays.ts",
+  ],
   "features/idempotency": ["redis_client.ts", "store.ts"],
   "internal/sql": [
     "conflicts.ts",

@@ -15,6 +15,7 @@ import { nestsTooDeep } from "../../../core/scan.ts";
 import { decodeWindow, encodeUtf8 } from "../../../core/text.ts";
 import type { Peeked } from "../../../transports/kit/transport.ts";
 import { DUE_MEMBER } from "../../companion/timers/timer.ts";
+import { queueNameOf } from "../../redrive/home.ts";
 import { foldError, foldErrorAsBefore } from "./fold_error.ts";
 
 /** The `dead_letter` field of a dead letter. Missing values are empty strings. */
@@ -141,7 +142,7 @@ export class Examined {
 
   /** The queue that it was published to. */
   get homeQueue(): string {
-    return this.deadLetter?.originalQueue || stringOf(this.#meta("queue"));
+    return queueNameOf(this.deadLetter?.originalQueue ?? "") || stringOf(this.#meta("queue"));
   }
 
   get reason(): string {

@@ -315,3 +315,21 @@ test("redrive() warns of a message that another run has moved too", async () => 
   assert.match(warnings[0]!, /^1 of the messages .* may exist twice/);
   await bq.close();
 });
+
+testWith(
+  "reads the URL that Laravel records on SQS as the name of its queue",
+  [
+    "https://sqs.eu-central-1.amazonaws.com/123456789012/mail.fifo",
+    "http://localhost:9324/queue/mail",
+    "https://shop.example/hooks",
+  ]
+    .map((url) => record("m", { original_queue: url })),
+  async (bq) => {
+    const { items } = await redrive(bq, DLQ);
+    assert.deepEqual(items.map(({ to }) => to), [
+      "mail.fifo",
+      "mail",
+      "https://shop.example/hooks",
+    ]);
+  },
+);

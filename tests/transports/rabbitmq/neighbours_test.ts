@@ -126,3 +126,40 @@ live("a dead letter that names an exchange stays until it is given a target", as
   }, { skipped: ["noTarget"], planned: { noTarget: 1 }, inNewQueue: null });
   assert.equal((await redrive(bq, dead, { toQueue: queue })).redriven, 1);
 });
+
+// Q stands for the queue in `meta.queue`.
+for (
+  const [place, exists, target] of [
+    ["delay_Q_Q_4000_retry", false, "Q"],
+    ["delay_Q_Q_4000_retry", true, "Q"],
+    ["delay_messages_Q_200_retry", false, "Q"],
+    ["delay_Q__200_delay", false, "Q"],
+    ["delay_Q_billing_200_retry", true, null],
+    ["delay_back_Q_back_Q_200_retry", false, null],
+    ["billing-Q", true, "billing-Q"],
+    ["billing-Q", false, null],
+    ["Q", false, "Q"],
+  ] as const
+) {
+  const where = `${exists ? "the" : "the deleted"} queue ${place}`;
+  live(`a message that expired in ${where} goes to ${target ?? "no queue"}`, async (fixture) => {
+    const { admin, queue, client } = fixture;
+    const named = (name: string) => name.replaceAll("Q", queue);
+    const failed = named("failed-Q");
+    const message = JSON.parse(B0);
+    message.meta.queue = queue;
+    await admin.declare(failed);
+    await admin.declare(named(place), {
+      "x-dead-letter-exchange": "",
+      "x-dead-letter-routing-key": failed,
+    });
+    await admin.put(named(place), JSON.stringify(message), { expiration: 1 });
+    await eventually(async () => await admin.count(failed) === 1);
+    if (!exists) await admin.delete(named(place));
+
+    const { items } = await redrive(client().bq, failed);
+    assert.deepEqual(items.map(({ to, skipped }) => skipped ?? to), [named(target ?? "noTarget")]);
+    await eventually(async () => await admin.count(target ? named(target) : failed) === 1);
+    if (target !== place) assert.equal(await admin.count(named(place)), exists ? 0 : null);
+  });
+}

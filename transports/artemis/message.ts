@@ -23,6 +23,9 @@ import { encoded, type PlainMessage, type Texts } from "./wire/encode.ts";
 
 /** Where a JMS peer reads the URN, as JMSType. Contract: X1. */
 const JMS_TYPE = "x-opt-jms-type";
+/** The kind of JMS message, and its value for a BytesMessage. */
+const JMS_KIND = "x-opt-jms-msg-type";
+const JMS_BYTES = 3;
 /** When a scheduled message is due, in Unix milliseconds. Contract: X5. */
 const DELIVERY_TIME = "x-opt-delivery-time";
 /**
@@ -106,7 +109,10 @@ export function toMessage(
     // A tool puts a message back where it was, so the broker's cause stays true.
     const isRestored = outgoing.native !== undefined || outgoing.from?.original !== undefined;
     const metadata = native(origin, partsOfCopy(came, isRestored), headers);
-    return { ...kept(origin, came, expires), ...metadata, body: section };
+    return withoutMarksOfBytes(
+      { ...kept(origin, came, expires), ...metadata, body: section },
+      origin,
+    );
   }
   const annotations = {
     ...(slots === null ? {} : { [JMS_TYPE]: slots.urn }),
@@ -120,7 +126,7 @@ export function toMessage(
     ...(keepsSlots && producerProperties(origin, came)),
     ...(delayed ? { [DELAY]: String(Math.ceil(delayMs)) } : {}),
   };
-  return {
+  const message = {
     ...(slots === null ? {} : identityOf(slots)),
     ...kept(origin, came, expires && !timer),
     ...(keepsSlots &&
@@ -129,6 +135,23 @@ export function toMessage(
     ...(Object.keys(annotations).length > 0 ? { message_annotations: annotations } : {}),
     ...(Object.keys(properties).length > 0 ? { application_properties: properties } : {}),
     body: section,
+  };
+  return withoutMarksOfBytes(message, origin);
+}
+
+/**
+ * The copy of a message that came as bytes is text, because the Python SDK reads nothing else. If it kept the marks of
+ * bytes, Artemis would give STOMP clients its inner UTF-16 form of that text.
+ */
+function withoutMarksOfBytes(copy: AmqpMessage, origin: AmqpMessage | undefined): AmqpMessage {
+  const { body, message_annotations: annotations = {}, application_properties = {} } = copy;
+  const wasBytes = Object(annotations[JMS_KIND]).value === JMS_BYTES ||
+    typeof origin?.body === "object";
+  if (!wasBytes || typeof body !== "string") return copy;
+  return {
+    ...copy,
+    message_annotations: only(annotations, (name) => name !== JMS_KIND),
+    application_properties: only(application_properties, (name) => name !== "content-length"),
   };
 }
 

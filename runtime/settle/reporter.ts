@@ -173,7 +173,9 @@ export class Reporter {
     const job: unknown = orUndefined(() => JSON.parse(textOf(body) ?? ""));
     if (!isObject(job) || !("displayName" in job && "maxTries" in job)) return;
     const text = `Laravel's own jobs on '${queue}' have no handler here, and are ${fate}; ` +
-      `give this worker a queue of its own, or set onUnknownUrn: "release"`;
+      `give this worker a queue of its own, or set onUnknownUrn: "release"; ` +
+      "but a BabelQueue message that Laravel has delayed on Redis, with ->delay() or later(), is " +
+      "such a job too, and no worker can run it: see the guide 'Other languages'";
     this.#once("laravelJob", text, active);
   }
 

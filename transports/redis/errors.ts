@@ -45,6 +45,11 @@ const HINTS: readonly (readonly [answer: RegExp, hint: string])[] = [
     "the server is part of a Redis Cluster, which needs the option 'cluster' and a hash tag in " +
     "the name of each queue, such as '{orders}'",
   ],
+  [
+    /\bWRONGTYPE\b/,
+    "the key holds other data, such as a Redis Stream of Symfony Messenger, and this library " +
+    "keeps a queue in a list; the command TYPE shows which; use another name or prefix",
+  ],
   [/cluster support disabled/, "the server is not a Redis Cluster; give it as 'url'"],
   [
     /^the Sentinel at .*\b(NOAUTH|WRONGPASS)\b/,
@@ -177,10 +182,14 @@ export function connectionError(doing: string, error: unknown): ConnectionError 
   if (error instanceof ConnectionError) return error;
   const native = messageOf(error);
   const fatal = errorKindOfText(native) === "fatal";
+  return new ConnectionError(`Cannot ${doing}: ${withAdvice(native)}`, { cause: error, fatal });
+}
+
+/** Returns a native error text in this library's words, with its advice. */
+export function withAdvice(native: string): string {
   const hint = HINTS.find(([answer]) => answer.test(native))?.[1];
   const text = CLIENT_TEXTS.find(([words]) => words.test(native))?.[1] ?? native;
-  const message = `Cannot ${doing}: ${text}${hint === undefined ? "" : `; ${hint}`}`;
-  return new ConnectionError(message, { cause: error, fatal });
+  return hint === undefined ? text : `${text}; ${hint}`;
 }
 
 /** Returns true when the user may not use a key of the command. */

@@ -26,6 +26,7 @@ import {
   isTooLarge,
   publishesLater,
   wasRepeated,
+  withAdvice,
 } from "./errors.ts";
 import {
   hasHeaders,
@@ -203,5 +204,6 @@ function rejectedOutcome(doing: string, cause: unknown): PublishOutcome {
   if (!isAnswer(cause)) return uncertainOutcome(doing, cause);
   if (isTooLarge(cause)) return tooLargeOutcome(doing, messageOf(cause), cause);
   const error = connectionError(doing, cause);
-  return error.fatal ? { status: "failed", error } : failedOutcome(doing, cause);
+  if (error.fatal) return { status: "failed", error };
+  return failedOutcome(doing, cause, withAdvice(messageOf(cause)));
 }

@@ -415,3 +415,19 @@ test("publishes of one tick share a call, and each has its own outcome", async (
     });
   }
 }, { ignore });
+
+for (const layout of LAYOUTS) {
+  test(
+    `each error about a stream under a queue's name says so, ${layout}`,
+    () =>
+      withFixture(layout, async (fixture) => {
+        const { server, transport, keys, queue } = fixture;
+        await server.call("XADD", keys["ready"]!, "*", "message", "{}");
+        const [outcome] = await transport.publish(queue, [{ body: latin(B0) }]);
+        assert.match((outcome as { error: Error }).error.message, /Redis Stream/);
+        await assert.rejects(fixture.reserve(), /Redis Stream/);
+        await assert.rejects(transport.size(queue), /Redis Stream/);
+      }),
+    { ignore },
+  );
+}

@@ -1,6 +1,6 @@
 /**
- * BabelQueue for Deno, Bun, Node and the edge: publish and handle messages that every BabelQueue SDK
- * understands, on the broker you already run.
+ * BabelQueue for Deno, Bun, Node and the edge: publish and handle messages in a format that other
+ * languages share, on the broker you already run.
  *
  * Most programs need no more than these twenty names:
  *

@@ -22,7 +22,7 @@ interface RawJson {
  *
  * @param value The value.
  * @param pointer RFC 6901 pointer to the value, for messages.
- * @param onDeep Called when the value makes its envelope nest deeper than every SDK reads.
+ * @param onDeep Called when the value makes its envelope nest deeper than the .NET SDK reads.
  * @returns The text; undefined for a value that has none, as a function.
  * @throws {BabelQueueError} `invalid_data` for a number that is not finite, an invalid date, a cycle, a
  * function, symbol or undefined in an array, and an object whose contents JSON cannot see, as a `Map`.

@@ -33,7 +33,7 @@ try {
 }
 await bq.close();
 
-// And back: a definition becomes the files of a registry that every SDK reads.
+// And back: a definition becomes the files of a registry for services in other languages.
 const UsersCreated = defineMessage(
   "urn:babel:users:created",
   z.object({

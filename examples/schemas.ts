@@ -1,5 +1,5 @@
 /**
- * Payloads are checked against the schema of their URN, as every SDK does: on publish and before the handler.
+ * Payloads are checked against the schema of their URN: on publish and before the handler.
  * Run it with: deno run examples/schemas.ts
  *
  * @module

@@ -55,7 +55,7 @@ type Rule<Key> = readonly [schema: JsonSchema, covers: (key: Key) => boolean];
 export class Place {
   /** True when the value here is encrypted. */
   readonly marked: boolean;
-  /** True when the mark here is found through `properties` and `items` alone, as every SDK finds it. */
+  /** True when the mark here is found through `properties` and `items` alone, as in the contract. */
   readonly portable: boolean;
   readonly #marks: Marks;
   readonly #shared: JsonSchema | undefined;

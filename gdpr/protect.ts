@@ -216,7 +216,7 @@ function refuse(value: MarkedValue, why: string, options?: ErrorOptions): never 
   throw new DecryptError(`Cannot decrypt '${pathOf(value)}': ${why}`, options);
 }
 
-/** Returns true when every SDK and every release encrypts a value on its own. */
+/** Returns true when the contract and every release encrypt a value on its own. */
 function isEncryptedEverywhere(value: MarkedValue): boolean {
   return value.place.portable && !isInsideMarked(value);
 }

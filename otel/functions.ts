@@ -1,5 +1,5 @@
 /**
- * The functions of the other SDKs, for programs that publish and handle envelopes by themselves.
+ * The functions of the contract, for programs that publish and handle envelopes by themselves.
  *
  * @module
  */

@@ -1,5 +1,5 @@
 /**
- * The mapping between a message's `trace_id` and the ids of OpenTelemetry, the same in every SDK.
+ * The mapping between a message's `trace_id` and the ids of OpenTelemetry, as the contract defines it.
  *
  * @module
  */

@@ -14,7 +14,7 @@ import type { Attributes, Span, SpanOptions } from "./api.ts";
 /** The options that choose the names of spans, attributes and metrics. */
 export interface ShapeOptions {
   /**
-   * The version of the contract whose names are used. `"1.9"` has those of the current SDKs, such as the span
+   * The version of the contract whose names are used. `"1.9"` has the current ones, such as the span
    * `send <queue>`. `"1.8"` has the earlier ones, such as `publish <urn>`.
    *
    * @default {"1.8"}

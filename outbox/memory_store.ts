@@ -18,7 +18,7 @@ interface Row {
   next?: Row;
 }
 
-/** A store in memory, with the same ids and helper methods as in the other SDKs. */
+/** A store in memory, with the ids and helper methods of the contract. */
 export class InMemoryOutboxStore implements OutboxStore {
   readonly #rows: Map<string, Row> = new Map();
   readonly #pending: Set<Row> = new Set();

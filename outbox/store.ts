@@ -102,7 +102,7 @@ export interface OutboxReservation {
   end(): Promise<void>;
 }
 
-/** The store interface of the contract, which the other SDKs share. */
+/** The store interface of the contract. */
 // Contract: C221–C226.
 export interface OutboxStore extends OutboxWriterStore {
   /**

@@ -9,7 +9,7 @@ import { claimed } from "./claims.ts";
 import { checkStore, type IdempotentOptions, resolveOptions } from "./options.ts";
 import type { ClaimingStore } from "./store.ts";
 
-/** The methods that a store must have beside those of the other SDKs. */
+/** The methods that a store must have beside those of the contract. */
 export const CLAIMING: readonly string[] = [
   "seen",
   "remember",

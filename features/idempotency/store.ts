@@ -11,7 +11,7 @@ import { versionIn } from "../../internal/util/message_version.ts";
 /** A value, or a promise of it. */
 export type MaybePromise<T> = T | Promise<T>;
 
-/** Records which messages have been handled. The other SDKs have the same interface. */
+/** Records which messages have been handled. This is the contract's interface. */
 // Contract: C207.
 export interface Store {
   /**

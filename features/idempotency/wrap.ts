@@ -1,5 +1,5 @@
 /**
- * The wrapper of the other SDKs.
+ * The wrapper of the contract.
  *
  * @module
  */
@@ -29,7 +29,7 @@ export interface WrapOptions {
 
 /**
  * Wraps a handler that takes an envelope, so that it skips messages that the store has marked, as
- * in the other SDKs.
+ * in the contract.
  *
  * Unlike {@linkcode idempotent}, it does not claim messages, so two concurrent deliveries both run
  * the handler. If the store fails, it rejects with that error; a worker then backs off and uses no

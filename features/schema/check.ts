@@ -87,8 +87,7 @@ export async function validate(
 }
 
 /**
- * Wraps a handler that takes an envelope, so that its data is validated first, as in the other
- * SDKs.
+ * Wraps a handler that takes an envelope, so that its data is validated first.
  *
  * @param provider The schema provider.
  * @param handler The handler.

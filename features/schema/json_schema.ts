@@ -1,6 +1,5 @@
 /**
- * The payload validator of the contract: a small, closed part of JSON Schema draft-07, so that every
- * SDK accepts and refuses the same data.
+ * The payload validator of the contract: a small, closed part of JSON Schema draft-07.
  *
  * @module
  */

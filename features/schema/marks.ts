@@ -22,7 +22,7 @@ export function markOf(schema: JsonSchema): string | null {
   return typeof mark === "string" && mark !== "" ? mark : null;
 }
 
-/** Returns true for a step that every SDK follows: `properties`, and a single `items`. */
+/** Returns true for a step that the contract follows: `properties`, and a single `items`. */
 export function isPortable({ keyword, target }: Subschema): boolean {
   return target === "member" || (keyword === "items" && target === "items");
 }

@@ -1,5 +1,5 @@
 /**
- * An exported JSON Schema in the form that every SDK reads: references are replaced, and a mark on an alternative
+ * An exported JSON Schema in the form of the contract: references are replaced, and a mark on an alternative
  * moves to its member.
  *
  * @module

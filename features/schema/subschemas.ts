@@ -50,7 +50,7 @@ const TARGETS: ReadonlyMap<string, Target> = new Map([
   ["patternProperties", "pattern"],
   ["additionalProperties", "otherMembers"],
   ["unevaluatedProperties", "otherMembers"],
-  // Beside `prefixItems` too, `items` covers the whole list: so every SDK encrypts it.
+  // Beside `prefixItems` too, `items` covers the whole list, as in the contract.
   ["items", "items"],
   ["contains", "items"],
   ["prefixItems", "items"],

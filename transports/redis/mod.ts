@@ -1,6 +1,6 @@
 /**
  * Redis and Valkey as the broker of BabelQueue: both layouts of the contract, safe beside Laravel and
- * the other SDKs.
+ * the Python SDK.
  *
  * @example A worker
  * ```ts ignore

@@ -175,7 +175,7 @@ export interface RedisOptions extends DeprecatedOptions {
   /**
    * How the zset layout increments `attempts` in the body on each delivery. `splice` changes only
    * the digits and keeps every other byte. `cjson` encodes the body as Laravel does, which turns
-   * `[]` into `{}` and rounds numbers. Every SDK reads the same count from both.
+   * `[]` into `{}` and rounds numbers. Both write the same count.
    *
    * @default {"splice"}
    */

@@ -1,6 +1,5 @@
 /**
- * Amazon SQS as the broker of BabelQueue: standard and FIFO queues, beside the SDKs of the other
- * languages.
+ * Amazon SQS as the broker of BabelQueue: standard and FIFO queues, beside the Python SDK.
  *
  * @example A worker
  * ```ts ignore

@@ -1,12 +1,11 @@
 /**
- * The code of "With Laravel" in the manual, and each way to write foreign bytes, beside real Laravel.
+ * The manual's code for Laravel, and each way to write foreign bytes, beside real Laravel.
  *
  * @module
  * @level short
  */
 
 import assert from "node:assert/strict";
-import { readFileSync } from "node:fs";
 import { BabelQueue, type BabelQueueEvent, type BabelQueueOptions } from "@bq/core";
 import { planEdit, planImport } from "@bq/core/operations";
 import { redrive } from "@bq/core/redrive";
@@ -14,6 +13,8 @@ import { redis, type RedisOptions, type RedisTransport } from "@bq/redis";
 import { absentRedis, brokerOfFile, startRedis } from "../../fixtures/brokers/mod.ts";
 import { test } from "../../fixtures/harness.ts";
 import { absentLaravel, startLaravel } from "../../fixtures/interop/laravel.ts";
+import { codeOfManual } from "../../fixtures/interop/manual.ts";
+import { runPhp } from "../../fixtures/interop/php.ts";
 import type { Peer, PeerReservation } from "../../fixtures/interop/peer.ts";
 import { freshQueue } from "../../fixtures/queue_fixture.ts";
 
@@ -33,6 +34,9 @@ const UNCOUNTABLE: readonly string[] = [
   '\ufeff{"attempts":0,"job":"a"}',
   "not json",
 ];
+
+const CLIENT = codeOfManual("guides", "Laravel", "ts");
+const PROVIDER = codeOfManual("reference", "Failed messages in Laravel", "php");
 
 interface Scene {
   readonly laravel: Peer;
@@ -61,14 +65,6 @@ function scene(name: string, run: (scene: Scene) => Promise<void>, options?: Bab
   }, { ignore });
 }
 
-/** Returns the first block of code in this language under "With Laravel". */
-function codeOfManual(language: string): string {
-  const page = readFileSync(new URL("../../../docs/brokers/redis.md", import.meta.url), "utf8");
-  return new RegExp(`### With Laravel.*?\`\`\`${language}[^\\n]*\\n(.*?)\`\`\``, "s").exec(
-    page,
-  )![1]!;
-}
-
 /** Returns the body that Laravel's next pop gives. */
 async function popped(
   { laravel, queue }: Pick<Scene, "laravel" | "queue">,
@@ -83,7 +79,7 @@ scene("the manual's worker leaves Laravel's own jobs to Laravel", async ({ larav
   const queue = "orders";
   // The peer has no REDIS_PREFIX.
   const unprefixed = (options: RedisOptions) => redis({ ...options, prefix: "queues:" });
-  const make = new Function("BabelQueue", "redis", "url", `${codeOfManual("ts")} return bq;`);
+  const make = new Function("BabelQueue", "redis", "url", `${CLIENT} return bq;`);
   const bq: BabelQueue = make(BabelQueue, unprefixed, broker().url);
   bq.events();
   bq.handle(URN, () => {});
@@ -97,10 +93,35 @@ scene("the manual's worker leaves Laravel's own jobs to Laravel", async ({ larav
   assert.deepEqual(sent.toSorted(), [1, 2, 3]);
 });
 
+test("the manual's delayed message from Laravel waits, and is handled when due", async () => {
+  const { url } = broker();
+  const queue = freshQueue();
+  const cast = codeOfManual("guides", "Send an empty map from PHP", "php");
+  const delay = codeOfManual("guides", "Delay a message from Laravel", "php");
+  const code = cast + delay.replaceAll("orders", queue);
+  const overdue = code.replace("time() +", "time() -");
+  const inAnHour = code.replace("time() + 60", "time() + 3600");
+  runPhp("laravel_sample.php", { url, code: inAnHour, urn: URN, data: { n: 1, options: [] } });
+  runPhp("laravel_sample.php", { url, code: overdue, urn: URN, data: { n: 2, options: [] } });
+
+  const client = CLIENT.replace("orders", queue);
+  const make = new Function("BabelQueue", "redis", "url", `${client} return bq;`);
+  const bq: BabelQueue = make(BabelQueue, redis, url);
+  const handled: unknown[] = [];
+  bq.handle(URN, (data) => void handled.push(data));
+  try {
+    await bq.consume({ maxMessages: 1 });
+    assert.deepEqual(handled, [{ n: 2, options: {} }]);
+    assert.equal((await bq.size()).delayed, 1);
+  } finally {
+    await bq.close();
+  }
+}, { ignore });
+
 for (const isSetUp of [true, false]) {
   const title = isSetUp ? "with the manual's provider keeps" : "as Laravel ships it loses";
   scene(`failed_jobs ${title} our failed messages`, async ({ laravel, queue, bq }) => {
-    await laravel.ask("storeFailures", { register: isSetUp ? codeOfManual("php") : "" });
+    await laravel.ask("storeFailures", { register: isSetUp ? PROVIDER : "" });
     await bq.publish(URN, { n: 1, list: [], empty: {} });
     const [ours] = await Array.fromAsync(bq.peek(queue));
     await bq.publishRaw(queue, ours!.body);
@@ -131,6 +152,7 @@ for (const [fate, deadLetter] of [["dropped", false], ["dead-lettered", true]] a
     await bq.consume({ maxMessages: 2 });
     assert.equal(warnings("laravelJob").length, 1);
     assert.match(warnings("laravelJob")[0]!, new RegExp(`are ${fate};.*onUnknownUrn: "release"`));
+    assert.match(warnings("laravelJob")[0]!, /->delay\(\)/);
   }, { deadLetter, maxAttempts: 1 });
 }
 

@@ -427,6 +427,11 @@ for (const layout of LAYOUTS) {
         assert.match((outcome as { error: Error }).error.message, /Redis Stream/);
         await assert.rejects(fixture.reserve(), /Redis Stream/);
         await assert.rejects(transport.size(queue), /Redis Stream/);
+        const queues = [{ queue, deadLetterQueue: `${queue}.dlq` }];
+        const findings = await transport.diagnose!({ queues, maxAttempts: 3 });
+        const finding = findings.find(({ check }) => check === "permissions")!;
+        assert.ok(finding.message.startsWith(`'${keys["ready"]}'`), finding.message);
+        assert.match(finding.cure!, /another name/);
       }),
     { ignore },
   );

@@ -126,7 +126,16 @@ async function expiryFaults(connection: BrokerConnection, layout: QueueLayout): 
 }
 
 async function accessFaults(connection: BrokerConnection, layout: QueueLayout): Promise<Fault[]> {
-  await sizeOf(connection, layout);
+  try {
+    await sizeOf(connection, layout);
+  } catch (error) {
+    if (!/\bWRONGTYPE\b/.test(String(error))) throw error;
+    return [{
+      level: "error",
+      message: `'${layout.keys[0]}' or a key beside it holds other data, such as a Redis Stream`,
+      cure: "use another name or prefix for the queue",
+    }];
+  }
   const call = { script: FORBIDDEN, keys: layout.keys, lastKeyIsOptional: true, args: COMMANDS };
   const reply = await connection.run(call);
   const refused = (reply as readonly RedisReply[] | null ?? []).map(replyText);

@@ -140,7 +140,7 @@ function valuesOf(term: FilterTerm, message: Examined, nowMs: number): readonly 
     case "exception":
       return [message.deadLetter?.exception ?? ""];
     case "queue":
-      return [message.queue, message.homeQueue || undefined];
+      return [message.queue, message.homeQueue || undefined, message.workQueue || undefined];
     case "key":
       return [message.keyText];
     case "age":

@@ -15,7 +15,7 @@ import { nestsTooDeep } from "../../../core/scan.ts";
 import { decodeWindow, encodeUtf8 } from "../../../core/text.ts";
 import type { Peeked } from "../../../transports/kit/transport.ts";
 import { DUE_MEMBER } from "../../companion/timers/timer.ts";
-import { queueNameOf } from "../../redrive/home.ts";
+import { homeOf, queueNameOf } from "../../redrive/home.ts";
 import { foldError, foldErrorAsBefore } from "./fold_error.ts";
 
 /** The `dead_letter` field of a dead letter. Missing values are empty strings. */
@@ -143,6 +143,11 @@ export class Examined {
   /** The queue that it was published to. */
   get homeQueue(): string {
     return queueNameOf(this.deadLetter?.originalQueue ?? "") || stringOf(this.#meta("queue"));
+  }
+
+  /** The same as `homeQueue`, or the work queue behind it if that is a delay queue or the like. */
+  get workQueue(): string {
+    return homeOf(this.homeQueue, stringOf(this.#meta("queue")) || null) ?? "";
   }
 
   get reason(): string {

@@ -157,7 +157,11 @@ for (
     await eventually(async () => await admin.count(failed) === 1);
     if (!exists) await admin.delete(named(place));
 
-    const { items } = await redrive(client().bq, failed);
+    const { bq } = client();
+    const filtered = await planRedrive(bq, failed, { receive: true, where: `queue:${queue}` });
+    assert.equal(filtered.count, target === "Q" ? 1 : 0);
+
+    const { items } = await redrive(bq, failed);
     assert.deepEqual(items.map(({ to, skipped }) => skipped ?? to), [named(target ?? "noTarget")]);
     await eventually(async () => await admin.count(target ? named(target) : failed) === 1);
     if (target !== place) assert.equal(await admin.count(named(place)), exists ? 0 : null);

@@ -35,7 +35,7 @@ export interface BodyParts {
   readonly version?: number;
 }
 
-/** A message in the shape that every SDK writes; as text, so that it may hold what no object can. */
+/** A message in the shape that an SDK writes; as text, so that it may hold what no object can. */
 export function envelope(queue: string, parts: BodyParts = {}): string {
   const { urn = URN, id = crypto.randomUUID(), data = "{}", attempts = 0, version = 1 } = parts;
   return `{"job":${JSON.stringify(urn)},"trace_id":"11111111-2222-4333-8444-555555555555",` +

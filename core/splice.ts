@@ -5,6 +5,7 @@
  * @module
  */
 
+import { isBytes } from "./bytes.ts";
 import { saturate } from "./attempts.ts";
 import { FORBIDDEN_META } from "./contract.ts";
 import type { DeadLetter, IncomingEnvelope } from "./envelope.ts";
@@ -114,7 +115,7 @@ export function resetForRedrive(
 ): Uint8Array | string | IncomingEnvelope {
   const edit: Edit = { attempts: 0, deadLetter: null };
   if (typeof record === "string") return reemitText(record, edit);
-  if (record instanceof Uint8Array) return reemit(record, edit);
+  if (isBytes(record)) return reemit(record, edit);
   if (!isObject(record)) {
     throw new BabelQueueError(
       "invalid_envelope",

@@ -4,6 +4,7 @@
  * @module
  */
 
+import { isBytes } from "../core/bytes.ts";
 import { fromBase64, toBase64Text } from "../core/base64.ts";
 import { DecryptError, InvalidKeySizeError, MalformedCiphertextError } from "../core/errors.ts";
 import { readKey } from "../internal/util/key_text.ts";
@@ -94,7 +95,7 @@ class GcmKey {
 
   constructor(key: AesKey) {
     this.#material = materialOf(key);
-    if (!(this.#material instanceof Uint8Array)) this.#key = this.#material;
+    if (!isBytes(this.#material)) this.#key = this.#material;
   }
 
   async encrypt(plaintext: Uint8Array<ArrayBuffer>): Promise<string> {
@@ -246,7 +247,7 @@ function bytesOf(key: string): Uint8Array<ArrayBuffer> {
 
 /** Takes a copy, so that a later change of the caller's bytes changes nothing. */
 function materialOf(key: AesKey): Uint8Array<ArrayBuffer> | CryptoKey {
-  if (typeof key === "string" || key instanceof Uint8Array) {
+  if (typeof key === "string" || isBytes(key)) {
     const bytes = typeof key === "string" ? bytesOf(key) : new Uint8Array(key);
     if (KEY_BYTES.includes(bytes.length)) return bytes;
     // A file that is read without an encoding gives the bytes of its text.

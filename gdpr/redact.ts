@@ -4,6 +4,7 @@
  * @module
  */
 
+import { isBytes } from "../core/bytes.ts";
 import { BabelQueueError } from "../core/errors.ts";
 import { isA, orUndefined } from "../core/thrown.ts";
 import { isInstruction } from "../runtime/delivery/outage.ts";
@@ -90,8 +91,8 @@ class Copier {
 
   #object(value: object, depth: number): unknown {
     if (isA(value, Error)) return this.#error(value, depth);
-    if (value instanceof Uint8Array || value instanceof URL || value instanceof Date) {
-      const text = value instanceof Uint8Array
+    if (isBytes(value) || value instanceof URL || value instanceof Date) {
+      const text = isBytes(value)
         ? new TextDecoder().decode(value.subarray(0, MAX_CHARACTERS))
         : String(value.toJSON());
       return this.#text(text) === text ? value : REDACTED;

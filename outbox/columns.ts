@@ -4,6 +4,7 @@
  * @module
  */
 
+import { isBytes } from "../core/bytes.ts";
 import { fromBase64, toBase64Text } from "../core/base64.ts";
 import { BabelQueueError } from "../core/errors.ts";
 import { asError } from "../core/thrown.ts";
@@ -36,7 +37,7 @@ export interface DetailColumns {
  */
 export function toColumns(queue: string, details: OutboxDetails): DetailColumns {
   const { key, headers, delayMs } = details;
-  const bytes = key instanceof Uint8Array;
+  const bytes = isBytes(key);
   if (bytes && key.length > MAX_INDEXED) refuse(queue, "key", key.length, "bytes");
   const written = bytes ? toBase64Text(key) : key ?? null;
   for (const [what, text] of [["queue", queue], ["key", written ?? ""]] as const) {
@@ -100,7 +101,7 @@ function readKey(row: SqlRow): Pick<OutboxDetails, "key"> {
 
 function readHeaders(given: unknown): Pick<OutboxDetails, "headers"> {
   if (given === null || given === undefined || given === "") return {};
-  const headers: unknown = typeof given === "object" && !(given instanceof Uint8Array)
+  const headers: unknown = typeof given === "object" && !isBytes(given)
     ? given
     : JSON.parse(text(given));
   if (typeof headers !== "object" || headers === null || Array.isArray(headers)) {
@@ -111,7 +112,7 @@ function readHeaders(given: unknown): Pick<OutboxDetails, "headers"> {
 
 /** A text column that a client gives as bytes is a text all the same. */
 function text(value: unknown): string {
-  if (value instanceof Uint8Array) return new TextDecoder().decode(value);
+  if (isBytes(value)) return new TextDecoder().decode(value);
   return value === null || value === undefined ? "" : String(value);
 }
 

@@ -6,7 +6,7 @@
 
 import type { JsonObject } from "@bq/core";
 import type { FoundMessage, FoundTimer } from "@bq/core/operations";
-import { toBase64Text } from "@bq/core/transport";
+import { isBytes, toBase64Text } from "@bq/core/transport";
 import { withExactNumbers } from "../text/exact_numbers.ts";
 import type { Column, Output } from "./output.ts";
 import { jsonText } from "../text/printable.ts";
@@ -32,7 +32,7 @@ export async function shownOf(found: FoundMessage | FoundTimer, reveal: Reveal):
   return {
     ...{ queue, state, ref, id, urn, traceId, attempts, createdAtMs, data, problem, deadLetter },
     headers,
-    key: key instanceof Uint8Array ? { base64: toBase64Text(key) } : key,
+    key: isBytes(key) ? { base64: toBase64Text(key) } : key,
     bytes: body.length,
     ...("dueAtMs" in found && { dueAtMs: found.dueAtMs, cancelable: found.cancelable }),
     ...("parked" in found && { parked: found.parked }),

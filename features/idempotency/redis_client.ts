@@ -4,6 +4,7 @@
  * @module
  */
 
+import { isBytes } from "../../core/bytes.ts";
 import { BabelQueueError } from "../../core/errors.ts";
 import { messageOf } from "../../core/thrown.ts";
 import { surviveErrors } from "../../internal/util/client_errors.ts";
@@ -29,7 +30,7 @@ type Methods = Record<
 
 /** Some clients give integers as text or as bigints when their options say so. */
 export function numberOf(reply: unknown): number {
-  const value = reply instanceof Uint8Array ? new TextDecoder().decode(reply) : reply;
+  const value = isBytes(reply) ? new TextDecoder().decode(reply) : reply;
   const number = value === "" ? NaN : Number(value ?? NaN);
   if (Number.isInteger(number)) return number;
   throw new BabelQueueError(

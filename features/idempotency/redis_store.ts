@@ -4,6 +4,7 @@
  * @module
  */
 
+import { isBytes } from "../../core/bytes.ts";
 import { messageOf } from "../../core/thrown.ts";
 import { checkOptions, namePart } from "../../internal/util/option_checks.ts";
 import { FullServerWarning } from "./full_server.ts";
@@ -96,7 +97,7 @@ export function redisStore(
   const versionsOf = async (id: string): Promise<string[]> => {
     const key = await keyOf(id + VERSIONS);
     const list = await send(["GET", key], key) ?? "";
-    const text = list instanceof Uint8Array ? new TextDecoder().decode(list) : String(list);
+    const text = isBytes(list) ? new TextDecoder().decode(list) : String(list);
     return text.split(" ").map((version) => `${id}@${version}`).filter((one) =>
       idOfVersion(one) === id
     );

@@ -4,6 +4,7 @@
  * @module
  */
 
+import { isBytes } from "../../core/bytes.ts";
 import { sqlCodeOf } from "../../internal/util/sql_errors.ts";
 import { hasOneDatabase, type SqlRunner, type SqlValue } from "../../internal/sql/executor.ts";
 import { storeRows } from "../../internal/sql/names.ts";
@@ -88,7 +89,7 @@ export class SqlBatches {
 
 /** Returns the `message_id` of a row, which MySQL gives as bytes. */
 export function keyIn({ message_id: key }: Readonly<Record<string, unknown>>): string {
-  return key instanceof Uint8Array ? new TextDecoder().decode(key) : String(key);
+  return isBytes(key) ? new TextDecoder().decode(key) : String(key);
 }
 
 /** Repeats the last write up to a power of two, so that the database prepares few statements. */

@@ -5,6 +5,7 @@
  * @module
  */
 
+import { isBytes } from "../../core/bytes.ts";
 import { fromBase64, toBase64Text } from "../../core/base64.ts";
 import { BabelQueueError } from "../../core/errors.ts";
 import { signHmac, verifyHmac } from "../../core/hmac.ts";
@@ -89,7 +90,7 @@ function secretOf(id: string, key: ReplayKey): Uint8Array<ArrayBuffer> {
   };
   if (!KEY_ID.test(id)) refuse("an id has 1 to 64 letters, digits, '-' or '_'");
   const bytes = typeof key === "string" ? readKey(key, refuse) : key;
-  if (!(bytes instanceof Uint8Array)) return refuse("it must be bytes or base64");
+  if (!isBytes(bytes)) return refuse("it must be bytes or base64");
   if (bytes.length < MIN_KEY_BYTES) {
     refuse(`it has ${bytes.length} bytes, minimum ${MIN_KEY_BYTES}`);
   }

@@ -5,6 +5,7 @@
  * @module
  */
 
+import { isBytes } from "../../core/bytes.ts";
 import { InvalidPayloadError, SettleWriteError, UnknownUrnError } from "../../core/errors.ts";
 import { sanitizeHeaders } from "../../core/headers.ts";
 import { encodeUtf8 } from "../../core/text.ts";
@@ -137,7 +138,7 @@ export const PUSH_CHECKS: Readonly<Record<keyof PushOptions, OptionCheck>> = {
 
 const MESSAGE_CHECKS: Readonly<Record<keyof PushedMessage, OptionCheck>> = {
   body: (name, value) => {
-    if (typeof value !== "string" && !(value instanceof Uint8Array)) {
+    if (typeof value !== "string" && !isBytes(value)) {
       refuseOption(name, value, "a string or a Uint8Array");
     }
   },
@@ -148,7 +149,7 @@ const MESSAGE_CHECKS: Readonly<Record<keyof PushedMessage, OptionCheck>> = {
   key: text,
   schemaVersion: text,
   from: (name, value) => {
-    if (!(Object(value).body instanceof Uint8Array)) refuseOption(name, value, "a delivery");
+    if (!isBytes(Object(value).body)) refuseOption(name, value, "a delivery");
   },
 };
 

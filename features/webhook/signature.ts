@@ -5,6 +5,7 @@
  * @module
  */
 
+import { isBytes } from "../../core/bytes.ts";
 import { fromBase64, toBase64Text } from "../../core/base64.ts";
 import { systemClock } from "../../core/clock.ts";
 import { BabelQueueError } from "../../core/errors.ts";
@@ -85,7 +86,7 @@ export async function signWebhook(
     },
     nowMs: duration(0),
   });
-  if (typeof body !== "string" && !(body instanceof Uint8Array)) {
+  if (typeof body !== "string" && !isBytes(body)) {
     refuseOption("body", body, "a string or a Uint8Array, exactly as you send it");
   }
   const timestamp = String(Math.floor(nowMs / 1_000));

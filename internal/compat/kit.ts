@@ -4,6 +4,7 @@
  * @module
  */
 
+import { isBytes } from "../../core/bytes.ts";
 import { type Counting, nativeCounting, readCount } from "../../core/attempts.ts";
 import {
   decide as currentDecide,
@@ -94,7 +95,7 @@ const MAX_HEADER_BYTES = 64;
  * @deprecated Use `{ replaces: readCount(text) }`, or `{}` where the count is null.
  */
 export function kafkaCounting(header: unknown): Counting {
-  const short = header instanceof Uint8Array && header.length <= MAX_HEADER_BYTES;
+  const short = isBytes(header) && header.length <= MAX_HEADER_BYTES;
   const replaces = readCount(short ? String.fromCharCode(...header) : header);
   return replaces === null ? {} : { replaces };
 }

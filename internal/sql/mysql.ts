@@ -4,6 +4,7 @@
  * @module
  */
 
+import { isBytes } from "../../core/bytes.ts";
 import { codeOf } from "../../core/thrown.ts";
 import { type ClientKind, isPlainClient, routesOnAcquire } from "../util/plain_client.ts";
 import {
@@ -169,7 +170,7 @@ export function mysqlRows([rows, fields]: readonly [unknown, unknown]): SqlRow[]
  */
 function written(value: SqlValue): unknown {
   if (typeof value === "bigint" || Number.isSafeInteger(value)) return String(value);
-  if (!(value instanceof Uint8Array)) return value;
+  if (!isBytes(value)) return value;
   const { Buffer } = globalThis as unknown as {
     Buffer: { from(buffer: ArrayBufferLike, offset: number, length: number): unknown };
   };

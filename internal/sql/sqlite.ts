@@ -4,6 +4,7 @@
  * @module
  */
 
+import { isBytes } from "../../core/bytes.ts";
 import { type ClientKind, isPlainClient } from "../util/plain_client.ts";
 import {
   builtIn,
@@ -110,6 +111,6 @@ export function sqliteRunner(database: SqliteDatabase): SqlRunner {
 
 function written(value: SqlValue): SqliteValue {
   // Node binds bytes that have no memory as NULL.
-  if (value instanceof Uint8Array && value.length === 0) return new Uint8Array(1).subarray(0, 0);
+  if (isBytes(value) && value.length === 0) return new Uint8Array(1).subarray(0, 0);
   return typeof value === "boolean" ? Number(value) : value;
 }

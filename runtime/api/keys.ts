@@ -4,6 +4,7 @@
  * @module
  */
 
+import { isBytes } from "../../core/bytes.ts";
 import { BabelQueueError } from "../../core/errors.ts";
 import { decodeUtf8 } from "../../core/text.ts";
 import type { Delivery } from "../../transports/kit/transport.ts";
@@ -11,7 +12,7 @@ import type { KeyedMessage } from "./flow_options.ts";
 
 /** The key that a message was published with. Bytes become text where they are UTF-8. */
 export function keyOfDelivery({ key }: Delivery): string | Uint8Array | undefined {
-  return key instanceof Uint8Array ? decodeUtf8(key) ?? key : key ?? undefined;
+  return isBytes(key) ? decodeUtf8(key) ?? key : key ?? undefined;
 }
 
 /**
@@ -26,7 +27,7 @@ export function keyTakenBy(
   option: string,
 ): string | undefined {
   if (key === undefined || key === null) return undefined;
-  if (key instanceof Uint8Array) return decodeUtf8(key) ?? key.join();
+  if (isBytes(key)) return decodeUtf8(key) ?? key.join();
   if (typeof key !== "object" && typeof key !== "function") return String(key);
   if (key instanceof Promise) key.catch(() => {});
   throw new BabelQueueError(

@@ -4,6 +4,7 @@
  * @module
  */
 
+import { isBytes } from "../../core/bytes.ts";
 import type { Clock } from "../../core/clock.ts";
 import type { MessageDefinition } from "./message.ts";
 import {
@@ -160,7 +161,7 @@ const date: OptionCheck = (name, value) => {
   }
 };
 const key: OptionCheck = (name, value) => {
-  if (value !== null && typeof value !== "string" && !(value instanceof Uint8Array)) {
+  if (value !== null && typeof value !== "string" && !isBytes(value)) {
     refuseOption(name, value, "a string, bytes or null");
   }
 };

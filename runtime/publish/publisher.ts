@@ -4,6 +4,7 @@
  * @module
  */
 
+import { isBytes } from "../../core/bytes.ts";
 import type { Clock } from "../../core/clock.ts";
 import { EncodeMemo, encodeNew } from "../../core/encode.ts";
 import { BabelQueueError, PublishManyError, type PublishResult } from "../../core/errors.ts";
@@ -149,7 +150,7 @@ export class Publisher {
   ): Promise<void> {
     const options = checkOptions(given, RAW_CHECKS);
     plainName("queue", queue);
-    if (!(body instanceof Uint8Array)) refuseOption("body", body, "a Uint8Array");
+    if (!isBytes(body)) refuseOption("body", body, "a Uint8Array");
     const outgoing = this.#outgoing(queue, copied(body), options);
     const wait = this.#begin(options);
     try {
@@ -413,7 +414,7 @@ export class Publisher {
     }
     return {
       body,
-      ...(key === undefined ? {} : { key: key instanceof Uint8Array ? copied(key) : key }),
+      ...(key === undefined ? {} : { key: isBytes(key) ? copied(key) : key }),
       ...(delayMs > 0 ? { delayMs } : {}),
       ...(at && this.#env.companion && { dueAtMs: at.getTime() }),
       ...(headers === undefined ? {} : { headers: sanitizeHeaders(headers) }),

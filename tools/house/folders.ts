@@ -76,6 +76,7 @@ const OPEN: Readonly<Record<string, readonly string[]>> = {
     "base64.ts",
     "blank.ts",
     "body_count.ts",
+    "bytes.ts",
     "clock.ts",
     "codec.ts",
     "contract.ts",

@@ -69,12 +69,18 @@ export const purity: Deno.lint.Rule = {
   },
 };
 
-/** Syntax and built-ins that Node 22 lacks. */
+/** Syntax and built-ins that Node 22 lacks, and a check that fails under jsdom. */
 export const portable: Deno.lint.Rule = {
   create(context) {
     const here = place(context.filename);
     if (!within(here.folder, [...SHIPPED, "tests", "examples", "bench"])) return {};
     return {
+      BinaryExpression(node) {
+        const isCheck = node.operator === "instanceof" && nameOf(node.right) === "Uint8Array";
+        if (isCheck && within(here.folder, SHIPPED)) {
+          context.report({ node, message: "jsdom has its own Uint8Array: isBytes" });
+        }
+      },
       VariableDeclaration(node) {
         if (String(node.kind).includes("using")) {
           context.report({ node, message: "Node 22 cannot parse 'using'" });

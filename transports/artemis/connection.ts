@@ -10,6 +10,7 @@ import {
   ConnectionError,
   type ConnectionStateEvent,
   firstOf,
+  isBytes,
   messageOf,
   Refusals,
   SupervisedConnection,
@@ -222,7 +223,7 @@ export class BrokerConnection {
   /** A message as the client takes it: bytes become a data section. */
   writable(message: AmqpMessage): AmqpMessage {
     const { body } = message;
-    if (!(body instanceof Uint8Array) || this.#current === undefined) return message;
+    if (!isBytes(body) || this.#current === undefined) return message;
     const bytes = Buffer.from(body.buffer, body.byteOffset, body.byteLength);
     return { ...message, body: this.#current.container.message.data_section(bytes) };
   }

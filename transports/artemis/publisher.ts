@@ -9,6 +9,7 @@ import {
   type Clock,
   ConnectionError,
   failedOutcome,
+  isBytes,
   markFull,
   messageOf,
   type PendingPublish,
@@ -157,7 +158,7 @@ export class Publisher {
 
   #transfer(link: AmqpSender, message: AmqpOutgoing): AmqpDelivery {
     const connection = this.#connection;
-    const bytes = message instanceof Uint8Array
+    const bytes = isBytes(message)
       ? message
       : connection.codec.message.encode(connection.writable(message));
     const limit = link.max_message_size;

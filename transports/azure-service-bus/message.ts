@@ -10,6 +10,7 @@ import {
   type Counting,
   type Delivery,
   type HeaderCarrier,
+  isBytes,
   nativeCounting,
   NO_HEADERS,
   type Original,
@@ -132,7 +133,7 @@ function propertiesOf(
   const received = original?.applicationProperties ?? {};
   // Binary properties are no headers, but stay with the message.
   for (const [name, value] of Object.entries(received)) {
-    if (value instanceof Uint8Array && !SLOTS.includes(name)) properties[name] = value;
+    if (isBytes(value) && !SLOTS.includes(name)) properties[name] = value;
   }
   for (const [name, value] of Object.entries(outgoingHeaders(outgoing) ?? NO_HEADERS)) {
     if (SLOTS.includes(name) || DEAD_LETTER_PROPERTIES.includes(name)) continue;
@@ -205,8 +206,8 @@ export function originalOf(queue: string, message: ReceivedMessage): Original {
 
 /** Returns the bytes of one or more data sections, or of an AMQP string. Other AMQP values become JSON. */
 function bodyOf({ body }: ReceivedMessage): Uint8Array {
-  if (body instanceof Uint8Array) return new Uint8Array(body.buffer, body.byteOffset, body.length);
-  if (Array.isArray(body) && body.every((section) => section instanceof Uint8Array)) {
+  if (isBytes(body)) return new Uint8Array(body.buffer, body.byteOffset, body.length);
+  if (Array.isArray(body) && body.every(isBytes)) {
     return Uint8Array.from(body.flatMap((section) => [...section]));
   }
   if (body === undefined || body === null) return new Uint8Array();

@@ -9,6 +9,7 @@ import {
   type Counting,
   type Delivery,
   type HeaderCarrier,
+  isBytes,
   NO_HEADERS,
   type Original,
   type Outgoing,
@@ -366,7 +367,7 @@ export function deliveryOf(queue: string, record: IncomingRecord): Delivery {
  * @returns The count; nothing when it is not a decimal integer. A negative one is 0.
  */
 export function kafkaCounting(header: unknown): Counting {
-  const count = readCount(header instanceof Uint8Array ? ascii(header) : header);
+  const count = readCount(isBytes(header) ? ascii(header) : header);
   return count === null ? {} : { replaces: count };
 }
 
@@ -429,7 +430,7 @@ export function originalOf({ headers, value }: IncomingRecord): Original {
 }
 
 function textOrBytes(value: RecordHeaders[number][1]): RecordHeaders[number][1] {
-  if (!(value instanceof Uint8Array)) return value;
+  if (!isBytes(value)) return value;
   try {
     return new TextDecoder("utf-8", { fatal: true, ignoreBOM: true }).decode(value);
   } catch {

@@ -18,6 +18,7 @@ export {
 } from "../../core/attempts.ts";
 export { fromBase64, toBase64Text } from "../../core/base64.ts";
 export { countFaultOf } from "../../core/body_count.ts";
+export { isBytes } from "../../core/bytes.ts";
 export { type Clock, systemClock, systemRandom } from "../../core/clock.ts";
 export {
   BabelQueueError,

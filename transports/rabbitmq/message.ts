@@ -8,6 +8,7 @@
 import {
   type Delivery,
   type HeaderCarrier,
+  isBytes,
   NO_HEADERS,
   type Projection,
   projectionOf,
@@ -86,7 +87,7 @@ function textOf(value: unknown): string {
     case "boolean":
       return String(value);
     default:
-      return value instanceof Uint8Array ? new TextDecoder().decode(value) : "";
+      return isBytes(value) ? new TextDecoder().decode(value) : "";
   }
 }
 

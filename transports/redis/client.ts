@@ -5,6 +5,8 @@
  * @module
  */
 
+import { isBytes } from "@bq/core/transport";
+
 /** One argument of a command. */
 export type RedisArgument = string | Uint8Array;
 
@@ -128,13 +130,13 @@ const decoder: TextDecoder = new TextDecoder();
 
 /** Bytes of a reply, as a plain view. */
 export function bytesOf(reply: RedisReply | undefined): Uint8Array {
-  if (!(reply instanceof Uint8Array)) return encoder.encode(String(reply ?? ""));
+  if (!isBytes(reply)) return encoder.encode(String(reply ?? ""));
   return new Uint8Array(reply.buffer, reply.byteOffset, reply.length);
 }
 
 /** Text of a reply. */
 export function replyText(reply: RedisReply | undefined): string {
-  if (!(reply instanceof Uint8Array)) return String(reply ?? "");
+  if (!isBytes(reply)) return String(reply ?? "");
   if (reply.length === 0) return "";
   // With one message in flight most replies have one character, and the decoder is slow to start.
   return reply.length === 1 && reply[0]! < 0x80

@@ -9,6 +9,7 @@ import {
   ConnectionError,
   type ConnectionStateEvent,
   firstOf,
+  isBytes,
   Refusals,
   sleep,
   SupervisedConnection,
@@ -523,7 +524,7 @@ const NO_TEXT: readonly number[] = [0xff, 0x00, 0xfe, 0x80, 0x0a, 0x0d];
 async function assertBytes(client: RedisClient): Promise<void> {
   const sent = Uint8Array.from(NO_TEXT);
   const reply = await client.call(["ECHO", sent]);
-  const echoed = reply instanceof Uint8Array ? [...reply] : null;
+  const echoed = isBytes(reply) ? [...reply] : null;
   if (echoed !== null && NO_TEXT.every((byte, at) => echoed[at] === byte)) return;
   throw new BabelQueueError(
     "invalid_option",

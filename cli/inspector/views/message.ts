@@ -4,6 +4,7 @@
  * @module
  */
 
+import { isBytes } from "@bq/core/transport";
 import type { FoundMessage, FoundTimer } from "@bq/core/operations";
 import { html } from "hono/html";
 import { withExactNumbers } from "../../text/exact_numbers.ts";
@@ -103,7 +104,7 @@ function details(message: FoundMessage, toTrace: string): Html {
     ["Created", date(message.createdAtMs)],
     ["Due", isTimer(message) && !message.parked ? date(message.dueAtMs) : undefined],
     ["Failed", deadLetter ? date(deadLetter.failedAtMs) : undefined],
-    ["Key", code(key instanceof Uint8Array ? bytesText(key).text : key)],
+    ["Key", code(isBytes(key) ? bytesText(key).text : key)],
     ["Size", size(message.body.length)],
   ]);
 }

@@ -4,6 +4,7 @@
  * @module
  */
 
+import { isBytes } from "../../../core/bytes.ts";
 import { fromBase64, toBase64Text } from "../../../core/base64.ts";
 import type { CompanionSupport } from "../../../transports/kit/companion_support.ts";
 import type { Delivery, Outgoing } from "../../../transports/kit/transport.ts";
@@ -76,7 +77,7 @@ export function encodeTimer(
     queue,
     due_at: dueAtMs,
     headers: Object.keys(headers ?? {}).length > 0 ? headers : undefined,
-    ...(key instanceof Uint8Array ? { key_base64: toBase64Text(key) } : { key }),
+    ...(isBytes(key) ? { key_base64: toBase64Text(key) } : { key }),
     write_id: timer?.writeId,
     copy_for: timer?.copyFor,
     properties: timer?.properties,

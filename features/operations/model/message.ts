@@ -4,6 +4,7 @@
  * @module
  */
 
+import { isBytes } from "../../../core/bytes.ts";
 import { MAX_NESTING } from "../../../core/contract.ts";
 import type { JsonObject } from "../../../core/envelope.ts";
 import { identityOf, isObject, own } from "../../../core/fold.ts";
@@ -173,7 +174,7 @@ export class Examined {
 
   get keyText(): string | undefined {
     const { key } = this.stored;
-    return key instanceof Uint8Array ? decodeWindow(key) : key ?? undefined;
+    return isBytes(key) ? decodeWindow(key) : key ?? undefined;
   }
 
   get data(): JsonObject | null {

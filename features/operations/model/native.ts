@@ -5,11 +5,12 @@
  * @module
  */
 
+import { isBytes } from "../../../core/bytes.ts";
 import { fromBase64, toBase64Text } from "../../../core/base64.ts";
 
 /** Makes the JSON form. Members are sorted, so that equal values have equal texts. */
 export function toJsonForm(value: unknown): unknown {
-  if (value instanceof Uint8Array) return { $bytes: toBase64Text(value) };
+  if (isBytes(value)) return { $bytes: toBase64Text(value) };
   if (value instanceof Date) return { $date: String(value.getTime()) };
   if (typeof value === "bigint") return { $bigint: String(value) };
   if (typeof value === "number" && !Number.isFinite(value)) return { $number: String(value) };

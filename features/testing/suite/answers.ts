@@ -4,6 +4,7 @@
  * @module
  */
 
+import { isBytes } from "../../../core/bytes.ts";
 import { consumingSide } from "../../../internal/compat/transport.ts";
 import { systemClock } from "../../../core/clock.ts";
 import type { Delivery, Subscription, Transport } from "../../../transports/kit/transport.ts";
@@ -83,7 +84,7 @@ function checkedSubscription(subscription: Subscription, expect: Expect): Subscr
 
 function isDelivery(delivery: Delivery | undefined): boolean {
   const { body, headers, counting, leaseUntilMs = 0 } = delivery ?? {};
-  return body instanceof Uint8Array &&
+  return isBytes(body) &&
     [headers, counting].every((part) => typeof part === "object" && part !== null) &&
     typeof leaseUntilMs === "number" && !Number.isNaN(leaseUntilMs);
 }

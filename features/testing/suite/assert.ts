@@ -4,6 +4,8 @@
  * @module
  */
 
+import { isBytes } from "../../../core/bytes.ts";
+
 /** Fails a test of the suite. The suite has assertions of its own so that it runs where `node:assert` is absent. */
 export class SuiteError extends Error {
   override readonly name: string = "SuiteError";
@@ -34,7 +36,7 @@ export async function rejects(promise: Promise<unknown>, what: string): Promise<
 
 function same(left: unknown, right: unknown): boolean {
   if (Object.is(left, right)) return true;
-  if (left instanceof Uint8Array && right instanceof Uint8Array) {
+  if (isBytes(left) && isBytes(right)) {
     return left.length === right.length && left.every((byte, index) => byte === right[index]);
   }
   if (typeof left !== "object" || typeof right !== "object" || !left || !right) return false;
@@ -48,7 +50,7 @@ function same(left: unknown, right: unknown): boolean {
 }
 
 function show(value: unknown): string {
-  if (value instanceof Uint8Array) {
+  if (isBytes(value)) {
     return `${value.length} bytes '${new TextDecoder().decode(value.subarray(0, 500))}'`;
   }
   try {

@@ -4,7 +4,7 @@
  * @module
  */
 
-import type { BrokerCause, Original } from "@bq/core/transport";
+import { type BrokerCause, isBytes, type Original } from "@bq/core/transport";
 import { Buffer } from "node:buffer";
 import type { AmqpMap, AmqpMessage, Codec, Typed } from "../client.ts";
 import { partsOfCopy } from "../message.ts";
@@ -73,7 +73,7 @@ export function originalOf(received: Received): Original {
 export function fromNative(native: unknown, codec: Codec): Pick<Received, "message" | "typed"> {
   const { fields, ids, annotations, properties } = native as NativeForm;
   const read = (value: unknown): unknown =>
-    value instanceof Uint8Array ? new codec.types.Reader(Buffer.from(value)).read() : value;
+    isBytes(value) ? new codec.types.Reader(Buffer.from(value)).read() : value;
   const { messageId, correlationId } = mapped(ids, read);
   const maps = { annotations: mapped(annotations, read), properties: mapped(properties, read) };
   return { message: fields, typed: { ...maps, messageId, correlationId } };

@@ -6,6 +6,7 @@
  * @module
  */
 
+import { isBytes } from "@bq/core/transport";
 import { Buffer } from "node:buffer";
 import type { AmqpContext, AmqpMap, AmqpMessage, Codec, Typed } from "../client.ts";
 import { isReadable, skim, type Skimmed } from "./skim.ts";
@@ -51,7 +52,7 @@ export class Received {
    */
   constructor({ message, format = 1 }: AmqpContext, codec: Codec) {
     this.#codec = codec;
-    if (!(message instanceof Uint8Array)) this.#message = message ?? {};
+    if (!isBytes(message)) this.#message = message ?? {};
     else if (format !== 1) this.#message = { body: message, undecodable: true };
     else {
       this.#bytes = Buffer.isBuffer(message) ? message : Buffer.from(message);
@@ -135,7 +136,7 @@ function untyped(message: AmqpMessage): TypedParts {
 /** Ids that the client writes as it read them: it takes other bytes for a UUID. */
 function isWritableId(id: unknown): boolean {
   return typeof id === "string" || (typeof id === "number" && Number.isSafeInteger(id)) ||
-    (id instanceof Uint8Array && id.length === 16);
+    (isBytes(id) && id.length === 16);
 }
 
 /** Keys and values follow each other. */
@@ -176,13 +177,13 @@ const utf8 = new TextEncoder();
  */
 export function bodyOf(section: unknown): ReadBody {
   if (typeof section === "string") return { body: utf8.encode(section), undecodable: false };
-  if (section instanceof Uint8Array) return { body: dataOf(section), undecodable: false };
+  if (isBytes(section)) return { body: dataOf(section), undecodable: false };
   if (section === undefined || section === null) {
     return { body: new Uint8Array(), undecodable: false };
   }
   const { typecode, content } = section as Partial<BodySection>;
   const parts: readonly unknown[] = Array.isArray(content) ? content : [content];
-  if (typecode === DATA_SECTION && parts.every((part) => part instanceof Uint8Array)) {
+  if (typecode === DATA_SECTION && parts.every(isBytes)) {
     const body = parts.length === 1 ? parts[0]! : Buffer.concat(parts);
     return { body: dataOf(body), undecodable: false };
   }

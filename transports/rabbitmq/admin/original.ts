@@ -4,7 +4,7 @@
  * @module
  */
 
-import type { BrokerCause, Original } from "@bq/core/transport";
+import { type BrokerCause, isBytes, type Original } from "@bq/core/transport";
 import { Buffer } from "node:buffer";
 import type { RabbitHeaders, RabbitMessage, RabbitProperties } from "../client.ts";
 import { deathOf, verbatimProperties } from "../message.ts";
@@ -49,7 +49,7 @@ function causeOf({ reason, queue, time }: RabbitHeaders): BrokerCause {
 
 /** amqplib takes other bytes than a `Buffer` for a table. */
 function withBuffers(value: unknown): unknown {
-  if (value instanceof Uint8Array) return Buffer.from(value);
+  if (isBytes(value)) return Buffer.from(value);
   if (Array.isArray(value)) return value.map(withBuffers);
   if (typeof value !== "object" || value === null) return value;
   return Object.fromEntries(Object.entries(value).map(([name, one]) => [name, withBuffers(one)]));

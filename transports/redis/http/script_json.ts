@@ -4,6 +4,7 @@
  * @module
  */
 
+import { isBytes } from "@bq/core/transport";
 import {
   bytesOf,
   type RedisArgument,
@@ -61,14 +62,14 @@ function fits({ script, keys, args }: ScriptCall, reply: RedisReply): boolean {
   // The arguments of a script on timers begin with one queue for each key after the third.
   const queueCount = keys.length - 3;
   const isFurtherQueue = (one: RedisReply): boolean =>
-    (one instanceof Uint8Array || one === "OK") &&
+    (isBytes(one) || one === "OK") &&
     !args.slice(0, queueCount).includes(replyText(one));
   const asksForQueues = (): boolean =>
     Array.isArray(reply) && reply.length > 0 && reply.every(isFurtherQueue);
   switch (script.name) {
     case "put": {
       const conditions = Number(args[queueCount + 1]);
-      return reply instanceof Uint8Array ? reply.length === conditions : asksForQueues();
+      return isBytes(reply) ? reply.length === conditions : asksForQueues();
     }
     case "cancel":
       return typeof reply === "number" || asksForQueues();

@@ -4,7 +4,7 @@
  * @module
  */
 
-import { firstOf, sleep, withTimeout } from "@bq/core/transport";
+import { firstOf, isBytes, sleep, withTimeout } from "@bq/core/transport";
 import type {
   ConsumerSetup,
   IncomingRecord,
@@ -317,7 +317,7 @@ function recordOf(topic: string, partition: number, message: KafkajsRecord): Inc
 function headersOf(headers: Readonly<Record<string, unknown>>): RecordHeaders {
   return Object.entries(headers).flatMap(([name, given]) =>
     (Array.isArray(given) ? given : [given])
-      .filter((value) => value === null || value instanceof Uint8Array)
+      .filter((value) => value === null || isBytes(value))
       .map((value) => [name, value as Uint8Array | null] as const)
   );
 }

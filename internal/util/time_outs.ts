@@ -63,6 +63,27 @@ export function sleep(
   return withTimeout(ms, clock, undefined, (over) => firstOf(settled, over, () => false));
 }
 
+/** The time-out of a store is counted in steps of so many milliseconds. */
+export const STEP_MS = 500;
+
+/**
+ * Returns a clock for the time-out of a store. While the process stands still, for instance to load a client in a
+ * small container, it can read no answer. So in a sleep of this clock, each stall counts as two steps at most.
+ */
+export function withoutStalls(clock: Clock): Clock {
+  return {
+    now: () => clock.now(),
+    elapsed: () => clock.elapsed(),
+    async sleep(ms: number, signal?: AbortSignal): Promise<void> {
+      for (let leftMs = ms; leftMs > 0 && !signal?.aborted;) {
+        const startMs = clock.elapsed();
+        await clock.sleep(Math.min(leftMs, STEP_MS), signal);
+        leftMs -= Math.min(Math.max(clock.elapsed() - startMs, STEP_MS), 2 * STEP_MS);
+      }
+    },
+  };
+}
+
 /** A signal that follows other signals until you call `end`. */
 export interface EndedSignal {
   /** The signal. */

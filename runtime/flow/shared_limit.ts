@@ -9,7 +9,7 @@ import type { Clock } from "../../core/clock.ts";
 import { ConnectionError } from "../../core/errors.ts";
 import { asError } from "../../core/thrown.ts";
 import { isReadOnly, MAX_READ_ONLY_WAIT_MS } from "../../internal/util/sql_errors.ts";
-import { backOffMs, promiseOf, withTimeout } from "../../internal/util/time_outs.ts";
+import { backOffMs, promiseOf, withoutStalls, withTimeout } from "../../internal/util/time_outs.ts";
 import type { RateLimitOptions } from "../api/flow_options.ts";
 import type { PausedGrant, RateLimitGrant, RateLimitStore } from "../api/rate_limit_store.ts";
 
@@ -138,7 +138,7 @@ export class SharedLimit {
     try {
       const { taken, left, waitMs, unused }: PausedGrant = await withTimeout(
         STORE_TIMEOUT_MS,
-        clock,
+        withoutStalls(clock),
         ended,
         (signal) => promiseOf(() => this.#store.take(name, { count, max, perMs, signal })),
         () => new ConnectionError(`no answer within ${STORE_TIMEOUT_MS} ms`),

@@ -9,7 +9,7 @@ import { ConnectionError, PublishUncertainError } from "../../../core/errors.ts"
 import { asError, codeOf } from "../../../core/thrown.ts";
 import { FAILOVER_ADVICE } from "../../../internal/sql/failover.ts";
 import { isReadOnly } from "../../../internal/util/sql_errors.ts";
-import { promiseOf, sleep, withTimeout } from "../../../internal/util/time_outs.ts";
+import { promiseOf, sleep, withoutStalls, withTimeout } from "../../../internal/util/time_outs.ts";
 import { isWorkerd } from "../../../internal/util/workerd.ts";
 import type { CompanionHost } from "../../../runtime/delivery/companion_link.ts";
 import { isFullError } from "../../../transports/kit/rules.ts";
@@ -79,7 +79,8 @@ export class StoreCalls {
     work: (store: CompanionStore, signal: AbortSignal) => Promise<T>,
     signal?: AbortSignal,
   ): Promise<T> {
-    const { clock, closing } = this.#host;
+    const { closing } = this.#host;
+    const clock = withoutStalls(this.#host.clock);
     const ask = (over: AbortSignal): Promise<T> => promiseOf(() => work(this.#store, over));
     try {
       this.#closed.signal.throwIfAborted();

@@ -83,7 +83,10 @@ export function processSignals(): ProcessSignals {
       remove: (signal, listener) => process.off(signal, listener),
     };
   }
-  throw new Error("Cannot listen for process signals: there are none here");
+  const cure = workerThreads()?.isMainThread === false
+    ? "; start this thread with runThreads() of '@bq/core/process', which passes them on"
+    : "";
+  throw new Error(`Cannot listen for process signals: there are none here${cure}`);
 }
 
 /** Calls a function later, on a timer that keeps nothing alive. Returns the function that calls it off. */

@@ -112,6 +112,6 @@ if (platform !== "deno") {
       thread.once("error", reject);
     });
     await thread.terminate();
-    assert.equal(said, "Error: Cannot listen for process signals: there are none here");
+    assert.match(String(said), /^Error: Cannot listen for process signals: .* runThreads\(\)/);
   });
 }

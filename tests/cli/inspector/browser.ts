@@ -12,7 +12,7 @@ import { serveInspector } from "../../../cli/inspector/serve.ts";
 import { chromiumProgram } from "../../fixtures/brokers/chromium.ts";
 
 /** The browser resolves no name, so it cannot ask any service of its maker. */
-const QUIET = [
+export const QUIET: string[] = [
   "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1",
   "--no-proxy-server",
   "--disable-background-networking",

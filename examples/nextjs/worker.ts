@@ -1,0 +1,24 @@
+/**
+ * The worker, a process of its own beside Next.js.
+ *
+ * @module
+ */
+
+import { shutdownSignal } from "@bq/core/process";
+import { setTimeout } from "node:timers/promises";
+import { getClient, REPORT } from "./queue.ts";
+
+const { bq, jobs } = getClient();
+
+jobs.handle<{ email: string; pages: number }>(REPORT, async ({ email, pages }, ctx) => {
+  for (let page = 1; page <= pages; page++) {
+    await setTimeout(500, undefined, { signal: ctx.signal }); // stands for writing a page
+    await ctx.progress(page / pages);
+  }
+  console.log(`Mail to ${email}: your report is ready`); // stands for sending a mail
+  return `Sent ${pages} pages`;
+});
+
+const { stop, force } = shutdownSignal();
+await bq.run({ concurrency: 5, signal: stop, forceSignal: force });
+await bq.close();

@@ -37,8 +37,8 @@ export interface Claim {
   extending?: Promise<boolean>;
 }
 
-/** The claim of each delivery at work. */
-const claims: WeakMap<object, Claim> = new WeakMap();
+/** The claims of each delivery at work, one for each store. */
+const claims: WeakMap<object, readonly Claim[]> = new WeakMap();
 
 /** The claims of each delivery that a store may still have, because it did not answer. */
 const unreleased: WeakMap<object, Map<ClaimingStore, string>> = new WeakMap();
@@ -51,8 +51,7 @@ const unreleased: WeakMap<object, Map<ClaimingStore, string>> = new WeakMap();
  */
 export function claimOf(ctx: HandlerContext, store: ClaimingStore): Claim | undefined {
   const delivery = deliveryOf(ctx);
-  const claim = delivery && claims.get(delivery);
-  return claim?.store === store ? claim : undefined;
+  return delivery && claims.get(delivery)?.findLast((claim) => claim.store === store);
 }
 
 /**
@@ -101,7 +100,7 @@ export async function claimed(
     }
   };
   const release = (): Promise<boolean> => reportingErrors(() => store.release(id, claim.token));
-  if (delivery) claims.set(delivery, claim);
+  if (delivery) claims.set(delivery, [...claims.get(delivery) ?? [], claim]);
   const ended = Promise.withResolvers<void>();
   void keep(claim, options, ctx, ended.promise);
   const mark = async (): Promise<void> => {
@@ -126,7 +125,7 @@ export async function claimed(
     throw error;
   } finally {
     if (later === undefined) ended.resolve();
-    if (delivery) claims.delete(delivery);
+    if (delivery) claims.set(delivery, claims.get(delivery)!.filter((held) => held !== claim));
   }
   if (later === undefined) return await untimed(ctx, mark());
   // The claim lasts until then, and the mark is written in this async context.

@@ -10,6 +10,7 @@ import { DEFAULT_LIMITS } from "../core/limits.ts";
 import { type HandlerContext, MessageContext } from "../runtime/api/context.ts";
 import type { MessageDefinition } from "../runtime/api/message.ts";
 import { ownMiddleware, type Plugin } from "../runtime/api/plugin.ts";
+import { repeatCheck } from "../runtime/api/repeated_plugins.ts";
 import { isObject } from "../features/schema/json_schema.ts";
 import { type ForeignMark, foreignMarks } from "../features/schema/mark_faults.ts";
 import { forWorker } from "../runtime/delivery/outage.ts";
@@ -21,9 +22,10 @@ import type { Cipher } from "./cipher.ts";
 import { copyOf } from "./copy.ts";
 import { cleanerOf } from "./delivery_errors.ts";
 import { WatchedCipher } from "./key_service.ts";
-import { type MarkedSchema, pathOf, refuseFaults } from "./marks.ts";
+import { type MarkedSchema, markedValues, pathOf, refuseFaults } from "./marks.ts";
 import { Marks } from "./places.ts";
 import { acceptClearCheck, open, type Opened, seal, type UnprotectOptions } from "./protect.ts";
+import { type GdprSetup, watchRepeat } from "./repeated.ts";
 
 /** Options of {@linkcode gdpr}. */
 export interface GdprOptions<Schemas = SchemaProvider>
@@ -180,8 +182,15 @@ export function gdpr(
     return await next({ data });
   };
 
+  const setup: GdprSetup = {
+    cipher,
+    encrypt,
+    markedIn: async (urn, data) => markedValues((await marksOf(urn))?.root, data),
+  };
+
   return {
     name: "gdpr",
+    ...repeatCheck({ factory: "gdpr", setup, watch: watchRepeat }),
     ...(encrypt && { publish }),
     handle: ownMiddleware((ctx, next) =>
       handle(ctx, next).catch((error) => {

@@ -113,7 +113,8 @@ interface Providers extends ContextRegistry {
   readonly metrics?: { getMeter(name: string, version?: string, scope?: Scope): Meter };
 }
 
-const providers: () => Providers = registry;
+/** Returns the providers that are registered now. */
+export const providers: () => Providers = registry;
 /** The key of the API, which it makes by this name. */
 const SPAN = Symbol.for("OpenTelemetry Context Key SPAN");
 const NAME = "@bq/core";

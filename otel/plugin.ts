@@ -15,9 +15,11 @@ import {
   type PublishChange,
   type PublishContext,
 } from "../runtime/api/plugin.ts";
+import { repeatCheck } from "../runtime/api/repeated_plugins.ts";
 import {
   isRegistered,
   type Meter,
+  providers,
   registeredMeter,
   registeredTracer,
   type Tracer,
@@ -32,6 +34,7 @@ import { ProcessSpans, spanned } from "./subscription.ts";
 import { injectTraceparent, isValid, senderOf } from "./traceparent.ts";
 import { activeContext, extract, inject, ROOT, within } from "../internal/util/trace_context.ts";
 import { parentOf, unknownSenderOf } from "./parent.ts";
+import { type OtelSetup, watchRepeat } from "./repeated.ts";
 import { firstOf } from "../internal/util/time_outs.ts";
 
 /** Options of {@linkcode otel}. */
@@ -129,8 +132,13 @@ export function otel(options: OtelOptions = {}): Plugin {
       "their trace id; search for the attribute messaging.message.conversation_id";
     emit?.({ level: "warn", type: "warning", code: "traceIdHashed", message });
   };
+  const setup: OtelSetup = {
+    schemaUrl,
+    targets: () => [options.tracer ?? providers().trace, options.meter ?? providers().metrics],
+  };
   return {
     name: "otel",
+    ...repeatCheck({ factory: "otel", setup, watch: watchRepeat }),
     attach(client): void {
       shape.addTransport(client.transport);
       emit = client.emit;

@@ -47,6 +47,7 @@ import {
   type Plugin,
   pluginOf,
 } from "./api/plugin.ts";
+import { type AddedPlugins, watcherFor } from "./api/repeated_plugins.ts";
 import type {
   PublishItem,
   PublishOptions,
@@ -103,6 +104,7 @@ export class BabelQueue implements AsyncDisposable {
   readonly #publisher: Publisher;
   readonly #router: Router = new Router();
   readonly #inspection: Inspection;
+  readonly #plugins: AddedPlugins = new Map();
   readonly #runner: HandlerRunner;
   readonly #pool: WorkerPool;
   readonly #companion: CompanionSlot | undefined;
@@ -533,6 +535,8 @@ export class BabelQueue implements AsyncDisposable {
       typeof plugin === "function" ? warningOfData(plugin, this.internals.emit) : plugin,
     );
     attachPlugin(added, { transport: this.transport.name, emit: this.internals.emit });
+    const watcher = watcherFor(added, this.#plugins, this.internals.emit);
+    if (watcher !== undefined) this.use(watcher);
     // A message that is already running keeps the plug-ins that it started with.
     addPlugin(this.#runner, added, this.internals);
     if (added.event) this.#hub.observe((event) => added.event!(event), isOwnObserver(added.event));

@@ -18,6 +18,7 @@ import { EventHub } from "../../runtime/api/events.ts";
 import type { MessageDefinition } from "../../runtime/api/message.ts";
 import type { BabelQueueOptions } from "../../runtime/api/options.ts";
 import { attachPlugin, isOwnObserver, type Plugin, pluginOf } from "../../runtime/api/plugin.ts";
+import { type AddedPlugins, watcherFor } from "../../runtime/api/repeated_plugins.ts";
 import type {
   PublishItem,
   PublishOptions,
@@ -57,6 +58,7 @@ export class BabelPublisher implements AsyncDisposable {
   readonly #hub: EventHub;
   readonly #connection: Connection;
   readonly #deadlines: Deadlines = new Deadlines(systemClock);
+  readonly #plugins: AddedPlugins = new Map();
   readonly #publisher: Publisher;
   readonly #shutdownTimeoutMs: number;
   #closing: Promise<void> | undefined;
@@ -135,6 +137,8 @@ export class BabelPublisher implements AsyncDisposable {
       refuseOption("plugin", added.name, "one with 'check', 'publish' or 'event'");
     }
     attachPlugin(added, { transport: this.#transportName, emit: (event) => this.#hub.emit(event) });
+    const watcher = watcherFor(added, this.#plugins, (event) => this.#hub.emit(event));
+    if (watcher !== undefined) this.#publisher.use(watcher);
     if (added.event) this.#hub.observe((event) => added.event!(event), isOwnObserver(added.event));
     this.#publisher.use(added);
     return this;

@@ -5,8 +5,10 @@
  */
 
 import { type Middleware, ownMiddleware, type Plugin } from "../../runtime/api/plugin.ts";
+import { repeatCheck } from "../../runtime/api/repeated_plugins.ts";
 import { claimed } from "./claims.ts";
 import { checkStore, type IdempotentOptions, resolveOptions } from "./options.ts";
+import { watchRepeat } from "./repeated.ts";
 import type { ClaimingStore } from "./store.ts";
 
 /** The methods that a store must have beside those of the contract. */
@@ -63,5 +65,13 @@ export function idempotent(store: ClaimingStore, options: IdempotentOptions = {}
   const handle: Middleware = ownMiddleware((ctx, next) =>
     claimed(store, resolved, ctx, () => next(), handle)
   );
-  return { name: "idempotency", handle };
+  return {
+    name: "idempotency",
+    handle,
+    ...repeatCheck({
+      factory: "idempotent",
+      setup: store,
+      watch: (own, earlier, report) => watchRepeat(own, earlier, resolved, report),
+    }),
+  };
 }

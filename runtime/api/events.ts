@@ -308,6 +308,7 @@ export type WarningCode =
   | "tooLarge"
   | "suspect"
   | "dataReplaced"
+  | "pluginRepeated"
   | "optionIgnored"
   | "notPortable"
   | "traceIdHashed"

@@ -120,6 +120,7 @@ const OPEN: Readonly<Record<string, readonly string[]>> = {
     "api/plugin.ts",
     "api/publish_options.ts",
     "api/rate_limit_store.ts",
+    "api/repeated_plugins.ts",
     "api/retry.ts",
     "api/router.ts",
     "api/stop_signal.ts",

@@ -69,6 +69,10 @@ export type Env = { KEY: string; SECRET: string };
 // Other packages. Those that are not installed have only the members that a sample uses.
 export declare const Cron: typeof Croner;
 export declare const Bun: { redis: redisPackage.BunRedisLike };
+export declare const Sentry: {
+  withIsolationScope<T>(run: (scope: { setTags(tags: Record<string, string>): void }) => T): T;
+  captureException(error: unknown): string;
+};
 export declare const ServiceBusClient: typeof AzureClient;
 export declare const DefaultAzureCredential: new () => {
   getToken(scope: string | string[]): Promise<{ token: string; expiresOnTimestamp: number }>;

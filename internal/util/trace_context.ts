@@ -109,7 +109,10 @@ export function outsideTrace<T>(run: () => T): T {
 
 /** Adds the headers that the registered propagators write, such as `baggage`. */
 export function inject(context: Context, carrier: Record<string, string>): void {
-  registry().propagation?.inject(context, carrier, setter);
+  const { context: manager, propagation } = registry();
+  if (propagation === undefined) return;
+  // Sentry's propagator serves only the active context, and its manager activates a copy of ours.
+  within(context, () => propagation.inject(manager?.active() ?? context, carrier, setter));
 }
 
 /** The context that the registered propagators read. A header that makes one throw counts as absent. */

@@ -8,7 +8,7 @@ import { SMOKE_SET } from "../tests/fixtures/smoke.ts";
 import { environment, type Platform } from "../tests/fixtures/harness.ts";
 import { filesIn } from "./files.ts";
 import { readTags, type Tags } from "./levels.ts";
-import { oldestLock } from "./oldest_clients.ts";
+import { ioredis5Lock, oldestLock } from "./oldest_clients.ts";
 import { writeSamples } from "./samples.ts";
 import { packages, root } from "./shell.ts";
 
@@ -82,6 +82,26 @@ export const RUNNERS: readonly Runner[] = [
     platform: "deno",
     files: (short) => short ? [] : filesWith(({ portable }) => portable === "smoke"),
     args: (file) => ["test", "--no-check", ...PERMISSIONS, `--lock=${oldestLock()}`, file],
+  },
+  {
+    name: "ioredis5",
+    platform: "deno",
+    files: (short) =>
+      short
+        ? []
+        : filesWith(({ level }) => level === "quick" || level === "short").filter((file) =>
+          file.startsWith("tests/transports/redis/")
+        ),
+    // Its parser keeps a timer for a while after a large reply. The runner `deno` looks for leaks in the same files.
+    args: (file) => [
+      "test",
+      "--no-check",
+      ...PERMISSIONS,
+      `--lock=${ioredis5Lock()}`,
+      file,
+      "--",
+      "--no-sanitize",
+    ],
   },
   {
     name: "doc",

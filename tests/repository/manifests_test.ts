@@ -128,7 +128,7 @@ test("deno.json and package.json list the same members of the workspace", () => 
   assert.deepEqual(workspaces, [...members, DEVELOPMENT]);
 });
 
-test("the root has the client of every broker as an optional peer, in the broker's range", () => {
+test("the root has the client of every broker as an optional peer, in any version, so none blocks an install", () => {
   const clients = Object.assign(
     {},
     ...brokers.map(({ dependencies, peerDependencies = {} }) => ({
@@ -136,7 +136,10 @@ test("the root has the client of every broker as an optional peer, in the broker
       ...Object.fromEntries(foreign(peerDependencies)),
     })),
   );
-  assert.deepEqual(packageJson.peerDependencies, clients);
+  assert.deepEqual(
+    packageJson.peerDependencies,
+    Object.fromEntries(Object.keys(clients).map((name) => [name, "*"])),
+  );
   assert.deepEqual(
     packageJson.peerDependenciesMeta,
     Object.fromEntries(Object.keys(clients).map((name) => [name, { optional: true }])),

@@ -4,6 +4,7 @@
  * @module
  */
 
+import { clientRanges } from "../client_ranges.ts";
 import { must } from "../npm_form.ts";
 import { root, run } from "../shell.ts";
 import { checkCommandBesideGitUrl } from "./command.ts";
@@ -63,6 +64,8 @@ async function checkBunTypes(project: Project): Promise<void> {
   await project.add("bun", ["@types/bun@1.4", "@platformatic/wasm-utils", ...clients]);
   await project.expect("bun", ["check"]);
   await project.expect("node22", [`${root}node_modules/typescript/bin/tsc`, "-p", "."]);
+  await project.add("bun", ["ioredis@5"]);
+  await project.expect("bun", ["check"]);
 }
 
 /** Bun compiles a program with the one client that is installed. Each other one fails when it is needed. */
@@ -75,10 +78,9 @@ async function checkCompiled(project: Project, errors: readonly string[]): Promi
   await away.expectOf(file, [], ["ioredis: speaks", ...missing]);
 }
 
-/** The package and version that an error must name for a client: its range as a peer, in short. */
+/** The package and version that an error must name for a client: its broker's range, in short. */
 function wanted(client: string): string | undefined {
-  const { peerDependencies } = JSON.parse(Deno.readTextFileSync(`${root}package.json`));
-  const range: string | undefined = peerDependencies[client];
+  const range = clientRanges()[client];
   return range && `${client}@${range.slice(1).split(".")[0]}`;
 }
 

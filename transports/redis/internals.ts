@@ -1,5 +1,5 @@
 /**
- * The members of ioredis that its documentation does not name. They are tested with ioredis 6.0 and 6.2. A user's client may
+ * The members of ioredis that its documentation does not name. They are tested with ioredis 5.11, 6.0 and 6.2. A user's client may
  * be of any version, so each function works without its member.
  *
  * @module

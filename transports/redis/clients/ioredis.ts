@@ -120,6 +120,10 @@ export class Ioredis implements RedisClient {
       else await this.#becomesReady();
       // ioredis continues on database 0 when the server refuses the database.
       if (/DB index|\bselect\b/i.test(this.#lastError?.message ?? "")) throw this.#lastError;
+      // ioredis 5 is ready for a moment after a refused login, if the default user needs no password.
+      if (status === "wait" && /^WRONGPASS/.test(this.#lastError?.message ?? "")) {
+        throw this.#lastError;
+      }
     } catch (error) {
       // The rejection only says "closed". The last error event has the reason.
       throw this.#lastError ?? error;

@@ -13,7 +13,7 @@ import {
   tlsFailure,
   type TransportContext,
 } from "@bq/core/transport";
-import type { RedisOptions } from "ioredis";
+import type { RedisOptions as IoredisOptions } from "ioredis";
 import { isIP } from "node:net";
 import type { ClientWatcher, OwnClient, OwnClients } from "../client.ts";
 import { releasingCall } from "../internals.ts";
@@ -30,6 +30,8 @@ export type OwnSetup = Pick<
   "server" | "cluster" | "clientOptions" | "credentials" | "credentialsRefreshMs" | "minReplicas"
 >;
 
+/** The types of ioredis 5 lack `protocol`, and a project's type check may read this file. */
+type RedisOptions = IoredisOptions & { protocol?: 2 | 3 | undefined };
 type Context = Pick<TransportContext, "clock" | "emit">;
 type Ioredis = Pick<typeof import("ioredis"), "Command" | "Redis">;
 

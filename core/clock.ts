@@ -85,7 +85,8 @@ function messageTurn(): Promise<void> {
   if (typeof MessageChannel === "undefined") return timer(0);
   const { port1, port2 } = new MessageChannel();
   return new Promise((resolve) => {
-    port1.onmessage = () => {
+    // The types of Node 22 lack `onmessage`.
+    Object(port1).onmessage = (): void => {
       port1.close();
       port2.close();
       resolve();

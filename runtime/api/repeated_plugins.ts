@@ -28,7 +28,10 @@ export interface RepeatCheck<Setup = unknown> {
 }
 
 /** What one client knows of its plug-ins, by their factory. */
-export type AddedPlugins = Map<string, { readonly setups: unknown[]; hasWarned: boolean }>;
+export type AddedPlugins = Map<
+  string,
+  { readonly plugins: Plugin[]; readonly setups: unknown[]; hasWarned: boolean }
+>;
 
 /** Notes a plug-in. Unless it is the first of its kind, returns the watcher to add before it. */
 export function watcherFor(
@@ -44,11 +47,13 @@ export function repeatCheck<Setup>({ factory, setup, watch }: RepeatCheck<Setup>
   const note: typeof watcherFor = (plugin, added, emit) => {
     const known = added.get(factory);
     if (known === undefined) {
-      added.set(factory, { setups: [setup], hasWarned: false });
+      added.set(factory, { plugins: [plugin], setups: [setup], hasWarned: false });
       return undefined;
     }
     const earlier = [...known.setups] as Setup[];
+    const others = [...known.plugins];
     known.setups.push(setup);
+    known.plugins.push(plugin);
     const report: ReportHarm = (harm) => {
       if (known.hasWarned) return;
       known.hasWarned = true;
@@ -59,9 +64,13 @@ export function repeatCheck<Setup>({ factory, setup, watch }: RepeatCheck<Setup>
     };
     return {
       name: plugin.name,
-      active: () => !known.hasWarned && plugin.active?.() !== false,
+      active: () => !known.hasWarned && isActive(plugin) && others.some(isActive),
       ...watch(setup, earlier, report),
     };
   };
   return { [REPEAT]: note };
+}
+
+function isActive(plugin: Plugin): boolean {
+  return plugin.active?.() !== false;
 }

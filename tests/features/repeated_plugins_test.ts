@@ -172,6 +172,13 @@ for (
   });
 }
 
+test("a plug-in that is switched off makes no pair", async () => {
+  const off = { ...otel(), active: () => false };
+  for (const pair of [[off, otel()], [otel(), off]]) {
+    await traced(async () => assert.deepEqual(await trial(pair, pair), HEALTHY));
+  }
+});
+
 test("BabelPublisher warns of a repeated plug-in too", async () => {
   const events: BabelQueueEvent[] = [];
   const publisher = new BabelPublisher(memory(), { onEvent: (event) => events.push(event) });

@@ -7,7 +7,7 @@
 import { BabelQueueError, DependencyError } from "../../core/errors.ts";
 import { codeOf, messageOf, orUndefined } from "../../core/thrown.ts";
 import { uuid } from "../../core/uuid.ts";
-import { STEP_MS } from "../../internal/util/time_outs.ts";
+import { countedMs, STEP_MS } from "../../internal/util/time_outs.ts";
 import { deliveryOf, type HandlerContext, MessageContext } from "../../runtime/api/context.ts";
 import type { Middleware } from "../../runtime/api/plugin.ts";
 import { ClaimedError } from "../../runtime/delivery/claimed_error.ts";
@@ -164,14 +164,16 @@ function releaseLater({ store, token }: Claim, delivery: object): void {
   unreleased.set(delivery, (unreleased.get(delivery) ?? new Map()).set(store, token));
 }
 
-/** Waits for an answer of the store, at most `storeTimeoutMs`. A stall of the process counts as one step. */
+/** Waits for an answer of the store, at most `storeTimeoutMs`. A stall of the process counts as two steps at most. */
 async function inTime<T>(
   answer: MaybePromise<T>,
-  { storeTimeoutMs, wait }: ResolvedIdempotentOptions,
+  { storeTimeoutMs, wait, elapsed }: ResolvedIdempotentOptions,
 ): Promise<T> {
   if (!(answer instanceof Promise)) return await answer;
-  for (let leftMs = storeTimeoutMs; leftMs > 0; leftMs -= STEP_MS) {
+  for (let leftMs = storeTimeoutMs; leftMs > 0;) {
+    const startMs = elapsed();
     if (await wait(Math.min(leftMs, STEP_MS), answer)) return await answer;
+    leftMs -= countedMs(elapsed() - startMs);
   }
   throw new DependencyError(`no answer within storeTimeoutMs, which is ${storeTimeoutMs}`);
 }

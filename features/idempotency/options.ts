@@ -72,6 +72,8 @@ export interface IdempotentOptions {
 /** The options with their defaults. */
 export type ResolvedIdempotentOptions = Required<Omit<IdempotentOptions, "clock">> & {
   readonly wait: Wait;
+  /** The monotonic time, or always 0 on a clock that has only `sleep`. */
+  readonly elapsed: () => number;
   /** The marks that are being written, by id. */
   readonly marking: Map<string, Promise<unknown>>;
 };
@@ -117,6 +119,7 @@ export function resolveOptions(options: IdempotentOptions): ResolvedIdempotentOp
     onDuplicate: () => {},
     onStoreError: warn,
     wait: waitsOn(clock),
+    elapsed: () => clock.elapsed?.() ?? 0,
     marking: new Map(),
     ...given,
   };

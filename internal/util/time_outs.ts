@@ -66,6 +66,11 @@ export function sleep(
 /** The time-out of a store is counted in steps of so many milliseconds. */
 export const STEP_MS = 500;
 
+/** Returns how much of a step that took `tookMs` counts against a store. */
+export function countedMs(tookMs: number): number {
+  return Math.min(Math.max(tookMs, STEP_MS), 2 * STEP_MS);
+}
+
 /**
  * Returns a clock for the time-out of a store. While the process stands still, for instance to load a client in a
  * small container, it can read no answer. So in a sleep of this clock, each stall counts as two steps at most.
@@ -78,7 +83,7 @@ export function withoutStalls(clock: Clock): Clock {
       for (let leftMs = ms; leftMs > 0 && !signal?.aborted;) {
         const startMs = clock.elapsed();
         await clock.sleep(Math.min(leftMs, STEP_MS), signal);
-        leftMs -= Math.min(Math.max(clock.elapsed() - startMs, STEP_MS), 2 * STEP_MS);
+        leftMs -= countedMs(clock.elapsed() - startMs);
       }
     },
   };

@@ -76,6 +76,19 @@ for (
     assert.deepEqual(failures, []);
   });
 
+  test(`late timers do not put off the failure of a silent ${kind} store`, async () => {
+    const { clock, asked, failures, end } = waitingFor(kind);
+    await asked;
+    await clock.advance(0);
+    for (let ms = 0; ms < limitMs; ms += 1_000) {
+      await clock.stall(1_000);
+      await clock.advance(0);
+    }
+    const hasFailed = failures.length > 0;
+    await end();
+    assert.ok(hasFailed);
+  });
+
   test(`a silent ${kind} store fails after ${limitMs} ms`, async () => {
     const { clock, asked, failures, end } = waitingFor(kind);
     await asked;

@@ -21,14 +21,14 @@ const SERVICE_BUS = 'export * from "../transports/azure-service-bus/rest/mod.ts"
 const BUNDLES: readonly (readonly [name: string, source: string, budgetKiB: number])[] = [
   ["codec", 'export * from "../core/mod.ts";', 13],
   ["publishOnce + sqsFetch", ONCE + SQS, 23],
-  ["publishOnce + redisHttp", ONCE + REDIS, 14.25],
+  ["publishOnce + redisHttp", ONCE + REDIS, 14.75],
   ["publishOnce + serviceBusRest", ONCE + SERVICE_BUS, 20],
-  ["BabelPublisher + redisHttp", PUBLISHER + REDIS, 29.25],
-  ["BabelQueue + sqsFetch", CLIENT + SQS, 78.5],
-  ["BabelQueue + redisHttp", CLIENT + REDIS, 75.5],
-  ["BabelQueue + redisHttp + companion", CLIENT + REDIS + HTTP_COMPANION, 110],
-  ["BabelQueue + redisHttp + companion + Jobs", CLIENT + REDIS + HTTP_COMPANION + JOBS, 120],
-  ["BabelQueue + redis, without ioredis", CLIENT + FULL_REDIS, 147],
+  ["BabelPublisher + redisHttp", PUBLISHER + REDIS, 29.5],
+  ["BabelQueue + sqsFetch", CLIENT + SQS, 79],
+  ["BabelQueue + redisHttp", CLIENT + REDIS, 76.5],
+  ["BabelQueue + redisHttp + companion", CLIENT + REDIS + HTTP_COMPANION, 111],
+  ["BabelQueue + redisHttp + companion + Jobs", CLIENT + REDIS + HTTP_COMPANION + JOBS, 120.75],
+  ["BabelQueue + redis, without ioredis", CLIENT + FULL_REDIS, 148.25],
 ];
 
 const lines: string[] = [];

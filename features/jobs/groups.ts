@@ -36,6 +36,12 @@ export function partIdsOf({ seed, total }: Pick<Group, "seed" | "total">): strin
   );
 }
 
+/** Returns false for a part whose parent is cancelled, has started anew or has expired. */
+export function isPartOf(id: string, parent: JobRecord | undefined): boolean {
+  return parent?.group !== undefined && parent.state !== "cancelled" &&
+    id.startsWith(parent.group.seed);
+}
+
 /** The id of a part, and its new state. */
 type PartChange = readonly [id: string, state: JobState];
 
@@ -86,6 +92,14 @@ export class Groups {
     return line.next.stored;
   }
 
+  /** Notes the parts that have ended without their bit, as after an interrupted retry. Their job would wait for them. */
+  async recount(id: string): Promise<void> {
+    const { group } = (await this.#records.read(id)).record ?? {};
+    if (group === undefined) return;
+    const ended = (await this.#readOpen(group)).filter(({ record }) => isFinal(record?.state));
+    if (ended.length > 0) await this.#mark(id, ended.map(({ id, record }) => [id, record!.state]));
+  }
+
   async #mark(parentId: string, changes: readonly PartChange[], known?: Found): Promise<Found> {
     const edit: Edit = (parent) => parent && this.#marked(parent, changes);
     const found = await this.#records.change(parentId, edit, known);
@@ -118,9 +132,12 @@ export class Groups {
     const isReopened = this.#records.now() < (group.deadlineAtMs ?? -Infinity);
     if (!isReopened && !await this.#overtakesTimer(timerId!, body)) return false;
     // A worker of 0.7.0 notes no end in a job that has failed.
+    return (await this.#readOpen(group)).some(({ record }) => !isFinal(record?.state));
+  }
+
+  #readOpen(group: Group): Promise<(Found & { id: string })[]> {
     const bits = fromBase64(group.bits)!;
-    const open = await this.#read(partIdsOf(group).filter((_, index) => !hasBit(bits, index)));
-    return open.some(({ record }) => !isFinal(record?.state));
+    return this.#read(partIdsOf(group).filter((_, index) => !hasBit(bits, index)));
   }
 
   /** Returns true for a message that comes while its job waits as another, such as a dead letter of an earlier start. */

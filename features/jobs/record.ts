@@ -37,7 +37,7 @@ export interface Group {
   /** The option `deadlineMs`. A group of 0.7.0 has none. */
   readonly deadlineMs?: number;
   /** The time until which a job whose message has come waits for a redriven part. 0.8.0 stored it with every group. */
-  readonly deadlineAtMs?: number;
+  readonly deadlineAtMs?: number | undefined;
 }
 
 /** Times are Unix milliseconds. */
@@ -59,6 +59,8 @@ export interface JobRecord extends Omit<JobStatus, "id" | "parts"> {
   readonly droppedCreatedAt?: number;
   /** The time of a repeated cancel, or of one before the job started anew. No earlier message runs. */
   readonly cancelledAtMs?: number | undefined;
+  /** The dead letter from which an operator has last retried the job: the digest of its body, and its time. */
+  readonly retried?: { readonly digest: string; readonly failedAtMs: number };
   readonly group?: Group | undefined;
   /** For a part: the id of the job that waits for it. */
   readonly parentId?: string | undefined;

@@ -107,7 +107,14 @@ const OPEN: Readonly<Record<string, readonly string[]>> = {
     "uuid.ts",
     "version_gate.ts",
   ],
-  "features/jobs": ["cancelling.ts", "ending.ts", "groups.ts", "record.ts", "records.ts"],
+  "features/jobs": [
+    "cancelling.ts",
+    "ending.ts",
+    "groups.ts",
+    "record.ts",
+    "records.ts",
+    "retrying.ts",
+  ],
   runtime: [
     "api/context.ts",
     "delivery/claimed_error.ts",
@@ -162,6 +169,7 @@ const OPEN: Readonly<Record<string, readonly string[]>> = {
     "store/store.ts",
     "store/store_calls.ts",
     "timer_changes.ts",
+    "timers/publish_due.ts",
     "timers/stored_queues.ts",
     "timers/timer.ts",
     "timers/versions.ts",

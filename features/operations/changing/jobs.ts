@@ -80,12 +80,12 @@ export async function listJobs(
   const runs = await untilAborted(runsOf(records), signal);
   const { active, parents, isComplete, mayLackStuck } = await scan(records, signal);
   // Workers name their oldest runs, and a part names its parent, however many records lie before theirs.
-  for await (const [id, record] of read(records, [...runs.keys()], signal)) {
+  for await (const [id, record] of readRecords(records, [...runs.keys()], signal)) {
     active.set(id, record);
     if (record.parentId !== undefined) parents.add(record.parentId);
   }
   const unread = [...parents].filter((id) => !active.has(id));
-  for await (const [id, record] of read(records, unread, signal)) active.set(id, record);
+  for await (const [id, record] of readRecords(records, unread, signal)) active.set(id, record);
   const jobs = [...active].filter(([, record]) => isActive(record) && isAmong(queues, record))
     .filter(([, record]) => urn === undefined || record.urn === urn)
     .map(([id, record]) => detailsOf(id, record, runs));
@@ -115,7 +115,7 @@ export async function findJob(
   text("id", id);
   const records = new Records(await linkOf(clientOf(bq)));
   const shown = async (id: string | undefined): Promise<JobRecord | undefined> => {
-    for await (const [, record] of read(records, id === undefined ? [] : [id], signal)) {
+    for await (const [, record] of readRecords(records, id === undefined ? [] : [id], signal)) {
       if (isAmong(queues, record)) return record;
     }
     return undefined;
@@ -125,7 +125,9 @@ export async function findJob(
   const { state, group, parentId } = record;
   const runs = state === "running" ? await untilAborted(runsOf(records), signal) : undefined;
   const failedParts: JobDetails[] = [];
-  for await (const [id, part] of read(records, group?.ended ? partIdsOf(group) : [], signal)) {
+  for await (
+    const [id, part] of readRecords(records, group?.ended ? partIdsOf(group) : [], signal)
+  ) {
     if (part.state !== "failed" || !isAmong(queues, part)) continue;
     if (failedParts.push(detailsOf(id, part)) === MAX_FAILED_PARTS) break;
   }
@@ -154,10 +156,10 @@ export async function cancelJob(
   const { queues, dryRun } = checkOptions(options, { queues: queueList, dryRun: flag });
   text("id", id);
   const records = new Records(await linkOf(clientOf(bq)));
-  const [[, record] = []] = await Array.fromAsync(read(records, [id]));
+  const [[, record] = []] = await Array.fromAsync(readRecords(records, [id]));
   if (record === undefined || !isAmong(queues, record)) return false;
   for await (
-    const [, part] of read(records, queues && record.group ? partIdsOf(record.group) : [])
+    const [, part] of readRecords(records, queues && record.group ? partIdsOf(record.group) : [])
   ) {
     if (isFinal(part.state) || isAmong(queues, part)) continue;
     const message = `Cannot cancel job '${id}': some of its parts are outside the allowed queues`;
@@ -197,7 +199,7 @@ export async function runsOf(records: Records): Promise<ReadonlyMap<string, Run>
 }
 
 /** Yields the records that exist, and holds one page at a time, because each may have a large result. */
-async function* read(
+export async function* readRecords(
   records: Records,
   given: readonly string[],
   signal?: AbortSignal,

@@ -21,6 +21,11 @@ export type Reviewed = Pick<
   "location" | "warnings" | "noWorkerWarnings" | "consumers" | "statuses" | "groups"
 >;
 
+/** What a review needs to know of a message on a queue. */
+interface Placed extends Pick<Examined, "homeQueue"> {
+  readonly stored: { readonly copyFor?: string | undefined; readonly id?: string | undefined };
+}
+
 /** The plan that is reviewed. */
 export interface ReviewOptions {
   /** The queue that it reads; an import has none. */
@@ -72,7 +77,7 @@ export class Review {
   }
 
   /** Notes a message that the plan leaves on its queue. */
-  addStaying({ stored: { copyFor }, homeQueue }: Examined): void {
+  addStaying({ stored: { copyFor }, homeQueue }: Placed): void {
     if (copyFor === undefined || homeQueue === "") return;
     const group = this.#groupOf(copyFor, homeQueue);
     if (group !== undefined && group !== this.#groups!.own) this.#foreignStaying++;
@@ -89,7 +94,7 @@ export class Review {
   }
 
   /** Notes a message that the plan moves. */
-  async addMove({ stored: { copyFor, id }, homeQueue }: Examined, target: string): Promise<void> {
+  async addMove({ stored: { copyFor, id }, homeQueue }: Placed, target: string): Promise<void> {
     if (homeQueue !== "" && this.#homes.size < MAX_SURVEYED) this.#homes.add(homeQueue);
     const failedIn = this.#groupOf(copyFor, target);
     const group = this.#options.everyGroup ? undefined : failedIn;

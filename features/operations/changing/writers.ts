@@ -9,7 +9,7 @@ import type { JsonObject } from "../../../core/envelope.ts";
 import { BabelQueueError } from "../../../core/errors.ts";
 import { isObject } from "../../../core/fold.ts";
 import { messageOf } from "../../../core/thrown.ts";
-import { batchesOf, isScattered, moveOf, type Step } from "../../redrive/batch.ts";
+import { isScattered, moveOf, type Step } from "../../redrive/batch.ts";
 import { MAX_HELD } from "../../redrive/head.ts";
 import type { RedriveItem, SignedBypassOptions } from "../../redrive/mod.ts";
 import { type ResolvedOptions, resolveOptions } from "../../redrive/options.ts";
@@ -43,6 +43,8 @@ import {
   tally,
   type Write,
 } from "../model/plan.ts";
+import { passesOver } from "./passes.ts";
+import { retryNotes } from "./retry_note.ts";
 import { Review } from "./review.ts";
 import { remainingTimers } from "../reading/timers.ts";
 
@@ -129,8 +131,8 @@ const CHECKS = { ...LOOK_CHECKS, max: maxCount, refs: refList };
 const MOVE_CHECKS = { ...CHECKS, toQueue: () => {}, bypass: () => {}, everyGroup: () => {} };
 /** Up to so many messages, a plan remembers each one, and `apply` touches no other. */
 const MAX_REMEMBERED = 10_000;
-/** `apply` reads a queue so often at most, to find the messages that others have held or moved. */
-const MAX_PASSES = 3;
+/** The plan of a redrive looks for jobs among so many of its messages. */
+const MAX_LOOKED_UP = 100;
 
 /**
  * Plans to send dead letters back to their queues, by the rules of `redrive`. A poison message is
@@ -267,6 +269,7 @@ async function planOf(
   const skipped = new Map<string, number>();
   const targets = new Map<string, number>();
   const sample: FoundMessage[] = [];
+  const moved: Pick<RedriveItem, "messageId" | "to">[] = [];
   const review = new Review(bq, { ...writer.rules, source: queue, signal });
   const extent: Extent = {
     count: 0,
@@ -317,6 +320,7 @@ async function planOf(
       review.addTaken();
       if (choice) tally(targets, choice.item.to);
       if (choice) await review.addMove(message, choice.item.to);
+      if (choice && moved.length < MAX_LOOKED_UP) moved.push(choice.item);
       if (sample.length < SAMPLE_SIZE) sample.push(message.found());
       if (++extent.count > MAX_REMEMBERED) extent.bodies = undefined;
       if (extent.bodies) tally(extent.bodies, message.bodyDigest);
@@ -333,6 +337,7 @@ async function planOf(
   const timers = dropsByFilter ? await remainingTimers(bq, queue, { where, signal }) : [];
   const endsJobs = action === "drop" && count > 0 && !isDeadLetterQueue(bq, queue);
   const jobs = endsJobs ? await droppedJobsOf(bq, signal) : {};
+  const jobNotes = action === "redrive" ? await retryNotes(bq, moved, signal) : jobs.notes ?? [];
   // A drop stays in place, because it must also work on a server that is too full for a write.
   const inPlace = removesInPlace(bq.transport) &&
     (action === "drop" || refs !== undefined || !isDeadLetterQueue(bq, queue) ||
@@ -355,7 +360,7 @@ async function planOf(
     ],
     notes: count === 0
       ? []
-      : [...notesOf(bq, writer, live, inPlace ? undefined : queue), ...jobs.notes ?? []],
+      : [...notesOf(bq, writer, live, inPlace ? undefined : queue), ...jobNotes],
     apply: applyOnce(bq, queue, count, writeOf(bq, writer, extent, inPlace, options, jobs)),
   };
 }
@@ -428,32 +433,20 @@ function writeOf(
       if (lines.length > 0) await writer.keep!(lines);
       return steps;
     };
-    // Only a peek meets the messages in the same order again. A snapshot bounds a pass that receives.
-    const pass = { decide, max: inPlace && !bodies ? waiting : Infinity, rate, inPlace, stop };
-    await source.takeTurn();
-    const few = mayHold(bq, source.queue) ? { expected: waiting, mayReorder: true } : undefined;
-    const { peek, size } = bq.transport.capabilities;
-    // Where the broker has a peek, a count can cost as much as the pass.
-    const counts = !inPlace && size && (!peek || removesInPlace(bq.transport));
-    const length = counts && (few || onWholeQueue) ? (await source.size()).ready : undefined;
-    const staying = { keepsOrder: true, few, length, onWholeQueue };
-    // Without the bodies, another pass could not tell the rest of the plan from other messages.
-    for (let passes = bodies ? MAX_PASSES : 1; passes > 0; passes--) {
-      const before = left;
-      for await (const batch of batchesOf(source, { ...pass, ...staying })) {
-        const { steps, done, errors, contested, unacknowledged } = batch;
-        const chosen = steps.filter(({ action }) => action !== undefined).length;
-        const failed = errors.length > 0 ? chosen - done.size : 0;
-        // A message whose acknowledgement came too late is still on the queue, beside its copy.
-        const isShared = contested || (!inPlace && unacknowledged > 0 && errors.length === 0);
-        const unended = await jobs.end?.(
-          [...done].map((one) => new Examined(source.queue, one, bq.internals.limits)),
-        );
-        const all = [...unended ?? [], ...isShared ? [secondRun(source.queue)] : errors];
-        yield { done: done.size, failed, errors: all };
-        if (left === 0) return;
-      }
-      if (stop.aborted || (left === before && passes < MAX_PASSES)) return;
+    const search = { decide, rate, inPlace, stop, waiting, onWholeQueue, left: () => left };
+    for await (
+      const batch of passesOver(bq, source, { ...search, knowsBodies: bodies !== undefined })
+    ) {
+      const { steps, done, errors, contested, unacknowledged } = batch;
+      const chosen = steps.filter(({ action }) => action !== undefined).length;
+      const failed = errors.length > 0 ? chosen - done.size : 0;
+      // A message whose acknowledgement came too late is still on the queue, beside its copy.
+      const isShared = contested || (!inPlace && unacknowledged > 0 && errors.length === 0);
+      const unended = await jobs.end?.(
+        [...done].map((one) => new Examined(source.queue, one, bq.internals.limits)),
+      );
+      const all = [...unended ?? [], ...isShared ? [secondRun(source.queue)] : errors];
+      yield { done: done.size, failed, errors: all };
     }
   };
   if (writer.action !== "drop") return onBroker;
@@ -474,12 +467,14 @@ function secondRun(queue: string): BabelQueueError {
 }
 
 /**
+ * Returns the side effects of a plan on its broker.
+ *
  * @param live Number of messages that lie on the queue that they were published to.
  * @param received The queue, if `apply` receives from it.
  */
-function notesOf(
+export function notesOf(
   bq: BabelQueue,
-  { action, rules, keep }: Writer,
+  { action, rules, keep }: Pick<Writer, "action" | "rules" | "keep">,
   live: number,
   received: string | undefined,
 ): string[] {

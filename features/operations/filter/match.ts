@@ -91,6 +91,13 @@ export function selectionOf(where: Where | undefined, nowMs: number): Selection 
   };
 }
 
+/** Makes the test of the term `urn:` for the URN of a record. Without a pattern, any passes. */
+export function urnTestOf(pattern: string | undefined): (urn: string | undefined) => boolean {
+  if (pattern === undefined) return () => true;
+  const parts = pattern.split("*");
+  return (urn) => urn !== undefined && spellingsOf(urn).some((one) => matchesParts(one, parts));
+}
+
 /** Base64 of a nonce, a value and a tag. Digests in hex have one case. */
 function looksEncrypted(value: unknown): boolean {
   return typeof value === "string" && value.length >= 40 && value.length % 4 === 0 &&

@@ -1,0 +1,231 @@
+/**
+ * The plan that runs failed jobs again from their dead letters.
+ *
+ * @module
+ */
+
+import { BabelQueueError } from "../../../core/errors.ts";
+import {
+  checkOptions,
+  plainName,
+  refuseOption,
+  text,
+} from "../../../internal/util/option_checks.ts";
+import type { BabelQueue } from "../../../runtime/babel_queue.ts";
+import { linkOf } from "../../companion/admin.ts";
+import type { JobRecord } from "../../jobs/record.ts";
+import { Records } from "../../jobs/records.ts";
+import { removesInPlace } from "../../redrive/source.ts";
+import { urnTestOf } from "../filter/match.ts";
+import { clientOf } from "../model/client_of.ts";
+import { isAmong } from "../model/job_records.ts";
+import { applyOnce, type QueuePlan, SAMPLE_SIZE, tally } from "../model/plan.ts";
+import { assertMayLook, type Look, LOOK_CHECKS } from "../reading/look.ts";
+import { queueList } from "../reading/queues.ts";
+import { searchJobs } from "./job_search.ts";
+import { readRecords } from "./jobs.ts";
+import { RetryChoice } from "./retry_choice.ts";
+import { type Letter, Letters } from "./retry_letters.ts";
+import { RetryWriter, TIMER_STAYS } from "./retry_writes.ts";
+import { Review } from "./review.ts";
+import { notesOf } from "./writers.ts";
+
+type Options = Parameters<typeof planRetryJobs>[1];
+
+const { where: _where, ...BROWSE_CHECKS } = LOOK_CHECKS;
+const CHECKS = { ...BROWSE_CHECKS, id: text, urn: text, queue: plainName, queues: queueList };
+
+/**
+ * Plans to run failed jobs again, each from its latest dead letter, and a parent with its failed
+ * parts. Unlike after a redrive, each job is `waiting` at once. One that waits, runs, is done or is
+ * cancelled is left alone.
+ *
+ * @param bq A client with a companion.
+ * @param options At least one of `id`, `urn` and `queue`. A job must match all that are given.
+ * @returns The plan. It counts dead letters, and its action is `redrive`.
+ * @throws {BabelQueueError} `unsupported` without a companion, and where browsing receives messages
+ *   and `receive` is not set; `invalid_option` when `queue`, or a failed part of `id`, is outside
+ *   `queues`.
+ *
+ * @example Retry one job
+ * ```ts
+ * import { BabelQueue, memory } from "@bq/core";
+ * import { Jobs } from "@bq/core/jobs";
+ * import { planRetryJobs } from "@bq/core/operations";
+ * import assert from "node:assert/strict";
+ *
+ * const bq = new BabelQueue(memory(), { companion: true, deadLetter: true, maxAttempts: 1 });
+ * const jobs = new Jobs(bq).handle("urn:babel:mail:send", () => Promise.reject(new Error("down")));
+ * const id = await jobs.publish("urn:babel:mail:send", {});
+ * await bq.consume({ waitMs: 0 });
+ *
+ * const plan = await planRetryJobs(bq, { id });
+ * await plan.apply();
+ * assert.equal((await jobs.status(id))?.state, "waiting");
+ * await bq.close();
+ * ```
+ */
+export async function planRetryJobs(
+  bq: BabelQueue,
+  options: Omit<Look, "where"> & {
+    /** The id of one job. Only this retries a job whose record has expired. */
+    readonly id?: string | undefined;
+    /** A URN, its short form, or a pattern with `*`. */
+    readonly urn?: string | undefined;
+    /** The queue on which the jobs have failed. */
+    readonly queue?: string | undefined;
+    /** The only queues that the plan may read and change. By default, any. */
+    readonly queues?: readonly string[] | undefined;
+  },
+): Promise<QueuePlan> {
+  const checked = checkedOptions(options);
+  const { id, urn, queue, queues, ...look } = checked;
+  const records = new Records(await linkOf(clientOf(bq)));
+  assertMayLook(bq, "the dead letters of jobs", look.receive);
+  const isUrn = urnTestOf(urn);
+  const isNamed = (one: Pick<Letter, "id" | "urn">): boolean =>
+    (id ?? one.id) === one.id && isUrn(one.urn);
+  const allowed = queue === undefined ? queues : [queue];
+
+  const [[, found] = []] = await Array.fromAsync(readRecords(records, id ? [id] : [], look.signal));
+  const named = found && isAmong(allowed, found) && isUrn(found.urn) ? found : undefined;
+  const letters = new Letters(bq, look, isNamed);
+  await letters.read(named?.queue ? [named.queue] : allowed ?? await unlistedQueues(bq, checked));
+  const choice = new RetryChoice(records, letters, checked);
+  await choice.choose(letters.all.filter((one) => isNamed(one) && isAmong(allowed, one)));
+  // A parent that has not failed has no dead letter, but its parts may have some.
+  if (named?.group && named.state !== "failed") await choice.addPartsOf(id!);
+
+  const retries = [...choice.taken.values()];
+  const [first = bq.internals.deadLetterQueueOf(bq.internals.queue)] = letters.sources;
+  const source = retries[0]?.letter.source ?? first;
+  const review = new Review(bq, { source, signal: look.signal });
+  const targets = new Map<string, number>();
+  for (const letter of letters.all) {
+    const retry = choice.taken.get(letter);
+    if (retry === undefined) review.addStaying(letter);
+    else review.addTaken();
+    if (retry === undefined || retry.isSpent) continue;
+    tally(targets, retry.queue);
+    await review.addMove(letter, retry.queue);
+  }
+  const reviewed = await review.result(letters.all.length);
+  const skipped = new Map<string, number>(letters.unseen > 0 ? [["unseen", letters.unseen]] : []);
+  for (const reason of choice.skipped.values()) tally(skipped, reason);
+  const writer = new RetryWriter(bq, records, retries, look);
+  const received = removesInPlace(bq.transport) ? undefined : source;
+  return {
+    action: "redrive",
+    queue: [...letters.sources].join(", ") || source,
+    count: retries.length,
+    examined: letters.all.length,
+    skipped: Object.fromEntries(skipped),
+    targets: Object.fromEntries(targets),
+    sample: retries.flatMap(({ letter }) => letter.whole ?? []).slice(0, SAMPLE_SIZE),
+    ...reviewed,
+    warnings: [
+      ...id === undefined ? [] : warningsOfJob(id, named, choice),
+      ...await warningsOfChoice(records, choice, named),
+      ...reviewed.warnings,
+    ],
+    notes: [
+      ...notesOfChoice(choice),
+      ...retries.length === 0 ? [] : notesOf(bq, { action: "redrive" }, 0, received),
+    ],
+    apply: applyOnce(bq, source, retries.length, (_source, rate, stop) => writer.write(rate, stop)),
+  };
+}
+
+function checkedOptions(options: Options): Options {
+  const checked = checkOptions(options ?? {}, CHECKS);
+  const { id, urn, queue, queues } = checked;
+  if ((id ?? urn ?? queue) === undefined) {
+    throw new BabelQueueError("invalid_option", "Cannot retry jobs: name an id, a URN or a queue");
+  }
+  if (queue !== undefined && !isAmong(queues, { queue })) {
+    refuseOption("queue", queue, "one of the allowed queues");
+  }
+  return checked;
+}
+
+/** Where the broker cannot list its queues, the records name them. An interrupted retry has left some waiting. */
+async function unlistedQueues(
+  bq: BabelQueue,
+  { id, signal }: Options,
+): Promise<string[] | undefined> {
+  if (bq.transport.queues !== undefined) return undefined;
+  const states = id === undefined ? ["failed", "waiting"] as const : [];
+  const searches = await Promise.all(states.map((state) => searchJobs(bq, state, { signal })));
+  if (searches.length > 0 && !searches[0]!.isCut) {
+    return searches.flatMap(({ jobs }) => jobs.flatMap(({ queue }) => queue ?? []));
+  }
+  const why = id === undefined ? "there are too many records to read" : `'${id}' has no record`;
+  throw new BabelQueueError(
+    "unsupported",
+    `Cannot find the dead letters of jobs: ${why}, and '${bq.transport.name}' lists no queues; ` +
+      "name the queue with --queue or the option 'queue'",
+  );
+}
+
+/** Says what is wrong with the job that the user has named. */
+function warningsOfJob(
+  id: string,
+  record: JobRecord | undefined,
+  { taken, skipped }: RetryChoice,
+): string[] {
+  const retry = [...taken.values()].find(({ letter }) => letter.id === id);
+  if (retry !== undefined && retry.record === undefined) {
+    return [
+      `'${id}' has no record, so it may have succeeded since. If it is no job, use 'bq dlq redrive' instead.`,
+    ];
+  }
+  if (record !== undefined && record.state !== "failed") {
+    return [`'${id}' is ${record.state}, and is not started again.`];
+  }
+  if (retry !== undefined || skipped.size > 0) return [];
+  return [
+    record === undefined
+      ? `No job or dead letter that matches has the id '${id}'.`
+      : `'${id}' has no dead letter, so it stays failed. Its data is gone if that letter was dropped, or ` +
+        "if its worker has no 'deadLetter'. Publish the job again.",
+  ];
+}
+
+async function warningsOfChoice(
+  records: Records,
+  choice: RetryChoice,
+  named: JobRecord | undefined,
+): Promise<string[]> {
+  const warnings: string[] = [];
+  if (choice.partsLeft.size > 0) {
+    warnings.push(
+      `${choice.partsLeft.size} of the failed parts cannot be retried, and stay failed.`,
+    );
+  }
+  const unstarted = [named, ...[...choice.taken.values()].map(({ record }) => record)].filter((
+    record,
+  ) =>
+    record?.retried && record.state === "waiting" && record.group?.ended === record.group?.total
+  );
+  const timers = await Promise.all(
+    unstarted.map((one) => records.readTimer(one!.timerId!, choice)),
+  );
+  if (timers.some((timer) => timer !== undefined)) {
+    warnings.push(`An earlier retry has left a job's message in the companion: ${TIMER_STAYS}.`);
+  }
+  return warnings;
+}
+
+function notesOfChoice({ taken, skipped }: RetryChoice): string[] {
+  const notes: string[] = [];
+  const spent = [...taken.values()].filter(({ isSpent }) => isSpent).length;
+  if (spent > 0) {
+    notes.push(`${spent} of the plan were retried before, and only lose their dead letter.`);
+  }
+  if (skipped.size > 0) {
+    notes.push(
+      "Skipped dead letters stay: 'bq dlq redrive' runs them regardless, and 'bq dlq drop' removes them.",
+    );
+  }
+  return notes;
+}

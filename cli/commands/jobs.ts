@@ -40,6 +40,7 @@ import { placeLine, placeValue } from "../steps/whereabouts.ts";
 import { age, number, shellWord } from "../text/words.ts";
 import { checkCanAsk, dryRunOption, type WriterOptions, yesOption } from "../steps/writer.ts";
 import { TERMINAL_ROWS } from "./dlq_look.ts";
+import { addJobsRetry } from "./jobs_retry.ts";
 
 interface ListOptions {
   readonly queues?: readonly string[];
@@ -72,7 +73,7 @@ const ACTIVE: readonly Column<JobDetails>[] = [
 export function addJobs(program: CommandUnknownOpts, session: Session): void {
   const { out } = session;
   const jobs = program.command("jobs")
-    .description("list, show and cancel jobs")
+    .description("list, show, retry and cancel jobs")
     .addHelpText("after", examples("bq jobs list", "bq jobs cancel --help"));
 
   jobs.command("list")
@@ -101,6 +102,8 @@ export function addJobs(program: CommandUnknownOpts, session: Session): void {
       if (out.json) out.value(job);
       else show(session, bq, job);
     });
+
+  addJobsRetry(jobs, session);
 
   jobs.command("cancel")
     .description("cancel a job and its parts")

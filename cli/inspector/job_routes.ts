@@ -1,5 +1,5 @@
 /**
- * The routes of jobs: their list, the page of one, and its cancel.
+ * The routes of jobs: their list, the page of one, its retry and its cancel.
  *
  * @module
  */
@@ -10,6 +10,7 @@ import {
   hasCompanion,
   type JobDetails,
   listJobs,
+  planRetryJobs,
   searchJobs,
 } from "@bq/core/operations";
 import type { Context, Hono } from "hono";
@@ -17,11 +18,12 @@ import { HTTPException } from "hono/http-exception";
 import { isUnfinished, JOB_STATES, NO_RECORD } from "../text/job_words.ts";
 import type { Site } from "./site.ts";
 import { jobSearchPage, jobsPage, jobsWithoutCompanion } from "./views/job_list.ts";
+import { retryConsentPage } from "./views/job_retry.ts";
 import { cancelPage, jobStatusPage } from "./views/job_status.ts";
 import { PAGE_SIZE } from "./views/pager.ts";
-import { writableOn } from "./writing.ts";
+import { planningOf, writableOn } from "./writing.ts";
 
-/** Adds the pages. Without `write`, those of a cancel are refused. */
+/** Adds the pages. Without `write`, those of a retry and a cancel are refused. */
 export function addJobRoutes(app: Hono, site: Site): void {
   const { bq, options: { queues } } = site;
 
@@ -42,6 +44,30 @@ export function addJobRoutes(app: Hono, site: Site): void {
     }
     const found = await searchJobs(bq, state, { ...options, after, max: PAGE_SIZE });
     return c.html(jobSearchPage(site, found, { state, urn, after }));
+  });
+
+  app.get("/retry", writableOn(site), async (c) => {
+    const job = await jobOf(c, site);
+    if (site.cost !== undefined) return c.html(retryConsentPage(site, job, site.cost));
+    return c.redirect(site.link("jobs", { id: job.id }), 303);
+  });
+
+  app.post("/retry", writableOn(site), async (c) => {
+    const { id, queue } = await jobOf(c, site);
+    await site.connect();
+    const { signal, end } = planningOf(c);
+    const plan = await planRetryJobs(bq, { id, queues, receive: true, signal }).finally(end);
+    const kept = site.jobs.add({
+      plan,
+      retryOf: id,
+      queue: queue ?? bq.internals.queue,
+      where: "",
+      change: "",
+      request: { query: { id }, form: [] },
+      picked: 0,
+      isTrial: false,
+    });
+    return c.redirect(site.link("job", { id: kept.id }), 303);
   });
 
   app.get("/cancel", writableOn(site), async (c) => {

@@ -20,6 +20,8 @@ export const TRIAL_SIZE = 5;
 export interface Job {
   readonly id: string;
   readonly plan: Plan;
+  /** For a retry, the id of the failed job of `@bq/core/jobs`. */
+  readonly retryOf?: string | undefined;
   /** The work queue whose dead letters or timers it touches. */
   readonly queue: string;
   readonly where: string;
@@ -38,6 +40,13 @@ export interface Job {
   /** Set from the start of the run on. */
   progress?: Progress;
   report?: Report;
+}
+
+/** The name of what a plan does. The plan itself calls a retry a redrive. */
+export function actionOf(
+  { plan, retryOf }: Pick<Job, "plan" | "retryOf">,
+): Plan["action"] | "retry" {
+  return retryOf === undefined ? plan.action : "retry";
 }
 
 /** The plans of one inspector. A running one is never forgotten. */

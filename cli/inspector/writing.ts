@@ -37,6 +37,14 @@ export function writableOn(site: Site): MiddlewareHandler {
   };
 }
 
+/** A plan outlives its request, so it gets a signal that follows the request only until `end`. */
+export function planningOf(c: Context): { readonly signal: AbortSignal; end(): void } {
+  const making = new AbortController();
+  const abort = (): void => making.abort();
+  c.req.raw.signal.addEventListener("abort", abort);
+  return { signal: making.signal, end: () => c.req.raw.signal.removeEventListener("abort", abort) };
+}
+
 /** Adds the pages that write. Without `write`, each of them is refused. */
 export function addWriting(app: Hono, site: Site): void {
   const writable = writableOn(site);
@@ -70,10 +78,7 @@ export function addWriting(app: Hono, site: Site): void {
 
     await site.connect();
 
-    // The plan outlives the request, so it gets a signal that ends only while it is being made.
-    const making = new AbortController();
-    const abort = (): void => making.abort();
-    c.req.raw.signal.addEventListener("abort", abort);
+    const making = planningOf(c);
     const move = { toQueue, everyGroup: form.get("everyGroup") === "true" };
     const look = {
       where,
@@ -115,7 +120,7 @@ export function addWriting(app: Hono, site: Site): void {
       if (action !== "edit" || !isRefusedData(error)) throw error;
       return c.html(editPage(site, { ...selection, whole, text, problem: error.message }), 400);
     } finally {
-      c.req.raw.signal.removeEventListener("abort", abort);
+      making.end();
     }
     const { id } = site.jobs.add({
       plan,

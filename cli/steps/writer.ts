@@ -14,6 +14,7 @@ import { ExportFile } from "../files/export_file.ts";
 import { nameOf } from "../terminal/messages.ts";
 import type { Part } from "../terminal/output.ts";
 import { cut, printable } from "../text/printable.ts";
+import { whySkipped } from "../text/skip_words.ts";
 import { withProgress } from "./progress.ts";
 import type { Session } from "../setup/session.ts";
 import { placeLine, placeValue } from "./whereabouts.ts";
@@ -56,6 +57,7 @@ const VERBS = {
   edit: ["Edit and send", "Edited and sent"],
   import: ["Import", "Imported"],
   now: ["Send", "Sent"],
+  retry: ["Retry", "Retried"],
 } as const;
 
 /** What differs between the writers. */
@@ -63,6 +65,10 @@ export interface Writer {
   plan(bq: BabelQueue, keep: DropOptions["keep"]): Promise<Plan>;
   /** Gives the client, for a writer that needs the companion. */
   client?(): Promise<BabelQueue>;
+  /** Replaces the action of the plan, which calls a retry of jobs a redrive. */
+  readonly action?: "retry";
+  /** Replaces the hint for a plan that neither takes nor skips a message. */
+  onNoMatch?(): void;
   /** The argument that names one message. */
   readonly id?: string | undefined;
   /** More lines of the plan. */
@@ -102,9 +108,10 @@ export async function write(
   const bq = await (writer.client?.() ?? session.client());
   const made = await writer.plan(bq, keep && ((lines) => keep.add(lines)));
   const plan = session.guessesCompanion && !made.timers ? withoutAbsence(made) : made;
-  const noun = plan.timers ? "timer" : "message";
+  const action = writer.action ?? plan.action;
+  const noun = action === "retry" ? "job" : plan.timers ? "timer" : "message";
   signal.throwIfAborted();
-  const { action, queue, count, examined, skipped, targets, notes } = plan;
+  const { queue, count, examined, skipped, targets, notes } = plan;
   const planned = {
     action,
     queue,
@@ -124,17 +131,18 @@ export async function write(
   const isResult = dryRun && !out.json;
   const print = isResult ? out.line.bind(out) : out.note.bind(out);
   const { isTTY = false } = session.io[isResult ? "stdout" : "stderr"];
-  const [title, ...lines] = linesOf(plan, noun, writer.details ?? [], isTTY);
+  const [title, ...lines] = linesOf(plan, action, noun, writer.details ?? [], isTTY);
   print(title!);
   print(...placeLine(session, plan.location));
-  if (plan.timers && session.companionPlace) {
+  if ((plan.timers || action === "retry") && session.companionPlace) {
     print(`  in the companion ${out.redact(session.companionPlace)}`);
   }
   for (const line of lines) print(line);
   for (const warning of plan.warnings) out.problem("warning", warning);
   const left = Object.values(skipped).some((messages) => messages > 0);
   if (count === 0 && !left && action !== "import") {
-    if (examined === 0) {
+    if (writer.onNoMatch) writer.onNoMatch();
+    else if (examined === 0) {
       const hint = plan.timers
         ? `'${session.name} timers list' shows all`
         : `'${session.name} stats' lists the dead-letter queues`;
@@ -172,6 +180,8 @@ export async function write(
   } else if (missing > 0) {
     const fate = plan.timers
       ? "had been released, cancelled or replaced meanwhile"
+      : action === "retry"
+      ? "had changed meanwhile, or another operator holds their dead letters"
       : "had left the queue meanwhile, or a worker or another operator holds them";
     out.note(
       `${counted(missing, noun)} of the plan ${fate}. Run the command again to see what is left.`,
@@ -217,31 +227,14 @@ function exitCodeOfReport({ done, failed, stopped, error }: Report, skipped: boo
 
 const MAX_SAMPLE = 3;
 
-const REASONS: Readonly<Record<string, string>> = {
-  unreadable: "not a valid envelope; export or drop them",
-  tooLarge: "over the limits for a body; export or drop them",
-  poison: "a complete one is sent only if a filter selects it, such as reason:poison",
-  noTarget: "they have no other queue to go to; pass --to",
-  delayed: "their delay has not ended",
-  inFlight: "a consumer holds them",
-  inCompanion:
-    "the backlog of a fair queue; 'bq timers run' sends it back to the broker while no worker runs",
-  unseen: "a worker or another operator holds them, so it is unknown whether they match",
-  cut:
-    "the last line of the file is incomplete; a drop has not removed that message, but if the file is a copy, more may be missing",
-};
-
-function whyLeft(reason: string): string {
-  return reason in REASONS ? `${reason} (${REASONS[reason]})` : reason;
-}
-
 function linesOf(
   plan: Plan,
+  action: keyof typeof VERBS,
   noun: string,
   details: readonly string[],
   isTerminal: boolean,
 ): Part[] {
-  const { action, queue, count, examined, skipped, targets, notes, sample } = plan;
+  const { queue, count, examined, skipped, targets, notes, sample } = plan;
   const source = action === "import" ? "" : ` of ${number(examined)} examined in '${queue}'`;
   const short = (text: string): string =>
     isTerminal ? cut(printable(text.slice(0, 500)), 100) : text;
@@ -256,7 +249,7 @@ function linesOf(
     ),
     ...details.map((detail) => `  ${detail}`),
     ...Object.entries(skipped).map(([reason, left]): Part => (
-      { text: `  ${number(left)} skipped: ${whyLeft(reason)}`, style: "yellow" }
+      { text: `  ${number(left)} skipped: ${whySkipped(reason, action)}`, style: "yellow" }
     )),
     ...sample.slice(0, MAX_SAMPLE).map((one): Part => ({
       text: short(`  such as ${nameOf(one)}  ${one.urn}  ${one.deadLetter?.error ?? ""}`.trimEnd()),

@@ -4,10 +4,11 @@
  * @module
  */
 
-import type { Plan, Progress, Report } from "@bq/core/operations";
+import type { FoundMessage, Plan, Progress, Report } from "@bq/core/operations";
 import { html } from "hono/html";
+import { whySkipped } from "../../text/skip_words.ts";
 import { targetStatus } from "../../text/words.ts";
-import { type Job, TRIAL_SIZE } from "../jobs.ts";
+import { actionOf, type Job, TRIAL_SIZE } from "../jobs.ts";
 import type { Site } from "../site.ts";
 import type { Fate } from "../trial.ts";
 import { count, counted, errorText, type Html, shown } from "./format.ts";
@@ -20,6 +21,7 @@ const WORDS = {
   edit: { verb: "Edit and send", past: "edited and sent" },
   import: { verb: "Import", past: "imported" },
   now: { verb: "Send", past: "sent" },
+  retry: { verb: "Retry", past: "retried" },
 } as const;
 
 const FATES: Readonly<Record<Fate["state"], string>> = {
@@ -35,13 +37,20 @@ function nounOf({ timers }: Plan): string {
   return timers ? "timer" : "dead letter";
 }
 
+function backText({ plan, retryOf }: Job): string {
+  return retryOf === undefined ? `Back to the ${nounOf(plan)}s` : "Back to the job";
+}
+
 /** The page of a job as it stands. */
 export function jobPage(site: Site, job: Job, fates: readonly Fate[]): Html {
-  const { plan, progress, report, queue } = job;
-  const back = plan.timers
+  const { plan, progress, report, queue, retryOf } = job;
+  const back = retryOf !== undefined
+    ? site.link("jobs", { id: retryOf })
+    : plan.timers
     ? site.link("messages", { queue, timers: true })
     : site.link("causes", { queue });
-  const title = `${WORDS[plan.action].verb} ${counted(plan.count, nounOf(plan))}`;
+  const noun = retryOf === undefined ? nounOf(plan) : "job";
+  const title = `${WORDS[actionOf(job)].verb} ${counted(plan.count, noun)}`;
   const step = report ? 2 : progress ? 1 : 0;
   const steps = ["Plan", "Progress", "Report"].map((name, index) =>
     html`<li aria-current="${index === step ? "step" : "false"}">${name}</li>`
@@ -58,7 +67,7 @@ export function jobPage(site: Site, job: Job, fates: readonly Fate[]): Html {
     </div>${body}
   `;
   const live = step === 1 ? { live: { everyMs: 500, whole: true } } : {};
-  return layout(site, { title, parents: [[plan.queue, back]], ...live }, content);
+  return layout(site, { title, parents: [[retryOf ?? plan.queue, back]], ...live }, content);
 }
 
 function tally(counts: Readonly<Record<string, number>>): Html | undefined {
@@ -81,6 +90,7 @@ function variant(site: Site, { request }: Job, controls: Html, except = ""): Htm
 /** The other plans that a move offers: a trial, and another target. */
 function variants(site: Site, job: Job): Html | undefined {
   const { plan, isTrial } = job;
+  if (job.retryOf !== undefined) return undefined;
   if (plan.action === "drop" || (plan.timers && plan.count <= TRIAL_SIZE)) return undefined;
   const trial =
     html`<button class="button" name="trial" value="true">Try ${TRIAL_SIZE} first</button>`;
@@ -118,8 +128,21 @@ function statusesOf(plan: Plan): Html | undefined {
   return lines.length === 0 ? undefined : html`${lines}`;
 }
 
+function skippedOf({ plan, retryOf }: Job): Html | undefined {
+  if (retryOf === undefined) return tally(plan.skipped);
+  const explained = Object.entries(plan.skipped)
+    .map(([reason, letters]) => [whySkipped(reason, "retry"), letters]);
+  return tally(Object.fromEntries(explained));
+}
+
+/** The work queue of a message of the sample. The parts of a job may have failed on other queues. */
+function queueOf(site: Site, job: Job, message: FoundMessage): string {
+  const others = job.retryOf === undefined ? [] : Object.keys(job.plan.targets);
+  return others.find((queue) => site.nameOf({ queue, dead: true }) === message.queue) ?? job.queue;
+}
+
 function planned(site: Site, job: Job, title: string, back: string): Html {
-  const { id, plan, queue, where, change, picked } = job;
+  const { id, plan, queue, where, change, picked, retryOf } = job;
   const schedule = plan.timers && job.request.query["schedule"];
   const filter = where === ""
     ? `none: all ${nounOf(plan)}s`
@@ -129,7 +152,9 @@ function planned(site: Site, job: Job, title: string, back: string): Html {
   const summary = facts([
     ["On", placeText(site, plan.location)],
     ["From", shown(plan.queue)],
-    schedule
+    retryOf !== undefined
+      ? ["Job", html`<code>${shown(retryOf)}</code>`]
+      : schedule
       ? ["Schedule", shown(schedule)]
       : picked > 0
       ? ["Selected", count(picked)]
@@ -139,14 +164,14 @@ function planned(site: Site, job: Job, title: string, back: string): Html {
     ["Only for", tally(plan.groups)],
     ["Status", statusesOf(plan)],
     ["Consumers", consumersOf(plan)],
-    ["Skipped", tally(plan.skipped)],
+    ["Skipped", skippedOf(job)],
     [
       "Change",
       change === "" ? undefined : html`<pre>${shown(change.replaceAll("\r\n", "\n"), 2_000)}</pre>`,
     ],
   ]);
   if (plan.count === 0) {
-    const link = html`<a class="button" href="${back}">Back to the ${nounOf(plan)}s</a>`;
+    const link = html`<a class="button" href="${back}">${backText(job)}</a>`;
     const none = emptyState("inbox", "Nothing to do", "This plan affects no messages.", link);
     return html`${warnings}${none}<section class="card">${summary}${
       plan.skipped["noTarget"] && variants(site, job)
@@ -160,6 +185,9 @@ function planned(site: Site, job: Job, title: string, back: string): Html {
     <p class="notice bad"><span>Dropped messages cannot be restored.</span>${save}</p>
   `;
   const sample = plan.sample.length < plan.count ? "Sample" : "Affected messages";
+  const rows = plan.sample.map((message) =>
+    messageRow(site, { ...place, queue: queueOf(site, job, message) }, message)
+  );
   const rate = html`
     <label
       class="rate">At most <input name="rate" type="number" min="1" placeholder="any"> per second</label>
@@ -182,14 +210,15 @@ function planned(site: Site, job: Job, title: string, back: string): Html {
       <div class="toolbar"><h2>${sample}</h2></div>
       ${messageTable(
         place,
-        plan.sample.map((message) => messageRow(site, place, message)),
+        rows,
       )}
     </section>
   `;
 }
 
-function running(site: Site, { id, plan, stop }: Job, { done, total, failed }: Progress): Html {
-  const text = `${count(done)} of ${count(total)} ${WORDS[plan.action].past}`;
+function running(site: Site, job: Job, { done, total, failed }: Progress): Html {
+  const { id, stop } = job;
+  const text = `${count(done)} of ${count(total)} ${WORDS[actionOf(job)].past}`;
   return html`
     <section class="card empty">
       <div class="meter" id="meter" data-live>
@@ -221,13 +250,13 @@ function reported(
     ? "Stopped"
     : "Partly done";
   const text = [
-    `${count(done)} of ${count(total)} ${WORDS[plan.action].past}.`,
+    `${count(done)} of ${count(total)} ${WORDS[actionOf(job)].past}.`,
     failed > 0 ? `${count(failed)} failed.` : "",
     left > 0 ? `The plan skipped ${count(left)} more.` : "",
     error ? errorText(error, 1_000) : "",
     whole ? "" : "Make a new plan for the rest.",
   ].join(" ");
-  const link = html`<a class="button primary" href="${back}">Back to the ${nounOf(plan)}s</a>`;
+  const link = html`<a class="button primary" href="${back}">${backText(job)}</a>`;
   const rest = isTrial && variant(site, job, html`<button class="button">Plan the rest</button>`);
   const mark = whole && left === 0 ? "check" : stopped && !error ? "stop" : "alert";
   return emptyState(mark, title, text, html`${link}${rest}`);

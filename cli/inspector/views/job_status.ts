@@ -9,6 +9,7 @@ import { html } from "hono/html";
 import { cancelEffect, filterOf, isUnfinished, partCounts } from "../../text/job_words.ts";
 import type { Site } from "../site.ts";
 import { ago, count, counted, duration, errorText, type Html, shown } from "./format.ts";
+import { retryButton } from "./job_retry.ts";
 import { facts, layout, placeText } from "./layout.ts";
 
 const CHIPS: Readonly<Record<JobDetails["state"], string>> = {
@@ -72,6 +73,7 @@ export function jobStatusPage(site: Site, job: JobDetails): Html {
         <p class="quiet"><code>${shown(id)}</code></p>
       </div>
       <div class="actions" id="job-actions" data-live>
+        ${retryButton(site, job)}
         ${deadLetterLink(site, job)}
         <a class="button" href="${search}">Search for its messages</a>
         ${cancel}

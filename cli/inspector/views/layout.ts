@@ -8,6 +8,7 @@ import { type Location, locationOf } from "@bq/core/operations";
 import { html } from "hono/html";
 import { labelOf } from "../../text/label.ts";
 import { ASSETS } from "../assets/files.ts";
+import { actionOf } from "../jobs.ts";
 import type { Site } from "../site.ts";
 import { ago, count, type Html, shown } from "./format.ts";
 
@@ -141,11 +142,11 @@ export function warningList(site: Site, warnings: readonly string[]): Html[] {
 
 /** A way back to each plan that is running. */
 function running(site: Site): Html[] {
-  return site.jobs.running().map(({ id, plan, progress }) =>
+  return site.jobs.running().map(({ id, plan, retryOf, progress }) =>
     html`
       <p class="notice">
         <span>
-          Running: ${plan.action} in ${shown(plan.queue)},
+          Running: ${actionOf({ plan, retryOf })} in ${shown(plan.queue)},
           ${count(progress?.done)} of ${count(plan.count)}.
         </span>
         <a href="${site.link("job", { id })}">Show progress</a>

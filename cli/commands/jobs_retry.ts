@@ -1,0 +1,73 @@
+/**
+ * The command `jobs retry`.
+ *
+ * @module
+ */
+
+import { planRetryJobs } from "@bq/core/operations";
+import type { CommandUnknownOpts } from "@commander-js/extra-typings";
+import type { Session } from "../setup/session.ts";
+import { mayPlan } from "../steps/consent.ts";
+import { dryRunOption, rateOption, write, yesOption } from "../steps/writer.ts";
+import { examples } from "../terminal/arguments.ts";
+import { EXIT, UsageError } from "../terminal/exit.ts";
+import { receiveOption } from "../terminal/selection.ts";
+
+/** Adds the command to `jobs`. */
+export function addJobsRetry(jobs: CommandUnknownOpts, session: Session): void {
+  jobs.command("retry")
+    .description("run failed jobs again, with their failed parts")
+    .argument("[id]", "the id of one job")
+    .option("--urn <urn>", "the failed jobs with this URN, such as 'exports:*'")
+    .option("--queue <queue>", "the failed jobs of this work queue")
+    .addOption(rateOption())
+    .addOption(dryRunOption())
+    .addOption(yesOption())
+    .addOption(receiveOption())
+    .addHelpText(
+      "after",
+      examples(
+        "bq jobs retry export-4711",
+        "bq jobs retry --urn 'exports:*' --dry-run",
+        "bq jobs retry --queue exports --rate 50 --yes",
+      ),
+    )
+    .action(async (id, { urn, queue, ...options }) => {
+      checkSelection({ "the id": id, "--urn": urn, "--queue": queue });
+      // Unlike the other commands for jobs, it reads the broker.
+      session.readsAsGroup = true;
+      await write(session, options, {
+        action: "retry",
+        async client() {
+          await session.companionClient("retry jobs");
+          return await session.client();
+        },
+        plan: async (bq) =>
+          planRetryJobs(bq, {
+            id,
+            urn,
+            queue,
+            ...await session.queues(),
+            ...await mayPlan(session, bq, options.receive ?? options.yes),
+          }),
+        onNoMatch() {
+          // For an id, the warnings of the plan have said why.
+          if (id !== undefined) session.exitCode = EXIT.failed;
+          else {
+            const list = `${session.name} jobs list --state failed`;
+            session.out.note(`No dead letter matches. To see the failed jobs: ${list}`);
+          }
+        },
+      });
+    });
+}
+
+/** An unset variable of a script must not select more jobs. */
+function checkSelection(selection: Readonly<Record<string, string | undefined>>): void {
+  if (Object.values(selection).every((value) => value === undefined)) {
+    throw new UsageError("Cannot retry jobs: give an id, --urn or --queue");
+  }
+  for (const [name, value] of Object.entries(selection)) {
+    if (value?.trim() === "") throw new UsageError(`Cannot retry jobs: ${name} is empty`);
+  }
+}

@@ -4,7 +4,7 @@
  * @module
  */
 
-import type { FoundMessage, Plan, Progress, Report } from "@bq/core/operations";
+import type { Plan, Progress, Report } from "@bq/core/operations";
 import { html } from "hono/html";
 import { whySkipped } from "../../text/skip_words.ts";
 import { targetStatus } from "../../text/words.ts";
@@ -135,12 +135,6 @@ function skippedOf({ plan, retryOf }: Job): Html | undefined {
   return tally(Object.fromEntries(explained));
 }
 
-/** The work queue of a message of the sample. The parts of a job may have failed on other queues. */
-function queueOf(site: Site, job: Job, message: FoundMessage): string {
-  const others = job.retryOf === undefined ? [] : Object.keys(job.plan.targets);
-  return others.find((queue) => site.nameOf({ queue, dead: true }) === message.queue) ?? job.queue;
-}
-
 function planned(site: Site, job: Job, title: string, back: string): Html {
   const { id, plan, queue, where, change, picked, retryOf } = job;
   const schedule = plan.timers && job.request.query["schedule"];
@@ -185,9 +179,6 @@ function planned(site: Site, job: Job, title: string, back: string): Html {
     <p class="notice bad"><span>Dropped messages cannot be restored.</span>${save}</p>
   `;
   const sample = plan.sample.length < plan.count ? "Sample" : "Affected messages";
-  const rows = plan.sample.map((message) =>
-    messageRow(site, { ...place, queue: queueOf(site, job, message) }, message)
-  );
   const rate = html`
     <label
       class="rate">At most <input name="rate" type="number" min="1" placeholder="any"> per second</label>
@@ -210,7 +201,7 @@ function planned(site: Site, job: Job, title: string, back: string): Html {
       <div class="toolbar"><h2>${sample}</h2></div>
       ${messageTable(
         place,
-        rows,
+        plan.sample.map((message) => messageRow(site, place, message)),
       )}
     </section>
   `;

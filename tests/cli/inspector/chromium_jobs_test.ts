@@ -1,5 +1,5 @@
 /**
- * From the page "Jobs" to a failed part and a cancel, in Chromium.
+ * From the page "Jobs" to a failed part, a cancel and a retry, in Chromium.
  * Run it with `deno task test node22 -- <file>`: on Deno, Playwright needs every permission.
  *
  * @module
@@ -81,4 +81,41 @@ test("support finds the demo's jobs by state and URN, and sees progress move", a
     await page.getByRole("button", { name: "Filter" }).click();
     await page.getByText("No failed job was found.").waitFor();
   }).finally(() => demo.stop());
+}, { ignore: await absentChromium(), sanitize: false });
+
+test("support retries a failed job from its page, and sees it finish", async () => {
+  const crew = new Crew();
+  try {
+    const bq = crew.client("web-1");
+    let runs = 0;
+    const jobs = new Jobs(bq).handle(ORDER, () => {
+      if (++runs === 1) throw new Error("no mail server");
+    });
+    await jobs.publish(ORDER, {}, { messageId: "invoice-7" });
+    await eventually(async () => {
+      await bq.consume({ waitMs: 0 });
+      return (await jobs.status("invoice-7"))?.state === "failed";
+    });
+    await inChromium(crew.client(), async (open) => {
+      const page = await open({ viewport: { width: 375, height: 700 } });
+      await page.goto(new URL("jobs?id=invoice-7", page.url()).href);
+      await assertAccessible(page);
+      const retry = page.getByRole("button", { name: "Retry", exact: true });
+      await retry.click();
+      await page.getByText("Nothing has changed yet").waitFor();
+      await assertAccessible(page);
+      assert.equal((await jobs.status("invoice-7"))?.state, "failed");
+
+      await page.getByRole("button", { name: "Retry 1 job" }).click();
+      await page.getByText("1 of 1 retried.").waitFor();
+      await page.getByRole("link", { name: "Back to the job" }).click();
+      await page.locator(".chip").getByText("waiting").waitFor();
+      assert.equal(await retry.count(), 0);
+      await bq.consume({ waitMs: 0 });
+      await page.locator(".chip").getByText("done").waitFor();
+    });
+    assert.equal(runs, 2);
+  } finally {
+    await crew.close();
+  }
 }, { ignore: await absentChromium(), sanitize: false });

@@ -6,25 +6,11 @@
  * @portable long
  */
 
-import { type Clock, ConnectionError, memory, systemClock } from "@bq/core";
+import { type Clock, ConnectionError, systemClock } from "@bq/core";
 import { Hono } from "hono";
 import assert from "node:assert/strict";
 import { eventually } from "../../fixtures/harness.ts";
-import { DEAD, linksTo, linkTo, test, URN, Visit, words } from "./site.ts";
-
-type Memory = ReturnType<typeof memory>;
-
-/** The memory transport with some members replaced. */
-function altered(members: (inner: Memory) => object): Memory {
-  const inner = memory();
-  const own = members(inner);
-  return new Proxy(inner, {
-    get(_, name) {
-      const value = Reflect.get(name in own ? own : inner, name);
-      return typeof value === "function" ? value.bind(inner) : value;
-    },
-  });
-}
+import { altered, DEAD, linksTo, linkTo, type Memory, test, URN, Visit, words } from "./site.ts";
 
 test("links lead from the queues to a cause, its list, a message and its trace", async () => {
   const visit = new Visit();

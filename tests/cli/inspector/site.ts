@@ -109,3 +109,16 @@ export function words({ text }: Answer): string {
   return text.replace(/<[^>]*>/g, " ").replace(/\s+/g, " ")
     .replaceAll("&quot;", '"').replaceAll("&#39;", "'");
 }
+
+export type Memory = ReturnType<typeof memory>;
+
+/** The memory transport with some members replaced. */
+export function altered(members: (inner: Memory) => object, inner: Memory = memory()): Memory {
+  const own = members(inner);
+  return new Proxy(inner, {
+    get(_, name) {
+      const value = Reflect.get(name in own ? own : inner, name);
+      return typeof value === "function" ? value.bind(inner) : value;
+    },
+  });
+}

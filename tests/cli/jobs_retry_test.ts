@@ -1,0 +1,178 @@
+/**
+ * Tests the command and the pages that retry failed jobs. The plan has its own tests.
+ *
+ * @module
+ * @level short
+ */
+
+import { BabelQueue, memory, MemoryStore } from "@bq/core";
+import { defineCompanion, MemoryCompanionStore } from "@bq/core/companion";
+import { Jobs } from "@bq/core/jobs";
+import type { Transport } from "@bq/core/transport";
+import assert from "node:assert/strict";
+import { eventually } from "../fixtures/harness.ts";
+import { bq, ended, folderWithConfig, type Ran, type Surroundings, valuesIn } from "./command.ts";
+import { altered, linksTo, linkTo, test, Visit, words } from "./inspector/site.ts";
+import { ORDER } from "./shop.ts";
+
+/** Jobs that always fail, and the tools that support has for them. */
+class Desk {
+  /** The only queues that the tools may open. */
+  queues: string[] | undefined;
+  browsingReceives = false;
+  /** How often a tool has browsed. */
+  looks = 0;
+  readonly #store: MemoryStore = new MemoryStore();
+  readonly #records: MemoryCompanionStore = new MemoryCompanionStore();
+  readonly worker: BabelQueue = new BabelQueue(memory({ store: this.#store }), {
+    queue: "orders",
+    maxAttempts: 1,
+    deadLetter: true,
+    companion: defineCompanion(this.#records),
+    onEvent(): void {},
+  });
+  readonly jobs: Jobs = new Jobs(this.worker).handle(ORDER, () => {
+    throw new Error("no stock");
+  });
+
+  /** Publishes a job, and works until it has failed. */
+  async fail(id: string, { queue = "orders", partOn = "" } = {}): Promise<void> {
+    const parts = partOn ? { after: [{ message: ORDER, data: {}, queue: partOn }] } : {};
+    await this.jobs.publish(ORDER, {}, { messageId: id, queue, ...parts });
+    await eventually(async () => {
+      if (partOn) await this.worker.consume({ queue: partOn, waitMs: 0 });
+      await this.worker.consume({ queue, waitMs: 0 });
+      return await this.stateOf(id) === "failed";
+    });
+  }
+
+  async stateOf(id: string): Promise<string | undefined> {
+    return (await this.jobs.status(id))?.state;
+  }
+
+  bq(line: string, given: Surroundings = {}): Promise<Ran> {
+    const cwd = folderWithConfig({
+      transport: () => this.#transport(),
+      options: { companion: defineCompanion(this.#records) },
+      ...(this.queues && { queues: this.queues }),
+    });
+    return bq(line.split(" "), { cwd, ...given });
+  }
+
+  visit({ write = true } = {}): Visit {
+    const options = { write, ...(this.queues && { queues: this.queues }) };
+    return new Visit(options, this.#transport(), { companion: defineCompanion(this.#records) });
+  }
+
+  #transport(): Transport {
+    return altered((inner) => ({
+      capabilities: { ...inner.capabilities, peekReceives: this.browsingReceives },
+      peek: (...args: Parameters<NonNullable<Transport["peek"]>>) => {
+        this.looks++;
+        return inner.peek!(...args);
+      },
+    }), memory({ store: this.#store }));
+  }
+}
+
+/** A test that begins with the failed job `may` on `orders`. */
+function deskTest(name: string, run: (desk: Desk) => Promise<void>): void {
+  test(name, async () => {
+    const desk = new Desk();
+    await desk.fail("may").then(() => run(desk)).finally(() => desk.worker.close());
+  });
+}
+
+deskTest("the command shows its plan and asks before it retries", async (desk) => {
+  ended(await desk.bq("jobs retry may"), 2);
+  ended(await desk.bq("jobs retry may", { columns: 100, stdin: "n\n" }), 1);
+  assert.match(ended(await desk.bq("jobs retry may --dry-run")).stdout, /^Plan: retry 1 job /);
+  assert.equal(await desk.stateOf("may"), "failed");
+
+  const agreed = ended(await desk.bq("jobs retry may", { columns: 100, stdin: "y\n" }));
+  assert.match(agreed.stderr, /Retry 1 job\?/);
+  assert.equal(agreed.stdout, "Retried 1 of 1 job.\n");
+  assert.equal(await desk.stateOf("may"), "waiting");
+});
+
+deskTest("the command selects by URN and queue, and its action is retry", async (desk) => {
+  await desk.fail("letter", { queue: "mail" });
+  const none = ended(await desk.bq("jobs retry --urn other:* --yes"));
+  assert.match(none.stderr, /No dead letter matches/);
+  const ran = await desk.bq("jobs retry --urn orders:* --queue mail --rate 1000 --yes --json");
+  const [{ action, done, targets }] = valuesIn(ended(ran));
+  assert.deepEqual({ action, done, targets }, { action: "retry", done: 1, targets: { mail: 1 } });
+  assert.equal(await desk.stateOf("may"), "failed");
+});
+
+deskTest("the command refuses a missing or empty selection", async (desk) => {
+  for (const selection of ["", " ", " --urn=", " --queue=", " --queue orders "]) {
+    assert.match(ended(await desk.bq(`jobs retry --yes${selection}`), 2).stderr, /Cannot retry/);
+  }
+  assert.equal(await desk.stateOf("may"), "failed");
+});
+
+deskTest("an id without a dead letter gets a warning, and exit code 1", async (desk) => {
+  ended(await desk.bq("dlq drop orders.dlq --yes"));
+  for (const flag of ["--yes", "--dry-run"]) {
+    assert.match(ended(await desk.bq(`jobs retry may ${flag}`), 1).stderr, /has no dead letter/);
+  }
+  assert.match(ended(await desk.bq("jobs retry typo --yes"), 1).stderr, /has the id 'typo'/);
+  assert.match(words(await desk.visit().post("/retry?id=may")), /no dead letter.* Nothing to do/);
+  assert.equal(await desk.stateOf("may"), "failed");
+});
+
+deskTest("skipped dead letters are explained, with the exit codes of a redrive", async (desk) => {
+  await desk.fail("may");
+  const older = /older \(the job has failed again/;
+  assert.match(words(await desk.visit().post("/retry?id=may")), older);
+  assert.match(ended(await desk.bq("jobs retry may --yes"), 3).stderr, older);
+  assert.match(ended(await desk.bq("jobs retry may --yes"), 1).stderr, /1 skipped: waiting \(/);
+});
+
+deskTest("neither the command nor the page reaches beyond its queues", async (desk) => {
+  await desk.fail("letter", { queue: "mail" });
+  await desk.fail("parent", { partOn: "mail" });
+  desk.queues = ["orders"];
+  ended(await desk.bq("jobs retry letter --yes"), 1);
+  ended(await desk.bq("jobs retry --queue mail --yes"), 2);
+  ended(await desk.bq("jobs retry parent --yes"), 2);
+  assert.match(ended(await desk.bq("jobs retry --urn * --yes"), 3).stderr, /partsElsewhere \(/);
+  assert.equal((await desk.visit().post("/retry?id=letter")).status, 404);
+  assert.equal((await desk.visit().post("/retry?id=parent")).status, 400);
+  assert.equal((await desk.worker.size("mail.dlq")).ready, 2);
+  assert.equal(await desk.stateOf("parent"), "failed");
+});
+
+deskTest("where browsing receives, the command and the page ask first", async (desk) => {
+  desk.browsingReceives = true;
+  assert.match(ended(await desk.bq("jobs retry may --dry-run"), 2).stderr, /pass --receive/);
+  const visit = desk.visit();
+  const page = await visit.get("/jobs?id=may");
+  assert.match(page.text, /href="\/retry\?id=may"/);
+  const question = await visit.get(linkTo("retry", page));
+  assert.match(words(question), /Browsing receives messages/);
+  assert.equal(desk.looks, 0);
+
+  assert.match(words(await visit.post(linkTo("retry", question))), /Retry 1 job/);
+  assert.match(ended(await desk.bq("jobs retry may --dry-run --receive")).stdout, /retry 1 job/);
+});
+
+deskTest("a read-only inspector and a request from another site cannot retry", async (desk) => {
+  const visit = desk.visit({ write: false });
+  assert.deepEqual(linksTo("retry", await visit.get("/jobs?id=may")), []);
+  assert.equal((await visit.get("/retry?id=may")).status, 403);
+  assert.equal((await visit.post("/retry?id=may")).status, 403);
+  const foreign = { method: "POST", headers: { origin: "http://other.test" } };
+  assert.equal((await desk.visit().get("/retry?id=may", foreign)).status, 403);
+});
+
+deskTest("the plan of a parent counts its failed parts, and offers no redrive", async (desk) => {
+  await desk.fail("parent", { partOn: "mail" });
+  const visit = desk.visit();
+  const plan = await visit.post(linkTo("retry", await visit.get("/jobs?id=parent")));
+  assert.match(words(plan), /Retry 2 jobs/);
+  assert.deepEqual(linksTo("plan", plan), []);
+  const letters = await Promise.all(linksTo("message", plan).map((link) => visit.get(link)));
+  assert.deepEqual(letters.map(({ status }) => status), [200]);
+});

@@ -9,6 +9,7 @@ import {
   cancelJob,
   findJob,
   type JobDetails,
+  jobQueueHints,
   listJobs,
   locationOf,
   searchJobs,
@@ -27,7 +28,9 @@ import {
   NO_RECORD,
   noJobs,
   noneFound,
+  OLD_JOBS,
   partCounts,
+  retryLine,
   SEARCH_CUT,
   SEARCH_SKIPS,
   SOME_JOBS,
@@ -37,7 +40,7 @@ import type { Column } from "../terminal/output.ts";
 import { maxOption } from "../terminal/selection.ts";
 import type { Session } from "../setup/session.ts";
 import { placeLine, placeValue } from "../steps/whereabouts.ts";
-import { age, number, shellWord } from "../text/words.ts";
+import { age, due, number, shellWord, utc } from "../text/words.ts";
 import { checkCanAsk, dryRunOption, type WriterOptions, yesOption } from "../steps/writer.ts";
 import { TERMINAL_ROWS } from "./dlq_look.ts";
 import { addJobsRetry } from "./jobs_retry.ts";
@@ -61,13 +64,16 @@ const UPDATED: Column<JobDetails> = {
   right: true,
 };
 
+const DUE: Column<JobDetails> = { title: "DUE", cell: ({ dueAtMs }) => due(dueAtMs), whole: true };
+
 const ACTIVE: readonly Column<JobDetails>[] = [
   ...NAMES,
   { title: "STATE", cell: ({ state }) => state, whole: true },
   { title: "FOR", cell: ({ sinceMs }) => age(sinceMs), right: true },
   UPDATED,
-  { title: "PROGRESS", cell: (job) => jobProgress(job) ?? "" },
 ];
+
+const PROGRESS: Column<JobDetails> = { title: "PROGRESS", cell: (job) => jobProgress(job) ?? "" };
 
 /** Adds the commands. */
 export function addJobs(program: CommandUnknownOpts, session: Session): void {
@@ -81,7 +87,7 @@ export function addJobs(program: CommandUnknownOpts, session: Session): void {
     .description("list the jobs that run or wait for their parts, or those in one state")
     .argument("[queues...]", "default: those of the config, or all")
     .addOption(new Option("--state <state>", "list the jobs in this state").choices(JOB_STATES))
-    .option("--urn <urn>", "only the jobs with this URN")
+    .option("--urn <urn>", "only the jobs with this URN, which may be short or have a *")
     .addOption(
       maxOption(`with --state: the maximum number (default: ${TERMINAL_ROWS} on a terminal)`),
     )
@@ -89,7 +95,9 @@ export function addJobs(program: CommandUnknownOpts, session: Session): void {
     .addHelpText("after", examples("bq jobs list", "bq jobs list exports --state failed"))
     .action(async (named, { state, ...given }) => {
       const options = { ...given, ...await session.queues(named) };
-      await (state ? listByState(session, state, options) : listActive(session, options));
+      const listed =
+        await (state ? listByState(session, state, options) : listActive(session, options));
+      await noteUnknownQueues(session, named, listed);
     });
 
   jobs.command("show")
@@ -117,31 +125,34 @@ export function addJobs(program: CommandUnknownOpts, session: Session): void {
 async function listActive(
   session: Session,
   { queues, urn, max, after }: ListOptions,
-): Promise<void> {
+): Promise<readonly JobDetails[]> {
   const { out, io: { signal } } = session;
   if (max !== undefined || after !== undefined) {
     throw new UsageError("Cannot list jobs: --max and --after need --state");
   }
   const bq = await session.companionClient("list jobs");
   const found = await listJobs(bq, { queues, urn, signal });
-  out.table(ACTIVE, found.jobs);
+  out.table(columnsOf(found.jobs), found.jobs);
   if (!found.isComplete) {
     out.note({ text: SOME_JOBS, style: "yellow" });
     session.exitCode = EXIT.partly;
   } else if (found.mayLackStuck) out.note(`${STUCK_JOBS} To find it, add --state running`);
-  else if (found.jobs.length === 0) out.note(noJobs(urn));
+  else if (found.jobs.length === 0) {
+    out.note(`${noJobs(urn)} To see others, add --state, as in --state failed`);
+  }
+  return found.jobs;
 }
 
 async function listByState(
   session: Session,
   state: JobDetails["state"],
   options: ListOptions,
-): Promise<void> {
+): Promise<readonly JobDetails[]> {
   const { out, io: { signal } } = session;
   const { queues, urn, after } = options;
   const max = options.max ?? (session.io.stdout.isTTY && !out.json ? TERMINAL_ROWS : undefined);
   const bq = await session.companionClient("list jobs");
-  const { jobs, next, isCut, skips } = await searchJobs(bq, state, {
+  const { jobs, next, isCut, skips, mayLackOld } = await searchJobs(bq, state, {
     queues,
     urn,
     max,
@@ -149,22 +160,50 @@ async function listByState(
     signal,
   });
   const hasErrors = state === "failed" || state === "retrying";
-  out.table(hasErrors ? [...NAMES, UPDATED, errorColumn(out)] : ACTIVE, jobs);
-  if (jobs.length === 0) out.note(noneFound(state, !next && !after));
-  if (state === "failed") out.note(`${FAILURES_EXPIRE}: ${session.name} dlq list <queue>`);
+  out.table(hasErrors ? [...NAMES, UPDATED, errorColumn(session)] : columnsOf(jobs), jobs);
+  if (jobs.length === 0) out.note(noneFound(state, !next && !after, urn));
+  else if (state === "failed") out.note(`To retry a job: ${session.name} jobs retry <id>`);
+  if (state === "failed") {
+    out.note(`${FAILURES_EXPIRE}: ${session.name} dlq ls <dead-letter queue>`);
+  }
+  if (mayLackOld) out.note(OLD_JOBS);
   if (isCut) {
     out.note({ text: skips ? `${SEARCH_CUT} ${SEARCH_SKIPS}` : SEARCH_CUT, style: "yellow" });
     session.exitCode = EXIT.partly;
   }
   if (next) out.note(`For more, repeat the command with --after ${next}`);
+  return jobs;
+}
+
+/** An idle queue looks like a misspelt one, so this is only a hint, and leaves the exit code alone. */
+async function noteUnknownQueues(
+  session: Session,
+  named: readonly string[],
+  listed: readonly JobDetails[],
+): Promise<void> {
+  const empty = named.filter((name) => !listed.some(({ queue }) => queue === name));
+  if (empty.length === 0) return;
+  const bq = await session.companionClient("list jobs");
+  const options = { ...await session.queues(), signal: session.io.signal };
+  for (const hint of await jobQueueHints(bq, empty, options)) session.out.note(hint);
+}
+
+function columnsOf(jobs: readonly JobDetails[]): readonly Column<JobDetails>[] {
+  const hasDelayed = jobs.some(({ dueAtMs }) => dueAtMs !== undefined);
+  return hasDelayed ? [...ACTIVE, DUE, PROGRESS] : [...ACTIVE, PROGRESS];
 }
 
 function errorOf(out: Session["out"], { error }: JobDetails): string | undefined {
   return error && out.redact(`${error.name}: ${error.message}`);
 }
 
-function errorColumn(out: Session["out"]): Column<JobDetails> {
-  return { title: "ERROR", cell: (job) => errorOf(out, job) ?? "" };
+/** A terminal cuts the end of the column, so there the message comes before the class. */
+function errorColumn({ out, io }: Session): Column<JobDetails> {
+  const cell = (job: JobDetails): string =>
+    io.stdout.isTTY && job.error?.message
+      ? `${out.redact(job.error.message)} (${out.redact(job.error.name)})`
+      : errorOf(out, job) ?? "";
+  return { title: "ERROR", cell };
 }
 
 async function jobOf(
@@ -178,13 +217,15 @@ async function jobOf(
   throw new UsageError(`Cannot ${verb} job '${id}': ${NO_RECORD}`);
 }
 
-function show({ out, name: command }: Session, bq: BabelQueue, job: JobDetails): void {
-  const { state, sinceMs, attempt, failedParts = [] } = job;
+function show(session: Session, bq: BabelQueue, job: JobDetails): void {
+  const { out, name: command } = session;
+  const { state, sinceMs, dueAtMs, attempt, failedParts = [] } = job;
   const facts = Object.entries({
     Job: job.id,
     URN: job.urn,
     Queue: job.queue,
     State: sinceMs === undefined ? state : `${state} for ${age(sinceMs)}`,
+    Due: dueAtMs !== undefined && `${utc(dueAtMs)} (${due(dueAtMs)})`,
     Worker: job.worker,
     Attempt: attempt > 0 && number(attempt),
     Updated: `${age(job.updatedAtMs)} ago`,
@@ -201,7 +242,7 @@ function show({ out, name: command }: Session, bq: BabelQueue, job: JobDetails):
     const isCut = failedParts.length < (job.parts?.failed ?? 0);
     const text = isCut ? `${number(failedParts.length)} of the failed parts` : "Failed parts";
     out.line({ text, style: "bold" });
-    out.table([...NAMES, errorColumn(out)], failedParts);
+    out.table([...NAMES, errorColumn(session)], failedParts);
   }
   const failed = [job, ...failedParts].filter(({ state, queue }) => state === "failed" && queue);
   for (const queue of new Set(failed.map(({ queue }) => queue!))) {
@@ -209,6 +250,7 @@ function show({ out, name: command }: Session, bq: BabelQueue, job: JobDetails):
     const source = shellWord(bq.internals.deadLetterQueueOf(queue));
     out.note(`To see a dead letter: ${command} dlq show ${source} --where ${shellWord(where)}`);
   }
+  if (state === "failed") out.note(`To retry it: ${retryLine(command, job)}`);
 }
 
 async function cancel(session: Session, id: string, options: WriterOptions): Promise<void> {

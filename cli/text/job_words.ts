@@ -5,7 +5,7 @@
  */
 
 import type { FoundJob } from "@bq/core/operations";
-import { counted, number } from "./words.ts";
+import { counted, number, shellWord } from "./words.ts";
 
 /** The states by which jobs are listed. */
 export const JOB_STATES: readonly FoundJob["state"][] = [
@@ -27,13 +27,22 @@ export const SEARCH_SKIPS =
 /** A list that has not read all older records. */
 export const STUCK_JOBS = "A job that has hung for over five minutes may be missing.";
 
+/** A search for unfinished jobs that has stopped among the finished ones. */
+export const OLD_JOBS =
+  "The search skipped the oldest records, which are mostly finished jobs. A job that has not changed for six days may be missing.";
+
 /** Why a list of failures is short. */
 export const FAILURES_EXPIRE =
   "The record of a failed job expires, by default after an hour. Older failures are in the dead letters";
 
 /** A search without a match. `isWhole` is false for one of several answers. */
-export function noneFound(state: FoundJob["state"], isWhole: boolean): string {
-  return `No ${state} job was found${isWhole ? "" : " in this part of the records"}.`;
+export function noneFound(
+  state: FoundJob["state"],
+  isWhole: boolean,
+  urn: string | undefined,
+): string {
+  const which = urn === undefined ? "" : " with this URN";
+  return `No ${state} job${which} was found${isWhole ? "" : " in this part of the records"}.`;
 }
 
 /** An empty list. */
@@ -73,6 +82,11 @@ export function cancelEffect({ state, parts }: FoundJob): string {
     ? "Its handler's signal is aborted. What it has done so far is not undone."
     : "It will not run.";
   return open > 0 ? `${own} This also cancels ${counted(open, "unfinished part")}.` : own;
+}
+
+/** The command line that retries a job. `command` is the name of the program. */
+export function retryLine(command: string, { id }: FoundJob): string {
+  return `${command} jobs retry ${id.startsWith("-") ? "-- " : ""}${shellWord(id)}`;
 }
 
 /** The filter that selects the dead letter of a job. */

@@ -93,6 +93,7 @@ export {
 } from "./changing/writers.ts";
 export type { Finding } from "../../transports/kit/transport.ts";
 export type { FoundJob } from "./model/job_records.ts";
+export { jobQueueHints } from "./reading/job_queues.ts";
 export { type JobSearch, searchJobs } from "./changing/job_search.ts";
 export { cancelJob, findJob, type JobDetails, listJobs } from "./changing/jobs.ts";
 export { planRetryJobs } from "./changing/retry_jobs.ts";

@@ -5,9 +5,9 @@
  * @level short
  */
 
-import { memory } from "@bq/core";
+import { BabelQueue, memory } from "@bq/core";
 import { Jobs } from "@bq/core/jobs";
-import { type JobSearch, searchJobs } from "@bq/core/operations";
+import { findJob, type JobSearch, searchJobs } from "@bq/core/operations";
 import assert from "node:assert/strict";
 import { encodeRecord, expiryOf, type JobRecord } from "../../features/jobs/record.ts";
 import { bq, ended, folderWithConfig, valuesIn } from "./command.ts";
@@ -150,3 +150,115 @@ crewTest(
     assert.equal((await jobs.status(id))?.state, "waiting");
   },
 );
+
+function visitOf(crew: Crew, options: { readonly write?: boolean } = {}): Visit {
+  return new Visit(options, memory(), { companion: crew.companion("inspector") });
+}
+
+crewTest("both lists match a URN as the filter does", async (crew) => {
+  await store(crew, ["bill"], { state: "running", urn: "urn:babel:invoices:send" });
+  const counts = { "invoices:send": 1, "urn:babel:invoices:*": 1, "urn:babel:invoices:se": 0 };
+  for (const [urn, count] of Object.entries(counts)) {
+    for (const list of ["jobs list", "jobs list --state running"]) {
+      assert.equal(valuesIn(ended(await crew.bq(`${list} --json --urn ${urn}`))).length, count);
+    }
+  }
+  assert.match(words(await visitOf(crew).get("/jobs?state=running&urn=invoices:send")), /bill/);
+});
+
+crewTest("only a queue without workers and jobs gets a hint", async (crew) => {
+  await store(crew, ["bill"], { state: "done" });
+  await crew.worker("mailer", "mail");
+  for (const list of ["jobs list", "jobs list --state failed"]) {
+    const { stdout, stderr } = ended(await crew.bq(`${list} odrers --json`));
+    assert.equal(stdout, "");
+    assert.match(stderr, /'odrers'.* The nearest name is 'orders'/);
+    assert.doesNotMatch(ended(await crew.bq(`${list} orders mail`)).stderr, /name is wrong/);
+  }
+  assert.match(ended(await crew.bq("jobs list")).stderr, /add --state/);
+});
+
+crewTest("finished jobs of a day do not cut a list of unfinished ones", async (crew) => {
+  await store(crew, many(26_000), { state: "done" }, DAY_MS);
+  await store(crew, ["recent"], { state: "waiting", updatedAtMs: Date.now() - 5 * DAY_MS });
+  await store(crew, ["ancient"], { state: "waiting", updatedAtMs: Date.now() - 6.5 * DAY_MS });
+  const { stdout, stderr } = ended(await crew.bq("jobs list --state waiting"));
+  assert.match(stdout, /recent/);
+  assert.match(stderr, /not changed for six days/);
+  const [onward] = /--after \S+/.exec(stderr)!;
+  assert.match(ended(await crew.bq(`jobs list --state waiting ${onward}`)).stdout, /ancient/);
+
+  const page = words(await visitOf(crew).get("/jobs?state=retrying"));
+  assert.match(page, /not changed for six days .* Search further/);
+  assert.doesNotMatch(page, /Incomplete/);
+
+  await store(crew, ["stuck"], { state: "running", updatedAtMs: Date.now() - 2 * DAY_MS });
+  Object.assign(crew.store, { listBack: undefined });
+  assert.match(ended(await crew.bq("jobs list --state running")).stdout, /stuck/);
+});
+
+crewTest("a longer keepMs or an old backlog still cuts such a list", async (crew) => {
+  const progress = "x".repeat(60_000);
+  await store(crew, many(400), { state: "done", progress }, 3 * DAY_MS);
+  ended(await crew.bq("jobs list --state running"), 3);
+  const updatedAtMs = Date.now() - 6.5 * DAY_MS;
+  await store(crew, many(400), { state: "waiting", progress, updatedAtMs });
+  ended(await crew.bq("jobs list --state running"), 3);
+});
+
+crewTest("a delayed job shows when it is due, and a ready one its wait", async (crew) => {
+  const delayMs = 3.5 * DAY_MS;
+  await new Jobs(crew.client()).publish(ORDER, {}, { messageId: "later", delayMs });
+  await store(crew, ["stuck"], {
+    state: "waiting",
+    attempt: 0,
+    updatedAtMs: Date.now() - 5 * DAY_MS,
+    expiresAtMs: Date.now() + 4.5 * DAY_MS,
+  });
+  const { stdout } = ended(await crew.bq("jobs list --state waiting"));
+  assert.match(stdout, /later .* in 3d/);
+  assert.match(stdout, /stuck .* waiting +2d +5d +-/);
+  assert.match(ended(await crew.bq("jobs show later")).stdout, /Due .*Z \(in 3d\)/);
+  const visit = visitOf(crew);
+  assert.match(words(await visit.get("/jobs?state=waiting")), /later .* due in 3 d/);
+  assert.match(words(await visit.get("/jobs?id=later")), /Due .* in 3 d/);
+  assert.match(words(await visit.get("/jobs?id=stuck")), /waiting for 2 d/);
+});
+
+crewTest("a job that was sent early is no longer due later", async (crew) => {
+  const transport = memory();
+  const capabilities = { ...transport.capabilities, publishDelay: { kind: "none" } };
+  Object.defineProperty(transport, "capabilities", { value: capabilities });
+  const client = new BabelQueue(transport, { queue: "orders", companion: crew.companion("app") });
+  try {
+    for (const options of [{}, { messageId: "named" }, { after: [] }]) {
+      const at = new Date(Date.now() + DAY_MS);
+      const id = await new Jobs(client).publish(ORDER, {}, { ...options, at });
+      assert.equal((await findJob(client, id))!.dueAtMs, at.getTime());
+      ended(await crew.bq(`timers now orders --where id=${id} --yes`));
+      assert.equal((await findJob(client, id))!.dueAtMs, undefined);
+    }
+  } finally {
+    await client.close();
+  }
+});
+
+crewTest("a delay in the broker is a due time, and a parent's deadline is none", async (crew) => {
+  const jobs = new Jobs(crew.client());
+  const id = await jobs.publish(ORDER, {}, { delayMs: DAY_MS });
+  await jobs.publish(ORDER, {}, { after: [{ message: ORDER, data: {} }] });
+  const found = await searchJobs(crew.client(), "waiting");
+  assert.deepEqual(found.jobs.filter(({ dueAtMs }) => dueAtMs).map(({ id }) => id), [id]);
+});
+
+crewTest("a failed job shows its message on a terminal, and how to retry it", async (crew) => {
+  const id = crypto.randomUUID();
+  const error = { name: "NonRetriableError", message: "mailbox is full" };
+  await store(crew, [id], { urn: ORDER, error });
+  const list = "jobs list --state failed";
+  assert.match(ended(await crew.bq(list, { columns: 100 })).stdout, /mailbox is full/);
+  assert.match(ended(await crew.bq(list)).stdout, /NonRetriableError: mailbox is full/);
+  const advice = new RegExp(`bq jobs retry ${id}`);
+  assert.match(ended(await crew.bq(`jobs show ${id}`)).stderr, advice);
+  assert.match(words(await visitOf(crew, { write: false }).get(`/jobs?id=${id}`)), advice);
+});

@@ -12,13 +12,14 @@ import {
   jobProgress,
   noJobs,
   noneFound,
+  OLD_JOBS,
   SEARCH_CUT,
   SEARCH_SKIPS,
   SOME_JOBS,
   STUCK_JOBS,
 } from "../../text/job_words.ts";
 import type { Site } from "../site.ts";
-import { ago, count, duration, type Html, shown } from "./format.ts";
+import { ago, count, due, duration, type Html, shown } from "./format.ts";
 import { errorOf, jobHeader } from "./job_status.ts";
 import { emptyState, type Frame, icon, layout, warningList } from "./layout.ts";
 import { paged } from "./pager.ts";
@@ -62,7 +63,7 @@ export function jobsPage(
 /** One answer of a search. It may have read many records, so it is never renewed. */
 export function jobSearchPage(
   site: Site,
-  { jobs, next, isCut, skips }: JobSearch,
+  { jobs, next, isCut, skips, mayLackOld }: JobSearch,
   query: Query & Pick<JobDetails, "state">,
 ): Html {
   const { state, urn, after } = query;
@@ -71,13 +72,14 @@ export function jobSearchPage(
   const onward = site.link("jobs", { state, urn, after: next });
   const pager = html`
     <nav class="heading" aria-label="Pages">
-      <a class="button" href="${onward}">${isCut ? "Search further" : "Next"}</a>
+      <a class="button" href="${onward}">${isCut || mayLackOld ? "Search further" : "Next"}</a>
     </nav>
   `;
   const content = html`
     ${warningList(site, isCut ? [SEARCH_CUT, ...(skips ? [SEARCH_SKIPS] : [])] : [])}
-    ${jobs.length === 0 && emptyState("inbox", "No match", noneFound(state, isWhole))}
+    ${jobs.length === 0 && emptyState("inbox", "No match", noneFound(state, isWhole, urn))}
     ${table(site, title, jobs)}
+    ${mayLackOld && html`<p class="quiet">${OLD_JOBS}</p>`}
     ${next && pager}
     ${state === "failed" && html`<p class="quiet">${FAILURES_EXPIRE} of each queue.</p>`}
   `;
@@ -120,6 +122,11 @@ function frame(site: Site, content: Html, query?: Query, live?: Frame["live"]): 
   return layout(site, { title: "Jobs", parents: [], ...(live && { live }) }, page);
 }
 
+function ageOf({ sinceMs, dueAtMs }: JobDetails, nowMs: number): Html | string {
+  if (dueAtMs !== undefined) return html`<span>due ${due(dueAtMs, nowMs)}</span>`;
+  return duration(sinceMs === undefined ? null : nowMs - sinceMs);
+}
+
 function table(site: Site, title: string, jobs: readonly JobDetails[]): Html | undefined {
   if (jobs.length === 0) return undefined;
   const nowMs = site.now();
@@ -132,9 +139,7 @@ function table(site: Site, title: string, jobs: readonly JobDetails[]): Html | u
       `
       : html`
         <td data-label="Progress">${shown(jobProgress(job) ?? "–", 80)}</td>
-        <td data-label="Age">${duration(
-          job.sinceMs === undefined ? null : nowMs - job.sinceMs,
-        )}</td>
+        <td data-label="Age">${ageOf(job, nowMs)}</td>
       `;
   const rows = jobs.map((job) =>
     html`

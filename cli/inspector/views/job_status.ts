@@ -6,9 +6,15 @@
 
 import { type JobDetails, locationOf } from "@bq/core/operations";
 import { html } from "hono/html";
-import { cancelEffect, filterOf, isUnfinished, partCounts } from "../../text/job_words.ts";
+import {
+  cancelEffect,
+  filterOf,
+  isUnfinished,
+  partCounts,
+  retryLine,
+} from "../../text/job_words.ts";
 import type { Site } from "../site.ts";
-import { ago, count, counted, duration, errorText, type Html, shown } from "./format.ts";
+import { ago, count, counted, date, due, duration, errorText, type Html, shown } from "./format.ts";
 import { retryButton } from "./job_retry.ts";
 import { facts, layout, placeText } from "./layout.ts";
 
@@ -43,11 +49,12 @@ export function jobHeader(site: Site, { id, urn, queue }: JobDetails): Html {
 
 /** The page. */
 export function jobStatusPage(site: Site, job: JobDetails): Html {
-  const { id, urn, queue, sinceMs, worker, attempt, progress, parentId, parts } = job;
+  const { id, urn, queue, sinceMs, dueAtMs, worker, attempt, progress, parentId, parts } = job;
   const nowMs = site.now();
   const link = (text: string, href: string): Html => html`<a href="${href}">${shown(text)}</a>`;
   const rows = facts([
     ["State", html`${jobChip(job)}${sinceMs !== undefined && ` for ${duration(nowMs - sinceMs)}`}`],
+    ["Due", dueAtMs === undefined ? undefined : html`${date(dueAtMs)}, ${due(dueAtMs, nowMs)}`],
     ["URN", urn && html`<code>${shown(urn)}</code>`],
     ["Queue", queue === null ? undefined : link(queue, site.link("messages", { queue }))],
     ["Worker", worker && link(worker, site.link("workers", { queue: queue! }))],
@@ -62,6 +69,7 @@ export function jobStatusPage(site: Site, job: JobDetails): Html {
     ["Parts", partCounts(job)],
     ["Part of", parentId && link(parentId, site.link("jobs", { id: parentId }))],
     ["Error", errorOf(job)],
+    ["To retry it", retryAdvice(site, job)],
   ]);
   const cancel = site.options.write === true && isUnfinished(job) &&
     html`<a class="button risky" href="${site.link("cancel", { id })}">Cancel job</a>`;
@@ -120,6 +128,12 @@ export function cancelPage(site: Site, job: JobDetails): Html {
 /** The last error of a job. */
 export function errorOf({ error }: JobDetails): string | undefined {
   return error && `${shown(error.name)}: ${errorText(error, 1_000)}`;
+}
+
+/** A read-only inspector has no button for a retry, so it names the command. */
+function retryAdvice({ options }: Site, job: JobDetails): Html | undefined {
+  if (job.state !== "failed" || options.write === true) return undefined;
+  return html`<code>${shown(retryLine("bq", job), 1_000)}</code>`;
 }
 
 function deadLetterLink(site: Site, job: JobDetails): Html | undefined {

@@ -15,9 +15,10 @@ import {
 } from "../../../internal/util/option_checks.ts";
 import type { BabelQueue } from "../../../runtime/babel_queue.ts";
 import { linkOf } from "../../companion/admin.ts";
-import { DEFAULT_KEEP_MS, expiryOf, isFinal } from "../../jobs/record.ts";
+import { DEFAULT_KEEP_MS, expiryOf, isFinal, type JobRecord } from "../../jobs/record.ts";
 import { Records } from "../../jobs/records.ts";
 import type { JobState } from "../../jobs/mod.ts";
+import { urnTestOf } from "../filter/match.ts";
 import { clientOf } from "../model/client_of.ts";
 import type { TraceOptions } from "../reading/find.ts";
 import { isAmong } from "../model/job_records.ts";
@@ -29,7 +30,7 @@ import {
   type Scanned,
   type Span,
 } from "../reading/job_scan.ts";
-import { detailsOf, type JobDetails, runsOf } from "./jobs.ts";
+import { describeJobs, type JobDetails, runsOf } from "./jobs.ts";
 import { queueList } from "../reading/queues.ts";
 import { untilAborted } from "../reading/timers.ts";
 
@@ -43,8 +44,10 @@ export interface JobSearch {
   readonly jobs: readonly JobDetails[];
   /** The `after` of the next request; absent at the end. */
   readonly next?: string;
-  /** True when the limit of a request has stopped it before it had `max` jobs. */
+  /** True when the limit of a request has stopped it before it had `max` jobs, unless `mayLackOld` is set. */
   readonly isCut: boolean;
+  /** True when it has stopped among finished jobs, so that it can only lack jobs that have not changed for six days. */
+  readonly mayLackOld?: boolean;
   /** True when `next` skips the rest of a millisecond, in which other queues have more records than a request reads. */
   readonly skips?: boolean;
 }
@@ -62,11 +65,19 @@ const CHECKS = { queues: queueList, signal: abortSignal, urn: text, max: integer
 const SKEW_MS = 60_000;
 
 /**
+ * With a `keepMs` of up to a day, finished jobs expire within so many milliseconds. An unfinished job lies among them
+ * only on the last day of its week, so a search for such jobs reads this span last.
+ */
+const LAST_DAY_MS = 86_400_000 + SKEW_MS;
+const LAST_DAY_SPAN = 2;
+
+/**
  * Lists the jobs in one state.
  *
  * @param bq A client with a companion.
  * @param state The state.
- * @param options The only queues and the only URN whose jobs it shows, their most, and `next` of the last answer.
+ * @param options The only queues whose jobs it shows, a URN as the filter's `urn:` takes it, the most jobs, and
+ *   `next` of the last answer.
  * @returns The jobs, and where to go on.
  * @internal Exported for the packages of this library.
  */
@@ -87,8 +98,10 @@ export async function searchJobs(
   const nowMs = records.now();
   const borderMs = given?.borderMs ?? await borderOf(state, scan, nowMs);
   const spans = spansOf(state, nowMs, borderMs);
-  const found = new Map<string, JobDetails>();
-  const jobs = (): JobDetails[] => inOrder(state, [...found.values()]);
+  const hasUrn = urnTestOf(urn);
+  const found = new Map<string, JobRecord>();
+  const jobs = async (): Promise<JobDetails[]> =>
+    inOrder(state, await describeJobs(records, [...found], runs, signal));
 
   for (let span = given?.span ?? 0; span < spans.length; span++) {
     let position = span === given?.span ? given.position : undefined;
@@ -99,9 +112,11 @@ export async function searchJobs(
         const { id, record } = last;
         const isVisible = isAmong(queues, record ?? {});
         const matches = isVisible && record?.state === state && record.expiresAtMs > nowMs &&
-          (urn === undefined || record.urn === urn);
-        if (matches && found.size === max) return { jobs: jobs(), next: next(), isCut: false };
-        if (matches) found.set(id, detailsOf(id, record, runs));
+          hasUrn(record.urn);
+        if (matches && found.size === max) {
+          return { jobs: await jobs(), next: next(), isCut: false };
+        }
+        if (matches) found.set(id, record);
         // The caller sees the place, so it must not name a hidden job. The next request reads those of its time again.
         if (isVisible) position = last;
         else if (position?.dueAtMs !== last.dueAtMs) position = edgeOf(last, "start");
@@ -110,9 +125,11 @@ export async function searchJobs(
     if (!scan.isCut) continue;
     const skips = next() === after;
     if (skips) position = edgeOf(last!, "end");
-    return { jobs: jobs(), next: next(), isCut: found.size < max, skips };
+    const answer = { jobs: await jobs(), next: next(), isCut: found.size < max, skips };
+    const mayLackOld = answer.isCut && span === LAST_DAY_SPAN && isFinal(last?.record?.state);
+    return mayLackOld ? { ...answer, isCut: false, mayLackOld } : answer;
   }
-  return { jobs: jobs(), isCut: false };
+  return { jobs: await jobs(), isCut: false };
 }
 
 /** A job that was cancelled before it was due keeps its later expiry, so the store's order is not that of the cancels. */
@@ -139,7 +156,8 @@ async function borderOf(state: JobState, scan: JobScan, nowMs: number): Promise<
     break;
   }
   const borderMs = Math.min(END_MS, nowMs + keepMs + SKEW_MS);
-  return state === "waiting" ? Math.min(borderMs, renewedFrom(nowMs)) : borderMs;
+  if (state !== "waiting") return borderMs;
+  return Math.min(Math.max(borderMs, nowMs + LAST_DAY_MS), renewedFrom(nowMs));
 }
 
 /** A write moves an unfinished record to a later expiry. A scan backwards would miss it, so those are read forwards. */
@@ -147,7 +165,9 @@ function spansOf(state: JobState, nowMs: number, borderMs: number): readonly Spa
   const near = { fromMs: nowMs, untilMs: borderMs, backwards: true };
   const far = { fromMs: borderMs, untilMs: END_MS, backwards: isFinal(state) };
   if (state === "cancelled") return [far];
-  return isFinal(state) ? [near, far] : [far, near];
+  if (isFinal(state)) return [near, far];
+  const lastDayMs = Math.min(borderMs, nowMs + LAST_DAY_MS);
+  return [far, { ...near, fromMs: lastDayMs }, { ...near, untilMs: lastDayMs }];
 }
 
 /** An id may have any character, and a place must pass through a shell unquoted. */
@@ -160,7 +180,7 @@ function encodePlace(state: JobState, { borderMs, span, position }: Place): stri
 
 function decodePlace(state: JobState, place: string): Place {
   const [, itsState, borderMs, span, dueAtMs, hex = ""] =
-    /^(\w+)\.(\d{1,16})\.([01])(?:\.(\d{1,16})x([\da-f]*))?$/.exec(place) ?? [];
+    /^(\w+)\.(\d{1,16})\.([0-2])(?:\.(\d{1,16})x([\da-f]*))?$/.exec(place) ?? [];
   const id = orUndefined(() => decodeURIComponent(hex.replace(/..?/g, "%$&")));
   if (itsState !== state || id === undefined) {
     return refuseOption("after", place, `the place that a list of ${state} jobs has named`);

@@ -1,5 +1,5 @@
 /**
- * Lists, shows and cancels jobs, for the command and the inspector. It never reads a queue or its timers.
+ * Lists, shows and cancels jobs, for the command and the inspector. It never reads a queue.
  *
  * @module
  */
@@ -21,10 +21,12 @@ import {
   recordIdOf,
 } from "../../jobs/record.ts";
 import { Records } from "../../jobs/records.ts";
+import { urnTestOf } from "../filter/match.ts";
 import { clientOf } from "../model/client_of.ts";
 import type { TraceOptions } from "../reading/find.ts";
 import { type FoundJob, foundJobOf, isAmong } from "../model/job_records.ts";
 import { END_MS, JobScan, PAGE, renewedFrom } from "../reading/job_scan.ts";
+import { dueTimesOf, waitsSince } from "../reading/job_times.ts";
 import { queueList } from "../reading/queues.ts";
 import { untilAborted } from "../reading/timers.ts";
 import { workersIn } from "../reading/workers.ts";
@@ -37,8 +39,10 @@ import { workersIn } from "../reading/workers.ts";
 export interface JobDetails extends FoundJob {
   /** The URN of its message; absent in the record of an older publisher. */
   readonly urn?: string;
-  /** The start of its run if its worker reports that, or of its wait for parts, in Unix milliseconds. */
+  /** The start of its run if its worker reports that, or of its wait, in Unix milliseconds. */
   readonly sinceMs?: number;
+  /** For a job that is still delayed: when it is due, in Unix milliseconds. */
+  readonly dueAtMs?: number;
   /** The name of the worker that reports its run. */
   readonly worker?: string;
   /** From `findJob`, for a part: the id of the job that waits for it. */
@@ -60,7 +64,7 @@ const MAX_FAILED_PARTS = 50;
  * Lists the jobs that run, and those that wait for their parts.
  *
  * @param bq A client with a companion.
- * @param options The only queues and the only URN whose jobs it shows.
+ * @param options The only queues whose jobs it shows, and a URN as the filter's `urn:` takes it.
  * @returns The jobs, the oldest first. `isComplete` is false when there were too many records to read them all.
  * `mayLackStuck` is true when that holds for the older records, among which are the jobs that hang.
  * @internal Exported for the packages of this library.
@@ -86,9 +90,10 @@ export async function listJobs(
   }
   const unread = [...parents].filter((id) => !active.has(id));
   for await (const [id, record] of readRecords(records, unread, signal)) active.set(id, record);
-  const jobs = [...active].filter(([, record]) => isActive(record) && isAmong(queues, record))
-    .filter(([, record]) => urn === undefined || record.urn === urn)
-    .map(([id, record]) => detailsOf(id, record, runs));
+  const hasUrn = urnTestOf(urn);
+  const entries = [...active].filter(([, record]) => isActive(record) && isAmong(queues, record))
+    .filter(([, record]) => hasUrn(record.urn));
+  const jobs = await describeJobs(records, entries, runs, signal);
   const timeOf = ({ sinceMs, updatedAtMs }: JobDetails): number => sinceMs ?? updatedAtMs;
   return {
     jobs: jobs.sort((a, b) => timeOf(a) - timeOf(b)),
@@ -131,8 +136,9 @@ export async function findJob(
     if (part.state !== "failed" || !isAmong(queues, part)) continue;
     if (failedParts.push(detailsOf(id, part)) === MAX_FAILED_PARTS) break;
   }
+  const [job] = await describeJobs(records, [[id, record]], runs, signal);
   return {
-    ...detailsOf(id, record, runs),
+    ...job!,
     ...(await shown(parentId) && { parentId: parentId! }),
     ...(group && { failedParts }),
   };
@@ -172,8 +178,25 @@ function isActive({ state, group }: JobRecord): boolean {
   return state === "running" || (state === "waiting" && group !== undefined);
 }
 
+/** Returns records as the tools show them. A waiting job gets its due time, or the start of its wait. */
+export async function describeJobs(
+  records: Records,
+  entries: readonly Entry[],
+  runs: ReadonlyMap<string, Run> | undefined,
+  signal: AbortSignal | undefined,
+): Promise<JobDetails[]> {
+  const dueTimes = await dueTimesOf(records, entries, signal);
+  return entries.map(([id, record]) => {
+    const job = detailsOf(id, record, runs);
+    if (record.state !== "waiting") return job;
+    const dueAtMs = dueTimes.get(id);
+    if (dueAtMs !== undefined) return { ...job, dueAtMs };
+    return { ...job, sinceMs: job.sinceMs ?? waitsSince(record, records.now()) };
+  });
+}
+
 /** Returns a record as the tools show it, with its run if a worker reports one. */
-export function detailsOf(
+function detailsOf(
   id: string,
   record: JobRecord,
   runs?: ReadonlyMap<string, Run>,

@@ -62,6 +62,7 @@ export class JobScan {
 
   /** Yields the records of a span, or those that follow a position in it, a page at a time. */
   async *pages(span: Span, after?: Position): AsyncGenerator<readonly Scanned[]> {
+    if (span.fromMs >= span.untilMs) return;
     // SQLite answers at once, so a long read would block its own signal.
     const turns = new EventLoopYield(this.#records.clock);
     try {

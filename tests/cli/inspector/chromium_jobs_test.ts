@@ -79,7 +79,7 @@ test("support finds the demo's jobs by state and URN, and sees progress move", a
     await assertAccessible(page);
     await page.getByRole("textbox", { name: "URN" }).fill("urn:shop:exports:upload");
     await page.getByRole("button", { name: "Filter" }).click();
-    await page.getByText("No failed job was found.").waitFor();
+    await page.getByText("No failed job with this URN was found.").waitFor();
   }).finally(() => demo.stop());
 }, { ignore: await absentChromium(), sanitize: false });
 

@@ -161,7 +161,7 @@ async function listByState(
   });
   const hasErrors = state === "failed" || state === "retrying";
   out.table(hasErrors ? [...NAMES, UPDATED, errorColumn(session)] : columnsOf(jobs), jobs);
-  if (jobs.length === 0) out.note(noneFound(state, !next && !after));
+  if (jobs.length === 0) out.note(noneFound(state, !next && !after, urn));
   else if (state === "failed") out.note(`To retry a job: ${session.name} jobs retry <id>`);
   if (state === "failed") {
     out.note(`${FAILURES_EXPIRE}: ${session.name} dlq ls <dead-letter queue>`);

@@ -36,8 +36,13 @@ export const FAILURES_EXPIRE =
   "The record of a failed job expires, by default after an hour. Older failures are in the dead letters";
 
 /** A search without a match. `isWhole` is false for one of several answers. */
-export function noneFound(state: FoundJob["state"], isWhole: boolean): string {
-  return `No ${state} job was found${isWhole ? "" : " in this part of the records"}.`;
+export function noneFound(
+  state: FoundJob["state"],
+  isWhole: boolean,
+  urn: string | undefined,
+): string {
+  const which = urn === undefined ? "" : " with this URN";
+  return `No ${state} job${which} was found${isWhole ? "" : " in this part of the records"}.`;
 }
 
 /** An empty list. */

@@ -77,7 +77,7 @@ export function jobSearchPage(
   `;
   const content = html`
     ${warningList(site, isCut ? [SEARCH_CUT, ...(skips ? [SEARCH_SKIPS] : [])] : [])}
-    ${jobs.length === 0 && emptyState("inbox", "No match", noneFound(state, isWhole))}
+    ${jobs.length === 0 && emptyState("inbox", "No match", noneFound(state, isWhole, urn))}
     ${table(site, title, jobs)}
     ${mayLackOld && html`<p class="quiet">${OLD_JOBS}</p>`}
     ${next && pager}

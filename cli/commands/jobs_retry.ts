@@ -4,7 +4,7 @@
  * @module
  */
 
-import { planRetryJobs } from "@bq/core/operations";
+import { findJob, planRetryJobs } from "@bq/core/operations";
 import type { CommandUnknownOpts } from "@commander-js/extra-typings";
 import type { Session } from "../setup/session.ts";
 import { mayPlan } from "../steps/consent.ts";
@@ -12,6 +12,10 @@ import { dryRunOption, rateOption, write, yesOption } from "../steps/writer.ts";
 import { examples } from "../terminal/arguments.ts";
 import { EXIT, UsageError } from "../terminal/exit.ts";
 import { receiveOption } from "../terminal/selection.ts";
+
+const GUESSED =
+  "No companion was named, so bq has looked for records on the broker's own server. If the workers keep " +
+  "them elsewhere, pass --companion: without it, a retry by id can repeat a job that is done.";
 
 /** Adds the command to `jobs`. */
 export function addJobsRetry(jobs: CommandUnknownOpts, session: Session): void {
@@ -42,14 +46,20 @@ export function addJobsRetry(jobs: CommandUnknownOpts, session: Session): void {
           await session.companionClient("retry jobs");
           return await session.client();
         },
-        plan: async (bq) =>
-          planRetryJobs(bq, {
+        async plan(bq) {
+          const plan = await planRetryJobs(bq, {
             id,
             urn,
             queue,
             ...await session.queues(),
             ...await mayPlan(session, bq, options.receive ?? options.yes),
-          }),
+          });
+          if (!session.guessesCompanion) return plan;
+          const lacksRecord = id === undefined
+            ? "noRecord" in plan.skipped
+            : await findJob(bq, id, { signal: session.io.signal }) === undefined;
+          return lacksRecord ? { ...plan, warnings: [...plan.warnings, GUESSED] } : plan;
+        },
         onNoMatch() {
           // For an id, the warnings of the plan have said why.
           if (id !== undefined) session.exitCode = EXIT.failed;

@@ -20,6 +20,7 @@ class Desk {
   /** The only queues that the tools may open. */
   queues: string[] | undefined;
   browsingReceives = false;
+  namesCompanion = true;
   /** How often a tool has browsed. */
   looks = 0;
   readonly #store: MemoryStore = new MemoryStore();
@@ -53,7 +54,7 @@ class Desk {
   bq(line: string, given: Surroundings = {}): Promise<Ran> {
     const cwd = folderWithConfig({
       transport: () => this.#transport(),
-      options: { companion: defineCompanion(this.#records) },
+      options: this.namesCompanion ? { companion: defineCompanion(this.#records) } : {},
       ...(this.queues && { queues: this.queues }),
     });
     return bq(line.split(" "), { cwd, ...given });
@@ -120,6 +121,15 @@ deskTest("an id without a dead letter gets a warning, and exit code 1", async (d
   assert.match(ended(await desk.bq("jobs retry typo --yes"), 1).stderr, /has the id 'typo'/);
   assert.match(words(await desk.visit().post("/retry?id=may")), /no dead letter.* Nothing to do/);
   assert.equal(await desk.stateOf("may"), "failed");
+});
+
+deskTest("a record that a guessed companion lacks may be in another one", async (desk) => {
+  assert.doesNotMatch((await desk.bq("jobs retry typo --dry-run")).stderr, /--companion/);
+  desk.namesCompanion = false;
+  for (const selection of ["may", "--queue orders"]) {
+    const { stderr } = ended(await desk.bq(`jobs retry ${selection} --dry-run`));
+    assert.match(stderr, /elsewhere, pass --companion/);
+  }
 });
 
 deskTest("skipped dead letters are explained, with the exit codes of a redrive", async (desk) => {

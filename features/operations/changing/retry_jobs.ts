@@ -22,6 +22,7 @@ import { isAmong } from "../model/job_records.ts";
 import { applyOnce, type QueuePlan, SAMPLE_SIZE, tally } from "../model/plan.ts";
 import { assertMayLook, type Look, LOOK_CHECKS } from "../reading/look.ts";
 import { queueList } from "../reading/queues.ts";
+import { isDeadLetterQueue } from "../reading/backlog.ts";
 import { searchJobs } from "./job_search.ts";
 import { readRecords } from "./jobs.ts";
 import { RetryChoice } from "./retry_choice.ts";
@@ -124,6 +125,9 @@ export async function planRetryJobs(
     sample: retries.flatMap(({ letter }) => letter.whole ?? []).slice(0, SAMPLE_SIZE),
     ...reviewed,
     warnings: [
+      ...queue !== undefined && retries.length === 0 && isDeadLetterQueue(bq, queue)
+        ? [`'${queue}' is a dead-letter queue. Name the work queue on which the jobs have failed.`]
+        : [],
       ...id === undefined ? [] : warningsOfJob(id, named, choice),
       ...await warningsOfChoice(records, choice, named),
       ...reviewed.warnings,

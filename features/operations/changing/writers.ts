@@ -332,12 +332,16 @@ async function planOf(
     }
   }
   const { count } = extent;
-  const reviewed = await review.result(examined);
+  // Together, so that a companion that is down does not delay the plan once more.
+  const [reviewed, retryAdvice] = await Promise.all([
+    review.result(examined),
+    action === "redrive" ? retryNotes(bq, moved, signal) : [],
+  ]);
   const dropsByFilter = action === "drop" && !selection.all && refs === undefined;
   const timers = dropsByFilter ? await remainingTimers(bq, queue, { where, signal }) : [];
   const endsJobs = action === "drop" && count > 0 && !isDeadLetterQueue(bq, queue);
   const jobs = endsJobs ? await droppedJobsOf(bq, signal) : {};
-  const jobNotes = action === "redrive" ? await retryNotes(bq, moved, signal) : jobs.notes ?? [];
+  const jobNotes = jobs.notes ?? retryAdvice;
   // A drop stays in place, because it must also work on a server that is too full for a write.
   const inPlace = removesInPlace(bq.transport) &&
     (action === "drop" || refs !== undefined || !isDeadLetterQueue(bq, queue) ||

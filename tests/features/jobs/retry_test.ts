@@ -299,3 +299,19 @@ on("is named by the plan of a redrive, where that sends jobs home", async (s, fi
     unread: false,
   });
 });
+
+on("adds no wait to the plan of a redrive while the companion hangs", async (s, fixture) => {
+  await s.runOnce("a");
+  fixture.fault = () => new Promise(() => {});
+  fixture.calls.length = 0;
+  const planning = planRedrive(s.tool, "default.dlq");
+  await s.clock.advance(100);
+  const asksAtOnce = fixture.calls.includes("find");
+  await s.clock.advance(60_000);
+  assert.deepEqual({ asksAtOnce, count: (await planning).count }, { asksAtOnce: true, count: 1 });
+});
+
+on("warns when it is given a dead-letter queue", async (s) => {
+  await s.runOnce("a");
+  assert.match((await s.plan({ queue: "default.dlq" })).warnings.join(), /Name the work queue/);
+});

@@ -11,7 +11,7 @@ import { warnOnceEach } from "../../core/portable.ts";
 import { delayOf, PUBLISH_CHECKS, type PublishOptions } from "../../runtime/api/publish_options.ts";
 import { checkOptions } from "../../internal/util/option_checks.ts";
 import { withTimeout } from "../../internal/util/time_outs.ts";
-import { delayRefusal } from "../../transports/kit/rules.ts";
+import { assertCanDelay, cancelableRefusal } from "../../transports/kit/rules.ts";
 import type { Transport } from "../../transports/kit/transport.ts";
 
 const warn = (message: string): void => console.warn(`BabelQueue: ${message}`);
@@ -48,7 +48,7 @@ export async function publishOnce(
 ): Promise<string> {
   const given = checkOptions(options, PUBLISH_CHECKS);
   const { queue = "default", timeoutMs = 30_000, key, headers } = given;
-  if (given.cancelable) throw delayRefusal(queue, "the message is cancelable");
+  if (given.cancelable) throw cancelableRefusal(queue, transport);
   const clock = systemClock;
   const { body, id } = encodeNew(urn, data, { ...given, queue, nowMs: clock.now(), notPortable });
   const message = {
@@ -58,6 +58,7 @@ export async function publishOnce(
     canonical: true,
     ...(key !== undefined && { key }),
   } as const;
+  if (message.delayMs > 0) assertCanDelay(queue, message.delayMs, transport);
   return await withTimeout(timeoutMs, clock, given.signal, async (signal) => {
     await transport.open({
       clock,

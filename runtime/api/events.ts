@@ -15,6 +15,7 @@ import type {
 } from "../../transports/kit/transport.ts";
 import { showErrorInJson } from "./event_json.ts";
 import { FailureThrottle } from "./failure_throttle.ts";
+import { logHintOf } from "./log_hint.ts";
 
 /** The message that an event is about. A field is empty when the body does not have it. */
 export interface EventSubject {
@@ -485,6 +486,8 @@ export function describeEvent(event: BabelQueueEvent): string {
   const words = Object.entries(rest)
     .filter(([, value]) => value !== undefined && value !== "")
     .map(([name, value]) => `${name}=${shortened(describeValue(value), MAX_MESSAGE)}`);
+  const hint = logHintOf(event);
+  if (hint !== "") words.push(`(${hint})`);
   return `BabelQueue ${type}${words.length > 0 ? ": " : ""}${printable(words.join(" "))}`;
 }
 

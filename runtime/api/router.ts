@@ -129,6 +129,11 @@ export class Router {
     return Math.max(0, ...this.#routesOf(queue).map(({ batch }) => batch?.maxWaitMs ?? 0));
   }
 
+  /** Returns the URNs that have a handler on a queue. */
+  urnsOf(queue: string): string[] {
+    return this.#routesOf(queue).map(({ urn }) => urn);
+  }
+
   #routesOf(queue: string): HandlerRoute[] {
     return [...this.#routes.values()].flat().filter((route) => (route.queue ?? queue) === queue);
   }

@@ -12,7 +12,7 @@ import { sanitizeHeaders } from "../../core/headers.ts";
 import { type NotPortable, warnOnceEach } from "../../core/portable.ts";
 import { asError, codeOf } from "../../core/thrown.ts";
 import { checkOptions, plainName, refuseOption, text } from "../../internal/util/option_checks.ts";
-import { delayRefusal, refuseDelays } from "../../transports/kit/rules.ts";
+import { assertCanDelay, cancelableRefusal } from "../../transports/kit/rules.ts";
 import type { Deadlines } from "../../internal/util/deadlines.ts";
 import { firstOf, promiseOf, sleep } from "../../internal/util/time_outs.ts";
 import type { Outgoing, PublishOutcome, Transport } from "../../transports/kit/transport.ts";
@@ -396,7 +396,7 @@ export class Publisher {
       meta: options.meta,
     });
     if (options.cancelable && !this.#env.companion) {
-      throw delayRefusal(queue, "the message is cancelable");
+      throw cancelableRefusal(queue, this.#env.transport);
     }
     const outgoing: Publishable = {
       ...this.#outgoing(queue, body, options),
@@ -410,7 +410,7 @@ export class Publisher {
     const { key, headers, at } = options;
     const delayMs = delayOf(options, this.#env.clock);
     if (delayMs > 0 && !this.#env.companion) {
-      refuseDelays(queue, [{ delayMs }], this.#env.transport.capabilities.publishDelay);
+      assertCanDelay(queue, delayMs, this.#env.transport);
     }
     return {
       body,

@@ -8,6 +8,8 @@ import { isObject } from "../../core/fold.ts";
 import { textOf } from "../../core/text.ts";
 import { asError, orUndefined } from "../../core/thrown.ts";
 import { describeVersion, gatedRoute } from "../../core/version_gate.ts";
+import { nearest } from "../../internal/util/nearest.ts";
+import { withLogHint } from "../api/log_hint.ts";
 import type { ActiveDelivery, SettleCause } from "../delivery/active_delivery.ts";
 import type { Outcome } from "../delivery/decide.ts";
 import type { ConsumeResult } from "../api/run_options.ts";
@@ -80,7 +82,7 @@ export class Reporter {
         if (!("error" in outcome)) return;
         return this.emit(active, { level: "info", type: "deferred", error: outcome.error });
       case "unknown_urn":
-        return this.emit(active, { level: "warn", type: "unknown_urn" });
+        return this.#unknownUrn(active.subject());
       case "poison":
         return this.emit(active, { level: "warn", type: "poison", cause: outcome.cause });
       case "gated": {
@@ -97,6 +99,15 @@ export class Reporter {
       case "surplus":
         return;
     }
+  }
+
+  #unknownUrn(subject: EventSubject): void {
+    const { hub, router } = this.#env;
+    const hint = (): string => {
+      const near = nearest(subject.urn, router.urnsOf(subject.queue));
+      return near === undefined ? "" : `the nearest URN with a handler is '${near}'`;
+    };
+    hub.emit(withLogHint({ level: "warn", type: "unknown_urn", ...subject }, hint));
   }
 
   #durationMs(active: ActiveDelivery): number {

@@ -8,7 +8,14 @@
 import { BabelQueueError, PublishUncertainError } from "../../core/errors.ts";
 import { type HeaderCarrier, recordHeaders, sanitizeHeaders } from "../../core/headers.ts";
 import { codeOf, messageOf } from "../../core/thrown.ts";
-import type { Delivery, Outgoing, PublishDelay, PublishOutcome, Settlement } from "./transport.ts";
+import type {
+  Delivery,
+  Outgoing,
+  PublishDelay,
+  PublishOutcome,
+  Settlement,
+  Transport,
+} from "./transport.ts";
 
 /** The headers of a message that has none, frozen and without a prototype. */
 export const NO_HEADERS: HeaderCarrier = /* @__PURE__ */ Object.freeze(Object.create(null));
@@ -82,28 +89,47 @@ export function refuseDelays(
   const longestMs = longestDelayMs(delay);
   const delayMs = messages.find(({ delayMs = 0 }) => delayMs > longestMs)?.delayMs;
   if (delayMs === undefined) return;
+  const own = longestMs === 0 ? explain?.(delayMs) : undefined;
+  throw delayRefusal(queue, own ?? delayAdvice(delayMs, delay));
+}
+
+/** Refuses a delay that needs a companion, and advises the one that fits the transport. */
+export function assertCanDelay(queue: string, delayMs: number, transport: Transport): void {
+  const delay = transport.capabilities.publishDelay;
+  if (delayMs <= longestDelayMs(delay)) return;
+  throw delayRefusal(queue, delayAdvice(delayMs, delay, transport));
+}
+
+/** The error of a cancelable message without a companion. */
+export function cancelableRefusal(queue: string, transport: Transport): BabelQueueError {
+  return delayRefusal(queue, `the message is cancelable; ${companionAdvice(transport)}`);
+}
+
+function delayAdvice(delayMs: number, delay: PublishDelay, transport?: Transport): string {
+  const longestMs = longestDelayMs(delay);
   const { why = "the transport as configured cannot delay a message" } = delay.kind === "none"
     ? delay
     : {};
   const hint = "hint" in delay ? `; ${delay.hint}` : "";
   const reason = longestMs === 0
-    ? explain?.(delayMs) ?? `${why}; the delay is ${delayMs} ms`
+    ? `${why}; the delay is ${delayMs} ms`
     : `delay ${delayMs} ms exceeds the maximum of ${longestMs} ms${hint}`;
-  throw delayRefusal(queue, reason, longestMs === 0 && explain ? "" : COMPANION_HINT);
+  return `for this delay, ${companionAdvice(transport)}; otherwise ${reason}`;
 }
 
-const COMPANION_HINT = "; a BabelQueue with the option 'companion' keeps any delay";
+function companionAdvice(transport: Transport | undefined): string {
+  const advice = "use a BabelQueue with the option 'companion', here and in the workers: ";
+  if (transport?.forCompanion?.ownCompanion) return advice + "`companion: true`";
+  // Only over HTTP does Redis have no companion of its own.
+  if (transport?.name === "redis") {
+    return advice + "`companion: redisHttpCompanion(server)` here, `companion: true` there";
+  }
+  return advice + "`companion: redisCompanion(url)` or `companion: sqlCompanion(executor)`";
+}
 
 /** The error of a publish that needs a companion. */
-export function delayRefusal(
-  queue: string,
-  reason: string,
-  hint: string = COMPANION_HINT,
-): BabelQueueError {
-  const error = new BabelQueueError(
-    "unsupported",
-    `Cannot publish to '${queue}': ${reason}${hint}`,
-  );
+function delayRefusal(queue: string, reason: string): BabelQueueError {
+  const error = new BabelQueueError("unsupported", `Cannot publish to '${queue}': ${reason}`);
   return Object.defineProperty(error, "refusesDelay", { value: true });
 }
 

@@ -42,6 +42,7 @@ import { type RedisOptions, type ResolvedOptions, resolveOptions } from "./optio
 import { type LayoutMove, moveMessages } from "./admin/other_layout.ts";
 import { ownCompanion } from "./companion/companion.ts";
 import { companionSupport } from "./policy.ts";
+import { refuseUrlParts } from "./url_parts.ts";
 import { publisherOf } from "./publisher.ts";
 import type { Lease } from "./receiving/settler.ts";
 import { RedisSource } from "./subscription.ts";
@@ -113,6 +114,7 @@ export function redis(
   const all = isClient(options)
     ? { ...Object(more), client: options }
     : urlAndOptions(options, more);
+  refuseUrlParts(all, "redis");
   const resolved = resolveOptions(withOptionsOfUrl(all));
   const given = resolved.client === undefined ? undefined : adapted(resolved.client);
   let bytes: TransportContext["bytes"];

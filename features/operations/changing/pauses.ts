@@ -11,7 +11,7 @@ import type { BabelQueue } from "../../../runtime/babel_queue.ts";
 import { type CompanionAdmin, companionAdmin, type Pause } from "../../companion/mod.ts";
 import { type Location, locationOf } from "../model/location.ts";
 import { clientOf } from "../model/client_of.ts";
-import { nearest } from "../model/nearest.ts";
+import { nearest } from "../../../internal/util/nearest.ts";
 import { untilAborted } from "../reading/timers.ts";
 import { type FoundWorker, workersIn } from "../reading/workers.ts";
 

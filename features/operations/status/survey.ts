@@ -10,7 +10,7 @@ import type { SignalOptions } from "../../../transports/kit/transport.ts";
 import { companionAdmin } from "../../companion/mod.ts";
 import { aside } from "../model/location.ts";
 import { clientOf } from "../model/client_of.ts";
-import { nearest } from "../model/nearest.ts";
+import { nearest } from "../../../internal/util/nearest.ts";
 import { queueList, queuesOf } from "../reading/queues.ts";
 import { hasCompanion } from "../reading/timers.ts";
 import { type FoundWorker, workersIn } from "../reading/workers.ts";

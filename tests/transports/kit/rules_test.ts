@@ -59,15 +59,17 @@ test("a delay is refused from the first one on that the broker cannot make", () 
     return "";
   };
   assert.equal(refused({ kind: "none" }, 0), "");
-  const cure = "a BabelQueue with the option 'companion' keeps any delay";
+  const cure =
+    "for this delay, use a BabelQueue with the option 'companion', here and in the workers: " +
+    "`companion: redisCompanion(url)` or `companion: sqlCompanion(executor)`; otherwise";
   const none = (why: string): string =>
-    `Cannot publish to 'shop': ${why}; the delay is 7 ms; ${cure}`;
+    `Cannot publish to 'shop': ${cure} ${why}; the delay is 7 ms`;
   const plain = "the transport as configured cannot delay a message";
   assert.equal(refused({ kind: "none" }, 0, 7, 9), none(plain));
   assert.equal(refused({ kind: "none", why: "set x" }, 0, 7, 9), none("set x"));
   assert.equal(refused({ kind: "native" }, 1e12), "");
   assert.equal(refused({ kind: "native", maxMs: 50 }, 50), "");
-  const beyond = `Cannot publish to 'shop': delay 51 ms exceeds the maximum of 50 ms; ${cure}`;
+  const beyond = `Cannot publish to 'shop': ${cure} delay 51 ms exceeds the maximum of 50 ms`;
   assert.equal(refused({ kind: "native", maxMs: 50 }, 51), beyond);
   assert.equal(refused({ kind: "tiers", tiersMs: [10, 50] }, 50, 51), beyond);
   assert.equal(refused({ kind: "tiers", tiersMs: [] }, 7), none(plain));

@@ -9,6 +9,7 @@ import { checkOptions, type OptionCheck, urlAndOptions, withUrlKeys } from "@bq/
 import { adapted, isClient, type RedisClientLike } from "../clients/adapt.ts";
 import { type RedisOptions, type ResolvedOptions, resolveOptions } from "../options.ts";
 import { withOptionsOfUrl } from "../connecting/url_keys.ts";
+import { refuseUrlParts } from "../url_parts.ts";
 import { checkKeyPrefix, KEY_PREFIX } from "./keys.ts";
 import { RedisCompanionStore } from "./tcp_store.ts";
 
@@ -87,6 +88,7 @@ export function storeOf(
   const given = isClient(server)
     ? { ...checkOptions(more ?? {}, CHECKS), client: server }
     : urlAndOptions<RedisCompanionOptions>(server, more);
+  refuseUrlParts(given, "redisCompanion");
   const all = withUrlKeys<RedisCompanionOptions>(given, {
     key_prefix: (keyPrefix) => ({ keyPrefix }),
   });

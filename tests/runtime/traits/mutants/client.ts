@@ -100,8 +100,8 @@ export const CLIENT_MUTANTS: readonly TraitMutant[] = [
     name: "accepts a delay that the broker cannot keep",
     file: "runtime/publish/publisher.ts",
     symbol: "Publisher.#outgoing",
-    text: `this.#env.transport.capabilities.publishDelay`,
-    instead: `{ kind: "native" }`,
+    text: `assertCanDelay(queue, delayMs, this.#env.transport)`,
+    instead: `void assertCanDelay`,
     killedBy: "tests/runtime/publish/publish_test.ts",
   },
   {

@@ -1,6 +1,7 @@
 /**
  * Plays a trial of jobs. In each round a publisher and a worker are killed, and in all but the first the store too.
  * Every job must get the right final state, and no parent may start before its parts have ended or its deadline has come.
+ * At the end, the failed jobs are retried.
  *
  * @module
  */
@@ -10,6 +11,7 @@ import { spawn } from "node:child_process";
 import { once } from "node:events";
 import { fileURLToPath } from "node:url";
 import type { Jobs, JobStatus } from "@bq/core/jobs";
+import { planRetryJobs } from "@bq/core/operations";
 import type { RunningBroker } from "../fixtures/brokers/mod.ts";
 import { childEnvironment } from "../fixtures/brokers/shell.ts";
 import { eventually, platformPath } from "../fixtures/harness.ts";
@@ -26,6 +28,7 @@ import {
   STEP,
 } from "./job_plan.ts";
 import { Ledger } from "./ledger.ts";
+import type { WorkerPlan } from "./plan.ts";
 import { SET_UP_BY_NAME } from "./set_ups.ts";
 import { COMPANION, type SetUpName, type Trial } from "./trial.ts";
 import { PERMISSIONS, Workers } from "./workers.ts";
@@ -39,6 +42,9 @@ const ABANDONED = 3;
 const DEADLINE_MS = 3_000;
 /** The serial of the job that is cancelled while it runs. */
 const HANGING = 9_001;
+/** These jobs fail after the last kill, so nothing excuses a repeat of their retry. */
+const LATE_FAILURES = partsOf(8).filter(failsForGood);
+const ALL_SINGLES = [...[...ROUNDS, ABANDONED].flatMap(singlesOf), ...LATE_FAILURES];
 
 /** Plays the trial on a broker, with a store of its own. It rejects when a check fails. */
 export async function playJobs(
@@ -80,18 +86,49 @@ export async function playJobs(
     await publishing(async (_, jobs) => assert.equal(await jobs.cancel(hanging), true));
     await ledger.until("its handler is aborted", () => ledger.of("turnedAway").length > 0);
 
+    for (const n of LATE_FAILURES) await jobs.publish(STEP, { n }, { messageId: singleIdOf(n) });
     const rounds = [...ROUNDS, ABANDONED];
-    for (const id of [...rounds.map(parentIdOf), ...rounds.flatMap(singlesOf).map(singleIdOf)]) {
+    for (const id of [...rounds.map(parentIdOf), ...ALL_SINGLES.map(singleIdOf)]) {
       const hasEnded = async () => ["done", "failed"].includes(await stateOf(id) ?? "");
       await ledger.until(`${id} has ended`, hasEnded);
     }
     await workers.stopAll();
     assert.equal(await stateOf(hanging), "cancelled");
     await audit(jobs, ledger, earliestMs);
+    await retryFailed(plan, jobs);
   } finally {
     await workers.killAll();
     await close();
   }
+}
+
+/** Two operators retry at once, and a third one after them. Then a worker starts in which no job is broken. */
+async function retryFailed(plan: Omit<WorkerPlan, "commands">, jobs: Jobs): Promise<void> {
+  const retry = async (): Promise<void> => {
+    const { bq, close } = await jobClientOf(plan);
+    const { error } = await planRetryJobs(bq, { queue: plan.queue, receive: true })
+      .then((retries) => retries.apply())
+      .finally(close);
+    assert.ifError(error);
+  };
+  const stateOf = async (n: number) => (await jobs.status(singleIdOf(n)))?.state;
+  await Promise.all([retry(), retry()]);
+  await retry();
+  for (const n of LATE_FAILURES) assert.equal(await stateOf(n), "waiting");
+
+  const [ledger, mended] = [new Ledger(), { ...plan, isMended: true }];
+  const workers = new Workers(mended, ledger, WORKER);
+  try {
+    await workers.start();
+    for (const n of ALL_SINGLES) {
+      await ledger.until(`job ${n} is done`, async () => await stateOf(n) === "done");
+    }
+    await workers.stopAll();
+  } finally {
+    await workers.killAll();
+  }
+  const runs = ledger.of("begun").map(({ n }) => n).filter((n) => LATE_FAILURES.includes(n));
+  assert.deepEqual(runs.sort(), LATE_FAILURES);
 }
 
 type Publishing = (place: JobPlace, jobs: Jobs) => Promise<void>;
@@ -117,9 +154,8 @@ async function publishAndDie(place: JobPlace, how: object): Promise<void> {
 
 /** @param earliestMs The deadline of the abandoned round is not before this time. */
 async function audit(jobs: Jobs, ledger: Ledger, earliestMs: number): Promise<void> {
-  const singles = [...ROUNDS, ABANDONED].flatMap(singlesOf);
-  const statuses = await Promise.all(singles.map((n) => jobs.status(singleIdOf(n))));
-  assert.deepEqual(statuses.map((status) => endOf(status!)), singles.map(expectedEndOf));
+  const statuses = await Promise.all(ALL_SINGLES.map((n) => jobs.status(singleIdOf(n))));
+  assert.deepEqual(statuses.map((status) => endOf(status!)), ALL_SINGLES.map(expectedEndOf));
 
   const runs = ledger.of("parent");
   assert.deepEqual(new Set(runs.map(({ round }) => round)), new Set([...ROUNDS, ABANDONED]));
@@ -134,7 +170,7 @@ async function audit(jobs: Jobs, ledger: Ledger, earliestMs: number): Promise<vo
     }
   }
 
-  const all = [...singles, ...ROUNDS.flatMap(partsOf)];
+  const all = [...ALL_SINGLES, ...ROUNDS.flatMap(partsOf)];
   const serialsOf = (kind: "done" | "failed") => new Set(ledger.of(kind).map(({ n }) => n));
   assert.deepEqual({ handled: serialsOf("done"), hooked: serialsOf("failed") }, {
     handled: new Set(all.filter((n) => !failsForGood(n))),

@@ -15,7 +15,7 @@ import type { Entry, WorkerPlan } from "../plan.ts";
 /** Every tenth job lasts long enough to store its progress. In milliseconds. */
 const [QUICK_MS, SLOW_MS] = [30, 600];
 
-const plan: WorkerPlan = JSON.parse(process.argv[2]!);
+const plan: WorkerPlan & { isMended?: boolean } = JSON.parse(process.argv[2]!);
 const write = (entry: Entry): void =>
   void writeSync(1, `${JSON.stringify({ ...entry, atMs: Date.now() })}\n`);
 
@@ -35,7 +35,7 @@ jobs.handle<Step>(STEP, async ({ n, hangs }, ctx) => {
   await systemClock.sleep(hangs ? 600_000 : n % 10 === 0 ? SLOW_MS : QUICK_MS, ctx.signal);
   if (hangs) write({ is: "turnedAway", n });
   ctx.signal.throwIfAborted();
-  if (failsForGood(n)) throw new NonRetriableError(`job ${n} is broken`);
+  if (failsForGood(n) && !plan.isMended) throw new NonRetriableError(`job ${n} is broken`);
   if (failsOnce(n) && ctx.attempt === 1) throw new Error("not yet");
   write({ is: "done", n });
   return { n };

@@ -47,6 +47,22 @@ const CALLS = {
   // The tenant's middleware is around `idempotent`, so the result and `done` are two writes.
   job: { ...HANDLED, "companion.find": 1, "companion.swap": 3 },
   followedJob: { ...HANDLED, "companion.find": 20, "companion.swap": 4 },
+  // With the calls of the plan, which also reads the status of the queue.
+  retriedJob: {
+    ...HANDLED,
+    "broker.peek": 2,
+    "broker.remove": 1,
+    "broker.size": 4,
+    "companion.claim": 1,
+    "companion.count": 6,
+    "companion.find": 4,
+    "companion.list": 1,
+    "companion.minutes": 1,
+    "companion.pauses": 1,
+    "companion.remove": 1,
+    "companion.swap": 3,
+    "companion.workers": 2,
+  },
   tick: { ...RELEASED, "companion.find": 6, "companion.swap": 4 },
 };
 
@@ -116,6 +132,13 @@ for (const [name, broker] of SET_UPS) {
             results.push(jobs.result(await jobs.publish(JOB, data("job", 10 * MINUTE), { after })));
           })
         ));
+      const retry = async () => {
+        for (const id of TENANTS.map((one) => `${one}-retried`)) {
+          dueAtMs.set(id, clock.elapsed());
+          await service.retry(web, id);
+          results.push(jobs.result(id));
+        }
+      };
       const workers: BabelQueue[] = [];
       const deploy = async () => {
         const bq = service.client();
@@ -148,9 +171,13 @@ for (const [name, broker] of SET_UPS) {
         20: follow,
         25: deploy,
         26: deploy,
+        27: retry,
       };
       await deploy();
       await deploy();
+      for (const one of TENANTS) {
+        await tenant.run(one, () => service.failedJob(web, `${one}-retried`));
+      }
       const unready = new Set<string>();
       for (let step = 0; step < 66; step++) {
         await happenings[step]?.();
@@ -185,7 +212,7 @@ for (const [name, broker] of SET_UPS) {
         late: [],
         laterAttempts: [],
         ticks: [2, 6, 10, 14, 18, 22].flatMap((minute) => [minute, minute]),
-        results: TENANTS,
+        results: [...TENANTS, ...TENANTS],
         left: { ready: 0, inFlight: 2 },
       });
     }));
@@ -197,6 +224,7 @@ for (const [name, broker] of SET_UPS) {
         const bq = service.client();
         const jobs = service.jobs.get(bq)!;
         void bq.run();
+        await service.failedJob(bq, "retried");
         await clock.advance(MINUTE + 10 * SECOND);
         /** Returns the calls of an operation, without those that an idle worker makes in the same time. */
         const callsOf = async (operation: () => Promise<unknown>) => {
@@ -223,6 +251,7 @@ for (const [name, broker] of SET_UPS) {
           }),
           job: await callsOf(() => jobs.publish(JOB, service.data("job", 5))),
           followedJob: await callsOf(() => jobs.publish(JOB, service.data("job", 10 * SECOND))),
+          retriedJob: await callsOf(() => service.retry(bq, "retried")),
           tick: await callsOf(async () => {
             await bq.schedule("sync", { everyMs: MINUTE }, WORK, service.data("tick", 5), {
               overlap: "skip",

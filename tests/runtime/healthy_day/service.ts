@@ -5,15 +5,17 @@
  * @module
  */
 
-import { BabelQueue, type BabelQueueEvent, memory, MemoryStore } from "@bq/core";
+import { BabelQueue, type BabelQueueEvent, memory, MemoryStore, NonRetriableError } from "@bq/core";
 import { defineCompanion, MemoryCompanionStore } from "@bq/core/companion";
 import { gdpr } from "@bq/core/gdpr";
 import { type ClaimingStore, idempotent, InMemoryStore } from "@bq/core/idempotency";
 import { Jobs } from "@bq/core/jobs";
+import { planRetryJobs } from "@bq/core/operations";
 import { otel } from "@bq/core/otel";
 import { mapProvider } from "@bq/core/schema";
 import { type FakeClock, fakeClock } from "@bq/core/testing";
 import type { Delivery, Subscription, Transport } from "@bq/core/transport";
+import assert from "node:assert/strict";
 import { AsyncLocalStorage } from "node:async_hooks";
 import type { StoredTimer } from "../../../features/companion/store/store.ts";
 import { bytes, text } from "../../fixtures/bytes.ts";
@@ -59,6 +61,7 @@ export class Service {
   calls: Record<string, number> = {};
   /** The number of messages that went into the line of a fair queue. */
   moved = 0;
+  #isBroken = false;
   readonly #traits: Traits;
   readonly #isFair: boolean;
   readonly #queues = new MemoryStore();
@@ -98,12 +101,33 @@ export class Service {
     bq.handle(WORK, (data, ctx) => this.work(data, ctx));
     const jobs = new Jobs(bq);
     jobs.handle(JOB, async (data, ctx) => {
+      if (this.#isBroken) throw new NonRetriableError("a bad release");
       ctx.progress("begun");
       await this.work(data, ctx);
       return this.tenant.getStore();
     });
     this.jobs.set(bq, jobs);
     return bq;
+  }
+
+  /** Lets a job of the present tenant fail on a running worker, and forgets the events of that. It takes no time. */
+  async failedJob(bq: BabelQueue, name: string): Promise<void> {
+    this.#isBroken = true;
+    await this.jobs.get(bq)!.publish(JOB, this.data(name, 5), { messageId: name });
+    await this.clock.advance(0);
+    this.#isBroken = false;
+    // Its retry has the same body, but is a new message for the broker.
+    this.#deliveries.clear();
+    assert.deepEqual(this.aboveInfo.splice(0).map(({ type }) => type), ["failed", "deadLettered"]);
+  }
+
+  /** Retries a job as an operator does, who is no tenant. */
+  retry(bq: BabelQueue, id: string): Promise<void> {
+    return this.tenant.run("operator", async () => {
+      const plan = await planRetryJobs(bq, { id });
+      assert.deepEqual(plan.warnings, []);
+      assert.equal((await plan.apply()).done, 1);
+    });
   }
 
   /** The payload of the present tenant. */

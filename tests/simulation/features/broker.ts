@@ -53,6 +53,7 @@ export class Broker {
   /** The items that are not gone, in their order. */
   readonly items: Set<Item> = new Set();
   readonly consumers: Set<Consumer> = new Set();
+  readonly deadLetters: Set<Pick<Item, "work" | "body" | "key">> = new Set();
   /** The period in which it refuses copies for lack of room. */
   full: Period | undefined;
   readonly #world: World;
@@ -123,9 +124,9 @@ export class Broker {
         else this.requeue(item, LEASE_MS);
         return;
       case "deadLetter":
+        return this.#deadLetter(item, settlement.record);
       case "deadLetterNatively":
-        item.work.isDeadLettered = true;
-        return this.#remove(item);
+        return this.#deadLetter(item, item.body);
       case "ack":
         item.work.isDropped ||= item.work.hasFailedForGood;
         return this.#remove(item);
@@ -152,8 +153,7 @@ export class Broker {
       const has = item.state === "taken" || item.state === "left";
       if (!has || item.taken!.consumer !== consumer) continue;
       if (item.work.crashesWorker && item.crashes >= (this.#world.kind.maxDeliveries ?? Infinity)) {
-        item.work.isDeadLettered = true;
-        this.#remove(item);
+        this.#deadLetter(item, item.body);
       } else this.requeue(item, delayMs);
     }
   }
@@ -175,6 +175,12 @@ export class Broker {
     item.state = "ready";
     this.items.add(item);
     this.wake();
+  }
+
+  #deadLetter(item: Item, body: Uint8Array): void {
+    item.work.isDeadLettered = true;
+    this.deadLetters.add({ work: item.work, body: withoutPadding(body), key: item.key });
+    this.#remove(item);
   }
 
   #remove(item: Item): void {

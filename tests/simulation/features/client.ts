@@ -47,14 +47,14 @@ export class Client {
   #wasCutOff = false;
   readonly #ended: PromiseWithResolvers<void> = Promise.withResolvers();
 
-  constructor(world: World, name: string) {
+  constructor(world: World, name: string, connect: typeof transportOf = transportOf) {
     const { chance, time, stores, settings } = this.#world = world;
     this.name = name;
     this.clock = new ProcessClock(time, 0, () => 0);
     this.latencyMs = chance.pick([1, 1, 5]);
     const { fairShare = 0 } = settings;
     this.isFair = fairShare > 0 && (world.workers.length === 0 || chance.hits(fairShare));
-    this.bq = new BabelQueue(transportOf(world, this), {
+    this.bq = new BabelQueue(connect(world, this), {
       ...settings.options,
       ...this.#flow(),
       ...(world.has("companion") && { companion: defineCompanion(stores.companionOf(this)) }),

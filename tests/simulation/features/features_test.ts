@@ -109,6 +109,7 @@ test(
       ...["done", "failed", "cancelled"].map((state) => `job ${state}`),
       "unknown job failed",
       "dropped job failed",
+      ...["job", "parent", "after a kill"].map((what) => `retried ${what}`),
       "hook",
       "stall behind silent handlers",
       "event tickSkipped",

@@ -9,7 +9,7 @@ import { linkOf } from "../../companion/admin.ts";
 import { rowsAt } from "../../companion/workers/reports.ts";
 import { Records } from "../../jobs/records.ts";
 import { clientOf } from "../model/client_of.ts";
-import { nearest } from "../model/nearest.ts";
+import { nearest } from "../../../internal/util/nearest.ts";
 import type { TraceOptions } from "./find.ts";
 import { END_MS, JobScan } from "./job_scan.ts";
 import { untilAborted } from "./timers.ts";

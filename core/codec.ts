@@ -10,7 +10,7 @@ import { FORBIDDEN_META, SCHEMA_VERSION, SOURCE_LANG } from "./contract.ts";
 import type { Envelope, EnvelopeWarning, IncomingEnvelope, JsonObject } from "./envelope.ts";
 import { BabelQueueError, EnvelopeKeyError } from "./errors.ts";
 import { identityOf, isObject, own } from "./fold.ts";
-import { resolved, toJson } from "./json.ts";
+import { assertWritable, resolved, toJson } from "./json.ts";
 import { dataOf, extensionsOf, jobOf, queueOf, traceIdOf } from "./make.ts";
 import type { PolyglotMessage } from "./polyglot_message.ts";
 import { decodeBody } from "./reading.ts";
@@ -197,9 +197,9 @@ function make(
   const newId = options.newId ?? uuid;
   const job = jobOf(urn);
   const extensions = options.meta && extensionsOf(options.meta);
-  if (extensions) toJson(extensions, "/meta");
+  if (extensions) assertWritable(extensions, "/meta");
   const payload = dataOf(data);
-  toJson(payload, "/data");
+  assertWritable(payload, "/data");
   const trace_id = traceIdOf(options.traceId, newId);
   return {
     job,

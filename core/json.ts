@@ -47,6 +47,43 @@ export function toJson(value: unknown, pointer: string, onDeep?: () => void): st
   return within(text, value, pointer, onDeep);
 }
 
+/**
+ * Refuses what {@linkcode toJson} refuses, but does not write plain data. Bench line: `make + encode`.
+ *
+ * @throws {BabelQueueError} as `toJson` does.
+ */
+export function assertWritable(value: object, pointer: string): void {
+  try {
+    if (isJson(value, 0)) return;
+  } catch {
+    // A getter has thrown, and `toJson` has the error for that.
+  }
+  toJson(value, pointer);
+}
+
+/** Returns true for plain objects and arrays of JSON values; false is not certain. */
+function isJson(value: object, depth: number): boolean {
+  if (depth === SHALLOW || (value as { toJSON?: unknown }).toJSON !== undefined) return false;
+  if (Array.isArray(value)) {
+    for (let index = 0; index < value.length; index++) {
+      if (!isJsonMember(value[index], depth)) return false;
+    }
+    return true;
+  }
+  if (Object.getPrototypeOf(value) !== Object.prototype) return false;
+  for (const key in value) {
+    const member = (value as Record<string, unknown>)[key];
+    if (member !== undefined && !isJsonMember(member, depth)) return false;
+  }
+  return true;
+}
+
+function isJsonMember(value: unknown, depth: number): boolean {
+  if (typeof value === "string" || typeof value === "boolean") return true;
+  if (typeof value === "number") return Number.isFinite(value);
+  return typeof value === "object" && (value === null || isJson(value, depth + 1));
+}
+
 /** Refuses a text that nests deeper than anyone may read. Contract: C68. */
 function within(
   text: string | undefined,

@@ -39,7 +39,7 @@ report(
   await ratioInTurn(ROUNDS, () => consumeOurs(empty), () => consumeBare(empty)),
 );
 report(
-  "worker, order by key, 50 handlers of 5 ms / the same",
+  "worker, order by key, 50 handlers of 5 ms / kafkajs with 3",
   await ratioInTurn(
     ROUNDS,
     () => consumeOurs(slow, { order: "key" }),

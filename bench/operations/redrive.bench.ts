@@ -32,7 +32,7 @@ for (let first = 0; first < RECORDS; first += 50_000) {
 const before = platform === "deno" ? ["run", "-A"] : [];
 const peak = execFileSync(process.execPath, [...before, PROGRAM, broker.url], { encoding: "utf8" });
 assert.equal(Number(await server.text("LLEN", "orders")), RECORDS);
-report("peak MB, 10^6 dead letters", Number(peak) / 1e6);
+report("peak MB of redrive(), 10^6 dead letters", Number(peak) / 1e6);
 
 await server.close();
 await broker.stop();

@@ -5,17 +5,15 @@
  * @module
  */
 
-import { metrics, trace } from "@opentelemetry/api";
-import { MeterProvider } from "@opentelemetry/sdk-metrics";
-import { BasicTracerProvider } from "@opentelemetry/sdk-trace-base";
 import { BabelQueue, memory } from "@bq/core";
 import { otel } from "@bq/core/otel";
 import { median } from "../support/load.ts";
 import { platform, report } from "../support/measure.ts";
+import { startTelemetry } from "./telemetry.ts";
 
 const URN = "urn:babel:orders:created";
 const MESSAGES = 5_000;
-const ROUNDS = 41;
+const ROUNDS = 15;
 /** Rounds until the compilers have seen all of it. */
 const WARM_ROUNDS = 8;
 
@@ -53,6 +51,5 @@ async function added(): Promise<number> {
 }
 
 console.log(`Tracing on ${platform}`);
-trace.setGlobalTracerProvider(new BasicTracerProvider());
-metrics.setGlobalMeterProvider(new MeterProvider());
+startTelemetry();
 report("µs that otel() adds, with providers of the SDK", await added());

@@ -23,10 +23,10 @@ import {
   POOL,
   TABLE,
 } from "./publishers.ts";
-import { type Figure, type Setup, WIDTH } from "./setup.ts";
+import { type Figure, type Setup, TTL_MS, WIDTH } from "./setup.ts";
 import { bullWorker, ourWorker } from "./workers.ts";
 
-const [ROUNDS, JOBS] = roundsAndJobs(5, 6_000);
+const [ROUNDS, JOBS] = roundsAndJobs(3, 6_000);
 const TRANSACTIONS = Math.ceil(JOBS / 10);
 const ALL: Setup = { typed: true, traced: true, encrypted: true };
 const chosen = process.argv.slice(2);
@@ -70,11 +70,11 @@ async function table(name: string, rows: Record<string, () => Promise<Figure>>):
 
 const { port } = farBroker;
 const load: Load = { port: broker.port, workerPort: port, count: JOBS, concurrency: WIDTH, pad: 0 };
-const onRedis = (): Setup => ({ idempotency: idempotent(redisStore(client), { ttlMs: 60_000 }) });
-const onPostgres = (): Setup => ({ idempotency: idempotent(ids, { ttlMs: 60_000 }) });
+const onRedis = (): Setup => ({ idempotency: idempotent(redisStore(client), { ttlMs: TTL_MS }) });
+const onPostgres = (): Setup => ({ idempotency: idempotent(ids, { ttlMs: TTL_MS }) });
 
 await table("worker", {
-  "BullMQ": () => bullWorker(load),
+  "BullMQ, without plug-ins": () => bullWorker(load),
   "bare": () => ourWorker(load, {}),
   "otel": () => ourWorker(load, { traced: true }),
   "gdpr, two fields": () => ourWorker(load, { encrypted: true }),
@@ -82,18 +82,21 @@ await table("worker", {
   "idempotent on PostgreSQL": () =>
     ourWorker({ ...load, count: Math.ceil(JOBS / 3) }, onPostgres()),
   "typed, and all three": () => ourWorker(load, { ...ALL, ...onRedis() }),
+  "BullMQ, the same by hand": () => bullWorker(load, client),
 });
-const waiting: Load = { ...load, count: Math.ceil(JOBS / 2), concurrency: 10, handlerMs: 5 };
+const waiting: Load = { ...load, count: Math.ceil(JOBS / 4), concurrency: 10, handlerMs: 5 };
 await table("waiting", {
-  "BullMQ": () => bullWorker(waiting),
+  "BullMQ, without plug-ins": () => bullWorker(waiting),
   "typed, and all three": () => ourWorker(waiting, { ...ALL, ...onRedis() }),
+  "BullMQ, the same by hand": () => bullWorker(waiting, client),
 });
 await table("publish", {
-  "BullMQ": () => bullPublisher(port, JOBS),
+  "BullMQ, without plug-ins": () => bullPublisher(port, JOBS),
   "bare": () => ourPublisher(port, JOBS, {}),
   "otel": () => ourPublisher(port, JOBS, { traced: true }),
   "gdpr, two fields": () => ourPublisher(port, JOBS, { encrypted: true }),
   "typed, and both": () => ourPublisher(port, JOBS, ALL),
+  "BullMQ, the same by hand": () => bullPublisher(port, JOBS, { byHand: true }),
 });
 await table("outbox", {
   "INSERT by hand": () => bareWriter(sql, TRANSACTIONS),

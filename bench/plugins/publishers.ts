@@ -9,6 +9,7 @@ import { Queue } from "bullmq";
 import { Redis } from "ioredis";
 import type postgres from "postgres";
 import { inFlight, URN } from "../support/load.ts";
+import { publishByHand } from "./by_hand.ts";
 import { clientOf, type Figure, ORDER, Order, type Setup, timed, WIDTH } from "./setup.ts";
 
 /** The table of the outbox. */
@@ -27,12 +28,18 @@ export async function ourPublisher(port: number, count: number, setup: Setup): P
   return figure;
 }
 
-/** Measures `add` of BullMQ. */
-export async function bullPublisher(port: number, count: number): Promise<Figure> {
+/** Measures `add` of BullMQ, alone or with the work of the plug-ins written by hand. */
+export async function bullPublisher(
+  port: number,
+  count: number,
+  { byHand }: { byHand?: boolean } = {},
+): Promise<Figure> {
   const connection = new Redis(port, "127.0.0.1");
   const queue = new Queue("orders", { connection });
   await queue.waitUntilReady();
-  const figure = await timed(count, () => inFlight(count, WIDTH, () => queue.add(URN, ORDER)));
+  const add = (data: object): Promise<unknown> => queue.add(URN, data);
+  const publish = (): Promise<unknown> => byHand ? publishByHand(add) : add(ORDER);
+  const figure = await timed(count, () => inFlight(count, WIDTH, publish));
   await queue.close();
   connection.disconnect();
   return figure;

@@ -8,16 +8,16 @@ import { BabelQueue, defineMessage, type MessageDefinition, type Plugin } from "
 import { AesGcmCipher, gdpr } from "@bq/core/gdpr";
 import { otel } from "@bq/core/otel";
 import { redis } from "@bq/redis";
-import { context, metrics, trace } from "@opentelemetry/api";
-import { AsyncLocalStorageContextManager } from "@opentelemetry/context-async-hooks";
-import { MeterProvider } from "@opentelemetry/sdk-metrics";
-import { BasicTracerProvider } from "@opentelemetry/sdk-trace-base";
 import process from "node:process";
 import { z } from "zod";
 import { dataOf, perSecond, URN } from "../support/load.ts";
+import { startTelemetry } from "./telemetry.ts";
 
 /** Handlers, or publishes, at a time. */
 export const WIDTH = 50;
+
+/** How long the id of a handled message is remembered. */
+export const TTL_MS = 60_000;
 
 /** What a client uses. */
 export interface Setup {
@@ -40,32 +40,29 @@ export const ORDER: object = { ...dataOf(630), name: "Ada Lovelace", email: "ada
 
 const personal = z.string().meta({ "x-gdpr-sensitive": true });
 
+/** The schema of {@linkcode ORDER}. */
+export const orderSchema: z.ZodType<{ name: string; email: string }> = z.object({
+  order_id: z.int(),
+  customer: z.string(),
+  total_cents: z.int(),
+  paid: z.boolean(),
+  items: z.array(z.object({
+    sku: z.string(),
+    title: z.string(),
+    quantity: z.int(),
+    price_cents: z.int(),
+    active: z.boolean(),
+  })),
+  name: personal,
+  email: personal,
+});
+
 /** The definition of {@linkcode ORDER}. */
-export const Order = defineMessage(
-  URN,
-  z.object({
-    order_id: z.int(),
-    customer: z.string(),
-    total_cents: z.int(),
-    paid: z.boolean(),
-    items: z.array(z.object({
-      sku: z.string(),
-      title: z.string(),
-      quantity: z.int(),
-      price_cents: z.int(),
-      active: z.boolean(),
-    })),
-    name: personal,
-    email: personal,
-  }),
-) as MessageDefinition<object, unknown>;
+export const Order = defineMessage(URN, orderSchema) as MessageDefinition<object, unknown>;
 
 const cipher = new AesGcmCipher(crypto.getRandomValues(new Uint8Array(32)));
 
-// Every span is sampled. Nothing is exported.
-context.setGlobalContextManager(new AsyncLocalStorageContextManager().enable());
-trace.setGlobalTracerProvider(new BasicTracerProvider());
-metrics.setGlobalMeterProvider(new MeterProvider());
+startTelemetry();
 
 /** Makes a client of Redis, with its plug-ins in the order of the manual. */
 export function clientOf(port: number, { traced, idempotency, encrypted }: Setup): BabelQueue {

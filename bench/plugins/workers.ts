@@ -7,6 +7,7 @@
 import { Queue, Worker } from "bullmq";
 import { Redis } from "ioredis";
 import { countdown, type Load, pages, URN } from "../support/load.ts";
+import { processByHand, publishByHand } from "./by_hand.ts";
 import { clientOf, type Figure, ORDER, Order, type Setup, timed } from "./setup.ts";
 
 function timedHandler(
@@ -39,18 +40,23 @@ export async function ourWorker(load: Load, setup: Setup): Promise<Figure> {
   return await figure;
 }
 
-/** Measures a worker of BullMQ, which removes its completed jobs. */
-export async function bullWorker(load: Load): Promise<Figure> {
+/**
+ * Measures a worker of BullMQ, which removes its completed jobs. With a `store` for the ids, it
+ * also does the work of the plug-ins by hand.
+ */
+export async function bullWorker(load: Load, store?: Redis): Promise<Figure> {
   const { port, workerPort = port, concurrency } = load;
   const near = new Redis(port, "127.0.0.1");
   const queue = new Queue("orders", { connection: near });
-  const job = { name: URN, data: ORDER, opts: { removeOnComplete: true } };
+  const data = store ? await publishByHand((sealed) => sealed) : ORDER;
+  const job = { name: URN, data, opts: { removeOnComplete: true } };
   for (const length of pages(load)) await queue.addBulk(Array.from({ length }, () => job));
   await queue.close();
   near.disconnect();
   const connection = new Redis(workerPort, "127.0.0.1", { maxRetriesPerRequest: null });
   const { handler, figure } = timedHandler(load);
-  const worker = new Worker("orders", handler, { connection, concurrency });
+  const processor = store ? processByHand(store, handler) : handler;
+  const worker = new Worker("orders", processor, { connection, concurrency });
   await figure;
   await worker.close();
   connection.disconnect();

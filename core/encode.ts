@@ -132,7 +132,7 @@ function middleOf(queue: string): string {
 
 /**
  * The parts of the last message: a publisher mostly writes the same URN to the same queue. Bench line:
- * `make + encode, text`, 0.3 KB, which loses 14 to 28 % without it.
+ * `body of a publish`, 0.3 KB.
  */
 export class EncodeMemo {
   /** Text for the last URN. */

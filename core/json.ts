@@ -148,14 +148,14 @@ function toJsonOf(value: unknown): ((this: unknown, key: string) => unknown) | u
 
 function hasNull(text: string): boolean {
   // Engines look for the first character of a short word, and most texts contain more n than u.
-  // Bench line: `make + encode, text`, 2 KB, which loses up to 17 % on Deno and Node without it.
+  // Bench line: `body of a publish`, 2 KB, on Deno and Node.
   return text.includes("ull") && text.includes("null");
 }
 
 /**
  * Returns true when a text may lack the content of an object of a built-in class: it is written as `{}`, and an
  * error with members that were added to it, or bytes, as members. These are looked for where they mostly
- * stand, since more would cost every message (`make + encode` in the codec's bench).
+ * stand, since more would cost every message (`body of a publish` in the codec's bench).
  */
 function hasOpaque(text: string, value: unknown): boolean {
   if (text.includes("{}")) return true;

@@ -137,7 +137,7 @@ export function frameOfText(text: string): Frame | null {
 
 /**
  * The frame of bytes that may not be valid UTF-8, or null. Its offsets count characters. Only the head and
- * the tail of a long body are decoded (bench line: `route, bytes`, 64 KB, 5 to 20 times as fast).
+ * the tail of a long body are decoded (bench line: `readEnvelope, no data`, 64 KB, 5 to 20 times as fast).
  */
 export function frameOfBytes(bytes: Uint8Array): Frame | null {
   // Neither pattern matches a line feed, so neither reads across the cut.

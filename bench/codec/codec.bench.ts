@@ -1,17 +1,20 @@
 /**
- * Measures the codec against `JSON.parse` and `JSON.stringify`. It needs no permission, so it is the
- * bench that `deno bench` runs without a flag.
+ * Measures the codec against `JSON.parse` and `JSON.stringify`. It needs no permission. Under
+ * `deno bench` each comparison is a group. Run as a program, on any platform, it prints the ratios.
  *
  * @module
  */
 
-import { EnvelopeCodec } from "../../core/codec.ts";
-import { EncodeMemo, encodeNewText } from "../../core/encode.ts";
-import { readEnvelope } from "../../core/reading.ts";
-import { reemit } from "../../core/splice.ts";
-import { bodiesOf, FOREIGN } from "./bodies.ts";
-import { platform, ratio, report } from "../support/measure.ts";
+import { EnvelopeCodec, readEnvelope, reemit } from "@bq/core/codec";
+import { EncodeMemo, encodeNew } from "../../core/encode.ts";
+import { keep, platform, ratio, report } from "../support/measure.ts";
+import { bodiesOf, FOREIGN, type Size } from "./bodies.ts";
 
+/** A name, and the call that is timed under it. */
+type Way = readonly [name: string, work: () => unknown];
+
+const IS_DENO_BENCH: boolean = platform === "deno" && !import.meta.main;
+const WRITTEN: readonly Size[] = ["0.3 KB", "2 KB", "64 KB containers"];
 const encoder = new TextEncoder();
 const decoder = new TextDecoder();
 const URN = "urn:babel:orders:created";
@@ -23,7 +26,7 @@ function stringifyNew(data: object): string {
     data,
     meta: {
       id: crypto.randomUUID(),
-      queue: "orders",
+      queue: "default",
       lang: "node",
       schema_version: 1,
       created_at: Date.now(),
@@ -51,48 +54,61 @@ function accepted(body: string | Uint8Array): unknown {
     : null;
 }
 
-/** Prints the ratio. Under `deno bench` it also adds the time of one call to Deno's table. */
-function compare(title: string, base: () => unknown, own: () => unknown): void {
-  report(title, ratio(base, own));
-  if (platform === "deno") Deno.bench(title.replace(/ \/ .*,/, ","), () => void own());
+function compare(size: Size, [name, own]: Way, [baseName, base]: Way): void {
+  const group = `${name} / ${baseName}, ${size}`;
+  if (!IS_DENO_BENCH) return report(group, ratio(base, own));
+  // Both names start alike, so that a filter keeps a row with its baseline.
+  Deno.bench(`${name}, ${size}: JSON`, { group, baseline: true }, () => keep(base()));
+  Deno.bench(`${name}, ${size}: @bq`, { group }, () => keep(own()));
 }
 
-console.log(`Codec on ${platform}: times as fast as the way behind the slash`);
+if (!IS_DENO_BENCH) console.log(`Codec on ${platform}: times as fast as the way behind the slash`);
 for (const size of ["2 KB", ...FOREIGN] as const) {
   const text = decoder.decode(bodiesOf(size).bytes());
   compare(
-    `decode + accepts, text / JSON.parse, ${size}`,
-    () => JSON.parse(text),
-    () => EnvelopeCodec.accepts(EnvelopeCodec.decode(text)),
+    size,
+    ["decode + accepts, text", () => EnvelopeCodec.accepts(EnvelopeCodec.decode(text))],
+    ["JSON.parse", () => JSON.parse(text)],
   );
 }
 for (const size of ["0.3 KB", "2 KB", ...FOREIGN] as const) {
   const { bytes } = bodiesOf(size);
   compare(
-    `validate, bytes / TextDecoder, JSON.parse, ${size}`,
-    () => JSON.parse(decoder.decode(bytes())),
-    () => accepted(bytes()),
+    size,
+    ["validate, bytes", () => accepted(bytes())],
+    ["TextDecoder, JSON.parse", () => JSON.parse(decoder.decode(bytes()))],
   );
 }
 const large = bodiesOf("64 KB");
 compare(
-  "route, bytes / TextDecoder, JSON.parse, 64 KB",
-  () => JSON.parse(decoder.decode(large.bytes())),
-  () => routed(large.bytes()),
+  "64 KB",
+  ["readEnvelope, no data", () => routed(large.bytes())],
+  ["TextDecoder, JSON.parse of all", () => JSON.parse(decoder.decode(large.bytes()))],
 );
 const medium = bodiesOf("2 KB");
 compare(
-  "re-emit + 1, bytes / parse, change, stringify, 2 KB",
-  () => encoder.encode(countUp(decoder.decode(medium.bytes()))),
-  () => reemit(medium.bytes(), { attempts: 1, canonical: true }),
+  "2 KB",
+  ["copy for a retry, validated", () => reemit(medium.bytes(), { attempts: 1, canonical: true })],
+  ["parse, change, stringify", () => encoder.encode(countUp(decoder.decode(medium.bytes())))],
 );
-for (const size of ["0.3 KB", "2 KB", "64 KB containers"] as const) {
+for (const size of WRITTEN) {
   const { data } = bodiesOf(size);
-  const memo = new EncodeMemo(); // a publisher has one
   compare(
-    `make + encode, text / object, stringify, ${size}`,
-    () => stringifyNew(data()),
-    () => encodeNewText(URN, data(), { queue: "orders", nowMs: Date.now(), memo }).text,
+    size,
+    ["make + encode, text", () => EnvelopeCodec.encode(EnvelopeCodec.make(URN, data()))],
+    ["object, stringify", () => stringifyNew(data())],
   );
 }
-console.log("\nFor the other benches, with brokers: deno bench -A bench/");
+for (const size of WRITTEN) {
+  const { data } = bodiesOf(size);
+  // The call and its options are those of runtime/publish/publisher.ts.
+  const memo = new EncodeMemo();
+  const notPortable = (): void => {};
+  const published = (): Uint8Array =>
+    encodeNew(URN, data(), { queue: "default", nowMs: Date.now(), memo, notPortable }).body;
+  compare(
+    size,
+    ["body of a publish", published],
+    ["object, stringify, TextEncoder", () => encoder.encode(stringifyNew(data()))],
+  );
+}

@@ -86,6 +86,11 @@ export function report(title: string, value: number): void {
   console.log(`${title.padEnd(72)} ${value.toFixed(value >= 100 ? 0 : 2)}`);
 }
 
+/** Stores a result, so that the engine has to compute it. */
+export function keep(result: unknown): void {
+  sink = result;
+}
+
 /** Keeps the engines from dropping the work. */
 export function lastResult(): unknown {
   return sink;

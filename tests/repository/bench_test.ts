@@ -1,5 +1,5 @@
 /**
- * Checks that `deno bench` works without a flag. It does not look at the figures.
+ * Checks what `deno bench` prints, with and without permissions. It does not look at the figures.
  *
  * @module
  * @level short
@@ -8,18 +8,53 @@
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
 import { chartOf, headlinesOf, imageOf } from "../../bench/chart/headlines.ts";
+import { absentRedis } from "../fixtures/brokers/mod.ts";
 import { child, test } from "../fixtures/harness.ts";
 
-test("deno bench needs no permission, prints the documented rows and names the other benches", async () => {
-  // The filter skips only Deno's own table, which takes most of the time.
-  const { code, stdout } = await child("deno", ["bench", "--no-check", "--filter", "no table"]);
+interface Row {
+  readonly group: string;
+  readonly name: string;
+  readonly baseline: boolean;
+  readonly results: readonly { readonly ok?: { readonly usedExplicitTimers: boolean } }[];
+}
+
+const AS_JSON: readonly string[] = ["bench", "--no-check", "--json", "--filter"];
+
+function rowsOf(stdout: string): Row[] {
+  return (JSON.parse(stdout) as { benches: Row[] }).benches;
+}
+
+test("deno bench needs no permission for a group with a baseline, and says how to add the reserve", async () => {
+  const { code, stdout, stderr } = await child("deno", [...AS_JSON, "make + encode, text, 2 KB"]);
+  assert.equal(code, 0, stderr);
+  const group = "make + encode, text / object, stringify, 2 KB";
+  assert.deepEqual(
+    rowsOf(stdout).map((row) => [row.group, row.baseline]),
+    [[group, true], [group, false]],
+  );
+  assert.match(stderr, /reserve.*deno bench -A/);
+});
+
+test("deno bench -A measures the reserve of both layouts, and prints only JSON", async () => {
+  const { code, stdout, stderr } = await child("deno", [...AS_JSON, "50 a call", "-A"]);
+  assert.equal(code, 0, stderr);
+  assert.deepEqual(rowsOf(stdout).map(({ name }) => name), [
+    "reserve 1,000 messages, legacy, 50 a call",
+    "reserve 1,000 messages, zset, 50 a call",
+  ]);
+  for (const { name, results } of rowsOf(stdout)) {
+    assert.ok(results[0]?.ok?.usedExplicitTimers, `Deno did not wait for the end of: ${name}`);
+  }
+}, { ignore: await absentRedis() });
+
+test("the codec's bench, run as a program, prints the documented rows", async () => {
+  const { code, stdout } = await child("deno", ["run", "bench/codec/codec.bench.ts"]);
   assert.equal(code, 0);
-  assert.match(stdout, /with brokers: deno bench -A bench\/$/m);
   const page = readFileSync(
     new URL("../../docs/contributing/benchmarks.md", import.meta.url),
     "utf8",
   );
-  const codec = page.slice(page.indexOf("\n## Codec\n"), page.indexOf("\n## Redis\n"));
+  const codec = page.slice(page.indexOf("\n## Codec\n"), page.indexOf("\n## The Lua reserve\n"));
   const titles = /\w[^|\n]* \/ [^|\n]* KB( [a-z.]+)*/g;
   assert.ok(stdout.match(titles));
   assert.deepEqual(stdout.match(titles), codec.match(titles));

@@ -1,0 +1,64 @@
+/**
+ * Reserves a backlog with the script calls that the Redis transport builds by default.
+ *
+ * @module
+ */
+
+import type { RespClient } from "../../tests/fixtures/brokers/resp.ts";
+import { EnvelopeCodec } from "@bq/core/codec";
+import type { RedisReply } from "../../transports/redis/client.ts";
+import { type QueueLayout, readWork } from "../../transports/redis/layouts/layout.ts";
+import { legacyLayout } from "../../transports/redis/layouts/legacy.ts";
+import { zsetLayout } from "../../transports/redis/layouts/zset.ts";
+import { resolveOptions } from "../../transports/redis/options.ts";
+import { dataOf } from "../support/load.ts";
+
+type LayoutName = "legacy" | "zset";
+
+/** The size of a backlog. */
+export const MESSAGES = 1_000;
+
+const QUEUE = `b-${crypto.randomUUID()}`;
+const BODIES: readonly string[] = Array.from({ length: MESSAGES }, newBody);
+
+function newBody(): string {
+  const envelope = EnvelopeCodec.make("urn:babel:orders:created", dataOf(0), { queue: QUEUE });
+  return EnvelopeCodec.encode(envelope);
+}
+
+function queueOf(layout: LayoutName): QueueLayout {
+  const options = resolveOptions({ layout });
+  if (layout === "zset") return zsetLayout(options).queue(QUEUE);
+  const bytes = (length: number): Uint8Array => crypto.getRandomValues(new Uint8Array(length));
+  return legacyLayout({ ...options, bytes }).queue(QUEUE);
+}
+
+/** Fills a queue and reserves all of it, one call after another. Only the reserving is timed. */
+export async function reserveBacklog(
+  client: RespClient,
+  layout: LayoutName,
+  batch: number,
+  timer: Deno.BenchContext,
+): Promise<void> {
+  const queue = queueOf(layout);
+  try {
+    await client.call("SCRIPT", "LOAD", queue.work(0, [], Date.now()).script.source);
+    await client.call("RPUSH", queue.places.ready, ...BODIES);
+    if (queue.wakeKey) await client.call("RPUSH", queue.wakeKey, ...BODIES.map(() => "1"));
+    timer.start();
+    for (let left = MESSAGES; left > 0; left -= batch) await reserve(client, queue, batch);
+    timer.end();
+  } finally {
+    await client.call("DEL", ...queue.keys);
+  }
+}
+
+async function reserve(client: RespClient, queue: QueueLayout, batch: number): Promise<void> {
+  const { script, keys, args, reserved } = queue.work(batch, [], Date.now());
+  const reply = await client.call("EVALSHA", script.sha, keys.length, ...keys, ...args);
+  const { bodies, kinds, problem } = readWork(reply as RedisReply);
+  const { length } = reserved(bodies, kinds);
+  if (length !== batch) {
+    throw new Error(`Cannot reserve ${batch} messages: got ${length} ${problem}`);
+  }
+}

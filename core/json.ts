@@ -55,8 +55,10 @@ export function toJson(value: unknown, pointer: string, onDeep?: () => void): st
 export function assertWritable(value: object, pointer: string): void {
   try {
     if (isJson(value, 0)) return;
-  } catch {
-    // A getter has thrown, and `toJson` has the error for that.
+  } catch (cause) {
+    // A getter has thrown. `toJson` has the error for that, unless its second reading works.
+    toJson(value, pointer);
+    throw unwritable(pointer, cause);
   }
   toJson(value, pointer);
 }

@@ -81,3 +81,10 @@ test("encode() writes or refuses data that has changed since make()", () => {
   line.cents = NaN;
   assert.throws(() => EnvelopeCodec.encode(envelope), { code: "invalid_data" });
 });
+
+test("make() refuses a getter that throws only once", () => {
+  let reads = 0;
+  const get = () => reads++ > 0 || assert.fail("not yet");
+  const data = Object.defineProperty({}, "late", { get, enumerable: true });
+  assert.throws(() => EnvelopeCodec.make(URN, data), { code: "invalid_data" });
+});

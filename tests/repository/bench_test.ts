@@ -25,7 +25,12 @@ function rowsOf(stdout: string): Row[] {
 }
 
 test("deno bench needs no permission for a group with a baseline, and says how to add the reserve", async () => {
-  const { code, stdout, stderr } = await child("deno", [...AS_JSON, "make + encode, text, 2 KB"]);
+  // A Deno that is spawned by Deno's node:child_process can get permissions without a flag.
+  const denied = ["env", "read", "write", "run", "net", "sys", "ffi"].map((name) =>
+    `--deny-${name}`
+  );
+  const args = [...AS_JSON, "make + encode, text, 2 KB", ...denied];
+  const { code, stdout, stderr } = await child("deno", args);
   assert.equal(code, 0, stderr);
   const group = "make + encode, text / object, stringify, 2 KB";
   assert.deepEqual(

@@ -17,8 +17,8 @@ import {
   tooLargeOutcome,
   uncertainOutcome,
 } from "@bq/core/transport";
-import { ANSWERING } from "./admin/management.ts";
-import type { Topics } from "./admin/topics.ts";
+import { ANSWERING } from "./connecting/management.ts";
+import type { Topics } from "./connecting/topics.ts";
 import type { AmqpContext, AmqpDelivery, AmqpOutgoing, AmqpSender, AmqpSession } from "./client.ts";
 import type { BrokerConnection } from "./connection.ts";
 import { brokerError, connectionError, isFull, isTooLarge } from "./errors.ts";

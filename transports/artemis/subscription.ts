@@ -23,17 +23,17 @@ import {
   Waiters,
   withOriginal,
 } from "@bq/core/transport";
-import { assertAddress } from "./admin/admin.ts";
+import { assertAddress } from "./connecting/addresses.ts";
 import type { AmqpOutgoing } from "./client.ts";
 import { type BrokerConnection, SESSION_BUFFER } from "./connection.ts";
-import type { Topics } from "./admin/topics.ts";
-import type { DeliveryLimits } from "./admin/delivery_limits.ts";
-import type { Filters } from "./admin/filters.ts";
+import type { Topics } from "./connecting/topics.ts";
+import type { DeliveryLimits } from "./receiving/delivery_limits.ts";
+import type { Filters } from "./receiving/filters.ts";
 import { connectionError } from "./errors.ts";
 import type { Leftovers } from "./receiving/leftovers.ts";
-import { ANSWERING } from "./admin/management.ts";
+import { ANSWERING } from "./connecting/management.ts";
 import { deliveryCount, type MessageOptions, toDelivery, toMessage } from "./message.ts";
-import { originalOf } from "./admin/original.ts";
+import { originalOf } from "./receiving/original.ts";
 import {
   accepted,
   type Arrival,

@@ -26,25 +26,26 @@ import {
   watchCredentials,
   withTimeout,
 } from "@bq/core/transport";
-import { assertAddress, browse, isMissing, listQueues, sizeOf } from "./admin/admin.ts";
+import { browse, isMissing, listQueues, sizeOf } from "./admin/admin.ts";
+import { assertAddress } from "./connecting/addresses.ts";
 import type { AmqpOutgoing } from "./client.ts";
 import { BrokerConnection, type Dialler } from "./connection.ts";
-import { DeliveryLimits } from "./admin/delivery_limits.ts";
+import { DeliveryLimits } from "./receiving/delivery_limits.ts";
 import { diagnose, schedulerFaults } from "./admin/diagnose.ts";
-import { Filters } from "./admin/filters.ts";
+import { Filters } from "./receiving/filters.ts";
 import { dial, unanswered } from "./connecting/dial.ts";
 import { REFUSAL_TIMEOUT_MS } from "./errors.ts";
 import { Leftovers } from "./receiving/leftovers.ts";
 import { toMessage } from "./message.ts";
 import { type ArtemisOptions, type ResolvedOptions, resolveOptions } from "./options.ts";
-import { fromNative, REWRITE_CHANGES } from "./admin/original.ts";
+import { fromNative, REWRITE_CHANGES } from "./receiving/original.ts";
 import { artemisPolicy } from "./policy.ts";
 import { BATCH_LIMITS, outcomeOf, Publisher } from "./publisher.ts";
 import { type Arrival, Uncounted } from "./receiving/receiver.ts";
 import { ArtemisSource, type SourceSetup } from "./subscription.ts";
 import { decodeProperties, encodeProperties } from "./wire/timer_properties.ts";
 import { toolSupport } from "./admin/tool_support.ts";
-import { Topics } from "./admin/topics.ts";
+import { Topics } from "./connecting/topics.ts";
 import { withOptionsOfUrl } from "./connecting/url_keys.ts";
 import type { Received } from "./wire/decode.ts";
 

@@ -32,7 +32,7 @@ import { Inbox } from "./receiving/inbox.ts";
 import { LinkSource } from "./receiving/links.ts";
 import { SessionSource } from "./receiving/sessions.ts";
 import type { Disposition, LockedMessage, Source } from "./receiving/source.ts";
-import type { Snapshot } from "./admin/snapshot.ts";
+import type { Snapshot } from "./receiving/snapshot.ts";
 
 /** A new lock lasts at least this long, even when the local clock is ahead of the service. */
 const MIN_LEASE_MS = 2_000;

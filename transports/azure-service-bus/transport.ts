@@ -63,7 +63,7 @@ import {
 } from "./options.ts";
 import { serviceBusCapabilities, serviceBusPolicy } from "./policy.ts";
 import { Publisher, ROUND_LIMITS, withBuffer } from "./publisher.ts";
-import { Snapshot } from "./admin/snapshot.ts";
+import { Snapshot } from "./receiving/snapshot.ts";
 import { ServiceBusSource, type Unsettled } from "./subscription.ts";
 import { withOptionsOfUrl } from "./connecting/url_keys.ts";
 

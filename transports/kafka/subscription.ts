@@ -21,7 +21,7 @@ import {
   withOriginal,
 } from "@bq/core/transport";
 import { setImmediate as nextTurn } from "node:timers/promises";
-import { unread } from "./admin/admin.ts";
+import { unread } from "./groups/unread.ts";
 import { CLIENT_ID, type IncomingRecord } from "./client.ts";
 import type { BrokerConnection } from "./connection.ts";
 import { connectionError } from "./errors.ts";
@@ -42,7 +42,7 @@ import {
 import type { ResolvedOptions } from "./options.ts";
 import type { Publisher } from "./publisher.ts";
 import { RecordDelivery } from "./records/record_delivery.ts";
-import { SnapshotEnds } from "./admin/snapshot_ends.ts";
+import { SnapshotEnds } from "./groups/snapshot_ends.ts";
 import { addressed, type Addressee, isForAnother, markOf } from "./tiers/copy_for.ts";
 import type { Reinjections } from "./tiers/reinjector.ts";
 

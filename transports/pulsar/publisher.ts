@@ -19,7 +19,7 @@ import {
   tooLargeOutcome,
   uncertainOutcome,
 } from "@bq/core/transport";
-import { type Admin, noSubscription } from "./admin/admin.ts";
+import { type Admin, noSubscription } from "./clients/admin_api.ts";
 import type { Dial, Encoded, Producer } from "./client.ts";
 import type { Receipt } from "./clients/ids.ts";
 import type { Connection, Connections } from "./connection.ts";

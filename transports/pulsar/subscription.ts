@@ -19,7 +19,7 @@ import {
   withOriginal,
   withTimeout,
 } from "@bq/core/transport";
-import type { Admin } from "./admin/admin.ts";
+import type { Admin } from "./clients/admin_api.ts";
 import { BatchFinisher } from "./receiving/batch_finisher.ts";
 import { Batches, type SettledMembers } from "./receiving/batches.ts";
 import type { Consumer } from "./client.ts";

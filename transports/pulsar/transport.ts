@@ -24,7 +24,7 @@ import {
   type TransportContext,
   urlAndOptions,
 } from "@bq/core/transport";
-import { Admin } from "./admin/admin.ts";
+import { Admin } from "./clients/admin_api.ts";
 import { MAX_BATCHES, type SettledMembers } from "./receiving/batches.ts";
 import { KEEPS_PROCESS, loadClient, type OwnClient } from "./clients/load.ts";
 import { NativeAdapter } from "./clients/native.ts";
@@ -40,7 +40,7 @@ import { OtherSubscriptions } from "./receiving/other_subscriptions.ts";
 import { isShared, pulsarPolicy } from "./policy.ts";
 import { Policies } from "./admin/policy_faults.ts";
 import { Publisher } from "./publisher.ts";
-import { cursorOf } from "./admin/reader.ts";
+import { cursorOf } from "./clients/reader.ts";
 import { watchStuckKeys } from "./receiving/stuck_keys.ts";
 import { PulsarSource } from "./subscription.ts";
 import { markStartOf, toolSupport } from "./admin/tool_support.ts";

@@ -40,7 +40,7 @@ import type { Consumer } from "./receiving/consumer.ts";
 import type { Exceptions } from "./receiving/exceptions.ts";
 import { brokerVersionOf } from "./internals.ts";
 import { LengthLimit } from "./publishing/length_limit.ts";
-import type { Management } from "./admin/management.ts";
+import type { Management } from "./connecting/management.ts";
 import {
   copyProperties,
   deliveryOf,
@@ -49,7 +49,7 @@ import {
   returnedProperties,
 } from "./message.ts";
 import { type ResolvedOptions, userOf } from "./options.ts";
-import { originalOf } from "./admin/original.ts";
+import { originalOf } from "./receiving/original.ts";
 import { type Draft, Publication } from "./publishing/publication.ts";
 import type { Publisher } from "./publisher.ts";
 import { PullConsumer } from "./receiving/pull.ts";

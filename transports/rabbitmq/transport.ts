@@ -32,7 +32,7 @@ import { countMarksOf } from "./receiving/delivery_limit.ts";
 import { diagnose } from "./admin/diagnose.ts";
 import { connectionError } from "./errors.ts";
 import { Exceptions } from "./receiving/exceptions.ts";
-import { Management } from "./admin/management.ts";
+import { Management } from "./connecting/management.ts";
 import {
   continuedProperties,
   type KnownHeaders,
@@ -52,7 +52,7 @@ import {
   unusedKeysOf,
   userOf,
 } from "./options.ts";
-import { fromNative, REWRITE_CHANGES } from "./admin/original.ts";
+import { fromNative, REWRITE_CHANGES } from "./receiving/original.ts";
 import { rabbitmqPolicy } from "./policy.ts";
 import { Publication } from "./publishing/publication.ts";
 import { Publisher } from "./publisher.ts";

@@ -39,7 +39,7 @@ import {
   isUnknownScript,
   UnsentError,
 } from "./errors.ts";
-import { ReplyWatchdog } from "./connecting/reply_watchdog.ts";
+import { ReplyWatchdog } from "./clients/reply_watchdog.ts";
 
 /** Time-out of one dial with its probe, in milliseconds. */
 export const DIAL_TIMEOUT_MS = 5_000;

@@ -20,13 +20,8 @@ import {
   type TransportContext,
   urlAndOptions,
 } from "@bq/core/transport";
-import {
-  assertOneSlot,
-  requeueUnexpiring,
-  ServerChecks,
-  sizeOf,
-  snapshotSize,
-} from "./admin/admin.ts";
+import { requeueUnexpiring, ServerChecks, sizeOf, snapshotSize } from "./admin/admin.ts";
+import { assertOneSlot } from "./clients/slots.ts";
 import { Browser } from "./admin/browser.ts";
 import { adapted, isClient, type RedisClientLike } from "./clients/adapt.ts";
 import { connect } from "./connecting/connect.ts";
@@ -42,7 +37,7 @@ import { type RedisOptions, type ResolvedOptions, resolveOptions } from "./optio
 import { type LayoutMove, moveMessages } from "./admin/other_layout.ts";
 import { ownCompanion } from "./companion/companion.ts";
 import { companionSupport } from "./policy.ts";
-import { refuseUrlParts } from "./url_parts.ts";
+import { refuseUrlParts } from "./connecting/url_parts.ts";
 import { publisherOf } from "./publisher.ts";
 import type { Lease } from "./receiving/settler.ts";
 import { RedisSource } from "./subscription.ts";

@@ -18,15 +18,8 @@ import {
   type TransportContext,
   urlAndOptions,
 } from "@bq/core/transport";
-import {
-  checkDeadLetterQueue,
-  createQueues,
-  type CreateQueuesOptions,
-  inspectQueue,
-  limitedPromises,
-  listQueues,
-  sizeOf,
-} from "./admin/admin.ts";
+import { createQueues, type CreateQueuesOptions, listQueues, sizeOf } from "./admin/admin.ts";
+import { checkDeadLetterQueue, inspectQueue, limitedPromises } from "./receiving/queue_settings.ts";
 import { useClient } from "./client.ts";
 import { BrokerConnection } from "./connection.ts";
 import { Copies } from "./receiving/copies.ts";

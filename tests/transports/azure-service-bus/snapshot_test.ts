@@ -9,7 +9,7 @@ import assert from "node:assert/strict";
 import { fakeClock } from "@bq/core/testing";
 import type { TransportContext, TransportEvent } from "@bq/core/transport";
 import type { ReceivedMessage } from "../../../transports/azure-service-bus/client.ts";
-import { Snapshot } from "../../../transports/azure-service-bus/admin/snapshot.ts";
+import { Snapshot } from "../../../transports/azure-service-bus/receiving/snapshot.ts";
 import { test } from "../../fixtures/harness.ts";
 
 /** Takes the snapshot of five messages. The peek at each one takes `stepMs`. */

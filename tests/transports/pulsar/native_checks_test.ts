@@ -8,7 +8,7 @@
 import assert from "node:assert/strict";
 import { fakeClock } from "@bq/core/testing";
 import type { PulsarClient } from "@bq/pulsar";
-import type { Admin } from "../../../transports/pulsar/admin/admin.ts";
+import type { Admin } from "../../../transports/pulsar/clients/admin_api.ts";
 import type { ConsumerSetup } from "../../../transports/pulsar/client.ts";
 import { NativeAdapter } from "../../../transports/pulsar/clients/native.ts";
 import { test } from "../../fixtures/harness.ts";

@@ -11,7 +11,7 @@ import { diagnose } from "@bq/core/operations";
 import { redis, redisCompanion } from "@bq/redis";
 import { absentRedis, brokerOfFile, RespClient, startRedis } from "../../fixtures/brokers/mod.ts";
 import { test } from "../../fixtures/harness.ts";
-import { checkServer } from "../../../transports/redis/admin/server_checks.ts";
+import { checkServer } from "../../../transports/redis/connecting/server_checks.ts";
 import { confirm, seeFault, seeLoss, withTransports } from "../findings.ts";
 
 const ignore = await absentRedis({ own: true });

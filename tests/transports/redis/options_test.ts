@@ -11,7 +11,7 @@ import { systemClock } from "@bq/core/codec";
 import { redis, type RedisOptions } from "@bq/redis";
 import { bytes } from "../../fixtures/bytes.ts";
 import { resolveOptions } from "../../../transports/redis/options.ts";
-import { slotOf } from "../../../transports/redis/admin/admin.ts";
+import { slotOf } from "../../../transports/redis/clients/slots.ts";
 import { test } from "../../fixtures/harness.ts";
 import { randomBytes } from "./fixture.ts";
 

@@ -12,7 +12,7 @@ import { systemClock } from "@bq/core/codec";
 import { redis } from "@bq/redis";
 import { freshQueue } from "../../fixtures/queue_fixture.ts";
 import { latin } from "../../fixtures/bytes.ts";
-import { ReplyWatchdog } from "../../../transports/redis/connecting/reply_watchdog.ts";
+import { ReplyWatchdog } from "../../../transports/redis/clients/reply_watchdog.ts";
 import { absentRedis, brokerOfFile, startProxy, startRedis } from "../../fixtures/brokers/mod.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
 import { randomBytes } from "./fixture.ts";

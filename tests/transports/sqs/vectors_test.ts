@@ -10,7 +10,7 @@ import { BabelQueue } from "@bq/core";
 import { projectionOf } from "@bq/core/transport";
 import { sqs } from "@bq/sqs";
 import { bytes } from "../../fixtures/bytes.ts";
-import { maxReceiveCountOf } from "../../../transports/sqs/admin/admin.ts";
+import { maxReceiveCountOf } from "../../../transports/sqs/receiving/queue_settings.ts";
 import { connectionError, errorKindOf } from "../../../transports/sqs/errors.ts";
 import { fifoIds } from "../../../transports/sqs/publishing/fifo.ts";
 import { attributesOf, sizeOfMessage, textOf } from "../../../transports/sqs/message.ts";

@@ -15,16 +15,17 @@ import {
 } from "@bq/core/transport";
 import { isMissing } from "./admin.ts";
 import type { BrokerConnection } from "../connection.ts";
-import { type AddressSettings, lossFaults, type QueueSettings } from "./loss_faults.ts";
-import { ask } from "./management.ts";
+import { lossFaults } from "./loss_faults.ts";
+import {
+  type AddressSettings,
+  DEFAULT_DELIVERIES,
+  queueSettingsOf,
+  settingsOf,
+} from "../connecting/settings.ts";
+import { ask } from "../connecting/management.ts";
 
 /** The capability of a broker that schedules messages. */
 const SCHEDULER = "DELAYED_DELIVERY";
-/** The limit of Artemis when no address setting names one. */
-const DEFAULT_DELIVERIES = 10;
-/** The most queues of one address that are read. */
-const MAX_QUEUES = 1_000;
-
 /** Finds a broker that would silently deliver delayed messages at once. */
 export function schedulerFaults(broker: BrokerConnection, scheduler: boolean): Fault[] {
   if (!scheduler || broker.offers.includes(SCHEDULER)) return [];
@@ -108,30 +109,6 @@ export async function diagnose(
   return findings;
 }
 
-/** Returns the `max-delivery-attempts` of a queue; infinite when it has none. */
-export async function deliveryLimitOf(
-  broker: BrokerConnection,
-  clock: Clock,
-  queue: string,
-): Promise<number> {
-  const { maxDeliveryAttempts: limit = DEFAULT_DELIVERIES } = await settingsOf(
-    broker,
-    clock,
-    queue,
-  );
-  return limit > 0 ? limit : Infinity;
-}
-
-async function settingsOf(
-  broker: BrokerConnection,
-  clock: Clock,
-  queue: string,
-): Promise<AddressSettings> {
-  const parameters = [queue.split("::")[0]];
-  const question = { resource: "broker", operation: "getAddressSettingsAsJSON", parameters };
-  return JSON.parse(String(await ask(broker, clock, `read the settings of '${queue}'`, question)));
-}
-
 function limitFaults(queue: string, settings: AddressSettings, maxAttempts: number): Fault[] {
   const { maxDeliveryAttempts: limit = DEFAULT_DELIVERIES, deadLetterAddress } = settings;
   if (limit < 0 || limit > maxAttempts) return [];
@@ -169,24 +146,4 @@ async function addressFaults(
       "create it now, or give the workers the permissions createAddress and createDurableQueue",
     ),
   ];
-}
-
-/** Returns the settings of the queue that a name stands for; undefined when it does not exist. */
-export async function queueSettingsOf(
-  broker: BrokerConnection,
-  clock: Clock,
-  queue: string,
-): Promise<QueueSettings | undefined> {
-  const [address, name] = queue.split("::");
-  const filter = JSON.stringify({ field: "address", operation: "EQUALS", value: address });
-  const question = {
-    resource: "broker",
-    operation: "listQueues",
-    parameters: [filter, 1, MAX_QUEUES],
-  };
-  const answer = await ask(broker, clock, `read the settings of '${queue}'`, question);
-  const { data } = JSON.parse(String(answer)) as { data: QueueSettings[] };
-  const named = data.find((one) => one["name"] === (name ?? address));
-  // A link to an address takes an anycast queue of any name.
-  return named ?? data.find((one) => name === undefined && one["routingType"] === "ANYCAST");
 }

@@ -5,33 +5,7 @@
  */
 
 import type { Fault } from "@bq/core/transport";
-
-/** The settings of an address. The broker leaves out those that nothing sets. */
-export interface AddressSettings {
-  readonly maxDeliveryAttempts?: number;
-  readonly deadLetterAddress?: string;
-  readonly addressFullMessagePolicy?: string;
-  readonly pageFullMessagePolicy?: string;
-  readonly diskFullMessagePolicy?: string;
-  readonly autoCreateQueues?: boolean;
-  readonly autoCreateAddresses?: boolean;
-  readonly autoDeleteQueues?: boolean;
-  readonly autoDeleteQueuesMessageCount?: number;
-  readonly configDeleteQueues?: string;
-  readonly configDeleteAddresses?: string;
-  readonly expiryAddress?: string;
-  readonly expiryDelay?: number;
-  readonly minExpiryDelay?: number;
-  readonly maxExpiryDelay?: number;
-  readonly noExpiry?: boolean;
-  readonly defaultPurgeOnNoConsumers?: boolean;
-  readonly defaultRingSize?: number;
-  readonly defaultLastValueQueue?: boolean;
-  readonly defaultLastValueKey?: string;
-}
-
-/** A queue as the management lists it. Its values are texts, or not, by the version. */
-export type QueueSettings = Readonly<Record<string, unknown>>;
+import type { AddressSettings, QueueSettings } from "../connecting/settings.ts";
 
 /**
  * Returns the faults of a queue and its address.

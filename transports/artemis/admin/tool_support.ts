@@ -7,8 +7,8 @@
 import type { Clock, ToolSupport } from "@bq/core/transport";
 import { isMissing } from "./admin.ts";
 import type { BrokerConnection } from "../connection.ts";
-import { manage } from "./management.ts";
-import type { Topics } from "./topics.ts";
+import { manage } from "../connecting/management.ts";
+import type { Topics } from "../connecting/topics.ts";
 import type { ResolvedOptions } from "../options.ts";
 
 /** Makes the answers for tools. `open` returns the parts of the open transport. */

@@ -15,13 +15,7 @@ import {
   refuseOption,
   systemClock,
 } from "@bq/core/transport";
-import type {
-  KafkaClient,
-  NewTopic,
-  PartitionOffset,
-  PartitionRange,
-  RangeOptions,
-} from "../client.ts";
+import type { KafkaClient, NewTopic } from "../client.ts";
 import { withConnection } from "../connection.ts";
 import { connectionError, NotYetError, whenReady } from "../errors.ts";
 import { MAX_NAME, relatedTopic, topicOf } from "../message.ts";
@@ -33,28 +27,7 @@ import {
   type TopicSize,
 } from "../options.ts";
 import { retryTopic } from "../tiers/choose_tier.ts";
-
-/**
- * Where the partitions of a topic end that hold something a group has not read.
- *
- * @param options `skipLeaderless`: leaves out partitions without a leader.
- * @throws {ConnectionError} when that cannot be known.
- */
-export async function unread(
-  client: KafkaClient,
-  groupId: string,
-  topic: string,
-  queue: string,
-  clock: Clock,
-  options: RangeOptions = {},
-): Promise<ReadonlyMap<number, bigint>> {
-  try {
-    const ranges = await whenReady(clock, () => unreadRanges(client, groupId, topic, options));
-    return new Map(ranges.map(({ partition, end }) => [partition, end]));
-  } catch (error) {
-    throw connectionError(`subscribe to '${queue}'`, error);
-  }
-}
+import { lag } from "../groups/unread.ts";
 
 /**
  * Counts a queue: the records behind what its group and the re-injectors' have committed.
@@ -86,39 +59,6 @@ export async function sizeOf(
   // A worker commits behind what it has settled, so without a lag none holds a record.
   const held = waiting > inFlight ? ["inFlight" as const] : [];
   return { ...size, unknown: there.has(nextTier) ? ["delayed", ...held] : held };
-}
-
-async function lag(client: KafkaClient, groupId: string, topic: string): Promise<number> {
-  const ranges = await unreadRanges(client, groupId, topic);
-  return Number(ranges.reduce((sum, { offset, end }) => sum + end - offset, 0n));
-}
-
-/** A partition from where it is looked at, and its end. */
-export interface OffsetRange extends PartitionOffset {
-  readonly end: bigint;
-}
-
-/** The records that a group has not committed, for each partition that has some. */
-export async function unreadRanges(
-  client: KafkaClient,
-  groupId: string,
-  topic: string,
-  options: RangeOptions = {},
-): Promise<OffsetRange[]> {
-  const ranges = await client.ranges(topic, options);
-  return rangesBehind(topic, ranges, await client.committed(groupId, topic));
-}
-
-/** The part of each partition behind its commit, where there is one. */
-export function rangesBehind(
-  topic: string,
-  ranges: readonly PartitionRange[],
-  committed: ReadonlyMap<number, bigint>,
-): OffsetRange[] {
-  return ranges.map(({ partition, low, high }) => {
-    const known = committed.get(partition) ?? low;
-    return { topic, partition, offset: known > low ? known : low, end: high };
-  }).filter(({ offset, end }) => offset < end).sort((a, b) => a.partition - b.partition);
 }
 
 /** A problem with a topic. */

@@ -5,7 +5,7 @@
  */
 
 import { type Clock, type Peeked, readCursor, withOriginal } from "@bq/core/transport";
-import { type OffsetRange, rangesBehind } from "./admin.ts";
+import { type OffsetRange, rangesBehind } from "../groups/unread.ts";
 import type { IncomingRecord, KafkaClient, KafkaReader } from "../client.ts";
 import { whenReady } from "../errors.ts";
 import { deliveryOf, firstHeader, HEADER, originalOf } from "../message.ts";

@@ -5,7 +5,7 @@
  */
 
 import type { ToolSupport } from "@bq/core/transport";
-import { unreadRanges } from "./admin.ts";
+import { unreadRanges } from "../groups/unread.ts";
 import type { KafkaClient } from "../client.ts";
 import { topicOf } from "../message.ts";
 import type { ResolvedOptions } from "../options.ts";

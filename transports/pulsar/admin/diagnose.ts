@@ -13,7 +13,7 @@ import {
   runCheck,
   skewFaults,
 } from "@bq/core/transport";
-import { type Admin, noSubscription } from "./admin.ts";
+import { type Admin, noSubscription } from "../clients/admin_api.ts";
 import type { ResolvedOptions } from "../options.ts";
 import { Policies } from "./policy_faults.ts";
 import { Topic } from "../connecting/topics.ts";

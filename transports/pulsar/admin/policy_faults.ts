@@ -5,7 +5,7 @@
  */
 
 import { type Fault, messageOf, notChecked } from "@bq/core/transport";
-import type { Admin } from "./admin.ts";
+import type { Admin } from "../clients/admin_api.ts";
 import { isShared, type PulsarSubscriptionType } from "../policy.ts";
 import type { Topic } from "../connecting/topics.ts";
 

@@ -5,7 +5,7 @@
  */
 
 import type { ToolSupport } from "@bq/core/transport";
-import type { Admin } from "./admin.ts";
+import type { Admin } from "../clients/admin_api.ts";
 import { markOf } from "../message.ts";
 import type { ResolvedOptions } from "../options.ts";
 import { withoutPartition } from "../policy.ts";

@@ -5,7 +5,7 @@
  */
 
 import { asError, type Clock, messageOf, withTimeout } from "@bq/core/transport";
-import type { Admin } from "../admin/admin.ts";
+import type { Admin } from "./admin_api.ts";
 import {
   type Adapter,
   type Answered,

@@ -10,7 +10,7 @@
  */
 
 import { Once, type TransportContext } from "@bq/core/transport";
-import type { Admin, ConsumerStats } from "../admin/admin.ts";
+import type { Admin, ConsumerStats } from "./admin_api.ts";
 import type { PulsarReceived } from "../message.ts";
 import type { Topic } from "../connecting/topics.ts";
 

@@ -12,7 +12,7 @@ import {
   toHex,
   type TransportContext,
 } from "@bq/core/transport";
-import type { Admin } from "../admin/admin.ts";
+import type { Admin } from "./admin_api.ts";
 import {
   type Adapter,
   type Answered,

@@ -18,7 +18,7 @@
  */
 
 import { firstOf, messageOf, Once, sleep, toHex, type TransportContext } from "@bq/core/transport";
-import { Admin, type SubscriptionState } from "../admin/admin.ts";
+import { Admin, type SubscriptionState } from "../clients/admin_api.ts";
 import { isUnsupported } from "../errors.ts";
 import { isBefore, type Position } from "../clients/ids.ts";
 import { idOf, type PulsarReceived } from "../message.ts";

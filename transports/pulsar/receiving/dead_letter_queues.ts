@@ -5,7 +5,7 @@
  */
 
 import { firstOf, sleep } from "@bq/core/transport";
-import type { Admin } from "../admin/admin.ts";
+import type { Admin } from "../clients/admin_api.ts";
 import type { Connections } from "../connection.ts";
 import { CONFLICT, FORBIDDEN, isUnsupported, statusOf } from "../errors.ts";
 import { Topic } from "../connecting/topics.ts";

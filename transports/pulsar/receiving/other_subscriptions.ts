@@ -5,7 +5,7 @@
  */
 
 import { BabelQueueError, type TransportContext, withTimeout } from "@bq/core/transport";
-import type { Admin } from "../admin/admin.ts";
+import type { Admin } from "../clients/admin_api.ts";
 import type { Topic } from "../connecting/topics.ts";
 
 /** Longest wait of a subscribe for the list of subscriptions, in milliseconds. */

@@ -14,7 +14,7 @@ import {
 import type { Queues } from "../publishing/queues.ts";
 import { byteLimitFault } from "../publishing/byte_limit.ts";
 import { delayQueuesOf } from "../publishing/delays.ts";
-import type { Alarm, Management, QueueDescription } from "./management.ts";
+import type { Alarm, Management, QueueDescription } from "../connecting/management.ts";
 import type { ResolvedOptions } from "../options.ts";
 import { type DeliveryCounts, policyFaults } from "./policy_faults.ts";
 

@@ -5,7 +5,7 @@
  */
 
 import { type Fault, notChecked } from "@bq/core/transport";
-import type { QueueDescription } from "./management.ts";
+import type { QueueDescription } from "../connecting/management.ts";
 
 /** The counts of deliveries that matter on a quorum queue. */
 export interface DeliveryCounts {

@@ -6,7 +6,7 @@
  */
 
 import type { Fault } from "@bq/core/transport";
-import type { QueueDescription } from "../admin/management.ts";
+import type { QueueDescription } from "../connecting/management.ts";
 import type { ResolvedOptions } from "../options.ts";
 
 /**

@@ -7,7 +7,7 @@
 
 import { type Clock, type Fault, markFull, type Settlement } from "@bq/core/transport";
 import type { Queues } from "./queues.ts";
-import type { Management } from "../admin/management.ts";
+import type { Management } from "../connecting/management.ts";
 import { byteLimitFault } from "./byte_limit.ts";
 import type { ResolvedOptions } from "../options.ts";
 

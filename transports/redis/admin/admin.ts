@@ -1,17 +1,16 @@
 /**
- * Size and requeue, and the checks of eviction policy, key prefix and cluster slots.
+ * Size and requeue, and the warnings of a worker's start.
  *
  * @module
  */
 
-import {
-  BabelQueueError,
-  type Clock,
-  type Fault,
-  type PromiseException,
-  type QueueSize,
-  type TransportContext,
-  type TransportWarningCode,
+import type {
+  Clock,
+  Fault,
+  PromiseException,
+  QueueSize,
+  TransportContext,
+  TransportWarningCode,
 } from "@bq/core/transport";
 import { Buffer } from "node:buffer";
 import { bytesOf, type RedisReply, replyText } from "../client.ts";
@@ -19,6 +18,7 @@ import type { BrokerConnection } from "../connection.ts";
 import type { InFlightValues, QueueLayout } from "../layouts/layout.ts";
 import { holdsMessages } from "./listing.ts";
 import { SIZE } from "../lua/scripts.ts";
+import { evictionFaults } from "../connecting/server_checks.ts";
 
 /** Counts a queue at one moment. */
 export async function sizeOf(
@@ -58,19 +58,6 @@ export async function snapshotSize(
  * Laravel's default key prefixes, without `REDIS_PREFIX` and `APP_NAME`. Newer versions use dashes.
  */
 const LARAVEL_PREFIXES: readonly string[] = ["laravel_database_", "laravel-database-"];
-
-/** Finds a policy that evicts queues, in the text of `INFO memory`. */
-export function evictionFaults(info: string, what = "whole queues"): Fault[] {
-  const policy = /^maxmemory_policy:(\S+)/m.exec(info)?.[1];
-  // The volatile policies evict only keys that expire, and queues do not.
-  if (policy === undefined || !policy.startsWith("allkeys-")) return [];
-  return [{
-    level: "error",
-    message:
-      `the server's maxmemory-policy is '${policy}', so it may evict ${what} when its memory is full`,
-    cure: "set it to 'noeviction'",
-  }];
-}
 
 /** Returns a fault when the server has refused the key with the marks of crashes. */
 export function unmarkedFaults(connection: BrokerConnection, { crashesKey }: QueueLayout): Fault[] {
@@ -244,51 +231,4 @@ async function requeueValues(
 
 function latin1(bytes: Uint8Array): string {
   return Buffer.from(bytes.buffer, bytes.byteOffset, bytes.length).toString("latin1");
-}
-
-/**
- * Refuses keys that a Redis Cluster keeps in different slots: one script could not touch them.
- * Contract: R3, R9.
- *
- * @param queue The queue that they belong to.
- * @param keys Every key.
- * @throws {BabelQueueError} `invalid_option`, naming the fix.
- */
-export function assertOneSlot(queue: string, keys: readonly string[]): void {
-  const [first = "", ...others] = keys;
-  const slot = slotOf(first);
-  const stray = others.find((key) => slotOf(key) !== slot);
-  if (stray === undefined) return;
-  throw new BabelQueueError(
-    "invalid_option",
-    `Cannot use queue '${queue}' on a Redis Cluster: key '${first}' is in slot ${slot}, ` +
-      `'${stray}' in slot ${
-        slotOf(stray)
-      }; a hash tag keeps them together: name the queue '{${queue}}'`,
-  );
-}
-
-/** The polynomial of CRC-16/XMODEM. */
-const POLYNOMIAL = 0x1021;
-/** Number of slots in a Redis Cluster. */
-export const SLOTS = 16_384;
-
-/** Returns the hash tag of a key, or the whole key if it has none. */
-function tagOf(key: string): string {
-  const open = key.indexOf("{");
-  if (open < 0) return key;
-  const close = key.indexOf("}", open + 1);
-  return close > open + 1 ? key.slice(open + 1, close) : key;
-}
-
-/** The slot of a key in a Redis Cluster. */
-export function slotOf(key: string): number {
-  let crc = 0;
-  for (const byte of new TextEncoder().encode(tagOf(key))) {
-    crc ^= byte << 8;
-    for (let bit = 0; bit < 8; bit++) {
-      crc = (crc & 0x8000) !== 0 ? ((crc << 1) ^ POLYNOMIAL) & 0xffff : (crc << 1) & 0xffff;
-    }
-  }
-  return crc % SLOTS;
 }

@@ -19,7 +19,7 @@ import type { QueueLayout } from "../layouts/layout.ts";
 import { storedQueues } from "./listing.ts";
 import { FORBIDDEN } from "../lua/scripts.ts";
 import type { ResolvedOptions } from "../options.ts";
-import { checkServer } from "./server_checks.ts";
+import { checkServer } from "../connecting/server_checks.ts";
 
 /** The commands with which workers move messages. The server checks their number of arguments too. */
 const COMMANDS = [

@@ -8,7 +8,7 @@
  */
 
 import { asError, type Clock, messageOf, sleep, withTimeout } from "@bq/core/transport";
-import { slotOf, SLOTS } from "../admin/admin.ts";
+import { slotOf, SLOTS } from "./slots.ts";
 import {
   type ClientWatcher,
   type ConnectionListener,

@@ -9,7 +9,7 @@ import type { Redis } from "ioredis";
 import type { OwnClient, RedisArgument, RedisReply } from "../client.ts";
 import { isAnswer } from "../errors.ts";
 import { type Call, hideCommand } from "../internals.ts";
-import { ReplyWatchdog } from "../connecting/reply_watchdog.ts";
+import { ReplyWatchdog } from "./reply_watchdog.ts";
 import { Ioredis } from "./ioredis.ts";
 import { ReplicaWait } from "./replica_wait.ts";
 

@@ -9,7 +9,7 @@ import { checkOptions, type OptionCheck, urlAndOptions, withUrlKeys } from "@bq/
 import { adapted, isClient, type RedisClientLike } from "../clients/adapt.ts";
 import { type RedisOptions, type ResolvedOptions, resolveOptions } from "../options.ts";
 import { withOptionsOfUrl } from "../connecting/url_keys.ts";
-import { refuseUrlParts } from "../url_parts.ts";
+import { refuseUrlParts } from "../connecting/url_parts.ts";
 import { checkKeyPrefix, KEY_PREFIX } from "./keys.ts";
 import { RedisCompanionStore } from "./tcp_store.ts";
 

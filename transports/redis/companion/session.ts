@@ -17,7 +17,7 @@ import {
   systemRandom,
   type TransportContext,
 } from "@bq/core/transport";
-import { evictionFaults } from "../admin/admin.ts";
+import { evictionFaults } from "../connecting/server_checks.ts";
 import { type RedisReply, replyText, type ScriptCall } from "../client.ts";
 import { adapted } from "../clients/adapt.ts";
 import { connect } from "../connecting/connect.ts";

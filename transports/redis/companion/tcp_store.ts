@@ -6,7 +6,7 @@
 
 import { type ClientKind, isPlainClient, type StoreWarning } from "@bq/core/companion";
 import type { Finding } from "@bq/core/transport";
-import { checkServer } from "../admin/server_checks.ts";
+import { checkServer } from "../connecting/server_checks.ts";
 import type { RedisReply, ScriptCall } from "../client.ts";
 import type { ResolvedOptions } from "../options.ts";
 import { Session } from "./session.ts";

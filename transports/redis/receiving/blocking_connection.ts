@@ -15,7 +15,7 @@ import {
 } from "@bq/core/transport";
 import type { RedisClient } from "../client.ts";
 import { type BrokerConnection, DIAL_TIMEOUT_MS } from "../connection.ts";
-import { ReplyWatchdog } from "../connecting/reply_watchdog.ts";
+import { ReplyWatchdog } from "../clients/reply_watchdog.ts";
 
 /** The parts that a blocking connection needs. */
 export interface BlockingSetup {

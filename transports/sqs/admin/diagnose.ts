@@ -12,7 +12,11 @@ import {
   runCheck,
   skewFaults,
 } from "@bq/core/transport";
-import { missingDeadLetterQueue, readAttributes, redriveFaults } from "./admin.ts";
+import {
+  missingDeadLetterQueue,
+  readAttributes,
+  redriveFaults,
+} from "../receiving/queue_settings.ts";
 import type { BrokerConnection } from "../connection.ts";
 import { isMissingQueue } from "../errors.ts";
 

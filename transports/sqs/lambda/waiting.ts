@@ -5,7 +5,7 @@
  */
 
 import { toHex, type TransportContext } from "@bq/core/transport";
-import { maxReceiveCountOf, readAttributes } from "../admin/admin.ts";
+import { maxReceiveCountOf, readAttributes } from "../receiving/queue_settings.ts";
 import { isFifo } from "../publishing/fifo.ts";
 import { toDelivery } from "../message.ts";
 import type { ResolvedOptions } from "../options.ts";

@@ -8,7 +8,7 @@
 import { sleep, type TransportContext } from "@bq/core/transport";
 import type { BrokerConnection } from "../connection.ts";
 import { type DeliveryLimits, WAIT_MS } from "./delivery_limits.ts";
-import { queueSettingsOf } from "./diagnose.ts";
+import { queueSettingsOf } from "../connecting/settings.ts";
 
 /** A text in quotes, or a name. */
 const TOKEN = /'[^']*'|"[^"]*"|[\p{L}_$][\p{L}\d_$]*/gu;

@@ -12,7 +12,7 @@ import {
   type QueueSize,
   withTimeout,
 } from "@bq/core/transport";
-import { get, put } from "../clients/http.ts";
+import { get, put } from "./http.ts";
 import {
   AbsentError,
   connectionError,
@@ -21,7 +21,7 @@ import {
   TopicRefusal,
   unsupported,
 } from "../errors.ts";
-import { positionsIn, writeId } from "../clients/ids.ts";
+import { positionsIn, writeId } from "./ids.ts";
 import type { PulsarReceived } from "../message.ts";
 import type { ResolvedOptions } from "../options.ts";
 import { type Cursor, cursorOf, type InternalStats, readBacklog } from "./reader.ts";

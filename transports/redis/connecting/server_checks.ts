@@ -5,7 +5,6 @@
  */
 
 import { type Fault, type Finding, notChecked, runCheck } from "@bq/core/transport";
-import { evictionFaults } from "./admin.ts";
 
 /** Reads a section of `INFO` on each server that holds data. */
 export type ReadInfo = (section: string) => Promise<readonly string[]>;
@@ -114,4 +113,17 @@ function persistenceFaults(info: string, what: string): Fault[] {
   const message =
     `the server has no append-only file, so a crash loses all ${what} since its last snapshot`;
   return [{ level: "warning", message, cure: "set 'appendonly yes'" }];
+}
+
+/** Finds a policy that evicts queues, in the text of `INFO memory`. */
+export function evictionFaults(info: string, what = "whole queues"): Fault[] {
+  const policy = /^maxmemory_policy:(\S+)/m.exec(info)?.[1];
+  // The volatile policies evict only keys that expire, and queues do not.
+  if (policy === undefined || !policy.startsWith("allkeys-")) return [];
+  return [{
+    level: "error",
+    message:
+      `the server's maxmemory-policy is '${policy}', so it may evict ${what} when its memory is full`,
+    cure: "set it to 'noeviction'",
+  }];
 }

@@ -6,7 +6,7 @@
 
 import { Once, sleep, type TransportContext } from "@bq/core/transport";
 import type { BrokerConnection } from "../connection.ts";
-import { deliveryLimitOf } from "./diagnose.ts";
+import { deliveryLimitOf } from "../connecting/settings.ts";
 
 /** Longest time for which the close of a subscription waits for the answer, in milliseconds. */
 export const WAIT_MS = 2_000;

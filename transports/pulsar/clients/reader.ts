@@ -13,9 +13,9 @@ import {
   withOriginal,
   withTimeout,
 } from "@bq/core/transport";
-import { bytesOf, type Frame, PING, receivedOf } from "../clients/frames.ts";
-import { Socket } from "../clients/socket.ts";
-import { isBefore, type Position, positionsIn, readId, writeId } from "../clients/ids.ts";
+import { bytesOf, type Frame, PING, receivedOf } from "./frames.ts";
+import { Socket } from "./socket.ts";
+import { isBefore, type Position, positionsIn, readId, writeId } from "./ids.ts";
 import { originalOf, toPeeked } from "../message.ts";
 import type { ResolvedOptions } from "../options.ts";
 import { queueOfTopic, type Topic } from "../connecting/topics.ts";

@@ -120,7 +120,7 @@ test(
 
 test("without a package manager a run passes, names the broker and counts the skips", () =>
   inFolder(async (folder) => {
-    const file = "tests/transports/rabbitmq/alarm_test.ts";
+    const file = "tests/transports/rabbitmq/publishing/alarm_test.ts";
     const { code, stdout } = await onBareMachine(folder, ["tools/test.ts", "--short", "--", file]);
     assert.equal(code, 0, stdout);
     assert.match(stdout, /^\[\d+\/\d+\] rabbitmq: there is no rabbitmq/m);

@@ -6,7 +6,7 @@
 
 import { latin, latinText } from "../../fixtures/bytes.ts";
 import type { Fixture } from "./fixture.ts";
-import { RETRY_AFTER } from "./model.ts";
+import { RETRY_AFTER } from "./layouts/model.ts";
 import type { Released, Taken, ThirdWorker } from "./third_worker.ts";
 
 /** Our own script with the effect that a Laravel worker has on the keys. Contract: R4, R12. */

@@ -1,0 +1,50 @@
+/**
+ * A URL with several hosts, such as a broker and its backup.
+ *
+ * @module
+ * @level short
+ */
+
+import assert from "node:assert/strict";
+import { artemis } from "@bq/artemis";
+import { U } from "../../../contract/vectors.ts";
+import {
+  absentArtemis,
+  brokerOfFile,
+  startArtemis,
+  startProxy,
+} from "../../../fixtures/brokers/mod.ts";
+import { eventually, test } from "../../../fixtures/harness.ts";
+import { withFixture } from "../fixture.ts";
+
+const ignore = await absentArtemis();
+const broker = brokerOfFile(ignore, () => startArtemis());
+
+test(
+  "a worker passes a host that refuses, and moves on when its own goes down",
+  () =>
+    withFixture(broker().url, async (fixture) => {
+      const port = Number(new URL(fixture.url.replace(/^artemis/, "http")).port);
+      const hosts = await Promise.all([0, 1, 2].map(() => startProxy(port)));
+      const url = `artemis://${hosts.map((host) => `127.0.0.1:${host.port}`).join()}`;
+      const { bq, seen } = fixture.client({}, artemis(url));
+      const handled = new Set<unknown>();
+      bq.handle(U, ({ n }) => void handled.add(n));
+      try {
+        hosts[0]!.refuse();
+        void bq.run();
+        await bq.publish(U, { n: 1 });
+        await eventually(() => handled.has(1));
+        assert.deepEqual(hosts.map(({ connections }) => connections), [0, 1, 0]);
+        hosts[1]!.refuse();
+        await eventually(() => seen.of("connected").length === 2);
+        await bq.publish(U, { n: 2 });
+        await eventually(() => handled.has(2));
+        assert.deepEqual(hosts.map(({ connections }) => connections), [0, 0, 1]);
+      } finally {
+        await bq.close();
+        for (const host of hosts) await host.close();
+      }
+    }),
+  { ignore },
+);

@@ -1,0 +1,151 @@
+/**
+ * Logs that change under a group, and groups of the protocol of KIP-848, with both clients.
+ *
+ * @module
+ * @level long
+ */
+
+import assert from "node:assert/strict";
+import { Consumer } from "@platformatic/kafka";
+import kafkajs from "kafkajs";
+import { type KafkaOptions, platformaticClient } from "@bq/kafka";
+import { B0, U } from "../../../contract/vectors.ts";
+import { absentKafka, brokerOfFile, startKafka } from "../../../fixtures/brokers/mod.ts";
+import { eventually, test } from "../../../fixtures/harness.ts";
+import { type GroupFixture, withGroupFixture } from "../group_fixture.ts";
+
+const ignore = await absentKafka();
+const broker = brokerOfFile(ignore, () => startKafka());
+const address = (): string => `127.0.0.1:${broker().port}`;
+
+const CLIENTS: Record<string, () => KafkaOptions> = {
+  kafkajs: () => ({}),
+  "@platformatic/kafka": () => ({ client: platformaticClient({ bootstrapBrokers: [address()] }) }),
+};
+
+function numbersFrom(first: number, length: number): number[] {
+  return Array.from({ length }, (_, n) => first + n);
+}
+
+function write(group: GroupFixture, queue: string, ids: readonly number[]): Promise<void> {
+  return group.fixture.write(
+    queue,
+    ids.map((id) => ({ value: B0.replace('"id":7', `"id":${id}`) })),
+  );
+}
+
+/** Sets the group's offset, and deletes the records below `low`. */
+async function arrange(groupId: string, topic: string, offset: number, low: number): Promise<void> {
+  const admin = new kafkajs.Kafka({ brokers: [address()], logLevel: 0 }).admin();
+  await admin.connect();
+  try {
+    await admin.fetchTopicOffsets(topic);
+    await admin.setOffsets({ groupId, topic, partitions: [{ partition: 0, offset: `${offset}` }] });
+    await admin.deleteTopicRecords({ topic, partitions: [{ partition: 0, offset: `${low}` }] });
+  } finally {
+    await admin.disconnect();
+  }
+}
+
+for (const [name, optionsOf] of Object.entries(CLIENTS)) {
+  const onQueue = (
+    title: string,
+    work: (group: GroupFixture, queue: string) => Promise<void>,
+  ): void =>
+    test(
+      `${name}: ${title}`,
+      () =>
+        withGroupFixture(broker(), {}, async (group) => await work(group, await group.newQueue(1))),
+      // The clients keep a timer for a while after they were closed.
+      { ignore, sanitize: false },
+    );
+
+  const start = (group: GroupFixture, queue: string): { handled: number[]; told(): string } => {
+    const { bq, seen } = group.client(queue, {}, group.transport(optionsOf()));
+    const handled: number[] = [];
+    bq.handle(U, ({ id }) => void handled.push(Number(id)));
+    group.work(bq);
+    const told = (): string =>
+      seen.of("warning").filter(({ code }) => code === "topic").map(({ message }) => message).join(
+        "\n",
+      );
+    return { handled, told };
+  };
+
+  const commits = (group: GroupFixture, queue: string, offset: bigint): Promise<boolean> =>
+    eventually(async () => await group.fixture.committed(group.groupId, queue) === offset);
+
+  for (const low of [7, 10]) {
+    onQueue(
+      `a worker names the unread records below offset ${low} that were deleted`,
+      async (group, queue) => {
+        await write(group, queue, numbersFrom(0, 10));
+        await arrange(group.groupId, queue, 2, low);
+        const { handled, told } = start(group, queue);
+        await commits(group, queue, 10n);
+        assert.deepEqual(handled, numbersFrom(low, 10 - low));
+        assert.match(
+          told(),
+          new RegExp(`^Kafka has deleted offsets 2 to ${low - 1} of partition 0 .*$`),
+        );
+      },
+    );
+  }
+
+  onQueue("deleted records that the group has read give no warning", async (group, queue) => {
+    await write(group, queue, numbersFrom(0, 10));
+    await arrange(group.groupId, queue, 7, 7);
+    const { told } = start(group, queue);
+    await commits(group, queue, 10n);
+    assert.equal(told(), "");
+  });
+
+  onQueue(
+    "a log that ends below the commit is not read from its beginning",
+    async (group, queue) => {
+      await write(group, queue, numbersFrom(0, 10));
+      await arrange(group.groupId, queue, 50, 0);
+      const { handled, told } = start(group, queue);
+      await commits(group, queue, 10n);
+      await write(group, queue, [10]);
+      await commits(group, queue, 11n);
+      assert.deepEqual(handled, [10]);
+      assert.match(told(), /ends at offset 10, below the group's 50/);
+    },
+  );
+
+  for (const count of [5, 15]) {
+    onQueue(
+      `a worker at offset 10 takes all ${count} records of a recreated topic, and warns`,
+      async (group, queue) => {
+        await write(group, queue, numbersFrom(0, 10));
+        const { handled, told } = start(group, queue);
+        await commits(group, queue, 10n);
+        await group.fixture.remove(queue);
+        await group.fixture.topics([queue], { partitions: 1 });
+        await write(group, queue, numbersFrom(100, count));
+        // kafkajs may see no error, and then learns of the new topic at its next look at the metadata.
+        await eventually(() => assert.deepEqual(handled.slice(-count), numbersFrom(100, count)), {
+          timeoutMs: 75_000,
+        });
+        assert.match(told(), /was deleted and created again/);
+      },
+    );
+  }
+
+  onQueue("the tools count a consumer of the protocol of KIP-848", async (group, queue) => {
+    const { forTools } = await group.open(optionsOf());
+    assert.equal((await forTools!.useOf!(queue)).consumers, 0);
+    const { groupId } = group;
+    const consumer = new Consumer({
+      clientId: "new",
+      groupId,
+      bootstrapBrokers: [address()],
+      groupProtocol: "consumer",
+    });
+    group.onClose(() => consumer.close(true));
+    (await consumer.consume({ topics: [queue] })).resume();
+    await eventually(async () => assert.equal((await forTools!.useOf!(queue)).consumers, 1));
+    assert.equal((await forTools!.useOf!(await group.newQueue(1))).consumers, 0);
+  });
+}

@@ -1,0 +1,62 @@
+/**
+ * Several groups on one topic, and one group on several topics.
+ *
+ * @module
+ * @level short
+ */
+
+import assert from "node:assert/strict";
+import { redrive } from "@bq/core/redrive";
+import { U } from "../../../contract/vectors.ts";
+import { absentKafka, brokerOfFile, startKafka } from "../../../fixtures/brokers/mod.ts";
+import { eventually, test } from "../../../fixtures/harness.ts";
+import { fresh } from "../fixture.ts";
+import { withGroupFixture } from "../group_fixture.ts";
+
+const ignore = await absentKafka();
+const broker = brokerOfFile(ignore, () => startKafka());
+
+test(
+  "another group skips and commits the retries and the redrive of a message",
+  () =>
+    withGroupFixture(broker(), { retryTiersMs: [50], reinject: true }, async (group) => {
+      const queue = await group.newQueue(1);
+      const billing = group.client(queue, { deadLetter: true, maxAttempts: 3 });
+      const groupId = fresh("mail");
+      const mail = group.clientOn(group.transport({ groupId, reinject: false }), { queue });
+      const attempts = { billing: [] as number[], mail: [] as number[] };
+      billing.bq.handle(U, (_, ctx) => {
+        assert.deepEqual(Object.keys(ctx.headers), []);
+        if (attempts.billing.push(ctx.attempt) <= 3) throw new Error("fails");
+      });
+      mail.bq.handle(U, (_, ctx) => void attempts.mail.push(ctx.attempt));
+      await billing.bq.publish(U, {});
+      const stops = [group.work(billing.bq), group.work(mail.bq)];
+      await billing.seen.waitFor(() => billing.seen.of("deadLettered").length === 1);
+      await eventually(async () => await group.fixture.committed(groupId, queue) === 3n);
+      assert.deepEqual(attempts, { billing: [1, 2, 3], mail: [1] });
+      await redrive(billing.bq, `${queue}.dlq`);
+      await eventually(() => attempts.billing.length === 4);
+      await eventually(async () => await group.fixture.committed(groupId, queue) === 4n);
+      assert.deepEqual(attempts.mail, [1]);
+      for (const stop of stops) await stop();
+    }),
+  { ignore },
+);
+
+test(
+  "the members of one client on two topics do not disturb each other",
+  () =>
+    withGroupFixture(broker(), {}, async (group) => {
+      const queues = [await group.newQueue(1), await group.newQueue(1)];
+      const { bq, seen } = group.client(queues[0]!, { deadLetter: true });
+      bq.handle(U, () => {});
+      bq.run({ queues }).catch(() => {});
+      for (let round = 1; round <= 3; round++) {
+        for (const queue of queues) await bq.publish(U, {}, { queue });
+        await seen.waitFor(() => seen.of("handled").length >= 2 * round);
+      }
+      assert.deepEqual([...seen.of("receiveFailed"), ...seen.of("disconnected")], []);
+    }),
+  { ignore },
+);

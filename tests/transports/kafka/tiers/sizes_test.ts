@@ -1,0 +1,99 @@
+/**
+ * A failing message is counted alike whatever its size, through the retry tiers.
+ *
+ * @module
+ * @level short
+ */
+
+import assert from "node:assert/strict";
+import { redrive } from "@bq/core/redrive";
+import { isTooLargeError } from "@bq/core/transport";
+import { text } from "../../../fixtures/bytes.ts";
+import { absentKafka, brokerOfFile, startKafka } from "../../../fixtures/brokers/mod.ts";
+import { B0, U } from "../../../contract/vectors.ts";
+import { eventually, test } from "../../../fixtures/harness.ts";
+import { withGroupFixture } from "../group_fixture.ts";
+
+const ignore = await absentKafka();
+const broker = brokerOfFile(ignore, () => startKafka());
+
+for (const size of [1_000, 200_000, 900_000]) {
+  test(
+    `a message of ${size} bytes that fails has attempts 1, 2, 3 and a record`,
+    () =>
+      withGroupFixture(broker(), { retryTiersMs: [50, 60], reinject: true }, async (group) => {
+        const queue = await group.newQueue(1);
+        const { bq, seen } = group.client(queue, { deadLetter: true, maxAttempts: 3 });
+        const attempts: number[] = [];
+        bq.handle(U, (_, ctx) => {
+          attempts.push(ctx.attempt);
+          throw new Error("fails");
+        });
+        await bq.publish(U, { pad: "x".repeat(size) });
+        const stop = group.work(bq);
+        await seen.waitFor(() => seen.of("deadLettered").length === 1);
+        await stop();
+        assert.deepEqual(attempts, [1, 2, 3]);
+        assert.deepEqual(seen.of("retried").map(({ delayMs }) => delayMs), [50, 60]);
+        const [record] = await group.fixture.read(`${queue}.dlq`);
+        const { attempts: counted, dead_letter } = JSON.parse(
+          text(record!.value ?? new Uint8Array()),
+        );
+        assert.deepEqual([counted, dead_letter.attempts], [3, 3]);
+      }),
+    { ignore },
+  );
+}
+
+test(
+  "a message that fits only when compressed is retried, dead-lettered and redriven",
+  () =>
+    withGroupFixture(broker(), { retryTiersMs: [50], reinject: true }, async (group) => {
+      const queue = await group.newQueue(1);
+      const producer = await group.open({ compression: "gzip" });
+      const body = new TextEncoder().encode(
+        B0.replace('"id":7', `"pad":"${"x".repeat(1_500_000)}"`),
+      );
+      assert.deepEqual(await producer.publish(queue, [{ body }]), [{ status: "confirmed" }]);
+      const { bq, seen } = group.client(queue, { deadLetter: true, maxAttempts: 2 });
+      const attempts: number[] = [];
+      bq.handle(U, (_, ctx) => {
+        if (attempts.push(ctx.attempt) <= 2) throw new Error("fails");
+      });
+      const stop = group.work(bq);
+      await seen.waitFor(() => seen.of("deadLettered").length === 1);
+      assert.equal((await redrive(bq, `${queue}.dlq`)).redriven, 1);
+      await eventually(() => attempts.length === 3);
+      await stop();
+      assert.deepEqual(attempts, [1, 2, 1]);
+      assert.deepEqual(seen.of("writeFailed"), []);
+    }),
+  { ignore },
+);
+
+test(
+  "a record beyond the limit of its topic leaves the unchanged bytes there",
+  () =>
+    withGroupFixture(broker(), {}, async (group) => {
+      const queue = await group.newQueue(1);
+      await group.fixture.configure([`${queue}.dlq`], { "max.message.bytes": "1000" });
+      const { bq, seen } = group.client(queue, { deadLetter: true, maxAttempts: 1 });
+      // The broker applies a new limit a moment later.
+      const probe = { body: new Uint8Array(2_000) };
+      const transport = await group.open();
+      await eventually(async () =>
+        isTooLargeError(Object((await transport.publish(`${queue}.dlq`, [probe]))[0]).error)
+      );
+      bq.handle(U, () => {
+        throw new Error(Array.from({ length: 100 }, () => crypto.randomUUID()).join());
+      });
+      await group.fixture.write(queue, [{ value: B0 }]);
+      const stop = group.work(bq);
+      await seen.waitFor(() => seen.of("deadLettered").length === 1);
+      await stop();
+      const { value, headers } = (await group.fixture.read(`${queue}.dlq`)).at(-1)!;
+      assert.deepEqual([text(value!), headers], [B0, []]);
+      assert.equal(await group.fixture.committed(group.groupId, queue), 1n);
+    }),
+  { ignore },
+);

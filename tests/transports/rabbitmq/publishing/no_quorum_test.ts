@@ -1,0 +1,39 @@
+/**
+ * A RabbitMQ that has quorum queues turned off.
+ *
+ * @module
+ * @level long
+ */
+
+import assert from "node:assert/strict";
+import { delayQueueOf } from "@bq/rabbitmq";
+import { U } from "../../../contract/vectors.ts";
+import { absentRabbitmq, brokerOfFile, startRabbitmq } from "../../../fixtures/brokers/mod.ts";
+import { test } from "../../../fixtures/harness.ts";
+import { withFixture } from "../fixture.ts";
+
+const conf = ["queue_types.quorum.enabled = false"];
+const ignore = await absentRabbitmq({ conf });
+const broker = brokerOfFile(ignore, () => startRabbitmq({ conf }));
+
+test(
+  "retries wait in classic delay queues, with one warning and one lost connection",
+  () =>
+    withFixture(broker(), async ({ admin, client, queue }) => {
+      const { bq, seen } = client({ retry: { baseMs: 1_000 }, maxAttempts: 3 });
+      bq.handle(U, (_, { attempt }) => {
+        if (attempt < 3) throw new Error("the partner is busy");
+      });
+      await bq.publish(U, {});
+      const run = bq.run();
+      await seen.waitFor("handled");
+      await bq.stop();
+      await run;
+      const warnings = seen.of("warning").filter(({ code }) => code === "delayFallback");
+      assert.equal(warnings.length, 1);
+      assert.match(warnings[0]!.message, /quorum queues turned off; .* delays instead/);
+      assert.equal(seen.of("disconnected").length, 1);
+      assert.equal(await admin.count(delayQueueOf(queue, 1_000)), 0);
+    }),
+  { ignore },
+);

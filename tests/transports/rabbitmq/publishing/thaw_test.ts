@@ -1,0 +1,48 @@
+/**
+ * The first publish of a process that has stood still.
+ *
+ * @module
+ * @level short
+ */
+
+import assert from "node:assert/strict";
+import { U } from "../../../contract/vectors.ts";
+import {
+  absentRabbitmq,
+  brokerOfFile,
+  startProxy,
+  startRabbitmq,
+} from "../../../fixtures/brokers/mod.ts";
+import { test } from "../../../fixtures/harness.ts";
+import { withFixture } from "../fixture.ts";
+
+const ignore = await absentRabbitmq();
+const broker = brokerOfFile(ignore, () => startRabbitmq());
+
+for (const state of ["alive", "silent"]) {
+  test(
+    `a publish after a freeze is stored once when the connection is ${state}`,
+    () =>
+      withFixture(broker(), async ({ client, transport, url }) => {
+        const proxy = await startProxy(broker().port);
+        const { href } = Object.assign(new URL(url), { port: proxy.port });
+        const { bq } = client({}, transport({ url: href }));
+        const { now } = Date;
+        try {
+          await bq.publish(U, {});
+          if (state === "silent") {
+            proxy.stall();
+            proxy.resumeNew();
+          }
+          Date.now = () => now() + 70_000;
+          await bq.publish(U, {});
+          assert.equal((await client().bq.size()).ready, 2);
+        } finally {
+          Date.now = now;
+          await bq.close();
+          await proxy.close();
+        }
+      }),
+    { ignore },
+  );
+}

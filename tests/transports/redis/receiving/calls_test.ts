@@ -1,0 +1,229 @@
+/**
+ * The number and the size of the calls that a worker makes.
+ *
+ * @module
+ * @level short
+ */
+
+import assert from "node:assert/strict";
+import { settleOne } from "@bq/core/testing";
+import { BabelQueue } from "@bq/core";
+import type { Delivery, Subscription } from "@bq/core/transport";
+import { redis, type RedisArgument, type RedisClient } from "@bq/redis";
+import { latin } from "../../../fixtures/bytes.ts";
+import {
+  absentRedis,
+  brokerOfFile,
+  RespClient,
+  startRedis,
+} from "../../../fixtures/brokers/mod.ts";
+import { B0 } from "../../../contract/vectors.ts";
+import { test } from "../../../fixtures/harness.ts";
+import { Fixture, randomBytes } from "../fixture.ts";
+import { assertScrapeCost } from "../../../fixtures/scrapes.ts";
+
+const ignore = await absentRedis();
+const broker = brokerOfFile(ignore, () => startRedis());
+const LAYOUTS = ["legacy", "zset"] as const;
+const body = (n: number, bytes = 0): string =>
+  `{"job":"urn:a:b:c","data":{"n":${n},"pad":"${"x".repeat(bytes)}"},"attempts":0}`;
+
+/** A client that counts its calls. */
+class Counted implements RedisClient {
+  readonly #inner: RespClient;
+  calls: string[] = [];
+
+  constructor(inner: RespClient) {
+    this.#inner = inner;
+  }
+
+  call(args: readonly RedisArgument[]): Promise<never> {
+    this.calls.push(String(args[0]));
+    return this.#inner.call(...args) as Promise<never>;
+  }
+}
+
+async function counted(
+  layout: typeof LAYOUTS[number],
+  options: { readonly batchSize?: number; readonly prefetch?: number },
+  run: (fixture: Fixture, client: Counted, subscription: Subscription) => Promise<void>,
+): Promise<void> {
+  const fixture = await Fixture.open(broker().port, { layout });
+  const connection = await RespClient.connect(broker().port);
+  const client = new Counted(connection);
+  const { batchSize = 64, prefetch = 10 } = options;
+  const transport = redis({ client, layout, batchSize });
+  try {
+    await transport.open({
+      clock: fixture.clock,
+      random: () => 0,
+      bytes: randomBytes,
+      emit: () => {},
+    });
+    const subscription = await transport.subscribe(fixture.queue, {
+      prefetch,
+      receiving: new AbortController().signal,
+      lost: () => {},
+    });
+    await run(fixture, client, subscription);
+  } finally {
+    await transport.close();
+    await fixture.close();
+    await connection.close();
+  }
+}
+
+for (const layout of LAYOUTS) {
+  test(`settles travel with the receive of the same tick, ${layout}`, async () => {
+    await counted(layout, {}, async (fixture, client, subscription) => {
+      await fixture.put({ ready: Array.from({ length: 9 }, (_, n) => body(n)) });
+      let leased: readonly Delivery[] = await subscription.receive(3, 0);
+      client.calls = [];
+      for (let n = 0; n < 2; n++) {
+        const settling = leased.map((delivery) =>
+          settleOne(subscription, delivery, { kind: "ack" })
+        );
+        leased = await subscription.receive(3, 0);
+        assert.deepEqual(await Promise.all(settling), ["settled", "settled", "settled"]);
+      }
+      assert.deepEqual(client.calls, ["EVALSHA", "EVALSHA"]);
+    });
+  }, { ignore });
+
+  test(`an idle worker sends its settles at once, all in one call, ${layout}`, async () => {
+    await counted(layout, {}, async (fixture, client, subscription) => {
+      await fixture.put({ ready: Array.from({ length: 5 }, (_, n) => body(n)) });
+      const leased = await subscription.receive(5, 0);
+      client.calls = [];
+      await Promise.all(
+        leased.map((delivery) => settleOne(subscription, delivery, { kind: "ack" })),
+      );
+      assert.deepEqual(client.calls, ["EVALSHA"]);
+    });
+  }, { ignore });
+
+  test(`one call reserves about 256 KB at most, and at least one message, ${layout}`, async () => {
+    await counted(layout, {}, async (fixture, _, subscription) => {
+      const large = [body(0, 400_000), body(1, 120_000), body(2, 120_000), body(3, 120_000)];
+      await fixture.put({ ready: large });
+      const sizes: number[][] = [];
+      for (let n = 0; n < 3; n++) {
+        sizes.push((await subscription.receive(10, 0)).map(({ body }) => body.length));
+      }
+      const lengths = large.map((one) => one.length);
+      assert.deepEqual(sizes, [[lengths[0]], [lengths[1], lengths[2]], [lengths[3]]]);
+    });
+  }, { ignore });
+
+  test(
+    `batchSize bounds a call, and more receives at a time make up for it, ${layout}`,
+    async () => {
+      await counted(layout, { batchSize: 2, prefetch: 50 }, async (fixture, _, subscription) => {
+        assert.equal(subscription.receiveBatchSize, 2);
+        await fixture.put({ ready: Array.from({ length: 5 }, (_, n) => body(n)) });
+        const steps: number[][] = [];
+        for (let call = 0; call < 4; call++) {
+          const { length } = await subscription.receive(5, 0);
+          steps.push([length, subscription.maxConcurrentReceives]);
+        }
+        assert.deepEqual(steps, [[2, 3], [2, 4], [1, 4], [0, 2]]);
+      });
+      await counted(layout, { prefetch: 1 }, (_fixture, _client, subscription) => {
+        assert.equal(subscription.maxConcurrentReceives, 2);
+        return Promise.resolve();
+      });
+    },
+    { ignore },
+  );
+
+  test(`1,000 settles of one tick are settled, ${layout}`, async () => {
+    await counted(layout, { batchSize: 1_000 }, async (fixture, _, subscription) => {
+      await fixture.put({ ready: Array.from({ length: 1_000 }, (_, n) => body(n)) });
+      const leased = await subscription.receive(1_000, 0);
+      assert.equal(leased.length, 1_000);
+      const answers = leased.map((delivery, n) =>
+        settleOne(subscription, delivery, n % 3 === 0 ? { kind: "return" } : { kind: "ack" })
+      );
+      assert.ok((await Promise.all(answers)).every((answer) => answer === "settled"));
+      const { ready, processing, delayed, reserved, deadlines } = await fixture.look();
+      assert.deepEqual([processing, reserved, deadlines], [[], [], []]);
+      assert.equal(ready.length + delayed.length, 334);
+    });
+  }, { ignore });
+
+  test(`a worker with 1,000 messages makes far fewer calls than messages, ${layout}`, async () => {
+    const fixture = await Fixture.open(broker().port, { layout });
+    const connection = await RespClient.connect(broker().port);
+    const client = new Counted(connection);
+    const bq = new BabelQueue(redis({ client, layout }), {
+      queue: fixture.queue,
+      deadLetter: true,
+    });
+    const stop = new AbortController();
+    try {
+      let handled = 0;
+      bq.handle("urn:babel:shop:paid", () => {
+        if (++handled === 1_000) stop.abort();
+      });
+      for (let n = 0; n < 1_000; n++) {
+        await fixture.server.call(
+          "RPUSH",
+          fixture.keys["ready"]!,
+          latin(B0.replace('"id":7', `"id":${n}`)),
+        );
+      }
+      client.calls = [];
+      await bq.run({ concurrency: 50, signal: stop.signal });
+      assert.equal(handled, 1_000);
+      assert.ok(client.calls.length < 200, `${client.calls.length} calls`);
+      const { ready, processing, reserved } = await fixture.look();
+      assert.deepEqual([ready, processing, reserved], [[], [], []]);
+    } finally {
+      await bq.close();
+      await fixture.close();
+      await connection.close();
+    }
+  }, { ignore });
+
+  test(`one publish of many messages is few calls, in order, ${layout}`, async () => {
+    await counted(layout, {}, async (fixture, _, __) => {
+      const messages = Array.from({ length: 2_500 }, (_, n) => ({ body: latin(body(n)) }));
+      const outcomes = await fixture.transport.publish(fixture.queue, messages);
+      assert.ok(outcomes.every(({ status }) => status === "confirmed"));
+      const { ready } = await fixture.look();
+      assert.deepEqual(ready, messages.map((_, n) => body(n)));
+    });
+  }, { ignore });
+}
+
+test("one publish writes delayed and immediate messages to their own keys", async () => {
+  const fixture = await Fixture.open(broker().port, { layout: "zset" });
+  try {
+    const messages = [0, 1, 2, 3].map((n) => ({ body: latin(body(n)), delayMs: n % 2 * 1_500 }));
+    const outcomes = await fixture.transport.publish(fixture.queue, messages);
+    assert.deepEqual(outcomes.map(({ status }) => status), Array(4).fill("confirmed"));
+    const { ready, delayed, notify } = await fixture.look();
+    assert.deepEqual(ready, [body(0), body(2)]);
+    assert.deepEqual(delayed, [1, 3].map((n) => ({ member: body(n), score: 1_760_000_002 })));
+    assert.equal(notify, 2);
+  } finally {
+    await fixture.close();
+  }
+}, { ignore });
+
+for (const layout of LAYOUTS) {
+  test(`${layout}: a scrape is two calls, whatever the backlog`, async () => {
+    const connection = await RespClient.connect(broker().port);
+    const client = new Counted(connection);
+    const bq = new BabelQueue(redis({ client, layout }));
+    try {
+      await assertScrapeCost(bq, crypto.randomUUID(), {
+        count: () => client.calls.length,
+        requests: 2,
+      });
+    } finally {
+      await bq.close();
+      connection.close();
+    }
+  }, { ignore });
+}

@@ -1,0 +1,225 @@
+/**
+ * Leases on both layouts, beside workers that know nothing of them.
+ *
+ * @module
+ * @level short
+ */
+
+import assert from "node:assert/strict";
+import { BabelQueue } from "@bq/core";
+import { fakeClock, recorder, settleOne } from "@bq/core/testing";
+import { redis } from "@bq/redis";
+import { latin, latinText } from "../../../fixtures/bytes.ts";
+import { absentRedis, brokerOfFile, startRedis } from "../../../fixtures/brokers/mod.ts";
+import { B0, B1 } from "../../../contract/vectors.ts";
+import { ended } from "../../../fixtures/client.ts";
+import { eventually, test } from "../../../fixtures/harness.ts";
+import { Fixture } from "../fixture.ts";
+import { StockWorker } from "../stock_laravel.ts";
+
+const ignore = await absentRedis();
+const broker = brokerOfFile(ignore, () => startRedis());
+const NOW = 1_760_000_000;
+
+for (const layout of ["legacy", "zset"] as const) {
+  const place = layout === "zset" ? "reserved" : "deadlines";
+
+  test(`extend() moves the score forward, never back, ${layout}`, async () => {
+    const fixture = await Fixture.open(broker().port, { layout });
+    try {
+      await fixture.put({ ready: [B0] });
+      const delivery = await fixture.reserveOne();
+      assert.equal(delivery.leaseUntilMs, (NOW + 90) * 1_000);
+      const subscription = await fixture.subscription();
+      fixture.now = NOW + 45.5;
+      assert.equal(await subscription.extend!(delivery), (NOW + 135) * 1_000);
+      assert.equal((await fixture.look())[place][0]!.score, NOW + 135);
+      fixture.now = NOW - 3_600;
+      assert.equal(await subscription.extend!(delivery), (NOW + 135) * 1_000);
+      assert.equal((await fixture.look())[place][0]!.score, NOW + 135);
+    } finally {
+      await fixture.close();
+    }
+  }, { ignore });
+
+  test(`extend() does not restore a lost reservation, ${layout}`, async () => {
+    const fixture = await Fixture.open(broker().port, { layout });
+    try {
+      await fixture.put({ ready: [B0] });
+      const delivery = await fixture.reserveOne();
+      fixture.now = NOW + 90;
+      await fixture.migrate();
+      const before = await fixture.look();
+      assert.equal(await (await fixture.subscription()).extend!(delivery), null);
+      assert.deepEqual(await fixture.look(), before);
+      const settled = await settleOne(await fixture.subscription(), delivery, { kind: "ack" });
+      assert.equal(settled, "expired");
+      assert.deepEqual(await fixture.look(), before);
+    } finally {
+      await fixture.close();
+    }
+  }, { ignore });
+
+  test(
+    `a delivery can be settled for a minute after its lease, and is then dropped, ${layout}`,
+    async () => {
+      const fixture = await Fixture.open(broker().port, { layout });
+      const pass = (seconds: number): void => {
+        fixture.now += seconds;
+        fixture.skippedMs += seconds * 1_000;
+      };
+      try {
+        await fixture.put({ ready: [B0, B0.replace("paid", "sent"), B0.replace("paid", "lost")] });
+        const [late, extended, forgotten] = await fixture.reserve(3);
+        const subscription = await fixture.subscription();
+        pass(100);
+        assert.equal(await settleOne(subscription, late!, { kind: "ack" }), "settled");
+        assert.equal(await subscription.extend!(extended!), (NOW + 190) * 1_000);
+        pass(51);
+        // The server still has both reservations, so this answer comes from the subscription.
+        assert.equal(await settleOne(subscription, forgotten!, { kind: "ack" }), "expired");
+        assert.equal(await settleOne(subscription, extended!, { kind: "ack" }), "settled");
+        assert.equal((await fixture.look())[place].length, 1);
+        assert.equal((await fixture.reserve(3)).length, 1);
+      } finally {
+        await fixture.close();
+      }
+    },
+    { ignore },
+  );
+
+  test(`a snapshot gives a message back long after its lease, ${layout}`, async () => {
+    const fixture = await Fixture.open(broker().port, { layout });
+    try {
+      await fixture.put({ ready: [B0] });
+      const { signal } = new AbortController();
+      const options = { prefetch: 1, receiving: signal, lost: () => {}, snapshot: true };
+      const snapshot = await fixture.transport.subscribe(fixture.queue, options);
+      assert.equal((await snapshot.receive(1, 0)).length, 1);
+      fixture.skippedMs = 3_600_000;
+      await snapshot.close();
+      assert.deepEqual((await fixture.look())[place], []);
+    } finally {
+      await fixture.close();
+    }
+  }, { ignore });
+
+  test(`a lease of a fraction of a second is a second, ${layout}`, async () => {
+    const fixture = await Fixture.open(broker().port, { layout, retryAfterMs: 1_200 });
+    try {
+      await fixture.put({ ready: [B0] });
+      assert.equal((await fixture.reserveOne()).leaseUntilMs, (NOW + 2) * 1_000);
+    } finally {
+      await fixture.close();
+    }
+  }, { ignore });
+
+  test(
+    `a closed subscription returns its unsettled messages at once, ${layout}`,
+    async () => {
+      const fixture = await Fixture.open(broker().port, { layout });
+      try {
+        await fixture.put({ ready: [B0] });
+        await fixture.reserveOne();
+        await (await fixture.subscription()).close();
+        const { ready, processing, delayed, reserved } = await fixture.look();
+        assert.deepEqual([processing, reserved], [[], []]);
+        assert.deepEqual([...ready, ...delayed.map(({ member }) => member)], [B0]);
+      } finally {
+        await fixture.close();
+      }
+    },
+    { ignore },
+  );
+
+  test(`a worker without leases never recovers its own messages, ${layout}`, async () => {
+    const fixture = await Fixture.open(broker().port, { layout, retryAfterMs: null });
+    try {
+      assert.equal(fixture.transport.capabilities.leases, false);
+      await fixture.put({ ready: [B0] });
+      const delivery = await fixture.reserveOne();
+      assert.equal(delivery.leaseUntilMs, undefined);
+      assert.equal((await fixture.look())[place][0]!.score, Infinity);
+      fixture.now = 99_999_999_999;
+      assert.deepEqual(await fixture.reserve(), []);
+      assert.equal(await fixture.transport.requeueUnexpiring(fixture.queue), 1);
+      assert.equal((await fixture.look()).ready.length, 1);
+    } finally {
+      await fixture.close();
+    }
+  }, { ignore });
+}
+
+test("a worker without leases recovers no reservation on the zset layout", async () => {
+  const fixture = await Fixture.open(broker().port, { layout: "zset", retryAfterMs: null });
+  try {
+    await fixture.put({
+      reserved: [{ member: B1, score: 1 }],
+      delayed: [{ member: B0, score: 1 }],
+    });
+    assert.equal(latinText((await fixture.reserveOne()).body), B0);
+    assert.ok((await fixture.look()).reserved.some(({ member }) => member === B1));
+  } finally {
+    await fixture.close();
+  }
+}, { ignore });
+
+// Contract: R93.
+test("a recovered message has its lost delivery counted", async () => {
+  const fixture = await Fixture.open(broker().port, { layout: "zset" });
+  try {
+    await fixture.put({ ready: [B0] });
+    await fixture.reserveOne();
+    fixture.now = NOW + 89.999;
+    assert.deepEqual(await fixture.reserve(), []);
+    fixture.now = NOW + 90;
+    assert.equal(latinText((await fixture.reserveOne()).body), B1);
+  } finally {
+    await fixture.close();
+  }
+}, { ignore });
+
+// Contract: R49.
+test(
+  "a handler longer than the reservation is not run twice beside a worker of Laravel",
+  async () => {
+    const fixture = await Fixture.open(broker().port, { layout: "zset" });
+    const stock = new StockWorker(fixture, -1);
+    const seen = recorder();
+    const clock = fakeClock(NOW * 1_000);
+    const bq = new BabelQueue(
+      redis({ url: broker().url, layout: "zset", retryAfterMs: 3_000 }),
+      { queue: fixture.queue, deadLetter: true, onEvent: seen, clock },
+    );
+    const stop = new AbortController();
+    try {
+      let calls = 0;
+      bq.handle("urn:babel:shop:paid", async () => {
+        calls++;
+        await clock.sleep(7_000);
+      });
+      await bq.publishRaw(fixture.queue, latin(B0));
+      const run = bq.run({ signal: stop.signal });
+      await eventually(() => calls === 1);
+      while (clock.elapsed() < 7_000) {
+        // The worker extends at half of the lease, so more than a second is left afterwards.
+        await eventually(async () => (await fixture.look()).reserved[0]!.score > fixture.now + 1);
+        // Replies arrive in order: the worker has the reply to its extension after this one.
+        await bq.size();
+        await clock.advance(200);
+        fixture.now = clock.now() / 1_000;
+        assert.equal(await stock.pop(), null);
+      }
+      await seen.waitFor("handled");
+      stop.abort();
+      await run;
+      assert.equal(calls, 1);
+      assert.deepEqual((await fixture.look()).reserved, []);
+    } finally {
+      stop.abort();
+      await ended(bq.close(), clock);
+      await fixture.close();
+    }
+  },
+  { ignore },
+);

@@ -26,13 +26,33 @@ const ROWS: Readonly<Record<string, readonly (readonly string[])[]>> = {
   cli: [["text"], ["terminal"], ["files"], ["setup"], ["steps"], ["inspector", "contracts"], [
     "commands",
   ]],
+  "transports/redis": [["lua", "clients"], ["layouts", "connecting"], ["receiving", "companion"], [
+    "http",
+    "admin",
+  ]],
+  "transports/rabbitmq": [["connecting"], ["publishing"], ["receiving"], ["admin"]],
+  "transports/kafka": [["records"], ["groups"], ["clients", "tiers"], ["admin"]],
+  "transports/artemis": [["wire", "connecting"], ["receiving"], ["admin"]],
+  "transports/pulsar": [["connecting"], ["clients"], ["receiving"], ["admin"]],
+  "transports/azure-service-bus": [["connecting"], ["receiving"], ["rest", "admin"]],
+  "transports/sqs": [["connecting", "publishing"], ["receiving"], ["fetch", "lambda", "admin"]],
 };
+
+/** The files at the top of a transport that may import its `admin/`. The others are the path of a message. */
+const JOINS_ADMIN = /\/(mod|transport|compat)\.ts$/;
 
 /** Returns what is wrong with an import between two files of one folder, or null. */
 export function orderProblemOf(from: Place, to: Place): string | null {
   const rows = ROWS[from.folder];
   const [own, other] = [subfolderOf(from), subfolderOf(to)];
   if (rows === undefined || own === other) return null;
+  if (from.folder.startsWith("transports/")) {
+    // The top of a transport has its options, errors and client, which all subfolders need.
+    if (other === "") return null;
+    if (own === "" && other === "admin" && !JOINS_ADMIN.test(from.path)) {
+      return `${from.path} may not import ${to.path}: move what a worker needs out of admin/`;
+    }
+  }
   const rowOf = (name: string): number =>
     name === "" ? rows.length : rows.findIndex((row) => row.includes(name));
   const unlisted = [own, other].find((name) => rowOf(name) === -1);

@@ -142,7 +142,7 @@ test("a wrong config is a usage error that names it and quotes no value", async 
 });
 
 test("the help of every command has examples, and the guide names the command", async () => {
-  const guide = readFileSync(new URL("../../docs/operations/cli.md", import.meta.url), "utf8");
+  const guide = readFileSync(new URL("../../docs/reference/cli.md", import.meta.url), "utf8");
   const visit = async (path: readonly string[]): Promise<number> => {
     const { stdout } = ended(await bq([...path, "--help"]));
     const [, list = ""] = /\nCommands:\n([^]*?)(\n\n|$)/.exec(stdout) ?? [];

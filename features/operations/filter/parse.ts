@@ -1,5 +1,5 @@
 /**
- * The parser of the filter language. docs/operations/queues.md describes the language.
+ * The parser of the filter language. docs/reference/filter.md describes the language.
  *
  * @module
  */

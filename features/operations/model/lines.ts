@@ -1,5 +1,5 @@
 /**
- * The line of an export: one JSON object that holds body, headers and key exactly. docs/operations/queues.md has
+ * The line of an export: one JSON object that holds body, headers and key exactly. docs/reference/operations.md has
  * the format.
  *
  * @module

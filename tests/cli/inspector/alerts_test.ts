@@ -217,7 +217,7 @@ test(
       assert.equal(code, 0, stderr);
       const namesIn = (text: string): Set<string> => new Set(text.match(/bq_inspector_\w+/g));
       for (
-        const file of [RULES, new URL("../../../docs/operations/inspector.md", import.meta.url)]
+        const file of [RULES, new URL("../../../docs/reference/metrics.md", import.meta.url)]
       ) {
         assert.deepEqual(namesIn(readFileSync(file, "utf8")), namesIn(metrics));
       }

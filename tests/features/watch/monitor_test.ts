@@ -154,10 +154,9 @@ test("a scrape answers without the depth while the broker is silent, and asks it
 });
 
 test("promtool accepts the metrics, and the alerts fire in their outages", async () => {
-  const guide = readFileSync(
-    new URL("../../../docs/operations/production.md", import.meta.url),
-    "utf8",
-  );
+  const guide = ["reference/metrics", "operations/production", "operations/backlog"]
+    .map((page) => readFileSync(new URL(`../../../docs/${page}.md`, import.meta.url), "utf8"))
+    .join("");
   const folder = fileURLToPath(new URL("../../../examples/prometheus/", import.meta.url));
   const metrics = await metricsOfShop();
   for (

@@ -18,6 +18,8 @@ import { report, root } from "./shell.ts";
 const INSTALLERS = ["npm", "pnpm", "bun", "deno"];
 
 const page = Deno.readTextFileSync(`${root}docs/getting-started/install.md`);
+/** A placeholder until the first publication. */
+const gitUrl = /^git clone (.+) \.\.\/bq$/m.exec(page)![1]!;
 const scratch = await Deno.makeTempDir({ prefix: "bq-installers-" });
 const redis = await startRedis();
 const setup: Setup = { scratch, redisUrl: redis.url, problems: [] };
@@ -48,8 +50,10 @@ async function installNewest(): Promise<void> {
 
 /** Makes a project, and runs the page's first command of a program that has a git URL. */
 async function follow(program: string, prefix: string = "@bq/core/"): Promise<Project> {
-  const [line] = new RegExp(`^${program} .*<git URL>.*`, "m").exec(page)!;
-  const args = line.replaceAll("<git URL>", `file://${scratch}/repository.git`).split(" ").slice(1);
+  const line = page.split("\n").find((one) =>
+    one.startsWith(`${program} `) && one.includes(gitUrl)
+  )!;
+  const args = line.replaceAll(gitUrl, `file://${scratch}/repository.git`).split(" ").slice(1);
   const project = new Project(setup, program, prefix, environment);
   await project.expectOf(program, args, []);
   return project;

@@ -8,8 +8,11 @@ import { startRedis } from "../tests/fixtures/brokers/mod.ts";
 import { checkSqlClients } from "./install/command.ts";
 import { CLIENTS, HANDLED } from "./install/programs.ts";
 import { Project, type Setup } from "./install/project.ts";
+import { checkQuickStart } from "./install/quick_start.ts";
 import { type Registry, startRegistry, TOKEN } from "./install/registry_server.ts";
 import { must } from "./npm_form.ts";
+import { forRegistry } from "./release/publication.ts";
+import { readTexts } from "./release/texts.ts";
 import { deno, packages, report, root } from "./shell.ts";
 
 /** What the command may fetch to work on Redis. */
@@ -26,6 +29,7 @@ try {
   await publish(registry);
   await checkCommand(setup, registry);
   await checkPackages(setup, registry);
+  await checkReadme(registry);
 } finally {
   await Promise.all([redis.stop(), registry.stop()]);
   await Deno.remove(scratch, { recursive: true });
@@ -63,6 +67,12 @@ async function checkCommand(setup: Setup, registry: Registry): Promise<void> {
   if (megabytes < MAX_MEGABYTES) console.log(`ok  command: ${megabytes} MB in the cache`);
   else project.say(`${megabytes} MB in the cache, limit ${MAX_MEGABYTES} MB`);
   await checkSqlClients(project, Deno.execPath(), command);
+}
+
+/** Follows the README as the registry shows it. */
+async function checkReadme({ url }: Registry): Promise<void> {
+  const readme = forRegistry(readTexts(), "https://example.com/owner/bq").get("README.md")!;
+  await checkQuickStart(readme, scratch, { JSR_URL: url, DENO_DIR: `${scratch}/command/.cache` });
 }
 
 async function checkPackages(setup: Setup, registry: Registry): Promise<void> {

@@ -113,8 +113,8 @@ jobs:
       - uses: denoland/setup-deno@v2
         with:
           deno-version: v2.9.x
-      - name: The tag names the version
-        run: test "$GITHUB_REF_NAME" = "v$(jq --raw-output .version deno.json)"
+      - name: The versions and the pages are ready for this tag
+        run: deno task release --check "$GITHUB_REF_NAME"
       # The core first, because the brokers depend on it. A version that JSR has already is skipped.
       - name: Publish
         run: |

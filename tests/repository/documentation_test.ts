@@ -19,11 +19,11 @@ const pages = filesIn("", ".md");
 const tasks: Readonly<Record<string, string>> = JSON.parse(read("deno.json")).tasks;
 const scripts: Readonly<Record<string, string>> = JSON.parse(read("package.json")).scripts;
 
-test("the README shows the install, a program that loses nothing, and then the commands", () => {
-  const [install = "", program = "", commands = ""] = read("README.md").match(
+test("the README shows the commands for a clone, the install, and a program that keeps what fails", () => {
+  const [commands = "", install = "", program = ""] = read("README.md").match(
     /```\w[^]*?```/g,
   )!;
-  assert.match(install, /^bun add git/m);
+  assert.match(install, /jsr:@bq\/redis/);
   for (const part of ["deadLetter: true", "retry:", "shutdownSignal()"]) {
     assert.ok(program.includes(part), part);
   }
@@ -34,7 +34,7 @@ test("the README shows the install, a program that loses nothing, and then the c
   assert.ok(tasks["demo"] && tasks["test"] && scripts["test"]);
 });
 
-test("the first screen of the README names what a user gets, and the import for Bun and Node", () => {
+test("the first screen of the README names what a user gets, and the commands for a clone", () => {
   const screen = read("README.md").split("\n").slice(0, 30).join("\n");
   const features = [
     "retries",
@@ -45,13 +45,14 @@ test("the first screen of the README names what a user gets, and the import for 
     "page",
     "Python",
   ];
-  features.push("BabelQueue", "edge", "outbox", "tracing", "encryption");
+  features.push("BabelQueue", "edge", "outbox", "tracing", "encryption", "npm test", "deno bench");
   assert.deepEqual(features.filter((word) => !screen.includes(word)), []);
-  const [, subpath] = /from "@bq\/redis"; \/\/ on Bun and Node: "@bq\/core(.+)"/.exec(screen) ?? [];
-  assert.equal(
-    JSON.parse(read("package.json")).exports[`.${subpath}`],
-    "./transports/redis/mod.ts",
-  );
+});
+
+test("every Redis that a page starts has an append-only file", () => {
+  const starts = pages.flatMap((page) => read(page).match(/docker run .* redis:.*/g) ?? []);
+  assert.ok(starts.length >= 2);
+  assert.deepEqual(starts.filter((line) => !line.includes("--appendonly yes")), []);
 });
 
 test("a heading of the guides answers each of the terms that people search for", () => {

@@ -171,7 +171,7 @@ test("the root's only program is babelqueue, because bq would hide Google's in n
 });
 
 test("the changelog begins with the package's version, or with what is not released yet", () => {
-  const [, newest] = /^## \[?([^\]\s]+)/m.exec(read("CHANGELOG.md")) ?? [];
+  const [, newest] = /^## \[?([^\],\s]+)/m.exec(read("CHANGELOG.md")) ?? [];
   assert.ok(newest === denoJson.version || newest === "Unreleased", newest);
 });
 

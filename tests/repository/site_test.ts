@@ -74,14 +74,21 @@ test("a sample that imports a broker has a tab for each platform, with its own i
   );
 });
 
-test("alternative commands become tabs, and other blocks stay as they are", () => {
+test("a page whose imports are right for all its readers keeps its programs", () => {
+  const page = block("ts ignore", 'import { redis } from "@bq/redis";');
+  assert.equal(withTabs(page, false), page);
+});
+
+test("commands for all three platforms become tabs, and other blocks stay as they are", () => {
   assert.ok(
-    withTabs(block("sh", "bun a.ts\nnode a.ts")).includes(
+    withTabs(block("sh", "deno a.ts\nbun a.ts\nnode a.ts")).includes(
       block("sh [Bun]", "bun a.ts"),
     ),
   );
   const plain = [
     block("sh", "npm ci\ndeno bench"),
+    block("sh", "bun add a\nnpm install a\npnpm add a"),
+    block("sh", "bun a.ts\nnode a.ts"),
     block("sh", "cd shop\nbun a.ts"),
     block("ts", 'import { Jobs } from "@bq/core/jobs";'),
   ].join("\n\n");

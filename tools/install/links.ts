@@ -5,9 +5,12 @@
  */
 
 import { must } from "../npm_form.ts";
+import { isPublished } from "../release/publication.ts";
+import { readTexts } from "../release/texts.ts";
 import { run } from "../shell.ts";
 import { HANDLED } from "./programs.ts";
 import { Project, type Setup } from "./project.ts";
+import { checkQuickStart } from "./quick_start.ts";
 import { startRegistry } from "./registry_server.ts";
 
 /** The `deno.json` of `docs/getting-started/install.md`. */
@@ -35,6 +38,13 @@ export async function checkLinks(setup: Setup, repository: string): Promise<void
     await project.expect("deno", [...start, "--allow-read", "--allow-sys", ...stats], [
       "linked.dlq",
     ]);
+
+    const texts = readTexts();
+    if (!isPublished(texts)) {
+      await checkQuickStart(texts.get("README.md")!, `${setup.scratch}/bq`, {
+        JSR_URL: registry.url,
+      });
+    }
   } finally {
     await registry.stop();
   }

@@ -13,6 +13,9 @@ import { withTabs } from "./tabs.js";
 /** The site adds the list of `tools/api_reference.ts` to this page. */
 const API_PAGE = "docs/reference/api.md";
 
+/** After an install from the registry, every platform has the same imports. */
+const IS_PUBLISHED = readFileSync(`${ROOT}README.md`, "utf8").includes("deno add jsr:@bq/core");
+
 /**
  * @typedef {object} Token A piece of a page, as markdown-it has parsed it.
  * @property {string} type
@@ -47,7 +50,8 @@ export function asInRepository(base, source) {
       }
     });
     ruler.before("normalize", "tabs", (state) => {
-      state.src = withTabs(state.src);
+      // The quick start is for Deno alone.
+      state.src = withTabs(state.src, !IS_PUBLISHED && fileOf(state) !== "README.md");
     });
     ruler.push("links", (state) => {
       const tokens = state.tokens.flatMap(({ children }) => children ?? []);

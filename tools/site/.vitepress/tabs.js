@@ -12,6 +12,9 @@
 const PACKAGE = /(?<=from "@bq\/)(?!core\b)/g;
 const NOTE = / \/\/ (on )?Bun and Node: .*/g;
 
+/** Every group has these tabs, so that the reader's choice holds for all of them. */
+const PLATFORMS = ["Deno", "Bun", "Node"];
+
 /** @type {Record<string, string>} */
 const LABELS = {
   deno: "Deno",
@@ -20,17 +23,18 @@ const LABELS = {
   node: "Node",
   npm: "Node",
   npx: "Node",
-  pnpm: "pnpm",
 };
 
 /**
  * @param {string} page Markdown.
+ * @param {boolean} importsDiffer False if the imports of the page are right for all its readers.
  * @returns {string} The page with code groups of VitePress.
  */
-export function withTabs(page) {
+export function withTabs(page, importsDiffer = true) {
   return page.replace(
     /^```(ts|sh)\b.*\n([^]*?)\n```$/gm,
     (block, language, code) => {
+      if (language === "ts" && !importsDiffer) return block;
       const tabs = language === "ts" ? tabsOfProgram(code) : tabsOfCommands(code);
       if (tabs.length === 0) return block;
       const blocks = tabs.map(([label, text]) => `\`\`\`${language} [${label}]\n${text}\n\`\`\``);
@@ -48,16 +52,12 @@ function tabsOfProgram(code) {
 }
 
 /**
- * Lines are alternatives when each starts the program of another platform, and one of them is Bun.
+ * Lines are alternatives when there is one for each platform, in the order of the tabs.
  *
  * @type {(code: string) => Tab[]}
  */
 function tabsOfCommands(code) {
-  const lines = code.split("\n");
-  const tabs = new Map(
-    lines.map((line) => [LABELS[line.split(" ")[0] ?? ""] ?? "", line]),
-  );
-  const areAlternatives = tabs.size === lines.length && tabs.size > 1 &&
-    !tabs.has("");
-  return areAlternatives && tabs.has("Bun") ? [...tabs] : [];
+  /** @type {Tab[]} */
+  const tabs = code.split("\n").map((line) => [LABELS[line.split(" ")[0] ?? ""] ?? "", line]);
+  return tabs.map(([label]) => label).join() === PLATFORMS.join() ? tabs : [];
 }

@@ -1,0 +1,74 @@
+/**
+ * The steps of a release, on the repository's own files, in memory.
+ *
+ * @module
+ * @level short
+ */
+
+import assert from "node:assert/strict";
+import { forRegistry, unpublishedPages } from "../../tools/release/publication.ts";
+import { isHistory, readTexts } from "../../tools/release/texts.ts";
+import { faultsOfTag, filesOfOtherVersion, withVersion } from "../../tools/release/version.ts";
+import { packages } from "../../tools/shell.ts";
+import { test } from "../fixtures/harness.ts";
+
+const REPOSITORY = "https://example.com/owner/bq";
+const DATE = "2030-01-02";
+const { version } = packages()[0]!.config;
+const texts = new Map(readTexts()).set("CHANGELOG.md", `## Unreleased\n\n## ${version}\n`);
+
+test("every manifest and page names the current version", () => {
+  assert.deepEqual(filesOfOtherVersion(texts, version), []);
+});
+
+test("a release leaves the old version only where earlier releases are the subject", () => {
+  const raised = withVersion(texts, "99.0.0", DATE);
+  const old = new RegExp(`(?<![\\d.])${version.replaceAll(".", "\\.")}(?!\\d)`);
+  const left = [...raised.keys()]
+    .filter((path) => !isHistory(path) && !/^(docs\/(contributing|contract)|tests)\//.test(path))
+    .filter((path) => old.test(raised.get(path)!.replace(/"npm:.*/g, "")));
+  assert.deepEqual(left, []);
+  assert.equal(raised.get("CHANGELOG.md"), `## 99.0.0, ${DATE}\n\n## ${version}\n`);
+  assert.equal(raised.get("docs/upgrading.md"), texts.get("docs/upgrading.md"));
+  assert.deepEqual(faultsOfTag(raised, "v99.0.0"), []);
+});
+
+test("the check of a tag finds another version, an undated changelog and a stale page", () => {
+  const faults = faultsOfTag(texts, "v99.0.0").join("\n");
+  for (const path of ["cli/package.json", "version.ts", "install.md", "CHANGELOG.md"]) {
+    assert.ok(faults.includes(path), path);
+  }
+  const stale = new Map([["a.md", "The packages are not published yet."]]);
+  assert.deepEqual(unpublishedPages(stale), ["a.md"]);
+});
+
+test("after the first publication, each README and the first pages install from the registry", () => {
+  const published = forRegistry(texts, REPOSITORY);
+  assert.deepEqual(unpublishedPages(published), []);
+  for (const { folder, config: { name } } of packages()) {
+    const readme = published.get(`${folder}README.md`);
+    if (readme) assert.match(readme, new RegExp(`^deno add .*jsr:${name}\\b`, "m"));
+  }
+  for (const page of ["install", "tutorial"]) {
+    assert.match(published.get(`docs/getting-started/${page}.md`)!, /^deno add jsr:@bq\/core/m);
+  }
+  assert.deepEqual(forRegistry(published, REPOSITORY), published);
+});
+
+test("the first publication keeps every heading, so links still lead to them", () => {
+  for (const [path, page] of forRegistry(texts, REPOSITORY)) {
+    const headings = texts.get(path)!.match(/(?<=^#*)# .*\n/gm) ?? [];
+    assert.deepEqual(headings.filter((heading) => !page.includes(heading)), [], path);
+  }
+});
+
+test("a release refuses a bad version or address, and a page that has lost its passage", () => {
+  assert.throws(() => withVersion(texts, "v1", DATE), /form X\.Y\.Z/);
+  assert.throws(
+    () => withVersion(withVersion(texts, "99.0.0", DATE), "99.0.1", DATE),
+    /Unreleased/,
+  );
+  assert.throws(() => forRegistry(texts, "owner/bq"), /Cannot link/);
+  const changed = new Map([["README.md", "# Other words"]]);
+  assert.throws(() => forRegistry(changed, REPOSITORY), /Cannot rewrite README\.md/);
+});

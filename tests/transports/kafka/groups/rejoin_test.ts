@@ -7,6 +7,7 @@
  */
 
 import assert from "node:assert/strict";
+import { createRequire } from "node:module";
 import { absentKafka, brokerOfFile, startKafka } from "../../../fixtures/brokers/mod.ts";
 import { B0, U } from "../../../contract/vectors.ts";
 import { eventually, test } from "../../../fixtures/harness.ts";
@@ -18,13 +19,13 @@ const broker = brokerOfFile(ignore, () => startKafka());
 type Method = (options: { readonly groupId: string }) => Promise<unknown>;
 
 /** Lets the next call of a method of the client's own for a group fail. */
-async function failOnce(module: string, name: string, groupId: string, error: Error) {
-  const { default: { prototype } } = await import(`kafkajs/src/${module}/index.js`);
+function failOnce(module: string, name: string, groupId: string, error: () => Error) {
+  const { prototype } = createRequire(import.meta.url)(`kafkajs/src/${module}/index.js`);
   const method: Method = prototype[name];
   prototype[name] = function (options: { readonly groupId: string }): Promise<unknown> {
     if (options.groupId !== groupId) return method.call(this, options);
     prototype[name] = method;
-    return Promise.reject(error);
+    return Promise.reject(error());
   };
 }
 
@@ -40,7 +41,7 @@ test(
         bq.handle(U, () => {});
         const stop = group.work(bq);
         await group.fixture.write(queue, [{ value: B0 }]);
-        await seen.waitFor("handled");
+        await eventually(async () => await group.fixture.committed(group.groupId, queue) === 1n);
         const unknown = {
           name: "KafkaJSProtocolError",
           type: "UNKNOWN_MEMBER_ID",
@@ -49,15 +50,16 @@ test(
         const away = { name: "KafkaJSConnectionError", retriable: true };
         const { groupId } = group;
         const refused = Object.assign(new Error("not aware of this member"), unknown);
-        await failOnce("broker", "heartbeat", groupId, refused);
-        await failOnce(
-          "cluster",
-          "findGroupCoordinator",
-          groupId,
-          Object.assign(new Error(), away),
-        );
+        // The second fault must meet the join that the first one causes, so it is set at that moment.
+        failOnce("broker", "heartbeat", groupId, () => {
+          failOnce("cluster", "findGroupCoordinator", groupId, () =>
+            Object.assign(new Error(), away));
+          return refused;
+        });
         await seen.waitFor(() =>
-          seen.of("receiveFailed").some(({ error }) => /confirmed no heartbeat/.test(error.message))
+          seen.of("receiveFailed").some(({ error }) =>
+            /confirmed no heartbeat/.test(error.message)
+          )
         );
         await group.fixture.write(queue, [{ value: B0 }, { value: B0 }]);
         await eventually(async () =>

@@ -1,7 +1,7 @@
 /**
- * Writes the index of the rule book, `docs/contract/index.md`: for each rule of the contract the
- * source files and the tests that cite it. With `--check` nothing is written, and a difference is
- * an error. A rule that is cited and that the book does not explain is an error too.
+ * Writes the table that the site adds to `docs/contract/index.md`: for each rule of the contract the
+ * source files and the tests that cite it. A rule that is cited and that the book does not explain
+ * is an error. With `--check` nothing is written.
  *
  * @module
  */
@@ -10,7 +10,6 @@ import { filesIn } from "./files.ts";
 import { report, root } from "./shell.ts";
 
 const BOOK = "docs/contract/";
-const INDEX = `${BOOK}index.md`;
 const SOURCES: readonly string[] = [
   "core",
   "runtime",
@@ -35,10 +34,9 @@ for (const [rule, files] of code) {
   }
 }
 
-const text = index();
-if (!Deno.args.includes("--check")) await Deno.writeTextFile(root + INDEX, text);
-else if (read(INDEX) !== text) {
-  problems.push(`${INDEX} is not what the sources cite: run 'deno task rules'`);
+if (!Deno.args.includes("--check")) {
+  Deno.mkdirSync(`${root}.out`, { recursive: true });
+  Deno.writeTextFileSync(`${root}.out/rules.md`, index());
 }
 report(problems, `${rules.size} rules, ${code.size} cited by code, ${tests.size} by tests`);
 
@@ -46,7 +44,6 @@ report(problems, `${rules.size} rules, ${code.size} cited by code, ${tests.size}
 function definedRules(): Map<string, string> {
   const found = new Map<string, string>();
   for (const path of filesIn("docs/contract", ".md")) {
-    if (path === INDEX) continue;
     for (const [, rule] of read(path).matchAll(/^- \*\*([A-Z]\d+[a-z]?)\*\*.*\n +\S/gm)) {
       problems.push(`${path}: write ${rule} on one line, so that a search prints all of it`);
     }
@@ -96,10 +93,7 @@ function index(): string {
   const rows = [...rules].map(([rule, chapter]) =>
     `| [${rule}](${chapter}) | ${links(code.get(rule))} | ${links(tests.get(rule))} |`
   );
-  return `# Rules, code and tests
-
-Written by \`deno task rules\`. A rule needs no test if it describes another SDK, a broker or a tool, or gives advice.
-
+  return `
 | Rule | Code | Tests |
 | --- | --- | --- |
 ${rows.join("\n")}
@@ -111,10 +105,5 @@ function links(paths: readonly string[] = []): string {
 }
 
 function read(path: string): string {
-  try {
-    return Deno.readTextFileSync(root + path);
-  } catch (error) {
-    if (error instanceof Deno.errors.NotFound) return "";
-    throw error;
-  }
+  return Deno.readTextFileSync(root + path);
 }

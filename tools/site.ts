@@ -36,6 +36,7 @@ function withSourceLinks(page: string): string {
 await Promise.all([
   succeed(run("npm", ["ci", "--no-audit", "--no-fund", "--prefer-offline"], { cwd: GENERATOR })),
   succeed(deno(["task", "doc:html"])),
+  succeed(deno(["task", "rules"])),
 ]);
 await succeed(
   run("node", ["node_modules/vitepress/bin/vitepress.js", "build"], { cwd: GENERATOR }),

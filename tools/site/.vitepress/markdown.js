@@ -10,8 +10,11 @@ import { posix, relative } from "node:path";
 import { isPage, ROOT } from "./pages.js";
 import { withTabs } from "./tabs.js";
 
-/** The site adds the list of `tools/api_reference.ts` to this page. */
-const API_PAGE = "docs/reference/api.md";
+/** The site adds the lists of `tools/api_reference.ts` and `tools/rules.ts` to these pages. */
+const GENERATED = new Map([
+  ["docs/reference/api.md", ".out/api/index.md"],
+  ["docs/contract/index.md", ".out/rules.md"],
+]);
 
 /** After an install from the registry, every platform has the same imports. */
 const IS_PUBLISHED = readFileSync(`${ROOT}README.md`, "utf8").includes("deno add jsr:@bq/core");
@@ -44,10 +47,9 @@ export function slugOf(heading) {
  */
 export function asInRepository(base, source) {
   return ({ core: { ruler } }) => {
-    ruler.before("normalize", "api", (state) => {
-      if (fileOf(state) === API_PAGE) {
-        state.src += readFileSync(`${ROOT}.out/api/index.md`, "utf8");
-      }
+    ruler.before("normalize", "generated", (state) => {
+      const list = GENERATED.get(fileOf(state));
+      if (list) state.src += readFileSync(ROOT + list, "utf8");
     });
     ruler.before("normalize", "tabs", (state) => {
       // The quick start is for Deno alone.

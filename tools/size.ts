@@ -26,9 +26,9 @@ const BUNDLES: readonly (readonly [name: string, source: string, budgetKiB: numb
   ["BabelPublisher + redisHttp", PUBLISHER + REDIS, 29.75],
   ["BabelQueue + sqsFetch", CLIENT + SQS, 79.25],
   ["BabelQueue + redisHttp", CLIENT + REDIS, 76.75],
-  ["BabelQueue + redisHttp + companion", CLIENT + REDIS + HTTP_COMPANION, 111],
-  ["BabelQueue + redisHttp + companion + Jobs", CLIENT + REDIS + HTTP_COMPANION + JOBS, 120.75],
-  ["BabelQueue + redis, without ioredis", CLIENT + FULL_REDIS, 148.25],
+  ["BabelQueue + redisHttp + companion", CLIENT + REDIS + HTTP_COMPANION, 111.25],
+  ["BabelQueue + redisHttp + companion + Jobs", CLIENT + REDIS + HTTP_COMPANION + JOBS, 121],
+  ["BabelQueue + redis, without ioredis", CLIENT + FULL_REDIS, 148.5],
 ];
 
 const lines: string[] = [];

@@ -27,6 +27,8 @@ export interface BatchMember {
 export interface BatchOwner {
   /** Returns the wait for a turn of the event loop, if other handlers have used up the time. It suspends the time-out. */
   turnFor(member: BatchMember, run?: BatchMember["run"]): Promise<void> | undefined;
+  /** Counts the start that a member has reserved under the rate limits, if it still has one. */
+  countStart(member: BatchMember): void;
   /** Runs a call as the handler of several messages. */
   together(contexts: readonly MessageContext[], work: () => Promise<void>): Promise<void>;
   /** Returns true when a failure of this member is not retried. */
@@ -56,6 +58,8 @@ export class BatchCall {
   /** The members that are at work, in the order of arrival. */
   readonly #members: Set<BatchMember>;
   readonly #arrivals: Map<BatchMember, Arrival> = new Map();
+  /** The members that have entered a middleware of the user under a rate limit. */
+  readonly #entered: Set<BatchMember> = new Set();
   /** The members that run again, and their errors. The later ones of their units must wait for them. */
   readonly #runningAgain: [BatchMember, unknown][] = [];
   /** The context of the worker. A call for several messages must not run in that of the one which came last. */
@@ -78,9 +82,17 @@ export class BatchCall {
     this.#owner = owner;
   }
 
-  /** The members that are at work. */
-  get members(): Iterable<BatchMember> {
-    return this.#members;
+  /** Notes that the user's code begins for a member before the call. */
+  entersMiddleware(active: BatchMember): void {
+    this.#entered.add(active);
+    this.#countWhenAllEntered();
+  }
+
+  /** The members count at one instant, or their starts would come free one by one and make small batches. */
+  #countWhenAllEntered(): void {
+    if (this.#entered.size < this.#members.size) return;
+    for (const member of this.#entered) this.#owner.countStart(member);
+    this.#entered.clear();
   }
 
   /** Takes the place of a member's handler. It ends as the batch handler decides about that member. */
@@ -106,6 +118,8 @@ export class BatchCall {
   /** Notes that a member is no longer at work, and returns true when it was the last one. */
   leave(active: BatchMember): boolean {
     this.#members.delete(active);
+    if (this.#entered.delete(active)) this.#owner.countStart(active);
+    this.#countWhenAllEntered();
     const arrival = this.#arrivals.get(active);
     this.#arrivals.delete(active);
     // A stop cuts off all members in one tick, and the reason of an abort is set after this call.
@@ -215,6 +229,10 @@ export class BatchCall {
       if (turn) await turn;
       if (turn && arrivals.every(({ member }) => member.run!.reason)) {
         throw arrivals[0]!.member.run!.reason;
+      }
+      // A member whose run has ended may hold the reservation of its next one.
+      for (const { member } of arrivals) {
+        if (this.#members.has(member)) this.#owner.countStart(member);
       }
       await this.#route.handler(items, {
         get signal(): AbortSignal {

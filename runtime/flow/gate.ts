@@ -189,9 +189,9 @@ export class Gate {
     if (this.probing) this.#probe = active;
   }
 
-  /** Counts the start that a delivery has reserved. Returns false when it has none. */
-  count(active: object): boolean {
-    return this.#env.windows.endReservation(active, this.#env.clock.elapsed());
+  /** Counts the start that a delivery has reserved, if it has one. */
+  count(active: object): void {
+    this.#env.windows.endReservation(active, this.#env.clock.elapsed());
   }
 
   /** Notes a run whose slot goes to the next message. After a cancelled job, that one pays only if it is to run. */

@@ -50,10 +50,10 @@ export class SlidingWindows {
     }
   }
 
-  /** Counts the reserved starts of an owner at a time, or without a time gives them back. Returns false without any. */
-  endReservation(owner: object, atMs?: number): boolean {
+  /** Counts the reserved starts of an owner at a time, or without a time gives them back. */
+  endReservation(owner: object, atMs?: number): void {
     const names = this.#reservations.size > 0 ? this.#reservations.get(owner) : undefined;
-    if (names === undefined) return false;
+    if (names === undefined) return;
     this.#reservations.delete(owner);
     for (const { name, max, perMs } of names) {
       const reserved = this.#reserved.get(name)!;
@@ -63,7 +63,6 @@ export class SlidingWindows {
       reserved.decided?.resolve();
       reserved.decided = undefined;
     }
-    return true;
   }
 
   /** Returns the open reservations of a name. */

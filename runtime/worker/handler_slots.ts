@@ -160,19 +160,23 @@ export class HandlerSlots implements BatchOwner, RunOwner {
     if (pays === "atHandler" && at !== pays) return undefined;
     const { limits } = this.#parts.gate;
     active.pays = "atStart";
-    if (pays === "atStart" || !limits?.asksStore) return this.#count(active, run);
+    if (pays === "atStart" || !limits?.asksStore) return this.#paid(active, run, at);
     return run.untimed(this.#env.inWorker(async () => {
       let waitMs: number | undefined;
       await limits.ask([active], (_, refusal) => waitMs = refusal.waitMs);
       if (waitMs !== undefined) throw new LimitedError(waitMs);
-      if (!run.hasEnded) this.#count(active, run);
+      if (!run.hasEnded) this.#paid(active, run, at);
     }));
   }
 
-  /** The members of a batch count at one instant, or their starts would come free one by one and make small batches. */
-  #count(active: ActiveDelivery, { call }: Run): undefined {
-    const { gate } = this.#parts;
-    if (gate.count(active)) { for (const member of call?.members ?? []) gate.count(member); }
+  /** A batch counts its own members, because its handler may start much later. */
+  #paid(active: ActiveDelivery, { call }: Run, at: Payment): undefined {
+    if (call === undefined) this.countStart(active);
+    else if (at === "atUserCode") call.entersMiddleware(active);
+  }
+
+  countStart(active: ActiveDelivery): void {
+    this.#parts.gate.count(active);
   }
 
   turnFor(active: ActiveDelivery, run: Run = active.run!): Promise<void> | undefined {

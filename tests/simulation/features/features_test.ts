@@ -18,6 +18,8 @@ import { FIRST_FAIR_SEED, FIRST_FLEET_SEED } from "./seeds.ts";
 const SHORT_SEEDS = 500;
 const SEEDS = Number(environment("BQ_SIM_SEEDS") ?? (IS_SHORT_RUN ? SHORT_SEEDS : 10_000));
 const SEEDS_A_TEST = 1_000;
+/** A history with a fair queue takes about five times as long. */
+const FAIR_SEEDS_A_TEST = 250;
 const SHORT_FAIR_SEEDS = 40;
 const FAIR_SEEDS = SEEDS <= SHORT_SEEDS ? SHORT_FAIR_SEEDS : Math.ceil(SEEDS / 5);
 const SHORT_FLEET_SEEDS = 12;
@@ -35,9 +37,9 @@ for (let first = 1; first <= SEEDS; first += SEEDS_A_TEST) {
   }, { timeoutMs: 900_000 });
 }
 
-for (let count = 0; count < FAIR_SEEDS; count += SEEDS_A_TEST) {
+for (let count = 0; count < FAIR_SEEDS; count += FAIR_SEEDS_A_TEST) {
   const first = FIRST_FAIR_SEED + count;
-  const last = FIRST_FAIR_SEED + Math.min(FAIR_SEEDS, count + SEEDS_A_TEST) - 1;
+  const last = FIRST_FAIR_SEED + Math.min(FAIR_SEEDS, count + FAIR_SEEDS_A_TEST) - 1;
   test(
     `seeds ${first} to ${last} keep every rule with a fair queue, and reach all its ways`,
     async () => {
@@ -87,6 +89,10 @@ test("a backlog is swept while messages that wait for a keyed limit fill the pre
 
 test("a kill before the withdrawal of a retry's late timer may repeat that message", async () => {
   await expectGreen(1_000_753, "features");
+});
+
+test("batches keep to their limit beside a slow idempotency store", async () => {
+  for (const seed of [1_524, 7_138]) await expectGreen(seed, "features");
 });
 
 test("a seed always gives the same history of features", async () => {

@@ -24,7 +24,7 @@ const BUNDLES: readonly (readonly [name: string, source: string, budgetKiB: numb
   ["publishOnce + redisHttp", ONCE + REDIS, 14.75],
   ["publishOnce + serviceBusRest", ONCE + SERVICE_BUS, 20],
   ["BabelPublisher + redisHttp", PUBLISHER + REDIS, 29.75],
-  ["BabelQueue + sqsFetch", CLIENT + SQS, 79.25],
+  ["BabelQueue + sqsFetch", CLIENT + SQS, 79.5],
   ["BabelQueue + redisHttp", CLIENT + REDIS, 76.75],
   ["BabelQueue + redisHttp + companion", CLIENT + REDIS + HTTP_COMPANION, 111.25],
   ["BabelQueue + redisHttp + companion + Jobs", CLIENT + REDIS + HTTP_COMPANION + JOBS, 121],

@@ -9,6 +9,7 @@ import { codeOf } from "../../core/thrown.ts";
 import { firstOf } from "../../internal/util/time_outs.ts";
 import { ROOT, within } from "../../internal/util/trace_context.ts";
 import type { Deadline, Deadlines } from "../../internal/util/deadlines.ts";
+import { BatchStarts, type HoldStart } from "./batch_starts.ts";
 import { forWorker } from "./outage.ts";
 import type { BatchItem, BatchRoute } from "../api/batch_handler.ts";
 import { MessageContext } from "../api/context.ts";
@@ -27,8 +28,6 @@ export interface BatchMember {
 export interface BatchOwner {
   /** Returns the wait for a turn of the event loop, if other handlers have used up the time. It suspends the time-out. */
   turnFor(member: BatchMember, run?: BatchMember["run"]): Promise<void> | undefined;
-  /** Counts the start that a member has reserved under the rate limits, if it still has one. */
-  countStart(member: BatchMember): void;
   /** Runs a call as the handler of several messages. */
   together(contexts: readonly MessageContext[], work: () => Promise<void>): Promise<void>;
   /** Returns true when a failure of this member is not retried. */
@@ -58,8 +57,6 @@ export class BatchCall {
   /** The members that are at work, in the order of arrival. */
   readonly #members: Set<BatchMember>;
   readonly #arrivals: Map<BatchMember, Arrival> = new Map();
-  /** The members that have entered a middleware of the user under a rate limit. */
-  readonly #entered: Set<BatchMember> = new Set();
   /** The members that run again, and their errors. The later ones of their units must wait for them. */
   readonly #runningAgain: [BatchMember, unknown][] = [];
   /** The context of the worker. A call for several messages must not run in that of the one which came last. */
@@ -69,6 +66,7 @@ export class BatchCall {
   /** True when all arrivals must follow a member that is still in a plug-in, so that only that member can bring a call. */
   #awaitsMember = false;
   #stragglers: Deadline | undefined;
+  #starts: BatchStarts<BatchMember> | undefined;
 
   constructor(
     route: BatchRoute,
@@ -82,17 +80,9 @@ export class BatchCall {
     this.#owner = owner;
   }
 
-  /** Notes that the user's code begins for a member before the call. */
-  entersMiddleware(active: BatchMember): void {
-    this.#entered.add(active);
-    this.#countWhenAllEntered();
-  }
-
-  /** The members count at one instant, or their starts would come free one by one and make small batches. */
-  #countWhenAllEntered(): void {
-    if (this.#entered.size < this.#members.size) return;
-    for (const member of this.#entered) this.#owner.countStart(member);
-    this.#entered.clear();
+  /** Returns the starts of the members under the rate limits. The first member that pays takes them for all. */
+  starts(hold: HoldStart<BatchMember>): BatchStarts<BatchMember> {
+    return this.#starts ??= new BatchStarts(this.#members, hold);
   }
 
   /** Takes the place of a member's handler. It ends as the batch handler decides about that member. */
@@ -118,8 +108,7 @@ export class BatchCall {
   /** Notes that a member is no longer at work, and returns true when it was the last one. */
   leave(active: BatchMember): boolean {
     this.#members.delete(active);
-    if (this.#entered.delete(active)) this.#owner.countStart(active);
-    this.#countWhenAllEntered();
+    this.#starts?.passed(active);
     const arrival = this.#arrivals.get(active);
     this.#arrivals.delete(active);
     // A stop cuts off all members in one tick, and the reason of an abort is set after this call.
@@ -230,10 +219,7 @@ export class BatchCall {
       if (turn && arrivals.every(({ member }) => member.run!.reason)) {
         throw arrivals[0]!.member.run!.reason;
       }
-      // A member whose run has ended may hold the reservation of its next one.
-      for (const { member } of arrivals) {
-        if (this.#members.has(member)) this.#owner.countStart(member);
-      }
+      this.#starts?.called(arrivals.map(({ member }) => member));
       await this.#route.handler(items, {
         get signal(): AbortSignal {
           return signal ??= lastOf(arrivals.map(({ ctx }) => ctx.signal));

@@ -194,6 +194,12 @@ export class Gate {
     this.#env.windows.endReservation(active, this.#env.clock.elapsed());
   }
 
+  /** Takes the start that a delivery has reserved, and returns the function that begins its period. */
+  holdStart(active: object): () => void {
+    const count = this.#env.windows.hold(active);
+    return () => count(this.#env.clock.elapsed());
+  }
+
   /** Notes a run whose slot goes to the next message. After a cancelled job, that one pays only if it is to run. */
   freesSlot({ isCancelled, reachedHandler }: NonNullable<ActiveDelivery["run"]>): void {
     if (isCancelled && !reachedHandler) this.limits?.payLate("jobs");

@@ -19,15 +19,12 @@ const MAX_TURNS = 10_000;
 /** Most deliveries that wait here only to keep the broker's count. Further ones take a timer, and so block no key. */
 const MAX_KEPT = 100;
 
-/** The longest wait behind a reserved start, in milliseconds. Other starts may come free while it stays reserved. */
-const UNDECIDED_MS = 1_000;
-
 /** The deliveries that wait under one name. */
 interface Lot {
   readonly name: string;
   readonly deliveries: Set<ActiveDelivery>;
   readonly waitMs: number;
-  readonly deadline: Deadline;
+  readonly deadline: Deadline | undefined;
 }
 
 /** The messages of one name that wait elsewhere. Times are those of `Clock.elapsed`. */
@@ -146,8 +143,9 @@ export class LimitWaits {
     const deliveries = new Set<ActiveDelivery>();
     const tryAgain = (): void => this.#tryAgain([...deliveries]);
     void undecided?.then(tryAgain);
-    const afterMs = undecided ? UNDECIDED_MS : Math.min(waitMs, Math.max(maxLocalDelayMs, 1_000));
-    const deadline = deadlines.add(afterMs, tryAgain);
+    const deadline = undecided
+      ? undefined
+      : deadlines.add(Math.min(waitMs, Math.max(maxLocalDelayMs, 1_000)), tryAgain);
     // A stop does not wait for the end of a pause.
     return { name, deliveries, deadline, waitMs: isPause ? Infinity : waitMs };
   }

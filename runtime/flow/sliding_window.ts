@@ -38,6 +38,8 @@ export class SlidingWindows {
   readonly #pauses: Map<string, number> = new BoundedMap(MAX_PAUSES);
   readonly #reserved: Map<string, Reserved> = new Map();
   readonly #reservations: Map<object, readonly Counted[]> = new Map();
+  /** The number of starts of each name that are taken, and whose span has not begun. */
+  readonly #held: Map<string, number> = new Map();
   #sweepAtSize = MAX_ENTRIES;
 
   /** Reserves one start under each of some names, until {@linkcode SlidingWindows.endReservation}. */
@@ -52,16 +54,43 @@ export class SlidingWindows {
 
   /** Counts the reserved starts of an owner at a time, or without a time gives them back. */
   endReservation(owner: object, atMs?: number): void {
-    const names = this.#reservations.size > 0 ? this.#reservations.get(owner) : undefined;
-    if (names === undefined) return;
+    if (this.#reservations.size === 0) return;
+    const names = this.#unreserve(owner, atMs !== undefined);
+    if (atMs !== undefined) this.#count(names, atMs);
+  }
+
+  /** Takes the reserved starts of an owner for good. They stay in use until a span after the time that the result gets. */
+  hold(owner: object): (atMs: number) => void {
+    const names = this.#unreserve(owner, true);
+    this.#addHeld(names, 1);
+    return (atMs) => {
+      this.#addHeld(names, -1);
+      this.#count(names, atMs);
+    };
+  }
+
+  #unreserve(owner: object, isUsed: boolean): readonly Counted[] {
+    const names = this.#reservations.get(owner) ?? [];
     this.#reservations.delete(owner);
-    for (const { name, max, perMs } of names) {
+    for (const { name } of names) {
       const reserved = this.#reserved.get(name)!;
-      if (atMs !== undefined) this.take(name, { count: 1, max, perMs }, atMs);
       if (--reserved.count === 0) this.#reserved.delete(name);
-      else if (atMs !== undefined) continue;
+      else if (isUsed) continue;
       reserved.decided?.resolve();
       reserved.decided = undefined;
+    }
+    return names;
+  }
+
+  #count(names: readonly Counted[], atMs: number): void {
+    for (const { name, max, perMs } of names) this.take(name, { count: 1, max, perMs }, atMs);
+  }
+
+  #addHeld(names: readonly Counted[], change: 1 | -1): void {
+    for (const { name } of names) {
+      const count = (this.#held.get(name) ?? 0) + change;
+      if (count === 0) this.#held.delete(name);
+      else this.#held.set(name, count);
     }
   }
 
@@ -94,7 +123,8 @@ export class SlidingWindows {
     while (entries.length > 0 && entries[0]!.endsAtMs <= nowMs) {
       window.used -= entries.shift()!.count;
     }
-    const taken = Math.max(0, Math.min(count, max - window.used));
+    const room = Math.max(0, max - window.used - (this.#held.get(name) ?? 0));
+    const taken = Math.max(0, Math.min(count, room));
     if (taken > 0) {
       const grainMs = perMs / MAX_ENTRIES;
       const endsAtMs = perMs + (max > MAX_ENTRIES ? Math.ceil(nowMs / grainMs) * grainMs : nowMs);
@@ -104,8 +134,9 @@ export class SlidingWindows {
       this.#windows.set(name, window);
       if (this.#windows.size > this.#sweepAtSize) this.#sweep(nowMs);
     }
-    const left = Math.max(0, max - window.used);
-    return { taken, left, waitMs: left > 0 ? 0 : entries[0]!.endsAtMs - nowMs };
+    const left = room - taken;
+    const waitMs = entries[0] ? entries[0].endsAtMs - nowMs : perMs;
+    return { taken, left, waitMs: left > 0 ? 0 : waitMs };
   }
 
   /** Forgets the keys that have not come for a whole span. */

@@ -171,12 +171,10 @@ export class HandlerSlots implements BatchOwner, RunOwner {
 
   /** A batch counts its own members, because its handler may start much later. */
   #paid(active: ActiveDelivery, { call }: Run, at: Payment): undefined {
-    if (call === undefined) this.countStart(active);
-    else if (at === "atUserCode") call.entersMiddleware(active);
-  }
-
-  countStart(active: ActiveDelivery): void {
-    this.#parts.gate.count(active);
+    const { gate } = this.#parts;
+    if (call === undefined) return void gate.count(active);
+    const starts = call.starts((member) => gate.holdStart(member));
+    if (at === "atUserCode") starts.passed(active);
   }
 
   turnFor(active: ActiveDelivery, run: Run = active.run!): Promise<void> | undefined {

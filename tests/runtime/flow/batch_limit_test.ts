@@ -19,6 +19,8 @@ const MESSAGES = 16;
 interface Day {
   /** The times of the first claims. The others take none. */
   claimsMs?: number[];
+  /** The number of the claim that finds its message done. */
+  duplicate?: number;
   firstCallMs?: number;
   /** Adds a middleware, which takes so long before the handler. */
   middlewareMs?: number;
@@ -33,8 +35,11 @@ async function play(day: Day) {
   const bq = new BabelQueue(memory(), { clock, concurrency: 2, rateLimit, onEvent() {} });
   const [starts, sizes]: [number[], number[]] = [[], []];
   let claims = 0;
-  const claim = () =>
-    clock.sleep(claimsMs[claims++] ?? 0).then(() => ({ kind: "claimed" }) as const);
+  const claim = async () => {
+    const n = claims++;
+    await clock.sleep(claimsMs[n] ?? 0);
+    return { kind: n === day.duplicate ? "done" : "claimed" } as const;
+  };
   bq.use(idempotent(Object.assign(new InMemoryStore({ clock }), { claim }), { clock }));
   if (middlewareMs !== undefined) {
     bq.use(async (_, next) => {
@@ -88,10 +93,17 @@ test("a slow middleware lowers neither the rate nor the size of the batches", as
   assert.equal(starts.at(-1), 3_004);
 });
 
-for (const rateLimit of [LIMIT, { ...LIMIT, key: () => "shop" }]) {
+test("a duplicate does not break up the later batches", async () => {
+  const { sizes } = await play({ claimsMs: [1, 2, 3, 4, 5], duplicate: 2 });
+  assert.deepEqual(sizes, [3, 4, 4, 4]);
+});
+
+const QUICK = { ...LIMIT, perMs: 100 };
+
+for (const rateLimit of [QUICK, { ...QUICK, key: () => "shop" }]) {
   const kind = "key" in rateLimit ? "key" : "queue";
   test(`an item behind a long call does not hold up the rest of its ${kind}`, async () => {
     const { starts } = await play({ claimsMs: [0, 0, 0, 1_200], firstCallMs: 20_000, rateLimit });
-    assert.equal(starts.length, MESSAGES - 1);
+    assert.deepEqual([starts.length, starts.at(-1)], [MESSAGES - 1, 1_400]);
   });
 }

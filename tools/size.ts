@@ -25,10 +25,10 @@ const BUNDLES: readonly (readonly [name: string, source: string, budgetKiB: numb
   ["publishOnce + serviceBusRest", ONCE + SERVICE_BUS, 20],
   ["BabelPublisher + redisHttp", PUBLISHER + REDIS, 29.75],
   ["BabelQueue + sqsFetch", CLIENT + SQS, 79.5],
-  ["BabelQueue + redisHttp", CLIENT + REDIS, 76.75],
-  ["BabelQueue + redisHttp + companion", CLIENT + REDIS + HTTP_COMPANION, 111.25],
+  ["BabelQueue + redisHttp", CLIENT + REDIS, 77],
+  ["BabelQueue + redisHttp + companion", CLIENT + REDIS + HTTP_COMPANION, 111.5],
   ["BabelQueue + redisHttp + companion + Jobs", CLIENT + REDIS + HTTP_COMPANION + JOBS, 121],
-  ["BabelQueue + redis, without ioredis", CLIENT + FULL_REDIS, 148.5],
+  ["BabelQueue + redis, without ioredis", CLIENT + FULL_REDIS, 148.75],
 ];
 
 const lines: string[] = [];

@@ -82,8 +82,9 @@ export class SlidingWindows {
     return names;
   }
 
+  /** It asks for no room, because a larger limit of the same name may have used that meanwhile. */
   #count(names: readonly Counted[], atMs: number): void {
-    for (const { name, max, perMs } of names) this.take(name, { count: 1, max, perMs }, atMs);
+    for (const one of names) this.#add(this.#windowAt(one.name, atMs), one, 1, atMs);
   }
 
   #addHeld(names: readonly Counted[], change: 1 | -1): void {
@@ -118,25 +119,35 @@ export class SlidingWindows {
 
   /** As a store's `take`, at the time `nowMs`. */
   take(name: string, { count, max, perMs }: RateLimitRequest, nowMs: number): RateLimitGrant {
+    const window = this.#windowAt(name, nowMs);
+    const { entries } = window;
+    const room = Math.max(0, max - window.used - (this.#held.get(name) ?? 0));
+    const taken = Math.max(0, Math.min(count, room));
+    if (taken > 0) this.#add(window, { name, max, perMs }, taken, nowMs);
+    const left = room - taken;
+    const waitMs = entries[0] ? entries[0].endsAtMs - nowMs : perMs;
+    return { taken, left, waitMs: left > 0 ? 0 : waitMs };
+  }
+
+  /** Returns the window of a name, without the starts that have ended. */
+  #windowAt(name: string, nowMs: number): Window {
     const window = this.#windows.get(name) ?? { entries: [], used: 0 };
     const { entries } = window;
     while (entries.length > 0 && entries[0]!.endsAtMs <= nowMs) {
       window.used -= entries.shift()!.count;
     }
-    const room = Math.max(0, max - window.used - (this.#held.get(name) ?? 0));
-    const taken = Math.max(0, Math.min(count, room));
-    if (taken > 0) {
-      const grainMs = perMs / MAX_ENTRIES;
-      const endsAtMs = perMs + (max > MAX_ENTRIES ? Math.ceil(nowMs / grainMs) * grainMs : nowMs);
-      if (entries.at(-1)?.endsAtMs === endsAtMs) entries.at(-1)!.count += taken;
-      else entries.push({ endsAtMs, count: taken });
-      window.used += taken;
-      this.#windows.set(name, window);
-      if (this.#windows.size > this.#sweepAtSize) this.#sweep(nowMs);
-    }
-    const left = room - taken;
-    const waitMs = entries[0] ? entries[0].endsAtMs - nowMs : perMs;
-    return { taken, left, waitMs: left > 0 ? 0 : waitMs };
+    return window;
+  }
+
+  #add(window: Window, { name, max, perMs }: Counted, count: number, nowMs: number): void {
+    const { entries } = window;
+    const grainMs = perMs / MAX_ENTRIES;
+    const endsAtMs = perMs + (max > MAX_ENTRIES ? Math.ceil(nowMs / grainMs) * grainMs : nowMs);
+    if (entries.at(-1)?.endsAtMs === endsAtMs) entries.at(-1)!.count += count;
+    else entries.push({ endsAtMs, count });
+    window.used += count;
+    this.#windows.set(name, window);
+    if (this.#windows.size > this.#sweepAtSize) this.#sweep(nowMs);
   }
 
   /** Forgets the keys that have not come for a whole span. */

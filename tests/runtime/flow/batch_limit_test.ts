@@ -10,6 +10,7 @@ import { BabelQueue, type BabelQueueOptions, memory } from "@bq/core";
 import { idempotent, InMemoryStore } from "@bq/core/idempotency";
 import { fakeClock } from "@bq/core/testing";
 import assert from "node:assert/strict";
+import { SlidingWindows } from "../../../runtime/flow/sliding_window.ts";
 import { URN } from "../../fixtures/client.ts";
 import { test } from "../../fixtures/harness.ts";
 
@@ -107,3 +108,13 @@ for (const rateLimit of [QUICK, { ...QUICK, key: () => "shop" }]) {
     assert.deepEqual([starts.length, starts.at(-1)], [MESSAGES - 1, 1_400]);
   });
 }
+
+test("a held start counts although a larger limit of its name has used its room", () => {
+  const [windows, item] = [new SlidingWindows(), {}];
+  const larger = { count: 5, max: 10, perMs: LIMIT.perMs };
+  windows.reserve(item, [{ name: "partner", ...LIMIT }]);
+  const count = windows.hold(item);
+  windows.take("partner", larger, 10);
+  count(50);
+  assert.equal(windows.take("partner", larger, 100).taken, 4);
+});

@@ -8,27 +8,15 @@
 
 import assert from "node:assert/strict";
 import { WAITS } from "../../../runtime/delivery/waits.ts";
-import { environment, IS_SHORT_RUN, test } from "../../fixtures/harness.ts";
+import { test } from "../../fixtures/harness.ts";
 import { simulate } from "../history.ts";
 import { expectGreen } from "../report.ts";
-import { BROKERS, FAIR_BROKERS } from "./brokers.ts";
+import { BROKERS } from "./brokers.ts";
+import { isOfFairQueues, isOfFleets, SEEDS, SHORT_SEEDS } from "./extent.ts";
 import { FEATURES } from "./features.ts";
 import { FIRST_FAIR_SEED, FIRST_FLEET_SEED } from "./seeds.ts";
 
-const SHORT_SEEDS = 500;
-const SEEDS = Number(environment("BQ_SIM_SEEDS") ?? (IS_SHORT_RUN ? SHORT_SEEDS : 10_000));
 const SEEDS_A_TEST = 1_000;
-/** A history with a fair queue takes about five times as long. */
-const FAIR_SEEDS_A_TEST = 250;
-const SHORT_FAIR_SEEDS = 40;
-const FAIR_SEEDS = SEEDS <= SHORT_SEEDS ? SHORT_FAIR_SEEDS : Math.ceil(SEEDS / 5);
-const SHORT_FLEET_SEEDS = 12;
-const FLEET_SEEDS = SEEDS <= SHORT_SEEDS ? SHORT_FLEET_SEEDS : Math.ceil(SEEDS / 40);
-
-const isOfFleets = ({ name, needs }: typeof FEATURES[number]): boolean =>
-  name === "fleet" || needs?.includes("fleet") === true;
-const isOfFairQueues = ({ name, needs }: typeof FEATURES[number]): boolean =>
-  name === "fair" || needs?.includes("fair") === true;
 
 for (let first = 1; first <= SEEDS; first += SEEDS_A_TEST) {
   const last = Math.min(SEEDS, first + SEEDS_A_TEST - 1);
@@ -36,60 +24,6 @@ for (let first = 1; first <= SEEDS; first += SEEDS_A_TEST) {
     for (let seed = first; seed <= last; seed++) await expectGreen(seed, "features");
   }, { timeoutMs: 900_000 });
 }
-
-for (let count = 0; count < FAIR_SEEDS; count += FAIR_SEEDS_A_TEST) {
-  const first = FIRST_FAIR_SEED + count;
-  const last = FIRST_FAIR_SEED + Math.min(FAIR_SEEDS, count + FAIR_SEEDS_A_TEST) - 1;
-  test(
-    `seeds ${first} to ${last} keep every rule with a fair queue, and reach all its ways`,
-    async () => {
-      const missing = new Set([
-        ...FEATURES.filter(isOfFairQueues).map(({ name }) => `feature ${name}`),
-        ...FAIR_BROKERS.map(({ name }) => `line moved on ${name}`),
-        ...["fair", "plain"].map((kind) => `line released by a ${kind} worker`),
-        ...["recovered", "uncertain", "cancelled", "crasher"].map((what) => `line ${what}`),
-        ...["down", "hangs", "isFull", "isUncertain"].map((how) => `store companion ${how}`),
-      ]);
-      for (let seed = first; seed <= last; seed++) {
-        for (const what of (await expectGreen(seed, "features")).seen) missing.delete(what);
-      }
-      assert.deepEqual([...missing], []);
-    },
-    { timeoutMs: 900_000 },
-  );
-}
-
-test(`${FLEET_SEEDS} fleets keep every rule with unequal, hanging and capped tenants`, async () => {
-  const missing = new Set(FEATURES.filter(isOfFleets).map(({ name }) => `feature ${name}`));
-  for (let seed = FIRST_FLEET_SEED; seed < FIRST_FLEET_SEED + FLEET_SEEDS; seed++) {
-    for (const what of (await expectGreen(seed, "features")).seen) missing.delete(what);
-  }
-  assert.deepEqual([...missing], []);
-}, { timeoutMs: 900_000 });
-
-test("tenants whose calls hang leave room in the look-ahead", async () => {
-  await expectGreen(2_000_029, "features");
-});
-
-test("a message that crashes is found although it waits for its key between crashes", async () => {
-  for (const seed of [2_000_189, 2_000_221]) await expectGreen(seed, "features");
-});
-
-test("the entries of a claim whose answer is lost do not wait for the end of its lease", async () => {
-  await expectGreen(1_000_361, "features");
-});
-
-test("a removal that hangs through a short stop repeats no message", async () => {
-  await expectGreen(1_000_233, "features");
-});
-
-test("a backlog is swept while messages that wait for a keyed limit fill the prefetch", async () => {
-  await expectGreen(1_000_564, "features");
-});
-
-test("a kill before the withdrawal of a retry's late timer may repeat that message", async () => {
-  await expectGreen(1_000_753, "features");
-});
 
 test("batches keep to their limit beside a slow idempotency store", async () => {
   for (const seed of [1_524, 7_138]) await expectGreen(seed, "features");

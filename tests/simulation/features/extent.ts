@@ -1,0 +1,18 @@
+/**
+ * How many histories a run plays, and which features only some of the seeds have.
+ *
+ * @module
+ */
+
+import { environment, IS_SHORT_RUN } from "../../fixtures/harness.ts";
+import type { FEATURES } from "./features.ts";
+
+export const SHORT_SEEDS = 500;
+export const SEEDS: number = Number(
+  environment("BQ_SIM_SEEDS") ?? (IS_SHORT_RUN ? SHORT_SEEDS : 10_000),
+);
+
+export const isOfFleets = ({ name, needs }: typeof FEATURES[number]): boolean =>
+  name === "fleet" || needs?.includes("fleet") === true;
+export const isOfFairQueues = ({ name, needs }: typeof FEATURES[number]): boolean =>
+  name === "fair" || needs?.includes("fair") === true;

@@ -1,6 +1,6 @@
 /**
  * A client that has to join again, cannot at once, and forgets it: it fetches on without being a
- * member.
+ * member, or as half of one.
  *
  * @module
  * @level short
@@ -16,17 +16,30 @@ import { withGroupFixture } from "../group_fixture.ts";
 const ignore = await absentKafka();
 const broker = brokerOfFile(ignore, () => startKafka());
 
-type Method = (options: { readonly groupId: string }) => Promise<unknown>;
+/** The next failure of each method, by its name and the group. */
+const faults = new Map<string, () => Error>();
+const METHODS = {
+  broker: ["heartbeat", "joinGroup", "syncGroup"],
+  cluster: ["findGroupCoordinator"],
+};
+
+// The transport keeps the methods that a broker has when it is made, so they are replaced before that.
+for (const [module, names] of Object.entries(METHODS)) {
+  const { prototype } = createRequire(import.meta.url)(`kafkajs/src/${module}/index.js`);
+  for (const name of names) {
+    const method = prototype[name];
+    prototype[name] = function (options: { readonly groupId: string }): Promise<unknown> {
+      const key = `${name} ${options.groupId}`;
+      const error = faults.get(key);
+      faults.delete(key);
+      return error ? Promise.reject(error()) : method.call(this, options);
+    };
+  }
+}
 
 /** Lets the next call of a method of the client's own for a group fail. */
-function failOnce(module: string, name: string, groupId: string, error: () => Error) {
-  const { prototype } = createRequire(import.meta.url)(`kafkajs/src/${module}/index.js`);
-  const method: Method = prototype[name];
-  prototype[name] = function (options: { readonly groupId: string }): Promise<unknown> {
-    if (options.groupId !== groupId) return method.call(this, options);
-    prototype[name] = method;
-    return Promise.reject(error());
-  };
+function failOnce(name: string, groupId: string, error: () => Error) {
+  faults.set(`${name} ${groupId}`, error);
 }
 
 test(
@@ -51,15 +64,12 @@ test(
         const { groupId } = group;
         const refused = Object.assign(new Error("not aware of this member"), unknown);
         // The second fault must meet the join that the first one causes, so it is set at that moment.
-        failOnce("broker", "heartbeat", groupId, () => {
-          failOnce("cluster", "findGroupCoordinator", groupId, () =>
-            Object.assign(new Error(), away));
+        failOnce("heartbeat", groupId, () => {
+          failOnce("findGroupCoordinator", groupId, () => Object.assign(new Error(), away));
           return refused;
         });
         await seen.waitFor(() =>
-          seen.of("receiveFailed").some(({ error }) =>
-            /confirmed no heartbeat/.test(error.message)
-          )
+          seen.of("receiveFailed").some(({ error }) => /confirmed no heartbeat/.test(error.message))
         );
         await group.fixture.write(queue, [{ value: B0 }, { value: B0 }]);
         await eventually(async () =>
@@ -70,3 +80,48 @@ test(
     ),
   { ignore },
 );
+
+function refusal(type: string): Error {
+  return Object.assign(new Error(type), { name: "KafkaJSProtocolError", type, retriable: true });
+}
+
+// A node that has just taken over a group answers like this, and accepts the heartbeats of its members.
+for (const request of ["joinGroup", "syncGroup"]) {
+  test(
+    `a ${request} that meets a loading coordinator is repeated, and messages and retries go on`,
+    () =>
+      withGroupFixture(broker(), { retryTiersMs: [100], reinject: true }, async (group) => {
+        const queue = await group.newQueue(1);
+        const { bq, seen } = group.client(queue);
+        bq.handle(U, (_, { attempt }) => assert.equal(attempt, 2));
+        const stop = group.work(bq);
+        let sent = 0n;
+        const flows = async () => {
+          await bq.publish(U, {});
+          sent++;
+          await eventually(async () => {
+            const { fixture, groupId, reinjectGroupId } = group;
+            assert.equal(await fixture.committed(groupId, queue), 2n * sent);
+            assert.equal(await fixture.committed(reinjectGroupId, `${queue}.retry.1`), sent);
+          });
+        };
+        await flows();
+        for (const groupId of [group.groupId, group.reinjectGroupId]) {
+          const struck = Promise.withResolvers<void>();
+          failOnce("heartbeat", groupId, () => {
+            failOnce(request, groupId, () => {
+              struck.resolve();
+              return refusal("GROUP_LOAD_IN_PROGRESS");
+            });
+            return refusal("NOT_COORDINATOR_FOR_GROUP");
+          });
+          await struck.promise;
+          await flows();
+        }
+        await stop();
+        assert.equal(seen.of("handled").length, 3);
+        assert.deepEqual(seen.of("disconnected"), []);
+      }),
+    { ignore },
+  );
+}

@@ -31,7 +31,7 @@ import {
 import { loadCodecs } from "../../records/codecs.ts";
 import { kafkajsAssigners, type MemberFormats } from "./assigners.ts";
 import { type KafkajsCluster, leaderlessOf, rangeOf, type TopicMetadata } from "./cluster.ts";
-import { fetchUntil } from "./internals.ts";
+import { fetchUntil, repeatFailedJoins } from "./internals.ts";
 import type { Session } from "./session.ts";
 import { loadKafkajs, registerCodecs } from "./load.ts";
 
@@ -59,6 +59,7 @@ export class KafkajsMember implements KafkaConsumer {
   /** Which partitions wait for room, by name; this object's own, since the client forgets it or keeps it too long. */
   readonly #full: Map<string, Promise<void>> = new Map();
   #cluster: KafkajsCluster | undefined;
+  #finishJoin: (() => void) | undefined;
   #partitions: readonly TopicPartition[] = [];
   /** How often a topic was found to be a new one. */
   #renewals = 0;
@@ -91,7 +92,11 @@ export class KafkajsMember implements KafkaConsumer {
       },
       refreshed: (topics) => this.#looked(topics),
       skipLeaderless: true,
-      made: (cluster) => fetchUntil(this.#cluster = cluster, this.#ended.signal),
+      made: (cluster) => {
+        this.#cluster = cluster;
+        fetchUntil(cluster, this.#ended.signal);
+        this.#finishJoin = repeatFailedJoins(cluster);
+      },
     });
     this.#consumer = hooked.consumer({
       metadataMaxAge: METADATA_MAX_AGE_MS,
@@ -202,6 +207,7 @@ export class KafkajsMember implements KafkaConsumer {
 
   #joined({ memberId, memberAssignment }: JoinEvent): void {
     this.#isJoining = false;
+    this.#finishJoin?.();
     if (this.#over) return;
     this.#isLocating = true;
     const partitions = this.#partitions = Object.entries(memberAssignment).flatMap((

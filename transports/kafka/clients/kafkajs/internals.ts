@@ -24,6 +24,7 @@
  *
  * - It goes on retrying, connecting and fetching after a close: `setRetries`, `connectUntil`, `destroy`,
  *   `fetchUntil`.
+ * - It forgets a join that has failed: `repeatFailedJoins`.
  * - It cannot describe a group of the newer protocol: `newProtocolMembers`.
  * - It has no hook around a login: `aroundLogins`.
  *
@@ -128,6 +129,7 @@ interface Broker extends KafkajsBroker {
   readonly versions?: Readonly<Record<number, { minVersion: number; maxVersion: number }>> | null;
   describeGroups(request: { groupIds: string[] }): Promise<unknown>;
   joinGroup(request: unknown): Promise<unknown>;
+  heartbeat(request: unknown): Promise<unknown>;
   produce(request: ProduceRequest): Promise<unknown>;
   /** Each connect waits for it with a timer. A release ends one wait. */
   readonly lock?: { release(): unknown };
@@ -280,6 +282,33 @@ function patchCluster(cluster: InnerCluster, hooks: ClusterHooks): InnerCluster 
 function delayJoins(broker: Broker, joining: () => Promise<void>): void {
   const join = broker.joinGroup.bind(broker);
   broker.joinGroup = (request) => joining().then(() => join(request));
+}
+
+/**
+ * After a failed join, as with a new coordinator that still loads its groups, the client just fetches on. The new
+ * coordinator accepts its heartbeats, so it never joins again, and it commits to the old one for ever. So a heartbeat
+ * behind an unfinished join fails with the error that makes the client join.
+ *
+ * @returns The function to call when a join has finished.
+ */
+export function repeatFailedJoins({ brokerPool }: InnerCluster): () => void {
+  let isUnfinished = false;
+  const { createBroker } = brokerPool;
+  brokerPool.createBroker = (options) => {
+    const broker = createBroker(options);
+    const { joinGroup, heartbeat } = broker;
+    broker.joinGroup = (request) =>
+      joinGroup.call(broker, request).finally(() => isUnfinished = true);
+    broker.heartbeat = (request) =>
+      isUnfinished ? Promise.reject(new UnfinishedJoinError()) : heartbeat.call(broker, request);
+    return broker;
+  };
+  return () => void (isUnfinished = false);
+}
+
+class UnfinishedJoinError extends Error {
+  readonly type: string = "REBALANCE_IN_PROGRESS";
+  override readonly message: string = "the member has not finished joining its group";
 }
 
 /**

@@ -183,6 +183,51 @@ test(
   { ignore },
 );
 
+for (const order of [[0, 1], [1, 0]]) {
+  test(
+    `@platformatic/kafka: a batch is stored once when its partitions ${order} get different leaders`,
+    () =>
+      withGroupFixture(pair(), {}, async (group) => {
+        const topic = await onBothNodes();
+        const admin = kafkaOf(pair()).admin() as unknown as Admin;
+        const moveSecondTo = async (node: number) => {
+          const partitionAssignment = [{ partition: 1, replicas: [node] }];
+          await admin.alterPartitionReassignments({ topics: [{ topic, partitionAssignment }] });
+          await eventually(async () => {
+            const { topics } = await admin.fetchTopicMetadata({ topics: [topic] });
+            return topics[0]!.partitions.some((one) =>
+              one.partitionId === 1 && one.leader === node
+            );
+          });
+        };
+        // The client learns of the move only from the answer to a write.
+        const client = platformaticClient({
+          bootstrapBrokers: [`127.0.0.1:${pair().port}`],
+          metadataMaxAge: 600_000,
+        });
+        const send = (name: string) =>
+          client.send(order.map((partition) => {
+            const [key, value] = [bytes(keyFor(partition, 2)), bytes(name + partition)];
+            return { topic, key, value, headers: [], timestampMs: Date.now() };
+          }));
+        try {
+          await admin.connect();
+          await moveSecondTo(1);
+          await send("a");
+          await moveSecondTo(2);
+          await send("b");
+          await send("c");
+        } finally {
+          await client.close();
+          await admin.disconnect();
+        }
+        const stored = (await group.fixture.read(topic)).map(({ value }) => text(value!));
+        assert.deepEqual(stored.sort(), ["a0", "a1", "b0", "b1", "c0", "c1"]);
+      }),
+    { ignore },
+  );
+}
+
 for (const [name, options] of Object.entries(clients)) {
   test(
     `${name}: partitions with a leader continue, also after a restart, and an event names the others`,

@@ -42,6 +42,7 @@ import { type GroupMember, NOT_A_CLASSIC_GROUP } from "../../groups/members.ts";
 import {
   Clients,
   fetchRaw,
+  followLeaders,
   load,
   newProtocolMembers,
   platformaticReader,
@@ -371,6 +372,7 @@ class Platformatic implements KafkaClient {
     watchWrites(module, producer, (place) => {
       for (const places of this.#inDoubt) places.add(keyOf(place));
     });
+    followLeaders(module, producer);
     return this.#clients.add(module, producer);
   }
 

@@ -1,13 +1,14 @@
 /**
  * Every member of `@platformatic/kafka` that its makers do not document. The client fails a whole fetch for one
- * unreadable batch, delivers records of aborted transactions, fails on a partition without a leader, and
- * keeps sockets to a silent broker. The hooks here correct that, mostly through its symbol `kGetApi`.
+ * unreadable batch, delivers records of aborted transactions, fails on a partition without a leader, keeps
+ * writing to a former leader, and keeps sockets to a silent broker. The hooks here correct that, mostly through its
+ * symbol `kGetApi`.
  *
  * @module
  */
 
 import { ConnectionError, importClient, rethrow } from "@bq/core/transport";
-import type { Admin, Consumer, Reader } from "@platformatic/kafka";
+import type { Admin, Consumer, Producer, Reader } from "@platformatic/kafka";
 import type { Buffer } from "node:buffer";
 import type {
   KafkaReader,
@@ -25,6 +26,9 @@ import { type HostChooser, HostOrder } from "./host_order.ts";
 
 /** The versions that are tested. */
 const VERSIONS = "2.15";
+/** The answers of a partition to a write: no error, and NOT_LEADER_OR_FOLLOWER. */
+const STORED = 0;
+const NOT_LEADER = 6;
 
 /** The module of the client. */
 export type PlatformaticModule = typeof import("@platformatic/kafka");
@@ -304,13 +308,65 @@ export function watchWrites(
     const [_acks, _timeout, messages] = args as [unknown, unknown, readonly TopicPartition[]];
     api(connection, ...args, (error: ProduceError | null, answer: unknown) => {
       for (const place of error ? messages : []) {
-        const code = error!.response?.responses.find(({ name }) => name === place.topic)
-          ?.partitionResponses.find(({ index }) => index === place.partition)?.errorCode;
-        if (!isRefusedCode(code)) mayBeStored(place);
+        if (!isRefusedCode(codeOf(error!, place))) mayBeStored(place);
       }
       callback(error, answer);
     });
   });
+}
+
+/** The answer of one partition to a failed write; undefined when the node gave none. */
+function codeOf(
+  { response }: ProduceError,
+  { topic, partition }: TopicPartition,
+): number | undefined {
+  return response?.responses.find(({ name }) => name === topic)
+    ?.partitionResponses.find(({ index }) => index === partition)?.errorCode;
+}
+
+/**
+ * The client repeats a request as a whole, at the leader of its first partition. When the partitions have moved to
+ * different nodes, as in a rolling restart, that never succeeds. So when a node stores a part, the rest goes on to
+ * the next leader. It keeps its sequence numbers, so that the broker still drops duplicates.
+ */
+export function followLeaders(module: PlatformaticModule, producer: Producer): void {
+  wrapRequest(module, producer, "Produce", (api) =>
+    function write(connection, ...args): void {
+      const callback = args.pop() as Callback;
+      const [acks, timeout, messages, options] = args as [
+        unknown,
+        unknown,
+        TopicPartition[],
+        unknown,
+      ];
+      api(connection, ...args, (error: ProduceError | null, answer: unknown) => {
+        if (!error) return callback(error, answer);
+        const rest = messages.filter((place) => codeOf(error, place) !== STORED);
+        const hasMoved = rest.length > 0 &&
+          rest.every((place) => codeOf(error, place) === NOT_LEADER);
+        if (!hasMoved || rest.length === messages.length) return callback(error, answer);
+        // The first answer names all partitions, which is what `writtenPlaces` needs.
+        const done: Callback = (failure) =>
+          failure ? callback(failure) : callback(null, error.response);
+        connectToLeader(producer, rest[0]!)
+          .then((leader) => write(leader, acks, timeout, rest, options, done))
+          .catch(() => callback(error, answer));
+      });
+    });
+}
+
+async function connectToLeader(
+  producer: Producer,
+  { topic, partition }: TopicPartition,
+): Promise<Connection> {
+  const { topics, brokers } = await producer.metadata({
+    topics: [topic],
+    forceUpdate: true,
+    retries: 0,
+  });
+  const leader = brokers.get(topics.get(topic)!.partitions[partition]!.leader);
+  if (leader === undefined) throw new NoLeaderError("write to", { topic, partition }, true);
+  return await producer.connections.get(leader);
 }
 
 /** The partitions of a batch that were written although others were not. */

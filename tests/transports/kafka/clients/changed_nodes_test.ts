@@ -1,5 +1,5 @@
 /**
- * A member on kafkajs that stops at the moment when a node joins the cluster.
+ * A member on kafkajs while a node joins or leaves the cluster.
  *
  * @module
  * @level short
@@ -11,7 +11,7 @@ import { KafkajsMember } from "../../../../transports/kafka/clients/kafkajs/cons
 import { withClusters } from "../../../../transports/kafka/clients/kafkajs/internals.ts";
 import { Session } from "../../../../transports/kafka/clients/kafkajs/session.ts";
 import { absentKafka, brokerOfFile, startKafka } from "../../../fixtures/brokers/mod.ts";
-import { test } from "../../../fixtures/harness.ts";
+import { eventually, test } from "../../../fixtures/harness.ts";
 import { fresh, kafkaOf } from "../fixture.ts";
 import { withGroupFixture } from "../group_fixture.ts";
 
@@ -71,6 +71,58 @@ test(
       } finally {
         session.end();
         await admin.disconnect();
+      }
+    }),
+  { ignore },
+);
+
+test(
+  "a failed fetch from a node that has left does not count as one that hangs",
+  () =>
+    withGroupFixture(broker(), {}, async (group) => {
+      let isGone = false;
+      const kafka = withClusters(kafkaOf(broker()), {
+        made(cluster) {
+          const { getNodeIds, findBroker, findTopicPartitionMetadata } = cluster;
+          // Node 99 seems to lead the partition, until it refuses the first fetch.
+          cluster.getNodeIds = () => [...getNodeIds.call(cluster), ...isGone ? [] : ["99"]];
+          cluster.findTopicPartitionMetadata = (topic) =>
+            findTopicPartitionMetadata.call(cluster, topic)
+              .map((one) => isGone ? one : { ...one, leader: 99 });
+          cluster.findLeaderForPartitions = () => ({ [getNodeIds.call(cluster)[0]!]: [0] });
+          cluster.findBroker = (which) => {
+            if (which.nodeId !== "99") return findBroker.call(cluster, which);
+            isGone = true;
+            return Promise.reject(new Error("connect ECONNREFUSED"));
+          };
+        },
+      });
+      // With these time-outs, a fetch hangs after ten steps of 2 s.
+      let steps = 0;
+      const sleep = (ms: number, signal?: AbortSignal) => {
+        if (isGone && ms === 2_000) steps++;
+        return systemClock.sleep(ms, signal);
+      };
+      const session = new Session(() => {});
+      const failures: unknown[] = [];
+      const member = new KafkajsMember(kafka, {
+        groupId: group.groupId,
+        topics: [await group.newQueue(1)],
+        sessionTimeoutMs: 10_000,
+        rebalanceTimeoutMs: 10_000,
+        heartbeatIntervalMs: 1_000,
+        maxWaitMs: 500,
+        maxBytesPerPartition: 1_000_000,
+        clock: { ...systemClock, sleep },
+        events: { assigned: () => [], records: () => undefined, failed: (e) => failures.push(e) },
+      }, session);
+      try {
+        await member.start();
+        await eventually(() => steps > 11 || failures.length > 0, { timeoutMs: 60_000 });
+        assert.deepEqual(failures, []);
+      } finally {
+        await member.stop();
+        session.end();
       }
     }),
   { ignore },

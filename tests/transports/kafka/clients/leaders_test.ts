@@ -183,9 +183,9 @@ test(
   { ignore },
 );
 
-for (const order of [[0, 1], [1, 0]]) {
+for (const order of [[0, 1], [1, 0], [1]]) {
   test(
-    `@platformatic/kafka: a batch is stored once when its partitions ${order} get different leaders`,
+    `@platformatic/kafka: a batch for the partitions ${order} is stored once when partition 1 gets a new leader`,
     () =>
       withGroupFixture(pair(), {}, async (group) => {
         const topic = await onBothNodes();
@@ -215,6 +215,9 @@ for (const order of [[0, 1], [1, 0]]) {
           await moveSecondTo(1);
           await send("a");
           await moveSecondTo(2);
+          // The first look at the leaders finds the old ones, as at a node that lags.
+          const { prototype } = (await import("@platformatic/kafka")).Producer;
+          prototype.clearMetadata = () => void Reflect.deleteProperty(prototype, "clearMetadata");
           await send("b");
           await send("c");
         } finally {
@@ -222,7 +225,7 @@ for (const order of [[0, 1], [1, 0]]) {
           await admin.disconnect();
         }
         const stored = (await group.fixture.read(topic)).map(({ value }) => text(value!));
-        assert.deepEqual(stored.sort(), ["a0", "a1", "b0", "b1", "c0", "c1"]);
+        assert.deepEqual(stored.sort(), order.flatMap((n) => [`a${n}`, `b${n}`, `c${n}`]).sort());
       }),
     { ignore },
   );

@@ -86,9 +86,14 @@ function refusal(type: string): Error {
 }
 
 // A node that has just taken over a group answers like this, and accepts the heartbeats of its members.
-for (const request of ["joinGroup", "syncGroup"]) {
+const REJOINS = [
+  ["NOT_COORDINATOR_FOR_GROUP", "joinGroup"],
+  ["NOT_COORDINATOR_FOR_GROUP", "syncGroup"],
+  ["UNKNOWN_MEMBER_ID", "joinGroup"],
+] as const;
+for (const [reason, request] of REJOINS) {
   test(
-    `a ${request} that meets a loading coordinator is repeated, and messages and retries go on`,
+    `after ${reason}, a ${request} that meets a loading coordinator is repeated, and messages and retries go on`,
     () =>
       withGroupFixture(broker(), { retryTiersMs: [100], reinject: true }, async (group) => {
         const queue = await group.newQueue(1);
@@ -113,7 +118,7 @@ for (const request of ["joinGroup", "syncGroup"]) {
               struck.resolve();
               return refusal("GROUP_LOAD_IN_PROGRESS");
             });
-            return refusal("NOT_COORDINATOR_FOR_GROUP");
+            return refusal(reason);
           });
           await struck.promise;
           await flows();

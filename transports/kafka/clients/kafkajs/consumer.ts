@@ -197,8 +197,13 @@ export class KafkajsMember implements KafkaConsumer {
   async #watch(): Promise<void> {
     // A start that hangs is never stopped, so only the close of the client ends these timers.
     const { signal: over, end } = firstOf([this.#ended.signal, this.#closed]);
-    const isJoining = (): boolean => this.#isJoining;
-    const fault = await faultOf({ consumer: this.#consumer, setup: this.#setup, over, isJoining });
+    const fault = await faultOf({
+      consumer: this.#consumer,
+      setup: this.#setup,
+      over,
+      isJoining: () => this.#isJoining,
+      isGone: (nodeId) => this.#cluster?.getNodeIds().every((id) => id !== nodeId) ?? false,
+    });
     end();
     if (fault === undefined) return;
     this.#failed(new Error(fault));
@@ -343,6 +348,8 @@ interface LivenessCheck {
   readonly setup: Pick<ConsumerSetup, "sessionTimeoutMs" | "rebalanceTimeoutMs" | "clock">;
   /** True while it waits for the answer to a join. */
   isJoining(): boolean;
+  /** True for a node that has left the cluster. */
+  isGone(nodeId: unknown): boolean;
   /** Ends the watch. */
   readonly over: AbortSignal;
 }
@@ -362,7 +369,7 @@ interface Payload {
  * @returns The reason; undefined when the signal ends the wait.
  */
 async function faultOf(
-  { consumer, setup, over, isJoining }: LivenessCheck,
+  { consumer, setup, over, isJoining, isGone }: LivenessCheck,
 ): Promise<string | undefined> {
   const { sessionTimeoutMs, rebalanceTimeoutMs, clock } = setup;
   const limitMs = Math.max(sessionTimeoutMs, rebalanceTimeoutMs) + SILENCE_MS;
@@ -411,7 +418,11 @@ async function faultOf(
     await clock.sleep(limitMs / STEPS, watching.signal);
     if (watching.signal.aborted) break;
     silent++;
-    for (const [broker, steps] of fetching) fetching.set(broker, steps + 1);
+    for (const [broker, steps] of fetching) {
+      // The client reports no end of a fetch that has failed, and starts no other at a node that is gone.
+      if (isGone(broker)) fetching.delete(broker);
+      else fetching.set(broker, steps + 1);
+    }
     if (Math.max(silent, ...fetching.values()) > STEPS) end(`the client hangs for ${limitMs} ms`);
   }
   for (const endListening of listening) endListening();

@@ -128,7 +128,7 @@ interface Broker extends KafkajsBroker {
   /** The versions of each request that the node speaks. */
   readonly versions?: Readonly<Record<number, { minVersion: number; maxVersion: number }>> | null;
   describeGroups(request: { groupIds: string[] }): Promise<unknown>;
-  joinGroup(request: unknown): Promise<unknown>;
+  joinGroup(request: { readonly memberId: string }): Promise<unknown>;
   heartbeat(request: unknown): Promise<unknown>;
   produce(request: ProduceRequest): Promise<unknown>;
   /** Each connect waits for it with a timer. A release ends one wait. */
@@ -287,28 +287,43 @@ function delayJoins(broker: Broker, joining: () => Promise<void>): void {
 /**
  * After a failed join, as with a new coordinator that still loads its groups, the client just fetches on. The new
  * coordinator accepts its heartbeats, so it never joins again, and it commits to the old one for ever. So a heartbeat
- * behind an unfinished join fails with the error that makes the client join.
+ * behind an unfinished join fails with the error that makes the client join. A member that the group has
+ * evicted has no id and sends no heartbeats, so its join fails with that error itself.
  *
  * @returns The function to call when a join has finished.
  */
 export function repeatFailedJoins({ brokerPool }: InnerCluster): () => void {
   let isUnfinished = false;
+  let wasMember = false;
   const { createBroker } = brokerPool;
   brokerPool.createBroker = (options) => {
     const broker = createBroker(options);
     const { joinGroup, heartbeat } = broker;
-    broker.joinGroup = (request) =>
-      joinGroup.call(broker, request).finally(() => isUnfinished = true);
+    broker.joinGroup = async (request) => {
+      try {
+        return await joinGroup.call(broker, request);
+      } catch (error) {
+        const isEvicted = wasMember && request.memberId === "";
+        const { retriable, message } = error as Error & { readonly retriable?: boolean };
+        throw isEvicted && retriable ? new JoinAgainError(message, { cause: error }) : error;
+      } finally {
+        isUnfinished = true;
+      }
+    };
     broker.heartbeat = (request) =>
-      isUnfinished ? Promise.reject(new UnfinishedJoinError()) : heartbeat.call(broker, request);
+      isUnfinished
+        ? Promise.reject(new JoinAgainError("the member has not finished joining its group"))
+        : heartbeat.call(broker, request);
     return broker;
   };
-  return () => void (isUnfinished = false);
+  return () => {
+    isUnfinished = false;
+    wasMember = true;
+  };
 }
 
-class UnfinishedJoinError extends Error {
+class JoinAgainError extends Error {
   readonly type: string = "REBALANCE_IN_PROGRESS";
-  override readonly message: string = "the member has not finished joining its group";
 }
 
 /**

@@ -344,6 +344,8 @@ export function followLeaders(module: PlatformaticModule, producer: Producer): v
         const rest = messages.filter((place) => codeOf(error, place) !== STORED);
         const hasMoved = rest.length > 0 &&
           rest.every((place) => codeOf(error, place) === NOT_LEADER);
+        // The client forgets its leaders only once for a write, and the next answer may be as old.
+        if (hasMoved) producer.clearMetadata();
         if (!hasMoved || rest.length === messages.length) return callback(error, answer);
         // The first answer names all partitions, which is what `writtenPlaces` needs.
         const done: Callback = (failure) =>

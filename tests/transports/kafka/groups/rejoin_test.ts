@@ -130,3 +130,28 @@ for (const [reason, request] of REJOINS) {
     { ignore },
   );
 }
+
+test(
+  "a worker that stops does not wait for all retries of a join",
+  () =>
+    withGroupFixture(broker(), {}, async (group) => {
+      const { bq } = group.client(await group.newQueue(1));
+      bq.handle(U, () => {});
+      let joins = 0;
+      const refuseJoins = () =>
+        failOnce("joinGroup", group.groupId, () => {
+          joins++;
+          refuseJoins();
+          return refusal("GROUP_LOAD_IN_PROGRESS");
+        });
+      failOnce("heartbeat", group.groupId, () => {
+        refuseJoins();
+        return refusal("UNKNOWN_MEMBER_ID");
+      });
+      const stop = group.work(bq);
+      await eventually(() => joins > 0);
+      await stop();
+      assert.ok(joins < 12, "the client has used its 11 retries");
+    }),
+  { ignore },
+);

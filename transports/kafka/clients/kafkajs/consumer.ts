@@ -95,7 +95,7 @@ export class KafkajsMember implements KafkaConsumer {
       made: (cluster) => {
         this.#cluster = cluster;
         fetchUntil(cluster, this.#ended.signal);
-        this.#finishJoin = repeatFailedJoins(cluster);
+        this.#finishJoin = repeatFailedJoins(cluster, this.#ended.signal);
       },
     });
     this.#consumer = hooked.consumer({

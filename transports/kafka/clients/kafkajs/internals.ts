@@ -288,11 +288,11 @@ function delayJoins(broker: Broker, joining: () => Promise<void>): void {
  * After a failed join, as with a new coordinator that still loads its groups, the client just fetches on. The new
  * coordinator accepts its heartbeats, so it never joins again, and it commits to the old one for ever. So a heartbeat
  * behind an unfinished join fails with the error that makes the client join. A member that the group has
- * evicted has no id and sends no heartbeats, so its join fails with that error itself.
+ * evicted has no id and sends no heartbeats, so its join fails with that error itself, until `over` aborts.
  *
  * @returns The function to call when a join has finished.
  */
-export function repeatFailedJoins({ brokerPool }: InnerCluster): () => void {
+export function repeatFailedJoins({ brokerPool }: InnerCluster, over: AbortSignal): () => void {
   let isUnfinished = false;
   let wasMember = false;
   const { createBroker } = brokerPool;
@@ -305,7 +305,8 @@ export function repeatFailedJoins({ brokerPool }: InnerCluster): () => void {
       } catch (error) {
         const isEvicted = wasMember && request.memberId === "";
         const { retriable, message } = error as Error & { readonly retriable?: boolean };
-        throw isEvicted && retriable ? new JoinAgainError(message, { cause: error }) : error;
+        if (!isEvicted || !retriable || over.aborted) throw error;
+        throw new JoinAgainError(message, { cause: error });
       } finally {
         isUnfinished = true;
       }

@@ -1,6 +1,6 @@
 /**
- * Three nodes with three replicas, under workers that retry: no confirmed message is lost through a kill, a
- * freeze and a rolling restart, and none is stored whose publish has failed.
+ * Three nodes with three replicas, under three workers with unequal jobs and retries: no confirmed message is lost
+ * through a kill, a freeze and a rolling restart, and none is stored whose publish has failed.
  *
  * @module
  * @level long
@@ -29,6 +29,12 @@ const PARTITIONS = 6;
 /** Interval between two publishes, in milliseconds. */
 const PACE_MS = 100;
 
+/** Most jobs are quick. The others are long enough to meet a rebalance. */
+function jobMsOf(n: number): number {
+  if (n % 97 === 0) return 5_000;
+  return n % 7 === 0 ? 300 : 5;
+}
+
 /** What became of each message of one queue, by its number. */
 class Ledger {
   readonly confirmed: number[] = [];
@@ -45,8 +51,9 @@ class Ledger {
   }
 
   /** Every third message succeeds only after a wait on each tier. */
-  handle(n: number, attempt: number): void {
+  async handle(n: number, attempt: number): Promise<void> {
     this.seen.add(n);
+    await systemClock.sleep(jobMsOf(n));
     if (n % 3 === 0 && attempt < 3) throw new Error("not yet");
     this.handled.add(n);
   }
@@ -122,7 +129,7 @@ test(
         const size = { partitions: PARTITIONS, replicas: 3 };
         await eventually(() => createTopics({ url, retryTiersMs }, [queue], size), LONG);
         const groups = { groupId: fresh("group"), reinjectGroupId: fresh("reinject") };
-        const [publisher, ...workers] = [0, 1, 2].map(() =>
+        const [publisher, ...workers] = [0, 1, 2, 3].map(() =>
           new BabelQueue(kafka({ ...where(), ...groups, retryTiersMs }), {
             queue,
             maxAttempts: 5,

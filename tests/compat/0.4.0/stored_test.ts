@@ -5,6 +5,6 @@
  * @level short
  */
 
-import { testStored } from "./stored_71321f0.ts";
+import { testStored } from "./stored.ts";
 
 await testStored(false);

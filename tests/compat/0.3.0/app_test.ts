@@ -32,8 +32,8 @@ import { createServer } from "node:net";
 import process from "node:process";
 import { DatabaseSync } from "node:sqlite";
 import { Readable } from "node:stream";
-import { absentRedis, aroundFile, type RunningBroker, startRedis } from "../fixtures/brokers/mod.ts";
-import { eventually, test } from "../fixtures/harness.ts";
+import { absentRedis, aroundFile, type RunningBroker, startRedis } from "../../fixtures/brokers/mod.ts";
+import { eventually, test } from "../../fixtures/harness.ts";
 
 const sleep = (ms: number) => new Promise((done) => setTimeout(done, ms));
 const until = (holds: () => unknown, timeoutMs: number) => eventually(async () => Boolean(await holds()), { timeoutMs }).catch(() => false);

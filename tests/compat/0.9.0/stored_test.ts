@@ -26,12 +26,12 @@ import { redis, redisCompanion } from "@bq/redis";
 import * as http from "@bq/redis/http";
 import { Redis } from "ioredis";
 import pg from "pg";
-import * as brokers from "../fixtures/brokers/mod.ts";
-import { eventually, IS_SHORT_RUN, test } from "../fixtures/harness.ts";
-import { Peer } from "../transports/artemis/peer.ts";
-import { TOKEN, withBridge } from "../transports/redis/http_bridge.ts";
+import * as brokers from "../../fixtures/brokers/mod.ts";
+import { eventually, IS_SHORT_RUN, test } from "../../fixtures/harness.ts";
+import { Peer } from "../../transports/artemis/peer.ts";
+import { TOKEN, withBridge } from "../../transports/redis/http_bridge.ts";
 
-const file = (end: string) => readFileSync(fileURLToPath(new URL(`./stored_f99c15b.${end}`, import.meta.url)), "utf8"), frozen = JSON.parse(file("json"));
+const file = (end: string) => readFileSync(fileURLToPath(new URL(`./stored.${end}`, import.meta.url)), "utf8"), frozen = JSON.parse(file("json"));
 const URN = "urn:babel:users:export", ZIP = "urn:babel:albums:zip", PAGE = "urn:babel:pages:read", TEXT = "Zoë 😀 \"q\" 'a' \\ / $1 ? \u2028\x7f\n", BIG = 9007199254740993n, MINUTE = 60_000, HOUR = 3_600_000, THEN = Date.UTC(2200, 0, 1);
 const data = (n: unknown) => ({ n, big: BIG, text: TEXT });
 const OWN = { own: true }, noStores = await brokers.absentRedis(OWN) || await brokers.absentSql("postgres", OWN), noArtemis = IS_SHORT_RUN || noStores || await brokers.absentArtemis(OWN);

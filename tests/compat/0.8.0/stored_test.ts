@@ -25,10 +25,10 @@ import { systemClock } from "@bq/core/transport";
 import { redis, redisCompanion } from "@bq/redis";
 import { Redis } from "ioredis";
 import pg from "pg";
-import * as brokers from "../fixtures/brokers/mod.ts";
-import { eventually, IS_SHORT_RUN, test } from "../fixtures/harness.ts";
+import * as brokers from "../../fixtures/brokers/mod.ts";
+import { eventually, IS_SHORT_RUN, test } from "../../fixtures/harness.ts";
 
-const file = (end: string) => readFileSync(fileURLToPath(new URL(`./stored_6a96b4b.${end}`, import.meta.url)), "utf8"), frozen = JSON.parse(file("json"));
+const file = (end: string) => readFileSync(fileURLToPath(new URL(`./stored.${end}`, import.meta.url)), "utf8"), frozen = JSON.parse(file("json"));
 const URN = "urn:babel:users:export", ZIP = "urn:babel:albums:zip", PAGE = "urn:babel:pages:read", TEXT = "Zoë 😀 \"q\" 'a' \\ / \u2028\x7f\n", BIG = 9007199254740993n, MINUTE = 60_000, THEN = Date.UTC(2200, 0, 1);
 const data = (n: unknown) => ({ n, big: BIG, text: TEXT }), progress = { row: 40, text: TEXT };
 const until = (holds: () => unknown, timeoutMs: number) => eventually(async () => Boolean(await holds()), { timeoutMs }).catch(() => false);

@@ -31,12 +31,12 @@ import amqplib from "amqplib";
 import { Redis } from "ioredis";
 import kafkajs from "kafkajs";
 import mysql from "mysql2/promise";
-import * as brokers from "../fixtures/brokers/mod.ts";
-import { eventually, test } from "../fixtures/harness.ts";
+import * as brokers from "../../fixtures/brokers/mod.ts";
+import { eventually, test } from "../../fixtures/harness.ts";
 
 const sleep = (ms: number) => new Promise((done) => setTimeout(done, ms));
 const until = (holds: () => unknown, timeoutMs: number) => eventually(async () => Boolean(await holds()), { timeoutMs }).catch(() => false);
-const path = (end: string) => fileURLToPath(new URL(`./stored_7558745.${end}`, import.meta.url)), file = (end: string) => readFileSync(path(end), "utf8");
+const path = (end: string) => fileURLToPath(new URL(`./stored.${end}`, import.meta.url)), file = (end: string) => readFileSync(path(end), "utf8");
 const frozen = JSON.parse(file("json"));
 const URN = "urn:babel:orders:created", TEXT = "Zoë 😀 \"q\" 'a' \\ / \u2028\x7f", BIG = 9007199254740993n, PER_MS = 9e12;
 const quiet = { deadLetter: true, maxAttempts: 5, shutdownTimeoutMs: 5_000, onEvent: () => {} };

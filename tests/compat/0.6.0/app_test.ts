@@ -27,8 +27,8 @@ import { mkdtempSync, rmSync } from "node:fs";
 import process from "node:process";
 import { DatabaseSync } from "node:sqlite";
 import { Readable } from "node:stream";
-import { absentRedis, aroundFile, type RunningBroker, startRedis } from "../fixtures/brokers/mod.ts";
-import { eventually, test } from "../fixtures/harness.ts";
+import { absentRedis, aroundFile, type RunningBroker, startRedis } from "../../fixtures/brokers/mod.ts";
+import { eventually, test } from "../../fixtures/harness.ts";
 
 const until = (holds: () => unknown, timeoutMs: number) => eventually(async () => Boolean(await holds()), { timeoutMs }).catch(() => false);
 const noRedis = await absentRedis({ own: true });

@@ -27,12 +27,12 @@ import { redis, redisCompanion } from "@bq/redis";
 import amqplib from "amqplib";
 import { Redis } from "ioredis";
 import pg from "pg";
-import * as brokers from "../fixtures/brokers/mod.ts";
-import { eventually, IS_SHORT_RUN, test } from "../fixtures/harness.ts";
+import * as brokers from "../../fixtures/brokers/mod.ts";
+import { eventually, IS_SHORT_RUN, test } from "../../fixtures/harness.ts";
 
 const sleep = (ms: number) => new Promise((done) => setTimeout(done, ms));
 const until = (holds: () => unknown, timeoutMs: number) => eventually(async () => Boolean(await holds()), { timeoutMs }).catch(() => false);
-const file = (end: string) => readFileSync(fileURLToPath(new URL(`./stored_2e75915.${end}`, import.meta.url)), "utf8"), frozen = JSON.parse(file("json"));
+const file = (end: string) => readFileSync(fileURLToPath(new URL(`./stored.${end}`, import.meta.url)), "utf8"), frozen = JSON.parse(file("json"));
 const URN = "urn:babel:orders:created", TEXT = "Zoë 😀 \"q\" 'a' \\ / \u2028\x7f\n", BIG = 9007199254740993n, MINUTE = 60_000, HOUR = 3_600_000, DAY = 24 * HOUR, THEN = Date.UTC(2200, 0, 1);
 /** A clock that begins so long after the data was stored. */
 const after = (ms: number) => ((byMs) => ({ ...systemClock, now: () => Date.now() + byMs }))(THEN + ms - Date.now());

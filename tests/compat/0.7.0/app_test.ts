@@ -28,8 +28,8 @@ import process from "node:process";
 import { DatabaseSync } from "node:sqlite";
 import { Readable } from "node:stream";
 import { z } from "zod";
-import { absentRedis, aroundFile, type RunningBroker, startRedis } from "../fixtures/brokers/mod.ts";
-import { eventually, test } from "../fixtures/harness.ts";
+import { absentRedis, aroundFile, type RunningBroker, startRedis } from "../../fixtures/brokers/mod.ts";
+import { eventually, test } from "../../fixtures/harness.ts";
 
 const until = (holds: () => unknown, timeoutMs: number) => eventually(async () => Boolean(await holds()), { timeoutMs }).catch(() => false);
 const sleep = (ms: number) => new Promise((resolve) => setTimeout(resolve, ms));

@@ -18,7 +18,7 @@ import * as rabbitRoom from "@bq/rabbitmq";
 import * as redisRoom from "@bq/redis";
 import assert from "node:assert/strict";
 import { z } from "zod";
-import { eventually, test } from "../fixtures/harness.ts";
+import { eventually, test } from "../../fixtures/harness.ts";
 
 const [root, kit, K] = [core, seam, kafkaRoom] as any[];
 const { BabelQueue, memory } = root;

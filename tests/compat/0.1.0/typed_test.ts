@@ -48,7 +48,7 @@ import { type ConnectionOptions, delayTier, kafka, retryTier, type Tier } from "
 import { type QueueOptions, rabbitmq } from "@bq/rabbitmq";
 import { redis } from "@bq/redis";
 import assert from "node:assert/strict";
-import { test } from "../fixtures/harness.ts";
+import { test } from "../../fixtures/harness.ts";
 
 const URN = "urn:babel:orders:created";
 const bytes = (text: string): Uint8Array => new TextEncoder().encode(text);

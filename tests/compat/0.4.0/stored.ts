@@ -31,8 +31,8 @@ import kafkajs from "kafkajs";
 import mysql from "mysql2/promise";
 import pg from "pg";
 import rhea from "rhea";
-import * as brokers from "../fixtures/brokers/mod.ts";
-import { eventually, test } from "../fixtures/harness.ts";
+import * as brokers from "../../fixtures/brokers/mod.ts";
+import { eventually, test } from "../../fixtures/harness.ts";
 
 const sleep = (ms: number) => new Promise((done) => setTimeout(done, ms));
 const until = (holds: () => unknown, timeoutMs: number) => eventually(async () => Boolean(await holds()), { timeoutMs }).catch(() => false);
@@ -68,7 +68,7 @@ const READ: Record<string, (url: string, queue: string, count: number) => Promis
 };
 /** A clock that begins at another time. */
 const from = (startMs: number) => ((byMs) => ({ ...systemClock, now: () => Date.now() + byMs }))(startMs - Date.now());
-const file = (end: string) => readFileSync(fileURLToPath(new URL(`./stored_71321f0.${end}`, import.meta.url)), "utf8"), frozen = JSON.parse(file("json"));
+const file = (end: string) => readFileSync(fileURLToPath(new URL(`./stored.${end}`, import.meta.url)), "utf8"), frozen = JSON.parse(file("json"));
 const URN = "urn:babel:orders:created", TEXT = "Zoë 😀 \"q\" 'a' \\ / \u2028\x7f\n", BIG = 9007199254740993n, HOUR = 3_600_000;
 const PAST = Date.UTC(2016, 0, 1), THEN = Date.UTC(2300, 0, 1), FAR = Date.UTC(2400, 0, 1), TRACE = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
 const OWN = { own: true }, noRedis = await brokers.absentRedis(OWN);

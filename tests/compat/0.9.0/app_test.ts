@@ -30,10 +30,10 @@ import { existsSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "no
 import process from "node:process";
 import { Readable } from "node:stream";
 import { z } from "zod";
-import * as brokers from "../fixtures/brokers/mod.ts";
-import { eventually, test } from "../fixtures/harness.ts";
-import { type Gateway, libsqlGateway, neonGateway } from "../outbox/gateways.ts";
-import { startBridge, TOKEN, withBridge } from "../transports/redis/http_bridge.ts";
+import * as brokers from "../../fixtures/brokers/mod.ts";
+import { eventually, test } from "../../fixtures/harness.ts";
+import { type Gateway, libsqlGateway, neonGateway } from "../../outbox/gateways.ts";
+import { startBridge, TOKEN, withBridge } from "../../transports/redis/http_bridge.ts";
 
 const until = (holds: () => unknown, timeoutMs: number) => eventually(async () => Boolean(await holds()), { timeoutMs }).catch(() => false);
 const sleep = (ms: number) => new Promise((resolve) => setTimeout(resolve, ms));

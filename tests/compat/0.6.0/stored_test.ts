@@ -27,11 +27,11 @@ import { redis, redisCompanion } from "@bq/redis";
 import { Cron } from "croner";
 import { Redis } from "ioredis";
 import pg from "pg";
-import * as brokers from "../fixtures/brokers/mod.ts";
-import { eventually, IS_SHORT_RUN, test } from "../fixtures/harness.ts";
+import * as brokers from "../../fixtures/brokers/mod.ts";
+import { eventually, IS_SHORT_RUN, test } from "../../fixtures/harness.ts";
 
 const until = (holds: () => unknown, timeoutMs: number) => eventually(async () => Boolean(await holds()), { timeoutMs }).catch(() => false);
-const file = (end: string) => readFileSync(fileURLToPath(new URL(`./stored_bde973d.${end}`, import.meta.url)), "utf8"), frozen = JSON.parse(file("json"));
+const file = (end: string) => readFileSync(fileURLToPath(new URL(`./stored.${end}`, import.meta.url)), "utf8"), frozen = JSON.parse(file("json"));
 const URN = "urn:babel:orders:created", TEXT = "Zoë 😀 \"q\" 'a' \\ / \u2028\x7f\n", BIG = 9007199254740993n, MINUTE = 60_000, HOUR = 3_600_000, THEN = Date.UTC(2200, 0, 1);
 /** A clock whose time of day stands so long after the data was stored. */
 const after = (ms: number) => ({ ...systemClock, now: () => THEN + ms });

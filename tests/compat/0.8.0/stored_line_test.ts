@@ -10,9 +10,9 @@ import { memory } from "@bq/core";
 import { search } from "@bq/core/operations";
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
-import type { StoredTimer } from "../../features/companion/store/store.ts";
-import { SECOND, start, withFixture } from "../features/companion/fixture.ts";
-import { test } from "../fixtures/harness.ts";
+import type { StoredTimer } from "../../../features/companion/store/store.ts";
+import { SECOND, start, withFixture } from "../../features/companion/fixture.ts";
+import { test } from "../../fixtures/harness.ts";
 
 const stored = JSON.parse(
   readFileSync(new URL("stored_line.json", import.meta.url), "utf8"),

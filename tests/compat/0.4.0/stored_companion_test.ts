@@ -1,6 +1,6 @@
 /**
  * The names that a companion of the release 71321f0 gives on each broker, and the bytes of a timer.
- * `stored_companion.json` is frozen: never generate it again. The stores are in `stored_71321f0.ts`.
+ * `stored_companion.json` is frozen: never generate it again. The stores are in `stored.ts`.
  *
  * @module
  * @level short
@@ -10,10 +10,10 @@ import { redis } from "@bq/redis";
 import assert from "node:assert/strict";
 import { Buffer } from "node:buffer";
 import { readFileSync } from "node:fs";
-import { Names } from "../../features/companion/store/names.ts";
-import { decodeTimer } from "../../features/companion/timers/timer.ts";
-import { BROKERS } from "../features/companion/fixture.ts";
-import { test } from "../fixtures/harness.ts";
+import { Names } from "../../../features/companion/store/names.ts";
+import { decodeTimer } from "../../../features/companion/timers/timer.ts";
+import { BROKERS } from "../../features/companion/fixture.ts";
+import { test } from "../../fixtures/harness.ts";
 
 const stored = JSON.parse(
   readFileSync(new URL("stored_companion.json", import.meta.url), "utf8"),

@@ -26,11 +26,11 @@ import { mapProvider } from "@bq/core/schema";
 import { redis } from "@bq/redis";
 import { Redis } from "ioredis";
 import postgres from "postgres";
-import { absentRedis, absentSql, startRedis, startSql } from "../fixtures/brokers/mod.ts";
-import { eventually, test } from "../fixtures/harness.ts";
+import { absentRedis, absentSql, startRedis, startSql } from "../../fixtures/brokers/mod.ts";
+import { eventually, test } from "../../fixtures/harness.ts";
 
 const file = (end: string) =>
-  readFileSync(new URL(`./stored_93a73a3.${end}`, import.meta.url), "utf8");
+  readFileSync(new URL(`./stored.${end}`, import.meta.url), "utf8");
 const frozen = JSON.parse(file("json"));
 const URN = "urn:babel:orders:created", TEXT = "Zoë 😀 \"q\" 'a' \\ /";
 const quiet = { deadLetter: true, maxAttempts: 5, onEvent: () => {} };

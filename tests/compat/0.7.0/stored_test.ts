@@ -25,10 +25,10 @@ import { systemClock } from "@bq/core/transport";
 import { redisCompanion } from "@bq/redis";
 import { Redis } from "ioredis";
 import pg from "pg";
-import * as brokers from "../fixtures/brokers/mod.ts";
-import { eventually, IS_SHORT_RUN, test } from "../fixtures/harness.ts";
+import * as brokers from "../../fixtures/brokers/mod.ts";
+import { eventually, IS_SHORT_RUN, test } from "../../fixtures/harness.ts";
 
-const file = (end: string) => readFileSync(fileURLToPath(new URL(`./stored_3ea55be.${end}`, import.meta.url)), "utf8"), frozen = JSON.parse(file("json"));
+const file = (end: string) => readFileSync(fileURLToPath(new URL(`./stored.${end}`, import.meta.url)), "utf8"), frozen = JSON.parse(file("json"));
 const URN = "urn:babel:users:export", ZIP = "urn:babel:albums:zip", TEXT = "Zoë 😀 \"q\" 'a' \\ / \u2028\x7f\n", BIG = 9007199254740993n, MINUTE = 60_000, HOUR = 3_600_000, DAY = 24 * HOUR, THEN = Date.UTC(2200, 0, 1);
 const data = (n: unknown) => ({ n, big: BIG, text: TEXT }), progress = { percent: 40, text: TEXT };
 const OWN = { own: true }, noRedis = await brokers.absentRedis(OWN), noPostgres = IS_SHORT_RUN || noRedis || await brokers.absentSql("postgres", OWN);

@@ -9,7 +9,7 @@ import assert from "node:assert/strict";
 import { BabelQueue, memory } from "@bq/core";
 import { companionAdmin, memoryCompanion } from "@bq/core/companion";
 import { planDrop } from "@bq/core/operations";
-import { eventually, test } from "../fixtures/harness.ts";
+import { eventually, test } from "../../fixtures/harness.ts";
 
 const URN = "urn:babel:orders:created";
 

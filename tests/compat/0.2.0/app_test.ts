@@ -35,7 +35,7 @@ import { BasicTracerProvider, InMemorySpanExporter, SimpleSpanProcessor } from "
 import assert from "node:assert/strict";
 import { DatabaseSync } from "node:sqlite";
 import { z } from "zod";
-import { eventually, test } from "../fixtures/harness.ts";
+import { eventually, test } from "../../fixtures/harness.ts";
 
 const sleep = (ms: number) => new Promise((done) => setTimeout(done, ms));
 /** Workers and clients of a check may outlive it for a moment. */

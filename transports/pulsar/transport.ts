@@ -199,7 +199,7 @@ async function connect(
   const client = own ?? options.client;
   const adapter = client === undefined
     ? new WebSocketAdapter(options, context, admin)
-    : new NativeAdapter(client, admin, context.clock);
+    : new NativeAdapter(client, admin, context);
   const connections = new Connections(adapter, options, context);
   try {
     await connections.probe(signal);

@@ -4,7 +4,7 @@
  * @module
  */
 
-import { asError, type Clock, messageOf, withTimeout } from "@bq/core/transport";
+import { asError, messageOf, withTimeout } from "@bq/core/transport";
 import type { Admin } from "./admin_api.ts";
 import {
   type Adapter,
@@ -20,6 +20,7 @@ import { FORBIDDEN, StatusError, TopicRefusal, UNAUTHORIZED } from "../errors.ts
 import { readId, type Receipt } from "./ids.ts";
 import type { PulsarOutgoing, PulsarReceived } from "../message.ts";
 import type { Topic } from "../connecting/topics.ts";
+import { type OutageSetup, OutageWatch } from "./native_outages.ts";
 import type {
   PulsarClient,
   PulsarClientConsumer,
@@ -51,21 +52,17 @@ const TOPIC_REFUSALS = [
 ] as const;
 /** Longest wait of a new producer for the size limit of its topic, in milliseconds. */
 const LIMIT_TIMEOUT_MS = 2_000;
-/** Interval at which a consumer is asked whether it is connected, in milliseconds. */
-const CHECK_INTERVAL_MS = 5_000;
-/** So many failed checks in a row are an outage. A topic that moves disconnects its consumers too, but briefly. */
-const OUTAGE_CHECKS = 3;
 
 /** Adapts a native client. It reconnects by itself, and does not report that. */
 export class NativeAdapter implements Adapter {
   readonly #client: PulsarClient;
   readonly #admin: Admin;
-  readonly #clock: Clock;
+  readonly #context: OutageSetup["context"];
 
-  constructor(client: PulsarClient, admin: Admin, clock: Clock) {
+  constructor(client: PulsarClient, admin: Admin, context: OutageSetup["context"]) {
     this.#client = client;
     this.#admin = admin;
-    this.#clock = clock;
+    this.#context = context;
   }
 
   async probe(topic: Topic): Promise<void> {
@@ -96,7 +93,7 @@ export class NativeAdapter implements Adapter {
     // The client repeats a message that the topic's policy refuses until its time-out, and the others wait.
     const maxBytes = await withTimeout(
       LIMIT_TIMEOUT_MS,
-      this.#clock,
+      this.#context.clock,
       signal,
       (over) => this.#admin.maxMessageBytes(topic, over),
     ).catch(() => Infinity);
@@ -143,7 +140,11 @@ export class NativeAdapter implements Adapter {
       nAckRedeliverTimeoutMs: REDELIVERY_DELAY_MS,
       ...(setup.name !== undefined && { consumerName: setup.name }),
     }).catch(withStatus);
-    return new NativeConsumer(consumer, setup.arrived, lost, this.#clock);
+    return new NativeConsumer(consumer, setup.arrived, lost, {
+      topic: setup.topic,
+      context: this.#context,
+      partitions: () => this.partitions(setup.topic),
+    });
   }
 }
 
@@ -169,12 +170,15 @@ class NativeConsumer implements Consumer {
     consumer: PulsarClientConsumer,
     arrived: ConsumerSetup["arrived"],
     lost: Dial["lost"],
-    clock: Clock,
+    outages: Omit<OutageSetup, "closed" | "isConnected">,
   ) {
     this.#consumer = consumer;
     this.#arrived = arrived;
     this.#lost = lost;
-    this.#watch(clock).catch((error) => this.#failed(error));
+    const isConnected = consumer.isConnected?.bind(consumer);
+    if (isConnected === undefined) return;
+    const watch = new OutageWatch({ ...outages, closed: this.#closed.signal, isConnected });
+    watch.run().catch((error) => this.#failed(error));
   }
 
   permit(count: number): void {
@@ -202,19 +206,6 @@ class NativeConsumer implements Consumer {
 
   destroy(): void {
     void this.close();
-  }
-
-  /** Rejects at an outage, and resolves when the consumer closes. */
-  async #watch(clock: Clock): Promise<void> {
-    if (this.#consumer.isConnected === undefined) return;
-    const { signal } = this.#closed;
-    let failedChecks = 0;
-    while (failedChecks < OUTAGE_CHECKS) {
-      await clock.sleep(CHECK_INTERVAL_MS, signal);
-      if (signal.aborted) return;
-      failedChecks = this.#consumer.isConnected() ? 0 : failedChecks + 1;
-    }
-    throw new Error("the client has lost its connection to the broker");
   }
 
   async #receive(): Promise<void> {

@@ -1,6 +1,6 @@
 /**
- * Checks that every name and member of the releases still exists. The lists are frozen; each
- * line becomes a line of a program that has to pass the type checker.
+ * Checks that every name and member of the releases still exists. A release only adds lines to
+ * `surface.txt`. Each becomes a line of a program that has to pass the type checker.
  *
  * @module
  * @level short
@@ -10,18 +10,6 @@ import assert from "node:assert/strict";
 import { mkdirSync, readFileSync, writeFileSync } from "node:fs";
 import { deno, root } from "../../tools/shell.ts";
 import { test } from "../fixtures/harness.ts";
-
-const RELEASES = [
-  "8c402c9",
-  "93a73a3",
-  "7558745",
-  "71321f0",
-  "2e75915",
-  "bde973d",
-  "3ea55be",
-  "6a96b4b",
-  "f99c15b",
-];
 
 /** The type arguments of the generic types that have no defaults. */
 const ARGUMENTS: Readonly<Record<string, string>> = {
@@ -57,11 +45,11 @@ function codeOf(line: string, index: number): string {
 test(
   "every name and member of each release exists, and the check finds one that does not",
   async () => {
-    const released = RELEASES.flatMap((release) =>
-      readFileSync(new URL(`surface_${release}.txt`, import.meta.url), "utf8").trim().split("\n")
+    const released = readFileSync(new URL("surface.txt", import.meta.url), "utf8").trim().split(
+      "\n",
     );
     const invented = ["@bq/core NoSuchName", "@bq/core BabelQueue.noSuchMember"];
-    const lines = [...new Set(released), ...invented];
+    const lines = [...released, ...invented];
     const program = `${root}.out/surface/program.ts`;
     mkdirSync(`${root}.out/surface`, { recursive: true });
     writeFileSync(program, [...lines.map(codeOf), KEYS].join("\n"));

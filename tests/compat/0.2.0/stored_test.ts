@@ -29,8 +29,7 @@ import postgres from "postgres";
 import { absentRedis, absentSql, startRedis, startSql } from "../../fixtures/brokers/mod.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
 
-const file = (end: string) =>
-  readFileSync(new URL(`./stored.${end}`, import.meta.url), "utf8");
+const file = (end: string) => readFileSync(new URL(`./stored.${end}`, import.meta.url), "utf8");
 const frozen = JSON.parse(file("json"));
 const URN = "urn:babel:orders:created", TEXT = "Zoë 😀 \"q\" 'a' \\ /";
 const quiet = { deadLetter: true, maxAttempts: 5, onEvent: () => {} };

@@ -11,6 +11,8 @@ import type { Handler, HandlerContext } from "./context.ts";
 import { isDefinition, type MessageDefinition, queueOf } from "./message.ts";
 import { retryOf, type RetryOptions } from "./options.ts";
 import type { Middleware } from "./plugin.ts";
+import { BoundedMap } from "../../internal/util/bounded_map.ts";
+import { nearest } from "../../internal/util/nearest.ts";
 import {
   callable,
   checkOptions,
@@ -20,6 +22,10 @@ import {
   type OptionCheck,
   plainName,
 } from "../../internal/util/option_checks.ts";
+
+/** Any publisher chooses the unknown URNs, so both their number and their length need a bound. */
+const MAX_REMEMBERED_URNS = 2_000;
+const MAX_REMEMBERED_LENGTH = 512;
 
 /** Options of one handler. */
 export interface HandleOptions {
@@ -118,6 +124,8 @@ export class Router {
   readonly #batchSizes: Map<string | undefined, number> = new Map();
   /** The queues that have a handler for single messages. Undefined stands for every queue. */
   readonly #plainQueues: Set<string | undefined> = new Set();
+  /** The answers of `nearestUrn` since the last handler was added. */
+  readonly #nearestUrns: Map<string, string | undefined> = new BoundedMap(MAX_REMEMBERED_URNS);
 
   /** True when a handler of `queue` takes single messages. */
   hasPlain(queue: string): boolean {
@@ -129,9 +137,16 @@ export class Router {
     return Math.max(0, ...this.#routesOf(queue).map(({ batch }) => batch?.maxWaitMs ?? 0));
   }
 
-  /** Returns the URNs that have a handler on a queue. */
-  urnsOf(queue: string): string[] {
-    return this.#routesOf(queue).map(({ urn }) => urn);
+  /**
+   * Returns the URN with a handler on `queue` that `urn` may be a misspelling of. On a shared
+   * topic most messages can be of unknown URNs, so the answer is remembered.
+   */
+  nearestUrn(urn: string, queue: string): string | undefined {
+    const key = `${queue}\n${urn}`;
+    if (this.#nearestUrns.has(key)) return this.#nearestUrns.get(key);
+    const found = nearest(urn, this.#routesOf(queue).map((route) => route.urn));
+    if (key.length <= MAX_REMEMBERED_LENGTH) this.#nearestUrns.set(key, found);
+    return found;
   }
 
   #routesOf(queue: string): HandlerRoute[] {
@@ -250,6 +265,7 @@ export class Router {
       batch,
     });
     this.#routes.set(urn, routes);
+    this.#nearestUrns.clear();
     return routes.at(-1)!;
   }
 

@@ -8,7 +8,6 @@ import { isObject } from "../../core/fold.ts";
 import { textOf } from "../../core/text.ts";
 import { asError, orUndefined } from "../../core/thrown.ts";
 import { describeVersion, gatedRoute } from "../../core/version_gate.ts";
-import { nearest } from "../../internal/util/nearest.ts";
 import { withLogHint } from "../api/log_hint.ts";
 import type { ActiveDelivery, SettleCause } from "../delivery/active_delivery.ts";
 import type { Outcome } from "../delivery/decide.ts";
@@ -104,7 +103,7 @@ export class Reporter {
   #unknownUrn(subject: EventSubject): void {
     const { hub, router } = this.#env;
     const hint = (): string => {
-      const near = nearest(subject.urn, router.urnsOf(subject.queue));
+      const near = router.nearestUrn(subject.urn, subject.queue);
       return near === undefined ? "" : `the nearest URN with a handler is '${near}'`;
     };
     hub.emit(withLogHint({ level: "warn", type: "unknown_urn", ...subject }, hint));

@@ -12,6 +12,7 @@ import { redis, redisCompanion } from "@bq/redis";
 import { redisHttp } from "@bq/redis/http";
 import { sqsFetch } from "@bq/sqs/fetch";
 import assert from "node:assert/strict";
+import { Router } from "../../../runtime/api/router.ts";
 import { text } from "../../fixtures/bytes.ts";
 import { test } from "../../fixtures/harness.ts";
 
@@ -39,6 +40,21 @@ async function unhandled(urn: string): Promise<{ event: BabelQueueEvent; letter:
 function lineOf(urn: string): string {
   return `BabelQueue unknown_urn: queue=default urn=${urn} messageId=m1 attempt=1`;
 }
+
+test("the nearest URN is searched once for each queue, and again after a new handler", () => {
+  const router = new Router();
+  const route = router.add(CREATED, () => {}, { queue: "orders" }, false);
+  let searches = 0;
+  Object.defineProperty(route, "urn", { get: () => (searches++, CREATED) });
+  for (let line = 0; line < 3; line++) {
+    assert.equal(router.nearestUrn(MISSPELT, "orders"), CREATED);
+    assert.equal(router.nearestUrn("urn:babel:other", "orders"), undefined);
+  }
+  assert.equal(searches, 2);
+  assert.equal(router.nearestUrn(MISSPELT, "mail"), undefined);
+  router.add(CREATED, () => {}, { queue: "mail" }, false);
+  assert.equal(router.nearestUrn(MISSPELT, "mail"), CREATED);
+});
 
 test("only the log of an unknown URN names the nearest one with a handler", async () => {
   const { event, letter } = await unhandled(MISSPELT);

@@ -37,6 +37,8 @@ interface Condition {
   readonly term: FilterTerm;
   /** True for a value that the term names, whether or not it is negated. */
   readonly test: Test;
+  /** The tests of `original_queue` as it is written, which Laravel on SQS fills with a URL. */
+  readonly urlTests: readonly Test[];
 }
 
 /** The fields whose value differs from that of release 0.3.0 for some messages. */
@@ -56,7 +58,9 @@ export function selectionOf(where: Where | undefined, nowMs: number): Selection 
   const conditions = terms.map((term: FilterTerm): Condition => {
     const alternatives = term.values.map((value) => testOf(term, value, nowMs));
     const test: Test = (value) => value !== undefined && alternatives.some((one) => one(value));
-    return { term, test };
+    // Only a value with a slash means the URL. Otherwise `queue~eu` would match the host's region.
+    const urls = term.field === "queue" ? term.values.filter((value) => value.includes("/")) : [];
+    return { term, test, urlTests: urls.map((url) => testOf(term, url, nowMs)) };
   });
   // Release 0.3.0 had no `fingerprint`, so a filter with one has only today's meaning.
   const mayBeOld = !terms.some(({ field }) => field === "fingerprint");
@@ -68,10 +72,11 @@ export function selectionOf(where: Where | undefined, nowMs: number): Selection 
     matches(message): boolean {
       let [now, before] = [true, true];
       let changed: ChangedField | undefined;
-      for (const { term, test } of conditions) {
+      for (const { term, test, urlTests } of conditions) {
         const { field, negated } = term;
         const values = valuesOf(term, message, nowMs);
-        const hits = values.some(test);
+        const hits = values.some(test) ||
+          urlTests.some((one) => one(message.deadLetter?.originalQueue ?? ""));
         if (!hits && field === "data" && values.some(looksEncrypted)) {
           warnings.add(
             `data.${

@@ -1,5 +1,5 @@
 /**
- * Filters of release 0.3.0 whose terms have lost messages since: they are refused, and nothing is changed.
+ * Filters of earlier releases: they select the same messages, or are refused and change nothing.
  *
  * @module
  * @level unit
@@ -99,4 +99,23 @@ test("a filter for messages without a record is refused where the broker has one
     'reason="" fingerprint="by a consumer"': false,
   };
   for (const [where, result] of Object.entries(wanted)) assert.equal(matches(where), result, where);
+});
+
+const ACCOUNT = "https://sqs.eu-west-1.example.com/123456789012";
+const FROM_LARAVEL = ["invoices", "mail", "mail-eu"].map((queue) =>
+  record(queue, { block: { original_queue: `${ACCOUNT}/${queue}` } })
+);
+
+testWith("queue: matches an SQS URL by its name, or with a slash", FROM_LARAVEL, async (bq) => {
+  const wanted = {
+    [`queue="${ACCOUNT}/invoices"`]: ["invoices"],
+    "queue:invoices": ["invoices"],
+    "queue:*/invoices": ["invoices"],
+    "-queue:*/invoices": ["mail", "mail-eu"],
+    "queue~eu": ["mail-eu"],
+    "queue:*eu*,*/invoices": ["invoices", "mail-eu"],
+  };
+  for (const [where, ids] of Object.entries(wanted)) {
+    assert.deepEqual(await idsOn(bq, DLQ, where), ids, where);
+  }
 });

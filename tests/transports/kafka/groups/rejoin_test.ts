@@ -1,6 +1,5 @@
 /**
- * A client that has to join again, cannot at once, and forgets it: it fetches on without being a
- * member, or as half of one.
+ * A worker on kafkajs whose coordinator moves, or cannot take its join at once.
  *
  * @module
  * @level short
@@ -19,7 +18,7 @@ const broker = brokerOfFile(ignore, () => startKafka());
 /** The next failure of each method, by its name and the group. */
 const faults = new Map<string, () => Error>();
 const METHODS = {
-  broker: ["heartbeat", "joinGroup", "syncGroup"],
+  broker: ["heartbeat", "joinGroup", "syncGroup", "offsetCommit"],
   cluster: ["findGroupCoordinator"],
 };
 
@@ -42,53 +41,59 @@ function failOnce(name: string, groupId: string, error: () => Error) {
   faults.set(`${name} ${groupId}`, error);
 }
 
-test(
-  "a client that forgot to rejoin is given up, and the worker continues",
-  () =>
-    withGroupFixture(
-      broker(),
-      { sessionTimeoutMs: 3_000, heartbeatIntervalMs: 300 },
-      async (group) => {
+/** Returns the error that kafkajs makes of a broker's answer. */
+function refusal(type: string): Error {
+  const { errorCodes, createErrorFromCode } = createRequire(import.meta.url)(
+    "kafkajs/src/protocol/error.js",
+  );
+  return createErrorFromCode(errorCodes.find((one: { type: string }) => one.type === type).code);
+}
+
+for (const request of ["heartbeat", "offsetCommit"]) {
+  test(
+    `${request} follows a coordinator that has moved, without a join, a repeat or a warning`,
+    () =>
+      withGroupFixture(broker(), {}, async (group) => {
+        const { fixture, groupId } = group;
         const queue = await group.newQueue(1);
         const { bq, seen } = group.client(queue);
         bq.handle(U, () => {});
         const stop = group.work(bq);
-        await group.fixture.write(queue, [{ value: B0 }]);
-        await eventually(async () => await group.fixture.committed(group.groupId, queue) === 1n);
-        const unknown = {
-          name: "KafkaJSProtocolError",
-          type: "UNKNOWN_MEMBER_ID",
-          retriable: false,
+        const handleUpTo = async (offset: bigint) => {
+          await fixture.write(queue, [{ value: B0 }]);
+          await eventually(async () => await fixture.committed(groupId, queue) === offset);
         };
-        const away = { name: "KafkaJSConnectionError", retriable: true };
-        const { groupId } = group;
-        const refused = Object.assign(new Error("not aware of this member"), unknown);
-        // The second fault must meet the join that the first one causes, so it is set at that moment.
-        failOnce("heartbeat", groupId, () => {
-          failOnce("findGroupCoordinator", groupId, () => Object.assign(new Error(), away));
-          return refused;
+        await handleUpTo(1n);
+        let hasRejoined = false;
+        failOnce("joinGroup", groupId, () => {
+          hasRejoined = true;
+          return refusal("GROUP_LOAD_IN_PROGRESS");
         });
-        await seen.waitFor(() =>
-          seen.of("receiveFailed").some(({ error }) => /confirmed no heartbeat/.test(error.message))
-        );
-        await group.fixture.write(queue, [{ value: B0 }, { value: B0 }]);
-        await eventually(async () =>
-          assert.equal(await group.fixture.committed(groupId, queue), 3n)
-        );
+        const lookedUp = Promise.withResolvers<void>();
+        failOnce("findGroupCoordinator", groupId, () => {
+          lookedUp.resolve();
+          return refusal("GROUP_COORDINATOR_NOT_AVAILABLE");
+        });
+        failOnce(request, groupId, () => refusal("NOT_COORDINATOR_FOR_GROUP"));
+        await fixture.write(queue, [{ value: B0 }]);
+        await lookedUp.promise;
+        await handleUpTo(3n);
         await stop();
-      },
-    ),
-  { ignore },
-);
-
-function refusal(type: string): Error {
-  return Object.assign(new Error(type), { name: "KafkaJSProtocolError", type, retriable: true });
+        const warnings = seen.of("warning").filter(({ code }) => code === "commitFailed");
+        assert.deepEqual({ hasRejoined, handled: seen.of("handled").length, warnings }, {
+          hasRejoined: false,
+          handled: 3,
+          warnings: [],
+        });
+      }),
+    { ignore },
+  );
 }
 
 // A node that has just taken over a group answers like this, and accepts the heartbeats of its members.
 const REJOINS = [
-  ["NOT_COORDINATOR_FOR_GROUP", "joinGroup"],
-  ["NOT_COORDINATOR_FOR_GROUP", "syncGroup"],
+  ["REBALANCE_IN_PROGRESS", "joinGroup"],
+  ["REBALANCE_IN_PROGRESS", "syncGroup"],
   ["UNKNOWN_MEMBER_ID", "joinGroup"],
 ] as const;
 for (const [reason, request] of REJOINS) {
@@ -151,7 +156,7 @@ test(
       const stop = group.work(bq);
       await eventually(() => joins > 0);
       await stop();
-      assert.ok(joins < 12, "the client has used its 11 retries");
+      assert.ok(joins < 12, "the client has gone on joining");
     }),
   { ignore },
 );

@@ -31,7 +31,8 @@ import {
 import { loadCodecs } from "../../records/codecs.ts";
 import { kafkajsAssigners, type MemberFormats } from "./assigners.ts";
 import { type KafkajsCluster, leaderlessOf, rangeOf, type TopicMetadata } from "./cluster.ts";
-import { fetchUntil, repeatFailedJoins } from "./internals.ts";
+import { followCoordinator, type GroupCoordinator } from "./coordinator.ts";
+import { fetchUntil } from "./internals.ts";
 import type { Session } from "./session.ts";
 import { loadKafkajs, registerCodecs } from "./load.ts";
 
@@ -59,7 +60,7 @@ export class KafkajsMember implements KafkaConsumer {
   /** Which partitions wait for room, by name; this object's own, since the client forgets it or keeps it too long. */
   readonly #full: Map<string, Promise<void>> = new Map();
   #cluster: KafkajsCluster | undefined;
-  #finishJoin: (() => void) | undefined;
+  #coordinator: GroupCoordinator | undefined;
   #partitions: readonly TopicPartition[] = [];
   /** How often a topic was found to be a new one. */
   #renewals = 0;
@@ -86,16 +87,20 @@ export class KafkajsMember implements KafkaConsumer {
       read: (from, raw) => this.#read(from, raw),
       outOfRange: (place) => this.#relocate(place),
       topicIds: true,
-      joining: async () => {
-        this.#isJoining = true;
-        await setup.events.joining?.();
-      },
       refreshed: (topics) => this.#looked(topics),
       skipLeaderless: true,
       made: (cluster) => {
         this.#cluster = cluster;
         fetchUntil(cluster, this.#ended.signal);
-        this.#finishJoin = repeatFailedJoins(cluster, this.#ended.signal);
+        this.#coordinator = followCoordinator(cluster, {
+          groupId: setup.groupId,
+          clock: setup.clock,
+          ended: this.#ended.signal,
+          beforeJoin: async () => {
+            this.#isJoining = true;
+            await setup.events.joining?.();
+          },
+        });
       },
     });
     this.#consumer = hooked.consumer({
@@ -137,6 +142,7 @@ export class KafkajsMember implements KafkaConsumer {
     } catch (error) {
       this.#ended.abort();
       await sleep(this.#setup.clock, LEAVE_TIMEOUT_MS, this.#consumer.disconnect());
+      void this.#disconnectAgain();
       throw error;
     }
   }
@@ -186,10 +192,11 @@ export class KafkajsMember implements KafkaConsumer {
     void this.#disconnectAgain();
   }
 
-  /** A commit under way connects again although the consumer was disconnected. */
+  /** A commit or a lookup under way connects again although the consumer was disconnected. */
   async #disconnectAgain(): Promise<void> {
-    if (this.#committing.size === 0) return;
-    await Promise.allSettled([...this.#committing]);
+    const lookup = this.#coordinator?.lookup;
+    if (this.#committing.size === 0 && lookup === undefined) return;
+    await Promise.allSettled([...this.#committing, lookup]);
     await this.#consumer.disconnect().catch(() => {});
   }
 
@@ -212,7 +219,7 @@ export class KafkajsMember implements KafkaConsumer {
 
   #joined({ memberId, memberAssignment }: JoinEvent): void {
     this.#isJoining = false;
-    this.#finishJoin?.();
+    this.#coordinator?.finishJoin();
     if (this.#over) return;
     this.#isLocating = true;
     const partitions = this.#partitions = Object.entries(memberAssignment).flatMap((
@@ -363,8 +370,7 @@ interface Payload {
 
 /**
  * Waits until a consumer has silently left its group. kafkajs hangs when a request meets the end of its
- * connection, keeps fetching without a membership when a second join fails, and does not notice that its session
- * has ended while packets are dropped.
+ * connection, and does not notice that its session has ended while packets are dropped.
  *
  * @returns The reason; undefined when the signal ends the wait.
  */

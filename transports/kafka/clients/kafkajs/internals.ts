@@ -18,15 +18,15 @@
  * - It fails to list any offsets beside a partition without a leader: `skipLeaderless`.
  * - It checks no checksum of a record, and starts at the beginning after a fetch outside the log: `readFetches`.
  * - It does not say which messages of a failed write may be stored: `watchWrites`.
- * - It joins a group without waiting for the transport: `delayJoins`.
  *
  * These are called from other files:
  *
  * - It goes on retrying, connecting and fetching after a close: `setRetries`, `connectUntil`, `destroy`,
  *   `fetchUntil`.
- * - It forgets a join that has failed: `repeatFailedJoins`.
  * - It cannot describe a group of the newer protocol: `newProtocolMembers`.
  * - It has no hook around a login: `aroundLogins`.
+ *
+ * One patch has a file of its own: `coordinator.ts` follows a group to another node.
  *
  * @module
  */
@@ -128,8 +128,7 @@ interface Broker extends KafkajsBroker {
   /** The versions of each request that the node speaks. */
   readonly versions?: Readonly<Record<number, { minVersion: number; maxVersion: number }>> | null;
   describeGroups(request: { groupIds: string[] }): Promise<unknown>;
-  joinGroup(request: { readonly memberId: string }): Promise<unknown>;
-  heartbeat(request: unknown): Promise<unknown>;
+  joinGroup(request: unknown): Promise<unknown>;
   produce(request: ProduceRequest): Promise<unknown>;
   /** Each connect waits for it with a timer. A release ends one wait. */
   readonly lock?: { release(): unknown };
@@ -187,8 +186,6 @@ export interface ClusterHooks {
   outOfRange?(place: PartitionOffset): Promise<void>;
   /** Sees each message of a failed write to one topic, unless the node has refused its partition. */
   mayBeStored?(message: KafkajsMessage): void;
-  /** Every request to join a group waits for it. */
-  readonly joining?: (() => Promise<void>) | undefined;
   /** A socket has connected. */
   connected?(socket: Socket): void;
   /** A request on a socket has timed out. */
@@ -265,7 +262,6 @@ function patchCluster(cluster: InnerCluster, hooks: ClusterHooks): InnerCluster 
     for (const connection of broker.connectionPool?.pool ?? []) replaceTimers(connection, hooks);
     if (hooks.read) readFetches(broker, hooks);
     if (hooks.mayBeStored) watchWrites(broker, hooks.mayBeStored);
-    if (hooks.joining) delayJoins(broker, hooks.joining);
     return broker;
   };
   refreshLeaderlessSooner(cluster, hooks);
@@ -276,55 +272,6 @@ function patchCluster(cluster: InnerCluster, hooks: ClusterHooks): InnerCluster 
   if (hooks.skipLeaderless) skipLeaderless(cluster);
   hooks.made?.(cluster);
   return cluster;
-}
-
-/** Lets each request to join a group wait for `joining`. */
-function delayJoins(broker: Broker, joining: () => Promise<void>): void {
-  const join = broker.joinGroup.bind(broker);
-  broker.joinGroup = (request) => joining().then(() => join(request));
-}
-
-/**
- * After a failed join, as with a new coordinator that still loads its groups, the client just fetches on. The new
- * coordinator accepts its heartbeats, so it never joins again, and it commits to the old one for ever. So a heartbeat
- * behind an unfinished join fails with the error that makes the client join. A member that the group has
- * evicted has no id and sends no heartbeats, so its join fails with that error itself, until `over` aborts.
- *
- * @returns The function to call when a join has finished.
- */
-export function repeatFailedJoins({ brokerPool }: InnerCluster, over: AbortSignal): () => void {
-  let isUnfinished = false;
-  let wasMember = false;
-  const { createBroker } = brokerPool;
-  brokerPool.createBroker = (options) => {
-    const broker = createBroker(options);
-    const { joinGroup, heartbeat } = broker;
-    broker.joinGroup = async (request) => {
-      try {
-        return await joinGroup.call(broker, request);
-      } catch (error) {
-        const isEvicted = wasMember && request.memberId === "";
-        const { retriable, message } = error as Error & { readonly retriable?: boolean };
-        if (!isEvicted || !retriable || over.aborted) throw error;
-        throw new JoinAgainError(message, { cause: error });
-      } finally {
-        isUnfinished = true;
-      }
-    };
-    broker.heartbeat = (request) =>
-      isUnfinished
-        ? Promise.reject(new JoinAgainError("the member has not finished joining its group"))
-        : heartbeat.call(broker, request);
-    return broker;
-  };
-  return () => {
-    isUnfinished = false;
-    wasMember = true;
-  };
-}
-
-class JoinAgainError extends Error {
-  readonly type: string = "REBALANCE_IN_PROGRESS";
 }
 
 /**

@@ -29,6 +29,8 @@ import type { ResolvedOptions } from "../options.ts";
 import type { Topic } from "../connecting/topics.ts";
 import { bytesOf, type Frame, frameOf, PING, receivedOf } from "./frames.ts";
 import { getJson } from "./http.ts";
+import { NagleGuard } from "./nagle.ts";
+import { serverPlatform } from "./platform.ts";
 import { Socket } from "./socket.ts";
 import { StallWatch } from "./stalls.ts";
 
@@ -172,6 +174,7 @@ class WebSocketConsumer implements Consumer {
   readonly #closed: AbortController = new AbortController();
   /** The service answers pings in order. */
   readonly #pings: (() => void)[] = [];
+  readonly #nagle: NagleGuard | undefined;
   #socket!: Socket;
   #heard = true;
   #acknowledgedAtMs = -Infinity;
@@ -180,6 +183,7 @@ class WebSocketConsumer implements Consumer {
     this.name = name;
     this.#setup = setup;
     this.#clock = clock;
+    if (serverPlatform() === "Deno") this.#nagle = new NagleGuard(() => this.#ping());
   }
 
   get closed(): AbortSignal {
@@ -218,13 +222,13 @@ class WebSocketConsumer implements Consumer {
   }
 
   roundTrip(): Promise<void> {
-    const answer = new Promise<void>((resolve) => this.#pings.push(resolve));
-    this.#socket.send(PING);
+    const answer = new Promise<void>((resolve) => this.#ping(resolve));
     return firstOf(answer, this.closed, () => {});
   }
 
   permit(count: number): void {
     this.permits += count;
+    this.#nagle?.before("permit");
     this.#socket.send(`{"type":"permit","permitMessages":${count}}`);
   }
 
@@ -241,11 +245,13 @@ class WebSocketConsumer implements Consumer {
   }
 
   acknowledge({ id }: PulsarReceived): void {
+    this.#nagle?.before("acknowledgement");
     this.#socket.send(JSON.stringify({ messageId: id }));
     this.#acknowledgedAtMs = this.#clock.elapsed();
   }
 
   negativeAcknowledge({ id }: PulsarReceived): void {
+    this.#nagle?.before("acknowledgement");
     this.#socket.send(JSON.stringify({ type: "negativeAcknowledge", messageId: id }));
   }
 
@@ -261,6 +267,11 @@ class WebSocketConsumer implements Consumer {
   destroy(): void {
     this.#closed.abort();
     this.#socket.destroy();
+  }
+
+  #ping(answered: () => void = () => {}): void {
+    this.#pings.push(answered);
+    this.#socket.send(PING);
   }
 
   #read(frame: Frame): void {

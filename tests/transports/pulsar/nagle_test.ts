@@ -76,10 +76,8 @@ function consumerTest(
 const BURSTS = [
   { calls: "ack ack ack", onDeno: "ping ack ack ack ping" },
   { calls: "nack", onDeno: "ping nack ping" },
-  { calls: "ack permit", onDeno: "ping ack permit" },
-  { calls: "permit ack", onDeno: "permit ack ping" },
   { calls: "ack permit ack", onDeno: "ping ack permit ack ping" },
-  { calls: "permit ack permit", onDeno: "permit ack permit" },
+  { calls: "permit", onDeno: "permit" },
 ];
 
 for (const { calls, onDeno } of BURSTS) {

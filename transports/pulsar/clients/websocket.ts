@@ -228,7 +228,6 @@ class WebSocketConsumer implements Consumer {
 
   permit(count: number): void {
     this.permits += count;
-    this.#nagle?.before("permit");
     this.#socket.send(`{"type":"permit","permitMessages":${count}}`);
   }
 
@@ -245,13 +244,13 @@ class WebSocketConsumer implements Consumer {
   }
 
   acknowledge({ id }: PulsarReceived): void {
-    this.#nagle?.before("acknowledgement");
+    this.#nagle?.beforeAcknowledgement();
     this.#socket.send(JSON.stringify({ messageId: id }));
     this.#acknowledgedAtMs = this.#clock.elapsed();
   }
 
   negativeAcknowledge({ id }: PulsarReceived): void {
-    this.#nagle?.before("acknowledgement");
+    this.#nagle?.beforeAcknowledgement();
     this.#socket.send(JSON.stringify({ type: "negativeAcknowledge", messageId: id }));
   }
 

@@ -21,7 +21,7 @@ function opened(url: string): Promise<WebSocket> {
 }
 
 /** A frame with the same body and the same properties as ours. */
-function frame(context: number): string {
+export function bareFrame(context: number): string {
   const { id, traceId, text } = bareMessage(URN, DATA);
   return JSON.stringify({
     payload: Buffer.from(text).toString("base64"),
@@ -49,7 +49,7 @@ export async function barePublish(
   let [sent, open] = [0, 0];
   const fill = (): void => {
     while (sent < count && open < window) {
-      socket.send(frame(sent++));
+      socket.send(bareFrame(sent++));
       open++;
     }
   };

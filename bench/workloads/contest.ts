@@ -20,6 +20,8 @@ export interface Round extends Workload {
 export interface Contest {
   /** A bound of the messages in a round, for a slow emulator. */
   readonly maxCount?: number;
+  /** Workloads to measure after those of every broker. */
+  readonly extraWorkloads?: readonly Workload[];
   ours(round: Round): Promise<void>;
   usual(round: Round): Promise<void>;
   stop(): Promise<void>;

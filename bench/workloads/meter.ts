@@ -34,6 +34,15 @@ export const WORKLOADS: readonly Workload[] = [
   { title: "10 handlers compute 1 ms", handlers: 10, overlap: 1, count: 1_300, work: compute },
 ];
 
+/** A workload that only some brokers add. */
+export const TEN_WAITING: Workload = {
+  title: "10 handlers wait 5 ms",
+  handlers: 10,
+  overlap: 10,
+  count: 2_000,
+  work: wait,
+};
+
 /** The share of the messages at each end of a round that is not timed: the prefetch opens, and the queue runs dry. */
 const UNTIMED = 0.15;
 

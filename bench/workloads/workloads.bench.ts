@@ -20,6 +20,7 @@ const BROKERS: Readonly<Record<string, () => Promise<{ start(): Promise<Contest>
   kafka: () => import("./kafka.ts"),
   artemis: () => import("./artemis.ts"),
   pulsar: () => import("./pulsar.ts"),
+  pulsar_stand_in: async () => ({ start: (await import("./pulsar.ts")).startStandIn }),
   sqs: () => import("./sqs.ts"),
   service_bus: () => import("./service_bus.ts"),
 };
@@ -65,7 +66,7 @@ async function cell(name: string, contest: Contest, workload: Workload): Promise
 
 const chosen = process.argv.slice(2).filter((argument) => argument !== "--chart");
 const names = chosen.length > 0 ? chosen : Object.keys(BROKERS);
-const workloads = process.argv.includes("--chart") ? WORKLOADS.slice(0, 1) : WORKLOADS;
+const isForChart = process.argv.includes("--chart");
 let allFair = true;
 console.log(`Workloads on ${platform}, ${AWAY}, ${ROUNDS} rounds: ours / the usual client`);
 for (const name of names) {
@@ -74,6 +75,9 @@ for (const name of names) {
     throw new Error(`Cannot measure '${name}': choose from ${Object.keys(BROKERS).join(", ")}`);
   }
   const contest = await (await load()).start();
+  const workloads = isForChart
+    ? WORKLOADS.slice(0, 1)
+    : [...WORKLOADS, ...contest.extraWorkloads ?? []];
   try {
     // These rounds warm up.
     for (const turn of [0, 1]) await pairOf(contest, WORKLOADS[0]!, turn);

@@ -43,7 +43,7 @@ async function onFirstNode() {
   });
   await coordinator.heartbeat({});
   state.lookups = 0;
-  return { coordinator, clock, ending, errorsByNode, state };
+  return { coordinator, cluster, clock, ending, errorsByNode, state };
 }
 
 test("requests that fail together share one lookup, and go to the new coordinator", async () => {
@@ -91,6 +91,27 @@ test("a join that fails for ten seconds ends with an error that kafkajs cannot i
     assert.rejects(coordinator.syncGroup({}), final),
     clock.advance(10_000),
   ]);
+});
+
+test("a heartbeat outlasts a long failover, but not an outage of every node", async () => {
+  const { coordinator, cluster, clock, errorsByNode, state } = await onFirstNode();
+  errorsByNode.set(1, DOWN);
+  const heartbeat = coordinator.heartbeat({});
+  await clock.advance(18_000);
+  state.coordinatorId = Promise.resolve(2);
+  await clock.advance(1_000);
+  assert.equal(await heartbeat, 2);
+
+  errorsByNode.set(2, DOWN);
+  cluster.refreshMetadata = () => Promise.reject(DOWN);
+  await Promise.all([assert.rejects(coordinator.heartbeat({}), DOWN), clock.advance(10_000)]);
+});
+
+test("a commit that fails late is not repeated, because newer ones may have passed it", async () => {
+  const { coordinator, cluster, clock, state } = await onFirstNode();
+  state.isConnected = false;
+  cluster.findBroker = () => clock.sleep(30_000).then(() => Promise.reject(DOWN));
+  await Promise.all([assert.rejects(coordinator.offsetCommit({}), DOWN), clock.advance(31_000)]);
 });
 
 test("a heartbeat after half a join makes kafkajs join again", async () => {

@@ -66,6 +66,8 @@ export class GroupCoordinator implements Omit<CoordinatorNode, "nodeId"> {
   /** True from a failure of that node until the next successful lookup. */
   #mayHaveMoved = false;
   #lookup: Promise<CoordinatorNode> | undefined;
+  /** True if some node answered the last request for metadata. */
+  #isClusterUp = false;
   /** True from the answer to a join until the consumer has its partitions. */
   #isHalfJoined = false;
 
@@ -124,13 +126,19 @@ export class GroupCoordinator implements Omit<CoordinatorNode, "nodeId"> {
 
   async #sendWithRetries(name: RequestName, request: object): Promise<unknown> {
     const { clock, ended } = this.#setup;
-    let deadlineMs: number | undefined;
+    // The transport gives up on a slow commit and sends newer ones, which a late repeat would overwrite.
+    let deadlineMs = name === "offsetCommit" ? clock.elapsed() + RETRY_TIMEOUT_MS : undefined;
     for (;;) {
       try {
         return await this.#send(name, request);
       } catch (error) {
         deadlineMs ??= clock.elapsed() + RETRY_TIMEOUT_MS;
-        if (!suggestsMove(error) || clock.elapsed() >= deadlineMs) throw error;
+        // A failed heartbeat ends the consumer, and the next one would wait for this one's session to expire.
+        // So while other nodes answer, heartbeats go on until the member ends with its session.
+        const awaitsFailover = name === "heartbeat" && this.#isClusterUp &&
+          (suggestsMove(error) || isExhausted(error));
+        const mayRetry = suggestsMove(error) && clock.elapsed() < deadlineMs;
+        if (!awaitsFailover && !mayRetry) throw error;
         await clock.sleep(RETRY_INTERVAL_MS, ended);
         if (ended.aborted) throw error;
       }
@@ -158,7 +166,7 @@ export class GroupCoordinator implements Omit<CoordinatorNode, "nodeId"> {
 
   async #lookUp(): Promise<CoordinatorNode> {
     // kafkajs asks a random node, and backs off if that one is down. Fresh metadata no longer lists such a node.
-    if (this.#mayHaveMoved) await this.#cluster.refreshMetadata();
+    if (this.#mayHaveMoved) await this.#refreshMetadata();
     const needsOnlyReconnect = this.#node !== undefined && !this.#mayHaveMoved;
     const found: unknown = needsOnlyReconnect
       ? await this.#cluster.findBroker({ nodeId: this.#node!.nodeId })
@@ -167,11 +175,26 @@ export class GroupCoordinator implements Omit<CoordinatorNode, "nodeId"> {
     this.#mayHaveMoved = false;
     return this.#node;
   }
+
+  async #refreshMetadata(): Promise<void> {
+    try {
+      await this.#cluster.refreshMetadata();
+      this.#isClusterUp = true;
+    } catch (error) {
+      this.#isClusterUp = false;
+      throw error;
+    }
+  }
 }
 
 /** Returns true for errors such as those of a node that is down, has handed the group over, or is still loading it. */
 function suggestsMove(error: unknown): boolean {
   return isRetriable(error) && !isUnknownTopic(error);
+}
+
+/** Returns true for a lookup that has used up the retries of kafkajs. */
+function isExhausted(error: unknown): boolean {
+  return (error as Error).name === "KafkaJSNumberOfRetriesExceeded";
 }
 
 function isRetriable(error: unknown): boolean {

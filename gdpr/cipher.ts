@@ -8,6 +8,7 @@ import { isBytes } from "../core/bytes.ts";
 import { fromBase64, toBase64Text } from "../core/base64.ts";
 import { DecryptError, InvalidKeySizeError, MalformedCiphertextError } from "../core/errors.ts";
 import { readKey } from "../internal/util/key_text.ts";
+import { withoutSecrets } from "../internal/util/secrets.ts";
 import { unwrapLines } from "../internal/util/typed_text.ts";
 import { Waves } from "./waves.ts";
 
@@ -206,8 +207,8 @@ export function keyRing({ current, keys }: KeyRingOptions): Cipher {
   const writer = ciphers.get(current);
   if (writer === undefined) {
     throw new InvalidKeySizeError(
-      `Cannot make a key ring: no key is called '${current}', there are ${
-        [...ciphers.keys()].map((name) => `'${name}'`).join(", ") || "none"
+      `Cannot make a key ring: no key is called '${shownName(current)}', there are ${
+        [...ciphers.keys()].map((name) => `'${shownName(name)}'`).join(", ") || "none"
       }`,
     );
   }
@@ -218,12 +219,17 @@ export function keyRing({ current, keys }: KeyRingOptions): Cipher {
   };
 }
 
+/** A key is easily given in the place of its name, as text or as bytes. */
+function shownName(name: unknown): string {
+  return typeof name === "object" ? "***" : withoutSecrets(String(name));
+}
+
 function named(name: string, key: AesKey): GcmKey {
   try {
     return new GcmKey(key);
   } catch (error) {
     if (!(error instanceof InvalidKeySizeError)) throw error;
-    throw new InvalidKeySizeError(`${error.message} (key '${name}')`);
+    throw new InvalidKeySizeError(`${error.message} (key '${shownName(name)}')`);
   }
 }
 

@@ -29,12 +29,14 @@ export class Quotes {
     this.#texts = Array.from(texts, folded);
   }
 
-  /** Looks for a value: as it is, and as JSON and a URL write it. */
+  /** Looks for a value: as it is, and as JSON, a URL and a form write it. */
   add(value: string): void {
     const forms = [
       value.trim(),
       JSON.stringify(value).slice(1, -1),
       orUndefined(() => encodeURIComponent(value)),
+      orUndefined(() => encodeURI(value)),
+      new URLSearchParams({ "": value }).toString().slice("=".length),
     ];
     for (const form of new Set(forms)) {
       if (!form?.trim()) continue;

@@ -5,6 +5,7 @@
  */
 
 import { BabelQueueError } from "../../core/errors.ts";
+import { withoutSecrets } from "./secrets.ts";
 import { slipOf, visible } from "./typed_text.ts";
 import { isObject } from "../../core/fold.ts";
 
@@ -27,6 +28,9 @@ const OF_BULLMQ: Readonly<Record<string, string>> = {
   removeOnFail: "'deadLetter' of the client",
 };
 
+/** Any string for these options may be a password, whatever it looks like. */
+const SECRET_OPTION = /(credentials|password|secrets?|token|cipher|sasl|bypass)$/i;
+
 const MAX = Number.MAX_SAFE_INTEGER;
 
 /**
@@ -40,12 +44,15 @@ const MAX = Number.MAX_SAFE_INTEGER;
 export function refuseOption(name: string, value: unknown, bound: string): never {
   throw new BabelQueueError(
     "invalid_option",
-    `Cannot set option '${name}' to ${describe(value)}: it must be ${bound}`,
+    `Cannot set option '${name}' to ${describe(name, value)}: it must be ${bound}`,
   );
 }
 
-function describe(value: unknown): string {
-  if (typeof value === "string") return `'${visible(value)}'`;
+function describe(name: string, value: unknown): string {
+  if (typeof value === "string") {
+    const isSecret = value !== "" && SECRET_OPTION.test(name);
+    return isSecret ? "a string" : `'${visible(withoutSecrets(value))}'`;
+  }
   if (typeof value === "object" && value !== null) {
     return Array.isArray(value) ? "an array" : "an object";
   }

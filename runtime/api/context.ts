@@ -146,6 +146,7 @@ export interface ContextParts {
     progressed?(): void;
     beforeMark?: BeforeMark | undefined;
     hasMark?: boolean;
+    outermostMiddleware?: object | undefined;
     untimed?<T>(work: Promise<T>): Promise<T>;
     readonly isLimited?: boolean;
     readonly reruns?: number | undefined;
@@ -295,11 +296,15 @@ export class MessageContext implements HandlerContext {
 
   /** Runs a step of the delivery, and cleans its error. */
   cleaning<T>(step: () => T): T | Promise<T> {
-    const { cleaners } = this.#parts;
-    if (cleaners.length === 0) return step();
+    if (this.#parts.cleaners.length === 0) return step();
     return promiseOf(() => Promise.resolve(step())).catch((thrown) => {
-      throw cleaners.reduce<unknown>((error, clean) => clean(error), thrown);
+      throw this.cleaned(thrown);
     });
+  }
+
+  /** Returns an error without the values that plug-ins have decrypted so far. */
+  cleaned(thrown: unknown): unknown {
+    return this.#parts.cleaners.reduce<unknown>((error, clean) => clean(error), thrown);
   }
 
   /** Returns the function that cleans an error which may quote any of several messages. */

@@ -71,13 +71,20 @@ export function addPlugin(runner: HandlerRunner, plugin: Plugin, client: ClientI
   if (subscription) runner.subscriptions = [...runner.subscriptions, subscription.bind(plugin)];
 }
 
-/** A middleware of the user may swallow a request for a rerun. Those around it must not take that for a success. */
+/** Wraps a middleware of the user. */
 function keepingRerun(handle: Middleware): Middleware {
   return async (ctx, next) => {
+    const { runAbort: run } = ctx as MessageContext;
+    run.outermostMiddleware ??= handle;
     try {
       return await handle(ctx, next);
+    } catch (error) {
+      // A middleware around `gdpr` can quote a decrypted value too, as when its commit fails.
+      // Cleaning copies the error, so it waits until no middleware of the user can catch it.
+      throw run.outermostMiddleware === handle ? (ctx as MessageContext).cleaned(error) : error;
     } finally {
-      (ctx as MessageContext).runAbort.throwIfUndone?.();
+      // It may have swallowed a request for a rerun. Those around it must not take that for a success.
+      run.throwIfUndone?.();
     }
   };
 }

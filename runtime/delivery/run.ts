@@ -37,6 +37,8 @@ export class Run {
   isCancelled = false;
   hasEnded = false;
   beforeMark: BeforeMark | undefined;
+  /** The first middleware of the user that this run has entered. */
+  outermostMiddleware: object | undefined;
   /** Called when it is ended from outside. Its settlement waits a moment for the result, so that the next run finds it. */
   beforeCutOff: ((isRequeued: boolean) => Promise<unknown> | undefined) | undefined;
   /** True when the transaction of its handler has written an idempotency mark. */

@@ -19,7 +19,7 @@ import {
   type Plugin,
   RetryAfterError,
 } from "@bq/core";
-import { AesGcmCipher, type Cipher, gdpr } from "../../gdpr/mod.ts";
+import { AesGcmCipher, type Cipher, gdpr, keyRing } from "../../gdpr/mod.ts";
 import { mapProvider, schema, type SchemaProvider } from "../../features/schema/mod.ts";
 import { eventually, test } from "../fixtures/harness.ts";
 
@@ -57,6 +57,9 @@ const QUOTES: readonly (readonly [unknown, string, string])[] = [
   ["ada@example.com", "GET /users/ada%40example.com: 404", "GET /users/[redacted]: 404"],
   ["Ada Lovelace, London", 'token "Ada Lovela"... is bad', 'token "[redacted]"... is bad'],
   ['a"b\n', 'got "a\\"b\\n"', 'got "[redacted]"'],
+  ["12 Elm Way", "GET /?street=12+Elm+Way", "GET /?street=[redacted]"],
+  ["O'Neil (Jr)", "name=O%27Neil+%28Jr%29", "name=[redacted]"],
+  ["Li, Bo", "GET /users/Li,%20Bo", "GET /users/[redacted]"],
   ["Ada", "Ada adapts", "[redacted] adapts"],
   ["张三", "用户张三不存在", "用户[redacted]不存在"],
   ["İzmir", "İİ in İzmir", "İİ in [redacted]"],
@@ -72,6 +75,44 @@ for (const [secret, message, left] of QUOTES) {
     assert.ok(!error.stack!.includes(message) && error.stack!.includes("errors_test"));
   });
 }
+
+test("the error of a middleware around gdpr is cleaned where it leaves the outermost active one", async () => {
+  const bq = new BabelQueue(memory(), { deadLetter: true, maxAttempts: 1, onEvent: () => {} });
+  const thrown = new Error("a row with ada@example.com exists");
+  let caught: unknown;
+  bq.use({ name: "off", active: () => false, handle: (_ctx, next) => next() });
+  bq.use((_ctx, next) => next().catch((error) => Promise.reject(caught = error)));
+  bq.use((_ctx, next) => next().then(throwing(thrown)));
+  bq.use(gdpr({ schemas, cipher: aes }));
+  bq.handle(URN, () => {});
+  await bq.publish(URN, { secret: "ada@example.com" });
+  await bq.consume({ waitMs: 0 });
+  const [letter] = await Array.fromAsync(bq.peek("default.dlq"));
+  await bq.close();
+  assert.equal(caught, thrown);
+  const { dead_letter } = JSON.parse(new TextDecoder().decode(letter!.body));
+  assert.equal(dead_letter.error, "a row with [redacted] exists");
+});
+
+test("a refused option quotes no password and no key", () => {
+  const shown = {
+    "redis://app:p@ss/word@db:6379": "redis://***@db:6379",
+    "app:hunter2@db": "***@db",
+    "postgres://db/shop?password=hunter2": "postgres://db/shop?password=***",
+    "Endpoint=sb://bus/;SharedAccessKey=hunter2": "Endpoint=sb://bus/;SharedAccessKey=***",
+    '{"password": "hunter2"}': '{"password":***',
+    [btoa("k".repeat(32))]: "***",
+    [`hex:${"0f".repeat(16)}`]: "hex:***",
+    "orders-production-eu-west-1": "orders-production-eu-west-1",
+  };
+  for (const [given, text] of Object.entries(shown)) {
+    const quotes = ({ message }: Error) => message.includes(`'${text}'`);
+    assert.throws(() => new BabelQueue(memory(), { companion: given as never }), quotes);
+    assert.throws(() => keyRing({ current: given, keys: {} }), quotes);
+  }
+  const key = new Uint8Array(32).fill(7);
+  assert.throws(() => keyRing({ current: key as never, keys: { key } }), /called '\*\*\*'/);
+});
 
 test("an error without a quote stays the same object", async () => {
   const error = new Error("no stock", { cause: new Error("sold") });

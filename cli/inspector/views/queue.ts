@@ -137,7 +137,7 @@ function nothing(site: Site, place: Place, where: string): Html {
     return emptyState(
       "search",
       "Nothing matches",
-      "No message matches every part of the filter.",
+      "No message matches every part of the filter. A filter cannot see the value of an encrypted field.",
       all,
     );
   }

@@ -28,7 +28,7 @@ import { type DroppedJobs, droppedJobsOf } from "./dropped_jobs.ts";
 import { sendExtraTicks } from "./extra_ticks.ts";
 import { selectionOf } from "../filter/match.ts";
 import { exportLine } from "../model/lines.ts";
-import { LOOK_CHECKS } from "../reading/look.ts";
+import { explainNoMatch, LOOK_CHECKS } from "../reading/look.ts";
 import { digest, Examined, type FoundMessage } from "../model/message.ts";
 import { applyOnce, maxCount, type Plan, SAMPLE_SIZE, tally, type Write } from "../model/plan.ts";
 import { Review } from "./review.ts";
@@ -149,6 +149,7 @@ export async function* exportTimers(
     yield exportLine(message, bq.transport.name);
     if (--left === 0) return;
   }
+  explainNoMatch(bq, selection);
 }
 
 function examine(bq: BabelQueue, timer: ListedTimer): Examined {

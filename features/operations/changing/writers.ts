@@ -33,7 +33,14 @@ import { withData } from "./edit_data.ts";
 import { type Selection, selectionOf } from "../filter/match.ts";
 import { exportLine } from "../model/lines.ts";
 import { clientOf } from "../model/client_of.ts";
-import { type Look, LOOK_CHECKS, lookCost, mayHold, scan } from "../reading/look.ts";
+import {
+  hiddenDelayedOf,
+  type Look,
+  LOOK_CHECKS,
+  lookCost,
+  mayHold,
+  scan,
+} from "../reading/look.ts";
 import { Examined, type FoundMessage } from "../model/message.ts";
 import {
   applyOnce,
@@ -263,7 +270,7 @@ async function planOf(
   options: WriterOptions,
   writer: Writer,
 ): Promise<QueuePlan> {
-  const { where, signal, receive, onUnseen, onUnsure, onWholeQueue, refs } = options;
+  const { signal, receive, onUnseen, onUnsure, onWholeQueue, refs } = options;
   const { action, selection } = writer;
   const max = Math.min(options.max ?? refs?.length ?? Infinity, selection.max);
   const skipped = new Map<string, number>();
@@ -338,7 +345,9 @@ async function planOf(
     action === "redrive" ? retryNotes(bq, moved, signal) : [],
   ]);
   const dropsByFilter = action === "drop" && !selection.all && refs === undefined;
-  const timers = dropsByFilter ? await remainingTimers(bq, queue, { where, signal }) : [];
+  const timers = dropsByFilter ? await remainingTimers(bq, queue, selection, signal) : [];
+  const dropsEveryMatch = action === "drop" && refs === undefined && count < max;
+  const hidden = dropsEveryMatch ? await remainingDelayed(bq, queue, signal) : [];
   const endsJobs = action === "drop" && count > 0 && !isDeadLetterQueue(bq, queue);
   const jobs = endsJobs ? await droppedJobsOf(bq, signal) : {};
   const jobNotes = jobs.notes ?? retryAdvice;
@@ -360,6 +369,7 @@ async function planOf(
       ...selection.warnings,
       ...unread,
       ...timers,
+      ...hidden,
       ...jobs.warnings ?? [],
     ],
     notes: count === 0
@@ -367,6 +377,20 @@ async function planOf(
       : [...notesOf(bq, writer, live, inPlace ? undefined : queue), ...jobNotes],
     apply: applyOnce(bq, queue, count, writeOf(bq, writer, extent, inPlace, options, jobs)),
   };
+}
+
+/** Warns of the delayed messages and retries that a drop cannot reach, as in RabbitMQ's delay queues. */
+async function remainingDelayed(
+  bq: BabelQueue,
+  queue: string,
+  signal: AbortSignal | undefined,
+): Promise<string[]> {
+  const count = isDeadLetterQueue(bq, queue) ? 0 : await hiddenDelayedOf(bq, queue, signal);
+  if (count === 0) return [];
+  return [
+    `The drop cannot see the delayed messages and retries of '${queue}' that the broker hides: ` +
+    `${count} now. Pause its workers, and drop again when those are due.`,
+  ];
 }
 
 /** Makes a test that each entry of a list passes once. */

@@ -27,6 +27,8 @@ export interface Selection {
   readonly max: number;
   /** Names the terms that have met a ciphertext so far, which no value matches. */
   readonly warnings: ReadonlySet<string>;
+  /** Returns true once a message has matched. */
+  hasMatched(): boolean;
   /** @throws {FilterError} when the answer differs because a term has lost a message that it matched in 0.3.0. */
   matches(message: Examined): boolean;
 }
@@ -65,8 +67,10 @@ export function selectionOf(where: Where | undefined, nowMs: number): Selection 
   // Release 0.3.0 had no `fingerprint`, so a filter with one has only today's meaning.
   const mayBeOld = !terms.some(({ field }) => field === "fingerprint");
   const warnings = new Set<string>();
+  let hasMatched = false;
   return {
     warnings,
+    hasMatched: () => hasMatched,
     all: terms.length === 0,
     max: terms.some(namesOne) ? 1 : Infinity,
     matches(message): boolean {
@@ -77,11 +81,10 @@ export function selectionOf(where: Where | undefined, nowMs: number): Selection 
         const values = valuesOf(term, message, nowMs);
         const hits = values.some(test) ||
           urlTests.some((one) => one(message.deadLetter?.originalQueue ?? ""));
-        if (!hits && field === "data" && values.some(looksEncrypted)) {
+        const encrypted = !hits && field === "data" && encryptedPathOf(message, term.path, values);
+        if (encrypted) {
           warnings.add(
-            `data.${
-              term.path.join(".")
-            } looks encrypted, and a filter sees only the ciphertext. Use an unencrypted field.`,
+            `data.${encrypted} looks encrypted, and a filter sees only the ciphertext. Use an unencrypted field.`,
           );
         }
         const isLost = !hits && mayBeOld && hasChanged(field) && test(message.former(field));
@@ -91,6 +94,7 @@ export function selectionOf(where: Where | undefined, nowMs: number): Selection 
         if (!now && !before) return false;
       }
       if (now !== before) throw ambiguous(text ?? "", changed!, message);
+      hasMatched ||= now;
       return now;
     },
   };
@@ -103,10 +107,24 @@ export function urnTestOf(pattern: string | undefined): (urn: string | undefined
   return (urn) => urn !== undefined && spellingsOf(urn).some((one) => matchesParts(one, parts));
 }
 
-/** Base64 of a nonce, a value and a tag. Digests in hex have one case. */
+/** Returns the path of a field that looks encrypted. A missing field may be inside an object that is encrypted as a whole. */
+function encryptedPathOf(
+  message: Examined,
+  path: readonly string[],
+  values: readonly unknown[],
+): string | undefined {
+  if (values.some(looksEncrypted)) return path.join(".");
+  if (values.length > 0 || path.length <= 1) return undefined;
+  const outer = path.slice(0, -1);
+  return encryptedPathOf(message, outer, below(message.data, outer));
+}
+
+/** Base64 of a nonce, a value and a tag, perhaps behind the id of its key and a colon. Digests in hex have one case. */
 function looksEncrypted(value: unknown): boolean {
-  return typeof value === "string" && value.length >= 40 && value.length % 4 === 0 &&
-    /^(?=.*[a-z])(?=.*[A-Z])[A-Za-z0-9+/]+={0,2}$/.test(value);
+  if (typeof value !== "string") return false;
+  const text = value.slice(value.lastIndexOf(":") + 1);
+  return text.length >= 40 && text.length % 4 === 0 &&
+    /^(?=.*[a-z])(?=.*[A-Z])[A-Za-z0-9+/]+={0,2}$/.test(text);
 }
 
 function hasChanged(field: FilterField): field is ChangedField {

@@ -9,7 +9,7 @@ import { callable, checkOptions } from "../../../internal/util/option_checks.ts"
 import { quoted } from "../filter/fields.ts";
 import { selectionOf } from "../filter/match.ts";
 import { clientOf } from "../model/client_of.ts";
-import { type Look, LOOK_CHECKS, scan } from "./look.ts";
+import { explainNoMatch, type Look, LOOK_CHECKS, scan } from "./look.ts";
 import { Examined, type FoundMessage } from "../model/message.ts";
 
 /** Messages with the same cause. */
@@ -113,6 +113,7 @@ export async function groups(
     tallies.clear();
     [examined, matched] = await read((key) => counts.has(key) || tallies.has(key) || spare-- > 0);
   }
+  explainNoMatch(bq, selection);
   const prefix = (typeof where === "string" ? where : where.text).trim();
   const found = [...tallies.values()].sort((a, b) => b.count - a.count).map((tally): Group => {
     const { urn, reason, error } = tally;

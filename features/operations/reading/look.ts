@@ -273,3 +273,12 @@ export async function* matching(
     }
   }
 }
+
+/**
+ * Says why a finished search has found nothing, if its filter has met ciphertext. A checksum looks
+ * the same, so it is silent after any match, also one on the page before the cursor `after`.
+ */
+export function explainNoMatch(bq: BabelQueue, selection: Selection, after?: string): void {
+  if (selection.hasMatched() || after !== undefined) return;
+  for (const warning of selection.warnings) warn(bq, warning);
+}

@@ -13,8 +13,16 @@ import { selectionOf } from "../filter/match.ts";
 import { exportLine } from "../model/lines.ts";
 import { clientOf } from "../model/client_of.ts";
 import { aside } from "../model/location.ts";
-import { hiddenDelayedOf, hiddenText, type Look, LOOK_CHECKS, matching, mayMiss } from "./look.ts";
-import type { Examined, FoundMessage } from "../model/message.ts";
+import {
+  explainNoMatch,
+  hiddenDelayedOf,
+  hiddenText,
+  type Look,
+  LOOK_CHECKS,
+  matching,
+  mayMiss,
+} from "./look.ts";
+import type { FoundMessage } from "../model/message.ts";
 import { maxCount, tally } from "../model/plan.ts";
 
 /** Options of {@linkcode search} and {@linkcode exportMessages}. */
@@ -54,7 +62,10 @@ export async function* search(
   queue: string,
   options: SearchOptions = {},
 ): AsyncIterable<FoundMessage> {
-  for await (const message of select(bq, queue, options)) yield message.found();
+  const { where, ...range } = checkOptions(options, CHECKS);
+  const selection = selectionOf(where, clientOf(bq).internals.clock.now());
+  for await (const message of matching(bq, queue, selection, range)) yield message.found();
+  explainNoMatch(bq, selection, range.after);
 }
 
 /**
@@ -112,7 +123,10 @@ export async function* exportMessages(
       yield exportLine(message, transport.name);
       if (--left === 0) return;
     }
-    if (pass === 1) await warnOfDelayed(bq, queue, range.signal);
+    if (pass === 1) {
+      explainNoMatch(bq, selection, range.after);
+      await warnOfDelayed(bq, queue, range.signal);
+    }
     if (!isShort) return;
     if (written === undefined) break;
     // What the last pass has still found, the others had missed. So it may have missed as many.
@@ -143,9 +157,4 @@ async function warnOfDelayed(
     async () => await (await companionAdmin(bq)).countTimers(queue),
   );
   lacks(timers?.count, "that wait in the companion");
-}
-
-function select(bq: BabelQueue, queue: string, options: SearchOptions): AsyncIterable<Examined> {
-  const { where, ...range } = checkOptions(options, CHECKS);
-  return matching(bq, queue, selectionOf(where, clientOf(bq).internals.clock.now()), range);
 }

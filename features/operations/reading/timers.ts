@@ -11,10 +11,10 @@ import { firstOf } from "../../../internal/util/time_outs.ts";
 import type { BabelQueue } from "../../../runtime/babel_queue.ts";
 import { companionAdmin, linkOf } from "../../companion/admin.ts";
 import { type Reports, reportsOf } from "../../companion/workers/reports.ts";
-import { selectionOf } from "../filter/match.ts";
+import { type Selection, selectionOf } from "../filter/match.ts";
 import { clientOf } from "../model/client_of.ts";
 import { aside } from "../model/location.ts";
-import { LOOK_CHECKS } from "./look.ts";
+import { explainNoMatch, LOOK_CHECKS } from "./look.ts";
 import { Examined, type FoundMessage } from "../model/message.ts";
 import { maxCount } from "../model/plan.ts";
 import type { SearchOptions } from "./search.ts";
@@ -123,6 +123,7 @@ export async function* searchTimers(
     yield message.found() as FoundTimer;
     if (--left === 0) return;
   }
+  explainNoMatch(bq, selection, after);
 }
 
 /** Yields the timers of a queue, the earliest first. */
@@ -153,7 +154,8 @@ export async function* examinedTimers(
 export async function remainingTimers(
   bq: BabelQueue,
   queue: string,
-  { where, signal }: SearchOptions,
+  selection: Selection,
+  signal: AbortSignal | undefined,
 ): Promise<string[]> {
   if (!hasCompanion(bq)) return [];
   const warnings = await aside(bq, signal, async (signal) => {
@@ -166,7 +168,10 @@ export async function remainingTimers(
       ])
     ) {
       let count = 0;
-      for await (const _ of searchTimers(bq, name, { where, signal, max: MAX_REMAINING })) count++;
+      for await (const timer of examinedTimers(bq, name, { signal })) {
+        if (selection.matches(timer)) count++;
+        if (count === MAX_REMAINING) break;
+      }
       if (count === 0) continue;
       const some = count === 1
         ? "1 matching timer remains"

@@ -242,3 +242,44 @@ test("diagnose() reports a refused login as a finding", async () => {
     await bq.close();
   }
 });
+
+test("each search that finds nothing names a field that looks encrypted, and one that finds is silent", async () => {
+  const warnings: string[] = [];
+  const bq = new BabelQueue(memory(), {
+    companion: true,
+    onEvent: (event) => void (event.type === "warning" && warnings.push(event.message)),
+  });
+  const texts = ["one", "two"].map((word) => btoa(word.repeat(12)));
+  for (const user of texts) {
+    await bq.publish("urn:babel:mail:send", { user });
+    await bq.publish("urn:babel:mail:send", { user }, { delayMs: 600_000, cancelable: true });
+  }
+  const { search, searchTimers, exportMessages, exportTimers, groups } = operations;
+  for (const read of [search, searchTimers, exportMessages, exportTimers, groups]) {
+    const warningsOf = async (where: string) => {
+      const result = await read(bq, "default", { where });
+      if (Symbol.asyncIterator in result) await Array.fromAsync<unknown>(result);
+      return warnings.splice(0).filter((one) => one.startsWith("data.user looks encrypted")).length;
+    };
+    assert.deepEqual(
+      {
+        field: await warningsOf("data.user:ada"),
+        inside: await warningsOf("data.user.address.city:London"),
+        found: await warningsOf(`data.user=${texts[1]}`),
+      },
+      { field: 1, inside: 1, found: 0 },
+      read.name,
+    );
+  }
+  await bq.close();
+});
+
+testWith("a drop counts the delayed messages that the broker hides from it", [], async (bq) => {
+  for (const customer of [7, 8]) {
+    await bq.publish("urn:babel:mail:send", { customer }, { delayMs: 600_000 });
+  }
+  const plan = () => operations.planDrop(bq, "default", { where: "data.customer:7" });
+  assert.deepEqual((await plan()).warnings, []);
+  Object.assign(bq.transport, { forLooks: { peekHidesDelayed: true } });
+  assert.match((await plan()).warnings.join(), /that the broker hides: 2 now/);
+});

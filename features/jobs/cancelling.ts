@@ -13,14 +13,20 @@ import type { Found, Records } from "./records.ts";
 /** Returns true if the job was known and had not ended. A repeat completes a cancel that failed on the way. */
 export async function cancelJob(records: Records, groups: Groups, id: string): Promise<boolean> {
   const { found, wasUnfinished } = await markCancelled(records, id);
-  const { state, group, timerId } = found.record!;
+  const { state, group } = found.record!;
   if (state !== "cancelled") return false;
   await groups.partChanged(id, found.record!);
   const caller = {};
   await Promise.all(
     (group ? partIdsOf(group) : []).map((one) => markCancelled(records, one, caller)),
   );
-  // Any other message is dropped by the worker that receives it.
+  await dropTimer(records, id, found);
+  return wasUnfinished;
+}
+
+/** Drops the message of a cancelled job if it is still a timer. Any other is dropped by the worker that receives it. */
+export async function dropTimer(records: Records, id: string, found: Found): Promise<void> {
+  const { timerId } = found.record!;
   const stored = timerId === undefined ? undefined : await records.readTimer(timerId);
   if (
     stored &&
@@ -29,7 +35,6 @@ export async function cancelJob(records: Records, groups: Groups, id: string): P
     const body = decodeTimer(stored.data)?.message.body;
     await markDropped(records, id, found, { createdAtMs: body && createdAtOf(body) });
   }
-  return wasUnfinished;
 }
 
 /** What is known of the message of a cancelled job: its `created_at`, and how far it has run. */

@@ -23,6 +23,7 @@ import type { BabelQueue } from "../../runtime/babel_queue.ts";
 import type { Link } from "../companion/link.ts";
 import { cancelJob } from "./cancelling.ts";
 import { endJobOf } from "./ending.ts";
+import { eraseJob } from "./erasing.ts";
 import { Groups } from "./groups.ts";
 import { JobWorker } from "./job_worker.ts";
 import { MessageEnds } from "./message_ends.ts";
@@ -426,6 +427,37 @@ export class Jobs {
   async cancel(id: string): Promise<boolean> {
     const { records, groups } = await this.#loaded();
     return await cancelJob(records, groups, checkedId(id));
+  }
+
+  /**
+   * Removes the result, progress and error of a job and its parts. A done job stays `done`, with
+   * the result `undefined`. Any other job, and every part, becomes `cancelled`. It removes no
+   * message or dead letter from the broker.
+   *
+   * @param id The id of the job.
+   * @returns False until the message of a cancelled job has been dropped, because its handler may
+   *   still store a result. Call it again then. An id without a record gives true.
+   * @throws {ConnectionError} when the companion is down.
+   *
+   * @example Erase the result of a job
+   * ```ts
+   * import { BabelQueue, memory } from "@bq/core";
+   * import { Jobs } from "@bq/core/jobs";
+   * import assert from "node:assert/strict";
+   *
+   * const bq = new BabelQueue(memory(), { companion: true, deadLetter: true });
+   * const jobs = new Jobs(bq);
+   * jobs.handle("urn:babel:users:export", () => "ada@example.com");
+   * const id = await jobs.publish("urn:babel:users:export", { user: 7 });
+   * await bq.consume();
+   * assert.equal(await jobs.erase(id), true);
+   * assert.equal(await jobs.result(id), undefined);
+   * await bq.close();
+   * ```
+   */
+  async erase(id: string): Promise<boolean> {
+    const { records, groups } = await this.#loaded();
+    return await eraseJob(records, groups, checkedId(id));
   }
 
   async #loaded(): Promise<Parts> {

@@ -1,7 +1,7 @@
 /**
  * Plays a trial of jobs. In each round a publisher and a worker are killed, and in all but the first the store too.
  * Every job must get the right final state, and no parent may start before its parts have ended or its deadline has come.
- * At the end, the failed jobs are retried.
+ * At the end, the failed jobs are retried, and the groups are erased.
  *
  * @module
  */
@@ -96,6 +96,7 @@ export async function playJobs(
     assert.equal(await stateOf(hanging), "cancelled");
     await audit(jobs, ledger, earliestMs);
     await retryFailed(plan, jobs);
+    for (const round of ROUNDS) await erase(jobs, parentIdOf(round));
   } finally {
     await workers.killAll();
     await close();
@@ -129,6 +130,15 @@ async function retryFailed(plan: Omit<WorkerPlan, "commands">, jobs: Jobs): Prom
   }
   const runs = ledger.of("begun").map(({ n }) => n).filter((n) => LATE_FAILURES.includes(n));
   assert.deepEqual(runs.sort(), LATE_FAILURES);
+}
+
+/** No kill may have left a record that cannot be erased. */
+async function erase(jobs: Jobs, id: string): Promise<void> {
+  const isErased = await jobs.erase(id);
+  const statuses = [(await jobs.status(id))!, ...await jobs.parts(id)];
+  assert.deepEqual(statuses.filter((one) => one.result ?? one.progress ?? one.error), []);
+  // The last worker may have stopped before a retried part, whose message is then still queued.
+  assert.ok(isErased || statuses.some(({ attempt }) => attempt === 0));
 }
 
 type Publishing = (place: JobPlace, jobs: Jobs) => Promise<void>;

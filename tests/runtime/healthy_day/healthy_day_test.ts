@@ -47,6 +47,7 @@ const CALLS = {
   // The tenant's middleware is around `idempotent`, so the result and `done` are two writes.
   job: { ...HANDLED, "companion.find": 1, "companion.swap": 3 },
   followedJob: { ...HANDLED, "companion.find": 20, "companion.swap": 4 },
+  erasedJob: { "companion.find": 2, "companion.swap": 1 },
   // With the calls of the plan, which also reads the status of the queue.
   retriedJob: {
     ...HANDLED,
@@ -252,6 +253,7 @@ for (const [name, broker] of SET_UPS) {
           job: await callsOf(() => jobs.publish(JOB, service.data("job", 5))),
           followedJob: await callsOf(() => jobs.publish(JOB, service.data("job", 10 * SECOND))),
           retriedJob: await callsOf(() => service.retry(bq, "retried")),
+          erasedJob: await callsOf(() => jobs.erase("retried")),
           tick: await callsOf(async () => {
             await bq.schedule("sync", { everyMs: MINUTE }, WORK, service.data("tick", 5), {
               overlap: "skip",

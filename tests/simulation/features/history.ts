@@ -15,6 +15,7 @@ import { unhandledIn } from "../unhandled.ts";
 import type { Taken } from "./broker.ts";
 import { Client } from "./client.ts";
 import { drawFeatures } from "./features.ts";
+import { eraseJobs } from "./erasure.ts";
 import { retryFailedJobs } from "./retries.ts";
 import { FinalStates } from "./rules/final_states.ts";
 import { Line } from "./rules/line.ts";
@@ -81,6 +82,7 @@ async function play(world: World): Promise<void> {
     await Promise.all(workers.filter(({ isWorking }) => isWorking).map((one) => one.stop()));
     for (const rule of world.rules) await rule.end?.();
     await retryFailedJobs(world);
+    await eraseJobs(world);
     await world.producer.stop();
   });
   await until(world, () => world.planned === 0);

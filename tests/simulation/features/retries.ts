@@ -15,7 +15,7 @@ import { QUEUE, type World } from "./world.ts";
 const RULE = "10 a retry runs each failed job once";
 
 /** Every outage and lease of the history is over after so many milliseconds. */
-const CALM_MS = 120_000;
+export const CALM_MS = 120_000;
 const LOOK_MS = 1_000;
 
 /** Two operators retry at once, beside a worker whose handlers succeed. In half of the histories both are killed. */

@@ -194,7 +194,7 @@ incident("erases the messages of one customer only", "mail", async (shop) => {
       await shop.bq.publish(MAIL, { customer }, options);
     }
   }
-  await shop.follow("maintenance", "Erase a customer's messages");
+  await shop.follow("personal-data", "Erase a customer");
   const left = await shop.type("bq peek mail") + await shop.type("bq peek mail.dlq");
   assert.deepEqual(left.match(/(?<="customer":)\d+/g), Array(4).fill("47110"));
 });

@@ -12,7 +12,12 @@ import type { MessageDefinition } from "../runtime/api/message.ts";
 import { ownMiddleware, type Plugin } from "../runtime/api/plugin.ts";
 import { repeatCheck } from "../runtime/api/repeated_plugins.ts";
 import { isObject } from "../features/schema/json_schema.ts";
-import { type ForeignMark, foreignMarks } from "../features/schema/mark_faults.ts";
+import {
+  type ForeignMark,
+  foreignMarks,
+  ROOT_CURE,
+  type UnfollowedMark,
+} from "../features/schema/mark_faults.ts";
 import { forWorker } from "../runtime/delivery/outage.ts";
 import { lookUp, type SchemaProvider } from "../features/schema/provider.ts";
 import { providerOf } from "../features/schema/standard.ts";
@@ -26,6 +31,7 @@ import { type MarkedSchema, markedValues, pathOf, refuseFaults } from "./marks.t
 import { Marks } from "./places.ts";
 import { acceptClearCheck, open, type Opened, seal, type UnprotectOptions } from "./protect.ts";
 import { type GdprSetup, watchRepeat } from "./repeated.ts";
+import { IS_GDPR, UnusedMarks } from "./unused_marks.ts";
 
 /** Options of {@linkcode gdpr}. */
 export interface GdprOptions<Schemas = SchemaProvider>
@@ -43,7 +49,7 @@ export interface GdprOptions<Schemas = SchemaProvider>
   readonly encrypt?: boolean;
   /**
    * Called once for each mark that encrypts nothing, or whose field the other SDKs leave
-   * unencrypted or cannot decrypt.
+   * unencrypted or cannot decrypt, and for each marked definition that `schemas` lacks.
    *
    * @default {console.warn}
    */
@@ -112,10 +118,12 @@ export function gdpr(
   const watched = new WatchedCipher(cipher);
   const known = new WeakMap<MarkedSchema, Marks>();
   const warned = new Once();
+  const unused = new UnusedMarks(onWarning);
 
   const marksOf = async (urn: string): Promise<Marks | undefined> => {
     const schema = await lookUp(schemas, urn);
     if (schema === undefined) return undefined;
+    unused.checkListed(urn, schema);
     if (!known.has(schema)) known.set(schema, new Marks(schema));
     const marks = known.get(schema)!;
     if ((marks.root || marks.faults.length > 0) && warned.first(`schema ${urn}`)) {
@@ -175,7 +183,8 @@ export function gdpr(
 
   const publish: NonNullable<Plugin["publish"]> = async (message, next) => {
     const marks = await marksOf(message.urn);
-    if (marks !== undefined) refuseFaults(marks.faults, `publish '${message.urn}'`);
+    if (marks === undefined) unused.checkUnlisted(message);
+    else refuseFaults(marks.faults, `publish '${message.urn}'`);
     if (marks?.root === undefined) return await next();
     const data = copyOf(message.data);
     await seal(data, marks, watched.forMessage());
@@ -190,6 +199,7 @@ export function gdpr(
 
   return {
     name: "gdpr",
+    ...{ [IS_GDPR]: true },
     ...repeatCheck({ factory: "gdpr", setup, watch: watchRepeat }),
     ...(encrypt && { publish }),
     handle: ownMiddleware((ctx, next) =>
@@ -206,7 +216,7 @@ function warningOf(urn: string, mark: ForeignMark): string {
   switch (mark.kind) {
     case "unfollowed":
       return `The schema of '${urn}' marks '${path}' behind '${mark.keyword}', which other SDKs do not follow: ` +
-        "they neither encrypt nor decrypt it. " + cureOf(mark.keyword);
+        "they neither encrypt nor decrypt it. " + cureOf(mark);
     case "clear":
       return `The schema of '${urn}' marks '${path}', which is encrypted here and stays unencrypted in other SDKs: ` +
         "they do not support nested lists or names with '.' or '[]'. " +
@@ -218,7 +228,8 @@ function warningOf(urn: string, mark: ForeignMark): string {
 }
 
 /** Other SDKs follow only `properties` and `items`. */
-function cureOf(keyword: string): string {
+function cureOf({ keyword, atRoot }: UnfollowedMark): string {
+  if (atRoot) return `To share the message, ${ROOT_CURE}`;
   const outer = `the mark to the field that has '${keyword}'`;
   return REFERENCES.includes(keyword)
     ? `Replace the reference with the schema that it points to, such as a nested model of pydantic, or move ${outer}`

@@ -6,6 +6,7 @@
 
 import type { CommandUnknownOpts } from "@commander-js/extra-typings";
 import { applicationOf } from "../setup/application.ts";
+import { warnOfMissingKey } from "../setup/missing_key.ts";
 import { durationMs, examples, instant, repeated } from "../terminal/arguments.ts";
 import { objectOf, pairOf } from "../files/data_changes.ts";
 import { UsageError } from "../terminal/exit.ts";
@@ -45,6 +46,7 @@ export function addPublish(program: CommandUnknownOpts, session: Session): void 
       const headers = Object.fromEntries((header ?? []).map((one) => pairOf(one, "--header")));
       const application = await applicationOf(session);
       await application.check(urn, data);
+      if (!application.encrypts) await warnOfMissingKey(session, urn, data);
       if (dryRun) {
         await application.encrypt(urn, data);
         return out.json
@@ -60,8 +62,10 @@ export function addPublish(program: CommandUnknownOpts, session: Session): void 
       if (key !== undefined && !bq.transport.capabilities.keys) {
         out.problem("warning", "this broker does not support keys, so the message has none");
       }
+      // `gdpr` needs the definition to warn that its schemas lack it.
+      const message = application.definitionOf(urn) ?? urn;
       // Ctrl-C does not end the wait for the confirmation: the outcome would be unknown.
-      const id = await bq.publish(urn, data, {
+      const id = await bq.publish(message, data, {
         queue,
         headers,
         ...(key === undefined ? {} : { key }),

@@ -41,14 +41,19 @@ export class Application {
     return this.#encryption !== undefined;
   }
 
+  /** Returns the config's definition of a URN. */
+  definitionOf(urn: string): MessageDefinition<unknown, unknown> | undefined {
+    return this.#definitions.find((one) => one.urn === urn);
+  }
+
   /** Returns the queue that the definition of a URN names. */
   queueOf(urn: string): string | undefined {
-    return this.#definitions.find((one) => one.urn === urn)?.queue;
+    return this.definitionOf(urn)?.queue;
   }
 
   /** Throws unless the definition and every plug-in accept the clear data. */
   async check(urn: string, data: unknown): Promise<void> {
-    const definition = this.#definitions.find((one) => one.urn === urn);
+    const definition = this.definitionOf(urn);
     const [issue] = (await definition?.schema["~standard"].validate(data))?.issues ?? [];
     if (issue !== undefined) {
       const path = issue.path?.map((part) => String(typeof part === "object" ? part.key : part));

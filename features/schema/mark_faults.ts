@@ -15,6 +15,9 @@ export interface MarkFault {
   readonly text: string;
 }
 
+/** The keyword beside a mark of the root that names the transformed field from which the mark comes. */
+export const CARRIED_FROM = "x-bq-carried-from";
+
 /** Keywords that hold data, or schemas that count only where they are referred to. */
 const UNSEARCHED: readonly string[] = [
   ...["enum", "const", "default", "example", "examples"],
@@ -26,8 +29,10 @@ export function markFaults(graph: MarkGraph): MarkFault[] {
   const faults: MarkFault[] = [];
   const top = graph.together([graph.root]);
   if (top.some((schema) => markOf(schema) !== null)) {
+    const field = top.map((schema) => schema[CARRIED_FROM]).find(Boolean);
+    const move = field ? `: move the mark of '${field}' before its transform` : "";
     const text =
-      "the root is marked, and cannot be encrypted; mark the fields as they are published";
+      `the root is marked, and cannot be encrypted; mark the fields as they are published${move}`;
     faults.push({ kind: "root", text });
   }
   const paths = new Map([[graph.root, ""]]);
@@ -102,27 +107,40 @@ function isWithin(edits: number, a: string, b: string): boolean {
     isWithin(edits - 1, restA, b);
 }
 
+/** A mark behind a keyword that the other SDKs do not follow. */
+export interface UnfollowedMark {
+  readonly kind: "unfollowed";
+  readonly path: string;
+  readonly keyword: string;
+  /** True when the root has the keyword, so that there is no outer field to mark. */
+  readonly atRoot: boolean;
+}
+
+/** The cure for an {@linkcode UnfollowedMark} at the root. */
+export const ROOT_CURE: string =
+  "make the root one object whose fields are marked before any transform " +
+  "(optional fields can replace a union)";
+
 /** A mark that the other SDKs treat otherwise. */
 export type ForeignMark =
-  & { readonly path: string }
-  & (
-    /** They find members by a text path, which misses it; or they cannot decrypt below a marked member. */
-    | { readonly kind: "clear" | "below" }
-    /** It is behind a keyword that they do not follow. */
-    | { readonly kind: "unfollowed"; readonly keyword: string }
-  );
+  | UnfollowedMark
+  /** They find members by a text path, which misses it; or they cannot decrypt below a marked member. */
+  | { readonly kind: "clear" | "below"; readonly path: string };
 
 /** Lists the marks that the other SDKs treat otherwise. A shared schema is listed once. Contract: C257, C267, C268. */
 export function foreignMarks(graph: MarkGraph): ForeignMark[] {
   const found: ForeignMark[] = [];
   const portable = new Set<string>();
-  const hidden = new Map<JsonSchema, readonly [path: string, keyword: string]>();
+  const hidden = new Map<JsonSchema, UnfollowedMark>();
   graph.walk((schema, path, steps) => {
     if (!graph.leadsToMark(schema)) return false;
     const last = steps.at(-1);
     const below = steps.slice(0, -1).some((step) => markOf(step.schema) !== null);
     if (last !== undefined && !isPortable(last)) {
-      if (!below && !hidden.has(schema)) hidden.set(schema, [path, last.keyword]);
+      if (!below && !hidden.has(schema)) {
+        const atRoot = steps.length === 1;
+        hidden.set(schema, { kind: "unfollowed", path, keyword: last.keyword, atRoot });
+      }
       return false;
     }
     if (last === undefined || markOf(schema) === null) return true;
@@ -135,12 +153,15 @@ export function foreignMarks(graph: MarkGraph): ForeignMark[] {
     if (below || missed) found.push({ path, kind: below ? "below" : "clear" });
     return true;
   });
-  for (const [schema, [path, keyword]] of hidden) {
+  for (const [schema, mark] of hidden) {
+    const { path } = mark;
     if (portable.has(path)) continue;
-    if (markOf(schema) !== null) found.push({ path, kind: "unfollowed", keyword });
+    if (markOf(schema) !== null) found.push(mark);
     else {
       for (const step of graph.steps(schema)) {
-        if (!hidden.has(step.schema)) hidden.set(step.schema, [pathBelow(path, step), keyword]);
+        if (!hidden.has(step.schema)) {
+          hidden.set(step.schema, { ...mark, path: pathBelow(path, step) });
+        }
       }
     }
   }

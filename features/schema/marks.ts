@@ -127,3 +127,8 @@ export class MarkGraph {
     });
   }
 }
+
+/** Returns true when a schema marks anything. */
+export function hasMarks(schema: JsonSchema): boolean {
+  return new MarkGraph(schema).leadsToMark(schema);
+}

@@ -1,77 +1,28 @@
 /**
- * Exports a Standard Schema with the marks of its pipes and codecs. A library exports only the side of a pipe
+ * Carries the marks of pipes and codecs to their input. A library exports only the side of a pipe
  * that is published, and the author may have marked the other.
  *
  * @module
  */
 
-import { orUndefined } from "../../core/thrown.ts";
-import { isObject, type JsonSchema } from "./json_schema.ts";
-import { markFaults } from "./mark_faults.ts";
+import type { JsonSchema } from "./json_schema.ts";
+import { CARRIED_FROM, markFaults } from "./mark_faults.ts";
 import { isPortable, MARK, MarkGraph, markOf } from "./marks.ts";
 import type { Subschema } from "./subschemas.ts";
 
 /** The converter of Standard JSON Schema. */
 export type Converter = Readonly<
-  Record<"input" | "output", (options: { readonly target: string }) => unknown>
+  Record<
+    "input" | "output",
+    (options: { readonly target: string; readonly libraryOptions?: object }) => unknown
+  >
 >;
 
-/** The part of a zod schema that is used. */
-interface ZodSchema {
-  readonly _zod?: { readonly def: { readonly type: string; in: ZodSchema; out: ZodSchema } };
-  readonly "~standard": { readonly jsonSchema: Converter };
-}
+/** The version of JSON Schema that is exported. */
+export const TARGET = "draft-07";
 
-const TARGET = "draft-07";
-
-/**
- * Exports the JSON Schema of what a Standard Schema takes.
- *
- * @param converter The schema's converter.
- * @param vendor The name of its library.
- * @returns What the library exported, with the marks of what the schema returns.
- * @throws what the library throws.
- */
-export function exportWithMarks(converter: Converter, vendor: string): unknown {
-  if (vendor === "zod") return exportZod(converter, []);
-  const input = converter.input({ target: TARGET });
-  // One transform without an end would make valibot refuse the whole output.
-  const options = {
-    target: TARGET,
-    ...(vendor === "valibot" && { libraryOptions: { errorMode: "ignore" } }),
-  };
-  const output = orUndefined(() => converter.output(options));
-  return isObject(input) && isObject(output)
-    ? withMarks(input, carried(() => input, output))
-    : input;
-}
-
-/** zod shows each of its schemas to `override`, so a mark in the middle of several pipes is found too. */
-function exportZod(converter: Converter, within: readonly ZodSchema[]): unknown {
-  const override = (at: { zodSchema: ZodSchema; jsonSchema: JsonSchema }): void => {
-    const def = at.zodSchema._zod?.def;
-    if (def?.type !== "pipe" || within.includes(at.zodSchema)) return;
-    // Of `z.preprocess`, zod exports the end.
-    if (def.in._zod?.def.type === "transform") return;
-    const side = (schema: ZodSchema): JsonSchema =>
-      exportZod(converterOf(schema), [...within, at.zodSchema]) as JsonSchema;
-    Object.assign(
-      at.jsonSchema,
-      withMarks(at.jsonSchema, carried(() => side(def.in), side(def.out))),
-    );
-  };
-  // The end of a pipe need not be JSON.
-  const libraryOptions = within.length === 0 ? { override } : { override, unrepresentable: "any" };
-  const options = { target: TARGET, libraryOptions };
-  return converter.input(options);
-}
-
-/** A schema of `zod/mini` has no converter of its own. */
-function converterOf(schema: ZodSchema): Converter {
-  return schema["~standard"].jsonSchema ?? { input: () => ({}) };
-}
-
-function withMarks(schema: JsonSchema, marks: readonly JsonSchema[]): JsonSchema {
+/** Adds the results of {@linkcode carried} to a schema. */
+export function withMarks(schema: JsonSchema, marks: readonly JsonSchema[]): JsonSchema {
   if (marks.length === 0) return schema;
   return { ...schema, allOf: [schema["allOf"] ?? [], marks].flat() };
 }
@@ -79,8 +30,14 @@ function withMarks(schema: JsonSchema, marks: readonly JsonSchema[]): JsonSchema
 /**
  * Makes a schema for each mark of `output` that `input` lacks. Where the input has no such member, the value is
  * converted in an unknown way, and so it is marked as a whole.
+ *
+ * @param isRoot True for the sides of a whole payload. A mark on it is refused later, and so notes its field.
  */
-function carried(input: () => JsonSchema, output: JsonSchema): JsonSchema[] {
+export function carried(
+  input: () => JsonSchema,
+  output: JsonSchema,
+  isRoot: boolean = true,
+): JsonSchema[] {
   const graph = new MarkGraph(output);
   const faults = markFaults(graph).filter(({ kind }) =>
     kind === "misspelt" || kind === "misplaced"
@@ -108,7 +65,7 @@ function carried(input: () => JsonSchema, output: JsonSchema): JsonSchema[] {
     marks.push(
       (same ? down : []).reduceRight(
         (inner, { key }) => key === undefined ? { items: inner } : { properties: { [key]: inner } },
-        mark,
+        isRoot && !same ? { ...mark, [CARRIED_FROM]: path } : mark,
       ),
     );
     return false;

@@ -13,10 +13,10 @@ import {
 } from "../../runtime/api/message.ts";
 import { callable, checkOptions } from "../../internal/util/option_checks.ts";
 import { isObject, type JsonSchema, validateSchema } from "./json_schema.ts";
-import { foreignMarks, markFaults } from "./mark_faults.ts";
+import { exportWithMarks, type LibraryExport } from "./library_export.ts";
+import { foreignMarks, markFaults, ROOT_CURE, type UnfollowedMark } from "./mark_faults.ts";
 import { MARK, MarkGraph } from "./marks.ts";
 import type { SchemaOptions } from "./options.ts";
-import { exportWithMarks } from "./piped_marks.ts";
 import { plainSchema } from "./plain_schema.ts";
 import { mapProvider, schemaOf, type SchemaProvider } from "./provider.ts";
 import { uncheckedWarning } from "./unchecked.ts";
@@ -100,7 +100,8 @@ function splitLast(violation: string): readonly string[] {
  * Returns the JSON Schema (draft-07) of a definition's payload, as it is on the wire. References
  * are replaced by their targets, since no SDK follows them. A mark `x-gdpr-sensitive` on an
  * alternative, such as the string of a nullable string, marks the field itself. So does a mark at
- * the end of a pipe or a codec.
+ * the end of a pipe or a codec. What JSON Schema cannot express in zod or valibot, such as a date,
+ * is left out.
  *
  * @param definition A definition whose schema offers its JSON Schema, as zod, valibot and arktype do.
  * @returns The schema, for a registry or a provider.
@@ -125,23 +126,34 @@ function splitLast(violation: string): readonly string[] {
  * ```
  */
 export function jsonSchemaOf(definition: MessageDefinition<unknown, unknown>): JsonSchema {
-  const schema = exportOf(definition);
-  for (const mark of foreignMarks(new MarkGraph(schema))) {
-    if (mark.kind !== "unfollowed") continue;
-    refuseExport(
-      definition.urn,
-      `a mark '${MARK}' at '${mark.path}' is behind '${mark.keyword}', where other SDKs do not find it; ` +
-        "mark the outer field, or use definitionProvider, which follows it",
-    );
-  }
-  return schema;
+  const forms = exportOf(definition);
+  const portable = forms.find((schema) => unfollowedMark(schema) === undefined);
+  if (portable !== undefined) return portable;
+  const { path, keyword, atRoot } = unfollowedMark(forms[0])!;
+  refuseExport(
+    definition.urn,
+    `a mark '${MARK}' at '${path}' is behind '${keyword}', where other SDKs do not find it; ` +
+      `${atRoot ? ROOT_CURE : "mark the outer field"}, or use definitionProvider, which follows it`,
+  );
+}
+
+function unfollowedMark(schema: JsonSchema): UnfollowedMark | undefined {
+  return foreignMarks(new MarkGraph(schema)).find((mark) => mark.kind === "unfollowed");
+}
+
+const losses: WeakMap<JsonSchema, string> = new WeakMap();
+
+/** Says which marks of its definition an exported schema lacks, and names the cure. */
+export function lostMarksOf(schema: JsonSchema): string | undefined {
+  return losses.get(schema);
 }
 
 function refuseExport(urn: string, why: string): never {
   throw new BabelQueueError("invalid_option", `Cannot export the schema of '${urn}': ${why}`);
 }
 
-function exportOf(definition: MessageDefinition<unknown, unknown>): JsonSchema {
+/** Returns the schema of a definition, followed by any other form of it that marks the same fields. */
+function exportOf(definition: MessageDefinition<unknown, unknown>): [JsonSchema, ...JsonSchema[]] {
   if (!isDefinition(definition)) {
     throw new BabelQueueError(
       "invalid_option",
@@ -149,20 +161,9 @@ function exportOf(definition: MessageDefinition<unknown, unknown>): JsonSchema {
     );
   }
   const { urn, schema } = definition;
-  const { jsonSchema, vendor } = schema["~standard"] as Partial<
-    StandardJsonSchema["~standard"]
-  >;
-  if (typeof jsonSchema?.input !== "function") {
-    throw new BabelQueueError(
-      "unsupported",
-      `Cannot export the schema of '${urn}': ${
-        vendor ?? "its library"
-      } offers no Standard JSON Schema`,
-    );
-  }
-  let exported: unknown;
+  let result: LibraryExport;
   try {
-    exported = exportWithMarks(jsonSchema, vendor ?? "");
+    result = exportWithMarks(schema);
   } catch (cause) {
     throw new BabelQueueError(
       "unsupported",
@@ -170,6 +171,7 @@ function exportOf(definition: MessageDefinition<unknown, unknown>): JsonSchema {
       { cause },
     );
   }
+  const { exported, equivalent, loss } = result;
   if (!isObject(exported)) {
     throw new BabelQueueError(
       "unsupported",
@@ -180,7 +182,9 @@ function exportOf(definition: MessageDefinition<unknown, unknown>): JsonSchema {
   for (const { kind, text } of markFaults(new MarkGraph(exported))) {
     if (kind === "misspelt" || kind === "misplaced") refuseExport(urn, text);
   }
-  return plainSchema(exported);
+  const plain = plainSchema(exported);
+  if (loss !== undefined) losses.set(plain, loss);
+  return equivalent === undefined ? [plain] : [plain, plainSchema(equivalent)];
 }
 
 /**
@@ -215,7 +219,7 @@ export function definitionProvider(
 ): SchemaProvider {
   const schemas = new Map<string, JsonSchema>();
   for (const definition of definitions) {
-    const schema = exportOf(definition);
+    const [schema] = exportOf(definition);
     const { urn } = definition;
     if (JSON.stringify(schemas.get(urn) ?? schema) !== JSON.stringify(schema)) {
       refuseExport(urn, "another definition has this URN and another schema");

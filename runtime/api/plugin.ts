@@ -9,6 +9,7 @@ import { BabelQueueError } from "../../core/errors.ts";
 import type { JsonObject } from "../../core/envelope.ts";
 import type { HandlerContext } from "./context.ts";
 import type { BabelQueueEvent } from "./events.ts";
+import type { MessageDefinition } from "./message.ts";
 import type { Subscription } from "../../transports/kit/transport.ts";
 
 /** A message that is being published. The schema has accepted it, and nothing is sent yet. */
@@ -35,6 +36,12 @@ export interface PublishContext {
   readonly unsent?: boolean;
   /** Aborted when the publish has timed out or was cancelled, so that nothing more may be sent. */
   readonly signal: AbortSignal;
+}
+
+/** The definition that a message is published with, and all plug-ins of its client. */
+export interface PublishOrigin {
+  readonly definition: MessageDefinition<unknown, unknown>;
+  readonly plugins: readonly Plugin[];
 }
 
 /** The parts of a message that a plug-in may change in a publish. */

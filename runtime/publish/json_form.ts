@@ -46,10 +46,12 @@ export async function validateJsonForm(
     );
   } catch (error) {
     if (!(error instanceof InvalidPayloadError)) throw error;
+    const isZod = definition.schema["~standard"].vendor === "zod";
+    const cure = isZod ? "; for a date, write z.coerce.date()" : "";
     throw new InvalidPayloadError(
       error.urn,
       error.violation,
-      `${error.message}; a worker gets the data as JSON, which has no Date, bigint, undefined or class`,
+      `${error.message}; a worker gets the data as JSON, which has no Date, bigint, undefined or class${cure}`,
     );
   }
 }

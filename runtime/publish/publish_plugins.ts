@@ -18,6 +18,7 @@ import {
   type Plugin,
   type PublishChange,
   type PublishContext,
+  type PublishOrigin,
   runLayers,
 } from "../api/plugin.ts";
 import { anything, type MessageOptions, PUBLISH_CHECKS } from "../api/publish_options.ts";
@@ -55,6 +56,8 @@ export interface Encoded extends Prepared {
   readonly options: MessageOptions;
   /** As {@linkcode PublishContext.unsent}. */
   isUnsent?: boolean;
+  /** Absent for a message that is published by its URN. */
+  origin?: PublishOrigin;
 }
 
 const NO_HEADERS: Readonly<Record<string, string>> = Object.freeze(Object.create(null));
@@ -106,6 +109,10 @@ export class PublishMessage implements PublishContext {
   }
   get unsent(): boolean {
     return this.#encoded.isUnsent === true;
+  }
+  /** For `gdpr`, and not part of the public context. */
+  get origin(): PublishOrigin | undefined {
+    return this.#encoded.origin;
   }
   get data(): JsonObject {
     return this.#changed.data ?? (this.#own.data ??= payloadOf(this.#encoded));

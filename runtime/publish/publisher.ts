@@ -85,6 +85,8 @@ export class Publisher {
   #plugins: readonly PublishPlugin[] = [];
   /** Replaced as a whole when one is added. */
   #checks: readonly PayloadCheck[] = [];
+  /** Includes those that take no part in a publish. */
+  readonly #allPlugins: Plugin[] = [];
   readonly #notPortable: NotPortable = warnOnceEach((message) =>
     this.#env.hub.emit({ level: "warn", type: "warning", code: "notPortable", message })
   );
@@ -98,6 +100,7 @@ export class Publisher {
   /** Adds a plug-in, inside of those that are there. */
   use(plugin: Plugin): void {
     const { check, publish } = plugin;
+    this.#allPlugins.push(plugin);
     if (publish) this.#plugins = [...this.#plugins, plugin as PublishPlugin];
     if (check) this.#checks = [...this.#checks, check.bind(plugin)];
   }
@@ -376,7 +379,11 @@ export class Publisher {
     }, queue);
     await Promise.allSettled([agreed, encoded]);
     await agreed;
-    return await encoded;
+    const ready = await encoded;
+    if (typeof message !== "string") {
+      ready.origin = { definition: message, plugins: this.#allPlugins };
+    }
+    return ready;
   }
 
   #encode(

@@ -144,6 +144,30 @@ for (
   });
 }
 
+test("publish warns once of a marked field that the config does not encrypt, and sends it", async () => {
+  const email = z.string().meta({ "x-gdpr-sensitive": true });
+  const marked = [defineMessage(ORDER, z.object({ email }))];
+  const unexported = [defineMessage(ORDER, z.object({ email: z.custom() }))];
+  const rows = [
+    { config: { schemas }, data: ADA, warnings: 1 },
+    { config: { definitions: marked }, data: ADA, warnings: 1 },
+    { config: { definitions: marked, schemas }, data: ADA, warnings: 1 },
+    { config: { definitions: marked, schemas: mapProvider({}), cipher }, data: ADA, warnings: 1 },
+    { config: { schemas }, data: '{"shop":7}', warnings: 0 },
+    { config: { definitions }, data: ADA, warnings: 0 },
+    { config: { definitions: unexported }, data: ADA, warnings: 0 },
+  ];
+  for (const { config, data, warnings } of rows) {
+    const shop = new Shop(config);
+    const { stderr } = ended(await shop.bq(`publish ${ORDER} ${data}`));
+    const found = stderr.match(/marked fields of 'urn:.*gdpr\.md#turn-encryption-on/g) ?? [];
+    assert.deepEqual(
+      { warnings: found.length, sent: await shop.data("orders") },
+      { warnings, sent: [JSON.parse(data)] },
+    );
+  }
+});
+
 test("without the right key, a ciphertext stays masked and is not replaced by a clear value", async () => {
   const shop = new Shop({ schemas, cipher });
   ended(await shop.bq(`publish ${ORDER} ${ADA}`));

@@ -154,6 +154,7 @@ const OPEN: Readonly<Record<string, readonly string[]>> = {
   ],
   "features/schema": [
     "json_schema.ts",
+    "library_export.ts",
     "mark_faults.ts",
     "marks.ts",
     "provider.ts",

@@ -166,8 +166,8 @@ test("jsonSchemaOf() refuses a schema that offers no JSON Schema, or cannot", ()
   });
   const expected = { code: "unsupported", message: /'urn:babel:users:created': plain offers no/ };
   assert.throws(() => jsonSchemaOf(plain), expected);
-  const date = defineMessage(URN, z.object({ at: z.date() }));
-  assert.throws(() => jsonSchemaOf(date), { code: "unsupported", message: /Date/ });
+  const set = defineMessage(URN, z.object({ tags: z.set(z.string()) }));
+  assert.throws(() => jsonSchemaOf(set), { code: "unsupported", message: /'tags'/ });
   for (const exported of [null, [], "x", 5]) {
     const odd = exporting({});
     Object.assign(odd.schema["~standard"], { jsonSchema: { input: () => exported } });

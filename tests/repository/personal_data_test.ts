@@ -1,0 +1,386 @@
+/**
+ * Follows the manual's procedures for personal data on a real Redis, with the code and the commands of its pages.
+ *
+ * @module
+ * @level short
+ */
+
+import { BabelQueue, type JsonObject, NonRetriableError } from "@bq/core";
+import {
+  AesGcmCipher,
+  type Cipher,
+  DecryptError,
+  gdpr,
+  keyRing,
+  protect,
+  unprotect,
+} from "@bq/core/gdpr";
+import { Jobs } from "@bq/core/jobs";
+import { mapProvider } from "@bq/core/schema";
+import { redis } from "@bq/redis";
+import assert from "node:assert/strict";
+import type { AsyncLocalStorage } from "node:async_hooks";
+import { readFileSync, rmSync } from "node:fs";
+import { pathToFileURL } from "node:url";
+import { root } from "../../tools/shell.ts";
+import { bq as command, folderWith, folderWithConfig, type Ran } from "../cli/command.ts";
+import { absentRedis, startRedis } from "../fixtures/brokers/mod.ts";
+import { text } from "../fixtures/bytes.ts";
+import { eventually, test } from "../fixtures/harness.ts";
+import { withHttp } from "../fixtures/http.ts";
+
+const GUIDE = "guides/gdpr";
+const ANSWERS = "operations/personal-data";
+const USER = "urn:babel:users:created";
+const ADA = { customer: 4711, email: "ada@example.com", phone: "555 0100" };
+const BOB = { customer: 47110, email: "bob@example.com", phone: "555 0101" };
+const HOUR = 3_600_000;
+const KEY = "01".repeat(32);
+const NEW_KEY = "02".repeat(32);
+const cipher = new AesGcmCipher(KEY);
+const ignore = await absentRedis({ own: true });
+
+/** Adds the plug-ins of one release of a service to its client. */
+type Release = (bq: BabelQueue) => unknown;
+
+function schemaMarking(fields: string[]) {
+  return {
+    properties: Object.fromEntries(fields.map((name) => [name, { "x-gdpr-sensitive": true }])),
+  };
+}
+
+function marking(...fields: string[]) {
+  return mapProvider({ [USER]: schemaMarking(fields) });
+}
+
+function encryptingEmail(cipher: Cipher): Release {
+  return (bq) => bq.use(gdpr({ schemas: marking("email"), cipher }));
+}
+
+/** Returns the matches between a heading and the next one. */
+function quote(page: string, heading: string, pattern: RegExp): RegExpMatchArray {
+  const sections = readFileSync(`${root}docs/${page}.md`, "utf8").split(/^#+ /m);
+  const matches = sections.find((section) => section.startsWith(`${heading}\n`))?.match(pattern);
+  assert.ok(matches, `${page}.md has no ${pattern} under '${heading}'`);
+  return matches;
+}
+
+const SAMPLE = /(?<=```ts ignore\n)[^]*?(?=```)/g;
+const INLINE_PLUGIN = /(?<=`)gdpr\(.*?\)(?=`)/g;
+const COMMAND_ARGUMENTS = /(?<=^(?:\$ )?bq ).*?(?= >|$)/gm;
+
+/** Makes a release of a sample without types. It sees `names` in place of its imports. */
+function releaseOf(sample: string, names: object): Release {
+  const scope = { gdpr, mapProvider, USER, cipher, ...names };
+  const run = new Function("bq", ...Object.keys(scope), sample.replace(/^import .*/gm, ""));
+  return (bq) => run(bq, ...Object.values(scope));
+}
+
+async function importSample<Exports>(sample: string): Promise<Exports> {
+  const folder = folderWith({ "sample.ts": sample });
+  try {
+    return await import(pathToFileURL(`${folder}/sample.ts`).href);
+  } finally {
+    rmSync(folder, { recursive: true });
+  }
+}
+
+/** The instances of a service, and its operator's shell. */
+class Service {
+  readonly #url: string;
+  readonly #clients: BabelQueue[] = [];
+
+  constructor(url: string) {
+    this.#url = url;
+  }
+
+  /** A message has one attempt, so that every failure shows as a dead letter. */
+  start(release: Release, queue = "mail"): BabelQueue {
+    const options = { queue, companion: true, deadLetter: true, maxAttempts: 1, onEvent() {} };
+    const bq = new BabelQueue(redis(this.#url), options);
+    this.#clients.push(bq);
+    release(bq);
+    return bq;
+  }
+
+  /** Runs the commands of a section, with the cipher in their config. */
+  async follow(heading: string, cipher: Cipher, ...flags: string[]): Promise<Ran[]> {
+    const cwd = folderWithConfig({ schemas: marking("email"), cipher });
+    const env = { BQ_URL: this.#url, BQ_COMPANION: this.#url };
+    const results: Ran[] = [];
+    for (const line of quote(ANSWERS, heading, COMMAND_ARGUMENTS)) {
+      results.push(await command([...line.split(" "), ...flags], { cwd, env }));
+    }
+    rmSync(cwd, { recursive: true });
+    return results;
+  }
+
+  async close(): Promise<void> {
+    await Promise.all(this.#clients.map((bq) => bq.close()));
+  }
+}
+
+function procedure(name: string, body: (service: Service) => Promise<void>): void {
+  test(`the manual ${name}`, async () => {
+    const server = await startRedis({ own: true });
+    const service = new Service(server.url);
+    try {
+      await body(service);
+    } finally {
+      await service.close();
+      await server.stop();
+    }
+  }, { ignore, timeoutMs: 120_000 });
+}
+
+async function stored(
+  bq: BabelQueue,
+  queue: string,
+): Promise<{ data: JsonObject; dead_letter?: { error: string } }[]> {
+  return await Array.fromAsync(bq.peek(queue), ({ body }) => JSON.parse(text(body)));
+}
+
+/** Runs a worker until `body` has ended. */
+async function withWorker(bq: BabelQueue, body: () => Promise<unknown>): Promise<void> {
+  const stop = new AbortController();
+  await Promise.all([bq.run({ signal: stop.signal }), body().finally(() => stop.abort())]);
+}
+
+/** A release of a roll-out, and the personal fields that it publishes unencrypted. */
+interface Step {
+  readonly release: Release;
+  readonly clear: string[];
+}
+
+/** Runs each step beside the next. Each instance has its own queue, so that both get messages from both. */
+async function rollOut(service: Service, steps: Step[]): Promise<void> {
+  for (let deploy = 1; deploy < steps.length; deploy++) {
+    const instances = steps.slice(deploy - 1, deploy + 1).map(({ release, clear }, index) => {
+      const queue = `deploy${deploy}-instance${index}`;
+      return { bq: service.start(release, queue), queue, clear };
+    });
+    await Promise.all(instances.map(async ({ bq: worker, queue }) => {
+      for (const { bq } of instances) await bq.publish(USER, ADA, { queue });
+      const clear = (await stored(worker, queue)).map(({ data }) =>
+        (["email", "phone"] as const).filter((name) => data[name] === ADA[name])
+      );
+      const handled: unknown[] = [];
+      worker.handle(USER, (user) => void handled.push(user));
+      await worker.consume({ waitMs: 0 });
+      assert.deepEqual(
+        { queue, handled, clear },
+        { queue, handled: [ADA, ADA], clear: instances.map((one) => one.clear) },
+      );
+    }));
+  }
+}
+
+procedure("turns encryption on in rolling deploys", async (service) => {
+  const [reading] = quote(GUIDE, "Turn encryption on while messages are queued", INLINE_PLUGIN);
+  const writing = reading.replace("encrypt: false", "");
+  const strict = writing.replace("acceptClear: true", "acceptClear: false");
+  const names = { schemas: marking("email", "phone") };
+  await rollOut(service, [
+    { release() {}, clear: ["email", "phone"] },
+    { release: releaseOf(`bq.use(${reading})`, names), clear: ["email", "phone"] },
+    { release: releaseOf(`bq.use(${writing})`, names), clear: [] },
+    { release: releaseOf(`bq.use(${strict})`, names), clear: [] },
+  ]);
+});
+
+procedure("adds a mark in rolling deploys, and keeps the old field encrypted", async (service) => {
+  const [twoPlugins] = quote(GUIDE, "Add a mark later", SAMPLE);
+  const [writing] = quote(GUIDE, "Add a mark later", INLINE_PLUGIN);
+  const strict = writing.replace("acceptClear: true", "acceptClear: false");
+  const names = { schemas: marking("email", "phone") };
+  await rollOut(service, [
+    { release: encryptingEmail(cipher), clear: ["phone"] },
+    { release: releaseOf(twoPlugins, { schemas: marking("email") }), clear: ["phone"] },
+    { release: releaseOf(`bq.use(${writing})`, names), clear: [] },
+    { release: releaseOf(`bq.use(${strict})`, names), clear: [] },
+  ]);
+});
+
+const ring = (current: string) => keyRing({ current, keys: { old: KEY, new: NEW_KEY } });
+
+procedure("rotates a key in rolling deploys", async (service) => {
+  const ciphers = [cipher, ring("old"), ring("new"), new AesGcmCipher(NEW_KEY)];
+  await rollOut(
+    service,
+    ciphers.map((one) => ({ release: encryptingEmail(one), clear: ["phone"] })),
+  );
+});
+
+procedure("finds each place that still needs an old key", async (service) => {
+  const exitCodes = async () => {
+    const [timers, peek, dlq] = await service.follow(
+      "Retire an old key",
+      new AesGcmCipher(NEW_KEY),
+    );
+    return { timers: timers?.code, peek: peek?.code, dlq: dlq?.code };
+  };
+  const before = service.start(encryptingEmail(cipher));
+  const after = service.start(encryptingEmail(ring("new")));
+  after.handle(USER, ({ customer }) => {
+    if (customer === ADA.customer) throw new Error("no such mailbox");
+  });
+
+  // The old message comes after more messages than `peek` lists by default.
+  for (let n = 0; n < 25; n++) await after.publish(USER, BOB);
+  await after.publish(USER, BOB, { delayMs: HOUR });
+  await before.publish(USER, ADA);
+  assert.deepEqual(await exitCodes(), { timers: 0, peek: 3, dlq: 0 });
+  await after.consume({ waitMs: 0 });
+  assert.deepEqual(await exitCodes(), { timers: 0, peek: 0, dlq: 3 });
+  await before.publish(USER, ADA, { delayMs: HOUR });
+  assert.deepEqual(await exitCodes(), { timers: 3, peek: 3, dlq: 3 });
+  await service.follow("Erase a customer", cipher, "--yes");
+  assert.deepEqual(await exitCodes(), { timers: 0, peek: 0, dlq: 0 });
+
+  const tick = new Date(Date.now() + HOUR);
+  const rule = { nextRun: (from: Date) => from < tick ? tick : null };
+  await before.schedule("digest", rule, USER, ADA);
+  await before.close();
+  await after.schedule("digest", rule, USER, ADA);
+  assert.deepEqual(await exitCodes(), { timers: 3, peek: 3, dlq: 0 });
+});
+
+procedure("copies the data of one customer only", async (service) => {
+  const bq = service.start(encryptingEmail(cipher));
+  for (const user of [ADA, BOB]) {
+    for (let n = 0; n < 25; n++) await bq.publish(USER, user);
+    await bq.publish(USER, user, { delayMs: HOUR });
+  }
+  const [copy] = await service.follow("Copy a customer's data", cipher);
+  const copied = copy!.stdout.trim().split("\n").map((line) => JSON.parse(line).data);
+  assert.deepEqual(copied, Array(26).fill(ADA));
+});
+
+procedure("erases a customer's done, failed, waiting and delayed jobs", async (service) => {
+  const [sample] = quote(ANSWERS, "Erase a customer", SAMPLE);
+  const { eraseJobs } = await importSample<{ eraseJobs(jobs: Jobs, ids: string[]): Promise<void> }>(
+    sample,
+  );
+  const bq = service.start(encryptingEmail(cipher));
+  const jobs = new Jobs(bq);
+  jobs.handle(USER, ({ phone, fails }) => {
+    if (fails) throw new Error(`cannot call ${phone}`);
+    return { phone };
+  });
+  const other = await jobs.publish(USER, BOB);
+  const ids = [await jobs.publish(USER, ADA), await jobs.publish(USER, { ...ADA, fails: true })];
+  await bq.consume({ waitMs: 0 });
+  ids.push(await jobs.publish(USER, ADA));
+  ids.push(await jobs.publish(USER, ADA, { delayMs: HOUR }));
+  const traces = async () => {
+    const statuses = await Promise.all(ids.map((id) => jobs.status(id)));
+    const { ready, delayed } = await bq.size();
+    const records = statuses.filter((status) => JSON.stringify(status).includes(ADA.phone)).length;
+    return { records, ready, delayed, dead: (await stored(bq, "mail.dlq")).length };
+  };
+  assert.deepEqual(await traces(), { records: 2, ready: 1, delayed: 1, dead: 1 });
+
+  await service.follow("Erase a customer", cipher, "--yes");
+  await eraseJobs(jobs, ids);
+  assert.deepEqual(await traces(), { records: 0, ready: 0, delayed: 0, dead: 0 });
+  assert.deepEqual(await jobs.result(other), { phone: BOB.phone });
+});
+
+/** A client with the page's cipher, and the state of its key service. */
+interface CustomerKeys {
+  readonly bq: BabelQueue;
+  readonly cipher: Cipher;
+  readonly customer: AsyncLocalStorage<string>;
+  readonly keys: Map<number, string>;
+  /** Replies that the service gives first. */
+  readonly faults: Response[];
+}
+
+function keyProcedure(
+  name: string,
+  body: (given: CustomerKeys, service: Service) => Promise<void>,
+): void {
+  procedure(name, async (service) => {
+    const keys = new Map([[ADA.customer, "03".repeat(32)], [BOB.customer, "04".repeat(32)]]);
+    const faults: Response[] = [];
+    const reply = (request: Request): Response => {
+      const key = keys.get(Number(new URL(request.url).searchParams.get("customer")));
+      return faults.shift() ?? new Response(key, { status: key ? 200 : 404 });
+    };
+    await withHttp(reply, async (url) => {
+      const [file, plugins] = quote(ANSWERS, "A key for each customer", SAMPLE);
+      const env = JSON.stringify({ QUEUE_KEY: KEY, KEY_SERVICE: url });
+      const exported = await importSample<Pick<CustomerKeys, "cipher" | "customer">>(
+        file.replace(/^import \{ env \}.*/m, `const env = ${env};`),
+      );
+      const bq = service.start(releaseOf(plugins!, { ...exported, schemas: marking("email") }));
+      await body({ ...exported, bq, keys, faults }, service);
+    });
+  });
+}
+
+keyProcedure(
+  "deletes one customer's key, and the other messages run",
+  async ({ bq, keys }, service) => {
+    const guest = { email: "guest@example.com" };
+    await Promise.all([ADA, BOB, guest].map((user) => bq.publish(USER, user)));
+    const earlier = { ...BOB, email: "earlier@example.com" };
+    await service.start(encryptingEmail(cipher)).publish(USER, earlier);
+    keys.delete(ADA.customer);
+
+    const handled = new Set<unknown>();
+    bq.handle(USER, (user) => void handled.add(user));
+    await bq.consume({ waitMs: 0 });
+    assert.deepEqual(handled, new Set([BOB, guest, earlier]));
+    const [dead] = await stored(bq, "mail.dlq");
+    assert.match(String(dead?.data.email), /^4711:[\w+/=]{40,}$/);
+    assert.match(
+      String(dead?.dead_letter?.error),
+      /Cannot decrypt 'email': the customer has no key/,
+    );
+  },
+);
+
+keyProcedure(
+  "fails a handler that publishes for a deleted key, without a stall",
+  async ({ bq, keys }) => {
+    keys.delete(ADA.customer);
+    await assert.rejects(bq.publish(USER, ADA), NonRetriableError);
+    bq.handle(USER, () => bq.publish(USER, ADA));
+    await bq.publish(USER, BOB);
+    await bq.consume({ waitMs: 0 });
+    const [dead] = await stored(bq, "mail.dlq");
+    assert.match(String(dead?.dead_letter?.error), /the customer has no key/);
+  },
+);
+
+keyProcedure("uses no attempt while the key service fails or hangs", async ({ bq, faults }) => {
+  await bq.publish(USER, ADA);
+  const endless = new Response(new ReadableStream());
+  faults.push(new Response("", { status: 500 }), new Response("<html>"), endless);
+  const handled: unknown[] = [];
+  bq.handle(USER, (user) => void handled.push(user));
+  await withWorker(bq, () => eventually(() => handled.length > 0, { timeoutMs: 60_000 }));
+  assert.deepEqual({ handled, faults }, { handled: [ADA], faults: [] });
+});
+
+keyProcedure(
+  "encrypts a job's result with its customer's key",
+  async ({ bq, cipher, customer, keys }) => {
+    const schema = schemaMarking(["email"]);
+    const jobs = new Jobs(bq);
+    jobs.handle(USER, async (user) => {
+      const result = { email: user.email };
+      await customer.run(String(user.customer), () => protect(result, schema, cipher));
+      return result;
+    });
+    const id = await jobs.publish(USER, ADA);
+    await bq.consume({ waitMs: 0 });
+    const result = await jobs.result(id);
+    await unprotect(result, schema, cipher);
+    assert.deepEqual(result, { email: ADA.email });
+
+    keys.delete(ADA.customer);
+    await assert.rejects(unprotect(await jobs.result(id), schema, cipher), DecryptError);
+  },
+);

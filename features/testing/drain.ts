@@ -5,6 +5,8 @@
  */
 
 import { systemClock, timersAreFake, timersRun } from "../../core/clock.ts";
+import { messageOf } from "../../core/thrown.ts";
+import { flag } from "../../internal/util/option_checks.ts";
 import type { BabelQueue, ConsumeResult } from "../../runtime/mod.ts";
 
 /** Options of {@linkcode drain}. */
@@ -21,6 +23,13 @@ export interface DrainOptions {
    * @default {undefined}
    */
   readonly maxMessages?: number;
+  /**
+   * Also handles what the handlers publish, until nothing is ready. Without it, a `concurrency`
+   * above 1 can leave such messages on the queue. Retries that wait for their back-off stay.
+   *
+   * @default {false}
+   */
+  readonly untilEmpty?: boolean;
 }
 
 /**
@@ -31,7 +40,7 @@ export interface DrainOptions {
  * pause or a back-off stay on the queue. Advance the time and call it again.
  *
  * @param bq The client.
- * @param options The queue, and the maximum number of messages.
+ * @param options The queue, and when to stop.
  * @returns The counts of the outcomes.
  * @throws the handler's error, unchanged; an `AggregateError` when several failed.
  *
@@ -74,26 +83,44 @@ export async function drain(bq: BabelQueue, options: DrainOptions = {}): Promise
   }
   if (thrown.length === 1) throw thrown[0];
   if (thrown.length > 1) {
-    throw new AggregateError(thrown, `Cannot drain: ${thrown.length} handler calls failed`);
+    const why = `${thrown.length} handler calls failed; the first: ${messageOf(thrown[0])}`;
+    throw new AggregateError(thrown, `Cannot drain: ${why}`);
   }
   return counts;
 }
 
 /** A handler may publish to a queue that has had its turn, so the turns go round until all have found nothing new. */
-async function consumeAll(bq: BabelQueue, options: DrainOptions): Promise<ConsumeResult> {
-  const counts = { ...await consumeNow(bq, options) };
+async function consumeAll(bq: BabelQueue, given: DrainOptions): Promise<ConsumeResult> {
+  const { untilEmpty = false, ...options } = given;
+  flag("untilEmpty", untilEmpty);
+  let last = await consumeNow(bq, options);
+  const counts = { ...last };
   const queues = options.queue === undefined ? queuesOf(bq) : [options.queue];
-  for (let turn = 1, drained = 1; drained < queues.length; turn++) {
+  /** The number of queues in a row that need no further turn. */
+  let drained = 0;
+  for (let turn = 1;; turn++) {
+    // A worker with a free slot finds the queue empty while a handler runs, which may then publish.
+    if (last.handled + last.failed > 0) drained = untilEmpty ? 0 : 1;
+    else drained++;
+    if (drained >= queues.length) break;
+    if (untilEmpty && mayHaveCutBackOff(bq, last)) break;
     const { handled, retried, deadLettered, dropped, released, returned } = counts;
     const received = handled + retried + deadLettered + dropped + released + returned;
     const maxMessages = (options.maxMessages ?? Infinity) - received;
     if (maxMessages <= 0) break;
     const queue = queues[turn % queues.length]!;
-    const more = await consumeNow(bq, { queue, ...(maxMessages < Infinity && { maxMessages }) });
-    for (const name of Object.keys(counts) as (keyof ConsumeResult)[]) counts[name] += more[name];
-    drained = more.handled + more.failed > 0 ? 1 : drained + 1;
+    last = await consumeNow(bq, { queue, ...(maxMessages < Infinity && { maxMessages }) });
+    for (const name of Object.keys(counts) as (keyof ConsumeResult)[]) counts[name] += last[name];
   }
   return counts;
+}
+
+/**
+ * Where the broker cannot delay, a retry waits in the worker, which requeues it when it ends. It is
+ * then ready before its time, and another turn would run it.
+ */
+function mayHaveCutBackOff(bq: BabelQueue, { retried, released }: ConsumeResult): boolean {
+  return bq.transport.policy.retryDelay.kind === "local" && retried + released > 0;
 }
 
 /** Returns the client's queue, and those of its definitions that no worker reads. A topic is read by its subscription. */

@@ -9,8 +9,9 @@
 import assert from "node:assert/strict";
 import { BabelQueue, defineMessage, DependencyError, memory } from "@bq/core";
 import { drain, fakeClock } from "@bq/core/testing";
+import { redis } from "@bq/redis";
 import { NO_COUNTS } from "../../fixtures/client.ts";
-import { test } from "../../fixtures/harness.ts";
+import { eventually, test } from "../../fixtures/harness.ts";
 
 const URN = "urn:babel:orders:created";
 
@@ -176,3 +177,47 @@ for (
     }
   });
 }
+
+/** Returns a client with ten slots. Each of its steps publishes the next when the worker has found the queue empty. */
+async function withSteps(last: number): Promise<BabelQueue> {
+  const bq = new BabelQueue(memory(), { deadLetter: true, concurrency: 10 });
+  bq.handle<{ step: number }>(URN, async ({ step }, ctx) => {
+    await eventually(() => bq.health().queues[0]!.state === "stopping");
+    if (step < last) await ctx.publish(URN, { step: step + 1 });
+  });
+  await bq.publish(URN, { step: 1 });
+  return bq;
+}
+
+test("drain() leaves a late follow-up, and with untilEmpty runs all up to maxMessages", async () => {
+  const bq = await withSteps(6);
+  assert.deepEqual({
+    plain: (await drain(bq)).handled,
+    bounded: (await drain(bq, { untilEmpty: true, maxMessages: 2 })).handled,
+    rest: (await drain(bq, { untilEmpty: true })).handled,
+  }, { plain: 1, bounded: 2, rest: 3 });
+  await assert.rejects(drain(bq, { untilEmpty: "yes" as never }), /'untilEmpty'/);
+  await bq.close();
+});
+
+test("drain() with untilEmpty runs no retry before its back-off, also beside a success", async () => {
+  for (const transport of [memory(), memory({ like: redis() })]) {
+    const options = { concurrency: 10, retry: { baseMs: 20_000 }, onEvent() {} };
+    const bq = new BabelQueue(transport, { ...options, clock: fakeClock(), deadLetter: true });
+    bq.handle(URN, ({ fails }, ctx) => assert.ok(!fails, `attempt ${ctx.attempt}`));
+    for (const fails of [true, false]) await bq.publish(URN, { fails });
+    await assert.rejects(drain(bq, { untilEmpty: true }), { message: "attempt 1" });
+    await bq.close();
+  }
+});
+
+test("drain() names the first of several failures", async () => {
+  const bq = new BabelQueue(memory(), { deadLetter: true, concurrency: 10, onEvent() {} });
+  bq.handle(URN, (_, ctx) => assert.fail(`attempt ${ctx.attempt}`));
+  await bq.publish(URN, {});
+  await assert.rejects(drain(bq, { untilEmpty: true }), {
+    name: "AggregateError",
+    message: "Cannot drain: 3 handler calls failed; the first: attempt 1",
+  });
+  await bq.close();
+});

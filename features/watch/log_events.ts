@@ -36,7 +36,7 @@ const ROUTINE: readonly string[] = ["handled", "outboxPublished", "outboxBacklog
  * An error becomes a plain object with name, message, code, stack and causes. Its other properties
  * are omitted, because broker clients keep passwords and payloads there. Long texts are cut.
  *
- * @param logger The logger.
+ * @param logger The logger. It may call its level `info` by the name `log`, as that of NestJS does.
  * @param options The lowest level.
  * @returns The listener.
  * @throws {BabelQueueError} `invalid_option` when the logger lacks a level.
@@ -51,11 +51,14 @@ const ROUTINE: readonly string[] = ["handled", "outboxPublished", "outboxBacklog
  * ```
  */
 export function logEvents(
-  logger: EventLogger,
+  logger: EventLogger | (Omit<EventLogger, "info"> & { readonly log: EventLogger["info"] }),
   options: LogEventsOptions = {},
 ): (event: BabelQueueEvent) => void {
   const { level: lowest = "info" } = checkOptions(options, { level: oneOf(...LEVELS) });
-  const missing = LEVELS.find((level) => typeof logger?.[level] !== "function");
+  const methods: Partial<Record<keyof EventLogger | "log", EventLogger["info"]>> = logger ?? {};
+  const methodOf = (level: keyof EventLogger): keyof typeof methods =>
+    level === "info" && methods.info === undefined ? "log" : level;
+  const missing = LEVELS.find((level) => typeof methods[methodOf(level)] !== "function");
   if (missing !== undefined) {
     throw new BabelQueueError(
       "invalid_option",
@@ -66,7 +69,9 @@ export function logEvents(
   return (event) => {
     const level = ROUTINE.includes(event.type) ? "debug" : event.level;
     if (LEVELS.indexOf(level) < LEVELS.indexOf(lowest)) return;
-    logger[level](...argumentsOf(describeEvent(event), fieldsOf(event), event) as never[]);
+    methods[methodOf(level)]!(
+      ...argumentsOf(describeEvent(event), fieldsOf(event), event) as never[],
+    );
   };
 }
 

@@ -1,5 +1,5 @@
 /**
- * `logEvents` on the console, pino and LogTape.
+ * `logEvents` on the console, pino, LogTape and NestJS.
  *
  * @module
  * @level short
@@ -10,6 +10,7 @@ import { Console } from "node:console";
 import { Writable } from "node:stream";
 import { BabelQueue, type BabelQueueEvent, logEvents, memory } from "@bq/core";
 import { configureSync, getLogger, type LogRecord, resetSync } from "@logtape/logtape";
+import { Logger } from "@nestjs/common";
 import { pino } from "pino";
 import { warned } from "../../fixtures/client.ts";
 import { test } from "../../fixtures/harness.ts";
@@ -46,6 +47,20 @@ test("pino gets the line and the fields, with an error that serialises", () => {
   const { level, msg } = JSON.parse(lines[0]!);
   assert.deepEqual([level, msg], [40, LINE]);
   assertFields(lines[0]!);
+});
+
+test("the Logger of NestJS gets the level info as log, and a failure with its cause", () => {
+  const calls: { level: string; line: string; fields: object; context: string }[] = [];
+  const at = (level: string) => (line: string, fields: object, context: string) =>
+    calls.push({ level, line, fields, context });
+  Logger.overrideLogger({ log: at("log"), warn: at("warn"), error: at("error") });
+  const log = logEvents(new Logger("queue"));
+  log(FAILED);
+  log({ level: "info", type: "retried", delayMs: 0, ...SUBJECT });
+  assert.deepEqual(calls.map(({ level }) => level), ["warn", "log"]);
+  const { line, fields, context } = calls[0]!;
+  assert.deepEqual({ line, context }, { line: LINE, context: "queue" });
+  assertFields(JSON.stringify(fields));
 });
 
 test("LogTape gets the line as text, not as a template", () => {

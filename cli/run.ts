@@ -36,6 +36,8 @@ Exit codes:
 
 /** `bq` where the help shows a command line. A line break may follow it. */
 const COMMAND_IN_HELP = /\bbq(?=\s+[a-z])/g;
+/** The library's refusals of a delay and of an imported timer. They know nothing of the command's flags. */
+const NEEDS_COMPANION = /with the option 'companion'|name the companion of the workers/;
 
 /**
  * Runs one command of `bq`.
@@ -135,6 +137,9 @@ async function report(error: unknown, { out, io }: Session): Promise<number> {
   }
   if (error instanceof Declined) out.note(error.message);
   else out.problem("error", messageOf(error));
+  if (NEEDS_COMPANION.test(messageOf(error))) {
+    out.note("To name the workers' companion, pass --companion or set BQ_COMPANION.");
+  }
   if (error instanceof FilterUsageError) error.lines.forEach((line) => out.note("  ", line));
   return exitCodeOf(error);
 }

@@ -8,6 +8,7 @@
 import { memory } from "@bq/core";
 import { parseFilter, planDropTimers, planSendTimers } from "@bq/core/operations";
 import { rabbitmq } from "@bq/rabbitmq";
+import { redis } from "@bq/redis";
 import assert from "node:assert/strict";
 import { PARKED_AT_MS } from "../../features/companion/timers/timer.ts";
 import { bq, ended, folderWithConfig, valuesIn } from "./command.ts";
@@ -66,7 +67,13 @@ crewTest("timers drop asks, and an import of its copy restores time and id", asy
   assert.deepEqual(await shops(crew), [3, 2]);
   assert.equal(await crew.client().cancel(id), true);
   const stdin = ended(await crew.bq("timers export orders")).stdout;
-  assert.match(ended(await new Shop().bq("import - --yes", { stdin }), 1).stderr, /it is a timer/);
+  assert.match(
+    ended(await new Shop().bq("import - --yes", { stdin }), 1).stderr,
+    /it is a timer.*pass --companion/s,
+  );
+  const undelayed = new Shop({ transport: () => memory({ like: redis() }) });
+  const refused = await undelayed.bq(`publish ${ORDER} {} --delay 1h`);
+  assert.match(refused.stderr, /pass --companion/);
 });
 
 crewTest("timers now sends only the chosen ones, in order and without a worker", async (crew) => {

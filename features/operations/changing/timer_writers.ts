@@ -28,6 +28,7 @@ import { type DroppedJobs, droppedJobsOf } from "./dropped_jobs.ts";
 import { sendExtraTicks } from "./extra_ticks.ts";
 import { selectionOf } from "../filter/match.ts";
 import { exportLine } from "../model/lines.ts";
+import { LeftBehind } from "../reading/left_behind.ts";
 import { explainNoMatch, LOOK_CHECKS } from "../reading/look.ts";
 import { digest, Examined, type FoundMessage } from "../model/message.ts";
 import { applyOnce, maxCount, type Plan, SAMPLE_SIZE, tally, type Write } from "../model/plan.ts";
@@ -143,13 +144,16 @@ export async function* exportTimers(
   const { where, max = Infinity, signal } = checkOptions(options, CHECKS);
   const selection = selectionOf(where, clientOf(bq).internals.clock.now());
   let left = Math.min(max, selection.max);
+  const leftBehind = new LeftBehind();
   for await (const timer of timersOf(bq, queue, signal)) {
     const message = examine(bq, timer);
     if (!selection.matches(message)) continue;
     yield exportLine(message, bq.transport.name);
-    if (--left === 0) return;
+    leftBehind.add({ id: message.id, isTick: timer.isTick });
+    if (--left === 0) break;
   }
   explainNoMatch(bq, selection);
+  await leftBehind.warn(bq, signal);
 }
 
 function examine(bq: BabelQueue, timer: ListedTimer): Examined {

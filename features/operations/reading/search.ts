@@ -9,6 +9,7 @@ import type { BabelQueue } from "../../../runtime/babel_queue.ts";
 import { checkOptions, text } from "../../../internal/util/option_checks.ts";
 import { companionAdmin } from "../../companion/mod.ts";
 import { warn } from "./backlog.ts";
+import { LeftBehind } from "./left_behind.ts";
 import { selectionOf } from "../filter/match.ts";
 import { exportLine } from "../model/lines.ts";
 import { clientOf } from "../model/client_of.ts";
@@ -95,6 +96,7 @@ export async function* exportMessages(
   let written = isChecked ? new Map<string, number>() : undefined;
   let left = Math.min(max, selection.max);
   let unseen = 0;
+  const leftBehind = new LeftBehind();
   const warnUnsure = (workers: number): void =>
     warn(bq, `the export may be incomplete: ${hiddenText(queue, workers)}`);
   for (let pass = 1; pass <= MAX_EXPORT_PASSES; pass++) {
@@ -120,18 +122,20 @@ export async function* exportMessages(
         if (readsInTurn && pass === 1 && written.size > MAX_REMEMBERED) written = undefined;
       }
       added++;
+      leftBehind.add(message);
       yield exportLine(message, transport.name);
-      if (--left === 0) return;
+      if (--left === 0) return await leftBehind.warn(bq, range.signal);
     }
     if (pass === 1) {
       explainNoMatch(bq, selection, range.after);
       await warnOfDelayed(bq, queue, range.signal);
     }
-    if (!isShort) return;
+    if (!isShort) return await leftBehind.warn(bq, range.signal);
     if (written === undefined) break;
     // What the last pass has still found, the others had missed. So it may have missed as many.
     if (pass === MAX_EXPORT_PASSES && !readsInTurn) unseen ||= added;
   }
+  await leftBehind.warn(bq, range.signal);
   if (unseen === 0) return;
   if (onUnseen) return void await onUnseen(unseen);
   const why = `a worker or another operator holds about ${unseen} of its messages; export it again`;

@@ -9,6 +9,7 @@
 import assert from "node:assert/strict";
 import { BabelQueue, ConnectionError, memory } from "@bq/core";
 import { poisonBlock, poisonRecord } from "@bq/core/codec";
+import { Jobs } from "@bq/core/jobs";
 import * as operations from "@bq/core/operations";
 import { foldError } from "../../../features/operations/model/fold_error.ts";
 import { bytes } from "../../fixtures/bytes.ts";
@@ -282,4 +283,32 @@ testWith("a drop counts the delayed messages that the broker hides from it", [],
   assert.deepEqual((await plan()).warnings, []);
   Object.assign(bq.transport, { forLooks: { peekHidesDelayed: true } });
   assert.match((await plan()).warnings.join(), /that the broker hides: 2 now/);
+});
+
+test("an export warns once of the jobs and schedules that stay behind, and only if it has some", async () => {
+  const urn = "urn:babel:mail:send";
+  const warnings: string[] = [];
+  const bq = new BabelQueue(memory(), {
+    companion: true,
+    onEvent: (event) => void (event.type === "warning" && warnings.push(event.message)),
+  });
+  const exported = async (read: typeof operations.exportTimers) => {
+    await Array.fromAsync(read(bq, "default"));
+    return warnings.splice(0).flatMap((text) => /has .*?(jobs|schedule)/.exec(text)?.[1] ?? []);
+  };
+  const both = async () => ({
+    messages: await exported(operations.exportMessages),
+    timers: await exported(operations.exportTimers),
+  });
+  await bq.publish(urn, {});
+  await bq.publish(urn, {}, { delayMs: 600_000, cancelable: true });
+  assert.deepEqual(await both(), { messages: [], timers: [] });
+  const jobs = new Jobs(bq);
+  for (const name of ["one", "two"]) {
+    await jobs.publish(urn, {});
+    await jobs.publish(urn, {}, { messageId: name, delayMs: 600_000 });
+    await bq.schedule(name, { everyMs: 86_400_000 }, urn, {});
+  }
+  assert.deepEqual(await both(), { messages: ["jobs"], timers: ["schedule", "jobs"] });
+  await bq.close();
 });

@@ -1,0 +1,54 @@
+/**
+ * The values that the canary test plants, and the search for them in a text.
+ *
+ * @module
+ */
+
+import { Buffer } from "node:buffer";
+
+/** The values of the marked fields. */
+export const MARKED: { email: string; name: string; notes: { text: string }[] } = {
+  email: "zqcanary@zqmailer.eu",
+  // Form encoding leaves no eight characters of this name in a row, so it needs a rule of its own.
+  name: "Zqmaria Zqsmith",
+  notes: [{ text: 'zqnotes "zqquoted"' }],
+};
+/** The marked name of a second user. */
+export const OTHER_NAME = "Zqsecond";
+/** Finds single words, because a leak may be escaped, or only partly redacted. */
+const MARKED_WORD = /zqcanary|zqmailer|zqnotes|zqquoted|zqmaria|zqsmith|zqsecond/gi;
+
+/** One value for each kind of data that the manual lists as readable. */
+export const READABLE = {
+  id: "readable-id",
+  key: "readable-key",
+  header: "readable-header",
+  unmarked: "readable-unmarked",
+  undeclared: "readable-undeclared",
+  result: "readable-result",
+  progress: "readable-progress",
+  urn: "urn:babel:users:created",
+} as const;
+
+/** A kind of readable data. */
+export type Readable = keyof typeof READABLE;
+
+/** Returns each quote of a marked value, with the text around it. */
+export function markedIn(text: string): string[] {
+  const plain = withDecoded(text);
+  const matches = plain.matchAll(MARKED_WORD);
+  return Array.from(matches, ({ index }) => plain.slice(Math.max(0, index - 120), index + 40));
+}
+
+/** Returns those of `kinds` whose value is in the text. */
+export function readableIn(text: string, kinds: readonly Readable[]): Readable[] {
+  const plain = withDecoded(text);
+  return kinds.filter((kind) => plain.includes(READABLE[kind]));
+}
+
+/** Stores and exports may write bytes as base64 or hex, which protects nothing. */
+function withDecoded(text: string): string {
+  const decode = (pattern: RegExp, encoding: "base64" | "hex"): string[] =>
+    Array.from(text.matchAll(pattern), ([run]) => Buffer.from(run, encoding).toString());
+  return [text, ...decode(/[\w+/]{16,}/g, "base64"), ...decode(/[\da-f]{16,}/g, "hex")].join("\n");
+}

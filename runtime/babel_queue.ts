@@ -142,6 +142,7 @@ export class BabelQueue implements AsyncDisposable {
         consuming,
         clock,
         closing: connection.closing,
+        storesCauses: this.#options.deadLetterStack,
         emit,
         connect: (signal) => connection.ready(signal),
       })

@@ -30,6 +30,7 @@ import {
   noneFound,
   OLD_JOBS,
   partCounts,
+  progressOf,
   retryLine,
   SEARCH_CUT,
   SEARCH_SKIPS,
@@ -160,7 +161,10 @@ async function listByState(
     signal,
   });
   const hasErrors = state === "failed" || state === "retrying";
-  out.table(hasErrors ? [...NAMES, UPDATED, errorColumn(session)] : columnsOf(jobs), jobs);
+  out.table(
+    hasErrors ? [...NAMES, UPDATED, ...errorColumns(session, jobs)] : columnsOf(jobs),
+    jobs,
+  );
   if (jobs.length === 0) out.note(noneFound(state, !next && !after, urn));
   else if (state === "failed") out.note(`To retry a job: ${session.name} jobs retry <id>`);
   if (state === "failed") {
@@ -198,12 +202,14 @@ function errorOf(out: Session["out"], { error }: JobDetails): string | undefined
 }
 
 /** A terminal cuts the end of the column, so there the message comes before the class. */
-function errorColumn({ out, io }: Session): Column<JobDetails> {
+function errorColumns({ out, io }: Session, jobs: readonly JobDetails[]): Column<JobDetails>[] {
   const cell = (job: JobDetails): string =>
     io.stdout.isTTY && job.error?.message
       ? `${out.redact(job.error.message)} (${out.redact(job.error.name)})`
       : errorOf(out, job) ?? "";
-  return { title: "ERROR", cell };
+  const error = { title: "ERROR", cell };
+  if (!jobs.some(({ cause }) => cause)) return [error];
+  return [error, { title: "CAUSE", cell: ({ cause = "" }) => out.redact(cause) }];
 }
 
 async function jobOf(
@@ -229,10 +235,11 @@ function show(session: Session, bq: BabelQueue, job: JobDetails): void {
     Worker: job.worker,
     Attempt: attempt > 0 && number(attempt),
     Updated: `${age(job.updatedAtMs)} ago`,
-    Progress: JSON.stringify(job.progress),
+    Progress: progressOf(job),
     Parts: partCounts(job),
     "Part of": job.parentId,
     Error: errorOf(out, job),
+    Cause: job.cause && out.redact(job.cause),
   });
   for (const [name, value] of facts) {
     if (value) out.line({ text: name.padEnd(10), style: "bold" }, value);
@@ -242,7 +249,7 @@ function show(session: Session, bq: BabelQueue, job: JobDetails): void {
     const isCut = failedParts.length < (job.parts?.failed ?? 0);
     const text = isCut ? `${number(failedParts.length)} of the failed parts` : "Failed parts";
     out.line({ text, style: "bold" });
-    out.table([...NAMES, errorColumn(session)], failedParts);
+    out.table([...NAMES, ...errorColumns(session, failedParts)], failedParts);
   }
   const failed = [job, ...failedParts].filter(({ state, queue }) => state === "failed" && queue);
   for (const queue of new Set(failed.map(({ queue }) => queue!))) {

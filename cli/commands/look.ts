@@ -210,9 +210,10 @@ function printUrns(out: Output, { queue, urns }: Row): void {
   out.table(URNS, urns);
   for (const { urn, lastError } of urns) {
     if (lastError === undefined) continue;
-    const { message, atMs, messageId } = lastError;
+    const { message, cause, atMs, messageId } = lastError;
     out.line(`Last error of ${urn}, at ${moment(atMs)}, message ${messageId || "-"}:`);
     out.line("  ", { text: out.redact(message), style: "red" });
+    if (cause) out.line("  Caused by: ", { text: out.redact(cause), style: "red" });
   }
 }
 

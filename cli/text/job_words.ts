@@ -4,7 +4,7 @@
  * @module
  */
 
-import type { FoundJob } from "@bq/core/operations";
+import type { FoundJob, JobDetails } from "@bq/core/operations";
 import { counted, number, shellWord } from "./words.ts";
 
 /** The states by which jobs are listed. */
@@ -33,7 +33,7 @@ export const OLD_JOBS =
 
 /** Why a list of failures is short. */
 export const FAILURES_EXPIRE =
-  "The record of a failed job expires, by default after an hour. Older failures are in the dead letters";
+  "The record of a failed job expires after the workers' keepFailedMs, by default an hour. Older failures are in the dead letters";
 
 /** A search without a match. `isWhole` is false for one of several answers. */
 export function noneFound(
@@ -56,7 +56,7 @@ export const SOME_JOBS =
 
 /** The likely cause of an id without a record. */
 export const NO_RECORD =
-  "it has no record in these queues; that of a finished job expires, by default after an hour";
+  "it has no record in these queues; that of a finished job expires, by default after an hour (keepMs, keepFailedMs)";
 
 /** True for a job that a cancel would change. */
 export function isUnfinished({ state }: FoundJob): boolean {
@@ -71,8 +71,15 @@ export function partCounts({ parts }: FoundJob): string | undefined {
 }
 
 /** The counts of a job's parts, and what its handler has reported; undefined without either. */
-export function jobProgress(job: FoundJob): string | undefined {
-  return [partCounts(job), JSON.stringify(job.progress)].filter(Boolean).join(", ") || undefined;
+export function jobProgress(job: JobDetails): string | undefined {
+  return [partCounts(job), progressOf(job)].filter(Boolean).join(", ") || undefined;
+}
+
+/** The last progress that any attempt has reported; undefined without one. */
+export function progressOf({ progress, lastProgress }: JobDetails): string | undefined {
+  if (progress !== undefined) return JSON.stringify(progress);
+  if (lastProgress === undefined) return undefined;
+  return `${JSON.stringify(lastProgress)} (in an earlier attempt)`;
 }
 
 /** What a cancel will do. */

@@ -6,7 +6,7 @@
 
 import { markDropped } from "./cancelling.ts";
 import type { Groups } from "./groups.ts";
-import { errorOf, expiryOf, isFinal, MAX_ID_LENGTH } from "./record.ts";
+import { expiryOf, failureOf, isFinal, MAX_ID_LENGTH, type Retention } from "./record.ts";
 import type { Records } from "./records.ts";
 
 /** A message that will not come again by itself. */
@@ -28,7 +28,7 @@ export async function endJobOf(
   records: Records,
   groups: Groups,
   { id, queue, urn, error }: EndedMessage,
-  keepMs?: number,
+  retention?: Retention,
   caller?: object,
 ): Promise<boolean> {
   if (id === "" || id.length > MAX_ID_LENGTH) return false;
@@ -41,7 +41,11 @@ export async function endJobOf(
       if (!hasEnded) return undefined;
       const failed = { ...record!, state: "failed", updatedAtMs: records.now() } as const;
       return {
-        record: { ...failed, error: errorOf(error), expiresAtMs: expiryOf(failed, keepMs) },
+        record: {
+          ...failed,
+          ...failureOf(error, failed.updatedAtMs, records.link.host),
+          expiresAtMs: expiryOf(failed, retention),
+        },
       };
     },
     undefined,

@@ -45,8 +45,14 @@ function mayStillRun(record: JobRecord | undefined): boolean {
 
 /** Returns a finished record without the data of its handler. */
 function erased(record: JobRecord, parent: JobRecord | undefined, nowMs: number): JobRecord {
-  const { result: _result, progress: _progress, lastProgress: _last, error: _error, ...kept } =
-    record;
+  const {
+    result: _result,
+    progress: _progress,
+    lastProgress: _last,
+    error: _error,
+    cause: _cause,
+    ...kept
+  } = record;
   if (mayStillRun(record)) return kept;
   // The store removes the parts of a done job together with it, although their records name a
   // later time. Writing that time again would keep them for longer.

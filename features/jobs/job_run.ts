@@ -8,7 +8,7 @@ import { BabelQueueError } from "../../core/errors.ts";
 import { projectionOf } from "../../core/projection.ts";
 import type { MessageContext } from "../../runtime/api/context.ts";
 import { precedesCancel } from "./cancelling.ts";
-import { expiryOf, type JobRecord } from "./record.ts";
+import { expiryOf, failureOf, type JobRecord, type Retention } from "./record.ts";
 import type { Edit, Found, Records } from "./records.ts";
 
 /** A job is stored as `running` once it has lasted so long, and again at this interval. In milliseconds. */
@@ -16,7 +16,10 @@ const RUNNING_AFTER_MS = 200;
 const HEARTBEAT_MS = 30_000;
 
 /** The fields of a record that a run sets. */
-export type Change = Pick<JobRecord, "state" | "result" | "error">;
+export interface Change extends Pick<JobRecord, "state" | "result"> {
+  /** What a failed attempt has thrown, which can be undefined. */
+  readonly failure?: { readonly error: unknown };
+}
 
 /** Keeps the record of a job up to date while it runs, and notices a cancel. */
 export class JobRun {
@@ -30,16 +33,16 @@ export class JobRun {
   returned: Pick<JobRecord, "result"> | undefined;
   readonly #records: Records;
   readonly #ctx: MessageContext;
-  readonly #keepMs: number;
+  readonly #retention: Retention;
   readonly #hadFailed: boolean;
   #progress: { readonly value: unknown; readonly text: string; isStored: boolean } | undefined;
   #writing: Promise<unknown> | undefined;
   #isOver = false;
 
-  constructor(records: Records, ctx: MessageContext, found: Found, keepMs: number) {
+  constructor(records: Records, ctx: MessageContext, found: Found, retention: Retention) {
     this.#records = records;
     this.#ctx = ctx;
-    this.#keepMs = keepMs;
+    this.#retention = retention;
     this.found = found;
     this.#hadFailed = found.record?.state === "failed";
     this.#saw(found);
@@ -187,9 +190,9 @@ export class JobRun {
     });
   }
 
-  #changed(record: JobRecord | undefined, change: Change): JobRecord | undefined {
+  #changed(record: JobRecord | undefined, { failure, ...change }: Change): JobRecord | undefined {
     const { attempt, queue, urn } = this.#ctx;
-    const { error: _error, progress: earlier, ...kept } = record ??
+    const { error: _error, cause: _cause, progress: earlier, ...kept } = record ??
       {} as Partial<JobRecord>;
     const { state } = kept;
     // A duplicate that has found the idempotency mark may have been first, and it has no result.
@@ -210,17 +213,19 @@ export class JobRun {
     const shown = attempt === kept.attempt && last === earlier ? earlier : undefined;
     const progress = this.#progress ? this.#progress.value : shown;
     const isPast = progress !== undefined || change.state === "done";
+    const updatedAtMs = this.#records.now();
     const changed = {
       urn,
       ...kept,
       ...change,
+      ...(failure && failureOf(failure.error, updatedAtMs, this.#records.link.host)),
       attempt,
       queue,
       progress,
       lastProgress: isPast ? undefined : last,
       progressCreatedAt: this.#progress ? this.createdAtMs : kept.progressCreatedAt,
-      updatedAtMs: this.#records.now(),
+      updatedAtMs,
     };
-    return { ...changed, expiresAtMs: expiryOf(changed, this.#keepMs) };
+    return { ...changed, expiresAtMs: expiryOf(changed, this.#retention) };
   }
 }

@@ -18,7 +18,14 @@ import { forWorker, PartialOutageError } from "../../runtime/delivery/outage.ts"
 import { followsDropped, inheritedCancel, markDropped } from "./cancelling.ts";
 import type { Groups } from "./groups.ts";
 import { type Change, JobRun } from "./job_run.ts";
-import { errorOf, expiryOf, isFinal, type JobRecord, MAX_ID_LENGTH, storable } from "./record.ts";
+import {
+  expiryOf,
+  isFinal,
+  type JobRecord,
+  MAX_ID_LENGTH,
+  type Retention,
+  storable,
+} from "./record.ts";
 import type { Found, Records } from "./records.ts";
 import { letPartsStart, REDRIVE_WAIT_MS } from "./redrive_wait.ts";
 import type { JobContext, JobHandler } from "./types.ts";
@@ -30,7 +37,7 @@ const PARENT_WAIT_MS = 60_000;
 export class JobWorker {
   readonly #records: Records;
   readonly #groups: Groups;
-  readonly #keepMs: number;
+  readonly #retention: Retention;
   /** By the abort of each run, which all of its contexts share. */
   readonly #runs: WeakMap<object, JobRun> = new WeakMap();
   /** The deliveries whose failure is stored. The user's hook may run again when the id is another job's. */
@@ -42,10 +49,10 @@ export class JobWorker {
   /** The URNs whose result was not JSON. */
   readonly #warned: Map<string, true> = new BoundedMap(1_000);
 
-  constructor(records: Records, groups: Groups, keepMs: number) {
+  constructor(records: Records, groups: Groups, retention: Retention) {
     this.#records = records;
     this.#groups = groups;
-    this.#keepMs = keepMs;
+    this.#retention = retention;
     records.runsJobs = true;
     records.link.releaser.onRound ??= () => records.sweep();
   }
@@ -128,7 +135,7 @@ export class JobWorker {
     });
     this.#hasFailed = false;
     if (found.record?.state === "cancelled") found = await this.#renewed(ctx, found);
-    const run = new JobRun(this.#records, ctx, found, this.#keepMs);
+    const run = new JobRun(this.#records, ctx, found, this.#retention);
     this.#runs.set(ctx.runAbort, run);
     return run;
   }
@@ -208,7 +215,7 @@ export class JobWorker {
     if (!hasUsableId(ctx) || this.#failed.has(ctx.delivery)) return;
     const run = await stored(ctx, this.#begin(ctx));
     if (run.isSuperseded) return;
-    await stored(ctx, this.#end(ctx, run, { state: "failed", error: errorOf(error) }));
+    await stored(ctx, this.#end(ctx, run, { state: "failed", failure: { error } }));
     this.#failed.add(ctx.delivery);
   }
 
@@ -288,7 +295,7 @@ function changeAfter(
   if (endsForGood(error, ctx.attempt, maxAttempts)) {
     return run.hasNewProgress ? { state: "running" } : undefined;
   }
-  return { state: "retrying", error: errorOf(error) };
+  return { state: "retrying", failure: { error } };
 }
 
 /** The time of the store is not the handler's, and its failure uses no attempt. */

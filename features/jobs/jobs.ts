@@ -28,7 +28,7 @@ import { Groups } from "./groups.ts";
 import { JobWorker } from "./job_worker.ts";
 import { MessageEnds } from "./message_ends.ts";
 import { checkedOptions, JobPublisher } from "./publishing.ts";
-import { DEFAULT_KEEP_MS, MAX_ID_LENGTH, statusOf } from "./record.ts";
+import { MAX_ID_LENGTH, type Retention, statusOf } from "./record.ts";
 import { Records } from "./records.ts";
 import type {
   AnyDefinition,
@@ -85,22 +85,21 @@ interface Parts {
  */
 export class Jobs {
   readonly #client: ClientInternals;
-  readonly #keepMs: number;
+  readonly #retention: Retention;
   #parts: Parts | undefined;
 
   /**
    * Adds jobs to a client.
    *
    * @param bq A client with the option `companion`.
-   * @param options The time for which records are kept.
+   * @param options The times for which records are kept.
    * @throws {BabelQueueError} `unsupported` without a companion, or for a store without `swap` or
    *   `find`; `invalid_option`.
    */
   constructor(bq: BabelQueue, options: JobsOptions = {}) {
-    const { keepMs = DEFAULT_KEEP_MS } = checkOptions(options, { keepMs: duration(1) });
+    this.#retention = checkOptions(options, { keepMs: duration(1), keepFailedMs: duration(1) });
     if (bq?.internals?.handleInside === undefined) refuseOption("bq", bq, "a BabelQueue");
     this.#client = bq.internals;
-    this.#keepMs = keepMs;
     if (this.#client.companion === undefined) {
       const why = "their records are kept there";
       throw new BabelQueueError(
@@ -466,7 +465,7 @@ export class Jobs {
 
   async #worker(): Promise<JobWorker> {
     const parts = await this.#loaded();
-    return parts.worker ??= new JobWorker(parts.records, parts.groups, this.#keepMs);
+    return parts.worker ??= new JobWorker(parts.records, parts.groups, this.#retention);
   }
 
   #partsOf(link: object): Parts {
@@ -476,7 +475,7 @@ export class Jobs {
     const groups = new Groups(records);
     const ends = new MessageEnds(
       records.link,
-      (end) => endJobOf(records, groups, end, this.#keepMs),
+      (end) => endJobOf(records, groups, end, this.#retention),
     );
     records.link.releaser.beforePark = (...end) => ends.note(...end);
     return this.#parts = { records, groups, publisher, ends };

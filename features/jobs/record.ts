@@ -7,13 +7,18 @@
 import { NonRetriableError } from "../../core/errors.ts";
 import { shortened } from "../../core/shorten.ts";
 import { messageOf, orUndefined, typeNameOf } from "../../core/thrown.ts";
-import type { JobState, JobStatus } from "./types.ts";
+import type { CompanionHost } from "../../runtime/delivery/companion_link.ts";
+import { causeText } from "../companion/workers/error_text.ts";
+import type { JobsOptions, JobState, JobStatus } from "./types.ts";
 
 /** An unfinished or cancelled record is kept for so many milliseconds after its job is due, so that it outlasts a backlog. */
 export const UNFINISHED_MS: number = 7 * 86_400_000;
 
 /** The default of `keepMs`. */
 export const DEFAULT_KEEP_MS = 3_600_000;
+
+/** The times for which finished records are kept. */
+export type Retention = Pick<JobsOptions, "keepMs" | "keepFailedMs">;
 
 /** The longest id that fits into the id of a timer. */
 export const MAX_ID_LENGTH = 200;
@@ -49,6 +54,11 @@ export interface JobRecord extends Omit<JobStatus, "id" | "parts"> {
   readonly urn?: string | undefined;
   /** The last progress of an earlier attempt, until there is a new one. */
   readonly lastProgress?: unknown;
+  /**
+   * The causes of `error`, for the tools alone. Workers of 0.10.0 carry an unknown field along to
+   * the next error, so it counts only while the record has the same `updatedAtMs`.
+   */
+  readonly cause?: { readonly text: string; readonly updatedAtMs: number } | undefined;
   /** `created_at` of the message that has made the progress. */
   readonly progressCreatedAt?: number | undefined;
   /** The id of the timer in which its message was stored. */
@@ -80,13 +90,13 @@ export function expiryOf(
   { state, group, parentId, updatedAtMs, expiresAtMs = 0 }:
     & Partial<JobRecord>
     & Pick<JobRecord, "updatedAtMs">,
-  keepMs: number = DEFAULT_KEEP_MS,
+  { keepMs = DEFAULT_KEEP_MS, keepFailedMs = keepMs }: Retention = {},
 ): number {
   // A part must outlive its parent's run, and a parent that is redriven needs its parts.
   const isShort = parentId === undefined &&
     (state === "done" || (state === "failed" && group === undefined));
   return isShort
-    ? updatedAtMs + Math.ceil(keepMs)
+    ? updatedAtMs + Math.ceil(state === "failed" ? keepFailedMs : keepMs)
     : Math.max(expiresAtMs, updatedAtMs + UNFINISHED_MS);
 }
 
@@ -118,11 +128,17 @@ function countsOf({ total, ended, failed }: Group): NonNullable<JobStatus["parts
   return { total, ended, ...(failed !== undefined && { failed }) };
 }
 
-/** Returns an error as a record keeps it. The plug-ins have removed its personal data already. */
-export function errorOf(thrown: unknown): NonNullable<JobStatus["error"]> {
+/** Returns the fields of a record for an error. The plug-ins have removed its personal data already. */
+export function failureOf(
+  thrown: unknown,
+  updatedAtMs: number,
+  { storesCauses }: CompanionHost,
+): Pick<JobRecord, "error" | "cause"> {
+  const message = shortened(messageOf(thrown), MAX_ERROR_LENGTH).toWellFormed();
+  const text = storesCauses && causeText(thrown);
   return {
-    name: typeNameOf(thrown),
-    message: shortened(messageOf(thrown), MAX_ERROR_LENGTH).toWellFormed(),
+    error: { name: typeNameOf(thrown), message },
+    cause: text ? { text, updatedAtMs } : undefined,
   };
 }
 

@@ -69,7 +69,7 @@ function writeOf(
   failed: JobRecord | undefined,
   { queue, urn, retried, message }: JobRetry,
 ): Write & { readonly isDue: boolean } {
-  const { error: _error, group, ...kept } = failed ?? {} as Partial<JobRecord>;
+  const { error: _error, cause: _cause, group, ...kept } = failed ?? {} as Partial<JobRecord>;
   const nowMs = records.now();
   const hasOpenParts = group !== undefined && group.ended < group.total;
   const deadlineAtMs = nowMs + (hasOpenParts ? group.deadlineMs ?? DEFAULT_DEADLINE_MS : 0);

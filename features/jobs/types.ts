@@ -74,6 +74,13 @@ export interface JobsOptions {
    * @default {3600000}
    */
   readonly keepMs?: number;
+  /**
+   * Replaces `keepMs` for a failed job, so that it can be retried days later. Failed parents and
+   * parts have longer times of their own. The value of the worker counts.
+   *
+   * @default {keepMs}
+   */
+  readonly keepFailedMs?: number;
 }
 
 /** One part of a job. Its id is derived from that job. */

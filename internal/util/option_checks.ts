@@ -25,7 +25,7 @@ const OF_BULLMQ: Readonly<Record<string, string>> = {
   connection: "a transport, such as redis(url)",
   lockDuration: "'retryAfterMs' of redis()",
   removeOnComplete: "nothing, or 'keepMs' of Jobs",
-  removeOnFail: "'deadLetter' of the client",
+  removeOnFail: "'deadLetter' of the client, or 'keepFailedMs' of Jobs",
 };
 
 /** Any string for these options may be a password, whatever it looks like. */

@@ -241,6 +241,7 @@ export interface ResolvedOptions extends Flow {
   readonly onUnknownUrn: UnknownUrnStrategy | undefined;
   readonly maxAttempts: number;
   readonly deadLetter: boolean;
+  readonly deadLetterStack?: boolean;
   readonly deadLetterQueue: string | null | undefined;
   readonly deadLetterSuffix: string | undefined;
   readonly retry: Required<RetryOptions>;

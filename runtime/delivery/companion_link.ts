@@ -37,6 +37,8 @@ export interface CompanionHost {
   readonly clock: Clock;
   /** Aborted when the client disconnects. */
   readonly closing: AbortSignal;
+  /** True with `deadLetter: { stack: true }`. A cause can hold a secret, so it is stored only then. */
+  readonly storesCauses?: boolean | undefined;
   emit(event: BabelQueueEvent): void;
   /** Resolves when the transport is open. */
   connect(signal: AbortSignal): Promise<void>;
@@ -47,7 +49,11 @@ export interface CompanionWorker {
   readonly options: WorkerOptions;
   readonly client: Pick<
     ResolvedOptions,
-    "stallAfterMs" | "hasStallLimit" | "onUnknownUrn" | "unknownUrnReleaseDelayMs"
+    | "stallAfterMs"
+    | "hasStallLimit"
+    | "onUnknownUrn"
+    | "unknownUrnReleaseDelayMs"
+    | "deadLetterStack"
   >;
   readonly counts: ConsumeResult;
   /** The number of deliveries that may wait for their key without keeping a slot idle. */

@@ -27,7 +27,7 @@ async function store(
   crew: Crew,
   ids: readonly string[],
   fields: Partial<JobRecord> = {},
-  keepMs?: number,
+  keepMs = 3_600_000,
 ): Promise<void> {
   const record = {
     state: "failed" as const,
@@ -36,7 +36,7 @@ async function store(
     updatedAtMs: Date.now(),
     ...fields,
   };
-  const [queue, dueAtMs] = ["jobs memory:", expiryOf(record, keepMs)];
+  const [queue, dueAtMs] = ["jobs memory:", expiryOf(record, { keepMs })];
   const data = encodeRecord({ ...record, expiresAtMs: dueAtMs });
   await crew.store.put(
     ids.map((id) => ({ id: `${queue} ${id}`, version: "1", queue, dueAtMs, data })),
@@ -76,6 +76,30 @@ for (const keepMs of [600_000, DAY_MS, 30 * DAY_MS]) {
     },
   );
 }
+
+crewTest("failures that are kept for a week come first on a busy day", async (crew) => {
+  await store(crew, many(26_000), { state: "done" });
+  await store(crew, ["friday"], { updatedAtMs: Date.now() - 3 * DAY_MS }, 7 * DAY_MS);
+  await store(crew, ["monday"], {}, 7 * DAY_MS);
+  assert.deepEqual(idsOf([await searchJobs(crew.client(), "failed")]), ["monday", "friday"]);
+});
+
+crewTest("the tools show a job's cause and earlier progress, but no stale cause", async (crew) => {
+  const updatedAtMs = Date.now();
+  const fields = {
+    error: { name: "TypeError", message: "fetch failed" },
+    cause: { text: "certificate has expired", updatedAtMs },
+    lastProgress: 90,
+  };
+  await store(crew, ["fresh"], { ...fields, updatedAtMs });
+  await store(crew, ["stale"], { ...fields, updatedAtMs: updatedAtMs + 1 });
+  const visit = new Visit({}, memory(), { companion: crew.companion("inspector") });
+  const shown = /90 \(in an earlier attempt\).*fetch failed.*certificate has expired/s;
+  assert.match(ended(await crew.bq("jobs show fresh")).stdout, shown);
+  assert.match(words(await visit.get("/jobs?id=fresh")), shown);
+  assert.match(ended(await crew.bq("jobs list --state failed")).stdout, /fresh .*certificate/);
+  assert.doesNotMatch(ended(await crew.bq("jobs show stale")).stdout, /certificate/);
+});
 
 crewTest("the command says where it has stopped, and goes on there", async (crew) => {
   await store(crew, many(26_000), { state: "done" });

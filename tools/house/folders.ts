@@ -176,6 +176,7 @@ const OPEN: Readonly<Record<string, readonly string[]>> = {
     "timers/versions.ts",
     "timers/waiting_timers.ts",
     "workers/reports.ts",
+    "workers/error_text.ts",
     "workers/worker_row.ts",
   ],
   "features/redrive": [

@@ -63,8 +63,11 @@ function urnRow(site: Site, queue: string, work: UrnWork): Html {
     html`<a href="${site.link("trace", { id: last.messageId, queue })}">${
       shown(last.messageId)
     }</a>`;
+  const cause = last?.cause &&
+    html`<p class="failure">Caused by: ${shown(redact(last.cause), 1_000)}</p>`;
   const error = last && html`
     <p class="failure">${shown(redact(last.message), 500)}</p>
+    ${cause}
     <p class="quiet">${ago(last.atMs, site.now())} <code>${link}</code></p>
   `;
   return html`

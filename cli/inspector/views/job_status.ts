@@ -11,8 +11,10 @@ import {
   filterOf,
   isUnfinished,
   partCounts,
+  progressOf,
   retryLine,
 } from "../../text/job_words.ts";
+import { redact } from "../../text/secrets.ts";
 import type { Site } from "../site.ts";
 import { ago, count, counted, date, due, duration, errorText, type Html, shown } from "./format.ts";
 import { retryButton } from "./job_retry.ts";
@@ -49,7 +51,8 @@ export function jobHeader(site: Site, { id, urn, queue }: JobDetails): Html {
 
 /** The page. */
 export function jobStatusPage(site: Site, job: JobDetails): Html {
-  const { id, urn, queue, sinceMs, dueAtMs, worker, attempt, progress, parentId, parts } = job;
+  const { id, urn, queue, sinceMs, dueAtMs, worker, attempt, parentId, parts } = job;
+  const progress = progressOf(job);
   const nowMs = site.now();
   const link = (text: string, href: string): Html => html`<a href="${href}">${shown(text)}</a>`;
   const rows = facts([
@@ -60,12 +63,7 @@ export function jobStatusPage(site: Site, job: JobDetails): Html {
     ["Worker", worker && link(worker, site.link("workers", { queue: queue! }))],
     ["Attempt", attempt > 0 ? count(attempt) : undefined],
     ["Updated", ago(job.updatedAtMs, nowMs)],
-    [
-      "Progress",
-      progress === undefined
-        ? undefined
-        : html`<code>${shown(JSON.stringify(progress), 1_000)}</code>`,
-    ],
+    ["Progress", progress && html`<code>${shown(progress, 1_000)}</code>`],
     ["Parts", partCounts(job)],
     ["Part of", parentId && link(parentId, site.link("jobs", { id: parentId }))],
     ["Error", errorOf(job)],
@@ -125,9 +123,10 @@ export function cancelPage(site: Site, job: JobDetails): Html {
   return layout(site, { title: "Cancel this job", parents }, content);
 }
 
-/** The last error of a job. */
-export function errorOf({ error }: JobDetails): string | undefined {
-  return error && `${shown(error.name)}: ${errorText(error, 1_000)}`;
+/** The last error of a job, and its causes. */
+export function errorOf({ error, cause }: JobDetails): Html | undefined {
+  const causedBy = cause && html`<br>Caused by: ${shown(redact(cause), 1_000)}`;
+  return error && html`${shown(error.name)}: ${errorText(error, 1_000)}${causedBy}`;
 }
 
 /** A read-only inspector has no button for a retry, so it names the command. */

@@ -5,11 +5,12 @@
  */
 
 import { decodeWindow } from "../../../core/text.ts";
-import { isA, messageOf, orUndefined, typeNameOf } from "../../../core/thrown.ts";
+import { isA, orUndefined } from "../../../core/thrown.ts";
 import { ClaimedError } from "../../../runtime/delivery/claimed_error.ts";
 import type { CompanionLink, CompanionWorker } from "../../../runtime/delivery/companion_link.ts";
 import { delayOf } from "../../../runtime/delivery/decide.ts";
 import { LimitedError } from "../../../runtime/delivery/limited_error.ts";
+import { causeText, errorText } from "./error_text.ts";
 import { ReleasedUrns } from "./released_urns.ts";
 import { DUE_MEMBER } from "../timers/timer.ts";
 import {
@@ -34,8 +35,6 @@ const HALF_LIFE_MS = 60_000;
 const MIN_LONG_MS = 10_000;
 /** The typical duration is the median of so many runs. */
 const TIMED_RUNS = 15;
-/** The most characters of an error. */
-const MAX_ERROR = 300;
 
 /** What is known of one URN. */
 interface Runs {
@@ -109,7 +108,13 @@ export class RecentRuns {
     }
     if (hasFailed) {
       const message = errorText(outcome.error);
-      runs.lastError = { message, atMs: nowMs, messageId: cutText(messageId) };
+      const cause = this.#options.deadLetterStack && causeText(outcome.error);
+      runs.lastError = {
+        message,
+        atMs: nowMs,
+        messageId: cutText(messageId),
+        ...(cause && { cause }),
+      };
       runs.failures++;
       runs.failed++;
     } else {
@@ -172,12 +177,6 @@ export class RecentRuns {
       .sort(([, a], [, b]) => b[field] - a[field]).slice(0, MAX_NAMED)
       .map(([urn, runs]) => [cutText(urn), +runs[field].toPrecision(3)]);
   }
-}
-
-/** The login of a URL goes before the cut, which could remove the `@` by which a reader knows it. */
-function errorText(error: unknown): string {
-  const hide = (url: string): string => url.replace(/^.*@/, "://***@");
-  return cutText((messageOf(error) || typeNameOf(error)).replace(/:\/\/\S*/g, hide), MAX_ERROR);
 }
 
 function waitOf({ delivery, startedAtMs }: Active, offsetMs: number): number | undefined {

@@ -39,6 +39,8 @@ export interface UrnWork {
   readonly lastError?: {
     /** The first 300 characters of the error's message, redacted as that of a dead letter is. */
     readonly message: string;
+    /** The causes of the error, if its worker has `deadLetter: { stack: true }`. */
+    readonly cause?: string;
     /** Its time, in Unix milliseconds. */
     readonly atMs: number;
     /** `meta.id` of the message that failed. */

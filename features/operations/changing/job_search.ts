@@ -147,17 +147,28 @@ function edgeOf({ dueAtMs, backwards }: Scanned, edge: "start" | "end"): Positio
 async function borderOf(state: JobState, scan: JobScan, nowMs: number): Promise<number> {
   if (state === "running" || state === "retrying") return renewedFrom(nowMs);
   if (state === "cancelled") return nowMs;
-  let keepMs = DEFAULT_KEEP_MS;
-  for await (const page of scan.pages({ fromMs: nowMs, untilMs: END_MS })) {
-    for (const { record } of page) {
-      const followsKeepMs = record !== undefined && expiryOf(record, 0) === record.updatedAtMs;
-      if (followsKeepMs) keepMs = Math.max(keepMs, record.expiresAtMs - record.updatedAtMs);
-    }
-    break;
+  let keepMs = Math.max(DEFAULT_KEEP_MS, await retentionFrom(nowMs, state, scan));
+  if (state === "failed") {
+    // With `keepFailedMs`, failed records lie beyond all the done ones of a busy day.
+    keepMs = Math.max(keepMs, await retentionFrom(nowMs + keepMs + SKEW_MS, state, scan));
   }
   const borderMs = Math.min(END_MS, nowMs + keepMs + SKEW_MS);
   if (state !== "waiting") return borderMs;
   return Math.min(Math.max(borderMs, nowMs + LAST_DAY_MS), renewedFrom(nowMs));
+}
+
+/** Returns the longest retention among one page of records, or 0. That of failed jobs says nothing about done ones. */
+async function retentionFrom(fromMs: number, state: JobState, scan: JobScan): Promise<number> {
+  let keepMs = 0;
+  for await (const page of scan.pages({ fromMs, untilMs: END_MS })) {
+    for (const { record } of page) {
+      if (record === undefined || (state === "done" && record.state !== "done")) continue;
+      const followsOptions = expiryOf(record, { keepMs: 0 }) === record.updatedAtMs;
+      if (followsOptions) keepMs = Math.max(keepMs, record.expiresAtMs - record.updatedAtMs);
+    }
+    break;
+  }
+  return keepMs;
 }
 
 /** A write moves an unfinished record to a later expiry. A scan backwards would miss it, so those are read forwards. */

@@ -39,6 +39,10 @@ import { workersIn } from "../reading/workers.ts";
 export interface JobDetails extends FoundJob {
   /** The URN of its message; absent in the record of an older publisher. */
   readonly urn?: string;
+  /** The causes of its error, if its worker has `deadLetter: { stack: true }`. */
+  readonly cause?: string;
+  /** The progress of an earlier attempt, while the present one has reported none. */
+  readonly lastProgress?: unknown;
   /** The start of its run if its worker reports that, or of its wait, in Unix milliseconds. */
   readonly sinceMs?: number;
   /** For a job that is still delayed: when it is due, in Unix milliseconds. */
@@ -201,11 +205,13 @@ function detailsOf(
   record: JobRecord,
   runs?: ReadonlyMap<string, Run>,
 ): JobDetails {
-  const { state, group, queue, urn, updatedAtMs } = record;
+  const { state, group, queue, urn, cause, lastProgress, updatedAtMs } = record;
   const run = state === "running" ? runs?.get(id) : undefined;
   return {
     ...foundJobOf(id, record),
     ...(urn && { urn }),
+    ...(record.error && cause?.updatedAtMs === updatedAtMs && { cause: cause.text }),
+    ...(lastProgress !== undefined && { lastProgress }),
     ...(run && run.queue === queue && { sinceMs: run.sinceMs, worker: run.worker }),
     ...(state === "waiting" && group && { sinceMs: Math.min(group.notBeforeMs, updatedAtMs) }),
   };

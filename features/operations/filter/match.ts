@@ -6,6 +6,7 @@
 
 import { isObject, own } from "../../../core/fold.ts";
 import { refuseOption } from "../../../internal/util/option_checks.ts";
+import { foldingsOf } from "../model/fold_error.ts";
 import type { Examined } from "../model/message.ts";
 import { FilterError } from "./error.ts";
 import {
@@ -156,15 +157,15 @@ function valuesOf(term: FilterTerm, message: Examined, nowMs: number): readonly 
     case "ref":
     case "reason":
     case "error":
-    case "cause":
     case "attempts":
       return [message[term.field]];
     case "state":
       return message.stored.parked === undefined ? [message.state] : [message.state, "parked"];
     case "due":
       return [message.stored.dueAtMs];
+    case "cause":
     case "fingerprint":
-      return [message.cause];
+      return foldingsOf(message.error);
     case "trace":
       return [message.traceId];
     case "exception":

@@ -32,8 +32,20 @@ const CODE = new RegExp(
 /** The start of a stack trace. Its frames differ between releases, and the cause does not. */
 const FRAMES = /\n\s+at \S|\n {4}Caused by: /;
 
+/** Drizzle ends the message of a failed query with its values, which differ for every message. */
+const PARAMS = /\nparams: /;
+
 /** Replaces numbers by `<n>`, ids by `<id>` and mail addresses by `<email>`, and joins the lines. A status stays. */
 export function foldError(error: string): string {
+  return foldErrorWithParams(error.slice(0, MAX_READ).split(PARAMS, 1)[0]!);
+}
+
+/** Returns the causes that a filter may name. One that was saved on 0.10.0 has the values of a query. */
+export function foldingsOf(error: string): string[] {
+  return PARAMS.test(error) ? [foldError(error), foldErrorWithParams(error)] : [foldError(error)];
+}
+
+function foldErrorWithParams(error: string): string {
   return fold(error.slice(0, MAX_READ).split(FRAMES, 1)[0]!, true);
 }
 

@@ -7,10 +7,12 @@
 
 import assert from "node:assert/strict";
 import type { BabelQueue, BabelQueueOptions, HandlerContext } from "@bq/core";
+import { Jobs } from "@bq/core/jobs";
+import { findJob, planRetryJobs, workers } from "@bq/core/operations";
 import { type Delivery, SettleWriteError, type Subscription } from "@bq/core/transport";
 import { type PushedMessage, receiveMessages } from "@bq/core/webhook";
 import { test } from "../../fixtures/harness.ts";
-import { down, type Fixture, JOB, withJobs } from "./fixture.ts";
+import { down, type Fixture, HOUR, JOB, withJobs } from "./fixture.ts";
 
 const PLAIN = "urn:babel:users:mail";
 
@@ -292,4 +294,37 @@ for (
       const { ready } = await fixture.bq.size();
       assert.deepEqual({ ready, state: await stateOf(fixture, id) }, { ready: 0, state });
     }, (inner) => ({ ...inner, forCompanion: { ...inner.forCompanion, copyFor: () => "mail" } })));
+}
+
+test("the worker's keepFailedMs keeps only failed jobs, however they have ended", () =>
+  withJobs({ maxAttempts: 1 }, async (fixture) => {
+    const { bq, jobs, clock } = fixture;
+    const { bq: worker } = fixture.client();
+    new Jobs(worker, { keepFailedMs: 7 * 24 * HOUR }).handle(JOB, ({ fails }) => fails && fail());
+    const done = await jobs.publish(JOB, {});
+    const failed = await jobs.publish(JOB, { fails: true });
+    await jobs.publish(PLAIN, {});
+    void worker.run();
+    await clock.advance(1_000);
+    await Promise.all([worker.close(), clock.advance(64 * HOUR)]);
+    assert.equal(await stateOf(fixture, done), undefined);
+    assert.equal((await planRetryJobs(bq, { queue: "default" })).count, 2);
+    await clock.advance(5 * 24 * HOUR);
+    assert.equal(await stateOf(fixture, failed), undefined);
+  }));
+
+for (const stack of [false, true]) {
+  test(`with stack: ${stack}, the tools get ${stack ? "the" : "no"} cause, and a status none`, () =>
+    withJobs({ maxAttempts: 1, deadLetter: { stack } }, async ({ bq, jobs, run }) => {
+      const cause = new Error("no answer from pg://app:hunter2@db", { cause: "ETIMEDOUT" });
+      jobs.handle(JOB, () => Promise.reject(new Error("the export failed", { cause })));
+      const id = await jobs.publish(JOB, {});
+      await run(5_000);
+      const text = "Error: no answer from pg://***@db; ETIMEDOUT";
+      assert.deepEqual({
+        job: (await findJob(bq, id))!.cause === text,
+        workers: JSON.stringify(await workers(bq)).includes(text),
+        status: JSON.stringify(await jobs.status(id)).includes("no answer"),
+      }, { job: stack, workers: stack, status: false });
+    }));
 }

@@ -119,3 +119,21 @@ testWith("queue: matches an SQS URL by its name, or with a slash", FROM_LARAVEL,
     assert.deepEqual(await idsOn(bq, DLQ, where), ids, where);
   }
 });
+
+const QUERIES = ["ada", "bob"].map((name) =>
+  record(name, { block: { error: `Failed query: select $1\nparams: ${name}` } })
+);
+
+testWith(
+  "a query is one group, and a filter with its params still matches",
+  QUERIES,
+  async (bq) => {
+    const [group] = (await groups(bq, DLQ)).groups;
+    const saved = 'fingerprint="Failed query: select $<n> params: ada"';
+    assert.deepEqual({
+      group: await idsOn(bq, DLQ, group!.filter),
+      saved: await idsOn(bq, DLQ, saved),
+      negated: await idsOn(bq, DLQ, `-${saved}`),
+    }, { group: ["ada", "bob"], saved: ["ada"], negated: ["bob"] });
+  },
+);

@@ -45,7 +45,11 @@ export async function jobClientOf(
     companion,
     ...options,
   });
-  return { bq, jobs: new Jobs(bq), close: () => bq.close().then(close) };
+  return {
+    bq,
+    jobs: new Jobs(bq, { keepFailedMs: 7 * 86_400_000 }),
+    close: () => bq.close().then(close),
+  };
 }
 
 export function failsForGood(n: number): boolean {

@@ -99,7 +99,7 @@ export class Service {
     bq.use(idempotent(this.#counting("idempotency", this.#marksOfTenant()), { clock }));
     bq.use(gdpr({ schemas: SCHEMAS, cipher: CIPHER }));
     bq.handle(WORK, (data, ctx) => this.work(data, ctx));
-    const jobs = new Jobs(bq);
+    const jobs = new Jobs(bq, { keepFailedMs: 7 * 86_400_000 });
     jobs.handle(JOB, async (data, ctx) => {
       if (this.#isBroken) throw new NonRetriableError("a bad release");
       ctx.progress("begun");

@@ -64,7 +64,7 @@ export class Client {
       random: () => chance.next(),
       onEvent: (event) => this.#heard(event),
     });
-    this.jobs = world.has("jobs") ? new Jobs(this.bq) : undefined;
+    this.jobs = world.has("jobs") ? new Jobs(this.bq, { keepFailedMs: 7 * 86_400_000 }) : undefined;
   }
 
   /** Starts a new worker. */

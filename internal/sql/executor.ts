@@ -6,6 +6,7 @@
 
 import { BabelQueueError } from "../../core/errors.ts";
 import { messageOf } from "../../core/thrown.ts";
+import { withoutSecrets } from "../util/secrets.ts";
 import { slipOf, visible } from "../util/typed_text.ts";
 
 /** The SQL that a database speaks. MariaDB counts as `mysql`. */
@@ -150,9 +151,10 @@ export function refuseTransaction(action: string, why: string): never {
 export function checkTableName(name: unknown): asserts name is string {
   if (typeof name === "string" && /^[A-Za-z_][A-Za-z0-9_]{0,62}$/.test(name)) return;
   const slip = typeof name === "string" ? slipOf(name) : undefined;
+  const shown = withoutSecrets(String(name));
   throw new BabelQueueError(
     "invalid_option",
-    `Cannot use table ${typeof name === "string" ? `'${visible(name)}'` : String(name)}: ` +
+    `Cannot use table ${typeof name === "string" ? `'${visible(shown)}'` : shown}: ` +
       (slip === undefined ? "" : `it ${slip}; `) +
       "the name must be 1 to 63 letters, digits or '_' and not begin with a digit",
   );

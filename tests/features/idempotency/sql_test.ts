@@ -197,6 +197,9 @@ test("sqlStore() refuses a value that is not an executor, and tables that are no
       message: /^Cannot use table/,
     });
   }
+  assert.throws(() => sqlStore(executor, { table: "postgres://app:hunter2@db" }), {
+    message: /^Cannot use table 'postgres:\/\/\*\*\*@db'/,
+  });
   assert.throws(() => sqlStore(executor, { tabel: "t" } as never), /options here are table/);
 });
 

@@ -1,5 +1,5 @@
 /**
- * The routes of jobs: their list, the page of one, its retry and its cancel.
+ * The routes of jobs: their list, the page of one, retries and cancels.
  *
  * @module
  */
@@ -16,9 +16,10 @@ import {
 import type { Context, Hono } from "hono";
 import { HTTPException } from "hono/http-exception";
 import { isUnfinished, JOB_STATES, NO_RECORD } from "../text/job_words.ts";
+import type { RetryScope } from "./jobs.ts";
 import type { Site } from "./site.ts";
 import { jobSearchPage, jobsPage, jobsWithoutCompanion } from "./views/job_list.ts";
-import { retryConsentPage } from "./views/job_retry.ts";
+import { retryConsentPage, retryOrigin } from "./views/job_retry.ts";
 import { cancelPage, jobStatusPage } from "./views/job_status.ts";
 import { PAGE_SIZE } from "./views/pager.ts";
 import { planningOf, writableOn } from "./writing.ts";
@@ -47,23 +48,26 @@ export function addJobRoutes(app: Hono, site: Site): void {
   });
 
   app.get("/retry", writableOn(site), async (c) => {
-    const job = await jobOf(c, site);
-    if (site.cost !== undefined) return c.html(retryConsentPage(site, job, site.cost));
-    return c.redirect(site.link("jobs", { id: job.id }), 303);
+    const scope = await retryScopeOf(c, site);
+    if (site.cost !== undefined) return c.html(retryConsentPage(site, scope, site.cost));
+    return c.redirect(retryOrigin(site, scope).href, 303);
   });
 
   app.post("/retry", writableOn(site), async (c) => {
-    const { id, queue } = await jobOf(c, site);
+    const scope = await retryScopeOf(c, site);
+    const selection = scope.id === undefined ? { urn: scope.urn ?? "*" } : scope;
     await site.connect();
     const { signal, end } = planningOf(c);
-    const plan = await planRetryJobs(bq, { id, queues, receive: true, signal }).finally(end);
+    const plan = await planRetryJobs(bq, { ...selection, queues, receive: true, signal }).finally(
+      end,
+    );
     const kept = site.jobs.add({
       plan,
-      retryOf: id,
-      queue: queue ?? bq.internals.queue,
+      retryOf: scope,
+      queue: Object.keys(plan.targets)[0] ?? bq.internals.queue,
       where: "",
       change: "",
-      request: { query: { id }, form: [] },
+      request: { query: c.req.query(), form: [] },
       picked: 0,
       isTrial: false,
     });
@@ -82,6 +86,15 @@ export function addJobRoutes(app: Hono, site: Site): void {
     await cancelJob(bq, id, { queues });
     return c.redirect(site.link("jobs", { id }), 303);
   });
+}
+
+/** A request with an id means only that job, whatever else it says, because `authorize` may have checked only the id. */
+async function retryScopeOf(c: Context, site: Site): Promise<RetryScope> {
+  if (c.req.query("id") === undefined && c.req.query("all") === "true") {
+    return { urn: c.req.query("urn")?.trim() || undefined };
+  }
+  const { id } = await jobOf(c, site);
+  return { id };
 }
 
 /** The job that a request means, among those of the queues that this inspector may open. */

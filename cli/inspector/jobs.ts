@@ -16,12 +16,18 @@ const MAX_RUNNING = 4;
 /** The number of messages in a trial. */
 export const TRIAL_SIZE = 5;
 
+/** The failed jobs of `@bq/core/jobs` that a retry takes: one by its id, those of a URN, or else all. */
+export interface RetryScope {
+  readonly id?: string | undefined;
+  readonly urn?: string | undefined;
+}
+
 /** A plan, and what has become of it. */
 export interface Job {
   readonly id: string;
   readonly plan: Plan;
-  /** For a retry, the id of the failed job of `@bq/core/jobs`. */
-  readonly retryOf?: string | undefined;
+  /** Set only for a retry. */
+  readonly retryOf?: RetryScope | undefined;
   /** The work queue whose dead letters or timers it touches. */
   readonly queue: string;
   readonly where: string;

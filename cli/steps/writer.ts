@@ -5,7 +5,7 @@
  */
 
 import type { BabelQueue } from "@bq/core";
-import type { DropOptions, Plan, Report } from "@bq/core/operations";
+import { type DropOptions, lookCost, type Plan, type Report } from "@bq/core/operations";
 import { Option } from "@commander-js/extra-typings";
 import { positive } from "../terminal/arguments.ts";
 import { canAsk, confirm } from "./consent.ts";
@@ -68,7 +68,7 @@ export interface Writer {
   /** Replaces the action of the plan, which calls a retry of jobs a redrive. */
   readonly action?: "retry";
   /** Replaces the hint for a plan that neither takes nor skips a message. */
-  onNoMatch?(): void;
+  onNoMatch?(plan: Plan): void;
   /** The argument that names one message. */
   readonly id?: string | undefined;
   /** More lines of the plan. */
@@ -131,7 +131,9 @@ export async function write(
   const isResult = dryRun && !out.json;
   const print = isResult ? out.line.bind(out) : out.note.bind(out);
   const { isTTY = false } = session.io[isResult ? "stdout" : "stderr"];
-  const [title, ...lines] = linesOf(plan, action, noun, writer.details ?? [], isTTY);
+  // `mayLook` has printed the cost of browsing before the plan was made.
+  const shown = { ...plan, notes: notes.filter((note) => note !== lookCost(bq)) };
+  const [title, ...lines] = linesOf(shown, action, noun, writer.details ?? [], isTTY);
   print(title!);
   print(...placeLine(session, plan.location));
   if ((plan.timers || action === "retry") && session.companionPlace) {
@@ -141,7 +143,7 @@ export async function write(
   for (const warning of plan.warnings) out.problem("warning", warning);
   const left = Object.values(skipped).some((messages) => messages > 0);
   if (count === 0 && !left && action !== "import") {
-    if (writer.onNoMatch) writer.onNoMatch();
+    if (writer.onNoMatch) writer.onNoMatch(plan);
     else if (examined === 0) {
       const hint = plan.timers
         ? `'${session.name} timers list' shows all`
@@ -210,6 +212,10 @@ function withoutAbsence(plan: Plan): Plan {
 function restOf({ done, total, skip }: Report, { max, skip: skipped = 0 }: WriterOptions): string {
   const rest = total - (skip === undefined ? done : skip - skipped);
   if (rest === 0) return "No message of the plan is left to send.";
+  // Only a retry exceeds its `max`, by the parts of its jobs. Its report does not say how many parents are left.
+  if (max !== undefined && total > max && rest < total) {
+    return "For the rest, run the command again and check its plan: --max starts counting again.";
+  }
   const changes = [skip && `--skip ${skip}`, max && rest < total && `--max ${rest}`].filter(
     Boolean,
   );

@@ -20,7 +20,7 @@ const REASONS: Reasons = {
     "the last line of the file is incomplete; a drop has not removed that message, but if the file is a copy, more may be missing",
 };
 
-/** A retry of jobs has more reasons, and neither a filter nor `--to`. */
+/** A retry of jobs has more reasons, and no `--to`. */
 const RETRY_REASONS: Reasons = {
   ...REASONS,
   waiting: "the job is already waiting",
@@ -29,7 +29,8 @@ const RETRY_REASONS: Reasons = {
   done: "the job has succeeded since",
   cancelled: "the job was cancelled",
   older: "the job has failed again since, and only its latest dead letter runs",
-  noRecord: "not a job, or its record has expired; such a job can be retried by its id",
+  noRecord:
+    "not a job, or its record has expired; such a job can be retried by its id, and 'keepFailedMs' of Jobs keeps failed records longer",
   otherJob: "the id now belongs to a job of another queue or URN",
   otherGroup: "it failed in another group or subscription; connect as that one",
   orphan: "a part whose parent was cancelled, was restarted or has expired",

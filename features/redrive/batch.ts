@@ -43,6 +43,11 @@ export interface Step {
 export interface Pass<S extends Step> extends Staying {
   /** Gives a step for each delivery. When it rejects, the batch stays as it is. */
   decide(deliveries: readonly Delivery[]): Promise<readonly S[]>;
+  /**
+   * True when `decide` sends messages itself. A stop then waits for it, so that their originals are
+   * still removed. Otherwise it does not wait, because a user's `select` may never return.
+   */
+  readonly decideWrites?: boolean | undefined;
   /** Maximum number of actions a second. */
   readonly rate: number;
   /** True looks at the messages and removes single ones; false receives all, and restores those that stay. */
@@ -190,7 +195,8 @@ async function moveBatch<S extends Step>(
   let open = deliveries;
   let steps: readonly S[] = [];
   try {
-    steps = await firstOf(decideBatch(source, examined, pass), pass.stop);
+    const deciding = decideBatch(source, examined, pass);
+    steps = await (pass.decideWrites ? deciding : firstOf(deciding, pass.stop));
   } catch (error) {
     errors.push(error);
   }

@@ -20,6 +20,7 @@ class Desk {
   /** The only queues that the tools may open. */
   queues: string[] | undefined;
   browsingReceives = false;
+  listsQueues = true;
   namesCompanion = true;
   /** How often a tool has browsed. */
   looks = 0;
@@ -68,6 +69,7 @@ class Desk {
   #transport(): Transport {
     return altered((inner) => ({
       capabilities: { ...inner.capabilities, peekReceives: this.browsingReceives },
+      ...(!this.listsQueues && { queues: undefined }),
       peek: (...args: Parameters<NonNullable<Transport["peek"]>>) => {
         this.looks++;
         return inner.peek!(...args);
@@ -185,4 +187,71 @@ deskTest("the plan of a parent counts its failed parts, and offers no redrive", 
   assert.deepEqual(linksTo("plan", plan), []);
   const letters = await Promise.all(linksTo("message", plan).map((link) => visit.get(link)));
   assert.deepEqual(letters.map(({ status }) => status), [200]);
+});
+
+deskTest("the command takes a filter and a maximum, but not with an id", async (desk) => {
+  for (const id of ["june", "july"]) await desk.fail(id);
+  for (const option of ["--where error~stock", "--max 1"]) {
+    assert.match(ended(await desk.bq(`jobs retry may ${option} --yes`), 2).stderr, /names one job/);
+  }
+  const { stdout } = ended(await desk.bq("jobs retry --where id:ju* --max 1 --yes"));
+  assert.deepEqual({ stdout, june: await desk.stateOf("june") }, {
+    stdout: "Retried 1 of 1 job.\n",
+    june: "waiting",
+  });
+});
+
+deskTest("the command does not deny dead letters on a queue that it has not read", async (desk) => {
+  desk.listsQueues = false;
+  // The guessed companion has no records, as if they had expired.
+  desk.namesCompanion = false;
+  const { stderr } = ended(await desk.bq("jobs retry --urn orders:* --yes"));
+  assert.match(stderr, /lists no queues.*keepFailedMs.*--queue/);
+  assert.doesNotMatch(stderr, /No dead letter matches/);
+  const named = ended(await desk.bq("jobs retry --queue orders --yes"), 1);
+  assert.match(named.stderr, /1 skipped: noRecord .*keepFailedMs/);
+});
+
+deskTest("a retry and a redrive print the cost of browsing once", async (desk) => {
+  desk.browsingReceives = true;
+  for (const command of ["jobs retry may", "dlq redrive orders.dlq"]) {
+    const { stdout, stderr } = ended(await desk.bq(`${command} --dry-run --receive`));
+    assert.equal((stdout + stderr).match(/browsing receives/g)?.length, 1);
+  }
+});
+
+deskTest(
+  "Retry all plans the jobs of every allowed queue, and links to their letters",
+  async (desk) => {
+    await desk.fail("letter", { queue: "mail" });
+    await desk.fail("hidden", { queue: "payroll" });
+    desk.queues = ["orders", "mail"];
+    const visit = desk.visit();
+    const plan = await visit.post(linkTo("retry", await visit.get("/jobs?state=failed")));
+    assert.match(words(plan), /Retry 2 jobs/);
+    const letters = await Promise.all(linksTo("message", plan).map((link) => visit.get(link)));
+    assert.deepEqual(letters.map(({ status }) => status), [200, 200]);
+  },
+);
+
+deskTest("Retry all needs write access, and never widens a request with an id", async (desk) => {
+  await desk.fail("june");
+  const reader = desk.visit({ write: false });
+  assert.deepEqual(linksTo("retry", await reader.get("/jobs?state=failed")), []);
+  assert.equal((await reader.post("/retry?all=true")).status, 403);
+  const visit = desk.visit();
+  assert.match(words(await visit.post("/retry?id=may&all=true&urn=*")), /Retry 1 job/);
+  for (const path of ["/retry", "/retry?id=&all=true"]) {
+    assert.equal((await visit.post(path)).status, 400);
+  }
+});
+
+deskTest("where browsing receives, Retry all asks first and keeps its URN", async (desk) => {
+  desk.browsingReceives = true;
+  const visit = desk.visit();
+  const question = await visit.get(
+    linkTo("retry", await visit.get("/jobs?state=failed&urn=orders:*")),
+  );
+  assert.equal(desk.looks, 0);
+  assert.match(words(await visit.post(linkTo("retry", question))), /Retry 1 job.*URN orders:\*/);
 });

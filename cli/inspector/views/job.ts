@@ -4,14 +4,15 @@
  * @module
  */
 
-import type { Plan, Progress, Report } from "@bq/core/operations";
+import type { FoundMessage, Plan, Progress, Report } from "@bq/core/operations";
 import { html } from "hono/html";
 import { whySkipped } from "../../text/skip_words.ts";
 import { targetStatus } from "../../text/words.ts";
-import { actionOf, type Job, TRIAL_SIZE } from "../jobs.ts";
+import { actionOf, type Job, type RetryScope, TRIAL_SIZE } from "../jobs.ts";
 import type { Site } from "../site.ts";
 import type { Fate } from "../trial.ts";
 import { count, counted, errorText, type Html, shown } from "./format.ts";
+import { retryOrigin } from "./job_retry.ts";
 import { emptyState, facts, layout, placeText, warningList } from "./layout.ts";
 import { messageRow, messageTable } from "./queue.ts";
 
@@ -38,14 +39,16 @@ function nounOf({ timers }: Plan): string {
 }
 
 function backText({ plan, retryOf }: Job): string {
-  return retryOf === undefined ? `Back to the ${nounOf(plan)}s` : "Back to the job";
+  if (retryOf === undefined) return `Back to the ${nounOf(plan)}s`;
+  return retryOf.id === undefined ? "Back to the failed jobs" : "Back to the job";
 }
 
 /** The page of a job as it stands. */
 export function jobPage(site: Site, job: Job, fates: readonly Fate[]): Html {
   const { plan, progress, report, queue, retryOf } = job;
-  const back = retryOf !== undefined
-    ? site.link("jobs", { id: retryOf })
+  const origin = retryOf && retryOrigin(site, retryOf);
+  const back = origin !== undefined
+    ? origin.href
     : plan.timers
     ? site.link("messages", { queue, timers: true })
     : site.link("causes", { queue });
@@ -67,7 +70,7 @@ export function jobPage(site: Site, job: Job, fates: readonly Fate[]): Html {
     </div>${body}
   `;
   const live = step === 1 ? { live: { everyMs: 500, whole: true } } : {};
-  return layout(site, { title, parents: [[retryOf ?? plan.queue, back]], ...live }, content);
+  return layout(site, { title, parents: [[origin?.name ?? plan.queue, back]], ...live }, content);
 }
 
 function tally(counts: Readonly<Record<string, number>>): Html | undefined {
@@ -135,6 +138,20 @@ function skippedOf({ plan, retryOf }: Job): Html | undefined {
   return tally(Object.fromEntries(explained));
 }
 
+function scopeFact({ id, urn }: RetryScope): [string, Html | string] {
+  if (id !== undefined) return ["Job", html`<code>${shown(id)}</code>`];
+  if (urn !== undefined) return ["URN", html`<code>${shown(urn)}</code>`];
+  return ["Jobs", "all that have failed"];
+}
+
+/** A retry reads several dead-letter queues, and the link to a message must name the right one. */
+function workQueueOf(site: Site, { plan, queue, retryOf }: Job, message: FoundMessage): string {
+  if (retryOf === undefined) return queue;
+  const holdsIt = (queue: string): boolean => site.nameOf({ queue, dead: true }) === message.queue;
+  return [message.deadLetter?.originalQueue || queue, ...Object.keys(plan.targets)].find(holdsIt) ??
+    queue;
+}
+
 function planned(site: Site, job: Job, title: string, back: string): Html {
   const { id, plan, queue, where, change, picked, retryOf } = job;
   const schedule = plan.timers && job.request.query["schedule"];
@@ -147,7 +164,7 @@ function planned(site: Site, job: Job, title: string, back: string): Html {
     ["On", placeText(site, plan.location)],
     ["From", shown(plan.queue)],
     retryOf !== undefined
-      ? ["Job", html`<code>${shown(retryOf)}</code>`]
+      ? scopeFact(retryOf)
       : schedule
       ? ["Schedule", shown(schedule)]
       : picked > 0
@@ -201,7 +218,9 @@ function planned(site: Site, job: Job, title: string, back: string): Html {
       <div class="toolbar"><h2>${sample}</h2></div>
       ${messageTable(
         place,
-        plan.sample.map((message) => messageRow(site, place, message)),
+        plan.sample.map((message) =>
+          messageRow(site, { ...place, queue: workQueueOf(site, job, message) }, message)
+        ),
       )}
     </section>
   `;

@@ -20,6 +20,7 @@ import {
 } from "../../text/job_words.ts";
 import type { Site } from "../site.ts";
 import { ago, count, due, duration, type Html, shown } from "./format.ts";
+import { retryAllButton } from "./job_retry.ts";
 import { errorOf, jobHeader } from "./job_status.ts";
 import { emptyState, type Frame, icon, layout, warningList } from "./layout.ts";
 import { paged } from "./pager.ts";
@@ -78,7 +79,7 @@ export function jobSearchPage(
   const content = html`
     ${warningList(site, isCut ? [SEARCH_CUT, ...(skips ? [SEARCH_SKIPS] : [])] : [])}
     ${jobs.length === 0 && emptyState("inbox", "No match", noneFound(state, isWhole, urn))}
-    ${table(site, title, jobs)}
+    ${table(site, title, jobs, state === "failed" ? retryAllButton(site, urn) : undefined)}
     ${mayLackOld && html`<p class="quiet">${OLD_JOBS}</p>`}
     ${next && pager}
     ${state === "failed" && html`<p class="quiet">${FAILURES_EXPIRE} of each queue.</p>`}
@@ -127,7 +128,12 @@ function ageOf({ sinceMs, dueAtMs }: JobDetails, nowMs: number): Html | string {
   return duration(sinceMs === undefined ? null : nowMs - sinceMs);
 }
 
-function table(site: Site, title: string, jobs: readonly JobDetails[]): Html | undefined {
+function table(
+  site: Site,
+  title: string,
+  jobs: readonly JobDetails[],
+  action?: Html,
+): Html | undefined {
   if (jobs.length === 0) return undefined;
   const nowMs = site.now();
   const hasErrors = jobs.every(({ state }) => state === "failed" || state === "retrying");
@@ -154,6 +160,7 @@ function table(site: Site, title: string, jobs: readonly JobDetails[]): Html | u
     <section class="card">
       <div class="toolbar">
         <h2>${title}</h2>
+        ${action}
       </div>
       <table class="rows jobs">
         <thead>

@@ -14,7 +14,9 @@ const MAX_PASSES = 3;
 
 /** What a plan looks for. */
 export interface Search
-  extends Pick<Pass<Step>, "decide" | "rate" | "inPlace" | "stop">, Pick<Look, "onWholeQueue"> {
+  extends
+    Pick<Pass<Step>, "decide" | "decideWrites" | "rate" | "inPlace" | "stop">,
+    Pick<Look, "onWholeQueue"> {
   /** Number of ready messages on the broker, up to the last one of the plan. */
   readonly waiting: number;
   /** False when another pass could not tell the rest of the plan from other messages. */

@@ -49,9 +49,15 @@ export class RetryChoice {
     this.#scope = scope;
   }
 
-  /** Decides on these letters, and on the failed parts of the parents among them. */
-  async choose(wanted: readonly Letter[]): Promise<void> {
-    await this.#chooseAmong(wanted);
+  /** Decides on the wanted ones of these letters, and on the failed parts of the parents among those. */
+  async choose(letters: readonly Letter[]): Promise<void> {
+    // A filter may match an old failure of a job. Only its other letters show that it is not the latest.
+    const wantedIds = new Set(letters.filter(({ isWanted }) => isWanted).map(({ id }) => id));
+    await this.#chooseAmong(letters.filter(({ id }) => wantedIds.has(id)));
+    for (const letter of letters.filter(({ isWanted }) => !isWanted)) {
+      this.taken.delete(letter);
+      this.skipped.delete(letter);
+    }
     for (const { letter, record, isSpent } of [...this.taken.values()]) {
       if (record?.group === undefined || isSpent || await this.addPartsOf(letter.id)) continue;
       this.taken.delete(letter);
@@ -91,6 +97,25 @@ export class RetryChoice {
     return true;
   }
 
+  /** Keeps the first `max` jobs. A parent and its parts count as one, because it would fail again without them. */
+  limitTo(max: number): void {
+    const takenIds = new Set([...this.taken.keys()].map(({ id }) => id));
+    const familyOf = (id: string): string => {
+      const parentId = this.known.get(id)?.parentId;
+      return parentId !== undefined && takenIds.has(parentId) ? parentId : id;
+    };
+    const families = new Set([...takenIds].map(familyOf));
+    const excess = new Set([...families].slice(max));
+    for (const letter of [...this.taken.keys(), ...this.skipped.keys()]) {
+      if (!excess.has(familyOf(letter.id))) continue;
+      this.taken.delete(letter);
+      this.skipped.delete(letter);
+    }
+    for (const part of this.partsLeft) {
+      if (excess.has(familyOf(part))) this.partsLeft.delete(part);
+    }
+  }
+
   async #read(ids: readonly string[]): Promise<void> {
     const unread = [...new Set(ids)].filter((id) => !this.known.has(id));
     for await (const [id, record] of readRecords(this.#records, unread, this.#scope.signal)) {
@@ -111,13 +136,9 @@ export class RetryChoice {
         const isSpent = foreign === undefined && await this.#isSpent(letter, record);
         const reason = foreign ?? (isSpent ? undefined : this.#whyNot(letter, record, hasLater));
         hasLater ||= foreign === undefined;
+        const queue = record?.queue ?? letter.queue;
         if (reason !== undefined) this.skipped.set(letter, reason);
-        else {this.taken.set(letter, {
-            letter,
-            record,
-            queue: record?.queue ?? letter.queue,
-            isSpent,
-          });}
+        else this.taken.set(letter, { letter, record, queue, isSpent });
       }
     }
   }

@@ -16,10 +16,10 @@ import { linkOf } from "../../companion/admin.ts";
 import type { JobRecord } from "../../jobs/record.ts";
 import { Records } from "../../jobs/records.ts";
 import { removesInPlace } from "../../redrive/source.ts";
-import { urnTestOf } from "../filter/match.ts";
+import { type Selection, selectionOf, urnTestOf } from "../filter/match.ts";
 import { clientOf } from "../model/client_of.ts";
 import { isAmong } from "../model/job_records.ts";
-import { applyOnce, type QueuePlan, SAMPLE_SIZE, tally } from "../model/plan.ts";
+import { applyOnce, maxCount, type QueuePlan, SAMPLE_SIZE, tally } from "../model/plan.ts";
 import { assertMayLook, type Look, LOOK_CHECKS } from "../reading/look.ts";
 import { queueList } from "../reading/queues.ts";
 import { isDeadLetterQueue } from "../reading/backlog.ts";
@@ -33,8 +33,14 @@ import { notesOf } from "./writers.ts";
 
 type Options = Parameters<typeof planRetryJobs>[1];
 
-const { where: _where, ...BROWSE_CHECKS } = LOOK_CHECKS;
-const CHECKS = { ...BROWSE_CHECKS, id: text, urn: text, queue: plainName, queues: queueList };
+const CHECKS = {
+  ...LOOK_CHECKS,
+  max: maxCount,
+  id: text,
+  urn: text,
+  queue: plainName,
+  queues: queueList,
+};
 
 /**
  * Plans to run failed jobs again, each from its latest dead letter, and a parent with its failed
@@ -42,11 +48,12 @@ const CHECKS = { ...BROWSE_CHECKS, id: text, urn: text, queue: plainName, queues
  * cancelled is left alone.
  *
  * @param bq A client with a companion.
- * @param options At least one of `id`, `urn` and `queue`. A job must match all that are given.
+ * @param options At least one of `id`, `urn`, `queue` and `where`. A job must match all that are
+ *   given. `where` tests its latest dead letter, and a parent that matches brings all its failed parts.
  * @returns The plan. It counts dead letters, and its action is `redrive`.
  * @throws {BabelQueueError} `unsupported` without a companion, and where browsing receives messages
  *   and `receive` is not set; `invalid_option` when `queue`, or a failed part of `id`, is outside
- *   `queues`.
+ *   `queues`, and for `where` or `max` with an `id`.
  *
  * @example Retry one job
  * ```ts
@@ -68,20 +75,24 @@ const CHECKS = { ...BROWSE_CHECKS, id: text, urn: text, queue: plainName, queues
  */
 export async function planRetryJobs(
   bq: BabelQueue,
-  options: Omit<Look, "where"> & {
+  options: Look & {
     /** The id of one job. Only this retries a job whose record has expired. */
     readonly id?: string | undefined;
     /** A URN, its short form, or a pattern with `*`. */
     readonly urn?: string | undefined;
     /** The queue on which the jobs have failed. */
     readonly queue?: string | undefined;
+    /** Maximum number of jobs. Skipped ones do not count, and a parent with its parts counts as one. */
+    readonly max?: number | undefined;
     /** The only queues that the plan may read and change. By default, any. */
     readonly queues?: readonly string[] | undefined;
   },
 ): Promise<QueuePlan> {
-  const checked = checkedOptions(options);
-  const { id, urn, queue, queues, ...look } = checked;
-  const records = new Records(await linkOf(clientOf(bq)));
+  const checked = checkOptions(options ?? {}, CHECKS);
+  const { id, urn, queue, queues, where, max, ...look } = checked;
+  const filter = selectionOf(where, clientOf(bq).internals.clock.now());
+  checkSelection(checked, filter);
+  const records = new Records(await linkOf(bq));
   assertMayLook(bq, "the dead letters of jobs", look.receive);
   const isUrn = urnTestOf(urn);
   const isNamed = (one: Pick<Letter, "id" | "urn">): boolean =>
@@ -90,12 +101,15 @@ export async function planRetryJobs(
 
   const [[, found] = []] = await Array.fromAsync(readRecords(records, id ? [id] : [], look.signal));
   const named = found && isAmong(allowed, found) && isUrn(found.urn) ? found : undefined;
-  const letters = new Letters(bq, look, isNamed);
-  await letters.read(named?.queue ? [named.queue] : allowed ?? await unlistedQueues(bq, checked));
+  const letters = new Letters(bq, look, (message) => isNamed(message) && filter.matches(message));
+  const given = named?.queue ? [named.queue] : allowed;
+  const recorded = given ? undefined : await unlistedQueues(bq, checked);
+  await letters.read(given ?? recorded);
   const choice = new RetryChoice(records, letters, checked);
   await choice.choose(letters.all.filter((one) => isNamed(one) && isAmong(allowed, one)));
   // A parent that has not failed has no dead letter, but its parts may have some.
   if (named?.group && named.state !== "failed") await choice.addPartsOf(id!);
+  if (max !== undefined) choice.limitTo(max);
 
   const retries = [...choice.taken.values()];
   const [first = bq.internals.deadLetterQueueOf(bq.internals.queue)] = letters.sources;
@@ -130,7 +144,10 @@ export async function planRetryJobs(
         : [],
       ...id === undefined ? [] : warningsOfJob(id, named, choice),
       ...await warningsOfChoice(records, choice, named),
-      ...reviewed.warnings,
+      ...recorded && retries.length === 0 ? [unlistedWarning(bq)] : [],
+      // Where no record names a queue, none was read, so the review cannot say why it is empty.
+      ...recorded?.length === 0 ? [] : reviewed.warnings,
+      ...filter.warnings,
     ],
     notes: [
       ...notesOfChoice(choice),
@@ -140,16 +157,20 @@ export async function planRetryJobs(
   };
 }
 
-function checkedOptions(options: Options): Options {
-  const checked = checkOptions(options ?? {}, CHECKS);
-  const { id, urn, queue, queues } = checked;
-  if ((id ?? urn ?? queue) === undefined) {
-    throw new BabelQueueError("invalid_option", "Cannot retry jobs: name an id, a URN or a queue");
+function checkSelection({ id, urn, queue, queues, where, max }: Options, filter: Selection): void {
+  if (id !== undefined && (where ?? max) !== undefined) {
+    const message = "Cannot retry jobs: an id names one job, so omit 'where' and 'max'";
+    throw new BabelQueueError("invalid_option", message);
+  }
+  if ((id ?? urn ?? queue) === undefined && filter.all) {
+    throw new BabelQueueError(
+      "invalid_option",
+      "Cannot retry jobs: name an id, a URN, a queue or a filter",
+    );
   }
   if (queue !== undefined && !isAmong(queues, { queue })) {
     refuseOption("queue", queue, "one of the allowed queues");
   }
-  return checked;
 }
 
 /** Where the broker cannot list its queues, the records name them. An interrupted retry has left some waiting. */
@@ -171,6 +192,12 @@ async function unlistedQueues(
   );
 }
 
+function unlistedWarning({ transport }: BabelQueue): string {
+  return `'${transport.name}' lists no queues, so only those of failed and waiting jobs were read. ` +
+    "The record of a failed job expires after 'keepFailedMs' of Jobs. To look for its dead letter, " +
+    "name the queue with --queue or the option 'queue'.";
+}
+
 /** Says what is wrong with the job that the user has named. */
 function warningsOfJob(
   id: string,
@@ -180,7 +207,8 @@ function warningsOfJob(
   const retry = [...taken.values()].find(({ letter }) => letter.id === id);
   if (retry !== undefined && retry.record === undefined) {
     return [
-      `'${id}' has no record, so it may have succeeded since. If it is no job, use 'bq dlq redrive' instead.`,
+      `'${id}' has no record, so it may have succeeded since. 'keepFailedMs' of Jobs keeps failed records longer. ` +
+      "If it is no job, use 'bq dlq redrive' instead.",
     ];
   }
   if (record !== undefined && record.state !== "failed") {

@@ -28,6 +28,8 @@ export interface Letter
   readonly failedAtMs: number;
   /** False when the broker has moved it unchanged, so that the next failure looks the same. */
   readonly isDated: boolean;
+  /** True when it has the id and the URN that the user has given, and passes their filter. */
+  readonly isWanted: boolean;
   /** Why no redrive could send it. */
   readonly flaw: string | undefined;
   readonly stored: { readonly copyFor?: string | undefined; readonly id?: string | undefined };
@@ -91,7 +93,8 @@ export class Letters {
         const message = new Examined(source, stored, limits);
         const { id, urn, bodyDigest, homeQueue, createdAtMs, state } = message;
         const { to, skipped } = await plan(stored, source, rules, isStray);
-        const isKept = this.#isWanted(message) && this.#whole++ < MAX_WHOLE;
+        const isWanted = this.#isWanted(message);
+        const isKept = isWanted && this.#whole++ < MAX_WHOLE;
         const letter: Letter = {
           id,
           urn,
@@ -103,6 +106,7 @@ export class Letters {
           queue: target.toQueue ?? (to || homeQueue),
           failedAtMs: message.atMs ?? 0,
           isDated: own(own(message.parsed, "dead_letter"), "failed_at") !== undefined,
+          isWanted,
           flaw: state === "ready" ? skipped : state,
           stored: { copyFor: stored.copyFor, id: stored.id },
           whole: isKept ? message.found() : undefined,

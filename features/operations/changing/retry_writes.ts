@@ -101,7 +101,7 @@ export class RetryWriter {
   ): AsyncGenerator<Advance> {
     const open = Map.groupBy(retries, ({ letter }) => letter.bodyDigest);
     let left = retries.length;
-    let starting: Promise<Started> | undefined;
+    let started: Started = { removable: new Set(), errors: [] };
     const decide = async (deliveries: readonly Delivery[]): Promise<Step[]> => {
       const met = new Map<Delivery, Retry>();
       for (const delivery of deliveries) {
@@ -109,14 +109,15 @@ export class RetryWriter {
         if (retry !== undefined) met.set(delivery, retry);
       }
       left -= met.size;
-      const { removable } = await (starting = this.#start(met));
+      started = await this.#start(met);
       return deliveries.map((delivery) =>
-        removable.has(delivery) ? { delivery, action: "drop" } : { delivery }
+        started.removable.has(delivery) ? { delivery, action: "drop" } : { delivery }
       );
     };
     const waiting = retries.reduce((last, { letter }) => Math.max(last, letter.position), 0);
     const batches = passesOver(this.#bq, source, {
       decide,
+      decideWrites: true,
       rate,
       stop,
       waiting,
@@ -126,8 +127,7 @@ export class RetryWriter {
       onWholeQueue: this.#onWholeQueue,
     });
     for await (const batch of batches) {
-      // A stop ends the pass without waiting for `decide`, whose timers must still be sent.
-      const { removable, errors } = await starting!;
+      const { removable, errors } = started;
       yield { done: removable.size, failed: errors.length, errors: [...errors, ...batch.errors] };
     }
   }

@@ -119,3 +119,36 @@ test("support retries a failed job from its page, and sees it finish", async () 
     await crew.close();
   }
 }, { ignore: await absentChromium(), sanitize: false });
+
+test("support retries all failed jobs of one URN, after a look at the plan", async () => {
+  const crew = new Crew();
+  try {
+    const bq = crew.client("web-1");
+    const mail = "urn:babel:mail:send";
+    const fail = () => Promise.reject(new Error("no mail server"));
+    const jobs = new Jobs(bq).handle(ORDER, fail).handle(mail, fail);
+    const ids = await Promise.all([mail, mail, ORDER].map((urn) => jobs.publish(urn, {})));
+    const states = () => Promise.all(ids.map(async (id) => (await jobs.status(id))?.state));
+    await eventually(async () => {
+      await bq.consume({ waitMs: 0 });
+      return (await states()).every((state) => state === "failed");
+    });
+    await inChromium(crew.client(), async (open) => {
+      const page = await open({ viewport: { width: 375, height: 700 } });
+      await page.goto(new URL("jobs?state=failed&urn=mail:*", page.url()).href);
+      await assertAccessible(page);
+      await page.getByRole("button", { name: "Retry all" }).click();
+      await page.getByText("Nothing has changed yet").waitFor();
+      await assertAccessible(page);
+      assert.deepEqual(await states(), ["failed", "failed", "failed"]);
+
+      await page.getByRole("button", { name: "Retry 2 jobs" }).click();
+      await page.getByText("2 of 2 retried.").waitFor();
+      await page.getByRole("link", { name: "Back to the failed jobs" }).click();
+      await page.getByText("No failed job with this URN was found.").waitFor();
+    });
+    assert.deepEqual(await states(), ["waiting", "waiting", "failed"]);
+  } finally {
+    await crew.close();
+  }
+}, { ignore: await absentChromium(), sanitize: false });

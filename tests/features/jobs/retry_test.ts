@@ -132,7 +132,7 @@ on("runs only the latest letter of a failed job, and removes no other", async (s
   assert.match(plan.notes.join(), /dlq redrive.*dlq drop/);
   await plan.apply();
   const byId = await s.plan({ id: "expired" });
-  assert.match(byId.warnings.join(), /may have succeeded since/);
+  assert.match(byId.warnings.join(), /may have succeeded since.*keepFailedMs/);
   await byId.apply();
   await s.work();
   assert.deepEqual({ ran: s.ran, left: (await s.letters()).length }, {
@@ -314,4 +314,110 @@ on("adds no wait to the plan of a redrive while the companion hangs", async (s, 
 on("warns when it is given a dead-letter queue", async (s) => {
   await s.runOnce("a");
   assert.match((await s.plan({ queue: "default.dlq" })).warnings.join(), /Name the work queue/);
+});
+
+on("tests a filter on the latest letter of each job", async (s) => {
+  await s.runOnce("other", "bob");
+  await s.runOnce("was", "ada");
+  await s.runOnce("was", "bob");
+  await s.runOnce("is", "bob");
+  await s.runOnce("is", "ada");
+  const { count, skipped, sample, apply } = await s.plan({ where: "data.n:ada" });
+  await apply();
+  assert.deepEqual({
+    count,
+    skipped,
+    sample: sample.map(({ id }) => id),
+    state: await s.state("is"),
+  }, {
+    count: 1,
+    skipped: { older: 1 },
+    sample: ["is"],
+    state: "waiting",
+  });
+});
+
+on("brings the parts of a parent that matches, although they do not", async (s) => {
+  await s.failAlbum();
+  await s.retry({ where: "data.n:album" });
+  await s.work();
+  assert.deepEqual(s.ran, ["good", "bad", "album"]);
+});
+
+on("counts max after the skips, and a parent with its parts as one", async (s) => {
+  await s.runOnce("expired");
+  await s.clock.advance(2 * HOUR);
+  await s.runOnce("first");
+  await s.failAlbum();
+  s.isDown = true;
+  await s.runOnce("last");
+  const targetsOf = async (max: number) => (await s.plan({ urn: "*", max })).targets;
+  assert.deepEqual(
+    { one: await targetsOf(1), two: await targetsOf(2), three: await targetsOf(3) },
+    {
+      one: { default: 1 },
+      two: { default: 2, photos: 1 },
+      three: { default: 3, photos: 1 },
+    },
+  );
+});
+
+on("refuses a filter or max with an id, and options that select nothing", async (s) => {
+  const wrong = [{ id: "a", where: "data.n:a" }, { id: "a", max: 1 }, { where: " " }, { max: 1 }, {
+    urn: "*",
+    max: 0,
+  }];
+  for (const options of wrong) await assert.rejects(s.plan(options), { code: "invalid_option" });
+});
+
+for (const inPlace of [true, false]) {
+  on(
+    `removes the letter of a job that it sends at a stop, ${inPlace ? "in place" : "by receiving"}`,
+    async (s) => {
+      for (const id of ["a", "b"]) await s.runOnce(id);
+      const { transport } = s.tool;
+      if (!inPlace) Object.assign(transport, { remove: undefined });
+      const plan = await s.plan({ queue: "default" });
+      const stop = new AbortController();
+      const publish = transport.publish.bind(transport);
+      transport.publish = (...args) => {
+        stop.abort();
+        return publish(...args);
+      };
+      const report = await plan.apply({ signal: stop.signal, rate: 1 });
+      const left = (await s.letters()).map(({ id }) => id);
+      assert.deepEqual({ report, left, sent: (await s.bq.size()).ready }, {
+        report: { done: 1, total: 2, failed: 0, stopped: true },
+        left: ["b"],
+        sent: 1,
+      });
+    },
+  );
+}
+
+on("leaves a parent whose part has lost its letter since the plan", async (s) => {
+  await s.failAlbum();
+  const plan = await s.plan({ id: "album" });
+  await (await planDrop(s.tool, "photos.dlq")).apply();
+  const { done } = await plan.apply();
+  assert.deepEqual({ done, state: await s.state("album"), left: (await s.letters()).length }, {
+    done: 0,
+    state: "failed",
+    left: 1,
+  });
+});
+
+on("skips a letter from before the last cancel, which a worker would drop", async (s) => {
+  await s.runOnce("a", "before");
+  await s.jobs.publish(JOB, {}, { messageId: "a" });
+  await s.jobs.cancel("a");
+  await s.work();
+  await s.runOnce("a", "after");
+  await (await planDrop(s.tool, "default.dlq", { where: "data.n:after" })).apply();
+  const { count, skipped } = await s.plan({ id: "a" });
+  assert.deepEqual({ count, skipped, state: await s.state("a") }, {
+    count: 0,
+    skipped: { cancelled: 1 },
+    state: "failed",
+  });
 });

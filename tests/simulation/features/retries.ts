@@ -76,9 +76,13 @@ function startWorker(world: World, runs: Work[]): Client {
 async function operate(world: World, name: string, killAfterMs?: number): Promise<boolean> {
   const operator = new Client(world, name, withDeadLetters);
   const retry = async (): Promise<boolean> => {
-    const plan = await planRetryJobs(operator.bq, { queue: QUEUE });
-    world.log.step(name, `plans ${plan.count}, and skips ${JSON.stringify(plan.skipped)}`);
-    await plan.apply();
+    // The first operator tries one job before the rest.
+    const trials = name === "operator1" ? [{ where: "urn:*", max: 1 }] : [];
+    for (const selection of [...trials, {}]) {
+      const plan = await planRetryJobs(operator.bq, { queue: QUEUE, ...selection });
+      world.log.step(name, `plans ${plan.count}, and skips ${JSON.stringify(plan.skipped)}`);
+      await plan.apply();
+    }
     return true;
   };
   const kills = killAfterMs === undefined

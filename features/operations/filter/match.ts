@@ -34,6 +34,10 @@ export interface Selection {
   matches(message: Examined): boolean;
 }
 
+/** A bare word usually means an error's text, so this is said only while nothing has matched. */
+const HIDDEN_WORD =
+  "Some fields look encrypted, and a filter sees only their ciphertext. Use an unencrypted field.";
+
 type Test = (value: unknown) => boolean;
 
 interface Condition {
@@ -88,6 +92,8 @@ export function selectionOf(where: Where | undefined, nowMs: number): Selection 
             `data.${encrypted} looks encrypted, and a filter sees only the ciphertext. Use an unencrypted field.`,
           );
         }
+        const mayHideWord = !hits && field === "text" && !hasMatched && !warnings.has(HIDDEN_WORD);
+        if (mayHideWord && message.text.split('"').some(looksEncrypted)) warnings.add(HIDDEN_WORD);
         const isLost = !hits && mayBeOld && hasChanged(field) && test(message.former(field));
         if (isLost) changed = field;
         now &&= hits !== negated;
@@ -96,6 +102,7 @@ export function selectionOf(where: Where | undefined, nowMs: number): Selection 
       }
       if (now !== before) throw ambiguous(text ?? "", changed!, message);
       hasMatched ||= now;
+      if (now) warnings.delete(HIDDEN_WORD);
       return now;
     },
   };

@@ -260,15 +260,18 @@ test("each search that finds nothing names a field that looks encrypted, and one
     const warningsOf = async (where: string) => {
       const result = await read(bq, "default", { where });
       if (Symbol.asyncIterator in result) await Array.fromAsync<unknown>(result);
-      return warnings.splice(0).filter((one) => one.startsWith("data.user looks encrypted")).length;
+      return warnings.splice(0).filter((one) =>
+        /^(data.user looks|Some fields look) encrypted/.test(one)
+      ).length;
     };
     assert.deepEqual(
       {
         field: await warningsOf("data.user:ada"),
         inside: await warningsOf("data.user.address.city:London"),
+        word: await warningsOf("ada@example.com"),
         found: await warningsOf(`data.user=${texts[1]}`),
       },
-      { field: 1, inside: 1, found: 0 },
+      { field: 1, inside: 1, word: 1, found: 0 },
       read.name,
     );
   }

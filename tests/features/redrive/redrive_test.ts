@@ -252,7 +252,7 @@ testWith("rejects wrong arguments", [], async (bq) => {
     [{ max: -1 }, /'max' to -1/],
     [{ rate: 0 }, /'rate' to 0/],
     [{ toQueue: DLQ }, /a queue other than/],
-    [{ bypass: "secret" }, /'bypass' to '…'/],
+    [{ bypass: "secret" }, /'bypass' to a string:/],
     [{ bypass: {} }, /at least one key/],
     [{ bypass: { keys: { a: key, b: key } } }, /'bypass.current'.*one of a, b/],
   ];

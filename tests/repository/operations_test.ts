@@ -188,6 +188,17 @@ incident("empties a queue, and restores one message", "mail", async (shop) => {
   assert.deepEqual((await shop.type("bq peek mail")).match(/mail-\d/g), ["mail-2"]);
 });
 
+incident("renames a queue, whose cancelled job stays cancelled", "mail", async (shop) => {
+  const jobs = new Jobs(shop.bq);
+  for (const n of [1, 2, 3]) await jobs.publish(MAIL, { n }, { messageId: `mail-${n}` });
+  await jobs.cancel("mail-2");
+  await shop.follow("maintenance", "Move or rename a queue");
+  const sent: unknown[] = [];
+  jobs.handle(MAIL, ({ n }) => void sent.push(n));
+  await shop.bq.consume({ queue: "letters", waitMs: 0 });
+  assert.deepEqual(sent, [1, 3]);
+});
+
 incident("erases the messages of one customer only", "mail", async (shop) => {
   for (const customer of [4711, 47110]) {
     for (const options of [{}, {}, { delayMs: HOUR }, { queue: "mail.dlq" }]) {

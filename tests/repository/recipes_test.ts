@@ -1,5 +1,5 @@
 /**
- * Runs the recipes as the page has them.
+ * Runs the recipes as the page has them, and with the settings for production.
  *
  * @module
  * @level short
@@ -10,6 +10,7 @@ import { mkdirSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "nod
 import { root } from "../../tools/shell.ts";
 import { absentSql, startSql } from "../fixtures/brokers/mod.ts";
 import { child, test } from "../fixtures/harness.ts";
+import { withProductionSettings } from "./production_settings.ts";
 
 const TRANSPORT = `
 import { BabelQueue, memory } from "@bq/core";
@@ -188,17 +189,19 @@ test("the recipe with a progress bar streams a job up to its result", () => {
 test("the recipe with a failed part fails the parent, and a redrive finishes both", () => {
   const program = `${CLIENT}${recipe("Fail a parent")}
     import { redrive } from "@bq/core/redrive";
+    import { drain } from "@bq/core/testing";
+    import assert from "node:assert/strict";
     let isDiskFull = true;
     jobs.handle("urn:babel:photos:resize", () => {
       if (isDiskFull) throw new NonRetriableError("the disk is full");
     });
     const after = [{ message: "urn:babel:photos:resize", data: {} }];
     const id = await jobs.publish("urn:babel:albums:zip", {}, { after });
-    await bq.consume({ waitMs: 0 });
+    await assert.rejects(drain(bq, { untilEmpty: true }), /the disk is full/);
     const { state, parts } = await jobs.status(id);
     isDiskFull = false;
     await redrive(bq, "default.dlq");
-    await bq.consume({ waitMs: 0 });
+    await drain(bq, { untilEmpty: true });
     console.log(JSON.stringify({ state, failed: parts.failed, result: await jobs.result(id) }));
     await bq.close();`;
   return assertPrints(program, { state: "failed", failed: 1, result: "album.zip" });
@@ -213,8 +216,14 @@ function recipe(heading: string): string {
   return code;
 }
 
-/** Runs a program, with a PostgreSQL database if it names one. */
+/** Runs a program as it is, and with the settings for production. */
 async function assertPrints(program: string, expected: object): Promise<void> {
+  await assertRunPrints(program, expected);
+  await assertRunPrints(withProductionSettings(program), expected);
+}
+
+/** Runs a program, with a PostgreSQL database if it names one. */
+async function assertRunPrints(program: string, expected: object): Promise<void> {
   const url = "postgres://app@db/shop";
   const database = program.includes(url) ? await startSql("postgres", { own: true }) : undefined;
   mkdirSync(`${root}.out`, { recursive: true });

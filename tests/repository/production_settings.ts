@@ -1,0 +1,39 @@
+/**
+ * Gives a sample the settings that "Running in production" recommends, as that page has them.
+ *
+ * @module
+ */
+
+import assert from "node:assert/strict";
+import { samplesOf } from "../../tools/samples.ts";
+
+const page = samplesOf("docs/operations/production.md")[0]!.code;
+const ofClient = /new BabelQueue\(redis\(url\), (\{[^]*?^\})\);/m.exec(page)?.[1];
+const ofJobs = /new Jobs\(bq, (\{.*\})\);/.exec(page)?.[1];
+assert.ok(ofClient && ofJobs, "production.md has no settings for the client or for jobs");
+
+/**
+ * A sample keeps its queue and the options that it teaches, but not the `deadLetter` and `retry`
+ * that every guide starts with. The log goes to stderr, because tests compare stdout.
+ */
+const FACTORIES = `
+import { logEvents } from "@bq/core";
+import { Console } from "node:console";
+
+function productionBabelQueue(BabelQueue, transport, { deadLetter, retry, ...own } = {}) {
+  const console = new Console(process.stderr);
+  const { queue, ...recommended } = ${ofClient};
+  return new BabelQueue(transport, { ...recommended, ...own });
+}
+
+function productionJobs(Jobs, bq, own) {
+  return new Jobs(bq, { ...${ofJobs}, ...own });
+}
+`;
+
+/** Rewrites a module so that each client and each `Jobs` in it has the recommended settings. */
+export function withProductionSettings(code: string): string {
+  const rewritten = code.replace(/new ((?:\w+\.)?(BabelQueue|Jobs))\(/g, "production$2($1, ");
+  assert.notEqual(rewritten, code, "the sample creates no client");
+  return rewritten + FACTORIES;
+}

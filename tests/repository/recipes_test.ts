@@ -7,6 +7,7 @@
 
 import assert from "node:assert/strict";
 import { mkdirSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
+import pg from "pg";
 import { root } from "../../tools/shell.ts";
 import { absentSql, startSql } from "../fixtures/brokers/mod.ts";
 import { child, test } from "../fixtures/harness.ts";
@@ -216,25 +217,32 @@ function recipe(heading: string): string {
   return code;
 }
 
-/** Runs a program as it is, and with the settings for production. */
+/** Runs a program as it is, and with the settings for production. It gets PostgreSQL if it names it. */
 async function assertPrints(program: string, expected: object): Promise<void> {
-  await assertRunPrints(program, expected);
-  await assertRunPrints(withProductionSettings(program), expected);
-}
-
-/** Runs a program, with a PostgreSQL database if it names one. */
-async function assertRunPrints(program: string, expected: object): Promise<void> {
   const url = "postgres://app@db/shop";
   const database = program.includes(url) ? await startSql("postgres", { own: true }) : undefined;
   mkdirSync(`${root}.out`, { recursive: true });
   const folder = mkdtempSync(`${root}.out/recipe-`);
   try {
     const file = `${folder}/main.ts`;
-    writeFileSync(file, database ? program.replace(url, database.url) : program);
-    const { code, stdout, stderr } = await child("deno", ["run", "-A", file]);
-    assert.deepEqual([code, stdout], [0, `${JSON.stringify(expected)}\n`], stderr);
+    for (const version of [program, withProductionSettings(program)]) {
+      if (database) await dropTables(database.url);
+      writeFileSync(file, database ? version.replace(url, database.url) : version);
+      const { code, stdout, stderr } = await child("deno", ["run", "-A", file]);
+      assert.deepEqual([code, stdout], [0, `${JSON.stringify(expected)}\n`], stderr);
+    }
   } finally {
     rmSync(folder, { recursive: true });
     await database?.stop();
+  }
+}
+
+async function dropTables(connectionString: string): Promise<void> {
+  const client = new pg.Client({ connectionString });
+  await client.connect();
+  try {
+    await client.query("DROP SCHEMA public CASCADE; CREATE SCHEMA public");
+  } finally {
+    await client.end();
   }
 }

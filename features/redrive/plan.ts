@@ -13,7 +13,7 @@ import type { Delivery } from "../../transports/kit/transport.ts";
 import { homeOf, queueNameOf } from "./home.ts";
 import type { ResolvedOptions } from "./options.ts";
 import type { RedriveItem, SkipReason } from "./result.ts";
-import type { StrayTest } from "./strays.ts";
+import type { TargetCheck } from "./targets.ts";
 import { excessOf } from "../../core/limits.ts";
 
 /**
@@ -25,7 +25,7 @@ export async function plan(
   message: Pick<Delivery, "body" | "schemaVersion" | "undecodable" | "original">,
   from: string,
   { select, toQueue, dryRun, limits }: ResolvedOptions,
-  isStray: StrayTest,
+  checkTarget: TargetCheck,
 ): Promise<RedriveItem> {
   const tooLarge = excessOf(message.body, limits) !== null;
   const reading = readEnvelope(tooLarge ? "" : message.body);
@@ -59,8 +59,9 @@ export async function plan(
   }
   if (to === null || to === from) return skip("noTarget");
   const hasOnlyExpiredThere = cause?.reason === "expired" && to !== reading.metaQueue;
-  if (toQueue === undefined && await isStray(to, hasOnlyExpiredThere)) return skip("noTarget");
-  return { ...(dryRun ? skip("dryRun") : item), to };
+  const target = toQueue ?? await checkTarget(to, hasOnlyExpiredThere);
+  if (target === null) return skip("noTarget");
+  return { ...(dryRun ? skip("dryRun") : item), to: target };
 }
 
 function nonBlank(value: unknown): string | undefined {

@@ -22,7 +22,7 @@ import { type RedriveOptions, type ResolvedOptions, resolveOptions } from "./opt
 import { plan } from "./plan.ts";
 import { RedriveError, type RedriveItem, type RedriveResult } from "./result.ts";
 import { isReady, removesInPlace, Source } from "./source.ts";
-import { strayTestOf } from "./strays.ts";
+import { targetCheckOf } from "./targets.ts";
 
 /** The finished messages of one batch. */
 interface Batch extends Omit<BatchResult<Step>, "steps" | "done" | "contested"> {
@@ -153,11 +153,11 @@ async function* run(
 ): AsyncGenerator<Batch> {
   const { queue, transport } = source;
   const { dryRun, max, rate } = options;
-  const isStray = strayTestOf(transport, queue);
+  const checkTarget = targetCheckOf(transport, queue);
   if (dryRun && transport.capabilities.peek) {
     for await (const messages of source.peek(MAX_BATCH_SIZE, max)) {
       const plans = Promise.all(
-        messages.filter(isReady).map((one) => plan(one, queue, options, isStray)),
+        messages.filter(isReady).map((one) => plan(one, queue, options, checkTarget)),
       );
       yield {
         items: await firstOf(plans, stop),
@@ -170,7 +170,7 @@ async function* run(
   const watch = groupWatch(source);
   const decide = (deliveries: readonly Delivery[]): Promise<(Step & { item: RedriveItem })[]> =>
     Promise.all(deliveries.map(async (delivery) => {
-      const item = await plan(delivery, queue, options, isStray);
+      const item = await plan(delivery, queue, options, checkTarget);
       if (item.skipped) return { delivery, item };
       watch(delivery, item.to);
       return { delivery, item, action: await moveOf(item, delivery.body, source, options) };

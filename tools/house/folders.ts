@@ -186,7 +186,7 @@ const OPEN: Readonly<Record<string, readonly string[]>> = {
     "options.ts",
     "plan.ts",
     "source.ts",
-    "strays.ts",
+    "targets.ts",
   ],
   "features/idempotency": ["redis_client.ts", "store.ts"],
   "internal/sql": [

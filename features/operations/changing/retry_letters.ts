@@ -9,7 +9,7 @@ import type { BabelQueue } from "../../../runtime/babel_queue.ts";
 import type { JobRecord } from "../../jobs/record.ts";
 import { resolveOptions } from "../../redrive/options.ts";
 import { plan } from "../../redrive/plan.ts";
-import { strayTestOf } from "../../redrive/strays.ts";
+import { targetCheckOf } from "../../redrive/targets.ts";
 import { Examined, type FoundMessage } from "../model/message.ts";
 import { type Look, scanBroker } from "../reading/look.ts";
 import { queuesOf } from "../reading/queues.ts";
@@ -82,7 +82,7 @@ export class Letters {
     // A message may name the exchange to which it was published, so the name of its dead-letter queue says more.
     const target = this.#isShared ? {} : { toQueue: owner };
     const rules = resolveOptions(source, { ...target, select: () => true }, limits);
-    const isStray = strayTestOf(transport, source);
+    const checkTarget = targetCheckOf(transport, source);
     const onUnseen = (count: number): unknown => {
       this.unseen += count;
       return this.#look.onUnseen?.(count);
@@ -92,7 +92,7 @@ export class Letters {
       for (const stored of batch) {
         const message = new Examined(source, stored, limits);
         const { id, urn, bodyDigest, homeQueue, createdAtMs, state } = message;
-        const { to, skipped } = await plan(stored, source, rules, isStray);
+        const { to, skipped } = await plan(stored, source, rules, checkTarget);
         const isWanted = this.#isWanted(message);
         const isKept = isWanted && this.#whole++ < MAX_WHOLE;
         const letter: Letter = {

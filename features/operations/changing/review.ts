@@ -99,8 +99,9 @@ export class Review {
     const failedIn = this.#groupOf(copyFor, target);
     const group = this.#options.everyGroup ? undefined : failedIn;
     this.#addTarget(target, group);
+    const goesHome = target === homeQueue || this.#options.toQueue === undefined;
     if (group !== undefined) tally(this.#byGroup, group);
-    else if (target === homeQueue && !this.#options.everyGroup) this.#unnamed++;
+    else if (goesHome && !this.#options.everyGroup) this.#unnamed++;
     if (failedIn === undefined || failedIn === this.#groups!.own) return;
     tally(this.#foreign, failedIn);
     if (id !== undefined && (await this.#passTestOf(failedIn))?.(id)) tally(this.#passed, failedIn);

@@ -15,7 +15,7 @@ import type { RedriveItem, SignedBypassOptions } from "../../redrive/mod.ts";
 import { type ResolvedOptions, resolveOptions } from "../../redrive/options.ts";
 import { plan } from "../../redrive/plan.ts";
 import { removesInPlace } from "../../redrive/source.ts";
-import { strayTestOf } from "../../redrive/strays.ts";
+import { targetCheckOf } from "../../redrive/targets.ts";
 import type { BabelQueue } from "../../../runtime/babel_queue.ts";
 import {
   callable,
@@ -229,13 +229,13 @@ function mover(bq: BabelQueue, queue: string, options: PlanRedriveOptions): Writ
     // A filter chooses as `select` does. Contract: C193.
     ...(!selection.all && { select: () => true }),
   }, limits);
-  const isStray = strayTestOf(bq.transport, queue);
+  const checkTarget = targetCheckOf(bq.transport, queue);
   return {
     action: "redrive",
     selection,
     rules,
     async choose({ stored }) {
-      const item = await plan(stored, queue, rules, isStray);
+      const item = await plan(stored, queue, rules, checkTarget);
       return item.skipped ?? { item, body: stored.body };
     },
   };

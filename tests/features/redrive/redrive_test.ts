@@ -333,3 +333,28 @@ testWith(
     ]);
   },
 );
+
+const FULL_NAME = "persistent://public/shop/orders";
+const SPELLINGS = [
+  { owner: FULL_NAME, recorded: "orders", topics: [FULL_NAME], to: FULL_NAME },
+  { owner: "orders", recorded: "shop.orders", topics: ["orders"], to: "orders" },
+  { owner: FULL_NAME, recorded: "orders", topics: [FULL_NAME, "orders"], to: "orders" },
+  { owner: FULL_NAME, recorded: "orders", topics: [], to: "orders" },
+  { owner: FULL_NAME, recorded: "orders", topics: undefined, to: "orders" },
+  { owner: "orders", recorded: "mail", topics: ["orders"], to: "mail" },
+];
+
+testWith(
+  "respells a topic only if it is missing, and the dead letters' own exists",
+  [],
+  async (bq) => {
+    for (const { owner, recorded, topics, to } of SPELLINGS) {
+      const useOf = (topic: string) =>
+        topics ? Promise.resolve({ exists: topics.includes(topic) }) : Promise.reject("forbidden");
+      Object.assign(bq.transport, { forTools: { groups: {}, useOf } });
+      await bq.publishRaw(`${owner}.dlq`, bytes(record("a", { original_queue: recorded })));
+      const { items } = await redrive(bq, `${owner}.dlq`);
+      assert.deepEqual(items.map((item) => item.to), [to], `${recorded} beside ${topics}`);
+    }
+  },
+);

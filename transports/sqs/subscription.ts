@@ -39,6 +39,8 @@ const SKIP_SECONDS = 900;
 const FIFO_THROTTLED = "each message of a FIFO queue takes one receive, and SQS allows 300 a " +
   "second unless the queue has high throughput: set its DeduplicationScope to messageGroup and " +
   "its FifoThroughputLimit to perMessageGroupId";
+/** Even a long poll can miss messages. So a snapshot that has not reached its count ends only after so many in a row. */
+const EMPTY_POLLS_OF_SNAPSHOT = 2;
 const RECEIVE_COUNT = "ApproximateReceiveCount";
 const SYSTEM_ATTRIBUTES = [RECEIVE_COUNT, "MessageGroupId", "SentTimestamp"];
 
@@ -120,6 +122,7 @@ export class SqsSource implements Source<Receipt> {
     const { waitTime } = this.#setup;
     // An SQS short poll asks only some servers, so its empty answer must not end a snapshot or a `consume()`.
     let minSeconds = waitTime > 0 || waitMs <= 0 ? 1 : 0;
+    let emptyPolls = 0;
     for (let restMs = waitMs;;) {
       if (stopped.aborted || this.#skipped.size > this.maxDeliveries + MAX_EXTRA_SKIPS) return [];
       const wholeSeconds = Math.min(Math.floor(restMs / 1_000), waitTime);
@@ -129,7 +132,8 @@ export class SqsSource implements Source<Receipt> {
       const deliveries = await firstOf(poll, stopped, () => null);
       this.#adapt(deliveries?.length ?? 0, wanted);
       if (deliveries !== null && deliveries.length > 0) return deliveries;
-      if (deliveries !== null) continue;
+      emptyPolls = deliveries === null ? emptyPolls + 1 : 0;
+      if (emptyPolls < (snapshot ? EMPTY_POLLS_OF_SNAPSHOT : 1)) continue;
       minSeconds = 0;
       restMs = endMs - clock.elapsed();
       if (snapshot || restMs <= 0) return [];

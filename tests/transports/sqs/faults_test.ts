@@ -361,3 +361,23 @@ faultTest("a throttled FIFO worker names high throughput, and goes on", async (f
   );
   assert.deepEqual(named, [true, false]);
 }, { fifo: true });
+
+faultTest(
+  "a snapshot ends at its count, or at the second empty poll in a row",
+  async (fixture, proxy) => {
+    const transport = await fixture.opened(fixture.own(proxy.options));
+    await transport.publish(fixture.queue, [{ body: bytes(B0) }, { body: bytes(B0) }]);
+    const snapshot = await fixture.subscribe(transport, { snapshot: true });
+    const receiveAfter = async (emptyPolls: number) => {
+      proxy.next("ReceiveMessage", ...Array(emptyPolls).fill(() => Response.json({})));
+      return (await snapshot.receive(1, 0)).length;
+    };
+    assert.deepEqual({
+      afterOne: await receiveAfter(1),
+      afterTwo: await receiveAfter(2),
+      last: await receiveAfter(0),
+      atCount: await receiveAfter(0),
+      polls: proxy.of("ReceiveMessage").length,
+    }, { afterOne: 1, afterTwo: 0, last: 1, atCount: 0, polls: 5 });
+  },
+);

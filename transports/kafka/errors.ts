@@ -90,6 +90,15 @@ const NOT_YET: ReadonlySet<string> = new Set([
 /** Answers about a topic that does not exist. */
 const UNKNOWN_TOPIC: ReadonlySet<string> = new Set(["UNKNOWN_TOPIC_OR_PARTITION"]);
 
+/** The answer to a member that shares no assigner with its group. */
+const NO_COMMON_ASSIGNER: ReadonlySet<string> = new Set(["INCONSISTENT_GROUP_PROTOCOL"]);
+
+/** We do not offer the assigner of kafkajs, because a leader with it assigns only its own topics. */
+const ASSIGNER_HINT =
+  "; every member of the group must offer the assigner 'range' or 'roundrobin'. Plain kafkajs, " +
+  "as in the official Node SDK, does not: give those consumers the 'partitionAssigners' of " +
+  "docs/reference/other-languages.md#a-kafka-group-with-kafkajs";
+
 /** Deepest level of nested causes that is inspected. */
 const MAX_CAUSE_DEPTH = 8;
 
@@ -194,7 +203,8 @@ export function connectionError(doing: string, error: unknown): ConnectionError 
   }
   const fatal = forbidden || has(error, FATAL) || chain(error).some(isRefusedLogin) ||
     chain(error).some(({ code }) => code === "PLT_KFK_AUTHENTICATION");
-  return new ConnectionError(`Cannot ${doing}: ${textOf(error)}`, { cause: error, fatal });
+  const hint = has(error, NO_COMMON_ASSIGNER) ? ASSIGNER_HINT : "";
+  return new ConnectionError(`Cannot ${doing}: ${textOf(error)}${hint}`, { cause: error, fatal });
 }
 
 /** Returns true when an adapter has refused an option, which no further try can mend. */

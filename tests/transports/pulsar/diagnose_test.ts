@@ -34,6 +34,12 @@ test(
       MINUTE_AHEAD,
       /no subscription 'other'; it has babelqueue/,
     );
+    // Another SDK writes a dead letter, and creates no subscription for it.
+    await transport.publish(`${queue}.dlq`, [{ body: bytes("failed") }]);
+    assertFaults(
+      await faultsOf(transport, queue),
+      /^error deadLetterQueue: .*create the subscription 'babelqueue' on it, from the earliest/,
+    );
   }),
   { ignore },
 );

@@ -367,7 +367,12 @@ faultTest(
   async (fixture, proxy) => {
     const transport = await fixture.opened(fixture.own(proxy.options));
     await transport.publish(fixture.queue, [{ body: bytes(B0) }, { body: bytes(B0) }]);
-    const snapshot = await fixture.subscribe(transport, { snapshot: true });
+    const snapshot = await transport.subscribe(fixture.queue, {
+      snapshot: true,
+      prefetch: 1,
+      receiving: new AbortController().signal,
+      lost() {},
+    });
     const receiveAfter = async (emptyPolls: number) => {
       proxy.next("ReceiveMessage", ...Array(emptyPolls).fill(() => Response.json({})));
       return (await snapshot.receive(1, 0)).length;

@@ -39,6 +39,9 @@ export async function diagnose(
     const askedMs = clock.now();
     return skewFaults((await admin.topics()).dateMs, askedMs, clock.now());
   });
+  // Starting a worker does not help here: it subscribes only at its own first dead letter.
+  const deadLetterCure =
+    `create the subscription '${options.subscription}' on it, from the earliest position`;
   const policies = new Policies(admin);
   for (const { queue, deadLetterQueue: dead } of queues) {
     signal?.throwIfAborted();
@@ -66,7 +69,7 @@ export async function diagnose(
           needs,
         },
         async () =>
-          await topicFaults(setup, Topic.of(dead, options)) ??
+          await topicFaults(setup, Topic.of(dead, options), deadLetterCure) ??
             await policies.creationFaults(Topic.of(dead, options)),
       ),
       ...await runCheck(
@@ -100,22 +103,24 @@ export async function diagnose(
   return findings;
 }
 
-/** The faults of a topic; undefined when it does not exist. */
+/** The faults of a topic; undefined when it does not exist. `cure` replaces the advice for a missing subscription. */
 async function topicFaults(
   { admin, options, closing }: DiagnoseSetup,
   topic: Topic,
+  cure?: string,
 ): Promise<Fault[] | undefined> {
   const names = await admin.subscriptions(topic);
   if (names === undefined) return undefined;
   const faults: Fault[] = [];
-  if (await admin.keepsNothing(topic, closing)) faults.push(noSubscription(topic));
-  else if (!names.includes(options.subscription)) {
+  if (await admin.keepsNothing(topic, closing)) {
+    faults.push({ ...noSubscription(topic), ...(cure && { cure }) });
+  } else if (!names.includes(options.subscription)) {
     faults.push({
       level: "warning",
       message: `'${topic.name}' has no subscription '${options.subscription}'; it has ${
         names.join(", ") || "none"
       }`,
-      cure: "use the subscription of the workers, or start a worker once",
+      cure: `use the subscription of the workers, or ${cure ?? "start a worker once"}`,
     });
   }
   const refusal = await admin.refusal(topic, false, closing);

@@ -31,6 +31,8 @@ export class Run {
   reachedUserCode = false;
   /** True when it has passed the plug-ins and the schema. */
   reachedHandler = false;
+  /** True when an earlier run of its delivery has got that far. */
+  readonly reachedHandlerBefore: boolean;
   /** True for the tick of a schedule that is acknowledged without its handler. */
   isSkipped = false;
   /** True when its message is no longer wanted, and so is acknowledged even at the time-out. */
@@ -61,6 +63,8 @@ export class Run {
   constructor(timers: Timers, before: Run | undefined) {
     this.#timers = timers;
     this.isFirst = before === undefined;
+    this.reachedHandlerBefore = before !== undefined &&
+      (before.reachedHandler || before.reachedHandlerBefore);
     this.startedAtMs = before?.startedAtMs ?? 0;
   }
 

@@ -49,5 +49,12 @@ export function decideDelivery(
       carriesCount ? { ...policy, release: "counted" } : policy,
       own,
     );
-  return env.companion?.link?.decide(active, outcome, decideBy) ?? decideBy(transport.policy);
+  const decision = env.companion?.link?.decide(active, outcome, decideBy) ??
+    decideBy(transport.policy);
+  const { settlement } = decision;
+  if (settlement.kind !== "return" || !settlement.unstarted) return decision;
+  // Service Bus counts only a delivery that has run. Without that count, a deferral could repeat for ever.
+  const { run } = active;
+  const hasRun = outcome.kind === "deferred" || run?.reachedHandler || run?.reachedHandlerBefore;
+  return hasRun ? { ...decision, settlement: { ...settlement, hasRun } } : decision;
 }

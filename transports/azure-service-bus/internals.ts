@@ -72,7 +72,16 @@ interface RequestLink {
 
 interface SettlingLink {
   close(): Promise<void>;
-  readonly _deliveryDispositionMap: Map<number, { timer: number; reject(error: Error): void }>;
+  readonly _deliveryDispositionMap: Map<
+    number,
+    { timer?: number; resolve(): void; reject(error: Error): void }
+  >;
+}
+
+/** A sender that the service has detached, with its link of rhea. */
+interface DetachedSender {
+  readonly error?: AmqpError;
+  readonly _link: { close(): void; readonly session: { close(): void } };
 }
 
 interface ReceiverInternals {
@@ -227,10 +236,17 @@ export function destroyClient(client: SdkClient, cause: Error): void {
 /** Reports that the service detached a sender. The SDK only logs this, and lets each send time out. */
 export function onSenderDetached(sender: Sender, detached: (cause: Error) => void): void {
   const { _sender } = sender as unknown as {
-    _sender: { _onAmqpError(event: { sender?: { error?: AmqpError } }): void };
+    _sender: { link?: object; _onAmqpError(event: { sender?: DetachedSender }): void };
   };
   need(_sender?._onAmqpError);
-  _sender._onAmqpError = (event) => detached(detachError(event.sender?.error));
+  _sender._onAmqpError = (event) => {
+    // The SDK never gets hold of a link that was refused, so it would leave its AMQP session open.
+    if (_sender.link === undefined) {
+      event.sender?._link.close();
+      event.sender?._link.session.close();
+    }
+    detached(detachError(event.sender?.error));
+  };
 }
 
 /**
@@ -285,6 +301,16 @@ export function byLockToken(receiver: Receiver, message: ReceivedMessage): Recei
   return Object.create(message, {
     delivery: { value: {} },
     sessionId: { value: inSession ? message.sessionId : undefined },
+  });
+}
+
+/** Sends the outcome `released`, for which the SDK has no call. It waits for the answer until the receiver closes. */
+export function releaseMessage(receiver: Receiver, message: ReceivedMessage): Promise<void> {
+  const { delivery } = message as unknown as { delivery: { id: number; release(): void } };
+  return new Promise((resolve, reject) => {
+    const link = (receiver as ReceiverInternals)._streamingReceiver!;
+    link._deliveryDispositionMap.set(delivery.id, { resolve, reject });
+    delivery.release();
   });
 }
 

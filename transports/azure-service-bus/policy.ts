@@ -39,7 +39,7 @@ export function serviceBusPolicy(
     returnCounts: true,
     ...(!sessions && { maxLookAhead: MAX_PREFETCH }),
     shutdown: "return",
-    // A return raises the delivery count too, so the count does not prove that a handler ran.
+    // A return can raise the delivery count too, so the count does not prove that a handler ran.
     brokerCount: "none",
     missingAttempts: "dispatch",
   });

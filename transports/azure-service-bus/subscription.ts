@@ -25,7 +25,7 @@ import {
   withOriginal,
 } from "@bq/core/transport";
 import type { ReceivedMessage } from "./client.ts";
-import { type BrokerConnection, linkController } from "./connection.ts";
+import { type BrokerConnection, type Connection, linkController } from "./connection.ts";
 import { Admission, connectionError, kindOf } from "./errors.ts";
 import { deadLetterOptions, originalOf, toDelivery } from "./message.ts";
 import { Inbox } from "./receiving/inbox.ts";
@@ -43,6 +43,9 @@ const GRACE_MS = 60_000;
 
 /** The first redelivered message waits so long for the limit of its entity, which says whether it is a suspect. */
 const LIMIT_TIMEOUT_MS = 2_000;
+
+/** After a detach, a lock counts as lost unless the service renews it within this time. */
+const RENEW_TIMEOUT_MS = 2_000;
 
 /** The inputs of a source. */
 export interface SourceSetup {
@@ -84,6 +87,10 @@ export class ServiceBusSource implements KitSource<Unsettled> {
   readonly #inbox: Inbox;
   readonly #admission: Admission;
   #source: Source | undefined;
+  /** The present connection, and the end of the locks that were taken on it. */
+  #locks: { readonly connection: Connection; readonly ended: AbortSignal } | undefined;
+  /** The check of the locks after the last detach. */
+  #checkingLocks: Promise<void> | undefined;
   #failure: unknown;
   #awaitedLimit = false;
   #stopping: Promise<void> | undefined;
@@ -102,22 +109,19 @@ export class ServiceBusSource implements KitSource<Unsettled> {
   /** Attaches to the entity, on a new connection if necessary. */
   async attach(): Promise<void> {
     const { context, context: { clock }, sessions, snapshot } = this.#setup;
-    const { queue, ended } = this.#book;
+    const { queue } = this.#book;
     const connection = await this.#setup.connection.open();
-    const parent = firstOf([connection.ended, ended]);
-    const ending = linkController(parent.signal);
-    if (ending.signal.aborted) parent.end();
+    const locksEnded = this.#endOfLocks(connection);
+    const ending = linkController(locksEnded);
     ending.signal.throwIfAborted();
-    ending.signal.addEventListener("abort", () => {
-      parent.end();
-      this.#detached(ending.signal.reason);
-    });
+    ending.signal.addEventListener("abort", () => this.#detached(ending.signal.reason, locksEnded));
     const source = new (sessions ? SessionSource : LinkSource)({
       queue,
       connection,
       clock,
       random: () => context.random(),
       ending,
+      locksEnded,
       serverNowMs: () => clock.now() + this.#behindMs,
       admitted: () => this.#admission.granted(),
       arrived: (locked) => {
@@ -133,11 +137,27 @@ export class ServiceBusSource implements KitSource<Unsettled> {
     this.#source = source;
   }
 
+  /** Returns the signal at which all locks are lost. It watches the connection even while no link is attached. */
+  #endOfLocks(connection: Connection): AbortSignal {
+    if (this.#locks?.connection === connection) return this.#locks.ended;
+    connection.ended.throwIfAborted();
+    this.#book.ended.throwIfAborted();
+    const parent = firstOf([connection.ended, this.#book.ended]);
+    const { signal: ended } = linkController(parent.signal);
+    ended.addEventListener("abort", () => {
+      parent.end();
+      this.#lose(ended.reason, () => true);
+    });
+    this.#locks = { connection, ended };
+    return ended;
+  }
+
   async receive(max: number, waitMs: number): Promise<readonly Delivery[]> {
     const { snapshot, originals, maxDeliveryCount } = this.#setup;
     const { queue, stopped } = this.#book;
     try {
       if (this.#source === undefined) {
+        if (this.#checkingLocks) await firstOf(this.#checkingLocks, stopped);
         this.#failure = undefined;
         await firstOf(this.attach(), stopped);
       }
@@ -204,8 +224,9 @@ export class ServiceBusSource implements KitSource<Unsettled> {
   /** Contract: A13, A14, A16, G25, G36. */
   async settle(entry: BookEntry<Unsettled>, how: SourceSettlement): Promise<SettleResult> {
     const { delivery, handle } = entry;
-    if (how.kind === "return" && how.unstarted && await this.#copy(handle.locked)) {
-      return await this.#dispose(handle, "complete");
+    if (how.kind === "return" && how.unstarted) {
+      if (await this.#copy(handle.locked)) return await this.#dispose(handle, "complete");
+      return await this.#dispose(handle, how.hasRun ? "abandon" : "release");
     }
     if (how.kind === "release" && delivery.isCopy && await this.#copy(handle.locked, how.delayMs)) {
       return await this.#dispose(handle, "complete");
@@ -228,9 +249,13 @@ export class ServiceBusSource implements KitSource<Unsettled> {
     return this.#dispose(handle, deadLetterOptions(reason, description));
   }
 
-  async #dispose({ locked, restored }: Unsettled, how: Disposition): Promise<SettleResult> {
+  async #dispose(
+    { locked, restored }: Unsettled,
+    how: Disposition | "release",
+  ): Promise<SettleResult> {
     try {
       if (restored) this.#setup.snapshot?.keep(locked);
+      else if (how === "release") await locked.release();
       else await locked.settle(how);
       return "settled";
     } catch (error) {
@@ -257,8 +282,10 @@ export class ServiceBusSource implements KitSource<Unsettled> {
     locked.forget();
   }
 
-  giveBack({ locked }: Unsettled): Promise<void> {
-    return this.#putBack([locked]);
+  /** A handler may have seen this message, so its delivery counts. */
+  async giveBack({ locked }: Unsettled): Promise<void> {
+    const isCopied = await this.#copy(locked);
+    await locked.settle(isCopied ? "complete" : "abandon");
   }
 
   /** The worker stops receiving before it runs a suspect. Until that is done, a crash would count for other messages too. */
@@ -271,7 +298,7 @@ export class ServiceBusSource implements KitSource<Unsettled> {
     return this.#stopping = this.#emptyInbox();
   }
 
-  /** The drain comes first. With open credit, an abandoned message would arrive here again. */
+  /** The drain comes first. With open credit, a requeued message would arrive here again. */
   async #emptyInbox(): Promise<void> {
     await this.#source?.drain();
     await this.#putBack(this.#inbox.take(Infinity).map(({ locked }) => locked));
@@ -281,11 +308,11 @@ export class ServiceBusSource implements KitSource<Unsettled> {
     return this.#putBack([...this.#setup.snapshot?.kept ?? []]);
   }
 
-  /** When that fails, the service redelivers the message at the end of its lock. */
+  /** Requeues messages that no handler has seen. When that fails, the service does so at the end of their locks. */
   async #putBack(messages: readonly LockedMessage[]): Promise<void> {
     await Promise.allSettled(
       messages.map(async (locked) =>
-        locked.settle(await this.#copy(locked) ? "complete" : "abandon")
+        await this.#copy(locked) ? locked.settle("complete") : locked.release()
       ),
     );
   }
@@ -328,12 +355,34 @@ export class ServiceBusSource implements KitSource<Unsettled> {
     }
   }
 
-  /** A lock does not survive its link. Contract: A18. */
-  #detached(cause: unknown): void {
+  #detached(cause: unknown, locksEnded: AbortSignal): void {
+    const wasAttached = this.#source !== undefined;
     this.#source = undefined;
-    this.#inbox.clear();
     this.#failed(cause);
-    this.#book.lose(connectionError(`keep a lock on '${this.#book.queue}'`, cause));
+    if (wasAttached && !locksEnded.aborted) {
+      this.#checkingLocks = this.#checkLocks(cause, locksEnded);
+    }
+  }
+
+  /**
+   * Renews all locks after a detach. They can outlive their link, but an update of the service or of the entity
+   * ends them, and the next regular renewal may be minutes away. Contract: A18.
+   */
+  async #checkLocks(cause: unknown, locksEnded: AbortSignal): Promise<void> {
+    const delivered = this.#book.handles().map(({ locked }) => locked);
+    const unconfirmed = new Set([...delivered, ...this.#inbox.messages]);
+    const renewals = Promise.allSettled([...unconfirmed].map(async (locked) => {
+      await locked.renew();
+      unconfirmed.delete(locked);
+    }));
+    await sleep(this.#setup.context.clock, RENEW_TIMEOUT_MS, firstOf(renewals, locksEnded));
+    this.#lose(cause, (locked) => unconfirmed.has(locked));
+  }
+
+  #lose(cause: unknown, isLost: (locked: LockedMessage) => boolean): void {
+    this.#inbox.remove(isLost);
+    const error = connectionError(`keep a lock on '${this.#book.queue}'`, cause);
+    this.#book.lose(error, ({ locked }) => isLost(locked));
   }
 
   #failed(cause: unknown): void {

@@ -299,7 +299,7 @@ class OpenBus {
       this.#warnOnce(
         queue,
         "promiseLimited",
-        "each pause or restart raises the delivery count of the messages that a worker has " +
+        "each pause or restart can raise the delivery count of the messages that a worker has " +
           `prefetched from '${queue}', and at MaxDeliveryCount Service Bus moves them to ` +
           `'${queue}/$deadletterqueue'; keep MaxDeliveryCount high`,
         "serviceBusDeliveries",

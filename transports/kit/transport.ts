@@ -319,6 +319,8 @@ export type Settlement =
      * batch come in the order of their arrival.
      */
     readonly unstarted?: true;
+    /** True when a handler may have seen an `unstarted` message before it waited, as with a deferral. */
+    readonly hasRun?: true;
   }
   /** Leave it to the broker, without a call. */
   | { readonly kind: "leave" }

@@ -40,7 +40,7 @@ const DEFERRALS: Readonly<Record<string, Deferral>> = {
   "SQS: near the limit, a deferred message waits in the worker and is requeued as a copy": {
     traits: SQS,
     message: NEAR_LIMIT,
-    settled: { settlement: { kind: "return", unstarted: true }, atMs: 5_000 },
+    settled: { settlement: { kind: "return", unstarted: true, hasRun: true }, atMs: 5_000 },
   },
   "SQS: a deferred message of a FIFO group is not copied near the limit": {
     traits: SQS_FIFO,

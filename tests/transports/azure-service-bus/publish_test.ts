@@ -147,3 +147,15 @@ test("only a worker warns when the service closes its connection", async (fixtur
     { publisher: [], worker: 1 },
   );
 });
+
+test("a publish to a missing queue leaves no AMQP session open", async (fixture) => {
+  const { bq } = fixture.client();
+  await bq.publish(U, {});
+  const before = await fixture.call("amqpSessions");
+  for (let n = 0; n < 10; n++) {
+    await assert.rejects(bq.publish(U, {}, { queue: "missing" }), /could not be found/);
+  }
+  await eventually(async () => await fixture.call("amqpSessions") <= before);
+  await bq.publish(U, {});
+  assert.equal((await fixture.bodies()).length, 2);
+});

@@ -70,7 +70,7 @@ test("a worker locks only as many messages as it has free slots (A10)", async (f
   assert.deepEqual([locked, credit, (await work).handled], [4, 0, 20]);
 });
 
-test("a message that arrives after the last receive is abandoned at the stop", async (fixture) => {
+test("a message that arrives after the last receive is released at the stop", async (fixture) => {
   const receiving = new AbortController();
   const options = { prefetch: 5, receiving: receiving.signal, lost: () => {} };
   const subscription = await (await fixture.transport()).subscribe(fixture.queue, options);
@@ -81,7 +81,7 @@ test("a message that arrives after the last receive is abandoned at the stop", a
   receiving.abort();
   await eventually(async () => !(await fixture.messages())[1]!.locked);
   assert.equal(await settleOne(subscription, first!, { kind: "ack" }), "settled");
-  assert.deepEqual((await fixture.messages()).map(({ count }) => count), [1]);
+  assert.deepEqual((await fixture.messages()).map(({ count }) => count), [0]);
 }, { lockMs: 300_000 });
 
 test("the late answer to a drain does not falsify the next credit", async (fixture) => {
@@ -118,19 +118,23 @@ for (const sessions of [false, true]) {
     assert.deepEqual(await fixture.bodies(), [B0]);
   }, { sessions });
 
-  test(`a detach loses the ${lock}, and the worker attaches again (A18)`, async (fixture) => {
-    const { bq, seen } = fixture.client();
-    let deliveries = 0;
-    bq.handle(U, async (_, { signal }) => {
-      if (++deliveries > 1) return;
-      await fixture.call("detach", fixture.queue, "amqp:link:detach-forced");
-      await systemClock.sleep(60_000, signal);
-    });
-    await bq.publish(U, {});
-    void bq.run();
-    await seen.waitFor("leaseLost");
-    await eventually(async () => (await fixture.bodies()).length === 0);
-  }, { sessions, lockMs: 2_000 });
+  test(
+    `a detach that ends the ${lock} aborts its handler, and the worker attaches again (A18)`,
+    async (fixture) => {
+      const { bq, seen } = fixture.client();
+      let deliveries = 0;
+      bq.handle(U, async (_, { signal }) => {
+        if (++deliveries > 1) return;
+        await fixture.call("detach", fixture.queue, "amqp:link:detach-forced");
+        await systemClock.sleep(60_000, signal);
+      });
+      await bq.publish(U, {});
+      void bq.run();
+      await seen.waitFor("leaseLost");
+      await eventually(async () => (await fixture.bodies()).length === 0);
+    },
+    { sessions, lockMs: 2_000, locksNeedLink: true },
+  );
 
   test(
     `a worker continues after the service closes the connection, sessions: ${sessions}`,

@@ -37,6 +37,7 @@ it(
   {
     maxDeliveryCount: 5,
     duplicateDetection: true,
+    releases: "counted",
   },
 );
 it(
@@ -107,7 +108,7 @@ it("a worker looks ahead by at most ten messages, and each is delivered once", a
   assert.deepEqual([deliveries, seen.of("returned").length], [200, 0]);
 });
 
-it("a copy that the service refuses is reported, and its message is abandoned", async (fixture) => {
+it("a copy that the service refuses is reported, and its message is requeued", async (fixture) => {
   await fixture.store(B0, {}, 7);
   await fixture.call("configure", fixture.queue, { sendDisabled: true });
   const { bq, seen } = fixture.client({ deadLetter: true });

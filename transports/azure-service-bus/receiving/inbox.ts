@@ -25,7 +25,7 @@ interface Waiting {
 
 /** The messages of one subscription that the worker has not taken yet, oldest first. */
 export class Inbox {
-  readonly #waiting: Waiting[] = [];
+  #waiting: Waiting[] = [];
   readonly #clock: Clock;
   readonly #ended: AbortSignal;
   readonly #leaseMs: (lockedUntil: Date | undefined) => number;
@@ -44,6 +44,10 @@ export class Inbox {
 
   get isEmpty(): boolean {
     return this.#waiting.length === 0;
+  }
+
+  get messages(): LockedMessage[] {
+    return this.#waiting.map(({ locked }) => locked);
   }
 
   some(matches: (message: ReceivedMessage) => boolean): boolean {
@@ -66,8 +70,8 @@ export class Inbox {
     }));
   }
 
-  clear(): void {
-    this.#waiting.length = 0;
+  remove(matches: (locked: LockedMessage) => boolean): void {
+    this.#waiting = this.#waiting.filter(({ locked }) => !matches(locked));
   }
 
   async #keepLocks(): Promise<void> {

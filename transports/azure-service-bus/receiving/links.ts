@@ -8,9 +8,20 @@ import { nextTick } from "node:process";
 import { ConnectionError, firstOf, sleep } from "@bq/core/transport";
 import { type ReceivedMessage, type Receiver, receiverOptions } from "../client.ts";
 import { ANSWER_TIMEOUT_MS, linkController } from "../connection.ts";
-import { explain } from "../errors.ts";
-import { attachWithoutCredit, closeReceiver, type CreditLink } from "../internals.ts";
-import { type Disposition, sendDisposition, type Source, type SourceSetup } from "./source.ts";
+import { explain, kindOf } from "../errors.ts";
+import {
+  attachWithoutCredit,
+  closeReceiver,
+  type CreditLink,
+  releaseMessage,
+} from "../internals.ts";
+import {
+  type Disposition,
+  RELEASE_TIMEOUT_MS,
+  sendDisposition,
+  type Source,
+  type SourceSetup,
+} from "./source.ts";
 
 /**
  * The SDK stops a link 2,048 messages after its oldest unsettled one. A new link takes over at this
@@ -164,7 +175,7 @@ class ReceiverLink {
   #arrived(message: ReceivedMessage): void {
     if (this.#ending.signal.aborted) return;
     const number = this.#arrivals++;
-    const release = (settled: boolean): void => {
+    const end = (settled: boolean): void => {
       this.#unsettled.delete(number);
       if (!settled) this.#forgotten = Math.min(this.#forgotten, number);
       if (this.#retired) this.retire();
@@ -177,24 +188,61 @@ class ReceiverLink {
       settle: async (disposition) => {
         let settled = false;
         try {
-          await this.#turn(disposition);
-          this.#ending.signal.throwIfAborted();
-          await sendDisposition(this.#setup, this.#receiver, message, disposition);
+          await this.#settle(message, disposition);
           settled = true;
         } finally {
-          release(settled);
+          end(settled);
         }
       },
-      forget: () => release(false),
+      release: async () => {
+        const isReleased = await this.#release(message);
+        end(isReleased);
+        if (!isReleased) await this.#abandonAfterRelease(message);
+      },
+      forget: () => end(false),
     });
     if (this.#link?.credit === 0) this.#drained();
+  }
+
+  /** Settles on the link, or by the lock token once the link has ended. */
+  async #settle(message: ReceivedMessage, disposition: Disposition): Promise<void> {
+    const { signal } = this.#ending;
+    const send = (by: "link" | "token"): Promise<void> =>
+      sendDisposition(this.#setup, this.#receiver, message, disposition, by);
+    await this.#turn(disposition);
+    if (signal.aborted) return await send("token");
+    try {
+      await send("link");
+    } catch (error) {
+      if (!signal.aborted) throw error;
+      // The link ended before its answer. The first try may have worked, so a lost lock proves nothing.
+      await send("token").catch(() => Promise.reject(error));
+    }
+  }
+
+  /** Returns true when the service confirms the release in time. It never rejects. */
+  async #release(message: ReceivedMessage): Promise<boolean> {
+    await this.#turn("release");
+    if (this.#ending.signal.aborted) return false;
+    const confirmed = releaseMessage(this.#receiver, message).then(() => true, () => false);
+    const isAnswered = await sleep(this.#setup.clock, RELEASE_TIMEOUT_MS, confirmed);
+    return isAnswered && await confirmed;
+  }
+
+  async #abandonAfterRelease(message: ReceivedMessage): Promise<void> {
+    try {
+      await sendDisposition(this.#setup, this.#receiver, message, "abandon", "token");
+    } catch (error) {
+      // A release that worked without an answer has ended the lock.
+      if (kindOf(error) !== "lockLost") throw error;
+    }
   }
 
   /**
    * Resolves when a disposition may be sent. rhea 3.0 merges the first two dispositions of a tick even
    * when they differ: an abandon after a complete would delete its message. So only completes share a tick.
    */
-  #turn(disposition: Disposition): Promise<void> {
+  #turn(disposition: Disposition | "release"): Promise<void> {
     const completes = disposition === "complete";
     if (!completes || !this.#last.completes) {
       const turn = this.#last.turn.then(() => new Promise<void>((resolve) => nextTick(resolve)));

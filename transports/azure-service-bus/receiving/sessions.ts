@@ -5,11 +5,12 @@
  * @module
  */
 
+import { firstOf, sleep } from "@bq/core/transport";
 import { type ReceivedMessage, receiverOptions, type SessionReceiver } from "../client.ts";
 import { kindOf } from "../errors.ts";
 import { closeReceiver, onSessionDetached } from "../internals.ts";
 import { SessionReader } from "./session_reader.ts";
-import { sendDisposition, type Source, type SourceSetup } from "./source.ts";
+import { RELEASE_TIMEOUT_MS, sendDisposition, type Source, type SourceSetup } from "./source.ts";
 
 /** Most open requests for the next free session. */
 const MAX_ACCEPTS = 8;
@@ -28,6 +29,8 @@ interface Session {
   /** Half of its first lock period, in milliseconds of `Clock.elapsed`. It gets no message after that. */
   readonly releaseAtMs: number;
   messages: number;
+  /** Set at its release. Resolves when its link has closed. */
+  closed?: Promise<void>;
 }
 
 /** The sessions of one subscription. */
@@ -126,6 +129,14 @@ export class SessionSource implements Source {
           this.#acceptMore();
         }
       },
+      // A session that closes frees its message without counting the delivery.
+      release: async () => {
+        const isLost = session.reader.ended;
+        this.#release(session);
+        if (isLost) throw lockLost();
+        const { clock, locksEnded } = this.#setup;
+        await sleep(clock, RELEASE_TIMEOUT_MS, firstOf(session.closed!, locksEnded));
+      },
       forget: () => this.#release(session),
     });
   }
@@ -133,7 +144,7 @@ export class SessionSource implements Source {
   #release(session: Session): void {
     if (!this.#sessions.delete(session)) return;
     session.reader.end();
-    void closeReceiver(session.receiver, lockLost());
+    session.closed = closeReceiver(session.receiver, lockLost());
   }
 
   #fail(cause: unknown): void {

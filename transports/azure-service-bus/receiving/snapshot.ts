@@ -72,7 +72,7 @@ export class Snapshot {
     this.#kept.set(sequence, locked);
   }
 
-  /** The messages to abandon at the end. */
+  /** The messages to requeue at the end. */
   get kept(): Iterable<LockedMessage> {
     return this.#kept.values();
   }

@@ -13,6 +13,9 @@ import { byLockToken } from "../internals.ts";
 /** The service asks for a wait of two seconds when it throttles. */
 const MAX_BACK_OFF_MS = 2_000;
 
+/** Longest wait for the answer to a release, in milliseconds. */
+export const RELEASE_TIMEOUT_MS = 2_000;
+
 /** A settlement in the terms of the service. An object has the options of a native dead-letter call. */
 export type Disposition = "complete" | "abandon" | object;
 
@@ -24,6 +27,8 @@ export interface LockedMessage {
   /** Renews the lock and returns its new end. */
   renew(): Promise<Date>;
   settle(disposition: Disposition): Promise<void>;
+  /** Requeues a message that no handler has seen, if possible without raising its delivery count. */
+  release(): Promise<void>;
   /** Gives the message up without a settlement. */
   forget(): void;
 }
@@ -36,8 +41,10 @@ export interface SourceSetup {
   random(): number;
   /** Returns the time of the service, as far as it is known, in Unix milliseconds. */
   serverNowMs(): number;
-  /** Ends the source and all its locks. The source aborts it when its link fails. */
+  /** Ends the source. The source aborts it when its link fails. */
   readonly ending: AbortController;
+  /** Aborted when the connection or the subscription ends. Until then, a lock can outlive its link. */
+  readonly locksEnded: AbortSignal;
   /** Reports that the service has accepted the entity and the login. */
   admitted(): void;
   arrived(locked: LockedMessage): void;
@@ -59,15 +66,17 @@ export interface Source {
 
 /** Sends a disposition and waits for the answer. It repeats the disposition while the service throttles. */
 export async function sendDisposition(
-  { clock, random, ending: { signal } }: SourceSetup,
+  { clock, random, locksEnded: signal }: SourceSetup,
   receiver: Receiver,
   message: ReceivedMessage,
   disposition: Disposition,
+  by: "link" | "token" = "link",
 ): Promise<void> {
+  signal.throwIfAborted();
   const endMs = clock.elapsed() + ANSWER_TIMEOUT_MS;
   for (let failures = 0;;) {
     try {
-      if (failures === 0) return await send(receiver, message, disposition);
+      if (failures === 0 && by === "link") return await send(receiver, message, disposition);
       return await firstOf(
         send(receiver, byLockToken(receiver, message), disposition),
         signal,

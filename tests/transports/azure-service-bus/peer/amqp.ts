@@ -20,7 +20,7 @@ import { annotated, operate } from "./operations.ts";
 
 /** The members of a link that the types of rhea leave out. */
 interface LinkState {
-  readonly credit: number;
+  credit: number;
   readonly delivery_count: number;
   readonly local: { readonly attach: Record<string, unknown> };
   readonly session: {
@@ -38,6 +38,8 @@ const BATCH_FORMAT = 0x80013700;
 const MAX_FRAME_BYTES = 65_536;
 /** [assumed] The service announces an idle time-out, so a client has a timer for heartbeats. */
 const IDLE_TIMEOUT_MS = 240_000;
+/** [live] The answer to a successful settlement repeats its outcome. */
+const ECHOES = { complete: "accepted", abandon: "modified", release: "released" };
 
 // rhea returns only the decoded form of a message. The peer stores the bytes.
 const encodings = new WeakMap<object, Buffer>();
@@ -81,6 +83,11 @@ export class AmqpConnection {
       () => connection["remote"].open.max_frame_size = MAX_FRAME_BYTES,
     );
     connection["accept"](socket);
+  }
+
+  /** Number of open AMQP sessions. */
+  get sessions(): number {
+    return Object.keys(this.#connection["remote_channel_map"]).length;
   }
 
   /** [assumed] The service closes an idle connection, and all connections at an upgrade. */
@@ -147,6 +154,8 @@ export class AmqpConnection {
       node === "$cbs" && String(message!.body).includes("skn=unanswered") &&
       pathOf(String(message!.application_properties?.["name"])) === ""
     ) return;
+    const isRenewal = message!.application_properties?.["operation"] === "com.microsoft:renew-lock";
+    if (isRenewal && this.#namespace.entities.get(pathOf(node))?.settings.ignoresRenewals) return;
     let [status, body, error]: [number, unknown, ServiceError?] = [202, null];
     try {
       if (node === "$cbs") this.#putToken(message!);
@@ -190,6 +199,8 @@ class LinkConsumer implements Consumer {
     this.#entity = entity;
     stateOf(link).local.attach["rcv_settle_mode"] = 1;
     link.on("sender_flow", () => {
+      // A flow that crosses a transfer can make the credit negative. rhea would drain that in an endless loop.
+      stateOf(link).credit = Math.max(stateOf(link).credit, 0);
       this.#draining = false;
       entity.dispatch();
     });
@@ -201,7 +212,7 @@ class LinkConsumer implements Consumer {
     link.on("sender_close", () => this.leave());
     // [guide: Flow control] Accepted removes the message. [sdk] Modified abandons it; rejected dead-letters it.
     link.on("accepted", ({ delivery }) => this.#settle(delivery, "complete"));
-    link.on("released", ({ delivery }) => this.#settle(delivery, "abandon"));
+    link.on("released", ({ delivery }) => this.#release(delivery));
     link.on("modified", ({ delivery }) => this.#settle(delivery, "abandon"));
     link.on(
       "rejected",
@@ -281,13 +292,24 @@ class LinkConsumer implements Consumer {
     stateOf(this.#link).connection._register();
   }
 
+  #release(delivery: Delivery): void {
+    const { releases } = this.#entity.settings;
+    if (releases === "ignored") return;
+    if (releases === "unanswered") this.#entity.settle(this.#tokens.get(delivery)!, "release");
+    else this.#settle(delivery, "release");
+  }
+
   #settle(delivery: Delivery, outcome: Parameters<Entity["settle"]>[1]): void {
-    answer(delivery, () => this.#entity.settle(this.#tokens.get(delivery)!, outcome));
+    if (this.#entity.settings.detachesAtSettle) {
+      return this.detach(new ServiceError(500, "amqp:link:detach-forced", "The link is detached."));
+    }
+    const echo = typeof outcome === "string" ? ECHOES[outcome] : "rejected";
+    answer(delivery, () => this.#entity.settle(this.#tokens.get(delivery)!, outcome), echo);
   }
 }
 
-/** [guide: Send (success), Send (error)] [locks] A send and a settlement get `accepted` or `rejected`. */
-function answer(delivery: Delivery, work: () => void): void {
+/** [guide: Send (success), Send (error)] [locks] A failure is `rejected` with an error. */
+function answer(delivery: Delivery, work: () => void, success: string = "accepted"): void {
   const outcomes = rhea.message as unknown as Record<
     string,
     (fields?: object) => { described(): unknown }
@@ -298,9 +320,10 @@ function answer(delivery: Delivery, work: () => void): void {
   };
   try {
     work();
-    update("accepted");
+    // Every other answer needs a tick of its own, or rhea merges it with the one before.
+    if (success === "accepted") update(success);
+    else setImmediate(() => update(success, {}));
   } catch (error) {
-    // In a tick of its own, or rhea merges it with another answer.
     setImmediate(() => update("rejected", { error: amqpError(error) }));
   }
 }

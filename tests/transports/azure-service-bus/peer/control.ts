@@ -75,6 +75,11 @@ export class Control {
     }
   }
 
+  /** Returns the number of open AMQP sessions on all connections. */
+  amqpSessions(): number {
+    return [...this.#connections].reduce((sum, connection) => sum + connection.sessions, 0);
+  }
+
   closeConnections(): void {
     for (const connection of this.#connections) connection.close();
   }

@@ -29,6 +29,14 @@ export interface EntitySettings {
   readonly repeatsPeeks?: boolean;
   /** True leaves every drain without an answer. */
   readonly lateDrains?: boolean;
+  /** Treats the outcome `released` in another way than Azure's tests show. `unanswered` still frees the message. */
+  readonly releases?: "ignored" | "unanswered" | "refused" | "counted";
+  /** True refuses a lock token once its link has ended. The message stays hidden until the end of its lock. */
+  readonly locksNeedLink?: boolean;
+  /** True leaves every request to renew a message's lock without an answer. */
+  readonly ignoresRenewals?: boolean;
+  /** True detaches a link in place of each settlement on it. */
+  readonly detachesAtSettle?: boolean;
   /** A message, as base64, that is on its way to the client when the next drain arrives. */
   readonly crossing?: string;
 }
@@ -50,6 +58,7 @@ export interface Stored {
   readonly sequence: number;
   readonly message: Message;
   readonly scheduled: boolean;
+  readonly enqueuedAtMs: number;
   /** Deliveries that ended with an abandon or with an expired lock. */
   count: number;
   lock?: Lock | undefined;
@@ -78,7 +87,7 @@ export interface Consumer {
 /** A change of an entity, as the journal stores it. */
 export type Change =
   | { readonly settings: EntitySettings }
-  | { readonly add: string; readonly count: number }
+  | { readonly add: string; readonly count: number; readonly atMs?: number }
   | { readonly remove: number }
   | { readonly counted: number };
 
@@ -110,8 +119,9 @@ export class Entity {
 
   /** Stores a change and applies it. */
   change(change: Change): void {
-    this.#journal(change);
-    this.apply(change);
+    const dated = "add" in change ? { ...change, atMs: Date.now() } : change;
+    this.#journal(dated);
+    this.apply(dated);
   }
 
   /** Applies a change, also one from the journal. */
@@ -123,7 +133,13 @@ export class Entity {
       // [assumed] The upper 16 bits name the partition. This peer fills only one.
       const sequence = ++this.#sequence + (this.settings.partitioned ? 2 ** 48 : 0);
       const message = decode(Buffer.from(change.add, "base64"));
-      const stored = { sequence, message, scheduled: !isDue(message), count: change.count };
+      const stored = {
+        sequence,
+        message,
+        scheduled: !isDue(message),
+        enqueuedAtMs: change.atMs!,
+        count: change.count,
+      };
       this.messages.set(sequence, stored);
       if (stored.scheduled) this.#waiting.set(stored, change);
     }
@@ -145,7 +161,10 @@ export class Entity {
   }
 
   /** [locks] Complete removes, abandon unlocks, dead-letter moves. Each fails after the lock has ended. */
-  settle(token: string, outcome: "complete" | "abandon" | Record<string, unknown>): void {
+  settle(
+    token: string,
+    outcome: "complete" | "abandon" | "release" | Record<string, unknown>,
+  ): void {
     const { throttleSettles = 0 } = this.settings;
     // [assumed] A throttled settlement leaves the lock as it is.
     if (throttleSettles > 0) {
@@ -153,6 +172,7 @@ export class Entity {
       throw new ServiceError(503, "com.microsoft:server-busy", "The entity is throttled.");
     }
     const lock = this.#validLock(token);
+    if (outcome === "release") return this.#release(lock);
     if (outcome === "abandon") return this.#unlock(lock, true);
     if (outcome === "complete") this.change({ remove: lock.stored.sequence });
     else this.#deadLetter(lock.stored, outcome);
@@ -181,8 +201,8 @@ export class Entity {
   }
 
   /**
-   * Removes a link. [sessions] A closed session frees its messages, uncounted. [locks] Other locks are
-   * dropped. [assumed] Their messages stay hidden until the end of the lock, which is the harder case.
+   * Removes a link. [sessions] A closed session frees its messages, uncounted. [live] Other locks
+   * outlive the link, and are renewed and settled by their tokens.
    */
   leave(consumer: Consumer): void {
     this.consumers.delete(consumer);
@@ -230,6 +250,15 @@ export class Entity {
     }
   }
 
+  /** [live] A release unlocks the message, and does not raise its count. */
+  #release(lock: Lock): void {
+    const { releases } = this.settings;
+    if (releases === "refused") {
+      throw new ServiceError(400, "amqp:not-allowed", "The outcome is not supported.");
+    }
+    this.#unlock(lock, releases === "counted");
+  }
+
   /** [dead-letter] An abandon and an expiry raise the count. At the limit, 10 by default, the message moves. */
   #unlock({ token, stored }: Lock, counted: boolean): void {
     this.locks.delete(token);
@@ -254,7 +283,7 @@ export class Entity {
 
   #validLock(token: string): Lock {
     const lock = this.locks.get(token);
-    if (lock !== undefined && this.consumers.has(lock.consumer)) return lock;
+    if (lock && (!this.settings.locksNeedLink || this.consumers.has(lock.consumer))) return lock;
     throw new ServiceError(410, "com.microsoft:message-lock-lost", "The lock is not valid.");
   }
 

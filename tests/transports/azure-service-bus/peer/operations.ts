@@ -60,6 +60,7 @@ export function annotated(stored: Stored, lockedUntilMs?: number): Message {
     message_annotations: {
       ...stored.message.message_annotations,
       "x-opt-sequence-number": rhea.types.wrap_long(stored.sequence),
+      "x-opt-enqueued-time": new Date(stored.enqueuedAtMs),
       "x-opt-message-state": rhea.types.wrap_int(scheduled ? 2 : 0),
       ...(lockedUntilMs === undefined ? {} : { "x-opt-locked-until": new Date(lockedUntilMs) }),
     },

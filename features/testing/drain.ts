@@ -98,17 +98,24 @@ async function consumeAll(bq: BabelQueue, given: DrainOptions): Promise<ConsumeR
   const queues = options.queue === undefined ? queuesOf(bq) : [options.queue];
   /** The number of queues in a row that need no further turn. */
   let drained = 0;
+  /** The queues that get no further turn, because it could run a retry early. */
+  const backingOff = new Set<string>();
+  let queue = queues[0]!;
   for (let turn = 1;; turn++) {
     // A worker with a free slot finds the queue empty while a handler runs, which may then publish.
     if (last.handled + last.failed > 0) drained = untilEmpty ? 0 : 1;
     else drained++;
+    if (untilEmpty && mayHaveCutBackOff(bq, last)) backingOff.add(queue);
+    while (drained < queues.length && backingOff.has(queues[turn % queues.length]!)) {
+      drained++;
+      turn++;
+    }
     if (drained >= queues.length) break;
-    if (untilEmpty && mayHaveCutBackOff(bq, last)) break;
     const { handled, retried, deadLettered, dropped, released, returned } = counts;
     const received = handled + retried + deadLettered + dropped + released + returned;
     const maxMessages = (options.maxMessages ?? Infinity) - received;
     if (maxMessages <= 0) break;
-    const queue = queues[turn % queues.length]!;
+    queue = queues[turn % queues.length]!;
     last = await consumeNow(bq, { queue, ...(maxMessages < Infinity && { maxMessages }) });
     for (const name of Object.keys(counts) as (keyof ConsumeResult)[]) counts[name] += last[name];
   }

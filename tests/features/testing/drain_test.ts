@@ -211,6 +211,20 @@ test("drain() with untilEmpty runs no retry before its back-off, also beside a s
   }
 });
 
+test("drain() with untilEmpty reads the other queues while a retry waits on one", async () => {
+  const options = { concurrency: 10, retry: { baseMs: 20_000 }, deadLetter: true, onEvent() {} };
+  const bq = new BabelQueue(memory({ like: redis() }), { ...options, clock: fakeClock() });
+  const Mail = defineMessage("urn:babel:mail:send", ANY, { queue: "mail" });
+  let mails = 0;
+  bq.handle(URN, (_, ctx) => assert.fail(`attempt ${ctx.attempt}`));
+  bq.handle(Mail, () => void mails++);
+  await bq.publish(URN, {});
+  await bq.publish(Mail, {});
+  await assert.rejects(drain(bq, { untilEmpty: true }), { message: "attempt 1" });
+  assert.equal(mails, 1);
+  await bq.close();
+});
+
 test("drain() names the first of several failures", async () => {
   const bq = new BabelQueue(memory(), { deadLetter: true, concurrency: 10, onEvent() {} });
   bq.handle(URN, (_, ctx) => assert.fail(`attempt ${ctx.attempt}`));

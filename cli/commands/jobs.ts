@@ -167,6 +167,10 @@ async function listByState(
   );
   if (jobs.length === 0) out.note(noneFound(state, !next && !after, urn));
   else if (state === "failed") out.note(`To retry a job: ${session.name} jobs retry <id>`);
+  if (state === "failed" && jobs.some(({ cause }) => cause)) {
+    // The filter's field `cause` is the masked message, so it does not match this column.
+    out.note(`To retry those of one cause: ${session.name} jobs retry --where 'error~<word>'`);
+  }
   if (state === "failed") {
     out.note(`${FAILURES_EXPIRE}: ${session.name} dlq ls <dead-letter queue>`);
   }

@@ -97,7 +97,9 @@ crewTest("the tools show a job's cause and earlier progress, but no stale cause"
   const shown = /90 \(in an earlier attempt\).*fetch failed.*certificate has expired/s;
   assert.match(ended(await crew.bq("jobs show fresh")).stdout, shown);
   assert.match(words(await visit.get("/jobs?id=fresh")), shown);
-  assert.match(ended(await crew.bq("jobs list --state failed")).stdout, /fresh .*certificate/);
+  const list = ended(await crew.bq("jobs list --state failed"));
+  assert.match(list.stdout, /fresh .*certificate/);
+  assert.match(list.stderr, /one cause: bq jobs retry --where 'error~/);
   assert.doesNotMatch(ended(await crew.bq("jobs show stale")).stdout, /certificate/);
 });
 

@@ -144,6 +144,7 @@ export async function planRetryJobs(
         : [],
       ...id === undefined ? [] : warningsOfJob(id, named, choice),
       ...await warningsOfChoice(records, choice, named),
+      ...id === undefined ? warningsOfParents(choice) : [],
       ...recorded && retries.length === 0 ? [unlistedWarning(bq)] : [],
       // Where no record names a queue, none was read, so the review cannot say why it is empty.
       ...recorded?.length === 0 ? [] : reviewed.warnings,
@@ -246,6 +247,20 @@ async function warningsOfChoice(
     warnings.push(`An earlier retry has left a job's message in the companion: ${TIMER_STAYS}.`);
   }
   return warnings;
+}
+
+/** A parent fails with an error of its own, so a filter for one cause often takes only its parts. */
+function warningsOfParents({ taken, known }: RetryChoice): string[] {
+  const takenIds = new Set([...taken.keys()].map(({ id }) => id));
+  const parentIds = new Set([...takenIds].flatMap((id) => known.get(id)?.parentId ?? []));
+  const left = [...parentIds].filter((id) =>
+    !takenIds.has(id) && known.get(id)?.state === "failed"
+  );
+  if (left.length === 0) return [];
+  return [
+    `The plan has parts without their failed parents (${left.length}, such as '${left[0]}'). ` +
+    "Those stay failed until you retry them too.",
+  ];
 }
 
 function notesOfChoice({ taken, skipped }: RetryChoice): string[] {

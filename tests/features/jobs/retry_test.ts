@@ -421,3 +421,10 @@ on("skips a letter from before the last cancel, which a worker would drop", asyn
     state: "failed",
   });
 });
+
+on("warns when a filter takes a part without its failed parent", async (s) => {
+  await s.failAlbum();
+  const warningsOf = async (where: string) => (await s.plan({ where })).warnings.join();
+  assert.match(await warningsOf("data.n:bad"), /without their failed parents \(1, such as 'album'/);
+  assert.doesNotMatch(await warningsOf("error~down"), /failed parents/);
+});

@@ -233,6 +233,11 @@ function exitCodeOfReport({ done, failed, stopped, error }: Report, skipped: boo
 
 const MAX_SAMPLE = 3;
 
+/** With `deadLetter: { stack: true }`, the frames would stand between an error and its causes. */
+function withoutFrames(error: string | null | undefined): string {
+  return error?.replace(/\n[ \t]+at .*/g, "") ?? "";
+}
+
 function linesOf(
   plan: Plan,
   action: keyof typeof VERBS,
@@ -258,7 +263,9 @@ function linesOf(
       { text: `  ${number(left)} skipped: ${whySkipped(reason, action)}`, style: "yellow" }
     )),
     ...sample.slice(0, MAX_SAMPLE).map((one): Part => ({
-      text: short(`  such as ${nameOf(one)}  ${one.urn}  ${one.deadLetter?.error ?? ""}`.trimEnd()),
+      text: short(
+        `  such as ${nameOf(one)}  ${one.urn}  ${withoutFrames(one.deadLetter?.error)}`.trimEnd(),
+      ),
       style: "dim",
     })),
     ...Object.keys(plan.consumers).map((target) =>

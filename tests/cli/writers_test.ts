@@ -336,3 +336,11 @@ test("publish uses the queue of a configured definition, unless the command name
     [[{ shop: 1 }], [{ shop: 2 }], [{ shop: 3 }]],
   );
 });
+
+test("the sample of a plan shows the causes of an error, but not its frames", async () => {
+  const fault = "no stock\n    at reserve (shop.ts:4:9)\n    Caused by: Error: deadlock";
+  const shop = await new Shop().fail({ fault });
+  const { stdout } = ended(await shop.bq("dlq redrive orders.dlq --dry-run"));
+  assert.match(stdout, /such as .*no stock.*deadlock/);
+  assert.doesNotMatch(stdout, /shop\.ts/);
+});

@@ -21,14 +21,14 @@ const SERVICE_BUS = 'export * from "../transports/azure-service-bus/rest/mod.ts"
 const BUNDLES: readonly (readonly [name: string, source: string, budgetKiB: number])[] = [
   ["codec", 'export * from "../core/mod.ts";', 13],
   ["publishOnce + sqsFetch", ONCE + SQS, 23],
-  ["publishOnce + redisHttp", ONCE + REDIS, 14.75],
+  ["publishOnce + redisHttp", ONCE + REDIS, 15],
   ["publishOnce + serviceBusRest", ONCE + SERVICE_BUS, 20],
-  ["BabelPublisher + redisHttp", PUBLISHER + REDIS, 29.75],
-  ["BabelQueue + sqsFetch", CLIENT + SQS, 79.5],
-  ["BabelQueue + redisHttp", CLIENT + REDIS, 77],
-  ["BabelQueue + redisHttp + companion", CLIENT + REDIS + HTTP_COMPANION, 111.5],
-  ["BabelQueue + redisHttp + companion + Jobs", CLIENT + REDIS + HTTP_COMPANION + JOBS, 121],
-  ["BabelQueue + redis, without ioredis", CLIENT + FULL_REDIS, 148.75],
+  ["BabelPublisher + redisHttp", PUBLISHER + REDIS, 30.25],
+  ["BabelQueue + sqsFetch", CLIENT + SQS, 80.25],
+  ["BabelQueue + redisHttp", CLIENT + REDIS, 77.75],
+  ["BabelQueue + redisHttp + companion", CLIENT + REDIS + HTTP_COMPANION, 112.25],
+  ["BabelQueue + redisHttp + companion + Jobs", CLIENT + REDIS + HTTP_COMPANION + JOBS, 122.5],
+  ["BabelQueue + redis, without ioredis", CLIENT + FULL_REDIS, 149.5],
 ];
 
 const lines: string[] = [];

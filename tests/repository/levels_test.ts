@@ -50,7 +50,9 @@ test("the long run has every file that needs no cloud service, and all of the sh
   }
   const run = new Set(RUNNERS.flatMap((runner) => runner.files(false)));
   const left = [...TEST_FILES].filter(([file, { level }]) => level !== "unit" && !run.has(file));
-  assert.deepEqual(left.map(([, { level }]) => level), ["live"]);
+  const live = [...TEST_FILES].filter(([file]) => file.startsWith("tests/live/"));
+  assert.deepEqual(left, live);
+  assert.deepEqual(new Set(left.map(([, { level }]) => level)), new Set(["live"]));
 });
 
 const PASSED = { passed: 3, failed: 0, skipped: 1 };

@@ -1,0 +1,44 @@
+/**
+ * Counts the messages of each queue from a test's own requests, because the counts of AWS lag.
+ *
+ * @module
+ */
+
+import { FetchHandler } from "../../transports/sqs/connecting/fetch_handler.ts";
+import { text } from "../fixtures/bytes.ts";
+
+/** The change in a queue's count for each message of a request. */
+const CHANGES: Readonly<Record<string, number>> = {
+  "AmazonSQS.SendMessage": 1,
+  "AmazonSQS.SendMessageBatch": 1,
+  "AmazonSQS.DeleteMessage": -1,
+  "AmazonSQS.DeleteMessageBatch": -1,
+};
+
+/** A request handler that counts the messages that SQS has accepted and not yet deleted. */
+export class CountingHandler extends FetchHandler {
+  readonly #counts: Map<string, number> = new Map();
+
+  /** Returns the number of messages in a queue. */
+  countOf(queue: string): number {
+    return this.#counts.get(queue) ?? 0;
+  }
+
+  override async handle(
+    request: Parameters<FetchHandler["handle"]>[0],
+    options: Parameters<FetchHandler["handle"]>[1],
+  ): ReturnType<FetchHandler["handle"]> {
+    const answer = await super.handle(request, options);
+    const action = new Headers(request.headers).get("x-amz-target") ?? "";
+    const change = CHANGES[action];
+    if (change === undefined || answer.response.statusCode !== 200) return answer;
+
+    const { QueueUrl } = await new Response(request.body).json();
+    const queue = QueueUrl.split("/").at(-1);
+    const messages = action.endsWith("Batch")
+      ? JSON.parse(text(answer.response.body)).Successful?.length ?? 0
+      : 1;
+    this.#counts.set(queue, this.countOf(queue) + change * messages);
+    return answer;
+  }
+}

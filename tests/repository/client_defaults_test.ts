@@ -30,7 +30,7 @@ import { never, ScriptedTransport } from "../runtime/scripted.ts";
 const documented = new Map(
   ["options", "router", "publish_options", "run_options"].flatMap((file) => [
     ...documentedDefaults(`runtime/api/${file}.ts`),
-  ]).filter(([name]) => !name.startsWith("WorkerOptions.")),
+  ]).filter(([name]) => !/^(Worker|Resolved)Options\./.test(name)),
 );
 // Both take this option from `FlowOptions`, whose comment says that the client's holds otherwise.
 for (const call of ["Run", "Consume"]) {

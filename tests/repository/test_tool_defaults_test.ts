@@ -11,7 +11,7 @@ import { BabelQueue, memory } from "@bq/core";
 import type { PeekOptions, QueueSize, SizeOptions } from "@bq/core/transport";
 import { drain, fakeClock, inject, recorder } from "@bq/core/testing";
 import { bytes } from "../fixtures/bytes.ts";
-import { test } from "../fixtures/harness.ts";
+import { eventually, test } from "../fixtures/harness.ts";
 import { documentedDefaults } from "./documented.ts";
 import { ScriptedTransport } from "../runtime/scripted.ts";
 import { memoryFixture, QUEUE } from "../transports/memory/fixture.ts";
@@ -101,6 +101,16 @@ const BEHAVIOUR: Readonly<Record<string, readonly [string, () => Promise<void>]>
     bq.handle(URN, () => {});
     for (let n = 0; n < 250; n++) await bq.publish(URN, {});
     assert.equal((await drain(bq)).handled, 250);
+    await bq.close();
+  }],
+  "DrainOptions.untilEmpty": ["false", async () => {
+    const bq = new BabelQueue(memory(), { deadLetter: true, concurrency: 2 });
+    bq.handle(URN, async ({ isFirst }, ctx) => {
+      await eventually(() => bq.health().queues[0]!.state === "stopping");
+      if (isFirst) await ctx.publish(URN, {});
+    });
+    await bq.publish(URN, { isFirst: true });
+    assert.equal((await drain(bq)).handled, 1);
     await bq.close();
   }],
   "InjectOptions.headers": ["undefined", injectsTheBodyAlone],

@@ -132,7 +132,7 @@ function countsOf({ total, ended, failed }: Group): NonNullable<JobStatus["parts
 export function failureOf(
   thrown: unknown,
   updatedAtMs: number,
-  { storesCauses }: CompanionHost,
+  { storesCauses }: Pick<CompanionHost, "storesCauses">,
 ): Pick<JobRecord, "error" | "cause"> {
   const message = shortened(messageOf(thrown), MAX_ERROR_LENGTH).toWellFormed();
   const text = storesCauses && causeText(thrown);

@@ -13,7 +13,7 @@ import { deadLetterBlock } from "@bq/core/codec";
 import { pino } from "pino";
 import { redact } from "../../../cli/text/secrets.ts";
 import { shortened } from "../../../core/shorten.ts";
-import { errorOf } from "../../../features/jobs/record.ts";
+import { failureOf } from "../../../features/jobs/record.ts";
 import { recordFailure } from "../../../otel/functions.ts";
 import { Shape } from "../../../otel/shapes.ts";
 import type { Span } from "../../../otel/api.ts";
@@ -70,7 +70,7 @@ test("the JSON of an event has a short error", () => {
 test("a dead letter has a short name and the whole message, and a job's record has both short", () => {
   const options = { reason: "failed", originalQueue: "shop", attempts: 1, failedAtMs: 0 };
   const block = deadLetterBlock({ ...options, error });
-  assertShort(JSON.stringify(errorOf(error)));
+  assertShort(JSON.stringify(failureOf(error, 0, { storesCauses: true })));
   assert.equal(block.exception, `${"🦀".repeat(127)}…`);
   assert.equal(block.error, error.message);
 });
@@ -109,7 +109,7 @@ test("a long text without spaces keeps its start, although it has e-mail address
   const addresses = Array.from({ length: 200 }, (_, at) => `user${at}@example.com`);
   const json = JSON.stringify({ code: "refused", errors: addresses.map((to) => ({ to })) });
   for (const text of [json, `HTTP 422: ${json}`, addresses.join()]) {
-    const { message } = errorOf(new Error(text));
+    const { message } = failureOf(new Error(text), 0, {}).error!;
     assert.ok(message.startsWith(text.slice(0, 950)), message);
   }
 });

@@ -21,6 +21,7 @@ import type { Namespace, ResolvedOptions } from "./options.ts";
 import {
   connect,
   destroyClient,
+  limitRequests,
   namespaceOfClient,
   presentSignature,
   type Pulse,
@@ -163,11 +164,13 @@ async function clientFactory(
   return (ended) => {
     // A retry by the SDK would send an unconfirmed message twice, without a report.
     const defaults = { maxRetries: 0, timeoutInMs: ANSWER_TIMEOUT_MS };
+    const retryOptions = { ...defaults, ...clientOptions.retryOptions };
     const client = new sdk.ServiceBusClient(address, {
       ...clientOptions as object,
-      retryOptions: { ...defaults, ...clientOptions.retryOptions },
+      retryOptions,
     }) as unknown as SdkClient;
     useTokens(client, tokenProvider(login, clock, ended));
+    limitRequests(client, ended, retryOptions.timeoutInMs);
     return client;
   };
 }

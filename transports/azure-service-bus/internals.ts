@@ -71,6 +71,7 @@ interface RequestLink {
 }
 
 interface SettlingLink {
+  readonly link?: { readonly _link: { is_remote_open(): boolean; close(): void } };
   close(): Promise<void>;
   readonly _deliveryDispositionMap: Map<
     number,
@@ -98,6 +99,12 @@ interface ReceiverInternals {
   };
 }
 
+/** Sends the requests about one entity, such as a renewal or a settlement by lock token. */
+interface ManagementClient {
+  /** Opens the link if necessary, and returns the options for the request. */
+  initWithUniqueReplyTo(options?: object): Promise<object>;
+}
+
 /** The state that all links of a client share. */
 interface ConnectionContext {
   readonly config: { readonly endpoint: string; readonly useDevelopmentEmulator?: boolean };
@@ -109,6 +116,7 @@ interface ConnectionContext {
     negotiateClaim(audience: string, token: string, type: string): Promise<unknown>;
   };
   tokenCredential: TokenProvider;
+  getManagementClient(entity: string): ManagementClient;
   readyToOpenLink(): Promise<void>;
   isConnectionClosing(): boolean;
 }
@@ -148,6 +156,27 @@ export function namespaceOfClient(
 /** Replaces the source of a client's tokens. */
 export function useTokens(client: SdkClient, tokens: TokenProvider): void {
   contextOf(client).tokenCredential = tokens;
+}
+
+/**
+ * Gives a signal and a time-out to the management requests that have none. The SDK would wait a minute for their
+ * link, with timers that keep the process alive after the connection has ended.
+ */
+export function limitRequests(
+  client: SdkClient,
+  abortSignal: AbortSignal,
+  timeoutInMs: number,
+): void {
+  const context = contextOf(client);
+  need(context.getManagementClient);
+  const managementOf = context.getManagementClient.bind(context);
+  context.getManagementClient = (entity) => {
+    const management = managementOf(entity);
+    const { initWithUniqueReplyTo: init }: ManagementClient = Object.getPrototypeOf(management);
+    management.initWithUniqueReplyTo = (options) =>
+      init.call(management, { abortSignal, timeoutInMs, ...options });
+    return management;
+  };
 }
 
 /** Presents a shared access signature to the service, without a link. */
@@ -240,11 +269,10 @@ export function onSenderDetached(sender: Sender, detached: (cause: Error) => voi
   };
   need(_sender?._onAmqpError);
   _sender._onAmqpError = (event) => {
+    // The answer to the detach must precede the end of its AMQP session, as in `closeReceiver`.
+    event.sender?._link.close();
     // The SDK never gets hold of a link that was refused, so it would leave its AMQP session open.
-    if (_sender.link === undefined) {
-      event.sender?._link.close();
-      event.sender?._link.session.close();
-    }
+    if (_sender.link === undefined) event.sender?._link.session.close();
     detached(detachError(event.sender?.error));
   };
 }
@@ -351,6 +379,10 @@ export async function closeReceiver(receiver: Receiver, cause: Error): Promise<v
     clearTimeout(timer);
     reject(cause);
   }
+  // rhea answers a detach in a later tick, when the SDK may have ended the AMQP session. That protocol error
+  // would end the connection and all its locks, so answer now.
+  const amqpLink = link.link?._link;
+  if (amqpLink?.is_remote_open() === false) amqpLink.close();
   // `receiver.close()` leaves the token timer of the link when the connection is down.
   await link.close().catch(() => {});
 }

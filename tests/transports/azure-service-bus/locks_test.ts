@@ -6,6 +6,8 @@
  */
 
 import assert from "node:assert/strict";
+import { Buffer } from "node:buffer";
+import { type AddressInfo, connect, createServer } from "node:net";
 import { DeferError, RateLimitError } from "@bq/core";
 import { settleOne } from "@bq/core/testing";
 import type { Delivery, Subscription } from "@bq/core/transport";
@@ -13,7 +15,7 @@ import { B0, U } from "../../contract/vectors.ts";
 import { bodyText } from "../../fixtures/bytes.ts";
 import { eventually } from "../../fixtures/harness.ts";
 import { type Fixture, numbered, peerTests } from "./fixture.ts";
-import type { EntitySettings } from "./peer/mod.ts";
+import { connectionString, type EntitySettings } from "./peer/mod.ts";
 
 const test = peerTests();
 /** No lock expires during a test. */
@@ -136,3 +138,62 @@ test("a settlement that a detach cuts off is repeated by token", async (fixture)
   assert.equal(await settleOne(subscription, delivery!, { kind: "ack" }), "settled");
   assert.deepEqual(await fixture.bodies(), []);
 }, { lockMs, detachesAtSettle: true });
+
+test("a detach in one chunk with other frames keeps the connection (A18)", async (fixture) => {
+  let joined: Buffer | undefined;
+  let sent = Buffer.alloc(0);
+  const relay = createServer((client) => {
+    const peer = connect(Number(/:(\d+);/.exec(fixture.url)![1]), "127.0.0.1");
+    client.on("error", () => {}).on("close", () => peer.destroy()).pipe(peer);
+    client.on("data", (chunk: Buffer) => sent = Buffer.concat([sent, chunk]));
+    peer.on("error", () => {}).on("close", () => client.destroy());
+    peer.on("data", (chunk: Buffer) => {
+      if (joined === undefined) return void client.write(chunk);
+      joined = Buffer.concat([joined, chunk]);
+      if (!joined.includes("detach-forced")) return;
+      client.write(joined);
+      joined = undefined;
+    });
+  });
+  await new Promise<void>((resolve) => relay.listen(0, "127.0.0.1", resolve));
+  try {
+    const url = connectionString((relay.address() as AddressInfo).port);
+    const subscription = await fixture.subscribe(await fixture.transport({ url }));
+    await fixture.store("done");
+    await fixture.store("held");
+    const [done] = await subscription.receive(1, 30_000);
+    const [held] = await subscription.receive(2, 30_000);
+    joined = Buffer.alloc(0);
+    await fixture.store("late");
+    const acked = Promise.allSettled([settleOne(subscription, done!, { kind: "ack" })]);
+    await eventually(async () => !(await fixture.bodies()).includes("done"));
+    await fixture.call("detach", fixture.queue, "amqp:link:detach-forced");
+    await acked;
+    assert.equal(await settleOne(subscription, held!, { kind: "ack" }), "settled");
+    // The headers of the frames `detach` and `end` on the receiver's channel.
+    const detachAt = (): number => sent.indexOf("02000001005316", 0, "hex");
+    const endAt = (): number => sent.indexOf("02000001005317", 0, "hex");
+    await eventually(() => detachAt() >= 0 && endAt() >= 0);
+    assert.ok(detachAt() < endAt(), "the session ended before the answer to the detach");
+  } finally {
+    relay.close();
+  }
+}, { lockMs });
+
+test("releases and acks of one moment keep their own outcomes", async (fixture) => {
+  const bodies = ["ack", "keep", "keep", "ack", "ack", "keep", "ack", "keep"];
+  for (const body of bodies) await fixture.store(body);
+  const subscription = await fixture.subscribe(await fixture.transport());
+  const held: Delivery[] = [];
+  while (held.length < bodies.length) held.push(...await subscription.receive(1, 30_000));
+  await Promise.all(
+    held.map((delivery) =>
+      settleOne(
+        subscription,
+        delivery,
+        bodyText(delivery) === "ack" ? { kind: "ack" } : { kind: "return", unstarted: true },
+      )
+    ),
+  );
+  assert.deepEqual(await fixture.bodies(), Array(4).fill("keep"));
+}, { lockMs });

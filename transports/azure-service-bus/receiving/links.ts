@@ -222,6 +222,8 @@ class ReceiverLink {
 
   /** Returns true when the service confirms the release in time. It never rejects. */
   async #release(message: ReceivedMessage): Promise<boolean> {
+    // Until a drain is answered, its credit could bring the released message back to this link.
+    if (this.#draining) await sleep(this.#setup.clock, RELEASE_TIMEOUT_MS, this.#draining.promise);
     await this.#turn("release");
     if (this.#ending.signal.aborted) return false;
     const confirmed = releaseMessage(this.#receiver, message).then(() => true, () => false);

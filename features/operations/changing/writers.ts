@@ -10,9 +10,8 @@ import { BabelQueueError } from "../../../core/errors.ts";
 import { isObject } from "../../../core/fold.ts";
 import { messageOf } from "../../../core/thrown.ts";
 import { isScattered, moveOf, type Step } from "../../redrive/batch.ts";
-import { MAX_HELD } from "../../redrive/head.ts";
-import type { RedriveItem, SignedBypassOptions } from "../../redrive/mod.ts";
-import { type ResolvedOptions, resolveOptions } from "../../redrive/options.ts";
+import type { SignedBypassOptions } from "../../redrive/mod.ts";
+import { resolveOptions } from "../../redrive/options.ts";
 import { plan } from "../../redrive/plan.ts";
 import { removesInPlace } from "../../redrive/source.ts";
 import { targetCheckOf } from "../../redrive/targets.ts";
@@ -25,34 +24,19 @@ import {
   refuseOption,
 } from "../../../internal/util/option_checks.ts";
 import type { Delivery } from "../../../transports/kit/transport.ts";
-import { isLineCursor } from "../../companion/fair/waiting.ts";
 import { isDeadLetterQueue } from "../reading/backlog.ts";
 import { dropFromLine } from "./backlog_drop.ts";
 import { type DroppedJobs, droppedJobsOf } from "./dropped_jobs.ts";
 import { withData } from "./edit_data.ts";
-import { type Selection, selectionOf } from "../filter/match.ts";
+import { selectionOf } from "../filter/match.ts";
 import { exportLine } from "../model/lines.ts";
 import { clientOf } from "../model/client_of.ts";
-import {
-  hiddenDelayedOf,
-  type Look,
-  LOOK_CHECKS,
-  lookCost,
-  mayHold,
-  scan,
-} from "../reading/look.ts";
+import { hiddenDelayedOf, type Look, LOOK_CHECKS, lookCost, mayHold } from "../reading/look.ts";
 import { Examined, type FoundMessage } from "../model/message.ts";
-import {
-  applyOnce,
-  maxCount,
-  type QueuePlan,
-  SAMPLE_SIZE,
-  tally,
-  type Write,
-} from "../model/plan.ts";
+import { applyOnce, maxCount, type QueuePlan, type Write } from "../model/plan.ts";
 import { passesOver } from "./passes.ts";
 import { retryNotes } from "./retry_note.ts";
-import { Review } from "./review.ts";
+import { type Extent, PlanScan, quotaOf, type Writer } from "./plan_scan.ts";
 import { remainingTimers } from "../reading/timers.ts";
 
 /** Options of every write operation that reads a queue. `signal` aborts the planning. */
@@ -116,18 +100,6 @@ export interface EditOptions extends PlanRedriveOptions {
   readonly check?: ((urn: string, data: JsonObject) => unknown) | undefined;
 }
 
-/** The reason why a message stays, or its move; undefined drops it. */
-type Choice = string | { readonly item: RedriveItem; readonly body: Uint8Array } | undefined;
-
-/** One kind of writer. */
-interface Writer {
-  readonly action: QueuePlan["action"];
-  readonly selection: Selection;
-  readonly rules?: ResolvedOptions;
-  readonly keep?: DropOptions["keep"];
-  choose(message: Examined): Choice | Promise<Choice>;
-}
-
 const refList: OptionCheck = (name, value) => {
   if (!Array.isArray(value)) refuseOption(name, value, "a list of refs");
   for (const ref of value) plainName(name, ref);
@@ -136,10 +108,6 @@ const refList: OptionCheck = (name, value) => {
 const CHECKS = { ...LOOK_CHECKS, max: maxCount, refs: refList };
 /** `resolveOptions` checks the last three. */
 const MOVE_CHECKS = { ...CHECKS, toQueue: () => {}, bypass: () => {}, everyGroup: () => {} };
-/** Up to so many messages, a plan remembers each one, and `apply` touches no other. */
-const MAX_REMEMBERED = 10_000;
-/** The plan of a redrive looks for jobs among so many of its messages. */
-const MAX_LOOKED_UP = 100;
 
 /**
  * Plans to send dead letters back to their queues, by the rules of `redrive`. A poison message is
@@ -270,79 +238,28 @@ async function planOf(
   options: WriterOptions,
   writer: Writer,
 ): Promise<QueuePlan> {
-  const { signal, receive, onUnseen, onUnsure, onWholeQueue, refs } = options;
+  const scan = new PlanScan(bq, queue, options, writer);
+  await scan.run();
+  return await describe(bq, queue, options, writer, scan);
+}
+
+/** Makes the plan of a finished scan. It asks the broker and the companion for the warnings. */
+async function describe(
+  bq: BabelQueue,
+  queue: string,
+  options: WriterOptions,
+  writer: Writer,
+  scan: PlanScan,
+): Promise<QueuePlan> {
+  const { signal, refs } = options;
   const { action, selection } = writer;
-  const max = Math.min(options.max ?? refs?.length ?? Infinity, selection.max);
-  const skipped = new Map<string, number>();
-  const targets = new Map<string, number>();
-  const sample: FoundMessage[] = [];
-  const moved: Pick<RedriveItem, "messageId" | "to">[] = [];
-  const review = new Review(bq, { ...writer.rules, source: queue, signal });
-  const extent: Extent = {
-    count: 0,
-    inLine: 0,
-    waiting: 0,
-    latestMs: -Infinity,
-    bodies: new Map(),
-  };
-  const wanted = refs && quotaOf(refs);
-  let live = 0;
-  let examined = 0;
-  let waiting = 0;
-  const unseen = (count: number): unknown => {
-    skipped.set("unseen", count);
-    return onUnseen?.(count);
-  };
-  const unsure = (workers: number): unknown => {
-    review.addUnsure(workers);
-    return onUnsure?.(workers);
-  };
-  const isAny = selection.all && refs === undefined;
-  // `apply` starts at the head again, so the messages of the plan must not end up behind the others.
-  const few = max > MAX_HELD ? undefined : {
-    expected: isAny ? max : Infinity,
-    mayReorder: false,
-    takesAny: isAny && action === "redrive",
-  };
-  const look = { signal, receive, onUnseen: unseen, onUnsure: unsure, onWholeQueue, few };
-  const unread: string[] = [];
-  const onUnread = (text: string): void => void unread.push(text);
-  scanning: for await (const batch of scan(bq, queue, { ...look, onUnread })) {
-    for (const stored of batch) {
-      const message = new Examined(queue, stored, bq.internals.limits);
-      examined++;
-      const isInLine = isLineCursor(stored.cursor);
-      if (message.state === "ready" && !isInLine) waiting++;
-      if (!selection.matches(message) || wanted?.(message) === false) {
-        review.addStaying(message);
-        continue;
-      }
-      const state = isInLine && action !== "drop" ? "inCompanion" : message.state;
-      const choice = state === "ready" ? await writer.choose(message) : state;
-      if (typeof choice === "string") {
-        review.addStaying(message);
-        tally(skipped, choice);
-        continue;
-      }
-      review.addTaken();
-      if (choice) tally(targets, choice.item.to);
-      if (choice) await review.addMove(message, choice.item.to);
-      if (choice && moved.length < MAX_LOOKED_UP) moved.push(choice.item);
-      if (sample.length < SAMPLE_SIZE) sample.push(message.found());
-      if (++extent.count > MAX_REMEMBERED) extent.bodies = undefined;
-      if (extent.bodies) tally(extent.bodies, message.bodyDigest);
-      extent.waiting = waiting;
-      if (isInLine) extent.inLine++;
-      extent.latestMs = Math.max(extent.latestMs, message.atMs ?? -Infinity);
-      if (message.deadLetter === null && message.homeQueue === queue) live++;
-      if (extent.count >= max) break scanning;
-    }
-  }
+  const { examined, extent, firstMoves, live, max, review, sample, skipped, targets, unread } =
+    scan;
   const { count } = extent;
   // Together, so that a companion that is down does not delay the plan once more.
   const [reviewed, retryAdvice] = await Promise.all([
     review.result(examined),
-    action === "redrive" ? retryNotes(bq, moved, signal) : [],
+    action === "redrive" ? retryNotes(bq, firstMoves, signal) : [],
   ]);
   const dropsByFilter = action === "drop" && !selection.all && refs === undefined;
   const timers = dropsByFilter ? await remainingTimers(bq, queue, selection, signal) : [];
@@ -391,30 +308,6 @@ async function remainingDelayed(
     `The drop cannot see the delayed messages and retries of '${queue}' that the broker hides: ` +
     `${count} now. Pause its workers, and drop again when those are due.`,
   ];
-}
-
-/** Makes a test that each entry of a list passes once. */
-function quotaOf(refs: readonly string[]): (message: Examined) => boolean {
-  const left = new Map<string, number>();
-  for (const ref of refs) tally(left, ref);
-  return ({ ref }) => {
-    const count = left.get(ref) ?? 0;
-    if (count > 0) left.set(ref, count - 1);
-    return count > 0;
-  };
-}
-
-/** The messages that a plan has counted. */
-interface Extent {
-  count: number;
-  /** Those of them that wait in the line of a fair queue. */
-  inLine: number;
-  /** Number of ready messages on the broker, up to the last one of the plan. */
-  waiting: number;
-  /** The latest failure among them. What fails later is no part of the plan. */
-  latestMs: number;
-  /** The number of copies of each body, by its digest, unless they are too many. */
-  bodies: Map<string, number> | undefined;
 }
 
 function writeOf(

@@ -11,7 +11,7 @@ import { bytes, text } from "../../fixtures/bytes.ts";
 import {
   type InnerCluster,
   withClusters,
-} from "../../../transports/kafka/clients/kafkajs/internals.ts";
+} from "../../../transports/kafka/clients/kafkajs/internals/mod.ts";
 import { publishRecord } from "../../../transports/kafka/message.ts";
 import { absentKafka, brokerOfFile, startKafka } from "../../fixtures/brokers/mod.ts";
 import { B0, U } from "../../contract/vectors.ts";

@@ -8,7 +8,7 @@
 import assert from "node:assert/strict";
 import { systemClock } from "@bq/core/codec";
 import { KafkajsMember } from "../../../../transports/kafka/clients/kafkajs/consumer.ts";
-import { withClusters } from "../../../../transports/kafka/clients/kafkajs/internals.ts";
+import { withClusters } from "../../../../transports/kafka/clients/kafkajs/internals/mod.ts";
 import { Session } from "../../../../transports/kafka/clients/kafkajs/session.ts";
 import { absentKafka, brokerOfFile, startKafka } from "../../../fixtures/brokers/mod.ts";
 import { eventually, test } from "../../../fixtures/harness.ts";

@@ -8,7 +8,7 @@
 import assert from "node:assert/strict";
 import { fakeClock } from "@bq/core/testing";
 import type { KafkajsCluster } from "../../../../transports/kafka/clients/kafkajs/cluster.ts";
-import { followCoordinator } from "../../../../transports/kafka/clients/kafkajs/coordinator.ts";
+import { followCoordinator } from "../../../../transports/kafka/clients/kafkajs/internals/coordinator.ts";
 import { test } from "../../../fixtures/harness.ts";
 
 const REPEATED = ["heartbeat", "offsetCommit", "syncGroup", "joinGroup"] as const;

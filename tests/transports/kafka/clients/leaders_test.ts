@@ -14,7 +14,7 @@ import { bytes, text } from "../../../fixtures/bytes.ts";
 import {
   type InnerCluster,
   withClusters,
-} from "../../../../transports/kafka/clients/kafkajs/internals.ts";
+} from "../../../../transports/kafka/clients/kafkajs/internals/mod.ts";
 import { LEADERLESS, murmur2 } from "../../../../transports/kafka/records/partitions.ts";
 import {
   absentKafka,

@@ -41,7 +41,7 @@ import {
   makeCluster,
   newProtocolMembers,
   UNTESTED,
-} from "./internals.ts";
+} from "./internals/mod.ts";
 import { loadKafkajs, registerCodecs } from "./load.ts";
 import { byTopic, unanswered, type Written } from "./produce.ts";
 import { kafkajsReader } from "./reader.ts";

@@ -31,8 +31,8 @@ import {
 import { loadCodecs } from "../../records/codecs.ts";
 import { kafkajsAssigners, type MemberFormats } from "./assigners.ts";
 import { type KafkajsCluster, leaderlessOf, rangeOf, type TopicMetadata } from "./cluster.ts";
-import { followCoordinator, type GroupCoordinator } from "./coordinator.ts";
-import { fetchUntil } from "./internals.ts";
+import { followCoordinator, type GroupCoordinator } from "./internals/coordinator.ts";
+import { fetchUntil } from "./internals/mod.ts";
 import type { Session } from "./session.ts";
 import { loadKafkajs, registerCodecs } from "./load.ts";
 

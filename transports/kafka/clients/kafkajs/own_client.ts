@@ -16,7 +16,7 @@ import {
 import { CLIENT_ID, type KafkaClient, REQUEST_TIMEOUT_MS } from "../../client.ts";
 import type { ResolvedBroker, SaslMechanism } from "../../options.ts";
 import { Kafkajs } from "./client.ts";
-import { aroundLogins } from "./internals.ts";
+import { aroundLogins } from "./internals/mod.ts";
 import { loadKafkajs } from "./load.ts";
 import { type SocketFactory, Sockets } from "./sockets.ts";
 import type { KafkajsLike } from "./types.ts";

@@ -9,7 +9,7 @@ import { NoLeaderError } from "../../errors.ts";
 import { peekBatches } from "../../records/batches.ts";
 import { loadCodecs } from "../../records/codecs.ts";
 import type { KafkajsCluster } from "./cluster.ts";
-import { carriedBy, type ClusterHooks } from "./internals.ts";
+import { carriedBy, type ClusterHooks } from "./internals/mod.ts";
 
 /** Maximum time that a broker waits for records before it answers, in milliseconds. */
 const MAX_WAIT_MS = 100;

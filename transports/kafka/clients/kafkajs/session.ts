@@ -15,7 +15,7 @@ import {
   setRetries,
   userRetry,
   withClusters,
-} from "./internals.ts";
+} from "./internals/mod.ts";
 import { Sockets } from "./sockets.ts";
 
 /** Retry options of the client; waits are short, since nothing can cancel one under way. */

@@ -6,14 +6,12 @@
  * {@linkcode GroupCoordinator} in place of the node. When a request fails, that object looks the coordinator up again
  * and repeats the request there. The member keeps its partitions, and kafkajs sees only a slow answer.
  *
- * Like `internals.ts`, this relies on behaviour of kafkajs that its makers do not document.
- *
  * @module
  */
 
 import { type Clock, firstOf } from "@bq/core/transport";
-import { isUnknownTopic, textOf } from "../../errors.ts";
-import type { KafkajsCluster } from "./cluster.ts";
+import { isUnknownTopic, textOf } from "../../../errors.ts";
+import type { KafkajsCluster } from "../cluster.ts";
 
 /** Interval between two tries of a request, in milliseconds. */
 const RETRY_INTERVAL_MS = 200;

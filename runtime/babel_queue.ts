@@ -197,7 +197,7 @@ export class BabelQueue implements AsyncDisposable {
       staysInPlace: (name) => transport.forCompanion?.staysInPlace?.(name) === true,
       sourceOf: (name) => transport.forCompanion?.sourceOf?.(name),
       countWaiting: async (name) => (await sizeOf(this.#inspection, name)).ready,
-      mayBeFair: (name) => obstacleToFairness(transport, name) === undefined,
+      supportsFairOption: (name) => obstacleToFairness(transport, name) === undefined,
       runner: this.#runner,
     }, deadLetterSet);
   }

@@ -74,7 +74,7 @@ export interface FinalFailure {
 
 const UNPLACED: Placement = {};
 
-/** A delivery that the worker is responsible for. Each field has one writer, which its heading names. */
+/** A delivery that the worker is responsible for. The headings say which parts write its fields. */
 export class ActiveDelivery {
   readonly delivery: Delivery;
   /** The subscription that delivered it and settles it. */
@@ -84,7 +84,7 @@ export class ActiveDelivery {
   /** The time of its arrival, in milliseconds of `Clock.elapsed`. */
   readonly arrivedAtMs: number;
 
-  // Written by the DeliveryManager and its HandlerSlots.
+  // Written by the DeliveryManager and its HandlerSlots, with their Reruns.
   /** Keeps the lease; absent without one, and for a delivery that comes after the end of its worker. */
   lease: LeaseKeeper | undefined;
   /** True when the lease was lost, even if too late to stop a settle. */
@@ -105,7 +105,7 @@ export class ActiveDelivery {
   /** The number of runs that ended with a `RerunError`. */
   reruns = 0;
 
-  // Written by the Backlog.
+  // Written by the Backlog. RateLimits may also postpone `pays`, and HandlerSlots resets it.
   /** When its next run pays under a rate limit. It is `atStart` again once that run has paid. */
   pays: Payment = "atStart";
   /** The batch in which it waits. */
@@ -174,8 +174,7 @@ export class ActiveDelivery {
     return WAITS[this.#state];
   }
 
-  /** True while it is in the backlog. */
-  get waits(): boolean {
+  get isInBacklog(): boolean {
     return this.wait?.keeper === "backlog";
   }
 

@@ -29,7 +29,7 @@ export interface BatchOwner {
   /** Returns the wait for a turn of the event loop, if other handlers have used up the time. It suspends the time-out. */
   turnFor(member: BatchMember, run?: BatchMember["run"]): Promise<void> | undefined;
   /** Runs a call as the handler of several messages. */
-  together(contexts: readonly MessageContext[], work: () => Promise<void>): Promise<void>;
+  runAsBatchHandler(contexts: readonly MessageContext[], work: () => Promise<void>): Promise<void>;
   /** Returns true when a failure of this member is not retried. */
   isLastAttempt(member: BatchMember): boolean;
   /** Returns true when a member must not run before another one. */
@@ -143,7 +143,10 @@ export class BatchCall {
       if (arrivals.length === 1) await this.#runAlone(arrivals[0]!);
       else if (arrivals.length > 1) {
         const contexts = arrivals.map(({ ctx }) => ctx);
-        await this.#owner.together(contexts, () => within(ROOT, () => this.#runTogether(arrivals)));
+        await this.#owner.runAsBatchHandler(
+          contexts,
+          () => within(ROOT, () => this.#runTogether(arrivals)),
+        );
       }
     });
     this.#calling = false;

@@ -45,7 +45,7 @@ export interface DeliveryEnvironment extends ClientEnvironment, WorkerOptions {
   readonly mode: Mode;
   readonly deadlines: Deadlines;
   readonly tally: Tally;
-  readonly inWorker: KeptContext;
+  readonly inWorkerContext: KeptContext;
   /** Lets the worker settle, start and receive at the end of this tick. */
   wake(): void;
 }

@@ -9,7 +9,7 @@
 export type KeptContext = <T>(work: () => T | Promise<T>) => Promise<T>;
 
 /** Keeps the present context. A reaction to a promise runs in the context in which it was registered. */
-export function keptContext(): KeptContext {
+export function captureAsyncContext(): KeptContext {
   const waiting: (() => void)[] = [];
   let begin: () => void;
   const arm = (): void => {

@@ -13,7 +13,7 @@ export interface Mode {
   /** True when messages may wait in it, and are reviewed meanwhile. The sender of pushed messages waits for an answer. */
   readonly keepsMessages: boolean;
   /** True when it keeps to the limits of the queue's other workers, and counts an outage that began before it. */
-  readonly isGuest: boolean;
+  readonly adoptsGateState: boolean;
   /** True when the sender makes each retry, so that the later messages of a key go back with a failed one. */
   readonly senderRetries: boolean;
 }
@@ -21,19 +21,19 @@ export interface Mode {
 const RUN: Mode = {
   endsWithQueue: false,
   keepsMessages: true,
-  isGuest: false,
+  adoptsGateState: false,
   senderRetries: false,
 };
 const CONSUME: Mode = {
   endsWithQueue: true,
   keepsMessages: true,
-  isGuest: false,
+  adoptsGateState: false,
   senderRetries: false,
 };
 const PUSHED: Mode = {
   endsWithQueue: true,
   keepsMessages: false,
-  isGuest: true,
+  adoptsGateState: true,
   senderRetries: true,
 };
 

@@ -35,7 +35,7 @@ export class Prefetch {
   /** The bound of the measured number; 0 where nothing is measured. */
   readonly #max: number;
   #runMs: number | undefined;
-  #wasOpen = false;
+  #wasUsed = false;
   #receiveMs = 0;
   #bytes = 0;
   /** The number of runs for which the prefetch stays closed. */
@@ -58,18 +58,18 @@ export class Prefetch {
   }
 
   /** True when the worker has prefetched since the last review that found nothing waiting. */
-  get wasOpen(): boolean {
-    return this.#wasOpen;
+  get wasUsed(): boolean {
+    return this.#wasUsed;
   }
 
   /** Notes that the worker asks for messages. */
-  asked(): void {
-    this.#wasOpen ||= this.count > 0;
+  noteRequest(): void {
+    this.#wasUsed ||= this.count > 0;
   }
 
   /** Notes a review that has found no prefetch waiting, or has found it to be excess. */
-  reviewed(): void {
-    this.#wasOpen = false;
+  resetWasUsed(): void {
+    this.#wasUsed = false;
   }
 
   /** Returns the number of single messages that may come. The gate may allow fewer. */
@@ -120,11 +120,11 @@ export class Prefetch {
     if (lateMs < BLOCKED_AFTER_MS || this.#runs === 0) return;
     const distance = this.#runs - (this.#blockedAtRun ?? this.#runs);
     this.#blockedAtRun = this.#runs;
-    this.close(Math.min(MAX_BLOCKED_RUNS, Math.max(MIN_BLOCKED_RUNS, 2 * distance)));
+    this.suspendForRuns(Math.min(MAX_BLOCKED_RUNS, Math.max(MIN_BLOCKED_RUNS, 2 * distance)));
   }
 
   /** Closes the prefetch for a number of runs, so that a message which goes back is not taken ahead again. */
-  close(forRuns: number): void {
+  suspendForRuns(forRuns: number): void {
     this.count = this.#batchedInARow = 0;
     this.#closedFor = Math.max(this.#closedFor, forRuns);
   }
@@ -136,7 +136,7 @@ export class Prefetch {
    */
   foundEmpty(openReceives: number): boolean {
     const askedAhead = this.count > 0;
-    this.close(Infinity);
+    this.suspendForRuns(Infinity);
     if (askedAhead) this.#staleReceives = openReceives;
     return !askedAhead;
   }

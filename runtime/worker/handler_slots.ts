@@ -1,5 +1,25 @@
 /**
- * The handler slots of one worker: a delivery from the start of its run to its outcome.
+ * Runs a worker's handlers, each in one of its `concurrency` _slots_.
+ *
+ * A _run_ is one pass of a received message (a _delivery_) through the plug-ins and its handler.
+ * `start` takes a slot, decodes the message, sets the time-out and calls them. Then one of these
+ * follows:
+ *
+ * - The run has an _outcome_, such as handled or failed. `finish` frees the slot, and passes the
+ *   outcome on to be settled with the broker. If the message has failed for good, its handler's
+ *   `onFinalFailure` _hook_ first gets a run of its own.
+ * - It meets an obstacle that is not the message's fault, such as a database that is down. `Reruns`
+ *   keeps the delivery for a _rerun_, which unlike a retry stays in the worker and uses no attempt.
+ * - A time-out or a shutdown _abandons_ it. The handler may go on, but its result is ignored.
+ *
+ * Three other parts have a say:
+ *
+ * - The _gate_ holds the queue's pauses, rate limits and circuit breaker. An open breaker lets one
+ *   trial message run at a time: the _probe_.
+ * - `Isolation` runs _suspects_, the messages that were in a worker when it crashed, apart from
+ *   others, so that a further crash is blamed on the right one.
+ * - The _companion_ is an optional store beside the broker, for timers, schedules and worker
+ *   status. Its `link` is this client's interface to it.
  *
  * @module
  */
@@ -26,19 +46,26 @@ import { Reruns } from "./reruns.ts";
 import type { SlotsParts } from "./slots_parts.ts";
 import type { DeliveryEnvironment } from "../delivery/environment.ts";
 
-/** For each slot, so many deliveries may have left it and wait for a last write. */
-const MAX_FINISHING = 2;
+/**
+ * After its handler, a run may have a _last write_ to make, such as an idempotency mark or a job's
+ * result. It may give up its slot for that, and is then `finishing`. This bounds such runs.
+ */
+const MAX_FINISHING_PER_SLOT = 2;
 
-/** A slot is free as soon as its delivery has an outcome, or goes to the {@linkcode Reruns}. */
+/** The slots of one worker. The caller of `start` makes sure that one is free. */
 export class HandlerSlots implements BatchOwner, RunOwner {
   /** The slots in use. The deliveries of a batch share one. */
   busy = 0;
-  /** The number of messages that have started for the first time, probes aside. */
+  /** The number of first runs, not counting probes. While it rises, the queue is not stalled. */
   starts = 0;
+  /** The number of handlers that returned or threw after their run was abandoned. */
   lateResults = 0;
   readonly reruns: Reruns;
-  /** The transport's subscription for each one inside the plug-ins, because a suspect may belong to one that has ended. */
-  readonly sources: WeakMap<Subscription, Subscription> = new WeakMap();
+  /**
+   * Maps each subscription as the plug-ins have wrapped it to the transport's own. There may be
+   * several, because a delivery can belong to a subscription that the worker has since replaced.
+   */
+  readonly transportSubscriptions: WeakMap<Subscription, Subscription> = new WeakMap();
   readonly #env: DeliveryEnvironment;
   readonly #parts: SlotsParts;
 
@@ -60,69 +87,95 @@ export class HandlerSlots implements BatchOwner, RunOwner {
   #beginRun(active: ActiveDelivery): Run {
     active.moveTo("running");
     this.#parts.gate.started(active);
-    return active.run = new Run(this.#env, active.run);
+    active.run = new Run(this.#env, active.run);
+    return active.run;
   }
 
   #run(active: ActiveDelivery, run: Run): void {
-    // It waited for its slot longer than its lease lasted.
+    // It waited for its slot so long that its lease (the broker's reservation) has expired.
     if (active.lease?.over) return this.#parts.leaseLost(active);
     this.#parts.order.started(active);
     if (active.finalFailure) return this.#runHook(active, run, active.finalFailure);
-    const { clock, companion, deadlines, options, runner } = this.#env;
+    const { clock, deadlines, options } = this.#env;
     run.startedAtMs = clock.elapsed();
     const next = this.#examine(active, run);
-    // A listener may have stopped the worker at a warning: then it is returned already.
+    // The listener of a warning may have stopped the worker, which has then requeued the delivery.
     if (run.hasEnded) return;
     if (run.isFirst && this.#parts.gate.paused === undefined) this.starts++;
+    // A malformed message, or one without a handler, already has its outcome.
     if (next.kind !== "dispatch") return this.finish(active, next, false);
-    const { batch, around, timeoutMs = options.handlerTimeoutMs } = next.route;
+    const { batch, timeoutMs = options.handlerTimeoutMs } = next.route;
     run.reruns = active.reruns;
     run.isLimited = this.#parts.gate.limits?.appliesTo(active) === true;
-    // It is a suspect, or its batch handler was added while it waited.
+    // A delivery for a batch handler starts singly if it is a suspect, or if that handler was added
+    // while it waited. It then makes a batch of one.
     if (batch) run.call ??= new BatchCall(batch, [active], deadlines, this);
     run.beginTimeout(run.startedAtMs, timeoutMs, () => this.#timeOut(active, run, timeoutMs));
-    // The `meta` of a canonical body has no field of the companion.
-    const link = next.body.canonical ? undefined : companion?.link;
-    const slot = (around ?? runner.layers[0]?.own) && this.#slotOf(active, run);
-    let isInLink = link !== undefined;
+    this.#dispatch(active, run, next);
+  }
+
+  /** Calls the companion, the plug-ins and the handler, one inside the other, and takes the result. */
+  #dispatch(active: ActiveDelivery, run: Run, dispatch: Dispatch): void {
+    const { companion, runner } = this.#env;
+    const { body, route } = dispatch;
+    // The companion acts on extra fields in `meta`, for instance to skip the tick of a schedule.
+    // A canonical body has only the standard fields, so it bypasses the companion.
+    const companionLink = body.canonical ? undefined : companion?.link;
+    // Only this library's middleware may control the slot, and only with none of the user's around it.
+    const builtInMiddleware = route.around ?? runner.layers[0]?.own;
+    const slot = builtInMiddleware && this.#slotControlsOf(active, run);
+    // An error that comes before the companion calls `handle` is the companion's own.
+    let isInCompanion = companionLink !== undefined;
     const handle = (): Promise<void> => {
-      isInLink = false;
-      return runHandler(runner, active, run, next, this, slot);
+      isInCompanion = false;
+      return runHandler(runner, active, run, dispatch, this, slot);
     };
-    const work: () => Promise<unknown> = link
-      ? () => link.run(active, next.body.meta, handle)
+    const work: () => Promise<unknown> = companionLink
+      ? () => companionLink.run(active, body.meta, handle)
       : handle;
     const isAlone = active.placement.suspect && this.#parts.isolation.runsAlone;
-    (isAlone ? this.#announce(active, run).then(work) : promiseOf(work)).then(
+    const running = isAlone ? this.#beginAlone(active, run).then(work) : promiseOf(work);
+    running.then(
       (result) => {
-        if (run.hasEnded) return this.#lateResult(active);
+        if (run.hasEnded) return this.#reportLateResult(active);
         run.isSkipped = result === SKIPPED;
         this.finish(active, { kind: "handled" }, !run.isSkipped);
       },
       (thrown) => {
-        if (run.hasEnded) return this.#lateResult(active);
-        const error = isInLink ? asPartial(thrown) : run.rerun ?? forWorker(thrown);
-        if (!this.reruns.take(active, error)) this.finish(active, thrownOutcome(error));
+        if (run.hasEnded) return this.#reportLateResult(active);
+        // `forWorker` turns the failure of a store into a `DependencyError`. `asPartial` also marks
+        // it as affecting only some messages, so that the others go on. A request for a rerun wins
+        // over whatever the user's code has thrown in its place.
+        const error = isInCompanion ? asPartial(thrown) : run.rerun ?? forWorker(thrown);
+        const isTakenForRerun = this.reruns.take(active, error);
+        if (!isTakenForRerun) this.finish(active, thrownOutcome(error));
       },
     );
   }
 
   #timeOut(active: ActiveDelivery, run: Run, afterMs: number): void {
     const error = new HandlerTimeoutError(active.message.urn, afterMs);
-    this.cutOff(active, run.isCancelled ? { kind: "handled" } : { kind: "failed", error }, error);
+    // A job that the user has cancelled must not be retried, so it is acknowledged as handled.
+    this.abandon(active, run.isCancelled ? { kind: "handled" } : { kind: "failed", error }, error);
   }
 
-  /** Times out a last attempt that has started by a time of `Clock.elapsed`, unless it only waits for a store. */
-  failIfLast(active: ActiveDelivery, startedByMs: number): void {
+  /**
+   * Called when a webhook or a serverless call runs out of time. A last attempt then fails as timed
+   * out, unless it began after `startedByMs` and so had too little time, or only waits for a store.
+   */
+  failIfLastAttempt(active: ActiveDelivery, startedByMs: number): void {
     const run = active.run!;
     if (active.finalFailure || !run.isTimed || run.startedAtMs > startedByMs) return;
     const ranMs = Math.floor(this.#env.clock.elapsed() - run.startedAtMs);
     if (this.isLastAttempt(active)) this.#timeOut(active, run, ranMs);
   }
 
-  /** Returns the slot of a run, as its context sees it. */
-  #slotOf(active: ActiveDelivery, run: Run): OwnSlot {
-    // The next handler must not start in the async context of the caller.
+  /**
+   * Returns the functions by which this library's middleware controls a run's slot and time-out.
+   */
+  #slotControlsOf(active: ActiveDelivery, run: Run): OwnSlot {
+    // Leaving the slot may start the next handler, which must not inherit the async context (such
+    // as the trace) of this one. A promise's callback runs in the context that registered it.
     const { promise, resolve } = Promise.withResolvers<void>();
     void promise.then(() => run.hasEnded || this.#leaveSlot(active, run));
     return {
@@ -133,14 +186,20 @@ export class HandlerSlots implements BatchOwner, RunOwner {
     };
   }
 
-  /** A batch shares its slot, a suspect and a probe run alone, and a cumulative subscription settles in order. */
+  /** Frees the slot of a run that has only its last write left, where that is safe. */
   #leaveSlot(active: ActiveDelivery, run: Run): void {
     const { clock, flow, mode, tally } = this.#env;
     const { gate, order, prefetch } = this.#parts;
-    // A `consume` with a free slot would end at an empty queue, although that write may make a message due.
-    const keepsSlot = mode.endsWithQueue || run.call || active.placement.suspect || gate.paused ||
-      order.source.cumulative || tally.run.count >= MAX_FINISHING * flow.concurrency;
-    if (keepsSlot) return;
+    // With a free slot, `consume()` would end at an empty queue, though the write may add a message.
+    if (mode.endsWithQueue) return;
+    const sharesSlotWithBatch = run.call !== undefined;
+    // A run during a pause may be the probe.
+    const mustRunAlone = active.placement.suspect || gate.paused;
+    const mustSettleInOrder = order.source.cumulative;
+    if (sharesSlotWithBatch || mustRunAlone || mustSettleInOrder) return;
+    const finishingCount = tally.run.count;
+    if (finishingCount >= MAX_FINISHING_PER_SLOT * flow.concurrency) return;
+    // If this was a cancelled job, the gate charges the next jobs to a shared rate limit later.
     gate.freesSlot(run);
     active.moveTo("finishing");
     run.hasSlot = false;
@@ -149,63 +208,97 @@ export class HandlerSlots implements BatchOwner, RunOwner {
     this.#env.wake();
   }
 
-  together(contexts: readonly HandlerContext[], work: () => Promise<void>): Promise<void> {
+  /** Runs a batch handler so that the companion knows on behalf of which messages it publishes. */
+  runAsBatchHandler(contexts: readonly HandlerContext[], work: () => Promise<void>): Promise<void> {
     const link = this.#env.companion?.link;
     return link?.asHandlerOf(contexts.map(({ envelope }) => envelope.meta), work) ?? work();
   }
 
-  pay(active: ActiveDelivery, at: Payment): Promise<void> | undefined {
-    const [{ pays }, run] = [active, active.run!];
+  /**
+   * Charges a run to the rate limits. It is called at up to two points: before the user's first
+   * middleware (`atUserCode`), and before the handler (`atHandler`).
+   *
+   * A local limit has only reserved the start, and counts it here. A shared limit, kept in a store,
+   * was usually charged before the run (`atStart`). But it gives no refund, so for a run that may
+   * never reach the user's code, `active.pays` names one of the later points.
+   *
+   * @returns A promise if a store must be asked. It rejects with `LimitedError` if that refuses.
+   */
+  pay(active: ActiveDelivery, point: Payment): Promise<void> | undefined {
+    const duePoint = active.pays;
+    const run = active.run!;
+    // The backlog reads this and `reachedHandler` to choose when a rerun is charged.
     run.reachedUserCode = true;
-    if (pays === "atHandler" && at !== pays) return undefined;
+    const isDueLater = duePoint === "atHandler" && point !== duePoint;
+    if (isDueLater) return undefined;
     const { limits } = this.#parts.gate;
+    // From here on, `limits.ask` charges this delivery, and a second call of `pay` does not.
     active.pays = "atStart";
-    if (pays === "atStart" || !limits?.asksStore) return this.#paid(active, run, at);
-    return run.untimed(this.#env.inWorker(async () => {
+    const owesSharedLimit = duePoint !== "atStart" && limits?.asksStore;
+    if (!owesSharedLimit) return this.#countInLocalLimits(active, run, point);
+    return run.untimed(this.#env.inWorkerContext(async () => {
       let waitMs: number | undefined;
       await limits.ask([active], (_, refusal) => waitMs = refusal.waitMs);
       if (waitMs !== undefined) throw new LimitedError(waitMs);
-      if (!run.hasEnded) this.#paid(active, run, at);
+      if (!run.hasEnded) this.#countInLocalLimits(active, run, point);
     }));
   }
 
-  /** A batch counts its own members, because its handler may start much later. */
-  #paid(active: ActiveDelivery, { call }: Run, at: Payment): undefined {
+  #countInLocalLimits(active: ActiveDelivery, { call: batchCall }: Run, point: Payment): undefined {
     const { gate } = this.#parts;
-    if (call === undefined) return void gate.count(active);
-    const starts = call.starts((member) => gate.holdStart(member));
-    if (at === "atUserCode") starts.passed(active);
+    if (batchCall === undefined) return void gate.count(active);
+    // Starts that were counted one by one would come free one by one, and make small batches. So a
+    // batch holds its members' reservations, and counts them together: once all have passed into
+    // the user's middleware, or when its handler is called.
+    const heldStarts = batchCall.starts((member) => gate.holdStart(member));
+    if (point === "atUserCode") heldStarts.passed(active);
   }
 
+  /**
+   * Called just before a handler, and notes that the run has got that far. If handlers have kept
+   * the event loop busy for too long, it returns a wait for the loop's next turn.
+   */
   turnFor(active: ActiveDelivery, run: Run = active.run!): Promise<void> | undefined {
     run.reachedHandler = true;
     if (!run.hasEnded) this.reruns.backOff.handlerStarts(active);
     const turn = this.#env.slice.claim();
-    void turn?.then(run.pauseTimeout(true));
+    if (turn === undefined) return undefined;
+    // The wait is not the handler's fault, so it gets its whole time afterwards.
+    const restartTimeout = run.pauseTimeout(true);
+    void turn.then(restartTimeout);
     return turn;
   }
 
+  /** Returns true if the order of messages forbids `active` to run before `other`. */
   follows(active: ActiveDelivery, other: ActiveDelivery): boolean {
     return this.#parts.order.follows(active, other);
   }
 
   isLastAttempt({ message }: ActiveDelivery): boolean {
-    return message.reconciled + 1 >= (message.maxAttempts ?? this.#env.options.maxAttempts);
+    const earlierAttempts = message.reconciled;
+    return earlierAttempts + 1 >= (message.maxAttempts ?? this.#env.options.maxAttempts);
   }
 
-  /** Tells the transport that a suspect runs alone. Without its note the message still runs. */
-  async #announce(active: ActiveDelivery, run: Run): Promise<void> {
-    await this.noteAlone(active, true);
+  /** Records that a suspect runs alone, and throws if its run was aborted meanwhile. */
+  async #beginAlone(active: ActiveDelivery, run: Run): Promise<void> {
+    await this.recordRunsAlone(active, true);
     if (run.reason) throw run.reason;
   }
 
-  async noteAlone(active: ActiveDelivery, isAlone: boolean): Promise<void> {
-    const source = this.sources.get(active.subscription);
+  /**
+   * Lets the transport record whether a suspect is running alone, as evidence in case the worker
+   * crashes. A failure to record it is ignored, so that the message still runs.
+   */
+  async recordRunsAlone(active: ActiveDelivery, isAlone: boolean): Promise<void> {
+    const source = this.transportSubscriptions.get(active.subscription);
     await promiseOf(async () => await source?.runsAlone?.(active.delivery, isAlone))
       .catch(() => {});
   }
 
-  /** Examines a delivery, and emits its warnings at its first run. Each run gets fresh data. */
+  /**
+   * Decodes a delivery and finds its handler, or else its outcome. A result from its arrival is
+   * used only once, so that a rerun never sees data that a handler has changed.
+   */
   #examine(active: ActiveDelivery, run: Run): Dispatch | Outcome {
     const { report, isolation } = this.#parts;
     try {
@@ -222,55 +315,67 @@ export class HandlerSlots implements BatchOwner, RunOwner {
     }
   }
 
-  /** Abandons a running handler; its abort signal fires last, so that a listener sees a consistent state. */
-  cutOff(active: ActiveDelivery, outcome: Outcome, reason: Error): void {
+  /**
+   * Gives a run its outcome without waiting for the handler. The abort signal fires last, so that
+   * its listeners see a consistent state.
+   */
+  abandon(active: ActiveDelivery, outcome: Outcome, reason: Error): void {
     const run = active.run!;
     this.finish(active, outcome);
     run.abort(reason);
   }
 
-  /** The result of a run that was cut off is only counted. */
-  #lateResult(active: ActiveDelivery): void {
+  #reportLateResult(active: ActiveDelivery): void {
     this.lateResults++;
     this.#parts.report.emit(active, { level: "info", type: "lateResult" });
   }
 
-  /** Takes the outcome of a delivery that runs. */
-  finish(active: ActiveDelivery, outcome: Outcome, ran: boolean = true): void {
-    // The gate emits events, and a listener may stop the worker.
+  /**
+   * Reports a run's outcome to the prefetch's timing, the companion's statistics and the gate. The
+   * delivery is then settled, except that `Reruns` decides after an HTTP 429 or a failed probe.
+   *
+   * @param hasRun False if the message was skipped, or could not be given to a handler.
+   */
+  finish(active: ActiveDelivery, outcome: Outcome, hasRun: boolean = true): void {
+    // First, because a listener of the gate's events may stop the worker, which would abandon a
+    // delivery that still counted as running.
     active.moveTo("deciding");
     const { clock, companion, queue } = this.#env;
     const { gate, prefetch } = this.#parts;
     const nowMs = clock.elapsed();
     const { kind } = outcome;
-    if (ran && active.run!.hasSlot) prefetch.ran(nowMs - active.startedAtMs);
-    if (kind === "unknown_urn" || (ran && (kind === "handled" || kind === "failed"))) {
+    if (hasRun && active.run!.hasSlot) prefetch.ran(nowMs - active.startedAtMs);
+    if (kind === "unknown_urn" || (hasRun && (kind === "handled" || kind === "failed"))) {
       companion?.link?.ran(active, queue, outcome, nowMs);
     }
-    if (outcome.kind === "deferred" && gate.pausesFor(outcome.error)) {
-      this.reruns.metRetryAfter(active, outcome);
+    // A handler that meets a 429 throws `RateLimitError`, for which `pausesFor` pauses the queue.
+    const hasPausedQueue = kind === "deferred" && gate.pausesFor(outcome.error);
+    if (hasPausedQueue) {
+      this.reruns.takeAfterQueuePause(active, outcome);
     } else {
-      if (ran && kind === "deferred") companion?.link?.ran(active, queue, outcome, nowMs);
-      const isFailedProbe = ran && gate.judge(active, outcome) && outcome.kind === "failed";
-      if (!isFailedProbe || !this.reruns.takeProbe(active, outcome.error)) {
-        this.#conclude(active, outcome);
-      }
+      if (hasRun && kind === "deferred") companion?.link?.ran(active, queue, outcome, nowMs);
+      const isFailedProbe = hasRun && gate.reportToBreaker(active, outcome) && kind === "failed";
+      // A probe most likely fails because the outage goes on, so that normally uses no attempt.
+      const isTakenForRerun = isFailedProbe && this.reruns.takeFailedProbe(active, outcome.error);
+      if (!isTakenForRerun) this.#settleOrRunHook(active, outcome);
     }
     this.#env.wake();
   }
 
-  /** Ends a run. Where its outcome ends the message, the hook of its handler takes the slot first. */
-  #conclude(active: ActiveDelivery, outcome: Outcome): void {
-    this.end(active);
-    const failure = active.finalFailure = finalFailureOf(active, outcome, this.#env);
+  /** Releases a run, and has its delivery settled. After a final failure, the hook runs first. */
+  #settleOrRunHook(active: ActiveDelivery, outcome: Outcome): void {
+    this.release(active);
+    const failure = finalFailureOf(active, outcome, this.#env);
+    active.finalFailure = failure;
     if (failure === undefined) return this.#parts.conclude(active, outcome);
     const { delivery, message } = active;
     const { choices: { crashCount }, options } = this.#env;
     const maxAttempts = message.maxAttempts ?? options.maxAttempts;
-    if (
-      outcome.kind === "neverSettled" &&
-      !mayRiskHook(delivery, crashCount, message.reconciled, maxAttempts)
-    ) {
+    // `neverSettled` is the outcome of a message that keeps crashing its workers. Its hook may be
+    // what crashes, so that gets one try at most.
+    const skipsHook = outcome.kind === "neverSettled" &&
+      !mayRiskHook(delivery, crashCount, message.reconciled, maxAttempts);
+    if (skipsHook) {
       const why = "it was left out, because it may have crashed a worker too";
       active.finalFailure = undefined;
       this.#parts.report.hookFailed(active, why);
@@ -281,34 +386,39 @@ export class HandlerSlots implements BatchOwner, RunOwner {
     this.#runHook(active, this.#beginRun(active), failure);
   }
 
-  /** After a `DependencyError` the delivery waits as usual, and its next run comes here again. */
+  /**
+   * Runs `onFinalFailure`, and then has the delivery settled, even if the hook fails. Only after a
+   * `DependencyError` does it wait for a rerun, which calls the hook again and not the handler.
+   */
   #runHook(active: ActiveDelivery, run: Run, failure: FinalFailure): void {
-    const ended = (thrown?: { readonly error: unknown }): void => {
+    const onHookDone = (thrown?: { readonly error: unknown }): void => {
       if (run.hasEnded) return;
       const error = forWorker(thrown?.error);
       if (codeOf(error) === "dependency") {
         return this.reruns.dependencyFailed(active, asError(error));
       }
       active.moveTo("deciding");
-      this.end(active);
+      this.release(active);
       if (thrown) this.#parts.report.hookFailed(active, messageOf(error));
       this.#parts.conclude(active, failure.outcome);
       this.#env.wake();
     };
     run.beginTimeout(this.#env.clock.elapsed(), HOOK_TIMEOUT_MS, () => {
       const error = new HandlerTimeoutError(active.message.urn, HOOK_TIMEOUT_MS);
-      ended({ error });
+      onHookDone({ error });
       run.abort(error);
     });
     // If the hook crashes the worker too, that must count against this message.
-    const noted = failure.outcome.kind === "neverSettled" ? this.#announce(active, run) : undefined;
-    Promise.resolve(noted)
+    const recorded = failure.outcome.kind === "neverSettled"
+      ? this.#beginAlone(active, run)
+      : undefined;
+    Promise.resolve(recorded)
       .then(() => run.reason ? undefined : callHook(active, run, failure, this.#env))
-      .then(() => ended(), (error) => ended({ error }));
+      .then(() => onHookDone(), (error) => onHookDone({ error }));
   }
 
   /** Ends a run, and frees its slot unless others of its batch still use it. */
-  end(active: ActiveDelivery): void {
+  release(active: ActiveDelivery): void {
     const run = active.run!;
     if (run.hasSlot && (run.call?.leave(active) ?? true)) this.busy--;
     this.#parts.gate.ended(active);

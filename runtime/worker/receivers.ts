@@ -1,5 +1,17 @@
 /**
- * The subscriptions of one worker: the one that receives, and the ended ones whose deliveries are not settled yet.
+ * Subscribes to the broker for one worker, calls `receive`, and backs off after failures.
+ *
+ * A `Receiver` is one subscription with its counters. It goes through three stages:
+ *
+ * 1. `subscribe` makes it the _current_ one. `openReceives` then asks it for as many messages as
+ *    the worker has room for. A receive is _open_ until it returns, and several may be open at
+ *    once.
+ * 2. `unsubscribe` _retires_ it, for a pause or a requeue. It receives no more, but its messages
+ *    (_deliveries_) can only be settled through it. A new current receiver may work beside it.
+ * 3. `closeRetired` closes it once its last delivery is settled.
+ *
+ * The worker decides when to take each of these steps. A receiver's _window_ is the number of
+ * unsettled messages that the broker may give it, like the prefetch count of RabbitMQ.
  *
  * @module
  */
@@ -34,7 +46,7 @@ export interface ReceiversEnvironment extends DeliveryEnvironment {
 export interface ReceiversOwner {
   /** A receive has answered after `ms` milliseconds, perhaps after it was counted as hung. */
   received(receiver: Receiver, deliveries: readonly Delivery[], ms: number): void;
-  /** As `SubscribeOptions.recall`. */
+  /** The transport wants the waiting deliveries requeued, as before a Kafka rebalance. */
   recall(): void;
   /** Something has changed, so that the worker may go on. */
   changed(): void;
@@ -42,11 +54,10 @@ export interface ReceiversOwner {
   fatal(): void;
 }
 
-/** Subscribes, receives, backs off after failures, and closes each subscription after its last delivery. */
+/** The current receiver of one worker, and its retired ones. */
 export class Receivers {
-  /** The receiver that takes messages. A paused worker has none, unless its broker keeps it. */
+  /** Unset while the worker is unsubscribed, as in a manual pause. On Kafka a pause keeps it. */
   current: Receiver | undefined;
-  /** The last failure. */
   lastError: Error | null = null;
   /** The failure after which receiving cannot go on. */
   fatal: Error | undefined;
@@ -57,19 +68,20 @@ export class Receivers {
   /** The worker aborts it when nothing is left to be done. That ends the wait for a subscribe. */
   readonly finished: AbortController = new AbortController();
   /** The worker aborts it when the time for stopping is over. That ends the wait for a close. */
-  readonly hardEnd: AbortController = new AbortController();
+  readonly shutdownTimedOut: AbortController = new AbortController();
   readonly #env: ReceiversEnvironment;
   readonly #manager: DeliveryManager;
   readonly #owner: ReceiversOwner;
   readonly #programErrors: ProgramErrors = new ProgramErrors();
   /** Every receiver whose subscription is not closed yet, with its close once that has begun. */
-  readonly #all: Map<Receiver, Promise<void> | undefined> = new Map();
+  readonly #unclosed: Map<Receiver, Promise<void> | undefined> = new Map();
   #subscribing: Promise<void> | undefined;
-  /** Failed receives in a row, and the connection on which the last one failed. */
-  #failures = 0;
-  #failedOnConnect = 0;
-  /** Rises with each failure that counts. Receives that were open together fail as one. */
-  #round = 0;
+  /** The failed receives and subscribes since the last success. The back-off grows with them. */
+  #failuresInARow = 0;
+  /** How often the client had connected at the last failure. A higher count shows a reconnect. */
+  #connectsAtLastFailure = 0;
+  /** Rises with each counted failure, so that receives which were open together count only once. */
+  #failureEpoch = 0;
 
   constructor(env: ReceiversEnvironment, manager: DeliveryManager, owner: ReceiversOwner) {
     this.#env = env;
@@ -79,50 +91,59 @@ export class Receivers {
 
   /** True from a failed receive or subscribe until one succeeds. */
   get failing(): boolean {
-    return this.#failures > 0;
+    return this.#failuresInARow > 0;
   }
 
-  /** True while a receive is open, also one of an ended receiver. */
+  /** True while a receive is open, even one of a retired receiver. */
   get isReceiving(): boolean {
-    for (const { receives } of this.#all.keys()) if (receives > 0) return true;
+    for (const { receives } of this.#unclosed.keys()) if (receives > 0) return true;
     return false;
   }
 
-  /** True while an ended receiver is not closed. */
-  get hasEnded(): boolean {
-    return this.#all.size > (this.current ? 1 : 0);
+  /** True while a retired receiver has yet to close. */
+  get hasRetired(): boolean {
+    return this.#unclosed.size > (this.current ? 1 : 0);
   }
 
-  /** Returns the number of unsettled messages that the current receiver should have. */
+  /** Returns the window that the current receiver should have, given what the retired ones hold. */
   windowSize(): number {
     const manager = this.#manager;
-    if (!this.hasEnded) return manager.window.ofSubscription(0);
-    let elsewhere = 0;
-    for (const one of this.#all.keys()) {
-      if (one !== this.current) elsewhere += manager.deliveriesOf(one.subscription).length;
+    let heldByRetired = 0;
+    if (!this.hasRetired) return manager.window.ofSubscription(heldByRetired);
+    for (const one of this.#unclosed.keys()) {
+      if (one !== this.current) heldByRetired += manager.deliveriesOf(one.subscription).length;
     }
-    return manager.window.ofSubscription(elsewhere);
+    return manager.window.ofSubscription(heldByRetired);
   }
 
-  /** Subscribes, with back-off, until it succeeds or the receiver is ended. */
-  begin(): void {
+  /** Makes a new current receiver, which tries to subscribe until it succeeds or is stopped. */
+  subscribe(): void {
     this.receivedAtMs = this.#env.clock.elapsed();
-    const receiver = this.current = new Receiver(Math.max(1, this.windowSize()), this.receivedAtMs);
-    this.#all.set(receiver, undefined);
-    this.#subscribing = this.#subscribe(receiver);
+    const receiver = new Receiver(Math.max(1, this.windowSize()), this.receivedAtMs);
+    this.current = receiver;
+    this.#unclosed.set(receiver, undefined);
+    this.#subscribing = this.#subscribeWithRetries(receiver);
   }
 
-  /** Opens receives for the room that the worker has. The messages that it has `taken` count towards `maxMessages`. */
-  fill(taken: number): void {
+  /**
+   * Opens receives for the room that the worker has.
+   *
+   * @param taken The number of messages that already count towards `maxMessages`.
+   */
+  openReceives(taken: number): void {
     const { maxMessages = Infinity } = this.#env;
     const { window, prefetch, settler } = this.#manager;
     const receiver = this.current;
     const subscription = receiver?.subscribing === false ? receiver.subscription : undefined;
     if (receiver === undefined || subscription === undefined) return;
-    prefetch.asked();
+    // If these receives may ask for more than can start, the worker must later check for excess.
+    prefetch.noteRequest();
+    // A broker that sends messages unasked must be told of a larger window. Some headroom saves
+    // telling it again for each further message.
     if (receiver.resizes && !receiver.receiving.aborted) {
       const size = this.windowSize();
-      receiver.grow(size, window.spare(size));
+      const headroom = window.spare(size);
+      receiver.grow(size, headroom);
     }
     while (
       !receiver.receiving.aborted && receiver.backOffs === 0 &&
@@ -130,95 +151,102 @@ export class Receivers {
     ) {
       const max = window.nextReceive(subscription, receiver, maxMessages - taken);
       if (max === 0) break;
+      // Pending settlements go first, so that a transport can send them with the receive.
       settler.send();
       this.#receive(receiver, max);
     }
   }
 
-  /** Opens one receive. */
+  /** Opens one receive. If it hangs it counts as failed, but a late answer is still passed on. */
   #receive(receiver: Receiver, max: number): void {
     const { queue, clock, deadlines, choices } = this.#env;
-    // A suspect waits for the open polls of such a worker, and must start before the broker's time-out.
+    // On Kafka the worker cannot end a poll by unsubscribing. A message that must run alone after a
+    // crash waits for the open polls, so they must return well within the broker's time-out.
     const longestMs = choices.pause === "stopPolling" ? choices.maxWaitMs / 2 : Infinity;
     const waitMs = Math.min(this.#env.waitMs, longestMs);
     receiver.receives++;
     receiver.promised += max;
-    const round = this.#round;
-    let outstanding = true;
-    const ended = (): void => {
-      if (!outstanding) return;
-      outstanding = false;
+    const epoch = this.#failureEpoch;
+    let isOpen = true;
+    const markReturned = (): void => {
+      if (!isOpen) return;
+      isOpen = false;
       receiver.receives--;
       receiver.promised -= max;
       deadlines.remove(watchdog);
     };
-    const failed = (error: unknown): void => {
-      if (!outstanding) return;
-      ended();
-      void this.#backOff(receiver, error, round).then(() => this.#owner.changed());
+    const onError = (error: unknown): void => {
+      if (!isOpen) return;
+      markReturned();
+      void this.#handleFailure(receiver, error, epoch).then(() => this.#owner.changed());
     };
     const sinceMs = clock.elapsed();
     const watchdog = deadlines.at(sinceMs + waitMs + RECEIVE_GRACE_MS, () => {
-      failed(new ConnectionError(`Cannot receive from '${queue}': no answer in time`));
+      onError(new ConnectionError(`Cannot receive from '${queue}': no answer in time`));
     });
     let answer: Promise<readonly Delivery[]>;
     try {
       answer = receiver.subscription!.receive(max, waitMs);
     } catch (error) {
-      // Before the next receive is issued.
-      return failed(error);
+      // Back off synchronously, or the caller's loop would open the next receive at once.
+      return onError(error);
     }
     answer.then((deliveries) => {
-      this.#failures = 0;
+      this.#failuresInARow = 0;
       this.lastPollAtMs = clock.now();
       this.receivedAtMs = clock.elapsed();
       // The receive stays open while its deliveries are taken, or a stop would not wait for them.
       this.#owner.received(receiver, deliveries, this.receivedAtMs - sinceMs);
-      ended();
+      markReturned();
       this.#owner.changed();
-    }, failed);
+    }, onError);
   }
 
-  /** Ends the current receiver, so that the broker takes back what it has pushed. */
-  end(): void {
+  /** Retires the current receiver, so that the broker takes back what it has sent ahead. */
+  unsubscribe(): void {
     const receiver = this.current;
     this.current = undefined;
     receiver?.stop();
   }
 
-  /** True when a new receiver may begin. Running handlers do not delay that, unless the broker could give it their ordering unit. */
-  get mayBegin(): boolean {
-    return this.current === undefined && [...this.#all.keys()].every(({ subscription }) => {
-      const active = this.#manager.deliveriesOf(subscription);
-      return active.length > 0 && active.every((one) => one.orderingUnit === undefined);
+  /** True when there is no current receiver, and no retired one is in the way of a new one. */
+  get maySubscribe(): boolean {
+    return this.current === undefined && [...this.#unclosed.keys()].every(({ subscription }) => {
+      const unsettled = this.#manager.deliveriesOf(subscription);
+      // Without deliveries it closes soon, so wait for that. Running handlers may take long.
+      const isAboutToClose = unsettled.length === 0;
+      // But wait for those of an ordering unit (a partition, group or session), because the broker
+      // could give that unit's next message to the new subscription.
+      return !isAboutToClose && unsettled.every((one) => one.orderingUnit === undefined);
     });
   }
 
-  /** Closes the ended receivers that have no delivery left. */
-  closeEnded(): void {
-    for (const [receiver, closing] of this.#all) {
+  /** Closes the retired receivers that have no open receive and no delivery left. */
+  closeRetired(): void {
+    for (const [receiver, closing] of this.#unclosed) {
       if (receiver === this.current || closing || receiver.subscribing) continue;
-      if (receiver.receives + this.#manager.deliveriesOf(receiver.subscription).length > 0) {
-        continue;
-      }
-      this.#all.set(receiver, this.#close(receiver, CLOSE_TIMEOUT_MS));
+      const unsettled = this.#manager.deliveriesOf(receiver.subscription);
+      if (receiver.receives > 0 || unsettled.length > 0) continue;
+      this.#unclosed.set(receiver, this.#close(receiver, CLOSE_TIMEOUT_MS));
     }
   }
 
   /** Closes every subscription, each within `ms` milliseconds. */
   async closeAll(ms: number): Promise<void> {
     await this.#subscribing;
-    await Promise.all([...this.#all].map(([one, closing]) => closing ?? this.#close(one, ms)));
+    await Promise.all([...this.#unclosed].map(([one, closing]) => closing ?? this.#close(one, ms)));
   }
 
-  async #subscribe(receiver: Receiver): Promise<void> {
+  async #subscribeWithRetries(receiver: Receiver): Promise<void> {
     while (!receiver.receiving.aborted && receiver.subscription === undefined) {
       try {
         await this.#env.connection.ready(receiver.receiving);
         await this.#subscribeOnce(receiver);
-        this.#failures = 0;
+        this.#failuresInARow = 0;
       } catch (error) {
-        if (!receiver.receiving.aborted) await this.#backOff(receiver, error, this.#round);
+        if (!receiver.receiving.aborted) {
+          await this.#handleFailure(receiver, error, this.#failureEpoch);
+        }
       }
     }
     receiver.subscribing = false;
@@ -230,7 +258,7 @@ export class Receivers {
     const { queue, clock, transport, runner } = this.#env;
     const { window, receiving } = receiver;
     const manager = this.#manager;
-    let used = true;
+    let isAwaited = true;
     const work = async (): Promise<void> => {
       const source = await transport.subscribe(queue, {
         ...subscribeOptionsOf(this.#env, manager.window.capacity + manager.backlog.lookAhead),
@@ -239,13 +267,13 @@ export class Receivers {
         lost: (delivery, cause) => manager.lost(delivery, cause),
         recall: () => receiving.aborted ? undefined : this.#owner.recall(),
       });
-      if (!used) return await source.close();
+      if (!isAwaited) return await source.close();
       receiver.source = source;
       receiver.subscription = insidePlugins(runner, source, queue);
       manager.subscribed(source, receiver.subscription);
     };
     await withTimeout(SUBSCRIBE_TIMEOUT_MS, clock, this.finished.signal, work, () => {
-      used = false;
+      isAwaited = false;
       return new ConnectionError(`Cannot subscribe to '${queue}': no answer in time`);
     });
     const { maxConcurrentReceives } = receiver.subscription!;
@@ -258,42 +286,65 @@ export class Receivers {
     );
   }
 
-  /** @param round The round in which the failed call began. */
-  async #backOff(receiver: Receiver, error: unknown, round: number): Promise<void> {
+  /**
+   * Reports a failed receive or subscribe, and backs off unless the error is fatal.
+   *
+   * @param epoch The value of `#failureEpoch` when the failed call began.
+   */
+  async #handleFailure(receiver: Receiver, error: unknown, epoch: number): Promise<void> {
     const { hub, options, connection, queue } = this.#env;
-    const cause = this.lastError = asError(error);
-    const doing = `receive from '${queue}'`;
-    this.fatal ??= finalError(cause, doing) ??
-      this.#programErrors.lasting(doing, cause, this.#failures);
+    const cause = asError(error);
+    this.lastError = cause;
+    this.fatal ??= this.#detectFatal(cause);
     if (this.fatal !== undefined) return this.#owner.fatal();
     if (receiver.receiving.aborted) return;
-    if (this.#failedOnConnect !== connection.connects) this.#failures = 0;
-    this.#failedOnConnect = connection.connects;
-    if (round === this.#round || this.#failures === 0) {
-      this.#round++;
-      this.#failures++;
-    }
-    const waitMs = backOffMs(this.#failures, options.random());
+    this.#countFailure(epoch);
+    const waitMs = backOffMs(this.#failuresInARow, options.random());
     hub.emit({ level: "warn", type: "receiveFailed", queue, error: cause, backOffMs: waitMs });
     receiver.backOffs++;
     await connection.backOff(waitMs, receiver.receiving);
     receiver.backOffs--;
   }
 
+  /**
+   * Some errors are fatal at once. One that looks like a bug, such as a `TypeError`, is fatal only
+   * if it keeps repeating, because a broker's client can throw one while it loses its connection.
+   */
+  #detectFatal(cause: Error): Error | undefined {
+    const action = `receive from '${this.#env.queue}'`;
+    return finalError(cause, action) ??
+      this.#programErrors.lasting(action, cause, this.#failuresInARow);
+  }
+
+  #countFailure(epoch: number): void {
+    const { connects } = this.#env.connection;
+    const hasReconnected = this.#connectsAtLastFailure !== connects;
+    if (hasReconnected) this.#failuresInARow = 0;
+    this.#connectsAtLastFailure = connects;
+    const isNewFailure = epoch === this.#failureEpoch || this.#failuresInARow === 0;
+    if (isNewFailure) {
+      this.#failureEpoch++;
+      this.#failuresInARow++;
+    }
+  }
+
   async #close(receiver: Receiver, ms: number): Promise<void> {
     const { queue, clock } = this.#env;
     const { subscription } = receiver;
     const close = (signal: AbortSignal): Promise<void> => subscription!.close({ signal });
-    const late = (): Error => new ConnectionError(`Cannot end '${queue}': no answer in time`);
+    const timeoutError = (): Error =>
+      new ConnectionError(`Cannot end '${queue}': no answer in time`);
     try {
-      // It waits also without a subscription, because the caller first notes this close.
-      await (subscription && withTimeout(ms, clock, this.hardEnd.signal, close, late));
+      // Await even without a subscription. `closeRetired` stores this call's promise in `#unclosed`,
+      // which must happen before the entry is deleted below.
+      await (subscription &&
+        withTimeout(ms, clock, this.shutdownTimedOut.signal, close, timeoutError));
     } catch (error) {
       this.lastError = asError(error);
       const message = `the subscription of '${queue}' did not end: ${this.lastError.message}`;
       this.#env.hub.emit({ level: "warn", type: "warning", code: "transport", message });
     }
-    this.#all.delete(receiver);
+    this.#unclosed.delete(receiver);
     this.#owner.changed();
   }
 }

@@ -125,7 +125,7 @@ export class Reruns {
     this.#endRun(active, error);
     active.moveTo("awaitingClaim");
     // A crash while it waits must not count against it.
-    if (suspect) void this.#slots.noteAlone(active, false);
+    if (suspect) void this.#slots.recordRunsAlone(active, false);
     this.backOff.remove(active);
     // When long jobs have taken all slots, another worker may have a free one.
     const displaced = (): void => {
@@ -179,7 +179,7 @@ export class Reruns {
   /** Ends a run that has no outcome. */
   #endRun(active: ActiveDelivery, error: unknown): void {
     active.run!.call?.runsAgain(active, error);
-    this.#slots.end(active);
+    this.#slots.release(active);
     if (active.placement.suspect) this.#parts.isolation.provedNothing();
   }
 
@@ -194,7 +194,7 @@ export class Reruns {
       this.#slots.finish(active, { kind: "deferred", error: deferral });
     } else {
       this.#endRun(active, error);
-      this.#parts.prefetch.close(1);
+      this.#parts.prefetch.suspendForRuns(1);
       const isPartial = isA(error, PartialOutageError);
       if (!active.run!.reachedUserCode && !active.finalFailure) {
         this.#parts.gate.limits?.payLate(isPartial ? "jobs" : "all");
@@ -208,7 +208,7 @@ export class Reruns {
 
   /** As `MessageContext.lastWrite`. The delivery stays at work, so neither a pause nor excess prefetch requeues it. */
   async repeat<T>(active: ActiveDelivery, run: Run, write: () => Promise<T>): Promise<T> {
-    const { choices, mode, inWorker } = this.#env;
+    const { choices, mode, inWorkerContext } = this.#env;
     const maxMs = Math.min(
       choices.maxDependencyWaitMs,
       mode.endsWithQueue ? MAX_DEPENDENCY_WAIT_MS : Infinity,
@@ -216,12 +216,12 @@ export class Reruns {
     for (let hasFailed = false;; hasFailed = true) {
       try {
         const written = await write();
-        if (hasFailed && !run.hasEnded) void inWorker(() => this.backOff.recovered());
+        if (hasFailed && !run.hasEnded) void inWorkerContext(() => this.backOff.recovered());
         return written;
       } catch (error) {
         const forMs = this.backOff.failingForMs(active);
         if (run.reason || forMs >= maxMs) throw error;
-        await run.race(inWorker(() => this.#awaitRound(active, run, asError(error), forMs)));
+        await run.race(inWorkerContext(() => this.#awaitRound(active, run, asError(error), forMs)));
       }
     }
   }
@@ -230,7 +230,7 @@ export class Reruns {
     return new Promise((resolve) => {
       if (run.hasEnded) return resolve();
       if (active.state === "finishing") active.moveTo("awaitingWrite");
-      this.#parts.prefetch.close(1);
+      this.#parts.prefetch.suspendForRuns(1);
       this.#reportOutage(active, error, forMs, this.backOff.add(active, error, resolve));
     });
   }
@@ -244,7 +244,10 @@ export class Reruns {
   }
 
   /** Takes a delivery whose handler has paused the queue. */
-  metRetryAfter(active: ActiveDelivery, deferral: Extract<Outcome, { kind: "deferred" }>): void {
+  takeAfterQueuePause(
+    active: ActiveDelivery,
+    deferral: Extract<Outcome, { kind: "deferred" }>,
+  ): void {
     const { mode, choices } = this.#env;
     const keeps = this.#parts.order.requeueHarms(active) ||
       active.turnedAway + 1 < MAX_RETRY_AFTERS;
@@ -258,7 +261,7 @@ export class Reruns {
    *
    * @returns False when the failure is its outcome.
    */
-  takeProbe(active: ActiveDelivery, cause: unknown): boolean {
+  takeFailedProbe(active: ActiveDelivery, cause: unknown): boolean {
     const { gate, order } = this.#parts;
     const maxProbes = Math.max(2, active.message.maxAttempts ?? this.#env.options.maxAttempts);
     if (order.isOrdered(active) && active.turnedAway + 1 >= maxProbes && gate.givesUp(active)) {
@@ -274,12 +277,12 @@ export class Reruns {
   #turnAway(active: ActiveDelivery, outcome: Outcome & { error: unknown }, keeps: boolean): void {
     active.run!.call?.runsAgain(active, outcome.error);
     active.turnedAway++;
-    this.#slots.end(active);
+    this.#slots.release(active);
     if (!keeps || !this.#env.mode.keepsMessages || active.lost) {
       return this.#parts.conclude(active, outcome);
     }
     this.backOff.remove(active);
-    this.#parts.backlog.addTurnedAway(active);
+    this.#parts.backlog.addAwaitingGate(active);
     this.#parts.report.outcome(active, outcome);
   }
 }

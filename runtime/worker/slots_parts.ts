@@ -30,7 +30,7 @@ export interface SlotsParts {
 
 /** The handler slots, as the reruns see them. */
 export interface Slots {
-  noteAlone(active: ActiveDelivery, isAlone: boolean): Promise<void>;
+  recordRunsAlone(active: ActiveDelivery, isAlone: boolean): Promise<void>;
   finish(active: ActiveDelivery, outcome: Outcome): void;
-  end(active: ActiveDelivery): void;
+  release(active: ActiveDelivery): void;
 }

@@ -35,7 +35,7 @@ export type Step =
   | "pause"
   | "rest"
   /** It closes the ended subscriptions that have no delivery left. */
-  | "closeEnded"
+  | "closeRetired"
   /** It begins a requeue, which takes what waits in each round, and ends when the open receives have answered. */
   | "requeueForPause"
   | "requeueSurplus"
@@ -68,7 +68,7 @@ export function stateAfter(state: WorkerState, step: Step): WorkerState {
       return isEnding(state) ? state : { is: "stopping", requeue: state.requeue };
     case "end":
       return { is: "stopped" };
-    case "closeEnded":
+    case "closeRetired":
     case "requeueWaiting":
       return state;
   }

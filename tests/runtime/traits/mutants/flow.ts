@@ -19,7 +19,7 @@ export const FLOW_MUTANTS: readonly TraitMutant[] = [
   {
     name: "Kafka: sends a record to a retry tier for a rate limit",
     file: "runtime/flow/backlog.ts",
-    symbol: "Backlog.#refuse",
+    symbol: "Backlog.#onRefused",
     text: `this.#env.choices.ordersAll`,
     instead: `false`,
     killedBy: "tests/runtime/traits/limits_test.ts",
@@ -27,7 +27,7 @@ export const FLOW_MUTANTS: readonly TraitMutant[] = [
   {
     name: "Pulsar: requeues the head of a key for a rate limit",
     file: "runtime/flow/backlog.ts",
-    symbol: "Backlog.#refuse",
+    symbol: "Backlog.#onRefused",
     text: `active.delivery.orderingUnit !== undefined`,
     instead: `false`,
     killedBy: "tests/runtime/traits/limits_test.ts",
@@ -35,7 +35,7 @@ export const FLOW_MUTANTS: readonly TraitMutant[] = [
   {
     name: "RabbitMQ: gathers a batch beyond the broker's time-out",
     file: "runtime/flow/backlog.ts",
-    symbol: "Backlog.#place",
+    symbol: "Backlog.#openBatch",
     text: `this.#env.choices.maxWaitMs`,
     instead: `Infinity`,
     killedBy: "tests/runtime/traits/hold_test.ts",
@@ -43,7 +43,7 @@ export const FLOW_MUTANTS: readonly TraitMutant[] = [
   {
     name: "lets a message pass the head of its ordering unit",
     file: "runtime/flow/backlog.ts",
-    symbol: "hasNoUnit",
+    symbol: "hasNoLine",
     text: `delivery.orderingUnit === undefined`,
     instead: `true`,
     killedBy: "tests/runtime/flow/ordering_test.ts",

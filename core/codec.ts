@@ -1,5 +1,16 @@
 /**
- * The codec: makes, encodes, decodes and validates envelopes as values.
+ * The public codec: makes, encodes, decodes and validates envelopes as plain objects.
+ *
+ * An _envelope_ is the JSON object that BabelQueue's SDKs exchange in every language: `{ job,
+ * trace_id, data, meta, attempts }`. `job` holds the _URN_, the name of the message's type.
+ *
+ * Writing is strict, and reading is tolerant. The wire contract forbids some fields, such as
+ * `timestamp` and `meta.attempts`; an envelope has `meta.created_at` and `attempts` for those
+ * facts. `encode` throws for a forbidden field, while `decode` removes it with a warning. `decode`
+ * also reads `urn` as an alias of `job`, and leaves it to `accepts` and `reject` to check
+ * completeness.
+ *
+ * "Contract:" cites the numbered rules in `docs/contract/`.
  *
  * @module
  */
@@ -231,16 +242,16 @@ function fromMessage(message: PolyglotMessage, queue?: string): Envelope {
 }
 
 /** The members that must never be written, in the order in which they are reported. Contract: C22. */
-const FORBIDDEN: readonly (readonly string[])[] = /* @__PURE__ */ [["timestamp"]].concat(
+const FORBIDDEN_PATHS: readonly (readonly string[])[] = /* @__PURE__ */ [["timestamp"]].concat(
   /* @__PURE__ */ FORBIDDEN_META.map((name) => ["meta", name]),
   [["urn"]],
 );
 
 function encode(given: IncomingEnvelope): string {
-  const envelope = written(given);
-  for (const [outer = "", inner] of FORBIDDEN) {
-    const holder = inner === undefined ? envelope : own(envelope, outer);
-    if (isObject(holder) && Object.hasOwn(holder, inner ?? outer)) {
+  const envelope = afterToJson(given);
+  for (const [outer = "", inner] of FORBIDDEN_PATHS) {
+    const parent = inner === undefined ? envelope : own(envelope, outer);
+    if (isObject(parent) && Object.hasOwn(parent, inner ?? outer)) {
       const pointer = inner === undefined ? `/${outer}` : `/${outer}/${inner}`;
       throw new EnvelopeKeyError(pointer, `Cannot encode ${pointer}: the field is forbidden`);
     }
@@ -248,19 +259,23 @@ function encode(given: IncomingEnvelope): string {
   return toJson(envelope, "") ?? "{}";
 }
 
-/** The envelope as `JSON.stringify` sees it, so that no `toJSON` writes what may not be written. */
-function written(given: unknown): Record<string, unknown> {
+/**
+ * Applies any `toJSON` of the envelope and of its `meta`, as `JSON.stringify` would. Otherwise such
+ * a method could slip a forbidden field past the check.
+ */
+function afterToJson(given: unknown): Record<string, unknown> {
+  // `resolved` calls `toJSON`. It takes the value's key and JSON pointer, both empty for the root.
   const envelope = isObject(given) ? resolved(given, "", "") : given;
   if (!isObject(envelope)) {
     throw new BabelQueueError("invalid_envelope", "Cannot encode an envelope: it is not an object");
   }
   const meta = own(envelope, "meta");
-  const writtenMeta = resolved(meta, "meta", "/meta");
-  return writtenMeta === meta ? envelope : { ...envelope, meta: writtenMeta };
+  const jsonMeta = resolved(meta, "meta", "/meta");
+  return jsonMeta === meta ? envelope : { ...envelope, meta: jsonMeta };
 }
 
 function decode(body: Uint8Array | string, options: DecodeOptions = {}): IncomingEnvelope {
-  const envelope = decoded(body, options);
+  const envelope = decodeAndWarn(body, options);
   if (envelope !== null && identityOf(envelope) === "") {
     throw new BabelQueueError(
       "invalid_envelope",
@@ -274,31 +289,34 @@ function decodeLenient(
   body: Uint8Array | string,
   options: DecodeOptions = {},
 ): IncomingEnvelope {
-  return decoded(body, options) ?? {};
+  return decodeAndWarn(body, options) ?? {};
 }
 
 /** Decodes a body and reports its warnings; null when it is not a JSON object. */
-function decoded(body: Uint8Array | string, options: DecodeOptions): IncomingEnvelope | null {
-  const folded = decodeBody(body, options.bigint === true);
-  if (folded === null) return null;
-  for (const warning of folded.warnings) options.onWarning?.(warning);
-  return folded.envelope;
+function decodeAndWarn(body: Uint8Array | string, options: DecodeOptions): IncomingEnvelope | null {
+  const result = decodeBody(body, options.bigint === true);
+  if (result === null) return null;
+  for (const warning of result.warnings) options.onWarning?.(warning);
+  return result.envelope;
 }
 
 function reject(envelope: unknown): RejectReason | null {
-  const reason = orUndefined(() => reasonAgainst(envelope));
-  // A value that cannot be read, such as one with a getter that throws, has no identity.
+  const reason = orUndefined(() => firstRejectReason(envelope));
+  // A value that cannot be read, such as one with a getter that throws, has no URN either.
   return reason === undefined ? "missing_urn" : reason;
 }
 
-function reasonAgainst(envelope: unknown): RejectReason | null {
+/**
+ * `identityOf` gives the URN or an empty string, and `own` reads a property unless it is inherited.
+ */
+function firstRejectReason(envelope: unknown): RejectReason | null {
   if (identityOf(envelope) === "") return "missing_urn";
   const meta = own(envelope, "meta");
   if (!isObject(meta)) return "missing_meta";
   if (own(meta, "schema_version") !== SCHEMA_VERSION) return "unsupported_schema_version";
   if (!isObject(own(envelope, "data"))) return "invalid_data";
   const traceId = own(envelope, "trace_id");
-  // The strict check rejects a blank trace id like a missing one.
+  // A blank trace id has no reason of its own, and counts as missing.
   if (typeof traceId !== "string" || isBlank(traceId)) return "missing_trace_id";
   return Number.isInteger(own(envelope, "attempts")) ? null : "invalid_attempts";
 }

@@ -1,5 +1,15 @@
 /**
- * The plug-in that encrypts marked members on the way out and decrypts them on the way in.
+ * The plug-in that encrypts personal data on publish, and decrypts it before the handler.
+ *
+ * A _mark_ is the keyword `x-gdpr-sensitive` on a field of a JSON Schema. For each message, the
+ * plug-in looks up the schema of its URN (its type), and copies the payload. It then encrypts
+ * (`seal`) or decrypts (`open`) the marked fields of the copy in place, and passes the copy on.
+ *
+ * `Marks` is the analysis of one schema. Its `root` leads to the marked fields, and is undefined if
+ * there are none. Its `faults` are marks that cannot be applied, such as a misspelt one. A
+ * _foreign_ mark works here, but not in the SDKs of other languages, and so gets a warning.
+ *
+ * "Contract:" cites the numbered rules in `docs/contract/`.
  *
  * @module
  */
@@ -100,7 +110,8 @@ export interface GdprOptions<Schemas = SchemaProvider>
 export function gdpr(
   options: GdprOptions<SchemaProvider | readonly MessageDefinition<unknown, unknown>[]>,
 ): Plugin {
-  const [schemas, cipher] = [providerOf(options?.schemas), options?.cipher];
+  const schemas = providerOf(options?.schemas);
+  const cipher = options?.cipher;
   if (typeof schemas?.schemaFor !== "function" || typeof cipher?.encrypt !== "function") {
     throw new BabelQueueError(
       "invalid_option",
@@ -115,25 +126,31 @@ export function gdpr(
     encrypt: flag,
     onWarning: callable,
   });
-  const watched = new WatchedCipher(cipher);
-  const known = new WeakMap<MarkedSchema, Marks>();
+  // A cipher may call a remote key service. After an error, this wrapper tries a value that is
+  // known to be good, to tell an outage from a bad message. With `forMessage`, all fields share one
+  // trial.
+  const outageAwareCipher = new WatchedCipher(cipher);
+  const marksBySchema = new WeakMap<MarkedSchema, Marks>();
   const warned = new Once();
-  const unused = new UnusedMarks(onWarning);
+  const unusedMarks = new UnusedMarks(onWarning);
 
+  /** Returns the marks of a URN's schema, if it has a schema, and warns once of their problems. */
   const marksOf = async (urn: string): Promise<Marks | undefined> => {
     const schema = await lookUp(schemas, urn);
     if (schema === undefined) return undefined;
-    unused.checkListed(urn, schema);
-    if (!known.has(schema)) known.set(schema, new Marks(schema));
-    const marks = known.get(schema)!;
+    // Warns if a schema library lost marks when it converted a definition to JSON Schema.
+    unusedMarks.checkListed(urn, schema);
+    if (!marksBySchema.has(schema)) marksBySchema.set(schema, new Marks(schema));
+    const marks = marksBySchema.get(schema)!;
     if ((marks.root || marks.faults.length > 0) && warned.first(`schema ${urn}`)) {
       for (const { text } of marks.faults) onWarning(`In the schema of '${urn}', ${text}`);
-      for (const mark of foreignMarks(marks.graph)) onWarning(warningOf(urn, mark));
+      for (const mark of foreignMarks(marks.graph)) onWarning(foreignMarkWarning(urn, mark));
     }
     return marks;
   };
 
-  const report = (ctx: MessageContext, { clear, rounded }: Opened): void => {
+  /** Reports marked fields that arrived unencrypted (`clear`), and integers that lost precision. */
+  const reportDecryption = (ctx: MessageContext, { clear, rounded }: Opened): void => {
     const { queue, urn, messageId, attempt } = ctx;
     const subject = { queue, urn, messageId, attempt };
     if (clear.length > 0) {
@@ -153,7 +170,7 @@ export function gdpr(
     }
   };
 
-  const handle = async (
+  const decryptAndHandle = async (
     ctx: HandlerContext,
     next: (data?: unknown) => Promise<void>,
   ): Promise<void> => {
@@ -164,18 +181,23 @@ export function gdpr(
       throw new DependencyError(`Cannot decrypt '${ctx.urn}': in its schema, ${misspelt.text}`);
     }
     if (marks?.root === undefined || !isObject(ctx.data)) return await next();
-    const own = ctx instanceof MessageContext ? ctx : undefined;
+    // The command-line tool also calls this middleware, with a minimal context and no worker.
+    const workerCtx = ctx instanceof MessageContext ? ctx : undefined;
     // The envelope's own data stays as it came.
     const data = copyOf(ctx.data);
-    const limits = own?.limits ?? DEFAULT_LIMITS;
-    const opened = await open(data, marks, watched.forMessage(), limits, {
+    const limits = workerCtx?.limits ?? DEFAULT_LIMITS;
+    const opened = await open(data, marks, outageAwareCipher.forMessage(), limits, {
       acceptClear,
-      bigint: own?.bigint,
+      bigint: workerCtx?.bigint,
     });
     if (opened.values.length > 0) {
-      if (own !== undefined) report(own, opened);
-      if (opened.values.length > opened.clear.length) own?.checkKeys(data);
-      // `bq` decrypts without a delivery, and has errors to clean too.
+      if (workerCtx !== undefined) reportDecryption(workerCtx, opened);
+      const hasDecrypted = opened.values.length > opened.clear.length;
+      // The keys for concurrency and rate limits were computed from the encrypted payload. Warn if
+      // the plaintext gives other keys.
+      if (hasDecrypted) workerCtx?.checkKeys(data);
+      // Keeps the decrypted values out of later errors. The command-line tool's context can do that
+      // too.
       (ctx as Partial<Pick<MessageContext, "cleanErrors">>).cleanErrors?.(cleanerOf(marks, opened));
     }
     await next(data);
@@ -183,11 +205,12 @@ export function gdpr(
 
   const publish: NonNullable<Plugin["publish"]> = async (message, next) => {
     const marks = await marksOf(message.urn);
-    if (marks === undefined) unused.checkUnlisted(message);
+    // Without a schema nothing is encrypted, so warn if the message's own definition has marks.
+    if (marks === undefined) unusedMarks.checkUnlisted(message);
     else refuseFaults(marks.faults, `publish '${message.urn}'`);
     if (marks?.root === undefined) return await next();
     const data = copyOf(message.data);
-    await seal(data, marks, watched.forMessage());
+    await seal(data, marks, outageAwareCipher.forMessage());
     return await next({ data });
   };
 
@@ -199,24 +222,32 @@ export function gdpr(
 
   return {
     name: "gdpr",
+    // Lets other `gdpr` plug-ins of the client recognise this one under any name.
     ...{ [IS_GDPR]: true },
+    // If a client gets this plug-in twice, `watchRepeat` compares the `setup` of both, and warns
+    // when they protect the same field with the same key.
     ...repeatCheck({ factory: "gdpr", setup, watch: watchRepeat }),
     ...(encrypt && { publish }),
+    // `ownMiddleware` tells the worker that this is the library's code, and not the user's.
     handle: ownMiddleware((ctx, next) =>
-      handle(ctx, next).catch((error) => {
+      decryptAndHandle(ctx, next).catch((error) => {
+        // An outage of the key service or the schema provider becomes a `DependencyError`, which
+        // costs the message no attempt.
         throw forWorker(error);
       })
     ),
   };
 }
 
-/** Contract: C257, C267, C268. */
-function warningOf(urn: string, mark: ForeignMark): string {
+/**
+ * Says why other SDKs mishandle a mark, and how to change the schema. Contract: C257, C267, C268.
+ */
+function foreignMarkWarning(urn: string, mark: ForeignMark): string {
   const { path } = mark;
   switch (mark.kind) {
     case "unfollowed":
       return `The schema of '${urn}' marks '${path}' behind '${mark.keyword}', which other SDKs do not follow: ` +
-        "they neither encrypt nor decrypt it. " + cureOf(mark);
+        "they neither encrypt nor decrypt it. " + adviceFor(mark);
     case "clear":
       return `The schema of '${urn}' marks '${path}', which is encrypted here and stays unencrypted in other SDKs: ` +
         "they do not support nested lists or names with '.' or '[]'. " +
@@ -227,8 +258,10 @@ function warningOf(urn: string, mark: ForeignMark): string {
   }
 }
 
-/** Other SDKs follow only `properties` and `items`. */
-function cureOf({ keyword, atRoot }: UnfollowedMark): string {
+/**
+ * Says how to move a mark to where other SDKs find it: they follow only `properties` and `items`.
+ */
+function adviceFor({ keyword, atRoot }: UnfollowedMark): string {
   if (atRoot) return `To share the message, ${ROOT_CURE}`;
   const outer = `the mark to the field that has '${keyword}'`;
   return REFERENCES.includes(keyword)

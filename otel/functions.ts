@@ -61,7 +61,7 @@ export function wrapHandler<R>(
     const base = withoutSpan(activeContext());
     const parent = await parentOf(delivered, traceId, { tracer, name, options, base });
     const span = tracer.startSpan(name, options, parent);
-    return await spanning(
+    return await runAndEndSpan(
       shape,
       span,
       () => within(withSpan(parent, span), async () => await handler(envelope)),
@@ -92,9 +92,9 @@ export async function publish<R>(
   const facts = { urn, destination: queueOf(options.queue), version: SCHEMA_VERSION };
   const start = shape.span("send", facts);
   const span = tracer.startSpan(start.name, start.options, active);
-  return await spanning(shape, span, async () => {
+  return await runAndEndSpan(shape, span, async () => {
     const place = span.spanContext();
-    const isKept = !isValid(place) || keepsTraceId(shape, options.traceId ?? "");
+    const isKept = !isValid(place) || isCustomTraceId(shape, options.traceId ?? "");
     const traceId = isKept ? options.traceId : uuidOf(place.traceId);
     if (options.headers) injectTraceparent(options.headers, place);
     const envelope = EnvelopeCodec.make(urn, data, {
@@ -110,7 +110,7 @@ export async function publish<R>(
 }
 
 /** Returns true for a `trace_id` that is the caller's own text, where the contract keeps such ids. Contract: C245. */
-export function keepsTraceId({ table }: Shape, traceId: string): boolean {
+export function isCustomTraceId({ table }: Shape, traceId: string): boolean {
   return table.keepsTextIds && !isBlank(traceId) && digitsOf(traceId) === undefined;
 }
 
@@ -157,7 +157,7 @@ function bounded(error: Error): Error {
  * @param of A publish. If it stays unsent, the span is not ended, so that it is never exported.
  * @returns The result of the call.
  */
-export async function spanning<T>(
+export async function runAndEndSpan<T>(
   shape: Shape,
   span: Span,
   run: () => Promise<T>,

@@ -1,6 +1,16 @@
 /**
- * The plug-in that traces and measures: a producer span around each publish, a consumer span around each
- * handler, and metrics.
+ * The OpenTelemetry plug-in: a producer span around each publish, a consumer span around each
+ * handler, and metrics of both.
+ *
+ * A message carries its trace in two places. The W3C header `traceparent` names the producer's
+ * span. The envelope's `trace_id` names only the trace, but also arrives where headers do not. A
+ * `trace_id` that is a UUID maps to the OpenTelemetry trace id with the same 32 digits, and other
+ * text is hashed. A publish writes both, and a consumer prefers the header.
+ *
+ * BabelQueue's wire contract fixes the names of spans, attributes and metrics, and changed them in
+ * version 1.9. A `Shape` holds the conventions of the version that the option `contract` selects.
+ *
+ * "Contract:" cites the numbered rules in `docs/contract/`.
  *
  * @module
  */
@@ -26,11 +36,11 @@ import {
   withoutSpan,
   withSpan,
 } from "./api.ts";
-import { keepsTraceId, spanning } from "./functions.ts";
+import { isCustomTraceId, runAndEndSpan } from "./functions.ts";
 import { digitsOf, traceIdOf, uuidOf } from "./ids.ts";
 import { type Instruments, instrumentsOf } from "./metrics.ts";
 import { factsOfMeta, oneOf, Shape, type ShapeOptions } from "./shapes.ts";
-import { ProcessSpans, spanned } from "./subscription.ts";
+import { ProcessSpans, withSubscriptionSpans } from "./subscription.ts";
 import { injectTraceparent, isValid, senderOf } from "./traceparent.ts";
 import { activeContext, extract, inject, ROOT, within } from "../internal/util/trace_context.ts";
 import { parentOf, unknownSenderOf } from "./parent.ts";
@@ -107,26 +117,34 @@ export function otel(options: OtelOptions = {}): Plugin {
   const { relation = "parent", detail = "messages" } = options;
   oneOf("relation", relation, "parent", "link");
   oneOf("detail", detail, "messages", "all");
-  const shape = new Shape(options);
-  const { schemaUrl } = shape.table;
-  const own = options.tracer !== undefined || options.meter !== undefined;
-  const tracerNow = (): Tracer | undefined => options.tracer ?? registeredTracer(schemaUrl);
-  const spans = detail === "all" ? new ProcessSpans() : undefined;
+  const conventions = new Shape(options);
+  const { schemaUrl } = conventions.table;
+  const hasGivenTracerOrMeter = options.tracer !== undefined || options.meter !== undefined;
+  const currentTracer = (): Tracer | undefined => options.tracer ?? registeredTracer(schemaUrl);
+  // Remembers each handler's span, as the parent of the span that settles its message.
+  const handlerSpans = detail === "all" ? new ProcessSpans() : undefined;
   let instruments: Instruments | undefined;
-  /** A provider may be registered after the plug-in was made. */
-  const measure = (): Instruments | undefined => {
+  /**
+   * Creates the instruments on first use, because a provider may be registered after the plug-in.
+   */
+  const currentInstruments = (): Instruments | undefined => {
     if (instruments !== undefined) return instruments;
     const meter = options.meter ?? registeredMeter(schemaUrl);
-    return instruments = meter === undefined ? undefined : instrumentsOf(meter, shape);
+    if (meter !== undefined) instruments = instrumentsOf(meter, conventions);
+    return instruments;
   };
   let emit: ClientInternals["emit"] | undefined;
-  const hashed = new Set<string>();
-  /** Contract: C241. */
+  const warnedTraceIds = new Set<string>();
+  /**
+   * Contract 1.9 allows a _custom_ `trace_id`, such as "order-42". Without a `traceparent` (which
+   * `senderOf` reads), the span gets a hash of it as its trace id. A search for the original would
+   * find no trace, so warn once for each id. Contract: C241.
+   */
   const warnIfHashed = ({ traceId, headers }: HandlerContext): void => {
-    if (hashed.size >= MAX_HASHED_IDS || !keepsTraceId(shape, traceId)) return;
+    if (warnedTraceIds.size >= MAX_HASHED_IDS || !isCustomTraceId(conventions, traceId)) return;
     const shown = traceId.slice(0, 200);
-    if (hashed.has(shown) || senderOf(headers) !== null) return;
-    hashed.add(shown);
+    if (warnedTraceIds.has(shown) || senderOf(headers) !== null) return;
+    warnedTraceIds.add(shown);
     const message =
       `the trace_id ${JSON.stringify(shown)} is not a UUID, so its spans have a hash of it as ` +
       "their trace id; search for the attribute messaging.message.conversation_id";
@@ -138,55 +156,64 @@ export function otel(options: OtelOptions = {}): Plugin {
   };
   return {
     name: "otel",
+    // If a client gets this plug-in twice, `watchRepeat` compares the `setup` of both, and warns
+    // when they record to the same tracer or meter (their `targets`).
     ...repeatCheck({ factory: "otel", setup, watch: watchRepeat }),
     attach(client): void {
-      shape.addTransport(client.transport);
+      conventions.addTransport(client.transport);
       emit = client.emit;
       for (const name of Object.keys(options).filter((name) => !OPTIONS.includes(name))) {
         const message = `otel() has no option '${name}'; it has ${OPTIONS.join(", ")}`;
         emit({ level: "warn", type: "warning", code: "optionIgnored", message });
       }
     },
-    active: () => own || isRegistered(),
+    active: () => hasGivenTracerOrMeter || isRegistered(),
     publish: async (message, next) => {
-      const tracer = tracerNow();
-      const send = tracer === undefined ? next : () => traced(shape, tracer, message, next);
-      const measured = measure();
-      return measured === undefined ? await send() : await measured.sending(message, send);
+      const tracer = currentTracer();
+      const send = tracer === undefined
+        ? next
+        : () => publishInSpan(conventions, tracer, message, next);
+      const metrics = currentInstruments();
+      return metrics === undefined ? await send() : await metrics.sending(message, send);
     },
+    // `ownMiddleware` tells the worker that this is the library's code, and not the user's.
     handle: ownMiddleware(async (ctx, next) => {
-      const tracer = tracerNow();
-      const measured = measure();
+      const tracer = currentTracer();
+      const metrics = currentInstruments();
       if (tracer !== undefined) warnIfHashed(ctx);
       // A time-out ends the span and the measurement, though the handler may never end.
       let running: Promise<void> | undefined;
-      const run = (): Promise<void> => {
+      const runUntilAborted = (): Promise<void> => {
         running = next();
         return ctx instanceof MessageContext
           ? ctx.untilAborted(running)
           : firstOf(running, ctx.signal);
       };
       const work = tracer === undefined
-        ? run
-        : () => handled(shape, tracer, relation, ctx, run, spans);
+        ? runUntilAborted
+        : () => handleInSpan(conventions, tracer, relation, ctx, runUntilAborted, handlerSpans);
       try {
-        await (measured === undefined ? work() : measured.working(ctx, systemClock, work));
+        await (metrics === undefined ? work() : metrics.working(ctx, systemClock, work));
       } catch (error) {
         if (!ctx.signal.aborted || running === undefined) throw error;
         // The outer plug-ins still get the handler's own result.
         await running;
       }
     }),
-    ...(spans && {
-      subscription: (inner, queue) => spanned(shape, inner, queue, spans, tracerNow),
+    ...(handlerSpans && {
+      subscription: (inner, queue) =>
+        withSubscriptionSpans(conventions, inner, queue, handlerSpans, currentTracer),
     }),
-    event: (event) => measure()?.count(event),
+    event: (event) => currentInstruments()?.count(event),
   };
 }
 
-/** Contract: C238, C240, C245–C247. */
-async function traced(
-  shape: Shape,
+/**
+ * Publishes inside a producer span, and writes its trace into the message. Contract: C238, C240,
+ * C245–C247.
+ */
+async function publishInSpan(
+  conventions: Shape,
   tracer: Tracer,
   message: PublishContext,
   next: (changed?: PublishChange) => Promise<string>,
@@ -194,39 +221,46 @@ async function traced(
   const active = activeContext();
   const { urn, queue, messageId: id, traceId } = message;
   const facts = { urn, queue, destination: queue, id, traceId, version: SCHEMA_VERSION };
-  const { name, options } = shape.span("send", facts);
+  const { name, options } = conventions.span("send", facts);
   const span = tracer.startSpan(name, options, active);
-  const place = span.spanContext();
-  if (!isValid(place)) {
+  const spanContext = span.spanContext();
+  // A no-op tracer gives a span without ids, so there is nothing to pass on.
+  if (!isValid(spanContext)) {
     span.end();
     return await next();
   }
   const context = withSpan(active, span);
   const headers: Record<string, string> = { ...message.headers };
   inject(context, headers);
-  injectTraceparent(headers, place);
-  // An id that maps to this trace already is kept as it is spelled.
-  const isKept = keepsTraceId(shape, traceId) ||
-    (digitsOf(traceId) ?? await traceIdOf(traceId)) === place.traceId;
-  const changed = isKept ? {} : { traceId: uuidOf(place.traceId) };
-  shape.addIds(span, changed);
-  return await spanning(shape, span, async () => {
+  injectTraceparent(headers, spanContext);
+  // A consumer that gets no headers finds the trace by `trace_id`, so set that to the span's trace.
+  // A custom id stays, and so does one that already maps to this trace. `digitsOf` maps a UUID
+  // without the await that hashing needs.
+  const keepsTraceId = isCustomTraceId(conventions, traceId) ||
+    (digitsOf(traceId) ?? await traceIdOf(traceId)) === spanContext.traceId;
+  const changed = keepsTraceId ? {} : { traceId: uuidOf(spanContext.traceId) };
+  conventions.addIds(span, changed);
+  return await runAndEndSpan(conventions, span, async () => {
     const sentId = await within(context, () => next({ headers, ...changed }));
-    shape.addIds(span, { sentId });
+    conventions.addIds(span, { sentId });
     return sentId;
   }, message);
 }
 
-/** Contract: C239, C249–C251. */
-async function handled(
-  shape: Shape,
+/**
+ * Runs a handler inside a consumer span, which is a child of the producer's span or links to it.
+ * Contract: C239, C249–C251.
+ */
+async function handleInSpan(
+  conventions: Shape,
   tracer: Tracer,
   relation: "parent" | "link",
   ctx: HandlerContext,
   next: () => Promise<void>,
-  spans: ProcessSpans | undefined,
+  handlerSpans: ProcessSpans | undefined,
 ): Promise<void> {
   const { headers, urn, queue, messageId: id, envelope: { meta, attempts } } = ctx;
+  // If the message had no `trace_id`, the worker has made one up, which leads to no producer.
   const traceId = ctx.traceIdIsNew ? "" : ctx.traceId;
   // Not the active context: that is the one of the code that called run().
   const base = withoutSpan(extract(ROOT, headers));
@@ -239,17 +273,20 @@ async function handled(
     id,
     traceId,
     attempts,
+    // Both count earlier attempts. `attempts` is the body's field, while this includes those that
+    // only the broker has counted. `ctx.attempt` starts at 1.
     allAttempts: ctx.attempt - 1,
   };
-  const { name, options } = shape.span("process", facts);
+  const { name, options } = conventions.span("process", facts);
   let parent = base;
   if (relation === "parent") {
     parent = await parentOf(headers, traceId, { tracer, name, options, base });
   } else {
+    // Without a `traceparent`, link to a stand-in span whose ids are derived from `trace_id`.
     const sender = senderOf(headers) ?? await unknownSenderOf(traceId);
     if (sender !== null) options.links = [{ context: sender }];
   }
   const span = tracer.startSpan(name, options, parent);
-  spans?.started(ctx, span);
-  await spanning(shape, span, () => within(withSpan(parent, span), next));
+  handlerSpans?.started(ctx, span);
+  await runAndEndSpan(conventions, span, () => within(withSpan(parent, span), next));
 }

@@ -50,7 +50,7 @@ export class ProcessSpans {
  * @param tracerNow The tracer; undefined while there is none.
  * @returns The subscription with spans.
  */
-export function spanned(
+export function withSubscriptionSpans(
   shape: Shape,
   subscription: Subscription,
   queue: string,

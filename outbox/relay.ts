@@ -1,5 +1,18 @@
 /**
- * The relay claims rows, publishes them, and marks each by its own outcome.
+ * The relay of a transactional outbox: it moves messages from the rows of a table to the broker.
+ *
+ * 1. It _claims_ a batch of due rows. They are then _leased_: no other relay gets them for
+ *    `leaseMs`. Of the rows with the same queue and key, only the oldest can be claimed.
+ * 2. `BatchPublisher` publishes them.
+ * 3. It _marks_ each row in the store as published or failed, and _releases_ those that it did not
+ *    try. A failed row is due again after a back-off, or is _parked_: kept, but not tried any more.
+ *
+ * `flush` and `drain` take these steps one after another. `run` overlaps them: it claims the next
+ * batch while it publishes a full one, and marks published rows together with a later claim.
+ *
+ * An _outage_ is a failure of the broker as a whole, which does not count against any row.
+ *
+ * "Contract:" cites the numbered rules in `docs/contract/`.
  *
  * @module
  */
@@ -32,7 +45,7 @@ import { WAKE_INTERVAL_MS, Waker } from "./waker.ts";
 export interface OutboxRelayResult {
   /** Rows that were published and marked. */
   readonly published: number;
-  /** Rows that were not published: refused, uncertain or parked. */
+  /** Rows that were not published: refused, unconfirmed, or parked (given up on). */
   readonly failed: number;
   /** Both together. */
   readonly attempted: number;
@@ -88,12 +101,13 @@ const MAX_MARK_TRIES = 3;
 export class OutboxRelay {
   readonly #client: ClientInternals;
   readonly #untimedStore: RelayStore;
+  /** The store, with `databaseTimeoutMs` on each call. */
   readonly #store: RelayStore;
   readonly #options: ResolvedRelayOptions;
-  readonly #batches: BatchPublisher;
+  readonly #batchPublisher: BatchPublisher;
   readonly #timer: SharedTimer;
   /** Rows that are published and not yet marked. */
-  readonly #published: string[] = [];
+  readonly #unmarkedIds: string[] = [];
   /** The signals of the present run. */
   #stop: RelayStop | undefined;
   /** Why the last claim has failed; undefined after one that worked. */
@@ -118,6 +132,7 @@ export class OutboxRelay {
     let leasing: LeasingOutboxStore;
     if (typeof store === "object" && store !== null && "claim" in store) leasing = store;
     else if (typeof store?.fetchUnpublished === "function") {
+      // The minimal store of the wire contract has no leases. This adapter keeps them in memory.
       leasing = new ContractStore(store, clock);
     } else {
       throw new BabelQueueError(
@@ -128,7 +143,7 @@ export class OutboxRelay {
     this.#timer = new SharedTimer(clock);
     this.#untimedStore = leasing;
     this.#store = this.#timedStore();
-    this.#batches = new BatchPublisher(
+    this.#batchPublisher = new BatchPublisher(
       bq.internals,
       this.#store.table,
       this.#options,
@@ -151,16 +166,22 @@ export class OutboxRelay {
     if (this.#stop !== undefined) {
       throw new BabelQueueError("invalid_option", "Cannot run the relay: it is already running");
     }
-    const stop = this.#stop = relayStop(this.#client, given);
+    const stop = relayStop(this.#client, given);
+    this.#stop = stop;
     this.#claimProblem = "the database has not answered yet";
     const waker = new Waker(this.#client.clock);
-    const beside = outsideTrace(
-      () => [this.#listen(waker, stop.stopping), this.#watch(stop.stopping)],
+    const backgroundTasks = outsideTrace(
+      () => [
+        this.#listenForWrites(waker, stop.stopping),
+        this.#reportBacklogAndPurge(stop.stopping),
+      ],
     );
     try {
-      await outsideTrace(() => this.#timer.during(this.#work(waker, stop)));
+      // The loop must not join the caller's trace. `during` keeps one timer alive for all its
+      // time-outs.
+      await outsideTrace(() => this.#timer.during(this.#relayUntilStopped(waker, stop)));
     } finally {
-      await stop.end(Promise.all(beside));
+      await stop.end(Promise.all(backgroundTasks));
       this.#stop = undefined;
     }
   }
@@ -189,31 +210,34 @@ export class OutboxRelay {
    */
   // Contract: C230.
   async flush(): Promise<OutboxRelayResult> {
-    let [published, failed] = [0, 0];
-    for (let left = this.#options.batchSize; left > 0;) {
-      const batch = await this.#claimDue(left);
+    let published = 0;
+    let failed = 0;
+    for (let rowsLeft = this.#options.batchSize; rowsLeft > 0;) {
+      const batch = await this.#claimDue(rowsLeft);
       const result = await this.#publishBatch(batch);
       published += result.published;
       failed += result.failed;
       if (result.outage !== undefined && published === 0) throw result.outage;
+      // A claim `isCut` when its rows reached a limit in bytes, so that more may be due.
       if (result.outage !== undefined || !batch.isCut) break;
-      left -= Math.max(1, batch.records.length);
+      rowsLeft -= Math.max(1, batch.records.length);
     }
     return { published, failed, attempted: published + failed };
   }
 
   /** Publishes a batch and marks its rows. It adds the ids of those that fail to `failedIds`. */
   async #publishBatch(batch: Batch, failedIds?: Set<string>): Promise<BatchResult> {
-    let [published, failed] = [0, 0];
+    let published = 0;
+    let failed = 0;
     const mark = async (outcome: Outcome): Promise<void> => {
       const ids = outcome.published.splice(0);
       published += ids.length;
       if (ids.length > 0) await this.#store.published(ids);
       failed += outcome.failed.length;
       for (const { id } of outcome.failed) failedIds?.add(id);
-      await this.#markOthers(outcome);
+      await this.#markUnpublished(outcome);
     };
-    const outcome = await this.#batches.publish(batch, mark);
+    const outcome = await this.#batchPublisher.publish(batch, mark);
     await mark(outcome);
     if (outcome.markError !== undefined) throw outcome.markError;
     return { published, failed, outage: outcome.outage };
@@ -231,20 +255,23 @@ export class OutboxRelay {
   async drain(maxPasses: number = 0): Promise<OutboxRelayResult> {
     integer(0)("maxPasses", maxPasses);
     const { batchSize } = this.#options;
-    let [published, failed] = [0, 0];
+    let published = 0;
+    let failed = 0;
     const failedIds: Set<string> = new Set();
     const held: Batch[] = [];
     // After a batch that published nothing, failed rows that are due again stay claimed and unsent. Otherwise
     // they would come before the rows behind them for ever.
-    let holding = false;
+    let holdsFailedRows = false;
     try {
-      for (let left = (maxPasses || MAX_BATCHES) * batchSize; left > 0;) {
-        // A claim that was cut at its bound in bytes leaves the rest of its batch to the next.
-        const limit = maxPasses === 0 ? batchSize : left % batchSize || batchSize;
+      // The budget is counted in rows, because a batch of large rows takes several claims.
+      for (let rowsLeft = (maxPasses || MAX_BATCHES) * batchSize; rowsLeft > 0;) {
+        // With `maxPasses`, a remainder is the rest of a batch whose claim was cut. Claim that
+        // first.
+        const limit = maxPasses === 0 ? batchSize : rowsLeft % batchSize || batchSize;
         const batch = await this.#claimDue(limit);
         const { hold, send = [] } = Object.groupBy(
           batch.records,
-          ({ id }) => holding && failedIds.has(id) ? "hold" : "send",
+          ({ id }) => holdsFailedRows && failedIds.has(id) ? "hold" : "send",
         );
         if (hold !== undefined) held.push({ ...batch, records: hold });
         const result = await this.#publishBatch({ ...batch, records: send }, failedIds);
@@ -252,15 +279,16 @@ export class OutboxRelay {
         published += result.published;
         failed += result.failed;
         if (result.published + result.failed === 0 && hold === undefined) break;
-        holding ||= result.published === 0;
-        left -= maxPasses === 0 || batch.isCut ? batch.records.length : limit;
+        holdsFailedRows ||= result.published === 0;
+        // With `maxPasses`, a claim that was not cut uses up its pass, however few rows it had.
+        rowsLeft -= maxPasses === 0 || batch.isCut ? batch.records.length : limit;
       }
     } finally {
       await Promise.all(held.map((batch) => this.#release(batch)));
     }
     if (maxPasses === 0 && this.#options.backlogIntervalMs > 0) {
       await this.#purge((steps) => steps < MAX_PURGE_STEPS)
-        .catch((error) => this.#blocked(asError(error), 0));
+        .catch((error) => this.#reportBlocked(asError(error), 0));
     }
     return { published, failed, attempted: published + failed };
   }
@@ -270,78 +298,86 @@ export class OutboxRelay {
     for (let steps = 0; mayGoOn(steps) && await this.#store.purge?.(); steps++) await turn();
   }
 
-  /** While it publishes a full batch, it marks the previous batch and claims the next one. */
-  async #work(waker: Waker, stop: RelayStop): Promise<void> {
+  /** The loop of `run`. It backs off after a failure, and throws only a fatal one. */
+  async #relayUntilStopped(waker: Waker, stop: RelayStop): Promise<void> {
     const { stopping: signal } = stop;
     const { batchSize, pollIntervalMs } = this.#options;
     const store = this.#storeForClaims(signal);
     let failures = 0;
     let idleMs = pollIntervalMs;
-    let ahead: Promise<Batch> | undefined;
-    let final: Error | undefined;
-    while (!signal.aborted && final === undefined) {
+    let nextClaim: Promise<Batch> | undefined;
+    let fatalError: Error | undefined;
+    while (!signal.aborted && fatalError === undefined) {
       let failure: Error | undefined;
-      const claimed = ahead;
-      ahead = undefined;
+      const earlyClaim = nextClaim;
+      nextClaim = undefined;
       try {
-        const woken = waker.arm();
-        const batch = await (claimed ?? this.#claim(store, batchSize, true));
+        // Armed before the claim, so that a row written during the claim ends the sleep too.
+        const sleepUnlessWoken = waker.arm();
+        const batch = await (earlyClaim ?? this.#claim(store, batchSize, true));
+        // `more` means no rows yet, because the store has not finished searching. Claim again after
+        // a turn of the event loop.
         if (batch.more) await turn();
         else if (batch.records.length === 0) {
-          // An early claim misses the keys that the last batch has freed.
-          if (claimed === undefined) {
-            await woken(Math.min(idleMs, pollIntervalMs), signal);
+          // An early claim ran while the previous batch still blocked the later rows of its keys.
+          // Those may be due now, so sleep only after a fresh claim has found nothing.
+          if (earlyClaim === undefined) {
+            await sleepUnlessWoken(Math.min(idleMs, pollIntervalMs), signal);
             idleMs *= 2;
           }
         } else {
           idleMs = WAKE_INTERVAL_MS;
           if (batch.records.length === batchSize) {
-            ahead = quiet(this.#claim(store, batchSize, true));
-            // The database client writes in the next turn. The database then claims while the relay
-            // publishes (bench line: `relay / bare loop`, 0.6 without this).
+            nextClaim = awaitedLater(this.#claim(store, batchSize, true));
+            // The database client sends its query in the next turn of the event loop. Let it, so
+            // that the database claims while the relay publishes. Without this, the relay has 0.6
+            // of the throughput of a hand-written loop (bench line: `relay / bare loop`, in
+            // `bench/outbox/`).
             await turn().then(turn);
           }
-          const outcome = await this.#batches.publish(batch, this.#markKnown, stop);
+          const outcome = await this.#batchPublisher.publish(batch, this.#markKnown, stop);
           failure = outcome.outage ?? outcome.markError;
-          this.#published.push(...outcome.published);
-          await this.#markOthers(outcome);
+          this.#unmarkedIds.push(...outcome.published);
+          await this.#markUnpublished(outcome);
           // Mark now: the back-off delays the next claim.
-          if (failure !== undefined) await this.#mark();
+          if (failure !== undefined) await this.#markPublished();
         }
       } catch (error) {
         failure = asError(error);
       }
       failures = failure === undefined ? 0 : failures + 1;
       if (failure === undefined || signal.aborted) continue;
-      if (isFinal(failure)) final = failure;
+      if (isFatal(failure)) fatalError = failure;
       else {
         const maxMs = isReadOnly(failure) ? MAX_READ_ONLY_WAIT_MS : undefined;
         const waitMs = backOffMs(failures, this.#client.random(), maxMs);
-        this.#blocked(failure, waitMs);
+        this.#reportBlocked(failure, waitMs);
         await this.#client.backOff(waitMs, signal);
       }
     }
-    const unused = await ahead?.catch(() => undefined);
-    await Promise.all([unused && this.#release(unused), this.#markLast()]);
-    if (final !== undefined) throw final;
+    const unused = await nextClaim?.catch(() => undefined);
+    await Promise.all([unused && this.#release(unused), this.#markBeforeExit()]);
+    if (fatalError !== undefined) throw fatalError;
   }
 
   /**
-   * A run waits for a late claim while its lease allows a publish. A second claim could be as slow, and in a store
-   * that picks its rows it would overtake the first.
+   * Returns a store that keeps waiting for a claim after its time-out, as long as enough of the
+   * lease is left to publish. A second claim could be as slow. And if the store has reserved rows
+   * for the first, the second would get later rows and publish them out of order.
    */
   #storeForClaims(signal: AbortSignal): RelayStore {
     const { leaseMs, timeoutMs } = this.#options;
     return this.#timedStore((error, waitedMs) => {
       if (signal.aborted || waitedMs >= leaseMs - timeoutMs) return false;
       this.#claimProblem = error.message;
-      this.#blocked(error, 0);
+      this.#reportBlocked(error, 0);
       return true;
     });
   }
 
   #timedStore(keepWaiting?: KeepWaiting): RelayStore {
     const { databaseTimeoutMs } = this.#options;
+    // `leavesDatabase` aborts when a forced stop has no more time to wait for the database.
     const abandoned = (): AbortSignal | undefined => this.#stop?.leavesDatabase;
     return timedStore(this.#untimedStore, databaseTimeoutMs, this.#timer, abandoned, keepWaiting);
   }
@@ -359,10 +395,15 @@ export class OutboxRelay {
     }
   }
 
-  /** Claims the next rows, and notes for `health` whether that worked. */
-  async #claim(store: RelayStore, limit: number, quick: boolean): Promise<Batch> {
+  /**
+   * Claims the next rows, and notes for `health` whether that worked.
+   *
+   * @param maySkipBlocked True if another claim follows soon. The store may then save time by
+   *   skipping rows that it found blocked before.
+   */
+  async #claim(store: RelayStore, limit: number, maySkipBlocked: boolean): Promise<Batch> {
     try {
-      const batch = await this.#markAndClaim(store, limit, quick);
+      const batch = await this.#markAndClaim(store, limit, maySkipBlocked);
       this.#claimProblem = undefined;
       return batch;
     } catch (error) {
@@ -371,79 +412,87 @@ export class OutboxRelay {
     }
   }
 
-  /** Claims the next rows and marks what is published; where that fails, it is marked with the next claim. */
-  async #markAndClaim(store: RelayStore, limit: number, quick: boolean): Promise<Batch> {
+  /**
+   * Marks the published rows and claims the next ones, in one statement if the store can. If
+   * marking fails, the ids are kept for the next try.
+   */
+  async #markAndClaim(store: RelayStore, limit: number, maySkipBlocked: boolean): Promise<Batch> {
     const sinceMs = this.#client.clock.elapsed();
     const { leaseMs } = this.#options;
-    const published = this.#published.splice(0);
+    const published = this.#unmarkedIds.splice(0);
     try {
       if (published.length > 0 && store.markAndClaim !== undefined) {
-        const claim = await store.markAndClaim(published, limit, leaseMs, quick);
+        const claim = await store.markAndClaim(published, limit, leaseMs, maySkipBlocked);
         return { ...claim, sinceMs };
       }
       if (published.length > 0) await store.published(published);
     } catch (error) {
-      this.#published.unshift(...published);
+      this.#unmarkedIds.unshift(...published);
       throw error;
     }
-    return { ...await store.claim(limit, leaseMs, quick), sinceMs };
+    return { ...await store.claim(limit, leaseMs, maySkipBlocked), sinceMs };
   }
 
   /** Marks every row whose result is known, also those of the previous batch. */
   readonly #markKnown = async (outcome: Outcome): Promise<void> => {
-    this.#published.push(...outcome.published.splice(0));
-    await this.#mark();
-    await this.#markOthers(outcome);
+    this.#unmarkedIds.push(...outcome.published.splice(0));
+    await this.#markPublished();
+    await this.#markUnpublished(outcome);
   };
 
   /** Marks the rows that were not published. */
-  async #markOthers({ token, failed, untried }: Outcome): Promise<void> {
+  async #markUnpublished({ token, failed, untried }: Outcome): Promise<void> {
     if (failed.length > 0) await this.#store.failed(token, failed.splice(0));
     if (untried.length > 0) await this.#store.release(token, untried.splice(0));
   }
 
   /** Marks what is published without claiming more. */
-  async #mark(): Promise<void> {
-    const ids = this.#published.splice(0);
+  async #markPublished(): Promise<void> {
+    const ids = this.#unmarkedIds.splice(0);
     if (ids.length === 0) return;
     try {
       await this.#store.published(ids);
     } catch (error) {
-      this.#published.unshift(...ids);
+      this.#unmarkedIds.unshift(...ids);
       throw error;
     }
   }
 
-  /** At the end there is no next claim. Published rows that are not marked are published again. */
-  async #markLast(): Promise<void> {
+  /**
+   * Marks the last rows of a run, with a few tries: any that stay unmarked will be published twice.
+   */
+  async #markBeforeExit(): Promise<void> {
     const { clock } = this.#client;
     const endMs = clock.elapsed() + this.#options.databaseTimeoutMs;
     for (let tries = 1;; tries++) {
       try {
-        return await this.#mark();
+        return await this.#markPublished();
       } catch (error) {
         const waitMs = backOffMs(tries, this.#client.random());
-        this.#blocked(asError(error), waitMs);
+        this.#reportBlocked(asError(error), waitMs);
         if (tries === MAX_MARK_TRIES || clock.elapsed() + waitMs >= endMs) return;
         await sleep(clock, waitMs, this.#stop?.leavesDatabase);
       }
     }
   }
 
-  #blocked(error: Error, waitMs: number): void {
+  #reportBlocked(error: Error, waitMs: number): void {
     const { table } = this.#store;
     this.#client.emit({ level: "warn", type: "outboxBlocked", table, error, backOffMs: waitMs });
   }
 
-  /** The relay also polls, so a failure here only adds latency. */
-  async #listen(waker: Waker, signal: AbortSignal): Promise<void> {
+  /**
+   * Wakes the relay when the database announces rows. It also polls, so a failure only adds
+   * latency.
+   */
+  async #listenForWrites(waker: Waker, signal: AbortSignal): Promise<void> {
     for (let failures = 1; this.#store.listen !== undefined && !signal.aborted; failures++) {
       await this.#store.listen(waker.wake, signal).catch(() => {});
       await sleep(this.#client.clock, backOffMs(failures, this.#client.random()), signal);
     }
   }
 
-  async #watch(signal: AbortSignal): Promise<void> {
+  async #reportBacklogAndPurge(signal: AbortSignal): Promise<void> {
     const { backlogIntervalMs } = this.#options;
     while (backlogIntervalMs > 0 && !signal.aborted) {
       try {
@@ -452,7 +501,7 @@ export class OutboxRelay {
         if (backlog) this.#client.emit({ level: "info", type: "outboxBacklog", table, ...backlog });
         await this.#purge(() => !signal.aborted);
       } catch (error) {
-        this.#blocked(asError(error), backlogIntervalMs);
+        this.#reportBlocked(asError(error), backlogIntervalMs);
       }
       await sleep(this.#client.clock, backlogIntervalMs, signal);
     }
@@ -460,15 +509,17 @@ export class OutboxRelay {
 }
 
 /** The client is closed, the store is set up wrongly, or the broker reports a fatal error: no other try can help. */
-function isFinal(error: Error): boolean {
+function isFatal(error: Error): boolean {
   const { code, fatal } = error as { code?: unknown; fatal?: unknown };
-  // A database's client may say `fatal`, too, of a connection that recovers.
+  // The code is checked too, because a database's client may say `fatal` of a connection that
+  // recovers. `refusesAll` marks a broker over HTTP that rejects every request, as for an expired
+  // token. The relay waits that out like an outage.
   return code === "closed" || code === "invalid_option" ||
     (code === "connection" && fatal === true && !refusesAll(error));
 }
 
 /** Prevents an unhandled rejection; the caller awaits the promise later. */
-function quiet<T>(promise: Promise<T>): Promise<T> {
+function awaitedLater<T>(promise: Promise<T>): Promise<T> {
   promise.catch(() => {});
   return promise;
 }

@@ -1,6 +1,26 @@
 /**
- * The decision tables of the contract as one pure function: what a delivery's outcome means for the
- * broker that it came from.
+ * Turns the _outcome_ of a delivery (what happened) into a _settlement_ (what the broker is told).
+ * It is a pure function of the outcome, the user's options, and the _policy_ that describes the
+ * broker.
+ *
+ * The settlements are:
+ *
+ * - `ack`: remove the message.
+ * - `retry`: deliver it again, with a given attempt count and delay.
+ * - `release`: requeue it unchanged for any consumer, after a delay.
+ * - `return`: give it back unchanged, with no delay at the broker and, if possible, no attempt used.
+ * - `leave`: make no call, so that the broker redelivers it in its own time.
+ * - `deadLetter`: publish it to our dead-letter queue, then acknowledge it.
+ * - `deadLetterNatively`: have the broker move it to the broker's own dead-letter queue.
+ *
+ * A `Pace` says where a delay is spent: at the broker, or in the worker before it settles (a
+ * _local_ delay). Kafka has _tiers_ instead, retry topics with fixed delays. A client may also have
+ * a _companion_, a store whose timers delay messages in place of the broker.
+ *
+ * A _write_ is the publish that a settlement may need: of a dead letter, or of a copy to retry.
+ * Policy fields that end in "off" say what happens when the user has dead-lettering off.
+ *
+ * "Contract:" cites the numbered rules in `docs/contract/`.
  *
  * @module
  */
@@ -30,8 +50,8 @@ export interface Subject {
   /** `meta.queue` of a readable body. */
   readonly metaQueue?: string | null | undefined;
   /**
-   * `canonical` of the body's validation; true skips a second scan of `data` for a retry copy or a
-   * dead letter.
+   * True if the body is laid out exactly as this library writes it. A retry copy or a dead letter
+   * then needs no second scan of `data`.
    */
   readonly canonical?: boolean | undefined;
   /** Earlier deliveries, 0-based, body and broker counters combined. */
@@ -42,8 +62,8 @@ export interface Subject {
    */
   readonly isNearLimit?: boolean | undefined;
   /**
-   * True if the message is a copy of such a message, so that the transport requeues it as another
-   * copy.
+   * True if the message is a fresh copy that has replaced one near the broker's delivery limit. The
+   * transport requeues it as another copy.
    */
   readonly isCopy?: boolean | undefined;
   /** The current time, in Unix milliseconds. */
@@ -126,9 +146,9 @@ export interface Decision {
   readonly requestedMs?: number;
 }
 
-/** A retry or a release that the companion makes. */
+/** A retry or a release whose delay is kept by a timer in the companion. */
 export type TimedSettlement = Settlement & {
-  /** The broker's own way, for when the companion fails. */
+  /** The decision that needs only the broker, for when the timer cannot be stored. */
   readonly instead?: Decision;
 };
 
@@ -185,22 +205,22 @@ export function decide(
   policy: SettlementPolicy,
   options: DecideOptions,
 ): Decision {
-  const of: Case = { subject, policy, options };
+  const input: DecisionInput = { subject, policy, options };
   switch (outcome.kind) {
     case "handled":
       return ACK;
     case "failed":
-      return failed(of, "failed", outcome.error);
+      return failed(input, "failed", outcome.error);
     case "deferred":
-      return deferred(of, outcome.error);
+      return deferred(input, outcome.error);
     case "neverSettled":
-      return exhausted(of, "failed", outcome.error, saturate(subject.reconciled));
+      return exhausted(input, "failed", outcome.error, saturate(subject.reconciled));
     case "unknown_urn":
-      return unknownUrn(of, outcome.error);
+      return unknownUrn(input, outcome.error);
     case "poison":
-      return poison(of, outcome.cause);
+      return poison(input, outcome.cause);
     case "gated":
-      return gated(of, outcome.version);
+      return gated(input, outcome.version);
     case "writeFailed":
       return writeFailed(policy, outcome.failed);
     case "shutdown":
@@ -220,6 +240,9 @@ export function thrownOutcome(error: unknown): Outcome {
   return { kind: codeOf(error) === "deferred" ? "deferred" : "failed", error };
 }
 
+/**
+ * Gives back a message that this worker will not finish. An `unstarted` one has only waited here.
+ */
 function requeued({ shutdown: kind }: SettlementPolicy, unstarted: true | undefined): Decision {
   return {
     settlement: kind === "return" && unstarted ? { kind, unstarted } : { kind },
@@ -227,133 +250,170 @@ function requeued({ shutdown: kind }: SettlementPolicy, unstarted: true | undefi
   };
 }
 
-/** Ordinal of this delivery, saturated. Contract: C138, C139a. */
-function countedOf({ subject }: Case): number {
+/**
+ * Returns the number of this attempt, from 1. `saturate` caps a count so that it cannot overflow.
+ * Contract: C138, C139a.
+ */
+function attemptNumberOf({ subject }: DecisionInput): number {
   return saturate(subject.reconciled + 1);
 }
 
-/** The failure route: try again below the cap, else a dead letter or the broker's way without one. Contract: G41, C138. */
-function failed(of: Case, reason: "failed" | "unknown_urn", error: unknown): Decision {
-  const { subject, policy, options } = of;
-  const counted = countedOf(of);
-  if (endsForGood(error, counted, options.maxAttempts)) {
-    return exhausted(of, reason, error, counted);
+/**
+ * Retries a failure after its back-off, unless it was the last attempt or cannot be retried.
+ * Contract: G41, C138.
+ */
+function failed(input: DecisionInput, reason: "failed" | "unknown_urn", error: unknown): Decision {
+  const { subject, policy, options } = input;
+  const attempt = attemptNumberOf(input);
+  if (endsForGood(error, attempt, options.maxAttempts)) {
+    return exhausted(input, reason, error, attempt);
   }
   const requestedMs = delayOf(error, "retry_after") ??
-    retryDelayMs(options.retry, counted, subject.random);
+    retryDelayMs(options.retry, attempt, subject.random);
   return retry(
-    of,
-    counted,
+    input,
+    attempt,
     retryPace(requestedMs, policy.retryDelay, options.retry.maxLocalDelayMs),
-    () => edited(of, { attempts: counted }),
+    () => editedBody(input, { attempts: attempt }),
   );
 }
 
 /** Returns true when the failure of this attempt is not retried. */
 export function endsForGood(error: unknown, attempt: number, maxAttempts: number): boolean {
-  return attempt >= maxAttempts || isFinal(error);
+  return attempt >= maxAttempts || isNonRetriable(error);
 }
 
-/** No retry changes what a transport can delay, and each would repeat the effects of the handler. */
-function isFinal(error: unknown): boolean {
+/**
+ * Besides a `NonRetriableError`, this covers a handler that published with a delay that the
+ * transport does not support. Each retry would fail alike, and repeat the effects of the handler.
+ */
+function isNonRetriable(error: unknown): boolean {
   return codeOf(error) === "non_retriable" || isDelayRefusal(error);
 }
 
-/** The broker delays the copy of a copy. While it waited in the worker, the crash of another message would mark it. */
+/**
+ * How a deferred copy is delayed (see `deferred`): by the broker, for up to 15 minutes. If it
+ * waited in the worker and another message crashed that, it would be suspected of the crash.
+ */
 const COPY_DELAY = { kind: "native", maxMs: 900_000 } as const;
 
-/** Requeued at any count: nothing was tried. A copy carries the count that came. */
-function deferred(of: Case, error: unknown): Decision {
-  const { subject, policy, options } = of;
+/**
+ * Postpones a message at its handler's request. That is no failure, so `maxAttempts` does not
+ * apply.
+ *
+ * SQS and Service Bus count every delivery, and dead-letter a message at a limit of their own. Mere
+ * waiting must not lead there, so near that limit the transport replaces the message with a copy,
+ * which the broker counts from zero.
+ */
+function deferred(input: DecisionInput, error: unknown): Decision {
+  const { subject, policy, options } = input;
   const requestedMs = delayOf(error, "deferred") ?? 0;
+  // It has been replaced before, so the release publishes another copy, with the delay.
   if (subject.isCopy) {
     const pauseMs = releasePace(0, policy.retryDelay, options.retry.maxLocalDelayMs).localDelayMs;
     const pace = retryPace(requestedMs || pauseMs, COPY_DELAY, 0);
-    return paced({ kind: "release", delayMs: pace.delayMs }, pace);
+    return decisionWithPace({ kind: "release", delayMs: pace.delayMs }, pace);
   }
-  const by = subject.isNearLimit ? { kind: "local" } as const : policy.retryDelay;
-  const pace = releasePace(requestedMs, by, options.retry.maxLocalDelayMs);
-  // Waiting must not lead into the broker's dead-letter queue. The transport returns it as a copy with a new count.
-  if (subject.isNearLimit) return paced({ kind: "return", unstarted: true }, pace);
+  const delayMethod = subject.isNearLimit ? { kind: "local" } as const : policy.retryDelay;
+  const pace = releasePace(requestedMs, delayMethod, options.retry.maxLocalDelayMs);
+  // The first replacement: the message waits in the worker, and the return then makes the copy.
+  if (subject.isNearLimit) return decisionWithPace({ kind: "return", unstarted: true }, pace);
   if (policy.release === "unbounded") {
-    return paced({ kind: "release", delayMs: pace.delayMs }, pace);
+    return decisionWithPace({ kind: "release", delayMs: pace.delayMs }, pace);
   }
+  // Under this policy a requeue must carry a count, so retry without raising it.
   const attempts = saturate(subject.reconciled);
-  return retry(of, attempts, pace, () => edited(of, { attempts }));
+  return retry(input, attempts, pace, () => editedBody(input, { attempts }));
 }
 
-/** Returns the wait that a handler or the option `retry` has asked for, if the broker's tier is shorter. */
+/**
+ * Finds a delay to warn of: one that a handler or the option `retry` has asked for, and that
+ * Kafka's tier cuts short. Returns undefined if there is none.
+ */
 export function cutByTier(
   outcome: Outcome,
   { settlement }: Decision,
-  by: RetryDelay,
+  delayMethod: RetryDelay,
   options: Pick<DecideOptions, "retry">,
 ): number | undefined {
-  // A timer of the companion has a delay of its own.
-  if (by.kind !== "tiers" || settlement.kind !== "retry" || settlement.delayMs > 0) {
+  // With tiers, a retry has a `delayMs` only if the companion delays it, and then no tier is used.
+  if (delayMethod.kind !== "tiers" || settlement.kind !== "retry" || settlement.delayMs > 0) {
     return undefined;
   }
-  const requestedMs = outcome.kind === "failed"
-    ? delayOf(outcome.error, "retry_after") ?? retryDelayMs(options.retry, settlement.attempts, 1)
-    : outcome.kind === "deferred" && delayOf(outcome.error, "deferred") || 0;
-  return requestedMs > (by.waitsMs?.(settlement.attempts) ?? Infinity) ? requestedMs : undefined;
+  let requestedMs = 0;
+  if (outcome.kind === "failed") {
+    // With 1 as the random number, this is the longest back-off that jitter allows.
+    requestedMs = delayOf(outcome.error, "retry_after") ??
+      retryDelayMs(options.retry, settlement.attempts, 1);
+  } else if (outcome.kind === "deferred") {
+    requestedMs = delayOf(outcome.error, "deferred") || 0;
+  }
+  const tierMs = delayMethod.waitsMs?.(settlement.attempts) ?? Infinity;
+  return requestedMs > tierMs ? requestedMs : undefined;
 }
 
-/** The wait that the handler asked for. It is unchecked when the error was changed, or made by another copy of this library. */
+/**
+ * Returns the delay that a handler's error asks for. The value is validated here, because the error
+ * may have been changed since it was made, or come from another copy of this library.
+ */
 export function delayOf(error: unknown, code: "retry_after" | "deferred"): number | undefined {
   if (codeOf(error) !== code) return undefined;
   const delayMs = orUndefined(() => (error as { delayMs?: unknown }).delayMs);
   return typeof delayMs === "number" && delayMs >= 0 && delayMs < Infinity ? delayMs : undefined;
 }
 
+/**
+ * Dead-letters or drops a message that gets no further attempt. The _block_ is the member
+ * `dead_letter`, which is added to the body to describe the failure.
+ */
 function exhausted(
-  of: Case,
+  input: DecisionInput,
   reason: "failed" | "unknown_urn",
   error: unknown,
-  counted: number,
+  attempt: number,
 ): Decision {
   const plain = deadLetterBlock({
     reason,
     error,
-    originalQueue: originalQueue(of),
-    attempts: counted,
-    failedAtMs: of.subject.nowMs,
+    originalQueue: originalQueue(input),
+    attempts: attempt,
+    failedAtMs: input.subject.nowMs,
   });
-  const withStack = of.options.deadLetterStack && plain.error !== null;
+  const withStack = input.options.deadLetterStack && plain.error !== null;
   const block = withStack
     ? { ...plain, error: plain.error + framesOf(error) + causesOf(error) }
     : plain;
-  if (recordsOn(of)) {
-    return record(
-      of,
+  if (writesDeadLetters(input)) {
+    return toDeadLetterQueue(
+      input,
       reason,
-      edited(of, { attempts: counted, deadLetter: block }),
+      editedBody(input, { attempts: attempt, deadLetter: block }),
     );
   }
-  if (of.policy.exhaustedOff === "drop") return ACK;
-  const why = counted >= of.options.maxAttempts ? "max attempts exhausted" : "not retriable";
-  return native(why, block.error);
+  if (input.policy.exhaustedOff === "drop") return ACK;
+  const why = attempt >= input.options.maxAttempts ? "max attempts exhausted" : "not retriable";
+  return toNativeDeadLetterQueue(why, block.error);
 }
 
-/** Contract: C144–C148, G33. */
-function unknownUrn(of: Case, error: Error): Decision {
-  const { subject, policy, options } = of;
+/** Applies the option `onUnknownUrn` to a message that has no handler. Contract: C144–C148, G33. */
+function unknownUrn(input: DecisionInput, error: Error): Decision {
+  const { subject, policy, options } = input;
   switch (options.onUnknownUrn ?? "fail") {
     case "fail":
-      return failed(of, "unknown_urn", error);
+      return failed(input, "unknown_urn", error);
     case "delete":
       return ACK;
     case "dead_letter": {
-      if (!recordsOn(of)) return ACK; // opted out: degrades to delete
+      if (!writesDeadLetters(input)) return ACK; // `deadLetterQueue: null` overrides the strategy.
       const attempts = saturate(subject.reconciled);
       const deadLetter = deadLetterBlock({
         reason: "unknown_urn",
         error: null,
-        originalQueue: originalQueue(of),
+        originalQueue: originalQueue(input),
         attempts,
         failedAtMs: subject.nowMs,
       });
-      return record(of, "unknown_urn", edited(of, { attempts, deadLetter }));
+      return toDeadLetterQueue(input, "unknown_urn", editedBody(input, { attempts, deadLetter }));
     }
     case "release": {
       const pace = releasePace(
@@ -362,23 +422,28 @@ function unknownUrn(of: Case, error: Error): Decision {
         options.retry.maxLocalDelayMs,
       );
       if (policy.release === "unbounded") {
-        return paced({ kind: "release", delayMs: pace.delayMs }, pace);
+        return decisionWithPace({ kind: "release", delayMs: pace.delayMs }, pace);
       }
-      const counted = countedOf(of);
-      if (counted >= options.maxAttempts) return exhausted(of, "unknown_urn", error, counted);
-      return retry(of, counted, pace, () => edited(of, { attempts: counted }));
+      const attempt = attemptNumberOf(input);
+      if (attempt >= options.maxAttempts) return exhausted(input, "unknown_urn", error, attempt);
+      return retry(input, attempt, pace, () => editedBody(input, { attempts: attempt }));
     }
   }
 }
 
-/** Contract: C151–C156, G31, G33. */
-function poison(of: Case, cause: string): Decision {
-  const { subject, policy, options } = of;
+/**
+ * Disposes of a body that cannot be read. Without dead letters, each broker has its own rule.
+ * Contract: C151–C156, G31, G33.
+ */
+function poison(input: DecisionInput, cause: string): Decision {
+  const { subject, policy, options } = input;
   if (policy.poison.deletable && options.onUnknownUrn === "delete") return ACK;
-  const on = recordsOn(of);
-  // With dead letters off, the strategy `dead_letter` means that the queue is opted out.
-  const off = options.onUnknownUrn === "dead_letter" ? policy.poison.optedOut : policy.poison.off;
-  const route: OffRoute = on ? "deadLetter" : off;
+  // `off` applies when the user has not asked for dead letters. `optedOut` applies when the
+  // strategy asks for them, but `deadLetterQueue: null` forbids them.
+  const routeWhenOff = options.onUnknownUrn === "dead_letter"
+    ? policy.poison.optedOut
+    : policy.poison.off;
+  const route: OffRoute = writesDeadLetters(input) ? "deadLetter" : routeWhenOff;
   switch (route) {
     case "deadLetter": {
       const block = poisonBlock({
@@ -387,17 +452,17 @@ function poison(of: Case, cause: string): Decision {
         attempts: saturate(subject.reconciled),
         failedAtMs: subject.nowMs,
       });
-      return record(of, "poison", poisonRecord(subject.body, block));
+      return toDeadLetterQueue(input, "poison", poisonRecord(subject.body, block));
     }
     case "retry": {
-      const counted = countedOf(of);
-      if (counted >= options.maxAttempts) return ACK;
-      const requestedMs = retryDelayMs(options.retry, counted, subject.random);
+      const attempt = attemptNumberOf(input);
+      if (attempt >= options.maxAttempts) return ACK;
+      const requestedMs = retryDelayMs(options.retry, attempt, subject.random);
       const pace = retryPace(requestedMs, policy.retryDelay, options.retry.maxLocalDelayMs);
-      return retry(of, counted, pace, () => subject.body);
+      return retry(input, attempt, pace, () => subject.body);
     }
     case "native":
-      return native("poison", `Undecodable BabelQueue body: ${cause}`);
+      return toNativeDeadLetterQueue("poison", `Undecodable BabelQueue body: ${cause}`);
     case "leave":
       return { settlement: { kind: "leave" }, localDelayMs: 0 };
     case "drop":
@@ -405,20 +470,26 @@ function poison(of: Case, cause: string): Decision {
   }
 }
 
-/** Settled at first sight, whatever the counters say; `release` counts as `fail`. Contract: C81, G24, G25, G31. */
-function gated(of: Case, version: unknown): Decision {
-  if (of.options.onUnknownUrn === "delete") return ACK;
-  if (recordsOn(of)) return record(of, "gated", of.subject.body);
-  switch (of.policy.gatedOff) {
+/**
+ * Disposes of a message with an unsupported schema version at its first delivery. It is not
+ * retried, nor released under `onUnknownUrn: "release"`. Contract: C81, G24, G25, G31.
+ */
+function gated(input: DecisionInput, version: unknown): Decision {
+  if (input.options.onUnknownUrn === "delete") return ACK;
+  if (writesDeadLetters(input)) return toDeadLetterQueue(input, "gated", input.subject.body);
+  switch (input.policy.gatedOff) {
     case "leave":
       return { settlement: { kind: "leave" }, localDelayMs: 0 };
     case "native":
-      return native("unsupported schema version", describeVersion(version));
+      return toNativeDeadLetterQueue("unsupported schema version", describeVersion(version));
     default:
       return ACK;
   }
 }
 
+/**
+ * Gives the original back, or first repeats the write with a back-off if the policy says "again".
+ */
 function writeFailed({ writeFailed: rule }: SettlementPolicy, failed?: FailedWrite): Decision {
   if (rule.kind !== "again") {
     return { settlement: { kind: rule.kind }, localDelayMs: rule.localDelayMs };
@@ -431,22 +502,28 @@ function writeFailed({ writeFailed: rule }: SettlementPolicy, failed?: FailedWri
   return { settlement: failed.settlement, localDelayMs: waitMs };
 }
 
-function retry(of: Case, attempts: number, pace: Pace, body: () => Uint8Array): Decision {
-  // Nothing can be produced and nothing is settled: as after a failed write. Contract: K25.
-  if (of.policy.retry === "impossible") return writeFailed(of.policy);
-  let made: Uint8Array | undefined;
+function retry(
+  input: DecisionInput,
+  attempts: number,
+  pace: Pace,
+  body: () => Uint8Array,
+): Decision {
+  // Kafka without tiers has nowhere to publish a retry, so treat it as a failed write. Contract:
+  // K25.
+  if (input.policy.retry === "impossible") return writeFailed(input.policy);
+  let cachedBody: Uint8Array | undefined;
   const settlement: Settlement = {
     kind: "retry",
     attempts,
     delayMs: pace.delayMs,
     get body(): Uint8Array {
-      return made ??= body();
+      return cachedBody ??= body();
     },
   };
-  return paced(settlement, pace);
+  return decisionWithPace(settlement, pace);
 }
 
-function paced(settlement: Settlement, { localDelayMs, requestedMs }: Pace): Decision {
+function decisionWithPace(settlement: Settlement, { localDelayMs, requestedMs }: Pace): Decision {
   return requestedMs === undefined
     ? { settlement, localDelayMs }
     : { settlement, localDelayMs, requestedMs };
@@ -456,7 +533,7 @@ function paced(settlement: Settlement, { localDelayMs, requestedMs }: Pace): Dec
 const MAX_DESCRIPTION = 4096;
 
 /** Everything that a decision is made from. */
-export interface Case {
+export interface DecisionInput {
   /** The delivery. */
   readonly subject: Subject;
   /** The rules of the broker. */
@@ -466,7 +543,7 @@ export interface Case {
 }
 
 /** Returns true when dead letters are written at all. Contract: G30. */
-export function recordsOn(
+export function writesDeadLetters(
   { options }: {
     readonly options: Pick<DecideOptions, "deadLetter" | "deadLetterQueue" | "onUnknownUrn">;
   },
@@ -477,13 +554,17 @@ export function recordsOn(
 }
 
 /** The body of a readable message with another count and, for a dead letter, the block. Contract: C56. */
-export function edited({ subject }: Case, edit: Omit<Edit, "canonical">): Uint8Array {
+export function editedBody({ subject }: DecisionInput, edit: Omit<Edit, "canonical">): Uint8Array {
   return reemit(subject.body, { ...edit, canonical: subject.canonical === true });
 }
 
 /** A message for the dead-letter queue. */
-export function record(of: Case, reason: DeadLetterReason, bytes: Uint8Array): Decision {
-  const queue = deadLetterQueueOf(of.subject.queue, of.policy, of.options);
+export function toDeadLetterQueue(
+  input: DecisionInput,
+  reason: DeadLetterReason,
+  bytes: Uint8Array,
+): Decision {
+  const queue = deadLetterQueueOf(input.subject.queue, input.policy, input.options);
   return { settlement: { kind: "deadLetter", record: bytes, queue, reason }, localDelayMs: 0 };
 }
 
@@ -497,7 +578,7 @@ export function deadLetterQueueOf(
 }
 
 /** Dead-letters natively, with a reason for the operator. Contract: A14, A15. */
-export function native(reason: string, description: string | null): Decision {
+export function toNativeDeadLetterQueue(reason: string, description: string | null): Decision {
   if (description === null) {
     return { settlement: { kind: "deadLetterNatively", reason }, localDelayMs: 0 };
   }
@@ -507,7 +588,7 @@ export function native(reason: string, description: string | null): Decision {
 }
 
 /** The queue for `original_queue` of a readable message. Contract: C109, G35. */
-export function originalQueue({ subject, policy }: Case): string {
+export function originalQueue({ subject, policy }: DecisionInput): string {
   const { metaQueue } = subject;
   const source = policy.originalQueueOf?.(subject.queue) ?? policy.originalQueue;
   if (source === "received" || typeof metaQueue !== "string") return subject.queue;

@@ -1,5 +1,17 @@
 /**
- * Examines a delivery before any handler runs.
+ * Reads a received message, and decides whether a handler may run. The first check that fails gives
+ * the delivery its outcome:
+ *
+ * 1. `gated`: the broker's metadata names an unsupported schema version, so the body is not read.
+ * 2. `poison`: the body exceeds the client's limits, or is no usable envelope.
+ * 3. `unknown_urn`: no handler is registered for its _URN_, the name of the message's type.
+ * 4. `neverSettled`: it was delivered repeatedly and never acknowledged or retried, so it is taken
+ *    to crash its workers.
+ *
+ * A message that passes them all is _dispatched_ to its handler. Nothing here has an effect on the
+ * broker: `decide.ts` says what to do about an outcome.
+ *
+ * "Contract:" cites the numbered rules in `docs/contract/`.
  *
  * @module
  */
@@ -12,7 +24,7 @@ import { versionGate } from "../../core/version_gate.ts";
 import { validateBody, type Validation } from "../../core/reading.ts";
 import { uuid } from "../../core/uuid.ts";
 import type { Choices } from "./choices.ts";
-import { type Outcome, recordsOn } from "./decide.ts";
+import { type Outcome, writesDeadLetters } from "./decide.ts";
 import type { WarningCode } from "../api/events.ts";
 import { crashVerdict, neverSettledError, type Suspicion } from "../isolation/verdict.ts";
 import type { Delivery } from "../../transports/kit/transport.ts";
@@ -31,15 +43,21 @@ export interface MessageFacts {
   readonly traceId: string;
   /** `meta.queue`, where it is a string. */
   readonly metaQueue: string | null;
-  /** Earlier deliveries: the count of the body and of the broker, combined. */
+  /** The number of earlier deliveries, from the body's `attempts` and the broker's own count. */
   readonly reconciled: number;
-  /** True for the cause of a crash. No handler runs, so this delivery is not an attempt. */
+  /**
+   * True when its earlier deliveries were never settled, so that it is blamed for crashing workers.
+   * No handler runs, so this delivery is not an attempt.
+   */
   readonly neverSettled: boolean;
   /** The handler's own cap of attempts. */
   readonly maxAttempts: number | undefined;
   /** The handler's own waits before a retry. */
   readonly retry: RetryOptions | undefined;
-  /** True when the body has the canonical shape, so that a splice need not validate it again. */
+  /**
+   * True when the body is laid out exactly as this library writes it. A retry or a dead letter can
+   * then edit its bytes without scanning them again.
+   */
   readonly canonical: boolean;
 }
 
@@ -81,6 +99,7 @@ export interface Dispatch {
 /** The rules that a delivery is examined by. */
 export interface ExaminationRules {
   readonly router: Router;
+  /** The behaviour that differs between brokers. */
   readonly choices: Choices;
   readonly options: ResolvedOptions;
 }
@@ -104,12 +123,8 @@ export interface Examination {
 const NO_WARNINGS: readonly ExaminationWarning[] = [];
 
 /**
- * Examines a delivery before any handler runs: gate, limits, identity, version, strictness, route. A body that
- * may not reach a handler never does. Contract: C135, G40.
- *
- * @param delivery The delivery.
- * @param rules The rules.
- * @returns What is known of the message, and what happens next.
+ * Returns what is known of a message, and either its handler or the outcome that it gets without
+ * one. Contract: C135, G40.
  */
 export function examine(delivery: Delivery, rules: ExaminationRules): Examination {
   const { body: bytes, counting, queue } = delivery;
@@ -118,36 +133,48 @@ export function examine(delivery: Delivery, rules: ExaminationRules): Examinatio
     const message = { ...UNREAD, reconciled: reconcile(null, counting) };
     return { message, next, warnings: NO_WARNINGS };
   }
-  const excess = excessOf(bytes, rules.options.limits);
-  if (excess !== null) {
-    // Only its head and its tail are read.
+  const exceededLimit = excessOf(bytes, rules.options.limits);
+  if (exceededLimit !== null) {
+    // The body is too costly to parse. Take the URN and the id from its _frame_, the few bytes
+    // before and after `data`.
     const { urn, messageId } = frameOfBytes(bytes) ?? UNREAD;
     const message = { ...UNREAD, urn, messageId, reconciled: reconcile(null, counting) };
-    return { message, next: { kind: "poison", cause: excess }, warnings: NO_WARNINGS };
+    return { message, next: { kind: "poison", cause: exceededLimit }, warnings: NO_WARNINGS };
   }
+  // On some brokers, a bad number or a lone surrogate is poison anywhere in the body. A `wide`
+  // validation therefore also looks outside `data`.
   const wide = rules.choices.validatesAll;
   let body = validateBody(bytes, { wide });
+  // The envelope's fields that a worker needs: the URN, the ids, the queue and `attempts`.
   const fields = body.route;
-  const cause = delivery.undecodable ? "unreadable to the transport" : poisonCause(body, rules);
-  if (cause !== null) {
+  const poisonReason = delivery.undecodable
+    ? "unreadable to the transport"
+    : poisonCause(body, rules);
+  if (poisonReason !== null) {
     const { urn, messageId } = fields;
     // The count in a body that is refused is not read. Contract: P10, Q11, M4.
     const message = { ...UNREAD, urn, messageId, reconciled: reconcile(null, counting) };
-    const hinted = cause + hintOf(bytes);
-    return { message, next: { kind: "poison", cause: hinted }, warnings: NO_WARNINGS };
+    const causeWithHint = poisonReason + snsHintOf(bytes);
+    return { message, next: { kind: "poison", cause: causeWithHint }, warnings: NO_WARNINGS };
   }
-  // Only the validation sees a second `job` behind `data`, and the last one counts.
-  const ownUrn = fields.urn;
-  const urn = urnOf(delivery.route, ownUrn);
-  const route = rules.router.find(urn, queue);
-  if (route?.bigint && body.inexactIntegers) {
+  // The URN is in the key `job`. If the JSON has that key twice, the last one counts, so take it
+  // from the validated body and not from the frame.
+  const bodyUrn = fields.urn;
+  const brokerUrn = delivery.route;
+  const urn = routingUrnOf(brokerUrn, bodyUrn);
+  const handlerRoute = rules.router.find(urn, queue);
+  // The first parse rounded large integers, and this handler wants them exact.
+  if (handlerRoute?.bigint && body.inexactIntegers) {
     body = validateBody(bytes, { bigint: true, wide });
   }
   const reconciled = reconcile(fields.attempts, counting);
-  const maxAttempts = route?.maxAttempts ?? rules.options.maxAttempts;
-  const keepsRecords = recordsOn(rules) || rules.choices.keepsExhausted;
-  const verdict = route &&
-    crashVerdict(delivery, rules.choices.crashCount, reconciled, maxAttempts, keepsRecords);
+  const maxAttempts = handlerRoute?.maxAttempts ?? rules.options.maxAttempts;
+  // A crash casts suspicion on every message in the worker. `crashVerdict` clears this one, keeps
+  // it a suspect, or names it the "cause". It is slower to blame a message that would then be lost,
+  // because neither our dead-letter queue nor the broker's own (`keepsExhausted`) would keep it.
+  const keepsFailedMessages = writesDeadLetters(rules) || rules.choices.keepsExhausted;
+  const verdict = handlerRoute &&
+    crashVerdict(delivery, rules.choices.crashCount, reconciled, maxAttempts, keepsFailedMessages);
   const neverSettled = verdict === "cause";
   const message: MessageFacts = {
     urn,
@@ -157,12 +184,12 @@ export function examine(delivery: Delivery, rules: ExaminationRules): Examinatio
     metaQueue: fields.metaQueue,
     reconciled,
     neverSettled,
-    maxAttempts: route?.maxAttempts,
-    retry: route?.retry,
+    maxAttempts: handlerRoute?.maxAttempts,
+    retry: handlerRoute?.retry,
     canonical: body.canonical,
   };
-  const warnings = warningsOf(body, urn, ownUrn, route);
-  if (route === undefined) {
+  const warnings = warningsOf(body, urn, bodyUrn, handlerRoute);
+  if (handlerRoute === undefined) {
     return {
       message,
       next: { kind: "unknown_urn", error: new UnknownUrnError(urn, queue) },
@@ -171,26 +198,30 @@ export function examine(delivery: Delivery, rules: ExaminationRules): Examinatio
   }
   if (!neverSettled) {
     const suspect = verdict === "clear" ? undefined : verdict;
-    return { message, next: { kind: "dispatch", route, body, suspect }, warnings };
+    return { message, next: { kind: "dispatch", route: handlerRoute, body, suspect }, warnings };
   }
   const deliveries = Math.max(reconciled, delivery.crashes ?? 0);
   const error = neverSettledError(fields.messageId, queue, deliveries, maxAttempts);
   return { message, next: { kind: "neverSettled", error }, warnings };
 }
 
-/** The native route decides where there is one. Contract: P12a. */
-function urnOf(native: string | undefined, own: string): string {
-  return native === undefined || isBlank(native) ? own : trimAscii(native);
+/** A URN in the broker's metadata takes precedence over the one in the body. Contract: P12a. */
+function routingUrnOf(brokerUrn: string | undefined, bodyUrn: string): string {
+  return brokerUrn === undefined || isBlank(brokerUrn) ? bodyUrn : trimAscii(brokerUrn);
 }
 
-/** SNS writes `Type` first. Without raw delivery, the envelope is a string inside its notification. */
-function hintOf(body: Uint8Array): string {
+/**
+ * Without raw delivery, Amazon SNS wraps the envelope in a notification, whose first key is `Type`.
+ * Returns advice for such a body, and an empty string for any other.
+ */
+function snsHintOf(body: Uint8Array): string {
   const head = String.fromCharCode(...body.subarray(0, 512));
   return /^\s*\{\s*"Type"\s*:\s*"Notification".*"TopicArn"/s.test(head)
     ? "; it is a notification of Amazon SNS: turn on raw message delivery for the subscription"
     : "";
 }
 
+/** Returns why no handler may see a body, or null if one may. */
 function poisonCause(body: Validation, rules: ExaminationRules): string | null {
   if (body.status !== "ok") return body.cause;
   if (!body.versionSupported) return "unsupported meta.schema_version";
@@ -206,17 +237,17 @@ function poisonCause(body: Validation, rules: ExaminationRules): string | null {
 function warningsOf(
   body: Validation,
   urn: string,
-  ownUrn: string,
-  route: HandlerRoute | undefined,
+  bodyUrn: string,
+  handlerRoute: HandlerRoute | undefined,
 ): readonly ExaminationWarning[] {
-  const incomplete = body.missing.length > 0 && route !== undefined;
-  const inexact = route?.bigint === false && body.inexactIntegers;
-  if (urn === ownUrn && body.warnings.length === 0 && !incomplete && !inexact) return NO_WARNINGS;
+  const incomplete = body.missing.length > 0 && handlerRoute !== undefined;
+  const inexact = handlerRoute?.bigint === false && body.inexactIntegers;
+  if (urn === bodyUrn && body.warnings.length === 0 && !incomplete && !inexact) return NO_WARNINGS;
   const warnings: ExaminationWarning[] = [];
-  if (urn !== ownUrn) {
+  if (urn !== bodyUrn) {
     warnings.push({
       code: "routeMismatch",
-      message: `routed on '${urn}', the body says '${ownUrn}'`,
+      message: `routed on '${urn}', the body says '${bodyUrn}'`,
     });
   }
   warnings.push(...body.warnings);
@@ -234,7 +265,10 @@ function warningsOf(
   return warnings;
 }
 
-/** The envelope that a handler sees; missing members read as C48a says. */
+/**
+ * Returns the envelope that a handler sees. Missing members get defaults: a fresh trace id, null
+ * for `data`, an empty `meta`, and 0 attempts. Contract: C48a.
+ */
 export function envelopeFor(body: Validation, message: MessageFacts): Envelope {
   return {
     ...body.envelope(),

@@ -1,5 +1,19 @@
 /**
- * Runs a handler inside its plug-ins.
+ * Runs a handler inside its plug-ins. One such pass of a delivery is a _run_.
+ *
+ * Each plug-in's middleware is a _layer_ that wraps the next. From the outside in, a run passes the
+ * layers, the plug-ins' payload checks, the schema, and then the handler. Meanwhile it occupies one
+ * of the worker's `concurrency` handler _slots_.
+ *
+ * A middleware is either _built in_ (part of this library) or the user's. That matters in three
+ * ways:
+ *
+ * - A built-in one may free the slot early, unless code of the user is still running around it.
+ * - A built-in one may end the run, as for a duplicate. So a rate limit can put off counting the
+ *   run (_paying_ for it) until it reaches code of the user.
+ * - When a handler's transaction is rolled back after a conflict, an error asks the worker for a
+ *   _rerun_, which uses no attempt. Code of the user may swallow that error, so `Run.throwIfUndone`
+ *   throws it again afterwards.
  *
  * @module
  */
@@ -25,7 +39,10 @@ import type { Subscription } from "../../transports/kit/transport.ts";
 /** A plug-in around the handlers. */
 interface HandlerLayer extends Pick<Plugin, "active"> {
   readonly handle: Middleware;
-  /** The middleware as it was given, if it and all those outside it are this library's. */
+  /**
+   * Set for one of the library's own (built-in) middlewares that has none of the user around it. It
+   * is the original, unbound function, by which that middleware identifies itself to the slot.
+   */
   readonly own: Middleware | undefined;
 }
 
@@ -33,13 +50,18 @@ interface HandlerLayer extends Pick<Plugin, "active"> {
 export interface HandlerRunner {
   /** The plug-ins around every handler. Replaced as a whole when one is added. */
   layers: readonly HandlerLayer[];
-  /** The plug-ins that check every payload behind those. Replaced as a whole when one is added. */
+  /** The plug-ins that check each payload after the layers. Replaced as a whole when one is added. */
   checks: readonly PayloadCheck[];
   /** The plug-ins around every subscription, the first one outermost. Replaced as a whole when one is added. */
   subscriptions: readonly NonNullable<Plugin["subscription"]>[];
-  /** The plug-ins that decide if a replay marker counts. Replaced as a whole when one is added. */
+  /**
+   * A header marks a message as a _replay_, one that an operator has sent again. The handler sees
+   * `ctx.replay` only if all these checks accept it. Replaced as a whole when one is added.
+   */
   replayChecks: readonly ((ctx: MessageContext) => boolean | Promise<boolean>)[];
-  /** As `ClientInternals.beforeEnd`. */
+  /**
+   * Called before a message is dead-lettered or dropped, so that its failure can be stored first.
+   */
   beforeEnd?: EndListener;
   readonly publish: ContextParts["publish"];
   readonly emit: ContextParts["emit"];
@@ -56,10 +78,13 @@ export interface HandlerRunner {
 export function addPlugin(runner: HandlerRunner, plugin: Plugin, client: ClientInternals): void {
   const { active, check, handle, replay, subscription } = plugin;
   if (handle) {
-    const isOwn = isOwnMiddleware(handle) && runner.layers.every(({ own }) => own);
+    const isOuterBuiltIn = isOwnMiddleware(handle) &&
+      runner.layers.every(({ own }) => own);
     const layer = {
-      handle: isOwnMiddleware(handle) ? handle.bind(plugin) : keepingRerun(handle.bind(plugin)),
-      own: isOwn ? handle : undefined,
+      handle: isOwnMiddleware(handle)
+        ? handle.bind(plugin)
+        : guardUserMiddleware(handle.bind(plugin)),
+      own: isOuterBuiltIn ? handle : undefined,
       ...(active && { active: active.bind(plugin) }),
     };
     runner.layers = [...runner.layers, layer];
@@ -71,16 +96,19 @@ export function addPlugin(runner: HandlerRunner, plugin: Plugin, client: ClientI
   if (subscription) runner.subscriptions = [...runner.subscriptions, subscription.bind(plugin)];
 }
 
-/** Wraps a middleware of the user. */
-function keepingRerun(handle: Middleware): Middleware {
+/**
+ * Wraps a user's middleware, so that it neither leaks decrypted data in an error nor hides a rerun.
+ */
+function guardUserMiddleware(handle: Middleware): Middleware {
   return async (ctx, next) => {
     const { runAbort: run } = ctx as MessageContext;
     run.outermostMiddleware ??= handle;
     try {
       return await handle(ctx, next);
     } catch (error) {
-      // A middleware around `gdpr` can quote a decrypted value too, as when its commit fails.
-      // Cleaning copies the error, so it waits until no middleware of the user can catch it.
+      // The `gdpr` plug-in has decrypted values _cleaned_ out of errors. A middleware around it can
+      // quote such a value too, as when its commit fails. Cleaning copies the error, so it waits
+      // until no middleware of the user can catch it.
       throw run.outermostMiddleware === handle ? (ctx as MessageContext).cleaned(error) : error;
     } finally {
       // It may have swallowed a request for a rerun. Those around it must not take that for a success.
@@ -117,7 +145,10 @@ export function contextOf(
   return new MessageContext({
     message,
     delivery: active.delivery,
+    // `placement` has the message's keys for concurrency and rate limits. If a key function of the
+    // user took the key from the message, the context shows that key.
     taken: active.placement.keyIsTaken ? active.placement : undefined,
+    // Warns if such a function has read a field that was still encrypted.
     checkKeys: active.placement.checkKeys,
     traceIdIsNew: !message.canonical && body.missing.includes("trace_id"),
     attempt: active.subject().attempt,
@@ -134,19 +165,30 @@ export function contextOf(
   });
 }
 
-/** The part of a slot that does not depend on the plug-ins. */
+/**
+ * The controls that the worker gives to built-in middleware:
+ *
+ * - `leave` frees the slot before the run ends.
+ * - `untimed` awaits a store while the handler's time-out stands still.
+ * - `lastWrite` repeats a failing write that follows a successful handler, such as an idempotency
+ *   mark.
+ * - `turn` yields to the event loop if handlers have blocked it for too long.
+ */
 export type OwnSlot = Omit<Slot, "isOutermost" | "hasUserMiddleware">;
 
 /** The handler slots, as one run sees them. */
 export interface RunOwner extends Pick<BatchOwner, "turnFor"> {
-  /** Pays for the start of a run under the rate limits, if that is due. The result rejects when a store refuses. */
-  pay(active: ActiveDelivery, at: Payment): Promise<void> | undefined;
+  /**
+   * Counts a run against the rate limits, if `stage` is the point at which this run pays. The
+   * result rejects when the store of a shared limit refuses.
+   */
+  pay(active: ActiveDelivery, stage: Payment): Promise<void> | undefined;
 }
 
 /**
  * Runs the handler of one message inside the plug-ins, on validated data.
  *
- * @param slot The handler slot, where a middleware of this library may leave it.
+ * @param slot The controls of the run's slot, if built-in middleware may use them.
  * @throws whatever the schema, a plug-in or the handler throws.
  */
 export function runHandler(
@@ -157,14 +199,18 @@ export function runHandler(
   slots: RunOwner,
   slot: OwnSlot | undefined,
 ): Promise<void> {
-  const { definition, handler, around } = dispatch.route;
+  // A feature such as jobs can give one handler a built-in middleware, outside all plug-ins.
+  const { definition, handler, around: routeMiddleware } = dispatch.route;
   const { checks, replayChecks } = runner;
-  const { call } = run;
+  // Set for a batch handler: each message passes the layers alone, and then joins one shared call.
+  const batchCall = run.call;
   const plugins = activeOf(runner.layers);
-  let layers = around ? [{ handle: around, own: around }, ...plugins] : plugins;
-  const isLimited = active.placement.limitKeys !== undefined;
-  if (isLimited) {
-    layers = beforeUserCode(
+  let layers = routeMiddleware
+    ? [{ handle: routeMiddleware, own: routeMiddleware }, ...plugins]
+    : plugins;
+  const isRateLimited = active.placement.limitKeys !== undefined;
+  if (isRateLimited) {
+    layers = withStepBeforeUserCode(
       layers,
       () => run.hasEnded ? undefined : slots.pay(active, "atUserCode"),
     );
@@ -180,53 +226,73 @@ export function runHandler(
       lastWrite: slot.lastWrite,
       turn: slot.turn,
       hasUserMiddleware: layers.length > 0 && layers.at(-1)!.own === undefined,
-      isOutermost: (from) => layers.some(({ own }) => own === from),
+      // "Outermost" disregards built-in layers: it means that no code of the user is around it.
+      isOutermost: (middleware) => layers.some(({ own }) => own === middleware),
     },
   );
-  const reach = async (at: MessageContext): Promise<void> => {
-    for (const check of checks) await check(at.urn, at.data);
-    const data: unknown = definition === undefined ? at.data : await validate(definition, at.data);
-    const paying = isLimited && !run.hasEnded && slots.pay(active, "atHandler");
+  const validateAndHandle = async (innerCtx: MessageContext): Promise<void> => {
+    for (const check of checks) await check(innerCtx.urn, innerCtx.data);
+    const data: unknown = definition === undefined
+      ? innerCtx.data
+      : await validate(definition, innerCtx.data);
+    const paying = isRateLimited && !run.hasEnded && slots.pay(active, "atHandler");
     if (paying) await paying;
-    // A plug-in, a schema or a rate limit may let all its messages go on in the same turn.
-    const turn = call ? undefined : slots.turnFor(active, run);
-    if (turn) await turn;
-    // A schema or a plug-in took too long: the message is settled or lost already.
+    // A plug-in, a schema or a rate limit may resume many messages at once. Their handlers would
+    // run back to back and starve timers and I/O, so yield to the event loop when that is due.
+    const yielding = batchCall ? undefined : slots.turnFor(active, run);
+    if (yielding) await yielding;
+    // The run was aborted on its way here, as by a time-out: the message is settled or lost
+    // already.
     if (run.reason) throw run.reason;
     try {
-      await (call ? call.join(active, data, at) : (handler as Handler<unknown>)(data, at));
+      await (batchCall
+        ? batchCall.join(active, data, innerCtx)
+        : (handler as Handler<unknown>)(data, innerCtx));
     } finally {
       run.throwIfUndone();
     }
   };
-  if (replayChecks.length === 0 || !ctx.replay) return runInside(layers, ctx, reach);
+  if (replayChecks.length === 0 || !ctx.replay) {
+    return runThroughLayers(layers, ctx, validateAndHandle);
+  }
   return Promise.all(replayChecks.map(async (check) => await check(ctx))).then((answers) =>
-    runInside(layers, answers.every(Boolean) ? ctx : ctx.withoutReplay(), reach)
+    runThroughLayers(layers, answers.every(Boolean) ? ctx : ctx.withoutReplay(), validateAndHandle)
   );
 }
 
 /** Returns the layers with a step in front of the first middleware of the user, if there is one. */
-function beforeUserCode(
+function withStepBeforeUserCode(
   layers: HandlerRunner["layers"],
   step: () => Promise<void> | undefined,
 ): HandlerRunner["layers"] {
-  const at = layers.findIndex(({ own }) => !own);
-  if (at < 0) return layers;
-  const inner = layers[at]!.handle;
+  const firstUserIndex = layers.findIndex(({ own }) => !own);
+  if (firstUserIndex < 0) return layers;
+  const inner = layers[firstUserIndex]!.handle;
   const handle: Middleware = (ctx, next) =>
     step()?.then(() => inner(ctx, next)) ?? inner(ctx, next);
-  return layers.with(at, { handle, own: undefined });
+  return layers.with(firstUserIndex, { handle, own: undefined });
 }
 
-function runInside(
+/**
+ * Calls the layers in order, with `run` innermost. A layer may pass new data inwards, which makes a
+ * new context. `cleaning` removes decrypted values from the error of each step.
+ */
+function runThroughLayers(
   layers: HandlerRunner["layers"],
   ctx: MessageContext,
   run: (ctx: MessageContext) => Promise<void>,
 ): Promise<void> {
   if (layers.length === 0) return run(ctx);
-  const handles = layers.map(({ handle }) => (at: MessageContext, next: () => Promise<void>) =>
-    at.cleaning(() => handle(at, next))
+  const handles = layers.map(
+    ({ handle }) => (innerCtx: MessageContext, next: () => Promise<void>) =>
+      innerCtx.cleaning(() => handle(innerCtx, next)),
   );
-  const last = (at: MessageContext): Promise<void> => at.cleaning(() => run(at)) as Promise<void>;
-  return runLayers(handles, ctx, (at, data: unknown) => at.with(data), last) as Promise<void>;
+  const innermost = (innerCtx: MessageContext): Promise<void> =>
+    innerCtx.cleaning(() => run(innerCtx)) as Promise<void>;
+  return runLayers(
+    handles,
+    ctx,
+    (innerCtx, data: unknown) => innerCtx.with(data),
+    innermost,
+  ) as Promise<void>;
 }

@@ -1,5 +1,20 @@
 /**
- * The way of a message to the broker: validate, make, encode, publish, wait for the confirmation.
+ * Publishes the messages of one client. A publish has three stages:
+ *
+ * 1. _Prepare_: encode the envelope, and validate the data against its schema.
+ * 2. Pass the plug-ins, which may change the message.
+ * 3. _Send_: connect if necessary, call the transport, and await the broker's confirmation. If the
+ *    client has a _companion_, a store for delayed and cancelable messages, the call goes through
+ *    it.
+ *
+ * Three types hold a message on that way. A `Publishable` is what is sent: the body, key, headers
+ * and delay. `Prepared` adds the queue and the id. `Encoded` further adds what is needed to encode
+ * it again after a plug-in's change.
+ *
+ * Each call has one `PublishWait`, its deadline for all stages. The publish is _called off_ when
+ * time is nearly up, when the client closes, or when the caller _cancels_ it with a signal. Nothing
+ * is sent after that. Each message ends as confirmed, failed, or _uncertain_: the broker may have
+ * it.
  *
  * @module
  */
@@ -60,7 +75,15 @@ const DEFAULT_TIMEOUT_MS = 30_000;
 /** The longest wait of a close for the publishes under way, in milliseconds. */
 const MAX_FINISH_MS = 5_000;
 
-type Write = (message: EncodedMessage) => Promise<void | "unsent" | "send">;
+/**
+ * Takes a message in place of the transport, as an outbox does. It answers with:
+ *
+ * - nothing, when it has stored the message;
+ * - "send", to have the message sent to the broker as usual;
+ * - "unsent", when no message is needed, as for a job that exists already. The caller still gets a
+ *   success, and plug-ins can see that nothing went out.
+ */
+type StoreWrite = (message: EncodedMessage) => Promise<void | "unsent" | "send">;
 
 /** The parts of its client that a publisher uses. */
 export interface PublisherEnvironment {
@@ -77,17 +100,21 @@ export interface PublisherEnvironment {
 export class Publisher {
   readonly #env: PublisherEnvironment;
   readonly #memo: EncodeMemo = new EncodeMemo();
-  /** The end of the wait of each publish under way. */
+  /** The deadline of each publish in progress. */
   readonly #underWay: Set<PublishWait> = new Set();
-  /** Those for which `finish` waits. Later ones do not count, or a busy publisher would never let it end. */
+  /**
+   * Set during a close: the publishes that `finish` awaits. Later ones are not added, or a busy
+   * publisher would never let it end.
+   */
   #finishing: { readonly awaited: Set<PublishWait>; resolve(): void } | undefined;
-  /** Replaced as a whole when one is added. */
+  /** Replaced as a whole when one is added, so that a publish in progress keeps its list. */
   #plugins: readonly PublishPlugin[] = [];
-  /** Replaced as a whole when one is added. */
+  /** The plug-ins' checks of a payload, replaced in the same way. */
   #checks: readonly PayloadCheck[] = [];
   /** Includes those that take no part in a publish. */
   readonly #allPlugins: Plugin[] = [];
-  readonly #notPortable: NotPortable = warnOnceEach((message) =>
+  /** Warns of valid JSON that the .NET SDK cannot read, such as very deep nesting. */
+  readonly #warnNotPortable: NotPortable = warnOnceEach((message) =>
     this.#env.hub.emit({ level: "warn", type: "warning", code: "notPortable", message })
   );
   #warnedOfKey = false;
@@ -106,7 +133,7 @@ export class Publisher {
   }
 
   /**
-   * One message; the result is its `meta.id`.
+   * Publishes one message, and returns its `meta.id`.
    *
    * @param write Takes the place of the transport.
    */
@@ -114,7 +141,7 @@ export class Publisher {
     message: string | MessageDefinition<unknown, unknown>,
     data: unknown,
     given: PublishOptions = {},
-    write?: Write,
+    write?: StoreWrite,
     createdAtMs?: number,
   ): Promise<string> {
     const checked = checkOptions(given, PUBLISH_CHECKS);
@@ -126,10 +153,10 @@ export class Publisher {
     try {
       const plugins = activeOf(this.#plugins);
       const prepared = this.#prepare(message, data, options, wait);
-      // Without a needless wait, `write` runs inside a caller's synchronous transaction.
+      // Await only if necessary: a caller's synchronous transaction would end before `write` runs.
       const encoded = prepared instanceof Promise ? await prepared : prepared;
       if (write || plugins.length > 0) {
-        const [result] = await this.#through(plugins, [encoded], wait, write);
+        const [result] = await this.#sendThroughPlugins(plugins, [encoded], wait, write);
         if (result!.status !== "confirmed") throw result!.error;
         return result!.id;
       }
@@ -138,14 +165,14 @@ export class Publisher {
       throwUnlessConfirmed(outcomes[0]!, queue);
       return id;
     } catch (error) {
-      this.#failedEarly([{ ...options, message }], error, wait);
+      this.#reportFailureBeforeSend([{ ...options, message }], error, wait);
       throw error;
     } finally {
       this.#end(wait);
     }
   }
 
-  /** Any bytes, as they are. */
+  /** Publishes bytes as they are, without an envelope, a schema or plug-ins. */
   async publishRaw(
     queue: string,
     body: Uint8Array,
@@ -164,7 +191,7 @@ export class Publisher {
     }
   }
 
-  /** Many messages; nothing is sent unless every one is valid. In order within a queue. */
+  /** Publishes messages, in order within each queue. Nothing is sent unless every one is valid. */
   async publishMany(
     given: readonly PublishItem<unknown>[],
     givenOptions: SendOptions = {},
@@ -175,7 +202,7 @@ export class Publisher {
       given as readonly PublishItem<unknown>[],
       (item, index) => checkOptions(item, ITEM_CHECKS, `items[${index}].`),
     );
-    this.#warnOfItems(items, options);
+    this.#warnOfIgnoredItemOptions(items, options);
     const wait = this.#begin(options);
     try {
       const plugins = activeOf(this.#plugins);
@@ -184,14 +211,14 @@ export class Publisher {
         prepared.push(one instanceof Promise ? await one.catch(namingItem(prepared.length)) : one);
       }
       const results = plugins.length > 0
-        ? await this.#through(plugins, prepared, wait)
-        : await this.#sendAll(prepared, wait);
+        ? await this.#sendThroughPlugins(plugins, prepared, wait)
+        : await this.#sendByQueue(prepared, wait);
       if (results.some((result) => result.status !== "confirmed")) {
         throw new PublishManyError(results);
       }
       return results.map((result) => result.id);
     } catch (error) {
-      this.#failedEarly(items, error, wait);
+      this.#reportFailureBeforeSend(items, error, wait);
       throw error;
     } finally {
       this.#end(wait);
@@ -205,18 +232,24 @@ export class Publisher {
   ): Promise<readonly PublishResult[]> {
     const wait = this.#begin(checkOptions(given, SEND_CHECKS));
     try {
-      const prepared = messages.map((message) => this.#ready(message));
+      const prepared = messages.map((message) => this.#prepareStored(message));
       const sendable = prepared.filter((one) => "outgoing" in one);
-      const sent = (await this.#sendChecked(sendable, wait)).values();
+      const sent = (await this.#sendWithPublicErrors(sendable, wait)).values();
       return prepared.map((one) => "outgoing" in one ? sent.next().value! : one);
     } finally {
       this.#end(wait);
     }
   }
 
-  #ready({ queue, id, body, record, ...options }: EncodedMessage): Prepared | PublishResult {
+  /**
+   * Prepares a message that was encoded earlier, such as an outbox row, or returns its failure.
+   * `record` has the extra fields that mark a dead letter for the transport.
+   */
+  #prepareStored(
+    { queue, id, body, record, ...options }: EncodedMessage,
+  ): Prepared | PublishResult {
     try {
-      // A stored message goes to its queue, whatever the name is.
+      // The message is stored already, so its queue is spared the stricter check of new names.
       text("queue", queue);
       const outgoing = this.#outgoing(queue, body, checkOptions(options, RAW_CHECKS));
       return { queue, id, outgoing: record === undefined ? outgoing : { ...outgoing, ...record } };
@@ -226,58 +259,66 @@ export class Publisher {
   }
 
   /**
-   * Runs the plug-ins until the publish is aborted. After that only the result of the sending counts.
+   * Runs the plug-ins, with the send or `write` innermost. A plug-in may hang, so a publish that is
+   * called off stops waiting for them. It takes the result of the send if that has begun, and
+   * otherwise fails as not sent.
    */
-  #through(
+  #sendThroughPlugins(
     plugins: readonly PublishPlugin[],
     encoded: readonly Encoded[],
     wait: PublishWait,
-    write?: Write,
+    write?: StoreWrite,
   ): Promise<readonly PublishResult[]> {
     let sending: Promise<readonly PublishResult[]> | undefined;
-    const whole = publishAll(
+    const pipeline = publishAll(
       plugins,
       encoded.map((one) => new PublishMessage(one, wait.calledOff)),
-      (message) => message.ready(this.#outgoing.bind(this), this.#notPortable),
-      (ready) =>
+      (message) => message.ready(this.#outgoing.bind(this), this.#warnNotPortable),
+      (ready) => {
         sending = write
-          ? this.#written(ready[0]!, encoded[0]!, write, wait)
-          : this.#sendChecked(ready, wait),
+          ? this.#writeToStore(ready[0]!, encoded[0]!, write, wait)
+          : this.#sendWithPublicErrors(ready, wait);
+        return sending;
+      },
     );
-    const late = (): Promise<readonly PublishResult[]> =>
+    const resultAfterCallOff = (): Promise<readonly PublishResult[]> =>
       sending ?? Promise.reject(wait.notSent(encoded[0]?.queue ?? this.#env.queue));
     return new Promise((resolve, reject) => {
-      whole.then(resolve, reject);
-      wait.whenCalledOff(() => void late().then(resolve, reject));
+      pipeline.then(resolve, reject);
+      wait.whenCalledOff(() => void resultAfterCallOff().then(resolve, reject));
     });
   }
 
-  async #written(
+  async #writeToStore(
     prepared: Prepared,
     encoded: Encoded,
-    write: Write,
+    write: StoreWrite,
     wait: PublishWait,
   ): Promise<readonly PublishResult[]> {
     const { queue, id, outgoing } = prepared;
     const answer = await write({ queue, id, ...outgoing });
-    if (answer === "send") return await this.#sendChecked([prepared], wait);
+    if (answer === "send") return await this.#sendWithPublicErrors([prepared], wait);
     encoded.isUnsent = answer === "unsent";
     return [{ id, status: "confirmed" }];
   }
 
-  /** As `#sendAll`; the errors are those that a single publish throws. */
-  async #sendChecked(
+  /**
+   * Sends messages, and turns each of the transport's errors into the one that `publish` would
+   * throw.
+   */
+  async #sendWithPublicErrors(
     prepared: readonly Prepared[],
     wait: PublishWait,
   ): Promise<readonly PublishResult[]> {
-    const results = await this.#sendAll(prepared, wait);
+    const results = await this.#sendByQueue(prepared, wait);
     return results.map((result, index) => {
       if (result.status === "confirmed") return result;
       return { ...result, error: unconfirmedError(result, prepared[index]!.queue) };
     });
   }
 
-  async #sendAll(
+  /** Sends one batch to each queue, concurrently. The results are in the order of `prepared`. */
+  async #sendByQueue(
     prepared: readonly Prepared[],
     wait: PublishWait,
   ): Promise<readonly PublishResult[]> {
@@ -316,7 +357,10 @@ export class Publisher {
     for (const wait of this.#underWay) wait.close();
   }
 
-  /** Encodes messages in the call itself, so that nothing the caller changes later can reach them, up to the first that cannot be sent. */
+  /**
+   * Encodes the items synchronously, so that later changes by the caller cannot reach them. It
+   * stops at the first that throws.
+   */
   #prepareAll(
     items: readonly PublishItem<unknown>[],
     wait: PublishWait,
@@ -331,7 +375,7 @@ export class Publisher {
         break;
       }
     }
-    // Only the first refusal is heard.
+    // The caller stops at the first rejection, so later ones would be unhandled.
     for (const one of prepared) if (one instanceof Promise) one.catch(() => {});
     return prepared;
   }
@@ -347,7 +391,7 @@ export class Publisher {
       return this.#encode(message, data, queue, options);
     }
     if (typeof message === "string" || isDefinition(message)) {
-      return this.#prepareChecked(message, data, queue, options, wait);
+      return this.#encodeAndValidate(message, data, queue, options, wait);
     }
     throw new BabelQueueError(
       "invalid_envelope",
@@ -359,7 +403,7 @@ export class Publisher {
    * Waits for the schema and the checks of the plug-ins. A schema's error has priority over the
    * codec's.
    */
-  async #prepareChecked(
+  async #encodeAndValidate(
     message: string | MessageDefinition<unknown, unknown>,
     data: unknown,
     queue: string,
@@ -369,16 +413,21 @@ export class Publisher {
     const checks = this.#checks;
     const urn = typeof message === "string" ? message : message.urn;
     const encoded = promiseOf(() => Promise.resolve(this.#encode(urn, data, queue, options)));
-    const agreed = wait.before(async () => {
+    // `before` runs work that precedes the send, and rejects if the publish is called off
+    // meanwhile.
+    const validated = wait.before(async () => {
       if (typeof message !== "string") {
-        const survives = survivesJson(data);
+        // JSON changes some values, such as a Date. The form that a consumer gets is then validated
+        // too.
+        const isUnchangedByJson = survivesJson(data);
         await validate(message, data);
-        if (!survives) await validateJsonForm(message, (await encoded).outgoing.body);
+        if (!isUnchangedByJson) await validateJsonForm(message, (await encoded).outgoing.body);
       }
       if (checks.length > 0) await checkPayload(checks, await encoded);
     }, queue);
-    await Promise.allSettled([agreed, encoded]);
-    await agreed;
+    // Both may reject. Observe both first, then await them in the order of their errors' priority.
+    await Promise.allSettled([validated, encoded]);
+    await validated;
     const ready = await encoded;
     if (typeof message !== "string") {
       ready.origin = { definition: message, plugins: this.#allPlugins };
@@ -397,7 +446,7 @@ export class Publisher {
       queue,
       nowMs: createdAtMs,
       memo: this.#memo,
-      notPortable: this.#notPortable,
+      notPortable: this.#warnNotPortable,
       messageId: options.messageId,
       traceId: options.traceId,
       meta: options.meta,
@@ -407,6 +456,7 @@ export class Publisher {
     }
     const outgoing: Publishable = {
       ...this.#outgoing(queue, body, options),
+      // Tells the transport that the body was encoded just now, and so has the standard layout.
       canonical: true,
       ...(options.cancelable && { cancelId: id }),
     };
@@ -428,7 +478,7 @@ export class Publisher {
     };
   }
 
-  /** A failed message does not cause a rejection; its outcome reports the failure. */
+  /** Sends messages to one queue. It reports a failure in their outcomes, and does not reject. */
   async #send(
     queue: string,
     messages: readonly Publishable[],
@@ -446,7 +496,7 @@ export class Publisher {
         (this.#env.companion.link ?? await this.#env.companion.ready);
       connection.refuseClosed();
       if (signal.aborted) throw wait.notSent(queue);
-      if (!transport.capabilities.keys) this.#warnOfKey(queue, messages);
+      if (!transport.capabilities.keys) this.#warnOfDroppedKey(queue, messages);
       sent = true;
       outcomes = await wait.sending(
         () =>
@@ -460,29 +510,38 @@ export class Publisher {
         : { status: "failed", error: asPublishError(error, queue) };
       outcomes = messages.map(() => outcome);
     }
-    // A publish that has ended while a plug-in held it is reported already.
+    // The caller's own cancellation needs no event. Nor does a publish that ended while a plug-in
+    // held it up: that was reported then.
     if (!wait.isCancelled && this.#underWay.has(wait)) reportFailures(hub, queue, outcomes);
+    // A disconnected transport may fail without any I/O. A caller that retries in a loop would then
+    // starve the timer of the reconnect, so yield to the event loop now and then.
     if (outcomes[0]?.status === "failed") await connection.yieldAfterFailure.ifOverdue();
     return outcomes;
   }
 
   /** Reports a failure before the sending: in a plug-in, or in the store that takes the place of the transport. */
-  #failedEarly(
+  #reportFailureBeforeSend(
     items: readonly Pick<PublishItem<unknown>, "message" | "queue">[],
     error: unknown,
     wait: PublishWait,
   ): void {
     if (wait.hasReachedSending || wait.isCancelled) return;
-    const { hub, queue: byDefault } = this.#env;
-    const queues = Map.groupBy(items, (item) => item.queue ?? queueOf(item.message) ?? byDefault);
+    const { hub, queue: defaultQueue } = this.#env;
+    const queues = Map.groupBy(
+      items,
+      (item) => item.queue ?? queueOf(item.message) ?? defaultQueue,
+    );
     for (const [queue, { length }] of queues) reportThrown(hub, queue, error, length);
   }
 
-  /** Warns once. A refusal would stop programs that spread shared options into their items. */
-  #warnOfItems(items: readonly PublishOptions[], ofCall: SendOptions): void {
+  /**
+   * Warns once of an item with its own signal or time-out. Throwing would break programs that
+   * spread shared options into their items.
+   */
+  #warnOfIgnoredItemOptions(items: readonly PublishOptions[], callOptions: SendOptions): void {
     const name = !this.#warnedOfItem &&
       (["signal", "timeoutMs"] as const).find((name) =>
-        items.some((item) => item[name] !== undefined && item[name] !== ofCall[name])
+        items.some((item) => item[name] !== undefined && item[name] !== callOptions[name])
       );
     if (!name) return;
     this.#warnedOfItem = true;
@@ -491,8 +550,11 @@ export class Publisher {
     this.#env.hub.emit({ level: "warn", type: "warning", code: "optionIgnored", message });
   }
 
-  /** Warns once. The key of an outbox row has done its work in the relay, so only a new message counts. */
-  #warnOfKey(queue: string, messages: readonly Outgoing[]): void {
+  /**
+   * Warns once that the transport has no keys. Only newly encoded (`canonical`) messages count: the
+   * key of an outbox row has already served to order the rows.
+   */
+  #warnOfDroppedKey(queue: string, messages: readonly Outgoing[]): void {
     if (this.#warnedOfKey || !messages.some(({ key, canonical }) => key && canonical)) return;
     this.#warnedOfKey = true;
     const message =
@@ -501,9 +563,11 @@ export class Publisher {
     this.#env.hub.emit({ level: "warn", type: "warning", code: "keyDropped", message });
   }
 
-  /** Begins the time of a whole publish, preparation included. */
+  /** Registers a publish and starts its deadline. */
   #begin({ timeoutMs = DEFAULT_TIMEOUT_MS, signal }: SendOptions): PublishWait {
-    this.#env.connection.refuseClosed(this.#finishing?.awaited.size === 0);
+    // While a close waits for publishes, their plug-ins may start new ones. Afterwards nobody may.
+    const isAboutToClose = this.#finishing?.awaited.size === 0;
+    this.#env.connection.refuseClosed(isAboutToClose);
     const wait = new PublishWait(this.#env.clock, this.#env.deadlines, timeoutMs, signal);
     this.#underWay.add(wait);
     return wait;
@@ -517,7 +581,7 @@ export class Publisher {
   }
 }
 
-/** A copy of its own, of a subclass too whose `slice` shares the memory. */
+/** Copies bytes. `slice` would not do, because on Node's `Buffer` it shares the memory. */
 function copied(bytes: Uint8Array): Uint8Array {
   return new Uint8Array(bytes);
 }

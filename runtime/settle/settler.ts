@@ -1,6 +1,26 @@
 /**
- * Takes a delivery from its decision to the transport's answer: the local delay, the settle, and what
- * follows a failed write.
+ * Carries out the _settlement_ that `decide.ts` has chosen for a delivery, such as an
+ * acknowledgement, a retry or a dead letter.
+ *
+ * 1. `schedule` takes the decision. Where the broker cannot delay a retry, the delivery first waits
+ *    in the worker: a _local delay_.
+ * 2. The settlement joins a list, until the worker calls `send` to pass that to the transport.
+ * 3. Each answer arrives at `settleAnswered` or `settleFailed`.
+ *
+ * Some settlements need a _write_: the transport publishes a dead letter, or a _copy_ of the
+ * message for its next run, before it acknowledges the original. If the write fails, the worker
+ * still has the original, and the first of these that applies follows:
+ *
+ * - The write went to the _companion_, an optional store that delays messages for the broker. The
+ *   broker's own retry replaces it.
+ * - It was too large. A smaller dead letter replaces it.
+ * - The queue is full. The worker keeps the delivery, and makes the next attempt itself.
+ * - The broker's policy decides: repeat the write, or give the original back.
+ *
+ * The settlements `release` and `return` both requeue a message unchanged; the broker can delay
+ * only a release. A _lease_ is the time for which the broker reserves a message for this worker.
+ *
+ * "Contract:" cites the numbered rules in `docs/contract/`.
  *
  * @module
  */
@@ -31,7 +51,7 @@ export interface SettlerOwner {
   readonly window: { readonly free: number };
   /** True when each answer to a settle must wake the worker. */
   readonly watchesSettles: boolean;
-  /** The delivery is gone: it is settled, lost or given up. */
+  /** Removes a delivery from the worker, because it is settled, lost or given up. */
   leave(active: ActiveDelivery): void;
   /** Takes a delivery back for its next run. */
   runAgain(active: ActiveDelivery): void;
@@ -45,15 +65,17 @@ interface LocalDelay {
   /** Its start, in milliseconds of `Clock.elapsed`. */
   readonly sinceMs: number;
   readonly end: Deadline;
-  /** Set when the broker has refused the settlement for lack of room. */
-  readonly refused?: Wait;
+  /** Set when a full queue has rejected the copy: how long to wait, and what to do then. */
+  readonly queueFullWait?: Wait;
 }
 
 /** Settles the deliveries of one worker. */
 export class Settler implements SettleListener {
-  /** Number of settles without an answer. */
+  /**
+   * The number of settlements, sent or not, that are past their local delay and have no answer yet.
+   */
   settling = 0;
-  /** True when nothing more is received, so that nothing is delayed locally. */
+  /** True once the worker is shutting down, and so has no time for local delays. */
   ended = false;
   readonly #env: DeliveryEnvironment;
   readonly #report: Reporter;
@@ -62,14 +84,19 @@ export class Settler implements SettleListener {
   /** For each delivery whose write failed: the number of failures, and the time of the first by `Clock.elapsed`. */
   readonly #failedWrites: Map<ActiveDelivery, { failures: number; sinceMs: number }> = new Map();
   #lastWriteError: Error | undefined;
-  /** The messages that come back again and again without being counted. */
+  /**
+   * Tracks failing messages that are returned without using an attempt, and so may loop for ever.
+   */
   readonly loops: ReturnLoops;
   /** The deliveries whose write is overdue or has failed. */
   readonly blocked: BlockedWrites;
-  /** Settlements of this tick, in the order in which they were decided. */
+  /** The settlements for the next `send`, in the order in which they became ready. */
   #unsent: Settling[] = [];
-  /** Settlements that end their message, and wait until its job has failed. */
-  readonly #held: Set<Settling> = new Set();
+  /**
+   * Dead letters and drops that wait for the _end listener_ (`ClientInternals.beforeEnd`). With it,
+   * the jobs feature stores the status "failed" for a tracked message before that message is gone.
+   */
+  readonly #awaitingEndListener: Set<Settling> = new Set();
 
   constructor(env: DeliveryEnvironment, report: Reporter, owner: SettlerOwner) {
     this.#env = env;
@@ -117,12 +144,13 @@ export class Settler implements SettleListener {
   forget(active: ActiveDelivery): void {
     if (this.#failedWrites.size > 0) this.#failedWrites.delete(active);
     this.blocked.forget(active);
+    // `keeper` names the part of the worker in which a delivery waits. Here, that is a local delay.
     if (active.wait?.keeper !== "settler") return;
     this.#env.deadlines.remove(this.#delayedLocally.get(active)?.end);
     this.#delayedLocally.delete(active);
   }
 
-  /** Settles a delivery as it was decided: at the end of this tick, or after its local delay. */
+  /** Settles a delivery as it was decided: with the next `send`, or after its local delay. */
   schedule(active: ActiveDelivery, decision: Decision, cause: SettleCause): void {
     const { settlement, localDelayMs } = decision;
     if (localDelayMs <= 0) return this.#settle(active, settlement, cause);
@@ -130,57 +158,74 @@ export class Settler implements SettleListener {
       this.#report.delayEnded(localDelayMs, settlement, active);
       return this.#settle(active, settlement, cause);
     }
-    // A failed write and a return are always delayed: nothing counts them, so they would repeat in a busy loop.
+    // With too many local delays, further ones are skipped. But a failed write and a return use no
+    // attempt, so without their delay they would repeat in a busy loop.
     const mustWait = this.#failedWrites.has(active) || settlement.kind === "return";
     if (this.#delayedLocally.size >= MAX_LOCALLY_DELAYED && !mustWait) {
       this.#report.localDelayLimit(MAX_LOCALLY_DELAYED, active);
       return this.#settle(active, settlement, cause, localDelayMs);
     }
-    this.#delay(active, { settlement, cause, delayMs: localDelayMs });
+    this.#startLocalDelay(active, { settlement, cause, delayMs: localDelayMs });
   }
 
-  #delay(active: ActiveDelivery, delay: Omit<LocalDelay, "sinceMs" | "end">): void {
+  #startLocalDelay(active: ActiveDelivery, delay: Omit<LocalDelay, "sinceMs" | "end">): void {
     const sinceMs = this.#env.clock.elapsed();
-    const endMs = delay.refused?.untilMs ?? sinceMs + delay.delayMs;
-    active.moveTo(delay.refused ? "awaitingRoom" : "delayedLocally");
+    const endMs = delay.queueFullWait?.untilMs ?? sinceMs + delay.delayMs;
+    active.moveTo(delay.queueFullWait ? "awaitingRoom" : "delayedLocally");
     const end = this.#env.deadlines.at(endMs, () => this.#endLocalDelay(active, false));
     this.#delayedLocally.set(active, { ...delay, sinceMs, end });
   }
 
-  /** @param cut True when it ends early. */
-  #endLocalDelay(active: ActiveDelivery, cut: boolean): void {
+  /** Resumes a delayed delivery, when its time has come or a shutdown cuts the delay short. */
+  #endLocalDelay(active: ActiveDelivery, isCutShort: boolean): void {
     const delay = this.#delayedLocally.get(active);
     if (delay === undefined) return;
     const { settlement, cause, delayMs, sinceMs, end } = delay;
     this.#delayedLocally.delete(active);
     this.#env.deadlines.remove(end);
-    if (delay.refused) return this.#endRefusedWait(active, delay, delay.refused, cut);
-    active.waitedMs = cut ? this.#env.clock.elapsed() - sinceMs : delayMs;
-    if (cut) this.#report.delayEnded(delayMs, settlement, active);
+    if (delay.queueFullWait) {
+      return this.#endQueueFullWait(active, delay, delay.queueFullWait, isCutShort);
+    }
+    active.waitedMs = isCutShort ? this.#env.clock.elapsed() - sinceMs : delayMs;
+    if (isCutShort) this.#report.delayEnded(delayMs, settlement, active);
     this.#settle(active, settlement, cause);
   }
 
-  /** Keeps a delivery whose copy found no room. It counts as a blocked write until it is gone. */
-  #keep({ active, settlement, cause }: Settling, refused: Wait): void {
+  /**
+   * Keeps a delivery whose copy a full queue has rejected. It counts as a blocked write until it
+   * leaves the worker, which bounds the number of such deliveries.
+   */
+  #keepAfterQueueFull({ active, settlement, cause }: Settling, queueFullWait: Wait): void {
     this.#failedWrites.delete(active);
     this.blocked.add(active);
-    this.#delay(active, { settlement, cause, delayMs: 0, refused });
+    this.#startLocalDelay(active, { settlement, cause, delayMs: 0, queueFullWait });
     if (this.blocked.full) this.#report.keepsTooMany(active);
   }
 
-  /** A worker that stops tries the copy once more, because only that takes the count and the delay along. */
-  #endRefusedWait(active: ActiveDelivery, delay: LocalDelay, wait: Wait, cut: boolean): void {
+  /** Tries the copy again, requeues the original, or runs the handler, as `wait.next` says. */
+  #endQueueFullWait(
+    active: ActiveDelivery,
+    delay: LocalDelay,
+    wait: Wait,
+    isCutShort: boolean,
+  ): void {
     const { settlement, cause, sinceMs } = delay;
     const nowMs = this.#env.clock.elapsed();
     active.waitedMs += nowMs - sinceMs;
-    if (cut || wait.next === "copy") {
+    // At a shutdown the copy gets one more try, because requeueing the original would lose the
+    // raised attempt count and the rest of the delay.
+    if (isCutShort || wait.next === "copy") {
       return this.#settle(active, withRestOfDelay(settlement, wait.dueAtMs - nowMs), cause);
     }
+    // The broker limits how long a message may stay unacknowledged, and that time is nearly over.
     if (wait.next === "requeue") {
       this.#settle(active, { kind: "return" }, "writeFailed");
       return this.#report.keptTooLong(active);
     }
-    const [subject, { waitedMs }] = [active.subject(), active];
+    // The next attempt is due, and runs in this worker. The event describes the attempt that failed,
+    // so read its details before the count changes.
+    const subject = active.subject();
+    const { waitedMs } = active;
     if (settlement.kind === "retry") active.keepAttempts(settlement.attempts);
     active.waitedMs = 0;
     this.#owner.runAgain(active);
@@ -188,17 +233,18 @@ export class Settler implements SettleListener {
   }
 
   /**
-   * Settles a delivery together with what else is settled in this tick.
+   * Adds a settlement to the next batch, after the end listener if that must hear of it.
    *
-   * @param skippedMs A local delay that was skipped. It is made up for if the copy finds no room.
-   * @param refusal The error of the settlement that it replaces, which was too large.
+   * @param skippedMs A local delay that was skipped. If a full queue rejects the copy, the next
+   *   attempt waits this long after all.
+   * @param tooLargeError The error of the write that this settlement replaces.
    */
   #settle(
     active: ActiveDelivery,
     settlement: Settlement,
     cause: SettleCause,
     skippedMs: number = 0,
-    refusal?: unknown,
+    tooLargeError?: unknown,
   ): void {
     const dueAtMs = settlement.kind === "retry" || settlement.kind === "release"
       ? this.#env.clock.elapsed() + settlement.delayMs + skippedMs
@@ -206,10 +252,12 @@ export class Settler implements SettleListener {
     active.moveTo("settling");
     this.settling++;
     const settling = { active, delivery: active.delivery, settlement, cause, dueAtMs };
-    const telling = tellOfEnd(active, settlement, this.#env, refusal);
-    if (telling === undefined) return this.#enqueue(settling);
-    this.#held.add(settling);
-    void telling.then(() => this.#held.delete(settling) && this.#enqueue(settling));
+    const listenerDone = tellOfEnd(active, settlement, this.#env, tooLargeError);
+    if (listenerDone === undefined) return this.#enqueue(settling);
+    this.#awaitingEndListener.add(settling);
+    void listenerDone.then(() =>
+      this.#awaitingEndListener.delete(settling) && this.#enqueue(settling)
+    );
   }
 
   #enqueue(settling: Settling): void {
@@ -218,13 +266,13 @@ export class Settler implements SettleListener {
     this.#env.wake();
   }
 
-  /** Lets no settlement wait for its job any longer. */
+  /** Stops waiting for the end listener, so that a shutdown can send those settlements. */
   endHolds(): void {
-    for (const settling of this.#held) this.#enqueue(settling);
-    this.#held.clear();
+    for (const settling of this.#awaitingEndListener) this.#enqueue(settling);
+    this.#awaitingEndListener.clear();
   }
 
-  /** Sends the settlements of this tick in one batch, before the owner receives. */
+  /** Passes the unsent settlements to the transport, in one batch for each subscription. */
   send(): void {
     if (this.#unsent.length === 0) return;
     const unsent = this.#unsent;
@@ -235,11 +283,13 @@ export class Settler implements SettleListener {
     // After a pause, an earlier subscription may still have deliveries. They go last, because Redis puts each
     // requeued batch in front of the one before it.
     const first = batch[0]?.active.subscription;
-    const parts = batch.every(({ active }) => active.subscription === first)
+    const bySubscription = batch.every(({ active }) => active.subscription === first)
       ? [batch]
       : [...Map.groupBy(batch, ({ active }) => active.subscription).values()]
         .sort((a, b) => b[0]!.active.arrival - a[0]!.active.arrival);
-    if (first) { for (const part of parts) settleBatch(part, this.#env.deadlines, this); }
+    if (first) {
+      for (const part of bySubscription) settleBatch(part, this.#env.deadlines, this);
+    }
     // After the end of its lease another worker may have the message: a settle could hit that delivery.
     for (const { active } of expired) {
       this.settling--;
@@ -249,25 +299,30 @@ export class Settler implements SettleListener {
     }
   }
 
-  /** As {@linkcode SettleListener.settleAnswered}. */
+  /** Reports the transport's answer, and removes the delivery from the worker. */
   settleAnswered({ active, settlement, cause }: Settling, result: SettleResult): void {
-    const free = this.#owner.window.free;
+    const freeBefore = this.#owner.window.free;
     this.settling--;
     this.blocked.ended(active);
     this.loops.settled(active.message.messageId, settlement, cause);
     this.#report.answered(active, settlement, cause, result);
     this.#owner.leave(active);
-    if (this.#owner.watchesSettles || this.#owner.window.free > free) this.#env.wake();
+    if (this.#owner.watchesSettles || this.#owner.window.free > freeBefore) this.#env.wake();
   }
 
-  /** As {@linkcode SettleListener.settleFailed}. */
+  /**
+   * Handles a settle that was rejected or timed out. Only a failed write is recovered from; after
+   * any other error, it is up to the broker to redeliver.
+   */
   settleFailed(settling: Settling, error: unknown): void {
     const { active, cause } = settling;
     this.settling--;
     this.blocked.ended(active);
+    // With the cause "writeFailed", this settle was already the last resort after a failed write.
     if (codeOf(error) === "settle_write_failed" && cause !== "writeFailed") {
-      const { instead } = settling.settlement as TimedSettlement;
-      if (instead || !this.#writeLess(settling, error)) this.#writeFailed(settling, error, instead);
+      const fallback = (settling.settlement as TimedSettlement).instead;
+      const isReplaced = !fallback && this.#trySmallerWrite(settling, error);
+      if (!isReplaced) this.#recoverFromFailedWrite(settling, error, fallback);
       return;
     }
     this.#report.settleFailed(active, error);
@@ -276,7 +331,7 @@ export class Settler implements SettleListener {
   }
 
   /** After a write that is too large, settles with one that can fit. Returns false when there is none. */
-  #writeLess({ active, settlement, cause }: Settling, error: unknown): boolean {
+  #trySmallerWrite({ active, settlement, cause }: Settling, error: unknown): boolean {
     if (!isTooLargeError(error) || active.lost || active.state === "gone") return false;
     const { transport, options } = this.#env;
     const smaller = smallerSettlement(settlement, active.delivery, transport.policy, options);
@@ -286,45 +341,50 @@ export class Settler implements SettleListener {
   }
 
   /**
-   * The original stays: the write is tried again, or the broker's own way of keeping it is asked for. Contract: G36.
+   * Chooses what follows a failed write. The original is still unacknowledged. Contract: G36.
    *
-   * @param instead Follows a write of the companion, which has reported the failure.
+   * @param fallback Set if the write went to the companion, which reports its own failures: the
+   *   decision that needs only the broker.
    */
-  #writeFailed(settling: Settling, error: unknown, instead?: Decision): void {
+  #recoverFromFailedWrite(settling: Settling, error: unknown, fallback?: Decision): void {
     const { active, settlement, cause } = settling;
-    const hasFailed = !isPrecaution(error);
-    if (instead === undefined && hasFailed) this.#report.writeFailed(active, error);
+    // A transport may decline a write as a precaution, when it expects the queue to fill up.
+    const wasAttempted = !isPrecaution(error);
+    if (fallback === undefined && wasAttempted) this.#report.writeFailed(active, error);
     if (active.lost || active.state === "gone") {
       this.#owner.leave(active);
       this.#report.leaseLost(active);
       return this.#env.wake();
     }
+    // `send` stopped renewing the lease, but now the delivery stays in the worker.
     active.lease?.start();
     active.moveTo("deciding");
-    if (instead !== undefined) {
-      if (instead.requestedMs !== undefined) this.#report.delayCut(instead.requestedMs, active);
-      this.schedule(active, instead, cause);
+    if (fallback !== undefined) {
+      if (fallback.requestedMs !== undefined) this.#report.delayCut(fallback.requestedMs, active);
+      this.schedule(active, fallback, cause);
       return this.#env.wake();
     }
     const wait = this.ended ? undefined : waitAfterRefusal(settling, error, this.#env);
     if (wait !== undefined) {
-      this.#keep(settling, wait);
+      this.#keepAfterQueueFull(settling, wait);
       return this.#env.wake();
     }
+    // A worker that is shutting down cannot keep the retry until there is room. Warn that the
+    // original goes back without its new count and delay.
     if (this.ended && isFullError(error) && settlement.kind === "retry") {
       this.#report.keptTooLong(active);
     }
     const nowMs = this.#env.clock.elapsed();
-    const writes = this.#failedWrites.get(active) ?? { failures: 0, sinceMs: nowMs };
-    this.#failedWrites.set(active, writes);
+    const history = this.#failedWrites.get(active) ?? { failures: 0, sinceMs: nowMs };
+    this.#failedWrites.set(active, history);
     this.blocked.add(active);
-    if (hasFailed) this.#lastWriteError = asError(error);
-    const failed = { settlement, failures: ++writes.failures, forMs: nowMs - writes.sinceMs };
-    // A worker that stops has no time to try again.
-    const again = this.ended ? {} : { failed };
-    const decision = decideDelivery(active, { kind: "writeFailed", ...again }, this.#env);
-    const why = decision.settlement === settlement ? cause : "writeFailed";
-    this.schedule(active, decision, why);
+    if (wasAttempted) this.#lastWriteError = asError(error);
+    const failed = { settlement, failures: ++history.failures, forMs: nowMs - history.sinceMs };
+    // Given `failed`, the policy may repeat the write. A shutdown leaves no time for that.
+    const repeatable = this.ended ? {} : { failed };
+    const decision = decideDelivery(active, { kind: "writeFailed", ...repeatable }, this.#env);
+    const nextCause = decision.settlement === settlement ? cause : "writeFailed";
+    this.schedule(active, decision, nextCause);
     this.#env.wake();
   }
 }

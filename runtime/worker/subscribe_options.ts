@@ -6,7 +6,7 @@
 
 import { orUndefined } from "../../core/thrown.ts";
 import type { SubscribeOptions } from "../../transports/kit/transport.ts";
-import { deadLetterQueueOf, recordsOn } from "../delivery/decide.ts";
+import { deadLetterQueueOf, writesDeadLetters } from "../delivery/decide.ts";
 import type { DeliveryEnvironment } from "../delivery/environment.ts";
 
 /** Returns the options that all subscriptions of a worker share. */
@@ -17,7 +17,7 @@ export function subscribeOptionsOf(
   const { router, options, transport, queue, flow: { byKey, rateLimits, breaker } } = env;
   const batchSize = router.batchSize(queue);
   // A policy that throws is reported when a record is due.
-  const deadLetterQueue = recordsOn(env) &&
+  const deadLetterQueue = writesDeadLetters(env) &&
     orUndefined(() => deadLetterQueueOf(queue, transport.policy, options));
   return {
     prefetch: options.prefetch ?? concurrency,

@@ -1,6 +1,17 @@
 /**
- * Writes the batches of the publish window to Kafka. One batch of a topic is under way at a time, and
- * what comes meanwhile is the next one. So the order is kept, and under load a request carries many records.
+ * Publishes records to Kafka, in order.
+ *
+ * A `PublishWindow` groups the writes into batches, and _ends_ each write with one outcome by its
+ * deadline: confirmed, failed (not stored) or uncertain (perhaps stored). One batch of a topic is
+ * in flight at a time, and what comes meanwhile forms the next. So the order is kept, and under
+ * load a request carries many records.
+ *
+ * A partition without a leader must not block its whole topic. So its writes are _deferred_: they
+ * move to an in-memory _retry queue_ for their topic and key. Later writes of that key line up
+ * behind them, while other keys go on.
+ *
+ * Besides the transport, the _re-injector_ publishes here. It moves delayed records from the retry
+ * topics back to their work topic when they are due.
  *
  * @module
  */
@@ -35,12 +46,12 @@ import {
 /** A broker refuses more than about a million bytes for a partition. */
 export const MAX_BATCH_BYTES: number = 900_000;
 const LIMITS: BatchLimits = { maxItems: 500, maxBytes: MAX_BATCH_BYTES, maxOpen: 1 };
-/** Cost of a record beside its bytes. */
-const RECORD_BYTES = 80;
+/** An estimate of what the protocol adds to each record. */
+const RECORD_OVERHEAD_BYTES = 80;
 /** Wait of a record for a leader of its partition, in milliseconds. */
 const LEADER_TIMEOUT_MS = 10_000;
 /** Interval between the tries meanwhile, in milliseconds. */
-const LEADER_INTERVAL_MS = 500;
+const LEADER_RETRY_MS = 500;
 
 const CONFIRMED: PublishOutcome = Object.freeze({ status: "confirmed" });
 
@@ -48,8 +59,11 @@ const CONFIRMED: PublishOutcome = Object.freeze({ status: "confirmed" });
 interface Write {
   readonly queue: string;
   readonly records: readonly OutgoingRecord[];
-  /** True when it continues a received record, which its producer may have compressed to fit. */
-  readonly continues: boolean;
+  /**
+   * True for a copy of a received record, such as a retry. The original may have fitted the
+   * broker's limit only because it was compressed, so a copy that is too large is tried with gzip.
+   */
+  readonly isCopy: boolean;
   /** When it stops waiting for a leader. It is set when the wait begins. */
   leaderUntilMs?: number;
   /** True when an earlier try may have been stored. No later error proves that it is not written. */
@@ -65,8 +79,8 @@ export class Publisher {
   readonly #options: WriteOptions;
   readonly #ended: AbortController = new AbortController();
   readonly #window: PublishWindow<Write>;
-  /** Records without a leader, and those behind them, by topic and key. Other keys go on meanwhile. */
-  readonly #leaderless: Map<string, Batcher<Pending>> = new Map();
+  /** The deferred writes, by `orderingKeyOf`. Each `Batcher` sends one batch at a time. */
+  readonly #retryQueues: Map<string, Batcher<Pending>> = new Map();
 
   constructor(client: KafkaClient, clock: Clock, options: WriteOptions) {
     this.#client = client;
@@ -76,8 +90,11 @@ export class Publisher {
       closed: this.#ended.signal,
       limits: LIMITS,
       bytesOf,
+      // Each _lane_ has its own batches. A queue needs several, because it also has retry topics.
       laneOf: ({ records }) => records[0]!.topic,
-      unitOf: (write) => write.records[0]!.key === null ? undefined : lineOf(write),
+      // When a write is not confirmed, the unsent ones behind it in its call and _unit_ fail, so
+      // that they do not overtake it. Records without a key have no such order.
+      unitOf: (write) => write.records[0]!.key === null ? undefined : orderingKeyOf(write),
       send: (_, batch) => this.#send(batch),
     });
   }
@@ -85,22 +102,22 @@ export class Publisher {
   /**
    * Writes records in order, each with an outcome of its own.
    *
-   * @param continues True for copies of received records. One that is too large is compressed.
+   * @param isCopy True for copies of received records. One that is too large is compressed.
    */
   publish(
     queue: string,
     records: readonly OutgoingRecord[],
     signal: AbortSignal | undefined,
-    continues: boolean,
+    isCopy: boolean,
   ): Promise<readonly PublishOutcome[]> {
-    const writes = records.map((record) => ({ queue, records: [record], continues }));
+    const writes = records.map((record) => ({ queue, records: [record], isCopy }));
     return this.#window.publish(queue, writes, signal);
   }
 
   /** Writes copies of received records to one topic in one request. The caller tries again after a failure. */
   async writeTogether(records: readonly OutgoingRecord[]): Promise<void> {
     const queue = records[0]!.topic;
-    const write = { queue, records, continues: true, leaderUntilMs: -Infinity };
+    const write = { queue, records, isCopy: true, leaderUntilMs: -Infinity };
     const [outcome] = await this.#window.publish(queue, [write]);
     if (outcome!.status !== "confirmed") throw outcome!.error;
   }
@@ -112,15 +129,15 @@ export class Publisher {
   }
 
   async #send(batch: readonly Pending[]): Promise<void> {
-    const free = this.#leaderless.size === 0 ? batch : batch.filter((pending) => {
-      const isBehind = this.#leaderless.has(lineOf(pending.message));
+    const sendable = this.#retryQueues.size === 0 ? batch : batch.filter((pending) => {
+      const isBehind = this.#retryQueues.has(orderingKeyOf(pending.message));
       if (isBehind) this.#defer(pending);
       return !isBehind;
     });
-    for (const pending of await this.#write(free)) this.#defer(pending);
+    for (const pending of await this.#write(sendable)) this.#defer(pending);
   }
 
-  /** Writes one request and ends its records. Returns those that wait for a leader. */
+  /** Sends one request and ends its writes. Returns those that must wait for a leader instead. */
   async #write(given: readonly Pending[], options = this.#options): Promise<Pending[]> {
     const batch = given.filter(({ ended }) => !ended);
     if (batch.length === 0) return [];
@@ -130,10 +147,11 @@ export class Publisher {
     try {
       await this.#client.send(batch.flatMap(({ message }) => message.records), options);
     } catch (error) {
-      const left = error instanceof PartialWriteError ? error.left : undefined;
+      // A partial failure lists its records, each with a cause. Any other error concerns them all.
+      const unwritten = error instanceof PartialWriteError ? error.left : undefined;
       for (const pending of batch) {
-        const record = pending.message.records.find((one) => left?.has(one) ?? true);
-        if (record !== undefined) failed.set(pending, left?.get(record) ?? error);
+        const record = pending.message.records.find((one) => unwritten?.has(one) ?? true);
+        if (record !== undefined) failed.set(pending, unwritten?.get(record) ?? error);
       }
     }
     for (const pending of batch) if (!failed.has(pending)) pending.end(CONFIRMED);
@@ -141,57 +159,62 @@ export class Publisher {
     for (const [pending, cause] of failed) {
       const write = pending.message;
       write.mayBeWritten ||= isInDoubt(cause);
-      // A producer gets its id from any node, and that one may be gone.
-      const unstarted = isUnsent(cause) && !connectionError("write", cause).fatal;
-      if (unstarted) write.leaderUntilMs ??= startMs + LEADER_TIMEOUT_MS;
-      const mayWait = unstarted || isNoLeader(cause);
+      // Before its first write, the client asks an arbitrary broker for a producer id. If that one
+      // is down, a later try may reach another, so the write waits as it would for a leader.
+      const hasNoProducerYet = isUnsent(cause) && !connectionError("write", cause).fatal;
+      if (hasNoProducerYet) write.leaderUntilMs ??= startMs + LEADER_TIMEOUT_MS;
+      const mayWait = hasNoProducerYet || isNoLeader(cause);
       if (batch.length > 1 && isAboutARecord(cause)) {
-        // One record may be the reason that all were refused.
+        // One bad record makes the broker refuse its whole batch, so try each write by itself.
         leaderless.push(...await this.#write([pending]));
-      } else if (write.continues && !options.compression && isTooLarge(cause)) {
+      } else if (write.isCopy && !options.compression && isTooLarge(cause)) {
         leaderless.push(...await this.#write([pending], { compression: "gzip" }));
-      } else if (mayWait && this.#clock.elapsed() < this.#leaderUntilMs(write)) {
+      } else if (mayWait && this.#clock.elapsed() < this.#ensureLeaderDeadline(write)) {
+        // If the caller's deadline passes during the wait, `sent` makes the outcome uncertain.
         pending.sent = write.mayBeWritten;
         pending.error = cause;
         leaderless.push(pending);
       } else {
         const outcome = outcomeOf(write.queue, write.records[0]!, cause, write.mayBeWritten);
-        pending.end(outcome, isAboutARecord(cause));
+        // A record that can never be written does not fail the later ones of its key.
+        const failsAlone = isAboutARecord(cause);
+        pending.end(outcome, failsAlone);
       }
     }
     return leaderless;
   }
 
-  #leaderUntilMs(write: Write): number {
+  #ensureLeaderDeadline(write: Write): number {
     return write.leaderUntilMs ??= this.#clock.elapsed() + LEADER_TIMEOUT_MS;
   }
 
-  /** Moves a record out of the batches of its topic, into the line of its key. */
+  /** Moves a write out of the batches of its topic, into the retry queue of its key. */
   #defer(pending: Pending): void {
-    const name = lineOf(pending.message);
-    const line = this.#leaderless.get(name) ?? new Batcher<Pending>({
+    const name = orderingKeyOf(pending.message);
+    const retryQueue = this.#retryQueues.get(name) ?? new Batcher<Pending>({
       ...LIMITS,
       bytesOf: ({ message }) => bytesOf(message),
-      send: (batch) => this.#writeWhenLed(batch),
-      onIdle: () => this.#leaderless.delete(name),
+      send: (batch) => this.#retryUntilEnded(batch),
+      onIdle: () => this.#retryQueues.delete(name),
     });
-    this.#leaderless.set(name, line);
-    this.#leaderUntilMs(pending.message);
+    this.#retryQueues.set(name, retryQueue);
+    this.#ensureLeaderDeadline(pending.message);
+    // Tells the window to leave this write open when `#send` returns, and to send the next batch.
     pending.deferred = true;
-    line.add(pending);
+    retryQueue.add(pending);
   }
 
-  async #writeWhenLed(batch: readonly Pending[]): Promise<void> {
+  async #retryUntilEnded(batch: readonly Pending[]): Promise<void> {
     for (let left = batch; left.length > 0; left = await this.#write(left)) {
-      // Records that only stood behind the failed ones follow at once.
+      // A write without an error was only queued behind failed ones, so it needs no pause.
       if (left[0]!.error === undefined) continue;
-      await this.#clock.sleep(LEADER_INTERVAL_MS, this.#ended.signal);
+      await this.#clock.sleep(LEADER_RETRY_MS, this.#ended.signal);
     }
   }
 }
 
-/** Names the records that must not overtake each other. */
-function lineOf({ records }: Write): string {
+/** Joins a write's topic and the bytes of its key, if it has one, into a string. */
+function orderingKeyOf({ records }: Write): string {
   const { topic, key } = records[0]!;
   return key === null ? topic : `${topic} ${key.join(",")}`;
 }
@@ -200,13 +223,16 @@ function bytesOf({ records }: Write): number {
   return records.reduce((sum, record) => sum + sizeOf(record), 0);
 }
 
-/** About how many bytes a record takes on the way. */
+/**
+ * Estimates a record's bytes on the wire. The name of a header is a string that is not encoded yet,
+ * so it counts as two bytes a character.
+ */
 export function sizeOf({ value, key, headers }: OutgoingRecord): number {
-  const sides = headers.reduce(
+  const headerBytes = headers.reduce(
     (sum, [name, text]) => sum + 2 * name.length + (text?.length ?? 0),
     0,
   );
-  return RECORD_BYTES + (value?.length ?? 0) + (key?.length ?? 0) + sides;
+  return RECORD_OVERHEAD_BYTES + (value?.length ?? 0) + (key?.length ?? 0) + headerBytes;
 }
 
 /** The outcome of a write that the client has rejected. */

@@ -1,5 +1,27 @@
 /**
- * The source of a Kafka subscription on one topic: receive, settle, and the end of a snapshot.
+ * Receives and settles the records of one Kafka topic, as a member of a consumer group.
+ *
+ * `Membership` joins the group and buffers the fetched records. `receive` takes them from there and
+ * enters them in the _book_, the list of unsettled deliveries. The book holds each as a
+ * `ReceivedBatch`, which in this file always has exactly one record. To _settle_ a record is to
+ * acknowledge it, to put it back in the buffer, or to replace it with a retry copy or a dead
+ * letter.
+ *
+ * There are two kinds of subscriber:
+ *
+ * - A _worker_ commits in the background, and may get a _commit window_ of records ahead of its
+ *   last commit. With `order: "key"` or a batch handler, it has several records of a partition in
+ *   flight. It then runs those of one _ordering unit_, a key or a partition, in order.
+ * - Any other subscriber commits with each settlement. One such is a _snapshot_, with which a tool
+ *   reads only the records that were there when it began.
+ *
+ * Kafka keeps just one offset for a partition, and counts no crashes. So a worker writes a _note_
+ * in the metadata of its commits: who holds the partition, and which records beyond the offset are
+ * settled. A member that finds a holder there knows of a crash. A record that was in two crashes is
+ * a _suspect_, and runs alone so that a further crash can be blamed on it. A partition's `tenure`
+ * keeps this state. Notes need a client that can read them back, with `client.commits`.
+ *
+ * `Contract:` cites the rules in `docs/contract/`.
  *
  * @module
  */
@@ -11,7 +33,7 @@ import {
   type Delivery,
   firstOf,
   type Once,
-  type PromiseException,
+  type PromiseException as GuaranteeException,
   type SettleResult,
   type Source,
   type SourceSettlement,
@@ -46,21 +68,28 @@ import { SnapshotEnds } from "./groups/snapshot_ends.ts";
 import { addressed, type Addressee, isForAnother, markOf } from "./tiers/copy_for.ts";
 import type { Reinjections } from "./tiers/reinjector.ts";
 
-/** Longest time that a receive without a wait looks for what is there, in milliseconds. */
-const LOOK_TIMEOUT_MS = 15_000;
-/** Interval between two looks at the ends of the partitions, in milliseconds. */
-const LOOK_INTERVAL_MS = 50;
+/** How long a receive with a `waitMs` of 0 may still wait for records that are known to exist. */
+const CATCH_UP_TIMEOUT_MS = 15_000;
+/** How often a wait checks whether the fetches have caught up, or the deliveries are settled. */
+const POLL_INTERVAL_MS = 50;
 /** Interval at which an idle snapshot reads the committed offsets, in milliseconds. */
 const SNAPSHOT_INTERVAL_MS = 500;
 /** Longest time that a snapshot delays a rebalance for its active deliveries, in milliseconds. */
 const JOIN_DELAY_TIMEOUT_MS = 8_000;
+/**
+ * The group drops a member that delays a rebalance beyond its time-outs. So each of a worker's two
+ * waits in `#beforeJoin` gets the shorter time-out divided by this, which leaves two thirds spare.
+ */
+const JOIN_TIMEOUT_DIVISOR = 6;
 /** Most records of a partition that are delivered and not committed, unless there are more handlers. */
 const COMMIT_WINDOW = 1_000;
-/** Most records of a commit window for which a note has room, however settled ones and others alternate. */
-const NOTED_WINDOW = 3_800;
 /**
- * Quick handlers run in one chain of promise jobs. After this many records the event loop gets a turn, so that
- * commits and fetches travel meanwhile. Bench line: `worker, empty handlers`.
+ * The largest commit window whose settled records always fit in a note, whose length is limited.
+ */
+const MAX_WINDOW_IN_NOTE = 3_800;
+/**
+ * Quick handlers run in one chain of microtasks, which starves I/O. After this many records the
+ * event loop gets a turn for commits and fetches. The benchmark `worker, empty handlers` shows it.
  */
 const RECORDS_PER_TURN = 400;
 /** About the most bytes that wait behind busy keys while others are received. */
@@ -72,41 +101,45 @@ export interface SourceSetup {
   readonly context: TransportContext;
   readonly connection: BrokerConnection;
   readonly publisher: Publisher;
-  /** Absent without retry tiers. */
+  /** Moves due retries from the retry topics back to their queue. Absent without retry topics. */
   readonly reinjections: Reinjections | undefined;
   /** The sources that have started and are not closed. */
   readonly sources: Set<KafkaSource>;
   /** Names this transport in the notes of its commits. */
   readonly holder: string;
-  /** The warnings `promiseLimited` that were emitted. */
+  /** The warnings of `#warnOnce` that were emitted. */
   readonly warned: Once;
 }
 
-type Writing = Extract<SourceSettlement, { kind: "retry" | "deadLetter" }>;
+type ReplacingSettlement = Extract<SourceSettlement, { kind: "retry" | "deadLetter" }>;
 
 /** Receives from and settles with one queue. */
 export class KafkaSource implements Source<ReceivedBatch> {
   readonly queue: string;
-  /** True with `order: "key"` where commits have no notes. A record that a stop leaves out brings all later ones back. */
+  /**
+   * True with `order: "key"` and no notes. The next member then repeats all records after the first
+   * unsettled one, so a stopping worker tries to leave no gap.
+   */
   readonly cumulative: boolean;
+  /** True when a whole partition is handled in order, and false when only each key is. */
   readonly ordered: boolean;
-  /** The records of its partitions. */
+  /** The buffer: the records that are fetched and not yet committed. */
   readonly receiving: ReceivedRecords;
   readonly #book: Book<ReceivedBatch>;
   readonly #setup: SourceSetup;
-  readonly #reader: Addressee;
+  readonly #groupAndTopic: Addressee;
   /** Names the ordering unit of a record. Absent where a partition has one record in flight. */
   readonly #unitOf: ((record: IncomingRecord) => string | undefined) | undefined;
   readonly #membership: Membership;
-  /** Absent for any other subscriber than a worker: each of its settles sends its own commit. */
+  /** Commits in the background, after a `wake`. Only a worker has one. */
   readonly #committer: Committer | undefined;
-  readonly #waits: Waiters;
+  readonly #waiters: Waiters;
   /** Most records of a partition that are delivered and not committed. */
-  readonly #windowSize: number;
+  readonly #commitWindow: number;
   /** Where each partition ends for a snapshot. */
   #snapshot: SnapshotEnds | undefined;
-  /** The ends of the partitions at the first receive without a wait. */
-  #ends: Promise<ReadonlyMap<number, bigint>> | undefined;
+  /** The end offset of each partition at the first receive with a `waitMs` of 0. */
+  #catchUpOffsets: Promise<ReadonlyMap<number, bigint>> | undefined;
   /** Set while the member joins its group. It delivers nothing meanwhile. */
   #joining: Promise<void> | undefined;
   /** The number of deliveries since the last turn of the event loop that a receive has made. */
@@ -118,17 +151,19 @@ export class KafkaSource implements Source<ReceivedBatch> {
     const { context, connection, options } = setup;
     const { clock } = context;
     const topic = topicOf(options.prefix, queue);
-    // Any other subscriber than a worker learns of its commit from the answer to its settle.
+    // `keepsOrder` says that the subscriber itself runs each ordering unit in order, as workers do.
     const isWorker = !!keepsOrder && !snapshot;
-    const each = options.commit === "each";
+    const commitsEachRecord = options.commit === "each";
     const { client } = connection;
     this.queue = queue;
     this.ordered = !isWorker || options.order !== "key";
     this.cumulative = !this.ordered && client.commits === undefined;
     if (!this.ordered) this.#unitOf = keyUnitOf;
-    else if (isWorker && !each && batchSize > 1) this.#unitOf = partitionUnitOf;
+    else if (isWorker && !commitsEachRecord && batchSize > 1) this.#unitOf = partitionUnitOf;
     const parallel = this.#unitOf !== undefined;
-    this.#windowSize = each ? 1 : Math.max(COMMIT_WINDOW, parallel ? 2 * concurrency : 0);
+    this.#commitWindow = commitsEachRecord
+      ? 1
+      : Math.max(COMMIT_WINDOW, parallel ? 2 * concurrency : 0);
     const notes = client.commits && new NoteKeeper({
       holder: setup.holder,
       topic,
@@ -139,10 +174,11 @@ export class KafkaSource implements Source<ReceivedBatch> {
     });
     this.#book = book;
     this.#setup = setup;
-    this.#reader = { topic, groupId: options.groupId };
-    this.#waits = new Waiters(clock);
-    const membership = this.#membership = new Membership({
+    this.#groupAndTopic = { topic, groupId: options.groupId };
+    this.#waiters = new Waiters(clock);
+    const membership = new Membership({
       doing: `receive from '${queue}'`,
+      // Keep fetching from a partition while one of its records is in flight.
       ahead: true,
       context,
       ended,
@@ -150,23 +186,27 @@ export class KafkaSource implements Source<ReceivedBatch> {
         connection.client.consumer({ ...options, topics: [topic], clock, events }),
       ...((snapshot || isWorker) && { joining: () => this.#joining ??= this.#beforeJoin() }),
       ...(isWorker && {
+        // The settings for commits in the background.
         background: {
-          size: this.#windowSize,
+          size: this.#commitWindow,
           maxAttempts: book.options.maxAttempts,
           notes,
           parallel,
+          // A partition has moved past offsets that need no handling, such as aborted records.
           passed: () => this.#committer!.wake(),
+          // Settled records were dropped before their commit. `gaveUp` warns of their repeat.
           repeated: (place, count) => this.#committer!.gaveUp(place, count),
         },
       }),
-      available: () => this.#waits.wake(),
+      available: () => this.#waiters.wake(),
       lost: (cause) => book.lose(cause, ({ lost }) => lost),
       logChanged: (message) => context.emit({ type: "warning", code: "topic", message }),
       failed: (error) => {
         connection.lost(error);
-        this.#waits.wake();
+        this.#waiters.wake();
       },
     });
+    this.#membership = membership;
     this.receiving = membership.receiving;
     this.#committer = isWorker ? new Committer(membership, topic, context, notes) : undefined;
   }
@@ -179,8 +219,9 @@ export class KafkaSource implements Source<ReceivedBatch> {
   /** Joins the group. */
   async start(): Promise<void> {
     const { snapshot } = this.#book.options;
-    if (snapshot) this.#snapshot = new SnapshotEnds(await this.#look());
+    if (snapshot) this.#snapshot = new SnapshotEnds(await this.#fetchUnreadEnds());
     try {
+      // If the join fails, `probing` checks whether the whole connection is lost, and rethrows.
       await this.#setup.connection.probing(this.#membership.join());
     } catch (error) {
       await this.#membership.leave();
@@ -202,7 +243,7 @@ export class KafkaSource implements Source<ReceivedBatch> {
     const { clock } = this.#setup.context;
     const { stopped } = this.#book;
     const membership = this.#membership;
-    // Any other clock does not follow the event loop.
+    // An injected clock, as in a simulation, does not advance with the real event loop.
     if (this.#takenInTurn >= RECORDS_PER_TURN && clock === systemClock) {
       this.#takenInTurn = 0;
       await nextTurn();
@@ -214,17 +255,19 @@ export class KafkaSource implements Source<ReceivedBatch> {
         continue;
       }
       const deliveries = this.#take(max);
-      if (deliveries.length > 0 || this.#isAtEnd) return deliveries;
+      if (deliveries.length > 0 || this.#isSnapshotDone) return deliveries;
       const leftMs = (endMs ??= clock.elapsed() + waitMs) - clock.elapsed();
       if (leftMs > 0) {
-        await (this.#snapshot ? this.#waitInSnapshot(leftMs) : this.#waits.wait(leftMs));
-      } else if (waitMs > 0 || leftMs < -LOOK_TIMEOUT_MS || !await this.#isBehind()) {
-        // `consume()` ends at an empty receive, and has little time to close.
+        await (this.#snapshot ? this.#waitInSnapshot(leftMs) : this.#waiters.wait(leftMs));
+      } else if (waitMs > 0 || leftMs < -CATCH_UP_TIMEOUT_MS || !await this.#isBehind()) {
+        // The subscriber may stop after an empty receive, with little time to close. So commit now.
         await this.committed();
         const late = this.#take(max);
+        // A member that cannot read its offsets gets no records. Throw, or the topic would seem
+        // empty.
         if (late.length === 0) membership.assertLocated();
         return late;
-      } else await this.#waits.wait(LOOK_INTERVAL_MS);
+      } else await this.#waiters.wait(POLL_INTERVAL_MS);
       const { joined, failure } = membership;
       if (!joined && failure && !stopped.aborted) throw membership.errorOf(failure);
     }
@@ -241,6 +284,7 @@ export class KafkaSource implements Source<ReceivedBatch> {
       case "return":
         return this.#return(entry.handle, !settlement.unstarted);
       case "release":
+        // The caller has already taken the delivery out of the book, but it stays unsettled.
         this.#book.enter(entry.delivery, entry.handle);
         throw new BabelQueueError(
           "unsupported",
@@ -252,7 +296,7 @@ export class KafkaSource implements Source<ReceivedBatch> {
     }
   }
 
-  /** Notes in a commit which record it is, so that a crash counts for this one alone. */
+  /** Commits a note that this suspect is about to run alone. `isAlone` false takes that back. */
   async runsAlone(
     { delivery, handle }: BookEntry<ReceivedBatch>,
     isAlone: boolean = true,
@@ -275,12 +319,12 @@ export class KafkaSource implements Source<ReceivedBatch> {
     this.receiving.rewind(received);
   }
 
-  /** The next member reads what is not committed. */
+  /** A close need not requeue anything, because the next member reads all that is not committed. */
   giveBack(): void {}
 
   stop(): void {
     this.receiving.close();
-    this.#waits.clear();
+    this.#waiters.clear();
   }
 
   async close(): Promise<void> {
@@ -288,15 +332,18 @@ export class KafkaSource implements Source<ReceivedBatch> {
     sources.delete(this);
     const released = this.#snapshot ? undefined : reinjections?.release(this.queue);
     await this.#membership.drained();
+    // Lets the last commit remove the holder from the notes, so that this does not look like a
+    // crash.
     this.receiving.release();
     await this.committed();
     if (this.#committer) this.receiving.end("the subscription is closed");
     await this.#membership.leave();
-    this.#waits.clear();
+    this.#waiters.clear();
     await released;
   }
 
-  readonly #warnOnce = (exception: PromiseException, message: string): void => {
+  /** Warns that one of the library's delivery guarantees (its "promises") does not hold here. */
+  readonly #warnOnce = (exception: GuaranteeException, message: string): void => {
     const { context, warned } = this.#setup;
     if (!warned.first(message)) return;
     context.emit({ type: "warning", code: "promiseLimited", exception, message });
@@ -319,7 +366,7 @@ export class KafkaSource implements Source<ReceivedBatch> {
     );
   }
 
-  /** Warns once where the notes of commits cannot keep a promise. */
+  /** Warns a worker of the guarantees that it loses when notes are unavailable or too short. */
   #warnOfLimits(): void {
     const { client } = this.#setup.connection;
     const warn = this.#warnOnce;
@@ -327,11 +374,11 @@ export class KafkaSource implements Source<ReceivedBatch> {
       `with 'order: "key"' a stop or a rebalance can repeat records of '${this.queue}'`;
     if (this.#committer === undefined) return;
     if (client.commits !== undefined) {
-      if (this.ordered || this.#windowSize <= NOTED_WINDOW) return;
+      if (this.ordered || this.#commitWindow <= MAX_WINDOW_IN_NOTE) return;
       return warn(
         "kafkaCommitMetadata",
         `${repeats}: the commit metadata can list the settled ones only while the handlers take ` +
-          `at most ${NOTED_WINDOW / 2} at a time`,
+          `at most ${MAX_WINDOW_IN_NOTE / 2} at a time`,
       );
     }
     const why = "the given client has no method 'commits'";
@@ -351,9 +398,10 @@ export class KafkaSource implements Source<ReceivedBatch> {
       const received = this.receiving.next();
       if (received === undefined) break;
       const record = received.records[0]!;
-      // What came after the snapshot stays, and its partition is not asked again.
+      // A record that is newer than the snapshot stays unsettled, which holds back its partition.
       if (this.#snapshot?.isLate(record)) continue;
-      if (isForAnother(record, this.#reader)) {
+      // Every group on the topic reads a retry copy, but only the one that wrote it may handle it.
+      if (isForAnother(record, this.#groupAndTopic)) {
         this.#skip(received);
         continue;
       }
@@ -361,6 +409,7 @@ export class KafkaSource implements Source<ReceivedBatch> {
       const crashes = (received as ReceivedBatchState).state.tenure?.crashesOf(record.offset);
       received.delivery = new RecordDelivery(this.#setup, this.queue, record, unit, crashes);
       if (this.#snapshot) {
+        // A tool that moves the record needs its Kafka metadata, and the group that a copy is for.
         const copyFor = firstHeader(record.headers, HEADER.copyFor);
         Object.assign(withOriginal(received.delivery, originalOf(record)), copyFor && { copyFor });
       }
@@ -380,14 +429,14 @@ export class KafkaSource implements Source<ReceivedBatch> {
   #acknowledge(received: ReceivedBatch): SettleResult | Promise<SettleResult> {
     if (this.#committer === undefined) return this.#commit(received);
     if (received.lost) return "expired";
-    const wasAlone = survived(received, true);
+    const wasAlone = endSoloRun(received, true);
     this.receiving.done(received);
     this.#committer.wake();
-    // A worker that stops waits for its last settle, and has little time to close.
+    // A stopping worker allows more time for its last settlement than for `close`, so commit here.
     const isLast = this.#book.stopped.aborted && this.receiving.inFlight === 0;
     if (isLast) this.receiving.release();
-    const waits = isLast || wasAlone || this.#windowSize === 1;
-    return waits ? this.committed().then(() => "settled") : "settled";
+    const mustAwaitCommit = isLast || wasAlone || this.#commitWindow === 1;
+    return mustAwaitCommit ? this.committed().then(() => "settled") : "settled";
   }
 
   async #commit(received: ReceivedBatch): Promise<SettleResult> {
@@ -402,28 +451,38 @@ export class KafkaSource implements Source<ReceivedBatch> {
   }
 
   async #return(received: ReceivedBatch, hasRun: boolean): Promise<SettleResult> {
-    // The same batch may return later records of the unit. They are settled first, or they would count as lost.
+    // The worker may return later records of this unit in the same tick. Yield until they have left
+    // the book, or `forget` would report them as lost.
     if (this.#unitOf) await undefined;
-    const wasAlone = survived(received, hasRun);
+    const wasAlone = endSoloRun(received, hasRun);
     this.forget(received);
     if (wasAlone) await this.committed();
     return "settled";
   }
 
   /** Writes the copy or the dead-letter record, and then acknowledges the original. */
-  async #replace(entry: BookEntry<ReceivedBatch>, settlement: Writing): Promise<SettleResult> {
+  async #replace(
+    entry: BookEntry<ReceivedBatch>,
+    settlement: ReplacingSettlement,
+  ): Promise<SettleResult> {
     const { context: { clock }, publisher, options: { prefix, tiersMs } } = this.#setup;
     const source = entry.handle.records[0]!;
     const queue = settlement.kind === "retry" ? this.queue : settlement.queue;
-    const place = { topic: this.#reader.topic, tiersMs, nowMs: clock.now() };
-    const isOurs = await this.#book.write(entry, queue, (signal) => {
+    const place = { topic: this.#groupAndTopic.topic, tiersMs, nowMs: clock.now() };
+    const isStillOurs = await this.#book.write(entry, queue, (signal) => {
       // A record that cannot be made counts as a write that failed. Contract: K14.
       const record = settlement.kind === "retry"
-        ? addressed(retryRecord(source, settlement, place), this.#reader)
-        : deadLetterRecord(source, settlement, topicOf(prefix, queue), place, markOf(this.#reader));
+        ? addressed(retryRecord(source, settlement, place), this.#groupAndTopic)
+        : deadLetterRecord(
+          source,
+          settlement,
+          topicOf(prefix, queue),
+          place,
+          markOf(this.#groupAndTopic),
+        );
       return publisher.publish(queue, [record], signal, true);
     });
-    return isOurs ? await this.#acknowledge(entry.handle) : "expired";
+    return isStillOurs ? await this.#acknowledge(entry.handle) : "expired";
   }
 
   /** Puts records that wait in the worker back in their places. */
@@ -444,38 +503,40 @@ export class KafkaSource implements Source<ReceivedBatch> {
     const joining = this.receiving.joined.then(() => {
       joined = true;
       this.#joining = undefined;
-      this.#waits.wake();
+      this.#waiters.wake();
       if (this.#setup.sources.has(this)) void this.#warnOfMixedGroup();
     });
-    // The group waits for this member no longer than its time-outs.
-    const shareMs = Math.min(options.sessionTimeoutMs, options.rebalanceTimeoutMs) / 6;
-    const endMs = clock.elapsed() + (this.#committer ? shareMs : JOIN_DELAY_TIMEOUT_MS);
+    const stepTimeoutMs = Math.min(options.sessionTimeoutMs, options.rebalanceTimeoutMs) /
+      JOIN_TIMEOUT_DIVISOR;
+    const endMs = clock.elapsed() + (this.#committer ? stepTimeoutMs : JOIN_DELAY_TIMEOUT_MS);
     while (book.busy && !book.ended.aborted && clock.elapsed() < endMs) {
-      // A record that starts late would be cut off. One that meets a 429 waits again.
+      // `recall` makes the worker return its waiting records, which might not finish in time. It is
+      // repeated because a running one can begin to wait again, as when its handler is
+      // rate-limited.
       book.options.recall?.();
-      await this.#waits.wait(LOOK_INTERVAL_MS);
+      await this.#waiters.wait(POLL_INTERVAL_MS);
     }
     if (!joined) this.receiving.release();
-    await this.#committer?.flush(shareMs);
+    await this.#committer?.flush(stepTimeoutMs);
     if (!joined) this.#committer?.pauseUntil(joining);
   }
 
   /** Returns the end of each partition that holds records which the group has not read. */
-  #look(): Promise<ReadonlyMap<number, bigint>> {
+  #fetchUnreadEnds(): Promise<ReadonlyMap<number, bigint>> {
     const { connection: { client }, context: { clock } } = this.#setup;
-    const { groupId, topic } = this.#reader;
+    const { groupId, topic } = this.#groupAndTopic;
     const skipLeaderless = !this.#book.options.snapshot;
     const asking = unread(client, groupId, topic, this.queue, clock, { skipLeaderless });
     return firstOf(asking, this.#book.stopped, () => new Map());
   }
 
   /**
-   * Returns true while records are outstanding that existed at the first receive without a wait.
+   * Returns true while records are still to come that existed at the first receive with no wait.
    * The first fetches take a moment, and a partition delivers one record at a time.
    */
   async #isBehind(): Promise<boolean> {
-    const ends = await (this.#ends ??= this.#look().catch((error) => {
-      this.#ends = undefined;
+    const ends = await (this.#catchUpOffsets ??= this.#fetchUnreadEnds().catch((error) => {
+      this.#catchUpOffsets = undefined;
       throw error;
     }));
     return this.receiving.partitions.some(({ partition, position, waiting }) => {
@@ -486,13 +547,13 @@ export class KafkaSource implements Source<ReceivedBatch> {
 
   /** Waits for a record of a snapshot. A finished partition sends none, so it also reads the committed offsets. */
   async #waitInSnapshot(ms: number): Promise<void> {
-    await this.#waits.wait(Math.min(ms, SNAPSHOT_INTERVAL_MS));
+    await this.#waiters.wait(Math.min(ms, SNAPSHOT_INTERVAL_MS));
     if (this.receiving.hasAvailable || this.#book.stopped.aborted) return;
-    this.#snapshot!.noteUnread(await this.#look());
+    this.#snapshot!.noteUnread(await this.#fetchUnreadEnds());
   }
 
   /** True when a snapshot has nothing left to come. */
-  get #isAtEnd(): boolean {
+  get #isSnapshotDone(): boolean {
     const ends = this.#snapshot;
     if (ends === undefined || this.#joining || this.receiving.hasAvailable) return false;
     return this.#book.handles().length === 0 &&
@@ -502,8 +563,11 @@ export class KafkaSource implements Source<ReceivedBatch> {
   }
 }
 
-/** Ends the turn of a suspect. Its settle waits for that commit, or the next crash would count for it. */
-function survived(received: ReceivedBatch, hasRun: boolean): boolean {
+/**
+ * Records that a suspect no longer runs alone, and returns false if this record did not. After
+ * true, the caller must wait for a commit, or the next crash would be blamed on this record.
+ */
+function endSoloRun(received: ReceivedBatch, hasRun: boolean): boolean {
   const { state: { tenure }, records, delivery } = received as ReceivedBatchState;
   return delivery?.crashes !== undefined && tenure?.survived(records[0]!.offset, hasRun) === true;
 }

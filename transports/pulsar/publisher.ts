@@ -1,5 +1,18 @@
 /**
- * The Pulsar publisher: one producer for each topic, behind the publish window.
+ * Publishes to Pulsar, with one producer for each topic.
+ *
+ * 1. `Publisher` encodes the messages and passes them to a `PublishWindow`. That groups them into
+ *    batches, limits how many are in flight, and ends each with one _outcome_ by its deadline:
+ *    confirmed, failed (not stored) or uncertain (perhaps stored).
+ * 2. The topic's `TopicPublisher` holds them as _unsent_ while it _dials_, that is, opens a
+ *    producer. Once sent, they are _unconfirmed_ until the broker answers.
+ *
+ * In two cases Pulsar confirms a message that nobody will read:
+ *
+ * - The topic has no subscription and no retention. `Publisher` warns of that.
+ * - A partitioned topic was deleted, and the producer's reconnect has created its partitions again
+ *   as orphans. The only sign is a receipt with a new _ledger_, Pulsar's segment of storage.
+ *   `TopicPublisher` then checks the partition, and sends the message again if it is an orphan.
  *
  * @module
  */
@@ -29,7 +42,7 @@ import { withoutPartition } from "./policy.ts";
 import { Partitions } from "./connecting/partitions.ts";
 import { Topic } from "./connecting/topics.ts";
 
-/** The window of one topic has 500 unconfirmed messages, or about 8 MiB. */
+/** One topic may have 20 batches of 25 messages in flight, or about 8 MiB. */
 const LIMITS: BatchLimits = {
   maxItems: 25,
   maxOpen: 20,
@@ -40,7 +53,9 @@ const LIMITS: BatchLimits = {
 const MAX_IDLE_PRODUCERS = 32;
 /** Checks for silence within one `keepAliveMs`. */
 const CHECKS_PER_KEEP_ALIVE = 2;
-/** After this many milliseconds of a dial, the publisher asks whether the topic holds it back. */
+/**
+ * While a dial hangs, the admin API is asked at this interval whether the topic refuses producers.
+ */
 const SLOW_DIAL_MS = 1_000;
 /** Longest wait of a close for the checks of subscriptions, in milliseconds. */
 const CHECK_TIMEOUT_MS = 500;
@@ -50,13 +65,13 @@ const MAX_CHECKED = 1_000;
 const CONFIRMED: PublishOutcome = { status: "confirmed" };
 
 /** A message in the form that the client sends. */
-interface Written {
+interface EncodedMessage {
   readonly id: number;
   readonly key: string | undefined;
   readonly encoded: Encoded;
 }
 
-type Pending = PendingPublish<Written>;
+type Pending = PendingPublish<EncodedMessage>;
 
 /** Publishes to any queue. */
 export class Publisher {
@@ -65,12 +80,12 @@ export class Publisher {
   readonly #closing: Set<Promise<void>> = new Set();
   readonly #admin: Admin;
   /** The check of each queue for a subscription. */
-  readonly #checks: Map<string, Promise<void>> = new BoundedMap(MAX_CHECKED);
+  readonly #subscriptionChecks: Map<string, Promise<void>> = new BoundedMap(MAX_CHECKED);
   /** The queues whose check has found no fault. They are checked again when their topic may be a new one. */
-  readonly #sound: Map<string, true> = new BoundedMap(MAX_CHECKED);
+  readonly #passedQueues: Map<string, true> = new BoundedMap(MAX_CHECKED);
   /** Aborted at the end of `close`, which waits a moment for the checks. */
   readonly #checking: AbortController = new AbortController();
-  readonly #window: PublishWindow<Written>;
+  readonly #window: PublishWindow<EncodedMessage>;
   #nextId = 0;
 
   constructor(connections: Connections, admin: Admin, closed: AbortSignal) {
@@ -81,11 +96,15 @@ export class Publisher {
       closed,
       limits: LIMITS,
       bytesOf: ({ encoded }) => encoded.length,
+      // When a message is not confirmed, the unsent ones behind it in its call and _ordering unit_
+      // fail. Messages without a key form the unit "" on an ordered subscription, and else have
+      // none.
       unitOf: ({ key }) => key ?? (ordered ? "" : undefined),
       send: (queue, batch, ended) => {
         if (this.#topics.get(queue)?.stale) this.#remove(queue);
         return (this.#topics.get(queue) ?? this.#add(queue)).send(batch, ended);
       },
+      // Names the cause in the error of a publish that times out.
       obstacleOf: (queue) => closed.aborted ? undefined : this.#topics.get(queue)?.dialError,
       outcomeOf,
     });
@@ -93,7 +112,9 @@ export class Publisher {
 
   /** Notes that this transport creates the subscription of a queue, so that no publish warns of its absence. */
   subscribes(queue: string): void {
-    if (!this.#checks.has(queue)) this.#checks.set(queue, Promise.resolve());
+    if (!this.#subscriptionChecks.has(queue)) {
+      this.#subscriptionChecks.set(queue, Promise.resolve());
+    }
   }
 
   /** Publishes in order. When `signal` is aborted, sent messages are uncertain and the others fail. */
@@ -102,7 +123,7 @@ export class Publisher {
     messages: readonly PulsarOutgoing[],
     signal: AbortSignal | undefined,
   ): Promise<readonly PublishOutcome[]> {
-    const written = messages.map((message): Written | Error => {
+    const written = messages.map((message): EncodedMessage | Error => {
       const id = this.#nextId++;
       try {
         return { id, key: message.key, encoded: this.#connections.adapter.encode(message, id) };
@@ -122,23 +143,23 @@ export class Publisher {
     for (const queue of this.#topics.keys()) this.#remove(queue, signal);
     // A program that publishes once and exits gets its warning too.
     const { clock } = this.#connections.context;
-    const checked = firstOf(Promise.all(this.#checks.values()), signal, () => []);
+    const checked = firstOf(Promise.all(this.#subscriptionChecks.values()), signal, () => []);
     await Promise.all([...this.#closing, sleep(clock, CHECK_TIMEOUT_MS, checked)]);
     this.#checking.abort();
   }
 
   /** Warns once when the broker may discard what is published. No publish waits for this. */
-  #check(queue: string): void {
-    if (this.#checks.has(queue)) return;
+  #checkSubscription(queue: string): void {
+    if (this.#subscriptionChecks.has(queue)) return;
     const { options, context } = this.#connections;
     const topic = Topic.of(queue, options);
     const fault = noSubscription(topic);
     const message = `${fault.message}; ${fault.cure}`;
     const check = this.#admin.keepsNothing(topic, this.#checking.signal).then((discards) => {
       if (discards) context.emit({ type: "warning", code: "noSubscription", message });
-      else this.#sound.set(queue, true);
+      else this.#passedQueues.set(queue, true);
     }, () => {});
-    this.#checks.set(queue, check);
+    this.#subscriptionChecks.set(queue, check);
   }
 
   #add(queue: string): TopicPublisher {
@@ -146,9 +167,11 @@ export class Publisher {
       if (idle && this.#topics.size >= MAX_IDLE_PRODUCERS) this.#remove(name);
     }
     const topic = new TopicPublisher(queue, this.#connections, this.#admin, {
-      opened: () => this.#check(queue),
+      opened: () => this.#checkSubscription(queue),
       beganLedger: () => {
-        if (this.#sound.delete(queue) && this.#checks.delete(queue)) this.#check(queue);
+        if (this.#passedQueues.delete(queue) && this.#subscriptionChecks.delete(queue)) {
+          this.#checkSubscription(queue);
+        }
       },
       expired: () => this.#remove(queue),
     });
@@ -165,7 +188,9 @@ export class Publisher {
   }
 }
 
-/** The error of a dial says already what could not be done. */
+/**
+ * The outcome of an unconfirmed message. A `BabelQueueError`, as from a dial, needs no wrapping.
+ */
 function outcomeOf(doing: string, cause: unknown, sent: boolean): PublishOutcome {
   if (sent) return uncertainOutcome(doing, cause);
   return cause instanceof BabelQueueError
@@ -187,7 +212,8 @@ interface TopicListener {
 class TopicPublisher {
   /** Why the topic takes no producer at the moment. */
   dialError: ConnectionError | undefined;
-  readonly #doing: string;
+  /** Completes "Cannot …" in error messages. */
+  readonly #action: string;
   readonly #connections: Connections;
   readonly #connection: Connection<Producer>;
   readonly #topic: Topic;
@@ -199,9 +225,9 @@ class TopicPublisher {
   #dialling = false;
   /** What is known of the partitions of the open producer. Absent for a queue that names one partition. */
   #partitions: Partitions | undefined;
-  /** The last message that was sent as soon as the producer had opened, and had thereby seen the partitions. */
-  #lastAtDial = -1;
-  /** Checks since the last answer, or since the window was empty. */
+  /** The id of the last message that waited for the dial, and was sent right after it. */
+  #lastIdSentAtDial = -1;
+  /** How many rounds of `#watch` in a row have found unconfirmed messages and no new answer. */
   #silentChecks = 0;
   /** Until this time of `Clock.elapsed`, an idle producer is trusted. */
   #freshUntilMs = 0;
@@ -210,10 +236,10 @@ class TopicPublisher {
     this.#topic = Topic.of(queue, connections.options);
     this.#admin = admin;
     this.#listener = listener;
-    this.#doing = `publish to '${queue}'`;
+    this.#action = `publish to '${queue}'`;
     this.#connections = connections;
     this.#connection = connections.create(
-      this.#doing,
+      this.#action,
       (dial) => this.#openProducer(dial),
       (cause) => {
         this.#abandonUnconfirmed(cause);
@@ -258,7 +284,7 @@ class TopicPublisher {
     const partitions = this.#partitions;
     return adapter.openProducer(topic, (id, error, receipt) => {
       // An earlier producer may still answer a message that was sent again.
-      if (partitions === this.#partitions) this.#answered(id, error, receipt);
+      if (partitions === this.#partitions) this.#onAnswer(id, error, receipt);
     }, dial);
   }
 
@@ -276,24 +302,29 @@ class TopicPublisher {
     }
   }
 
-  /** Dials while messages wait. The supervised connection alone does not repeat a first dial. */
+  /**
+   * Dials while messages wait. `Connection` restores a lost producer, but does not retry a first
+   * dial.
+   */
   async #dial(): Promise<void> {
     if (this.#dialling) return;
     this.#dialling = true;
     const { clock, random } = this.#connections.context;
     for (let failures = 0; this.#unsent.size > 0; failures++) {
-      const over = new AbortController();
-      void this.#explainWhileSlow(over.signal);
+      const dialEnded = new AbortController();
+      void this.#findRefusalWhileDialling(dialEnded.signal);
       const error = await this.#connection.open().then(
         () => undefined,
         (error: ConnectionError) => error,
       );
-      over.abort();
+      dialEnded.abort();
       if (error === undefined) break;
       if (error.fatal) this.#failUnsent(error);
       else {
+        // A publish may time out during the search for a better reason, and needs a cause by then.
         this.dialError ??= error;
-        if (!await this.#explain(this.#closing.signal, error)) this.dialError = error;
+        const isRefused = await this.#findRefusal(this.#closing.signal, error);
+        if (!isRefused) this.dialError = error;
       }
       if (this.#unsent.size > 0) {
         await clock.sleep(reconnectDelayMs(failures, random()), this.#closing.signal);
@@ -302,55 +333,64 @@ class TopicPublisher {
     this.dialError = undefined;
     this.#dialling = false;
     if (this.#connection.current !== undefined) this.#listener.opened();
-    for (const { message } of this.#unsent) this.#lastAtDial = message.id;
+    for (const { message } of this.#unsent) this.#lastIdSentAtDial = message.id;
     this.#flush();
   }
 
   /** A client keeps a dial open while the backlog quota is exceeded, and does not say so. */
-  async #explainWhileSlow(over: AbortSignal): Promise<void> {
-    while (!over.aborted) {
-      await this.#connections.context.clock.sleep(SLOW_DIAL_MS, over);
-      if (!over.aborted && this.#unsent.size > 0) await this.#explain(over);
+  async #findRefusalWhileDialling(dialEnded: AbortSignal): Promise<void> {
+    while (!dialEnded.aborted) {
+      await this.#connections.context.clock.sleep(SLOW_DIAL_MS, dialEnded);
+      if (!dialEnded.aborted && this.#unsent.size > 0) await this.#findRefusal(dialEnded);
     }
   }
 
   /**
-   * Looks for the reason why the topic takes no producer, because a handshake shows only a status. The waiting
-   * messages fail with it, at once or at their deadline. Returns true when there is one.
+   * Finds out why the topic refuses a producer, such as an exceeded quota, and stores that in
+   * `dialError`. Returns false if it finds no reason. `error` is absent while the dial still hangs.
    */
-  async #explain(signal: AbortSignal, error?: ConnectionError): Promise<boolean> {
+  async #findRefusal(signal: AbortSignal, error?: ConnectionError): Promise<boolean> {
     const status = statusOf(error) ?? 0;
-    const refusal = error?.cause instanceof TopicRefusal
-      ? error.cause
-      : error === undefined || status >= CONFLICT
-      ? await this.#admin.refusal(this.#topic, status === CONFLICT, signal).catch(() => undefined)
-      : undefined;
+    // A WebSocket handshake shows only an HTTP status. One below 409 (`CONFLICT`), such as 401 or
+    // 404, explains itself. For the others, the admin API may know more.
+    const isUnexplained = error === undefined || status >= CONFLICT;
+    let refusal: TopicRefusal | undefined;
+    if (error?.cause instanceof TopicRefusal) refusal = error.cause;
+    else if (isUnexplained) {
+      refusal = await this.#admin.refusal(this.#topic, status === CONFLICT, signal).catch(() =>
+        undefined
+      );
+    }
     if (refusal === undefined || signal.aborted) return false;
-    this.dialError = connectionError(this.#doing, refusal);
+    this.dialError = connectionError(this.#action, refusal);
+    // With `holds`, the refusal may pass, so the messages wait until their deadline.
     if (!refusal.holds) this.#failUnsent(this.dialError);
     return true;
   }
 
-  #answered(id: number, error: string | undefined, receipt: Receipt | undefined): void {
+  #onAnswer(id: number, error: string | undefined, receipt: Receipt | undefined): void {
     if (receipt?.entry === 0) this.#listener.beganLedger();
     if (!this.#unconfirmed.has(id)) return;
     this.#silentChecks = 0;
     const partitions = this.#partitions;
     if (error !== undefined || !partitions || !receipt || receipt.partition < 0) {
-      return this.#end(id, error);
+      return this.#setOutcome(id, error);
     }
-    if (id <= this.#lastAtDial) partitions.trust(receipt.ledger);
+    // A producer looks its partitions up when it opens, so its first messages cannot reach an
+    // orphan.
+    if (id <= this.#lastIdSentAtDial) partitions.trust(receipt.ledger);
+    // `verify` returns nothing for a known partition and ledger. For others it asks the broker.
     const verified = partitions.verify(receipt.partition, receipt.ledger);
-    if (verified === undefined) return this.#end(id);
-    void verified.then((isPart) => {
+    if (verified === undefined) return this.#setOutcome(id);
+    void verified.then((belongsToTopic) => {
       if (partitions !== this.#partitions || !this.#unconfirmed.has(id)) return;
-      if (isPart) this.#end(id);
-      else this.#sendAgain();
+      if (belongsToTopic) this.#setOutcome(id);
+      else this.#resendOnNewProducer();
     });
   }
 
   /** Gives the unconfirmed messages to a new producer, because this one writes to partitions that nobody reads. */
-  #sendAgain(): void {
+  #resendOnNewProducer(): void {
     if (this.#closing.signal.aborted) return;
     const all = [...this.#unconfirmed.values(), ...this.#unsent].filter(({ ended }) => !ended);
     this.#unconfirmed.clear();
@@ -360,10 +400,10 @@ class TopicPublisher {
     this.#connection.drop(new Error("the topic was deleted with its partitions"));
   }
 
-  #end(id: number, error?: string): void {
+  #setOutcome(id: number, error?: string): void {
     const pending = this.#unconfirmed.get(id)!;
     this.#unconfirmed.delete(id);
-    pending.end(error === undefined ? CONFIRMED : publishFailure(this.#doing, error));
+    pending.end(error === undefined ? CONFIRMED : publishFailure(this.#action, error));
     if (!this.idle) return;
     const { context: { clock }, options: { keepAliveMs } } = this.#connections;
     this.#freshUntilMs = error === undefined ? clock.elapsed() + 2 * keepAliveMs : 0;
@@ -373,7 +413,7 @@ class TopicPublisher {
   async #watch(): Promise<void> {
     const { context: { clock }, options: { keepAliveMs } } = this.#connections;
     const { signal } = this.#closing;
-    let before: number | undefined;
+    let previousOldest: number | undefined;
     for (;;) {
       await clock.sleep(keepAliveMs / CHECKS_PER_KEEP_ALIVE, signal);
       if (signal.aborted) return;
@@ -382,19 +422,22 @@ class TopicPublisher {
         this.#connection.drop(new Error(`the broker was silent for ${2 * keepAliveMs} ms`));
       }
       const [oldest] = this.#unconfirmed.keys();
-      if (oldest !== undefined && oldest === before) void this.#leaveMissingPartitions();
-      before = oldest;
+      const isStuck = oldest !== undefined && oldest === previousOldest;
+      if (isStuck) void this.#resendIfPartitionsShrank();
+      previousOldest = oldest;
     }
   }
 
   /** The native client waits without end for a partition that its topic has lost. */
-  async #leaveMissingPartitions(): Promise<void> {
+  async #resendIfPartitionsShrank(): Promise<void> {
     const partitions = this.#partitions;
-    if (await partitions?.haveShrunk() && partitions === this.#partitions) this.#sendAgain();
+    if (await partitions?.haveShrunk() && partitions === this.#partitions) {
+      this.#resendOnNewProducer();
+    }
   }
 
   #abandonUnconfirmed(cause: Error): void {
-    const outcome = uncertainOutcome(this.#doing, cause);
+    const outcome = uncertainOutcome(this.#action, cause);
     for (const pending of this.#unconfirmed.values()) pending.end(outcome);
     this.#unconfirmed.clear();
   }

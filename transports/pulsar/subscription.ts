@@ -1,6 +1,27 @@
 /**
  * Receives and settles the messages of one Pulsar topic.
  *
+ * The broker pushes one message for each _permit_ that the consumer sends. A message passes
+ * through:
+ *
+ * 1. The _receiver queue_ of the Pulsar client, which is either the native one in this process, or
+ *    the one inside the broker's WebSocket service. Its size is fixed while the consumer is open.
+ * 2. `#buffer`, where `#onArrival` puts it until a `receive` takes it.
+ * 3. The _book_, which lists the deliveries that the subscriber has yet to _settle_: acknowledge,
+ *    requeue, or replace with a retry copy or a dead letter.
+ *
+ * The subscriber is usually a worker, whose _window_ is the number of unsettled messages that it
+ * wants. A _fair_ worker lets tenants take turns, so few messages may wait here out of its sight. A
+ * _snapshot_ is a subscription that reads only as many messages as were there when it began.
+ *
+ * Pulsar does not count the redeliveries after a crash. So workers keep _crash notes_ in the
+ * subscription's properties, through the admin API. Each enters its name there, and a name without
+ * a consumer means a crash. A message that was in two crashes is a _suspect_. The worker runs it
+ * alone, so that a further crash can be blamed on it.
+ *
+ * A producer may pack messages into a _batch_, which the broker redelivers whole unless one
+ * consumer acknowledges all of it. `Contract:` cites the rules in `docs/contract/`.
+ *
  * @module
  */
 
@@ -62,17 +83,19 @@ const MAX_CONCURRENT_RECEIVES = 2;
 const MIN_WAIT_MS = 250;
 /** Interval at which an idle snapshot asks the broker whether messages are left, in milliseconds. */
 const SNAPSHOT_INTERVAL_MS = 2_000;
-/** A receive that meets only stalls and skipped messages goes on for at most this many milliseconds. */
+/** How long a receive may outlast its wait because the client stalled or messages were skipped. */
 const MAX_OVERTIME_MS = 10_000;
-/** Longest wait of a delivery for the notes of crashes, and of a close before and after its consumer, in milliseconds. */
+/** How long a receive or a settlement waits for a read or write of the crash notes. */
 const NOTES_TIMEOUT_MS = 2_000;
+/** How long `close` usually waits for the worker's name to be removed from the crash notes. */
 const LEAVE_TIMEOUT_MS = 600;
+/** How long `close` then spends on checking that no other worker has written the name back. */
 const CONFIRM_LEAVE_TIMEOUT_MS = 200;
-/** Longest wait for the broker to drop a closed consumer, and the interval of the looks, in milliseconds. */
-const GONE_TIMEOUT_MS = 5_000;
-const GONE_INTERVAL_MS = 25;
-/** A window that is this many messages wider than the handlers counts as open. */
-const OPEN_FROM = 8;
+/** How long a new consumer waits for the broker to drop the one that it replaces. */
+const PREDECESSOR_TIMEOUT_MS = 5_000;
+const PREDECESSOR_POLL_MS = 25;
+/** A window is _wide_ when it exceeds the `prefetch` option by this many messages. */
+const WIDE_WINDOW_MARGIN = 8;
 
 /** The arguments of a {@linkcode PulsarSource}. */
 export interface SourceSetup {
@@ -80,7 +103,7 @@ export interface SourceSetup {
   readonly publisher: Publisher;
   readonly admin: Admin;
   readonly notes: CrashNotes;
-  /** By queue, the name of the subscription that has closed last. */
+  /** By queue, the `#workerName` of the source that closed last. */
   readonly lastClosed: Map<string, string>;
   /** The queues whose topic has shown no partitions. */
   readonly unpartitioned: Set<string>;
@@ -88,74 +111,100 @@ export interface SourceSetup {
   readonly size: number;
   /** Counts the messages that wait on the broker. */
   countReady(): Promise<number>;
-  /** The native message of each delivery, for a publish that continues a delivery. */
+  /** The Pulsar message of each delivery. A publish with `from: delivery` inherits from it. */
   readonly natives: WeakMap<Delivery, PulsarReceived>;
+  /** Which messages of each unfinished batch are acknowledged. It outlives this source. */
   readonly settledMembers: SettledMembers;
+  /** Warns of exceptions to the library's guarantees. Each method emits one warning, once. */
   readonly exceptions: Exceptions;
 }
 
 /** The source of one queue. It survives reconnects. */
 export class PulsarSource implements Source<Arrival> {
   readonly maxConcurrentReceives: number = MAX_CONCURRENT_RECEIVES;
+  /** True when the subscription type keeps an order, as all but `Shared` do. */
   readonly ordered: boolean;
   readonly #book: Book<Arrival>;
   readonly #setup: SourceSetup;
   readonly #clock: Clock;
-  readonly #doing: string;
+  /** Completes "Cannot …" in error messages. */
+  readonly #action: string;
   readonly #connection: Connection<Consumer>;
-  readonly #window: ReceiveWindow;
+  readonly #buffer: ReceiveWindow;
+  /** Calculates how many permits to send. */
   readonly #flow: Flow;
-  readonly #order: AnswerOrder = new AnswerOrder();
+  /** Gives the oldest deliveries to whichever concurrent receive resolves first. */
+  readonly #answerOrder: AnswerOrder = new AnswerOrder();
   readonly #topic: Topic;
   readonly #isNative: boolean;
-  /** The beginning of the names of its consumers. */
-  readonly #name: string;
-  /** Absent without dead-lettering, because no count ends a loop then. */
-  readonly #notes: CrashNotes | undefined;
-  /** True or false where the receiver queue follows the window: whether it was made for an open one. */
-  readonly #hasOpenQueue: boolean | undefined;
+  /** Identifies this source in the crash notes. The names of its consumers begin with it. */
+  readonly #workerName: string;
+  /** Only for a worker with a dead-letter queue, where a message that keeps crashing can go. */
+  readonly #crashNotes: CrashNotes | undefined;
+  /** Whether the receiver queue was sized for a wide window. Undefined if the window has no say. */
+  readonly #hasLargeReceiverQueue: boolean | undefined;
   readonly #requeues: Requeues;
-  /** Absent where a copy would change an order that the subscriber relies on. */
+  /**
+   * Republishes messages that are stuck in the buffer, so that other workers can take them. Only a
+   * worker that keeps no order has it.
+   */
   readonly #handOver: HandOver | undefined;
+  /** Set while the worker's name is being entered in the crash notes. */
   #joining: Promise<void> | undefined;
-  #size: number;
+  #windowSize: number;
+  /** Gives a topic a subscription (`retain`), without which the broker would drop its messages. */
   readonly #deadLetterQueues: DeadLetterQueues;
+  /** Makes the worker resubscribe when its partitioned topic was deleted or created again. */
   readonly #partitionWatch: PartitionWatch;
+  /** This topic and subscription, as `#addressToSelf` writes them on a copy. */
   readonly #addressee: Addressee;
   readonly #batches: Batches;
+  /** Detects that the broker has sent a message twice, for a warning. */
   readonly #repeats: Repeats = new Repeats();
-  readonly #finisher: BatchFinisher;
+  /**
+   * At a stop on `Shared`, replaces the rest of each partly acknowledged batch with copies, so that
+   * its handled messages do not run again.
+   */
+  readonly #batchFinisher: BatchFinisher;
   /** Messages that are left of a snapshot. The number grows when one of them turns out to be a batch. */
-  #left: number;
-  /** Number of messages that have arrived, and of those that were acknowledged without a delivery. */
+  #leftInSnapshot: number;
   #arrivals = 0;
+  /** The number of arrivals that were acknowledged without a delivery. */
   #skipped = 0;
   #deliveries = 0;
-  /** The number of arrivals when a silence was last found to be no stall. */
-  #silentAt = -1;
+  /** The value of `#arrivals` when a wait last ended empty, and the client had not stalled. */
+  #arrivalsAtLastSilence = -1;
   /** When the open consumer last acknowledged a message, by `Clock.elapsed`. */
   #acknowledgedAtMs = -Infinity;
 
   constructor(book: Book<Arrival>, setup: SourceSetup) {
-    const { connections, publisher } = this.#setup = setup;
+    const { connections, publisher } = setup;
     const { adapter, options, context: { clock } } = connections;
-    const { queue, ended } = this.#book = book;
+    const { queue, ended } = book;
+    // `keepsOrder` marks a worker, which itself runs the messages of a key one after the other.
+    // `ordersKeys` says that it also guarantees that order to its user.
     const { keepsOrder, prefetch, window = prefetch, mayWait, deadLetterQueue } = book.options;
-    const topic = this.#topic = Topic.of(queue, options);
-    const name = this.#name = setup.notes.newName();
-    this.#notes = keepsOrder && deadLetterQueue !== undefined ? setup.notes : undefined;
-    this.#size = window;
+    const topic = Topic.of(queue, options);
+    const name = setup.notes.newName();
+    this.#setup = setup;
+    this.#book = book;
+    this.#topic = topic;
+    this.#workerName = name;
+    this.#crashNotes = keepsOrder && deadLetterQueue !== undefined ? setup.notes : undefined;
+    this.#windowSize = window;
     this.#flow = new Flow(book.options.fair ? fairPermitsOf(prefetch) : Infinity);
     this.#clock = clock;
     this.ordered = options.subscriptionType !== "Shared";
     this.#addressee = { topic: withoutPartition(topic.name), subscription: options.subscription };
     this.#batches = new Batches(setup.settledMembers);
-    this.#finisher = new BatchFinisher(
+    this.#batchFinisher = new BatchFinisher(
       this.#batches,
       clock,
       ended,
       this.ordered ? undefined : (rest, signal) => {
-        const copies = rest.map((one) => this.#own({ ...one, deliverAfterMs: undefined }));
+        const copies = rest.map((one) =>
+          this.#addressToSelf({ ...one, deliverAfterMs: undefined })
+        );
         return publisher.publish(queue, copies, signal);
       },
     );
@@ -166,31 +215,36 @@ export class PulsarSource implements Source<Arrival> {
       setup,
       () => this.#deadLetterQueues.retain(queue),
     );
-    this.#doing = `receive from '${queue}'`;
-    this.#left = setup.size;
-    const keeper = !this.ordered ? "nobody" : keepsOrder ? "subscriber" : "window";
+    this.#action = `receive from '${queue}'`;
+    this.#leftInSnapshot = setup.size;
+    // With "window", the buffer keeps the order, by delivering one message of a key at a time.
+    const orderKeeper = !this.ordered ? "nobody" : keepsOrder ? "subscriber" : "window";
     const deliver = (received: PulsarReceived): Delivery =>
-      this.#order.made(this.#deliver(received, keeper === "subscriber"));
-    const arrived = (received: PulsarReceived): void => this.#arrived(received);
-    // The queue of the WebSocket service is beside the broker. That of a native client has to cover the distance.
+      this.#answerOrder.made(this.#deliver(received, orderKeeper === "subscriber"));
+    const arrived = (received: PulsarReceived): void => this.#onArrival(received);
     this.#isNative = (options.client ?? options.serviceUrl) !== undefined;
-    const follows = this.#isNative && !this.ordered && !mayWait &&
+    // A native client refills its receiver queue across the network, so a small one slows quick
+    // handlers down. A wide window therefore gets a large one (`OPEN_RECEIVER_QUEUE`), unless
+    // messages may have to wait in the worker, as for a rate limit (`mayWait`).
+    const sizesQueueByWindow = this.#isNative && !this.ordered && !mayWait &&
       options.receiverQueueSize === undefined && prefetch < OPEN_RECEIVER_QUEUE;
-    this.#hasOpenQueue = follows ? window >= prefetch + OPEN_FROM : undefined;
+    this.#hasLargeReceiverQueue = sizesQueueByWindow
+      ? window >= prefetch + WIDE_WINDOW_MARGIN
+      : undefined;
     const receiverQueueSize = options.receiverQueueSize ??
-      (this.#hasOpenQueue ? OPEN_RECEIVER_QUEUE : receiverQueueOf(prefetch));
-    this.#window = new ReceiveWindow(clock, keeper, deliver);
+      (this.#hasLargeReceiverQueue ? OPEN_RECEIVER_QUEUE : receiverQueueOf(prefetch));
+    this.#buffer = new ReceiveWindow(clock, orderKeeper, deliver);
     this.#connection = connections.create(
-      this.#doing,
+      this.#action,
       (dial) => adapter.openConsumer({ ...options, receiverQueueSize, topic, name, arrived }, dial),
-      (cause) => this.#lost(cause),
+      (cause) => this.#onConsumerLost(cause),
     );
-    this.#requeues = new Requeues(book, this.#window, this.#connection, connections);
-    this.#handOver = !keepsOrder || this.ordered || book.options.ordersKeys
-      ? undefined
-      : this.#newHandOver();
+    this.#requeues = new Requeues(book, this.#buffer, this.#connection, connections);
+    const mayReorder = keepsOrder && !this.ordered && !book.options.ordersKeys;
+    this.#handOver = mayReorder ? this.#newHandOver() : undefined;
   }
 
+  /** How many deliveries may wait in the worker behind an earlier one of their key. */
   get lookAhead(): number {
     return this.#flow.lookAhead;
   }
@@ -203,43 +257,54 @@ export class PulsarSource implements Source<Arrival> {
   }
 
   /**
-   * Enters the worker in the notes of crashes. The first receive waits for that, and not the start: a stop gives
-   * up a start, and nothing would remove the name.
+   * Enters the worker's name in the crash notes. The first receive waits for that, and `subscribe`
+   * does not: a stopping worker abandons a pending `subscribe`, which would leave the name behind.
    */
   join(): void {
     const { stopped, options: { concurrency = 1 } } = this.#book;
-    if (this.#notes === undefined || stopped.aborted) return;
-    this.#joining = this.#noted(this.#notes.join(this.#name, concurrency))
+    if (this.#crashNotes === undefined || stopped.aborted) return;
+    this.#joining = this.#awaitNotes(this.#crashNotes.join(this.#workerName, concurrency))
       .then(() => void (this.#joining = undefined));
   }
 
-  /** Permits and the receiver queue cannot be taken back. So where they no longer fit, the worker resubscribes. */
+  /**
+   * Applies a new window. Permits cannot be taken back, nor the receiver queue resized. So when
+   * they are far off, `recall` makes the worker resubscribe. The thresholds lie well apart, so that
+   * a window that wavers does not replace the consumer each time.
+   */
   resize(window: number): void {
     const { prefetch, fair, recall } = this.#book.options;
-    const promised = (this.#connection.current?.permits ?? 0) + this.#window.length;
-    // A fair worker keeps its consumer, because a replaced one would hold its receiver queue until its last job ends.
-    const fairPermits = fair ? fairPermitsOf(prefetch) + MAX_EARNED_PERMITS : 0;
-    const fitting = Math.max(2 * window + OPEN_FROM, fairPermits);
-    const hoards = window < this.#size &&
-      (promised > fitting || (this.#hasOpenQueue && window <= prefetch));
-    const starves = this.#hasOpenQueue === false && window >= 2 * (prefetch + 2 * OPEN_FROM);
-    if (window < this.#size) this.#flow.narrow();
-    this.#size = window;
-    if (hoards || starves) recall?.();
+    const permittedOrBuffered = (this.#connection.current?.permits ?? 0) + this.#buffer.length;
+    // A fair worker is allowed all the permits that `#fitFairPermits` can give it. If its consumer
+    // were replaced, the old one would hold on to its receiver queue until its last handler ends.
+    const maxFairPermits = fair ? fairPermitsOf(prefetch) + MAX_EARNED_PERMITS : 0;
+    const maxTolerated = Math.max(2 * window + WIDE_WINDOW_MARGIN, maxFairPermits);
+    const hasShrunk = window < this.#windowSize;
+    const isQueueTooLarge = this.#hasLargeReceiverQueue && window <= prefetch;
+    const isQueueTooSmall = this.#hasLargeReceiverQueue === false &&
+      window >= 2 * (prefetch + 2 * WIDE_WINDOW_MARGIN);
+    const holdsTooMany = hasShrunk && (permittedOrBuffered > maxTolerated || isQueueTooLarge);
+    if (hasShrunk) this.#flow.narrow();
+    this.#windowSize = window;
+    if (holdsTooMany || isQueueTooSmall) recall?.();
   }
 
+  /**
+   * A dead worker can write nothing, so this counts a crash before a suspect runs alone. `settle`
+   * takes that back, and so does a call with `isAlone` false.
+   */
   async runsAlone(
     { delivery: { crashes }, handle }: BookEntry<Arrival>,
     isAlone: boolean = true,
   ): Promise<void> {
     if (crashes === undefined) return;
-    const notes = this.#notes!;
-    if (isAlone) await this.#noted(notes.runsAlone(handle.received, crashes));
-    else if (notes.isAlone(handle.received)) await this.#noted(notes.unstarted(crashes));
+    const notes = this.#crashNotes!;
+    if (isAlone) await this.#awaitNotes(notes.runsAlone(handle.received, crashes));
+    else if (notes.isAlone(handle.received)) await this.#awaitNotes(notes.unstarted(crashes));
   }
 
   receive(max: number, waitMs: number): Promise<readonly Delivery[]> {
-    return this.#order.answer(this.#receiveOnceJoined(max, waitMs));
+    return this.#answerOrder.answer(this.#receiveOnceJoined(max, waitMs));
   }
 
   #receiveOnceJoined(max: number, waitMs: number): Promise<readonly Delivery[]> {
@@ -251,7 +316,7 @@ export class PulsarSource implements Source<Arrival> {
 
   async #receiveFromSnapshot(max: number, waitMs: number): Promise<readonly Delivery[]> {
     const received = new AbortController();
-    void this.#answerWhenEmpty(received.signal);
+    void this.#endWaitWhenEmpty(received.signal);
     try {
       return await this.#receive(max, waitMs);
     } finally {
@@ -259,8 +324,11 @@ export class PulsarSource implements Source<Arrival> {
     }
   }
 
-  /** Silence has two causes: the broker is slow, or another worker took the rest. A count shows which. */
-  async #answerWhenEmpty(received: AbortSignal): Promise<void> {
+  /**
+   * A snapshot may wait in vain, because another consumer took its remaining messages. So this
+   * polls the broker's count until the receive returns, and ends the wait at a count of zero.
+   */
+  async #endWaitWhenEmpty(received: AbortSignal): Promise<void> {
     for (;;) {
       await this.#clock.sleep(SNAPSHOT_INTERVAL_MS, received);
       if (received.aborted) return;
@@ -270,109 +338,133 @@ export class PulsarSource implements Source<Arrival> {
       await this.#connection.current?.roundTrip();
       if (received.aborted) return;
       // Only the WebSocket service shows by a round trip that nothing is on its way.
-      if (this.#isNative && this.#left > this.#skipped) {
-        const message = `this run misses ${this.#left - this.#skipped} of the messages of ` +
+      if (this.#isNative && this.#leftInSnapshot > this.#skipped) {
+        const message =
+          `this run misses ${this.#leftInSnapshot - this.#skipped} of the messages of ` +
           `'${this.#book.queue}', because they did not arrive in time; unless another receiver ` +
           "has them, run it again";
         this.#setup.connections.context.emit({ type: "warning", code: "transport", message });
       }
-      this.#window.waiters.clear();
+      this.#buffer.waiters.clear();
     }
   }
 
   async #receive(max: number, waitMs: number): Promise<readonly Delivery[]> {
     const { stopped } = this.#book;
-    const wanted = Math.min(max, this.#left);
+    const wanted = Math.min(max, this.#leftInSnapshot);
     if (wanted <= 0) return [];
     const consumer = this.#connection.current ??
       await firstOf(this.#connection.open(), stopped, () => undefined);
     if (consumer === undefined || stopped.aborted) return [];
-    const ready = this.#window.take(wanted);
+    const ready = this.#buffer.take(wanted);
     if (ready.length === 0) {
-      return await this.#wait(consumer, wanted, waitMs <= 0 ? MIN_WAIT_MS : waitMs);
+      return await this.#waitForMessages(consumer, wanted, waitMs <= 0 ? MIN_WAIT_MS : waitMs);
     }
-    this.#permit();
+    this.#sendPermits();
     return ready;
   }
 
-  /** Waits for messages. An empty answer ends `consume()`, so a stall or a run of skipped messages gives none. */
-  async #wait(consumer: Consumer, max: number, waitMs: number): Promise<readonly Delivery[]> {
-    const [{ stopped }, clock] = [this.#book, this.#clock];
+  /**
+   * The subscriber takes an empty result for an empty queue, and may stop. So the wait is repeated
+   * if the client had stalled, or if all that arrived was skipped.
+   */
+  async #waitForMessages(
+    consumer: Consumer,
+    max: number,
+    waitMs: number,
+  ): Promise<readonly Delivery[]> {
+    const { stopped } = this.#book;
+    const clock = this.#clock;
     const untilMs = clock.elapsed() + waitMs + MAX_OVERTIME_MS;
-    const goesOn = (): boolean => !stopped.aborted && clock.elapsed() < untilMs;
+    const mayKeepWaiting = (): boolean => !stopped.aborted && clock.elapsed() < untilMs;
     for (let ms = waitMs;; ms = Math.min(ms, 4 * MIN_WAIT_MS)) {
-      const skipped = this.#skipped;
-      const arrival = this.#window.waiters.wait(ms, max);
-      this.#permit();
+      const skippedBefore = this.#skipped;
+      const arrival = this.#buffer.waiters.wait(ms, max);
+      this.#sendPermits();
       const deliveries = await arrival;
-      if (deliveries.length > 0 || !goesOn()) return deliveries;
+      if (deliveries.length > 0 || !mayKeepWaiting()) return deliveries;
       this.#flow.narrow();
-      // One check for each silence is enough; later ones are the consumer's own.
+      // `unstall` ends a stall of the client, and says whether there was one. One call is enough
+      // until the next arrival, because the consumer checks a longer silence by itself.
       const arrivals = this.#arrivals;
-      const again = skipped < this.#skipped || this.#silentAt !== arrivals &&
-          await firstOf(
-            consumer.unstall?.() ?? Promise.resolve(false),
-            stopped,
-            () => false,
-          );
-      if (!goesOn()) return [];
+      const hasSkipped = skippedBefore < this.#skipped;
+      const isNewSilence = this.#arrivalsAtLastSilence !== arrivals;
+      const mustWaitAgain = hasSkipped || (isNewSilence &&
+        await firstOf(consumer.unstall?.() ?? Promise.resolve(false), stopped, () => false));
+      if (!mayKeepWaiting()) return [];
       if (consumer !== this.#connection.current) {
-        throw connectionError(this.#doing, new Error("the consumer was lost"));
+        throw connectionError(this.#action, new Error("the consumer was lost"));
       }
-      const late = this.#window.take(max);
+      const late = this.#buffer.take(max);
       if (late.length > 0) return late;
-      if (again) continue;
-      this.#silentAt = arrivals;
+      if (mustWaitAgain) continue;
+      this.#arrivalsAtLastSilence = arrivals;
       return [];
     }
   }
 
-  #permit(): void {
+  #sendPermits(): void {
     const consumer = this.#connection.current;
     if (consumer === undefined || this.#book.stopped.aborted) return;
-    const missing = this.#flow.missing(this.#window, consumer.permits, this.#left);
+    const missing = this.#flow.missing(this.#buffer, consumer.permits, this.#leftInSnapshot);
     if (missing > 0) consumer.permit(missing);
   }
 
-  #arrived(received: PulsarReceived): void {
+  #onArrival(received: PulsarReceived): void {
     this.#arrivals++;
     this.#flow.arrived(received.payload.length);
     void this.#partitionWatch.check(received);
-    if (this.#notes && !this.#book.stopped.aborted) this.#noteArrival(this.#notes, received);
+    if (this.#crashNotes && !this.#book.stopped.aborted) {
+      this.#noteArrival(this.#crashNotes, received);
+    }
     // The size of a snapshot counts a batch as one message.
-    if (received.batch?.index === 0) this.#left += received.batch.size - 1;
-    if (this.#batches.arrived(received) || isForAnother(received, this.#addressee)) {
+    if (received.batch?.index === 0) this.#leftInSnapshot += received.batch.size - 1;
+    const isAlreadySettled = this.#batches.arrived(received);
+    if (isAlreadySettled || isForAnother(received, this.#addressee)) {
       this.#skipped++;
       this.#acknowledge(received);
     } else {
       const { exceptions, connections: { options: { subscriptionType } } } = this.#setup;
-      if (this.#repeats.arrived(received)) exceptions.repeats(subscriptionType);
+      const isDuplicate = this.#repeats.arrived(received);
+      if (isDuplicate) exceptions.repeats(subscriptionType);
       if (!isShared(subscriptionType) && hasDelay(received)) {
         exceptions.delayIgnored(subscriptionType);
       }
-      this.#window.push(received);
+      this.#buffer.push(received);
       if (this.#book.options.fair) this.#fitFairPermits(received);
     }
-    this.#permit();
-    this.#finisher.arrived();
+    this.#sendPermits();
+    this.#batchFinisher.arrived();
   }
 
-  /** Further permits are safe only while the messages that they bring can be passed on. */
+  /**
+   * A fair worker has a low limit on its permits. Each arrival that `#handOver` could pass on
+   * _earns_ it one more (`widen`). Any other could get stuck here, and resets the limit (`narrow`).
+   */
   #fitFairPermits(received: PulsarReceived): void {
     if (this.#handOver !== undefined && this.#mayCopy(received)) this.#flow.widen();
     else this.#flow.narrow();
     this.#handOver?.start();
   }
 
-  /** Delivers nothing until the messages of a dead worker are listed, because one of them may end this one at once. */
+  /**
+   * After another worker's crash, the next arrivals are probably its messages, and one may crash
+   * this process too. So the buffer delivers nothing until `inherit` has listed them in the notes.
+   */
   #noteArrival(notes: CrashNotes, received: PulsarReceived): void {
-    const runsKeyInTurn = this.ordered && (this.#book.options.batchSize ?? 1) === 1;
-    const noting = notes.arrived(received)?.then(async () => {
-      await Promise.all(this.#window.messages.map((one) => notes.inherit(one, runsKeyInTurn)));
-    }) ?? notes.inherit(received, runsKeyInTurn);
-    if (noting !== undefined) this.#window.hold(this.#noted(noting));
+    const runsOnePerKey = this.ordered && (this.#book.options.batchSize ?? 1) === 1;
+    // A redelivery makes the notes look for dead workers. More may arrive in the meantime.
+    const crashCheck = notes.arrived(received);
+    const listed = crashCheck?.then(async () => {
+      await Promise.all(this.#buffer.messages.map((one) => notes.inherit(one, runsOnePerKey)));
+    }) ?? notes.inherit(received, runsOnePerKey);
+    if (listed !== undefined) this.#buffer.hold(this.#awaitNotes(listed));
   }
 
+  /**
+   * A `return` requeues the message itself; `unstarted` says that no handler has run. A `retry`
+   * replaces it with a copy that has a new count of attempts, and a `release` with the same body.
+   */
   settle(
     entry: BookEntry<Arrival>,
     settlement: SourceSettlement,
@@ -380,14 +472,16 @@ export class PulsarSource implements Source<Arrival> {
     const { delivery, handle: { received } } = entry;
     if (settlement.kind === "return" && settlement.unstarted) {
       const result = this.#requeues.unstarted(received);
-      if (!this.#notes?.isAlone(received)) return result;
-      return this.#noted(this.#notes.unstarted(delivery.crashes!)).then(() => result);
+      if (!this.#crashNotes?.isAlone(received)) return result;
+      return this.#awaitNotes(this.#crashNotes.unstarted(delivery.crashes!)).then(() => result);
     }
-    this.#notes?.settled(received);
+    this.#crashNotes?.settled(received);
     const result = this.#settle(entry, settlement);
     if (delivery.crashes === undefined) return result;
-    // The next crash must not count for this message.
-    return Promise.resolve(result).finally(() => this.#noted(this.#notes!.clear(received)));
+    // This suspect is dealt with, so the next crash must not be blamed on it.
+    return Promise.resolve(result).finally(() =>
+      this.#awaitNotes(this.#crashNotes!.clear(received))
+    );
   }
 
   #settle(
@@ -397,73 +491,82 @@ export class PulsarSource implements Source<Arrival> {
     const { delivery: from, handle: { received } } = entry;
     switch (settlement.kind) {
       case "ack":
-        return this.#finish(received);
+        return this.#acknowledgeDelivery(received);
       case "return":
         return this.#requeues.started(received);
       case "retry": {
         const { body, attempts, delayMs } = settlement;
         const copy = toMessage({ body, from, delayMs }, received, attempts);
-        return this.#replace(entry, from.queue, this.#own(copy));
+        return this.#replace(entry, from.queue, this.#addressToSelf(copy));
       }
       case "release": {
         const copy = toMessage({ body: from.body, from, delayMs: settlement.delayMs }, received);
-        return this.#replace(entry, from.queue, this.#own(copy));
+        return this.#replace(entry, from.queue, this.#addressToSelf(copy));
       }
       case "deadLetter": {
-        // A gated record keeps the version that it was rejected for. Contract: G25, P16.
+        // A message that was rejected for its schema version keeps that version as a dead letter.
+        // Contract: G25, P16.
         const outgoing = outgoingRecord(from, settlement);
         const record = toMessage(outgoing, received);
-        // Unchanged bytes may stand in for a record that was too large, so they get no further property.
+        // When a dead letter is too large, the worker falls back to the original bytes
+        // (`verbatim`). One more property could make those too large as well.
         return this.#replace(
           entry,
           settlement.queue,
-          outgoing.verbatim ? record : this.#own(record),
+          outgoing.verbatim ? record : this.#addressToSelf(record),
         );
       }
     }
   }
 
-  /** The broker's own dead-letter policy counts returns. */
+  /** Requeues the message, because Pulsar's own dead-letter policy acts on the redelivery count. */
   deadLetterNatively({ handle }: BookEntry<Arrival>): SettleResult {
     return this.#requeues.started(handle.received);
   }
 
+  /** Called after the settlements of one tick. */
   flush(): void {
     this.#requeues.flush();
     this.#handOver?.start();
   }
 
+  /** Called for a delivery that the subscriber leaves unsettled. */
   forget({ received }: Arrival): void {
-    if (this.#notes?.isAlone(received)) void this.#notes.clear(received);
+    if (this.#crashNotes?.isAlone(received)) void this.#crashNotes.clear(received);
     this.#requeues.forgotten(received);
   }
 
-  /** When the consumer closes, the broker gives its unacknowledged messages to others. Contract: P20. */
+  /**
+   * Nothing to do: the broker requeues what a closed consumer left unacknowledged. Contract: P20.
+   */
   giveBack(): void {}
 
   stop(): void {
-    this.#window.waiters.clear();
+    this.#buffer.waiters.clear();
     this.#handOver?.stopped();
   }
 
   async close(): Promise<void> {
-    this.#setup.lastClosed.set(this.#book.queue, this.#name);
+    this.#setup.lastClosed.set(this.#book.queue, this.#workerName);
     await this.#handOver?.close();
-    const left = this.#notes?.leave(this.#name);
-    if (left) await this.#noted(left, LEAVE_TIMEOUT_MS);
-    await this.#finisher.finish(this.#connection, "all");
-    // Without its consumer this worker looks dead, which would make suspects of the messages on its list.
-    if (left && this.#notes!.hasStoredList && this.#connection.current !== undefined) {
-      await this.#noted(left, SLOW_LEAVE_TIMEOUT_MS);
+    const nameRemoved = this.#crashNotes?.leave(this.#workerName);
+    if (nameRemoved) await this.#awaitNotes(nameRemoved, LEAVE_TIMEOUT_MS);
+    await this.#batchFinisher.finish(this.#connection, "all");
+    // A name that outlasts its consumer looks like a crash. If the notes list messages that this
+    // worker inherited, those would become suspects, so the removal is worth a longer wait.
+    if (nameRemoved && this.#crashNotes!.hasStoredList && this.#connection.current !== undefined) {
+      await this.#awaitNotes(nameRemoved, SLOW_LEAVE_TIMEOUT_MS);
     }
     await this.#closeConsumer();
-    this.#window.clear();
-    if (this.#notes) await this.#noted(this.#notes.confirmLeave(), CONFIRM_LEAVE_TIMEOUT_MS);
+    this.#buffer.clear();
+    if (this.#crashNotes) {
+      await this.#awaitNotes(this.#crashNotes.confirmLeave(), CONFIRM_LEAVE_TIMEOUT_MS);
+    }
   }
 
   /**
-   * A broker that pauses has not read the last acknowledgements, and loses them if the socket is destroyed. So after
-   * an acknowledgement, it has as long to answer the close as it has for a ping.
+   * A broker that is briefly frozen has not read the last acknowledgements, and loses them if the
+   * socket is destroyed. So it may take until `keepAliveMs` after the last one to answer the close.
    */
   #closeConsumer(): Promise<void> {
     const untilMs = this.#acknowledgedAtMs + this.#setup.connections.options.keepAliveMs;
@@ -471,30 +574,34 @@ export class PulsarSource implements Source<Arrival> {
   }
 
   /**
-   * The WebSocket service closes a consumer after its socket. On `Shared`, a new one would get later messages
-   * meanwhile. That matters to a worker with one handler, or one for each key.
+   * The WebSocket service drops a consumer, and requeues its messages, only some time after its
+   * socket has closed. On `Shared`, a new consumer would get later messages first. So a worker that
+   * relies on the order waits until the old consumer is gone.
    */
   async #awaitPredecessor(): Promise<void> {
     const { admin, lastClosed, exceptions } = this.#setup;
     const { queue, ended, options: { ordersKeys, concurrency, batchSize = 1 } } = this.#book;
     const name = lastClosed.get(queue);
-    if (name === undefined || this.ordered || !(ordersKeys || concurrency === batchSize)) return;
-    const isThere = async (): Promise<boolean> => {
+    // `concurrency` counts messages here, and one handler takes `batchSize` of them.
+    const hasOneHandler = concurrency === batchSize;
+    const needsOrder = ordersKeys || hasOneHandler;
+    if (name === undefined || this.ordered || !needsOrder) return;
+    const isStillConnected = async (): Promise<boolean> => {
       const state = await admin.subscriptionState(await admin.firstPart(this.#topic));
       return state?.consumers.some((one) => one.startsWith(name)) ?? false;
     };
-    const wait = async (over: AbortSignal): Promise<void> => {
-      while (!over.aborted && await firstOf(isThere(), over)) {
-        await this.#clock.sleep(GONE_INTERVAL_MS, over);
+    const wait = async (signal: AbortSignal): Promise<void> => {
+      while (!signal.aborted && await firstOf(isStillConnected(), signal)) {
+        await this.#clock.sleep(PREDECESSOR_POLL_MS, signal);
       }
     };
-    await withTimeout(GONE_TIMEOUT_MS, this.#clock, ended, wait).catch((error) => {
+    await withTimeout(PREDECESSOR_TIMEOUT_MS, this.#clock, ended, wait).catch((error) => {
       if (!this.#book.stopped.aborted) exceptions.sharedOrder(error);
     });
   }
 
-  /** Waits for the notes of crashes, unless the HTTP interface is slow. */
-  async #noted(work: Promise<void>, ms: number = NOTES_TIMEOUT_MS): Promise<void> {
+  /** Waits for work on the crash notes, but at most `ms`, because the admin API may be slow. */
+  async #awaitNotes(work: Promise<void>, ms: number = NOTES_TIMEOUT_MS): Promise<void> {
     await sleep(this.#clock, ms, firstOf(work, this.#book.ended, () => {}));
   }
 
@@ -503,40 +610,46 @@ export class PulsarSource implements Source<Arrival> {
     const { queue, ended, options: { fair, prefetch } } = this.#book;
     return new HandOver({
       clock: this.#clock,
-      window: this.#window,
+      window: this.#buffer,
       connection: this.#connection,
       maxKept: fair ? fairPermitsOf(prefetch) : Infinity,
       mayCopy: (received) => this.#mayCopy(received),
-      hasIdleConsumer: (signal) => admin.hasIdleConsumer(this.#topic, this.#name, signal),
+      hasIdleConsumer: (signal) => admin.hasIdleConsumer(this.#topic, this.#workerName, signal),
       countReady: async () => (await admin.cheapSize(this.#topic)).ready,
       copy: (spare) =>
         publisher.publish(
           queue,
-          spare.map((one) => this.#own({ ...one, deliverAfterMs: undefined })),
+          spare.map((one) => this.#addressToSelf({ ...one, deliverAfterMs: undefined })),
           ended,
         ),
       acknowledge: (received) => this.#acknowledge(received),
     });
   }
 
-  /** A copy would lose the counts of a message, and batches have their own end. */
+  /**
+   * A copy would lose the counts of redeliveries and crashes. Batches are left to `#batchFinisher`.
+   */
   #mayCopy(received: PulsarReceived): boolean {
-    return received.redeliveryCount === 0 && !received.batch && !this.#notes?.crashesOf(received);
+    return received.redeliveryCount === 0 && !received.batch &&
+      !this.#crashNotes?.crashesOf(received);
   }
 
-  #deliver(received: PulsarReceived, inUnit: boolean): Delivery {
-    let delivery = toDelivery(this.#book.queue, received, inUnit);
-    const crashes = this.#notes?.crashesOf(received) ?? 0;
+  #deliver(received: PulsarReceived, hasOrderingUnit: boolean): Delivery {
+    let delivery = toDelivery(this.#book.queue, received, hasOrderingUnit);
+    const crashes = this.#crashNotes?.crashesOf(received) ?? 0;
     if (crashes > 0) delivery = { ...delivery, crashes };
-    // With a unit, the worker resubscribes only after this consumer has requeued the earlier messages of a key.
+    // A worker resubscribes only after its deliveries with an ordering unit are settled, so that
+    // later messages of a key cannot overtake them. A unique unit has that effect, and makes no
+    // delivery wait for another.
     if (!this.ordered && this.#book.options.ordersKeys) {
       delivery = { ...delivery, orderingUnit: `message ${++this.#deliveries}` };
     }
     if (this.#book.options.snapshot) {
+      // Tools that export or move the message also need its Pulsar metadata.
       const { options } = this.#setup.connections;
       withOriginal(delivery, originalOf(received, (topic) => queueOfTopic(topic, options)));
     }
-    this.#left--;
+    this.#leftInSnapshot--;
     this.#setup.natives.set(delivery, received);
     if (received.batch !== undefined) this.#batches.delivered(received);
     if (this.ordered && this.#book.options.keepsOrder && (received.batch?.size ?? 1) > 1) {
@@ -546,18 +659,21 @@ export class PulsarSource implements Source<Arrival> {
   }
 
   /** The broker redelivers the messages of a lost consumer, so their settlements are dropped. */
-  #lost(cause: Error): void {
-    this.#notes?.connectionLost();
+  #onConsumerLost(cause: Error): void {
+    this.#crashNotes?.connectionLost();
     this.#batches.clear();
     this.#repeats.clear();
-    this.#silentAt = -1;
+    this.#arrivalsAtLastSilence = -1;
     this.#acknowledgedAtMs = -Infinity;
-    this.#window.clear();
+    this.#buffer.clear();
     this.#book.lose(cause);
-    this.#window.waiters.clear(connectionError(this.#doing, cause));
+    this.#buffer.waiters.clear(connectionError(this.#action, cause));
   }
 
-  #own(copy: PulsarOutgoing): PulsarOutgoing {
+  /**
+   * Every subscription of a topic gets a copy. The others skip one that is addressed to this one.
+   */
+  #addressToSelf(copy: PulsarOutgoing): PulsarOutgoing {
     return addressed(copy, this.#addressee);
   }
 
@@ -567,36 +683,43 @@ export class PulsarSource implements Source<Arrival> {
     this.#batches.acknowledged(received);
   }
 
-  /** Acknowledges a delivery. A stopping worker waits longer for a settle than for the close, so batches end here. */
-  #finish(received: PulsarReceived): "settled" | Promise<"settled"> {
+  /**
+   * A stopping worker allows more time for a settlement than for `close`. So during a stop, this
+   * also finishes the partly acknowledged batches.
+   */
+  #acknowledgeDelivery(received: PulsarReceived): "settled" | Promise<"settled"> {
     this.#acknowledge(received);
-    this.#window.release(received);
+    this.#buffer.release(received);
     if (received.batch === undefined || !this.#book.stopped.aborted) return "settled";
-    return this.#finisher.finish(this.#connection, "undelivered").then(() => "settled");
+    return this.#batchFinisher.finish(this.#connection, "undelivered").then(() => "settled");
   }
 
-  /** Writes a retry copy or a record, then acknowledges the original. Contract: G36, P11, P13, P14. */
+  /**
+   * Writes a copy or a dead letter, then acknowledges the original. Contract: G36, P11, P13, P14.
+   */
   async #replace(
     entry: BookEntry<Arrival>,
     queue: string,
     message: PulsarOutgoing,
   ): Promise<SettleResult> {
     const { publisher } = this.#setup;
-    const written = await this.#book.write(entry, queue, async (over) => {
+    const isStillOurs = await this.#book.write(entry, queue, async (signal) => {
       if (queue === this.#book.queue) {
         const checked = this.#partitionWatch.check(entry.handle.received);
-        if (checked !== undefined) await firstOf(checked, over);
-        return await publisher.publish(queue, [message], over);
+        if (checked !== undefined) await firstOf(checked, signal);
+        return await publisher.publish(queue, [message], signal);
       }
+      // A dead letter is kept only if its topic has a subscription. Create that first, and check
+      // afterwards that nobody has deleted it.
       publisher.subscribes(queue);
-      await firstOf(this.#deadLetterQueues.retain(queue), over);
-      const outcomes = await publisher.publish(queue, [message], over);
+      await firstOf(this.#deadLetterQueues.retain(queue), signal);
+      const outcomes = await publisher.publish(queue, [message], signal);
       if (outcomes[0]?.status === "confirmed") {
-        await firstOf(this.#deadLetterQueues.keepWritten(queue), over);
+        await firstOf(this.#deadLetterQueues.keepWritten(queue), signal);
       }
       return outcomes;
     });
     // When the consumer was lost meanwhile, the broker redelivers the original beside the copy.
-    return written ? this.#finish(entry.handle.received) : "expired";
+    return isStillOurs ? this.#acknowledgeDelivery(entry.handle.received) : "expired";
   }
 }

@@ -1,5 +1,13 @@
 /**
- * Publishes to Redis through the kit's window, over TCP or HTTP.
+ * Publishes to Redis, over TCP or HTTP.
+ *
+ * 1. A `PublishWindow` joins the publishes of one tick to a queue into a _batch_. A message is
+ *    _open_ until it _ends_ with an outcome, at the latest at its deadline: confirmed, failed (not
+ *    stored) or uncertain (perhaps stored).
+ * 2. `nextGroup` takes a _group_ from the batch: as many open messages as fit in one command.
+ * 3. The _layout_ builds that command. It knows how a queue is stored in Redis keys: as Laravel
+ *    does it (`zset`), or in plain lists (`legacy`).
+ * 4. `sendGroup` sends it. After a temporary refusal its messages stay open, and are taken again.
  *
  * @module
  */
@@ -47,6 +55,10 @@ const CONFIRMED: PublishOutcome = Object.freeze({ status: "confirmed" });
 
 type Batch = readonly PendingPublish<Outgoing>[];
 
+type SendState = { readonly sent: boolean; readonly error?: Error };
+const SENT: SendState = { sent: true };
+const UNSENT: SendState = { sent: false };
+
 /** The way to the server: TCP or HTTP. */
 export interface PublishConnection {
   /** True when a command can be sent. */
@@ -62,8 +74,8 @@ export interface PublishConnection {
 }
 
 /**
- * Makes the publish function of a transport. The publishes of one tick to a queue are one batch, and usually one
- * command. Bench: "publish, 50 in flight" is three to four times as fast as with one command for each.
+ * Makes the publish function of a transport. Batching makes it three to four times as fast as one
+ * command for each message, in the benchmark "publish, 50 in flight".
  *
  * @param closed Aborted when the transport closes.
  */
@@ -76,31 +88,36 @@ export function publisherOf(
   const { clock } = context;
 
   /** The messages that an earlier try may have stored. Whatever a later try says, they never count as failed. */
-  const doubted = new WeakSet<PendingPublish<Outgoing>>();
-  let warned = false;
+  const possiblyStored = new WeakSet<PendingPublish<Outgoing>>();
+  let hasWarnedOfHeaders = false;
 
-  function mark(batch: Batch, sent: boolean, error?: Error): void {
+  /** Tells the window what to report at a deadline: uncertain if `sent`, else failed, and why. */
+  function setSendState(batch: Batch, { sent, error }: SendState): void {
     for (const pending of batch) {
-      pending.sent = sent || doubted.has(pending);
+      pending.sent = sent || possiblyStored.has(pending);
       pending.error = error;
     }
   }
 
   function warnOfHeaders(queue: string, why: string): void {
-    if (warned) return;
-    warned = true;
+    if (hasWarnedOfHeaders) return;
+    hasWarnedOfHeaders = true;
     const message = `headers of a message to '${queue}' were dropped, ${why}`;
     context.emit({ type: "warning", code: "headersDropped", message });
   }
 
-  const uncountable = new Set<string>();
+  const queuesWarnedOfUncountable = new Set<string>();
 
-  /** Warns once for each queue. A body that ends as an envelope does is not parsed. */
+  /**
+   * On `zset`, a worker's script raises `attempts` inside the JSON body. This warns, once for each
+   * queue, of an _uncountable_ body: one in which the script cannot do that.
+   */
   function warnOfUncountable(queue: string, { body }: Outgoing): void {
-    if (endsInCount(body) || uncountable.has(queue)) return;
+    // Bodies that this library encodes end in `,"attempts":N}`, which saves parsing them.
+    if (endsInCount(body) || queuesWarnedOfUncountable.has(queue)) return;
     const fault = countFaultOf(body, queue);
     if (fault === undefined) return;
-    uncountable.add(queue);
+    queuesWarnedOfUncountable.add(queue);
     const message = `a message to '${queue}' ${fault.problem}, so a worker of Laravel can lose ` +
       `it without a trace, and ours dead-letters it; send valid JSON with "attempts":0`;
     context.emit({ type: "warning", code: "uncountable", message });
@@ -109,14 +126,18 @@ export function publisherOf(
   /**
    * Sends one command. When it was refused and can work later, its messages stay open.
    *
-   * @param instead Takes the place of the usual command.
+   * @param fallbackCommand Replaces the usual command, which a server out of memory has refused.
    */
-  async function send(queue: string, group: Batch, instead?: PublishCommand): Promise<void> {
+  async function sendGroup(
+    queue: string,
+    group: Batch,
+    fallbackCommand?: PublishCommand,
+  ): Promise<void> {
     const { interruptions } = connection;
-    mark(group, true);
+    setSendState(group, SENT);
     try {
       const messages = group.map(({ message }) => message);
-      const command = instead ?? layout.queue(queue).publish(messages, clock.now());
+      const command = fallbackCommand ?? layout.queue(queue).publish(messages, clock.now());
       if (command.dropsHeaders) {
         warnOfHeaders(queue, "because the body is not UTF-8, and their frame holds only text");
       }
@@ -124,26 +145,34 @@ export function publisherOf(
       for (const pending of group) pending.end(CONFIRMED);
     } catch (error) {
       const doing = `publish to '${queue}'`;
-      if (wasRepeated(error) || interruptions !== connection.interruptions) {
-        for (const pending of group) doubted.add(pending);
+      // Some clients resend a command by themselves, and report only the error of the last try.
+      const mayHaveRun = wasRepeated(error) || interruptions !== connection.interruptions;
+      if (mayHaveRun) {
+        for (const pending of group) possiblyStored.add(pending);
       }
-      if (publishesLater(error)) {
-        mark(group, false, connectionError(doing, error));
+
+      const isRetryable = publishesLater(error);
+      if (isRetryable) {
+        setSendState(group, { sent: false, error: connectionError(doing, error) });
         return await clock.sleep(RETRY_INTERVAL_MS, closed);
       }
+
       const outcome = rejectedOutcome(doing, error);
-      // A full server refuses new messages, but those of a companion must get to their workers.
+      // A message with `timer` is not new: it has waited in the _companion_, the library's store
+      // for scheduled messages. Once due, it must reach the workers even if the server is out of
+      // memory. `publishDue` builds a command that such a server still accepts.
       const { publishDue } = layout.queue(queue);
-      const mayPass = publishDue && !instead && errorKindOf(error) === "full";
+      const mayBypassFull = publishDue && !fallbackCommand && errorKindOf(error) === "full";
       const { due = [], refused = [] } = Object.groupBy(
         group,
-        ({ message }) => mayPass && message.timer && !isDelayed(message) ? "due" : "refused",
+        ({ message }) => mayBypassFull && message.timer && !isDelayed(message) ? "due" : "refused",
       );
       for (const pending of refused) {
-        pending.end(doubted.has(pending) ? uncertainOutcome(doing, error) : outcome);
+        pending.end(possiblyStored.has(pending) ? uncertainOutcome(doing, error) : outcome);
       }
       const open = due.filter(({ ended }) => !ended);
-      if (open.length > 0) await send(queue, open, publishDue!(open.map(({ message }) => message)));
+      if (open.length === 0) return;
+      await sendGroup(queue, open, publishDue!(open.map(({ message }) => message)));
     }
   }
 
@@ -151,21 +180,23 @@ export function publisherOf(
   async function awaitConnection(batch: Batch, ended: Promise<void>): Promise<void> {
     const error = connection.unsent();
     if (error.fatal) throw error;
-    // At a deadline the state of the connection says more than an earlier refusal.
-    mark(batch, false);
-    const over = new AbortController();
-    void ended.then(() => over.abort());
-    await connection.ready(over.signal);
+    // Forget an earlier refusal, so that a time-out names the lost connection (`obstacleOf`).
+    setSendState(batch, UNSENT);
+    const batchEnded = new AbortController();
+    void ended.then(() => batchEnded.abort());
+    await connection.ready(batchEnded.signal);
   }
 
   const window = new PublishWindow<Outgoing>({
     closed,
-    // A call stays in one batch, whose commands wait for each other. So a repeated command is not overtaken.
+    // Without limits, the window never splits the messages of one publish call. `send` sends their
+    // groups one after the other, so a later group cannot overtake one that is retried.
     limits: { maxItems: Infinity, maxOpen: Infinity },
+    // All messages share one order: when one is not confirmed, the unsent rest of its call fails.
     unitOf: () => "the whole queue",
     async send(queue, batch, ended) {
       for (let open = batch; open.length > 0; open = open.filter((pending) => !pending.ended)) {
-        await (connection.up ? send(queue, nextGroup(open)) : awaitConnection(open, ended));
+        await (connection.up ? sendGroup(queue, nextGroup(open)) : awaitConnection(open, ended));
       }
     },
     obstacleOf: () => connection.up ? undefined : connection.unsent(),
@@ -176,10 +207,12 @@ export function publisherOf(
     },
   });
   return (queue, messages, signal) => {
-    // Contract: R5.
-    if (!layout.capabilities.headers && !warned && messages.some(hasHeaders)) {
+    // Headers that cannot be stored do not fail the publish. Contract: R5
+    // (`docs/contract/redis.md`).
+    if (!layout.capabilities.headers && !hasWarnedOfHeaders && messages.some(hasHeaders)) {
       warnOfHeaders(queue, "because the zset layout never stores headers");
     }
+    // "poison" means that a worker cannot run a body without `attempts`.
     if (layout.policy.missingAttempts === "poison") {
       for (const message of messages) warnOfUncountable(queue, message);
     }

@@ -1,6 +1,23 @@
 /**
- * The source of a Redis subscription: it reserves the messages of one queue, waits while there are none, and extends
- * each Redis lease.
+ * Receives and settles the messages (_jobs_) of one Redis queue.
+ *
+ * A Lua script _reserves_ jobs: it takes each stored _value_ off the ready list, and adds a
+ * _member_ for it to a sorted set, scored by the end of its _lease_. The same script requeues jobs
+ * whose lease has run out. A reserved job stays in the _book_, the list of open deliveries, until
+ * it is _settled_: acknowledged, requeued, retried or dead-lettered.
+ *
+ * A _layout_ defines the keys and builds the commands. On an empty queue, a receive blocks on a
+ * second connection, or polls if it cannot have one. How it blocks depends on the layout:
+ *
+ * - On `zset`, Laravel's layout, publishers push wake-up tokens to a list, and `TokenWait` pops
+ *   one.
+ * - On `legacy` there is no such list, so `HeadWait` watches the head of the ready list.
+ *
+ * A lease that runs out counts as a crash. The counts are kept in another sorted set, under
+ * _marks_: the hashes of a job's value and of its member. After two crashes a job is a _suspect_,
+ * which the worker runs alone, so that a further crash can be blamed on it.
+ *
+ * A _snapshot_ is a tool's subscription, which reads only as many jobs as were there when it began.
  *
  * @module
  */
@@ -46,7 +63,7 @@ const STILL_EMPTY_MS = 100;
  * Time for which a delivery is kept after the end of its lease, in milliseconds. The server accepts a settle or an
  * extension until a reserve has recovered the message, and a late one saves a second run of the handler.
  */
-const LATE_MS = 60_000;
+const LEASE_GRACE_MS = 60_000;
 
 /** The parts that a source needs. */
 export interface SourceSetup {
@@ -70,7 +87,9 @@ export interface SourceSetup {
 
 /** Returns true for a worker with one handler slot, or with ordered keys. */
 function needsOrder({ ordersKeys, concurrency, batchSize = 1 }: SubscribeOptions): boolean {
-  return ordersKeys === true || concurrency === batchSize;
+  // `concurrency` counts messages here, and one handler takes `batchSize` of them.
+  const hasOneHandler = concurrency === batchSize;
+  return ordersKeys === true || hasOneHandler;
 }
 
 /** Receives from and settles with one queue. */
@@ -78,28 +97,36 @@ export class RedisSource implements Source<Lease> {
   /** It grows while the queue fills each call, so an idle worker sends few commands. */
   maxConcurrentReceives: number = MIN_CONCURRENT_RECEIVES;
   readonly maxDeliveries: number | undefined;
+  /**
+   * True forbids the worker to prefetch, because the layout could not requeue the excess unharmed.
+   */
   readonly fixedWindow: boolean | undefined;
   readonly extend?: (lease: Lease) => Promise<number | null>;
   readonly #setup: SourceSetup;
+  /** Sends the settlements and the reserve of one tick as a single script call. */
   readonly #calls: FusedCalls;
   readonly #settler: Settler;
-  readonly #idle: Idle<Reserved>;
+  /** The receives that found nothing. They share one `#blockOrSleep` at a time. */
+  readonly #idleReceives: Idle<Reserved>;
   readonly #blockingWait: TokenWait | HeadWait | undefined;
-  /** The same object, on the legacy layout. */
+  /** `#blockingWait` again, if it is a `HeadWait`. */
   readonly #headWait: HeadWait | undefined;
-  readonly #ranAlone: WeakSet<CrashMarks> = new WeakSet();
+  /** The marks of the suspects that `runsAlone` has announced. */
+  readonly #marksOfSoloRuns: WeakSet<CrashMarks> = new WeakSet();
   /** Time at which a receive last ended without a message, by `Clock.elapsed`. */
   #emptyAtMs = -Infinity;
   /** Average size of recent bodies, in bytes. */
-  #bodyBytes = 1;
+  #averageBodyBytes = 1;
 
   constructor(setup: SourceSetup) {
-    const { book, layout, connection, context, leases } = this.#setup = setup;
+    this.#setup = setup;
+    const { book, layout, connection, context, leases } = setup;
     const { clock } = context;
     this.maxDeliveries = setup.maxDeliveries;
     this.fixedWindow = layout.fixedWindow;
     if (leases) this.extend = (lease) => this.#extend(lease);
-    const calls = this.#calls = new FusedCalls(layout, connection, clock);
+    const calls = new FusedCalls(layout, connection, clock);
+    this.#calls = calls;
     this.#settler = new Settler({ book, layout, connection, clock, calls });
     const { wakeKey: key } = layout;
     if (key !== undefined && connection.canBlock) {
@@ -107,26 +134,30 @@ export class RedisSource implements Source<Lease> {
       this.#blockingWait = new TokenWait({
         ...setup,
         key,
+        // A private list, to which a stop pushes in order to end the blocking command.
         wakeKey: `${key}:${token}`,
-        // Replies on two connections can pass each other.
+        // A reserve (`layout.work`) right behind the blocking command saves a round trip. But its
+        // reply may be lost, which needs a lease, or overtake one on the main connection.
+        // `permitted` leaves out the script's optional key if the server's ACL forbids it.
         reserve: leases && !needsOrder(book.options)
           ? (max, withinMs) => connection.permitted(layout.work(max, [], clock.now(), withinMs))
           : undefined,
         requeue: (jobs) => book.track(calls.requeue(jobs)),
       });
     } else if (connection.canBlock) {
-      this.#blockingWait = this.#headWait = new HeadWait({
+      this.#headWait = new HeadWait({
         ...setup,
         key: layout.places.ready,
         reserve: (max) => calls.reserve(max),
       });
+      this.#blockingWait = this.#headWait;
     }
-    this.#idle = new Idle((ms, max, signal) => this.#pause(ms, max, signal), clock);
+    this.#idleReceives = new Idle((ms, max, signal) => this.#blockOrSleep(ms, max, signal), clock);
   }
 
   /** What one call brings: fewer messages when they are large. */
   get receiveBatchSize(): number {
-    return Math.min(this.#setup.batchSize, Math.ceil(MAX_BATCH_BYTES / this.#bodyBytes));
+    return Math.min(this.#setup.batchSize, Math.ceil(MAX_BATCH_BYTES / this.#averageBodyBytes));
   }
 
   async receive(max: number, waitMs: number): Promise<readonly Delivery[]> {
@@ -134,25 +165,32 @@ export class RedisSource implements Source<Lease> {
     const { stopped, options: { snapshot } } = book;
     const wanted = Math.min(max, batchSize);
     const endMs = clock.elapsed() + waitMs;
-    // The blocking command sees what came since the last receive, so a reserve before it would be wasted.
+    // If the last receive has just found nothing, skip the first reserve. `HeadWait` notices at
+    // once a job that has come since.
     let knownEmpty = waitMs > 0 && !snapshot && this.#headWait?.watching === true &&
       clock.elapsed() - this.#emptyAtMs < STILL_EMPTY_MS;
     try {
-      for (; !stopped.aborted; knownEmpty = false) {
+      while (!stopped.aborted) {
+        // `unsent` returns the error that says why no command can be sent.
         if (!connection.up) throw connection.unsent();
         let jobs: readonly Reserved[] = knownEmpty ? [] : await this.#calls.reserve(wanted);
         if (!snapshot) this.#setup.onReserved();
         if (jobs.length === 0) {
           this.maxConcurrentReceives = MIN_CONCURRENT_RECEIVES;
           if (!knownEmpty && (snapshot || stopped.aborted || clock.elapsed() >= endMs)) break;
-          jobs = await this.#idle.wait(endMs, wanted);
-          if (jobs.length === 0 && !stopped.aborted) this.#setup.onEmpty();
+          jobs = await this.#idleReceives.wait(endMs, wanted);
         }
-        if (jobs.length === 0) continue;
+        if (jobs.length === 0) {
+          // A wait may end without reserving, so go round again even if the time is up.
+          if (!stopped.aborted) this.#setup.onEmpty();
+          knownEmpty = false;
+          continue;
+        }
         poll.reset();
         this.#headWait?.reset();
         this.#emptyAtMs = -Infinity;
-        if (jobs.length === wanted) this.#idle.wake();
+        // A full result suggests that the queue has more for the next idle receive.
+        if (jobs.length === wanted) this.#idleReceives.wake();
         return this.#deliver(jobs, wanted);
       }
     } catch (error) {
@@ -165,42 +203,56 @@ export class RedisSource implements Source<Lease> {
 
   settle({ handle }: BookEntry<Lease>, settlement: SourceSettlement): Promise<SettleResult> {
     const { marks } = handle.reserved;
-    // An unchanged member shares the mark of its value, which the next worker reads right after the settle.
-    if (marks && marks.ofMember === marks.ofValue && this.#ranAlone.has(marks)) {
+    // `runsAlone` has counted a crash in advance, under the member's mark. If member and value are
+    // the same bytes, the next worker reads that very mark as soon as the job is requeued. So take
+    // the count back before the settlement.
+    if (marks && marks.ofMember === marks.ofValue && this.#marksOfSoloRuns.has(marks)) {
       this.#markAlone(marks, false).catch(() => {});
     }
-    // A handler that a stop cuts off must stay in front of the later messages of its key.
+    // A shutdown returns the job of a handler that it interrupts. Returned as `UNSTARTED`, the job
+    // goes to the head of the queue, and so stays in front of the later ones of its key.
     const keepsPlace = settlement.kind === "return" && this.#setup.book.options.ordersKeys;
     const settled = this.#settler.settle(handle, keepsPlace ? UNSTARTED : settlement);
     if (settlement.kind === "retry" || settlement.kind === "release") {
-      if (settlement.delayMs <= 0) settled.then(() => this.#migrateForWait()).catch(() => {});
+      if (settlement.delayMs <= 0) settled.then(() => this.#promoteDueMessages()).catch(() => {});
     }
     return marks === undefined ? settled : this.#clearMarks(settled, marks, settlement);
   }
 
+  /**
+   * A dead worker can write nothing, so this counts a crash before a suspect runs alone. The count
+   * takes effect if the lease runs out. `isAlone` false takes it back.
+   */
   async runsAlone(
     { handle: { reserved: { marks } } }: BookEntry<Lease>,
     isAlone: boolean = true,
   ): Promise<void> {
     if (marks === undefined) return;
-    this.#ranAlone[isAlone ? "add" : "delete"](marks);
+    if (isAlone) this.#marksOfSoloRuns.add(marks);
+    else this.#marksOfSoloRuns.delete(marks);
     await this.#markAlone(marks, isAlone);
   }
 
-  /** A snapshot keeps its deliveries, because its queue may have no worker that recovers what `close` does not requeue. */
+  /**
+   * True when the book may forget a delivery. A snapshot forgets none, so that closing it requeues
+   * them all: its queue may have no worker that recovers expired leases.
+   */
   isExpired({ handle }: BookEntry<Lease>): boolean {
     const { book, context: { clock } } = this.#setup;
-    return !book.options.snapshot && clock.elapsed() >= handle.untilMs + LATE_MS;
+    return !book.options.snapshot && clock.elapsed() >= handle.untilMs + LEASE_GRACE_MS;
   }
 
-  /** A member without a job has nothing to put back, so it stays reserved. */
+  /**
+   * Requeues a delivery that is unsettled at the close. A value that the script could not decode is
+   * no valid job to put back, so it stays reserved.
+   */
   giveBack(lease: Lease): unknown {
     if (lease.reserved.delivery.undecodable) return undefined;
     return this.#settler.settle(lease, { kind: "return" });
   }
 
   stop(): void | Promise<void> {
-    this.#idle.end();
+    this.#idleReceives.end();
     return this.#blockingWait?.cancel();
   }
 
@@ -210,10 +262,14 @@ export class RedisSource implements Source<Lease> {
     this.#blockingWait?.close();
   }
 
-  /** On zset a message that is due at once waits in the delayed set. An idle receive would see it only after its pause. */
-  async #migrateForWait(): Promise<void> {
+  /**
+   * On `zset`, even a retry without a delay goes to the set of delayed jobs, which wakes no idle
+   * receive. Every reserve first moves due jobs to the ready list, so this sends one for zero jobs.
+   */
+  async #promoteDueMessages(): Promise<void> {
     const { layout, book } = this.#setup;
-    const isNeeded = layout.wakeKey !== undefined && this.#idle.isWaiting && !book.stopped.aborted;
+    const isNeeded = layout.wakeKey !== undefined && this.#idleReceives.isWaiting &&
+      !book.stopped.aborted;
     if (isNeeded) await this.#calls.reserve(0);
   }
 
@@ -222,7 +278,10 @@ export class RedisSource implements Source<Lease> {
     await firstOf(connection.send(markAlone(layout.crashesKey, marks, isAlone)), book.ended);
   }
 
-  /** A mark that stays behind harms nobody: a reserve drops it when the queue is empty. */
+  /**
+   * Removes a job's marks after its settlement. That may fail: a reserve on an empty queue drops
+   * all.
+   */
   async #clearMarks(
     settled: Promise<SettleResult>,
     marks: CrashMarks,
@@ -231,16 +290,17 @@ export class RedisSource implements Source<Lease> {
     const { connection, layout, book } = this.#setup;
     const result = await settled;
     const clear = result === "settled" &&
-      clearMarks(layout.crashesKey, marks, settlement, this.#ranAlone.has(marks));
+      clearMarks(layout.crashesKey, marks, settlement, this.#marksOfSoloRuns.has(marks));
     if (clear) await firstOf(connection.send(clear), book.ended).catch(() => {});
     return result;
   }
 
   #deliver(jobs: readonly Reserved[], wanted: number): readonly Delivery[] {
     const { book, context: { clock } } = this.#setup;
+    // Converts the end of a lease from Unix time to the monotonic clock.
     const offsetMs = clock.elapsed() - clock.now();
     const bytes = jobs.reduce((sum, { member }) => sum + member.length, 0);
-    this.#bodyBytes += (bytes / jobs.length - this.#bodyBytes) / AVERAGED_BATCHES;
+    this.#averageBodyBytes += (bytes / jobs.length - this.#averageBodyBytes) / AVERAGED_BATCHES;
     const isFull = jobs.length === wanted || bytes >= MAX_BATCH_BYTES / 2;
     if (isFull && this.maxConcurrentReceives < MAX_CONCURRENT_RECEIVES) {
       this.maxConcurrentReceives++;
@@ -250,7 +310,7 @@ export class RedisSource implements Source<Lease> {
     );
   }
 
-  async #pause(ms: number, max: number, signal: AbortSignal): Promise<readonly Reserved[]> {
+  async #blockOrSleep(ms: number, max: number, signal: AbortSignal): Promise<readonly Reserved[]> {
     const { poll, context: { clock } } = this.#setup;
     if (this.#blockingWait !== undefined && this.#headWait?.usable !== false) {
       return await this.#blockingWait.wait(ms, max, signal);

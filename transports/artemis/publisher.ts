@@ -1,5 +1,15 @@
 /**
- * The Artemis publisher of one queue: its link, its credit and its confirmations.
+ * Publishes to one Artemis queue, on one AMQP 1.0 link.
+ *
+ * The transport's `PublishWindow` watches the callers' deadlines, and hands each message to `send`
+ * as an _entry_. The entry waits until the link is attached and has _credit_, the broker's
+ * permission to send one more message. It is then unconfirmed until the broker answers.
+ *
+ * An entry _ends_ when it gets its outcome: confirmed, failed, or _uncertain_ if the broker may
+ * have it. A deadline can end it at any time. When the connection is lost, unconfirmed entries end
+ * as uncertain, and waiting ones are sent on the next connection.
+ *
+ * `Contract:` cites rules of the BabelQueue wire contract.
  *
  * @module
  */
@@ -17,7 +27,7 @@ import {
   tooLargeOutcome,
   uncertainOutcome,
 } from "@bq/core/transport";
-import { ANSWERING } from "./connecting/management.ts";
+import { ANSWERING as ARTEMIS_PRODUCT } from "./connecting/management.ts";
 import type { Topics } from "./connecting/topics.ts";
 import type { AmqpContext, AmqpDelivery, AmqpOutgoing, AmqpSender, AmqpSession } from "./client.ts";
 import type { BrokerConnection } from "./connection.ts";
@@ -25,7 +35,7 @@ import { brokerError, connectionError, isFull, isTooLarge } from "./errors.ts";
 import { creditLimitOf } from "./internals.ts";
 
 /** Most messages that are sent and not confirmed. */
-const MAX_WINDOW = 2_000;
+const MAX_UNCONFIRMED = 2_000;
 
 /**
  * A link that was idle for this many milliseconds is attached again before it sends. The process may have been
@@ -33,7 +43,7 @@ const MAX_WINDOW = 2_000;
  */
 const MAX_IDLE_MS = 30_000;
 
-/** The window hands over every message at once, because the broker's credit says when it leaves. */
+/** The `PublishWindow` holds nothing back, because the broker's credit sets the pace. */
 export const BATCH_LIMITS: BatchLimits = { maxItems: Infinity, maxOpen: Infinity };
 
 /**
@@ -51,7 +61,7 @@ interface OpenLink {
   readonly session: AmqpSession;
   readonly link: AmqpSender;
   open: boolean;
-  /** Messages that the transport has given to it. */
+  /** The number of messages passed to `link.send` so far. */
   handed: number;
 }
 
@@ -64,12 +74,12 @@ export class Publisher {
   readonly #address: string;
   readonly #connection: BrokerConnection;
   readonly #unwatch: () => void;
-  readonly #pending: Map<AmqpDelivery, Entry> = new Map();
+  readonly #unconfirmed: Map<AmqpDelivery, Entry> = new Map();
   readonly #waiting: Set<Entry> = new Set();
   readonly #clock: Clock;
   readonly #topics: Topics;
   #attached: OpenLink | undefined;
-  #isChecking = false;
+  #isCheckingAddress = false;
   #usedAtMs = 0;
 
   /**
@@ -83,23 +93,23 @@ export class Publisher {
     this.#connection = connection;
     this.#unwatch = connection.watch({
       up: () => this.#flush(),
-      down: (error) => this.#down(error),
+      down: (error) => this.#onConnectionLost(error),
     });
   }
 
   /** True when nothing is on its way. */
   get idle(): boolean {
-    return this.#pending.size === 0 && this.#waiting.size === 0;
+    return this.#unconfirmed.size === 0 && this.#waiting.size === 0;
   }
 
   /** Why waiting messages are not sent. */
   get obstacle(): Error | undefined {
     if (!this.#connection.up) return this.#connection.lost;
-    const blocked = this.#attached?.open && this.#pending.size < MAX_WINDOW;
+    const blocked = this.#attached?.open && this.#unconfirmed.size < MAX_UNCONFIRMED;
     return blocked ? markFull(new Error("the broker gives no credit")) : undefined;
   }
 
-  /** Sends a batch of the window, behind the earlier ones. */
+  /** Sends a batch, behind the earlier ones. `ended` resolves when all its entries have ended. */
   async send(batch: readonly Entry[], ended: Promise<void>): Promise<void> {
     const nowMs = this.#clock.now();
     const limitMs = Math.min(this.#connection.idleTimeoutMs, MAX_IDLE_MS);
@@ -108,7 +118,7 @@ export class Publisher {
     for (const entry of batch) this.#waiting.add(entry);
     this.#flush();
     await ended;
-    // What is not sent any more is not kept until there is a connection again.
+    // Entries may have timed out unsent. Drop them now, or they would pile up during an outage.
     for (const entry of batch) this.#waiting.delete(entry);
   }
 
@@ -123,7 +133,7 @@ export class Publisher {
     this.#attached = undefined;
   }
 
-  get #doing(): string {
+  get #operation(): string {
     return `publish to '${this.#address}'`;
   }
 
@@ -133,7 +143,9 @@ export class Publisher {
       if (this.#connection.lost.fatal) this.#failWaiting(this.#connection.lost);
       return;
     }
-    if (this.#isChecking) return;
+    if (this.#isCheckingAddress) return;
+    // The address may be a topic (multicast), to which a link would add anycast routing and so
+    // break its subscribers. In doubt, ask the broker first.
     if (this.#attached === undefined && this.#topics.needsCheck(this.#address)) {
       return void this.#attachAfterCheck();
     }
@@ -141,17 +153,18 @@ export class Publisher {
     if (!attached.open) return;
     const { link } = attached;
     for (const entry of this.#waiting) {
-      if (this.#pending.size >= MAX_WINDOW) return;
-      // The client counts a message as sent a tick after it was handed over.
+      if (this.#unconfirmed.size >= MAX_UNCONFIRMED) return;
+      // The client lowers its credit only a tick after a send, so keep a count of our own.
       if (attached.handed >= creditLimitOf(link)) return;
       this.#waiting.delete(entry);
       if (entry.ended) continue;
       try {
-        this.#pending.set(this.#transfer(link, entry.message), entry);
+        this.#unconfirmed.set(this.#transfer(link, entry.message), entry);
         entry.sent = true;
         attached.handed++;
       } catch (error) {
-        entry.end(failed(this.#doing, error), true);
+        const failsAlone = true; // The messages behind it are still sent.
+        entry.end(failed(this.#operation, error), failsAlone);
       }
     }
   }
@@ -171,15 +184,15 @@ export class Publisher {
   }
 
   async #attachAfterCheck(): Promise<void> {
-    this.#isChecking = true;
+    this.#isCheckingAddress = true;
     try {
-      const exists = await this.#topics.check(this.#doing, this.#address);
+      const exists = await this.#topics.check(this.#operation, this.#address);
       if (this.#connection.up && this.#waiting.size > 0) this.#attached = this.#attach(exists);
     } catch (error) {
       // After a lost connection, the messages wait for the next one.
-      if (this.#connection.up) this.#failWaiting(connectionError(this.#doing, error));
+      if (this.#connection.up) this.#failWaiting(connectionError(this.#operation, error));
     } finally {
-      this.#isChecking = false;
+      this.#isCheckingAddress = false;
     }
   }
 
@@ -187,7 +200,7 @@ export class Publisher {
   #attach(exists: boolean): OpenLink {
     const session = this.#connection.session();
     const address = this.#address;
-    const mayBeMissing = !exists && this.#connection.product === ANSWERING;
+    const mayBeMissing = !exists && this.#connection.product === ARTEMIS_PRODUCT;
     if (mayBeMissing && address.includes("::")) ensureQueue(session, address);
     const link = session.attach_sender({
       source: { outcomes: OUTCOMES },
@@ -196,18 +209,19 @@ export class Publisher {
       target: address.includes("::") ? { address } : { address, capabilities: ["queue"] },
     });
     const attached: OpenLink = { session, link, open: false, handed: 0 };
-    const gone = (): void => this.#gone(attached);
+    const gone = (): void => this.#onLinkLost(attached);
     link.on("sender_open", () => {
       // A refused link opens without a target, and its error follows.
       if (!link.target?.address) return;
       attached.open = true;
-      this.#connection.worked(this.#doing);
+      // The connection tracks refusals of this link, to tell when they are fatal. Reset that.
+      this.#connection.worked(this.#operation);
     });
     link.on("sendable", () => this.#flush());
-    link.on("accepted", (context) => this.#ended(context, { status: "confirmed" }));
-    link.on("rejected", (context) => this.#refused(context, "the broker rejected it"));
-    link.on("released", (context) => this.#refused(context, "the broker released it"));
-    link.on("modified", (context) => this.#refused(context, "the broker returned it"));
+    link.on("accepted", (context) => this.#onAnswer(context, { status: "confirmed" }));
+    link.on("rejected", (context) => this.#onRefusal(context, "the broker rejected it"));
+    link.on("released", (context) => this.#onRefusal(context, "the broker released it"));
+    link.on("modified", (context) => this.#onRefusal(context, "the broker returned it"));
     link.on("sender_error", gone);
     link.on("sender_close", gone);
     session.on("session_error", gone);
@@ -215,21 +229,21 @@ export class Publisher {
     return attached;
   }
 
-  #ended({ delivery }: AmqpContext, outcome: PublishOutcome): void {
-    const entry = delivery && this.#pending.get(delivery);
+  #onAnswer({ delivery }: AmqpContext, outcome: PublishOutcome): void {
+    const entry = delivery && this.#unconfirmed.get(delivery);
     if (entry === undefined) return;
-    this.#pending.delete(delivery!);
+    this.#unconfirmed.delete(delivery!);
     entry.end(outcome);
     this.#flush();
   }
 
-  #refused(context: AmqpContext, otherwise: string): void {
+  #onRefusal(context: AmqpContext, otherwise: string): void {
     const error = brokerError(context.delivery?.remote_state?.error, otherwise);
-    this.#ended(context, failed(this.#doing, isFull(error) ? markFull(error) : error));
+    this.#onAnswer(context, failed(this.#operation, isFull(error) ? markFull(error) : error));
   }
 
   /** The broker ended the link: the next message opens another one. */
-  #gone(attached: OpenLink): void {
+  #onLinkLost(attached: OpenLink): void {
     if (this.#attached !== attached) return;
     this.#attached = undefined;
     const error = brokerError(
@@ -237,12 +251,13 @@ export class Publisher {
       "the broker ended the link",
     );
     this.#connection.endSession(attached.session);
-    // The waiting messages end first, so that they get this error and not that of a follower.
-    this.#failWaiting(this.#connection.failure(this.#doing, error));
+    // When an entry ends unconfirmed, the `PublishWindow` fails the unsent ones behind it with an
+    // error of its own. So end those first, with the broker's error.
+    this.#failWaiting(this.#connection.failure(this.#operation, error));
     this.#endAsUncertain(error);
   }
 
-  #down(error: ConnectionError): void {
+  #onConnectionLost(error: ConnectionError): void {
     this.#attached = undefined;
     if (error.fatal) this.#failWaiting(error);
     this.#endAsUncertain(error);
@@ -250,13 +265,13 @@ export class Publisher {
 
   /** Ends the sent messages as uncertain: the broker may or may not have them. */
   #endAsUncertain(cause: Error): void {
-    const entries = [...this.#pending.values()];
-    this.#pending.clear();
-    for (const entry of entries) entry.end(uncertainOutcome(this.#doing, cause));
+    const entries = [...this.#unconfirmed.values()];
+    this.#unconfirmed.clear();
+    for (const entry of entries) entry.end(uncertainOutcome(this.#operation, cause));
   }
 
   #failWaiting(error: ConnectionError): void {
-    for (const entry of this.#waiting) entry.end(failed(this.#doing, error));
+    for (const entry of this.#waiting) entry.end(failed(this.#operation, error));
     this.#waiting.clear();
   }
 }
@@ -278,12 +293,12 @@ function ensureQueue(session: AmqpSession, address: string): void {
 }
 
 /** Returns the outcome of a message whose time is over, or whose transport closes. */
-export function outcomeOf(doing: string, cause: unknown, sent: boolean): PublishOutcome {
-  return sent ? uncertainOutcome(doing, cause) : failed(doing, cause);
+export function outcomeOf(operation: string, cause: unknown, sent: boolean): PublishOutcome {
+  return sent ? uncertainOutcome(operation, cause) : failed(operation, cause);
 }
 
-function failed(doing: string, cause: unknown): PublishOutcome {
-  if (isTooLarge(cause)) return tooLargeOutcome(doing, messageOf(cause), cause);
-  if (!(cause instanceof ConnectionError)) return failedOutcome(doing, cause);
-  return { status: "failed", error: connectionError(doing, cause) };
+function failed(operation: string, cause: unknown): PublishOutcome {
+  if (isTooLarge(cause)) return tooLargeOutcome(operation, messageOf(cause), cause);
+  if (!(cause instanceof ConnectionError)) return failedOutcome(operation, cause);
+  return { status: "failed", error: connectionError(operation, cause) };
 }

@@ -1,5 +1,19 @@
 /**
- * The Artemis source receives and settles the messages of one queue.
+ * Receives and settles the messages of one queue over AMQP 1.0, on Artemis or a broker such as
+ * Qpid.
+ *
+ * The broker sends one message for each unit of _credit_ that a link (a `Receiver`) gives it. This
+ * source gives as much credit as the waiting receives want, and buffers the arrivals until a
+ * receive takes them. To _drain_ a link is to have the broker send what it has and cancel the
+ * remaining credit.
+ *
+ * A message is settled as `accepted` (removed), `released` (requeued) or `failed` (requeued with a
+ * higher delivery count). None of these can delay or change it. For that, the source publishes a
+ * _copy_, or a _record_ to the dead-letter queue, and then accepts the original.
+ *
+ * A _suspect_ is a message whose count suggests that it crashes workers. The worker runs it alone.
+ * A _snapshot_ is a subscription, for tools such as a redrive, to only the messages that the queue
+ * had at its start. `Contract:` cites rules of the BabelQueue wire contract.
  *
  * @module
  */
@@ -31,7 +45,7 @@ import type { DeliveryLimits } from "./receiving/delivery_limits.ts";
 import type { Filters } from "./receiving/filters.ts";
 import { connectionError } from "./errors.ts";
 import type { Leftovers } from "./receiving/leftovers.ts";
-import { ANSWERING } from "./connecting/management.ts";
+import { ANSWERING as ARTEMIS_PRODUCT } from "./connecting/management.ts";
 import { deliveryCount, type MessageOptions, toDelivery, toMessage } from "./message.ts";
 import { originalOf } from "./receiving/original.ts";
 import {
@@ -46,10 +60,10 @@ import {
 } from "./receiving/receiver.ts";
 import type { Received } from "./wire/decode.ts";
 
-/** Concurrent receives: while one waits, the others ask for slots that became free. */
+/** While one receive waits, further ones can ask for the handler slots that have become free. */
 const MAX_CONCURRENT_RECEIVES = 4;
-/** The least part of the credit that is given again by itself. */
-const MIN_SHARE = 0.25;
+/** A link that still has credit gets more only when this share of the wanted credit is missing. */
+const MIN_TOP_UP_SHARE = 0.25;
 /** Time after which messages that no receive asks for go back to the broker, in milliseconds. */
 const SURPLUS_AFTER_MS = 250;
 /** Longest wait for the broker to take credit back, in milliseconds. */
@@ -59,11 +73,13 @@ const DRAIN_TIMEOUT_MS = 5_000;
 export interface SourceSetup {
   readonly connection: BrokerConnection;
   readonly context: TransportContext;
-  /** The native message of each delivery, for a publish that continues one. */
+  /** The AMQP message of each delivery, so that a republish can keep its properties. */
   readonly natives: WeakMap<object, Received>;
-  /** Failed deliveries that the broker does not count. */
+  /**
+   * Artemis counts no deliveries of large messages. This knows which, and corrects their counts.
+   */
   readonly uncounted: Uncounted;
-  /** The evidence of crashes. */
+  /** Finds the suspects among the messages that crashed workers have left on a queue. */
   readonly leftovers: Leftovers;
   /** The broker's own limits of deliveries. */
   readonly limits: DeliveryLimits;
@@ -79,63 +95,72 @@ export interface SourceSetup {
 export class ArtemisSource implements Source<Arrival> {
   readonly maxConcurrentReceives: number = MAX_CONCURRENT_RECEIVES;
   /**
-   * One receive takes all free slots, so that another is left for those that become free later. Bench line:
-   * "worker", with 100 handlers, over a link with 2 ms of latency, on Deno 0.93 with it and 0.70 without.
+   * So large that one receive asks for all free handler slots, which leaves the other receives for
+   * slots that become free later. In the benchmark "worker" (Deno, 100 handlers, 2 ms of latency),
+   * this raised the throughput relative to the plain client from 0.70 to 0.93.
    */
   readonly receiveBatchSize: number = SESSION_BUFFER;
   readonly maxDeliveries: number;
+  /**
+   * The ledger of unsettled deliveries. Its signal `stopped` aborts when receiving stops, and
+   * `ended` when the subscription may no longer wait for the broker.
+   */
   readonly #book: Book<Arrival>;
   readonly #setup: SourceSetup;
   readonly #listener: ReceiverListener;
-  readonly #waiters: Waiters<Delivery>;
-  readonly #order: AnswerOrder = new AnswerOrder();
-  /** What has arrived and is not handed out. */
-  #window: Arrival[] = [];
+  readonly #waitingReceives: Waiters<Delivery>;
+  /** Keeps concurrent receives in order: the first to resolve gets the oldest deliveries. */
+  readonly #answerOrder: AnswerOrder = new AnswerOrder();
+  /** Messages that have arrived, and that no receive has taken yet. */
+  #buffer: Arrival[] = [];
   #watchesSurplus = false;
   #receiver: Receiver | undefined;
   #opening: Promise<Receiver> | undefined;
   /** Resolves, after `stop`, when no further message arrives. */
-  #lastDrain: Promise<void> | undefined;
+  #finalDrain: Promise<void> | undefined;
   /** Links that get no more credit, until all their deliveries are settled. */
   readonly #retired: Set<Receiver> = new Set();
-  /** The rest of a snapshot; it bounds the credit. */
-  #left: number;
+  /** How many messages a snapshot may still deliver; otherwise infinite. It bounds the credit. */
+  #snapshotRemaining: number;
 
   /** @param maxDeliveries The size of a snapshot, else infinite. */
   constructor(book: Book<Arrival>, setup: SourceSetup, maxDeliveries: number) {
     this.#book = book;
     this.#setup = setup;
-    this.#left = this.maxDeliveries = maxDeliveries;
-    this.#waiters = new Waiters(setup.context.clock, (max) => this.#take(max));
+    this.maxDeliveries = maxDeliveries;
+    this.#snapshotRemaining = maxDeliveries;
+    this.#waitingReceives = new Waiters(setup.context.clock, (max) => this.#take(max));
     this.#listener = {
-      arrived: (arrival) => this.#arrived(arrival),
-      gone: (receiver, error) => this.#gone(receiver, error),
+      arrived: (arrival) => this.#onArrival(arrival),
+      gone: (receiver, error) => this.#onLinkLost(receiver, error),
     };
   }
 
   /** Opens the link. */
   async open(): Promise<void> {
-    await this.#link();
+    await this.#activeLink();
   }
 
   receive(max: number, waitMs: number): Promise<readonly Delivery[]> {
-    return this.#order.answer(this.#receive(max, waitMs));
+    return this.#answerOrder.answer(this.#receive(max, waitMs));
   }
 
   async #receive(max: number, waitMs: number): Promise<readonly Delivery[]> {
     const { connection } = this.#setup;
     const { queue, options, stopped } = this.#book;
-    if (this.#window.length > 0) return this.#take(max);
+    if (this.#buffer.length > 0) return this.#take(max);
     if (!connection.up) throw connectionError(`receive from '${queue}'`, connection.lost);
-    const receiver = await this.#link();
+    const receiver = await this.#activeLink();
     if (stopped.aborted) return [];
-    const atOnce = waitMs <= 0 || options.snapshot;
-    const came = this.#waiters.wait(atOnce ? Infinity : waitMs, max);
+    const takesOnlyAvailable = waitMs <= 0 || options.snapshot;
+    // A receive that takes only the available messages is ended by a drain, not by its own timer.
+    const answer = this.#waitingReceives.wait(takesOnlyAvailable ? Infinity : waitMs, max);
     // An empty answer ends a snapshot, so it waits for a slow broker as long as the caller allows.
     const drainMs = Math.max(DRAIN_TIMEOUT_MS, waitMs);
-    if (atOnce) void this.#askForAll(receiver, drainMs).then(() => this.#withdraw(came));
-    else this.#deliver();
-    return await came;
+    if (takesOnlyAvailable) {
+      void this.#fetchAvailable(receiver, drainMs).then(() => this.#endReceive(answer));
+    } else this.#serveReceives();
+    return await answer;
   }
 
   settle(
@@ -146,25 +171,27 @@ export class ArtemisSource implements Source<Arrival> {
     this.#setup.leftovers.settled(delivery.queue, arrival.received, settlement);
     switch (settlement.kind) {
       case "ack":
-        return this.#settled(arrival, accepted);
+        return this.#settleAs(arrival, accepted);
       case "return":
         return this.#release(entry);
       case "retry": {
         const { attempts, delayMs } = settlement;
         const { received, receiver } = arrival;
         const { uncounted } = this.#setup;
-        // The broker's own count would not get past a higher one in the body. Contract: X10, X12.
-        const counts = attempts === deliveryCount(received) + 1 && uncounted.counts(received);
-        if (delayMs <= 0 && counts) {
+        // `failed` adds one to the broker's count. That records the attempt only if the body has no
+        // higher count, and the message is small enough to be counted. Contract: X10, X12.
+        const brokerCountsAttempt = attempts === deliveryCount(received) + 1 &&
+          uncounted.counts(received);
+        if (delayMs <= 0 && brokerCountsAttempt) {
           uncounted.failed(delivery.queue, received, attempts, receiver);
-          return this.#settled(arrival, failed);
+          return this.#settleAs(arrival, failed);
         }
         const copy = { body: settlement.body, from: delivery, delayMs };
         return this.#replace(entry, delivery.queue, copy);
       }
       case "release": {
         const { delayMs } = settlement;
-        // No handler failed, and the broker's own limit of deliveries is not there for that.
+        // No handler has failed, so this must not bring the message nearer to the delivery limit.
         if (delayMs <= 0) return this.#release(entry);
         const copy = { body: delivery.body, from: delivery, delayMs };
         return this.#replace(entry, delivery.queue, copy);
@@ -172,8 +199,9 @@ export class ArtemisSource implements Source<Arrival> {
       case "deadLetter": {
         const { queue, reason } = settlement;
         const outgoing = outgoingRecord(delivery, settlement);
-        // What was kept for good does not vanish when its time is over. A body that is refused may say
-        // a count that is not the one that counts.
+        // A dead letter must not inherit the message's expiry. A poison message has an invalid
+        // body, whose attempts cannot be trusted, so it gets the count from beside the body
+        // (`floor`).
         const overrides = reason === "poison"
           ? { expires: false, attempts: delivery.counting.floor ?? 0 }
           : { expires: false };
@@ -187,32 +215,40 @@ export class ArtemisSource implements Source<Arrival> {
     { reason, description = reason }: Extract<Settlement, { kind: "deadLetterNatively" }>,
   ): SettleResult | Promise<SettleResult> {
     const error = { condition: "amqp:internal-error", description };
-    return this.#settled(handle, (native) => native.reject(error));
+    return this.#settleAs(handle, (native) => native.reject(error));
   }
 
-  /** Makes the broker count a crash for this message, and for no other. */
+  /**
+   * Called before a suspect runs. Makes the broker count a crash for this message, and no other.
+   */
   async runsAlone({ handle: arrival }: BookEntry<Arrival>): Promise<void> {
     const { connection, context: { clock } } = this.#setup;
-    await this.#lastDrain;
-    if (connection.product === ANSWERING) {
+    await this.#finalDrain;
+    if (connection.product === ARTEMIS_PRODUCT) {
+      // `enlist` accepts the message in an open transaction. A crash rolls that back, which Artemis
+      // always counts. Given a promise, `sleep` waits for it, but no longer than the time-out.
       await sleep(clock, DRAIN_TIMEOUT_MS, arrival.receiver.enlist(arrival));
     }
-    // The broker confirms no disposition, so a round trip shows that it has them all.
+    // The other messages must be settled by now, but the broker confirms no settlement. Opening a
+    // session forces a round trip, which shows that it has read them all.
     const session = connection.session();
     const opened = new Promise<void>((resolve) => session.on("session_open", () => resolve()));
     await sleep(clock, DRAIN_TIMEOUT_MS, firstOf(opened, this.#book.ended, () => {}));
     connection.endSession(session);
   }
 
-  /** The broker would take it back with the link, but Qpid counts what it takes back like that. */
+  /**
+   * Requeues a message that no worker will settle. Closing the link would too, but Qpid counts
+   * that.
+   */
   giveBack(arrival: Arrival): unknown {
     return this.#requeue(arrival);
   }
 
   stop(): void {
-    this.#waiters.clear();
-    if (this.#receiver !== undefined) this.#lastDrain = this.#drained(this.#receiver);
-    for (const arrival of this.#window.splice(0)) this.giveBack(arrival);
+    this.#waitingReceives.clear();
+    if (this.#receiver !== undefined) this.#finalDrain = this.#drain(this.#receiver);
+    for (const arrival of this.#buffer.splice(0)) this.giveBack(arrival);
   }
 
   async close(): Promise<void> {
@@ -220,13 +256,13 @@ export class ArtemisSource implements Source<Arrival> {
     // A broker that has fallen silent never opens the link.
     if (this.#opening) await firstOf(this.#opening, ended).catch(() => {});
     // Qpid would count the messages that are still on their way.
-    if (this.#lastDrain) await firstOf(this.#lastDrain, ended, () => {});
+    if (this.#finalDrain) await firstOf(this.#finalDrain, ended, () => {});
     const receivers = [this.#receiver, ...this.#retired].filter((one) => one !== undefined);
     await Promise.all(receivers.map((receiver) => receiver.close(ended)));
   }
 
   /** The link that gets credit. */
-  async #link(): Promise<Receiver> {
+  async #activeLink(): Promise<Receiver> {
     if (this.#receiver !== undefined) return this.#receiver;
     this.#opening ??= this.#attach().then((receiver) => {
       this.#receiver = receiver;
@@ -240,76 +276,90 @@ export class ArtemisSource implements Source<Arrival> {
   async #attach(): Promise<Receiver> {
     const { connection, topics } = this.#setup;
     const { queue } = this.#book;
-    // A receiver changes an address only by creating `address::queue` on it.
+    // Attaching to `address::queue` may create that queue, which would add anycast routing to a
+    // multicast address. `check` throws in that case.
     if (queue.includes("::") && topics.needsCheck(queue)) {
       await topics.check(`receive from '${queue}'`, queue);
     }
     return await Receiver.open(queue, connection, this.#listener);
   }
 
-  /** Gives credit for what is waited for. */
-  #ask(): void {
+  /** Gives the link the credit that the waiting receives still lack. */
+  #topUpCredit(): void {
     const receiver = this.#receiver;
     if (receiver === undefined || receiver.draining) return;
-    const { wanted } = this.#waiters;
-    const missing = Math.min(wanted - this.#window.length, this.#left) - receiver.credit;
-    // While most of it is out there still, a frame for every handler that ended would only cost.
-    const supplied = receiver.credit + this.#window.length > 0;
-    if (missing <= 0 || (supplied && missing < wanted * MIN_SHARE)) return;
+    const { wanted } = this.#waitingReceives;
+    const missing = Math.min(wanted - this.#buffer.length, this.#snapshotRemaining) -
+      receiver.credit;
+    // While most of the credit is outstanding, do not spend a frame on each handler that finishes.
+    const hasSupply = receiver.credit + this.#buffer.length > 0;
+    if (missing <= 0 || (hasSupply && missing < wanted * MIN_TOP_UP_SHARE)) return;
     if (receiver.room > 0) receiver.ask(Math.min(missing, receiver.room));
     else if (receiver.credit === 0) this.#retire(receiver);
   }
 
-  /** Continues on a new link: in the client, one unsettled delivery blocks all later ones. */
+  /**
+   * Continues on a new link. The client frees its session buffer only in order, so one old
+   * unsettled delivery can leave a link with no `room` for further messages.
+   */
   #retire(receiver: Receiver): void {
     this.#receiver = undefined;
     this.#retired.add(receiver);
-    void this.#link().then(() => this.#ask(), (error) => this.#waiters.clear(asError(error)));
+    void this.#activeLink().then(
+      () => this.#topUpCredit(),
+      (error) => this.#waitingReceives.clear(asError(error)),
+    );
   }
 
-  #arrived(arrival: Arrival): void {
+  #onArrival(arrival: Arrival): void {
     if (this.#book.stopped.aborted) return void this.giveBack(arrival);
-    // The messages of one read go to the worker together, so that it sees a suspect before it starts a neighbour.
-    if (this.#window.push(arrival) === 1) void Promise.resolve().then(() => this.#offer());
+    // Wait a microtask, so that the messages of one socket read reach the worker together. It then
+    // sees a suspect among them before it starts any of the others.
+    if (this.#buffer.push(arrival) === 1) void Promise.resolve().then(() => this.#offerBuffer());
   }
 
-  #offer(): void {
-    this.#deliver();
-    if (this.#window.length > 0 && !this.#watchesSurplus) void this.#watchSurplus();
+  #offerBuffer(): void {
+    this.#serveReceives();
+    if (this.#buffer.length > 0 && !this.#watchesSurplus) void this.#watchSurplus();
   }
 
-  /** Credit outlasts the receive that asked for it. What it brings must not wait here while other workers are idle. */
+  /**
+   * Credit outlasts the receive that gave it, so messages can arrive that no receive wants. This
+   * requeues them after a while, because other workers may be idle.
+   */
   async #watchSurplus(): Promise<void> {
     const { stopped } = this.#book;
     this.#watchesSurplus = true;
-    while (this.#window.length > 0 && !stopped.aborted) {
-      const newest = this.#window.at(-1)!;
+    while (this.#buffer.length > 0 && !stopped.aborted) {
+      const newest = this.#buffer.at(-1)!;
       await this.#setup.context.clock.sleep(SURPLUS_AFTER_MS, stopped);
-      if (!this.#window.includes(newest)) continue;
+      if (!this.#buffer.includes(newest)) continue;
       // With credit left, later messages would pass those that go back.
-      if (this.#receiver !== undefined) await this.#drained(this.#receiver);
-      for (const arrival of this.#window.splice(0)) void this.#settled(arrival, released);
-      this.#ask();
+      if (this.#receiver !== undefined) await this.#drain(this.#receiver);
+      for (const arrival of this.#buffer.splice(0)) void this.#settleAs(arrival, released);
+      this.#topUpCredit();
     }
     this.#watchesSurplus = false;
   }
 
-  #deliver(): void {
-    this.#waiters.dispatch();
-    if (this.#window.length > 0) return;
-    // A receive that still waits may have less credit than its share now, and no other one asks for it.
-    this.#ask();
+  #serveReceives(): void {
+    this.#waitingReceives.dispatch();
+    if (this.#buffer.length > 0) return;
+    // One receive may have taken messages that came on another's credit, so replace that credit.
+    this.#topUpCredit();
   }
 
   #take(max: number): readonly Delivery[] {
     const { uncounted, limits, leftovers } = this.#setup;
     const { queue } = this.#book;
     const limit = limits.of(queue);
-    const taken = this.#window.splice(0, Math.min(max, this.#left));
-    this.#left -= taken.length;
+    const taken = this.#buffer.splice(0, Math.min(max, this.#snapshotRemaining));
+    this.#snapshotRemaining -= taken.length;
     return taken.map((arrival) => {
       const { received, receiver } = arrival;
       const count = uncounted.count(queue, received, deliveryCount(received), receiver);
+      // The user expects a message that keeps crashing workers to be dead-lettered. That cannot
+      // happen to one that is too large for Artemis to count.
       if (this.#book.options.deadLetterQueue !== undefined && !uncounted.counts(received)) {
         limits.warnOfLarge(queue, received.size);
       }
@@ -324,65 +374,68 @@ export class ArtemisSource implements Source<Arrival> {
         });
       }
       this.#setup.natives.set(delivery, received);
-      return this.#order.made(this.#book.enter(delivery, arrival));
+      return this.#answerOrder.made(this.#book.enter(delivery, arrival));
     });
   }
 
-  /** The time of a receive is over; credit that was drained with it is missing to the others. */
-  #withdraw(came: Promise<readonly Delivery[]>): void {
-    this.#deliver();
-    this.#waiters.withdraw(came);
-    this.#ask();
+  /** Ends a receive after its drain. That cancelled the other receives' credit too, so renew it. */
+  #endReceive(answer: Promise<readonly Delivery[]>): void {
+    this.#serveReceives();
+    this.#waitingReceives.withdraw(answer);
+    this.#topUpCredit();
   }
 
-  /** The messages that are there arrive before the answer that there are no more. */
-  async #askForAll(receiver: Receiver, timeoutMs: number): Promise<void> {
-    if (receiver.draining) await this.#drained(receiver, timeoutMs);
-    this.#ask();
-    await this.#drained(receiver, timeoutMs);
+  /** Gives credit and drains it. The available messages arrive before the drain completes. */
+  async #fetchAvailable(receiver: Receiver, timeoutMs: number): Promise<void> {
+    if (receiver.draining) await this.#drain(receiver, timeoutMs);
+    this.#topUpCredit();
+    await this.#drain(receiver, timeoutMs);
   }
 
-  async #drained(receiver: Receiver, timeoutMs: number = DRAIN_TIMEOUT_MS): Promise<void> {
+  async #drain(receiver: Receiver, timeoutMs: number = DRAIN_TIMEOUT_MS): Promise<void> {
     await sleep(this.#setup.context.clock, timeoutMs, receiver.drain());
   }
 
-  /** The deliveries of a lost link are the broker's again. Contract: X18. */
-  #gone(receiver: Receiver, error: Error): void {
+  /** The broker requeues the deliveries of a lost link, so report them as lost. Contract: X18. */
+  #onLinkLost(receiver: Receiver, error: Error): void {
     this.#retired.delete(receiver);
     const active = receiver === this.#receiver;
     if (active) this.#receiver = undefined;
-    this.#window = this.#window.filter((arrival) => arrival.receiver !== receiver);
+    this.#buffer = this.#buffer.filter((arrival) => arrival.receiver !== receiver);
     this.#book.lose(error, (arrival) => arrival.receiver === receiver);
     if (active) {
-      this.#waiters.clear(connectionError(`receive from '${this.#book.queue}'`, error));
+      this.#waitingReceives.clear(connectionError(`receive from '${this.#book.queue}'`, error));
     }
   }
 
   /** Settles a delivery. A retired link closes after its last one. */
-  #settled(arrival: Arrival, outcome: Outcome): SettleResult | Promise<SettleResult> {
+  #settleAs(arrival: Arrival, outcome: Outcome): SettleResult | Promise<SettleResult> {
     const { receiver, transaction } = arrival;
-    if (transaction !== undefined) return this.#finish(arrival, outcome === accepted);
+    if (transaction !== undefined) return this.#endTransaction(arrival, outcome === accepted);
     receiver.settle(arrival, outcome);
     this.#closeIfRetired(receiver);
     return "settled";
   }
 
-  async #finish(arrival: Arrival, commits: boolean): Promise<SettleResult> {
+  async #endTransaction(arrival: Arrival, commits: boolean): Promise<SettleResult> {
     const isConfirmed = await firstOf(arrival.receiver.finish(arrival, commits), this.#book.ended);
     this.#closeIfRetired(arrival.receiver);
     return isConfirmed ? "settled" : "expired";
   }
 
-  /** Returns a message uncounted. A rollback would count, so a suspect that has run goes back as a copy. */
+  /**
+   * Requeues a message without raising its count. A suspect that has run is in a transaction (see
+   * `runsAlone`), whose rollback would count, so it goes back as a copy.
+   */
   #release(entry: BookEntry<Arrival>): SettleResult | Promise<SettleResult> {
     const { delivery, handle: arrival } = entry;
     if (arrival.transaction === undefined) return this.#requeue(arrival);
     const copy = { body: delivery.body, from: delivery };
     return this.#replace(entry, delivery.queue, copy).catch((error) => {
       if (this.#book.handleOf(delivery) === undefined) throw error;
-      // A worker need not have the permission to send.
+      // The copy failed, perhaps because this worker may not send. Roll back after all.
       this.#book.lose(asError(error), (one) => one === arrival);
-      return this.#finish(arrival, false);
+      return this.#endTransaction(arrival, false);
     });
   }
 
@@ -391,8 +444,10 @@ export class ArtemisSource implements Source<Arrival> {
    * and if the credit ends in that moment, keeps it from all consumers until the link closes.
    */
   #requeue(arrival: Arrival): SettleResult | Promise<SettleResult> {
-    const release = (): SettleResult | Promise<SettleResult> => this.#settled(arrival, released);
-    return this.#lastDrain && arrival.receiver.draining ? this.#lastDrain.then(release) : release();
+    const release = (): SettleResult | Promise<SettleResult> => this.#settleAs(arrival, released);
+    return this.#finalDrain && arrival.receiver.draining
+      ? this.#finalDrain.then(release)
+      : release();
   }
 
   #closeIfRetired(receiver: Receiver): void {
@@ -412,7 +467,7 @@ export class ArtemisSource implements Source<Arrival> {
     const { window, filters, context: { clock } } = this.#setup;
     const { handle: arrival } = entry;
     if (queue === this.#book.queue) void this.#book.track(filters.check(queue));
-    const ours = await this.#book.write(entry, queue, (over) => {
+    const isStillHeld = await this.#book.write(entry, queue, (over) => {
       assertAddress(queue);
       return window.publish(
         queue,
@@ -421,6 +476,6 @@ export class ArtemisSource implements Source<Arrival> {
       );
     });
     // The link may have gone meanwhile: then the message comes again, beside what was written.
-    return ours ? this.#settled(arrival, accepted) : "expired";
+    return isStillHeld ? this.#settleAs(arrival, accepted) : "expired";
   }
 }

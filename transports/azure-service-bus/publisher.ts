@@ -1,5 +1,13 @@
 /**
- * The Service Bus publisher. Messages that wait together are sent as batches, in order for each key.
+ * Publishes to one Service Bus queue or topic (an _entity_), in order for each partition key.
+ *
+ * The transport's `PublishWindow` watches the callers' deadlines, and hands the waiting messages to
+ * `send`, which works in _rounds_. A round groups the messages by key, sends each group as one
+ * _transfer_ (a batch or a single message), and waits for all answers. Messages that did not fit or
+ * were throttled go into the next round.
+ *
+ * A message _ends_ when it gets its outcome: confirmed, failed, or _uncertain_ if the service may
+ * have it. A deadline can end it at any time.
  *
  * @module
  */
@@ -34,7 +42,9 @@ const MAX_BATCH_MESSAGES = 100;
 const MAX_TRANSFERS = 64;
 const CONFIRMED: PublishOutcome = { status: "confirmed" };
 
-/** The publisher of a queue takes the messages of one round from the window, and then the next. */
+/**
+ * The `PublishWindow` makes one call of `send` at a time, with at most a full round of messages.
+ */
 export const ROUND_LIMITS: BatchLimits = {
   maxItems: MAX_TRANSFERS * MAX_BATCH_MESSAGES,
   maxOpen: 1,
@@ -71,18 +81,18 @@ export class Publisher {
   /** The reason why messages wait for another try. */
   obstacle: unknown;
   readonly #queue: string;
-  readonly #doing: string;
+  readonly #operation: string;
   readonly #connection: BrokerConnection;
   readonly #context: TransportContext;
   /** Messages whose batch the service refused. */
-  readonly #alone: WeakSet<Pending> = new WeakSet();
+  readonly #mustSendAlone: WeakSet<Pending> = new WeakSet();
   #link: SenderLink | undefined;
   #usedAtMs = 0;
   #attaching: Promise<SenderLink> | undefined;
 
   constructor(queue: string, connection: BrokerConnection, context: TransportContext) {
     this.#queue = queue;
-    this.#doing = `publish to '${queue}'`;
+    this.#operation = `publish to '${queue}'`;
     this.#connection = connection;
     this.#context = context;
   }
@@ -99,9 +109,9 @@ export class Publisher {
       try {
         const link = await this.#attach();
         this.obstacle = undefined;
-        await Promise.all(this.#nextRound(waiting).map((group) => this.#send(link, group)));
+        await Promise.all(this.#nextRound(waiting).map((group) => this.#sendGroup(link, group)));
       } catch (cause) {
-        const error = this.obstacle = connectionError(this.#doing, cause);
+        const error = this.obstacle = connectionError(this.#operation, cause);
         if (error.fatal || kindOf(cause) === "refused") {
           return waiting.forEach(({ end }) => end({ status: "failed", error }));
         }
@@ -119,7 +129,7 @@ export class Publisher {
       if (pending.ended) continue;
       const key = pending.message.partitionKey;
       const group = open.get(key);
-      if (group && group.length < MAX_BATCH_MESSAGES && !this.#alone.has(group[0]!)) {
+      if (group && group.length < MAX_BATCH_MESSAGES && !this.#mustSendAlone.has(group[0]!)) {
         group.push(pending);
         continue;
       }
@@ -132,7 +142,7 @@ export class Publisher {
   }
 
   /** Sends as many messages of a group as fit into one transfer. The others wait for the next round. */
-  async #send(link: SenderLink, group: readonly Pending[]): Promise<void> {
+  async #sendGroup(link: SenderLink, group: readonly Pending[]): Promise<void> {
     const { sender, empty, ending: { signal: abortSignal } } = link;
     const first = group[0]!;
     const sent: Pending[] = [];
@@ -142,55 +152,65 @@ export class Publisher {
         const maxSizeInBytes = Math.min(empty.maxSizeInBytes ?? MAX_BATCH_BYTES, MAX_BATCH_BYTES);
         batch = await sender.createMessageBatch({ abortSignal, maxSizeInBytes });
       }
+      // A message may have timed out during that wait, and must not be sent. The rest of its group
+      // stays pending, and the next round groups it anew.
       if (group.some(({ ended }) => ended)) return;
       for (const pending of group) {
         if (!batch?.tryAddMessage(pending.message)) break;
         sent.push(pending);
       }
       if (sent.length === 0) {
-        const refusal = this.#refusalOf(link, first.message);
-        if (refusal !== undefined) return first.end(refusal, true);
+        const refusal = this.#checkSize(link, first.message);
+        const failsAlone = true; // The messages behind it are still sent.
+        if (refusal !== undefined) return first.end(refusal, failsAlone);
         sent.push(first);
       }
       for (const pending of sent) pending.sent = true;
       await sender.sendMessages(sent.length > 1 ? batch! : first.message, { abortSignal });
       for (const { end } of sent) end(CONFIRMED);
     } catch (error) {
-      if (first.sent) this.#failed(link, sent, abortSignal.reason ?? error);
+      if (first.sent) this.#onTransferFailed(link, sent, abortSignal.reason ?? error);
       // The batch could not be made. Single transfers show which message is the reason.
-      else for (const pending of group) this.#alone.add(pending);
+      else for (const pending of group) this.#mustSendAlone.add(pending);
     }
   }
 
-  /** The service closes the link at an oversize transfer, which leaves all open transfers uncertain. */
-  #refusalOf({ empty, maxBytes }: SenderLink, message: NativeMessage): PublishOutcome | undefined {
+  /**
+   * Returns the outcome of a message that is too large or cannot be encoded. The service would
+   * close the link at an oversize transfer, which leaves all open transfers uncertain.
+   */
+  #checkSize({ empty, maxBytes }: SenderLink, message: NativeMessage): PublishOutcome | undefined {
     try {
       const bytes = encodedSize(empty, message);
       if (bytes <= maxBytes) return undefined;
       const why = `the message has ${bytes} bytes with its properties, limit ${maxBytes}`;
-      return tooLargeOutcome(this.#doing, why);
+      return tooLargeOutcome(this.#operation, why);
     } catch (error) {
-      return failedOutcome(this.#doing, error);
+      return failedOutcome(this.#operation, error);
     }
   }
 
-  #failed(link: SenderLink, sent: readonly Pending[], cause: unknown): void {
+  #onTransferFailed(link: SenderLink, sent: readonly Pending[], cause: unknown): void {
     const kind = kindOf(cause);
     // A detach says nothing about the transfers that were open.
     const uncertain = link.ending.signal.aborted || kind === "timeout" || kind === "unknown";
-    const split = sent.length > 1 && (kind === "notAllowed" || kind === "refused");
+    // One message can fail a whole batch, as an invalid operation (`notAllowed`), or by its size,
+    // an argument or a quota (`refused`). Single transfers show which one it was.
+    const retriesSingly = sent.length > 1 && (kind === "notAllowed" || kind === "refused");
     for (const pending of sent) {
-      if (uncertain) pending.end(uncertainOutcome(this.#doing, cause, explain(cause)));
-      else if (kind === "throttled" || split) {
+      if (uncertain) pending.end(uncertainOutcome(this.#operation, cause, explain(cause)));
+      else if (kind === "throttled" || retriesSingly) {
         pending.sent = false;
-        if (split) this.#alone.add(pending);
+        if (retriesSingly) this.#mustSendAlone.add(pending);
       } else if (isSizeRefusal(cause)) {
-        pending.end(tooLargeOutcome(this.#doing, explain(cause), cause));
-      } else pending.end(failedOutcome(this.#doing, cause, explain(cause)));
+        pending.end(tooLargeOutcome(this.#operation, explain(cause), cause));
+      } else pending.end(failedOutcome(this.#operation, cause, explain(cause)));
     }
     if (kind === "throttled") this.obstacle = cause;
     if (kind === "unauthorized") link.ending.abort(cause);
-    if (kind === "timeout") link.connection.suspect(connectionError(this.#doing, cause));
+    // The connection may be dead. `suspect` reconnects, unless that would cost a receiver its
+    // locks.
+    if (kind === "timeout") link.connection.suspect(connectionError(this.#operation, cause));
   }
 
   #attach(): Promise<SenderLink> {

@@ -1,5 +1,25 @@
 /**
- * Receives from one entity, renews Service Bus locks, and settles. Contract: A10, A13–A18.
+ * Receives and settles the messages of one Service Bus _entity_: a queue or a topic's subscription.
+ *
+ * A receive gives the service _credit_ for some messages, on plain links or on sessions
+ * (`#source`), and they arrive in the `Inbox`. A _drain_ cancels unused credit, and waits for
+ * messages on their way. Each message has a lock (its _lease_), which the worker renews until it is
+ * settled:
+ *
+ * - `complete` removes the message.
+ * - `abandon` requeues it, and raises its delivery count.
+ * - `release` requeues it, if possible without raising the count.
+ *
+ * At the entity's `MaxDeliveryCount` (the _limit_), the service dead-letters a message even if no
+ * handler has failed. So near the limit, one that is requeued without a failure is replaced with a
+ * _copy_, whose count starts afresh. A _suspect_ is a message whose count suggests that it crashes
+ * workers. The worker runs it alone.
+ *
+ * A _snapshot_ is a subscription, for tools such as a redrive, to only the messages that the entity
+ * had at its start. It _keeps_ newer ones locked until it closes, or they would arrive again at
+ * once.
+ *
+ * Codes cite rules of the BabelQueue wire contract. Contract: A10, A13–A18.
  *
  * @module
  */
@@ -38,11 +58,16 @@ import type { Snapshot } from "./receiving/snapshot.ts";
 const MIN_LEASE_MS = 2_000;
 /** A snapshot ends after this time without a message: another receiver has the rest. */
 const SNAPSHOT_TIMEOUT_MS = 5_000;
-/** A delivery counts as given up this long after its lock. Before that, only the service knows. */
-const GRACE_MS = 60_000;
+/**
+ * The end of a lock is only estimated here, so a delivery counts as expired this long after it.
+ * Until then a settlement is still sent, and the service decides.
+ */
+const LOCK_EXPIRY_GRACE_MS = 60_000;
 
-/** The first redelivered message waits so long for the limit of its entity, which says whether it is a suspect. */
-const LIMIT_TIMEOUT_MS = 2_000;
+/**
+ * How long the first redelivery waits for the limit to be read, which is needed to tell a suspect.
+ */
+const LIMIT_LOOKUP_TIMEOUT_MS = 2_000;
 
 /** After a detach, a lock counts as lost unless the service renews it within this time. */
 const RENEW_TIMEOUT_MS = 2_000;
@@ -53,16 +78,18 @@ export interface SourceSetup {
   readonly connection: BrokerConnection;
   readonly context: TransportContext;
   readonly snapshot: Snapshot | undefined;
-  /** Gets the native message of each delivery. */
+  /**
+   * Filled with the SDK's message of each delivery, so that a republish can keep its properties.
+   */
   readonly originals: WeakMap<Delivery, ReceivedMessage>;
-  /** True when a message that has only waited may go back as a copy. */
+  /** True when a message may be replaced with a copy. */
   readonly copies: boolean;
   /** Returns the limit of the entity, where it has one. */
   maxDeliveryCount(): number | undefined;
-  /** Returns the reading of that limit, which may still be under way. */
+  /** Returns the look-up of that limit, which may still be under way. */
   checked(): Promise<void> | undefined;
   warnOnce(code: TransportWarningCode, message: string): void;
-  /** Writes a record or a copy. */
+  /** Publishes a dead letter or a copy. */
   write(
     queue: string,
     outgoing: Outgoing,
@@ -75,16 +102,25 @@ export interface SourceSetup {
 export interface Unsettled {
   readonly locked: LockedMessage;
   leaseUntilMs: number;
-  /** True when a redrive has restored it in place, so that an ack must not remove it. */
+  /**
+   * A redrive puts a message back by publishing a copy and acknowledging the original. A
+   * dead-letter sub-queue accepts no publish, so the transport sets this instead, and the original
+   * stays.
+   */
   restored: boolean;
 }
 
 /** A stream of deliveries from one entity. It survives reconnects. */
 export class ServiceBusSource implements KitSource<Unsettled> {
   readonly ordered: boolean;
+  /**
+   * The ledger of unsettled deliveries. Its signal `stopped` aborts when receiving stops, and
+   * `ended` when the subscription may no longer wait for the service.
+   */
   readonly #book: Book<Unsettled>;
   readonly #setup: SourceSetup;
   readonly #inbox: Inbox;
+  /** Decides when a refusal is fatal: at once if receiving has never worked, else when it lasts. */
   readonly #admission: Admission;
   #source: Source | undefined;
   /** The present connection, and the end of the locks that were taken on it. */
@@ -92,11 +128,11 @@ export class ServiceBusSource implements KitSource<Unsettled> {
   /** The check of the locks after the last detach. */
   #checkingLocks: Promise<void> | undefined;
   #failure: unknown;
-  #awaitedLimit = false;
+  #hasAwaitedLimit = false;
   #stopping: Promise<void> | undefined;
   #wake: (() => void) | undefined;
   /** The local clock is at least this far behind the service: no message arrives before it was enqueued. */
-  #behindMs = 0;
+  #clockLagMs = 0;
 
   constructor(book: Book<Unsettled>, setup: SourceSetup) {
     this.#book = book;
@@ -114,7 +150,7 @@ export class ServiceBusSource implements KitSource<Unsettled> {
     const locksEnded = this.#endOfLocks(connection);
     const ending = linkController(locksEnded);
     ending.signal.throwIfAborted();
-    ending.signal.addEventListener("abort", () => this.#detached(ending.signal.reason, locksEnded));
+    ending.signal.addEventListener("abort", () => this.#onDetach(ending.signal.reason, locksEnded));
     const source = new (sessions ? SessionSource : LinkSource)({
       queue,
       connection,
@@ -122,15 +158,15 @@ export class ServiceBusSource implements KitSource<Unsettled> {
       random: () => context.random(),
       ending,
       locksEnded,
-      serverNowMs: () => clock.now() + this.#behindMs,
+      serverNowMs: () => clock.now() + this.#clockLagMs,
       admitted: () => this.#admission.granted(),
       arrived: (locked) => {
         const enqueuedMs = locked.message.enqueuedTimeUtc?.getTime() || 0;
-        this.#behindMs = Math.max(this.#behindMs, enqueuedMs - clock.now());
+        this.#clockLagMs = Math.max(this.#clockLagMs, enqueuedMs - clock.now());
         if (snapshot?.admit(locked) ?? true) this.#inbox.add(locked);
         this.#wake?.();
       },
-      failed: (cause) => this.#failed(cause),
+      failed: (cause) => this.#failReceive(cause),
     });
     await source.ready;
     ending.signal.throwIfAborted();
@@ -146,7 +182,7 @@ export class ServiceBusSource implements KitSource<Unsettled> {
     const { signal: ended } = linkController(parent.signal);
     ended.addEventListener("abort", () => {
       parent.end();
-      this.#lose(ended.reason, () => true);
+      this.#reportLostLocks(ended.reason, () => true);
     });
     this.#locks = { connection, ended };
     return ended;
@@ -161,7 +197,7 @@ export class ServiceBusSource implements KitSource<Unsettled> {
         this.#failure = undefined;
         await firstOf(this.attach(), stopped);
       }
-      await this.#fill(max, snapshot ? SNAPSHOT_TIMEOUT_MS : waitMs);
+      await this.#awaitMessages(max, snapshot ? SNAPSHOT_TIMEOUT_MS : waitMs);
       if (snapshot?.left && this.#inbox.isEmpty && !stopped.aborted) {
         const message =
           `this run misses ${snapshot.left} of the messages of '${queue}', because they did not ` +
@@ -184,20 +220,23 @@ export class ServiceBusSource implements KitSource<Unsettled> {
   }
 
   /**
-   * After a message in its last two deliveries, waits for those that are on their way. A crash has often brought them
-   * as near to the limit, and the worker can protect only the messages that it has.
+   * When a message is in its last two deliveries, waits for the messages still on their way. The
+   * same crashes have often brought them as near to the limit. Once the worker has them, it can run
+   * them alone or replace them with copies, before another crash uses their last delivery.
    */
   async #gatherSuspects(): Promise<void> {
-    const checked = this.#awaitedLimit ? undefined : this.#setup.checked();
-    this.#awaitedLimit = true;
-    if (checked) await sleep(this.#setup.context.clock, LIMIT_TIMEOUT_MS, checked);
+    const checked = this.#hasAwaitedLimit ? undefined : this.#setup.checked();
+    this.#hasAwaitedLimit = true;
+    if (checked) await sleep(this.#setup.context.clock, LIMIT_LOOKUP_TIMEOUT_MS, checked);
     const limit = this.#setup.maxDeliveryCount() ?? Infinity;
-    const isNear = this.#inbox.some(({ deliveryCount = 0 }) => deliveryCount >= limit - 2);
-    if (isNear && this.#source) await firstOf(this.#source.drain(), this.#book.stopped, () => {});
+    const isNearLimit = this.#inbox.some(({ deliveryCount = 0 }) => deliveryCount >= limit - 2);
+    if (isNearLimit && this.#source) {
+      await firstOf(this.#source.drain(), this.#book.stopped, () => {});
+    }
   }
 
   /** Waits until the inbox has a message. At the time-out it takes the credit back. */
-  async #fill(max: number, waitMs: number): Promise<void> {
+  async #awaitMessages(max: number, waitMs: number): Promise<void> {
     const { context: { clock }, snapshot } = this.#setup;
     const { stopped } = this.#book;
     const source = this.#source;
@@ -214,42 +253,53 @@ export class ServiceBusSource implements KitSource<Unsettled> {
       // With a reason, an abort makes no exception object.
       this.#wake = () => woken.abort(null);
       source.request(Math.min(max, snapshot?.left ?? max));
-      const repeats = snapshot?.repeats;
+      const repeatsBefore = snapshot?.repeats;
       await clock.sleep(leftMs, woken.signal);
-      // The rest of a snapshot waits behind its kept messages.
-      if (snapshot?.repeats !== repeats) endMs = clock.elapsed() + waitMs;
+      // When the lock of a message that the snapshot keeps expires, it arrives again (a repeat),
+      // ahead of the wanted ones. The entity is not empty then, so start the wait anew.
+      if (snapshot?.repeats !== repeatsBefore) endMs = clock.elapsed() + waitMs;
     }
   }
 
-  /** Contract: A13, A14, A16, G25, G36. */
+  /**
+   * Translates the worker's settlement into the service's. The worker's `return` is a requeue at
+   * once, as at a shutdown. Its `release` is a requeue with a delay, which only a copy can apply;
+   * otherwise it is an `abandon`, like a retry. Contract: A13, A14, A16, G25, G36.
+   */
   async settle(entry: BookEntry<Unsettled>, how: SourceSettlement): Promise<SettleResult> {
     const { delivery, handle } = entry;
+    // An `unstarted` message was waiting for a handler. With `hasRun` it was waiting to run again,
+    // as after a deferral, so its delivery counts.
     if (how.kind === "return" && how.unstarted) {
-      if (await this.#copy(handle.locked)) return await this.#dispose(handle, "complete");
-      return await this.#dispose(handle, how.hasRun ? "abandon" : "release");
+      if (await this.#tryCopy(handle.locked)) {
+        return await this.#sendDisposition(handle, "complete");
+      }
+      return await this.#sendDisposition(handle, how.hasRun ? "abandon" : "release");
     }
-    if (how.kind === "release" && delivery.isCopy && await this.#copy(handle.locked, how.delayMs)) {
-      return await this.#dispose(handle, "complete");
+    if (
+      how.kind === "release" && delivery.isCopy && await this.#tryCopy(handle.locked, how.delayMs)
+    ) {
+      return await this.#sendDisposition(handle, "complete");
     }
     if (how.kind !== "deadLetter") {
-      return await this.#dispose(handle, how.kind === "ack" ? "complete" : "abandon");
+      return await this.#sendDisposition(handle, how.kind === "ack" ? "complete" : "abandon");
     }
     const record = outgoingRecord(delivery, how);
     const write = (signal: AbortSignal): Promise<readonly PublishOutcome[]> =>
       this.#setup.write(how.queue, record, handle.locked.message, signal);
     if (!await this.#book.write(entry, how.queue, write)) return "expired";
-    return await this.#dispose(handle, "complete");
+    return await this.#sendDisposition(handle, "complete");
   }
 
-  /** Contract: A14, A15. */
+  /** Moves a message to the entity's own dead-letter sub-queue. Contract: A14, A15. */
   deadLetterNatively(
     { handle }: BookEntry<Unsettled>,
     { reason, description }: Extract<Settlement, { kind: "deadLetterNatively" }>,
   ): Promise<SettleResult> {
-    return this.#dispose(handle, deadLetterOptions(reason, description));
+    return this.#sendDisposition(handle, deadLetterOptions(reason, description));
   }
 
-  async #dispose(
+  async #sendDisposition(
     { locked, restored }: Unsettled,
     how: Disposition | "release",
   ): Promise<SettleResult> {
@@ -275,20 +325,23 @@ export class ServiceBusSource implements KitSource<Unsettled> {
   }
 
   isExpired({ handle }: BookEntry<Unsettled>): boolean {
-    return this.#setup.context.clock.now() >= handle.leaseUntilMs + GRACE_MS;
+    return this.#setup.context.clock.now() >= handle.leaseUntilMs + LOCK_EXPIRY_GRACE_MS;
   }
 
   forget({ locked }: Unsettled): void {
     locked.forget();
   }
 
-  /** A handler may have seen this message, so its delivery counts. */
+  /** Requeues a delivery that no worker will settle. A handler may have seen it, so it counts. */
   async giveBack({ locked }: Unsettled): Promise<void> {
-    const isCopied = await this.#copy(locked);
+    const isCopied = await this.#tryCopy(locked);
     await locked.settle(isCopied ? "complete" : "abandon");
   }
 
-  /** The worker stops receiving before it runs a suspect. Until that is done, a crash would count for other messages too. */
+  /**
+   * Called before a suspect runs, when the worker has stopped receiving. Waits until the inbox is
+   * requeued, because a crash would raise the counts of its messages too.
+   */
   async runsAlone(): Promise<void> {
     await this.#stopping;
   }
@@ -301,34 +354,36 @@ export class ServiceBusSource implements KitSource<Unsettled> {
   /** The drain comes first. With open credit, a requeued message would arrive here again. */
   async #emptyInbox(): Promise<void> {
     await this.#source?.drain();
-    await this.#putBack(this.#inbox.take(Infinity).map(({ locked }) => locked));
+    await this.#requeueUnseen(this.#inbox.take(Infinity).map(({ locked }) => locked));
   }
 
   close(): Promise<void> {
-    return this.#putBack([...this.#setup.snapshot?.kept ?? []]);
+    return this.#requeueUnseen([...this.#setup.snapshot?.kept ?? []]);
   }
 
   /** Requeues messages that no handler has seen. When that fails, the service does so at the end of their locks. */
-  async #putBack(messages: readonly LockedMessage[]): Promise<void> {
+  async #requeueUnseen(messages: readonly LockedMessage[]): Promise<void> {
     await Promise.allSettled(
       messages.map(async (locked) =>
-        await this.#copy(locked) ? locked.settle("complete") : locked.release()
+        await this.#tryCopy(locked) ? locked.settle("complete") : locked.release()
       ),
     );
   }
 
   /**
-   * Writes a copy of a message that has only waited, when it is near `MaxDeliveryCount` or a copy itself. It never rejects.
+   * Publishes a copy of a message that has not failed, if it is near the limit or is itself a copy.
+   * It never rejects.
    *
    * @param deferMs The wait of a message that was deferred.
    * @returns True when the copy is confirmed, so that the original must be completed.
    */
-  async #copy(locked: LockedMessage, deferMs?: number): Promise<boolean> {
+  async #tryCopy(locked: LockedMessage, deferMs?: number): Promise<boolean> {
     const { message } = locked;
     const { copies, maxDeliveryCount, write, warnOnce } = this.#setup;
     const { queue, ended } = this.#book;
     if (!copies) return false;
     const from = toDelivery(queue, message, 0, maxDeliveryCount());
+    // The mark is the number of crashes that the copy carries over, or undefined if no copy is due.
     const mark = markOfCopy(from, deferMs !== undefined, this.#book.options.maxAttempts);
     if (mark === undefined) return false;
     // Without its lock the original cannot be completed, so its copy would be a duplicate.
@@ -355,10 +410,10 @@ export class ServiceBusSource implements KitSource<Unsettled> {
     }
   }
 
-  #detached(cause: unknown, locksEnded: AbortSignal): void {
+  #onDetach(cause: unknown, locksEnded: AbortSignal): void {
     const wasAttached = this.#source !== undefined;
     this.#source = undefined;
-    this.#failed(cause);
+    this.#failReceive(cause);
     if (wasAttached && !locksEnded.aborted) {
       this.#checkingLocks = this.#checkLocks(cause, locksEnded);
     }
@@ -376,23 +431,23 @@ export class ServiceBusSource implements KitSource<Unsettled> {
       unconfirmed.delete(locked);
     }));
     await sleep(this.#setup.context.clock, RENEW_TIMEOUT_MS, firstOf(renewals, locksEnded));
-    this.#lose(cause, (locked) => unconfirmed.has(locked));
+    this.#reportLostLocks(cause, (locked) => unconfirmed.has(locked));
   }
 
-  #lose(cause: unknown, isLost: (locked: LockedMessage) => boolean): void {
+  #reportLostLocks(cause: unknown, isLost: (locked: LockedMessage) => boolean): void {
     this.#inbox.remove(isLost);
     const error = connectionError(`keep a lock on '${this.#book.queue}'`, cause);
     this.#book.lose(error, ({ locked }) => isLost(locked));
   }
 
-  #failed(cause: unknown): void {
+  #failReceive(cause: unknown): void {
     this.#failure = cause;
     this.#wake?.();
   }
 
   /** Returns the length of a lock that has just been granted. */
   #leaseMs(lockedUntil: Date | undefined): number {
-    const endMs = (lockedUntil?.getTime() ?? 0) - this.#behindMs;
+    const endMs = (lockedUntil?.getTime() ?? 0) - this.#clockLagMs;
     return Math.max(endMs - this.#setup.context.clock.now(), MIN_LEASE_MS);
   }
 }

@@ -1,5 +1,22 @@
 /**
- * The RabbitMQ publisher sends the messages of a publish window on one channel, with confirmations.
+ * Publishes to all RabbitMQ queues on one confirm channel, in order.
+ *
+ * Callers publish through a `PublishWindow`, which watches their deadlines and hands each message
+ * to this class as an _entry_. An entry _ends_ when it gets its outcome: confirmed, failed, or
+ * _uncertain_ if the broker may have it. A deadline can end it at any time.
+ *
+ * Entries wait in one line. `#pump` prepares the queue of the first and sends it, and `#onAnswer`
+ * turns the broker's answer into its outcome. Two cases go one message at a time:
+ *
+ * - RabbitMQ closes the channel on a body that is too large, and does not announce its limit. So a
+ *   size is _unproven_ until the broker has taken one as large, and such a body is sent alone.
+ * - A new quorum queue refuses messages until it has a leader. Its first message is repeated
+ *   meanwhile, and later ones are _parked_ so that they cannot overtake it.
+ *
+ * A message has three addresses. `place` is the queue and delay that the caller wants. `routingKey`
+ * names that queue, or the _delay queue_ in which the message waits first. `target` is the key
+ * really used, which differs when another delay queue stands in. Its `exchange` is the default one,
+ * `""`, unless a delay exchange applies the delay.
  *
  * @module
  */
@@ -30,10 +47,10 @@ import type { Publication } from "./publishing/publication.ts";
 const MAX_UNCONFIRMED_BYTES = 16 * 1_048_576;
 
 /** Size of a body that every broker is expected to take, in bytes. */
-const SMALL_BYTES = 4_096;
+const ASSUMED_SAFE_BYTES = 4_096;
 
-/** Number of passed entries after which the line is shortened. */
-const MAX_PASSED = 4_096;
+/** `#unsent` drops the entries before its head once there are this many. */
+const COMPACT_AFTER_ENTRIES = 4_096;
 
 /** Connections that may be lost while the queue of one publish is prepared, before that publish fails. */
 const MAX_TRIES = 5;
@@ -66,19 +83,21 @@ export interface PublisherSetup {
 export class Publisher {
   readonly window: PublishWindow<Publication>;
   readonly #setup: PublisherSetup;
-  /** The messages that are not sent yet. The first one is at `#next`. */
-  #line: Entry[] = [];
-  #next = 0;
+  /** The line of messages to send. It begins at `#headIndex`. */
+  #unsent: Entry[] = [];
+  #headIndex = 0;
   readonly #unconfirmed: Set<Entry> = new Set();
-  #bytes = 0;
+  #unconfirmedBytes = 0;
   /** The first message to each quorum queue that may be starting, and those behind it. */
   readonly #parked: Map<string, Entry[]> = new Map();
-  /** Size of a body that needs no proof. It shrinks when the broker names a lower limit. */
-  #smallBytes = SMALL_BYTES;
-  /** The largest body that the broker has taken on this channel, which keeps the limit that it was opened with. */
+  /**
+   * A body up to this size never counts as unproven. It shrinks if the broker names a lower limit.
+   */
+  #assumedSafeBytes = ASSUMED_SAFE_BYTES;
+  /** The largest body taken on this channel. The next channel may have another limit. */
   #provenBytes = 0;
-  /** The unconfirmed message that is larger than that. */
-  #trial: Entry | undefined;
+  /** The message of unproven size that is in flight. */
+  #sizeTrial: Entry | undefined;
   #channel: RabbitConfirmChannel | undefined;
   /** Why the broker closed the channel. */
   #channelError: Error | undefined;
@@ -94,6 +113,8 @@ export class Publisher {
       closed: setup.closed,
       // The limits are those of the channel, which all queues share.
       limits: { maxItems: Infinity, maxOpen: Infinity },
+      // All messages share one ordering unit, whose name does not matter. So when one fails, the
+      // unsent rest of its call fails too, and cannot overtake it.
       unitOf: () => "the whole queue",
       send: (_, batch, ended) => this.#enqueue(batch, ended),
       obstacleOf: (queue) => this.#obstacleOf(queue),
@@ -122,35 +143,41 @@ export class Publisher {
   }
 
   async #enqueue(batch: readonly Entry[], ended: Promise<void>): Promise<void> {
-    for (const entry of batch) this.#line.push(entry);
+    for (const entry of batch) this.#unsent.push(entry);
     void this.#pump();
     await ended;
     // Messages whose deadline has passed leave the line, also while there is no connection.
     this.#wake();
   }
 
+  /**
+   * Sends until the line is empty. If the process was frozen (`hasThawed`), as on a serverless
+   * platform, the connection may have died unnoticed, so it is probed first.
+   */
   async #pump(): Promise<void> {
     if (this.#pumping) return;
     this.#pumping = true;
     const { broker, queues } = this.#setup;
     for (let entry = this.#head(); entry !== undefined; entry = this.#head()) {
-      if (entry.ended) this.#next++;
-      else if (broker.blocked !== undefined || this.#isFull(entry)) await this.#change();
-      else if (broker.hasThawed()) await broker.probe();
+      if (entry.ended) this.#headIndex++;
+      else if (broker.blocked !== undefined || this.#mustAwaitConfirms(entry)) {
+        await this.#untilWoken();
+      } else if (broker.hasThawed()) await broker.probe();
       else if (this.#channel === undefined || !queues.ready(entry.message.place)) {
         await this.#prepare(entry);
       } else {
-        this.#next++;
+        this.#headIndex++;
         this.#sendOrPark(this.#channel, entry);
       }
     }
     this.#pumping = false;
   }
 
-  #change(): Promise<void> {
+  #untilWoken(): Promise<void> {
     return new Promise((resolve) => this.#wake = resolve);
   }
 
+  /** Says why a message could not be sent, for the error at its deadline. */
   #obstacleOf(queue: string): Error | undefined {
     const { broker, closed } = this.#setup;
     if (closed.aborted) return undefined;
@@ -163,29 +190,29 @@ export class Publisher {
   }
 
   #head(): Entry | undefined {
-    const entry = this.#line[this.#next];
-    if (entry === undefined || this.#next >= MAX_PASSED) {
-      this.#line = this.#line.slice(this.#next);
-      this.#next = 0;
+    const entry = this.#unsent[this.#headIndex];
+    if (entry === undefined || this.#headIndex >= COMPACT_AFTER_ENTRIES) {
+      this.#unsent = this.#unsent.slice(this.#headIndex);
+      this.#headIndex = 0;
     }
     return entry;
   }
 
   /**
-   * RabbitMQ closes the channel on a body that is too large, and does not tell its limit before. So a body that
-   * is larger than all before it is sent alone. It does not wait for messages whose deadline has passed.
+   * True when too much is unconfirmed, or when this message or the one in flight must travel alone
+   * because of its unproven size. Messages past their deadline do not count for the latter.
    */
-  #isFull({ message: { body } }: Entry): boolean {
+  #mustAwaitConfirms({ message: { body } }: Entry): boolean {
     const unconfirmed = this.#unconfirmed;
     if (unconfirmed.size === 0) return false;
-    if (this.#trial?.ended === false) return true;
-    if (this.#isUnproven(body) && [...unconfirmed].some(({ ended }) => !ended)) return true;
+    if (this.#sizeTrial?.ended === false) return true;
+    if (this.#hasUnprovenSize(body) && [...unconfirmed].some(({ ended }) => !ended)) return true;
     return unconfirmed.size >= this.#setup.maxUnconfirmed ||
-      this.#bytes + body.length > MAX_UNCONFIRMED_BYTES;
+      this.#unconfirmedBytes + body.length > MAX_UNCONFIRMED_BYTES;
   }
 
-  #isUnproven({ length }: Uint8Array): boolean {
-    return length > this.#smallBytes && length > this.#provenBytes;
+  #hasUnprovenSize({ length }: Uint8Array): boolean {
+    return length > this.#assumedSafeBytes && length > this.#provenBytes;
   }
 
   /** Opens the channel and prepares the queue, or waits for a connection. */
@@ -196,15 +223,15 @@ export class Publisher {
     try {
       if (connection === undefined) {
         if (broker.lost) throw broker.trouble;
-        return await this.#change();
+        return await this.#untilWoken();
       }
       await queues.prepare(message.place);
       if (this.#channel === undefined) this.#adopt(await connection.createConfirmChannel());
     } catch (error) {
-      const trouble = connectionError(doingOf(entry), broker.explain(error));
+      const trouble = connectionError(operationOf(entry), broker.explain(error));
       // After a lost connection the message waits for the next one. Any other error fails it.
-      const passes = connection !== broker.connection && ++message.tries < MAX_TRIES;
-      if (trouble.fatal || broker.lost || !passes) fail(entry, trouble);
+      const mayRetry = connection !== broker.connection && ++message.tries < MAX_TRIES;
+      if (trouble.fatal || broker.lost || !mayRetry) fail(entry, trouble);
     }
   }
 
@@ -213,11 +240,11 @@ export class Publisher {
     this.#channelError = undefined;
     this.#provenBytes = 0;
     channel.on("error", (error: Error) => {
-      this.#smallBytes = Math.min(this.#smallBytes, sizeLimitOf(error) ?? Infinity);
+      this.#assumedSafeBytes = Math.min(this.#assumedSafeBytes, sizeLimitOf(error) ?? Infinity);
       this.#channelError = error;
       this.#blamed = this.#unconfirmed.size === 1 ? [...this.#unconfirmed][0] : undefined;
     });
-    channel.on("return", (message: RabbitMessage) => this.#returned(message));
+    channel.on("return", (message: RabbitMessage) => this.#onReturn(message));
     channel.on("close", () => {
       if (this.#channel === channel) this.#channel = undefined;
       this.#wake();
@@ -236,7 +263,7 @@ export class Publisher {
       this.#write(channel, entry, message.properties);
     } catch (error) {
       if (isClosedUse(error)) this.#awaitNextChannel(entry);
-      else this.#writeLighter(channel, entry, asError(error));
+      else this.#writeWithFewerHeaders(channel, entry, asError(error));
     }
     if (entry.sent && message.exchange === "" && queues.mayBeStarting(target)) {
       this.#parked.set(target, [entry]);
@@ -245,21 +272,22 @@ export class Publisher {
 
   /** Puts the parked messages of a queue at the front of the line. */
   #unpark(target: string): void {
-    this.#line = this.#parked.get(target)!.concat(this.#line.slice(this.#next));
-    this.#next = 0;
+    this.#unsent = this.#parked.get(target)!.concat(this.#unsent.slice(this.#headIndex));
+    this.#headIndex = 0;
     this.#parked.delete(target);
     this.#wake();
     void this.#pump();
   }
 
   #write(channel: RabbitConfirmChannel, entry: Entry, properties: RabbitProperties): void {
+    // `continues` is true when the headers came from a received message, as in a retry.
     const { exchange, target, body, continues, traceScope } = entry.message;
     const content = Buffer.from(body.buffer, body.byteOffset, body.byteLength);
     // A delay exchange routes later, so `mandatory` would return every message.
     const options = { ...properties, mandatory: exchange === "" };
     const answered = (error: Error | null): void => {
-      if (error !== null && isNack(error) && exchange === "") void this.#refused(entry, error);
-      else this.#answered(entry, error);
+      if (error !== null && isNack(error) && exchange === "") void this.#onNack(entry, error);
+      else this.#onAnswer(entry, error);
     };
     if (traceScope === undefined) channel.publish(exchange, target, content, options, answered);
     else {
@@ -272,21 +300,27 @@ export class Publisher {
       );
     }
     entry.sent = true;
-    if (this.#isUnproven(body)) this.#trial = entry;
+    if (this.#hasUnprovenSize(body)) this.#sizeTrial = entry;
     this.#unconfirmed.add(entry);
-    this.#bytes += body.length;
+    this.#unconfirmedBytes += body.length;
   }
 
-  /** The channel is closed and its event follows, so the message becomes the first on the next channel. */
+  /**
+   * The channel has closed, and its event is yet to come. The message goes first on the next one.
+   * It gets one second chance in all: `#retryUnrouted` uses the same flag, `again`.
+   */
   #awaitNextChannel(entry: Entry): void {
     this.#channel = undefined;
     if (entry.message.again) return fail(entry, new Error("no channel"));
     entry.message.again = true;
-    this.#line[--this.#next] = entry;
+    this.#unsent[--this.#headIndex] = entry;
   }
 
-  /** Publishes with fewer headers. A received message whose headers the client cannot write must not stay for ever. */
-  #writeLighter(channel: RabbitConfirmChannel, entry: Entry, problem: Error): void {
+  /**
+   * Called when the client cannot encode a message. If its headers came from a received message
+   * (`continues`), it is sent with fewer, or the original could never be retried or dead-lettered.
+   */
+  #writeWithFewerHeaders(channel: RabbitConfirmChannel, entry: Entry, problem: Error): void {
     const { properties, place: { queue }, continues } = entry.message;
     const why = headerTrouble(properties) ?? problem;
     let last = why;
@@ -301,14 +335,15 @@ export class Publisher {
         last = asError(error);
       }
     }
-    entry.end(failedOutcome(doingOf(entry), last), true);
+    const failsAlone = true; // The messages behind it are still sent.
+    entry.end(failedOutcome(operationOf(entry), last), failsAlone);
   }
 
   /**
-   * The broker returns a message that no queue took before its confirmation, without its number. Routing key
-   * and body identify it, and equal messages are interchangeable.
+   * Marks a message that no queue took. Its `basic.return` precedes its confirmation, and has no
+   * sequence number. So routing key and body identify it; equal messages are interchangeable.
    */
-  #returned({ fields, content }: RabbitMessage): void {
+  #onReturn({ fields, content }: RabbitMessage): void {
     for (const { message } of this.#unconfirmed) {
       if (message.returned !== undefined || message.target !== fields.routingKey) continue;
       if (Buffer.compare(message.body, content) !== 0) continue;
@@ -317,27 +352,30 @@ export class Publisher {
     }
   }
 
-  /** The broker gives one answer for a queue that is full and for one that went down, perhaps after it stored the message. */
-  async #refused(entry: Entry, error: Error): Promise<void> {
+  /**
+   * The broker nacks both when a queue is full and when it went down, perhaps after storing the
+   * message. So ask the queue: if it is silent, the outcome is uncertain.
+   */
+  async #onNack(entry: Entry, error: Error): Promise<void> {
     const { queues } = this.#setup;
     const { place, target, routingKey } = entry.message;
     if (!await queues.answers(target)) {
       // The next message of this delay gets another delay queue.
       if (place.delayMs) queues.forget(routingKey);
-      entry.end(uncertainOutcome(doingOf(entry), new Error(WENT_DOWN)));
+      entry.end(uncertainOutcome(operationOf(entry), new Error(WENT_DOWN)));
     }
-    this.#answered(entry, error);
+    this.#onAnswer(entry, error);
   }
 
-  #answered(entry: Entry, error: Error | null): void {
+  #onAnswer(entry: Entry, error: Error | null): void {
     const { exchange, target, body, returned } = entry.message;
     const { queues, context, closed } = this.#setup;
     this.#unconfirmed.delete(entry);
-    this.#bytes -= body.length;
+    this.#unconfirmedBytes -= body.length;
     queues.answered(target);
     this.#wake();
     const isRefused = error !== null && isNack(error);
-    if (this.#trial === entry) this.#trial = undefined;
+    if (this.#sizeTrial === entry) this.#sizeTrial = undefined;
     if (error === null || isRefused) this.#provenBytes = Math.max(this.#provenBytes, body.length);
     const isFirst = this.#parked.get(target)?.[0] === entry;
     if (isFirst && isRefused && !entry.ended && queues.mayBeStarting(target)) {
@@ -345,30 +383,31 @@ export class Publisher {
       entry.message.refused = true;
       return void sleep(context.clock, START_INTERVAL_MS, closed).then(() => this.#unpark(target));
     }
-    if (returned !== undefined) this.#noRoute(entry, returned, isFirst);
+    if (returned !== undefined) this.#retryUnrouted(entry, returned, isFirst);
     else if (error === null) {
       if (exchange === "") queues.started(target);
       entry.end({ status: "confirmed" });
     } else if (isRefused) fail(entry, markFull(new Error(REFUSED)));
-    else entry.end(this.#afterClose(entry));
-    // A returned message goes first again, and an ended one is skipped.
+    else entry.end(this.#outcomeAfterClose(entry));
+    // This entry rejoins the line too. It is sent again if it was returned, and skipped if it
+    // ended.
     if (isFirst) this.#unpark(target);
   }
 
   /** Returns the outcome of a message whose channel was closed before its answer. */
-  #afterClose(entry: Entry): PublishOutcome {
+  #outcomeAfterClose(entry: Entry): PublishOutcome {
     const { length } = entry.message.body;
     const cause = this.#channelError ?? this.#setup.broker.trouble;
     const limit = sizeLimitOf(this.#channelError) ?? Infinity;
     // Of several unconfirmed messages, the broker does not say which one it refused.
-    if (length <= limit) return outcomeOf(doingOf(entry), cause, this.#blamed !== entry);
+    if (length <= limit) return outcomeOf(operationOf(entry), cause, this.#blamed !== entry);
     const why =
       `its size of ${length} bytes is larger than the broker's max_message_size of ${limit} bytes`;
-    return tooLargeOutcome(doingOf(entry), why, cause);
+    return tooLargeOutcome(operationOf(entry), why, cause);
   }
 
   /** The queue was deleted since it was prepared, so it is prepared again, once. */
-  #noRoute(entry: Entry, why: string, isParked: boolean): void {
+  #retryUnrouted(entry: Entry, why: string, isParked: boolean): void {
     const { message } = entry;
     message.returned = undefined;
     this.#setup.queues.forget(message.routingKey);
@@ -377,25 +416,25 @@ export class Publisher {
     message.again = true;
     entry.sent = false;
     if (isParked) return;
-    // The broker returns messages in the order in which they were sent.
-    let index = this.#next;
-    while (this.#line[index]?.message.again) index++;
-    this.#line.splice(index, 0, entry);
+    // Returns come in the order of sending, so go behind the entries that were put back earlier.
+    let index = this.#headIndex;
+    while (this.#unsent[index]?.message.again) index++;
+    this.#unsent.splice(index, 0, entry);
     void this.#pump();
   }
 }
 
-function doingOf({ message }: Entry): string {
+function operationOf({ message }: Entry): string {
   return `publish to '${message.place.queue}'`;
 }
 
 function fail(entry: Entry, cause: Error): void {
-  entry.end(outcomeOf(doingOf(entry), cause, false));
+  entry.end(outcomeOf(operationOf(entry), cause, false));
 }
 
 /** A fatal error stays as it is, so that the caller sees that another try cannot help. */
-function outcomeOf(doing: string, cause: unknown, sent: boolean): PublishOutcome {
-  if (sent) return uncertainOutcome(doing, cause);
+function outcomeOf(operation: string, cause: unknown, sent: boolean): PublishOutcome {
+  if (sent) return uncertainOutcome(operation, cause);
   if (cause instanceof ConnectionError && cause.fatal) return { status: "failed", error: cause };
-  return failedOutcome(doing, cause);
+  return failedOutcome(operation, cause);
 }

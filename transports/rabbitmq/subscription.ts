@@ -1,5 +1,23 @@
 /**
- * The RabbitMQ source receives and settles the messages of one queue.
+ * Receives and settles the messages of one RabbitMQ queue.
+ *
+ * A `Consumer` owns the channel, and keeps arriving messages in its _buffer_ until the worker
+ * receives them. The worker then settles each one:
+ *
+ * - `ack` removes the message.
+ * - `return` requeues it at once, usually with a `basic.nack`.
+ * - `retry`, `release` (a requeue of the unchanged body, perhaps delayed) and `deadLetter` publish
+ *   a replacement, and acknowledge the original once that is confirmed. The replacement is a _copy_
+ *   on the same queue, or a _record_ on the dead-letter queue.
+ *
+ * Most of the rest serves quorum queues. They count every redelivery, even after a harmless
+ * requeue, and drop a message beyond their delivery limit. So as its count rises, a message is
+ * first returned as a copy, which the broker counts from 0. Later it becomes a _suspect_: it may be
+ * crashing workers, so the worker runs it alone. Finally it is dead-lettered without a run.
+ *
+ * A _snapshot_ is a subscription, for tools such as a redrive, to only the messages that the queue
+ * had at its start. A _companion_ is an optional store beside the broker, which can count crashes
+ * and hold delayed retries. `Contract:` cites rules of the BabelQueue wire contract.
  *
  * @module
  */
@@ -55,26 +73,29 @@ import type { Publisher } from "./publisher.ts";
 import { PullConsumer } from "./receiving/pull.ts";
 import { PushConsumer } from "./receiving/push.ts";
 
-/** Longest local delay, in milliseconds. The `consumer_timeout` of the broker must not end the channel meanwhile. */
+/**
+ * The longest wait in this process for a delay that the broker cannot apply. The message stays
+ * unacknowledged meanwhile, so this must be below the broker's `consumer_timeout`.
+ */
 const MAX_LOCAL_DELAY_MS = 30_000;
 
-/** Time-out of a write behind a local delay, in milliseconds. */
+/** The time allowed for publishing the copy after such a wait. */
 const WRITE_TIMEOUT_MS = 25_000;
 
 /**
- * The time for which the buffer waits, after the end of receiving, for the worker's own returns, in milliseconds. These
- * are earlier messages, and a quorum queue delivers in the order of the returns.
+ * After a stop, the buffer is held for up to this long, so that the worker can return its own,
+ * older messages first. A quorum queue redelivers in the order of the returns.
  */
 const BUFFER_WAIT_MS = 1_250;
 
 /** Longest back-off before a refused copy is written again, in milliseconds. */
 const MAX_COPY_DELAY_MS = 5_000;
 
-/** After a snapshot, the queue is asked so often, at this interval, whether it has the messages again. */
-const BACK_POLLS = 50;
-const BACK_POLL_MS = 20;
+/** How often a closing snapshot checks whether its messages are back on the queue. */
+const MAX_REQUEUE_POLLS = 50;
+const REQUEUE_POLL_MS = 20;
 
-/** A connection, and the queues that are prepared on it. */
+/** A connection for receiving or for publishing, and the queues that are prepared on it. */
 export interface Side {
   readonly broker: BrokerConnection;
   readonly queues: Queues;
@@ -87,6 +108,7 @@ export interface SourceSetup {
   readonly receiving: Side;
   /** Writes copies and records. */
   readonly copies: Publisher;
+  /** Warns when a queue forces an exception to one of the library's guarantees, such as order. */
   readonly exceptions: Exceptions;
   readonly management: Management | undefined;
   /** Whether a queue of this transport rejects publishes at a `max-length-bytes`. */
@@ -105,38 +127,47 @@ export class RabbitmqSource implements Source<Arrived> {
   readonly consumer: Consumer;
   readonly maxDeliveries: number | undefined;
   declare readonly resize?: (window: number) => void;
+  /**
+   * The ledger of unsettled deliveries. Its signal `stopped` aborts when receiving stops, and
+   * `ended` when the subscription may no longer wait for the broker.
+   */
   readonly #book: Book<Arrived>;
   readonly #openWrites: WeakMap<Arrived, OpenWrite> = new WeakMap();
   readonly #setup: SourceSetup;
   readonly #user: string | undefined;
-  readonly #marks: CountMarks;
+  /**
+   * The delivery counts at which a message is returned as a copy (`copied`), runs alone
+   * (`suspect`), and is dead-lettered by the worker (`last`). `limit` is the broker's own.
+   */
+  readonly #thresholds: CountMarks;
   readonly #lengthLimit: LengthLimit;
-  readonly #isFixed: boolean;
-  /** Ends the wait of the buffer. */
-  readonly #bufferGoes: AbortController = new AbortController();
-  #bufferGone: Promise<void> | undefined;
-  #hasReturns = false;
+  readonly #hasFixedPrefetch: boolean;
+  /** Aborted to cut `BUFFER_WAIT_MS` short. */
+  readonly #bufferWait: AbortController = new AbortController();
+  #bufferRequeued: Promise<void> | undefined;
+  #hasReturnsSinceFlush = false;
   /** The number of messages that go back when the channel closes. */
-  #leftOpen = 0;
+  #requeueOnCloseCount = 0;
   #hasReceived = false;
-  /** True when the last message is one that a quorum queue had got back. */
-  #getsReturned = false;
+  /** True when the latest message received was a redelivery by a quorum queue. */
+  #lastWasQuorumRedelivery = false;
   readonly #warned: Once = new Once();
 
   /**
    * @param maxDeliveries The size of a snapshot.
-   * @param isFixed True keeps one consumer, with one message for each handler.
+   * @param hasFixedPrefetch True keeps one consumer, with one message for each handler.
    */
   constructor(
     book: Book<Arrived>,
     setup: SourceSetup,
     maxDeliveries: number | undefined,
-    isFixed: boolean,
+    hasFixedPrefetch: boolean,
   ) {
-    const { context, options, receiving } = this.#setup = setup;
+    const { context, options, receiving } = setup;
+    this.#setup = setup;
     this.#book = book;
     this.maxDeliveries = maxDeliveries;
-    this.#isFixed = isFixed;
+    this.#hasFixedPrefetch = hasFixedPrefetch;
     this.#user = userOf(options);
     this.#lengthLimit = new LengthLimit(book.queue, {
       options,
@@ -145,22 +176,24 @@ export class RabbitmqSource implements Source<Arrived> {
       clock: context.clock,
       limitsBytes: ({ message, cure }) => {
         setup.byteLimit.isKnown = true;
-        // Only a companion counts crashes, and it takes the retries from now on.
+        // `countsCrashes` means that there is a companion. It holds the delayed retries from now
+        // on, so the user needs no warning.
         if (book.options.countsCrashes || !this.#warned.first("byteLimit")) return;
         context.emit({ type: "warning", code: "delayFallback", message: `${message}; ${cure}` });
       },
     });
-    this.#marks = countMarksOf(options, receiving.broker.connection, book.options.ordersKeys);
+    this.#thresholds = countMarksOf(options, receiving.broker.connection, book.options.ordersKeys);
     const requeue = (arrived: Arrived): Promise<unknown> =>
-      book.track(this.giveBack(arrived, this.#staysMovable(arrived)));
+      book.track(this.giveBack(arrived, this.#needsCopyForFairness(arrived)));
     const parts = { book, context, ...receiving, requeue };
-    // Only a fetch learns that the queue is empty.
+    // A snapshot must notice that the queue is empty, which only `basic.get` reports.
     if (options.receive === "get" || book.options.snapshot) {
       this.consumer = new PullConsumer(parts, options.pollIntervalMs);
     } else {
       const { prefetch, window = prefetch } = book.options;
-      const consumer = this.consumer = new PushConsumer(parts, isFixed ? prefetch : window);
-      if (!isFixed) this.resize = (size) => consumer.resize(size);
+      const consumer = new PushConsumer(parts, hasFixedPrefetch ? prefetch : window);
+      this.consumer = consumer;
+      if (!hasFixedPrefetch) this.resize = (size) => consumer.resize(size);
     }
     const { declare } = options;
     const isQuorum = typeof declare === "object" && declare.arguments["x-queue-type"] === "quorum";
@@ -168,11 +201,13 @@ export class RabbitmqSource implements Source<Arrived> {
   }
 
   /**
-   * A quorum queue puts a return behind the earlier ones. So a single handler, which keeps the order of its queue,
-   * takes nothing ahead until the returned messages are used up.
+   * True forbids the worker to prefetch. A single handler keeps the order of its queue, but a
+   * quorum queue would put requeued prefetch behind the messages that were returned earlier. So
+   * that worker does not prefetch while such messages are still arriving.
    */
   get fixedWindow(): boolean {
-    return this.#isFixed || (this.#getsReturned && this.#book.options.concurrency === 1);
+    return this.#hasFixedPrefetch ||
+      (this.#lastWasQuorumRedelivery && this.#book.options.concurrency === 1);
   }
 
   async receive(max: number, waitMs: number): Promise<readonly Delivery[]> {
@@ -182,7 +217,9 @@ export class RabbitmqSource implements Source<Arrived> {
       .map((one) => {
         let delivery = this.#deliveryOf(one.message);
         if (this.#book.options.snapshot) {
-          const deliveriesLeft = looksLeft(this.#countOf(one.message), this.#marks);
+          // A tool that only looks at a message requeues it, which raises its count. Tell the tool
+          // how many more looks are safe, and attach the native properties for an export.
+          const deliveriesLeft = looksLeft(this.#totalCountOf(one.message), this.#thresholds);
           delivery = { ...delivery, deliveriesLeft };
           withOriginal(delivery, originalOf(one.message, this.#user));
         }
@@ -201,10 +238,10 @@ export class RabbitmqSource implements Source<Arrived> {
         return "settled";
       case "return":
         if (this.#returnsByClosing(message)) {
-          this.#leftOpen++;
+          this.#requeueOnCloseCount++;
           return "settled";
         }
-        this.#hasReturns = true;
+        this.#hasReturnsSinceFlush = true;
         return this.giveBack(entry.handle).then((isBack) => isBack ? "settled" : "expired");
       case "retry": {
         const { body, attempts, delayMs } = settlement;
@@ -213,7 +250,7 @@ export class RabbitmqSource implements Source<Arrived> {
       }
       case "release": {
         const { delayMs } = settlement;
-        const properties = this.#withCount(
+        const properties = this.#withCarriedCount(
           message,
           copyProperties(message, body, undefined, this.#user),
         );
@@ -229,8 +266,9 @@ export class RabbitmqSource implements Source<Arrived> {
 
   flush(): void {
     this.consumer.current?.settles.flush();
-    if (this.#hasReturns && this.#book.stopped.aborted) this.#bufferGoes.abort();
-    this.#hasReturns = false;
+    // The stopping worker has returned its messages, so the buffer may follow them.
+    if (this.#hasReturnsSinceFlush && this.#book.stopped.aborted) this.#bufferWait.abort();
+    this.#hasReturnsSinceFlush = false;
   }
 
   /**
@@ -238,22 +276,25 @@ export class RabbitmqSource implements Source<Arrived> {
    * its limit. So a message that was counted often goes to the end of the queue as a copy. It never rejects.
    *
    * @param asCopy True makes a copy whatever the count.
-   * @returns False when the broker has requeued it, or does so when the channel ends.
+   * @returns True when this call has requeued the message. False when the channel or subscription
+   *   ended first, so that the broker requeues the message by itself.
    */
   async giveBack(arrived: Arrived, asCopy: boolean = false): Promise<boolean> {
     const { message, consumerChannel } = arrived;
     const { stopped, ended } = this.#book;
     this.#openWrites.get(arrived)?.withdrawn.abort();
-    if (!asCopy && !isCopied(this.#countOf(message), this.#marks)) {
-      return consumerChannel.nack(message);
-    }
-    // Until the consumer is gone, the copy could come here again.
+    const needsCopy = asCopy || isCopied(this.#totalCountOf(message), this.#thresholds);
+    if (!needsCopy) return consumerChannel.nack(message);
+    // Wait until the consumer is cancelled (`quiet`), or the copy could be delivered here again.
     if (stopped.aborted) await firstOf(this.consumer.quiet(), ended, () => {});
     const { signal, end } = firstOf([consumerChannel.dead, ended]);
-    return await this.#copy(arrived, signal).finally(end);
+    return await this.#requeueAsCopy(arrived, signal).finally(end);
   }
 
-  /** A crash would count for each message that the broker still sees in this worker. */
+  /**
+   * Called before a suspect runs. A crash would raise the count of every message that is
+   * unacknowledged on this channel, so the settlements of the others must reach the broker first.
+   */
   async runsAlone({ handle: { consumerChannel } }: BookEntry<Arrived>): Promise<void> {
     if (this.#book.stopped.aborted) await this.requeueBuffer();
     await consumerChannel.settles.sent();
@@ -263,9 +304,9 @@ export class RabbitmqSource implements Source<Arrived> {
     const { consumer } = this;
     consumer.stop();
     const waitMs = consumer.inFlight > 0 ? BUFFER_WAIT_MS : 0;
-    this.#bufferGone = consumer.quiet().then(async () => {
+    this.#bufferRequeued = consumer.quiet().then(async () => {
       if (waitMs > 0 && consumer.buffered > 0) {
-        await sleep(this.#setup.context.clock, waitMs, this.#bufferGoes.signal);
+        await sleep(this.#setup.context.clock, waitMs, this.#bufferWait.signal);
       }
       await consumer.requeueBuffer();
     });
@@ -274,68 +315,87 @@ export class RabbitmqSource implements Source<Arrived> {
 
   /** Resolves, after the end of receiving, when the queue has the buffered messages again. */
   async requeueBuffer(): Promise<void> {
-    this.#bufferGoes.abort();
-    await this.#bufferGone;
+    this.#bufferWait.abort();
+    await this.#bufferRequeued;
   }
 
   async close(): Promise<void> {
     await this.requeueBuffer();
     const { context: { clock }, receiving: { queues } } = this.#setup;
     const count = (): Promise<number> => queues.count(this.#book.queue).catch(() => Infinity);
-    const expected = this.#leftOpen > 0 ? await count() + this.#leftOpen : Infinity;
+    const expected = this.#requeueOnCloseCount > 0
+      ? await count() + this.#requeueOnCloseCount
+      : Infinity;
     await this.consumer.current?.close();
-    // A quorum queue requeues a moment later, and the next look must count these messages.
-    for (let polls = BACK_POLLS; expected < Infinity && polls > 0; polls--) {
+    // A quorum queue requeues a moment after the close. Wait for that, or the next snapshot would
+    // count too few messages.
+    for (let polls = MAX_REQUEUE_POLLS; expected < Infinity && polls > 0; polls--) {
       if (await count() >= expected) return;
-      await sleep(clock, BACK_POLL_MS, this.#book.ended);
+      await sleep(clock, REQUEUE_POLL_MS, this.#book.ended);
     }
   }
 
-  /** A fair worker never moves a redelivered message. So what its wide window has brought in excess goes back as a copy. */
-  #staysMovable({ message }: Arrived): boolean {
+  /**
+   * With the option `fair`, the worker prefetches widely and republishes waiting messages so that
+   * others get their turn, but never a redelivered one. A `basic.nack` would mark excess prefetch
+   * as redelivered, so that goes back as a copy.
+   */
+  #needsCopyForFairness({ message }: Arrived): boolean {
     const { options: { fair = false }, stopped } = this.#book;
     return fair && !stopped.aborted && !this.#wasDelivered(message);
   }
 
-  /** On RabbitMQ 3, a quorum queue without a limit puts a `basic.nack` at its end, but what a closed channel held at its head. */
+  /**
+   * True when a snapshot should leave a message unacknowledged until its channel closes, to keep
+   * the order. On RabbitMQ 3, a quorum queue without a limit requeues a nacked message at its tail,
+   * but the messages of a closed channel at its head.
+   */
   #returnsByClosing(message: RabbitMessage): boolean {
-    return this.#book.options.snapshot === true && this.#marks.limit === Infinity &&
-      looksLeft(this.#countOf(message), this.#marks) > 0 &&
+    return this.#book.options.snapshot === true && this.#thresholds.limit === Infinity &&
+      looksLeft(this.#totalCountOf(message), this.#thresholds) > 0 &&
       brokerVersionOf(this.#setup.receiving.broker.connection)?.startsWith("3.") === true;
   }
 
   /**
-   * The count of a quorum queue cannot tell a crash from a lost connection, so only a high one makes a suspect. Near the
-   * limit the message has used up its attempts. Without records it is left to the broker, whose policy may have a
-   * higher limit or a dead-letter exchange. Contract: Q16.
+   * Builds a delivery, and translates the count of a quorum queue for the worker: `crashes` marks a
+   * suspect, and `deliveriesLeft` says how many more deliveries the message can afford. A lost
+   * connection raises the count as a crash does, so only a high one makes a suspect. Contract: Q16.
    */
   #deliveryOf(message: RabbitMessage): Delivery {
     const { queue, options: { maxAttempts = 0, deadLetterQueue } } = this.#book;
     const plain = deliveryOf(queue, message);
-    this.#getsReturned = message.fields.redelivered === true &&
+    this.#lastWasQuorumRedelivery = message.fields.redelivered === true &&
       isCounted(message.properties.headers);
     if (!this.#hasReceived) {
       this.#hasReceived = true;
-      const isUncounted = message.fields.redelivered === true && !this.#getsReturned;
+      const isUncounted = message.fields.redelivered === true && !this.#lastWasQuorumRedelivery;
       this.#setup.exceptions.firstMessage(queue, isUncounted, this.#book.options);
     }
     if (!this.#wasDelivered(message)) return plain;
-    const [count, { limit, suspect, last }] = [this.#countOf(message), this.#marks];
-    if (!this.#getsReturned && count === 0) return { ...plain, redelivered: true };
+    const count = this.#totalCountOf(message);
+    const { limit, suspect, last } = this.#thresholds;
+    // A classic queue flags a redelivery, but does not count it.
+    if (!this.#lastWasQuorumRedelivery && count === 0) return { ...plain, redelivered: true };
     this.#warnOfOrder();
+    // The broker's limit applies to its own count, without the part that a copy carries.
     const deliveriesLeft = Math.max(0, limit - countOf(message));
     const counted: Delivery = { ...plain, redelivered: true, deliveriesLeft };
     if (count < suspect) return counted;
     const delivery = { ...counted, crashes: 1 };
     if (deadLetterQueue !== undefined) {
       if (count < last) {
+        // Only the deliveries before `last` can still run a handler.
         return { ...delivery, deliveriesLeft: Math.min(deliveriesLeft, last - 1 - count) };
       }
+      // `floor` is a lower bound on the attempts used. At `maxAttempts` it makes the worker
+      // dead-letter the message. At most one more delivery is offered, and none beyond `last`.
       const floor = Math.max(count, maxAttempts);
       const left = Math.min(deliveriesLeft, count === last ? 1 : 0);
       const counting = { ...delivery.counting, floor };
       return { ...delivery, crashes: floor, counting, deliveriesLeft: left };
     }
+    // Without a dead-letter queue, the message is left to the broker, whose policy may have a
+    // higher limit or a dead-letter exchange.
     if (count < last || limit === Infinity) return delivery;
     const { messageId = "" } = message.properties;
     const text = `message '${messageId}' of '${queue}' was delivered ${count} times and never ` +
@@ -345,22 +405,27 @@ export class RabbitmqSource implements Source<Arrived> {
     return delivery;
   }
 
-  /** Returns the earlier deliveries of a message, with those that it has taken over as a copy. */
-  #countOf(message: RabbitMessage): number {
-    return countOf(message) + (carriedBy(message, this.#marks) ?? 0);
+  /** Returns the broker's count of earlier deliveries, plus the count in a copy's header. */
+  #totalCountOf(message: RabbitMessage): number {
+    return countOf(message) + (carriedBy(message, this.#thresholds) ?? 0);
   }
 
-  /** The copy of a suspect stays one. A count of 0 makes a companion look up the crashes that it has counted. */
-  #withCount(message: RabbitMessage, copy: RabbitProperties): RabbitProperties {
-    const count = this.#countOf(message);
-    if (count >= this.#marks.suspect) return carrying(copy, count);
+  /**
+   * The broker sees a copy as new, so the copy of a suspect carries its count in a header. With a
+   * companion, the copy of any other redelivered message carries 0. That marks it as delivered
+   * before, so that the companion looks up its crashes.
+   */
+  #withCarriedCount(message: RabbitMessage, copy: RabbitProperties): RabbitProperties {
+    const count = this.#totalCountOf(message);
+    if (count >= this.#thresholds.suspect) return carrying(copy, count);
     return this.#book.options.countsCrashes && this.#wasDelivered(message)
       ? carrying(copy, 0)
       : copy;
   }
 
   #wasDelivered(message: RabbitMessage): boolean {
-    return message.fields.redelivered === true || carriedBy(message, this.#marks) !== undefined;
+    return message.fields.redelivered === true ||
+      carriedBy(message, this.#thresholds) !== undefined;
   }
 
   /**
@@ -373,22 +438,32 @@ export class RabbitmqSource implements Source<Arrived> {
     draft: Draft,
   ): Promise<SettleResult> {
     const { handle: arrived, handle: { consumerChannel, message } } = entry;
-    const write = (over: AbortSignal) => this.#writeOrDelay(settlement, draft, arrived, over);
-    const ours = await this.#book.write(entry, draft.place.queue, write);
-    return ours && consumerChannel.ack(message) ? "settled" : "expired";
+    const write = (deadline: AbortSignal) =>
+      this.#writeOrDelay(settlement, draft, arrived, deadline);
+    const isStillHeld = await this.#book.write(entry, draft.place.queue, write);
+    return isStillHeld && consumerChannel.ack(message) ? "settled" : "expired";
   }
 
-  /** An alarm of the broker holds a write back without losing it. So the next try waits for the same write. */
-  async #writeOnce(draft: Draft, arrived: Arrived, over: AbortSignal): Promise<PublishOutcome> {
+  /**
+   * Publishes a replacement. During a memory or disk alarm, the broker holds a publish back without
+   * losing it. So a publish stays open past `deadline`, and the worker's next try joins it instead
+   * of making a duplicate.
+   */
+  async #startOrJoinWrite(
+    draft: Draft,
+    arrived: Arrived,
+    deadline: AbortSignal,
+  ): Promise<PublishOutcome> {
     let open = this.#openWrites.get(arrived);
     if (open === undefined) {
       const withdrawn = new AbortController();
-      const copy = this.#copyOf(draft);
+      const copy = this.#publicationOf(draft);
       open = { copy, withdrawn, outcome: this.#write(copy, arrived, withdrawn.signal) };
       this.#openWrites.set(arrived, open);
     }
     const { copy, withdrawn } = open;
-    const outcome = await firstOf(open.outcome, over, () => {
+    const outcome = await firstOf(open.outcome, deadline, () => {
+      // If a silent delay queue is to blame, the next try starts afresh with another one.
       if (this.#setup.copies.avoidDelayQueueOf(copy)) {
         this.#openWrites.delete(arrived);
         withdrawn.abort();
@@ -399,20 +474,25 @@ export class RabbitmqSource implements Source<Arrived> {
     return outcome;
   }
 
-  /** Where the broker cannot delay the copy, it waits here. The end of receiving ends that wait. */
+  /**
+   * Publishes a replacement. A delayed copy normally waits in a _delay queue_, from which it
+   * expires into its own queue. Where the broker cannot delay it, it waits here, at most until a
+   * stop.
+   */
   async #writeOrDelay(
     settlement: Settlement,
     draft: Draft,
     arrived: Arrived,
-    over: AbortSignal,
+    deadline: AbortSignal,
   ): Promise<readonly PublishOutcome[]> {
     const { queue, delayMs = 0 } = draft.place;
-    // A worker that stops can keep nothing, and a copy that is under way must be waited for.
+    // A nearly full queue may have no room when the copy is due. Throwing the refusal makes the
+    // worker hold the message instead. That is no option after a stop, or once a copy is under way.
     if (delayMs > 0 && !this.#book.stopped.aborted && !this.#openWrites.has(arrived)) {
       const refusal = await this.#lengthLimit.refusalOf(arrived, settlement);
       if (refusal !== undefined && !this.#book.stopped.aborted) throw refusal;
     }
-    const outcome = await this.#writeOnce(draft, arrived, over);
+    const outcome = await this.#startOrJoinWrite(draft, arrived, deadline);
     const undelayable = "error" in outcome && outcome.error.cause instanceof NoDelayError;
     if (!undelayable) return [outcome];
     this.#warnOfLocalDelay(outcome.error.cause as NoDelayError);
@@ -420,44 +500,54 @@ export class RabbitmqSource implements Source<Arrived> {
     const { signal, end } = firstOf([arrived.consumerChannel.dead, this.#book.stopped]);
     await sleep(clock, Math.min(delayMs, MAX_LOCAL_DELAY_MS), signal).finally(end);
     // The delay may have used up the time of the first write.
-    const copy = this.#copyOf({ ...draft, place: { queue } });
-    const write = (over: AbortSignal) => this.#write(copy, arrived, over);
+    const copy = this.#publicationOf({ ...draft, place: { queue } });
+    const write = (deadline: AbortSignal) => this.#write(copy, arrived, deadline);
     return [await withTimeout(WRITE_TIMEOUT_MS, clock, this.#book.ended, write)];
   }
 
-  /** Writes a copy until it is confirmed, or until `over` aborts. */
-  async #copy(arrived: Arrived, over: AbortSignal): Promise<boolean> {
+  /**
+   * Publishes a copy until it is confirmed or `deadline` aborts. Its result is that of `giveBack`.
+   */
+  async #requeueAsCopy(arrived: Arrived, deadline: AbortSignal): Promise<boolean> {
     const { message, consumerChannel } = arrived;
     const { clock, random } = this.#setup.context;
-    const properties = this.#withCount(message, returnedProperties(message.properties, this.#user));
+    const properties = this.#withCarriedCount(
+      message,
+      returnedProperties(message.properties, this.#user),
+    );
     const draft = { place: { queue: this.#book.queue }, body: message.content, properties };
-    for (let failures = 1; !over.aborted; failures++) {
-      const outcome = await this.#write(this.#copyOf(draft), arrived, over);
+    for (let failures = 1; !deadline.aborted; failures++) {
+      const outcome = await this.#write(this.#publicationOf(draft), arrived, deadline);
       if (outcome.status === "confirmed") return consumerChannel.ack(message);
-      if (over.aborted) break;
+      if (deadline.aborted) break;
       // The broker's limit was lowered since it took the message, so no copy can ever be written.
       if (isTooLargeError(outcome.error)) return consumerChannel.nack(message);
-      this.#warnOnce(outcome.error);
-      await sleep(clock, backOffMs(failures, random(), MAX_COPY_DELAY_MS), over);
+      this.#warnOfRefusedCopy(outcome.error);
+      await sleep(clock, backOffMs(failures, random(), MAX_COPY_DELAY_MS), deadline);
     }
     return false;
   }
 
-  #copyOf(draft: Draft): Publication {
-    return new Publication(draft, true, this.#setup.options.delayExchange);
+  #publicationOf(draft: Draft): Publication {
+    const continuesDelivery = true;
+    return new Publication(draft, continuesDelivery, this.#setup.options.delayExchange);
   }
 
   /** The write ends with the channel, because the broker then requeues the original. */
-  async #write(copy: Publication, arrived: Arrived, over: AbortSignal): Promise<PublishOutcome> {
+  async #write(
+    copy: Publication,
+    arrived: Arrived,
+    deadline: AbortSignal,
+  ): Promise<PublishOutcome> {
     const { window } = this.#setup.copies;
-    const { signal, end } = firstOf([over, arrived.consumerChannel.dead]);
+    const { signal, end } = firstOf([deadline, arrived.consumerChannel.dead]);
     const [outcome] = await window.publish(copy.place.queue, [copy], signal).finally(end);
     return outcome!;
   }
 
   #warnOfOrder(): void {
     const { queue, options: { ordersKeys } } = this.#book;
-    if (ordersKeys) this.#setup.exceptions.quorumOrder(queue, this.#marks.copied);
+    if (ordersKeys) this.#setup.exceptions.quorumOrder(queue, this.#thresholds.copied);
   }
 
   #warnOfLocalDelay(error: NoDelayError): void {
@@ -467,7 +557,7 @@ export class RabbitmqSource implements Source<Arrived> {
     this.#setup.context.emit({ type: "warning", code: "delayFallback", message });
   }
 
-  #warnOnce(error: Error): void {
+  #warnOfRefusedCopy(error: Error): void {
     if (!this.#warned.first("returnRefused")) return;
     const message = `a message of '${this.#book.queue}' cannot be requeued as a copy, which ` +
       `would avoid raising its delivery count; the worker tries again: ${error.message}`;

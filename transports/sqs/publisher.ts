@@ -1,5 +1,15 @@
 /**
- * The SQS publisher sends in batches, and gives each message its outcome.
+ * Publishes to SQS queues, and gives each message its outcome: confirmed, failed, or _uncertain_ if
+ * SQS may have it.
+ *
+ * `publish` turns each message into an _entry_ of a `SendMessageBatch` request. The `Batches` of
+ * its queue groups the entries of all callers into requests, and keeps the `status` of each
+ * current. So the outcomes can be read at any time, even when the caller aborts.
+ *
+ * The key of a message becomes its `MessageGroupId`. On a FIFO queue, a group is ordered. On a
+ * standard queue it only names a _tenant_, and SQS shares deliveries fairly among tenants.
+ *
+ * `Contract:` cites rules of the BabelQueue wire contract.
  *
  * @module
  */
@@ -33,7 +43,7 @@ import {
 import type { ResolvedOptions } from "./options.ts";
 import { publishDelayOf } from "./policy.ts";
 
-type Send = Entry<"SendMessageBatch">;
+type SendEntry = Entry<"SendMessageBatch">;
 
 /** Publishes to the queues of one transport. */
 export class Publisher {
@@ -65,14 +75,15 @@ export class Publisher {
     refuseDelays(queue, messages.map(({ outgoing }) => outgoing), publishDelayOf(fifo));
     signal?.throwIfAborted();
     const batches = this.#batchesOf(queue, fifo, messages[0]?.account);
-    const doing = `publish to '${queue}'`;
+    const operation = `publish to '${queue}'`;
     const { maxMessageBytes } = this.#options;
     /** The error of each FIFO group with a message that was not confirmed. No later one may overtake it. */
-    const broken = new Map<string | undefined, unknown>();
-    const entries = messages.map((message): Send | PublishOutcome => {
+    const failedGroups = new Map<string | undefined, unknown>();
+    const entries = messages.map((message): SendEntry | PublishOutcome => {
       try {
-        const { fields, bytes } = this.#project(queue, fifo, message);
-        const wanted = (): boolean => !signal?.aborted && !broken.has(fields.MessageGroupId);
+        const { fields, bytes } = this.#toRequestEntry(queue, fifo, message);
+        const wanted = (): boolean => !signal?.aborted && !failedGroups.has(fields.MessageGroupId);
+        // An entry starts as "failed", which is its true outcome until it is sent.
         if (bytes <= maxMessageBytes) return { fields, bytes, wanted, status: "failed" };
         return oversized(queue, bytes, maxMessageBytes);
       } catch (error) {
@@ -83,16 +94,19 @@ export class Publisher {
       "fields" in entry && batches.add(entry).then(() => {
         if (!fifo || entry.status === "confirmed" || isSizeRefusal(entry.error)) return;
         const group = entry.fields.MessageGroupId;
-        broken.set(group, entry.error ??= broken.get(group));
+        failedGroups.set(group, entry.error ??= failedGroups.get(group));
       })
     );
     await firstOf(Promise.all(sending), signal, () => {});
-    const outcomes = entries.map((entry) => "fields" in entry ? outcomeOf(doing, entry) : entry);
+    const outcomes = entries.map((entry) =>
+      "fields" in entry ? outcomeOf(operation, entry) : entry
+    );
     const refused = [...entries.keys()].filter((index) => isTenantRefusal(entries[index]!));
     if (fifo || refused.length === 0 || signal?.aborted) return outcomes;
+    // This server accepts no tenants. Send the refused messages again, now without one.
     this.#refusesTenants = true;
-    const again = await this.publish(queue, refused.map((index) => messages[index]!), signal);
-    refused.forEach((index, at) => outcomes[index] = again[at]!);
+    const resent = await this.publish(queue, refused.map((index) => messages[index]!), signal);
+    refused.forEach((index, at) => outcomes[index] = resent[at]!);
     return outcomes;
   }
 
@@ -101,6 +115,8 @@ export class Publisher {
     const batches = this.#batches.get(name) ?? new Batches({
       connection: this.#connection,
       queue,
+      // `account` is set for a dead letter, and owns the queue on which the message failed.
+      // `urlBeside` looks for the dead-letter queue there first, then in our own account.
       ...(account !== undefined && { url: () => this.#connection.urlBeside(queue, account) }),
       action: "SendMessageBatch",
       signal: this.#connection.closing,
@@ -113,19 +129,24 @@ export class Publisher {
     return batches;
   }
 
-  #project(
+  #toRequestEntry(
     queue: string,
     fifo: boolean,
     message: SqsOutgoing,
-  ): Required<Pick<Send, "fields" | "bytes">> {
+  ): Required<Pick<SendEntry, "fields" | "bytes">> {
     const { outgoing, native, traceHeader } = message;
     const { canonical, recordOf, verbatim, delayMs = 0 } = outgoing;
-    const body = recordOf === undefined || verbatim ? outgoing.body : escapedRecord(outgoing.body);
+    // A dead letter's error text may have characters that SQS forbids. A `verbatim` copy of a
+    // message must keep its bytes.
+    const needsEscaping = recordOf !== undefined && !verbatim;
+    const body = needsEscaping ? escapedRecord(outgoing.body) : outgoing.body;
     const MessageBody = textOf(queue, body);
+    // The projection is those fields of the body that are repeated as attributes, such as the trace
+    // id. `canonical` says that this library encoded the body, so that their places are known.
     const projection = projectionOf(body, canonical);
-    const { attributes, left } = attributesOf(outgoing, projection, native);
+    const { attributes, left: droppedHeaders } = attributesOf(outgoing, projection, native);
     const bytes = sizeOfMessage(body, attributes);
-    if (left.length > 0) this.#warnOfHeaders(queue, left);
+    if (droppedHeaders.length > 0) this.#warnOfHeaders(queue, droppedHeaders);
     const unique = (): string => this.#connection.context.bytes(16).join("-");
     const fields = {
       MessageBody,
@@ -138,13 +159,16 @@ export class Publisher {
       ...(delayMs > 0 && { DelaySeconds: Math.ceil(delayMs / 1_000) }),
       ...(fifo
         ? fifoIds({ ...message, queue, projection, unique }, this.#options)
-        : this.#tenant(queue, message)),
+        : this.#tenantFieldOf(queue, message)),
     };
     return { fields, bytes };
   }
 
-  /** A key that cannot travel fails no publish here, because the message has no order to lose. */
-  #tenant(queue: string, message: SqsOutgoing): { MessageGroupId?: string } {
+  /**
+   * Returns the group for a standard queue. If the key is no valid group id (`null`), or the server
+   * refuses groups, the message is sent without one: that costs only fairness, not order.
+   */
+  #tenantFieldOf(queue: string, message: SqsOutgoing): { MessageGroupId?: string } {
     const MessageGroupId = tenantOf(message);
     if (MessageGroupId === undefined) return {};
     if (MessageGroupId !== null && !this.#refusesTenants) return { MessageGroupId };
@@ -160,7 +184,10 @@ export class Publisher {
     return {};
   }
 
-  /** Warns once, because the same headers usually come with every message. Contract: S9. */
+  /**
+   * SQS allows ten attributes and the contract uses six, which leaves four for headers. This warns
+   * only once, because the same headers usually come with every message. Contract: S9.
+   */
   #warnOfHeaders(queue: string, names: readonly string[]): void {
     if (!this.#warned.first("headers")) return;
     this.#connection.context.emit({
@@ -173,17 +200,19 @@ export class Publisher {
   }
 }
 
-function isTenantRefusal(entry: Send | PublishOutcome): boolean {
+function isTenantRefusal(entry: SendEntry | PublishOutcome): boolean {
   return "fields" in entry && entry.fields.MessageGroupId !== undefined &&
     entry.status === "failed" && /MessageGroupId/i.test(messageOf(entry.error ?? ""));
 }
 
-function outcomeOf(doing: string, entry: Send): PublishOutcome {
+function outcomeOf(operation: string, entry: SendEntry): PublishOutcome {
   if (entry.status === "confirmed") return { status: "confirmed" };
   const { error = new Error("no answer came in time") } = entry;
-  if (entry.status === "uncertain") return uncertainOutcome(doing, error, reasonOf(doing, error));
-  if (isSizeRefusal(error)) return tooLargeOutcome(doing, reasonOf(doing, error), error);
+  if (entry.status === "uncertain") {
+    return uncertainOutcome(operation, error, reasonOf(operation, error));
+  }
+  if (isSizeRefusal(error)) return tooLargeOutcome(operation, reasonOf(operation, error), error);
   return error instanceof ConnectionError || errorKindOf(error) === "fatal"
-    ? { status: "failed", error: connectionError(doing, error) }
-    : failedOutcome(doing, error, reasonOf(doing, error));
+    ? { status: "failed", error: connectionError(operation, error) }
+    : failedOutcome(operation, error, reasonOf(operation, error));
 }

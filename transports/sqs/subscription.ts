@@ -1,5 +1,18 @@
 /**
- * The SQS source receives, settles and extends the messages of one queue.
+ * Receives and settles the messages of one SQS queue.
+ *
+ * A poll hides each message for its visibility time-out, the _lease_. The worker can extend that up
+ * to the _cap_, 12 hours after the receive. An acknowledgement deletes the message, and a retry or
+ * requeue sets the lease to the wanted delay (`Receipts.change`).
+ *
+ * SQS counts every receive, and beyond the queue's `maxReceiveCount` moves the message to its
+ * dead-letter queue, even if no handler has failed. So near that limit, a message that is requeued
+ * without a failure is replaced with a _copy_, whose count starts afresh.
+ *
+ * A _snapshot_ is a subscription, for tools such as a redrive, to only the messages that the queue
+ * had at its start. It _skips_ newer ones, by hiding them until it closes.
+ *
+ * `Contract:` cites rules of the BabelQueue wire contract.
  *
  * @module
  */
@@ -30,7 +43,7 @@ import { MAX_VISIBILITY_MS } from "./policy.ts";
 import type { Publisher } from "./publisher.ts";
 import { type Receipt, Receipts } from "./receiving/receipts.ts";
 
-const MAX_RECEIVES = 32;
+const MAX_CONCURRENT_RECEIVES = 32;
 /** Interval of short polls; they serve the last part of a wait, where it is less than a second. */
 const POLL_INTERVAL_MS = 250;
 /** A snapshot ends when it has skipped this many messages more than it contains. */
@@ -49,9 +62,12 @@ export interface Open {
   readonly connection: BrokerConnection;
   readonly publisher: Publisher;
   readonly copies: Copies;
-  /** The native message of each delivery, for a publish with `from`. */
+  /** The SQS message of each delivery, so that a republish can keep its attributes. */
   readonly natives: WeakMap<Delivery, ReceivedMessage>;
-  /** The settings of workers that were checked. A worker subscribes again after each pause. */
+  /**
+   * The combinations of queue, `maxAttempts` and dead-letter queue that were validated against SQS.
+   * A worker subscribes again after each pause, which must not repeat the checks and warnings.
+   */
   readonly checked: Set<string>;
 }
 
@@ -69,7 +85,7 @@ export interface SourceSetup extends Open {
 }
 
 /** The id of a FIFO receive. SQS answers a repeat with the same messages. */
-interface Attempt {
+interface ReceiveAttempt {
   readonly id: string;
   /** The end of its use, in milliseconds of `Clock.elapsed`. Later, other workers may have the messages. */
   readonly untilMs: number;
@@ -80,12 +96,17 @@ export class SqsSource implements Source<Receipt> {
   /** One while the queue is idle, because SQS charges for each poll. It doubles after a full poll, and halves after a small one. */
   maxConcurrentReceives = 1;
   /**
-   * One on a FIFO queue, so that a group has at most one unsettled delivery. Bench: "worker, 100 handlers"
-   * needs almost twice the polls when they are not filled.
+   * The worker fills one poll to this size before it opens the next. Without that, the benchmark
+   * "worker, 100 handlers" needs almost twice the polls. It is 1 on a FIFO queue, so that a message
+   * group has at most one unsettled delivery.
    */
   readonly receiveBatchSize: number;
   readonly ordered: boolean;
   readonly maxDeliveries: number;
+  /**
+   * The ledger of unsettled deliveries. Its signal `stopped` aborts when receiving stops, and
+   * `ended` when the subscription may no longer wait for SQS. `track` makes a close wait for work.
+   */
   readonly #book: Book<Receipt>;
   readonly #setup: SourceSetup;
   readonly #context: TransportContext;
@@ -93,9 +114,9 @@ export class SqsSource implements Source<Receipt> {
   /** Messages that are newer than the snapshot, by id. `close` returns them. */
   readonly #skipped: Map<string, Receipt> = new Map();
   /** FIFO receives that failed, oldest first. SQS may have answered them. */
-  #unanswered: Attempt[] = [];
+  #unanswered: ReceiveAttempt[] = [];
   /** The latest end of each open poll, by `Clock.elapsed`. */
-  readonly #polls: Set<{ readonly endMs: number }> = new Set();
+  readonly #openPolls: Set<{ readonly endMs: number }> = new Set();
   readonly #subscribedAtMs: number;
   readonly #warned: Once = new Once();
   #hasReceived = false;
@@ -113,7 +134,7 @@ export class SqsSource implements Source<Receipt> {
     this.#receipts = new Receipts(connection, book.queue, book.ended);
   }
 
-  /** Contract: S10. */
+  /** Polls until messages arrive, `waitMs` is over, or receiving stops. Contract: S10. */
   async receive(max: number, waitMs: number): Promise<readonly Delivery[]> {
     const { stopped, options: { snapshot } } = this.#book;
     const { clock } = this.#context;
@@ -123,59 +144,70 @@ export class SqsSource implements Source<Receipt> {
     // An SQS short poll asks only some servers, so its empty answer must not end a snapshot or a `consume()`.
     let minSeconds = waitTime > 0 || waitMs <= 0 ? 1 : 0;
     let emptyPolls = 0;
-    for (let restMs = waitMs;;) {
+    for (let remainingMs = waitMs;;) {
       if (stopped.aborted || this.#skipped.size > this.maxDeliveries + MAX_EXTRA_SKIPS) return [];
-      const wholeSeconds = Math.min(Math.floor(restMs / 1_000), waitTime);
+      const wholeSeconds = Math.min(Math.floor(remainingMs / 1_000), waitTime);
       const seconds = snapshot ? 1 : Math.max(minSeconds, wholeSeconds);
       // SQS can give a message to an aborted poll, so a poll continues when receiving stops.
       const poll = this.#book.track(this.#poll(wanted, seconds));
       const deliveries = await firstOf(poll, stopped, () => null);
-      this.#adapt(deliveries?.length ?? 0, wanted);
+      this.#adaptConcurrency(deliveries?.length ?? 0, wanted);
       if (deliveries !== null && deliveries.length > 0) return deliveries;
       emptyPolls = deliveries === null ? emptyPolls + 1 : 0;
       if (emptyPolls < (snapshot ? EMPTY_POLLS_OF_SNAPSHOT : 1)) continue;
       minSeconds = 0;
-      restMs = endMs - clock.elapsed();
-      if (snapshot || restMs <= 0) return [];
-      if (seconds === 0) await clock.sleep(Math.min(restMs, POLL_INTERVAL_MS), stopped);
+      remainingMs = endMs - clock.elapsed();
+      if (snapshot || remainingMs <= 0) return [];
+      if (seconds === 0) await clock.sleep(Math.min(remainingMs, POLL_INTERVAL_MS), stopped);
     }
   }
 
-  /** Contract: S6, S20, S21, S23, S24, S25, S28. */
-  async settle(entry: BookEntry<Receipt>, how: SourceSettlement): Promise<SettleResult> {
+  /**
+   * Deletes a message, or sets when it becomes visible again.
+   * Contract: S6, S20, S21, S23, S24, S25, S28.
+   */
+  async settle(entry: BookEntry<Receipt>, settlement: SourceSettlement): Promise<SettleResult> {
     const { delivery, handle: receipt } = entry;
-    switch (how.kind) {
+    switch (settlement.kind) {
       case "ack":
         return await this.#receipts.delete(receipt);
       case "retry":
-        return await this.#receipts.change(receipt, this.#delayOf(receipt, how.delayMs));
+        return await this.#receipts.change(
+          receipt,
+          this.#visibilitySecondsOf(receipt, settlement.delayMs),
+        );
       case "release":
+        // A requeue with a delay, as when a handler defers its message. One that has already been
+        // replaced with a copy (`isCopy`) is copied again.
         return await (delivery.isCopy
-          ? this.#putBack(receipt, how.delayMs)
-          : this.#receipts.change(receipt, this.#delayOf(receipt, how.delayMs)));
+          ? this.#requeueOrCopy(receipt, settlement.delayMs)
+          : this.#receipts.change(receipt, this.#visibilitySecondsOf(receipt, settlement.delayMs)));
       case "return":
-        return await (how.unstarted
-          ? this.#putBack(receipt)
-          : this.#receipts.change(receipt, this.#delayOf(receipt, 0)));
+        // A requeue at once, as at a shutdown. `unstarted`: it was waiting for a handler.
+        return await (settlement.unstarted
+          ? this.#requeueOrCopy(receipt)
+          : this.#receipts.change(receipt, this.#visibilitySecondsOf(receipt, 0)));
       case "deadLetter": {
         const { publisher } = this.#setup;
-        const record = [{ outgoing: outgoingRecord(delivery, how), native: receipt.native }];
+        const record = [{ outgoing: outgoingRecord(delivery, settlement), native: receipt.native }];
         await this.#book.write(
           entry,
-          how.queue,
-          (over) => publisher.publish(how.queue, record, over),
+          settlement.queue,
+          (over) => publisher.publish(settlement.queue, record, over),
         );
         return await this.#receipts.delete(receipt);
       }
     }
   }
 
-  /** Contract: S31. */
+  /**
+   * Extends a lease. Returns its end in Unix milliseconds, or null if it is lost. Contract: S31.
+   */
   async extend(receipt: Receipt): Promise<number | null> {
     const seconds = Math.min(this.#setup.visibilityTimeout, this.#secondsToCap(receipt));
     // At the cap the lease keeps its end, and the worker emits `leaseLost` then.
-    const longer = this.#context.clock.elapsed() + seconds * 1_000 > receipt.untilMs;
-    if (longer && await this.#receipts.change(receipt, seconds) === "expired") return null;
+    const extendsLease = this.#context.clock.elapsed() + seconds * 1_000 > receipt.untilMs;
+    if (extendsLease && await this.#receipts.change(receipt, seconds) === "expired") return null;
     return this.#leaseEnd(receipt);
   }
 
@@ -185,7 +217,7 @@ export class SqsSource implements Source<Receipt> {
 
   /** Makes a message visible that no worker will settle. */
   giveBack(receipt: Receipt): Promise<unknown> {
-    return this.#putBack(receipt).catch((error) => {
+    return this.#requeueOrCopy(receipt).catch((error) => {
       const message = `${messageOf(error)}; SQS redelivers it after its visibility time-out`;
       this.#context.emit({ type: "warning", code: "notGivenBack", message });
     });
@@ -196,29 +228,31 @@ export class SqsSource implements Source<Receipt> {
   }
 
   /**
-   * Returns a message that has only waited. Near its limit, a copy takes its place.
+   * Requeues a message that has not failed. If it is near `maxReceiveCount` or is itself a copy, a
+   * copy may take its place, except on a FIFO queue, where that would break the order.
    *
    * @param deferMs The wait of a message that was deferred.
    */
-  async #putBack(receipt: Receipt, deferMs?: number): Promise<SettleResult> {
+  async #requeueOrCopy(receipt: Receipt, deferMs?: number): Promise<SettleResult> {
     const { copies, fifo } = this.#setup;
-    const [from, origin] = [this.#deliveryOf(receipt), { native: receipt.native }];
+    const from = this.#deliveryOf(receipt);
+    const origin = { native: receipt.native };
     const { ended, options: { maxAttempts } } = this.#book;
     if (fifo) copies.warnOfLastReceive(from);
     else if (await copies.replace(from, origin, ended, deferMs, maxAttempts)) {
       return await this.#receipts.delete(receipt);
     }
-    return await this.#receipts.change(receipt, this.#delayOf(receipt, deferMs ?? 0));
+    return await this.#receipts.change(receipt, this.#visibilitySecondsOf(receipt, deferMs ?? 0));
   }
 
   /**
-   * Returns the time until the polls of an ended subscription are over, in milliseconds. Each of them would take a
-   * visible message and requeue it, which uses one of its receives. A poll that reached SQS late is still open after
-   * its expected end, so the time is never 0 while polls are open.
+   * Returns how long a message that is requeued after a stop must stay hidden. Each poll that is
+   * still open would take it and requeue it, which uses one of its receives. That is tolerated for
+   * a single poll. With more, the result is at least 1, since a poll can outlast its expected end.
    */
-  #pollsLastMs(): number {
-    if (!this.#book.stopped.aborted || this.#polls.size < 2) return 0;
-    const lastEndMs = Math.max(...[...this.#polls].map(({ endMs }) => endMs));
+  #untilPollsEndMs(): number {
+    if (!this.#book.stopped.aborted || this.#openPolls.size < 2) return 0;
+    const lastEndMs = Math.max(...[...this.#openPolls].map(({ endMs }) => endMs));
     return Math.max(1, lastEndMs - this.#context.clock.elapsed());
   }
 
@@ -235,8 +269,8 @@ export class SqsSource implements Source<Receipt> {
     // Counted from the request, because SQS refuses a change that ends after its own cap.
     const capMs = clock.elapsed() + MAX_VISIBILITY_MS;
     const open = { endMs: clock.elapsed() + seconds * 1_000 };
-    this.#polls.add(open);
-    const messages = await this.#request(max, seconds).finally(() => this.#polls.delete(open));
+    this.#openPolls.add(open);
+    const messages = await this.#request(max, seconds).finally(() => this.#openPolls.delete(open));
     const nowMs = clock.elapsed();
     const deliveries: Delivery[] = [];
     for (const native of messages) {
@@ -278,16 +312,22 @@ export class SqsSource implements Source<Receipt> {
       if (fifo && isThrottled(cause)) {
         throw new ConnectionError(`${error.message}; ${FIFO_THROTTLED}`, { cause });
       }
-      // A refused connection has had its time already.
+      // If receiving has worked before, a refusal may pass, as while a new key spreads through AWS.
+      // So it becomes fatal only after `REFUSAL_TIMEOUT_MS`. For a request that was never sent, the
+      // connection has already decided that.
       if (!error.fatal || !this.#hasReceived || cause instanceof UnsentError) throw error;
       const nowMs = this.#context.clock.elapsed();
-      const fatal = nowMs - (this.#refusedSinceMs ??= nowMs) >= REFUSAL_TIMEOUT_MS;
+      this.#refusedSinceMs ??= nowMs;
+      const fatal = nowMs - this.#refusedSinceMs >= REFUSAL_TIMEOUT_MS;
       throw new ConnectionError(error.message, { cause, fatal });
     }
   }
 
-  /** Repeats a failed receive first, because the group of its message stands still. Contract: S10. */
-  #nextAttempt(waitSeconds: number): Attempt {
+  /**
+   * A failed FIFO receive may have hidden a message, which blocks its whole group. So its id is
+   * used again first, to get that message. Contract: S10.
+   */
+  #nextAttempt(waitSeconds: number): ReceiveAttempt {
     const nowMs = this.#context.clock.elapsed();
     this.#unanswered = this.#unanswered.filter(({ untilMs }) => untilMs > nowMs);
     return this.#unanswered.shift() ?? {
@@ -296,11 +336,13 @@ export class SqsSource implements Source<Receipt> {
     };
   }
 
-  #adapt(received: number, wanted: number): void {
+  #adaptConcurrency(received: number, wanted: number): void {
     const before = this.maxConcurrentReceives;
     if (received === 0) this.maxConcurrentReceives = 1;
     else if (wanted < this.receiveBatchSize) this.maxConcurrentReceives = Math.ceil(before / 2);
-    else if (received === wanted) this.maxConcurrentReceives = Math.min(MAX_RECEIVES, 2 * before);
+    else if (received === wanted) {
+      this.maxConcurrentReceives = Math.min(MAX_CONCURRENT_RECEIVES, 2 * before);
+    }
   }
 
   /** Hides a message from the following polls. After a failure a poll skips it again. */
@@ -325,8 +367,8 @@ export class SqsSource implements Source<Receipt> {
   }
 
   /** Rounds a delay up to seconds and cuts it at the cap. Contract: S21. */
-  #delayOf(receipt: Receipt, delayMs: number): number {
-    const seconds = Math.ceil(Math.max(delayMs, this.#pollsLastMs()) / 1_000);
+  #visibilitySecondsOf(receipt: Receipt, delayMs: number): number {
+    const seconds = Math.ceil(Math.max(delayMs, this.#untilPollsEndMs()) / 1_000);
     const max = this.#secondsToCap(receipt);
     if (seconds <= max) return seconds;
     const message = `a message of '${this.#book.queue}' is delayed by ${max} s instead of ` +

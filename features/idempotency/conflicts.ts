@@ -26,14 +26,14 @@ export async function outlastingConflicts(
   canRestore: boolean,
   transaction: () => Promise<void>,
 ): Promise<void> {
-  const run = ctx instanceof MessageContext ? ctx.runAbort : undefined;
-  if (run?.reruns === undefined || (canRestore && !run.isLimited)) {
+  const run = ctx instanceof MessageContext ? ctx.run : undefined;
+  if (run?.rerunCount === undefined || (canRestore && !run.hasRateLimit)) {
     return await againAfterConflict(transaction);
   }
   try {
     await transaction();
   } catch (error) {
-    const runs = run.reruns + 1;
+    const runs = run.rerunCount + 1;
     if (runs >= MAX_RUNS || !isConflict(error)) throw error;
     if (runs > 1) await systemClock.sleep(systemRandom() * Math.min(2 ** runs, MAX_PAUSE_MS));
     run.rerun = new RerunError(error);

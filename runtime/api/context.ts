@@ -116,8 +116,8 @@ export interface ContextParts {
   readonly message: Pick<HandlerContext, "urn" | "messageId" | "traceId">;
   /** The delivery as the transport gave it. */
   readonly delivery: Delivery;
-  /** Has the key, where a function of the user has taken it. */
-  readonly taken: { readonly key?: string | undefined } | undefined;
+  /** Has the key, where a function of the user has computed it. */
+  readonly computedKey: { readonly key?: string | undefined } | undefined;
   readonly traceIdIsNew: boolean;
   readonly attempt: number;
   readonly headers: Readonly<Record<string, string>>;
@@ -134,11 +134,11 @@ export interface ContextParts {
   /** Emits an event of the client. */
   readonly emit: (event: BabelQueueEvent) => void;
   /** Functions that each error of the delivery passes. All its contexts share the list. */
-  readonly cleaners: ErrorCleaner[];
+  readonly errorRedactors: ErrorCleaner[];
   /** Runs a publish or an effect in the trace of this message, where its handler runs outside of it. */
   readonly inTrace?: <T>(run: () => T) => T;
-  /** The abort of this run. Its signal is made on first use, since most handlers never look. */
-  readonly abort: {
+  /** The state of this run. Its signal is made on first use, since most handlers never look. */
+  readonly run: {
     readonly reason: Error | undefined;
     signal(): AbortSignal;
     race<T>(work: Promise<T>): Promise<T>;
@@ -148,11 +148,11 @@ export interface ContextParts {
     hasMark?: boolean;
     outermostMiddleware?: object | undefined;
     untimed?<T>(work: Promise<T>): Promise<T>;
-    readonly isLimited?: boolean;
-    readonly reruns?: number | undefined;
+    readonly hasRateLimit?: boolean;
+    readonly rerunCount?: number | undefined;
     rerun?: Error | undefined;
-    throwIfUndone?(): void;
-    beforeCutOff?: ((isRequeued: boolean) => Promise<unknown> | undefined) | undefined;
+    throwIfRerunRequested?(): void;
+    saveProgress?: ((isRequeued: boolean) => Promise<unknown> | undefined) | undefined;
   };
   /** The handler slot, for a run that has a middleware of this library. */
   readonly slot?: Slot | undefined;
@@ -196,8 +196,8 @@ export class MessageContext implements HandlerContext {
     return Object.freeze(this.#parts.headers);
   }
   get key(): HandlerContext["key"] {
-    const { taken, delivery } = this.#parts;
-    return taken ? taken.key : keyOfDelivery(delivery);
+    const { computedKey, delivery } = this.#parts;
+    return computedKey ? computedKey.key : keyOfDelivery(delivery);
   }
   get schedule(): HandlerContext["schedule"] {
     const tick = tickIn(this.envelope.meta);
@@ -207,7 +207,7 @@ export class MessageContext implements HandlerContext {
     return isReplay(this.#parts.headers);
   }
   get signal(): AbortSignal {
-    return this.#parts.abort.signal();
+    return this.#parts.run.signal();
   }
   get envelope(): Envelope {
     return this.#envelope ??= this.#parts.readEnvelope();
@@ -243,7 +243,7 @@ export class MessageContext implements HandlerContext {
 
   /** Waits for work, or rejects when `signal` is aborted, for a plug-in. */
   untilAborted<T>(work: Promise<T>): Promise<T> {
-    return this.#parts.abort.race(work);
+    return this.#parts.run.race(work);
   }
 
   /**
@@ -258,7 +258,7 @@ export class MessageContext implements HandlerContext {
 
   /** Returns the write that must come before the idempotency mark of a middleware, if there is one. */
   beforeMark(from: unknown): ReturnType<BeforeMark> | undefined {
-    return this.#parts.abort.beforeMark?.(this.#parts.slot?.isOutermost(from) === true);
+    return this.#parts.run.beforeMark?.(this.#parts.slot?.isOutermost(from) === true);
   }
 
   /** Returns the wait for a turn of the event loop, if handlers have computed for so long that one is due. */
@@ -284,39 +284,39 @@ export class MessageContext implements HandlerContext {
     return this.#parts.slot?.untimed(work) ?? work;
   }
 
-  /** The abort of this run, for a plug-in. Unlike `signal`, it costs nothing. */
-  get runAbort(): ContextParts["abort"] {
-    return this.#parts.abort;
+  /** The state of this run, for a plug-in. Unlike `signal`, it costs nothing. */
+  get run(): ContextParts["run"] {
+    return this.#parts.run;
   }
 
   /** From now on, an error of a schema, the handler or a plug-in passes `clean` before anything else sees it. */
   cleanErrors(clean: ErrorCleaner): void {
-    this.#parts.cleaners.push(clean);
+    this.#parts.errorRedactors.push(clean);
   }
 
   /** Runs a step of the delivery, and cleans its error. */
-  cleaning<T>(step: () => T): T | Promise<T> {
-    if (this.#parts.cleaners.length === 0) return step();
+  withRedactedErrors<T>(step: () => T): T | Promise<T> {
+    if (this.#parts.errorRedactors.length === 0) return step();
     return promiseOf(() => Promise.resolve(step())).catch((thrown) => {
-      throw this.cleaned(thrown);
+      throw this.redactError(thrown);
     });
   }
 
   /** Returns an error without the values that plug-ins have decrypted so far. */
-  cleaned(thrown: unknown): unknown {
-    return this.#parts.cleaners.reduce<unknown>((error, clean) => clean(error), thrown);
+  redactError(thrown: unknown): unknown {
+    return this.#parts.errorRedactors.reduce<unknown>((error, clean) => clean(error), thrown);
   }
 
   /** Returns the function that cleans an error which may quote any of several messages. */
   static cleanerOfAll(contexts: readonly MessageContext[]): (error: unknown) => unknown {
-    const cleaners = contexts.flatMap((ctx) => ctx.#parts.cleaners);
-    if (cleaners.length === 0) return (error) => error;
+    const errorRedactors = contexts.flatMap((ctx) => ctx.#parts.errorRedactors);
+    if (errorRedactors.length === 0) return (error) => error;
     // One pass: after the removal of one value, the rest of a similar one would no longer be found.
-    const values = cleaners.flatMap((clean) => clean.values());
-    const cleaned = new Map<unknown, unknown>();
+    const values = errorRedactors.flatMap((clean) => clean.values());
+    const redacted = new Map<unknown, unknown>();
     return (error) => {
-      if (!cleaned.has(error)) cleaned.set(error, cleaners[0]!(error, values));
-      return cleaned.get(error);
+      if (!redacted.has(error)) redacted.set(error, errorRedactors[0]!(error, values));
+      return redacted.get(error);
     };
   }
 

@@ -242,7 +242,7 @@ export function ownMiddleware(handle: Middleware): Middleware {
 }
 
 /** Returns true for a result of {@linkcode ownMiddleware}. A wrapper around one is the user's. */
-export function isOwnMiddleware(handle: Middleware): boolean {
+export function isBuiltInMiddleware(handle: Middleware): boolean {
   return OWN in handle;
 }
 

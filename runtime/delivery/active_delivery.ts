@@ -36,7 +36,7 @@ import type { HandlerRoute } from "../api/router.ts";
 import type { LeaseKeeper } from "./lease.ts";
 import type { Suspicion } from "../isolation/verdict.ts";
 import type { Run } from "./run.ts";
-import { type Payment, type Tally, type Wait, WAITS, type WaitState } from "./waits.ts";
+import { type ChargePoint, type Tally, type Wait, WAITS, type WaitState } from "./waits.ts";
 import type { Delivery, Subscription } from "../../transports/kit/transport.ts";
 
 /** State of a delivery in the worker. The table at the top of this file explains each. */
@@ -53,7 +53,7 @@ export interface Placement {
   /** Its key for the option `concurrency`. */
   readonly key?: string | undefined;
   /** True when a function of the user has taken that key. */
-  readonly keyIsTaken?: boolean;
+  readonly hasComputedKey?: boolean;
   /** Its key for each rate limit. Absent where no limit applies: none is set, or no handler will run. */
   readonly limitKeys?: readonly (string | undefined)[];
   /** Warns if the decryption of its data changes one of its keys. */
@@ -103,11 +103,11 @@ export class ActiveDelivery {
   /** The number of runs that met a 429 or were a failed probe. */
   turnedAway = 0;
   /** The number of runs that ended with a `RerunError`. */
-  reruns = 0;
+  rerunCount = 0;
 
-  // Written by the Backlog. RateLimits may also postpone `pays`, and HandlerSlots resets it.
-  /** When its next run pays under a rate limit. It is `atStart` again once that run has paid. */
-  pays: Payment = "atStart";
+  // Written by the Backlog. RateLimits may also postpone `chargePoint`, and HandlerSlots resets it.
+  /** When its next run is charged to the rate limits. It is `atStart` again after the charge. */
+  chargePoint: ChargePoint = "atStart";
   /** The batch in which it waits. */
   batch: object | undefined;
 
@@ -156,10 +156,10 @@ export class ActiveDelivery {
   }
 
   /** Prepares the next attempt of a delivery that stays in the worker, after so many earlier ones. */
-  keepAttempts(attempts: number): void {
+  prepareLocalRetry(attempts: number): void {
     this.keptAttempts = attempts;
     this.turnedAway = 0;
-    this.reruns = 0;
+    this.rerunCount = 0;
     this.learn(this.message);
   }
 
@@ -194,7 +194,7 @@ export class ActiveDelivery {
   }
 
   /** When its last handler started or last reported new progress. */
-  get advancedAtMs(): number {
+  get lastActivityAtMs(): number {
     return Math.max(this.startedAtMs, this.run?.progressAtMs ?? 0);
   }
 

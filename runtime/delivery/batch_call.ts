@@ -9,7 +9,7 @@ import { codeOf } from "../../core/thrown.ts";
 import { firstOf } from "../../internal/util/time_outs.ts";
 import { ROOT, within } from "../../internal/util/trace_context.ts";
 import type { Deadline, Deadlines } from "../../internal/util/deadlines.ts";
-import { BatchStarts, type HoldStart } from "./batch_starts.ts";
+import { BatchStarts, type HoldReservation } from "./batch_starts.ts";
 import { forWorker } from "./outage.ts";
 import type { BatchItem, BatchRoute } from "../api/batch_handler.ts";
 import { MessageContext } from "../api/context.ts";
@@ -27,7 +27,7 @@ export interface BatchMember {
 /** The handler slots, as a batch sees them. */
 export interface BatchOwner {
   /** Returns the wait for a turn of the event loop, if other handlers have used up the time. It suspends the time-out. */
-  turnFor(member: BatchMember, run?: BatchMember["run"]): Promise<void> | undefined;
+  yieldBeforeHandler(member: BatchMember, run?: BatchMember["run"]): Promise<void> | undefined;
   /** Runs a call as the handler of several messages. */
   runAsBatchHandler(contexts: readonly MessageContext[], work: () => Promise<void>): Promise<void>;
   /** Returns true when a failure of this member is not retried. */
@@ -81,7 +81,7 @@ export class BatchCall {
   }
 
   /** Returns the starts of the members under the rate limits. The first member that pays takes them for all. */
-  starts(hold: HoldStart<BatchMember>): BatchStarts<BatchMember> {
+  reservations(hold: HoldReservation<BatchMember>): BatchStarts<BatchMember> {
     return this.#starts ??= new BatchStarts(this.#members, hold);
   }
 
@@ -217,7 +217,7 @@ export class BatchCall {
     let signal: AbortSignal | undefined;
     try {
       let turn: Promise<void> | undefined;
-      for (const { member } of arrivals) turn = this.#owner.turnFor(member) ?? turn;
+      for (const { member } of arrivals) turn = this.#owner.yieldBeforeHandler(member) ?? turn;
       if (turn) await turn;
       if (turn && arrivals.every(({ member }) => member.run!.reason)) {
         throw arrivals[0]!.member.run!.reason;

@@ -5,7 +5,7 @@
  */
 
 /** Takes the start that a member has reserved. Its period begins when the result is called. */
-export type HoldStart<Member> = (member: Member) => () => void;
+export type HoldReservation<Member> = (member: Member) => () => void;
 
 /**
  * The starts of a batch count at one instant, or they would come free one by one and make small batches. That includes
@@ -16,7 +16,7 @@ export class BatchStarts<Member> {
   /** The members at work for which the user's code has not begun. */
   readonly #waiting: Set<Member>;
 
-  constructor(members: ReadonlySet<Member>, hold: HoldStart<Member>) {
+  constructor(members: ReadonlySet<Member>, hold: HoldReservation<Member>) {
     this.#held = new Map([...members].map((member) => [member, hold(member)]));
     this.#waiting = new Set(members);
   }

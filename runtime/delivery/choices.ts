@@ -44,7 +44,7 @@ export interface Choices {
   readonly isolation: "requeueAll" | "requeueSuspects";
   /** True when the worker keeps its subscription before it runs a suspect, because SQS cannot withdraw an open long poll. */
   readonly isolationAwaitsPolls: boolean;
-  readonly crashCount: CrashCount;
+  readonly crashCountSource: CrashCount;
   /** True when the broker keeps a message that has used its attempts, even without our dead-letter queue. */
   readonly keepsExhausted: boolean;
   /** True when a body is poison without `attempts`, and with a bad number or surrogate outside `data`. */
@@ -76,7 +76,7 @@ export function choicesOf(policy: SettlementPolicy): Choices {
     retryKeepsOrder: counts,
     isolation: inPlace ? "requeueAll" : "requeueSuspects",
     isolationAwaitsPolls: policy.pollsOutlast === true,
-    crashCount: policy.brokerCount,
+    crashCountSource: policy.brokerCount,
     keepsExhausted: policy.exhaustedOff === "native",
     needsAttempts: policy.missingAttempts === "poison",
     validatesAll: policy.poisonBeyondData === true,

@@ -8,7 +8,8 @@
  * - `ack`: remove the message.
  * - `retry`: deliver it again, with a given attempt count and delay.
  * - `release`: requeue it unchanged for any consumer, after a delay.
- * - `return`: give it back unchanged, with no delay at the broker and, if possible, no attempt used.
+ * - `return`: give it back with no delay at the broker and, if possible, no attempt used. Near a
+ *   broker's delivery limit, the transport replaces one marked `unstarted` with a fresh copy.
  * - `leave`: make no call, so that the broker redelivers it in its own time.
  * - `deadLetter`: publish it to our dead-letter queue, then acknowledge it.
  * - `deadLetterNatively`: have the broker move it to the broker's own dead-letter queue.
@@ -91,7 +92,7 @@ export type Outcome =
   | { readonly kind: "poison"; readonly cause: string }
   /** The broker's metadata has another schema version, so the body was not read. */
   | { readonly kind: "gated"; readonly version: unknown }
-  /** The write of an earlier settlement failed; without `failed` it may not be tried again. */
+  /** The write of an earlier settlement failed; without `failed` it is not repeated. */
   | { readonly kind: "writeFailed"; readonly failed?: FailedWrite }
   /** The worker stops, or the message came after the stop was requested. */
   | { readonly kind: "shutdown"; readonly unstarted?: true }
@@ -220,7 +221,7 @@ export function decide(
     case "poison":
       return poison(input, outcome.cause);
     case "gated":
-      return gated(input, outcome.version);
+      return unsupportedVersion(input, outcome.version);
     case "writeFailed":
       return writeFailed(policy, outcome.failed);
     case "shutdown":
@@ -292,8 +293,8 @@ function isNonRetriable(error: unknown): boolean {
 }
 
 /**
- * How a deferred copy is delayed (see `deferred`): by the broker, for up to 15 minutes. If it
- * waited in the worker and another message crashed that, it would be suspected of the crash.
+ * How a deferred copy is delayed (see `deferred`): by the broker, for up to 15 minutes. It should
+ * not wait in the worker, because a crash counts against every message that the worker holds.
  */
 const COPY_DELAY = { kind: "native", maxMs: 900_000 } as const;
 
@@ -310,6 +311,7 @@ function deferred(input: DecisionInput, error: unknown): Decision {
   const requestedMs = delayOf(error, "deferred") ?? 0;
   // It has been replaced before, so the release publishes another copy, with the delay.
   if (subject.isCopy) {
+    // Unlike `retryPace`, `releasePace` turns a local delay of 0 into a pause, against a busy loop.
     const pauseMs = releasePace(0, policy.retryDelay, options.retry.maxLocalDelayMs).localDelayMs;
     const pace = retryPace(requestedMs || pauseMs, COPY_DELAY, 0);
     return decisionWithPace({ kind: "release", delayMs: pace.delayMs }, pace);
@@ -318,7 +320,8 @@ function deferred(input: DecisionInput, error: unknown): Decision {
   const pace = releasePace(requestedMs, delayMethod, options.retry.maxLocalDelayMs);
   // The first replacement: the message waits in the worker, and the return then makes the copy.
   if (subject.isNearLimit) return decisionWithPace({ kind: "return", unstarted: true }, pace);
-  if (policy.release === "unbounded") {
+  const releaseUsesNoAttempt = policy.release === "unbounded";
+  if (releaseUsesNoAttempt) {
     return decisionWithPace({ kind: "release", delayMs: pace.delayMs }, pace);
   }
   // Under this policy a requeue must carry a count, so retry without raising it.
@@ -421,7 +424,8 @@ function unknownUrn(input: DecisionInput, error: Error): Decision {
         policy.retryDelay,
         options.retry.maxLocalDelayMs,
       );
-      if (policy.release === "unbounded") {
+      const releaseUsesNoAttempt = policy.release === "unbounded";
+      if (releaseUsesNoAttempt) {
         return decisionWithPace({ kind: "release", delayMs: pace.delayMs }, pace);
       }
       const attempt = attemptNumberOf(input);
@@ -432,7 +436,8 @@ function unknownUrn(input: DecisionInput, error: Error): Decision {
 }
 
 /**
- * Disposes of a body that cannot be read. Without dead letters, each broker has its own rule.
+ * Disposes of a body that cannot be read. Without dead letters, each broker has its own rule. The
+ * contract extends `onUnknownUrn` to such a body, but "delete" only where it is `deletable`.
  * Contract: C151–C156, G31, G33.
  */
 function poison(input: DecisionInput, cause: string): Decision {
@@ -474,7 +479,7 @@ function poison(input: DecisionInput, cause: string): Decision {
  * Disposes of a message with an unsupported schema version at its first delivery. It is not
  * retried, nor released under `onUnknownUrn: "release"`. Contract: C81, G24, G25, G31.
  */
-function gated(input: DecisionInput, version: unknown): Decision {
+function unsupportedVersion(input: DecisionInput, version: unknown): Decision {
   if (input.options.onUnknownUrn === "delete") return ACK;
   if (writesDeadLetters(input)) return toDeadLetterQueue(input, "gated", input.subject.body);
   switch (input.policy.gatedOff) {

@@ -127,10 +127,10 @@ const NO_WARNINGS: readonly ExaminationWarning[] = [];
  * one. Contract: C135, G40.
  */
 export function examine(delivery: Delivery, rules: ExaminationRules): Examination {
-  const { body: bytes, counting, queue } = delivery;
+  const { body: bytes, counting: brokerCounters, queue } = delivery;
   if (versionGate(delivery.schemaVersion) === "gated") {
     const next: Outcome = { kind: "gated", version: delivery.schemaVersion };
-    const message = { ...UNREAD, reconciled: reconcile(null, counting) };
+    const message = { ...UNREAD, reconciled: reconcile(null, brokerCounters) };
     return { message, next, warnings: NO_WARNINGS };
   }
   const exceededLimit = excessOf(bytes, rules.options.limits);
@@ -138,10 +138,10 @@ export function examine(delivery: Delivery, rules: ExaminationRules): Examinatio
     // The body is too costly to parse. Take the URN and the id from its _frame_, the few bytes
     // before and after `data`.
     const { urn, messageId } = frameOfBytes(bytes) ?? UNREAD;
-    const message = { ...UNREAD, urn, messageId, reconciled: reconcile(null, counting) };
+    const message = { ...UNREAD, urn, messageId, reconciled: reconcile(null, brokerCounters) };
     return { message, next: { kind: "poison", cause: exceededLimit }, warnings: NO_WARNINGS };
   }
-  // On some brokers, a bad number or a lone surrogate is poison anywhere in the body. A `wide`
+  // Some brokers' contracts make an invalid number or string poison anywhere in the body. A `wide`
   // validation therefore also looks outside `data`.
   const wide = rules.choices.validatesAll;
   let body = validateBody(bytes, { wide });
@@ -153,7 +153,7 @@ export function examine(delivery: Delivery, rules: ExaminationRules): Examinatio
   if (poisonReason !== null) {
     const { urn, messageId } = fields;
     // The count in a body that is refused is not read. Contract: P10, Q11, M4.
-    const message = { ...UNREAD, urn, messageId, reconciled: reconcile(null, counting) };
+    const message = { ...UNREAD, urn, messageId, reconciled: reconcile(null, brokerCounters) };
     const causeWithHint = poisonReason + snsHintOf(bytes);
     return { message, next: { kind: "poison", cause: causeWithHint }, warnings: NO_WARNINGS };
   }
@@ -167,14 +167,20 @@ export function examine(delivery: Delivery, rules: ExaminationRules): Examinatio
   if (handlerRoute?.bigint && body.inexactIntegers) {
     body = validateBody(bytes, { bigint: true, wide });
   }
-  const reconciled = reconcile(fields.attempts, counting);
+  const reconciled = reconcile(fields.attempts, brokerCounters);
   const maxAttempts = handlerRoute?.maxAttempts ?? rules.options.maxAttempts;
   // A crash casts suspicion on every message in the worker. `crashVerdict` clears this one, keeps
   // it a suspect, or names it the "cause". It is slower to blame a message that would then be lost,
   // because neither our dead-letter queue nor the broker's own (`keepsExhausted`) would keep it.
   const keepsFailedMessages = writesDeadLetters(rules) || rules.choices.keepsExhausted;
   const verdict = handlerRoute &&
-    crashVerdict(delivery, rules.choices.crashCount, reconciled, maxAttempts, keepsFailedMessages);
+    crashVerdict(
+      delivery,
+      rules.choices.crashCountSource,
+      reconciled,
+      maxAttempts,
+      keepsFailedMessages,
+    );
   const neverSettled = verdict === "cause";
   const message: MessageFacts = {
     urn,

@@ -38,7 +38,7 @@ export function finalFailureOf(
  * @param refusal The error of a copy that was too large.
  * @returns The wait before the settle, if there is one.
  */
-export function tellOfEnd(
+export function notifyFailureListener(
   active: ActiveDelivery,
   { kind }: Settlement,
   { runner, options }: DeliveryEnvironment,

@@ -9,11 +9,11 @@
  * ways:
  *
  * - A built-in one may free the slot early, unless code of the user is still running around it.
- * - A built-in one may end the run, as for a duplicate. So a rate limit can put off counting the
- *   run (_paying_ for it) until it reaches code of the user.
+ * - A built-in one may end the run, as for a duplicate. So a rate limit can put off charging the
+ *   run until it reaches code of the user.
  * - When a handler's transaction is rolled back after a conflict, an error asks the worker for a
- *   _rerun_, which uses no attempt. Code of the user may swallow that error, so `Run.throwIfUndone`
- *   throws it again afterwards.
+ *   _rerun_, which uses no attempt. Code of the user may swallow that error, so it is thrown
+ *   again afterwards.
  *
  * @module
  */
@@ -26,24 +26,24 @@ import type { ClientInternals, EndListener } from "../api/internals.ts";
 import { validate } from "../api/message.ts";
 import {
   activeOf,
-  isOwnMiddleware,
+  isBuiltInMiddleware,
   type Middleware,
   type PayloadCheck,
   type Plugin,
   runLayers,
 } from "../api/plugin.ts";
 import type { Run } from "./run.ts";
-import type { Payment } from "./waits.ts";
+import type { ChargePoint } from "./waits.ts";
 import type { Subscription } from "../../transports/kit/transport.ts";
 
 /** A plug-in around the handlers. */
 interface HandlerLayer extends Pick<Plugin, "active"> {
   readonly handle: Middleware;
   /**
-   * Set for one of the library's own (built-in) middlewares that has none of the user around it. It
-   * is the original, unbound function, by which that middleware identifies itself to the slot.
+   * The unbound `handle`, by which a built-in middleware identifies itself to the slot. Unset for
+   * the user's first middleware and every layer inside it.
    */
-  readonly own: Middleware | undefined;
+  readonly outerBuiltIn: Middleware | undefined;
 }
 
 /** The settings that every handler of a client runs with. */
@@ -78,13 +78,13 @@ export interface HandlerRunner {
 export function addPlugin(runner: HandlerRunner, plugin: Plugin, client: ClientInternals): void {
   const { active, check, handle, replay, subscription } = plugin;
   if (handle) {
-    const isOuterBuiltIn = isOwnMiddleware(handle) &&
-      runner.layers.every(({ own }) => own);
+    const isOuterBuiltIn = isBuiltInMiddleware(handle) &&
+      runner.layers.every(({ outerBuiltIn }) => outerBuiltIn);
     const layer = {
-      handle: isOwnMiddleware(handle)
+      handle: isBuiltInMiddleware(handle)
         ? handle.bind(plugin)
         : guardUserMiddleware(handle.bind(plugin)),
-      own: isOuterBuiltIn ? handle : undefined,
+      outerBuiltIn: isOuterBuiltIn ? handle : undefined,
       ...(active && { active: active.bind(plugin) }),
     };
     runner.layers = [...runner.layers, layer];
@@ -101,18 +101,18 @@ export function addPlugin(runner: HandlerRunner, plugin: Plugin, client: ClientI
  */
 function guardUserMiddleware(handle: Middleware): Middleware {
   return async (ctx, next) => {
-    const { runAbort: run } = ctx as MessageContext;
+    const { run } = ctx as MessageContext;
     run.outermostMiddleware ??= handle;
     try {
       return await handle(ctx, next);
     } catch (error) {
-      // The `gdpr` plug-in has decrypted values _cleaned_ out of errors. A middleware around it can
-      // quote such a value too, as when its commit fails. Cleaning copies the error, so it waits
-      // until no middleware of the user can catch it.
-      throw run.outermostMiddleware === handle ? (ctx as MessageContext).cleaned(error) : error;
+      // Errors must not quote values that the `gdpr` plug-in has decrypted, as that of a failed
+      // commit may. Redacting copies the error, so it waits until no middleware of the user can
+      // catch it.
+      throw run.outermostMiddleware === handle ? (ctx as MessageContext).redactError(error) : error;
     } finally {
       // It may have swallowed a request for a rerun. Those around it must not take that for a success.
-      run.throwIfUndone?.();
+      run.throwIfRerunRequested?.();
     }
   };
 }
@@ -145,9 +145,8 @@ export function contextOf(
   return new MessageContext({
     message,
     delivery: active.delivery,
-    // `placement` has the message's keys for concurrency and rate limits. If a key function of the
-    // user took the key from the message, the context shows that key.
-    taken: active.placement.keyIsTaken ? active.placement : undefined,
+    // `ctx.key` is the broker's key, unless a key function of the user has computed another.
+    computedKey: active.placement.hasComputedKey ? active.placement : undefined,
     // Warns if such a function has read a field that was still encrypted.
     checkKeys: active.placement.checkKeys,
     traceIdIsNew: !message.canonical && body.missing.includes("trace_id"),
@@ -158,8 +157,8 @@ export function contextOf(
     bigint: route.bigint,
     limits: runner.limits,
     emit: runner.emit,
-    cleaners: [],
-    abort: run,
+    errorRedactors: [],
+    run,
     publish: runner.publish,
     slot,
   });
@@ -174,15 +173,12 @@ export function contextOf(
  *   mark.
  * - `turn` yields to the event loop if handlers have blocked it for too long.
  */
-export type OwnSlot = Omit<Slot, "isOutermost" | "hasUserMiddleware">;
+export type SlotControls = Omit<Slot, "isOutermost" | "hasUserMiddleware">;
 
 /** The handler slots, as one run sees them. */
-export interface RunOwner extends Pick<BatchOwner, "turnFor"> {
-  /**
-   * Counts a run against the rate limits, if `stage` is the point at which this run pays. The
-   * result rejects when the store of a shared limit refuses.
-   */
-  pay(active: ActiveDelivery, stage: Payment): Promise<void> | undefined;
+export interface RunOwner extends Pick<BatchOwner, "yieldBeforeHandler"> {
+  /** Charges a run to the rate limits, if that is due at `point`. Rejects if a limit refuses. */
+  chargeRateLimits(active: ActiveDelivery, point: ChargePoint): Promise<void> | undefined;
 }
 
 /**
@@ -196,23 +192,23 @@ export function runHandler(
   active: ActiveDelivery,
   run: Run,
   dispatch: Dispatch,
-  slots: RunOwner,
-  slot: OwnSlot | undefined,
+  owner: RunOwner,
+  slot: SlotControls | undefined,
 ): Promise<void> {
-  // A feature such as jobs can give one handler a built-in middleware, outside all plug-ins.
+  // A handler may have its own built-in middleware outside all plug-ins, as to store its result.
   const { definition, handler, around: routeMiddleware } = dispatch.route;
   const { checks, replayChecks } = runner;
   // Set for a batch handler: each message passes the layers alone, and then joins one shared call.
   const batchCall = run.call;
   const plugins = activeOf(runner.layers);
   let layers = routeMiddleware
-    ? [{ handle: routeMiddleware, own: routeMiddleware }, ...plugins]
+    ? [{ handle: routeMiddleware, outerBuiltIn: routeMiddleware }, ...plugins]
     : plugins;
   const isRateLimited = active.placement.limitKeys !== undefined;
   if (isRateLimited) {
     layers = withStepBeforeUserCode(
       layers,
-      () => run.hasEnded ? undefined : slots.pay(active, "atUserCode"),
+      () => run.hasEnded ? undefined : owner.chargeRateLimits(active, "atUserCode"),
     );
   }
   const ctx = contextOf(
@@ -225,9 +221,9 @@ export function runHandler(
       untimed: slot.untimed,
       lastWrite: slot.lastWrite,
       turn: slot.turn,
-      hasUserMiddleware: layers.length > 0 && layers.at(-1)!.own === undefined,
+      hasUserMiddleware: layers.length > 0 && layers.at(-1)!.outerBuiltIn === undefined,
       // "Outermost" disregards built-in layers: it means that no code of the user is around it.
-      isOutermost: (middleware) => layers.some(({ own }) => own === middleware),
+      isOutermost: (middleware) => layers.some(({ outerBuiltIn }) => outerBuiltIn === middleware),
     },
   );
   const validateAndHandle = async (innerCtx: MessageContext): Promise<void> => {
@@ -235,11 +231,11 @@ export function runHandler(
     const data: unknown = definition === undefined
       ? innerCtx.data
       : await validate(definition, innerCtx.data);
-    const paying = isRateLimited && !run.hasEnded && slots.pay(active, "atHandler");
-    if (paying) await paying;
+    const charging = isRateLimited && !run.hasEnded && owner.chargeRateLimits(active, "atHandler");
+    if (charging) await charging;
     // A plug-in, a schema or a rate limit may resume many messages at once. Their handlers would
     // run back to back and starve timers and I/O, so yield to the event loop when that is due.
-    const yielding = batchCall ? undefined : slots.turnFor(active, run);
+    const yielding = batchCall ? undefined : owner.yieldBeforeHandler(active, run);
     if (yielding) await yielding;
     // The run was aborted on its way here, as by a time-out: the message is settled or lost
     // already.
@@ -249,7 +245,7 @@ export function runHandler(
         ? batchCall.join(active, data, innerCtx)
         : (handler as Handler<unknown>)(data, innerCtx));
     } finally {
-      run.throwIfUndone();
+      run.throwIfRerunRequested();
     }
   };
   if (replayChecks.length === 0 || !ctx.replay) {
@@ -265,30 +261,30 @@ function withStepBeforeUserCode(
   layers: HandlerRunner["layers"],
   step: () => Promise<void> | undefined,
 ): HandlerRunner["layers"] {
-  const firstUserIndex = layers.findIndex(({ own }) => !own);
+  const firstUserIndex = layers.findIndex(({ outerBuiltIn }) => !outerBuiltIn);
   if (firstUserIndex < 0) return layers;
   const inner = layers[firstUserIndex]!.handle;
   const handle: Middleware = (ctx, next) =>
     step()?.then(() => inner(ctx, next)) ?? inner(ctx, next);
-  return layers.with(firstUserIndex, { handle, own: undefined });
+  return layers.with(firstUserIndex, { handle, outerBuiltIn: undefined });
 }
 
 /**
- * Calls the layers in order, with `run` innermost. A layer may pass new data inwards, which makes a
- * new context. `cleaning` removes decrypted values from the error of each step.
+ * Calls the layers in order, with `handler` innermost. A layer may pass new data inwards, which makes a
+ * new context.
  */
 function runThroughLayers(
   layers: HandlerRunner["layers"],
   ctx: MessageContext,
-  run: (ctx: MessageContext) => Promise<void>,
+  handler: (ctx: MessageContext) => Promise<void>,
 ): Promise<void> {
-  if (layers.length === 0) return run(ctx);
+  if (layers.length === 0) return handler(ctx);
   const handles = layers.map(
     ({ handle }) => (innerCtx: MessageContext, next: () => Promise<void>) =>
-      innerCtx.cleaning(() => handle(innerCtx, next)),
+      innerCtx.withRedactedErrors(() => handle(innerCtx, next)),
   );
   const innermost = (innerCtx: MessageContext): Promise<void> =>
-    innerCtx.cleaning(() => run(innerCtx)) as Promise<void>;
+    innerCtx.withRedactedErrors(() => handler(innerCtx)) as Promise<void>;
   return runLayers(
     handles,
     ctx,

@@ -42,13 +42,13 @@ export class Run {
   /** The first middleware of the user that this run has entered. */
   outermostMiddleware: object | undefined;
   /** Called when it is ended from outside. Its settlement waits a moment for the result, so that the next run finds it. */
-  beforeCutOff: ((isRequeued: boolean) => Promise<unknown> | undefined) | undefined;
+  saveProgress: ((isRequeued: boolean) => Promise<unknown> | undefined) | undefined;
   /** True when the transaction of its handler has written an idempotency mark. */
   hasMark = false;
   /** True when its start counts under a rate limit. */
-  isLimited = false;
+  hasRateLimit = false;
   /** The number of earlier runs of this attempt that asked for a rerun. Undefined for a hook, which cannot ask. */
-  reruns: number | undefined;
+  rerunCount: number | undefined;
   /** Set when its work was undone. It then ends with this error, whatever the user's code makes of it. */
   rerun: Error | undefined;
   /** The reason of the first abort. */
@@ -99,7 +99,7 @@ export class Run {
   }
 
   /** Called after code of the user, which may have caught or wrapped the request for a rerun. */
-  throwIfUndone(): void {
+  throwIfRerunRequested(): void {
     if (this.rerun) throw this.rerun;
   }
 
@@ -114,7 +114,7 @@ export class Run {
   }
 
   /** True while its time counts towards the time-out. */
-  get isTimed(): boolean {
+  get isTimeoutRunning(): boolean {
     return this.#timeout !== undefined && this.#pauses === 0;
   }
 

@@ -12,19 +12,19 @@ export type RequeueCause = "shutdown" | "paused" | "surplus";
 /**
  * What a waiting delivery takes up, and so what bounds such waits.
  *
- * - `window`: the place of a handler's next message, or of the prefetch.
- * - `lookAhead`: one of the places for messages that others may overtake, and beyond those a place in the window.
- * - `slot`: a handler slot.
- * - `aside`, `delay`: nothing that another message needs. Each has a bound in number.
- * - `run`: what its run holds.
+ * - `ready`: the place of a handler's next message, or of the prefetch.
+ * - `blocked`: one of the places for messages that others may overtake, and beyond those a place in the window.
+ * - `withSlot`: a handler slot.
+ * - `withoutSlot`, `delay`: nothing that another message needs. Each has a bound in number.
+ * - `finishing`: what its run holds.
  */
-export type Room = "window" | "lookAhead" | "slot" | "aside" | "delay" | "run";
+export type Room = "ready" | "blocked" | "withSlot" | "withoutSlot" | "delay" | "finishing";
 
 /**
- * When a run pays for its start under a rate limit: before its plug-ins, after those of this library, or after all of them.
+ * When a run is charged to a rate limit: before its plug-ins, after those of this library, or after all of them.
  * A limit without a store reserves the start until then, and gives it back if the run ends first.
  */
-export type Payment = "atStart" | "atUserCode" | "atHandler";
+export type ChargePoint = "atStart" | "atUserCode" | "atHandler";
 
 /** The answers of one wait. */
 export interface Wait {
@@ -32,12 +32,12 @@ export interface Wait {
   readonly keeper: "backlog" | "reruns" | "slots" | "settler";
   readonly takes: Room;
   /**
-   * The causes for which it is requeued, each with the cause that its event names. `close` is a requeue of excess
+   * The causes for which it is requeued, each with the cause that its event names. `surplusWithClose` is a requeue of excess
    * prefetch after which the subscription must close, which it cannot while it has a delivery.
    */
-  readonly requeue: { readonly [Cause in RequeueCause | "close"]?: RequeueCause };
-  /** The payment of its next run, unless the last one got as far as that. */
-  readonly pays: Payment;
+  readonly requeue: { readonly [Cause in RequeueCause | "surplusWithClose"]?: RequeueCause };
+  /** When its next run is charged, unless the last one got as far as that. */
+  readonly chargePoint: ChargePoint;
   /** The count of `health()` that shows it, and the reason of a stall behind it. */
   readonly countsAs: "inFlight" | "delayedLocally";
   readonly stall: StallReason | undefined;
@@ -59,30 +59,30 @@ export type WaitState =
 
 const ALWAYS: Wait["requeue"] = { surplus: "surplus", paused: "paused", shutdown: "shutdown" };
 const NO_SURPLUS: Wait["requeue"] = { paused: "paused", shutdown: "shutdown" };
-const AT_CLOSE: Wait["requeue"] = { ...NO_SURPLUS, close: "surplus" };
+const AT_CLOSE: Wait["requeue"] = { ...NO_SURPLUS, surplusWithClose: "surplus" };
 /** A wait for a claim is no fault, and on Pulsar the event of a stop would be a warning. */
 const QUIETLY: Wait["requeue"] = { ...AT_CLOSE, shutdown: "surplus" };
 
 /** A state without a row is no wait. */
 export const WAITS: Readonly<Record<WaitState, Wait> & Partial<Record<string, Wait>>> = {
   /** For a slot, its batch, the store of a rate limit, or as a suspect for its turn. */
-  ready: row("backlog", "window", ALWAYS, "atStart", "inFlight"),
+  ready: row("backlog", "ready", ALWAYS, "atStart", "inFlight"),
   /** Behind others of its ordering unit or key. */
-  queued: row("backlog", "lookAhead", ALWAYS, "atStart", "inFlight", "blocked"),
+  queued: row("backlog", "blocked", ALWAYS, "atStart", "inFlight", "blocked"),
   /** For its turn under a rate limit, or for the end of its key's pause. */
-  rateLimited: row("backlog", "lookAhead", ALWAYS, "atStart", "inFlight", "rateLimit"),
+  rateLimited: row("backlog", "blocked", ALWAYS, "atStart", "inFlight", "rateLimit"),
   /** For the end of the queue's pause, after a 429 or a failed probe. */
-  awaitingGate: row("backlog", "lookAhead", ALWAYS, "atStart", "inFlight", "blocked"),
+  awaitingGate: row("backlog", "blocked", ALWAYS, "atStart", "inFlight", "blocked"),
   /** For a dependency that the next message would need too. */
-  awaitingDependency: row("reruns", "slot", NO_SURPLUS, "atUserCode", "inFlight", "dependency"),
+  awaitingDependency: row("reruns", "withSlot", NO_SURPLUS, "atUserCode", "inFlight", "dependency"),
   /** For a store that only some handlers need, such as that of jobs. */
-  awaitingStore: row("reruns", "aside", AT_CLOSE, "atUserCode", "inFlight", "dependency"),
+  awaitingStore: row("reruns", "withoutSlot", AT_CLOSE, "atUserCode", "inFlight", "dependency"),
   /** For the idempotency claim or the tick lease of another delivery. */
-  awaitingClaim: row("reruns", "aside", QUIETLY, "atHandler", "delayedLocally"),
+  awaitingClaim: row("reruns", "withoutSlot", QUIETLY, "atHandler", "delayedLocally"),
   /** For a last write, such as its mark or its result. A stop waits for it as for a handler. */
-  finishing: row("slots", "run", {}, "atStart", "inFlight"),
+  finishing: row("slots", "finishing", {}, "atStart", "inFlight"),
   /** For the next try of such a write. It makes room in the window, so that other kinds of messages go on. */
-  awaitingWrite: row("slots", "aside", {}, "atStart", "inFlight"),
+  awaitingWrite: row("slots", "withoutSlot", {}, "atStart", "inFlight"),
   /** For the delay of a retry that the broker cannot keep, or the next try of a failed write. A stop cuts it short. */
   delayedLocally: row("settler", "delay", {}, "atStart", "delayedLocally"),
   /** For its next attempt, because the queue had no room for its copy. A stop tries the copy once more. */
@@ -93,11 +93,11 @@ function row(
   keeper: Wait["keeper"],
   takes: Room,
   requeue: Wait["requeue"],
-  pays: Payment,
+  chargePoint: ChargePoint,
   countsAs: Wait["countsAs"],
   stall?: StallReason,
 ): Wait {
-  return { keeper, takes, requeue, pays, countsAs, stall };
+  return { keeper, takes, requeue, chargePoint, countsAs, stall };
 }
 
 /** For each room of one worker: the deliveries in it, and the bytes of their bodies. Each move keeps it current. */
@@ -113,6 +113,6 @@ export function emptyTally(): Tally {
 export const MAX_WAITING_BYTES: number = 64 * 2 ** 20;
 
 /** Returns the bytes that count towards {@linkcode MAX_WAITING_BYTES}. The window has a bound of its own. */
-export function waitingBytes({ lookAhead, aside, delay }: Tally): number {
-  return lookAhead.bytes + aside.bytes + delay.bytes;
+export function waitingBytes({ blocked, withoutSlot, delay }: Tally): number {
+  return blocked.bytes + withoutSlot.bytes + delay.bytes;
 }

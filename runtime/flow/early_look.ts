@@ -45,7 +45,7 @@ export function lookEarly(
     };
     const limitKeys = rateLimits.map(({ key }) => key && keys.take(key, keyed, "rateLimit.key"));
     const key = byKey && keys.take(byKey.key ?? ownKey, keyed, "concurrency.key");
-    const keyIsTaken = byKey?.key !== undefined;
+    const hasComputedKey = byKey?.key !== undefined;
     const mayBeCancelled = next.route.around !== undefined;
     const checkKeys: Placement["checkKeys"] = (data, decrypted) =>
       keys.compare(
@@ -55,7 +55,7 @@ export function lookEarly(
       );
     const placement = {
       key,
-      keyIsTaken,
+      hasComputedKey,
       limitKeys,
       checkKeys,
       mayBeCancelled,

@@ -44,7 +44,7 @@ export class OutageBackOff {
   }
 
   /** Notes that the handler of a delivery is called. */
-  handlerStarts(active: ActiveDelivery): void {
+  noteHandlerStart(active: ActiveDelivery): void {
     if (this.#sinceMs.size === 0 || !this.#sinceMs.has(active)) return;
     this.#recoversAtMs = Math.min(this.#recoversAtMs, this.#env.clock.elapsed() + this.#proofMs);
   }

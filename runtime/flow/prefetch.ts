@@ -63,7 +63,7 @@ export class Prefetch {
   }
 
   /** Notes that the worker asks for messages. */
-  noteRequest(): void {
+  markUsedIfEnabled(): void {
     this.#wasUsed ||= this.count > 0;
   }
 
@@ -134,7 +134,7 @@ export class Prefetch {
    *
    * @returns False when it asked ahead: running handlers may still retry or publish something.
    */
-  foundEmpty(openReceives: number): boolean {
+  suspendAtEmptyQueue(openReceives: number): boolean {
     const askedAhead = this.count > 0;
     this.suspendForRuns(Infinity);
     if (askedAhead) this.#staleReceives = openReceives;
@@ -142,7 +142,7 @@ export class Prefetch {
   }
 
   /** Notes that a receive has answered. Returns true when it was open at such an empty one, and so is as old. */
-  answeredStale(): boolean {
+  countOffStaleReceive(): boolean {
     if (this.#staleReceives === 0) return false;
     this.#staleReceives--;
     return true;

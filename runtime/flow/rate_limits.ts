@@ -138,10 +138,10 @@ export class RateLimits {
   ): Promise<readonly ActiveDelivery[]> {
     for (const active of this.#lateRuns > 0 ? deliveries : []) {
       if (active.run || (this.#lateKind === "jobs" && !active.placement.mayBeCancelled)) continue;
-      active.pays = "atUserCode";
+      active.chargePoint = "atUserCode";
       this.#lateRuns--;
     }
-    const paying = deliveries.filter(({ pays }) => pays === "atStart");
+    const paying = deliveries.filter(({ chargePoint }) => chargePoint === "atStart");
     const refused = new Set<ActiveDelivery>();
     for (const counter of this.#shared) {
       const { limit, store } = counter;

@@ -29,8 +29,8 @@ export type Suspicion = "suspect" | "lastChance" | "urgent";
 export type CrashVerdict = "clear" | Suspicion | "cause";
 
 /** Returns false for a delivery that is `clear` whatever its body says. */
-export function mayBeSuspect(delivery: Delivery, crashCount: CrashCount): boolean {
-  return crashCount === "body" || (delivery.counting.floor ?? 0) > 0 ||
+export function mayBeSuspect(delivery: Delivery, crashCountSource: CrashCount): boolean {
+  return crashCountSource === "body" || (delivery.counting.floor ?? 0) > 0 ||
     (delivery.crashes ?? 0) > 0;
 }
 
@@ -46,23 +46,27 @@ export function mayBeSuspect(delivery: Delivery, crashCount: CrashCount): boolea
  */
 export function crashVerdict(
   { counting, crashes = 0, deliveriesLeft = Infinity }: Delivery,
-  crashCount: CrashCount,
+  crashCountSource: CrashCount,
   reconciled: number,
   maxAttempts: number,
   keepsRecords: boolean,
 ): CrashVerdict {
   const earlier = saturate(counting.floor ?? 0);
-  const counted = crashCount === "body" ? reconciled : crashCount === "beside" ? earlier : 0;
+  const counted = crashCountSource === "body"
+    ? reconciled
+    : crashCountSource === "beside"
+    ? earlier
+    : 0;
   // The first of `crashes` stands for the shared ones. Each later one came while the message ran alone.
   const crashesLeft = keepsRecords ? Math.max(MIN_CRASHES, maxAttempts) - crashes : Infinity;
   // Redis records each crash alone, so there a count that shared crashes have raised convicts no message.
-  const isShared = crashCount === "body" && crashes === 1;
+  const isShared = crashCountSource === "body" && crashes === 1;
   if ((counted > maxAttempts && !isShared) || crashesLeft <= 0) return "cause";
   // SQS and Service Bus count a retry as they count a crash. The last two deliveries suffice to find the cause.
-  const mayBeRetry = crashCount === "none" && crashes === 0;
+  const mayBeRetry = crashCountSource === "none" && crashes === 0;
   // A quorum queue's count is not in `counting`, so there the mark of a suspect shows the earlier deliveries.
   const isNearLimit = deliveriesLeft <= 1 &&
-    (earlier >= (mayBeRetry ? maxAttempts : 1) || (crashes > 0 && crashCount === "beside"));
+    (earlier >= (mayBeRetry ? maxAttempts : 1) || (crashes > 0 && crashCountSource === "beside"));
   if (isNearLimit || (counted === maxAttempts && !isShared)) return "urgent";
   if (crashes === 0) return "clear";
   return crashesLeft === 1 || counted >= maxAttempts ? "lastChance" : "suspect";
@@ -74,16 +78,16 @@ export function crashVerdict(
  */
 export function mayRiskHook(
   delivery: Delivery,
-  crashCount: CrashCount,
+  crashCountSource: CrashCount,
   reconciled: number,
   maxAttempts: number,
 ): boolean {
   const { counting: { floor = 0 }, crashes = 0, deliveriesLeft } = delivery;
   if (deliveriesLeft === 0) return false;
   // A quorum queue convicts at a count of its own, and leaves one delivery at the first verdict.
-  if (crashCount === "beside" && crashes > 1 && deliveriesLeft !== undefined) return true;
+  if (crashCountSource === "beside" && crashes > 1 && deliveriesLeft !== undefined) return true;
   const before = { ...delivery, counting: { floor: floor - 1 }, crashes: crashes - 1 };
-  return crashVerdict(before, crashCount, reconciled - 1, maxAttempts, true) !== "cause";
+  return crashVerdict(before, crashCountSource, reconciled - 1, maxAttempts, true) !== "cause";
 }
 
 /** The error of the message that caused the crashes. */

@@ -131,7 +131,7 @@ export class PublishMessage implements PublishContext {
    *
    * @param outgoing Makes what a transport is given.
    */
-  ready(
+  toPrepared(
     outgoing: (queue: string, body: Uint8Array, options: MessageOptions) => Outgoing,
     notPortable: NotPortable,
   ): Prepared {

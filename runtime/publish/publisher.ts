@@ -99,7 +99,7 @@ export interface PublisherEnvironment {
 /** Publishes, within a deadline, on a connection that it opens when needed. */
 export class Publisher {
   readonly #env: PublisherEnvironment;
-  readonly #memo: EncodeMemo = new EncodeMemo();
+  readonly #lastEnvelopeParts: EncodeMemo = new EncodeMemo();
   /** The deadline of each publish in progress. */
   readonly #underWay: Set<PublishWait> = new Set();
   /**
@@ -243,16 +243,19 @@ export class Publisher {
 
   /**
    * Prepares a message that was encoded earlier, such as an outbox row, or returns its failure.
-   * `record` has the extra fields that mark a dead letter for the transport.
    */
   #prepareStored(
-    { queue, id, body, record, ...options }: EncodedMessage,
+    { queue, id, body, record: deadLetterFields, ...options }: EncodedMessage,
   ): Prepared | PublishResult {
     try {
       // The message is stored already, so its queue is spared the stricter check of new names.
       text("queue", queue);
       const outgoing = this.#outgoing(queue, body, checkOptions(options, RAW_CHECKS));
-      return { queue, id, outgoing: record === undefined ? outgoing : { ...outgoing, ...record } };
+      return {
+        queue,
+        id,
+        outgoing: deadLetterFields === undefined ? outgoing : { ...outgoing, ...deadLetterFields },
+      };
     } catch (error) {
       return { id, status: "failed", error: asError(error) };
     }
@@ -273,7 +276,7 @@ export class Publisher {
     const pipeline = publishAll(
       plugins,
       encoded.map((one) => new PublishMessage(one, wait.calledOff)),
-      (message) => message.ready(this.#outgoing.bind(this), this.#warnNotPortable),
+      (message) => message.toPrepared(this.#outgoing.bind(this), this.#warnNotPortable),
       (ready) => {
         sending = write
           ? this.#writeToStore(ready[0]!, encoded[0]!, write, wait)
@@ -336,7 +339,7 @@ export class Publisher {
   /**
    * Waits for the publishes under way, unless the broker is known to be down. Their plug-ins may still publish.
    *
-   * @param leftMs The time of the close. Half of it is kept for disconnecting.
+   * @param leftMs The time left for closing the client. Half of it is kept for disconnecting.
    * @param force Ends the wait.
    * @returns Undefined when there is nothing to wait for.
    */
@@ -345,11 +348,9 @@ export class Publisher {
     const { promise, resolve } = Promise.withResolvers<void>();
     this.#finishing = { awaited: new Set(this.#underWay), resolve };
     if (this.#underWay.size === 0 || leftMs <= 0) return undefined;
-    return sleep(
-      clock,
-      Math.min(MAX_FINISH_MS, leftMs / 2),
-      firstOf(Promise.race([promise, connection.down]), force, () => {}),
-    );
+    const ignoreAbort = (): void => {};
+    const wakeEarly = firstOf(Promise.race([promise, connection.down]), force, ignoreAbort);
+    return sleep(clock, Math.min(MAX_FINISH_MS, leftMs / 2), wakeEarly);
   }
 
   /** Ends every publish under way; what was sent and is not confirmed stays uncertain. */
@@ -445,7 +446,7 @@ export class Publisher {
     const { body, id, traceId } = encodeNew(urn, data as object, {
       queue,
       nowMs: createdAtMs,
-      memo: this.#memo,
+      memo: this.#lastEnvelopeParts,
       notPortable: this.#warnNotPortable,
       messageId: options.messageId,
       traceId: options.traceId,
@@ -492,6 +493,7 @@ export class Publisher {
     try {
       if (signal.aborted) throw wait.notSent(queue);
       if (!connection.opened) await connection.ready(signal);
+      // `link` is the companion once it has loaded, and `ready` the promise of it.
       const companion = this.#env.companion &&
         (this.#env.companion.link ?? await this.#env.companion.ready);
       connection.refuseClosed();

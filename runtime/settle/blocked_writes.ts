@@ -44,7 +44,7 @@ export class BlockedWrites {
   }
 
   /** Notes the start of a settle. */
-  began(active: ActiveDelivery, { kind }: Settlement): void {
+  settleStarted(active: ActiveDelivery, { kind }: Settlement): void {
     if (kind !== "retry" && kind !== "release" && kind !== "deadLetter") return;
     const { transport, deadlines } = this.#env;
     // Only where the worker keeps a message until it is written. A lease is not extended during a settle.
@@ -65,7 +65,7 @@ export class BlockedWrites {
   }
 
   /** Notes the end of a settle, whatever its result. */
-  ended(active: ActiveDelivery): void {
+  settleFinished(active: ActiveDelivery): void {
     if (this.#watched.size + this.#unanswered.size === 0) return;
     this.#env.deadlines.remove(this.#watched.get(active));
     this.#watched.delete(active);

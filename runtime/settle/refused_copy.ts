@@ -9,7 +9,7 @@ import { isFullError } from "../../transports/kit/rules.ts";
 import type { Settlement } from "../../transports/kit/transport.ts";
 import type { SettleCause } from "../delivery/active_delivery.ts";
 import type { DeliveryEnvironment } from "../delivery/environment.ts";
-import type { Settling } from "./settle_batch.ts";
+import type { PendingSettlement } from "./settle_batch.ts";
 
 /** During a long wait the copy is tried at this interval, in milliseconds. A try takes no longer, so it delays no attempt. */
 const COPY_INTERVAL_MS = 30_000;
@@ -18,9 +18,9 @@ const COPY_INTERVAL_MS = 30_000;
 const DEFERRAL_PAUSE_MS = 1_000;
 
 /** A wait in the worker, and what follows it. */
-export interface Wait {
+export interface QueueFullPlan {
   /** Its end, in milliseconds of `Clock.elapsed`. */
-  readonly untilMs: number;
+  readonly wakeAtMs: number;
   /** The next run, another try of the copy, or a requeue, because the broker allows no longer wait. */
   readonly next: "run" | "copy" | "requeue";
   /** The time of the next run, in milliseconds of `Clock.elapsed`. */
@@ -29,10 +29,10 @@ export interface Wait {
 
 /** Returns the wait after a failed write, or undefined when the rule for other failed writes applies. */
 export function waitAfterRefusal(
-  { active, settlement, cause, dueAtMs: plannedMs }: Settling,
+  { active, settlement, cause, dueAtMs: plannedMs }: PendingSettlement,
   error: unknown,
   { clock, choices, mode }: DeliveryEnvironment,
-): Wait | undefined {
+): QueueFullPlan | undefined {
   if (plannedMs === undefined || !isFullError(error) || !mode.keepsMessages) return undefined;
   if (isForAnotherWorker(settlement, cause)) return undefined;
   const nowMs = clock.elapsed();
@@ -40,10 +40,10 @@ export function waitAfterRefusal(
   // Where the worker delays in place of the broker, a copy would run at once.
   const triesCopy = "delayMs" in settlement && settlement.delayMs > 0 &&
     dueAtMs - nowMs >= 2 * COPY_INTERVAL_MS;
-  const untilMs = triesCopy ? nowMs + COPY_INTERVAL_MS : dueAtMs;
+  const wakeAtMs = triesCopy ? nowMs + COPY_INTERVAL_MS : dueAtMs;
   const limitMs = active.arrivedAtMs + choices.maxWaitMs;
-  if (untilMs >= limitMs) return { untilMs: Math.max(nowMs, limitMs), next: "requeue", dueAtMs };
-  return { untilMs, next: triesCopy ? "copy" : "run", dueAtMs };
+  if (wakeAtMs >= limitMs) return { wakeAtMs: Math.max(nowMs, limitMs), next: "requeue", dueAtMs };
+  return { wakeAtMs, next: triesCopy ? "copy" : "run", dueAtMs };
 }
 
 /** This worker has no handler for the message, and no count would end its runs. */

@@ -210,7 +210,7 @@ export class Reporter {
   }
 
   /** Warns once for each queue that its suspect cannot have the process to itself. */
-  sharesProcess(active: ActiveDelivery): void {
+  warnOfSharedProcess(active: ActiveDelivery): void {
     const risk = "a crash in another queue can dead-letter this message; " +
       "use one process for each queue";
     this.#once("promiseLimited", risk, active, { exception: "sharedProcess" });
@@ -286,7 +286,7 @@ export class Reporter {
     this.warn("localDelayLimit", text, active);
   }
 
-  keptTooLong(active: ActiveDelivery): void {
+  requeuedNearBrokerTimeout(active: ActiveDelivery): void {
     const { queue } = active.delivery;
     if (!this.#isFirst(`kept ${queue}`)) return;
     const text = `'${queue}' has no room for a retry, and the worker can keep it ` +

@@ -12,7 +12,7 @@ import type { ActiveDelivery, SettleCause } from "../delivery/active_delivery.ts
 const SETTLE_TIMEOUT_MS = 30_000;
 
 /** A settlement on its way to the transport. */
-export interface Settling extends SettleEntry {
+export interface PendingSettlement extends SettleEntry {
   readonly active: ActiveDelivery;
   readonly cause: SettleCause;
   /** For a retry or a release: the time of the next run, in milliseconds of `Clock.elapsed`. */
@@ -21,8 +21,8 @@ export interface Settling extends SettleEntry {
 
 /** Gets the answers to settles, each one once. */
 export interface SettleListener {
-  settleAnswered(settling: Settling, result: SettleResult): void;
-  settleFailed(settling: Settling, error: unknown): void;
+  settleAnswered(settling: PendingSettlement, result: SettleResult): void;
+  settleFailed(settling: PendingSettlement, error: unknown): void;
 }
 
 /**
@@ -33,7 +33,7 @@ export interface SettleListener {
  * @param listener Gets the answers.
  */
 export function settleBatch(
-  batch: readonly Settling[],
+  batch: readonly PendingSettlement[],
   deadlines: Deadlines,
   listener: SettleListener,
 ): void {

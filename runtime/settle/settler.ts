@@ -32,13 +32,13 @@ import { promiseOf } from "../../internal/util/time_outs.ts";
 import type { Settlement, SettleResult } from "../../transports/kit/transport.ts";
 import type { ActiveDelivery, SettleCause } from "../delivery/active_delivery.ts";
 import type { Decision, TimedSettlement } from "../delivery/decide.ts";
-import { tellOfEnd } from "../delivery/final_failure.ts";
+import { notifyFailureListener } from "../delivery/final_failure.ts";
 import { BlockedWrites } from "./blocked_writes.ts";
 import { decideDelivery } from "./decide_delivery.ts";
-import { type Wait, waitAfterRefusal, withRestOfDelay } from "./refused_copy.ts";
+import { type QueueFullPlan, waitAfterRefusal, withRestOfDelay } from "./refused_copy.ts";
 import type { Reporter } from "./reporter.ts";
 import { ReturnLoops } from "./return_loops.ts";
-import { settleBatch, type SettleListener, type Settling } from "./settle_batch.ts";
+import { type PendingSettlement, settleBatch, type SettleListener } from "./settle_batch.ts";
 import { smallerSettlement, tooLargeText } from "./too_large.ts";
 import type { DeliveryEnvironment } from "../delivery/environment.ts";
 
@@ -64,9 +64,9 @@ interface LocalDelay {
   readonly delayMs: number;
   /** Its start, in milliseconds of `Clock.elapsed`. */
   readonly sinceMs: number;
-  readonly end: Deadline;
+  readonly timer: Deadline;
   /** Set when a full queue has rejected the copy: how long to wait, and what to do then. */
-  readonly queueFullWait?: Wait;
+  readonly queueFullPlan?: QueueFullPlan;
 }
 
 /** Settles the deliveries of one worker. */
@@ -74,35 +74,36 @@ export class Settler implements SettleListener {
   /**
    * The number of settlements, sent or not, that are past their local delay and have no answer yet.
    */
-  settling = 0;
+  pendingCount = 0;
   /** True once the worker is shutting down, and so has no time for local delays. */
-  ended = false;
+  isShuttingDown = false;
   readonly #env: DeliveryEnvironment;
   readonly #report: Reporter;
   readonly #owner: SettlerOwner;
   readonly #delayedLocally: Map<ActiveDelivery, LocalDelay> = new Map();
   /** For each delivery whose write failed: the number of failures, and the time of the first by `Clock.elapsed`. */
-  readonly #failedWrites: Map<ActiveDelivery, { failures: number; sinceMs: number }> = new Map();
+  readonly #writeFailureHistory: Map<ActiveDelivery, { failures: number; sinceMs: number }> =
+    new Map();
   #lastWriteError: Error | undefined;
   /**
    * Tracks failing messages that are returned without using an attempt, and so may loop for ever.
    */
   readonly loops: ReturnLoops;
   /** The deliveries whose write is overdue or has failed. */
-  readonly blocked: BlockedWrites;
+  readonly blockedWrites: BlockedWrites;
   /** The settlements for the next `send`, in the order in which they became ready. */
-  #unsent: Settling[] = [];
+  #unsent: PendingSettlement[] = [];
   /**
-   * Dead letters and drops that wait for the _end listener_ (`ClientInternals.beforeEnd`). With it,
-   * the jobs feature stores the status "failed" for a tracked message before that message is gone.
+   * Dead letters and drops that wait for the _failure listener_ (`ClientInternals.beforeEnd`). With
+   * it, the jobs feature stores the status "failed" for a tracked message before that message is gone.
    */
-  readonly #awaitingEndListener: Set<Settling> = new Set();
+  readonly #awaitingFailureListener: Set<PendingSettlement> = new Set();
 
   constructor(env: DeliveryEnvironment, report: Reporter, owner: SettlerOwner) {
     this.#env = env;
     this.#report = report;
     this.#owner = owner;
-    this.blocked = new BlockedWrites(env);
+    this.blockedWrites = new BlockedWrites(env);
     this.loops = new ReturnLoops(env.clock);
   }
 
@@ -113,17 +114,17 @@ export class Settler implements SettleListener {
 
   /** The last failure of a write, while a delivery waits because of one. */
   get writeError(): Error | undefined {
-    return this.#failedWrites.size > 0 ? this.#lastWriteError : undefined;
+    return this.#writeFailureHistory.size > 0 ? this.#lastWriteError : undefined;
   }
 
   /** True when so many writes are blocked that nothing more may be received. */
   get full(): boolean {
-    return this.blocked.full;
+    return this.blockedWrites.full;
   }
 
   /** Cuts every local delay short, and allows no further one. */
   endLocalDelays(): void {
-    this.ended = true;
+    this.isShuttingDown = true;
     for (const active of [...this.#delayedLocally.keys()]) this.#endLocalDelay(active, true);
   }
 
@@ -142,11 +143,11 @@ export class Settler implements SettleListener {
 
   /** Forgets a delivery that is about to be gone. */
   forget(active: ActiveDelivery): void {
-    if (this.#failedWrites.size > 0) this.#failedWrites.delete(active);
-    this.blocked.forget(active);
+    if (this.#writeFailureHistory.size > 0) this.#writeFailureHistory.delete(active);
+    this.blockedWrites.forget(active);
     // `keeper` names the part of the worker in which a delivery waits. Here, that is a local delay.
     if (active.wait?.keeper !== "settler") return;
-    this.#env.deadlines.remove(this.#delayedLocally.get(active)?.end);
+    this.#env.deadlines.remove(this.#delayedLocally.get(active)?.timer);
     this.#delayedLocally.delete(active);
   }
 
@@ -154,13 +155,13 @@ export class Settler implements SettleListener {
   schedule(active: ActiveDelivery, decision: Decision, cause: SettleCause): void {
     const { settlement, localDelayMs } = decision;
     if (localDelayMs <= 0) return this.#settle(active, settlement, cause);
-    if (this.ended) {
+    if (this.isShuttingDown) {
       this.#report.delayEnded(localDelayMs, settlement, active);
       return this.#settle(active, settlement, cause);
     }
     // With too many local delays, further ones are skipped. But a failed write and a return use no
     // attempt, so without their delay they would repeat in a busy loop.
-    const mustWait = this.#failedWrites.has(active) || settlement.kind === "return";
+    const mustWait = this.#writeFailureHistory.has(active) || settlement.kind === "return";
     if (this.#delayedLocally.size >= MAX_LOCALLY_DELAYED && !mustWait) {
       this.#report.localDelayLimit(MAX_LOCALLY_DELAYED, active);
       return this.#settle(active, settlement, cause, localDelayMs);
@@ -168,23 +169,23 @@ export class Settler implements SettleListener {
     this.#startLocalDelay(active, { settlement, cause, delayMs: localDelayMs });
   }
 
-  #startLocalDelay(active: ActiveDelivery, delay: Omit<LocalDelay, "sinceMs" | "end">): void {
+  #startLocalDelay(active: ActiveDelivery, delay: Omit<LocalDelay, "sinceMs" | "timer">): void {
     const sinceMs = this.#env.clock.elapsed();
-    const endMs = delay.queueFullWait?.untilMs ?? sinceMs + delay.delayMs;
-    active.moveTo(delay.queueFullWait ? "awaitingRoom" : "delayedLocally");
-    const end = this.#env.deadlines.at(endMs, () => this.#endLocalDelay(active, false));
-    this.#delayedLocally.set(active, { ...delay, sinceMs, end });
+    const endMs = delay.queueFullPlan?.wakeAtMs ?? sinceMs + delay.delayMs;
+    active.moveTo(delay.queueFullPlan ? "awaitingRoom" : "delayedLocally");
+    const timer = this.#env.deadlines.at(endMs, () => this.#endLocalDelay(active, false));
+    this.#delayedLocally.set(active, { ...delay, sinceMs, timer });
   }
 
   /** Resumes a delayed delivery, when its time has come or a shutdown cuts the delay short. */
   #endLocalDelay(active: ActiveDelivery, isCutShort: boolean): void {
     const delay = this.#delayedLocally.get(active);
     if (delay === undefined) return;
-    const { settlement, cause, delayMs, sinceMs, end } = delay;
+    const { settlement, cause, delayMs, sinceMs, timer } = delay;
     this.#delayedLocally.delete(active);
-    this.#env.deadlines.remove(end);
-    if (delay.queueFullWait) {
-      return this.#endQueueFullWait(active, delay, delay.queueFullWait, isCutShort);
+    this.#env.deadlines.remove(timer);
+    if (delay.queueFullPlan) {
+      return this.#endQueueFullWait(active, delay, delay.queueFullPlan, isCutShort);
     }
     active.waitedMs = isCutShort ? this.#env.clock.elapsed() - sinceMs : delayMs;
     if (isCutShort) this.#report.delayEnded(delayMs, settlement, active);
@@ -195,18 +196,21 @@ export class Settler implements SettleListener {
    * Keeps a delivery whose copy a full queue has rejected. It counts as a blocked write until it
    * leaves the worker, which bounds the number of such deliveries.
    */
-  #keepAfterQueueFull({ active, settlement, cause }: Settling, queueFullWait: Wait): void {
-    this.#failedWrites.delete(active);
-    this.blocked.add(active);
-    this.#startLocalDelay(active, { settlement, cause, delayMs: 0, queueFullWait });
-    if (this.blocked.full) this.#report.keepsTooMany(active);
+  #keepAfterQueueFull(
+    { active, settlement, cause }: PendingSettlement,
+    queueFullPlan: QueueFullPlan,
+  ): void {
+    this.#writeFailureHistory.delete(active);
+    this.blockedWrites.add(active);
+    this.#startLocalDelay(active, { settlement, cause, delayMs: 0, queueFullPlan });
+    if (this.blockedWrites.full) this.#report.keepsTooMany(active);
   }
 
-  /** Tries the copy again, requeues the original, or runs the handler, as `wait.next` says. */
+  /** Tries the copy again, requeues the original, or runs the handler, as `plan.next` says. */
   #endQueueFullWait(
     active: ActiveDelivery,
     delay: LocalDelay,
-    wait: Wait,
+    plan: QueueFullPlan,
     isCutShort: boolean,
   ): void {
     const { settlement, cause, sinceMs } = delay;
@@ -214,26 +218,26 @@ export class Settler implements SettleListener {
     active.waitedMs += nowMs - sinceMs;
     // At a shutdown the copy gets one more try, because requeueing the original would lose the
     // raised attempt count and the rest of the delay.
-    if (isCutShort || wait.next === "copy") {
-      return this.#settle(active, withRestOfDelay(settlement, wait.dueAtMs - nowMs), cause);
+    if (isCutShort || plan.next === "copy") {
+      return this.#settle(active, withRestOfDelay(settlement, plan.dueAtMs - nowMs), cause);
     }
     // The broker limits how long a message may stay unacknowledged, and that time is nearly over.
-    if (wait.next === "requeue") {
+    if (plan.next === "requeue") {
       this.#settle(active, { kind: "return" }, "writeFailed");
-      return this.#report.keptTooLong(active);
+      return this.#report.requeuedNearBrokerTimeout(active);
     }
     // The next attempt is due, and runs in this worker. The event describes the attempt that failed,
     // so read its details before the count changes.
     const subject = active.subject();
     const { waitedMs } = active;
-    if (settlement.kind === "retry") active.keepAttempts(settlement.attempts);
+    if (settlement.kind === "retry") active.prepareLocalRetry(settlement.attempts);
     active.waitedMs = 0;
     this.#owner.runAgain(active);
     this.#report.runsAgain(subject, settlement, waitedMs);
   }
 
   /**
-   * Adds a settlement to the next batch, after the end listener if that must hear of it.
+   * Adds a settlement to the next batch, after the failure listener if that must hear of it.
    *
    * @param skippedMs A local delay that was skipped. If a full queue rejects the copy, the next
    *   attempt waits this long after all.
@@ -250,26 +254,26 @@ export class Settler implements SettleListener {
       ? this.#env.clock.elapsed() + settlement.delayMs + skippedMs
       : undefined;
     active.moveTo("settling");
-    this.settling++;
-    const settling = { active, delivery: active.delivery, settlement, cause, dueAtMs };
-    const listenerDone = tellOfEnd(active, settlement, this.#env, tooLargeError);
-    if (listenerDone === undefined) return this.#enqueue(settling);
-    this.#awaitingEndListener.add(settling);
+    this.pendingCount++;
+    const pending = { active, delivery: active.delivery, settlement, cause, dueAtMs };
+    const listenerDone = notifyFailureListener(active, settlement, this.#env, tooLargeError);
+    if (listenerDone === undefined) return this.#enqueue(pending);
+    this.#awaitingFailureListener.add(pending);
     void listenerDone.then(() =>
-      this.#awaitingEndListener.delete(settling) && this.#enqueue(settling)
+      this.#awaitingFailureListener.delete(pending) && this.#enqueue(pending)
     );
   }
 
-  #enqueue(settling: Settling): void {
-    this.blocked.began(settling.active, settling.settlement);
-    this.#unsent.push(settling);
+  #enqueue(pending: PendingSettlement): void {
+    this.blockedWrites.settleStarted(pending.active, pending.settlement);
+    this.#unsent.push(pending);
     this.#env.wake();
   }
 
-  /** Stops waiting for the end listener, so that a shutdown can send those settlements. */
-  endHolds(): void {
-    for (const settling of this.#awaitingEndListener) this.#enqueue(settling);
-    this.#awaitingEndListener.clear();
+  /** Stops waiting for the failure listener, so that a shutdown can send those settlements. */
+  stopAwaitingFailureListener(): void {
+    for (const pending of this.#awaitingFailureListener) this.#enqueue(pending);
+    this.#awaitingFailureListener.clear();
   }
 
   /** Passes the unsent settlements to the transport, in one batch for each subscription. */
@@ -292,18 +296,18 @@ export class Settler implements SettleListener {
     }
     // After the end of its lease another worker may have the message: a settle could hit that delivery.
     for (const { active } of expired) {
-      this.settling--;
-      this.blocked.ended(active);
+      this.pendingCount--;
+      this.blockedWrites.settleFinished(active);
       this.#owner.leave(active);
       this.#report.leaseLost(active);
     }
   }
 
   /** Reports the transport's answer, and removes the delivery from the worker. */
-  settleAnswered({ active, settlement, cause }: Settling, result: SettleResult): void {
+  settleAnswered({ active, settlement, cause }: PendingSettlement, result: SettleResult): void {
     const freeBefore = this.#owner.window.free;
-    this.settling--;
-    this.blocked.ended(active);
+    this.pendingCount--;
+    this.blockedWrites.settleFinished(active);
     this.loops.settled(active.message.messageId, settlement, cause);
     this.#report.answered(active, settlement, cause, result);
     this.#owner.leave(active);
@@ -314,15 +318,15 @@ export class Settler implements SettleListener {
    * Handles a settle that was rejected or timed out. Only a failed write is recovered from; after
    * any other error, it is up to the broker to redeliver.
    */
-  settleFailed(settling: Settling, error: unknown): void {
-    const { active, cause } = settling;
-    this.settling--;
-    this.blocked.ended(active);
+  settleFailed(pending: PendingSettlement, error: unknown): void {
+    const { active, cause } = pending;
+    this.pendingCount--;
+    this.blockedWrites.settleFinished(active);
     // With the cause "writeFailed", this settle was already the last resort after a failed write.
     if (codeOf(error) === "settle_write_failed" && cause !== "writeFailed") {
-      const fallback = (settling.settlement as TimedSettlement).instead;
-      const isReplaced = !fallback && this.#trySmallerWrite(settling, error);
-      if (!isReplaced) this.#recoverFromFailedWrite(settling, error, fallback);
+      const fallback = (pending.settlement as TimedSettlement).instead;
+      const isReplaced = !fallback && this.#trySmallerWrite(pending, error);
+      if (!isReplaced) this.#recoverFromFailedWrite(pending, error, fallback);
       return;
     }
     this.#report.settleFailed(active, error);
@@ -331,7 +335,7 @@ export class Settler implements SettleListener {
   }
 
   /** After a write that is too large, settles with one that can fit. Returns false when there is none. */
-  #trySmallerWrite({ active, settlement, cause }: Settling, error: unknown): boolean {
+  #trySmallerWrite({ active, settlement, cause }: PendingSettlement, error: unknown): boolean {
     if (!isTooLargeError(error) || active.lost || active.state === "gone") return false;
     const { transport, options } = this.#env;
     const smaller = smallerSettlement(settlement, active.delivery, transport.policy, options);
@@ -346,8 +350,8 @@ export class Settler implements SettleListener {
    * @param fallback Set if the write went to the companion, which reports its own failures: the
    *   decision that needs only the broker.
    */
-  #recoverFromFailedWrite(settling: Settling, error: unknown, fallback?: Decision): void {
-    const { active, settlement, cause } = settling;
+  #recoverFromFailedWrite(pending: PendingSettlement, error: unknown, fallback?: Decision): void {
+    const { active, settlement, cause } = pending;
     // A transport may decline a write as a precaution, when it expects the queue to fill up.
     const wasAttempted = !isPrecaution(error);
     if (fallback === undefined && wasAttempted) this.#report.writeFailed(active, error);
@@ -364,24 +368,24 @@ export class Settler implements SettleListener {
       this.schedule(active, fallback, cause);
       return this.#env.wake();
     }
-    const wait = this.ended ? undefined : waitAfterRefusal(settling, error, this.#env);
+    const wait = this.isShuttingDown ? undefined : waitAfterRefusal(pending, error, this.#env);
     if (wait !== undefined) {
-      this.#keepAfterQueueFull(settling, wait);
+      this.#keepAfterQueueFull(pending, wait);
       return this.#env.wake();
     }
     // A worker that is shutting down cannot keep the retry until there is room. Warn that the
     // original goes back without its new count and delay.
-    if (this.ended && isFullError(error) && settlement.kind === "retry") {
-      this.#report.keptTooLong(active);
+    if (this.isShuttingDown && isFullError(error) && settlement.kind === "retry") {
+      this.#report.requeuedNearBrokerTimeout(active);
     }
     const nowMs = this.#env.clock.elapsed();
-    const history = this.#failedWrites.get(active) ?? { failures: 0, sinceMs: nowMs };
-    this.#failedWrites.set(active, history);
-    this.blocked.add(active);
+    const history = this.#writeFailureHistory.get(active) ?? { failures: 0, sinceMs: nowMs };
+    this.#writeFailureHistory.set(active, history);
+    this.blockedWrites.add(active);
     if (wasAttempted) this.#lastWriteError = asError(error);
     const failed = { settlement, failures: ++history.failures, forMs: nowMs - history.sinceMs };
     // Given `failed`, the policy may repeat the write. A shutdown leaves no time for that.
-    const repeatable = this.ended ? {} : { failed };
+    const repeatable = this.isShuttingDown ? {} : { failed };
     const decision = decideDelivery(active, { kind: "writeFailed", ...repeatable }, this.#env);
     const nextCause = decision.settlement === settlement ? cause : "writeFailed";
     this.schedule(active, decision, nextCause);

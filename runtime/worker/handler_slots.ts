@@ -38,9 +38,9 @@ import { type Dispatch, examine } from "../delivery/examine.ts";
 import { mayRiskHook } from "../isolation/verdict.ts";
 import { callHook, finalFailureOf, HOOK_TIMEOUT_MS } from "../delivery/final_failure.ts";
 import { asPartial, forWorker } from "../delivery/outage.ts";
-import { type OwnSlot, runHandler, type RunOwner } from "../delivery/handler.ts";
+import { runHandler, type RunOwner, type SlotControls } from "../delivery/handler.ts";
 import { LimitedError } from "../delivery/limited_error.ts";
-import type { Payment } from "../delivery/waits.ts";
+import type { ChargePoint } from "../delivery/waits.ts";
 import { Run } from "../delivery/run.ts";
 import { Reruns } from "./reruns.ts";
 import type { SlotsParts } from "./slots_parts.ts";
@@ -105,8 +105,8 @@ export class HandlerSlots implements BatchOwner, RunOwner {
     // A malformed message, or one without a handler, already has its outcome.
     if (next.kind !== "dispatch") return this.finish(active, next, false);
     const { batch, timeoutMs = options.handlerTimeoutMs } = next.route;
-    run.reruns = active.reruns;
-    run.isLimited = this.#parts.gate.limits?.appliesTo(active) === true;
+    run.rerunCount = active.rerunCount;
+    run.hasRateLimit = this.#parts.gate.limits?.appliesTo(active) === true;
     // A delivery for a batch handler starts singly if it is a suspect, or if that handler was added
     // while it waited. It then makes a batch of one.
     if (batch) run.call ??= new BatchCall(batch, [active], deadlines, this);
@@ -122,7 +122,7 @@ export class HandlerSlots implements BatchOwner, RunOwner {
     // A canonical body has only the standard fields, so it bypasses the companion.
     const companionLink = body.canonical ? undefined : companion?.link;
     // Only this library's middleware may control the slot, and only with none of the user's around it.
-    const builtInMiddleware = route.around ?? runner.layers[0]?.own;
+    const builtInMiddleware = route.around ?? runner.layers[0]?.outerBuiltIn;
     const slot = builtInMiddleware && this.#slotControlsOf(active, run);
     // An error that comes before the companion calls `handle` is the companion's own.
     let isInCompanion = companionLink !== undefined;
@@ -155,7 +155,7 @@ export class HandlerSlots implements BatchOwner, RunOwner {
 
   #timeOut(active: ActiveDelivery, run: Run, afterMs: number): void {
     const error = new HandlerTimeoutError(active.message.urn, afterMs);
-    // A job that the user has cancelled must not be retried, so it is acknowledged as handled.
+    // A message that the user has cancelled must not be retried, so it counts as handled.
     this.abandon(active, run.isCancelled ? { kind: "handled" } : { kind: "failed", error }, error);
   }
 
@@ -165,7 +165,7 @@ export class HandlerSlots implements BatchOwner, RunOwner {
    */
   failIfLastAttempt(active: ActiveDelivery, startedByMs: number): void {
     const run = active.run!;
-    if (active.finalFailure || !run.isTimed || run.startedAtMs > startedByMs) return;
+    if (active.finalFailure || !run.isTimeoutRunning || run.startedAtMs > startedByMs) return;
     const ranMs = Math.floor(this.#env.clock.elapsed() - run.startedAtMs);
     if (this.isLastAttempt(active)) this.#timeOut(active, run, ranMs);
   }
@@ -173,7 +173,7 @@ export class HandlerSlots implements BatchOwner, RunOwner {
   /**
    * Returns the functions by which this library's middleware controls a run's slot and time-out.
    */
-  #slotControlsOf(active: ActiveDelivery, run: Run): OwnSlot {
+  #slotControlsOf(active: ActiveDelivery, run: Run): SlotControls {
     // Leaving the slot may start the next handler, which must not inherit the async context (such
     // as the trace) of this one. A promise's callback runs in the context that registered it.
     const { promise, resolve } = Promise.withResolvers<void>();
@@ -190,17 +190,15 @@ export class HandlerSlots implements BatchOwner, RunOwner {
   #leaveSlot(active: ActiveDelivery, run: Run): void {
     const { clock, flow, mode, tally } = this.#env;
     const { gate, order, prefetch } = this.#parts;
-    // With a free slot, `consume()` would end at an empty queue, though the write may add a message.
+    // With a free slot, `consume()` could find the queue empty and stop before this run is over.
     if (mode.endsWithQueue) return;
     const sharesSlotWithBatch = run.call !== undefined;
     // A run during a pause may be the probe.
     const mustRunAlone = active.placement.suspect || gate.paused;
     const mustSettleInOrder = order.source.cumulative;
     if (sharesSlotWithBatch || mustRunAlone || mustSettleInOrder) return;
-    const finishingCount = tally.run.count;
-    if (finishingCount >= MAX_FINISHING_PER_SLOT * flow.concurrency) return;
-    // If this was a cancelled job, the gate charges the next jobs to a shared rate limit later.
-    gate.freesSlot(run);
+    if (tally.finishing.count >= MAX_FINISHING_PER_SLOT * flow.concurrency) return;
+    gate.noteSlotFreed(run);
     active.moveTo("finishing");
     run.hasSlot = false;
     this.busy--;
@@ -220,20 +218,21 @@ export class HandlerSlots implements BatchOwner, RunOwner {
    *
    * A local limit has only reserved the start, and counts it here. A shared limit, kept in a store,
    * was usually charged before the run (`atStart`). But it gives no refund, so for a run that may
-   * never reach the user's code, `active.pays` names one of the later points.
+   * never reach the user's code, `active.chargePoint` names one of the later points.
    *
    * @returns A promise if a store must be asked. It rejects with `LimitedError` if that refuses.
    */
-  pay(active: ActiveDelivery, point: Payment): Promise<void> | undefined {
-    const duePoint = active.pays;
+  chargeRateLimits(active: ActiveDelivery, point: ChargePoint): Promise<void> | undefined {
+    const duePoint = active.chargePoint;
     const run = active.run!;
     // The backlog reads this and `reachedHandler` to choose when a rerun is charged.
     run.reachedUserCode = true;
     const isDueLater = duePoint === "atHandler" && point !== duePoint;
     if (isDueLater) return undefined;
     const { limits } = this.#parts.gate;
-    // From here on, `limits.ask` charges this delivery, and a second call of `pay` does not.
-    active.pays = "atStart";
+    // `limits.ask` skips a delivery whose charge is put off, so restore the default. That also
+    // keeps a second call of this method from charging the shared limit again.
+    active.chargePoint = "atStart";
     const owesSharedLimit = duePoint !== "atStart" && limits?.asksStore;
     if (!owesSharedLimit) return this.#countInLocalLimits(active, run, point);
     return run.untimed(this.#env.inWorkerContext(async () => {
@@ -244,27 +243,32 @@ export class HandlerSlots implements BatchOwner, RunOwner {
     }));
   }
 
-  #countInLocalLimits(active: ActiveDelivery, { call: batchCall }: Run, point: Payment): undefined {
+  #countInLocalLimits(
+    active: ActiveDelivery,
+    { call: batchCall }: Run,
+    point: ChargePoint,
+  ): undefined {
     const { gate } = this.#parts;
     if (batchCall === undefined) return void gate.count(active);
-    // Starts that were counted one by one would come free one by one, and make small batches. So a
-    // batch holds its members' reservations, and counts them together: once all have passed into
-    // the user's middleware, or when its handler is called.
-    const heldStarts = batchCall.starts((member) => gate.holdStart(member));
-    if (point === "atUserCode") heldStarts.passed(active);
+    // A rate limit regains capacity one period after each charge. Members charged one by one would
+    // so make later batches small. They are charged together instead: once all have reached the
+    // user's middleware, or when the batch handler is called.
+    const reservations = batchCall.reservations((member) => gate.holdReservation(member));
+    if (point === "atUserCode") reservations.passed(active);
   }
 
   /**
    * Called just before a handler, and notes that the run has got that far. If handlers have kept
    * the event loop busy for too long, it returns a wait for the loop's next turn.
    */
-  turnFor(active: ActiveDelivery, run: Run = active.run!): Promise<void> | undefined {
+  yieldBeforeHandler(active: ActiveDelivery, run: Run = active.run!): Promise<void> | undefined {
     run.reachedHandler = true;
-    if (!run.hasEnded) this.reruns.backOff.handlerStarts(active);
+    if (!run.hasEnded) this.reruns.backOff.noteHandlerStart(active);
     const turn = this.#env.slice.claim();
     if (turn === undefined) return undefined;
     // The wait is not the handler's fault, so it gets its whole time afterwards.
-    const restartTimeout = run.pauseTimeout(true);
+    const startsOver = true;
+    const restartTimeout = run.pauseTimeout(startsOver);
     void turn.then(restartTimeout);
     return turn;
   }
@@ -369,18 +373,19 @@ export class HandlerSlots implements BatchOwner, RunOwner {
     active.finalFailure = failure;
     if (failure === undefined) return this.#parts.conclude(active, outcome);
     const { delivery, message } = active;
-    const { choices: { crashCount }, options } = this.#env;
+    const { choices: { crashCountSource }, options } = this.#env;
     const maxAttempts = message.maxAttempts ?? options.maxAttempts;
     // `neverSettled` is the outcome of a message that keeps crashing its workers. Its hook may be
     // what crashes, so that gets one try at most.
     const skipsHook = outcome.kind === "neverSettled" &&
-      !mayRiskHook(delivery, crashCount, message.reconciled, maxAttempts);
+      !mayRiskHook(delivery, crashCountSource, message.reconciled, maxAttempts);
     if (skipsHook) {
       const why = "it was left out, because it may have crashed a worker too";
       active.finalFailure = undefined;
       this.#parts.report.hookFailed(active, why);
       return this.#parts.conclude(active, outcome);
     }
+    // If the hook needs a rerun, the backlog must start it singly and not in a batch.
     active.placement = { ...active.placement, batchRoute: undefined };
     this.busy++;
     this.#runHook(active, this.#beginRun(active), failure);

@@ -18,10 +18,10 @@ export class Receiver {
   /** The subscription as the transport made it. A plug-in around it need not pass `resize` on. */
   source: Subscription | undefined;
   /** True until the worker has a subscription, or has given up. */
-  subscribing = true;
+  isSubscribing = true;
   /** Number of open receives, and of the messages that they ask for. */
-  receives = 0;
-  promised = 0;
+  openReceiveCount = 0;
+  requestedMessages = 0;
   /** Back-offs under way; two open receives can fail one after the other. */
   backOffs = 0;
   readonly #receiving: AbortController = new AbortController();
@@ -57,7 +57,7 @@ export class Receiver {
   }
 
   /** Aborted when it receives no more. */
-  get receiving(): AbortSignal {
+  get stopSignal(): AbortSignal {
     return this.#receiving.signal;
   }
 

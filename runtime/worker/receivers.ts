@@ -64,7 +64,7 @@ export class Receivers {
   /** When a receive last answered, in Unix milliseconds. */
   lastPollAtMs: number | null = null;
   /** The last time at which a receive was seen open, by `Clock.elapsed`. */
-  receivedAtMs = 0;
+  lastSeenReceivingAtMs = 0;
   /** The worker aborts it when nothing is left to be done. That ends the wait for a subscribe. */
   readonly finished: AbortController = new AbortController();
   /** The worker aborts it when the time for stopping is over. That ends the wait for a close. */
@@ -96,7 +96,7 @@ export class Receivers {
 
   /** True while a receive is open, even one of a retired receiver. */
   get isReceiving(): boolean {
-    for (const { receives } of this.#unclosed.keys()) if (receives > 0) return true;
+    for (const { openReceiveCount } of this.#unclosed.keys()) if (openReceiveCount > 0) return true;
     return false;
   }
 
@@ -118,8 +118,8 @@ export class Receivers {
 
   /** Makes a new current receiver, which tries to subscribe until it succeeds or is stopped. */
   subscribe(): void {
-    this.receivedAtMs = this.#env.clock.elapsed();
-    const receiver = new Receiver(Math.max(1, this.windowSize()), this.receivedAtMs);
+    this.lastSeenReceivingAtMs = this.#env.clock.elapsed();
+    const receiver = new Receiver(Math.max(1, this.windowSize()), this.lastSeenReceivingAtMs);
     this.current = receiver;
     this.#unclosed.set(receiver, undefined);
     this.#subscribing = this.#subscribeWithRetries(receiver);
@@ -134,20 +134,20 @@ export class Receivers {
     const { maxMessages = Infinity } = this.#env;
     const { window, prefetch, settler } = this.#manager;
     const receiver = this.current;
-    const subscription = receiver?.subscribing === false ? receiver.subscription : undefined;
+    const subscription = receiver?.isSubscribing === false ? receiver.subscription : undefined;
     if (receiver === undefined || subscription === undefined) return;
-    // If these receives may ask for more than can start, the worker must later check for excess.
-    prefetch.noteRequest();
+    // The worker checks for excess messages more often once it has prefetched.
+    prefetch.markUsedIfEnabled();
     // A broker that sends messages unasked must be told of a larger window. Some headroom saves
     // telling it again for each further message.
-    if (receiver.resizes && !receiver.receiving.aborted) {
+    if (receiver.resizes && !receiver.stopSignal.aborted) {
       const size = this.windowSize();
       const headroom = window.spare(size);
       receiver.grow(size, headroom);
     }
     while (
-      !receiver.receiving.aborted && receiver.backOffs === 0 &&
-      receiver.receives < subscription.maxConcurrentReceives
+      !receiver.stopSignal.aborted && receiver.backOffs === 0 &&
+      receiver.openReceiveCount < subscription.maxConcurrentReceives
     ) {
       const max = window.nextReceive(subscription, receiver, maxMessages - taken);
       if (max === 0) break;
@@ -164,15 +164,15 @@ export class Receivers {
     // crash waits for the open polls, so they must return well within the broker's time-out.
     const longestMs = choices.pause === "stopPolling" ? choices.maxWaitMs / 2 : Infinity;
     const waitMs = Math.min(this.#env.waitMs, longestMs);
-    receiver.receives++;
-    receiver.promised += max;
+    receiver.openReceiveCount++;
+    receiver.requestedMessages += max;
     const epoch = this.#failureEpoch;
     let isOpen = true;
     const markReturned = (): void => {
       if (!isOpen) return;
       isOpen = false;
-      receiver.receives--;
-      receiver.promised -= max;
+      receiver.openReceiveCount--;
+      receiver.requestedMessages -= max;
       deadlines.remove(watchdog);
     };
     const onError = (error: unknown): void => {
@@ -194,9 +194,9 @@ export class Receivers {
     answer.then((deliveries) => {
       this.#failuresInARow = 0;
       this.lastPollAtMs = clock.now();
-      this.receivedAtMs = clock.elapsed();
+      this.lastSeenReceivingAtMs = clock.elapsed();
       // The receive stays open while its deliveries are taken, or a stop would not wait for them.
-      this.#owner.received(receiver, deliveries, this.receivedAtMs - sinceMs);
+      this.#owner.received(receiver, deliveries, this.lastSeenReceivingAtMs - sinceMs);
       markReturned();
       this.#owner.changed();
     }, onError);
@@ -224,9 +224,9 @@ export class Receivers {
   /** Closes the retired receivers that have no open receive and no delivery left. */
   closeRetired(): void {
     for (const [receiver, closing] of this.#unclosed) {
-      if (receiver === this.current || closing || receiver.subscribing) continue;
+      if (receiver === this.current || closing || receiver.isSubscribing) continue;
       const unsettled = this.#manager.deliveriesOf(receiver.subscription);
-      if (receiver.receives > 0 || unsettled.length > 0) continue;
+      if (receiver.openReceiveCount > 0 || unsettled.length > 0) continue;
       this.#unclosed.set(receiver, this.#close(receiver, CLOSE_TIMEOUT_MS));
     }
   }
@@ -238,34 +238,35 @@ export class Receivers {
   }
 
   async #subscribeWithRetries(receiver: Receiver): Promise<void> {
-    while (!receiver.receiving.aborted && receiver.subscription === undefined) {
+    while (!receiver.stopSignal.aborted && receiver.subscription === undefined) {
       try {
-        await this.#env.connection.ready(receiver.receiving);
+        await this.#env.connection.ready(receiver.stopSignal);
         await this.#subscribeOnce(receiver);
         this.#failuresInARow = 0;
       } catch (error) {
-        if (!receiver.receiving.aborted) {
+        if (!receiver.stopSignal.aborted) {
           await this.#handleFailure(receiver, error, this.#failureEpoch);
         }
       }
     }
-    receiver.subscribing = false;
+    receiver.isSubscribing = false;
     this.#owner.changed();
   }
 
   /** A subscribe that hangs counts as failed, and a late subscription is closed. */
   async #subscribeOnce(receiver: Receiver): Promise<void> {
     const { queue, clock, transport, runner } = this.#env;
-    const { window, receiving } = receiver;
+    const { window, stopSignal } = receiver;
     const manager = this.#manager;
     let isAwaited = true;
     const work = async (): Promise<void> => {
+      const runningAndBlockedLimit = manager.window.capacity + manager.backlog.lookAhead;
       const source = await transport.subscribe(queue, {
-        ...subscribeOptionsOf(this.#env, manager.window.capacity + manager.backlog.lookAhead),
+        ...subscribeOptionsOf(this.#env, runningAndBlockedLimit),
         window,
-        receiving,
+        receiving: stopSignal,
         lost: (delivery, cause) => manager.lost(delivery, cause),
-        recall: () => receiving.aborted ? undefined : this.#owner.recall(),
+        recall: () => stopSignal.aborted ? undefined : this.#owner.recall(),
       });
       if (!isAwaited) return await source.close();
       receiver.source = source;
@@ -297,12 +298,12 @@ export class Receivers {
     this.lastError = cause;
     this.fatal ??= this.#detectFatal(cause);
     if (this.fatal !== undefined) return this.#owner.fatal();
-    if (receiver.receiving.aborted) return;
+    if (receiver.stopSignal.aborted) return;
     this.#countFailure(epoch);
     const waitMs = backOffMs(this.#failuresInARow, options.random());
     hub.emit({ level: "warn", type: "receiveFailed", queue, error: cause, backOffMs: waitMs });
     receiver.backOffs++;
-    await connection.backOff(waitMs, receiver.receiving);
+    await connection.backOff(waitMs, receiver.stopSignal);
     receiver.backOffs--;
   }
 

@@ -53,7 +53,7 @@ export class Reruns {
   }
 
   /** The number of deliveries that wait for the claim of another. */
-  get claimed(): number {
+  get awaitingClaim(): number {
     return this.#claims.size;
   }
 
@@ -84,8 +84,8 @@ export class Reruns {
    */
   #hasRoomAside({ delivery: { body } }: ActiveDelivery): boolean {
     const { flow, mode, tally } = this.#env;
-    const bytes = tally.aside.count === 0 ? 0 : waitingBytes(tally) + body.length;
-    return !mode.endsWithQueue && tally.aside.count < MAX_ASIDE + flow.concurrency &&
+    const bytes = tally.withoutSlot.count === 0 ? 0 : waitingBytes(tally) + body.length;
+    return !mode.endsWithQueue && tally.withoutSlot.count < MAX_ASIDE + flow.concurrency &&
       bytes <= MAX_WAITING_BYTES / 2;
   }
 
@@ -138,7 +138,7 @@ export class Reruns {
       deadlines.add(DISPLACED_MS, displaced);
     };
     // In step with a shared limit, it would take the claim without a start, each time that its duplicate has paid one.
-    const hasPaid = active.pays !== "atHandler" && gate.limits?.asksStore;
+    const hasPaid = active.chargePoint !== "atHandler" && gate.limits?.asksStore;
     const delayMs = hasPaid ? error.delayMs * (1 + options.random()) / 2 : error.delayMs;
     this.#claims.set(active, deadlines.add(delayMs, runAgain));
     report.outcome(active, outcome);
@@ -169,7 +169,7 @@ export class Reruns {
 
   /** The next run reads the message anew and passes the rate limits. A conflict is no fault, so it has no event. */
   #runAgain(active: ActiveDelivery, error: unknown): void {
-    active.reruns++;
+    active.rerunCount++;
     this.#endRun(active, error);
     this.backOff.remove(active);
     this.#parts.backlog.addAgain([active]);

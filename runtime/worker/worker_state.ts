@@ -37,13 +37,13 @@ export type Step =
   /** It closes the ended subscriptions that have no delivery left. */
   | "closeRetired"
   /** It begins a requeue, which takes what waits in each round, and ends when the open receives have answered. */
-  | "requeueForPause"
-  | "requeueSurplus"
+  | "beginFullRequeue"
+  | "beginSurplusRequeue"
   | "requeueWaiting"
   | "endRequeue"
   /** It receives no more. What waits is requeued at once, runs first, or runs as far as the plan of a stop allows. */
   | "stopNow"
-  | "stopAfterWaiting"
+  | "drainAndStop"
   | "stopByPlan"
   | "end";
 
@@ -56,14 +56,14 @@ export function stateAfter(state: WorkerState, step: Step): WorkerState {
       return moved(state, "paused");
     case "rest":
       return moved(state, "resting");
-    case "requeueForPause":
+    case "beginFullRequeue":
       return requeuing(state, "paused");
-    case "requeueSurplus":
+    case "beginSurplusRequeue":
       return requeuing(state, "surplus");
     case "endRequeue":
       return requeuing(state, undefined);
     case "stopNow":
-    case "stopAfterWaiting":
+    case "drainAndStop":
     case "stopByPlan":
       return isEnding(state) ? state : { is: "stopping", requeue: state.requeue };
     case "end":

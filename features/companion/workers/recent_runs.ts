@@ -138,8 +138,8 @@ export class RecentRuns {
     for (const runs of this.#byUrn.values()) runs.failures *= fading;
     if (this.#sample) this.#waitedMs = waitOf(this.#sample, unixMs - nowMs);
     this.#sample = undefined;
-    const hung = running.filter(({ message, advancedAtMs }) =>
-      nowMs - advancedAtMs >=
+    const hung = running.filter(({ message, lastActivityAtMs }) =>
+      nowMs - lastActivityAtMs >=
         Math.max(stallAfterMs, OVERRUN * (this.#byUrn.get(message.urn)?.longestMs ?? 0))
     );
     const { messageId, atMs, otherAtMs } = this.#failed;

@@ -91,7 +91,7 @@ export const SETTLE_MUTANTS: readonly TraitMutant[] = [
   {
     name: "a blocked write keeps its place in the window",
     file: "runtime/settle/blocked_writes.ts",
-    symbol: "BlockedWrites.began",
+    symbol: "BlockedWrites.settleStarted",
     text: `transport.policy.writeFailed.kind !== "again"`,
     instead: `true`,
     killedBy: "tests/runtime/settle/blocked_writes_test.ts",

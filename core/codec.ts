@@ -7,8 +7,7 @@
  * Writing is strict, and reading is tolerant. The wire contract forbids some fields, such as
  * `timestamp` and `meta.attempts`; an envelope has `meta.created_at` and `attempts` for those
  * facts. `encode` throws for a forbidden field, while `decode` removes it with a warning. `decode`
- * also reads `urn` as an alias of `job`, and leaves it to `accepts` and `reject` to check
- * completeness.
+ * also reads `urn` as an alias of `job`, and leaves it to `accepts` to check completeness.
  *
  * "Contract:" cites the numbered rules in `docs/contract/`.
  *
@@ -20,9 +19,9 @@ import { systemClock } from "./clock.ts";
 import { FORBIDDEN_META, SCHEMA_VERSION, SOURCE_LANG } from "./contract.ts";
 import type { Envelope, EnvelopeWarning, IncomingEnvelope, JsonObject } from "./envelope.ts";
 import { BabelQueueError, EnvelopeKeyError } from "./errors.ts";
-import { identityOf, isObject, own } from "./fold.ts";
-import { assertWritable, resolved, toJson } from "./json.ts";
-import { dataOf, extensionsOf, jobOf, queueOf, traceIdOf } from "./make.ts";
+import { isObject, own, urnOrEmpty } from "./fold.ts";
+import { applyToJson, assertWritable, toJson } from "./json.ts";
+import { checkedData, checkedQueue, checkedUrn, extensionsOf, traceIdOf } from "./make.ts";
 import type { PolyglotMessage } from "./polyglot_message.ts";
 import { decodeBody } from "./reading.ts";
 import { encodeUtf8 } from "./text.ts";
@@ -119,7 +118,7 @@ export interface Codec {
    * @param message The message.
    * @param queue Queue that the message is for.
    * @returns The envelope.
-   * @throws {BabelQueueError} as `make`, and `invalid_envelope` for any other object.
+   * @throws {BabelQueueError} as `make`, and `invalid_envelope` if it lacks a required method.
    */
   // Contract: C96.
   fromMessage(message: PolyglotMessage, queue?: string): Envelope;
@@ -145,7 +144,7 @@ export interface Codec {
    */
   // Contract: C24–C32.
   decode(body: Uint8Array | string, options?: DecodeOptions): IncomingEnvelope;
-  /** Decodes as `decode` does, but never throws: it returns an object without a URN unchanged. */
+  /** Decodes as `decode` does, but does not throw for an object without a URN. */
   decodeLenient(body: Uint8Array | string, options?: DecodeOptions): IncomingEnvelope;
   /**
    * Returns the URN of an envelope: a valid `job`, else a valid `urn`, else empty.
@@ -195,9 +194,9 @@ export const EnvelopeCodec: Codec = /* @__PURE__ */ Object.freeze({
     encodeUtf8(encode(envelope)),
   decode,
   decodeLenient,
-  urn: (envelope: unknown): string => orUndefined(() => identityOf(envelope)) ?? "",
-  accepts: (envelope: unknown): boolean => reject(envelope) === null,
-  reject,
+  urn: (envelope: unknown): string => orUndefined(() => urnOrEmpty(envelope)) ?? "",
+  accepts: (envelope: unknown): boolean => rejectReasonOf(envelope) === null,
+  reject: rejectReasonOf,
 });
 
 function make(
@@ -206,10 +205,10 @@ function make(
   options: MakeOptions = {},
 ): Envelope {
   const newId = options.newId ?? uuid;
-  const job = jobOf(urn);
+  const job = checkedUrn(urn);
   const extensions = options.meta && extensionsOf(options.meta);
   if (extensions) assertWritable(extensions, "/meta");
-  const payload = dataOf(data);
+  const payload = checkedData(data);
   assertWritable(payload, "/data");
   const trace_id = traceIdOf(options.traceId, newId);
   return {
@@ -218,7 +217,7 @@ function make(
     data: { ...payload } as JsonObject,
     meta: {
       id: newId(),
-      queue: queueOf(options.queue),
+      queue: checkedQueue(options.queue),
       lang: SOURCE_LANG,
       schema_version: SCHEMA_VERSION,
       created_at: Math.trunc(options.now ?? systemClock.now()),
@@ -264,19 +263,19 @@ function encode(given: IncomingEnvelope): string {
  * a method could slip a forbidden field past the check.
  */
 function afterToJson(given: unknown): Record<string, unknown> {
-  // `resolved` calls `toJSON`. It takes the value's key and JSON pointer, both empty for the root.
-  const envelope = isObject(given) ? resolved(given, "", "") : given;
+  // The root's key and JSON pointer are both empty.
+  const envelope = isObject(given) ? applyToJson(given, "", "") : given;
   if (!isObject(envelope)) {
     throw new BabelQueueError("invalid_envelope", "Cannot encode an envelope: it is not an object");
   }
   const meta = own(envelope, "meta");
-  const jsonMeta = resolved(meta, "meta", "/meta");
+  const jsonMeta = applyToJson(meta, "meta", "/meta");
   return jsonMeta === meta ? envelope : { ...envelope, meta: jsonMeta };
 }
 
 function decode(body: Uint8Array | string, options: DecodeOptions = {}): IncomingEnvelope {
   const envelope = decodeAndWarn(body, options);
-  if (envelope !== null && identityOf(envelope) === "") {
+  if (envelope !== null && urnOrEmpty(envelope) === "") {
     throw new BabelQueueError(
       "invalid_envelope",
       "Cannot decode an envelope: neither job nor urn is a string that is not blank",
@@ -300,17 +299,14 @@ function decodeAndWarn(body: Uint8Array | string, options: DecodeOptions): Incom
   return result.envelope;
 }
 
-function reject(envelope: unknown): RejectReason | null {
+function rejectReasonOf(envelope: unknown): RejectReason | null {
   const reason = orUndefined(() => firstRejectReason(envelope));
   // A value that cannot be read, such as one with a getter that throws, has no URN either.
   return reason === undefined ? "missing_urn" : reason;
 }
 
-/**
- * `identityOf` gives the URN or an empty string, and `own` reads a property unless it is inherited.
- */
 function firstRejectReason(envelope: unknown): RejectReason | null {
-  if (identityOf(envelope) === "") return "missing_urn";
+  if (urnOrEmpty(envelope) === "") return "missing_urn";
   const meta = own(envelope, "meta");
   if (!isObject(meta)) return "missing_meta";
   if (own(meta, "schema_version") !== SCHEMA_VERSION) return "unsupported_schema_version";

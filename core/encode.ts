@@ -4,7 +4,7 @@
  * @module
  */
 
-import { dataOf, extensionsOf, jobOf, queueOf, traceIdOf } from "./make.ts";
+import { checkedData, checkedQueue, checkedUrn, extensionsOf, traceIdOf } from "./make.ts";
 import { SCHEMA_VERSION, SOURCE_LANG } from "./contract.ts";
 import { toJson } from "./json.ts";
 import type { NotPortable } from "./portable.ts";
@@ -101,7 +101,7 @@ export function encodeNewText(
   const middle = memo ? memo.middle.of(options.queue) : middleOf(options.queue);
   const onDeep = notPortable && (() => notPortable("nesting", urn));
   const extension = meta ? extensionText(meta, onDeep) : "";
-  const payload = toJson(dataOf(data), "/data", onDeep);
+  const payload = toJson(checkedData(data), "/data", onDeep);
   const traceId = traceIdOf(given, newId);
   const id = messageId ?? newId();
   // A UUID needs no escape.
@@ -121,12 +121,12 @@ function escaped(value: string): string {
 
 /** The text of a new message up to its trace id. */
 export function headOf(urn: string): string {
-  return `{"job":${JSON.stringify(jobOf(urn))},"trace_id":"`;
+  return `{"job":${JSON.stringify(checkedUrn(urn))},"trace_id":"`;
 }
 
 /** From the message's id to its time. */
 function middleOf(queue: string): string {
-  return `","queue":${JSON.stringify(queueOf(queue))},"lang":"${SOURCE_LANG}"` +
+  return `","queue":${JSON.stringify(checkedQueue(queue))},"lang":"${SOURCE_LANG}"` +
     `,"schema_version":${SCHEMA_VERSION},"created_at":`;
 }
 

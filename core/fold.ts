@@ -33,7 +33,7 @@ export function isObject(value: unknown): value is Record<string, unknown> {
 }
 
 /** The identity of a parsed envelope: a valid `job`, else a valid `urn`, else empty. Contract: C99. */
-export function identityOf(envelope: unknown): string {
+export function urnOrEmpty(envelope: unknown): string {
   const job = own(envelope, "job");
   if (isIdentity(job)) return job;
   const urn = own(envelope, "urn");

@@ -127,7 +127,7 @@ export function unwritable(pointer: string, cause: unknown): BabelQueueError {
  *
  * @throws {BabelQueueError} `invalid_data` when its `toJSON` throws.
  */
-export function resolved(value: unknown, key: string, pointer: string): unknown {
+export function applyToJson(value: unknown, key: string, pointer: string): unknown {
   try {
     const toJSON = toJsonOf(value);
     if (toJSON === undefined) return value;

@@ -8,10 +8,10 @@ import { trimAscii } from "./blank.ts";
 import { CORE_META, DEFAULT_QUEUE, FORBIDDEN_META } from "./contract.ts";
 import { BabelQueueError, EnvelopeKeyError } from "./errors.ts";
 import { isObject } from "./fold.ts";
-import { escape, resolved } from "./json.ts";
+import { applyToJson, escape } from "./json.ts";
 
 /** The URN of a new message, trimmed. Contract: C90. */
-export function jobOf(urn: string): string {
+export function checkedUrn(urn: string): string {
   const job = typeof urn === "string" ? trimAscii(urn) : "";
   if (job === "") {
     throw new BabelQueueError("invalid_envelope", "Cannot make an envelope: the URN is empty");
@@ -25,7 +25,7 @@ export function traceIdOf(traceId: string | null | undefined, newId: () => strin
 }
 
 /** The queue of a new message. Contract: C94. */
-export function queueOf(queue: string | undefined): string {
+export function checkedQueue(queue: string | undefined): string {
   return optionalText("queue", queue) || DEFAULT_QUEUE;
 }
 
@@ -45,13 +45,13 @@ function optionalText(name: string, value: unknown): string {
 }
 
 /** The payload of a new message, as an object that may be written. Contract: C92, GR-3. */
-export function dataOf(data: object | null | undefined): object {
+export function checkedData(data: object | null | undefined): object {
   return objectOf(data ?? {}, "data");
 }
 
 /** Returns the object to write as a member that has to be an object. */
 function objectOf(given: unknown, name: string): Record<string, unknown> {
-  const value = resolved(given, name, `/${name}`);
+  const value = applyToJson(given, name, `/${name}`);
   if (isObject(value)) return value;
   const what = Array.isArray(value) ? "an array" : value === null ? "null" : typeof value;
   throw new BabelQueueError(

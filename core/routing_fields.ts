@@ -9,7 +9,7 @@
 import { saturate } from "./attempts.ts";
 import { isBlank } from "./blank.ts";
 import type { IncomingEnvelope } from "./envelope.ts";
-import { identityOf, isIdentity, own } from "./fold.ts";
+import { isIdentity, own, urnOrEmpty } from "./fold.ts";
 import { integerOf, lastMember, layoutOf, metaSpan, stringOf } from "./layout.ts";
 import type { ObjectSpan } from "./scan.ts";
 import { decodeWindow, textOf } from "./text.ts";
@@ -226,7 +226,7 @@ export function routingFieldsOfEnvelope(envelope: IncomingEnvelope): RoutingFiel
   const id = own(meta, "id");
   const attempts = own(envelope, "attempts");
   return {
-    urn: identityOf(envelope),
+    urn: urnOrEmpty(envelope),
     traceId: content(own(envelope, "trace_id")),
     messageId: typeof id === "string" ? id : "",
     metaQueue: content(own(meta, "queue")),

@@ -20,7 +20,7 @@ const UNREACHABLE =
 const MAX_CAUSES = 8;
 
 /** A cipher whose outages cost a message no attempt. */
-export class WatchedCipher {
+export class OutageAwareCipher {
   readonly #cipher: Cipher;
   /** The last ciphertext that was read. With it, a worker that may only decrypt can try its cipher. */
   #known: string | undefined;

@@ -6,7 +6,7 @@
 
 import { MAX_NESTING } from "../core/contract.ts";
 import { BabelQueueError } from "../core/errors.ts";
-import { resolved } from "../core/json.ts";
+import { applyToJson } from "../core/json.ts";
 import type { MarkFault } from "../features/schema/mark_faults.ts";
 import { MarkGraph, markOf } from "../features/schema/marks.ts";
 import { memberPath } from "../features/schema/subschemas.ts";
@@ -121,7 +121,7 @@ export function markedValues(
 
 /** The model of an ORM keeps its members elsewhere, and its `toJSON` would write them in clear. */
 function refuseHidden(at: Place, holder: object, parent: MarkedValue | undefined): void {
-  const written = resolved(holder, String(parent?.key ?? ""), "");
+  const written = applyToJson(holder, String(parent?.key ?? ""), "");
   if (typeof written !== "object" || written === null) return;
   for (const [key, value] of Object.entries(written)) {
     const place = Array.isArray(written) ? at.item(Number(key)) : at.member(key);

@@ -25,7 +25,7 @@ import { isObject } from "../features/schema/json_schema.ts";
 import {
   type ForeignMark,
   foreignMarks,
-  ROOT_CURE,
+  ROOT_MARK_ADVICE,
   type UnfollowedMark,
 } from "../features/schema/mark_faults.ts";
 import { forWorker } from "../runtime/delivery/outage.ts";
@@ -36,14 +36,14 @@ import { callable, checkOptions, flag } from "../internal/util/option_checks.ts"
 import type { Cipher } from "./cipher.ts";
 import { copyOf } from "./copy.ts";
 import { cleanerOf } from "./delivery_errors.ts";
-import { WatchedCipher } from "./key_service.ts";
+import { OutageAwareCipher } from "./key_service.ts";
 import { type MarkedSchema, markedValues, pathOf, refuseFaults } from "./marks.ts";
 import { Marks } from "./places.ts";
 import { acceptClearCheck, open, type Opened, seal, type UnprotectOptions } from "./protect.ts";
 import { type GdprSetup, watchRepeat } from "./repeated.ts";
 import { IS_GDPR, UnusedMarks } from "./unused_marks.ts";
 
-/** Options of {@linkcode gdpr}. */
+/** Options of {@linkcode gdpr}. `acceptClear` lets marked fields arrive unencrypted. */
 export interface GdprOptions<Schemas = SchemaProvider>
   extends Pick<UnprotectOptions, "acceptClear"> {
   /** A provider, or a list of definitions. The marks of a URN's schema say what is encrypted. */
@@ -126,10 +126,9 @@ export function gdpr(
     encrypt: flag,
     onWarning: callable,
   });
-  // A cipher may call a remote key service. After an error, this wrapper tries a value that is
-  // known to be good, to tell an outage from a bad message. With `forMessage`, all fields share one
-  // trial.
-  const outageAwareCipher = new WatchedCipher(cipher);
+  // A cipher may call a remote key service. After an error, this wrapper tests it with a good
+  // value, to tell an outage from a bad message. The fields of one message share that test.
+  const outageAwareCipher = new OutageAwareCipher(cipher);
   const marksBySchema = new WeakMap<MarkedSchema, Marks>();
   const warned = new Once();
   const unusedMarks = new UnusedMarks(onWarning);
@@ -138,8 +137,7 @@ export function gdpr(
   const marksOf = async (urn: string): Promise<Marks | undefined> => {
     const schema = await lookUp(schemas, urn);
     if (schema === undefined) return undefined;
-    // Warns if a schema library lost marks when it converted a definition to JSON Schema.
-    unusedMarks.checkListed(urn, schema);
+    unusedMarks.warnIfLostInConversion(urn, schema);
     if (!marksBySchema.has(schema)) marksBySchema.set(schema, new Marks(schema));
     const marks = marksBySchema.get(schema)!;
     if ((marks.root || marks.faults.length > 0) && warned.first(`schema ${urn}`)) {
@@ -175,7 +173,8 @@ export function gdpr(
     next: (data?: unknown) => Promise<void>,
   ): Promise<void> => {
     const marks = await marksOf(ctx.urn);
-    // The producer may spell the mark correctly, and the handler would take its ciphertext for the value.
+    // The producer may spell the mark correctly, and the handler would take its ciphertext for the
+    // value. The message is not at fault, so throw the error that costs it no attempt.
     const misspelt = marks?.faults.find(({ kind }) => kind === "misspelt");
     if (misspelt) {
       throw new DependencyError(`Cannot decrypt '${ctx.urn}': in its schema, ${misspelt.text}`);
@@ -205,8 +204,7 @@ export function gdpr(
 
   const publish: NonNullable<Plugin["publish"]> = async (message, next) => {
     const marks = await marksOf(message.urn);
-    // Without a schema nothing is encrypted, so warn if the message's own definition has marks.
-    if (marks === undefined) unusedMarks.checkUnlisted(message);
+    if (marks === undefined) unusedMarks.warnIfDefinitionHasMarks(message);
     else refuseFaults(marks.faults, `publish '${message.urn}'`);
     if (marks?.root === undefined) return await next();
     const data = copyOf(message.data);
@@ -222,7 +220,7 @@ export function gdpr(
 
   return {
     name: "gdpr",
-    // Lets other `gdpr` plug-ins of the client recognise this one under any name.
+    // Lets other `gdpr` plug-ins recognise this one. It is spread because `Plugin` lacks the key.
     ...{ [IS_GDPR]: true },
     // If a client gets this plug-in twice, `watchRepeat` compares the `setup` of both, and warns
     // when they protect the same field with the same key.
@@ -262,7 +260,7 @@ function foreignMarkWarning(urn: string, mark: ForeignMark): string {
  * Says how to move a mark to where other SDKs find it: they follow only `properties` and `items`.
  */
 function adviceFor({ keyword, atRoot }: UnfollowedMark): string {
-  if (atRoot) return `To share the message, ${ROOT_CURE}`;
+  if (atRoot) return `To share the message, ${ROOT_MARK_ADVICE}`;
   const outer = `the mark to the field that has '${keyword}'`;
   return REFERENCES.includes(keyword)
     ? `Replace the reference with the schema that it points to, such as a nested model of pydantic, or move ${outer}`

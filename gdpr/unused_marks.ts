@@ -30,14 +30,14 @@ export class UnusedMarks {
   }
 
   /** Warns if the library of a definition has dropped marks from this schema. */
-  checkListed(urn: string, schema: JsonSchema): void {
+  warnIfLostInConversion(urn: string, schema: JsonSchema): void {
     const loss = lostMarksOf(schema);
     if (loss === undefined || !this.#warned.first(urn)) return;
     void this.#warn(`In the schema of '${urn}', ${loss}`);
   }
 
   /** Warns if a message for which the plug-in has no schema comes from a marked definition. */
-  checkUnlisted(message: PublishContext & { readonly origin?: PublishOrigin }): void {
+  warnIfDefinitionHasMarks(message: PublishContext & { readonly origin?: PublishOrigin }): void {
     const { urn, origin } = message;
     if (origin === undefined) return;
     const { schema } = origin.definition;

@@ -8,7 +8,7 @@ import { isBlank } from "../core/blank.ts";
 import { EnvelopeCodec } from "../core/codec.ts";
 import { SCHEMA_VERSION } from "../core/contract.ts";
 import type { Envelope } from "../core/envelope.ts";
-import { queueOf } from "../core/make.ts";
+import { checkedQueue } from "../core/make.ts";
 import { MAX_MESSAGE, MAX_NAME, shortened } from "../core/shorten.ts";
 import { asError, codeOf, messageOf, orUndefined, stackOf, typeNameOf } from "../core/thrown.ts";
 import { type Span, type Tracer, withoutSpan, withSpan } from "./api.ts";
@@ -16,7 +16,7 @@ import { digitsOf, uuidOf } from "./ids.ts";
 import { injectTraceparent, isValid } from "./traceparent.ts";
 import { activeContext, within } from "../internal/util/trace_context.ts";
 import { parentOf } from "./parent.ts";
-import { factsOfMeta, Shape, type ShapeOptions } from "./shapes.ts";
+import { Conventions, factsOfMeta, type ShapeOptions } from "./shapes.ts";
 
 /** Options of {@linkcode publish}. */
 export interface PublishSpanOptions extends Omit<ShapeOptions, "consumerGroup"> {
@@ -44,13 +44,13 @@ export function wrapHandler<R>(
   headers: Readonly<Record<string, string>> | (() => Readonly<Record<string, string>>) = {},
   names: ShapeOptions = {},
 ): (envelope: Envelope) => Promise<R> {
-  const shape = new Shape(names);
+  const conventions = new Conventions(names);
   return async (envelope) => {
     const delivered = typeof headers === "function" ? headers() : headers;
     const { trace_id } = envelope;
     const attempts = envelope.attempts ?? 0;
     const traceId = typeof trace_id === "string" && !isBlank(trace_id) ? trace_id : "";
-    const { name, options } = shape.span("process", {
+    const { name, options } = conventions.span("process", {
       ...factsOfMeta(envelope.meta),
       urn: EnvelopeCodec.urn(envelope),
       id: envelope.meta?.id ?? "",
@@ -62,7 +62,7 @@ export function wrapHandler<R>(
     const parent = await parentOf(delivered, traceId, { tracer, name, options, base });
     const span = tracer.startSpan(name, options, parent);
     return await runAndEndSpan(
-      shape,
+      conventions,
       span,
       () => within(withSpan(parent, span), async () => await handler(envelope)),
     );
@@ -88,13 +88,13 @@ export async function publish<R>(
   options: PublishSpanOptions = {},
 ): Promise<R> {
   const active = activeContext();
-  const shape = new Shape(options);
-  const facts = { urn, destination: queueOf(options.queue), version: SCHEMA_VERSION };
-  const start = shape.span("send", facts);
+  const conventions = new Conventions(options);
+  const facts = { urn, destination: checkedQueue(options.queue), version: SCHEMA_VERSION };
+  const start = conventions.span("send", facts);
   const span = tracer.startSpan(start.name, start.options, active);
-  return await runAndEndSpan(shape, span, async () => {
+  return await runAndEndSpan(conventions, span, async () => {
     const place = span.spanContext();
-    const isKept = !isValid(place) || isCustomTraceId(shape, options.traceId ?? "");
+    const isKept = !isValid(place) || isCustomTraceId(conventions, options.traceId ?? "");
     const traceId = isKept ? options.traceId : uuidOf(place.traceId);
     if (options.headers) injectTraceparent(options.headers, place);
     const envelope = EnvelopeCodec.make(urn, data, {
@@ -102,15 +102,15 @@ export async function publish<R>(
       ...(traceId === undefined ? {} : { traceId }),
     });
     const { id } = envelope.meta;
-    shape.addIds(span, { id, traceId: envelope.trace_id });
+    conventions.addIds(span, { id, traceId: envelope.trace_id });
     const sent = await within(withSpan(active, span), async () => await send(envelope));
-    shape.addIds(span, { sentId: id });
+    conventions.addIds(span, { confirmedId: id });
     return sent;
   });
 }
 
 /** Returns true for a `trace_id` that is the caller's own text, where the contract keeps such ids. Contract: C245. */
-export function isCustomTraceId({ table }: Shape, traceId: string): boolean {
+export function isCustomTraceId({ table }: Conventions, traceId: string): boolean {
   return table.keepsTextIds && !isBlank(traceId) && digitsOf(traceId) === undefined;
 }
 
@@ -125,10 +125,10 @@ export function isDeferred(error: unknown): boolean {
 }
 
 /** Marks a span as failed. */
-export function recordFailure(shape: Shape, span: Span, error: unknown): void {
+export function recordFailure(conventions: Conventions, span: Span, error: unknown): void {
   const known = bounded(asError(error));
   span.recordException(known);
-  span.setAttribute("error.type", shape.errorType(error));
+  span.setAttribute("error.type", conventions.errorType(error));
   span.setStatus({ code: 2, message: known.message });
 }
 
@@ -151,14 +151,14 @@ function bounded(error: Error): Error {
  * Runs a call in a span, records its error and ends the span. A deferral is not an error.
  * Contract: C240.
  *
- * @param shape The names.
+ * @param conventions The names.
  * @param span The span.
  * @param run The call.
  * @param of A publish. If it stays unsent, the span is not ended, so that it is never exported.
  * @returns The result of the call.
  */
 export async function runAndEndSpan<T>(
-  shape: Shape,
+  conventions: Conventions,
   span: Span,
   run: () => Promise<T>,
   of?: { readonly unsent?: boolean },
@@ -167,7 +167,7 @@ export async function runAndEndSpan<T>(
     return await run();
   } catch (error) {
     if (isDeferred(error)) span.setAttribute("messaging.babelqueue.deferred", true);
-    else recordFailure(shape, span, error);
+    else recordFailure(conventions, span, error);
     throw error;
   } finally {
     if (!of?.unsent) span.end();

@@ -14,7 +14,7 @@ import type { Attributes, Counter, Meter } from "./api.ts";
 import { isDeferred } from "./functions.ts";
 import { outboxInstruments } from "./outbox_metrics.ts";
 import { Labels } from "./labels.ts";
-import { factsOfMeta, type Shape } from "./shapes.ts";
+import { type Conventions, factsOfMeta } from "./shapes.ts";
 
 /** Boundaries that the semantic conventions name for durations in seconds. */
 const SECONDS = [0.005, 0.01, 0.025, 0.05, 0.075, 0.1, 0.25, 0.5, 0.75, 1, 2.5, 5, 7.5, 10];
@@ -30,15 +30,17 @@ const MAX_ERROR_TYPES = 100;
 /** Measures one client. */
 export interface Instruments {
   /** Measures a publish. */
-  sending(message: PublishContext, send: () => Promise<string>): Promise<string>;
+  measurePublish(message: PublishContext, send: () => Promise<string>): Promise<string>;
   /** Measures a handler. */
-  working(ctx: HandlerContext, clock: Clock, work: () => Promise<void>): Promise<void>;
+  measureHandler(ctx: HandlerContext, clock: Clock, work: () => Promise<void>): Promise<void>;
   /** Counts what an event says. */
   count(event: BabelQueueEvent): void;
 }
 
 /** The events that are counted, with the name and the description of each counter. */
-function countedEvents({ table }: Shape): [BabelQueueEvent["type"], string | undefined, string][] {
+function countedEvents(
+  { table }: Conventions,
+): [BabelQueueEvent["type"], string | undefined, string][] {
   return [
     [
       "deferred",
@@ -64,10 +66,10 @@ function countedEvents({ table }: Shape): [BabelQueueEvent["type"], string | und
  * Makes the instruments of a client.
  *
  * @param meter Makes each.
- * @param shape The names.
+ * @param conventions The names.
  * @returns The instruments.
  */
-export function instrumentsOf(meter: Meter, shape: Shape): Instruments {
+export function instrumentsOf(meter: Meter, conventions: Conventions): Instruments {
   const sent = meter.createCounter("messaging.client.sent.messages", {
     description: "Messages that a publish sent or failed to send",
     unit: "{message}",
@@ -90,23 +92,25 @@ export function instrumentsOf(meter: Meter, shape: Shape): Instruments {
     unit: "s",
     advice: { explicitBucketBoundaries: LAG_SECONDS },
   });
-  const { table } = shape;
+  const { table } = conventions;
   const counter = (name: string | undefined, description: string): Counter | undefined =>
     name === undefined ? undefined : meter.createCounter(name, { description, unit: "{message}" });
   const redeliveries = counter(table.redeliveries, "Deliveries after a failed attempt");
   const counters = new Map(
-    countedEvents(shape).map(([type, name, description]) => [type, counter(name, description)]),
+    countedEvents(conventions).map((
+      [type, name, description],
+    ) => [type, counter(name, description)]),
   );
   const [published, handled] = [new Labels(MAX_NAMES), new Labels(MAX_NAMES)];
   const [targets, errors] = [new Labels(MAX_NAMES), new Labels(MAX_ERROR_TYPES)];
   const origins = new Labels(MAX_NAMES);
-  const typeOf = (error: unknown): string => errors.add(shape.errorType(error));
+  const typeOf = (error: unknown): string => errors.add(conventions.errorType(error));
   /** Most clients have no outbox, and need no instruments for one. */
   let outbox: ((event: BabelQueueEvent) => void) | undefined;
   return {
-    async sending(message, send) {
+    async measurePublish(message, send) {
       const [urn, queue] = [published.add(message.urn), targets.add(message.queue)];
-      const attributes = shape.labels("send", { urn, queue, destination: queue });
+      const attributes = conventions.labels("send", { urn, queue, destination: queue });
       try {
         const id = await send();
         if (!message.unsent) sent.add(1, attributes);
@@ -116,12 +120,16 @@ export function instrumentsOf(meter: Meter, shape: Shape): Instruments {
         throw error;
       }
     },
-    async working(ctx, clock, work) {
+    async measureHandler(ctx, clock, work) {
       const { queue } = ctx;
       // A producer chooses `meta.queue`, so its values are bounded too.
       const named = factsOfMeta(ctx.envelope.meta).destination;
       const destination = named === queue ? queue : origins.add(named);
-      const attributes = shape.labels("process", { urn: handled.add(ctx.urn), queue, destination });
+      const attributes = conventions.labels("process", {
+        urn: handled.add(ctx.urn),
+        queue,
+        destination,
+      });
       const startedMs = clock.elapsed();
       const createdAtMs: unknown = ctx.attempt === 1 ? ctx.envelope.meta["created_at"] : undefined;
       const ageMs = typeof createdAtMs === "number" ? clock.now() - createdAtMs : undefined;
@@ -144,14 +152,14 @@ export function instrumentsOf(meter: Meter, shape: Shape): Instruments {
       }
     },
     count(event) {
-      if ("table" in event) (outbox ??= outboxInstruments(meter, shape.system))(event);
+      if ("table" in event) (outbox ??= outboxInstruments(meter, conventions.system))(event);
       // Only a URN with a handler fails. Any other URN is a producer's choice, and has no series.
       if (event.type === "failed") handled.add(event.urn);
       const counter = counters.get(event.type);
       if (counter === undefined || !("urn" in event)) return;
       const { type, queue } = event;
       const facts = { urn: handled.of(event.urn), queue, destination: queue };
-      const attributes = shape.labels(table.settle, facts);
+      const attributes = conventions.labels(table.settle, facts);
       if ("reason" in event && (type !== "deadLettered" || table.hasDeadLetterReason)) {
         attributes["messaging.babelqueue.reason"] = event.reason;
       }

@@ -8,7 +8,7 @@ import { orUndefined } from "../core/thrown.ts";
 import type { Context } from "../internal/util/trace_context.ts";
 import { type SpanContext, type SpanOptions, type Tracer, withRemoteSpan } from "./api.ts";
 import { spanIdOf, traceIdOf } from "./ids.ts";
-import { senderOf } from "./traceparent.ts";
+import { producerSpanOf } from "./traceparent.ts";
 
 /** A span that is about to start. */
 export interface NewSpan {
@@ -33,7 +33,7 @@ const RECORD_AND_SAMPLED = 2;
  * @param traceId The message's `trace_id`; empty when it has none.
  * @returns A span in the trace of that id; `null` without one.
  */
-export async function unknownSenderOf(traceId: string): Promise<SpanContext | null> {
+export async function standInProducerSpanOf(traceId: string): Promise<SpanContext | null> {
   if (traceId === "") return null;
   return {
     traceId: await traceIdOf(traceId),
@@ -55,9 +55,9 @@ export async function parentOf(
   traceId: string,
   span: NewSpan,
 ): Promise<Context> {
-  const sent = senderOf(headers);
+  const sent = producerSpanOf(headers);
   if (sent !== null) return withRemoteSpan(span.base, sent);
-  const unknown = await unknownSenderOf(traceId);
+  const unknown = await standInProducerSpanOf(traceId);
   if (unknown === null) return span.base;
   const traceFlags = samplesRoot(span, unknown.traceId) ? SAMPLED : 0;
   return withRemoteSpan(span.base, { ...unknown, traceFlags });

@@ -8,7 +8,7 @@
  * text is hashed. A publish writes both, and a consumer prefers the header.
  *
  * BabelQueue's wire contract fixes the names of spans, attributes and metrics, and changed them in
- * version 1.9. A `Shape` holds the conventions of the version that the option `contract` selects.
+ * version 1.9. `Conventions` holds those of the version that the option `contract` selects.
  *
  * "Contract:" cites the numbered rules in `docs/contract/`.
  *
@@ -39,11 +39,11 @@ import {
 import { isCustomTraceId, runAndEndSpan } from "./functions.ts";
 import { digitsOf, traceIdOf, uuidOf } from "./ids.ts";
 import { type Instruments, instrumentsOf } from "./metrics.ts";
-import { factsOfMeta, oneOf, Shape, type ShapeOptions } from "./shapes.ts";
+import { Conventions, factsOfMeta, oneOf, type ShapeOptions } from "./shapes.ts";
 import { ProcessSpans, withSubscriptionSpans } from "./subscription.ts";
-import { injectTraceparent, isValid, senderOf } from "./traceparent.ts";
+import { injectTraceparent, isValid, producerSpanOf } from "./traceparent.ts";
 import { activeContext, extract, inject, ROOT, within } from "../internal/util/trace_context.ts";
-import { parentOf, unknownSenderOf } from "./parent.ts";
+import { parentOf, standInProducerSpanOf } from "./parent.ts";
 import { type OtelSetup, watchRepeat } from "./repeated.ts";
 import { firstOf } from "../internal/util/time_outs.ts";
 
@@ -117,7 +117,7 @@ export function otel(options: OtelOptions = {}): Plugin {
   const { relation = "parent", detail = "messages" } = options;
   oneOf("relation", relation, "parent", "link");
   oneOf("detail", detail, "messages", "all");
-  const conventions = new Shape(options);
+  const conventions = new Conventions(options);
   const { schemaUrl } = conventions.table;
   const hasGivenTracerOrMeter = options.tracer !== undefined || options.meter !== undefined;
   const currentTracer = (): Tracer | undefined => options.tracer ?? registeredTracer(schemaUrl);
@@ -136,14 +136,14 @@ export function otel(options: OtelOptions = {}): Plugin {
   let emit: ClientInternals["emit"] | undefined;
   const warnedTraceIds = new Set<string>();
   /**
-   * Contract 1.9 allows a _custom_ `trace_id`, such as "order-42". Without a `traceparent` (which
-   * `senderOf` reads), the span gets a hash of it as its trace id. A search for the original would
-   * find no trace, so warn once for each id. Contract: C241.
+   * Contract 1.9 allows a _custom_ `trace_id`, such as "order-42". Without a `traceparent`, the
+   * span gets a hash of it as its trace id. A search for the original would find no trace, so warn
+   * once for each id. Contract: C241.
    */
   const warnIfHashed = ({ traceId, headers }: HandlerContext): void => {
     if (warnedTraceIds.size >= MAX_HASHED_IDS || !isCustomTraceId(conventions, traceId)) return;
     const shown = traceId.slice(0, 200);
-    if (warnedTraceIds.has(shown) || senderOf(headers) !== null) return;
+    if (warnedTraceIds.has(shown) || producerSpanOf(headers) !== null) return;
     warnedTraceIds.add(shown);
     const message =
       `the trace_id ${JSON.stringify(shown)} is not a UUID, so its spans have a hash of it as ` +
@@ -174,7 +174,7 @@ export function otel(options: OtelOptions = {}): Plugin {
         ? next
         : () => publishInSpan(conventions, tracer, message, next);
       const metrics = currentInstruments();
-      return metrics === undefined ? await send() : await metrics.sending(message, send);
+      return metrics === undefined ? await send() : await metrics.measurePublish(message, send);
     },
     // `ownMiddleware` tells the worker that this is the library's code, and not the user's.
     handle: ownMiddleware(async (ctx, next) => {
@@ -185,6 +185,7 @@ export function otel(options: OtelOptions = {}): Plugin {
       let running: Promise<void> | undefined;
       const runUntilAborted = (): Promise<void> => {
         running = next();
+        // A worker's context can do this without the cost of creating an `AbortSignal`.
         return ctx instanceof MessageContext
           ? ctx.untilAborted(running)
           : firstOf(running, ctx.signal);
@@ -193,7 +194,7 @@ export function otel(options: OtelOptions = {}): Plugin {
         ? runUntilAborted
         : () => handleInSpan(conventions, tracer, relation, ctx, runUntilAborted, handlerSpans);
       try {
-        await (metrics === undefined ? work() : metrics.working(ctx, systemClock, work));
+        await (metrics === undefined ? work() : metrics.measureHandler(ctx, systemClock, work));
       } catch (error) {
         if (!ctx.signal.aborted || running === undefined) throw error;
         // The outer plug-ins still get the handler's own result.
@@ -213,7 +214,7 @@ export function otel(options: OtelOptions = {}): Plugin {
  * C245–C247.
  */
 async function publishInSpan(
-  conventions: Shape,
+  conventions: Conventions,
   tracer: Tracer,
   message: PublishContext,
   next: (changed?: PublishChange) => Promise<string>,
@@ -241,9 +242,9 @@ async function publishInSpan(
   const changed = keepsTraceId ? {} : { traceId: uuidOf(spanContext.traceId) };
   conventions.addIds(span, changed);
   return await runAndEndSpan(conventions, span, async () => {
-    const sentId = await within(context, () => next({ headers, ...changed }));
-    conventions.addIds(span, { sentId });
-    return sentId;
+    const confirmedId = await within(context, () => next({ headers, ...changed }));
+    conventions.addIds(span, { confirmedId });
+    return confirmedId;
   }, message);
 }
 
@@ -252,7 +253,7 @@ async function publishInSpan(
  * Contract: C239, C249–C251.
  */
 async function handleInSpan(
-  conventions: Shape,
+  conventions: Conventions,
   tracer: Tracer,
   relation: "parent" | "link",
   ctx: HandlerContext,
@@ -280,10 +281,11 @@ async function handleInSpan(
   const { name, options } = conventions.span("process", facts);
   let parent = base;
   if (relation === "parent") {
+    // Without a `traceparent` the parent is a stand-in, and the tracer decides if it is sampled.
     parent = await parentOf(headers, traceId, { tracer, name, options, base });
   } else {
     // Without a `traceparent`, link to a stand-in span whose ids are derived from `trace_id`.
-    const sender = senderOf(headers) ?? await unknownSenderOf(traceId);
+    const sender = producerSpanOf(headers) ?? await standInProducerSpanOf(traceId);
     if (sender !== null) options.links = [{ context: sender }];
   }
   const span = tracer.startSpan(name, options, parent);

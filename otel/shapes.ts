@@ -43,7 +43,7 @@ export interface Facts {
   readonly destination: string;
   readonly id?: string;
   /** The id, once the broker has confirmed the message. */
-  readonly sentId?: string;
+  readonly confirmedId?: string;
   readonly traceId?: string;
   readonly version?: number | undefined;
   /** The field `attempts` of the body. */
@@ -98,7 +98,7 @@ const LABELS_1_8: Names = {
 const SEND_1_8: Names = {
   ...LABELS_1_8,
   "messaging.operation": "verb",
-  "messaging.message.id": "sentId",
+  "messaging.message.id": "confirmedId",
 };
 
 const LABELS_1_9: Names = {
@@ -174,7 +174,7 @@ const ANY_SYSTEM = "babelqueue";
 const SPAN_KINDS = { send: 3, process: 4 } as const;
 
 /** Makes names and attributes from the table of one contract. */
-export class Shape {
+export class Conventions {
   readonly table: Table;
   readonly #options: ShapeOptions;
   #systemOfClients: string | undefined;

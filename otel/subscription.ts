@@ -20,7 +20,7 @@ import {
 import { parseTraceparent } from "./traceparent.ts";
 import { ROOT } from "../internal/util/trace_context.ts";
 import { recordFailure } from "./functions.ts";
-import type { Shape } from "./shapes.ts";
+import type { Conventions } from "./shapes.ts";
 
 const CLIENT = 2;
 
@@ -43,7 +43,7 @@ export class ProcessSpans {
 /**
  * Puts spans around the receives and settles of a subscription.
  *
- * @param shape The names.
+ * @param conventions The names.
  * @param subscription The subscription.
  * @param queue Its queue.
  * @param spans The spans of handlers.
@@ -51,7 +51,7 @@ export class ProcessSpans {
  * @returns The subscription with spans.
  */
 export function withSubscriptionSpans(
-  shape: Shape,
+  conventions: Conventions,
   subscription: Subscription,
   queue: string,
   spans: ProcessSpans,
@@ -70,7 +70,7 @@ export function withSubscriptionSpans(
       const ended = (deliveries: readonly Delivery[], error?: unknown): void => {
         const tracer = tracerNow();
         if (tracer !== undefined && (deliveries.length > 0 || error !== undefined)) {
-          received(shape, tracer, queue, startedMs, deliveries, error);
+          received(conventions, tracer, queue, startedMs, deliveries, error);
         }
       };
       answer.then(ended, (error) => ended([], asError(error)));
@@ -80,7 +80,7 @@ export function withSubscriptionSpans(
       const tracer = tracerNow();
       if (tracer === undefined) return subscription.settle(batch);
       const settles = batch.map(({ delivery, settlement }) => {
-        const attributes = attributesOf(shape, "settle", queue);
+        const attributes = attributesOf(conventions, "settle", queue);
         attributes["messaging.babelqueue.settlement"] = settlement.kind;
         const parent = spans.of(delivery);
         const context = parent === null ? ROOT : withRemoteSpan(ROOT, parent);
@@ -90,14 +90,14 @@ export function withSubscriptionSpans(
       try {
         answers = subscription.settle(batch);
       } catch (error) {
-        for (const span of settles) end(shape, span, error);
+        for (const span of settles) end(conventions, span, error);
         throw error;
       }
       settles.forEach((span, at) => {
         answers[at]!.then((result) => {
           span.setAttribute("messaging.babelqueue.settle_result", result);
           span.end();
-        }, (error) => end(shape, span, error));
+        }, (error) => end(conventions, span, error));
       });
       return answers;
     },
@@ -111,24 +111,24 @@ export function withSubscriptionSpans(
  * sent the messages.
  */
 function received(
-  shape: Shape,
+  conventions: Conventions,
   tracer: Tracer,
   queue: string,
   startTime: number,
   deliveries: readonly Delivery[],
   error: unknown,
 ): void {
-  const attributes = attributesOf(shape, "receive", queue);
+  const attributes = attributesOf(conventions, "receive", queue);
   attributes["messaging.batch.message_count"] = deliveries.length;
   const links = deliveries.flatMap(({ headers }) => {
     const context = parseTraceparent(headers[HEADER_TRACEPARENT]);
     return context === null ? [] : [{ context }];
   });
   const options = { kind: CLIENT, attributes, links, startTime };
-  end(shape, tracer.startSpan(`receive ${queue}`, options, ROOT), error);
+  end(conventions, tracer.startSpan(`receive ${queue}`, options, ROOT), error);
 }
 
-function attributesOf({ system }: Shape, operation: string, queue: string): Attributes {
+function attributesOf({ system }: Conventions, operation: string, queue: string): Attributes {
   return {
     "messaging.system": system,
     "messaging.operation.name": operation,
@@ -139,7 +139,7 @@ function attributesOf({ system }: Shape, operation: string, queue: string): Attr
 }
 
 /** Ends a span; with an error where there is one. */
-function end(shape: Shape, span: Span, error?: unknown): void {
-  if (error !== undefined) recordFailure(shape, span, error);
+function end(conventions: Conventions, span: Span, error?: unknown): void {
+  if (error !== undefined) recordFailure(conventions, span, error);
   span.end();
 }

@@ -72,7 +72,7 @@ export function injectTraceparent(headers: Record<string, string>, context: Span
  * @param headers The message's headers.
  * @returns The span; `null` without a valid `traceparent`.
  */
-export function senderOf(headers: Readonly<Record<string, string>>): SpanContext | null {
+export function producerSpanOf(headers: Readonly<Record<string, string>>): SpanContext | null {
   const sent = parseTraceparent(headers[HEADER_TRACEPARENT]);
   const traceState = sent && parseTracestate(headers[HEADER_TRACESTATE]);
   return traceState ? { ...sent!, traceState } : sent;
@@ -89,6 +89,6 @@ export function remoteParentFromHeaders(
   headers: Readonly<Record<string, string>>,
   base: Context = activeContext(),
 ): Context {
-  const sent = senderOf(headers);
+  const sent = producerSpanOf(headers);
   return sent === null ? base : withRemoteSpan(extract(base, headers), sent);
 }

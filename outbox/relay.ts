@@ -41,7 +41,7 @@ import { SharedTimer } from "./shared_timer.ts";
 import { type KeepWaiting, type RelayStore, timedStore } from "./timed_store.ts";
 import { WAKE_INTERVAL_MS, Waker } from "./waker.ts";
 
-/** The result of a pass. */
+/** The result of `flush` or `drain`. */
 export interface OutboxRelayResult {
   /** Rows that were published and marked. */
   readonly published: number;
@@ -177,9 +177,8 @@ export class OutboxRelay {
       ],
     );
     try {
-      // The loop must not join the caller's trace. `during` keeps one timer alive for all its
-      // time-outs.
-      await outsideTrace(() => this.#timer.during(this.#relayUntilStopped(waker, stop)));
+      // The loop must not join the caller's trace. Its queries share a timer, which is cheaper.
+      await outsideTrace(() => this.#timer.keepAliveDuring(this.#relayUntilStopped(waker, stop)));
     } finally {
       await stop.end(Promise.all(backgroundTasks));
       this.#stop = undefined;
@@ -229,7 +228,9 @@ export class OutboxRelay {
   async #publishBatch(batch: Batch, failedIds?: Set<string>): Promise<BatchResult> {
     let published = 0;
     let failed = 0;
-    const mark = async (outcome: Outcome): Promise<void> => {
+    // The publisher may call this before the batch is done. Each call takes its rows out of
+    // `outcome`, so that none is marked or counted twice.
+    const markKnown = async (outcome: Outcome): Promise<void> => {
       const ids = outcome.published.splice(0);
       published += ids.length;
       if (ids.length > 0) await this.#store.published(ids);
@@ -237,8 +238,8 @@ export class OutboxRelay {
       for (const { id } of outcome.failed) failedIds?.add(id);
       await this.#markUnpublished(outcome);
     };
-    const outcome = await this.#batchPublisher.publish(batch, mark);
-    await mark(outcome);
+    const outcome = await this.#batchPublisher.publish(batch, markKnown);
+    await markKnown(outcome);
     if (outcome.markError !== undefined) throw outcome.markError;
     return { published, failed, outage: outcome.outage };
   }
@@ -263,11 +264,11 @@ export class OutboxRelay {
     // they would come before the rows behind them for ever.
     let holdsFailedRows = false;
     try {
-      // The budget is counted in rows, because a batch of large rows takes several claims.
+      // A _pass_ is an allowance of `batchSize` rows. It takes several claims if the store cuts
+      // them short at its limit in bytes (`isCut`), so the budget is counted in rows.
       for (let rowsLeft = (maxPasses || MAX_BATCHES) * batchSize; rowsLeft > 0;) {
-        // With `maxPasses`, a remainder is the rest of a batch whose claim was cut. Claim that
-        // first.
-        const limit = maxPasses === 0 ? batchSize : rowsLeft % batchSize || batchSize;
+        const rowsLeftInPass = rowsLeft % batchSize || batchSize;
+        const limit = maxPasses === 0 ? batchSize : rowsLeftInPass;
         const batch = await this.#claimDue(limit);
         const { hold, send = [] } = Object.groupBy(
           batch.records,
@@ -286,6 +287,7 @@ export class OutboxRelay {
     } finally {
       await Promise.all(held.map((batch) => this.#release(batch)));
     }
+    // `run` purges at this interval, so 0 turns purging off.
     if (maxPasses === 0 && this.#options.backlogIntervalMs > 0) {
       await this.#purge((steps) => steps < MAX_PURGE_STEPS)
         .catch((error) => this.#reportBlocked(asError(error), 0));
@@ -315,9 +317,8 @@ export class OutboxRelay {
         // Armed before the claim, so that a row written during the claim ends the sleep too.
         const sleepUnlessWoken = waker.arm();
         const batch = await (earlyClaim ?? this.#claim(store, batchSize, true));
-        // `more` means no rows yet, because the store has not finished searching. Claim again after
-        // a turn of the event loop.
-        if (batch.more) await turn();
+        const isStoreStillSearching = batch.more;
+        if (isStoreStillSearching) await turn();
         else if (batch.records.length === 0) {
           // An early claim ran while the previous batch still blocked the later rows of its keys.
           // Those may be due now, so sleep only after a fresh claim has found nothing.
@@ -329,10 +330,9 @@ export class OutboxRelay {
           idleMs = WAKE_INTERVAL_MS;
           if (batch.records.length === batchSize) {
             nextClaim = awaitedLater(this.#claim(store, batchSize, true));
-            // The database client sends its query in the next turn of the event loop. Let it, so
-            // that the database claims while the relay publishes. Without this, the relay has 0.6
-            // of the throughput of a hand-written loop (bench line: `relay / bare loop`, in
-            // `bench/outbox/`).
+            // Yield the event loop so that the client can send its query, and the database claims
+            // while the relay publishes. Without this, the relay has 0.6 of the throughput of a
+            // hand-written loop (bench line: `relay / bare loop`, in `bench/outbox/`).
             await turn().then(turn);
           }
           const outcome = await this.#batchPublisher.publish(batch, this.#markKnown, stop);
@@ -349,6 +349,7 @@ export class OutboxRelay {
       if (failure === undefined || signal.aborted) continue;
       if (isFatal(failure)) fatalError = failure;
       else {
+        // Read-only suggests a failover, and the next try may reach the new primary.
         const maxMs = isReadOnly(failure) ? MAX_READ_ONLY_WAIT_MS : undefined;
         const waitMs = backOffMs(failures, this.#client.random(), maxMs);
         this.#reportBlocked(failure, waitMs);
@@ -366,9 +367,9 @@ export class OutboxRelay {
    * for the first, the second would get later rows and publish them out of order.
    */
   #storeForClaims(signal: AbortSignal): RelayStore {
-    const { leaseMs, timeoutMs } = this.#options;
+    const { leaseMs, timeoutMs: publishTimeoutMs } = this.#options;
     return this.#timedStore((error, waitedMs) => {
-      if (signal.aborted || waitedMs >= leaseMs - timeoutMs) return false;
+      if (signal.aborted || waitedMs >= leaseMs - publishTimeoutMs) return false;
       this.#claimProblem = error.message;
       this.#reportBlocked(error, 0);
       return true;
@@ -377,8 +378,7 @@ export class OutboxRelay {
 
   #timedStore(keepWaiting?: KeepWaiting): RelayStore {
     const { databaseTimeoutMs } = this.#options;
-    // `leavesDatabase` aborts when a forced stop has no more time to wait for the database.
-    const abandoned = (): AbortSignal | undefined => this.#stop?.leavesDatabase;
+    const abandoned = (): AbortSignal | undefined => this.#stop?.databaseAbandoned;
     return timedStore(this.#untimedStore, databaseTimeoutMs, this.#timer, abandoned, keepWaiting);
   }
 
@@ -471,7 +471,7 @@ export class OutboxRelay {
         const waitMs = backOffMs(tries, this.#client.random());
         this.#reportBlocked(asError(error), waitMs);
         if (tries === MAX_MARK_TRIES || clock.elapsed() + waitMs >= endMs) return;
-        await sleep(clock, waitMs, this.#stop?.leavesDatabase);
+        await sleep(clock, waitMs, this.#stop?.databaseAbandoned);
       }
     }
   }

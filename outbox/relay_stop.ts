@@ -20,7 +20,7 @@ export interface RelayStop {
   /** It does not wait for the broker any longer: the stop is forced, or the broker is down. */
   readonly leavesBroker: AbortSignal;
   /** It does not wait for the database any longer. Only a forced stop leads here. */
-  readonly leavesDatabase: AbortSignal | undefined;
+  readonly databaseAbandoned: AbortSignal | undefined;
   /** Aborts `stopping`, and takes the listeners and timers back once `beside` has ended. */
   end(beside: Promise<unknown>): Promise<void>;
 }
@@ -57,7 +57,7 @@ export function relayStop(
   return {
     stopping: stopping.signal,
     leavesBroker: leavesBroker.signal,
-    leavesDatabase: forceSignal && timeOver.signal,
+    databaseAbandoned: forceSignal && timeOver.signal,
     async end(beside): Promise<void> {
       workDone.abort();
       await beside;

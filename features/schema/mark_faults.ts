@@ -117,7 +117,7 @@ export interface UnfollowedMark {
 }
 
 /** The cure for an {@linkcode UnfollowedMark} at the root. */
-export const ROOT_CURE: string =
+export const ROOT_MARK_ADVICE: string =
   "make the root one object whose fields are marked before any transform " +
   "(optional fields can replace a union)";
 

@@ -14,7 +14,7 @@ import {
 import { callable, checkOptions } from "../../internal/util/option_checks.ts";
 import { isObject, type JsonSchema, validateSchema } from "./json_schema.ts";
 import { exportWithMarks, type LibraryExport } from "./library_export.ts";
-import { foreignMarks, markFaults, ROOT_CURE, type UnfollowedMark } from "./mark_faults.ts";
+import { foreignMarks, markFaults, ROOT_MARK_ADVICE, type UnfollowedMark } from "./mark_faults.ts";
 import { MARK, MarkGraph } from "./marks.ts";
 import type { SchemaOptions } from "./options.ts";
 import { plainSchema } from "./plain_schema.ts";
@@ -133,7 +133,9 @@ export function jsonSchemaOf(definition: MessageDefinition<unknown, unknown>): J
   refuseExport(
     definition.urn,
     `a mark '${MARK}' at '${path}' is behind '${keyword}', where other SDKs do not find it; ` +
-      `${atRoot ? ROOT_CURE : "mark the outer field"}, or use definitionProvider, which follows it`,
+      `${
+        atRoot ? ROOT_MARK_ADVICE : "mark the outer field"
+      }, or use definitionProvider, which follows it`,
   );
 }
 

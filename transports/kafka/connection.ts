@@ -119,7 +119,7 @@ export class BrokerConnection {
   }
 
   /** Probes when the work fails. Only a loss that is noticed ends with `connected`, which ends the back-offs. */
-  async probing<T>(work: Promise<T>): Promise<T> {
+  async probeOnFailure<T>(work: Promise<T>): Promise<T> {
     try {
       return await work;
     } catch (error) {

@@ -110,8 +110,9 @@ export function textOf(error: unknown): string {
 }
 
 /** Returns true when the broker has refused a write, so that nothing was written. */
-export function isRefused(error: unknown): boolean {
-  return has(error, REFUSED) || isUnknownTopic(error) || isNoLeader(error) || isUnsent(error) ||
+export function provesNothingWritten(error: unknown): boolean {
+  return has(error, REFUSED) || isUnknownTopic(error) || isNoLeader(error) ||
+    isProducerStartFailure(error) ||
     // A codec that the client lacks: it never came to sending.
     named(error, "KafkaJSNotImplemented");
 }
@@ -122,12 +123,12 @@ export function isRefusedCode(code: number | undefined): boolean {
 }
 
 /** Returns true when a write failed because no producer could be started. */
-export function isUnsent(error: unknown): boolean {
+export function isProducerStartFailure(error: unknown): boolean {
   return chain(error).some((one) => one instanceof UnsentError);
 }
 
 /** Returns true when a record may be written, although the last answer about it was a refusal. */
-export function isInDoubt(error: unknown): boolean {
+export function mayBeWrittenDespite(error: unknown): boolean {
   return error instanceof InDoubtError || isLeaderLost(error);
 }
 
@@ -383,7 +384,7 @@ export function isNotAuthorized(error: unknown): boolean {
 }
 
 /** Says which right a user lacks whom the broker has refused a write; undefined after every other error. */
-export function missingRight(error: unknown, topic: string): string | undefined {
+export function missingAclAdvice(error: unknown, topic: string): string | undefined {
   if (!isNotAuthorized(error)) return undefined;
   return `the user needs the right Write on the topic '${topic}', and before Kafka 2.8 IdempotentWrite on the cluster`;
 }

@@ -33,13 +33,13 @@ import type { KafkaClient, OutgoingRecord, WriteOptions } from "./client.ts";
 import {
   connectionError,
   isAboutARecord,
-  isInDoubt,
   isNoLeader,
-  isRefused,
+  isProducerStartFailure,
   isTooLarge,
-  isUnsent,
-  missingRight,
+  mayBeWrittenDespite,
+  missingAclAdvice,
   PartialWriteError,
+  provesNothingWritten,
   textOf,
 } from "./errors.ts";
 
@@ -64,7 +64,7 @@ interface Write {
    * broker's limit only because it was compressed, so a copy that is too large is tried with gzip.
    */
   readonly isCopy: boolean;
-  /** When it stops waiting for a leader. It is set when the wait begins. */
+  /** When it stops waiting for a leader. Set when the wait begins; -Infinity forbids a wait. */
   leaderUntilMs?: number;
   /** True when an earlier try may have been stored. No later error proves that it is not written. */
   mayBeWritten?: boolean;
@@ -92,8 +92,8 @@ export class Publisher {
       bytesOf,
       // Each _lane_ has its own batches. A queue needs several, because it also has retry topics.
       laneOf: ({ records }) => records[0]!.topic,
-      // When a write is not confirmed, the unsent ones behind it in its call and _unit_ fail, so
-      // that they do not overtake it. Records without a key have no such order.
+      // When a write is not confirmed, the unsent ones of the same `publish` call, topic and key
+      // fail, so that they do not overtake it. Records without a key have no such order.
       unitOf: (write) => write.records[0]!.key === null ? undefined : orderingKeyOf(write),
       send: (_, batch) => this.#send(batch),
     });
@@ -158,10 +158,11 @@ export class Publisher {
     const leaderless: Pending[] = [];
     for (const [pending, cause] of failed) {
       const write = pending.message;
-      write.mayBeWritten ||= isInDoubt(cause);
+      write.mayBeWritten ||= mayBeWrittenDespite(cause);
       // Before its first write, the client asks an arbitrary broker for a producer id. If that one
       // is down, a later try may reach another, so the write waits as it would for a leader.
-      const hasNoProducerYet = isUnsent(cause) && !connectionError("write", cause).fatal;
+      const hasNoProducerYet = isProducerStartFailure(cause) &&
+        !connectionError("write", cause).fatal;
       if (hasNoProducerYet) write.leaderUntilMs ??= startMs + LEADER_TIMEOUT_MS;
       const mayWait = hasNoProducerYet || isNoLeader(cause);
       if (batch.length > 1 && isAboutARecord(cause)) {
@@ -254,7 +255,7 @@ export function outcomeOf(
     const text = `Cannot ${doing}: ${textOf(error)}`;
     return { status: "failed", error: new BabelQueueError(error.code, text, { cause: error }) };
   }
-  const right = missingRight(error, topic);
-  const why = right === undefined ? textOf(error) : `${textOf(error)}; ${right}`;
-  return (isRefused(error) ? failedOutcome : uncertainOutcome)(doing, error, why);
+  const aclAdvice = missingAclAdvice(error, topic);
+  const why = aclAdvice === undefined ? textOf(error) : `${textOf(error)}; ${aclAdvice}`;
+  return (provesNothingWritten(error) ? failedOutcome : uncertainOutcome)(doing, error, why);
 }

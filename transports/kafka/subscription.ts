@@ -33,7 +33,7 @@ import {
   type Delivery,
   firstOf,
   type Once,
-  type PromiseException as GuaranteeException,
+  type PromiseException,
   type SettleResult,
   type Source,
   type SourceSettlement,
@@ -65,7 +65,7 @@ import type { ResolvedOptions } from "./options.ts";
 import type { Publisher } from "./publisher.ts";
 import { RecordDelivery } from "./records/record_delivery.ts";
 import { SnapshotEnds } from "./groups/snapshot_ends.ts";
-import { addressed, type Addressee, isForAnother, markOf } from "./tiers/copy_for.ts";
+import { addressed, type Addressee, copyForHeaderOf, isForAnother } from "./tiers/copy_for.ts";
 import type { Reinjections } from "./tiers/reinjector.ts";
 
 /** How long a receive with a `waitMs` of 0 may still wait for records that are known to exist. */
@@ -123,8 +123,8 @@ export class KafkaSource implements Source<ReceivedBatch> {
   readonly cumulative: boolean;
   /** True when a whole partition is handled in order, and false when only each key is. */
   readonly ordered: boolean;
-  /** The buffer: the records that are fetched and not yet committed. */
-  readonly receiving: ReceivedRecords;
+  /** The records that are fetched and not yet committed. */
+  readonly buffer: ReceivedRecords;
   readonly #book: Book<ReceivedBatch>;
   readonly #setup: SourceSetup;
   readonly #groupAndTopic: Addressee;
@@ -193,27 +193,27 @@ export class KafkaSource implements Source<ReceivedBatch> {
           notes,
           parallel,
           // A partition has moved past offsets that need no handling, such as aborted records.
-          passed: () => this.#committer!.wake(),
-          // Settled records were dropped before their commit. `gaveUp` warns of their repeat.
-          repeated: (place, count) => this.#committer!.gaveUp(place, count),
+          skippedOffsets: () => this.#committer!.wake(),
+          droppedUncommitted: (partition, count) =>
+            this.#committer!.warnOfUncommitted(partition, count),
         },
       }),
       available: () => this.#waiters.wake(),
       lost: (cause) => book.lose(cause, ({ lost }) => lost),
-      logChanged: (message) => context.emit({ type: "warning", code: "topic", message }),
+      warnOfTopicChange: (message) => context.emit({ type: "warning", code: "topic", message }),
       failed: (error) => {
         connection.lost(error);
         this.#waiters.wake();
       },
     });
     this.#membership = membership;
-    this.receiving = membership.receiving;
+    this.buffer = membership.buffer;
     this.#committer = isWorker ? new Committer(membership, topic, context, notes) : undefined;
   }
 
   /** The commit window bounds the number of records that wait for their unit, and this bounds their bytes. */
   get lookAhead(): number {
-    return this.receiving.fittingIn(MAX_LOOK_AHEAD_BYTES);
+    return this.buffer.fittingIn(MAX_LOOK_AHEAD_BYTES);
   }
 
   /** Joins the group. */
@@ -221,8 +221,7 @@ export class KafkaSource implements Source<ReceivedBatch> {
     const { snapshot } = this.#book.options;
     if (snapshot) this.#snapshot = new SnapshotEnds(await this.#fetchUnreadEnds());
     try {
-      // If the join fails, `probing` checks whether the whole connection is lost, and rethrows.
-      await this.#setup.connection.probing(this.#membership.join());
+      await this.#setup.connection.probeOnFailure(this.#membership.join());
     } catch (error) {
       await this.#membership.leave();
       throw error;
@@ -251,21 +250,22 @@ export class KafkaSource implements Source<ReceivedBatch> {
     let endMs: number | undefined;
     while (!stopped.aborted) {
       if (!membership.joined) {
-        await firstOf(this.#setup.connection.probing(membership.join()), stopped, () => {});
+        await firstOf(this.#setup.connection.probeOnFailure(membership.join()), stopped, () => {});
         continue;
       }
       const deliveries = this.#take(max);
       if (deliveries.length > 0 || this.#isSnapshotDone) return deliveries;
       const leftMs = (endMs ??= clock.elapsed() + waitMs) - clock.elapsed();
+      // A receive without a wait still polls for a while, until the fetches have caught up.
+      const skipsCatchUp = waitMs > 0 || -leftMs > CATCH_UP_TIMEOUT_MS;
       if (leftMs > 0) {
         await (this.#snapshot ? this.#waitInSnapshot(leftMs) : this.#waiters.wait(leftMs));
-      } else if (waitMs > 0 || leftMs < -CATCH_UP_TIMEOUT_MS || !await this.#isBehind()) {
+      } else if (skipsCatchUp || !await this.#isBehind()) {
         // The subscriber may stop after an empty receive, with little time to close. So commit now.
         await this.committed();
         const late = this.#take(max);
-        // A member that cannot read its offsets gets no records. Throw, or the topic would seem
-        // empty.
-        if (late.length === 0) membership.assertLocated();
+        // A member without its offsets gets no records, which must not pass for an empty topic.
+        if (late.length === 0) membership.assertOffsetsReadable();
         return late;
       } else await this.#waiters.wait(POLL_INTERVAL_MS);
       const { joined, failure } = membership;
@@ -304,26 +304,29 @@ export class KafkaSource implements Source<ReceivedBatch> {
     if (delivery.crashes === undefined) return;
     const { tenure } = (handle as ReceivedBatchState).state;
     if (isAlone) tenure?.runsAlone(handle.records[0]!.offset);
-    else tenure?.survived(handle.records[0]!.offset, false);
+    else tenure?.endSoloRun(handle.records[0]!.offset, /* hasRun */ false);
     await this.committed();
   }
 
   flush(): void {
-    this.#membership.flush();
+    this.#membership.flushCommits();
   }
 
-  /** Puts a record back in its place, and with it the later ones of its unit. Contract: K14. */
+  /**
+   * The subscriber leaves this record unsettled, which would block its partition's commits. So it
+   * goes back in the buffer, with the later ones of its unit. Contract: K14.
+   */
   forget(received: ReceivedBatch): void {
     const unit = this.ordered ? "partition" : "key";
     this.#takeBack(laterOfUnit(received), `an earlier record of its ${unit} is delivered again`);
-    this.receiving.rewind(received);
+    this.buffer.rewind(received);
   }
 
   /** A close need not requeue anything, because the next member reads all that is not committed. */
   giveBack(): void {}
 
   stop(): void {
-    this.receiving.close();
+    this.buffer.stopDelivering();
     this.#waiters.clear();
   }
 
@@ -332,18 +335,17 @@ export class KafkaSource implements Source<ReceivedBatch> {
     sources.delete(this);
     const released = this.#snapshot ? undefined : reinjections?.release(this.queue);
     await this.#membership.drained();
-    // Lets the last commit remove the holder from the notes, so that this does not look like a
-    // crash.
-    this.receiving.release();
+    // A holder that the last commit leaves in the notes would look like a crash.
+    this.buffer.resignAsHolder();
     await this.committed();
-    if (this.#committer) this.receiving.end("the subscription is closed");
+    if (this.#committer) this.buffer.dropPartitions("the subscription is closed");
     await this.#membership.leave();
     this.#waiters.clear();
     await released;
   }
 
   /** Warns that one of the library's delivery guarantees (its "promises") does not hold here. */
-  readonly #warnOnce = (exception: GuaranteeException, message: string): void => {
+  readonly #warnOnce = (exception: PromiseException, message: string): void => {
     const { context, warned } = this.#setup;
     if (!warned.first(message)) return;
     context.emit({ type: "warning", code: "promiseLimited", exception, message });
@@ -395,7 +397,7 @@ export class KafkaSource implements Source<ReceivedBatch> {
   #take(max: number): Delivery[] {
     const deliveries: Delivery[] = [];
     while (deliveries.length < max && !this.#joining) {
-      const received = this.receiving.next();
+      const received = this.buffer.next();
       if (received === undefined) break;
       const record = received.records[0]!;
       // A record that is newer than the snapshot stays unsettled, which holds back its partition.
@@ -422,7 +424,7 @@ export class KafkaSource implements Source<ReceivedBatch> {
   /** Commits a record without a delivery. */
   #skip(received: ReceivedBatch): void {
     if (this.#committer === undefined) return void this.#book.track(this.#commit(received));
-    this.receiving.skip(received);
+    this.buffer.skip(received);
     this.#committer.wake();
   }
 
@@ -430,11 +432,11 @@ export class KafkaSource implements Source<ReceivedBatch> {
     if (this.#committer === undefined) return this.#commit(received);
     if (received.lost) return "expired";
     const wasAlone = endSoloRun(received, true);
-    this.receiving.done(received);
+    this.buffer.done(received);
     this.#committer.wake();
     // A stopping worker allows more time for its last settlement than for `close`, so commit here.
-    const isLast = this.#book.stopped.aborted && this.receiving.inFlight === 0;
-    if (isLast) this.receiving.release();
+    const isLast = this.#book.stopped.aborted && this.buffer.inFlight === 0;
+    if (isLast) this.buffer.resignAsHolder();
     const mustAwaitCommit = isLast || wasAlone || this.#commitWindow === 1;
     return mustAwaitCommit ? this.committed().then(() => "settled") : "settled";
   }
@@ -446,7 +448,7 @@ export class KafkaSource implements Source<ReceivedBatch> {
       throw connectionError(`acknowledge a message of '${this.queue}'`, error);
     } finally {
       // A later commit of the partition covers one that failed.
-      this.receiving.done(received);
+      this.buffer.done(received);
     }
   }
 
@@ -468,17 +470,18 @@ export class KafkaSource implements Source<ReceivedBatch> {
     const { context: { clock }, publisher, options: { prefix, tiersMs } } = this.#setup;
     const source = entry.handle.records[0]!;
     const queue = settlement.kind === "retry" ? this.queue : settlement.queue;
-    const place = { topic: this.#groupAndTopic.topic, tiersMs, nowMs: clock.now() };
+    // `tiersMs` lists the delays of the retry topics.
+    const copyContext = { topic: this.#groupAndTopic.topic, tiersMs, nowMs: clock.now() };
     const isStillOurs = await this.#book.write(entry, queue, (signal) => {
       // A record that cannot be made counts as a write that failed. Contract: K14.
       const record = settlement.kind === "retry"
-        ? addressed(retryRecord(source, settlement, place), this.#groupAndTopic)
+        ? addressed(retryRecord(source, settlement, copyContext), this.#groupAndTopic)
         : deadLetterRecord(
           source,
           settlement,
           topicOf(prefix, queue),
-          place,
-          markOf(this.#groupAndTopic),
+          copyContext,
+          copyForHeaderOf(this.#groupAndTopic),
         );
       return publisher.publish(queue, [record], signal, true);
     });
@@ -490,7 +493,7 @@ export class KafkaSource implements Source<ReceivedBatch> {
     if (all.length === 0) return;
     const taken = new Set(all);
     // The newest goes first, because a rewind searches its place from the front.
-    for (const received of all.reverse()) this.receiving.rewind(received);
+    for (const received of all.reverse()) this.buffer.rewind(received);
     const cause = new Error(`Lost a record that no handler had started: ${why}`);
     this.#book.lose(cause, (handle) => taken.has(handle));
   }
@@ -500,7 +503,7 @@ export class KafkaSource implements Source<ReceivedBatch> {
     const { context: { clock }, options } = this.#setup;
     const book = this.#book;
     let joined = false;
-    const joining = this.receiving.joined.then(() => {
+    const joining = this.buffer.joined.then(() => {
       joined = true;
       this.#joining = undefined;
       this.#waiters.wake();
@@ -516,7 +519,7 @@ export class KafkaSource implements Source<ReceivedBatch> {
       book.options.recall?.();
       await this.#waiters.wait(POLL_INTERVAL_MS);
     }
-    if (!joined) this.receiving.release();
+    if (!joined) this.buffer.resignAsHolder();
     await this.#committer?.flush(stepTimeoutMs);
     if (!joined) this.#committer?.pauseUntil(joining);
   }
@@ -539,7 +542,7 @@ export class KafkaSource implements Source<ReceivedBatch> {
       this.#catchUpOffsets = undefined;
       throw error;
     }));
-    return this.receiving.partitions.some(({ partition, position, waiting }) => {
+    return this.buffer.partitions.some(({ partition, position, waiting }) => {
       const end = ends.get(partition);
       return waiting.length > 0 || (end !== undefined && (position ?? -1n) < end);
     });
@@ -548,16 +551,16 @@ export class KafkaSource implements Source<ReceivedBatch> {
   /** Waits for a record of a snapshot. A finished partition sends none, so it also reads the committed offsets. */
   async #waitInSnapshot(ms: number): Promise<void> {
     await this.#waiters.wait(Math.min(ms, SNAPSHOT_INTERVAL_MS));
-    if (this.receiving.hasAvailable || this.#book.stopped.aborted) return;
+    if (this.buffer.hasAvailable || this.#book.stopped.aborted) return;
     this.#snapshot!.noteUnread(await this.#fetchUnreadEnds());
   }
 
   /** True when a snapshot has nothing left to come. */
   get #isSnapshotDone(): boolean {
     const ends = this.#snapshot;
-    if (ends === undefined || this.#joining || this.receiving.hasAvailable) return false;
+    if (ends === undefined || this.#joining || this.buffer.hasAvailable) return false;
     return this.#book.handles().length === 0 &&
-      this.receiving.partitions.every(({ partition, position }) =>
+      this.buffer.partitions.every(({ partition, position }) =>
         ends.isReached(partition, position)
       );
   }
@@ -569,5 +572,5 @@ export class KafkaSource implements Source<ReceivedBatch> {
  */
 function endSoloRun(received: ReceivedBatch, hasRun: boolean): boolean {
   const { state: { tenure }, records, delivery } = received as ReceivedBatchState;
-  return delivery?.crashes !== undefined && tenure?.survived(records[0]!.offset, hasRun) === true;
+  return delivery?.crashes !== undefined && tenure?.endSoloRun(records[0]!.offset, hasRun) === true;
 }

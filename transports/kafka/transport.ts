@@ -29,7 +29,7 @@ import { assertTopic, findFaults, sizeOf, type TopicFinding } from "./admin/admi
 import type { IncomingRecord, KafkaReader } from "./client.ts";
 import { adapted, BrokerConnection } from "./connection.ts";
 import { diagnose } from "./admin/diagnose.ts";
-import { connectionError, isUnsent, whenReady } from "./errors.ts";
+import { connectionError, isProducerStartFailure, whenReady } from "./errors.ts";
 import type { ReceivedBatch } from "./groups/partition_state.ts";
 import { publishRecord, relatedTopic, topicOf } from "./message.ts";
 import { type KafkaOptions, type ResolvedOptions, resolveOptions } from "./options.ts";
@@ -39,7 +39,7 @@ import { Publisher } from "./publisher.ts";
 import { RecordDelivery } from "./records/record_delivery.ts";
 import { KafkaSource, type SourceSetup } from "./subscription.ts";
 import { retryTopic, workTopicOf } from "./tiers/choose_tier.ts";
-import { markOf } from "./tiers/copy_for.ts";
+import { copyForHeaderOf } from "./tiers/copy_for.ts";
 import { Reinjections } from "./tiers/reinjector.ts";
 import { toolSupport } from "./admin/tool_support.ts";
 
@@ -111,7 +111,7 @@ export function kafka(
     forCompanion: {
       prefix,
       fullNameOf: (queue) => topicOf(prefix, queue),
-      copyFor: (queue) => markOf({ topic: prefix + queue, groupId: resolved.groupId }),
+      copyFor: (queue) => copyForHeaderOf({ topic: prefix + queue, groupId: resolved.groupId }),
     },
     checkName: (queue) => void topicOf(prefix, queue),
     open: (context, { signal }) => connect(resolved, context, signal),
@@ -222,7 +222,7 @@ async function publish(
   const outcomes = await publisher.publish(queue, records, signal, continues);
   for (const outcome of outcomes) {
     if (outcome.status === "confirmed") continue;
-    if (outcome.status === "failed" && !isUnsent(outcome.error)) continue;
+    if (outcome.status === "failed" && !isProducerStartFailure(outcome.error)) continue;
     void connection.probe(outcome.error);
     break;
   }
@@ -233,7 +233,9 @@ async function listen(open: Open, book: Book<ReceivedBatch>): Promise<KafkaSourc
   const { options, connection, context: { clock } } = open;
   const { queue } = book;
   assertTierNames(options, queue);
-  await connection.probing(assertTopic(connection.client, queue, options.prefix + queue, clock));
+  await connection.probeOnFailure(
+    assertTopic(connection.client, queue, options.prefix + queue, clock),
+  );
   const source = new KafkaSource(book, open);
   await source.start();
   // A snapshot reads a dead-letter topic, which has no retry tiers.
@@ -261,7 +263,7 @@ async function flushed({ sources }: Open, queue: string): Promise<KafkaSource[]>
 async function size(open: Open, queue: string, gaps?: boolean): Promise<QueueSize> {
   const { options, connection: { client }, context: { clock } } = open;
   const sources = await flushed(open, queue);
-  const inFlight = sources.reduce((sum, { receiving }) => sum + receiving.inFlight, 0);
+  const inFlight = sources.reduce((sum, { buffer }) => sum + buffer.inFlight, 0);
   try {
     return await whenReady(
       clock,
@@ -282,7 +284,7 @@ async function* peek(
   if (max <= 0) return;
   await flushed(open, queue);
   const inFlight = (record: IncomingRecord): boolean =>
-    [...open.sources].some(({ receiving }) => receiving.works(record));
+    [...open.sources].some(({ buffer }) => buffer.works(record));
   let reader: KafkaReader | undefined;
   try {
     reader = await whenReady(clock, () => client.reader!());

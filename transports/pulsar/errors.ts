@@ -67,11 +67,11 @@ export class AbsentError extends StatusError {
 /** The topic takes no producer, for a reason that is known. */
 export class TopicRefusal extends Error {
   /** True when a publish should wait for the reason to pass. */
-  readonly holds: boolean;
+  readonly isTemporary: boolean;
 
   constructor(reason: Reason, options?: ErrorOptions) {
     super(REASONS[reason], options);
-    this.holds = reason === "quotaHold" || reason === "producers";
+    this.isTemporary = reason === "quotaHold" || reason === "producers";
     if (reason === "quota" || reason === "quotaHold") markFull(this);
   }
 }

@@ -96,9 +96,9 @@ export class Publisher {
       closed,
       limits: LIMITS,
       bytesOf: ({ encoded }) => encoded.length,
-      // When a message is not confirmed, the unsent ones behind it in its call and _ordering unit_
-      // fail. Messages without a key form the unit "" on an ordered subscription, and else have
-      // none.
+      // When a message is not confirmed, the unsent ones of the same `publish` call and key fail,
+      // so that they do not overtake it. On an ordered subscription, having no key counts as one
+      // key.
       unitOf: ({ key }) => key ?? (ordered ? "" : undefined),
       send: (queue, batch, ended) => {
         if (this.#topics.get(queue)?.stale) this.#remove(queue);
@@ -111,7 +111,7 @@ export class Publisher {
   }
 
   /** Notes that this transport creates the subscription of a queue, so that no publish warns of its absence. */
-  subscribes(queue: string): void {
+  skipSubscriptionCheck(queue: string): void {
     if (!this.#subscriptionChecks.has(queue)) {
       this.#subscriptionChecks.set(queue, Promise.resolve());
     }
@@ -283,7 +283,7 @@ class TopicPublisher {
     }
     const partitions = this.#partitions;
     return adapter.openProducer(topic, (id, error, receipt) => {
-      // An earlier producer may still answer a message that was sent again.
+      // Only a producer with `partitions` has its messages sent again. Ignore its late answers.
       if (partitions === this.#partitions) this.#onAnswer(id, error, receipt);
     }, dial);
   }
@@ -351,8 +351,8 @@ class TopicPublisher {
    */
   async #findRefusal(signal: AbortSignal, error?: ConnectionError): Promise<boolean> {
     const status = statusOf(error) ?? 0;
-    // A WebSocket handshake shows only an HTTP status. One below 409 (`CONFLICT`), such as 401 or
-    // 404, explains itself. For the others, the admin API may know more.
+    // A WebSocket handshake shows only an HTTP status. One such as 401 or 404 explains itself. From
+    // 409 up, a state or policy of the topic may be the cause, which the admin API can find.
     const isUnexplained = error === undefined || status >= CONFLICT;
     let refusal: TopicRefusal | undefined;
     if (error?.cause instanceof TopicRefusal) refusal = error.cause;
@@ -363,8 +363,7 @@ class TopicPublisher {
     }
     if (refusal === undefined || signal.aborted) return false;
     this.dialError = connectionError(this.#action, refusal);
-    // With `holds`, the refusal may pass, so the messages wait until their deadline.
-    if (!refusal.holds) this.#failUnsent(this.dialError);
+    if (!refusal.isTemporary) this.#failUnsent(this.dialError);
     return true;
   }
 
@@ -428,7 +427,7 @@ class TopicPublisher {
     }
   }
 
-  /** The native client waits without end for a partition that its topic has lost. */
+  /** The `pulsar-client` package waits without end for a partition that its topic has lost. */
   async #resendIfPartitionsShrank(): Promise<void> {
     const partitions = this.#partitions;
     if (await partitions?.haveShrunk() && partitions === this.#partitions) {

@@ -11,7 +11,8 @@
  *    requeue, or replace with a retry copy or a dead letter.
  *
  * The subscriber is usually a worker, whose _window_ is the number of unsettled messages that it
- * wants. A _fair_ worker lets tenants take turns, so few messages may wait here out of its sight. A
+ * wants. Unlike the `prefetch` option, it changes while the worker runs. A _fair_ worker lets
+ * tenants take turns. It cannot choose among messages that wait here, so it gets few permits. A
  * _snapshot_ is a subscription that reads only as many messages as were there when it began.
  *
  * Pulsar does not count the redeliveries after a crash. So workers keep _crash notes_ in the
@@ -48,12 +49,12 @@ import type { Connection, Connections } from "./connection.ts";
 import { type CrashNotes, SLOW_LEAVE_TIMEOUT_MS } from "./receiving/crash_notes.ts";
 import { DeadLetterQueues } from "./receiving/dead_letter_queues.ts";
 import { connectionError } from "./errors.ts";
-import type { Exceptions } from "./receiving/exceptions.ts";
+import type { QueueWarnings } from "./receiving/exceptions.ts";
 import {
   fairPermitsOf,
   Flow,
-  MAX_EARNED_PERMITS,
-  OPEN_RECEIVER_QUEUE,
+  LARGE_RECEIVER_QUEUE,
+  MAX_EXTRA_PERMITS,
   receiverQueueOf,
 } from "./receiving/flow.ts";
 import { HandOver } from "./receiving/hand_over.ts";
@@ -75,7 +76,7 @@ import { PartitionWatch } from "./receiving/partition_watch.ts";
 import { Repeats } from "./receiving/repeats.ts";
 import { Requeues } from "./receiving/requeues.ts";
 import { queueOfTopic, Topic } from "./connecting/topics.ts";
-import { ReceiveWindow } from "./receiving/window.ts";
+import { ReceiveBuffer } from "./receiving/window.ts";
 
 /** While one receive waits, a second one asks for the handler slots that have become free. */
 const MAX_CONCURRENT_RECEIVES = 2;
@@ -112,11 +113,10 @@ export interface SourceSetup {
   /** Counts the messages that wait on the broker. */
   countReady(): Promise<number>;
   /** The Pulsar message of each delivery. A publish with `from: delivery` inherits from it. */
-  readonly natives: WeakMap<Delivery, PulsarReceived>;
+  readonly receivedByDelivery: WeakMap<Delivery, PulsarReceived>;
   /** Which messages of each unfinished batch are acknowledged. It outlives this source. */
   readonly settledMembers: SettledMembers;
-  /** Warns of exceptions to the library's guarantees. Each method emits one warning, once. */
-  readonly exceptions: Exceptions;
+  readonly warnings: QueueWarnings;
 }
 
 /** The source of one queue. It survives reconnects. */
@@ -130,13 +130,13 @@ export class PulsarSource implements Source<Arrival> {
   /** Completes "Cannot …" in error messages. */
   readonly #action: string;
   readonly #connection: Connection<Consumer>;
-  readonly #buffer: ReceiveWindow;
+  readonly #buffer: ReceiveBuffer;
   /** Calculates how many permits to send. */
   readonly #flow: Flow;
   /** Gives the oldest deliveries to whichever concurrent receive resolves first. */
   readonly #answerOrder: AnswerOrder = new AnswerOrder();
   readonly #topic: Topic;
-  readonly #isNative: boolean;
+  readonly #usesNativeClient: boolean;
   /** Identifies this source in the crash notes. The names of its consumers begin with it. */
   readonly #workerName: string;
   /** Only for a worker with a dead-letter queue, where a message that keeps crashing can go. */
@@ -152,8 +152,8 @@ export class PulsarSource implements Source<Arrival> {
   /** Set while the worker's name is being entered in the crash notes. */
   #joining: Promise<void> | undefined;
   #windowSize: number;
-  /** Gives a topic a subscription (`retain`), without which the broker would drop its messages. */
-  readonly #deadLetterQueues: DeadLetterQueues;
+  /** Gives a topic a subscription, without which the broker would drop its messages. */
+  readonly #retention: DeadLetterQueues;
   /** Makes the worker resubscribe when its partitioned topic was deleted or created again. */
   readonly #partitionWatch: PartitionWatch;
   /** This topic and subscription, as `#addressToSelf` writes them on a copy. */
@@ -181,16 +181,16 @@ export class PulsarSource implements Source<Arrival> {
     const { connections, publisher } = setup;
     const { adapter, options, context: { clock } } = connections;
     const { queue, ended } = book;
-    // `keepsOrder` marks a worker, which itself runs the messages of a key one after the other.
-    // `ordersKeys` says that it also guarantees that order to its user.
-    const { keepsOrder, prefetch, window = prefetch, mayWait, deadLetterQueue } = book.options;
+    // Every worker sets `keepsOrder`: it can run the messages of a key one after the other.
+    const { keepsOrder: isWorker, prefetch, window = prefetch, mayWait, deadLetterQueue } =
+      book.options;
     const topic = Topic.of(queue, options);
     const name = setup.notes.newName();
     this.#setup = setup;
     this.#book = book;
     this.#topic = topic;
     this.#workerName = name;
-    this.#crashNotes = keepsOrder && deadLetterQueue !== undefined ? setup.notes : undefined;
+    this.#crashNotes = isWorker && deadLetterQueue !== undefined ? setup.notes : undefined;
     this.#windowSize = window;
     this.#flow = new Flow(book.options.fair ? fairPermitsOf(prefetch) : Infinity);
     this.#clock = clock;
@@ -208,39 +208,40 @@ export class PulsarSource implements Source<Arrival> {
         return publisher.publish(queue, copies, signal);
       },
     );
-    this.#deadLetterQueues = new DeadLetterQueues(connections, setup.admin, ended);
+    this.#retention = new DeadLetterQueues(connections, setup.admin, ended);
     this.#partitionWatch = new PartitionWatch(
       book,
       topic,
       setup,
-      () => this.#deadLetterQueues.retain(queue),
+      () => this.#retention.ensureSubscription(queue),
     );
     this.#action = `receive from '${queue}'`;
     this.#leftInSnapshot = setup.size;
-    // With "window", the buffer keeps the order, by delivering one message of a key at a time.
-    const orderKeeper = !this.ordered ? "nobody" : keepsOrder ? "subscriber" : "window";
+    // The buffer keeps the order by delivering one message of a key at a time.
+    const orderKeeper = !this.ordered ? "nobody" : isWorker ? "subscriber" : "buffer";
     const deliver = (received: PulsarReceived): Delivery =>
       this.#answerOrder.made(this.#deliver(received, orderKeeper === "subscriber"));
     const arrived = (received: PulsarReceived): void => this.#onArrival(received);
-    this.#isNative = (options.client ?? options.serviceUrl) !== undefined;
+    this.#usesNativeClient = (options.client ?? options.serviceUrl) !== undefined;
     // A native client refills its receiver queue across the network, so a small one slows quick
-    // handlers down. A wide window therefore gets a large one (`OPEN_RECEIVER_QUEUE`), unless
-    // messages may have to wait in the worker, as for a rate limit (`mayWait`).
-    const sizesQueueByWindow = this.#isNative && !this.ordered && !mayWait &&
-      options.receiverQueueSize === undefined && prefetch < OPEN_RECEIVER_QUEUE;
+    // handlers down. A wide window therefore gets a large one, unless messages may have to wait in
+    // the worker, as for a rate limit (`mayWait`).
+    const sizesQueueByWindow = this.#usesNativeClient && !this.ordered && !mayWait &&
+      options.receiverQueueSize === undefined && prefetch < LARGE_RECEIVER_QUEUE;
     this.#hasLargeReceiverQueue = sizesQueueByWindow
       ? window >= prefetch + WIDE_WINDOW_MARGIN
       : undefined;
     const receiverQueueSize = options.receiverQueueSize ??
-      (this.#hasLargeReceiverQueue ? OPEN_RECEIVER_QUEUE : receiverQueueOf(prefetch));
-    this.#buffer = new ReceiveWindow(clock, orderKeeper, deliver);
+      (this.#hasLargeReceiverQueue ? LARGE_RECEIVER_QUEUE : receiverQueueOf(prefetch));
+    this.#buffer = new ReceiveBuffer(clock, orderKeeper, deliver);
     this.#connection = connections.create(
       this.#action,
       (dial) => adapter.openConsumer({ ...options, receiverQueueSize, topic, name, arrived }, dial),
       (cause) => this.#onConsumerLost(cause),
     );
     this.#requeues = new Requeues(book, this.#buffer, this.#connection, connections);
-    const mayReorder = keepsOrder && !this.ordered && !book.options.ordersKeys;
+    // The order matters if the subscription type keeps one, or the user asks for it (`ordersKeys`).
+    const mayReorder = isWorker && !this.ordered && !book.options.ordersKeys;
     this.#handOver = mayReorder ? this.#newHandOver() : undefined;
   }
 
@@ -277,14 +278,14 @@ export class PulsarSource implements Source<Arrival> {
     const permittedOrBuffered = (this.#connection.current?.permits ?? 0) + this.#buffer.length;
     // A fair worker is allowed all the permits that `#fitFairPermits` can give it. If its consumer
     // were replaced, the old one would hold on to its receiver queue until its last handler ends.
-    const maxFairPermits = fair ? fairPermitsOf(prefetch) + MAX_EARNED_PERMITS : 0;
+    const maxFairPermits = fair ? fairPermitsOf(prefetch) + MAX_EXTRA_PERMITS : 0;
     const maxTolerated = Math.max(2 * window + WIDE_WINDOW_MARGIN, maxFairPermits);
     const hasShrunk = window < this.#windowSize;
     const isQueueTooLarge = this.#hasLargeReceiverQueue && window <= prefetch;
     const isQueueTooSmall = this.#hasLargeReceiverQueue === false &&
       window >= 2 * (prefetch + 2 * WIDE_WINDOW_MARGIN);
     const holdsTooMany = hasShrunk && (permittedOrBuffered > maxTolerated || isQueueTooLarge);
-    if (hasShrunk) this.#flow.narrow();
+    if (hasShrunk) this.#flow.resetPermitLimit();
     this.#windowSize = window;
     if (holdsTooMany || isQueueTooSmall) recall?.();
   }
@@ -300,7 +301,7 @@ export class PulsarSource implements Source<Arrival> {
     if (crashes === undefined) return;
     const notes = this.#crashNotes!;
     if (isAlone) await this.#awaitNotes(notes.runsAlone(handle.received, crashes));
-    else if (notes.isAlone(handle.received)) await this.#awaitNotes(notes.unstarted(crashes));
+    else if (notes.isAlone(handle.received)) await this.#awaitNotes(notes.cancelSoloRun(crashes));
   }
 
   receive(max: number, waitMs: number): Promise<readonly Delivery[]> {
@@ -338,7 +339,7 @@ export class PulsarSource implements Source<Arrival> {
       await this.#connection.current?.roundTrip();
       if (received.aborted) return;
       // Only the WebSocket service shows by a round trip that nothing is on its way.
-      if (this.#isNative && this.#leftInSnapshot > this.#skipped) {
+      if (this.#usesNativeClient && this.#leftInSnapshot > this.#skipped) {
         const message =
           `this run misses ${this.#leftInSnapshot - this.#skipped} of the messages of ` +
           `'${this.#book.queue}', because they did not arrive in time; unless another receiver ` +
@@ -383,9 +384,9 @@ export class PulsarSource implements Source<Arrival> {
       this.#sendPermits();
       const deliveries = await arrival;
       if (deliveries.length > 0 || !mayKeepWaiting()) return deliveries;
-      this.#flow.narrow();
-      // `unstall` ends a stall of the client, and says whether there was one. One call is enough
-      // until the next arrival, because the consumer checks a longer silence by itself.
+      this.#flow.resetPermitLimit();
+      // A client can _stall_: it passes nothing on although messages are waiting. One check is
+      // enough until the next arrival, because the consumer checks a longer silence by itself.
       const arrivals = this.#arrivals;
       const hasSkipped = skippedBefore < this.#skipped;
       const isNewSilence = this.#arrivalsAtLastSilence !== arrivals;
@@ -424,11 +425,11 @@ export class PulsarSource implements Source<Arrival> {
       this.#skipped++;
       this.#acknowledge(received);
     } else {
-      const { exceptions, connections: { options: { subscriptionType } } } = this.#setup;
+      const { warnings, connections: { options: { subscriptionType } } } = this.#setup;
       const isDuplicate = this.#repeats.arrived(received);
-      if (isDuplicate) exceptions.repeats(subscriptionType);
+      if (isDuplicate) warnings.deliveredTwice(subscriptionType);
       if (!isShared(subscriptionType) && hasDelay(received)) {
-        exceptions.delayIgnored(subscriptionType);
+        warnings.delayIgnored(subscriptionType);
       }
       this.#buffer.push(received);
       if (this.#book.options.fair) this.#fitFairPermits(received);
@@ -438,26 +439,28 @@ export class PulsarSource implements Source<Arrival> {
   }
 
   /**
-   * A fair worker has a low limit on its permits. Each arrival that `#handOver` could pass on
-   * _earns_ it one more (`widen`). Any other could get stuck here, and resets the limit (`narrow`).
+   * A fair worker has a low limit on its permits. It rises with each arrival that `#handOver` could
+   * pass on. Any other could get stuck here, and resets it. So does a wait that ends empty.
    */
   #fitFairPermits(received: PulsarReceived): void {
-    if (this.#handOver !== undefined && this.#mayCopy(received)) this.#flow.widen();
-    else this.#flow.narrow();
+    if (this.#handOver !== undefined && this.#mayCopy(received)) this.#flow.raisePermitLimit();
+    else this.#flow.resetPermitLimit();
     this.#handOver?.start();
   }
 
   /**
    * After another worker's crash, the next arrivals are probably its messages, and one may crash
-   * this process too. So the buffer delivers nothing until `inherit` has listed them in the notes.
+   * this process too. So the buffer delivers nothing until the notes list them as ours.
    */
   #noteArrival(notes: CrashNotes, received: PulsarReceived): void {
-    const runsOnePerKey = this.ordered && (this.#book.options.batchSize ?? 1) === 1;
+    const runsKeysSerially = this.ordered && (this.#book.options.batchSize ?? 1) === 1;
     // A redelivery makes the notes look for dead workers. More may arrive in the meantime.
     const crashCheck = notes.arrived(received);
     const listed = crashCheck?.then(async () => {
-      await Promise.all(this.#buffer.messages.map((one) => notes.inherit(one, runsOnePerKey)));
-    }) ?? notes.inherit(received, runsOnePerKey);
+      await Promise.all(
+        this.#buffer.messages.map((one) => notes.listIfFromCrashedWorker(one, runsKeysSerially)),
+      );
+    }) ?? notes.listIfFromCrashedWorker(received, runsKeysSerially);
     if (listed !== undefined) this.#buffer.hold(this.#awaitNotes(listed));
   }
 
@@ -471,9 +474,9 @@ export class PulsarSource implements Source<Arrival> {
   ): SettleResult | Promise<SettleResult> {
     const { delivery, handle: { received } } = entry;
     if (settlement.kind === "return" && settlement.unstarted) {
-      const result = this.#requeues.unstarted(received);
+      const result = this.#requeues.requeueUncounted(received);
       if (!this.#crashNotes?.isAlone(received)) return result;
-      return this.#awaitNotes(this.#crashNotes.unstarted(delivery.crashes!)).then(() => result);
+      return this.#awaitNotes(this.#crashNotes.cancelSoloRun(delivery.crashes!)).then(() => result);
     }
     this.#crashNotes?.settled(received);
     const result = this.#settle(entry, settlement);
@@ -493,7 +496,7 @@ export class PulsarSource implements Source<Arrival> {
       case "ack":
         return this.#acknowledgeDelivery(received);
       case "return":
-        return this.#requeues.started(received);
+        return this.#requeues.requeueAfterDelay(received);
       case "retry": {
         const { body, attempts, delayMs } = settlement;
         const copy = toMessage({ body, from, delayMs }, received, attempts);
@@ -521,7 +524,7 @@ export class PulsarSource implements Source<Arrival> {
 
   /** Requeues the message, because Pulsar's own dead-letter policy acts on the redelivery count. */
   deadLetterNatively({ handle }: BookEntry<Arrival>): SettleResult {
-    return this.#requeues.started(handle.received);
+    return this.#requeues.requeueAfterDelay(handle.received);
   }
 
   /** Called after the settlements of one tick. */
@@ -579,7 +582,7 @@ export class PulsarSource implements Source<Arrival> {
    * relies on the order waits until the old consumer is gone.
    */
   async #awaitPredecessor(): Promise<void> {
-    const { admin, lastClosed, exceptions } = this.#setup;
+    const { admin, lastClosed, warnings } = this.#setup;
     const { queue, ended, options: { ordersKeys, concurrency, batchSize = 1 } } = this.#book;
     const name = lastClosed.get(queue);
     // `concurrency` counts messages here, and one handler takes `batchSize` of them.
@@ -587,7 +590,7 @@ export class PulsarSource implements Source<Arrival> {
     const needsOrder = ordersKeys || hasOneHandler;
     if (name === undefined || this.ordered || !needsOrder) return;
     const isStillConnected = async (): Promise<boolean> => {
-      const state = await admin.subscriptionState(await admin.firstPart(this.#topic));
+      const state = await admin.subscriptionState(await admin.firstPartition(this.#topic));
       return state?.consumers.some((one) => one.startsWith(name)) ?? false;
     };
     const wait = async (signal: AbortSignal): Promise<void> => {
@@ -596,7 +599,7 @@ export class PulsarSource implements Source<Arrival> {
       }
     };
     await withTimeout(PREDECESSOR_TIMEOUT_MS, this.#clock, ended, wait).catch((error) => {
-      if (!this.#book.stopped.aborted) exceptions.sharedOrder(error);
+      if (!this.#book.stopped.aborted) warnings.requeuedMayBeOvertaken(error);
     });
   }
 
@@ -610,7 +613,7 @@ export class PulsarSource implements Source<Arrival> {
     const { queue, ended, options: { fair, prefetch } } = this.#book;
     return new HandOver({
       clock: this.#clock,
-      window: this.#buffer,
+      buffer: this.#buffer,
       connection: this.#connection,
       maxKept: fair ? fairPermitsOf(prefetch) : Infinity,
       mayCopy: (received) => this.#mayCopy(received),
@@ -650,10 +653,10 @@ export class PulsarSource implements Source<Arrival> {
       withOriginal(delivery, originalOf(received, (topic) => queueOfTopic(topic, options)));
     }
     this.#leftInSnapshot--;
-    this.#setup.natives.set(delivery, received);
+    this.#setup.receivedByDelivery.set(delivery, received);
     if (received.batch !== undefined) this.#batches.delivered(received);
     if (this.ordered && this.#book.options.keepsOrder && (received.batch?.size ?? 1) > 1) {
-      this.#setup.exceptions.batches();
+      this.#setup.warnings.batchesMayRepeat();
     }
     return this.#book.enter(delivery, { received });
   }
@@ -711,11 +714,11 @@ export class PulsarSource implements Source<Arrival> {
       }
       // A dead letter is kept only if its topic has a subscription. Create that first, and check
       // afterwards that nobody has deleted it.
-      publisher.subscribes(queue);
-      await firstOf(this.#deadLetterQueues.retain(queue), signal);
+      publisher.skipSubscriptionCheck(queue);
+      await firstOf(this.#retention.ensureSubscription(queue), signal);
       const outcomes = await publisher.publish(queue, [message], signal);
       if (outcomes[0]?.status === "confirmed") {
-        await firstOf(this.#deadLetterQueues.keepWritten(queue), signal);
+        await firstOf(this.#retention.restoreSubscriptionIfDeleted(queue), signal);
       }
       return outcomes;
     });

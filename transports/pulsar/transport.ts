@@ -33,7 +33,7 @@ import { Connections } from "./connection.ts";
 import { CrashNotes } from "./receiving/crash_notes.ts";
 import { diagnose } from "./admin/diagnose.ts";
 import { CONFLICT, connectionError, statusOf } from "./errors.ts";
-import { Exceptions } from "./receiving/exceptions.ts";
+import { QueueWarnings } from "./receiving/exceptions.ts";
 import { type Arrival, continued, fromNative, type PulsarReceived, toMessage } from "./message.ts";
 import { type PulsarOptions, type ResolvedOptions, resolveOptions } from "./options.ts";
 import { OtherSubscriptions } from "./receiving/other_subscriptions.ts";
@@ -104,9 +104,9 @@ export function pulsar(
     },
     checkName: (queue) => void Topic.of(queue, resolved),
     open: (context, { signal, closed }) => connect(resolved, context, signal, closed),
-    publish({ publisher, natives }, queue, messages, signal) {
+    publish({ publisher, receivedByDelivery }, queue, messages, signal) {
       const written = messages.map((one) => {
-        const received = fromNative(one) ?? (one.from && natives.get(one.from));
+        const received = fromNative(one) ?? (one.from && receivedByDelivery.get(one.from));
         return received ? continued(one, received, markStartOf(queue, resolved)) : toMessage(one);
       });
       return publisher.publish(queue, written, signal);
@@ -145,7 +145,7 @@ interface Open {
   /** The client of a `pulsar://` URL. */
   readonly own: OwnClient | undefined;
   /** The native message of each delivery, for a publish that continues it. */
-  readonly natives: WeakMap<Delivery, PulsarReceived>;
+  readonly receivedByDelivery: WeakMap<Delivery, PulsarReceived>;
   /** By queue. With it a later subscription skips what an earlier one has settled of a batch. */
   readonly settledMembers: Map<string, SettledMembers>;
   /** By queue. */
@@ -215,7 +215,7 @@ async function connect(
     admin,
     own,
     closed,
-    natives: new WeakMap(),
+    receivedByDelivery: new WeakMap(),
     settledMembers: new Map(),
     crashNotes: new Map(),
     lastClosed: new Map(),
@@ -245,10 +245,10 @@ async function listen(open: Open, book: Book<Arrival>): Promise<PulsarSource> {
   open.settledMembers.set(book.queue, settledMembers);
   const notes = open.crashNotes.get(book.queue) ?? new CrashNotes(options, topic, context);
   open.crashNotes.set(book.queue, notes);
-  publisher.subscribes(book.queue);
+  publisher.skipSubscriptionCheck(book.queue);
   const size = book.options.snapshot ? await countReady() : Infinity;
-  const exceptions = new Exceptions(book.queue, context, open.warned);
-  const setup = { ...open, settledMembers, notes, size, countReady, exceptions };
+  const warnings = new QueueWarnings(book.queue, context, open.warned);
+  const setup = { ...open, settledMembers, notes, size, countReady, warnings };
   const source = new PulsarSource(book, setup);
   try {
     await source.open();

@@ -234,7 +234,7 @@ export class BrokerConnection {
     stores: boolean,
     caller: Omit<PromiseWithResolvers<RedisReply>, "promise">,
   ): void {
-    if (!this.up) return caller.reject(this.unsent());
+    if (!this.up) return caller.reject(this.unavailableError());
     const client = this.#supervised.current!;
     const reply = stores && this.#source.own !== undefined
       ? (client as OwnClient).store(args, key!, script?.source)
@@ -265,7 +265,7 @@ export class BrokerConnection {
       const closes = this.#source.user === undefined && isTooLarge(error);
       const leaves = staleLogin || closes || errorKindOf(error) === "redial";
       if (leaves && client === this.#supervised.current) void this.#leave(error);
-      caller.reject(staleLogin ? this.unsent() : error);
+      caller.reject(staleLogin ? this.unavailableError() : error);
     });
   }
 
@@ -325,7 +325,7 @@ export class BrokerConnection {
   }
 
   /** Returns the reason why no command can be sent. */
-  unsent(): ConnectionError {
+  unavailableError(): ConnectionError {
     const cause = this.#lastError ?? new Error("no connection");
     if (this.#ended) {
       return new UnsentError(
@@ -445,7 +445,7 @@ export class BrokerConnection {
     do {
       await this.#context.clock.sleep(STATE_INTERVAL_MS, this.#closed);
       if (this.#closed.aborted) return;
-      this.#report(this.up ? undefined : this.unsent());
+      this.#report(this.up ? undefined : this.unavailableError());
       this.#supervised.notify();
     } while (!this.#ended && (this.#due > 0 || !this.up));
     this.#mustPoll = true;

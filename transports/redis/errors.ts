@@ -155,7 +155,7 @@ export function wasRepeated(error: unknown): boolean {
 }
 
 /** Returns true when the publish was refused for the moment, and is retried within its time-out. */
-export function publishesLater(error: unknown): boolean {
+export function isTemporaryRefusal(error: unknown): boolean {
   const kind = errorKindOf(error);
   return kind === "redial" || kind === "moving" || kind === "unsent";
 }

@@ -31,8 +31,8 @@ import {
   connectionError,
   errorKindOf,
   isAnswer,
+  isTemporaryRefusal,
   isTooLarge,
-  publishesLater,
   wasRepeated,
   withAdvice,
 } from "./errors.ts";
@@ -68,7 +68,7 @@ export interface PublishConnection {
   /** Sends a publish, and resolves when it is confirmed. */
   store(command: Command): Promise<unknown>;
   /** Returns the reason why no command can be sent. */
-  unsent(): ConnectionError;
+  unavailableError(): ConnectionError;
   /** Resolves when `up` may have changed, or when the signal aborts. */
   ready(signal: AbortSignal): Promise<void>;
 }
@@ -139,6 +139,7 @@ export function publisherOf(
       const messages = group.map(({ message }) => message);
       const command = fallbackCommand ?? layout.queue(queue).publish(messages, clock.now());
       if (command.dropsHeaders) {
+        // `legacy` stores headers by wrapping them and the body in one value, a _frame_.
         warnOfHeaders(queue, "because the body is not UTF-8, and their frame holds only text");
       }
       await connection.store(command);
@@ -151,8 +152,7 @@ export function publisherOf(
         for (const pending of group) possiblyStored.add(pending);
       }
 
-      const isRetryable = publishesLater(error);
-      if (isRetryable) {
+      if (isTemporaryRefusal(error)) {
         setSendState(group, { sent: false, error: connectionError(doing, error) });
         return await clock.sleep(RETRY_INTERVAL_MS, closed);
       }
@@ -160,7 +160,7 @@ export function publisherOf(
       const outcome = rejectedOutcome(doing, error);
       // A message with `timer` is not new: it has waited in the _companion_, the library's store
       // for scheduled messages. Once due, it must reach the workers even if the server is out of
-      // memory. `publishDue` builds a command that such a server still accepts.
+      // memory. `publishDue` builds a script that such a server still accepts.
       const { publishDue } = layout.queue(queue);
       const mayBypassFull = publishDue && !fallbackCommand && errorKindOf(error) === "full";
       const { due = [], refused = [] } = Object.groupBy(
@@ -178,7 +178,7 @@ export function publisherOf(
 
   /** Waits for the connection, at most until every message of the batch has its outcome. */
   async function awaitConnection(batch: Batch, ended: Promise<void>): Promise<void> {
-    const error = connection.unsent();
+    const error = connection.unavailableError();
     if (error.fatal) throw error;
     // Forget an earlier refusal, so that a time-out names the lost connection (`obstacleOf`).
     setSendState(batch, UNSENT);
@@ -199,7 +199,7 @@ export function publisherOf(
         await (connection.up ? sendGroup(queue, nextGroup(open)) : awaitConnection(open, ended));
       }
     },
-    obstacleOf: () => connection.up ? undefined : connection.unsent(),
+    obstacleOf: () => connection.up ? undefined : connection.unavailableError(),
     outcomeOf(doing, error, sent) {
       if (sent) return uncertainOutcome(doing, error);
       if (error instanceof ConnectionError) return { status: "failed", error };

@@ -4,7 +4,8 @@
  * A Lua script _reserves_ jobs: it takes each stored _value_ off the ready list, and adds a
  * _member_ for it to a sorted set, scored by the end of its _lease_. The same script requeues jobs
  * whose lease has run out. A reserved job stays in the _book_, the list of open deliveries, until
- * it is _settled_: acknowledged, requeued, retried or dead-lettered.
+ * it is _settled_: acknowledged, requeued, retried or dead-lettered. A member usually differs from
+ * its value: on `zset`, for one, its `attempts` is raised.
  *
  * A _layout_ defines the keys and builds the commands. On an empty queue, a receive blocks on a
  * second connection, or polls if it cannot have one. How it blocks depends on the layout:
@@ -81,8 +82,8 @@ export interface SourceSetup {
   readonly maxDeliveries: number | undefined;
   /** Called when a wait ends without a message. */
   onEmpty(): void;
-  /** Called after the reserve of a worker. */
-  onReserved(): void;
+  /** Warns once if a reserve has shown that the server forbids the key of the crash marks. */
+  warnIfMarksForbidden(): void;
 }
 
 /** Returns true for a worker with one handler slot, or with ordered keys. */
@@ -97,9 +98,7 @@ export class RedisSource implements Source<Lease> {
   /** It grows while the queue fills each call, so an idle worker sends few commands. */
   maxConcurrentReceives: number = MIN_CONCURRENT_RECEIVES;
   readonly maxDeliveries: number | undefined;
-  /**
-   * True forbids the worker to prefetch, because the layout could not requeue the excess unharmed.
-   */
+  /** True forbids prefetch, because a crash would use up the only attempt of each waiting job. */
   readonly fixedWindow: boolean | undefined;
   readonly extend?: (lease: Lease) => Promise<number | null>;
   readonly #setup: SourceSetup;
@@ -130,17 +129,18 @@ export class RedisSource implements Source<Lease> {
     this.#settler = new Settler({ book, layout, connection, clock, calls });
     const { wakeKey: key } = layout;
     if (key !== undefined && connection.canBlock) {
-      const [token] = new TokenPool(context.bytes).take(1);
+      const [uniqueSuffix] = new TokenPool(context.bytes).take(1);
       this.#blockingWait = new TokenWait({
         ...setup,
         key,
-        // A private list, to which a stop pushes in order to end the blocking command.
-        wakeKey: `${key}:${token}`,
-        // A reserve (`layout.work`) right behind the blocking command saves a round trip. But its
-        // reply may be lost, which needs a lease, or overtake one on the main connection.
-        // `permitted` leaves out the script's optional key if the server's ACL forbids it.
+        cancelKey: `${key}:${uniqueSuffix}`,
+        // A reserve right behind the blocking command saves a round trip. If its reply is lost,
+        // only a lease brings the jobs back. The reply may also overtake one on the main
+        // connection. `permitted` leaves out the key of the crash marks if the server's ACL forbids
+        // it.
         reserve: leases && !needsOrder(book.options)
-          ? (max, withinMs) => connection.permitted(layout.work(max, [], clock.now(), withinMs))
+          ? (max, withinMs) =>
+            connection.permitted(layout.work(max, /* settlements */ [], clock.now(), withinMs))
           : undefined,
         requeue: (jobs) => book.track(calls.requeue(jobs)),
       });
@@ -171,10 +171,9 @@ export class RedisSource implements Source<Lease> {
       clock.elapsed() - this.#emptyAtMs < STILL_EMPTY_MS;
     try {
       while (!stopped.aborted) {
-        // `unsent` returns the error that says why no command can be sent.
-        if (!connection.up) throw connection.unsent();
+        if (!connection.up) throw connection.unavailableError();
         let jobs: readonly Reserved[] = knownEmpty ? [] : await this.#calls.reserve(wanted);
-        if (!snapshot) this.#setup.onReserved();
+        if (!snapshot) this.#setup.warnIfMarksForbidden();
         if (jobs.length === 0) {
           this.maxConcurrentReceives = MIN_CONCURRENT_RECEIVES;
           if (!knownEmpty && (snapshot || stopped.aborted || clock.elapsed() >= endMs)) break;
@@ -279,8 +278,8 @@ export class RedisSource implements Source<Lease> {
   }
 
   /**
-   * Removes a job's marks after its settlement. That may fail: a reserve on an empty queue drops
-   * all.
+   * Removes a job's marks after its settlement. A failure is harmless, because the next reserve on
+   * an empty queue removes all marks.
    */
   async #clearMarks(
     settled: Promise<SettleResult>,
@@ -312,6 +311,7 @@ export class RedisSource implements Source<Lease> {
 
   async #blockOrSleep(ms: number, max: number, signal: AbortSignal): Promise<readonly Reserved[]> {
     const { poll, context: { clock } } = this.#setup;
+    // The server may forbid the command with which `HeadWait` blocks.
     if (this.#blockingWait !== undefined && this.#headWait?.usable !== false) {
       return await this.#blockingWait.wait(ms, max, signal);
     }

@@ -174,7 +174,7 @@ export function redis(
           )
           : undefined,
         onEmpty: () => void checks.checkPrefix(queue, zsetKeys(queue, resolved.prefix).ready),
-        onReserved: () => checks.checkMarks(keys),
+        warnIfMarksForbidden: () => checks.checkMarks(keys),
       });
     },
     admin: adminOf(resolved, layoutOf),

@@ -7,7 +7,7 @@
 import { isBytes } from "../../../core/bytes.ts";
 import { MAX_NESTING } from "../../../core/contract.ts";
 import type { JsonObject } from "../../../core/envelope.ts";
-import { identityOf, isObject, own } from "../../../core/fold.ts";
+import { isObject, own, urnOrEmpty } from "../../../core/fold.ts";
 import { describeVersion, versionGate } from "../../../core/version_gate.ts";
 import { type BodyLimits, excessOf } from "../../../core/limits.ts";
 import { mayHoldLongInteger } from "../../../core/numbers.ts";
@@ -112,7 +112,7 @@ export class Examined {
   }
 
   get urn(): string {
-    return identityOf(this.parsed);
+    return urnOrEmpty(this.parsed);
   }
 
   get id(): string {

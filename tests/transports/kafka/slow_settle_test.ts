@@ -37,7 +37,7 @@ test("a re-injector that cannot commit what it wrote commits it later, and does 
       client: { consumer } as KafkaClient,
       open: () => Promise.resolve(),
       lost: () => {},
-      probing: (work) => work,
+      probeOnFailure: (work) => work,
       backOff: (ms, signal) => clock.sleep(ms, signal),
     },
     publisher: { writeTogether } as unknown as Publisher,

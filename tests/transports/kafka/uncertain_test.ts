@@ -10,7 +10,11 @@ import { Buffer } from "node:buffer";
 import { connect, type Socket } from "node:net";
 import { PublishUncertainError } from "@bq/core";
 import { kafkajsClient, platformaticClient } from "@bq/kafka";
-import { isInDoubt, isTooLarge, PartialWriteError } from "../../../transports/kafka/errors.ts";
+import {
+  isTooLarge,
+  mayBeWrittenDespite,
+  PartialWriteError,
+} from "../../../transports/kafka/errors.ts";
 import { U } from "../../contract/vectors.ts";
 import { absentKafka, brokerOfFile, startKafka, startProxy } from "../../fixtures/brokers/mod.ts";
 import { test } from "../../fixtures/harness.ts";
@@ -73,8 +77,8 @@ for (const [name, make] of Object.entries(clients)) {
         assert.ok(error instanceof PartialWriteError, String(error));
         assert.equal((await group.fixture.read(topic)).length, 1);
         const [ofSmall, ofLarge] = [error.left.get(small!), error.left.get(large!)];
-        assert.ok(ofSmall === undefined || isInDoubt(ofSmall));
-        assert.ok(isTooLarge(ofLarge) && !isInDoubt(ofLarge));
+        assert.ok(ofSmall === undefined || mayBeWrittenDespite(ofSmall));
+        assert.ok(isTooLarge(ofLarge) && !mayBeWrittenDespite(ofLarge));
       }),
     { ignore },
   );

@@ -32,10 +32,10 @@ test("a fair worker earns permits with each arrival, up to a bound, and loses th
   const flow = new Flow(13);
   const roundTrip = (): number => {
     const permits = flow.missing({ wanted: 250, length: 0 }, 0, Infinity);
-    for (let n = 0; n < permits; n++) flow.widen();
+    for (let n = 0; n < permits; n++) flow.raisePermitLimit();
     return permits;
   };
   assert.deepEqual(Array.from({ length: 6 }, roundTrip), [13, 26, 52, 104, 141, 141]);
-  flow.narrow();
+  flow.resetPermitLimit();
   assert.equal(roundTrip(), 13);
 });

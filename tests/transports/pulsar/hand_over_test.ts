@@ -10,7 +10,7 @@ import { fakeClock } from "@bq/core/testing";
 import type { PublishOutcome } from "@bq/core/transport";
 import type { PulsarReceived } from "../../../transports/pulsar/message.ts";
 import { HandOver, type HandOverSetup } from "../../../transports/pulsar/receiving/hand_over.ts";
-import { ReceiveWindow } from "../../../transports/pulsar/receiving/window.ts";
+import { ReceiveBuffer } from "../../../transports/pulsar/receiving/window.ts";
 import { test } from "../../fixtures/harness.ts";
 
 const CONFIRMED: PublishOutcome = { status: "confirmed" };
@@ -18,14 +18,14 @@ const CONFIRMED: PublishOutcome = { status: "confirmed" };
 /** Returns the numbers of acknowledged and of waiting messages, in a consumer that may keep two. */
 async function outcomeOf(
   count: number,
-  setupOf: (window: ReceiveWindow) => Partial<HandOverSetup> = () => ({}),
+  setupOf: (buffer: ReceiveBuffer) => Partial<HandOverSetup> = () => ({}),
 ): Promise<[number, number]> {
   const clock = fakeClock();
-  const window = new ReceiveWindow(clock, "nobody", () => assert.fail("nothing is delivered"));
+  const buffer = new ReceiveBuffer(clock, "nobody", () => assert.fail("nothing is delivered"));
   let acknowledged = 0;
   const handOver = new HandOver({
     clock,
-    window,
+    buffer,
     connection: { current: "first" },
     maxKept: 2,
     mayCopy: () => true,
@@ -33,15 +33,15 @@ async function outcomeOf(
     countReady: () => Promise.resolve(0),
     copy: (messages) => Promise.resolve(messages.map(() => CONFIRMED)),
     acknowledge: () => void acknowledged++,
-    ...setupOf(window),
+    ...setupOf(buffer),
   });
   for (let id = 0; id < count; id++) {
-    window.push({ id } as PulsarReceived);
+    buffer.push({ id } as PulsarReceived);
     handOver.start();
   }
   await clock.advance(5_000);
   await handOver.close();
-  return [acknowledged, window.length];
+  return [acknowledged, buffer.length];
 }
 
 test("only a surplus is passed on, also where the broker cannot count", async () => {
@@ -58,9 +58,9 @@ test("a surplus keeps its place ahead of a long backlog", async () => {
 
 test("an original cannot be received while it is copied, and comes back if that fails", async () => {
   const waiting: number[] = [];
-  const outcome = await outcomeOf(3, (window) => ({
+  const outcome = await outcomeOf(3, (buffer) => ({
     copy(): Promise<PublishOutcome[]> {
-      waiting.push(window.length);
+      waiting.push(buffer.length);
       return Promise.reject(new Error("refused"));
     },
   }));

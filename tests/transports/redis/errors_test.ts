@@ -10,7 +10,7 @@ import {
   connectionError,
   type ErrorKind,
   errorKindOf,
-  publishesLater,
+  isTemporaryRefusal,
   settlesLater,
 } from "../../../transports/redis/errors.ts";
 import { test } from "../../fixtures/harness.ts";
@@ -62,7 +62,7 @@ test("a settle is retried after a temporary refusal; on a full server only an ac
 });
 
 test("a publish is sent again only where nothing can have been written", () => {
-  const later = (text: string): boolean => publishesLater(new Error(text));
+  const later = (text: string): boolean => isTemporaryRefusal(new Error(text));
   assert.equal(later("READONLY no"), true);
   assert.equal(later("TRYAGAIN no"), true);
   assert.equal(later("Connection is closed."), false);

@@ -9,7 +9,7 @@ import { unreadRanges } from "../groups/unread.ts";
 import type { KafkaClient } from "../client.ts";
 import { topicOf } from "../message.ts";
 import type { ResolvedOptions } from "../options.ts";
-import { markOf } from "../tiers/copy_for.ts";
+import { copyForHeaderOf } from "../tiers/copy_for.ts";
 
 /**
  * Makes the answers for tools.
@@ -34,7 +34,7 @@ export function toolSupport(
       noun: "group",
       own: groupId,
       isAssumed,
-      markStartOf: (queue) => markOf({ topic: prefix + queue, groupId: "" }),
+      markStartOf: (queue) => copyForHeaderOf({ topic: prefix + queue, groupId: "" }),
       async passedBy(group, queue) {
         const committed = await client().committed(group, topicOf(prefix, queue));
         return (id) => {

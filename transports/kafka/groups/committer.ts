@@ -54,8 +54,8 @@ export class Committer {
   /** Waits until all that is settled now is committed, unless commits stall: then it returns false. Never rejects. */
   async flush(timeoutMs: number = STALL_TIMEOUT_MS): Promise<boolean> {
     const { clock } = this.#context;
-    const { ended, receiving } = this.#membership;
-    if (ended.aborted || receiving.dueCommits().length === 0) return true;
+    const { ended, buffer } = this.#membership;
+    if (ended.aborted || buffer.dueCommits().length === 0) return true;
     const triedMs = clock.elapsed() - (this.#tryingSinceMs ?? clock.elapsed());
     const leftMs = Math.min(timeoutMs, STALL_TIMEOUT_MS - triedMs);
     if (leftMs <= 0) return false;
@@ -75,7 +75,7 @@ export class Committer {
   }
 
   /** Reports that a partition was given up before a commit covered its settled records. */
-  gaveUp({ topic, partition }: TopicPartition, count: number): void {
+  warnOfUncommitted({ topic, partition }: TopicPartition, count: number): void {
     this.#warn(
       `Cannot commit ${count} settled records of partition ${partition} of '${topic}': the ` +
         "worker has given up the partition, and the group may handle them again",
@@ -86,11 +86,11 @@ export class Committer {
     // The other settles of this tick join the commit.
     await undefined;
     const { clock } = this.#context;
-    const { ended: signal, receiving } = this.#membership;
+    const { ended: signal, buffer } = this.#membership;
     while (!signal.aborted && !this.#paused) {
       const flushed = this.#next;
       this.#next = undefined;
-      const due = receiving.dueCommits();
+      const due = buffer.dueCommits();
       this.#tryingSinceMs ??= clock.elapsed();
       const places = due.map(({ place }) => place);
       for (const commit of due) commit.sent();

@@ -52,13 +52,13 @@ const REFUSAL_TIMEOUT_MS = 30_000;
 const LOCATE_GRACE_MS = 3_000;
 
 /** The parts of a membership. */
-export interface MembershipSetup extends Omit<ReceivedRecordsEvents, "passed"> {
+export interface MembershipSetup extends Omit<ReceivedRecordsEvents, "skippedOffsets"> {
   /** The task, for errors: `receive from 'orders'`. */
   readonly doing: string;
   /** True when a partition may be read on while one of its records is in flight. */
   readonly ahead: boolean;
-  /** Set when the owner commits in the background; `passed` then tells it that a partition has gone on. */
-  readonly background?: CommitWindow & { passed(): void };
+  /** Set when the owner commits in the background; `skippedOffsets` then tells it that a partition has gone on. */
+  readonly background?: CommitWindow & { skippedOffsets(): void };
   readonly context: Pick<TransportContext, "clock" | "emit">;
   /** Gives up every commit that is under way. */
   readonly ended: AbortSignal;
@@ -82,7 +82,7 @@ interface Waiting {
 /** Membership of a group. */
 export class Membership {
   /** The records that it received. */
-  readonly receiving: ReceivedRecords;
+  readonly buffer: ReceivedRecords;
   /** Aborted when the member leaves, or its owner waits no longer. */
   readonly ended: AbortSignal;
   readonly #setup: MembershipSetup;
@@ -101,7 +101,9 @@ export class Membership {
     },
   });
   readonly #refusals: Refusals;
-  readonly #logs: LogChanges = new LogChanges((message) => this.#setup.logChanged?.(message));
+  readonly #logs: LogChanges = new LogChanges((message) =>
+    this.#setup.warnOfTopicChange?.(message)
+  );
   #wasMember = false;
   /** Resolves when the commits that are under way have ended. */
   #idle: PromiseWithResolvers<void> | undefined;
@@ -117,12 +119,12 @@ export class Membership {
     this.#clock = setup.context.clock;
     this.ended = firstOf([setup.ended, this.#left.signal]).signal;
     this.#refusals = new Refusals(this.#clock, REFUSAL_TIMEOUT_MS);
-    const passed = (received: ReceivedBatch, offset: bigint): void => {
-      if (setup.background) return setup.background.passed();
+    const skippedOffsets = (received: ReceivedBatch, offset: bigint): void => {
+      if (setup.background) return setup.background.skippedOffsets();
       // What is not committed now is with the next record.
       this.#commit(received, offset).catch(() => {});
     };
-    this.receiving = new ReceivedRecords({ ...setup, passed }, setup.ahead, setup.background);
+    this.buffer = new ReceivedRecords({ ...setup, skippedOffsets }, setup.ahead, setup.background);
   }
 
   /** True when it is in the group, as far as it knows. */
@@ -140,7 +142,7 @@ export class Membership {
    *
    * @throws {ConnectionError} with the client's error as its cause.
    */
-  assertLocated(): void {
+  assertOffsetsReadable(): void {
     if (this.#unlocated === undefined) return;
     const { error, sinceMs } = this.#unlocated;
     if (this.#clock.elapsed() - sinceMs < LOCATE_GRACE_MS) return;
@@ -186,7 +188,7 @@ export class Membership {
     received: ReceivedBatch,
     count: number = received.records.length,
   ): Promise<"settled" | "expired"> {
-    return this.#commit(received, this.receiving.behind(received, count));
+    return this.#commit(received, this.buffer.behind(received, count));
   }
 
   #commit(received: ReceivedBatch, offset: bigint): Promise<"settled" | "expired"> {
@@ -198,7 +200,7 @@ export class Membership {
   }
 
   /** Sends the commits of this tick now. */
-  flush(): void {
+  flushCommits(): void {
     this.#commits.flush();
   }
 
@@ -247,24 +249,24 @@ export class Membership {
     };
     const events: ConsumerEvents = {
       ...(this.#setup.joining && { joining }),
-      assigned: (memberId, partitions) => this.receiving.assigned(memberId, partitions),
-      outOfRange: (partition) => this.receiving.outOfRange(partition),
+      assigned: (memberId, partitions) => this.buffer.assigned(memberId, partitions),
+      outOfRange: (partition) => this.buffer.outOfRange(partition),
       outside: (place, range) => {
         const offset = this.#logs.resume(place, range);
-        this.receiving.moveTo({ ...place, offset });
+        this.buffer.moveTo({ ...place, offset });
         return offset;
       },
       identified: (topic, id) => {
         if (!this.#logs.isNewTopic(topic, id)) return false;
-        for (const { place } of this.receiving.partitions) {
-          if (place.topic === topic) this.receiving.moveTo({ ...place, offset: 0n });
+        for (const { place } of this.buffer.partitions) {
+          if (place.topic === topic) this.buffer.moveTo({ ...place, offset: 0n });
         }
         return true;
       },
       records: (partition, records, next) => {
         this.#refusals.forget(this.#setup.doing);
         this.#setup.received?.(records);
-        return this.receiving.records(partition, records, next);
+        return this.buffer.records(partition, records, next);
       },
       located: (error) => {
         const sinceMs = this.#unlocated?.sinceMs ?? this.#clock.elapsed();
@@ -276,7 +278,7 @@ export class Membership {
         if (this.#consumer !== mine) return;
         this.#consumer = undefined;
         this.#failure = error;
-        this.receiving.end(`the consumer has ended: ${error.message}`);
+        this.buffer.dropPartitions(`the consumer has ended: ${error.message}`);
         this.#setup.failed(error);
       },
     };
@@ -313,7 +315,7 @@ export class Membership {
       offset,
     }));
     // The member may join again before the refusal arrives.
-    const { joined } = this.receiving;
+    const { joined } = this.buffer;
     try {
       await this.send(offsets);
       for (const { committed } of ours) committed.resolve("settled");

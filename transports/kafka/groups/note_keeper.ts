@@ -48,7 +48,7 @@ export class NoteKeeper implements NoteKeeping {
 
   requested(): void {
     void this.#setup.commit(NOTE_TIMEOUT_MS).then((isCommitted) => {
-      if (!isCommitted) this.#setup.membership().receiving.allowUnnoted();
+      if (!isCommitted) this.#setup.membership().buffer.allowUnnoted();
     });
   }
 
@@ -76,13 +76,13 @@ export class NoteKeeper implements NoteKeeping {
   async #read(): Promise<void> {
     const { topic, context, read, membership } = this.#setup;
     const { clock } = context;
-    const { receiving, ended } = membership();
-    const states = receiving.unread;
+    const { buffer, ended } = membership();
+    const states = buffer.unread;
     const endMs = clock.elapsed() + READ_TIMEOUT_MS;
     const late = (): Error => new Error("no answer in time");
     while (!ended.aborted) {
       try {
-        return receiving.inherit(
+        return buffer.inherit(
           states,
           await withTimeout(READ_TIMEOUT_MS, clock, ended, read, late),
         );
@@ -92,7 +92,7 @@ export class NoteKeeper implements NoteKeeping {
         const message = `Cannot read the commits of '${topic}': ${textOf(error)}; ` +
           "the worker may handle settled records again";
         context.emit({ type: "warning", code: "commitFailed", message });
-        return receiving.inherit(states, []);
+        return buffer.inherit(states, []);
       }
     }
   }

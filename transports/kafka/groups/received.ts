@@ -77,7 +77,7 @@ export interface CommitWindow {
   /** Absent with a client that cannot read them. */
   readonly notes?: NoteKeeping | undefined;
   /** Settled records were given up without a commit, so the group handles them again. */
-  repeated(partition: TopicPartition, count: number): void;
+  droppedUncommitted(partition: TopicPartition, count: number): void;
 }
 
 /** The callbacks of received records. */
@@ -87,9 +87,9 @@ export interface ReceivedRecordsEvents {
   /** Records in flight went to another member. They are marked as `lost`. */
   lost(cause: Error): void;
   /** No record below `offset` is left to handle, so that offset can be committed. */
-  passed(passed: ReceivedBatch, offset: bigint): void;
+  skippedOffsets(passed: ReceivedBatch, offset: bigint): void;
   /** A log has lost records, or its topic was deleted and made again. */
-  logChanged?(message: string): void;
+  warnOfTopicChange?(message: string): void;
 }
 
 /** The partitions of one member. */
@@ -206,7 +206,7 @@ export class ReceivedRecords {
    * A holder that is left in the note means a crash to the next member. So before the partitions are given up in
    * order, this lets the next commit remove it. Nothing is delivered until the next join.
    */
-  release(): void {
+  resignAsHolder(): void {
     this.#released = true;
     for (const { tenure } of this.#turns) tenure?.release();
   }
@@ -409,7 +409,7 @@ export class ReceivedRecords {
   }
 
   /** The member is out of the group: nothing of this is its own any more. */
-  end(reason: string): void {
+  dropPartitions(reason: string): void {
     const states = [...this.#partitions.values()];
     this.#partitions.clear();
     this.#turns = [];
@@ -419,7 +419,7 @@ export class ReceivedRecords {
   }
 
   /** Stops receiving and delivering. Records in flight can still be settled. */
-  close(): void {
+  stopDelivering(): void {
     this.#closed = true;
   }
 
@@ -432,7 +432,7 @@ export class ReceivedRecords {
     const first = records[0];
     if (position === undefined || first === undefined || first.offset >= position) return;
     this.#forgetLog(state, first.offset);
-    this.#events.logChanged?.(
+    this.#events.warnOfTopicChange?.(
       `partition ${partition} of '${topic}' starts again at offset ${first.offset}, below ` +
         `${position}: the worker consumes all its records`,
     );
@@ -469,7 +469,7 @@ export class ReceivedRecords {
         return !current();
       },
     };
-    this.#events.passed(passed, position);
+    this.#events.skippedOffsets(passed, position);
   }
 
   /**
@@ -526,7 +526,7 @@ export class ReceivedRecords {
       const place = `partition ${state.partition} of '${state.topic}'`;
       for (const received of open) received.lost = true;
       if (open.length > 0) this.#events.lost(new Error(`Lost ${place}: ${reason}`));
-      if (repeated > 0) this.#window?.repeated(state, repeated);
+      if (repeated > 0) this.#window?.droppedUncommitted(state, repeated);
     }
   }
 

@@ -132,7 +132,7 @@ export class Tenure {
   }
 
   /** Ends the turn of a suspect, and clears it if it has run. Returns false for any other record. */
-  survived(offset: bigint, hasRun: boolean): boolean {
+  endSoloRun(offset: bigint, hasRun: boolean): boolean {
     if (offset !== this.#alone) return false;
     this.#alone = undefined;
     if (hasRun) this.#crashes.set(offset, 0);

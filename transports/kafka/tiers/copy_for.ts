@@ -15,13 +15,13 @@ export interface Addressee {
 }
 
 /** Returns the value of the header that names a group. */
-export function markOf({ topic, groupId }: Addressee): string {
+export function copyForHeaderOf({ topic, groupId }: Addressee): string {
   return `${topic}/${groupId}`;
 }
 
 /** Marks a retry copy. */
 export function addressed(copy: OutgoingRecord, to: Addressee): OutgoingRecord {
-  const mark = [HEADER.copyFor, markOf(to)] as const;
+  const mark = [HEADER.copyFor, copyForHeaderOf(to)] as const;
   return { ...copy, headers: [...without(copy.headers, HEADER.copyFor), mark] };
 }
 

@@ -247,7 +247,10 @@ export interface ReinjectionSetup {
   /** The queues. */
   readonly queues: readonly string[];
   /** The connection. */
-  readonly connection: Pick<BrokerConnection, "client" | "open" | "lost" | "probing" | "backOff">;
+  readonly connection: Pick<
+    BrokerConnection,
+    "client" | "open" | "lost" | "probeOnFailure" | "backOff"
+  >;
   /** The writer. */
   readonly publisher: Publisher;
   /** Clock, jitter and events. */
@@ -293,7 +296,7 @@ export class Reinjection {
       received: (records) => this.#received(records),
       available: () => this.#start(),
       lost: () => {},
-      logChanged: (message) => this.#warn(message),
+      warnOfTopicChange: (message) => this.#warn(message),
       failed: (error) => {
         // A broker that refuses has answered.
         if (!connectionError("serve the retry tiers", error).fatal) connection.lost(error);
@@ -316,7 +319,7 @@ export class Reinjection {
       for (let failures = 0, refusals = 0; !signal.aborted;) {
         try {
           await connection.open(signal);
-          await connection.probing(this.#membership.join(signal));
+          await connection.probeOnFailure(this.#membership.join(signal));
           failures = 0;
           await this.#untilWoken();
           if (!signal.aborted) {
@@ -344,7 +347,7 @@ export class Reinjection {
       await Promise.all([...this.#working]);
       await this.#membership.leave();
     };
-    this.#membership.receiving.close();
+    this.#membership.buffer.stopDelivering();
     await sleep(this.#setup.context.clock, DRAIN_TIMEOUT_MS, end());
     this.#ended.abort();
   }
@@ -356,7 +359,7 @@ export class Reinjection {
   }
 
   #start(): void {
-    for (const received of this.#membership.receiving.take(Infinity)) {
+    for (const received of this.#membership.buffer.take(Infinity)) {
       const work = this.#forward(received).finally(() => this.#working.delete(work));
       this.#working.add(work);
     }
@@ -383,7 +386,7 @@ export class Reinjection {
         }
         await this.#membership.commit(received, written);
         committed = written;
-        if (committed === received.records.length) return this.#membership.receiving.done(received);
+        if (committed === received.records.length) return this.#membership.buffer.done(received);
       } catch (error) {
         // What was written and not committed is committed, and not written again.
         if (written === committed) together = false;
@@ -401,7 +404,7 @@ export class Reinjection {
     const [first] = received.records;
     const target = forwardRecord(first!, 0).topic;
     let bytes = sizeOf(first!);
-    this.#membership.receiving.extend(received, MAX_RUN, (record) => {
+    this.#membership.buffer.extend(received, MAX_RUN, (record) => {
       const due = this.#due.get(record) ?? 0;
       if (due > clock.now() || forwardRecord(record, 0).topic !== target) return false;
       bytes += sizeOf(record);

@@ -178,7 +178,7 @@ export class Admin {
   }
 
   /** The first partition of a topic, or the topic itself. */
-  async firstPart(topic: Topic): Promise<Topic> {
+  async firstPartition(topic: Topic): Promise<Topic> {
     return (await this.#parts(topic))[0]!;
   }
 

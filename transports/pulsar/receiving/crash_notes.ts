@@ -214,7 +214,10 @@ export class CrashNotes {
    * With a slow admin API, the list may outlast a clean stop. So of a key that runs one message at a time, only the
    * first is listed then: it starts at once, and a clean stop finishes it.
    */
-  inherit(received: PulsarReceived, runsKeyInTurn: boolean): Promise<void> | undefined {
+  listIfFromCrashedWorker(
+    received: PulsarReceived,
+    runsKeyInTurn: boolean,
+  ): Promise<void> | undefined {
     if (this.#toInherit === 0) return undefined;
     const id = idOf(received);
     if (id === undefined || this.#inherited.has(id)) return undefined;
@@ -251,7 +254,7 @@ export class CrashNotes {
   }
 
   /** Restores the count of a suspect that was to run alone, and has not started. */
-  unstarted(crashes: number): Promise<void> {
+  cancelSoloRun(crashes: number): Promise<void> {
     this.#changes.set(this.#alone!, `${crashes} ${this.#context.clock.now()}`);
     this.#alone = undefined;
     return this.#sync();
@@ -305,7 +308,7 @@ export class CrashNotes {
     const { clock, random } = this.#context;
     this.#listing = undefined;
     const changes = new Map(this.#changes);
-    const home = this.#home ??= await this.#admin.firstPart(this.#topic);
+    const home = this.#home ??= await this.#admin.firstPartition(this.#topic);
     // Workers often stop together. So one whose consumer has gone since `leave` is taken to have stopped, not
     // crashed.
     let seen = isAfterClose ? this.#consumers : [];

@@ -43,7 +43,7 @@ export class DeadLetterQueues {
   }
 
   /** Creates the subscription of a dead-letter queue once. */
-  retain(queue: string): Promise<void> {
+  ensureSubscription(queue: string): Promise<void> {
     const created = this.#retained.get(queue) ?? this.#createSubscription(queue).catch((error) => {
       this.#retained.delete(queue);
       throw error;
@@ -56,7 +56,7 @@ export class DeadLetterQueues {
    * Makes sure that the subscription keeps a record that was just confirmed. The broker creates a deleted topic
    * again without one, and tells no producer. Records that wait together share one check.
    */
-  keepWritten(queue: string): Promise<void> {
+  restoreSubscriptionIfDeleted(queue: string): Promise<void> {
     const last = this.#checks.get(queue);
     if (last?.hasBegun === false) return last.done;
     const begin = (): Promise<void> => {

@@ -13,7 +13,7 @@ import {
 import type { PulsarSubscriptionType } from "../policy.ts";
 
 /** The warnings of one queue. Each is emitted once, however often the worker subscribes. */
-export class Exceptions {
+export class QueueWarnings {
   readonly #queue: string;
   readonly #context: TransportContext;
   readonly #warned: Once;
@@ -26,7 +26,7 @@ export class Exceptions {
   }
 
   /** A copy would change the order, so an ordered type cannot finish a batch at a stop. */
-  batches(): void {
+  batchesMayRepeat(): void {
     this.#warn(
       "pulsarBatches",
       `'${this.#queue}' has batches of another publisher: when a worker of an ordered type stops ` +
@@ -34,7 +34,7 @@ export class Exceptions {
     );
   }
 
-  repeats(type: PulsarSubscriptionType): void {
+  deliveredTwice(type: PulsarSubscriptionType): void {
     const fault = type === "KeyShared" ? ", and Pulsar 4.0 now and then on Key_Shared" : "";
     this.#warn(
       "pulsarRepeats",
@@ -52,7 +52,7 @@ export class Exceptions {
     this.#context.emit({ type: "warning", code: "delayCut", message });
   }
 
-  sharedOrder(error: unknown): void {
+  requeuedMayBeOvertaken(error: unknown): void {
     this.#warn(
       "pulsarSharedOrder",
       `later messages of '${this.#queue}' can overtake those that the worker has requeued, ` +

@@ -7,7 +7,7 @@
 /** The largest receiver queue of the WebSocket service. */
 export const MAX_RECEIVER_QUEUE = 1_000;
 /** The receiver queue of a native client while the window is open. Nothing but a close empties it, so it stays small. */
-export const OPEN_RECEIVER_QUEUE = 64;
+export const LARGE_RECEIVER_QUEUE = 64;
 /** Most messages, and about the most bytes, that wait behind busy keys while others are received. */
 const MAX_LOOK_AHEAD = 1_000;
 const MAX_LOOK_AHEAD_BYTES = 64 * 1_024 * 1_024;
@@ -23,7 +23,7 @@ export function receiverQueueOf(prefetch: number): number {
 /** A fair worker may have this many more permits open than its prefetch. */
 const FAIR_SPARE_PERMITS = 8;
 /** While it receives a backlog, it earns up to this many more, to cover the distance to the broker. */
-export const MAX_EARNED_PERMITS = 128;
+export const MAX_EXTRA_PERMITS = 128;
 
 /**
  * The open permits with which a fair worker begins, and the most messages that may stay in its consumer. They miss
@@ -36,7 +36,7 @@ export function fairPermitsOf(prefetch: number): number {
 /** Counts the permits of one subscription: one for each message that a receive asks for. */
 export class Flow {
   readonly #maxPermits: number;
-  #earned = 0;
+  #extraPermits = 0;
   #largestBytes = 1;
 
   constructor(maxPermits: number = Infinity) {
@@ -54,13 +54,13 @@ export class Flow {
   }
 
   /** Raises the bound on open permits by one. A call for each arrival doubles it in a round trip. */
-  widen(): void {
-    this.#earned = Math.min(this.#earned + 1, MAX_EARNED_PERMITS);
+  raisePermitLimit(): void {
+    this.#extraPermits = Math.min(this.#extraPermits + 1, MAX_EXTRA_PERMITS);
   }
 
   /** Returns to the first bound. */
-  narrow(): void {
-    this.#earned = 0;
+  resetPermitLimit(): void {
+    this.#extraPermits = 0;
   }
 
   /**
@@ -77,7 +77,7 @@ export class Flow {
   ): number {
     // While a receive waits, every message in the window has a busy key.
     const blocked = wanted > 0 ? Math.min(length, this.lookAhead) : 0;
-    const maxPermits = this.#maxPermits + this.#earned;
+    const maxPermits = this.#maxPermits + this.#extraPermits;
     const missing = Math.min(wanted + blocked, left, maxPermits) - length - permits;
     // Many permits go out in few frames.
     return 8 * missing > permits ? Math.max(0, missing) : 0;

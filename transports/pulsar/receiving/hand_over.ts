@@ -11,7 +11,7 @@
 
 import { type Clock, firstOf, type PublishOutcome } from "@bq/core/transport";
 import type { PulsarReceived } from "../message.ts";
-import type { ReceiveWindow } from "./window.ts";
+import type { ReceiveBuffer } from "./window.ts";
 
 /** Interval of the looks, in milliseconds. It doubles up to a bound. */
 const INTERVAL_MS = 250;
@@ -22,7 +22,7 @@ const SHORT_BACKLOG = 1_000;
 /** The consumer, as its hand-over sees it. */
 export interface HandOverSetup {
   readonly clock: Clock;
-  readonly window: ReceiveWindow;
+  readonly buffer: ReceiveBuffer;
   readonly connection: { readonly current: unknown };
   /** More waiting messages than this are a surplus. */
   readonly maxKept: number;
@@ -63,16 +63,16 @@ export class HandOver {
   }
 
   get #hasSurplus(): boolean {
-    return this.#setup.window.length > this.#setup.maxKept;
+    return this.#setup.buffer.length > this.#setup.maxKept;
   }
 
   async #run(): Promise<void> {
-    const { clock, window } = this.#setup;
+    const { clock, buffer } = this.#setup;
     const { signal } = this.#closing;
     let waitMs = INTERVAL_MS;
     try {
       do {
-        const earlier = new Set(window.messages);
+        const earlier = new Set(buffer.messages);
         await clock.sleep(waitMs, signal);
         if (signal.aborted) return;
         waitMs = Math.min(2 * waitMs, MAX_INTERVAL_MS);
@@ -87,11 +87,11 @@ export class HandOver {
 
   /** @param earlier The messages that waited at the last look. */
   async #isWanted(earlier: ReadonlySet<PulsarReceived>): Promise<boolean> {
-    const { window, maxKept, mayCopy, countReady, hasIdleConsumer } = this.#setup;
+    const { buffer, maxKept, mayCopy, countReady, hasIdleConsumer } = this.#setup;
     const { signal } = this.#closing;
-    if (!window.messages.some(mayCopy)) return false;
+    if (!buffer.messages.some(mayCopy)) return false;
     const isStuck = (): boolean =>
-      window.messages.filter((one) => earlier.has(one)).length > maxKept;
+      buffer.messages.filter((one) => earlier.has(one)).length > maxKept;
     if (!isStuck()) return this.#isStopped && await hasIdleConsumer(signal);
     // Without a count, a later place is better than a wait for the longest job.
     const ready = await firstOf(countReady(), signal).catch(() => 0);
@@ -100,10 +100,10 @@ export class HandOver {
 
   /** Returns false when a copy was not confirmed. */
   async #replace(): Promise<boolean> {
-    const { window, connection, mayCopy, copy, acknowledge } = this.#setup;
+    const { buffer, connection, mayCopy, copy, acknowledge } = this.#setup;
     const consumer = connection.current;
     // A receive must not get an original while its copy is written.
-    const spare = window.drop(window.messages.filter(mayCopy));
+    const spare = buffer.drop(buffer.messages.filter(mayCopy));
     const outcomes = await copy(spare).catch((): readonly PublishOutcome[] => []);
     // The broker redelivers the messages of a lost consumer.
     if (consumer !== connection.current) return true;
@@ -112,7 +112,7 @@ export class HandOver {
       if (outcomes[at]?.status === "confirmed") acknowledge(received);
       else kept.push(received);
     }
-    window.putBack(kept);
+    buffer.putBack(kept);
     return kept.length === 0;
   }
 }

@@ -2,7 +2,7 @@
  * Requeues the deliveries of one Pulsar consumer.
  *
  * The broker counts a negative acknowledgement, and lets later messages overtake. So most requeued messages stay in
- * the subscription's window, until the next receive takes them or the consumer closes.
+ * the subscription's buffer, until the next receive takes them or the consumer closes.
  *
  * @module
  */
@@ -11,12 +11,12 @@ import type { Book } from "@bq/core/transport";
 import { type Consumer, REDELIVERY_DELAY_MS } from "../client.ts";
 import type { Connection, Connections } from "../connection.ts";
 import type { Arrival, PulsarReceived } from "../message.ts";
-import type { ReceiveWindow } from "./window.ts";
+import type { ReceiveBuffer } from "./window.ts";
 
 /** The requeues of one subscription. Those of one settle call take effect at {@linkcode Requeues.flush}. */
 export class Requeues {
   readonly #book: Book<Arrival>;
-  readonly #window: ReceiveWindow;
+  readonly #buffer: ReceiveBuffer;
   readonly #connection: Connection<Consumer>;
   readonly #connections: Connections;
   readonly #ordered: boolean;
@@ -26,31 +26,31 @@ export class Requeues {
 
   constructor(
     book: Book<Arrival>,
-    window: ReceiveWindow,
+    buffer: ReceiveBuffer,
     connection: Connection<Consumer>,
     connections: Connections,
   ) {
     this.#book = book;
-    this.#window = window;
+    this.#buffer = buffer;
     this.#connection = connection;
     this.#connections = connections;
     this.#ordered = connections.options.subscriptionType !== "Shared";
   }
 
   /** Requeues a message that has not run, and does not count that. Contract: P20. */
-  unstarted(received: PulsarReceived): "settled" {
+  requeueUncounted(received: PulsarReceived): "settled" {
     if (!this.#ordered) this.#returned.push(received);
     else {
       // The later deliveries of its key may be in the same call. They are settled first, and so are not lost.
       this.#afterSettles.push(() => {
-        if (this.#putBack(received)) this.#window.resume(received.key);
+        if (this.#putBack(received)) this.#buffer.resume(received.key);
       });
     }
     return "settled";
   }
 
   /** Requeues a message that has run. It comes again after a delay. Contract: P17. */
-  started(received: PulsarReceived): "settled" {
+  requeueAfterDelay(received: PulsarReceived): "settled" {
     const consumer = this.#connection.current;
     if (!this.#ordered) {
       consumer?.negativeAcknowledge(received);
@@ -63,7 +63,7 @@ export class Requeues {
     const counted = options.subscriptionType === "KeyShared" ? 1 : 0;
     this.#takeBack(received, { ...received, redeliveryCount: received.redeliveryCount + counted });
     void clock.sleep(REDELIVERY_DELAY_MS, this.#book.ended).then(() => {
-      if (this.#connection.current === consumer) this.#window.resume(received.key);
+      if (this.#connection.current === consumer) this.#buffer.resume(received.key);
     });
     return "settled";
   }
@@ -77,7 +77,7 @@ export class Requeues {
   /** Ends a settle call. */
   flush(): void {
     for (const step of this.#afterSettles.splice(0)) step();
-    if (this.#returned.length > 0) this.#window.putBack(this.#returned.splice(0));
+    if (this.#returned.length > 0) this.#buffer.putBack(this.#returned.splice(0));
   }
 
   /** Puts a message back in its place. The later deliveries of its key must not run before it, so they are lost. */
@@ -90,10 +90,10 @@ export class Requeues {
 
   /** Returns false when the message has gone back with an earlier one already. */
   #putBack(received: PulsarReceived, again?: PulsarReceived): boolean {
-    const before = this.#window.length;
-    const later = new Set(this.#window.takeBack(received, again));
+    const before = this.#buffer.length;
+    const later = new Set(this.#buffer.takeBack(received, again));
     const cause = new Error("an earlier message of its key was requeued");
     if (later.size > 0) this.#book.lose(cause, (one) => later.has(one.received));
-    return this.#window.length > before;
+    return this.#buffer.length > before;
   }
 }

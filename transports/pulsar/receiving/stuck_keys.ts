@@ -24,7 +24,7 @@ const CHECKS_PER_KEEP_ALIVE = 2;
 export async function watchStuckKeys(
   { queue, stopped, options: { recall } }: Book<Arrival>,
   topic: Topic,
-  { admin, exceptions, connections: { context, options } }: SourceSetup,
+  { admin, warnings, connections: { context, options } }: SourceSetup,
 ): Promise<void> {
   if (recall === undefined) return;
   let partitioned: boolean | undefined;
@@ -33,7 +33,7 @@ export async function watchStuckKeys(
       partitioned ??= await admin.partitions(topic, stopped) > 0;
       return await admin.stuckParts(topic, partitioned, stopped);
     } catch (error) {
-      if (isUnsupported(error)) exceptions.stuckKeys(error);
+      if (isUnsupported(error)) warnings.stuckKeys(error);
       // A failed request proves no stall.
       return [];
     }

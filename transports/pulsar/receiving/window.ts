@@ -8,13 +8,13 @@ import { type Clock, type Delivery, Waiters } from "@bq/core/transport";
 import type { PulsarReceived } from "../message.ts";
 
 /**
- * Who keeps the order of a key. With `window` a key has at most one unsettled delivery, and with `subscriber` any
+ * Who keeps the order of a key. With `buffer` a key has at most one unsettled delivery, and with `subscriber` any
  * number.
  */
-export type OrderKeeper = "nobody" | "window" | "subscriber";
+export type OrderKeeper = "nobody" | "buffer" | "subscriber";
 
 /** Messages that wait for a receive, in order. All messages without a key are one ordering unit. */
-export class ReceiveWindow {
+export class ReceiveBuffer {
   /** The receives that wait. */
   readonly waiters: Waiters<Delivery>;
   readonly #keeper: OrderKeeper;
@@ -102,7 +102,7 @@ export class ReceiveWindow {
   release(received: PulsarReceived): void {
     if (this.#keeper === "nobody") return;
     this.#remove(received, 1);
-    if (this.#keeper === "window") this.waiters.dispatch();
+    if (this.#keeper === "buffer") this.waiters.dispatch();
   }
 
   /** Delivers up to `max` messages whose keys are free. */
@@ -129,7 +129,7 @@ export class ReceiveWindow {
   }
 
   #isFree(key: string | undefined): boolean {
-    return !this.#paused.has(key) && (this.#keeper !== "window" || !this.#unsettled.has(key));
+    return !this.#paused.has(key) && (this.#keeper !== "buffer" || !this.#unsettled.has(key));
   }
 
   /** Removes `count` unsettled messages of a key, beginning with `first`. */

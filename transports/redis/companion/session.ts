@@ -22,7 +22,7 @@ import { type RedisReply, replyText, type ScriptCall } from "../client.ts";
 import { adapted } from "../clients/adapt.ts";
 import { connect } from "../connecting/connect.ts";
 import type { BrokerConnection } from "../connection.ts";
-import { connectionError, errorKindOf, publishesLater, wasRepeated } from "../errors.ts";
+import { connectionError, errorKindOf, isTemporaryRefusal, wasRepeated } from "../errors.ts";
 import type { ResolvedOptions } from "../options.ts";
 
 /** The wait before a further try of a first connect, or of a command that the server has put off, in milliseconds. */
@@ -74,7 +74,7 @@ export class Session {
             throw new PublishUncertainError(messageOf(error), { cause: error });
           }
           if (errorKindOf(error) === "full") throw markFull(connectionError("use Redis", error));
-          if (!publishesLater(error)) throw connectionError("use Redis", error);
+          if (!isTemporaryRefusal(error)) throw connectionError("use Redis", error);
           obstacle = error;
         }
       }
@@ -105,12 +105,14 @@ export class Session {
       await sleep(systemClock, AGAIN_MS, over);
     }
     const connection = this.#connection;
-    if (connection?.up === false && !connection.unsent().fatal) await connection.ready(over);
+    if (connection?.up === false && !connection.unavailableError().fatal) {
+      await connection.ready(over);
+    }
     this.#closing.signal.throwIfAborted();
     if (connection === undefined) {
       throw this.#openError ?? new ConnectionError("Cannot connect to Redis: it has not answered");
     }
-    if (!connection.up) throw connection.unsent();
+    if (!connection.up) throw connection.unavailableError();
     if (over.aborted) throw connectionError("use Redis", obstacle ?? "the wait was ended");
     return connection;
   }

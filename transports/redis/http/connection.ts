@@ -49,7 +49,7 @@ export class HttpConnection implements PublishConnection {
     return this.#context.clock.elapsed() >= this.#downUntilMs;
   }
 
-  unsent(): ConnectionError {
+  unavailableError(): ConnectionError {
     return new UnsentError(`Cannot reach Redis: ${this.#reason}`);
   }
 
@@ -101,6 +101,6 @@ export class HttpConnection implements PublishConnection {
       this.#downUntilMs = this.#context.clock.elapsed() + waitMs;
     }
     this.#reason = reason;
-    return this.unsent();
+    return this.unavailableError();
   }
 }

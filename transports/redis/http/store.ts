@@ -17,7 +17,7 @@ import {
 } from "@bq/core/transport";
 import type { RedisReply, ScriptCall } from "../client.ts";
 import { ScriptStore } from "../companion/store.ts";
-import { connectionError, errorKindOf, publishesLater, UnsentError } from "../errors.ts";
+import { connectionError, errorKindOf, isTemporaryRefusal, UnsentError } from "../errors.ts";
 import { type RedisHttpOptions, tokenOf } from "./options.ts";
 import { failureOf, post } from "./request.ts";
 import { evalOf, replyOf } from "./script_json.ts";
@@ -54,7 +54,7 @@ export class HttpCompanionStore extends ScriptStore {
           throw new PublishUncertainError(messageOf(error), { cause: error });
         }
         if (errorKindOf(error) === "full") throw markFull(connectionError("use Redis", error));
-        if (!publishesLater(error)) throw connectionError("use Redis", error);
+        if (!isTemporaryRefusal(error)) throw connectionError("use Redis", error);
         obstacle = error;
       }
       await sleep(systemClock, backOffMs(tries, systemRandom(), MAX_BACK_OFF_MS), signal);

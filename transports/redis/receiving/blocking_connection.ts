@@ -54,7 +54,7 @@ export class BlockingConnection {
         reconnectDelayMs(Math.max(dials, this.#failures), random),
       dial: async (signal) => {
         await connection.ready(signal);
-        if (!connection.up) throw connection.unsent();
+        if (!connection.up) throw connection.unavailableError();
         return await connection.dial(signal);
       },
       destroy: (client) => connection.destroy(client),
@@ -71,7 +71,7 @@ export class BlockingConnection {
     );
     // Both connections go to the same server, so they are lost together.
     this.#stopListening = connection.watch(() => {
-      if (!connection.up) this.#supervised.drop(connection.unsent());
+      if (!connection.up) this.#supervised.drop(connection.unavailableError());
     });
   }
 

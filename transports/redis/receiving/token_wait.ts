@@ -16,14 +16,14 @@ const MAX_BLOCK_MS = 1_000;
 /** Time-out of a cancelled wait, in milliseconds. After it the connection is closed. */
 const CANCEL_TIMEOUT_MS = 2 * MAX_BLOCK_MS;
 /** Lifetime of the wake key, in seconds: the wait may reach the server after the wake. */
-const WAKE_KEY_SECONDS = "10";
+const CANCEL_KEY_SECONDS = "10";
 
 /** The parts that the wait for a token needs. */
 export interface TokenWaitSetup extends BlockingSetup {
   /** The list of wake-up tokens. */
   readonly key: string;
   /** A private list. An entry in it ends the wait. */
-  readonly wakeKey: string;
+  readonly cancelKey: string;
   /**
    * Returns the call that reserves up to `max` jobs within `withinMs` milliseconds. Absent without
    * leases, because a job whose reply is lost would stay reserved for ever, and where the order must hold.
@@ -77,14 +77,14 @@ export class TokenWait {
    * reply with jobs. It disconnects only when that does not help.
    */
   async cancel(): Promise<void> {
-    const { connection, key, wakeKey, reserve, context: { clock } } = this.#setup;
+    const { connection, key, cancelKey, reserve, context: { clock } } = this.#setup;
     const blocked = this.#blocked;
     if (blocked !== undefined && reserve !== undefined) {
-      const woken = connection.call(["RPUSH", wakeKey, "1"], key).catch((error) => {
+      const woken = connection.call(["RPUSH", cancelKey, "1"], key).catch((error) => {
         // A full server refuses the wake. The command then ends by its own time-out.
         if (errorKindOf(error) !== "full") throw error;
       });
-      void connection.call(["EXPIRE", wakeKey, WAKE_KEY_SECONDS], key).catch(() => {});
+      void connection.call(["EXPIRE", cancelKey, CANCEL_KEY_SECONDS], key).catch(() => {});
       // Any other failure of the wake ends this wait too.
       await sleep(clock, CANCEL_TIMEOUT_MS, Promise.race([blocked, woken.then(() => blocked)]));
     }
@@ -101,8 +101,8 @@ export class TokenWait {
     blockMs: number,
     max: number,
   ): Promise<readonly Reserved[]> {
-    const { key, wakeKey, reserve, requeue } = this.#setup;
-    const woken = callClient(client, ["BLPOP", key, wakeKey, timeoutSeconds(blockMs)], key);
+    const { key, cancelKey, reserve, requeue } = this.#setup;
+    const woken = callClient(client, ["BLPOP", key, cancelKey, timeoutSeconds(blockMs)], key);
     if (reserve === undefined) {
       await woken;
       return [];

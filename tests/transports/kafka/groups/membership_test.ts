@@ -36,7 +36,7 @@ async function withRecord(...answers: readonly Answer[]) {
   });
   await membership.join();
   script.deliver();
-  const [received] = membership.receiving.take(1);
+  const [received] = membership.buffer.take(1);
   return { membership, clock, ending, received: received!, committed: script.committed };
 }
 

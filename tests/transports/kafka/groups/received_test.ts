@@ -21,35 +21,35 @@ const record = (offset: bigint) => ({
 
 /** A member that has handled offset 9 and joined again. */
 function rejoined() {
-  const receiving = new ReceivedRecords({ available() {}, lost() {}, passed() {} }, false);
-  receiving.assigned("me", [place]);
-  receiving.records(place, [record(9n)], 10n);
-  receiving.done(receiving.next()!);
-  receiving.assigned("me", [place]);
-  return receiving;
+  const buffer = new ReceivedRecords({ available() {}, lost() {}, skippedOffsets() {} }, false);
+  buffer.assigned("me", [place]);
+  buffer.records(place, [record(9n)], 10n);
+  buffer.done(buffer.next()!);
+  buffer.assigned("me", [place]);
+  return buffer;
 }
 
 test("records of a fetch from before a join are not delivered again", () => {
-  const receiving = rejoined();
-  receiving.records(place, [record(9n)], 10n);
-  assert.equal(receiving.next(), undefined);
+  const buffer = rejoined();
+  buffer.records(place, [record(9n)], 10n);
+  assert.equal(buffer.next(), undefined);
 });
 
 test("records of a topic that was recreated during a join are delivered", () => {
-  const receiving = rejoined();
-  receiving.outOfRange(place);
-  receiving.records(place, [record(0n)], 1n);
-  assert.equal(receiving.next()?.records[0]?.offset, 0n);
+  const buffer = rejoined();
+  buffer.outOfRange(place);
+  buffer.records(place, [record(0n)], 1n);
+  assert.equal(buffer.next()?.records[0]?.offset, 0n);
 });
 
 test("they are also delivered after a second join, and a later join repeats none of them", () => {
-  const receiving = rejoined();
-  receiving.outOfRange(place);
+  const buffer = rejoined();
+  buffer.outOfRange(place);
   const offsets = [1, 2].map(() => {
-    receiving.assigned("me", [place]);
-    receiving.records(place, [record(0n)], 1n);
-    const received = receiving.next();
-    if (received) receiving.done(received);
+    buffer.assigned("me", [place]);
+    buffer.records(place, [record(0n)], 1n);
+    const received = buffer.next();
+    if (received) buffer.done(received);
     return received?.records[0]?.offset;
   });
   assert.deepEqual(offsets, [0n, undefined]);

@@ -94,7 +94,7 @@ test("with two attempts such a record is a suspect after three crashes, and one 
 test("a suspect that is requeued unstarted keeps its count, and a crash alone raises it", () => {
   const third = successor(afterOneCrash(), 0n, 2n);
   third.runsAlone(0n);
-  third.survived(0n, false);
+  third.endSoloRun(0n, false);
   assert.equal(third.crashesOf(0n), 1);
   third.runsAlone(1n);
   assert.deepEqual(costs(successor(third, 0n, 2n), 0n).crashes, [1, 2, 0, 0]);

@@ -21,10 +21,10 @@ import type {
 import type { KafkajsLike, KafkajsMessage, KafkajsProducer } from "./types.ts";
 import {
   InDoubtError,
-  isRefused,
   NoLeaderError,
   NotYetError,
   PartialWriteError,
+  provesNothingWritten,
   UnsentError,
 } from "../../errors.ts";
 import { LEADERLESS, Partitioner } from "../../records/partitions.ts";
@@ -335,7 +335,7 @@ export class Kafkajs implements KafkaClient {
 
   /** Gives each record of a rejected request its error. A refusal says nothing about an earlier try. */
   #rejected(share: readonly Written[], error: unknown): (readonly [OutgoingRecord, unknown])[] {
-    const doubt = isRefused(error) ? new InDoubtError(error) : error;
+    const doubt = provesNothingWritten(error) ? new InDoubtError(error) : error;
     return share.map(({ record, message }) => [record, this.#inDoubt.has(message) ? doubt : error]);
   }
 

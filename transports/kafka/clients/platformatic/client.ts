@@ -30,11 +30,11 @@ import type {
 import { CLIENT_ID, REQUEST_TIMEOUT_MS } from "../../client.ts";
 import {
   InDoubtError,
-  isRefused,
   isUnknownTopic,
   NoLeaderError,
   NotYetError,
   PartialWriteError,
+  provesNothingWritten,
 } from "../../errors.ts";
 import { keyOf, LEADERLESS, Partitioner } from "../../records/partitions.ts";
 import { EARLIEST, LATEST, PlatformaticMember } from "./consumer.ts";
@@ -151,7 +151,9 @@ class Platformatic implements KafkaClient {
         await producer.send({ messages: placed.messages, acks: -1, ...how } as never).catch(
           (error) => {
             const done = writtenPlaces(error);
-            const doubt = inDoubt.size > 0 && isRefused(error) ? new InDoubtError(error) : error;
+            const doubt = inDoubt.size > 0 && provesNothingWritten(error)
+              ? new InDoubtError(error)
+              : error;
             if (done.size === 0 && left.size === 0 && doubt === error) throw error;
             placed.records.forEach((record, index) => {
               const place = keyOf(placed.messages[index]!);

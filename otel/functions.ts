@@ -16,7 +16,7 @@ import { digitsOf, uuidOf } from "./ids.ts";
 import { injectTraceparent, isValid } from "./traceparent.ts";
 import { activeContext, within } from "../internal/util/trace_context.ts";
 import { parentOf } from "./parent.ts";
-import { Conventions, factsOfMeta, type ShapeOptions } from "./shapes.ts";
+import { Conventions, factsOfMeta, type ShapeOptions } from "./conventions.ts";
 
 /** Options of {@linkcode publish}. */
 export interface PublishSpanOptions extends Omit<ShapeOptions, "consumerGroup"> {

@@ -14,7 +14,7 @@ import type { Attributes, Counter, Meter } from "./api.ts";
 import { isDeferred } from "./functions.ts";
 import { outboxInstruments } from "./outbox_metrics.ts";
 import { Labels } from "./labels.ts";
-import { type Conventions, factsOfMeta } from "./shapes.ts";
+import { type Conventions, factsOfMeta } from "./conventions.ts";
 
 /** Boundaries that the semantic conventions name for durations in seconds. */
 const SECONDS = [0.005, 0.01, 0.025, 0.05, 0.075, 0.1, 0.25, 0.5, 0.75, 1, 2.5, 5, 7.5, 10];

@@ -32,5 +32,5 @@ export type { Context } from "../internal/util/trace_context.ts";
 export { publish, type PublishSpanOptions, wrapHandler } from "./functions.ts";
 export { spanIdOf, traceIdOf, uuidOf } from "./ids.ts";
 export { otel, type OtelOptions } from "./plugin.ts";
-export type { ShapeOptions } from "./shapes.ts";
+export type { ShapeOptions } from "./conventions.ts";
 export { injectTraceparent, parseTraceparent, remoteParentFromHeaders } from "./traceparent.ts";

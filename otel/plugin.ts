@@ -39,7 +39,7 @@ import {
 import { isCustomTraceId, runAndEndSpan } from "./functions.ts";
 import { digitsOf, traceIdOf, uuidOf } from "./ids.ts";
 import { type Instruments, instrumentsOf } from "./metrics.ts";
-import { Conventions, factsOfMeta, oneOf, type ShapeOptions } from "./shapes.ts";
+import { Conventions, factsOfMeta, oneOf, type ShapeOptions } from "./conventions.ts";
 import { ProcessSpans, withSubscriptionSpans } from "./subscription.ts";
 import { injectTraceparent, isValid, producerSpanOf } from "./traceparent.ts";
 import { activeContext, extract, inject, ROOT, within } from "../internal/util/trace_context.ts";

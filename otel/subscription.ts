@@ -20,7 +20,7 @@ import {
 import { parseTraceparent } from "./traceparent.ts";
 import { ROOT } from "../internal/util/trace_context.ts";
 import { recordFailure } from "./functions.ts";
-import type { Conventions } from "./shapes.ts";
+import type { Conventions } from "./conventions.ts";
 
 const CLIENT = 2;
 

@@ -49,7 +49,7 @@ import type { Connection, Connections } from "./connection.ts";
 import { type CrashNotes, SLOW_LEAVE_TIMEOUT_MS } from "./receiving/crash_notes.ts";
 import { DeadLetterQueues } from "./receiving/dead_letter_queues.ts";
 import { connectionError } from "./errors.ts";
-import type { QueueWarnings } from "./receiving/exceptions.ts";
+import type { QueueWarnings } from "./receiving/queue_warnings.ts";
 import {
   fairPermitsOf,
   Flow,
@@ -76,7 +76,7 @@ import { PartitionWatch } from "./receiving/partition_watch.ts";
 import { Repeats } from "./receiving/repeats.ts";
 import { Requeues } from "./receiving/requeues.ts";
 import { queueOfTopic, Topic } from "./connecting/topics.ts";
-import { ReceiveBuffer } from "./receiving/window.ts";
+import { ReceiveBuffer } from "./receiving/receive_buffer.ts";
 
 /** While one receive waits, a second one asks for the handler slots that have become free. */
 const MAX_CONCURRENT_RECEIVES = 2;

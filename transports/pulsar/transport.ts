@@ -33,7 +33,7 @@ import { Connections } from "./connection.ts";
 import { CrashNotes } from "./receiving/crash_notes.ts";
 import { diagnose } from "./admin/diagnose.ts";
 import { CONFLICT, connectionError, statusOf } from "./errors.ts";
-import { QueueWarnings } from "./receiving/exceptions.ts";
+import { QueueWarnings } from "./receiving/queue_warnings.ts";
 import { type Arrival, continued, fromNative, type PulsarReceived, toMessage } from "./message.ts";
 import { type PulsarOptions, type ResolvedOptions, resolveOptions } from "./options.ts";
 import { OtherSubscriptions } from "./receiving/other_subscriptions.ts";

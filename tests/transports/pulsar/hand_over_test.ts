@@ -10,7 +10,7 @@ import { fakeClock } from "@bq/core/testing";
 import type { PublishOutcome } from "@bq/core/transport";
 import type { PulsarReceived } from "../../../transports/pulsar/message.ts";
 import { HandOver, type HandOverSetup } from "../../../transports/pulsar/receiving/hand_over.ts";
-import { ReceiveBuffer } from "../../../transports/pulsar/receiving/window.ts";
+import { ReceiveBuffer } from "../../../transports/pulsar/receiving/receive_buffer.ts";
 import { test } from "../../fixtures/harness.ts";
 
 const CONFIRMED: PublishOutcome = { status: "confirmed" };

@@ -11,7 +11,7 @@
 
 import { type Clock, firstOf, type PublishOutcome } from "@bq/core/transport";
 import type { PulsarReceived } from "../message.ts";
-import type { ReceiveBuffer } from "./window.ts";
+import type { ReceiveBuffer } from "./receive_buffer.ts";
 
 /** Interval of the looks, in milliseconds. It doubles up to a bound. */
 const INTERVAL_MS = 250;

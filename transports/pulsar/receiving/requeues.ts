@@ -11,7 +11,7 @@ import type { Book } from "@bq/core/transport";
 import { type Consumer, REDELIVERY_DELAY_MS } from "../client.ts";
 import type { Connection, Connections } from "../connection.ts";
 import type { Arrival, PulsarReceived } from "../message.ts";
-import type { ReceiveBuffer } from "./window.ts";
+import type { ReceiveBuffer } from "./receive_buffer.ts";
 
 /** The requeues of one subscription. Those of one settle call take effect at {@linkcode Requeues.flush}. */
 export class Requeues {

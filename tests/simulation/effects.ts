@@ -5,7 +5,7 @@
  */
 
 import type { Settlement } from "../../transports/kit/transport.ts";
-import { isCopied } from "../../transports/rabbitmq/receiving/delivery_limit.ts";
+import { mustReturnAsCopy } from "../../transports/rabbitmq/receiving/delivery_limit.ts";
 import { type Broker, NATIVE_PLACE, stored } from "./broker.ts";
 import type { Delivered } from "./delivered.ts";
 import { serialOf } from "./message.ts";
@@ -62,7 +62,7 @@ export function applySettlement(
       }
       return broker.putAgain(item, releaseMs);
     case "return":
-      if (marks && isCopied(item.delivered - 1, marks)) item.delivered = 0;
+      if (marks && mustReturnAsCopy(item.delivered - 1, marks)) item.delivered = 0;
       else if (!marks && !returnCounts) item.delivered--;
       if (returnsToEnd && !(settlement.unstarted && delivered.mayKeepPlace)) {
         return broker.putAgain(item, 0);

@@ -11,7 +11,7 @@ import { serviceBusPolicy } from "../../transports/azure-service-bus/policy.ts";
 import { kafkaPolicy } from "../../transports/kafka/policy.ts";
 import { memoryPolicy } from "../../transports/memory/policy.ts";
 import { pulsarPolicy } from "../../transports/pulsar/policy.ts";
-import type { CountMarks } from "../../transports/rabbitmq/receiving/delivery_limit.ts";
+import type { CountThresholds } from "../../transports/rabbitmq/receiving/delivery_limit.ts";
 import { rabbitmqPolicy } from "../../transports/rabbitmq/policy.ts";
 import { redisPolicy } from "../../transports/redis/policy.ts";
 import { sqsPolicy } from "../../transports/sqs/policy.ts";
@@ -44,7 +44,7 @@ export interface BrokerPlan {
    * Set if, as on a quorum queue, a return uses up that limit without being an attempt. The transport then returns a
    * message as a copy, or calls it a suspect, from these counts on.
    */
-  readonly marks?: CountMarks;
+  readonly marks?: CountThresholds;
   /** True if the broker pushes, and so is told the size of the window. */
   readonly resizes: boolean;
   /** True if messages carry a native schema version. */
@@ -77,7 +77,13 @@ interface Kind {
 }
 
 /** Lower than a real queue's, so that a few lost connections reach them. */
-const QUORUM: CountMarks = { limit: 12, copied: 1, suspect: 2, suspectCopied: 4, last: Infinity };
+const QUORUM: CountThresholds = {
+  limit: 12,
+  copied: 1,
+  suspect: 2,
+  suspectCopied: 4,
+  last: Infinity,
+};
 
 const KINDS: readonly Kind[] = [
   { policy: memoryPolicy, leases: true, counting: "none", copies: false },

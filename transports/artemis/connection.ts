@@ -131,7 +131,7 @@ export class BrokerConnection {
   }
 
   /** Forgets the refusals of a link that can be used now. */
-  worked(doing: string): void {
+  clearRefusals(doing: string): void {
     this.#refusals.forget(doing);
   }
 

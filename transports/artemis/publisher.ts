@@ -27,7 +27,7 @@ import {
   tooLargeOutcome,
   uncertainOutcome,
 } from "@bq/core/transport";
-import { ANSWERING as ARTEMIS_PRODUCT } from "./connecting/management.ts";
+import { ARTEMIS_PRODUCT } from "./connecting/management.ts";
 import type { Topics } from "./connecting/topics.ts";
 import type { AmqpContext, AmqpDelivery, AmqpOutgoing, AmqpSender, AmqpSession } from "./client.ts";
 import type { BrokerConnection } from "./connection.ts";
@@ -61,14 +61,12 @@ interface OpenLink {
   readonly session: AmqpSession;
   readonly link: AmqpSender;
   open: boolean;
-  /** The number of messages passed to `link.send` so far. */
-  handed: number;
+  sentCount: number;
 }
 
 /**
- * Sends to one address, in order, and knows what became of each message: the client says nothing more
- * about messages that were unconfirmed when its connection broke. A message that waits for the broker's
- * credit has not been sent. Contract: X16.
+ * Sends to one address, in order. It tracks unconfirmed messages itself, because the client reports
+ * nothing about them after a lost connection. Contract: X16.
  */
 export class Publisher {
   readonly #address: string;
@@ -82,10 +80,6 @@ export class Publisher {
   #isCheckingAddress = false;
   #usedAtMs = 0;
 
-  /**
-   * @param address Name of the queue.
-   * @param connection The connection.
-   */
   constructor(address: string, connection: BrokerConnection, clock: Clock, topics: Topics) {
     this.#topics = topics;
     this.#clock = clock;
@@ -155,16 +149,16 @@ export class Publisher {
     for (const entry of this.#waiting) {
       if (this.#unconfirmed.size >= MAX_UNCONFIRMED) return;
       // The client lowers its credit only a tick after a send, so keep a count of our own.
-      if (attached.handed >= creditLimitOf(link)) return;
+      if (attached.sentCount >= creditLimitOf(link)) return;
       this.#waiting.delete(entry);
       if (entry.ended) continue;
       try {
         this.#unconfirmed.set(this.#transfer(link, entry.message), entry);
         entry.sent = true;
-        attached.handed++;
+        attached.sentCount++;
       } catch (error) {
         const failsAlone = true; // The messages behind it are still sent.
-        entry.end(failed(this.#operation, error), failsAlone);
+        entry.end(failureOutcomeOf(this.#operation, error), failsAlone);
       }
     }
   }
@@ -180,6 +174,7 @@ export class Publisher {
       const description = `the message has ${bytes.length} bytes, limit ${limit}`;
       throw brokerError({ condition: "amqp:link:message-size-exceeded", description }, "");
     }
+    // Given a message format (0 is the standard one), the client takes the bytes as encoded.
     return link.send(bytes, undefined, 0);
   }
 
@@ -208,24 +203,23 @@ export class Publisher {
       // it as anycast, so that link names no routing type. Contract: X17.
       target: address.includes("::") ? { address } : { address, capabilities: ["queue"] },
     });
-    const attached: OpenLink = { session, link, open: false, handed: 0 };
-    const gone = (): void => this.#onLinkLost(attached);
+    const attached: OpenLink = { session, link, open: false, sentCount: 0 };
+    const onLost = (): void => this.#onLinkLost(attached);
     link.on("sender_open", () => {
       // A refused link opens without a target, and its error follows.
       if (!link.target?.address) return;
       attached.open = true;
-      // The connection tracks refusals of this link, to tell when they are fatal. Reset that.
-      this.#connection.worked(this.#operation);
+      this.#connection.clearRefusals(this.#operation);
     });
     link.on("sendable", () => this.#flush());
     link.on("accepted", (context) => this.#onAnswer(context, { status: "confirmed" }));
     link.on("rejected", (context) => this.#onRefusal(context, "the broker rejected it"));
     link.on("released", (context) => this.#onRefusal(context, "the broker released it"));
     link.on("modified", (context) => this.#onRefusal(context, "the broker returned it"));
-    link.on("sender_error", gone);
-    link.on("sender_close", gone);
-    session.on("session_error", gone);
-    session.on("session_close", gone);
+    link.on("sender_error", onLost);
+    link.on("sender_close", onLost);
+    session.on("session_error", onLost);
+    session.on("session_close", onLost);
     return attached;
   }
 
@@ -237,9 +231,12 @@ export class Publisher {
     this.#flush();
   }
 
-  #onRefusal(context: AmqpContext, otherwise: string): void {
-    const error = brokerError(context.delivery?.remote_state?.error, otherwise);
-    this.#onAnswer(context, failed(this.#operation, isFull(error) ? markFull(error) : error));
+  #onRefusal(context: AmqpContext, fallbackReason: string): void {
+    const error = brokerError(context.delivery?.remote_state?.error, fallbackReason);
+    this.#onAnswer(
+      context,
+      failureOutcomeOf(this.#operation, isFull(error) ? markFull(error) : error),
+    );
   }
 
   /** The broker ended the link: the next message opens another one. */
@@ -271,15 +268,16 @@ export class Publisher {
   }
 
   #failWaiting(error: ConnectionError): void {
-    for (const entry of this.#waiting) entry.end(failed(this.#operation, error));
+    for (const entry of this.#waiting) entry.end(failureOutcomeOf(this.#operation, error));
     this.#waiting.clear();
   }
 }
 
 /**
- * On an address with both routing types, a link without one creates no missing queue, and Artemis confirms and discards
- * its messages. So a link that asks for a queue comes first. It browses, because a sending one would add anycast to a
- * multicast address even if the queue exists. The broker creates the queue also for a user who may not browse it.
+ * Makes Artemis create the queue of `address::queue`. Our sender names no routing type, so on an
+ * address with both types it would create none, and its messages would be confirmed and discarded.
+ * This briefly attaches a browsing link, which creates the queue even if the user may not browse. A
+ * sending link would add anycast to a multicast address even if the queue exists.
  */
 function ensureQueue(session: AmqpSession, address: string): void {
   const link = session.attach_receiver({
@@ -294,10 +292,10 @@ function ensureQueue(session: AmqpSession, address: string): void {
 
 /** Returns the outcome of a message whose time is over, or whose transport closes. */
 export function outcomeOf(operation: string, cause: unknown, sent: boolean): PublishOutcome {
-  return sent ? uncertainOutcome(operation, cause) : failed(operation, cause);
+  return sent ? uncertainOutcome(operation, cause) : failureOutcomeOf(operation, cause);
 }
 
-function failed(operation: string, cause: unknown): PublishOutcome {
+function failureOutcomeOf(operation: string, cause: unknown): PublishOutcome {
   if (isTooLarge(cause)) return tooLargeOutcome(operation, messageOf(cause), cause);
   if (!(cause instanceof ConnectionError)) return failedOutcome(operation, cause);
   return { status: "failed", error: connectionError(operation, cause) };

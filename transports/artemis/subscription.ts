@@ -44,19 +44,19 @@ import type { Topics } from "./connecting/topics.ts";
 import type { DeliveryLimits } from "./receiving/delivery_limits.ts";
 import type { Filters } from "./receiving/filters.ts";
 import { connectionError } from "./errors.ts";
-import type { Leftovers } from "./receiving/leftovers.ts";
-import { ANSWERING as ARTEMIS_PRODUCT } from "./connecting/management.ts";
+import type { SuspectDetector } from "./receiving/leftovers.ts";
+import { ARTEMIS_PRODUCT } from "./connecting/management.ts";
 import { deliveryCount, type MessageOptions, toDelivery, toMessage } from "./message.ts";
 import { originalOf } from "./receiving/original.ts";
 import {
   accepted,
   type Arrival,
+  type CountCorrector,
   failed,
   type Outcome,
   Receiver,
   type ReceiverListener,
   released,
-  type Uncounted,
 } from "./receiving/receiver.ts";
 import type { Received } from "./wire/decode.ts";
 
@@ -74,13 +74,11 @@ export interface SourceSetup {
   readonly connection: BrokerConnection;
   readonly context: TransportContext;
   /** The AMQP message of each delivery, so that a republish can keep its properties. */
-  readonly natives: WeakMap<object, Received>;
-  /**
-   * Artemis counts no deliveries of large messages. This knows which, and corrects their counts.
-   */
-  readonly uncounted: Uncounted;
+  readonly nativeMessages: WeakMap<object, Received>;
+  /** Makes up for Artemis not counting the deliveries of large messages. */
+  readonly countCorrector: CountCorrector;
   /** Finds the suspects among the messages that crashed workers have left on a queue. */
-  readonly leftovers: Leftovers;
+  readonly suspectDetector: SuspectDetector;
   /** The broker's own limits of deliveries. */
   readonly limits: DeliveryLimits;
   /** Warns of a filter that may discard copies. */
@@ -95,9 +93,9 @@ export interface SourceSetup {
 export class ArtemisSource implements Source<Arrival> {
   readonly maxConcurrentReceives: number = MAX_CONCURRENT_RECEIVES;
   /**
-   * So large that one receive asks for all free handler slots, which leaves the other receives for
-   * slots that become free later. In the benchmark "worker" (Deno, 100 handlers, 2 ms of latency),
-   * this raised the throughput relative to the plain client from 0.70 to 0.93.
+   * So large that one receive asks for all free handler slots. Otherwise every receive could be
+   * waiting while some slots have no credit. In the benchmark "worker" (Deno, 100 handlers, 2 ms of
+   * latency), the worker reaches 93% of the bare client's throughput with this, and 70% without.
    */
   readonly receiveBatchSize: number = SESSION_BUFFER;
   readonly maxDeliveries: number;
@@ -168,7 +166,7 @@ export class ArtemisSource implements Source<Arrival> {
     settlement: SourceSettlement,
   ): SettleResult | Promise<SettleResult> {
     const { delivery, handle: arrival } = entry;
-    this.#setup.leftovers.settled(delivery.queue, arrival.received, settlement);
+    this.#setup.suspectDetector.settled(delivery.queue, arrival.received, settlement);
     switch (settlement.kind) {
       case "ack":
         return this.#settleAs(arrival, accepted);
@@ -177,13 +175,13 @@ export class ArtemisSource implements Source<Arrival> {
       case "retry": {
         const { attempts, delayMs } = settlement;
         const { received, receiver } = arrival;
-        const { uncounted } = this.#setup;
+        const { countCorrector } = this.#setup;
         // `failed` adds one to the broker's count. That records the attempt only if the body has no
         // higher count, and the message is small enough to be counted. Contract: X10, X12.
         const brokerCountsAttempt = attempts === deliveryCount(received) + 1 &&
-          uncounted.counts(received);
+          countCorrector.isCountedByBroker(received);
         if (delayMs <= 0 && brokerCountsAttempt) {
-          uncounted.failed(delivery.queue, received, attempts, receiver);
+          countCorrector.recordFailure(delivery.queue, received, attempts, receiver);
           return this.#settleAs(arrival, failed);
         }
         const copy = { body: settlement.body, from: delivery, delayMs };
@@ -199,9 +197,9 @@ export class ArtemisSource implements Source<Arrival> {
       case "deadLetter": {
         const { queue, reason } = settlement;
         const outgoing = outgoingRecord(delivery, settlement);
-        // A dead letter must not inherit the message's expiry. A poison message has an invalid
-        // body, whose attempts cannot be trusted, so it gets the count from beside the body
-        // (`floor`).
+        // A dead letter must not inherit the message's expiry. Its property `bq_attempts` normally
+        // repeats the count in the body. A poison message's body was refused, so the broker's
+        // delivery count (`floor`) is used instead.
         const overrides = reason === "poison"
           ? { expires: false, attempts: delivery.counting.floor ?? 0 }
           : { expires: false };
@@ -225,9 +223,9 @@ export class ArtemisSource implements Source<Arrival> {
     const { connection, context: { clock } } = this.#setup;
     await this.#finalDrain;
     if (connection.product === ARTEMIS_PRODUCT) {
-      // `enlist` accepts the message in an open transaction. A crash rolls that back, which Artemis
-      // always counts. Given a promise, `sleep` waits for it, but no longer than the time-out.
-      await sleep(clock, DRAIN_TIMEOUT_MS, arrival.receiver.enlist(arrival));
+      // A crash rolls the transaction back, which Artemis always counts. Given a promise, `sleep`
+      // waits for it, but no longer than the time-out.
+      await sleep(clock, DRAIN_TIMEOUT_MS, arrival.receiver.acceptInTransaction(arrival));
     }
     // The other messages must be settled by now, but the broker confirms no settlement. Opening a
     // session forces a round trip, which shows that it has read them all.
@@ -294,13 +292,13 @@ export class ArtemisSource implements Source<Arrival> {
     // While most of the credit is outstanding, do not spend a frame on each handler that finishes.
     const hasSupply = receiver.credit + this.#buffer.length > 0;
     if (missing <= 0 || (hasSupply && missing < wanted * MIN_TOP_UP_SHARE)) return;
-    if (receiver.room > 0) receiver.ask(Math.min(missing, receiver.room));
+    if (receiver.freeCapacity > 0) receiver.addCredit(Math.min(missing, receiver.freeCapacity));
     else if (receiver.credit === 0) this.#retire(receiver);
   }
 
   /**
    * Continues on a new link. The client frees its session buffer only in order, so one old
-   * unsettled delivery can leave a link with no `room` for further messages.
+   * unsettled delivery can leave a link with no room for further messages.
    */
   #retire(receiver: Receiver): void {
     this.#receiver = undefined;
@@ -350,22 +348,30 @@ export class ArtemisSource implements Source<Arrival> {
   }
 
   #take(max: number): readonly Delivery[] {
-    const { uncounted, limits, leftovers } = this.#setup;
+    const { countCorrector, limits, suspectDetector } = this.#setup;
     const { queue } = this.#book;
     const limit = limits.of(queue);
     const taken = this.#buffer.splice(0, Math.min(max, this.#snapshotRemaining));
     this.#snapshotRemaining -= taken.length;
     return taken.map((arrival) => {
       const { received, receiver } = arrival;
-      const count = uncounted.count(queue, received, deliveryCount(received), receiver);
+      const count = countCorrector.correctedCount(
+        queue,
+        received,
+        deliveryCount(received),
+        receiver,
+      );
       // The user expects a message that keeps crashing workers to be dead-lettered. That cannot
       // happen to one that is too large for Artemis to count.
-      if (this.#book.options.deadLetterQueue !== undefined && !uncounted.counts(received)) {
+      if (
+        this.#book.options.deadLetterQueue !== undefined &&
+        !countCorrector.isCountedByBroker(received)
+      ) {
         limits.warnOfLarge(queue, received.size);
       }
       const delivery = toDelivery(queue, received, count);
       if (this.#book.options.snapshot) withOriginal(delivery, originalOf(received));
-      if (leftovers.isSuspect(queue, received, this.#book.options.maxAttempts)) {
+      if (suspectDetector.isSuspect(queue, received, this.#book.options.maxAttempts)) {
         Object.assign(delivery, { crashes: 1 });
       }
       if (limit < Infinity) {
@@ -373,7 +379,7 @@ export class ArtemisSource implements Source<Arrival> {
           deliveriesLeft: Math.max(0, limit - deliveryCount(received) - 1),
         });
       }
-      this.#setup.natives.set(delivery, received);
+      this.#setup.nativeMessages.set(delivery, received);
       return this.#answerOrder.made(this.#book.enter(delivery, arrival));
     });
   }
@@ -418,7 +424,10 @@ export class ArtemisSource implements Source<Arrival> {
   }
 
   async #endTransaction(arrival: Arrival, commits: boolean): Promise<SettleResult> {
-    const isConfirmed = await firstOf(arrival.receiver.finish(arrival, commits), this.#book.ended);
+    const isConfirmed = await firstOf(
+      arrival.receiver.endTransaction(arrival, commits),
+      this.#book.ended,
+    );
     this.#closeIfRetired(arrival.receiver);
     return isConfirmed ? "settled" : "expired";
   }
@@ -440,8 +449,9 @@ export class ArtemisSource implements Source<Arrival> {
   }
 
   /**
-   * Releases a message once a stopped link has no credit left. Otherwise Artemis sends it to that link again,
-   * and if the credit ends in that moment, keeps it from all consumers until the link closes.
+   * Releases a message, but after a stop only once the link is drained. Otherwise Artemis assigns
+   * it to this link again, and if the drain then cancels the credit, no consumer gets the message
+   * until the link closes.
    */
   #requeue(arrival: Arrival): SettleResult | Promise<SettleResult> {
     const release = (): SettleResult | Promise<SettleResult> => this.#settleAs(arrival, released);
@@ -467,12 +477,12 @@ export class ArtemisSource implements Source<Arrival> {
     const { window, filters, context: { clock } } = this.#setup;
     const { handle: arrival } = entry;
     if (queue === this.#book.queue) void this.#book.track(filters.check(queue));
-    const isStillHeld = await this.#book.write(entry, queue, (over) => {
+    const isStillHeld = await this.#book.write(entry, queue, (deadline) => {
       assertAddress(queue);
       return window.publish(
         queue,
         [toMessage(outgoing, clock.now(), arrival.received, overrides)],
-        over,
+        deadline,
       );
     });
     // The link may have gone meanwhile: then the message comes again, beside what was written.

@@ -35,13 +35,13 @@ import { diagnose, schedulerFaults } from "./admin/diagnose.ts";
 import { Filters } from "./receiving/filters.ts";
 import { dial, unanswered } from "./connecting/dial.ts";
 import { REFUSAL_TIMEOUT_MS } from "./errors.ts";
-import { Leftovers } from "./receiving/leftovers.ts";
+import { SuspectDetector } from "./receiving/leftovers.ts";
 import { toMessage } from "./message.ts";
 import { type ArtemisOptions, type ResolvedOptions, resolveOptions } from "./options.ts";
 import { fromNative, REWRITE_CHANGES } from "./receiving/original.ts";
 import { artemisPolicy } from "./policy.ts";
 import { BATCH_LIMITS, outcomeOf, Publisher } from "./publisher.ts";
-import { type Arrival, Uncounted } from "./receiving/receiver.ts";
+import { type Arrival, CountCorrector } from "./receiving/receiver.ts";
 import { ArtemisSource, type SourceSetup } from "./subscription.ts";
 import { decodeProperties, encodeProperties } from "./wire/timer_properties.ts";
 import { toolSupport } from "./admin/tool_support.ts";
@@ -106,7 +106,7 @@ export function artemis(
   let refusals: Refusals | undefined;
   let dialler: Dialler | undefined;
   let opened: Open | undefined;
-  const natives: WeakMap<object, Received> = new WeakMap();
+  const nativeMessages: WeakMap<object, Received> = new WeakMap();
   const driver: Driver<Open, Arrival> = {
     name: "artemis",
     title: "Artemis",
@@ -115,7 +115,7 @@ export function artemis(
     forCompanion: {
       sourceOf: (queue) => /^(.+)::/s.exec(queue)?.[1],
       propertiesOf(delivery) {
-        const received = natives.get(delivery);
+        const received = nativeMessages.get(delivery);
         if (received) void opened?.filters.check((delivery as Delivery).queue);
         return received && encodeProperties(received);
       },
@@ -125,7 +125,7 @@ export function artemis(
       refusals ??= new Refusals(context.clock, REFUSAL_TIMEOUT_MS);
       dialler ??= diallerOf(resolved, context);
       const connection = await connect(resolved, context, dialler, refusals, signal);
-      opened = partsOf(connection, context, natives, closed);
+      opened = partsOf(connection, context, nativeMessages, closed);
       return opened;
     },
     publish({ window, context, connection, topics }, queue, messages, signal) {
@@ -136,7 +136,7 @@ export function artemis(
         const exported = one.native === undefined
           ? undefined
           : fromNative(one.native, connection.codec);
-        return toMessage(one, nowMs, exported ?? (one.from && natives.get(one.from)));
+        return toMessage(one, nowMs, exported ?? (one.from && nativeMessages.get(one.from)));
       });
       const source = messages[0]?.from?.queue;
       const send = (): Promise<readonly PublishOutcome[]> => window.publish(queue, written, signal);
@@ -232,7 +232,7 @@ async function connect(
 function partsOf(
   connection: BrokerConnection,
   context: TransportContext,
-  natives: Open["natives"],
+  nativeMessages: Open["nativeMessages"],
   closed: AbortSignal,
 ): Open {
   const senders = new Map<string, Publisher>();
@@ -258,9 +258,9 @@ function partsOf(
     window,
     senders,
     topics,
-    natives,
-    uncounted: new Uncounted(),
-    leftovers: new Leftovers(),
+    nativeMessages,
+    countCorrector: new CountCorrector(),
+    suspectDetector: new SuspectDetector(),
     limits,
     filters: new Filters(connection, context, limits),
   };

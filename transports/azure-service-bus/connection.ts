@@ -16,7 +16,7 @@ import {
   untilSilent,
 } from "@bq/core/transport";
 import type { SdkClient } from "./client.ts";
-import { Admission, connectionError, kindOf } from "./errors.ts";
+import { connectionError, kindOf, RefusalTracker } from "./errors.ts";
 import type { Namespace, ResolvedOptions } from "./options.ts";
 import {
   connect,
@@ -70,7 +70,7 @@ export async function brokerConnection(
   hasLocks: () => boolean,
   hasSubscriptions: () => boolean,
 ): Promise<BrokerConnection> {
-  const admission = new Admission(context.clock);
+  const refusalTracker = new RefusalTracker(context.clock);
   const makeClient = await clientFactory(options, context);
   const namespace = "namespace" in options ? options.namespace : undefined;
   let isQuiet = false;
@@ -95,9 +95,9 @@ export async function brokerConnection(
         if (pulse) void watchPulse(pulse, ending.signal, lost);
       } catch (error) {
         destroy();
-        throw admission.error("connect to Service Bus", error);
+        throw refusalTracker.error("connect to Service Bus", error);
       }
-      admission.granted();
+      refusalTracker.recordSuccess();
       const suspect = (cause: Error): void => void (hasLocks() || lost(cause));
       return { client, ended: ending.signal, suspect, destroy };
     },

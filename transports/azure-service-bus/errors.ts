@@ -84,7 +84,7 @@ class LastingRefusal extends ConnectionError {}
  * Decides when the refusal of an operation is fatal: at once if the operation has never worked, else when
  * the refusal lasts.
  */
-export class Admission {
+export class RefusalTracker {
   readonly #refusals: Refusals;
   #worked = false;
 
@@ -93,7 +93,7 @@ export class Admission {
   }
 
   /** Records that the service has accepted the operation. */
-  granted(): void {
+  recordSuccess(): void {
     this.#worked = true;
     this.#refusals.forget("");
   }

@@ -69,11 +69,11 @@ const MAX_IDLE_MS = 120_000;
 interface SenderLink {
   readonly connection: Connection;
   readonly sender: Sender;
-  readonly ending: AbortController;
+  readonly lifetime: AbortController;
   /** The size limit that the service announced on the link, in bytes. */
   readonly maxBytes: number;
-  /** An empty batch, for its size limit and for {@linkcode encodedSize}. */
-  readonly empty: Batch;
+  /** Kept for its size limit and for {@linkcode encodedSize}. */
+  readonly emptyBatch: Batch;
 }
 
 /** Publishes to one queue or topic. */
@@ -124,11 +124,11 @@ export class Publisher {
   /** Groups the first messages. A partitioned entity accepts a batch only when it has one key. */
   #nextRound(waiting: readonly Pending[]): Pending[][] {
     const groups: Pending[][] = [];
-    const open = new Map<string | undefined, Pending[]>();
+    const groupByKey = new Map<string | undefined, Pending[]>();
     for (const pending of waiting) {
       if (pending.ended) continue;
       const key = pending.message.partitionKey;
-      const group = open.get(key);
+      const group = groupByKey.get(key);
       if (group && group.length < MAX_BATCH_MESSAGES && !this.#mustSendAlone.has(group[0]!)) {
         group.push(pending);
         continue;
@@ -136,20 +136,23 @@ export class Publisher {
       // A key has one transfer a round. A second one could overtake a throttled first one.
       if (groups.length === MAX_TRANSFERS || (group && key !== undefined)) break;
       groups.push([pending]);
-      open.set(key, groups.at(-1)!);
+      groupByKey.set(key, groups.at(-1)!);
     }
     return groups;
   }
 
   /** Sends as many messages of a group as fit into one transfer. The others wait for the next round. */
   async #sendGroup(link: SenderLink, group: readonly Pending[]): Promise<void> {
-    const { sender, empty, ending: { signal: abortSignal } } = link;
+    const { sender, emptyBatch, lifetime: { signal: abortSignal } } = link;
     const first = group[0]!;
     const sent: Pending[] = [];
     try {
       let batch: Batch | undefined;
       if (group.length > 1) {
-        const maxSizeInBytes = Math.min(empty.maxSizeInBytes ?? MAX_BATCH_BYTES, MAX_BATCH_BYTES);
+        const maxSizeInBytes = Math.min(
+          emptyBatch.maxSizeInBytes ?? MAX_BATCH_BYTES,
+          MAX_BATCH_BYTES,
+        );
         batch = await sender.createMessageBatch({ abortSignal, maxSizeInBytes });
       }
       // A message may have timed out during that wait, and must not be sent. The rest of its group
@@ -179,9 +182,12 @@ export class Publisher {
    * Returns the outcome of a message that is too large or cannot be encoded. The service would
    * close the link at an oversize transfer, which leaves all open transfers uncertain.
    */
-  #checkSize({ empty, maxBytes }: SenderLink, message: NativeMessage): PublishOutcome | undefined {
+  #checkSize(
+    { emptyBatch, maxBytes }: SenderLink,
+    message: NativeMessage,
+  ): PublishOutcome | undefined {
     try {
-      const bytes = encodedSize(empty, message);
+      const bytes = encodedSize(emptyBatch, message);
       if (bytes <= maxBytes) return undefined;
       const why = `the message has ${bytes} bytes with its properties, limit ${maxBytes}`;
       return tooLargeOutcome(this.#operation, why);
@@ -193,7 +199,7 @@ export class Publisher {
   #onTransferFailed(link: SenderLink, sent: readonly Pending[], cause: unknown): void {
     const kind = kindOf(cause);
     // A detach says nothing about the transfers that were open.
-    const uncertain = link.ending.signal.aborted || kind === "timeout" || kind === "unknown";
+    const uncertain = link.lifetime.signal.aborted || kind === "timeout" || kind === "unknown";
     // One message can fail a whole batch, as an invalid operation (`notAllowed`), or by its size,
     // an argument or a quota (`refused`). Single transfers show which one it was.
     const retriesSingly = sent.length > 1 && (kind === "notAllowed" || kind === "refused");
@@ -207,7 +213,7 @@ export class Publisher {
       } else pending.end(failedOutcome(this.#operation, cause, explain(cause)));
     }
     if (kind === "throttled") this.obstacle = cause;
-    if (kind === "unauthorized") link.ending.abort(cause);
+    if (kind === "unauthorized") link.lifetime.abort(cause);
     // The connection may be dead. `suspect` reconnects, unless that would cost a receiver its
     // locks.
     if (kind === "timeout") link.connection.suspect(connectionError(this.#operation, cause));
@@ -219,25 +225,25 @@ export class Publisher {
 
   async #attachOnce(): Promise<SenderLink> {
     const nowMs = this.#context.clock.now();
-    if (nowMs - this.#usedAtMs >= MAX_IDLE_MS) this.#link?.ending.abort();
+    if (nowMs - this.#usedAtMs >= MAX_IDLE_MS) this.#link?.lifetime.abort();
     this.#usedAtMs = nowMs;
-    if (this.#link?.ending.signal.aborted === false) return this.#link;
+    if (this.#link?.lifetime.signal.aborted === false) return this.#link;
     const connection = await this.#connection.open();
     connection.ended.throwIfAborted();
     const sender = connection.client.createSender(this.#queue);
-    const ending = linkController(connection.ended);
-    const { signal: abortSignal } = ending;
+    const lifetime = linkController(connection.ended);
+    const { signal: abortSignal } = lifetime;
     abortSignal.addEventListener("abort", () => void sender.close().catch(() => {}));
-    onSenderDetached(sender, (cause) => ending.abort(cause));
+    onSenderDetached(sender, (cause) => lifetime.abort(cause));
     try {
-      const empty = await firstOf(sender.createMessageBatch({ abortSignal }), abortSignal);
+      const emptyBatch = await firstOf(sender.createMessageBatch({ abortSignal }), abortSignal);
       const maxBytes = maxMessageBytesOf(sender);
-      if (maxBytes) return this.#link = { connection, sender, ending, maxBytes, empty };
-      // A refused link has no size limit. A detach with the error follows.
+      if (maxBytes) return this.#link = { connection, sender, lifetime, maxBytes, emptyBatch };
+      // A refused link opens without a size limit. Wait for its detach, which has the real error.
       await this.#context.clock.sleep(ANSWER_TIMEOUT_MS, abortSignal);
       throw new Error("the link has no size limit");
     } catch (error) {
-      ending.abort(error);
+      lifetime.abort(error);
       throw abortSignal.reason;
     }
   }

@@ -1,8 +1,8 @@
 /**
  * Receives and settles the messages of one Service Bus _entity_: a queue or a topic's subscription.
  *
- * A receive gives the service _credit_ for some messages, on plain links or on sessions
- * (`#source`), and they arrive in the `Inbox`. A _drain_ cancels unused credit, and waits for
+ * A receive gives the service _credit_ for some messages, on plain links or on sessions,
+ * and they arrive in the `Inbox`. A _drain_ cancels unused credit, and waits for
  * messages on their way. Each message has a lock (its _lease_), which the worker renews until it is
  * settled:
  *
@@ -37,7 +37,7 @@ import {
   type Settlement,
   type SettleResult,
   sleep,
-  type Source as KitSource,
+  type Source,
   type SourceSettlement,
   SUSPECT_MARK,
   type TransportContext,
@@ -46,12 +46,12 @@ import {
 } from "@bq/core/transport";
 import type { ReceivedMessage } from "./client.ts";
 import { type BrokerConnection, type Connection, linkController } from "./connection.ts";
-import { Admission, connectionError, kindOf } from "./errors.ts";
+import { connectionError, kindOf, RefusalTracker } from "./errors.ts";
 import { deadLetterOptions, originalOf, toDelivery } from "./message.ts";
 import { Inbox } from "./receiving/inbox.ts";
-import { LinkSource } from "./receiving/links.ts";
-import { SessionSource } from "./receiving/sessions.ts";
-import type { Disposition, LockedMessage, Source } from "./receiving/source.ts";
+import { LinkFeed } from "./receiving/links.ts";
+import { SessionFeed } from "./receiving/sessions.ts";
+import type { Disposition, LockedMessage, MessageFeed } from "./receiving/source.ts";
 import type { Snapshot } from "./receiving/snapshot.ts";
 
 /** A new lock lasts at least this long, even when the local clock is ahead of the service. */
@@ -81,13 +81,12 @@ export interface SourceSetup {
   /**
    * Filled with the SDK's message of each delivery, so that a republish can keep its properties.
    */
-  readonly originals: WeakMap<Delivery, ReceivedMessage>;
-  /** True when a message may be replaced with a copy. */
-  readonly copies: boolean;
+  readonly nativeMessages: WeakMap<Delivery, ReceivedMessage>;
+  readonly mayReplaceWithCopy: boolean;
   /** Returns the limit of the entity, where it has one. */
   maxDeliveryCount(): number | undefined;
   /** Returns the look-up of that limit, which may still be under way. */
-  checked(): Promise<void> | undefined;
+  limitLookup(): Promise<void> | undefined;
   warnOnce(code: TransportWarningCode, message: string): void;
   /** Publishes a dead letter or a copy. */
   write(
@@ -107,11 +106,11 @@ export interface Unsettled {
    * dead-letter sub-queue accepts no publish, so the transport sets this instead, and the original
    * stays.
    */
-  restored: boolean;
+  staysInSubQueue: boolean;
 }
 
 /** A stream of deliveries from one entity. It survives reconnects. */
-export class ServiceBusSource implements KitSource<Unsettled> {
+export class ServiceBusSource implements Source<Unsettled> {
   readonly ordered: boolean;
   /**
    * The ledger of unsettled deliveries. Its signal `stopped` aborts when receiving stops, and
@@ -121,8 +120,8 @@ export class ServiceBusSource implements KitSource<Unsettled> {
   readonly #setup: SourceSetup;
   readonly #inbox: Inbox;
   /** Decides when a refusal is fatal: at once if receiving has never worked, else when it lasts. */
-  readonly #admission: Admission;
-  #source: Source | undefined;
+  readonly #refusalTracker: RefusalTracker;
+  #feed: MessageFeed | undefined;
   /** The present connection, and the end of the locks that were taken on it. */
   #locks: { readonly connection: Connection; readonly ended: AbortSignal } | undefined;
   /** The check of the locks after the last detach. */
@@ -139,7 +138,7 @@ export class ServiceBusSource implements KitSource<Unsettled> {
     this.#setup = setup;
     this.ordered = setup.sessions;
     this.#inbox = new Inbox(setup.context.clock, book.ended, (until) => this.#leaseMs(until));
-    this.#admission = new Admission(setup.context.clock);
+    this.#refusalTracker = new RefusalTracker(setup.context.clock);
   }
 
   /** Attaches to the entity, on a new connection if necessary. */
@@ -147,11 +146,11 @@ export class ServiceBusSource implements KitSource<Unsettled> {
     const { context, context: { clock }, sessions, snapshot } = this.#setup;
     const { queue } = this.#book;
     const connection = await this.#setup.connection.open();
-    const locksEnded = this.#endOfLocks(connection);
+    const locksEnded = this.#locksEndedSignalOf(connection);
     const ending = linkController(locksEnded);
     ending.signal.throwIfAborted();
     ending.signal.addEventListener("abort", () => this.#onDetach(ending.signal.reason, locksEnded));
-    const source = new (sessions ? SessionSource : LinkSource)({
+    const feed = new (sessions ? SessionFeed : LinkFeed)({
       queue,
       connection,
       clock,
@@ -159,7 +158,7 @@ export class ServiceBusSource implements KitSource<Unsettled> {
       ending,
       locksEnded,
       serverNowMs: () => clock.now() + this.#clockLagMs,
-      admitted: () => this.#admission.granted(),
+      admitted: () => this.#refusalTracker.recordSuccess(),
       arrived: (locked) => {
         const enqueuedMs = locked.message.enqueuedTimeUtc?.getTime() || 0;
         this.#clockLagMs = Math.max(this.#clockLagMs, enqueuedMs - clock.now());
@@ -168,13 +167,13 @@ export class ServiceBusSource implements KitSource<Unsettled> {
       },
       failed: (cause) => this.#failReceive(cause),
     });
-    await source.ready;
+    await feed.ready;
     ending.signal.throwIfAborted();
-    this.#source = source;
+    this.#feed = feed;
   }
 
   /** Returns the signal at which all locks are lost. It watches the connection even while no link is attached. */
-  #endOfLocks(connection: Connection): AbortSignal {
+  #locksEndedSignalOf(connection: Connection): AbortSignal {
     if (this.#locks?.connection === connection) return this.#locks.ended;
     connection.ended.throwIfAborted();
     this.#book.ended.throwIfAborted();
@@ -189,24 +188,24 @@ export class ServiceBusSource implements KitSource<Unsettled> {
   }
 
   async receive(max: number, waitMs: number): Promise<readonly Delivery[]> {
-    const { snapshot, originals, maxDeliveryCount } = this.#setup;
+    const { snapshot, nativeMessages, maxDeliveryCount } = this.#setup;
     const { queue, stopped } = this.#book;
     try {
-      if (this.#source === undefined) {
+      if (this.#feed === undefined) {
         if (this.#checkingLocks) await firstOf(this.#checkingLocks, stopped);
         this.#failure = undefined;
         await firstOf(this.attach(), stopped);
       }
       await this.#awaitMessages(max, snapshot ? SNAPSHOT_TIMEOUT_MS : waitMs);
-      if (snapshot?.left && this.#inbox.isEmpty && !stopped.aborted) {
+      if (snapshot?.remaining && this.#inbox.isEmpty && !stopped.aborted) {
         const message =
-          `this run misses ${snapshot.left} of the messages of '${queue}', because they did not ` +
+          `this run misses ${snapshot.remaining} of the messages of '${queue}', because they did not ` +
           "arrive in time; unless another receiver has them, run it again";
         this.#setup.context.emit({ type: "warning", code: "transport", message });
       }
     } catch (error) {
       this.#failure = undefined;
-      if (!stopped.aborted) throw this.#admission.error(`receive from '${queue}'`, error);
+      if (!stopped.aborted) throw this.#refusalTracker.error(`receive from '${queue}'`, error);
     }
     if (this.#inbox.some(({ deliveryCount = 0 }) => deliveryCount > 0)) {
       await this.#gatherSuspects();
@@ -214,8 +213,8 @@ export class ServiceBusSource implements KitSource<Unsettled> {
     return this.#inbox.take(max).map(({ locked, leaseUntilMs }) => {
       const delivery = toDelivery(queue, locked.message, leaseUntilMs, maxDeliveryCount());
       if (snapshot) withOriginal(delivery, originalOf(queue, locked.message));
-      originals.set(delivery, locked.message);
-      return this.#book.enter(delivery, { locked, leaseUntilMs, restored: false });
+      nativeMessages.set(delivery, locked.message);
+      return this.#book.enter(delivery, { locked, leaseUntilMs, staysInSubQueue: false });
     });
   }
 
@@ -225,13 +224,13 @@ export class ServiceBusSource implements KitSource<Unsettled> {
    * them alone or replace them with copies, before another crash uses their last delivery.
    */
   async #gatherSuspects(): Promise<void> {
-    const checked = this.#hasAwaitedLimit ? undefined : this.#setup.checked();
+    const limitLookup = this.#hasAwaitedLimit ? undefined : this.#setup.limitLookup();
     this.#hasAwaitedLimit = true;
-    if (checked) await sleep(this.#setup.context.clock, LIMIT_LOOKUP_TIMEOUT_MS, checked);
+    if (limitLookup) await sleep(this.#setup.context.clock, LIMIT_LOOKUP_TIMEOUT_MS, limitLookup);
     const limit = this.#setup.maxDeliveryCount() ?? Infinity;
     const isNearLimit = this.#inbox.some(({ deliveryCount = 0 }) => deliveryCount >= limit - 2);
-    if (isNearLimit && this.#source) {
-      await firstOf(this.#source.drain(), this.#book.stopped, () => {});
+    if (isNearLimit && this.#feed) {
+      await firstOf(this.#feed.drain(), this.#book.stopped, () => {});
     }
   }
 
@@ -239,25 +238,25 @@ export class ServiceBusSource implements KitSource<Unsettled> {
   async #awaitMessages(max: number, waitMs: number): Promise<void> {
     const { context: { clock }, snapshot } = this.#setup;
     const { stopped } = this.#book;
-    const source = this.#source;
-    let endMs = clock.elapsed() + Math.max(waitMs, source?.minWaitMs ?? 0);
-    while (this.#inbox.isEmpty && !stopped.aborted && snapshot?.left !== 0) {
-      if (source === undefined || this.#failure !== undefined) throw this.#failure;
+    const feed = this.#feed;
+    let endMs = clock.elapsed() + Math.max(waitMs, feed?.minWaitMs ?? 0);
+    while (this.#inbox.isEmpty && !stopped.aborted && snapshot?.remaining !== 0) {
+      if (feed === undefined || this.#failure !== undefined) throw this.#failure;
       const leftMs = endMs - clock.elapsed();
       if (leftMs <= 0) {
-        await firstOf(source.drain(), stopped);
-        if (source !== this.#source) throw this.#failure;
+        await firstOf(feed.drain(), stopped);
+        if (feed !== this.#feed) throw this.#failure;
         return;
       }
       const woken = new AbortController();
       // With a reason, an abort makes no exception object.
       this.#wake = () => woken.abort(null);
-      source.request(Math.min(max, snapshot?.left ?? max));
-      const repeatsBefore = snapshot?.repeats;
+      feed.request(Math.min(max, snapshot?.remaining ?? max));
+      const redeliveriesBefore = snapshot?.keptRedeliveries;
       await clock.sleep(leftMs, woken.signal);
-      // When the lock of a message that the snapshot keeps expires, it arrives again (a repeat),
+      // When the lock of a message that the snapshot keeps expires, it arrives again,
       // ahead of the wanted ones. The entity is not empty then, so start the wait anew.
-      if (snapshot?.repeats !== repeatsBefore) endMs = clock.elapsed() + waitMs;
+      if (snapshot?.keptRedeliveries !== redeliveriesBefore) endMs = clock.elapsed() + waitMs;
     }
   }
 
@@ -266,28 +265,32 @@ export class ServiceBusSource implements KitSource<Unsettled> {
    * once, as at a shutdown. Its `release` is a requeue with a delay, which only a copy can apply;
    * otherwise it is an `abandon`, like a retry. Contract: A13, A14, A16, G25, G36.
    */
-  async settle(entry: BookEntry<Unsettled>, how: SourceSettlement): Promise<SettleResult> {
+  async settle(entry: BookEntry<Unsettled>, settlement: SourceSettlement): Promise<SettleResult> {
     const { delivery, handle } = entry;
     // An `unstarted` message was waiting for a handler. With `hasRun` it was waiting to run again,
     // as after a deferral, so its delivery counts.
-    if (how.kind === "return" && how.unstarted) {
+    if (settlement.kind === "return" && settlement.unstarted) {
       if (await this.#tryCopy(handle.locked)) {
         return await this.#sendDisposition(handle, "complete");
       }
-      return await this.#sendDisposition(handle, how.hasRun ? "abandon" : "release");
+      return await this.#sendDisposition(handle, settlement.hasRun ? "abandon" : "release");
     }
     if (
-      how.kind === "release" && delivery.isCopy && await this.#tryCopy(handle.locked, how.delayMs)
+      settlement.kind === "release" && delivery.isCopy &&
+      await this.#tryCopy(handle.locked, settlement.delayMs)
     ) {
       return await this.#sendDisposition(handle, "complete");
     }
-    if (how.kind !== "deadLetter") {
-      return await this.#sendDisposition(handle, how.kind === "ack" ? "complete" : "abandon");
+    if (settlement.kind !== "deadLetter") {
+      return await this.#sendDisposition(
+        handle,
+        settlement.kind === "ack" ? "complete" : "abandon",
+      );
     }
-    const record = outgoingRecord(delivery, how);
+    const record = outgoingRecord(delivery, settlement);
     const write = (signal: AbortSignal): Promise<readonly PublishOutcome[]> =>
-      this.#setup.write(how.queue, record, handle.locked.message, signal);
-    if (!await this.#book.write(entry, how.queue, write)) return "expired";
+      this.#setup.write(settlement.queue, record, handle.locked.message, signal);
+    if (!await this.#book.write(entry, settlement.queue, write)) return "expired";
     return await this.#sendDisposition(handle, "complete");
   }
 
@@ -300,13 +303,13 @@ export class ServiceBusSource implements KitSource<Unsettled> {
   }
 
   async #sendDisposition(
-    { locked, restored }: Unsettled,
-    how: Disposition | "release",
+    { locked, staysInSubQueue }: Unsettled,
+    disposition: Disposition | "release",
   ): Promise<SettleResult> {
     try {
-      if (restored) this.#setup.snapshot?.keep(locked);
-      else if (how === "release") await locked.release();
-      else await locked.settle(how);
+      if (staysInSubQueue) this.#setup.snapshot?.keep(locked);
+      else if (disposition === "release") await locked.release();
+      else await locked.settle(disposition);
       return "settled";
     } catch (error) {
       if (kindOf(error) === "lockLost") return "expired";
@@ -353,7 +356,7 @@ export class ServiceBusSource implements KitSource<Unsettled> {
 
   /** The drain comes first. With open credit, a requeued message would arrive here again. */
   async #emptyInbox(): Promise<void> {
-    await this.#source?.drain();
+    await this.#feed?.drain();
     await this.#requeueUnseen(this.#inbox.take(Infinity).map(({ locked }) => locked));
   }
 
@@ -379,9 +382,9 @@ export class ServiceBusSource implements KitSource<Unsettled> {
    */
   async #tryCopy(locked: LockedMessage, deferMs?: number): Promise<boolean> {
     const { message } = locked;
-    const { copies, maxDeliveryCount, write, warnOnce } = this.#setup;
+    const { mayReplaceWithCopy, maxDeliveryCount, write, warnOnce } = this.#setup;
     const { queue, ended } = this.#book;
-    if (!copies) return false;
+    if (!mayReplaceWithCopy) return false;
     const from = toDelivery(queue, message, 0, maxDeliveryCount());
     // The mark is the number of crashes that the copy carries over, or undefined if no copy is due.
     const mark = markOfCopy(from, deferMs !== undefined, this.#book.options.maxAttempts);
@@ -411,8 +414,8 @@ export class ServiceBusSource implements KitSource<Unsettled> {
   }
 
   #onDetach(cause: unknown, locksEnded: AbortSignal): void {
-    const wasAttached = this.#source !== undefined;
-    this.#source = undefined;
+    const wasAttached = this.#feed !== undefined;
+    this.#feed = undefined;
     this.#failReceive(cause);
     if (wasAttached && !locksEnded.aborted) {
       this.#checkingLocks = this.#checkLocks(cause, locksEnded);

@@ -182,7 +182,7 @@ class OpenBus {
   readonly #books: ReadonlySet<Book<Unsettled>>;
   readonly #window: PublishWindow<NativeMessage>;
   readonly #publishers: Map<string, Publisher> = new Map();
-  readonly #originals: WeakMap<Delivery, ReceivedMessage> = new WeakMap();
+  readonly #nativeMessages: WeakMap<Delivery, ReceivedMessage> = new WeakMap();
   /** The checks at the start of a worker, once for each queue and for each dead-letter queue. */
   readonly #checks: Map<string, Promise<void>> = new Map();
   readonly #maxDeliveryCounts: Map<string, number> = new Map();
@@ -224,7 +224,7 @@ class OpenBus {
     if (!verbatim || from?.queue !== queue) return false;
     for (const book of this.#books) {
       const unsettled = book.options.snapshot ? book.handleOf(from) : undefined;
-      if (unsettled !== undefined) return unsettled.restored = true;
+      if (unsettled !== undefined) return unsettled.staysInSubQueue = true;
     }
     return false;
   }
@@ -240,7 +240,7 @@ class OpenBus {
     this.#publisherOf(queue);
     const sessions = hasSessions(this.#options, queue);
     const natives = messages.map((outgoing) => {
-      const original = outgoing.from && this.#originals.get(outgoing.from);
+      const original = outgoing.from && this.#nativeMessages.get(outgoing.from);
       return withBuffer(toNative(outgoing, { queue, sessions, context, original, ...origin }));
     });
     return this.#window.publish(queue, natives, signal);
@@ -262,20 +262,20 @@ class OpenBus {
     const sessions = hasSessions(this.#options, queue);
     const hasLimit = !options.snapshot && !isSubQueue(queue);
     // A copy would lose its place, and one for a topic would reach its other subscriptions.
-    const copies = !sessions && !options.ordersKeys && acceptsPublishes(queue);
+    const mayReplaceWithCopy = !sessions && !options.ordersKeys && acceptsPublishes(queue);
     const source = new ServiceBusSource(book, {
       connection,
       context,
       sessions,
-      copies,
+      mayReplaceWithCopy,
       maxDeliveryCount: () =>
         hasLimit ? this.#maxDeliveryCounts.get(queue) ?? DEFAULT_MAX_DELIVERY_COUNT : undefined,
-      checked: () => this.#checks.get(queue),
+      limitLookup: () => this.#checks.get(queue),
       warnOnce: (code, message) => this.#warnOnce(queue, code, message),
       snapshot: options.snapshot
         ? await Snapshot.of(queue, this.#browse(queue), context)
         : undefined,
-      originals: this.#originals,
+      nativeMessages: this.#nativeMessages,
       write: (to, outgoing, original, signal) => this.#write(to, [outgoing], signal, { original }),
     });
     await source.attach().catch((error) => {
@@ -295,7 +295,7 @@ class OpenBus {
       );
     }
     if (!hasLimit) return source;
-    if (options.mayWait && !copies) {
+    if (options.mayWait && !mayReplaceWithCopy) {
       this.#warnOnce(
         queue,
         "promiseLimited",

@@ -116,7 +116,7 @@ export class BrokerConnection {
   }
 
   /** Why there is no connection. */
-  get trouble(): ConnectionError {
+  get outageError(): ConnectionError {
     return connectionError("reach RabbitMQ", this.#lastError ?? new Error("no connection"));
   }
 
@@ -148,7 +148,7 @@ export class BrokerConnection {
     if (this.connection !== undefined) return;
     const { given } = this.#options;
     if (given !== undefined) {
-      if (this.#isFatal) throw this.trouble;
+      if (this.#isFatal) throw this.outageError;
       this.#opening ??= this.#openGiven(given).finally(() => this.#opening = undefined);
       return await this.#opening;
     }

@@ -88,13 +88,14 @@ export function isNack({ message }: Error): boolean {
 }
 
 /** Returns true when the client refused a call on a closed channel or connection, so that nothing was sent. */
-export function isClosedUse(error: unknown): boolean {
+export function isClosedChannelError(error: unknown): boolean {
   return asError(error).name === "IllegalOperationError";
 }
 
 /** Returns true when an error only says that its channel is closed. */
 export function isGone(error: unknown): boolean {
-  return isClosedUse(error) || /^channel (ended|closed|closing)/i.test(asError(error).message);
+  return isClosedChannelError(error) ||
+    /^channel (ended|closed|closing)/i.test(asError(error).message);
 }
 
 /** Returns true when the owner has closed a connection that recovers by itself. */

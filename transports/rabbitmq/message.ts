@@ -376,7 +376,7 @@ export function lighterProperties(properties: RabbitProperties): readonly Rabbit
 }
 
 /** Explains a header that does not fit better than the client does; undefined where all fit. */
-export function headerTrouble({ headers = {} }: RabbitProperties): Error | undefined {
+export function headerErrorOf({ headers = {} }: RabbitProperties): Error | undefined {
   const name = Object.keys(headers).find((name) => bytesOf(name) > MAX_NAME);
   if (name === undefined) return undefined;
   return new Error(

@@ -39,8 +39,8 @@ import type { Queues } from "./publishing/queues.ts";
 import type { RabbitConfirmChannel, RabbitMessage, RabbitProperties } from "./client.ts";
 import type { BrokerConnection } from "./connection.ts";
 import { connectionError, sizeLimitOf } from "./errors.ts";
-import { isClosedUse, isNack } from "./internals.ts";
-import { headerTrouble, lighterProperties } from "./message.ts";
+import { isClosedChannelError, isNack } from "./internals.ts";
+import { headerErrorOf, lighterProperties } from "./message.ts";
 import type { Publication } from "./publishing/publication.ts";
 
 /** Most bytes of bodies that are unconfirmed at a time. */
@@ -53,14 +53,14 @@ const ASSUMED_SAFE_BYTES = 4_096;
 const COMPACT_AFTER_ENTRIES = 4_096;
 
 /** Connections that may be lost while the queue of one publish is prepared, before that publish fails. */
-const MAX_TRIES = 5;
+const MAX_FAILED_PREPARATIONS = 5;
 
 /** Wait before a queue that is starting gets its first message again, in milliseconds. */
 const START_INTERVAL_MS = 50;
 
-const REFUSED = "the broker refused it: the queue may be full, or have no leader";
+const REFUSED_REASON = "the broker refused it: the queue may be full, or have no leader";
 
-const WENT_DOWN =
+const QUEUE_SILENT_REASON =
   "the broker did not confirm it, and its queue gives no answer: its node may be down";
 
 type Entry = PendingPublish<Publication>;
@@ -102,7 +102,7 @@ export class Publisher {
   /** Why the broker closed the channel. */
   #channelError: Error | undefined;
   /** The message that caused it, where no other was unconfirmed. */
-  #blamed: Entry | undefined;
+  #channelErrorCulprit: Entry | undefined;
   #pumping = false;
   #wake: () => void = () => {};
 
@@ -181,12 +181,16 @@ export class Publisher {
   #obstacleOf(queue: string): Error | undefined {
     const { broker, closed } = this.#setup;
     if (closed.aborted) return undefined;
-    const late = (why: string): Error => new Error(`its time is over: ${why}`);
-    if (broker.blocked !== undefined) return late(`the broker blocks publishes, ${broker.blocked}`);
-    if (broker.connection === undefined) return late(broker.trouble.message);
+    const timeoutError = (why: string): Error => new Error(`its time is over: ${why}`);
+    if (broker.blocked !== undefined) {
+      return timeoutError(`the broker blocks publishes, ${broker.blocked}`);
+    }
+    if (broker.connection === undefined) return timeoutError(broker.outageError.message);
     const firsts = [...this.#parked.values()].map(([first]) => first!.message);
-    const isRefused = firsts.some(({ place, refused }) => refused && place.queue === queue);
-    return isRefused ? late(REFUSED) : undefined;
+    const isRefused = firsts.some(({ place, wasRefusedAtStart }) =>
+      wasRefusedAtStart && place.queue === queue
+    );
+    return isRefused ? timeoutError(REFUSED_REASON) : undefined;
   }
 
   #head(): Entry | undefined {
@@ -222,16 +226,17 @@ export class Publisher {
     const { message } = entry;
     try {
       if (connection === undefined) {
-        if (broker.lost) throw broker.trouble;
+        if (broker.lost) throw broker.outageError;
         return await this.#untilWoken();
       }
       await queues.prepare(message.place);
       if (this.#channel === undefined) this.#adopt(await connection.createConfirmChannel());
     } catch (error) {
-      const trouble = connectionError(operationOf(entry), broker.explain(error));
+      const failure = connectionError(operationOf(entry), broker.explain(error));
       // After a lost connection the message waits for the next one. Any other error fails it.
-      const mayRetry = connection !== broker.connection && ++message.tries < MAX_TRIES;
-      if (trouble.fatal || broker.lost || !mayRetry) fail(entry, trouble);
+      const mayRetry = connection !== broker.connection &&
+        ++message.failedPreparations < MAX_FAILED_PREPARATIONS;
+      if (failure.fatal || broker.lost || !mayRetry) fail(entry, failure);
     }
   }
 
@@ -242,7 +247,9 @@ export class Publisher {
     channel.on("error", (error: Error) => {
       this.#assumedSafeBytes = Math.min(this.#assumedSafeBytes, sizeLimitOf(error) ?? Infinity);
       this.#channelError = error;
-      this.#blamed = this.#unconfirmed.size === 1 ? [...this.#unconfirmed][0] : undefined;
+      this.#channelErrorCulprit = this.#unconfirmed.size === 1
+        ? [...this.#unconfirmed][0]
+        : undefined;
     });
     channel.on("return", (message: RabbitMessage) => this.#onReturn(message));
     channel.on("close", () => {
@@ -262,7 +269,7 @@ export class Publisher {
     try {
       this.#write(channel, entry, message.properties);
     } catch (error) {
-      if (isClosedUse(error)) this.#awaitNextChannel(entry);
+      if (isClosedChannelError(error)) this.#awaitNextChannel(entry);
       else this.#writeWithFewerHeaders(channel, entry, asError(error));
     }
     if (entry.sent && message.exchange === "" && queues.mayBeStarting(target)) {
@@ -280,8 +287,7 @@ export class Publisher {
   }
 
   #write(channel: RabbitConfirmChannel, entry: Entry, properties: RabbitProperties): void {
-    // `continues` is true when the headers came from a received message, as in a retry.
-    const { exchange, target, body, continues, traceScope } = entry.message;
+    const { exchange, target, body, inheritsHeaders, traceScope } = entry.message;
     const content = Buffer.from(body.buffer, body.byteOffset, body.byteLength);
     // A delay exchange routes later, so `mandatory` would return every message.
     const options = { ...properties, mandatory: exchange === "" };
@@ -295,7 +301,7 @@ export class Publisher {
       const headers = options.headers = { ...options.headers };
       traceScope(
         headers,
-        continues,
+        inheritsHeaders,
         () => channel.publish(exchange, target, content, options, answered),
       );
     }
@@ -306,25 +312,25 @@ export class Publisher {
   }
 
   /**
-   * The channel has closed, and its event is yet to come. The message goes first on the next one.
-   * It gets one second chance in all: `#retryUnrouted` uses the same flag, `again`.
+   * The channel has closed, but its `close` event has not fired yet. The message goes first on the
+   * next channel, unless it has already had a second try.
    */
   #awaitNextChannel(entry: Entry): void {
     this.#channel = undefined;
-    if (entry.message.again) return fail(entry, new Error("no channel"));
-    entry.message.again = true;
+    if (entry.message.isSecondTry) return fail(entry, new Error("no channel"));
+    entry.message.isSecondTry = true;
     this.#unsent[--this.#headIndex] = entry;
   }
 
   /**
-   * Called when the client cannot encode a message. If its headers came from a received message
-   * (`continues`), it is sent with fewer, or the original could never be retried or dead-lettered.
+   * Called when the client cannot encode a message. If it inherits its headers from a received
+   * message, it is sent with fewer, or the original could never be retried or dead-lettered.
    */
   #writeWithFewerHeaders(channel: RabbitConfirmChannel, entry: Entry, problem: Error): void {
-    const { properties, place: { queue }, continues } = entry.message;
-    const why = headerTrouble(properties) ?? problem;
+    const { properties, place: { queue }, inheritsHeaders } = entry.message;
+    const why = headerErrorOf(properties) ?? problem;
     let last = why;
-    for (const lighter of continues ? lighterProperties(properties) : []) {
+    for (const lighter of inheritsHeaders ? lighterProperties(properties) : []) {
       try {
         this.#write(channel, entry, lighter);
         const message =
@@ -345,9 +351,9 @@ export class Publisher {
    */
   #onReturn({ fields, content }: RabbitMessage): void {
     for (const { message } of this.#unconfirmed) {
-      if (message.returned !== undefined || message.target !== fields.routingKey) continue;
+      if (message.unroutedReason !== undefined || message.target !== fields.routingKey) continue;
       if (Buffer.compare(message.body, content) !== 0) continue;
-      message.returned = `no queue took it (${fields.replyCode} ${fields.replyText})`;
+      message.unroutedReason = `no queue took it (${fields.replyCode} ${fields.replyText})`;
       return;
     }
   }
@@ -362,13 +368,13 @@ export class Publisher {
     if (!await queues.answers(target)) {
       // The next message of this delay gets another delay queue.
       if (place.delayMs) queues.forget(routingKey);
-      entry.end(uncertainOutcome(operationOf(entry), new Error(WENT_DOWN)));
+      entry.end(uncertainOutcome(operationOf(entry), new Error(QUEUE_SILENT_REASON)));
     }
     this.#onAnswer(entry, error);
   }
 
   #onAnswer(entry: Entry, error: Error | null): void {
-    const { exchange, target, body, returned } = entry.message;
+    const { exchange, target, body, unroutedReason } = entry.message;
     const { queues, context, closed } = this.#setup;
     this.#unconfirmed.delete(entry);
     this.#unconfirmedBytes -= body.length;
@@ -380,14 +386,14 @@ export class Publisher {
     const isFirst = this.#parked.get(target)?.[0] === entry;
     if (isFirst && isRefused && !entry.ended && queues.mayBeStarting(target)) {
       entry.sent = false;
-      entry.message.refused = true;
+      entry.message.wasRefusedAtStart = true;
       return void sleep(context.clock, START_INTERVAL_MS, closed).then(() => this.#unpark(target));
     }
-    if (returned !== undefined) this.#retryUnrouted(entry, returned, isFirst);
+    if (unroutedReason !== undefined) this.#retryUnrouted(entry, unroutedReason, isFirst);
     else if (error === null) {
       if (exchange === "") queues.started(target);
       entry.end({ status: "confirmed" });
-    } else if (isRefused) fail(entry, markFull(new Error(REFUSED)));
+    } else if (isRefused) fail(entry, markFull(new Error(REFUSED_REASON)));
     else entry.end(this.#outcomeAfterClose(entry));
     // This entry rejoins the line too. It is sent again if it was returned, and skipped if it
     // ended.
@@ -397,10 +403,12 @@ export class Publisher {
   /** Returns the outcome of a message whose channel was closed before its answer. */
   #outcomeAfterClose(entry: Entry): PublishOutcome {
     const { length } = entry.message.body;
-    const cause = this.#channelError ?? this.#setup.broker.trouble;
+    const cause = this.#channelError ?? this.#setup.broker.outageError;
     const limit = sizeLimitOf(this.#channelError) ?? Infinity;
     // Of several unconfirmed messages, the broker does not say which one it refused.
-    if (length <= limit) return outcomeOf(operationOf(entry), cause, this.#blamed !== entry);
+    if (length <= limit) {
+      return outcomeOf(operationOf(entry), cause, this.#channelErrorCulprit !== entry);
+    }
     const why =
       `its size of ${length} bytes is larger than the broker's max_message_size of ${limit} bytes`;
     return tooLargeOutcome(operationOf(entry), why, cause);
@@ -409,16 +417,16 @@ export class Publisher {
   /** The queue was deleted since it was prepared, so it is prepared again, once. */
   #retryUnrouted(entry: Entry, why: string, isParked: boolean): void {
     const { message } = entry;
-    message.returned = undefined;
+    message.unroutedReason = undefined;
     this.#setup.queues.forget(message.routingKey);
     this.#setup.queues.forget(message.place.queue);
-    if (message.again || entry.ended) return fail(entry, new Error(why));
-    message.again = true;
+    if (message.isSecondTry || entry.ended) return fail(entry, new Error(why));
+    message.isSecondTry = true;
     entry.sent = false;
     if (isParked) return;
     // Returns come in the order of sending, so go behind the entries that were put back earlier.
     let index = this.#headIndex;
-    while (this.#unsent[index]?.message.again) index++;
+    while (this.#unsent[index]?.message.isSecondTry) index++;
     this.#unsent.splice(index, 0, entry);
     void this.#pump();
   }

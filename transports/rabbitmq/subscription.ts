@@ -46,16 +46,16 @@ import type { BrokerConnection } from "./connection.ts";
 import type { Arrived } from "./receiving/consumer_channel.ts";
 import { NoDelayError } from "./publishing/delay_queues.ts";
 import {
-  carriedBy,
-  carrying,
-  type CountMarks,
-  countMarksOf,
-  countOf,
-  isCopied,
-  looksLeft,
+  brokerCountOf,
+  carriedCountOf,
+  type CountThresholds,
+  countThresholdsOf,
+  mustReturnAsCopy,
+  safePeeksLeft,
+  withCountHeader,
 } from "./receiving/delivery_limit.ts";
 import type { Consumer } from "./receiving/consumer.ts";
-import type { Exceptions } from "./receiving/exceptions.ts";
+import type { GuaranteeWarnings } from "./receiving/exceptions.ts";
 import { brokerVersionOf } from "./internals.ts";
 import { LengthLimit } from "./publishing/length_limit.ts";
 import type { Management } from "./connecting/management.ts";
@@ -96,7 +96,7 @@ const MAX_REQUEUE_POLLS = 50;
 const REQUEUE_POLL_MS = 20;
 
 /** A connection for receiving or for publishing, and the queues that are prepared on it. */
-export interface Side {
+export interface ConnectionWithQueues {
   readonly broker: BrokerConnection;
   readonly queues: Queues;
 }
@@ -105,11 +105,9 @@ export interface Side {
 export interface SourceSetup {
   readonly context: TransportContext;
   readonly options: ResolvedOptions;
-  readonly receiving: Side;
-  /** Writes copies and records. */
-  readonly copies: Publisher;
-  /** Warns when a queue forces an exception to one of the library's guarantees, such as order. */
-  readonly exceptions: Exceptions;
+  readonly receiving: ConnectionWithQueues;
+  readonly replacementPublisher: Publisher;
+  readonly guaranteeWarnings: GuaranteeWarnings;
   readonly management: Management | undefined;
   /** Whether a queue of this transport rejects publishes at a `max-length-bytes`. */
   readonly byteLimit: { isKnown: boolean };
@@ -139,7 +137,7 @@ export class RabbitmqSource implements Source<Arrived> {
    * The delivery counts at which a message is returned as a copy (`copied`), runs alone
    * (`suspect`), and is dead-lettered by the worker (`last`). `limit` is the broker's own.
    */
-  readonly #thresholds: CountMarks;
+  readonly #thresholds: CountThresholds;
   readonly #lengthLimit: LengthLimit;
   readonly #hasFixedPrefetch: boolean;
   /** Aborted to cut `BUFFER_WAIT_MS` short. */
@@ -174,7 +172,7 @@ export class RabbitmqSource implements Source<Arrived> {
       queues: receiving.queues,
       management: setup.management,
       clock: context.clock,
-      limitsBytes: ({ message, cure }) => {
+      onByteLimit: ({ message, cure }) => {
         setup.byteLimit.isKnown = true;
         // `countsCrashes` means that there is a companion. It holds the delayed retries from now
         // on, so the user needs no warning.
@@ -182,7 +180,11 @@ export class RabbitmqSource implements Source<Arrived> {
         context.emit({ type: "warning", code: "delayFallback", message: `${message}; ${cure}` });
       },
     });
-    this.#thresholds = countMarksOf(options, receiving.broker.connection, book.options.ordersKeys);
+    this.#thresholds = countThresholdsOf(
+      options,
+      receiving.broker.connection,
+      book.options.ordersKeys,
+    );
     const requeue = (arrived: Arrived): Promise<unknown> =>
       book.track(this.giveBack(arrived, this.#needsCopyForFairness(arrived)));
     const parts = { book, context, ...receiving, requeue };
@@ -201,9 +203,9 @@ export class RabbitmqSource implements Source<Arrived> {
   }
 
   /**
-   * True forbids the worker to prefetch. A single handler keeps the order of its queue, but a
-   * quorum queue would put requeued prefetch behind the messages that were returned earlier. So
-   * that worker does not prefetch while such messages are still arriving.
+   * True forbids the worker to prefetch. With one handler, users expect the queue's order. But a
+   * quorum queue redelivers in the order of the returns, so prefetch that is returned again would
+   * fall behind the other redeliveries. Prefetch therefore waits until those have all arrived.
    */
   get fixedWindow(): boolean {
     return this.#hasFixedPrefetch ||
@@ -217,9 +219,9 @@ export class RabbitmqSource implements Source<Arrived> {
       .map((one) => {
         let delivery = this.#deliveryOf(one.message);
         if (this.#book.options.snapshot) {
-          // A tool that only looks at a message requeues it, which raises its count. Tell the tool
-          // how many more looks are safe, and attach the native properties for an export.
-          const deliveriesLeft = looksLeft(this.#totalCountOf(one.message), this.#thresholds);
+          // A tool that only peeks at a message requeues it, which raises its count. Tell the tool
+          // how many more peeks are safe, and attach the native properties for an export.
+          const deliveriesLeft = safePeeksLeft(this.#totalCountOf(one.message), this.#thresholds);
           delivery = { ...delivery, deliveriesLeft };
           withOriginal(delivery, originalOf(one.message, this.#user));
         }
@@ -234,7 +236,7 @@ export class RabbitmqSource implements Source<Arrived> {
     const { delivery: { queue, body }, handle: { message, consumerChannel } } = entry;
     switch (settlement.kind) {
       case "ack":
-        consumerChannel.settles.ack(message);
+        consumerChannel.acks.ack(message);
         return "settled";
       case "return":
         if (this.#returnsByClosing(message)) {
@@ -265,15 +267,15 @@ export class RabbitmqSource implements Source<Arrived> {
   }
 
   flush(): void {
-    this.consumer.current?.settles.flush();
+    this.consumer.current?.acks.flush();
     // The stopping worker has returned its messages, so the buffer may follow them.
     if (this.#hasReturnsSinceFlush && this.#book.stopped.aborted) this.#bufferWait.abort();
     this.#hasReturnsSinceFlush = false;
   }
 
   /**
-   * Returns a message. A quorum queue counts a `basic.nack` and the end of a channel, and drops the message beyond
-   * its limit. So a message that was counted often goes to the end of the queue as a copy. It never rejects.
+   * Requeues a message with a `basic.nack`. A quorum queue counts that towards its limit, so a
+   * message with a high count goes to the end of the queue as a copy instead. It never rejects.
    *
    * @param asCopy True makes a copy whatever the count.
    * @returns True when this call has requeued the message. False when the channel or subscription
@@ -283,10 +285,10 @@ export class RabbitmqSource implements Source<Arrived> {
     const { message, consumerChannel } = arrived;
     const { stopped, ended } = this.#book;
     this.#openWrites.get(arrived)?.withdrawn.abort();
-    const needsCopy = asCopy || isCopied(this.#totalCountOf(message), this.#thresholds);
+    const needsCopy = asCopy || mustReturnAsCopy(this.#totalCountOf(message), this.#thresholds);
     if (!needsCopy) return consumerChannel.nack(message);
-    // Wait until the consumer is cancelled (`quiet`), or the copy could be delivered here again.
-    if (stopped.aborted) await firstOf(this.consumer.quiet(), ended, () => {});
+    // Wait until the consumer is cancelled, or the copy could be delivered here again.
+    if (stopped.aborted) await firstOf(this.consumer.untilArrivalsEnd(), ended, () => {});
     const { signal, end } = firstOf([consumerChannel.dead, ended]);
     return await this.#requeueAsCopy(arrived, signal).finally(end);
   }
@@ -297,20 +299,20 @@ export class RabbitmqSource implements Source<Arrived> {
    */
   async runsAlone({ handle: { consumerChannel } }: BookEntry<Arrived>): Promise<void> {
     if (this.#book.stopped.aborted) await this.requeueBuffer();
-    await consumerChannel.settles.sent();
+    await consumerChannel.acks.sent();
   }
 
   async stop(): Promise<void> {
     const { consumer } = this;
     consumer.stop();
     const waitMs = consumer.inFlight > 0 ? BUFFER_WAIT_MS : 0;
-    this.#bufferRequeued = consumer.quiet().then(async () => {
+    this.#bufferRequeued = consumer.untilArrivalsEnd().then(async () => {
       if (waitMs > 0 && consumer.buffered > 0) {
         await sleep(this.#setup.context.clock, waitMs, this.#bufferWait.signal);
       }
       await consumer.requeueBuffer();
     });
-    await consumer.quiet();
+    await consumer.untilArrivalsEnd();
   }
 
   /** Resolves, after the end of receiving, when the queue has the buffered messages again. */
@@ -336,9 +338,9 @@ export class RabbitmqSource implements Source<Arrived> {
   }
 
   /**
-   * With the option `fair`, the worker prefetches widely and republishes waiting messages so that
-   * others get their turn, but never a redelivered one. A `basic.nack` would mark excess prefetch
-   * as redelivered, so that goes back as a copy.
+   * With the option `fair`, the worker moves the queue's backlog into the companion, where keys
+   * take turns. It moves no redelivered message, since that would hide the broker's count. A
+   * `basic.nack` would mark excess prefetch as redelivered, so that goes back as a copy.
    */
   #needsCopyForFairness({ message }: Arrived): boolean {
     const { options: { fair = false }, stopped } = this.#book;
@@ -352,7 +354,7 @@ export class RabbitmqSource implements Source<Arrived> {
    */
   #returnsByClosing(message: RabbitMessage): boolean {
     return this.#book.options.snapshot === true && this.#thresholds.limit === Infinity &&
-      looksLeft(this.#totalCountOf(message), this.#thresholds) > 0 &&
+      safePeeksLeft(this.#totalCountOf(message), this.#thresholds) > 0 &&
       brokerVersionOf(this.#setup.receiving.broker.connection)?.startsWith("3.") === true;
   }
 
@@ -369,7 +371,7 @@ export class RabbitmqSource implements Source<Arrived> {
     if (!this.#hasReceived) {
       this.#hasReceived = true;
       const isUncounted = message.fields.redelivered === true && !this.#lastWasQuorumRedelivery;
-      this.#setup.exceptions.firstMessage(queue, isUncounted, this.#book.options);
+      this.#setup.guaranteeWarnings.firstMessage(queue, isUncounted, this.#book.options);
     }
     if (!this.#wasDelivered(message)) return plain;
     const count = this.#totalCountOf(message);
@@ -378,7 +380,7 @@ export class RabbitmqSource implements Source<Arrived> {
     if (!this.#lastWasQuorumRedelivery && count === 0) return { ...plain, redelivered: true };
     this.#warnOfOrder();
     // The broker's limit applies to its own count, without the part that a copy carries.
-    const deliveriesLeft = Math.max(0, limit - countOf(message));
+    const deliveriesLeft = Math.max(0, limit - brokerCountOf(message));
     const counted: Delivery = { ...plain, redelivered: true, deliveriesLeft };
     if (count < suspect) return counted;
     const delivery = { ...counted, crashes: 1 };
@@ -407,7 +409,7 @@ export class RabbitmqSource implements Source<Arrived> {
 
   /** Returns the broker's count of earlier deliveries, plus the count in a copy's header. */
   #totalCountOf(message: RabbitMessage): number {
-    return countOf(message) + (carriedBy(message, this.#thresholds) ?? 0);
+    return brokerCountOf(message) + (carriedCountOf(message, this.#thresholds) ?? 0);
   }
 
   /**
@@ -417,20 +419,20 @@ export class RabbitmqSource implements Source<Arrived> {
    */
   #withCarriedCount(message: RabbitMessage, copy: RabbitProperties): RabbitProperties {
     const count = this.#totalCountOf(message);
-    if (count >= this.#thresholds.suspect) return carrying(copy, count);
+    if (count >= this.#thresholds.suspect) return withCountHeader(copy, count);
     return this.#book.options.countsCrashes && this.#wasDelivered(message)
-      ? carrying(copy, 0)
+      ? withCountHeader(copy, 0)
       : copy;
   }
 
   #wasDelivered(message: RabbitMessage): boolean {
     return message.fields.redelivered === true ||
-      carriedBy(message, this.#thresholds) !== undefined;
+      carriedCountOf(message, this.#thresholds) !== undefined;
   }
 
   /**
-   * Writes a RabbitMQ retry, release or dead letter: publishes the copy or record, and acknowledges the message when
-   * that is confirmed. Contract: Q8, Q9, G36.
+   * Publishes a copy or record, and acknowledges the original once that is confirmed. Contract: Q8,
+   * Q9, G36.
    */
   async #replace(
     entry: BookEntry<Arrived>,
@@ -464,7 +466,7 @@ export class RabbitmqSource implements Source<Arrived> {
     const { copy, withdrawn } = open;
     const outcome = await firstOf(open.outcome, deadline, () => {
       // If a silent delay queue is to blame, the next try starts afresh with another one.
-      if (this.#setup.copies.avoidDelayQueueOf(copy)) {
+      if (this.#setup.replacementPublisher.avoidDelayQueueOf(copy)) {
         this.#openWrites.delete(arrived);
         withdrawn.abort();
       }
@@ -529,8 +531,8 @@ export class RabbitmqSource implements Source<Arrived> {
   }
 
   #publicationOf(draft: Draft): Publication {
-    const continuesDelivery = true;
-    return new Publication(draft, continuesDelivery, this.#setup.options.delayExchange);
+    const inheritsHeaders = true;
+    return new Publication(draft, inheritsHeaders, this.#setup.options.delayExchange);
   }
 
   /** The write ends with the channel, because the broker then requeues the original. */
@@ -539,7 +541,7 @@ export class RabbitmqSource implements Source<Arrived> {
     arrived: Arrived,
     deadline: AbortSignal,
   ): Promise<PublishOutcome> {
-    const { window } = this.#setup.copies;
+    const { window } = this.#setup.replacementPublisher;
     const { signal, end } = firstOf([deadline, arrived.consumerChannel.dead]);
     const [outcome] = await window.publish(copy.place.queue, [copy], signal).finally(end);
     return outcome!;
@@ -547,7 +549,7 @@ export class RabbitmqSource implements Source<Arrived> {
 
   #warnOfOrder(): void {
     const { queue, options: { ordersKeys } } = this.#book;
-    if (ordersKeys) this.#setup.exceptions.quorumOrder(queue, this.#thresholds.copied);
+    if (ordersKeys) this.#setup.guaranteeWarnings.quorumOrder(queue, this.#thresholds.copied);
   }
 
   #warnOfLocalDelay(error: NoDelayError): void {

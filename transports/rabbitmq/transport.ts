@@ -28,10 +28,10 @@ import type { RabbitMessage } from "./client.ts";
 import { BrokerConnection, dial } from "./connection.ts";
 import type { Arrived } from "./receiving/consumer_channel.ts";
 import { DELAYS_MS, MAX_DELAY_MS } from "./publishing/delays.ts";
-import { countMarksOf } from "./receiving/delivery_limit.ts";
+import { countThresholdsOf } from "./receiving/delivery_limit.ts";
 import { diagnose } from "./admin/diagnose.ts";
 import { connectionError } from "./errors.ts";
-import { Exceptions } from "./receiving/exceptions.ts";
+import { GuaranteeWarnings } from "./receiving/exceptions.ts";
 import { Management } from "./connecting/management.ts";
 import {
   continuedProperties,
@@ -56,7 +56,7 @@ import { fromNative, REWRITE_CHANGES } from "./receiving/original.ts";
 import { rabbitmqPolicy } from "./policy.ts";
 import { Publication } from "./publishing/publication.ts";
 import { Publisher } from "./publisher.ts";
-import { RabbitmqSource, type Side, type SourceSetup } from "./subscription.ts";
+import { type ConnectionWithQueues, RabbitmqSource, type SourceSetup } from "./subscription.ts";
 import { toolSupport } from "./admin/tool_support.ts";
 import { Turns } from "./admin/turns.ts";
 import { withOptionsOfUrl } from "./connecting/url_keys.ts";
@@ -116,16 +116,16 @@ export function rabbitmq(
       ...(resolved.management && { queues: listQueues }),
       async diagnose({ publishing: { broker, queues }, management }, given) {
         await broker.open();
-        const { last } = countMarksOf(resolved, broker.connection);
+        const { last } = countThresholdsOf(resolved, broker.connection);
         // Without arguments the marks have the broker's own limit.
-        const { limit } = countMarksOf({ ...resolved, declare: undefined }, broker.connection);
+        const { limit } = countThresholdsOf({ ...resolved, declare: undefined }, broker.connection);
         const counts = { last, defaultLimit: limit };
         return await diagnose({ admin: queues, management, options: resolved, counts }, given);
       },
     },
-    async close({ publishes, copies, publishing, receiving }, signal) {
+    async close({ publishes, replacementPublisher, publishing, receiving }, signal) {
       publishes.close();
-      copies.close();
+      replacementPublisher.close();
       await Promise.all([publishing.broker.close(signal), receiving.broker.close(signal)]);
     },
   };
@@ -154,7 +154,7 @@ export function rabbitmq(
 /** The parts of an open transport. */
 interface Open extends SourceSetup {
   /** A broker that is short of memory stops reading a connection that publishes, so acknowledgements use another. */
-  readonly publishing: Side;
+  readonly publishing: ConnectionWithQueues;
   /** It has a channel of its own, so that copies and records do not wait behind publishes. */
   readonly publishes: Publisher;
   readonly books: ReadonlySet<Book<Arrived>>;
@@ -192,8 +192,8 @@ async function connect(
 ): Promise<Open> {
   warnOfUnusedKeys(unusedKeysOf(options), context);
   warnOfTwoLogins(options.credentials, options.url, context);
-  const exceptions = new Exceptions(context);
-  const [publishing, receiving] = sidesOf(options, context, exceptions);
+  const guaranteeWarnings = new GuaranteeWarnings(context);
+  const [publishing, receiving] = connectionsOf(options, context, guaranteeWarnings);
   try {
     await firstOf(publishing.broker.open(), signal);
   } catch (error) {
@@ -207,10 +207,10 @@ async function connect(
     publishing,
     receiving,
     publishes: new Publisher(setup),
-    copies: new Publisher(setup),
+    replacementPublisher: new Publisher(setup),
     books,
     sources: new WeakMap(),
-    exceptions,
+    guaranteeWarnings,
     byteLimit,
     knownHeaders: new Map(),
     omissions: new Omissions(context),
@@ -220,11 +220,11 @@ async function connect(
 }
 
 /** Makes both connections, which report to the client as one. The user's own connection serves as both. */
-function sidesOf(
+function connectionsOf(
   options: ResolvedOptions,
   context: TransportContext,
-  exceptions: Exceptions,
-): [Side, Side] {
+  guaranteeWarnings: GuaranteeWarnings,
+): [ConnectionWithQueues, ConnectionWithQueues] {
   const { clock, random, emit } = context;
   const credentials = watchCredentials(options.credentials, context);
   const down = new Set<BrokerConnection>();
@@ -239,7 +239,7 @@ function sidesOf(
   });
   const warn = (message: string): void => emit({ type: "warning", code: "delayFallback", message });
   let wasUp = false;
-  const side = (): Side => {
+  const side = (): ConnectionWithQueues => {
     const broker: BrokerConnection = new BrokerConnection({
       dial: (signal) => nodes.dial(signal),
       dialTimeoutMs: Math.min(options.connectTimeoutMs * addresses.length, MAX_TIMER_MS),
@@ -251,7 +251,9 @@ function sidesOf(
       changed(up, error) {
         if (!up) {
           down.add(broker);
-          if (error) queues.justDeclared().forEach((queue) => exceptions.lostAfterDeclaring(queue));
+          if (error) {
+            queues.justDeclared().forEach((queue) => guaranteeWarnings.lostAfterDeclaring(queue));
+          }
           return emit({ type: "disconnected", ...(error ? { error } : {}) });
         }
         wasUp = true;
@@ -303,10 +305,10 @@ async function listen(open: Open, book: Book<Arrived>): Promise<RabbitmqSource> 
   }
   const waiting = snapshot ? await countReady(receiving, queue) : undefined;
   const difference = snapshot ? undefined : await receiving.queues.differenceOf(queue);
-  if (difference !== undefined) open.exceptions.vanishing(queue, difference);
+  if (difference !== undefined) open.guaranteeWarnings.vanishing(queue, difference);
   const widens = fair && prefetch !== concurrency && open.options.receive === "consume";
   if (widens && !snapshot && !receiving.queues.isChecked(queue)) {
-    open.exceptions.widensPrefetch(queue);
+    open.guaranteeWarnings.widensPrefetch(queue);
   }
   const isFixed = NEEDS_ITS_CONSUMER.test(difference ?? "");
   const source = new RabbitmqSource(book, open, waiting, isFixed);
@@ -315,12 +317,15 @@ async function listen(open: Open, book: Book<Arrived>): Promise<RabbitmqSource> 
   return source;
 }
 
-async function countReady({ broker, queues }: Side, queue: string): Promise<number> {
+async function countReady(
+  { broker, queues }: ConnectionWithQueues,
+  queue: string,
+): Promise<number> {
   try {
     await queues.prepare({ queue });
     return await queues.count(queue);
   } catch (error) {
-    const cause = broker.connection === undefined ? broker.trouble : error;
+    const cause = broker.connection === undefined ? broker.outageError : error;
     throw connectionError(`count '${queue}'`, cause);
   }
 }

@@ -134,7 +134,7 @@ export class Requests {
    * Returns the URL of the dead-letter queue for a queue of an account: the one in that account, else the one of the
    * credentials. If neither can be looked up, it is the first. A prefix names the account itself.
    */
-  async urlBeside(queue: string, account: string): Promise<string> {
+  async urlPreferringAccount(queue: string, account: string): Promise<string> {
     if (this.#prefix !== undefined) return await this.urlOf(queue);
     return await this.#lookUp(queue, account).catch((error: UnsentError) => {
       if (!error.fatal) throw error;

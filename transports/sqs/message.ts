@@ -110,7 +110,7 @@ export function escapedRecord(record: Uint8Array): Uint8Array {
 export interface MadeAttributes {
   readonly attributes: Readonly<Record<string, Attribute>>;
   /** The names of the headers that do not fit. */
-  readonly left: readonly string[];
+  readonly droppedHeaders: readonly string[];
 }
 
 /**
@@ -127,7 +127,7 @@ export function attributesOf(
   native: ReceivedMessage | undefined,
 ): MadeAttributes {
   const whole = outgoing.verbatim && (outgoing.native ?? outgoing.from?.original?.native());
-  if (whole) return { attributes: whole as MadeAttributes["attributes"], left: [] };
+  if (whole) return { attributes: whole as MadeAttributes["attributes"], droppedHeaders: [] };
   const came = native?.MessageAttributes ?? {};
   const headers = outgoingHeaders(outgoing) ?? NO_HEADERS;
   const attributes: Record<string, Attribute> = {};
@@ -150,16 +150,16 @@ export function attributesOf(
   for (const [name, attribute] of Object.entries(came)) {
     if (!CONTRACT.has(name) && attribute.BinaryValue !== undefined) foreign.set(name, attribute);
   }
-  const left: string[] = [];
+  const droppedHeaders: string[] = [];
   // The marker comes first: a replay without it would run its effects again.
   const rank = (name: string): string => name === HEADER_REPLAY_BYPASS ? "" : name;
   for (const name of [...foreign.keys()].sort((a, b) => rank(a) < rank(b) ? -1 : 1)) {
     const attribute = foreign.get(name)!;
     const room = Object.keys(attributes).length < MAX_ATTRIBUTES;
     if (room && isAttribute(name, attribute)) put(attributes, name, attribute);
-    else left.push(name);
+    else droppedHeaders.push(name);
   }
-  return { attributes, left };
+  return { attributes, droppedHeaders };
 }
 
 function contractAttributes(projection: Projection, into: Record<string, Attribute>): void {
@@ -211,7 +211,7 @@ export function sizeOfMessage(
 }
 
 /** Returns the outcome of a message of this size, which is above the limit. */
-export function oversized(queue: string, bytes: number, limit: number): PublishOutcome {
+export function oversizedOutcome(queue: string, bytes: number, limit: number): PublishOutcome {
   return tooLargeOutcome(
     `publish to '${queue}'`,
     `message and attributes take ${bytes} bytes, limit ${limit}; ` +

@@ -12,7 +12,7 @@ import {
   type PublishDelay,
   type SettlementPolicy,
 } from "@bq/core/transport";
-import { attributesOf, oversized, sizeOfMessage } from "./message.ts";
+import { attributesOf, oversizedOutcome, sizeOfMessage } from "./message.ts";
 
 /** 12 hours, the longest visibility time-out. Contract: S21. */
 export const MAX_VISIBILITY_MS = 43_200_000;
@@ -110,7 +110,7 @@ export function companionSupport(
       const { attributes } = attributesOf(message, projectionOf(message.body), undefined);
       const bytes = sizeOfMessage(message.body, attributes);
       const outcome = bytes > maxMessageBytes
-        ? oversized(queue, bytes, maxMessageBytes)
+        ? oversizedOutcome(queue, bytes, maxMessageBytes)
         : undefined;
       if (outcome?.status === "failed") throw outcome.error;
     },

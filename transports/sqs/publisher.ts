@@ -35,7 +35,7 @@ import { fifoIds, isFifo, tenantOf } from "./publishing/fifo.ts";
 import {
   attributesOf,
   escapedRecord,
-  oversized,
+  oversizedOutcome,
   sizeOfMessage,
   type SqsOutgoing,
   textOf,
@@ -82,10 +82,11 @@ export class Publisher {
     const entries = messages.map((message): SendEntry | PublishOutcome => {
       try {
         const { fields, bytes } = this.#toRequestEntry(queue, fifo, message);
-        const wanted = (): boolean => !signal?.aborted && !failedGroups.has(fields.MessageGroupId);
+        const shouldSend = (): boolean =>
+          !signal?.aborted && !failedGroups.has(fields.MessageGroupId);
         // An entry starts as "failed", which is its true outcome until it is sent.
-        if (bytes <= maxMessageBytes) return { fields, bytes, wanted, status: "failed" };
-        return oversized(queue, bytes, maxMessageBytes);
+        if (bytes <= maxMessageBytes) return { fields, bytes, shouldSend, status: "failed" };
+        return oversizedOutcome(queue, bytes, maxMessageBytes);
       } catch (error) {
         return { status: "failed", error: asError(error) };
       }
@@ -94,7 +95,9 @@ export class Publisher {
       "fields" in entry && batches.add(entry).then(() => {
         if (!fifo || entry.status === "confirmed" || isSizeRefusal(entry.error)) return;
         const group = entry.fields.MessageGroupId;
-        failedGroups.set(group, entry.error ??= failedGroups.get(group));
+        // An entry that was held back reports the error that stopped its group.
+        entry.error ??= failedGroups.get(group);
+        failedGroups.set(group, entry.error);
       })
     );
     await firstOf(Promise.all(sending), signal, () => {});
@@ -116,8 +119,8 @@ export class Publisher {
       connection: this.#connection,
       queue,
       // `account` is set for a dead letter, and owns the queue on which the message failed.
-      // `urlBeside` looks for the dead-letter queue there first, then in our own account.
-      ...(account !== undefined && { url: () => this.#connection.urlBeside(queue, account) }),
+      ...(account !== undefined &&
+        { url: () => this.#connection.urlPreferringAccount(queue, account) }),
       action: "SendMessageBatch",
       signal: this.#connection.closing,
       // A FIFO queue removes the second copy by its deduplication id.
@@ -144,10 +147,10 @@ export class Publisher {
     // The projection is those fields of the body that are repeated as attributes, such as the trace
     // id. `canonical` says that this library encoded the body, so that their places are known.
     const projection = projectionOf(body, canonical);
-    const { attributes, left: droppedHeaders } = attributesOf(outgoing, projection, native);
+    const { attributes, droppedHeaders } = attributesOf(outgoing, projection, native);
     const bytes = sizeOfMessage(body, attributes);
     if (droppedHeaders.length > 0) this.#warnOfHeaders(queue, droppedHeaders);
-    const unique = (): string => this.#connection.context.bytes(16).join("-");
+    const randomId = (): string => this.#connection.context.bytes(16).join("-");
     const fields = {
       MessageBody,
       MessageAttributes: attributes,
@@ -158,7 +161,7 @@ export class Publisher {
       }),
       ...(delayMs > 0 && { DelaySeconds: Math.ceil(delayMs / 1_000) }),
       ...(fifo
-        ? fifoIds({ ...message, queue, projection, unique }, this.#options)
+        ? fifoIds({ ...message, queue, projection, randomId }, this.#options)
         : this.#tenantFieldOf(queue, message)),
     };
     return { fields, bytes };

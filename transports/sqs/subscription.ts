@@ -3,7 +3,7 @@
  *
  * A poll hides each message for its visibility time-out, the _lease_. The worker can extend that up
  * to the _cap_, 12 hours after the receive. An acknowledgement deletes the message, and a retry or
- * requeue sets the lease to the wanted delay (`Receipts.change`).
+ * requeue sets the lease to the wanted delay.
  *
  * SQS counts every receive, and beyond the queue's `maxReceiveCount` moves the message to its
  * dead-letter queue, even if no handler has failed. So near that limit, a message that is requeued
@@ -48,31 +48,32 @@ const MAX_CONCURRENT_RECEIVES = 32;
 const POLL_INTERVAL_MS = 250;
 /** A snapshot ends when it has skipped this many messages more than it contains. */
 const MAX_EXTRA_SKIPS = 100;
-const SKIP_SECONDS = 900;
-const FIFO_THROTTLED = "each message of a FIFO queue takes one receive, and SQS allows 300 a " +
+const SKIPPED_VISIBILITY_SECONDS = 900;
+const FIFO_THROTTLED_HINT =
+  "each message of a FIFO queue takes one receive, and SQS allows 300 a " +
   "second unless the queue has high throughput: set its DeduplicationScope to messageGroup and " +
   "its FifoThroughputLimit to perMessageGroupId";
-/** Even a long poll can miss messages. So a snapshot that has not reached its count ends only after so many in a row. */
+/** Even a long poll can miss messages, so a snapshot gives up only after this many in a row. */
 const EMPTY_POLLS_OF_SNAPSHOT = 2;
 const RECEIVE_COUNT = "ApproximateReceiveCount";
 const SYSTEM_ATTRIBUTES = [RECEIVE_COUNT, "MessageGroupId", "SentTimestamp"];
 
-/** The parts of an open transport. */
-export interface Open {
+/** The parts that all sources of an open transport share. */
+export interface TransportParts {
   readonly connection: BrokerConnection;
   readonly publisher: Publisher;
   readonly copies: Copies;
   /** The SQS message of each delivery, so that a republish can keep its attributes. */
-  readonly natives: WeakMap<Delivery, ReceivedMessage>;
+  readonly nativeMessages: WeakMap<Delivery, ReceivedMessage>;
   /**
    * The combinations of queue, `maxAttempts` and dead-letter queue that were validated against SQS.
    * A worker subscribes again after each pause, which must not repeat the checks and warnings.
    */
-  readonly checked: Set<string>;
+  readonly validatedSettings: Set<string>;
 }
 
 /** The parts that a source needs. */
-export interface SourceSetup extends Open {
+export interface SourceSetup extends TransportParts {
   readonly fifo: boolean;
   /** The limit of the RedrivePolicy, where it is known. */
   readonly maxReceiveCount: number | undefined;
@@ -93,7 +94,10 @@ interface ReceiveAttempt {
 
 /** The source of one subscription. */
 export class SqsSource implements Source<Receipt> {
-  /** One while the queue is idle, because SQS charges for each poll. It doubles after a full poll, and halves after a small one. */
+  /**
+   * One while the queue is idle, because SQS charges for each poll. It doubles after a full batch,
+   * and halves when the worker had room for less than a batch.
+   */
   maxConcurrentReceives = 1;
   /**
    * The worker fills one poll to this size before it opens the next. Without that, the benchmark
@@ -114,7 +118,7 @@ export class SqsSource implements Source<Receipt> {
   /** Messages that are newer than the snapshot, by id. `close` returns them. */
   readonly #skipped: Map<string, Receipt> = new Map();
   /** FIFO receives that failed, oldest first. SQS may have answered them. */
-  #unanswered: ReceiveAttempt[] = [];
+  #failedAttempts: ReceiveAttempt[] = [];
   /** The latest end of each open poll, by `Clock.elapsed`. */
   readonly #openPolls: Set<{ readonly endMs: number }> = new Set();
   readonly #subscribedAtMs: number;
@@ -153,6 +157,7 @@ export class SqsSource implements Source<Receipt> {
       const deliveries = await firstOf(poll, stopped, () => null);
       this.#adaptConcurrency(deliveries?.length ?? 0, wanted);
       if (deliveries !== null && deliveries.length > 0) return deliveries;
+      // An empty list means that all messages were skipped, so the queue may have more.
       emptyPolls = deliveries === null ? emptyPolls + 1 : 0;
       if (emptyPolls < (snapshot ? EMPTY_POLLS_OF_SNAPSHOT : 1)) continue;
       minSeconds = 0;
@@ -172,28 +177,31 @@ export class SqsSource implements Source<Receipt> {
       case "ack":
         return await this.#receipts.delete(receipt);
       case "retry":
-        return await this.#receipts.change(
+        return await this.#receipts.changeVisibility(
           receipt,
           this.#visibilitySecondsOf(receipt, settlement.delayMs),
         );
       case "release":
-        // A requeue with a delay, as when a handler defers its message. One that has already been
-        // replaced with a copy (`isCopy`) is copied again.
+        // A requeue with a delay, as when a handler defers its message. A copy is copied again,
+        // because a further receive of it would be taken for a crash.
         return await (delivery.isCopy
           ? this.#requeueOrCopy(receipt, settlement.delayMs)
-          : this.#receipts.change(receipt, this.#visibilitySecondsOf(receipt, settlement.delayMs)));
+          : this.#receipts.changeVisibility(
+            receipt,
+            this.#visibilitySecondsOf(receipt, settlement.delayMs),
+          ));
       case "return":
         // A requeue at once, as at a shutdown. `unstarted`: it was waiting for a handler.
         return await (settlement.unstarted
           ? this.#requeueOrCopy(receipt)
-          : this.#receipts.change(receipt, this.#visibilitySecondsOf(receipt, 0)));
+          : this.#receipts.changeVisibility(receipt, this.#visibilitySecondsOf(receipt, 0)));
       case "deadLetter": {
         const { publisher } = this.#setup;
         const record = [{ outgoing: outgoingRecord(delivery, settlement), native: receipt.native }];
         await this.#book.write(
           entry,
           settlement.queue,
-          (over) => publisher.publish(settlement.queue, record, over),
+          (deadline) => publisher.publish(settlement.queue, record, deadline),
         );
         return await this.#receipts.delete(receipt);
       }
@@ -206,13 +214,15 @@ export class SqsSource implements Source<Receipt> {
   async extend(receipt: Receipt): Promise<number | null> {
     const seconds = Math.min(this.#setup.visibilityTimeout, this.#secondsToCap(receipt));
     // At the cap the lease keeps its end, and the worker emits `leaseLost` then.
-    const extendsLease = this.#context.clock.elapsed() + seconds * 1_000 > receipt.untilMs;
-    if (extendsLease && await this.#receipts.change(receipt, seconds) === "expired") return null;
+    const extendsLease = this.#context.clock.elapsed() + seconds * 1_000 > receipt.hiddenUntilMs;
+    if (extendsLease && await this.#receipts.changeVisibility(receipt, seconds) === "expired") {
+      return null;
+    }
     return this.#leaseEnd(receipt);
   }
 
   isExpired({ handle }: BookEntry<Receipt>): boolean {
-    return this.#context.clock.elapsed() >= handle.untilMs;
+    return this.#context.clock.elapsed() >= handle.hiddenUntilMs;
   }
 
   /** Makes a message visible that no worker will settle. */
@@ -242,7 +252,10 @@ export class SqsSource implements Source<Receipt> {
     else if (await copies.replace(from, origin, ended, deferMs, maxAttempts)) {
       return await this.#receipts.delete(receipt);
     }
-    return await this.#receipts.change(receipt, this.#visibilitySecondsOf(receipt, deferMs ?? 0));
+    return await this.#receipts.changeVisibility(
+      receipt,
+      this.#visibilitySecondsOf(receipt, deferMs ?? 0),
+    );
   }
 
   /**
@@ -274,7 +287,7 @@ export class SqsSource implements Source<Receipt> {
     const nowMs = clock.elapsed();
     const deliveries: Delivery[] = [];
     for (const native of messages) {
-      const receipt = { native, untilMs: nowMs + visibilityTimeout * 1_000, capMs };
+      const receipt = { native, hiddenUntilMs: nowMs + visibilityTimeout * 1_000, capMs };
       if (stopped.aborted) void this.#book.track(this.giveBack(receipt));
       else if (snapshot && Number(native.Attributes?.["SentTimestamp"]) > this.#subscribedAtMs) {
         this.#skip(receipt);
@@ -306,11 +319,11 @@ export class SqsSource implements Source<Receipt> {
       this.#refusedSinceMs = undefined;
       return answer.Messages ?? [];
     } catch (cause) {
-      if (attempt) this.#unanswered.push(attempt);
+      if (attempt) this.#failedAttempts.push(attempt);
       this.maxConcurrentReceives = 1;
       const error = connectionError(`receive from '${queue}'`, cause);
       if (fifo && isThrottled(cause)) {
-        throw new ConnectionError(`${error.message}; ${FIFO_THROTTLED}`, { cause });
+        throw new ConnectionError(`${error.message}; ${FIFO_THROTTLED_HINT}`, { cause });
       }
       // If receiving has worked before, a refusal may pass, as while a new key spreads through AWS.
       // So it becomes fatal only after `REFUSAL_TIMEOUT_MS`. For a request that was never sent, the
@@ -329,8 +342,8 @@ export class SqsSource implements Source<Receipt> {
    */
   #nextAttempt(waitSeconds: number): ReceiveAttempt {
     const nowMs = this.#context.clock.elapsed();
-    this.#unanswered = this.#unanswered.filter(({ untilMs }) => untilMs > nowMs);
-    return this.#unanswered.shift() ?? {
+    this.#failedAttempts = this.#failedAttempts.filter(({ untilMs }) => untilMs > nowMs);
+    return this.#failedAttempts.shift() ?? {
       id: toBase64Text(this.#context.bytes(18)),
       untilMs: nowMs + (waitSeconds + this.#setup.visibilityTimeout) * 1_000,
     };
@@ -348,7 +361,7 @@ export class SqsSource implements Source<Receipt> {
   /** Hides a message from the following polls. After a failure a poll skips it again. */
   #skip(receipt: Receipt): void {
     this.#skipped.set(receipt.native.MessageId, receipt);
-    void this.#book.track(this.#receipts.change(receipt, SKIP_SECONDS));
+    void this.#book.track(this.#receipts.changeVisibility(receipt, SKIPPED_VISIBILITY_SECONDS));
   }
 
   #deliver(receipt: Receipt): Delivery {
@@ -362,7 +375,7 @@ export class SqsSource implements Source<Receipt> {
     if (this.#book.options.snapshot) {
       withOriginal(delivery, originalOf(receipt.native, delivery.body));
     }
-    this.#setup.natives.set(delivery, receipt.native);
+    this.#setup.nativeMessages.set(delivery, receipt.native);
     return this.#book.enter(delivery, receipt);
   }
 
@@ -382,8 +395,8 @@ export class SqsSource implements Source<Receipt> {
   }
 
   /** Returns the end of a lease in Unix milliseconds. */
-  #leaseEnd({ untilMs }: Receipt): number {
+  #leaseEnd({ hiddenUntilMs }: Receipt): number {
     const { clock } = this.#context;
-    return clock.now() + untilMs - clock.elapsed();
+    return clock.now() + hiddenUntilMs - clock.elapsed();
   }
 }

@@ -34,7 +34,7 @@ import { originOf } from "./lambda/event.ts";
 import { redeliverAfter, type RedeliverOptions, type Redelivery } from "./lambda/redelivery.ts";
 import { type WaitingRecord, WaitingRecords } from "./lambda/waiting.ts";
 import type { Receipt } from "./receiving/receipts.ts";
-import { type Open, SqsSource } from "./subscription.ts";
+import { SqsSource, type TransportParts } from "./subscription.ts";
 import { toolSupport } from "./admin/tool_support.ts";
 
 /** What a look cannot keep. */
@@ -109,17 +109,17 @@ export function sqs(
   more?: Omit<SqsOptions, "url"> | number,
 ): SqsTransport {
   const resolved = resolveOptions(urlAndOptions<SqsOptions>(options, more));
-  const driver: Driver<Open, Receipt> = {
+  const driver: Driver<TransportParts, Receipt> = {
     name: "sqs",
     title: "SQS",
     capabilities: sqsCapabilities(resolved),
     policy: sqsPolicy(),
     forCompanion: companionSupport(resolved),
     open: (context, life) => open(resolved, context, life),
-    publish({ publisher, natives }, queue, messages, signal) {
+    publish({ publisher, nativeMessages }, queue, messages, signal) {
       const withNatives = messages.map((outgoing) => ({
         outgoing,
-        native: outgoing.from && natives.get(outgoing.from),
+        native: outgoing.from && nativeMessages.get(outgoing.from),
         ...originOf(outgoing.from),
       }));
       return publisher.publish(queue, withNatives, signal);
@@ -167,14 +167,20 @@ async function open(
   options: ResolvedOptions,
   context: TransportContext,
   { signal, closed }: OpenOptions<Receipt>,
-): Promise<Open> {
+): Promise<TransportParts> {
   let connection: BrokerConnection | undefined;
   try {
     connection = new BrokerConnection(await useClient(options), context, options.prefix, closed);
     await firstOf(connection.open(), signal);
     const publisher = new Publisher(options, connection);
     const copies = new Copies(connection, publisher);
-    return { connection, publisher, copies, natives: new WeakMap(), checked: new Set() };
+    return {
+      connection,
+      publisher,
+      copies,
+      nativeMessages: new WeakMap(),
+      validatedSettings: new Set(),
+    };
   } catch (error) {
     connection?.close();
     throw connectionError("connect to SQS", error);
@@ -183,17 +189,17 @@ async function open(
 
 async function listen(
   options: ResolvedOptions,
-  opened: Open,
+  opened: TransportParts,
   book: Book<Receipt>,
 ): Promise<SqsSource> {
-  const { connection, checked } = opened;
+  const { connection, validatedSettings } = opened;
   const { queue, options: { snapshot, maxAttempts, deadLetterQueue } } = book;
   const attempts = snapshot ? undefined : maxAttempts;
   const settings = JSON.stringify([queue, attempts, deadLetterQueue]);
-  const isNew = !checked.has(settings);
+  const isNew = !validatedSettings.has(settings);
   const ofQueue = await inspectQueue(connection, queue, isNew ? attempts : undefined);
   if (deadLetterQueue && isNew) await checkDeadLetterQueue(connection, deadLetterQueue);
-  checked.add(settings);
+  validatedSettings.add(settings);
   const fifo = isFifo(queue, options);
   for (
     const [exception, message] of isNew ? limitedPromises(queue, fifo, ofQueue, book.options) : []

@@ -6,7 +6,10 @@
 
 import { type Delivery, markOfCopy, readMark } from "@bq/core/transport";
 import { artemisPolicy } from "../../../transports/artemis/policy.ts";
-import { countMarksOf, isCopied } from "../../../transports/rabbitmq/receiving/delivery_limit.ts";
+import {
+  countThresholdsOf,
+  mustReturnAsCopy,
+} from "../../../transports/rabbitmq/receiving/delivery_limit.ts";
 import * as traits from "../../runtime/traits/brokers.ts";
 import type { Traits } from "../../runtime/traits/simulated_broker.ts";
 
@@ -54,7 +57,7 @@ function counting(broker: Traits, maxDeliveries: number, copies = true): Kind {
   };
 }
 
-const QUORUM = countMarksOf({} as never, undefined);
+const QUORUM = countThresholdsOf({} as never, undefined);
 const quorumCount = ({ count, carried = 0 }: Marks) => count + Math.min(carried, QUORUM.last - 1);
 
 /** Kafka's and Pulsar's marks are more exact here than in their transports, which may need one or two more crashes. */
@@ -88,7 +91,7 @@ export const KINDS: Readonly<Record<string, Kind>> = {
     requeue(marks) {
       const count = quorumCount(marks);
       const carried = count >= QUORUM.suspect ? count : 0;
-      return copiedOrCounted(marks, isCopied(count, QUORUM) ? carried : undefined);
+      return copiedOrCounted(marks, mustReturnAsCopy(count, QUORUM) ? carried : undefined);
     },
   },
   sqs: counting(traits.SQS_BUSY, 5),

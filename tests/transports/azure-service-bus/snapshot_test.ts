@@ -28,7 +28,7 @@ async function snapshotOf(stepMs: number): Promise<{ left: number; events: Trans
       yield { state: "active", sequenceNumber } as unknown as ReceivedMessage;
     }
   }
-  return { left: (await Snapshot.of("orders", peeked(), context)).left, events };
+  return { left: (await Snapshot.of("orders", peeked(), context)).remaining, events };
 }
 
 test("service bus: a snapshot that takes 45 s has every message, without a warning", async () => {

@@ -8,7 +8,7 @@
 import assert from "node:assert/strict";
 import { EventEmitter } from "node:events";
 import type { RabbitConnection } from "@bq/rabbitmq";
-import { countMarksOf } from "../../../transports/rabbitmq/receiving/delivery_limit.ts";
+import { countThresholdsOf } from "../../../transports/rabbitmq/receiving/delivery_limit.ts";
 import { cut } from "../../../transports/rabbitmq/internals.ts";
 import { resolveOptions } from "../../../transports/rabbitmq/options.ts";
 import { test } from "../../fixtures/harness.ts";
@@ -34,6 +34,6 @@ test("a connection whose socket cannot be reached is closed instead of destroyed
 
 test("a broker whose version is hidden is taken to have the delivery limit of RabbitMQ 4", () => {
   const counts = [{ serverProperties: { version: "3.13.7" } }, {}, undefined]
-    .map((inner) => countMarksOf(resolveOptions({}), connectionWith([], inner)).limit);
+    .map((inner) => countThresholdsOf(resolveOptions({}), connectionWith([], inner)).limit);
   assert.deepEqual(counts, [Infinity, 20, 20]);
 });

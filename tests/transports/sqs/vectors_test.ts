@@ -23,7 +23,7 @@ const message = JSON.parse(B0);
 
 // Contract: S2.
 test("SQS: the six attributes, and none for attempts", () => {
-  const { attributes, left } = attributesOf({ body }, projectionOf(body), undefined);
+  const { attributes, droppedHeaders } = attributesOf({ body }, projectionOf(body), undefined);
   assert.deepEqual(attributes, {
     "bq-job": { DataType: "String", StringValue: message.job },
     "bq-trace-id": { DataType: "String", StringValue: message.trace_id },
@@ -32,28 +32,34 @@ test("SQS: the six attributes, and none for attempts", () => {
     "bq-source-lang": { DataType: "String", StringValue: message.meta.lang },
     "bq-created-at": { DataType: "Number", StringValue: String(message.meta.created_at) },
   });
-  assert.deepEqual(left, []);
+  assert.deepEqual(droppedHeaders, []);
 });
 
 // Contract: C314.
 test("SQS: headers in sorted order, up to ten attributes, never the contract's", () => {
   const names = [..."hgfedcba"];
   const headers = Object.fromEntries([...names, "bq-job"].map((name) => [name, "x"]));
-  const { attributes, left } = attributesOf({ body, headers }, projectionOf(body), undefined);
+  const { attributes, droppedHeaders } = attributesOf(
+    { body, headers },
+    projectionOf(body),
+    undefined,
+  );
   assert.deepEqual(Object.keys(attributes).slice(6), ["a", "b", "c", "d"]);
   assert.equal(attributes["bq-job"]?.StringValue, message.job);
-  assert.deepEqual(left, ["e", "f", "g", "h"]);
+  assert.deepEqual(droppedHeaders, ["e", "f", "g", "h"]);
   const odd = attributesOf(
     { body, headers: { "größe": "7", "a..b": "1", ok: "\u0001" } },
     null,
     undefined,
   );
-  assert.deepEqual(odd, { attributes: {}, left: ["a..b", "größe", "ok"] });
+  assert.deepEqual(odd, { attributes: {}, droppedHeaders: ["a..b", "größe", "ok"] });
 });
 
 test("SQS: the replay marker gets an attribute before the other headers (S9, C191)", () => {
   const headers = { A: "x", B: "x", C: "x", D: "x", "bq-replay-bypass": "1" };
-  assert.deepEqual(attributesOf({ body, headers }, projectionOf(body), undefined).left, ["D"]);
+  assert.deepEqual(attributesOf({ body, headers }, projectionOf(body), undefined).droppedHeaders, [
+    "D",
+  ]);
 });
 
 // Contract: C161.
@@ -79,7 +85,7 @@ test("SQS FIFO: group and deduplication id of first writes, records, redrives an
       outgoing: { body },
       projection,
       native: undefined,
-      unique: () => "unique",
+      randomId: () => "unique",
       ...more,
     }, { groupId: undefined, contentBasedDeduplication: false });
   assert.deepEqual(of({}), { MessageGroupId: "q.fifo", MessageDeduplicationId: id });

@@ -58,7 +58,7 @@ export async function* browse(
       throw new BabelQueueError("unsupported", `Cannot peek at '${queue}': ${why}`);
     }
     for (let left = max; left > 0;) {
-      receiver.ask(Math.min(left, MAX_PAGE, receiver.room));
+      receiver.addCredit(Math.min(left, MAX_PAGE, receiver.freeCapacity));
       const answered = await sleep(clock, ANSWER_TIMEOUT_MS, receiver.drain());
       if (lost !== undefined) throw connectionError(`peek at '${queue}'`, lost);
       const page = arrivals.splice(0, left);

@@ -13,8 +13,8 @@ import { brokerError, connectionError } from "../errors.ts";
 const ANSWER_TIMEOUT_MS = 10_000;
 /** The management address of Artemis. */
 const MANAGEMENT = "activemq.management";
-/** The product that answers there; on another one the questions would stay in a queue of that name. */
-export const ANSWERING = "apache-activemq-artemis";
+/** The product name that Artemis announces. Other brokers would only queue management requests. */
+export const ARTEMIS_PRODUCT = "apache-activemq-artemis";
 
 /** Reads an attribute of a resource, or calls one of its operations. */
 export type Question =
@@ -45,7 +45,7 @@ export async function manage(
   questions: readonly Question[],
 ): Promise<Answers> {
   const { product } = connection;
-  if (connection.up && product !== ANSWERING) {
+  if (connection.up && product !== ARTEMIS_PRODUCT) {
     throw unsupported(doing, new Error(product ? `it is '${product}'` : "it reports no product"));
   }
   const session = connection.session();

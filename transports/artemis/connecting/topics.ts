@@ -7,7 +7,7 @@
 
 import { asError, type Clock, ConnectionError } from "@bq/core/transport";
 import type { BrokerConnection } from "../connection.ts";
-import { ANSWERING, manage } from "./management.ts";
+import { ARTEMIS_PRODUCT, manage } from "./management.ts";
 
 /** Most queues of one address that are read. */
 const MAX_QUEUES = 1_000;
@@ -52,7 +52,7 @@ export class Topics {
   /** Returns true when a link to this name needs `check` first. */
   needsCheck(queue: string): boolean {
     const isSuspect = queue.includes("::") || this.#watched.has(queue);
-    return isSuspect && !this.#isForbidden && this.#connection.product === ANSWERING;
+    return isSuspect && !this.#isForbidden && this.#connection.product === ARTEMIS_PRODUCT;
   }
 
   /**

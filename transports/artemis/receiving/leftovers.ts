@@ -14,7 +14,7 @@ import type { Received } from "../wire/decode.ts";
  * crash are the first that the restarted worker gets. So a count stands for crashes only until the worker has settled a
  * message without one, or has retried one itself. One for all subscriptions of a transport.
  */
-export class Leftovers {
+export class SuspectDetector {
   readonly #passed: Set<string> = new Set();
   /** Later messages run past a suspect, so it must be recognised when it comes again after a requeue. */
   readonly #suspects: Set<string> = new Set();

@@ -92,7 +92,7 @@ export class Receiver {
     this.#link.on("receiver_open", () => {
       // A refused link opens without a source, and its error follows.
       if (!this.#link.source?.address) return;
-      connection.worked(doing);
+      connection.clearRefusals(doing);
       this.#opened.resolve();
     });
     this.#link.on(
@@ -134,7 +134,7 @@ export class Receiver {
   }
 
   /** Further messages that it can ask for: the oldest unsettled one blocks the buffer behind it. */
-  get room(): number {
+  get freeCapacity(): number {
     return SESSION_BUFFER - 1 - this.#span.length - this.#credit;
   }
 
@@ -149,7 +149,7 @@ export class Receiver {
   }
 
   /** Asks for that many more. */
-  ask(count: number): void {
+  addCredit(count: number): void {
     if (count <= 0 || this.#over) return;
     this.#credit += count;
     this.#link.add_credit(count);
@@ -181,7 +181,7 @@ export class Receiver {
   }
 
   /** Accepts an arrival in a transaction, so that the broker surely counts it if this process dies. */
-  async enlist(arrival: Arrival): Promise<void> {
+  async acceptInTransaction(arrival: Arrival): Promise<void> {
     if (this.#over || arrival.transaction !== undefined) return;
     const transactions = this.#transactions ??= new Transactions(
       this.#session,
@@ -199,7 +199,7 @@ export class Receiver {
   }
 
   /** Settles an enlisted arrival: a commit acknowledges it, a rollback counts it. Returns false without a confirmation. */
-  async finish(arrival: Arrival, commits: boolean): Promise<boolean> {
+  async endTransaction(arrival: Arrival, commits: boolean): Promise<boolean> {
     const isConfirmed = await this.#transactions!.finish(arrival.transaction!, commits);
     this.#forget(arrival);
     return isConfirmed;
@@ -281,12 +281,12 @@ interface Failed {
  * Remembers what was requeued as failed, and sees whether the broker counted it. One for all
  * subscriptions of a transport. Artemis counts no delivery of a large message: each says 0. Contract: X12.
  */
-export class Uncounted {
+export class CountCorrector {
   readonly #failed: Map<string, Failed> = new BoundedMap(MAX_REMEMBERED);
   #countedBelow = LARGE_BYTES;
 
   /** Returns true when the broker counts failed deliveries of this message. */
-  counts({ size }: Received): boolean {
+  isCountedByBroker({ size }: Received): boolean {
     return size < this.#countedBelow;
   }
 
@@ -298,7 +298,7 @@ export class Uncounted {
    * @param count The delivery count of its next delivery.
    * @param link The link that it came on.
    */
-  failed(queue: string, received: Received, count: number, link: object): void {
+  recordFailure(queue: string, received: Received, count: number, link: object): void {
     this.#failed.set(keyOf(queue, received), { digest: digestOf(received), count, link });
   }
 
@@ -311,7 +311,7 @@ export class Uncounted {
    * @param link The link that it came on.
    * @returns The larger one of the broker's count and what is known here.
    */
-  count(queue: string, received: Received, count: number, link: object): number {
+  correctedCount(queue: string, received: Received, count: number, link: object): number {
     if (this.#failed.size === 0) return count;
     const key = keyOf(queue, received);
     const failed = this.#failed.get(key);

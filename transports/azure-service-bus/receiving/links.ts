@@ -17,10 +17,10 @@ import {
 } from "../internals.ts";
 import {
   type Disposition,
+  type FeedSetup,
+  type MessageFeed,
   RELEASE_TIMEOUT_MS,
   sendDisposition,
-  type Source,
-  type SourceSetup,
 } from "./source.ts";
 
 /**
@@ -31,16 +31,16 @@ const MAX_DISTANCE = 1_024;
 const MAX_CREDIT = 512;
 
 /** The current link of a subscription, and older links until their messages are settled. */
-export class LinkSource implements Source {
+export class LinkFeed implements MessageFeed {
   readonly minWaitMs: number = 200;
   readonly ready: Promise<void>;
-  readonly #setup: SourceSetup;
+  readonly #setup: FeedSetup;
   #link: ReceiverLink;
   #replacing: Promise<void> | undefined;
   /** Messages that were requested and have not arrived. */
   #wanted = 0;
 
-  constructor(setup: SourceSetup) {
+  constructor(setup: FeedSetup) {
     this.#setup = {
       ...setup,
       arrived: (locked) => {
@@ -79,7 +79,7 @@ export class LinkSource implements Source {
 /** One AMQP link. */
 class ReceiverLink {
   readonly attached: Promise<void>;
-  readonly #setup: SourceSetup;
+  readonly #setup: FeedSetup;
   readonly #receiver: Receiver;
   readonly #ending: AbortController;
   /** Arrival numbers of the unsettled messages, oldest first. */
@@ -95,7 +95,7 @@ class ReceiverLink {
   /** The last dispositions in the order of sending; see {@linkcode ReceiverLink.#turn}. */
   #last = { completes: true, turn: Promise.resolve() };
 
-  constructor(setup: SourceSetup) {
+  constructor(setup: FeedSetup) {
     this.#setup = setup;
     this.#receiver = setup.connection.client.createReceiver(setup.queue, receiverOptions());
     this.#ending = linkController(setup.ending.signal);

@@ -10,7 +10,7 @@ import { type ReceivedMessage, receiverOptions, type SessionReceiver } from "../
 import { kindOf } from "../errors.ts";
 import { closeReceiver, onSessionDetached } from "../internals.ts";
 import { SessionReader } from "./session_reader.ts";
-import { RELEASE_TIMEOUT_MS, sendDisposition, type Source, type SourceSetup } from "./source.ts";
+import { type FeedSetup, type MessageFeed, RELEASE_TIMEOUT_MS, sendDisposition } from "./source.ts";
 
 /** Most open requests for the next free session. */
 const MAX_ACCEPTS = 8;
@@ -34,17 +34,17 @@ interface Session {
 }
 
 /** The sessions of one subscription. */
-export class SessionSource implements Source {
+export class SessionFeed implements MessageFeed {
   readonly minWaitMs: number = 1_000;
   readonly ready: Promise<void> = Promise.resolve();
-  readonly #setup: SourceSetup;
+  readonly #setup: FeedSetup;
   readonly #sessions: Set<Session> = new Set();
   readonly #receives: Set<Promise<void>> = new Set();
   #wanted = 0;
   #accepts = 0;
   #settling = 0;
 
-  constructor(setup: SourceSetup) {
+  constructor(setup: FeedSetup) {
     this.#setup = setup;
     setup.ending.signal.addEventListener("abort", () => {
       this.#wanted = 0;

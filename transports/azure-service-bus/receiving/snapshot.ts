@@ -17,9 +17,9 @@ export class Snapshot {
   /** The highest sequence number of each partition. */
   readonly #last: Map<bigint, bigint> = new Map();
   readonly #kept: Map<bigint, LockedMessage> = new Map();
-  #left = 0;
+  #remaining = 0;
   /** Number of arrivals of kept messages whose lock had expired. */
-  repeats: number = 0;
+  keptRedeliveries: number = 0;
 
   /** Makes the snapshot of the peeked messages. */
   static async of(
@@ -35,7 +35,7 @@ export class Snapshot {
         context.emit({
           type: "warning",
           code: "transport",
-          message: `this run reads only the first ${snapshot.#left} messages of '${queue}', ` +
+          message: `this run reads only the first ${snapshot.#remaining} messages of '${queue}', ` +
             `because browsing all of them takes more than ${PEEK_TIMEOUT_MS} ms; run it again ` +
             "for the rest",
         });
@@ -44,23 +44,23 @@ export class Snapshot {
       if (!isReady(message, clock.now())) continue;
       const sequence = sequenceOf(message);
       snapshot.#last.set(partitionOf(sequence), sequence);
-      snapshot.#left++;
+      snapshot.#remaining++;
     }
     return snapshot;
   }
 
   /** Number of messages that have not arrived yet. */
-  get left(): number {
-    return this.#left;
+  get remaining(): number {
+    return this.#remaining;
   }
 
   /** Returns true for a message to deliver. It keeps a newer message, and a kept one that arrives again. */
   admit(locked: LockedMessage): boolean {
     const sequence = sequenceOf(locked.message);
     const last = this.#last.get(partitionOf(sequence)) ?? -1n;
-    const admitted = this.#left > 0 && sequence <= last && !this.#kept.has(sequence);
-    if (this.#kept.has(sequence)) this.repeats++;
-    if (admitted) this.#left--;
+    const admitted = this.#remaining > 0 && sequence <= last && !this.#kept.has(sequence);
+    if (this.#kept.has(sequence)) this.keptRedeliveries++;
+    if (admitted) this.#remaining--;
     else this.keep(locked);
     return admitted;
   }

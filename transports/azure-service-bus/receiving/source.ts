@@ -34,7 +34,7 @@ export interface LockedMessage {
 }
 
 /** The inputs of a source. */
-export interface SourceSetup {
+export interface FeedSetup {
   readonly queue: string;
   readonly connection: Connection;
   readonly clock: Clock;
@@ -53,7 +53,7 @@ export interface SourceSetup {
 }
 
 /** The messages of one entity on one connection. */
-export interface Source {
+export interface MessageFeed {
   /** Shortest wait after which an entity counts as empty, in milliseconds. */
   readonly minWaitMs: number;
   /** Resolves when messages can flow. */
@@ -66,7 +66,7 @@ export interface Source {
 
 /** Sends a disposition and waits for the answer. It repeats the disposition while the service throttles. */
 export async function sendDisposition(
-  { clock, random, locksEnded: signal }: SourceSetup,
+  { clock, random, locksEnded: signal }: FeedSetup,
   receiver: Receiver,
   message: ReceivedMessage,
   disposition: Disposition,

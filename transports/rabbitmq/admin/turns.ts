@@ -93,7 +93,7 @@ export class Turns {
   async #on(use: (channel: RabbitChannel) => Promise<unknown>): Promise<void> {
     await this.#broker.open();
     const { connection } = this.#broker;
-    if (connection === undefined) throw this.#broker.trouble;
+    if (connection === undefined) throw this.#broker.outageError;
     const channel = await connection.createChannel();
     // The call itself rejects with the error.
     channel.on("error", () => {});

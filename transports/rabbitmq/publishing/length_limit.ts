@@ -31,7 +31,7 @@ export interface LengthSources {
   readonly management: Management | undefined;
   readonly clock: Clock;
   /** Reports a limit in bytes, which cannot be watched. */
-  limitsBytes(fault: Fault): void;
+  onByteLimit(fault: Fault): void;
 }
 
 /** The `max-length` of one queue. Without a known limit, it makes no call over AMQP. */
@@ -78,11 +78,11 @@ export class LengthLimit {
 /** Returns the lowest known limit at which the queue may refuse a copy. It never rejects. Only the management API shows a policy. */
 async function limitOf(
   queue: string,
-  { options, queues, management, limitsBytes }: LengthSources,
+  { options, queues, management, onByteLimit }: LengthSources,
 ): Promise<number> {
   const described = await management?.queue(queue).catch(() => undefined);
   const fault = byteLimitFault(queue, options, described);
-  if (fault !== undefined) limitsBytes(fault);
+  if (fault !== undefined) onByteLimit(fault);
   const { declare } = options;
   const given = described?.arguments ?? (typeof declare === "object" ? declare.arguments : {});
   const policy = described?.effective_policy_definition;

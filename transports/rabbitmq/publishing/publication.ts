@@ -22,7 +22,7 @@ export class Publication implements Draft {
   readonly body: Uint8Array;
   readonly properties: RabbitProperties;
   /** True when its headers came with a delivery, so that it is published without them rather than not at all. */
-  readonly continues: boolean;
+  readonly inheritsHeaders: boolean;
   readonly exchange: string = "";
   readonly routingKey: string;
   /** Set when OpenTelemetry is in use. */
@@ -30,20 +30,20 @@ export class Publication implements Draft {
   /** The routing key that it was sent with. For a delay it names the delay queue that was chosen. */
   target = "";
   /** Why the broker returned it, when no queue took it. */
-  returned: string | undefined;
+  unroutedReason: string | undefined;
   /** Failed preparations of its queue. */
-  tries = 0;
+  failedPreparations = 0;
   /** True when it was put in line a second time. */
-  again = false;
+  isSecondTry = false;
   /** True when a queue that may be starting has refused it. */
-  refused = false;
+  wasRefusedAtStart = false;
 
-  constructor(draft: Draft, continues: boolean, delayExchange: string | undefined) {
+  constructor(draft: Draft, inheritsHeaders: boolean, delayExchange: string | undefined) {
     const { place, body, properties, place: { queue, delayMs = 0 } } = draft;
     this.place = place;
     this.body = body;
     this.properties = properties;
-    this.continues = continues;
+    this.inheritsHeaders = inheritsHeaders;
     this.routingKey = queue;
     if (delayMs <= 0) return;
     if (delayExchange === undefined) {

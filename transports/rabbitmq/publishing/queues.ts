@@ -404,7 +404,7 @@ export class Queues {
 
   async #on<T>(use: (channel: RabbitChannel) => Promise<T>): Promise<T> {
     const { connection } = this.#broker;
-    if (connection === undefined) throw this.#broker.trouble;
+    if (connection === undefined) throw this.#broker.outageError;
     const channel = await connection.createChannel();
     let dead = false;
     // The call itself rejects with the error.

@@ -40,7 +40,7 @@ export abstract class Consumer {
 
   /** Number of messages that were received and are not settled at the broker. */
   get inFlight(): number {
-    return (this.current?.settles.unsettled ?? 0) - this.buffer.length;
+    return (this.current?.acks.unsettled ?? 0) - this.buffer.length;
   }
 
   /** Opens the channel, unless it is open or receiving has ended. */
@@ -54,7 +54,7 @@ export abstract class Consumer {
 
   /** Tells the broker that receiving has ended. The buffered messages stay until `requeueBuffer`. */
   stop(): void {
-    this.current?.settles.windDown(this.quiet());
+    this.current?.acks.windDown(this.untilArrivalsEnd());
   }
 
   /** Requeues the buffered messages, but for the first `kept`. */
@@ -63,7 +63,7 @@ export abstract class Consumer {
   }
 
   /** Resolves, after `stop`, when no further message can arrive. It never rejects. */
-  async quiet(): Promise<void> {
+  async untilArrivalsEnd(): Promise<void> {
     await this.#opening?.catch(() => {});
   }
 
@@ -77,10 +77,10 @@ export abstract class Consumer {
     const { broker, queues, context: { clock }, book: { queue, stopped } } = this.setup;
     try {
       const { connection } = broker;
-      if (connection === undefined) throw broker.trouble;
+      if (connection === undefined) throw broker.outageError;
       await queues.prepare({ queue });
       const channel = await connection.createChannel();
-      this.current = new ConsumerChannel(channel, clock, () => broker.trouble, this.#died);
+      this.current = new ConsumerChannel(channel, clock, () => broker.outageError, this.#died);
       if (!stopped.aborted) await this.start(this.current);
     } catch (error) {
       const failed = this.current;

@@ -25,7 +25,7 @@ export type Died = (consumerChannel: ConsumerChannel, cause: Error, alone: boole
  */
 export class ConsumerChannel {
   readonly channel: RabbitChannel;
-  readonly settles: Settles;
+  readonly acks: Settles;
   readonly #clock: Clock;
   readonly #died: Died;
   readonly #dead: AbortController = new AbortController();
@@ -37,7 +37,7 @@ export class ConsumerChannel {
    */
   constructor(channel: RabbitChannel, clock: Clock, trouble: () => Error, died: Died) {
     this.channel = channel;
-    this.settles = new Settles(channel, clock, this.dead);
+    this.acks = new Settles(channel, clock, this.dead);
     this.#clock = clock;
     this.#died = died;
     let own: Error | undefined;
@@ -52,21 +52,21 @@ export class ConsumerChannel {
 
   /** Notes a message that came on it. */
   came(message: RabbitMessage): Arrived {
-    this.settles.came(message);
+    this.acks.came(message);
     return { message, consumerChannel: this, atMs: this.#clock.elapsed() };
   }
 
   /** Acknowledges a message. It returns false when the channel is dead. */
   ack(message: RabbitMessage): boolean {
-    this.settles.ack(message);
-    this.settles.flush();
+    this.acks.ack(message);
+    this.acks.flush();
     return !this.dead.aborted;
   }
 
   /** Returns a message to its queue. It answers false when the broker has requeued it already. */
   async nack(message: RabbitMessage): Promise<boolean> {
-    this.settles.nack(message);
-    await this.settles.sent();
+    this.acks.nack(message);
+    await this.acks.sent();
     return !this.dead.aborted;
   }
 
@@ -79,7 +79,7 @@ export class ConsumerChannel {
 
   /** Closes it. When this resolves, the broker has every settle, and has requeued the other messages. */
   async close(): Promise<void> {
-    await this.settles.end();
+    await this.acks.end();
     if (this.dead.aborted) return;
     this.#dead.abort();
     // The connection may be lost in this moment, which has the same effect.

@@ -28,7 +28,7 @@ const SAFE_COUNT = 2;
 const CARRIED = "bq-deliveries";
 
 /** The meaning of the broker's count on one queue. No return raises an ordinary message to `suspect`, or a suspect to `last`. */
-export interface CountMarks {
+export interface CountThresholds {
   /** The broker's limit, as far as it is known. */
   readonly limit: number;
   /** From this count on, a message is returned as a copy. */
@@ -42,14 +42,14 @@ export interface CountMarks {
 }
 
 /**
- * Returns the marks. A client cannot read the limit of a queue or of a policy, so a message keeps its place for long only
+ * Returns the thresholds. A client cannot read the limit of a queue or of a policy, so a message keeps its place for long only
  * where the options name the limit, or the worker promises an order. Contract: Q16.
  */
-export function countMarksOf(
+export function countThresholdsOf(
   { declare }: ResolvedOptions,
   connection: RabbitConnection | undefined,
   ordersKeys: boolean = false,
-): CountMarks {
+): CountThresholds {
   const given = typeof declare === "object" ? declare.arguments["x-delivery-limit"] : undefined;
   const isVersion3 = brokerVersionOf(connection)?.startsWith("3.");
   const named = typeof given === "number" ? given : isVersion3 ? -1 : DEFAULT_LIMIT;
@@ -62,30 +62,33 @@ export function countMarksOf(
 }
 
 /**
- * Returns how often a look may still put a message of this count back. A look must never cost a message, so it
+ * Returns how often a peek may still put a message of this count back. A peek must never cost a message, so it
  * allows for a limit of one unless the options name another.
  */
-export function looksLeft(count: number, { copied, limit }: CountMarks): number {
+export function safePeeksLeft(count: number, { copied, limit }: CountThresholds): number {
   return Math.max(0, Math.min(copied > SAFE_COUNT ? copied : 1, limit) - count);
 }
 
 /** Returns true when a message of this count goes back as a copy, which the broker counts from 0. */
-export function isCopied(count: number, marks: CountMarks): boolean {
-  return count >= (count < marks.suspect ? marks.copied : marks.suspectCopied);
+export function mustReturnAsCopy(count: number, thresholds: CountThresholds): boolean {
+  return count >= (count < thresholds.suspect ? thresholds.copied : thresholds.suspectCopied);
 }
 
 /** The broker's count of earlier deliveries. On a first delivery the header is the publisher's, and does not count. */
-export function countOf({ fields, properties }: RabbitMessage): number {
+export function brokerCountOf({ fields, properties }: RabbitMessage): number {
   return fields.redelivered ? deliveriesOf(properties.headers) : 0;
 }
 
 /** Returns the count that a copy has taken over; undefined without one. It never ends a message by itself. */
-export function carriedBy({ properties }: RabbitMessage, { last }: CountMarks): number | undefined {
+export function carriedCountOf(
+  { properties }: RabbitMessage,
+  { last }: CountThresholds,
+): number | undefined {
   const count = properties.headers?.[CARRIED];
   return typeof count === "number" && count >= 0 ? Math.min(count, last - 1) : undefined;
 }
 
 /** Returns the properties of a copy that takes over a count. */
-export function carrying(properties: RabbitProperties, count: number): RabbitProperties {
+export function withCountHeader(properties: RabbitProperties, count: number): RabbitProperties {
   return { ...properties, headers: { ...properties.headers, [CARRIED]: count } };
 }

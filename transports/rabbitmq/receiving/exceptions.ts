@@ -7,7 +7,7 @@
 import type { PromiseException, SubscribeOptions, TransportContext } from "@bq/core/transport";
 
 /** Gives each warning once for each queue. One for all subscriptions of a transport. */
-export class Exceptions {
+export class GuaranteeWarnings {
   readonly #context: TransportContext;
   readonly #known: Set<string> = new Set();
 

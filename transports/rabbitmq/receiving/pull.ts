@@ -52,8 +52,8 @@ export class PullConsumer extends Consumer {
     }
   }
 
-  override async quiet(): Promise<void> {
-    await super.quiet();
+  override async untilArrivalsEnd(): Promise<void> {
+    await super.untilArrivalsEnd();
     await this.#asked?.catch(() => {});
   }
 

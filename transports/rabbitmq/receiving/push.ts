@@ -98,8 +98,8 @@ export class PushConsumer extends Consumer {
     this.#wake();
   }
 
-  override async quiet(): Promise<void> {
-    await super.quiet();
+  override async untilArrivalsEnd(): Promise<void> {
+    await super.untilArrivalsEnd();
     while (this.#change !== undefined) await this.#change;
   }
 
@@ -129,10 +129,10 @@ export class PushConsumer extends Consumer {
 
   /** True when the broker pushes nothing, because it knows a whole window as unsettled. */
   get #isFull(): boolean {
-    const [consumer, settles] = [this.#consumer, this.current?.settles];
-    if (consumer === undefined || settles === undefined) return false;
-    return settles.unsettled + settles.unsent >= consumer.prefetch &&
-      settles.owedAfter(consumer.afterTag) >= consumer.prefetch;
+    const [consumer, acks] = [this.#consumer, this.current?.acks];
+    if (consumer === undefined || acks === undefined) return false;
+    return acks.unsettled + acks.unsent >= consumer.prefetch &&
+      acks.owedAfter(consumer.afterTag) >= consumer.prefetch;
   }
 
   /** Makes a consumer where there is none, or where it is too small. */
@@ -185,7 +185,7 @@ export class PushConsumer extends Consumer {
   async #replace(on: ConsumerChannel): Promise<void> {
     const { book: { stopped }, context: { clock } } = this.setup;
     const [old, prefetch] = [this.#consumer!, this.#window];
-    on.settles.hold();
+    on.acks.hold();
     try {
       await on.channel.prefetch(prefetch);
       const filled = new AbortController();
@@ -202,7 +202,7 @@ export class PushConsumer extends Consumer {
       await this.#register(on, prefetch);
       await on.channel.cancel(old.tag);
     } finally {
-      on.settles.release();
+      on.acks.release();
     }
   }
 
@@ -225,14 +225,14 @@ export class PushConsumer extends Consumer {
   async #cancel(on: ConsumerChannel): Promise<void> {
     const consumer = this.#consumer;
     if (consumer === undefined || on !== this.current) return;
-    on.settles.hold();
+    on.acks.hold();
     try {
       if (consumer.prefetch > 1) await this.#awaitPushed(on, consumer);
       if (on !== this.current) return;
       this.#consumer = undefined;
       await on.channel.cancel(consumer.tag);
     } finally {
-      on.settles.release();
+      on.acks.release();
     }
   }
 
@@ -267,7 +267,7 @@ export class PushConsumer extends Consumer {
   async #cancelled(consumerChannel: ConsumerChannel): Promise<void> {
     const { book: { queue }, queues } = this.setup;
     // A queue that is being deleted may still answer.
-    const why = consumerChannel.settles.unsettled > 0 && await queues.answers(queue)
+    const why = consumerChannel.acks.unsettled > 0 && await queues.answers(queue)
       ? "a message was unsettled for longer than its 'consumer_timeout', unless the queue is going away"
       : "the queue was deleted or moved to another node";
     queues.forget(queue);

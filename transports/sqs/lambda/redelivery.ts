@@ -58,7 +58,7 @@ export async function redeliverAfter(
       ReceiptHandle: receiptHandle,
       VisibilityTimeout: Math.ceil(Math.min(delayMs, MAX_DELAY_MS) / 1_000),
     },
-    wanted: () => true,
+    shouldSend: () => true,
     status: "failed",
   }));
   await Promise.all(entries.map((entry) => batches.add(entry)));

@@ -9,7 +9,7 @@ import { maxReceiveCountOf, readAttributes } from "../receiving/queue_settings.t
 import { isFifo } from "../publishing/fifo.ts";
 import { toDelivery } from "../message.ts";
 import type { ResolvedOptions } from "../options.ts";
-import type { Open } from "../subscription.ts";
+import type { TransportParts } from "../subscription.ts";
 import { nativeOf, queueOf, type SqsRecord } from "./event.ts";
 
 /** The time for which the limit of a queue is remembered, in milliseconds. */
@@ -40,7 +40,7 @@ export class WaitingRecords {
 
   /** Answers true for each message of one queue whose copy is confirmed. */
   async copy(
-    { connection, copies }: Open,
+    { connection, copies }: TransportParts,
     messages: readonly WaitingRecord[],
     signal: AbortSignal = connection.closing,
   ): Promise<boolean[]> {

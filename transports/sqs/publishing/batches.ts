@@ -31,7 +31,7 @@ export interface Entry<Action extends BatchAction> {
   /** Its share of `maxBytes`. */
   readonly bytes?: number;
   /** Returns false when the entry must not be sent any more. */
-  wanted(): boolean;
+  shouldSend(): boolean;
   /** `uncertain`: SQS may have accepted the entry. `failed`: it has not, so far. */
   status: "confirmed" | "uncertain" | "failed";
   /** The error of the last try. */
@@ -112,7 +112,7 @@ export class Batches<Action extends BatchAction> {
   async #send(entries: Entry<Action>[]): Promise<void> {
     const { connection, queue, signal, idempotent } = this.#options;
     const { context } = connection;
-    const wanted = (entry: Entry<Action>): boolean => !signal.aborted && entry.wanted();
+    const shouldSend = (entry: Entry<Action>): boolean => !signal.aborted && entry.shouldSend();
     const transient = ({ status, error }: Entry<Action>): boolean => {
       const kind = status === "confirmed" ? undefined : errorKindOf(error);
       if (kind === "refused") return idempotent && error instanceof StaleTokenError;
@@ -122,7 +122,7 @@ export class Batches<Action extends BatchAction> {
     for (let failures = 1;; failures++) {
       try {
         const url = await (this.#options.url?.() ?? connection.urlOf(queue));
-        entries = entries.filter(wanted);
+        entries = entries.filter(shouldSend);
         if (entries.length > 0) await this.#request(url, entries);
       } catch (error) {
         if (entries.length > 1 && isSizeRefusal(error)) {
@@ -132,7 +132,7 @@ export class Batches<Action extends BatchAction> {
         }
         for (const entry of entries) entry.error = error;
       }
-      entries = entries.filter(transient).filter(wanted);
+      entries = entries.filter(transient).filter(shouldSend);
       if (entries.length === 0) return;
       const waitMs = backOffMs(failures, context.random(), MAX_BACK_OFF_MS);
       await context.clock.sleep(waitMs, signal).catch(() => {});
@@ -150,7 +150,7 @@ export class Batches<Action extends BatchAction> {
       preparing: () => over || restore(),
       leaving: () => {
         // A caller that stopped waiting for the credentials has reported its entry as failed.
-        if (over || !entries.every((entry) => entry.wanted())) {
+        if (over || !entries.every((entry) => entry.shouldSend())) {
           throw new WithdrawnError("the request was not sent in time");
         }
         leave();

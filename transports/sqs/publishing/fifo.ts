@@ -29,7 +29,7 @@ export interface FifoSubject extends SqsOutgoing {
   readonly queue: string;
   readonly projection: Projection | null;
   /** Returns a random id. */
-  unique(): string;
+  randomId(): string;
 }
 
 /**
@@ -45,14 +45,14 @@ export function fifoIds(
   subject: FifoSubject,
   options: Pick<ResolvedOptions, "groupId" | "contentBasedDeduplication">,
 ): FifoIds {
-  const { outgoing, projection, unique } = subject;
+  const { outgoing, projection, randomId } = subject;
   const MessageGroupId = groupOf(subject, options.groupId);
   // Content-based deduplication would drop a later write with the same body.
   const first = outgoing.from === undefined && outgoing.recordOf === undefined &&
     outgoing.timer?.writeId === undefined;
   if (options.contentBasedDeduplication && first) return { MessageGroupId };
   const id = writeIdOf(outgoing, projection?.messageId ?? "") ?? "";
-  return { MessageGroupId, MessageDeduplicationId: isFifoId(id) ? id : unique() };
+  return { MessageGroupId, MessageDeduplicationId: isFifoId(id) ? id : randomId() };
 }
 
 /**

@@ -14,7 +14,7 @@ import { connectionError, errorKindOf } from "../errors.ts";
 export interface Receipt {
   readonly native: ReceivedMessage;
   /** The end of the visibility time-out. */
-  untilMs: number;
+  hiddenUntilMs: number;
   /** The latest possible end: 12 hours after the receive. */
   readonly capMs: number;
   /** The last visibility change. The next one waits for it, so that SQS applies them in order. */
@@ -44,12 +44,12 @@ export class Receipts {
   }
 
   /** Makes a message visible after a number of seconds. Contract: S21, S22. */
-  change(receipt: Receipt, seconds: number): Promise<SettleResult> {
+  changeVisibility(receipt: Receipt, seconds: number): Promise<SettleResult> {
     const fields = { ReceiptHandle: receipt.native.ReceiptHandle, VisibilityTimeout: seconds };
     const change = async (): Promise<SettleResult> => {
-      const untilMs = this.#clock.elapsed() + seconds * 1_000;
+      const hiddenUntilMs = this.#clock.elapsed() + seconds * 1_000;
       const result = await this.#send(this.#changes, fields, receipt, "change the visibility of");
-      if (result === "settled") receipt.untilMs = untilMs;
+      if (result === "settled") receipt.hiddenUntilMs = hiddenUntilMs;
       return result;
     };
     return receipt.changing = receipt.changing?.then(change, change) ?? change();
@@ -61,8 +61,8 @@ export class Receipts {
     receipt: Receipt,
     verb: string,
   ): Promise<SettleResult> {
-    const leased = (): boolean => this.#clock.elapsed() < receipt.untilMs;
-    const entry: Entry<Action> = { fields, wanted: leased, status: "failed" };
+    const leased = (): boolean => this.#clock.elapsed() < receipt.hiddenUntilMs;
+    const entry: Entry<Action> = { fields, shouldSend: leased, status: "failed" };
     await batches.add(entry);
     if (entry.status === "confirmed") return "settled";
     const { error = new Error("the subscription is closed") } = entry;

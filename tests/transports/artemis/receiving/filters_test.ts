@@ -20,7 +20,7 @@ import { linkOf } from "../../../../features/companion/admin.ts";
 import { linePages } from "../../../../features/companion/fair/waiting.ts";
 import { DeliveryLimits } from "../../../../transports/artemis/receiving/delivery_limits.ts";
 import { Filters, unsafeFields } from "../../../../transports/artemis/receiving/filters.ts";
-import { ANSWERING } from "../../../../transports/artemis/connecting/management.ts";
+import { ARTEMIS_PRODUCT } from "../../../../transports/artemis/connecting/management.ts";
 import type { BrokerConnection } from "../../../../transports/artemis/connection.ts";
 import { B0, U } from "../../../contract/vectors.ts";
 import { absentArtemis, brokerOfFile, startArtemis } from "../../../fixtures/brokers/mod.ts";
@@ -193,7 +193,7 @@ test("a failed read of a filter is repeated only if the connection was down", as
       questions++;
       throw new Error("no answer");
     };
-    const connection = { up, product: ANSWERING, session } as unknown as BrokerConnection;
+    const connection = { up, product: ARTEMIS_PRODUCT, session } as unknown as BrokerConnection;
     const filters = new Filters(connection, context(), new DeliveryLimits(connection, context()));
     for (let copy = 0; copy < 3; copy++) await filters.check("orders");
     assert.equal(questions, up ? 1 : 3);

@@ -93,7 +93,7 @@ export class JobRun {
   progress(value: unknown): void {
     const text = JSON.stringify(value);
     // A loop that hangs may repeat its last value.
-    if (text !== this.#progress?.text) this.#ctx.run.progressed?.();
+    if (text !== this.#progress?.text) this.#ctx.runState.progressed?.();
     this.#progress = { value, text, isStored: false };
   }
 
@@ -114,7 +114,7 @@ export class JobRun {
     const records = this.#records;
     const { clock, link: { host: { closing } } } = records;
     let dueAtMs = clock.elapsed() + RUNNING_AFTER_MS;
-    const goesOn = (): boolean => !this.#isOver && !this.#ctx.run.reason && !closing.aborted;
+    const goesOn = (): boolean => !this.#isOver && !this.#ctx.runState.reason && !closing.aborted;
     for (let beat = await records.nextBeat(); goesOn(); beat = await records.nextBeat()) {
       // No beat waits for the store, which may be slow or down. The next one tries again.
       if (this.#writing !== undefined) continue;
@@ -141,8 +141,8 @@ export class JobRun {
     if (!this.isCancelled) return;
     const text = `Cannot go on with job '${this.#ctx.messageId}': it was cancelled`;
     // The handler may go on for long, and meanwhile the job must not look as if it had never started.
-    if (this.hasStarted && !this.#ctx.run.reason) void this.#noteStart(found).catch(() => {});
-    this.#ctx.run.cancel(new BabelQueueError("job_cancelled", text));
+    if (this.hasStarted && !this.#ctx.runState.reason) void this.#noteStart(found).catch(() => {});
+    this.#ctx.runState.cancel(new BabelQueueError("job_cancelled", text));
   }
 
   #noteStart(found: Found): Promise<unknown> {

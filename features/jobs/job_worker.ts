@@ -72,7 +72,7 @@ export class JobWorker {
     // While results cannot be stored, a handler starts only after a write of its job has succeeded.
     if (this.#unstored.size > 0) await stored(ctx, run.write({ state: "running" }));
     let ending: PromiseWithResolvers<boolean> | undefined;
-    ctx.run.beforeMark = async (isLast) => {
+    ctx.runState.beforeMark = async (isLast) => {
       if (isLast) {
         leaveSlot();
         await this.#lastWrite(ctx, () => run.write({ ...run.returned, state: "done" }));
@@ -81,7 +81,7 @@ export class JobWorker {
         if (!this.#records.link.calls.isDown) await ctx.untimed(run.look());
       } else if (!await keepResult(ctx, run)) ending ??= Promise.withResolvers();
       // Without an idempotency mark, the id can be used again.
-      if (run.isCancelled) throw ctx.run.reason;
+      if (run.isCancelled) throw ctx.runState.reason;
       return ending && { later: ending.promise };
     };
     try {
@@ -136,7 +136,7 @@ export class JobWorker {
     this.#hasFailed = false;
     if (found.record?.state === "cancelled") found = await this.#renewed(ctx, found);
     const run = new JobRun(this.#records, ctx, found, this.#retention);
-    this.#runs.set(ctx.run, run);
+    this.#runs.set(ctx.runState, run);
     return run;
   }
 
@@ -166,9 +166,9 @@ export class JobWorker {
     const stopFollowing = run.follow();
     const stop = (): void => {
       stopFollowing();
-      ctx.run.saveProgress = undefined;
+      ctx.runState.saveProgress = undefined;
     };
-    ctx.run.saveProgress = (isRequeued) => run.saveLast(isRequeued);
+    ctx.runState.saveProgress = (isRequeued) => run.saveLast(isRequeued);
     const running = next();
     try {
       // A handler may never return after its time-out.
@@ -181,20 +181,20 @@ export class JobWorker {
       if (!run.isCancelled) throw error;
       await running.catch(() => {});
       // The abort may have rolled back a transaction of the user's middleware.
-      if (ctx.hasUserMiddleware && !ctx.run.hasMark) run.returned = undefined;
+      if (ctx.hasUserMiddleware && !ctx.runState.hasMark) run.returned = undefined;
     } finally {
       stop();
     }
   }
 
   async inside(handler: JobHandler<unknown>, data: unknown, ctx: MessageContext): Promise<void> {
-    const run = this.#runs.get(ctx.run);
+    const run = this.#runs.get(ctx.runState);
     if (run) run.hasStarted = true;
     const result = this.#resultOf(await handler(data, this.#contextOf(ctx, run)), ctx);
     // A handler that has only met its mark returns nothing, and the result of the marked run stays.
     if (run) run.returned = result === undefined ? {} : { result };
-    if (ctx.run.reason) throw ctx.run.reason;
-    if (run && ctx.run.hasMark && ctx.hasUserMiddleware) await keepResult(ctx, run);
+    if (ctx.runState.reason) throw ctx.runState.reason;
+    if (run && ctx.runState.hasMark && ctx.hasUserMiddleware) await keepResult(ctx, run);
   }
 
   /** A handler of one expression returns what its library did, such as a `Response`. Its work has succeeded all the same. */
@@ -285,7 +285,7 @@ function changeAfter(
   run: JobRun,
   maxAttempts: number,
 ): Change | undefined {
-  const { reason } = ctx.run;
+  const { reason } = ctx.runState;
   // After a lost lease or a stop, the job belongs to the next worker.
   if (reason !== undefined && codeOf(reason) !== "handler_timeout") return undefined;
   const code = codeOf(forWorker(error));

@@ -285,7 +285,7 @@ export class MessageContext implements HandlerContext {
   }
 
   /** The state of this run, for a plug-in. Unlike `signal`, it costs nothing. */
-  get run(): ContextParts["run"] {
+  get runState(): ContextParts["run"] {
     return this.#parts.run;
   }
 

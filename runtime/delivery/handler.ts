@@ -101,7 +101,7 @@ export function addPlugin(runner: HandlerRunner, plugin: Plugin, client: ClientI
  */
 function guardUserMiddleware(handle: Middleware): Middleware {
   return async (ctx, next) => {
-    const { run } = ctx as MessageContext;
+    const run = (ctx as MessageContext).runState;
     run.outermostMiddleware ??= handle;
     try {
       return await handle(ctx, next);

@@ -15,7 +15,7 @@ import { redact } from "../../../cli/text/secrets.ts";
 import { shortened } from "../../../core/shorten.ts";
 import { failureOf } from "../../../features/jobs/record.ts";
 import { recordFailure } from "../../../otel/functions.ts";
-import { Shape } from "../../../otel/shapes.ts";
+import { Conventions } from "../../../otel/conventions.ts";
 import type { Span } from "../../../otel/api.ts";
 import { EventHub } from "../../../runtime/api/events.ts";
 import { warned } from "../../fixtures/client.ts";
@@ -76,7 +76,7 @@ test("a dead letter has a short name and the whole message, and a job's record h
 });
 
 test("a span has short attributes and a short exception, and an ordinary error as it is", () => {
-  const shape = new Shape({});
+  const shape = new Conventions({});
   const facts = { urn: LONG, destination: LONG, id: LONG, traceId: LONG };
   assertShort(JSON.stringify(shape.span("process", facts)));
   const recorded: unknown[] = [];

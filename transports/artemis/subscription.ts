@@ -44,7 +44,7 @@ import type { Topics } from "./connecting/topics.ts";
 import type { DeliveryLimits } from "./receiving/delivery_limits.ts";
 import type { Filters } from "./receiving/filters.ts";
 import { connectionError } from "./errors.ts";
-import type { SuspectDetector } from "./receiving/leftovers.ts";
+import type { SuspectDetector } from "./receiving/suspect_detector.ts";
 import { ARTEMIS_PRODUCT } from "./connecting/management.ts";
 import { deliveryCount, type MessageOptions, toDelivery, toMessage } from "./message.ts";
 import { originalOf } from "./receiving/original.ts";

@@ -35,7 +35,7 @@ import { diagnose, schedulerFaults } from "./admin/diagnose.ts";
 import { Filters } from "./receiving/filters.ts";
 import { dial, unanswered } from "./connecting/dial.ts";
 import { REFUSAL_TIMEOUT_MS } from "./errors.ts";
-import { SuspectDetector } from "./receiving/leftovers.ts";
+import { SuspectDetector } from "./receiving/suspect_detector.ts";
 import { toMessage } from "./message.ts";
 import { type ArtemisOptions, type ResolvedOptions, resolveOptions } from "./options.ts";
 import { fromNative, REWRITE_CHANGES } from "./receiving/original.ts";

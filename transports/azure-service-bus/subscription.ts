@@ -51,7 +51,7 @@ import { deadLetterOptions, originalOf, toDelivery } from "./message.ts";
 import { Inbox } from "./receiving/inbox.ts";
 import { LinkFeed } from "./receiving/links.ts";
 import { SessionFeed } from "./receiving/sessions.ts";
-import type { Disposition, LockedMessage, MessageFeed } from "./receiving/source.ts";
+import type { Disposition, LockedMessage, MessageFeed } from "./receiving/message_feed.ts";
 import type { Snapshot } from "./receiving/snapshot.ts";
 
 /** A new lock lasts at least this long, even when the local clock is ahead of the service. */

@@ -55,7 +55,7 @@ import {
   withCountHeader,
 } from "./receiving/delivery_limit.ts";
 import type { Consumer } from "./receiving/consumer.ts";
-import type { GuaranteeWarnings } from "./receiving/exceptions.ts";
+import type { GuaranteeWarnings } from "./receiving/guarantee_warnings.ts";
 import { brokerVersionOf } from "./internals.ts";
 import { LengthLimit } from "./publishing/length_limit.ts";
 import type { Management } from "./connecting/management.ts";

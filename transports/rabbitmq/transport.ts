@@ -31,7 +31,7 @@ import { DELAYS_MS, MAX_DELAY_MS } from "./publishing/delays.ts";
 import { countThresholdsOf } from "./receiving/delivery_limit.ts";
 import { diagnose } from "./admin/diagnose.ts";
 import { connectionError } from "./errors.ts";
-import { GuaranteeWarnings } from "./receiving/exceptions.ts";
+import { GuaranteeWarnings } from "./receiving/guarantee_warnings.ts";
 import { Management } from "./connecting/management.ts";
 import {
   continuedProperties,

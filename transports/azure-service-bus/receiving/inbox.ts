@@ -11,7 +11,7 @@
 import type { Clock } from "@bq/core/transport";
 import type { ReceivedMessage } from "../client.ts";
 import { kindOf } from "../errors.ts";
-import type { LockedMessage } from "./source.ts";
+import type { LockedMessage } from "./message_feed.ts";
 
 /** Interval of the search for locks to renew. One timer serves all messages, most of which leave at once. */
 const CHECK_INTERVAL_MS = 250;

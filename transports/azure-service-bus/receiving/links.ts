@@ -21,7 +21,7 @@ import {
   type MessageFeed,
   RELEASE_TIMEOUT_MS,
   sendDisposition,
-} from "./source.ts";
+} from "./message_feed.ts";
 
 /**
  * The SDK stops a link 2,048 messages after its oldest unsettled one. A new link takes over at this

@@ -10,7 +10,12 @@ import { type ReceivedMessage, receiverOptions, type SessionReceiver } from "../
 import { kindOf } from "../errors.ts";
 import { closeReceiver, onSessionDetached } from "../internals.ts";
 import { SessionReader } from "./session_reader.ts";
-import { type FeedSetup, type MessageFeed, RELEASE_TIMEOUT_MS, sendDisposition } from "./source.ts";
+import {
+  type FeedSetup,
+  type MessageFeed,
+  RELEASE_TIMEOUT_MS,
+  sendDisposition,
+} from "./message_feed.ts";
 
 /** Most open requests for the next free session. */
 const MAX_ACCEPTS = 8;

@@ -7,7 +7,7 @@
 import type { TransportContext } from "@bq/core/transport";
 import type { ReceivedMessage } from "../client.ts";
 import { isReady, partitionOf, sequenceOf } from "../message.ts";
-import type { LockedMessage } from "./source.ts";
+import type { LockedMessage } from "./message_feed.ts";
 
 /** Time for the peek at all messages. A redrive gives up when a subscribe takes twice as long. */
 const PEEK_TIMEOUT_MS = 45_000;

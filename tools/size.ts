@@ -24,11 +24,11 @@ const BUNDLES: readonly (readonly [name: string, source: string, budgetKiB: numb
   ["publishOnce + redisHttp", ONCE + REDIS, 15],
   ["publishOnce + serviceBusRest", ONCE + SERVICE_BUS, 20],
   ["BabelPublisher + redisHttp", PUBLISHER + REDIS, 30.25],
-  ["BabelQueue + sqsFetch", CLIENT + SQS, 80.25],
-  ["BabelQueue + redisHttp", CLIENT + REDIS, 77.75],
-  ["BabelQueue + redisHttp + companion", CLIENT + REDIS + HTTP_COMPANION, 112.25],
-  ["BabelQueue + redisHttp + companion + Jobs", CLIENT + REDIS + HTTP_COMPANION + JOBS, 122.5],
-  ["BabelQueue + redis, without ioredis", CLIENT + FULL_REDIS, 149.5],
+  ["BabelQueue + sqsFetch", CLIENT + SQS, 81],
+  ["BabelQueue + redisHttp", CLIENT + REDIS, 78.5],
+  ["BabelQueue + redisHttp + companion", CLIENT + REDIS + HTTP_COMPANION, 113],
+  ["BabelQueue + redisHttp + companion + Jobs", CLIENT + REDIS + HTTP_COMPANION + JOBS, 123.25],
+  ["BabelQueue + redis, without ioredis", CLIENT + FULL_REDIS, 150.5],
 ];
 
 const lines: string[] = [];

@@ -398,7 +398,7 @@ export class BabelQueue implements AsyncDisposable {
   }
 
   #link(verb: string): Promise<CompanionLink> {
-    this.#connection.refuseClosed();
+    this.#connection.throwIfClosed();
     if (this.#companion !== undefined) return this.#companion.ready;
     const text = `Cannot ${verb} a message without the option 'companion'`;
     throw new BabelQueueError("unsupported", text);

@@ -120,7 +120,7 @@ export class Connection {
         this.#waits.delete(wait);
       });
     }
-    this.refuseClosed();
+    this.throwIfClosed();
   }
 
   /** Waits after a failure: for `ms`, until `signal` aborts, or until the connection comes up. */
@@ -135,7 +135,7 @@ export class Connection {
 
   async #untilOpened(signal: AbortSignal, waitEnds: AbortSignal): Promise<void> {
     for (let failures = 1; !this.opened; failures++) {
-      this.refuseClosed();
+      this.throwIfClosed();
       let last: Error;
       try {
         await firstOf(this.#openOnce(), waitEnds, () => {
@@ -145,7 +145,7 @@ export class Connection {
       } catch (error) {
         last = asError(error);
       }
-      this.refuseClosed();
+      this.throwIfClosed();
       // An older attempt may have succeeded meanwhile, and this one was refused because of it.
       if (this.opened) return;
       const doing = `connect to '${this.#transport.name}'`;
@@ -238,7 +238,7 @@ export class Connection {
   }
 
   /** @throws {BabelQueueError} `closed` once `close` was called, or is about to be. */
-  refuseClosed(isAboutTo: boolean = false): void {
+  throwIfClosed(isAboutTo: boolean = false): void {
     if (this.closed || isAboutTo) {
       throw new BabelQueueError(
         "closed",

@@ -160,11 +160,11 @@ export class ActiveDelivery {
     this.keptAttempts = attempts;
     this.turnedAway = 0;
     this.rerunCount = 0;
-    this.learn(this.message);
+    this.setMessage(this.message);
   }
 
   /** Takes the facts of an examination, which knows only the count that came. */
-  learn(message: MessageFacts): void {
+  setMessage(message: MessageFacts): void {
     const reconciled = this.keptAttempts;
     this.message = reconciled > message.reconciled ? { ...message, reconciled } : message;
   }
@@ -199,7 +199,7 @@ export class ActiveDelivery {
   }
 
   /** The part of an event that names this message. */
-  subject(): EventSubject {
+  eventFields(): EventSubject {
     const { urn, messageId, reconciled, neverSettled } = this.message;
     return {
       queue: this.delivery.queue,

@@ -108,7 +108,7 @@ export class BatchCall {
   /** Notes that a member is no longer at work, and returns true when it was the last one. */
   leave(active: BatchMember): boolean {
     this.#members.delete(active);
-    this.#starts?.passed(active);
+    this.#starts?.stopAwaiting(active);
     const arrival = this.#arrivals.get(active);
     this.#arrivals.delete(active);
     // A stop cuts off all members in one tick, and the reason of an abort is set after this call.

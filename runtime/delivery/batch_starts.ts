@@ -22,7 +22,7 @@ export class BatchStarts<Member> {
   }
 
   /** Notes that a member has entered a middleware of the user, or has left the batch. */
-  passed(member: Member): void {
+  stopAwaiting(member: Member): void {
     this.#waiting.delete(member);
     if (this.#waiting.size === 0) this.#count();
   }

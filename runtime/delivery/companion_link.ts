@@ -63,7 +63,7 @@ export interface CompanionWorker {
   /** Returns the key that a delivery would have. It is undefined for one that is at fault, or is a suspect. */
   keyOf(delivery: Delivery): { readonly key: string | undefined } | undefined;
   /** Returns true while a crash must find no other message in the worker. */
-  isolates(): boolean;
+  isIsolating(): boolean;
   /** Returns true while a rate limit keeps the next message from starting. */
   isLimited(): boolean;
   /** Returns the time that is left of a pause after a 429, in milliseconds. Ask only during one. */

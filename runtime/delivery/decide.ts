@@ -211,23 +211,24 @@ export function decide(
     case "handled":
       return ACK;
     case "failed":
-      return failed(input, "failed", outcome.error);
+      return decideFailure(input, "failed", outcome.error);
     case "deferred":
-      return deferred(input, outcome.error);
+      return decideDeferral(input, outcome.error);
     case "neverSettled":
-      return exhausted(input, "failed", outcome.error, saturate(subject.reconciled));
+      // No handler ran, so this delivery adds no attempt to the earlier ones.
+      return decideFinalFailure(input, "failed", outcome.error, saturate(subject.reconciled));
     case "unknown_urn":
-      return unknownUrn(input, outcome.error);
+      return decideUnknownUrn(input, outcome.error);
     case "poison":
-      return poison(input, outcome.cause);
+      return decidePoison(input, outcome.cause);
     case "gated":
-      return unsupportedVersion(input, outcome.version);
+      return decideUnsupportedVersion(input, outcome.version);
     case "writeFailed":
-      return writeFailed(policy, outcome.failed);
+      return decideFailedWrite(policy, outcome.failed);
     case "shutdown":
     case "paused":
     case "surplus":
-      return requeued(policy, outcome.unstarted);
+      return decideRequeue(policy, outcome.unstarted);
   }
 }
 
@@ -241,10 +242,11 @@ export function thrownOutcome(error: unknown): Outcome {
   return { kind: codeOf(error) === "deferred" ? "deferred" : "failed", error };
 }
 
-/**
- * Gives back a message that this worker will not finish. An `unstarted` one has only waited here.
- */
-function requeued({ shutdown: kind }: SettlementPolicy, unstarted: true | undefined): Decision {
+/** Gives back a message that this worker will not finish. An `unstarted` one has only waited. */
+function decideRequeue(
+  { shutdown: kind }: SettlementPolicy,
+  unstarted: true | undefined,
+): Decision {
   return {
     settlement: kind === "return" && unstarted ? { kind, unstarted } : { kind },
     localDelayMs: 0,
@@ -263,15 +265,19 @@ function attemptNumberOf({ subject }: DecisionInput): number {
  * Retries a failure after its back-off, unless it was the last attempt or cannot be retried.
  * Contract: G41, C138.
  */
-function failed(input: DecisionInput, reason: "failed" | "unknown_urn", error: unknown): Decision {
+function decideFailure(
+  input: DecisionInput,
+  reason: "failed" | "unknown_urn",
+  error: unknown,
+): Decision {
   const { subject, policy, options } = input;
   const attempt = attemptNumberOf(input);
   if (endsForGood(error, attempt, options.maxAttempts)) {
-    return exhausted(input, reason, error, attempt);
+    return decideFinalFailure(input, reason, error, attempt);
   }
   const requestedMs = delayOf(error, "retry_after") ??
     retryDelayMs(options.retry, attempt, subject.random);
-  return retry(
+  return decideRetry(
     input,
     attempt,
     retryPace(requestedMs, policy.retryDelay, options.retry.maxLocalDelayMs),
@@ -293,8 +299,8 @@ function isNonRetriable(error: unknown): boolean {
 }
 
 /**
- * How a deferred copy is delayed (see `deferred`): by the broker, for up to 15 minutes. It should
- * not wait in the worker, because a crash counts against every message that the worker holds.
+ * Once a message is a copy (see `decideDeferral`), the broker delays it, for up to 15 minutes. It
+ * should not wait in the worker again, because a crash counts against every message held there.
  */
 const COPY_DELAY = { kind: "native", maxMs: 900_000 } as const;
 
@@ -306,7 +312,7 @@ const COPY_DELAY = { kind: "native", maxMs: 900_000 } as const;
  * waiting must not lead there, so near that limit the transport replaces the message with a copy,
  * which the broker counts from zero.
  */
-function deferred(input: DecisionInput, error: unknown): Decision {
+function decideDeferral(input: DecisionInput, error: unknown): Decision {
   const { subject, policy, options } = input;
   const requestedMs = delayOf(error, "deferred") ?? 0;
   // It has been replaced before, so the release publishes another copy, with the delay.
@@ -318,15 +324,17 @@ function deferred(input: DecisionInput, error: unknown): Decision {
   }
   const delayMethod = subject.isNearLimit ? { kind: "local" } as const : policy.retryDelay;
   const pace = releasePace(requestedMs, delayMethod, options.retry.maxLocalDelayMs);
-  // The first replacement: the message waits in the worker, and the return then makes the copy.
+  // The original is replaced by a `return`, which has no delay, so this once it waits in the
+  // worker. Its handler has run, but `unstarted` is what asks the transport for the copy.
   if (subject.isNearLimit) return decisionWithPace({ kind: "return", unstarted: true }, pace);
+  // A policy's releases are either "counted" as attempts, or "unbounded" in number.
   const releaseUsesNoAttempt = policy.release === "unbounded";
   if (releaseUsesNoAttempt) {
     return decisionWithPace({ kind: "release", delayMs: pace.delayMs }, pace);
   }
   // Under this policy a requeue must carry a count, so retry without raising it.
   const attempts = saturate(subject.reconciled);
-  return retry(input, attempts, pace, () => editedBody(input, { attempts }));
+  return decideRetry(input, attempts, pace, () => editedBody(input, { attempts }));
 }
 
 /**
@@ -369,7 +377,7 @@ export function delayOf(error: unknown, code: "retry_after" | "deferred"): numbe
  * Dead-letters or drops a message that gets no further attempt. The _block_ is the member
  * `dead_letter`, which is added to the body to describe the failure.
  */
-function exhausted(
+function decideFinalFailure(
   input: DecisionInput,
   reason: "failed" | "unknown_urn",
   error: unknown,
@@ -399,11 +407,11 @@ function exhausted(
 }
 
 /** Applies the option `onUnknownUrn` to a message that has no handler. Contract: C144–C148, G33. */
-function unknownUrn(input: DecisionInput, error: Error): Decision {
+function decideUnknownUrn(input: DecisionInput, error: Error): Decision {
   const { subject, policy, options } = input;
   switch (options.onUnknownUrn ?? "fail") {
     case "fail":
-      return failed(input, "unknown_urn", error);
+      return decideFailure(input, "unknown_urn", error);
     case "delete":
       return ACK;
     case "dead_letter": {
@@ -429,18 +437,20 @@ function unknownUrn(input: DecisionInput, error: Error): Decision {
         return decisionWithPace({ kind: "release", delayMs: pace.delayMs }, pace);
       }
       const attempt = attemptNumberOf(input);
-      if (attempt >= options.maxAttempts) return exhausted(input, "unknown_urn", error, attempt);
-      return retry(input, attempt, pace, () => editedBody(input, { attempts: attempt }));
+      if (attempt >= options.maxAttempts) {
+        return decideFinalFailure(input, "unknown_urn", error, attempt);
+      }
+      return decideRetry(input, attempt, pace, () => editedBody(input, { attempts: attempt }));
     }
   }
 }
 
 /**
  * Disposes of a body that cannot be read. Without dead letters, each broker has its own rule. The
- * contract extends `onUnknownUrn` to such a body, but "delete" only where it is `deletable`.
+ * contract extends `onUnknownUrn` to such a body, but "delete" only on brokers that allow it.
  * Contract: C151–C156, G31, G33.
  */
-function poison(input: DecisionInput, cause: string): Decision {
+function decidePoison(input: DecisionInput, cause: string): Decision {
   const { subject, policy, options } = input;
   if (policy.poison.deletable && options.onUnknownUrn === "delete") return ACK;
   // `off` applies when the user has not asked for dead letters. `optedOut` applies when the
@@ -464,7 +474,7 @@ function poison(input: DecisionInput, cause: string): Decision {
       if (attempt >= options.maxAttempts) return ACK;
       const requestedMs = retryDelayMs(options.retry, attempt, subject.random);
       const pace = retryPace(requestedMs, policy.retryDelay, options.retry.maxLocalDelayMs);
-      return retry(input, attempt, pace, () => subject.body);
+      return decideRetry(input, attempt, pace, () => subject.body);
     }
     case "native":
       return toNativeDeadLetterQueue("poison", `Undecodable BabelQueue body: ${cause}`);
@@ -479,7 +489,7 @@ function poison(input: DecisionInput, cause: string): Decision {
  * Disposes of a message with an unsupported schema version at its first delivery. It is not
  * retried, nor released under `onUnknownUrn: "release"`. Contract: C81, G24, G25, G31.
  */
-function unsupportedVersion(input: DecisionInput, version: unknown): Decision {
+function decideUnsupportedVersion(input: DecisionInput, version: unknown): Decision {
   if (input.options.onUnknownUrn === "delete") return ACK;
   if (writesDeadLetters(input)) return toDeadLetterQueue(input, "gated", input.subject.body);
   switch (input.policy.gatedOff) {
@@ -495,7 +505,10 @@ function unsupportedVersion(input: DecisionInput, version: unknown): Decision {
 /**
  * Gives the original back, or first repeats the write with a back-off if the policy says "again".
  */
-function writeFailed({ writeFailed: rule }: SettlementPolicy, failed?: FailedWrite): Decision {
+function decideFailedWrite(
+  { writeFailed: rule }: SettlementPolicy,
+  failed?: FailedWrite,
+): Decision {
   if (rule.kind !== "again") {
     return { settlement: { kind: rule.kind }, localDelayMs: rule.localDelayMs };
   }
@@ -507,7 +520,7 @@ function writeFailed({ writeFailed: rule }: SettlementPolicy, failed?: FailedWri
   return { settlement: failed.settlement, localDelayMs: waitMs };
 }
 
-function retry(
+function decideRetry(
   input: DecisionInput,
   attempts: number,
   pace: Pace,
@@ -515,7 +528,7 @@ function retry(
 ): Decision {
   // Kafka without tiers has nowhere to publish a retry, so treat it as a failed write. Contract:
   // K25.
-  if (input.policy.retry === "impossible") return writeFailed(input.policy);
+  if (input.policy.retry === "impossible") return decideFailedWrite(input.policy);
   let cachedBody: Uint8Array | undefined;
   const settlement: Settlement = {
     kind: "retry",

@@ -8,6 +8,9 @@
  * 4. `neverSettled`: it was delivered repeatedly and never acknowledged or retried, so it is taken
  *    to crash its workers.
  *
+ * There are two kinds of evidence for 4: the broker's count of deliveries (`crashCountSource` says
+ * where it is kept), and `delivery.crashes`, which some transports record themselves.
+ *
  * A message that passes them all is _dispatched_ to its handler. Nothing here has an effect on the
  * broker: `decide.ts` says what to do about an outcome.
  *
@@ -145,13 +148,12 @@ export function examine(delivery: Delivery, rules: ExaminationRules): Examinatio
   // validation therefore also looks outside `data`.
   const wide = rules.choices.validatesAll;
   let body = validateBody(bytes, { wide });
-  // The envelope's fields that a worker needs: the URN, the ids, the queue and `attempts`.
-  const fields = body.route;
+  const envelopeFields = body.route;
   const poisonReason = delivery.undecodable
     ? "unreadable to the transport"
     : poisonCause(body, rules);
   if (poisonReason !== null) {
-    const { urn, messageId } = fields;
+    const { urn, messageId } = envelopeFields;
     // The count in a body that is refused is not read. Contract: P10, Q11, M4.
     const message = { ...UNREAD, urn, messageId, reconciled: reconcile(null, brokerCounters) };
     const causeWithHint = poisonReason + snsHintOf(bytes);
@@ -159,7 +161,7 @@ export function examine(delivery: Delivery, rules: ExaminationRules): Examinatio
   }
   // The URN is in the key `job`. If the JSON has that key twice, the last one counts, so take it
   // from the validated body and not from the frame.
-  const bodyUrn = fields.urn;
+  const bodyUrn = envelopeFields.urn;
   const brokerUrn = delivery.route;
   const urn = routingUrnOf(brokerUrn, bodyUrn);
   const handlerRoute = rules.router.find(urn, queue);
@@ -167,7 +169,7 @@ export function examine(delivery: Delivery, rules: ExaminationRules): Examinatio
   if (handlerRoute?.bigint && body.inexactIntegers) {
     body = validateBody(bytes, { bigint: true, wide });
   }
-  const reconciled = reconcile(fields.attempts, brokerCounters);
+  const reconciled = reconcile(envelopeFields.attempts, brokerCounters);
   const maxAttempts = handlerRoute?.maxAttempts ?? rules.options.maxAttempts;
   // A crash casts suspicion on every message in the worker. `crashVerdict` clears this one, keeps
   // it a suspect, or names it the "cause". It is slower to blame a message that would then be lost,
@@ -184,10 +186,10 @@ export function examine(delivery: Delivery, rules: ExaminationRules): Examinatio
   const neverSettled = verdict === "cause";
   const message: MessageFacts = {
     urn,
-    messageId: fields.messageId,
+    messageId: envelopeFields.messageId,
     // The handler gets a new id for a missing or blank trace id. The body stays unchanged.
-    traceId: fields.traceId ?? uuid(),
-    metaQueue: fields.metaQueue,
+    traceId: envelopeFields.traceId ?? uuid(),
+    metaQueue: envelopeFields.metaQueue,
     reconciled,
     neverSettled,
     maxAttempts: handlerRoute?.maxAttempts,
@@ -207,7 +209,7 @@ export function examine(delivery: Delivery, rules: ExaminationRules): Examinatio
     return { message, next: { kind: "dispatch", route: handlerRoute, body, suspect }, warnings };
   }
   const deliveries = Math.max(reconciled, delivery.crashes ?? 0);
-  const error = neverSettledError(fields.messageId, queue, deliveries, maxAttempts);
+  const error = neverSettledError(envelopeFields.messageId, queue, deliveries, maxAttempts);
   return { message, next: { kind: "neverSettled", error }, warnings };
 }
 
@@ -282,6 +284,7 @@ export function envelopeFor(body: Validation, message: MessageFacts): Envelope {
     trace_id: message.traceId,
     data: body.data,
     meta: body.meta,
+    // As written in the body: neither capped nor combined with the broker's count.
     attempts: body.envelopeAttempts,
   } as unknown as Envelope;
 }

@@ -40,8 +40,8 @@ import type { Subscription } from "../../transports/kit/transport.ts";
 interface HandlerLayer extends Pick<Plugin, "active"> {
   readonly handle: Middleware;
   /**
-   * The unbound `handle`, by which a built-in middleware identifies itself to the slot. Unset for
-   * the user's first middleware and every layer inside it.
+   * Set for a built-in middleware with none of the user's around it. It is the unbound `handle`,
+   * which that middleware passes to `isOutermost` to ask whether it may free the slot.
    */
   readonly outerBuiltIn: Middleware | undefined;
 }
@@ -59,9 +59,7 @@ export interface HandlerRunner {
    * `ctx.replay` only if all these checks accept it. Replaced as a whole when one is added.
    */
   replayChecks: readonly ((ctx: MessageContext) => boolean | Promise<boolean>)[];
-  /**
-   * Called before a message is dead-lettered or dropped, so that its failure can be stored first.
-   */
+  /** Called before a message is dead-lettered or dropped, to store its failure first. */
   beforeEnd?: EndListener;
   readonly publish: ContextParts["publish"];
   readonly emit: ContextParts["emit"];
@@ -145,12 +143,14 @@ export function contextOf(
   return new MessageContext({
     message,
     delivery: active.delivery,
-    // `ctx.key` is the broker's key, unless a key function of the user has computed another.
+    // `placement` has the keys found on arrival. `ctx.key` is the broker's key, unless a key
+    // function of the user has computed another.
     computedKey: active.placement.hasComputedKey ? active.placement : undefined,
     // Warns if such a function has read a field that was still encrypted.
     checkKeys: active.placement.checkKeys,
+    // A canonical body (laid out as this library writes it) has every field.
     traceIdIsNew: !message.canonical && body.missing.includes("trace_id"),
-    attempt: active.subject().attempt,
+    attempt: active.eventFields().attempt,
     headers: active.delivery.headers,
     readEnvelope: () => envelopeFor(body, message),
     data: body.data,
@@ -195,7 +195,7 @@ export function runHandler(
   owner: RunOwner,
   slot: SlotControls | undefined,
 ): Promise<void> {
-  // A handler may have its own built-in middleware outside all plug-ins, as to store its result.
+  // A handler may have a built-in middleware outside all plug-ins, for example to store its result.
   const { definition, handler, around: routeMiddleware } = dispatch.route;
   const { checks, replayChecks } = runner;
   // Set for a batch handler: each message passes the layers alone, and then joins one shared call.
@@ -237,8 +237,7 @@ export function runHandler(
     // run back to back and starve timers and I/O, so yield to the event loop when that is due.
     const yielding = batchCall ? undefined : owner.yieldBeforeHandler(active, run);
     if (yielding) await yielding;
-    // The run was aborted on its way here, as by a time-out: the message is settled or lost
-    // already.
+    // If a time-out or the like has aborted the run, the message is already settled or lost.
     if (run.reason) throw run.reason;
     try {
       await (batchCall

@@ -56,7 +56,7 @@ export class LimitWaits {
   }
 
   /** The number of those that stay to keep the broker's count. They take no room from other keys. */
-  get possibleCrashCount(): number {
+  get keptAsEvidence(): number {
     return this.#kept.size;
   }
 
@@ -76,7 +76,7 @@ export class LimitWaits {
     if (undecided) return undefined;
     const inTimer = key && companion?.link?.waitingPolicyOf(active.delivery);
     const hidesCrash = inTimer && this.#mayHaveCrashed(active);
-    if (hidesCrash && this.possibleCrashCount < MAX_KEPT && !this.#env.mode.endsWithQueue) {
+    if (hidesCrash && this.keptAsEvidence < MAX_KEPT && !this.#env.mode.endsWithQueue) {
       this.#kept.add(active);
       return undefined;
     }

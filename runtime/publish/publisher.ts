@@ -99,7 +99,7 @@ export interface PublisherEnvironment {
 /** Publishes, within a deadline, on a connection that it opens when needed. */
 export class Publisher {
   readonly #env: PublisherEnvironment;
-  readonly #lastEnvelopeParts: EncodeMemo = new EncodeMemo();
+  readonly #urnAndQueueJson: EncodeMemo = new EncodeMemo();
   /** The deadline of each publish in progress. */
   readonly #underWay: Set<PublishWait> = new Set();
   /**
@@ -241,14 +241,13 @@ export class Publisher {
     }
   }
 
-  /**
-   * Prepares a message that was encoded earlier, such as an outbox row, or returns its failure.
-   */
+  /** Prepares a message that was encoded earlier, such as an outbox row, or returns its failure. */
   #prepareStored(
     { queue, id, body, record: deadLetterFields, ...options }: EncodedMessage,
   ): Prepared | PublishResult {
     try {
-      // The message is stored already, so its queue is spared the stricter check of new names.
+      // The message is stored already, so only assert that its queue is text. New names are checked
+      // more strictly.
       text("queue", queue);
       const outgoing = this.#outgoing(queue, body, checkOptions(options, RAW_CHECKS));
       return {
@@ -431,6 +430,8 @@ export class Publisher {
     await validated;
     const ready = await encoded;
     if (typeof message !== "string") {
+      // `gdpr` warns of a definition that it should encrypt but does not know, unless the client
+      // has a second `gdpr` plug-in that may know it.
       ready.origin = { definition: message, plugins: this.#allPlugins };
     }
     return ready;
@@ -446,7 +447,7 @@ export class Publisher {
     const { body, id, traceId } = encodeNew(urn, data as object, {
       queue,
       nowMs: createdAtMs,
-      memo: this.#lastEnvelopeParts,
+      memo: this.#urnAndQueueJson,
       notPortable: this.#warnNotPortable,
       messageId: options.messageId,
       traceId: options.traceId,
@@ -496,7 +497,7 @@ export class Publisher {
       // `link` is the companion once it has loaded, and `ready` the promise of it.
       const companion = this.#env.companion &&
         (this.#env.companion.link ?? await this.#env.companion.ready);
-      connection.refuseClosed();
+      connection.throwIfClosed();
       if (signal.aborted) throw wait.notSent(queue);
       if (!transport.capabilities.keys) this.#warnOfDroppedKey(queue, messages);
       sent = true;
@@ -567,9 +568,10 @@ export class Publisher {
 
   /** Registers a publish and starts its deadline. */
   #begin({ timeoutMs = DEFAULT_TIMEOUT_MS, signal }: SendOptions): PublishWait {
-    // While a close waits for publishes, their plug-ins may start new ones. Afterwards nobody may.
+    // While a close waits for publishes, their plug-ins may start new ones. Afterwards the
+    // connection counts as closed already.
     const isAboutToClose = this.#finishing?.awaited.size === 0;
-    this.#env.connection.refuseClosed(isAboutToClose);
+    this.#env.connection.throwIfClosed(isAboutToClose);
     const wait = new PublishWait(this.#env.clock, this.#env.deadlines, timeoutMs, signal);
     this.#underWay.add(wait);
     return wait;

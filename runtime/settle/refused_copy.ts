@@ -28,7 +28,7 @@ export interface QueueFullPlan {
 }
 
 /** Returns the wait after a failed write, or undefined when the rule for other failed writes applies. */
-export function waitAfterRefusal(
+export function planForFullQueue(
   { active, settlement, cause, dueAtMs: plannedMs }: PendingSettlement,
   error: unknown,
   { clock, choices, mode }: DeliveryEnvironment,

@@ -55,7 +55,7 @@ export class Reporter {
         if (active.run?.isSkipped) return this.emit(active, { level: "info", type: "tickSkipped" });
         this.counts.handled++;
         if (!this.#env.hub.listening) return;
-        const { queue, urn, messageId, attempt } = active.subject();
+        const { queue, urn, messageId, attempt } = active.eventFields();
         const durationMs = this.#durationMs(active);
         return this.#env.hub.emit({
           level: "info",
@@ -81,7 +81,7 @@ export class Reporter {
         if (!("error" in outcome)) return;
         return this.emit(active, { level: "info", type: "deferred", error: outcome.error });
       case "unknown_urn":
-        return this.#unknownUrn(active.subject());
+        return this.#unknownUrn(active.eventFields());
       case "poison":
         return this.emit(active, { level: "warn", type: "poison", cause: outcome.cause });
       case "gated": {
@@ -244,14 +244,14 @@ export class Reporter {
     this.emit(active, { level: "error", type: "settleFailed", error: asError(error) });
   }
 
-  delayCut(requestedMs: number, active: ActiveDelivery): void {
+  delayCutByLimit(requestedMs: number, active: ActiveDelivery): void {
     const text =
       `a delay of ${requestedMs} ms was cut to the limit of the broker or retry.maxLocalDelayMs${HINT}`;
     this.#once("delayCut", text, active);
   }
 
   /** A wait in the worker that did not last, because nothing more is received. */
-  delayEnded(delayMs: number, { kind }: Settlement, active: ActiveDelivery): void {
+  delayCutByStop(delayMs: number, { kind }: Settlement, active: ActiveDelivery): void {
     if (kind !== "retry" && kind !== "release") return;
     const text = `a delay of ${delayMs} ms was cut, because the worker stops receiving${HINT}`;
     this.#once("delayCut", text, active);
@@ -286,7 +286,7 @@ export class Reporter {
     this.warn("localDelayLimit", text, active);
   }
 
-  requeuedNearBrokerTimeout(active: ActiveDelivery): void {
+  retryFoundNoRoom(active: ActiveDelivery): void {
     const { queue } = active.delivery;
     if (!this.#isFirst(`kept ${queue}`)) return;
     const text = `'${queue}' has no room for a retry, and the worker can keep it ` +
@@ -301,7 +301,7 @@ export class Reporter {
       code,
       message,
       ...more,
-      subject: active.subject(),
+      subject: active.eventFields(),
     });
   }
 
@@ -328,6 +328,6 @@ export class Reporter {
   /** Emits an event about a delivery. One of the level `info` is not even made while there is no listener. */
   emit(active: ActiveDelivery, event: WithoutSubject<BabelQueueEvent>): void {
     if (event.level === "info" && !this.#env.hub.listening) return;
-    this.#env.hub.emit({ ...event, ...active.subject() } as BabelQueueEvent);
+    this.#env.hub.emit({ ...event, ...active.eventFields() } as BabelQueueEvent);
   }
 }

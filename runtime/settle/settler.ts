@@ -35,7 +35,7 @@ import type { Decision, TimedSettlement } from "../delivery/decide.ts";
 import { notifyFailureListener } from "../delivery/final_failure.ts";
 import { BlockedWrites } from "./blocked_writes.ts";
 import { decideDelivery } from "./decide_delivery.ts";
-import { type QueueFullPlan, waitAfterRefusal, withRestOfDelay } from "./refused_copy.ts";
+import { planForFullQueue, type QueueFullPlan, withRestOfDelay } from "./refused_copy.ts";
 import type { Reporter } from "./reporter.ts";
 import { ReturnLoops } from "./return_loops.ts";
 import { type PendingSettlement, settleBatch, type SettleListener } from "./settle_batch.ts";
@@ -156,7 +156,7 @@ export class Settler implements SettleListener {
     const { settlement, localDelayMs } = decision;
     if (localDelayMs <= 0) return this.#settle(active, settlement, cause);
     if (this.isShuttingDown) {
-      this.#report.delayEnded(localDelayMs, settlement, active);
+      this.#report.delayCutByStop(localDelayMs, settlement, active);
       return this.#settle(active, settlement, cause);
     }
     // With too many local delays, further ones are skipped. But a failed write and a return use no
@@ -188,7 +188,7 @@ export class Settler implements SettleListener {
       return this.#endQueueFullWait(active, delay, delay.queueFullPlan, isCutShort);
     }
     active.waitedMs = isCutShort ? this.#env.clock.elapsed() - sinceMs : delayMs;
-    if (isCutShort) this.#report.delayEnded(delayMs, settlement, active);
+    if (isCutShort) this.#report.delayCutByStop(delayMs, settlement, active);
     this.#settle(active, settlement, cause);
   }
 
@@ -224,11 +224,11 @@ export class Settler implements SettleListener {
     // The broker limits how long a message may stay unacknowledged, and that time is nearly over.
     if (plan.next === "requeue") {
       this.#settle(active, { kind: "return" }, "writeFailed");
-      return this.#report.requeuedNearBrokerTimeout(active);
+      return this.#report.retryFoundNoRoom(active);
     }
     // The next attempt is due, and runs in this worker. The event describes the attempt that failed,
     // so read its details before the count changes.
-    const subject = active.subject();
+    const subject = active.eventFields();
     const { waitedMs } = active;
     if (settlement.kind === "retry") active.prepareLocalRetry(settlement.attempts);
     active.waitedMs = 0;
@@ -284,8 +284,8 @@ export class Settler implements SettleListener {
     const expired = unsent.filter(({ active }) => active.lost || active.lease?.over);
     const batch = expired.length === 0 ? unsent : unsent.filter((one) => !expired.includes(one));
     for (const { active } of batch) active.lease?.stop();
-    // After a pause, an earlier subscription may still have deliveries. They go last, because Redis puts each
-    // requeued batch in front of the one before it.
+    // After a pause, an earlier subscription may still have deliveries. Redis requeues each batch
+    // at the head of the queue, so the oldest are sent last in order to be redelivered first.
     const first = batch[0]?.active.subscription;
     const bySubscription = batch.every(({ active }) => active.subscription === first)
       ? [batch]
@@ -364,19 +364,21 @@ export class Settler implements SettleListener {
     active.lease?.start();
     active.moveTo("deciding");
     if (fallback !== undefined) {
-      if (fallback.requestedMs !== undefined) this.#report.delayCut(fallback.requestedMs, active);
+      if (fallback.requestedMs !== undefined) {
+        this.#report.delayCutByLimit(fallback.requestedMs, active);
+      }
       this.schedule(active, fallback, cause);
       return this.#env.wake();
     }
-    const wait = this.isShuttingDown ? undefined : waitAfterRefusal(pending, error, this.#env);
-    if (wait !== undefined) {
-      this.#keepAfterQueueFull(pending, wait);
+    const plan = this.isShuttingDown ? undefined : planForFullQueue(pending, error, this.#env);
+    if (plan !== undefined) {
+      this.#keepAfterQueueFull(pending, plan);
       return this.#env.wake();
     }
     // A worker that is shutting down cannot keep the retry until there is room. Warn that the
     // original goes back without its new count and delay.
     if (this.isShuttingDown && isFullError(error) && settlement.kind === "retry") {
-      this.#report.requeuedNearBrokerTimeout(active);
+      this.#report.retryFoundNoRoom(active);
     }
     const nowMs = this.#env.clock.elapsed();
     const history = this.#writeFailureHistory.get(active) ?? { failures: 0, sinceMs: nowMs };

@@ -170,9 +170,7 @@ export class HandlerSlots implements BatchOwner, RunOwner {
     if (this.isLastAttempt(active)) this.#timeOut(active, run, ranMs);
   }
 
-  /**
-   * Returns the functions by which this library's middleware controls a run's slot and time-out.
-   */
+  /** Returns the functions by which built-in middleware controls a run's slot and time-out. */
   #slotControlsOf(active: ActiveDelivery, run: Run): SlotControls {
     // Leaving the slot may start the next handler, which must not inherit the async context (such
     // as the trace) of this one. A promise's callback runs in the context that registered it.
@@ -230,8 +228,8 @@ export class HandlerSlots implements BatchOwner, RunOwner {
     const isDueLater = duePoint === "atHandler" && point !== duePoint;
     if (isDueLater) return undefined;
     const { limits } = this.#parts.gate;
-    // `limits.ask` skips a delivery whose charge is put off, so restore the default. That also
-    // keeps a second call of this method from charging the shared limit again.
+    // "atStart" means that no charge is put off. `limits.ask` skips any other delivery, and a
+    // second call of this method will find nothing owed to the shared limit.
     active.chargePoint = "atStart";
     const owesSharedLimit = duePoint !== "atStart" && limits?.asksStore;
     if (!owesSharedLimit) return this.#countInLocalLimits(active, run, point);
@@ -250,11 +248,11 @@ export class HandlerSlots implements BatchOwner, RunOwner {
   ): undefined {
     const { gate } = this.#parts;
     if (batchCall === undefined) return void gate.count(active);
-    // A rate limit regains capacity one period after each charge. Members charged one by one would
-    // so make later batches small. They are charged together instead: once all have reached the
-    // user's middleware, or when the batch handler is called.
-    const reservations = batchCall.reservations((member) => gate.holdReservation(member));
-    if (point === "atUserCode") reservations.passed(active);
+    // A rate limit regains capacity one period after each charge, so members charged one by one
+    // would make later batches small. The batch takes over their reservations, and charges them
+    // together: once all have reached the user's middleware, or when its handler is called.
+    const reservations = batchCall.reservations((member) => gate.takeReservation(member));
+    if (point === "atUserCode") reservations.stopAwaiting(active);
   }
 
   /**
@@ -309,7 +307,7 @@ export class HandlerSlots implements BatchOwner, RunOwner {
       const { message, next, warnings } = active.examined ??
         examine(active.delivery, this.#env);
       active.examined = undefined;
-      active.learn(message);
+      active.setMessage(message);
       if (run.isFirst) report.examined(active, warnings);
       if (active.placement.suspect) report.suspect(active, isolation.ready);
       return next;
@@ -352,12 +350,14 @@ export class HandlerSlots implements BatchOwner, RunOwner {
     if (kind === "unknown_urn" || (hasRun && (kind === "handled" || kind === "failed"))) {
       companion?.link?.ran(active, queue, outcome, nowMs);
     }
-    // A handler that meets a 429 throws `RateLimitError`, for which `pausesFor` pauses the queue.
-    const hasPausedQueue = kind === "deferred" && gate.pausesFor(outcome.error);
+    // A handler that meets a 429 throws `RateLimitError`, which asks for a pause.
+    const hasPausedQueue = kind === "deferred" && gate.pauseIfAsked(outcome.error);
     if (hasPausedQueue) {
       this.reruns.takeAfterQueuePause(active, outcome);
     } else {
+      // A deferral is recorded only here, because one that pauses the queue is left out.
       if (hasRun && kind === "deferred") companion?.link?.ran(active, queue, outcome, nowMs);
+      // The breaker answers true if this was its probe, and it counts the error as a failure.
       const isFailedProbe = hasRun && gate.reportToBreaker(active, outcome) && kind === "failed";
       // A probe most likely fails because the outage goes on, so that normally uses no attempt.
       const isTakenForRerun = isFailedProbe && this.reruns.takeFailedProbe(active, outcome.error);

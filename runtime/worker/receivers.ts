@@ -136,7 +136,7 @@ export class Receivers {
     const receiver = this.current;
     const subscription = receiver?.isSubscribing === false ? receiver.subscription : undefined;
     if (receiver === undefined || subscription === undefined) return;
-    // The worker checks for excess messages more often once it has prefetched.
+    // The receives below may prefetch, and the worker must then check for excess more often.
     prefetch.markUsedIfEnabled();
     // A broker that sends messages unasked must be told of a larger window. Some headroom saves
     // telling it again for each further message.
@@ -213,10 +213,11 @@ export class Receivers {
   get maySubscribe(): boolean {
     return this.current === undefined && [...this.#unclosed.keys()].every(({ subscription }) => {
       const unsettled = this.#manager.deliveriesOf(subscription);
-      // Without deliveries it closes soon, so wait for that. Running handlers may take long.
+      // Wait for one without deliveries, which closes soon, but not for handlers, which may be
+      // slow.
       const isAboutToClose = unsettled.length === 0;
-      // But wait for those of an ordering unit (a partition, group or session), because the broker
-      // could give that unit's next message to the new subscription.
+      // The exception is a delivery of an ordering unit (a partition, group or session), because
+      // the broker could give that unit's next message to the new subscription.
       return !isAboutToClose && unsettled.every((one) => one.orderingUnit === undefined);
     });
   }
@@ -264,6 +265,7 @@ export class Receivers {
       const source = await transport.subscribe(queue, {
         ...subscribeOptionsOf(this.#env, runningAndBlockedLimit),
         window,
+        // The transport receives until this aborts.
         receiving: stopSignal,
         lost: (delivery, cause) => manager.lost(delivery, cause),
         recall: () => stopSignal.aborted ? undefined : this.#owner.recall(),

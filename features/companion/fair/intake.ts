@@ -117,7 +117,7 @@ export class Intake {
   }
 
   get #mayHold(): boolean {
-    return !this.#setup.receiving.aborted && !this.#setup.worker.isolates();
+    return !this.#setup.receiving.aborted && !this.#setup.worker.isIsolating();
   }
 
   /**

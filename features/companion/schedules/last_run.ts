@@ -137,7 +137,7 @@ export class LastRuns {
     active: Active,
     ended: AbortSignal,
   ): Promise<boolean> {
-    const { attempt } = active.subject();
+    const { attempt } = active.eventFields();
     return this.#change(id, (last, nowMs) => {
       if (ended.aborted) return undefined;
       const { lease, endedAtMs, unfinished } = last;

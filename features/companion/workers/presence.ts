@@ -175,7 +175,7 @@ export class Presence {
     const all = [...worker.deliveries()].filter(({ isAtWork }) => isAtWork);
     const oldest = all.sort((a, b) => a.startedAtMs - b.startedAtMs).slice(0, MAX_RUNNING);
     const running = oldest.map((active) => {
-      const { urn, messageId, attempt } = active.subject();
+      const { urn, messageId, attempt } = active.eventFields();
       const offsetMs = clock.now() - clock.elapsed();
       const { progressAtMs } = active.run!;
       return {

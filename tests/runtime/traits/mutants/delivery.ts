@@ -124,8 +124,8 @@ export const DELIVERY_MUTANTS: readonly TraitMutant[] = [
     name: "leaves the broker's count out of the attempt",
     file: "runtime/delivery/examine.ts",
     symbol: "examine",
-    text: `reconcile(fields.attempts, brokerCounters)`,
-    instead: `reconcile(fields.attempts, {})`,
+    text: `reconcile(envelopeFields.attempts, brokerCounters)`,
+    instead: `reconcile(envelopeFields.attempts, {})`,
     killedBy: "tests/runtime/delivery/suspects_test.ts",
   },
   {
@@ -163,7 +163,7 @@ export const DELIVERY_MUTANTS: readonly TraitMutant[] = [
   {
     name: "Pulsar: requeues at a stop what it should leave",
     file: "runtime/delivery/decide.ts",
-    symbol: "requeued",
+    symbol: "decideRequeue",
     text: `{ shutdown: kind }: SettlementPolicy, unstarted: true | undefined): Decision {`,
     instead: `_: SettlementPolicy, unstarted: true | undefined): Decision { const kind = "return";`,
     killedBy: "tests/contract/decision_tables_test.ts",
@@ -171,7 +171,7 @@ export const DELIVERY_MUTANTS: readonly TraitMutant[] = [
   {
     name: "does not say that a requeued message has not started",
     file: "runtime/delivery/decide.ts",
-    symbol: "requeued",
+    symbol: "decideRequeue",
     text: `kind === "return"`,
     instead: `false`,
     killedBy: "tests/runtime/traits/pause_test.ts",
@@ -179,7 +179,7 @@ export const DELIVERY_MUTANTS: readonly TraitMutant[] = [
   {
     name: "lets every broker delay a retry",
     file: "runtime/delivery/decide.ts",
-    symbol: "failed",
+    symbol: "decideFailure",
     text: `policy.retryDelay`,
     instead: `{ kind: "native" }`,
     killedBy: "tests/contract/policy_delays_test.ts",
@@ -187,7 +187,7 @@ export const DELIVERY_MUTANTS: readonly TraitMutant[] = [
   {
     name: "Service Bus: lets a deferred copy wait in the worker",
     file: "runtime/delivery/decide.ts",
-    symbol: "deferred",
+    symbol: "decideDeferral",
     text: `if (subject.isCopy)`,
     instead: `if (false)`,
     killedBy: "tests/runtime/traits/delays_test.ts",
@@ -195,7 +195,7 @@ export const DELIVERY_MUTANTS: readonly TraitMutant[] = [
   {
     name: "Service Bus: copies a copy in a tight loop",
     file: "runtime/delivery/decide.ts",
-    symbol: "deferred",
+    symbol: "decideDeferral",
     text: `releasePace(0, policy.retryDelay`,
     instead: `releasePace(0, { kind: "native" }`,
     killedBy: "tests/runtime/traits/delays_test.ts",
@@ -203,7 +203,7 @@ export const DELIVERY_MUTANTS: readonly TraitMutant[] = [
   {
     name: "SQS: lets the broker delay a deferral near its limit",
     file: "runtime/delivery/decide.ts",
-    symbol: "deferred",
+    symbol: "decideDeferral",
     text: `subject.isNearLimit ?`,
     instead: `false ?`,
     killedBy: "tests/runtime/traits/delays_test.ts",
@@ -211,7 +211,7 @@ export const DELIVERY_MUTANTS: readonly TraitMutant[] = [
   {
     name: "lets every broker delay a deferral",
     file: "runtime/delivery/decide.ts",
-    symbol: "deferred",
+    symbol: "decideDeferral",
     text: `: policy.retryDelay;`,
     instead: `: { kind: "native" };`,
     killedBy: "tests/runtime/settle/defer_test.ts",
@@ -219,7 +219,7 @@ export const DELIVERY_MUTANTS: readonly TraitMutant[] = [
   {
     name: "SQS: releases a deferred message near its limit",
     file: "runtime/delivery/decide.ts",
-    symbol: "deferred",
+    symbol: "decideDeferral",
     text: `if (subject.isNearLimit)`,
     instead: `if (false)`,
     killedBy: "tests/runtime/traits/delays_test.ts",
@@ -227,7 +227,7 @@ export const DELIVERY_MUTANTS: readonly TraitMutant[] = [
   {
     name: "Pulsar: releases a deferred message without a copy",
     file: "runtime/delivery/decide.ts",
-    symbol: "deferred",
+    symbol: "decideDeferral",
     text: `policy.release === "unbounded"`,
     instead: `true`,
     killedBy: "tests/runtime/settle/defer_test.ts",
@@ -235,7 +235,7 @@ export const DELIVERY_MUTANTS: readonly TraitMutant[] = [
   {
     name: "RabbitMQ: retries a deferred message instead of releasing it",
     file: "runtime/delivery/decide.ts",
-    symbol: "deferred",
+    symbol: "decideDeferral",
     text: `policy.release === "unbounded"`,
     instead: `false`,
     killedBy: "tests/runtime/settle/defer_test.ts",
@@ -259,7 +259,7 @@ export const DELIVERY_MUTANTS: readonly TraitMutant[] = [
   {
     name: "Service Bus: drops a message at its last attempt",
     file: "runtime/delivery/decide.ts",
-    symbol: "exhausted",
+    symbol: "decideFinalFailure",
     text: `input.policy.exhaustedOff === "drop"`,
     instead: `true`,
     killedBy: "tests/contract/decision_tables_test.ts",
@@ -267,7 +267,7 @@ export const DELIVERY_MUTANTS: readonly TraitMutant[] = [
   {
     name: "dead-letters natively at the last attempt on every broker",
     file: "runtime/delivery/decide.ts",
-    symbol: "exhausted",
+    symbol: "decideFinalFailure",
     text: `input.policy.exhaustedOff === "drop"`,
     instead: `false`,
     killedBy: "tests/contract/decision_tables_test.ts",
@@ -275,7 +275,7 @@ export const DELIVERY_MUTANTS: readonly TraitMutant[] = [
   {
     name: "lets every broker delay the release of an unknown URN",
     file: "runtime/delivery/decide.ts",
-    symbol: "unknownUrn",
+    symbol: "decideUnknownUrn",
     text: `policy.retryDelay`,
     instead: `{ kind: "native" }`,
     killedBy: "tests/contract/policy_delays_test.ts",
@@ -283,7 +283,7 @@ export const DELIVERY_MUTANTS: readonly TraitMutant[] = [
   {
     name: "Pulsar: releases an unknown URN without a limit",
     file: "runtime/delivery/decide.ts",
-    symbol: "unknownUrn",
+    symbol: "decideUnknownUrn",
     text: `policy.release === "unbounded"`,
     instead: `true`,
     killedBy: "tests/contract/decision_tables_test.ts",
@@ -291,7 +291,7 @@ export const DELIVERY_MUTANTS: readonly TraitMutant[] = [
   {
     name: "RabbitMQ: counts the release of an unknown URN",
     file: "runtime/delivery/decide.ts",
-    symbol: "unknownUrn",
+    symbol: "decideUnknownUrn",
     text: `policy.release === "unbounded"`,
     instead: `false`,
     killedBy: "tests/contract/decision_tables_test.ts",
@@ -299,7 +299,7 @@ export const DELIVERY_MUTANTS: readonly TraitMutant[] = [
   {
     name: "Redis: deletes poison",
     file: "runtime/delivery/decide.ts",
-    symbol: "poison",
+    symbol: "decidePoison",
     text: `policy.poison.deletable`,
     instead: `true`,
     killedBy: "tests/contract/decision_tables_test.ts",
@@ -307,7 +307,7 @@ export const DELIVERY_MUTANTS: readonly TraitMutant[] = [
   {
     name: "deletes poison on no broker",
     file: "runtime/delivery/decide.ts",
-    symbol: "poison",
+    symbol: "decidePoison",
     text: `policy.poison.deletable`,
     instead: `false`,
     killedBy: "tests/contract/decision_tables_test.ts",
@@ -315,7 +315,7 @@ export const DELIVERY_MUTANTS: readonly TraitMutant[] = [
   {
     name: "Pulsar: retries poison of a queue that has opted out",
     file: "runtime/delivery/decide.ts",
-    symbol: "poison",
+    symbol: "decidePoison",
     text: `policy.poison.optedOut`,
     instead: `policy.poison.off`,
     killedBy: "tests/contract/decision_tables_test.ts",
@@ -323,7 +323,7 @@ export const DELIVERY_MUTANTS: readonly TraitMutant[] = [
   {
     name: "Pulsar: drops poison at once with dead-lettering off",
     file: "runtime/delivery/decide.ts",
-    symbol: "poison",
+    symbol: "decidePoison",
     text: `policy.poison.off`,
     instead: `policy.poison.optedOut`,
     killedBy: "tests/contract/decision_tables_test.ts",
@@ -331,7 +331,7 @@ export const DELIVERY_MUTANTS: readonly TraitMutant[] = [
   {
     name: "lets every broker delay a retry of poison",
     file: "runtime/delivery/decide.ts",
-    symbol: "poison",
+    symbol: "decidePoison",
     text: `policy.retryDelay`,
     instead: `{ kind: "native" }`,
     killedBy: "tests/contract/policy_delays_test.ts",
@@ -339,7 +339,7 @@ export const DELIVERY_MUTANTS: readonly TraitMutant[] = [
   {
     name: "SQS: drops a gated message with dead-lettering off",
     file: "runtime/delivery/decide.ts",
-    symbol: "unsupportedVersion",
+    symbol: "decideUnsupportedVersion",
     text: `input.policy.gatedOff`,
     instead: `"drop"`,
     killedBy: "tests/contract/decision_tables_test.ts",
@@ -347,7 +347,7 @@ export const DELIVERY_MUTANTS: readonly TraitMutant[] = [
   {
     name: "Redis: requeues after a failed write what it should leave",
     file: "runtime/delivery/decide.ts",
-    symbol: "writeFailed",
+    symbol: "decideFailedWrite",
     text: `kind: rule.kind`,
     instead: `kind: "return"`,
     killedBy: "tests/contract/decision_tables_test.ts",
@@ -355,7 +355,7 @@ export const DELIVERY_MUTANTS: readonly TraitMutant[] = [
   {
     name: "takes every broker for one on which a failed write is repeated",
     file: "runtime/delivery/decide.ts",
-    symbol: "writeFailed",
+    symbol: "decideFailedWrite",
     text: `rule.kind !== "again"`,
     instead: `false`,
     killedBy: "tests/contract/decision_tables_test.ts",
@@ -363,7 +363,7 @@ export const DELIVERY_MUTANTS: readonly TraitMutant[] = [
   {
     name: "Kafka: rewinds in a tight loop after a failed write",
     file: "runtime/delivery/decide.ts",
-    symbol: "writeFailed",
+    symbol: "decideFailedWrite",
     text: `rule.localDelayMs`,
     instead: `0`,
     killedBy: "tests/contract/decision_tables_test.ts",
@@ -371,7 +371,7 @@ export const DELIVERY_MUTANTS: readonly TraitMutant[] = [
   {
     name: "RabbitMQ: requeues after a failed write instead of writing again",
     file: "runtime/delivery/decide.ts",
-    symbol: "writeFailed",
+    symbol: "decideFailedWrite",
     text: `failed === undefined`,
     instead: `true`,
     killedBy: "tests/runtime/settle/settle_test.ts",
@@ -379,7 +379,7 @@ export const DELIVERY_MUTANTS: readonly TraitMutant[] = [
   {
     name: "RabbitMQ: does not bound the back-off of a failed write",
     file: "runtime/delivery/decide.ts",
-    symbol: "writeFailed",
+    symbol: "decideFailedWrite",
     text: `1), maxLocalDelayMs`,
     instead: `1)`,
     killedBy: "tests/runtime/settle/settle_test.ts",
@@ -387,7 +387,7 @@ export const DELIVERY_MUTANTS: readonly TraitMutant[] = [
   {
     name: "RabbitMQ: repeats a failed write beyond the broker's time-out",
     file: "runtime/delivery/decide.ts",
-    symbol: "writeFailed",
+    symbol: "decideFailedWrite",
     text: `failed.forMs >= forMs`,
     instead: `false`,
     killedBy: "tests/runtime/settle/settle_test.ts",
@@ -395,7 +395,7 @@ export const DELIVERY_MUTANTS: readonly TraitMutant[] = [
   {
     name: "Kafka: retries without tiers",
     file: "runtime/delivery/decide.ts",
-    symbol: "retry",
+    symbol: "decideRetry",
     text: `input.policy.retry === "impossible"`,
     instead: `false`,
     killedBy: "tests/contract/decision_tables_test.ts",

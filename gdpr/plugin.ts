@@ -5,9 +5,9 @@
  * plug-in looks up the schema of its URN (its type), and copies the payload. It then encrypts
  * (`seal`) or decrypts (`open`) the marked fields of the copy in place, and passes the copy on.
  *
- * `Marks` is the analysis of one schema. Its `root` leads to the marked fields, and is undefined if
- * there are none. Its `faults` are marks that cannot be applied, such as a misspelt one. A
- * _foreign_ mark works here, but not in the SDKs of other languages, and so gets a warning.
+ * `Marks` is the analysis of one schema. Its `graph` links the subschemas. Its `root` leads to the
+ * marked fields, if there are any. Its `faults` are marks that cannot be applied, such as a misspelt
+ * one. A _foreign_ mark works here, but not in the SDKs of other languages, and so gets a warning.
  *
  * "Contract:" cites the numbered rules in `docs/contract/`.
  *
@@ -137,7 +137,8 @@ export function gdpr(
   const marksOf = async (urn: string): Promise<Marks | undefined> => {
     const schema = await lookUp(schemas, urn);
     if (schema === undefined) return undefined;
-    unusedMarks.warnIfLostInConversion(urn, schema);
+    // A definition's schema library may drop marks when it exports a JSON Schema.
+    unusedMarks.warnIfExportLostMarks(urn, schema);
     if (!marksBySchema.has(schema)) marksBySchema.set(schema, new Marks(schema));
     const marks = marksBySchema.get(schema)!;
     if ((marks.root || marks.faults.length > 0) && warned.first(`schema ${urn}`)) {
@@ -173,8 +174,8 @@ export function gdpr(
     next: (data?: unknown) => Promise<void>,
   ): Promise<void> => {
     const marks = await marksOf(ctx.urn);
-    // The producer may spell the mark correctly, and the handler would take its ciphertext for the
-    // value. The message is not at fault, so throw the error that costs it no attempt.
+    // Our schema may misspell a mark that the producer's own copy has right. The handler would then
+    // get ciphertext. The message is not at fault, so throw the error that costs it no attempt.
     const misspelt = marks?.faults.find(({ kind }) => kind === "misspelt");
     if (misspelt) {
       throw new DependencyError(`Cannot decrypt '${ctx.urn}': in its schema, ${misspelt.text}`);
@@ -215,7 +216,7 @@ export function gdpr(
   const setup: GdprSetup = {
     cipher,
     encrypt,
-    markedIn: async (urn, data) => markedValues((await marksOf(urn))?.root, data),
+    findMarkedValues: async (urn, data) => markedValues((await marksOf(urn))?.root, data),
   };
 
   return {

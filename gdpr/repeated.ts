@@ -17,7 +17,7 @@ export interface GdprSetup {
   readonly cipher: Cipher;
   readonly encrypt: boolean;
   /** Finds the values of a payload that its schemas mark. */
-  markedIn(urn: string, data: unknown): Promise<readonly MarkedValue[]>;
+  findMarkedValues(urn: string, data: unknown): Promise<readonly MarkedValue[]>;
 }
 
 /** Watches for a second encryption, and for a second decryption that fails. */
@@ -53,9 +53,11 @@ function overlapTest(
   // The cipher may be a key service with a quota, so it is asked once for each URN.
   const answers = new Map<string, Promise<boolean>>();
   const test = async (urn: string, data: unknown): Promise<boolean> => {
-    const theirs = await Promise.all(others.map((other) => other.markedIn(urn, data)));
+    const theirs = await Promise.all(others.map((other) => other.findMarkedValues(urn, data)));
     const paths = new Set(theirs.flat().map(pathOf));
-    const shared = (await own.markedIn(urn, data)).find((value) => paths.has(pathOf(value)));
+    const shared = (await own.findMarkedValues(urn, data)).find((value) =>
+      paths.has(pathOf(value))
+    );
     const text = shared && valueOf(shared);
     if (typeof text !== "string") return false;
     if (!answers.has(urn)) answers.set(urn, decrypts(own.cipher, text));

@@ -30,7 +30,7 @@ export class UnusedMarks {
   }
 
   /** Warns if the library of a definition has dropped marks from this schema. */
-  warnIfLostInConversion(urn: string, schema: JsonSchema): void {
+  warnIfExportLostMarks(urn: string, schema: JsonSchema): void {
     const loss = lostMarksOf(schema);
     if (loss === undefined || !this.#warned.first(urn)) return;
     void this.#warn(`In the schema of '${urn}', ${loss}`);

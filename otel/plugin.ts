@@ -8,7 +8,7 @@
  * text is hashed. A publish writes both, and a consumer prefers the header.
  *
  * BabelQueue's wire contract fixes the names of spans, attributes and metrics, and changed them in
- * version 1.9. `Conventions` holds those of the version that the option `contract` selects.
+ * version 1.9. `ShapeOptions` selects the version, and `Conventions.table` lists its names.
  *
  * "Contract:" cites the numbered rules in `docs/contract/`.
  *
@@ -241,8 +241,11 @@ async function publishInSpan(
     (digitsOf(traceId) ?? await traceIdOf(traceId)) === spanContext.traceId;
   const changed = keepsTraceId ? {} : { traceId: uuidOf(spanContext.traceId) };
   conventions.addIds(span, changed);
+  // `message` is passed so that the span is discarded if the publish proves needless (`unsent`), as
+  // when another instance has already stored the same tick of a schedule.
   return await runAndEndSpan(conventions, span, async () => {
     const confirmedId = await within(context, () => next({ headers, ...changed }));
+    // Contract 1.8 shows the message id only once the broker has confirmed the publish.
     conventions.addIds(span, { confirmedId });
     return confirmedId;
   }, message);
@@ -285,8 +288,8 @@ async function handleInSpan(
     parent = await parentOf(headers, traceId, { tracer, name, options, base });
   } else {
     // Without a `traceparent`, link to a stand-in span whose ids are derived from `trace_id`.
-    const sender = producerSpanOf(headers) ?? await standInProducerSpanOf(traceId);
-    if (sender !== null) options.links = [{ context: sender }];
+    const producerSpan = producerSpanOf(headers) ?? await standInProducerSpanOf(traceId);
+    if (producerSpan !== null) options.links = [{ context: producerSpan }];
   }
   const span = tracer.startSpan(name, options, parent);
   handlerSpans?.started(ctx, span);

@@ -79,13 +79,13 @@ export class BatchPublisher {
    * answers once for each queue, so a slow queue does not delay the results of the others.
    *
    * @param batch The rows.
-   * @param markKnown Called repeatedly while a queue has not answered, until it rejects.
+   * @param markFinishedRows Called repeatedly while a queue has not answered, until it rejects.
    * @param stop The signals of a run. A relay that is stopping sends nothing.
-   * @returns The results that `markKnown` has not removed.
+   * @returns The results that `markFinishedRows` has not removed.
    */
   async publish(
     { token, records, sinceMs }: Batch,
-    markKnown: (outcome: Outcome) => Promise<void>,
+    markFinishedRows: (outcome: Outcome) => Promise<void>,
     stop?: RelayStop,
   ): Promise<Outcome> {
     const outcome: Outcome = { token, published: [], failed: [], untried: [] };
@@ -101,7 +101,7 @@ export class BatchPublisher {
     const sent = this.#sendAll(valid, outcome, send, maySend);
     try {
       while (!await this.#timer.settledWithin(sent, MARK_INTERVAL_MS)) {
-        await markKnown(outcome);
+        await markFinishedRows(outcome);
       }
     } catch (error) {
       outcome.markError = asError(error);

@@ -10,6 +10,9 @@
  * `flush` and `drain` take these steps one after another. `run` overlaps them: it claims the next
  * batch while it publishes a full one, and marks published rows together with a later claim.
  *
+ * A claim can fall short in two ways. With `isCut`, its rows have reached a limit in bytes. With
+ * `more`, it has no rows because the store's search for due ones is unfinished; the next goes on.
+ *
  * An _outage_ is a failure of the broker as a whole, which does not count against any row.
  *
  * "Contract:" cites the numbered rules in `docs/contract/`.
@@ -178,9 +181,9 @@ export class OutboxRelay {
     );
     try {
       // The loop must not join the caller's trace. Its queries share a timer, which is cheaper.
-      await outsideTrace(() => this.#timer.keepAliveDuring(this.#relayUntilStopped(waker, stop)));
+      await outsideTrace(() => this.#timer.reuseDuring(this.#relayUntilStopped(waker, stop)));
     } finally {
-      await stop.end(Promise.all(backgroundTasks));
+      await stop.abortAndAwait(Promise.all(backgroundTasks));
       this.#stop = undefined;
     }
   }
@@ -217,7 +220,6 @@ export class OutboxRelay {
       published += result.published;
       failed += result.failed;
       if (result.outage !== undefined && published === 0) throw result.outage;
-      // A claim `isCut` when its rows reached a limit in bytes, so that more may be due.
       if (result.outage !== undefined || !batch.isCut) break;
       rowsLeft -= Math.max(1, batch.records.length);
     }
@@ -230,7 +232,7 @@ export class OutboxRelay {
     let failed = 0;
     // The publisher may call this before the batch is done. Each call takes its rows out of
     // `outcome`, so that none is marked or counted twice.
-    const markKnown = async (outcome: Outcome): Promise<void> => {
+    const markFinishedRows = async (outcome: Outcome): Promise<void> => {
       const ids = outcome.published.splice(0);
       published += ids.length;
       if (ids.length > 0) await this.#store.published(ids);
@@ -238,8 +240,8 @@ export class OutboxRelay {
       for (const { id } of outcome.failed) failedIds?.add(id);
       await this.#markUnpublished(outcome);
     };
-    const outcome = await this.#batchPublisher.publish(batch, markKnown);
-    await markKnown(outcome);
+    const outcome = await this.#batchPublisher.publish(batch, markFinishedRows);
+    await markFinishedRows(outcome);
     if (outcome.markError !== undefined) throw outcome.markError;
     return { published, failed, outage: outcome.outage };
   }
@@ -264,11 +266,11 @@ export class OutboxRelay {
     // they would come before the rows behind them for ever.
     let holdsFailedRows = false;
     try {
-      // A _pass_ is an allowance of `batchSize` rows. It takes several claims if the store cuts
-      // them short at its limit in bytes (`isCut`), so the budget is counted in rows.
+      // Large rows split one batch into several claims (`isCut`), so the budget is counted in rows.
+      // With batches of 100, a claim that is cut at 30 rows is followed by one for the other 70.
       for (let rowsLeft = (maxPasses || MAX_BATCHES) * batchSize; rowsLeft > 0;) {
-        const rowsLeftInPass = rowsLeft % batchSize || batchSize;
-        const limit = maxPasses === 0 ? batchSize : rowsLeftInPass;
+        const rowsLeftInBatch = rowsLeft % batchSize || batchSize;
+        const limit = maxPasses === 0 ? batchSize : rowsLeftInBatch;
         const batch = await this.#claimDue(limit);
         const { hold, send = [] } = Object.groupBy(
           batch.records,
@@ -281,7 +283,7 @@ export class OutboxRelay {
         failed += result.failed;
         if (result.published + result.failed === 0 && hold === undefined) break;
         holdsFailedRows ||= result.published === 0;
-        // With `maxPasses`, a claim that was not cut uses up its pass, however few rows it had.
+        // With `maxPasses`, a claim that was not cut ends its batch, however few rows it had.
         rowsLeft -= maxPasses === 0 || batch.isCut ? batch.records.length : limit;
       }
     } finally {
@@ -335,7 +337,7 @@ export class OutboxRelay {
             // hand-written loop (bench line: `relay / bare loop`, in `bench/outbox/`).
             await turn().then(turn);
           }
-          const outcome = await this.#batchPublisher.publish(batch, this.#markKnown, stop);
+          const outcome = await this.#batchPublisher.publish(batch, this.#markFinishedRows, stop);
           failure = outcome.outage ?? outcome.markError;
           this.#unmarkedIds.push(...outcome.published);
           await this.#markUnpublished(outcome);
@@ -378,7 +380,7 @@ export class OutboxRelay {
 
   #timedStore(keepWaiting?: KeepWaiting): RelayStore {
     const { databaseTimeoutMs } = this.#options;
-    const abandoned = (): AbortSignal | undefined => this.#stop?.databaseAbandoned;
+    const abandoned = (): AbortSignal | undefined => this.#stop?.forcedStopTimedOut;
     return timedStore(this.#untimedStore, databaseTimeoutMs, this.#timer, abandoned, keepWaiting);
   }
 
@@ -434,7 +436,7 @@ export class OutboxRelay {
   }
 
   /** Marks every row whose result is known, also those of the previous batch. */
-  readonly #markKnown = async (outcome: Outcome): Promise<void> => {
+  readonly #markFinishedRows = async (outcome: Outcome): Promise<void> => {
     this.#unmarkedIds.push(...outcome.published.splice(0));
     await this.#markPublished();
     await this.#markUnpublished(outcome);
@@ -471,7 +473,7 @@ export class OutboxRelay {
         const waitMs = backOffMs(tries, this.#client.random());
         this.#reportBlocked(asError(error), waitMs);
         if (tries === MAX_MARK_TRIES || clock.elapsed() + waitMs >= endMs) return;
-        await sleep(clock, waitMs, this.#stop?.databaseAbandoned);
+        await sleep(clock, waitMs, this.#stop?.forcedStopTimedOut);
       }
     }
   }

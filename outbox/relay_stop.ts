@@ -20,9 +20,9 @@ export interface RelayStop {
   /** It does not wait for the broker any longer: the stop is forced, or the broker is down. */
   readonly leavesBroker: AbortSignal;
   /** It does not wait for the database any longer. Only a forced stop leads here. */
-  readonly databaseAbandoned: AbortSignal | undefined;
+  readonly forcedStopTimedOut: AbortSignal | undefined;
   /** Aborts `stopping`, and takes the listeners and timers back once `beside` has ended. */
-  end(beside: Promise<unknown>): Promise<void>;
+  abortAndAwait(beside: Promise<unknown>): Promise<void>;
 }
 
 /** Makes the signals of a run from those that its caller gave. */
@@ -57,8 +57,8 @@ export function relayStop(
   return {
     stopping: stopping.signal,
     leavesBroker: leavesBroker.signal,
-    databaseAbandoned: forceSignal && timeOver.signal,
-    async end(beside): Promise<void> {
+    forcedStopTimedOut: forceSignal && timeOver.signal,
+    async abortAndAwait(beside): Promise<void> {
       workDone.abort();
       await beside;
       allDone.abort();

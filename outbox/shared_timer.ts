@@ -19,7 +19,7 @@ export class SharedTimer {
   }
 
   /** Keeps the timer between the waits of `work`. */
-  async keepAliveDuring<T>(work: Promise<T>): Promise<T> {
+  async reuseDuring<T>(work: Promise<T>): Promise<T> {
     this.#users++;
     try {
       return await work;
@@ -40,6 +40,6 @@ export class SharedTimer {
       result.resolve(true);
     };
     promise.then(settled, settled);
-    return this.keepAliveDuring(result.promise);
+    return this.reuseDuring(result.promise);
   }
 }

@@ -42,7 +42,7 @@ export async function reserveBacklog(
 ): Promise<void> {
   const queue = queueOf(layout);
   try {
-    await client.call("SCRIPT", "LOAD", queue.work(0, [], Date.now()).script.source);
+    await client.call("SCRIPT", "LOAD", queue.settleAndReserve(0, [], Date.now()).script.source);
     await client.call("RPUSH", queue.places.ready, ...BODIES);
     if (queue.wakeKey) await client.call("RPUSH", queue.wakeKey, ...BODIES.map(() => "1"));
     timer.start();
@@ -54,7 +54,7 @@ export async function reserveBacklog(
 }
 
 async function reserve(client: RespClient, queue: QueueLayout, batch: number): Promise<void> {
-  const { script, keys, args, reserved } = queue.work(batch, [], Date.now());
+  const { script, keys, args, reserved } = queue.settleAndReserve(batch, [], Date.now());
   const reply = await client.call("EVALSHA", script.sha, keys.length, ...keys, ...args);
   const { bodies, kinds, problem } = readWork(reply as RedisReply);
   const { length } = reserved(bodies, kinds);

@@ -98,6 +98,7 @@ export class ArtemisSource implements Source<Arrival> {
    * latency), the worker reaches 93% of the bare client's throughput with this, and 70% without.
    */
   readonly receiveBatchSize: number = SESSION_BUFFER;
+  /** How many messages this source delivers in all: the size of a snapshot, else infinite. */
   readonly maxDeliveries: number;
   /**
    * The ledger of unsettled deliveries. Its signal `stopped` aborts when receiving stops, and
@@ -107,26 +108,25 @@ export class ArtemisSource implements Source<Arrival> {
   readonly #setup: SourceSetup;
   readonly #listener: ReceiverListener;
   readonly #waitingReceives: Waiters<Delivery>;
-  /** Keeps concurrent receives in order: the first to resolve gets the oldest deliveries. */
+  /** Gives out deliveries in the order of `made`, whichever concurrent receive resolves first. */
   readonly #answerOrder: AnswerOrder = new AnswerOrder();
   /** Messages that have arrived, and that no receive has taken yet. */
   #buffer: Arrival[] = [];
-  #watchesSurplus = false;
+  #isWatchingSurplus = false;
   #receiver: Receiver | undefined;
   #opening: Promise<Receiver> | undefined;
   /** Resolves, after `stop`, when no further message arrives. */
   #finalDrain: Promise<void> | undefined;
   /** Links that get no more credit, until all their deliveries are settled. */
-  readonly #retired: Set<Receiver> = new Set();
+  readonly #retiredLinks: Set<Receiver> = new Set();
   /** How many messages a snapshot may still deliver; otherwise infinite. It bounds the credit. */
   #snapshotRemaining: number;
 
-  /** @param maxDeliveries The size of a snapshot, else infinite. */
-  constructor(book: Book<Arrival>, setup: SourceSetup, maxDeliveries: number) {
+  constructor(book: Book<Arrival>, setup: SourceSetup, snapshotSize: number) {
     this.#book = book;
     this.#setup = setup;
-    this.maxDeliveries = maxDeliveries;
-    this.#snapshotRemaining = maxDeliveries;
+    this.maxDeliveries = snapshotSize;
+    this.#snapshotRemaining = snapshotSize;
     this.#waitingReceives = new Waiters(setup.context.clock, (max) => this.#take(max));
     this.#listener = {
       arrived: (arrival) => this.#onArrival(arrival),
@@ -181,6 +181,7 @@ export class ArtemisSource implements Source<Arrival> {
         const brokerCountsAttempt = attempts === deliveryCount(received) + 1 &&
           countCorrector.isCountedByBroker(received);
         if (delayMs <= 0 && brokerCountsAttempt) {
+          // The size limit for counting is an estimate, so check the count at the redelivery.
           countCorrector.recordFailure(delivery.queue, received, attempts, receiver);
           return this.#settleAs(arrival, failed);
         }
@@ -255,7 +256,7 @@ export class ArtemisSource implements Source<Arrival> {
     if (this.#opening) await firstOf(this.#opening, ended).catch(() => {});
     // Qpid would count the messages that are still on their way.
     if (this.#finalDrain) await firstOf(this.#finalDrain, ended, () => {});
-    const receivers = [this.#receiver, ...this.#retired].filter((one) => one !== undefined);
+    const receivers = [this.#receiver, ...this.#retiredLinks].filter((one) => one !== undefined);
     await Promise.all(receivers.map((receiver) => receiver.close(ended)));
   }
 
@@ -302,7 +303,7 @@ export class ArtemisSource implements Source<Arrival> {
    */
   #retire(receiver: Receiver): void {
     this.#receiver = undefined;
-    this.#retired.add(receiver);
+    this.#retiredLinks.add(receiver);
     void this.#activeLink().then(
       () => this.#topUpCredit(),
       (error) => this.#waitingReceives.clear(asError(error)),
@@ -318,7 +319,7 @@ export class ArtemisSource implements Source<Arrival> {
 
   #offerBuffer(): void {
     this.#serveReceives();
-    if (this.#buffer.length > 0 && !this.#watchesSurplus) void this.#watchSurplus();
+    if (this.#buffer.length > 0 && !this.#isWatchingSurplus) void this.#watchSurplus();
   }
 
   /**
@@ -327,7 +328,7 @@ export class ArtemisSource implements Source<Arrival> {
    */
   async #watchSurplus(): Promise<void> {
     const { stopped } = this.#book;
-    this.#watchesSurplus = true;
+    this.#isWatchingSurplus = true;
     while (this.#buffer.length > 0 && !stopped.aborted) {
       const newest = this.#buffer.at(-1)!;
       await this.#setup.context.clock.sleep(SURPLUS_AFTER_MS, stopped);
@@ -337,7 +338,7 @@ export class ArtemisSource implements Source<Arrival> {
       for (const arrival of this.#buffer.splice(0)) void this.#settleAs(arrival, released);
       this.#topUpCredit();
     }
-    this.#watchesSurplus = false;
+    this.#isWatchingSurplus = false;
   }
 
   #serveReceives(): void {
@@ -370,9 +371,10 @@ export class ArtemisSource implements Source<Arrival> {
         limits.warnOfLarge(queue, received.size);
       }
       const delivery = toDelivery(queue, received, count);
+      // Attaches the AMQP properties in place, for tools that export or move the message.
       if (this.#book.options.snapshot) withOriginal(delivery, originalOf(received));
       if (suspectDetector.isSuspect(queue, received, this.#book.options.maxAttempts)) {
-        Object.assign(delivery, { crashes: 1 });
+        Object.assign(delivery, { crashes: 1 }); // The lowest value that marks a suspect.
       }
       if (limit < Infinity) {
         Object.assign(delivery, {
@@ -404,7 +406,7 @@ export class ArtemisSource implements Source<Arrival> {
 
   /** The broker requeues the deliveries of a lost link, so report them as lost. Contract: X18. */
   #onLinkLost(receiver: Receiver, error: Error): void {
-    this.#retired.delete(receiver);
+    this.#retiredLinks.delete(receiver);
     const active = receiver === this.#receiver;
     if (active) this.#receiver = undefined;
     this.#buffer = this.#buffer.filter((arrival) => arrival.receiver !== receiver);
@@ -442,7 +444,8 @@ export class ArtemisSource implements Source<Arrival> {
     const copy = { body: delivery.body, from: delivery };
     return this.#replace(entry, delivery.queue, copy).catch((error) => {
       if (this.#book.handleOf(delivery) === undefined) throw error;
-      // The copy failed, perhaps because this worker may not send. Roll back after all.
+      // The copy failed, perhaps because this worker may not send, and the book lists the delivery
+      // as unsettled again. Take it out, so that it is not settled twice, and roll back after all.
       this.#book.lose(asError(error), (one) => one === arrival);
       return this.#endTransaction(arrival, false);
     });
@@ -461,8 +464,8 @@ export class ArtemisSource implements Source<Arrival> {
   }
 
   #closeIfRetired(receiver: Receiver): void {
-    if (this.#retired.has(receiver) && receiver.idle) {
-      this.#retired.delete(receiver);
+    if (this.#retiredLinks.has(receiver) && receiver.idle) {
+      this.#retiredLinks.delete(receiver);
       void receiver.close(this.#book.ended);
     }
   }

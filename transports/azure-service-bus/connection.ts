@@ -79,7 +79,7 @@ export async function brokerConnection(
     random: () => context.random(),
     dialTimeoutMs: ANSWER_TIMEOUT_MS,
     async dial(signal, lost) {
-      const ending = linkController();
+      const ending = childAbortController();
       const client = makeClient(ending.signal);
       const destroy = (): void => {
         if (ending.signal.aborted) return;
@@ -137,7 +137,7 @@ async function watchPulse(
  *
  * @param parent Aborts it too.
  */
-export function linkController(parent?: AbortSignal): AbortController {
+export function childAbortController(parent?: AbortSignal): AbortController {
   const controller = new AbortController();
   setMaxListeners(0, controller.signal);
   const abort = (): void => controller.abort(parent?.reason);

@@ -28,8 +28,8 @@ import type { Batch, NativeMessage, Sender } from "./client.ts";
 import {
   ANSWER_TIMEOUT_MS,
   type BrokerConnection,
+  childAbortController,
   type Connection,
-  linkController,
 } from "./connection.ts";
 import { connectionError, explain, isSizeRefusal, kindOf } from "./errors.ts";
 import { encodedSize, maxMessageBytesOf, onSenderDetached } from "./internals.ts";
@@ -231,7 +231,7 @@ export class Publisher {
     const connection = await this.#connection.open();
     connection.ended.throwIfAborted();
     const sender = connection.client.createSender(this.#queue);
-    const lifetime = linkController(connection.ended);
+    const lifetime = childAbortController(connection.ended);
     const { signal: abortSignal } = lifetime;
     abortSignal.addEventListener("abort", () => void sender.close().catch(() => {}));
     onSenderDetached(sender, (cause) => lifetime.abort(cause));

@@ -45,7 +45,7 @@ import {
   withOriginal,
 } from "@bq/core/transport";
 import type { ReceivedMessage } from "./client.ts";
-import { type BrokerConnection, type Connection, linkController } from "./connection.ts";
+import { type BrokerConnection, childAbortController, type Connection } from "./connection.ts";
 import { connectionError, kindOf, RefusalTracker } from "./errors.ts";
 import { deadLetterOptions, originalOf, toDelivery } from "./message.ts";
 import { Inbox } from "./receiving/inbox.ts";
@@ -122,14 +122,14 @@ export class ServiceBusSource implements Source<Unsettled> {
   /** Decides when a refusal is fatal: at once if receiving has never worked, else when it lasts. */
   readonly #refusalTracker: RefusalTracker;
   #feed: MessageFeed | undefined;
-  /** The present connection, and the end of the locks that were taken on it. */
-  #locks: { readonly connection: Connection; readonly ended: AbortSignal } | undefined;
+  /** The present connection, and the signal that the locks taken on it are lost. */
+  #locks: { readonly connection: Connection; readonly allLost: AbortSignal } | undefined;
   /** The check of the locks after the last detach. */
   #checkingLocks: Promise<void> | undefined;
-  #failure: unknown;
+  #receiveError: unknown;
   #hasAwaitedLimit = false;
   #stopping: Promise<void> | undefined;
-  #wake: (() => void) | undefined;
+  #wakeReceive: (() => void) | undefined;
   /** The local clock is at least this far behind the service: no message arrives before it was enqueued. */
   #clockLagMs = 0;
 
@@ -146,45 +146,49 @@ export class ServiceBusSource implements Source<Unsettled> {
     const { context, context: { clock }, sessions, snapshot } = this.#setup;
     const { queue } = this.#book;
     const connection = await this.#setup.connection.open();
-    const locksEnded = this.#locksEndedSignalOf(connection);
-    const ending = linkController(locksEnded);
-    ending.signal.throwIfAborted();
-    ending.signal.addEventListener("abort", () => this.#onDetach(ending.signal.reason, locksEnded));
+    const allLocksLost = this.#allLocksLostSignalOf(connection);
+    // The feed also aborts this itself when its link fails. The next receive then attaches anew.
+    const feedAbort = childAbortController(allLocksLost);
+    feedAbort.signal.throwIfAborted();
+    feedAbort.signal.addEventListener(
+      "abort",
+      () => this.#onDetach(feedAbort.signal.reason, allLocksLost),
+    );
     const feed = new (sessions ? SessionFeed : LinkFeed)({
       queue,
       connection,
       clock,
       random: () => context.random(),
-      ending,
-      locksEnded,
+      feedAbort,
+      allLocksLost,
       serverNowMs: () => clock.now() + this.#clockLagMs,
-      admitted: () => this.#refusalTracker.recordSuccess(),
+      accessGranted: () => this.#refusalTracker.recordSuccess(),
       arrived: (locked) => {
         const enqueuedMs = locked.message.enqueuedTimeUtc?.getTime() || 0;
         this.#clockLagMs = Math.max(this.#clockLagMs, enqueuedMs - clock.now());
         if (snapshot?.admit(locked) ?? true) this.#inbox.add(locked);
-        this.#wake?.();
+        this.#wakeReceive?.();
       },
       failed: (cause) => this.#failReceive(cause),
     });
     await feed.ready;
-    ending.signal.throwIfAborted();
+    feedAbort.signal.throwIfAborted();
     this.#feed = feed;
   }
 
-  /** Returns the signal at which all locks are lost. It watches the connection even while no link is attached. */
-  #locksEndedSignalOf(connection: Connection): AbortSignal {
-    if (this.#locks?.connection === connection) return this.#locks.ended;
+  /** Locks can outlive their link, but all are lost when the connection or subscription ends. */
+  #allLocksLostSignalOf(connection: Connection): AbortSignal {
+    if (this.#locks?.connection === connection) return this.#locks.allLost;
     connection.ended.throwIfAborted();
     this.#book.ended.throwIfAborted();
-    const parent = firstOf([connection.ended, this.#book.ended]);
-    const { signal: ended } = linkController(parent.signal);
-    ended.addEventListener("abort", () => {
-      parent.end();
-      this.#reportLostLocks(ended.reason, () => true);
+    const eitherEnded = firstOf([connection.ended, this.#book.ended]);
+    const { signal: allLost } = childAbortController(eitherEnded.signal);
+    allLost.addEventListener("abort", () => {
+      eitherEnded.end(); // Removes its listeners.
+      this.#reportLostLocks(allLost.reason, () => true);
     });
-    this.#locks = { connection, ended };
-    return ended;
+    this.#locks = { connection, allLost };
+    return allLost;
   }
 
   async receive(max: number, waitMs: number): Promise<readonly Delivery[]> {
@@ -193,7 +197,7 @@ export class ServiceBusSource implements Source<Unsettled> {
     try {
       if (this.#feed === undefined) {
         if (this.#checkingLocks) await firstOf(this.#checkingLocks, stopped);
-        this.#failure = undefined;
+        this.#receiveError = undefined;
         await firstOf(this.attach(), stopped);
       }
       await this.#awaitMessages(max, snapshot ? SNAPSHOT_TIMEOUT_MS : waitMs);
@@ -204,11 +208,11 @@ export class ServiceBusSource implements Source<Unsettled> {
         this.#setup.context.emit({ type: "warning", code: "transport", message });
       }
     } catch (error) {
-      this.#failure = undefined;
+      this.#receiveError = undefined;
       if (!stopped.aborted) throw this.#refusalTracker.error(`receive from '${queue}'`, error);
     }
     if (this.#inbox.some(({ deliveryCount = 0 }) => deliveryCount > 0)) {
-      await this.#gatherSuspects();
+      await this.#drainIfNearLimit();
     }
     return this.#inbox.take(max).map(({ locked, leaseUntilMs }) => {
       const delivery = toDelivery(queue, locked.message, leaseUntilMs, maxDeliveryCount());
@@ -223,7 +227,7 @@ export class ServiceBusSource implements Source<Unsettled> {
    * same crashes have often brought them as near to the limit. Once the worker has them, it can run
    * them alone or replace them with copies, before another crash uses their last delivery.
    */
-  async #gatherSuspects(): Promise<void> {
+  async #drainIfNearLimit(): Promise<void> {
     const limitLookup = this.#hasAwaitedLimit ? undefined : this.#setup.limitLookup();
     this.#hasAwaitedLimit = true;
     if (limitLookup) await sleep(this.#setup.context.clock, LIMIT_LOOKUP_TIMEOUT_MS, limitLookup);
@@ -241,16 +245,16 @@ export class ServiceBusSource implements Source<Unsettled> {
     const feed = this.#feed;
     let endMs = clock.elapsed() + Math.max(waitMs, feed?.minWaitMs ?? 0);
     while (this.#inbox.isEmpty && !stopped.aborted && snapshot?.remaining !== 0) {
-      if (feed === undefined || this.#failure !== undefined) throw this.#failure;
+      if (feed === undefined || this.#receiveError !== undefined) throw this.#receiveError;
       const leftMs = endMs - clock.elapsed();
       if (leftMs <= 0) {
         await firstOf(feed.drain(), stopped);
-        if (feed !== this.#feed) throw this.#failure;
+        if (feed !== this.#feed) throw this.#receiveError;
         return;
       }
       const woken = new AbortController();
       // With a reason, an abort makes no exception object.
-      this.#wake = () => woken.abort(null);
+      this.#wakeReceive = () => woken.abort(null);
       feed.request(Math.min(max, snapshot?.remaining ?? max));
       const redeliveriesBefore = snapshot?.keptRedeliveries;
       await clock.sleep(leftMs, woken.signal);
@@ -267,14 +271,15 @@ export class ServiceBusSource implements Source<Unsettled> {
    */
   async settle(entry: BookEntry<Unsettled>, settlement: SourceSettlement): Promise<SettleResult> {
     const { delivery, handle } = entry;
-    // An `unstarted` message was waiting for a handler. With `hasRun` it was waiting to run again,
-    // as after a deferral, so its delivery counts.
+    // `unstarted` only says that no handler is running now. If one ran earlier and the message was
+    // waiting for a rerun (`hasRun`), this delivery must count.
     if (settlement.kind === "return" && settlement.unstarted) {
       if (await this.#tryCopy(handle.locked)) {
         return await this.#sendDisposition(handle, "complete");
       }
       return await this.#sendDisposition(handle, settlement.hasRun ? "abandon" : "release");
     }
+    // A redelivery of a copy would be taken for a crash, so a copy is requeued as a fresh copy.
     if (
       settlement.kind === "release" && delivery.isCopy &&
       await this.#tryCopy(handle.locked, settlement.delayMs)
@@ -350,7 +355,7 @@ export class ServiceBusSource implements Source<Unsettled> {
   }
 
   stop(): Promise<void> {
-    this.#wake?.();
+    this.#wakeReceive?.();
     return this.#stopping = this.#emptyInbox();
   }
 
@@ -386,12 +391,15 @@ export class ServiceBusSource implements Source<Unsettled> {
     const { queue, ended } = this.#book;
     if (!mayReplaceWithCopy) return false;
     const from = toDelivery(queue, message, 0, maxDeliveryCount());
-    // The mark is the number of crashes that the copy carries over, or undefined if no copy is due.
-    const mark = markOfCopy(from, deferMs !== undefined, this.#book.options.maxAttempts);
-    if (mark === undefined) return false;
+    // Undefined means that no copy is due.
+    const carriedCrashes = markOfCopy(from, deferMs !== undefined, this.#book.options.maxAttempts);
+    if (carriedCrashes === undefined) return false;
     // Without its lock the original cannot be completed, so its copy would be a duplicate.
     if (await locked.renew().catch(kindOf) === "lockLost") return false;
-    const applicationProperties = { ...message.applicationProperties, [SUSPECT_MARK]: mark };
+    const applicationProperties = {
+      ...message.applicationProperties,
+      [SUSPECT_MARK]: carriedCrashes,
+    };
     const original = { ...message, applicationProperties };
     try {
       const [outcome] = await write(
@@ -413,12 +421,12 @@ export class ServiceBusSource implements Source<Unsettled> {
     }
   }
 
-  #onDetach(cause: unknown, locksEnded: AbortSignal): void {
+  #onDetach(cause: unknown, allLocksLost: AbortSignal): void {
     const wasAttached = this.#feed !== undefined;
     this.#feed = undefined;
     this.#failReceive(cause);
-    if (wasAttached && !locksEnded.aborted) {
-      this.#checkingLocks = this.#checkLocks(cause, locksEnded);
+    if (wasAttached && !allLocksLost.aborted) {
+      this.#checkingLocks = this.#checkLocks(cause, allLocksLost);
     }
   }
 
@@ -426,14 +434,14 @@ export class ServiceBusSource implements Source<Unsettled> {
    * Renews all locks after a detach. They can outlive their link, but an update of the service or of the entity
    * ends them, and the next regular renewal may be minutes away. Contract: A18.
    */
-  async #checkLocks(cause: unknown, locksEnded: AbortSignal): Promise<void> {
+  async #checkLocks(cause: unknown, allLocksLost: AbortSignal): Promise<void> {
     const delivered = this.#book.handles().map(({ locked }) => locked);
     const unconfirmed = new Set([...delivered, ...this.#inbox.messages]);
     const renewals = Promise.allSettled([...unconfirmed].map(async (locked) => {
       await locked.renew();
       unconfirmed.delete(locked);
     }));
-    await sleep(this.#setup.context.clock, RENEW_TIMEOUT_MS, firstOf(renewals, locksEnded));
+    await sleep(this.#setup.context.clock, RENEW_TIMEOUT_MS, firstOf(renewals, allLocksLost));
     this.#reportLostLocks(cause, (locked) => unconfirmed.has(locked));
   }
 
@@ -444,8 +452,8 @@ export class ServiceBusSource implements Source<Unsettled> {
   }
 
   #failReceive(cause: unknown): void {
-    this.#failure = cause;
-    this.#wake?.();
+    this.#receiveError = cause;
+    this.#wakeReceive?.();
   }
 
   /** Returns the length of a lock that has just been granted. */

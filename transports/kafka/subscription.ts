@@ -18,8 +18,8 @@
  * Kafka keeps just one offset for a partition, and counts no crashes. So a worker writes a _note_
  * in the metadata of its commits: who holds the partition, and which records beyond the offset are
  * settled. A member that finds a holder there knows of a crash. A record that was in two crashes is
- * a _suspect_, and runs alone so that a further crash can be blamed on it. A partition's `tenure`
- * keeps this state. Notes need a client that can read them back, with `client.commits`.
+ * a _suspect_, and runs alone so that a further crash can be blamed on it. A `tenure` keeps this
+ * state while this member holds a partition. Notes need `client.commits`, which reads them back.
  *
  * `Contract:` cites the rules in `docs/contract/`.
  *
@@ -51,7 +51,7 @@ import { Committer } from "./groups/committer.ts";
 import { keyUnitOf, laterOfUnit, partitionUnitOf } from "./groups/ordering_units.ts";
 import { Membership } from "./groups/membership.ts";
 import { NoteKeeper } from "./groups/note_keeper.ts";
-import type { ReceivedBatch, ReceivedBatchState } from "./groups/partition_state.ts";
+import type { BatchWithPartitionState, ReceivedBatch } from "./groups/partition_state.ts";
 import type { ReceivedRecords } from "./groups/received.ts";
 import {
   deadLetterRecord,
@@ -117,8 +117,8 @@ type ReplacingSettlement = Extract<SourceSettlement, { kind: "retry" | "deadLett
 export class KafkaSource implements Source<ReceivedBatch> {
   readonly queue: string;
   /**
-   * True with `order: "key"` and no notes. The next member then repeats all records after the first
-   * unsettled one, so a stopping worker tries to leave no gap.
+   * Tells a stopping worker to leave no unsettled record before a settled one, which the next
+   * member would repeat. Only `order: "key"` needs that, and only if no note can list such gaps.
    */
   readonly cumulative: boolean;
   /** True when a whole partition is handled in order, and false when only each key is. */
@@ -140,10 +140,9 @@ export class KafkaSource implements Source<ReceivedBatch> {
   #snapshot: SnapshotEnds | undefined;
   /** The end offset of each partition at the first receive with a `waitMs` of 0. */
   #catchUpOffsets: Promise<ReadonlyMap<number, bigint>> | undefined;
-  /** Set while the member joins its group. It delivers nothing meanwhile. */
-  #joining: Promise<void> | undefined;
-  /** The number of deliveries since the last turn of the event loop that a receive has made. */
-  #takenInTurn = 0;
+  /** The run of `#beforeJoin`. It stays set until the join ends, and blocks all deliveries. */
+  #joinPreparation: Promise<void> | undefined;
+  #deliveredSinceYield = 0;
 
   constructor(book: Book<ReceivedBatch>, setup: SourceSetup) {
     const { queue, ended, options: { keepsOrder, snapshot, concurrency = 0, batchSize = 1 } } =
@@ -184,7 +183,8 @@ export class KafkaSource implements Source<ReceivedBatch> {
       ended,
       consumer: (events) =>
         connection.client.consumer({ ...options, topics: [topic], clock, events }),
-      ...((snapshot || isWorker) && { joining: () => this.#joining ??= this.#beforeJoin() }),
+      ...((snapshot || isWorker) &&
+        { joining: () => this.#joinPreparation ??= this.#beforeJoin() }),
       ...(isWorker && {
         // The settings for commits in the background.
         background: {
@@ -211,9 +211,9 @@ export class KafkaSource implements Source<ReceivedBatch> {
     this.#committer = isWorker ? new Committer(membership, topic, context, notes) : undefined;
   }
 
-  /** The commit window bounds the number of records that wait for their unit, and this bounds their bytes. */
+  /** How many records may wait behind busy units, estimated from their average size. */
   get lookAhead(): number {
-    return this.buffer.fittingIn(MAX_LOOK_AHEAD_BYTES);
+    return this.buffer.recordsFittingIn(MAX_LOOK_AHEAD_BYTES);
   }
 
   /** Joins the group. */
@@ -243,8 +243,8 @@ export class KafkaSource implements Source<ReceivedBatch> {
     const { stopped } = this.#book;
     const membership = this.#membership;
     // An injected clock, as in a simulation, does not advance with the real event loop.
-    if (this.#takenInTurn >= RECORDS_PER_TURN && clock === systemClock) {
-      this.#takenInTurn = 0;
+    if (this.#deliveredSinceYield >= RECORDS_PER_TURN && clock === systemClock) {
+      this.#deliveredSinceYield = 0;
       await nextTurn();
     }
     let endMs: number | undefined;
@@ -302,7 +302,7 @@ export class KafkaSource implements Source<ReceivedBatch> {
     isAlone: boolean = true,
   ): Promise<void> {
     if (delivery.crashes === undefined) return;
-    const { tenure } = (handle as ReceivedBatchState).state;
+    const { tenure } = (handle as BatchWithPartitionState).state;
     if (isAlone) tenure?.runsAlone(handle.records[0]!.offset);
     else tenure?.endSoloRun(handle.records[0]!.offset, /* hasRun */ false);
     await this.committed();
@@ -318,7 +318,7 @@ export class KafkaSource implements Source<ReceivedBatch> {
    */
   forget(received: ReceivedBatch): void {
     const unit = this.ordered ? "partition" : "key";
-    this.#takeBack(laterOfUnit(received), `an earlier record of its ${unit} is delivered again`);
+    this.#revoke(laterOfUnit(received), `an earlier record of its ${unit} is delivered again`);
     this.buffer.rewind(received);
   }
 
@@ -396,7 +396,7 @@ export class KafkaSource implements Source<ReceivedBatch> {
 
   #take(max: number): Delivery[] {
     const deliveries: Delivery[] = [];
-    while (deliveries.length < max && !this.#joining) {
+    while (deliveries.length < max && !this.#joinPreparation) {
       const received = this.buffer.next();
       if (received === undefined) break;
       const record = received.records[0]!;
@@ -408,7 +408,7 @@ export class KafkaSource implements Source<ReceivedBatch> {
         continue;
       }
       const unit = this.#unitOf?.(record);
-      const crashes = (received as ReceivedBatchState).state.tenure?.crashesOf(record.offset);
+      const crashes = (received as BatchWithPartitionState).state.tenure?.crashesOf(record.offset);
       received.delivery = new RecordDelivery(this.#setup, this.queue, record, unit, crashes);
       if (this.#snapshot) {
         // A tool that moves the record needs its Kafka metadata, and the group that a copy is for.
@@ -417,7 +417,7 @@ export class KafkaSource implements Source<ReceivedBatch> {
       }
       deliveries.push(this.#book.enter(received.delivery, received));
     }
-    this.#takenInTurn += deliveries.length;
+    this.#deliveredSinceYield += deliveries.length;
     return deliveries;
   }
 
@@ -489,7 +489,7 @@ export class KafkaSource implements Source<ReceivedBatch> {
   }
 
   /** Puts records that wait in the worker back in their places. */
-  #takeBack(all: ReceivedBatch[], why: string): void {
+  #revoke(all: ReceivedBatch[], why: string): void {
     if (all.length === 0) return;
     const taken = new Set(all);
     // The newest goes first, because a rewind searches its place from the front.
@@ -502,10 +502,10 @@ export class KafkaSource implements Source<ReceivedBatch> {
   async #beforeJoin(): Promise<void> {
     const { context: { clock }, options } = this.#setup;
     const book = this.#book;
-    let joined = false;
-    const joining = this.buffer.joined.then(() => {
-      joined = true;
-      this.#joining = undefined;
+    let hasJoined = false;
+    const untilJoined = this.buffer.joined.then(() => {
+      hasJoined = true;
+      this.#joinPreparation = undefined;
       this.#waiters.wake();
       if (this.#setup.sources.has(this)) void this.#warnOfMixedGroup();
     });
@@ -519,9 +519,9 @@ export class KafkaSource implements Source<ReceivedBatch> {
       book.options.recall?.();
       await this.#waiters.wait(POLL_INTERVAL_MS);
     }
-    if (!joined) this.buffer.resignAsHolder();
+    if (!hasJoined) this.buffer.resignAsHolder();
     await this.#committer?.flush(stepTimeoutMs);
-    if (!joined) this.#committer?.pauseUntil(joining);
+    if (!hasJoined) this.#committer?.pauseUntil(untilJoined);
   }
 
   /** Returns the end of each partition that holds records which the group has not read. */
@@ -529,13 +529,13 @@ export class KafkaSource implements Source<ReceivedBatch> {
     const { connection: { client }, context: { clock } } = this.#setup;
     const { groupId, topic } = this.#groupAndTopic;
     const skipLeaderless = !this.#book.options.snapshot;
-    const asking = unread(client, groupId, topic, this.queue, clock, { skipLeaderless });
-    return firstOf(asking, this.#book.stopped, () => new Map());
+    const unreadEnds = unread(client, groupId, topic, this.queue, clock, { skipLeaderless });
+    return firstOf(unreadEnds, this.#book.stopped, () => new Map());
   }
 
   /**
    * Returns true while records are still to come that existed at the first receive with no wait.
-   * The first fetches take a moment, and a partition delivers one record at a time.
+   * The first fetches take a moment, and a fetched record may have to wait for earlier ones.
    */
   async #isBehind(): Promise<boolean> {
     const ends = await (this.#catchUpOffsets ??= this.#fetchUnreadEnds().catch((error) => {
@@ -558,7 +558,7 @@ export class KafkaSource implements Source<ReceivedBatch> {
   /** True when a snapshot has nothing left to come. */
   get #isSnapshotDone(): boolean {
     const ends = this.#snapshot;
-    if (ends === undefined || this.#joining || this.buffer.hasAvailable) return false;
+    if (ends === undefined || this.#joinPreparation || this.buffer.hasAvailable) return false;
     return this.#book.handles().length === 0 &&
       this.buffer.partitions.every(({ partition, position }) =>
         ends.isReached(partition, position)
@@ -571,6 +571,6 @@ export class KafkaSource implements Source<ReceivedBatch> {
  * true, the caller must wait for a commit, or the next crash would be blamed on this record.
  */
 function endSoloRun(received: ReceivedBatch, hasRun: boolean): boolean {
-  const { state: { tenure }, records, delivery } = received as ReceivedBatchState;
+  const { state: { tenure }, records, delivery } = received as BatchWithPartitionState;
   return delivery?.crashes !== undefined && tenure?.endSoloRun(records[0]!.offset, hasRun) === true;
 }

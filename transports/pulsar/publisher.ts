@@ -283,7 +283,8 @@ class TopicPublisher {
     }
     const partitions = this.#partitions;
     return adapter.openProducer(topic, (id, error, receipt) => {
-      // Only a producer with `partitions` has its messages sent again. Ignore its late answers.
+      // `#resendOnNewProducer` discards `#partitions` and sends the same ids again. So if it has
+      // changed, this answer is from a replaced producer, and must be ignored.
       if (partitions === this.#partitions) this.#onAnswer(id, error, receipt);
     }, dial);
   }
@@ -357,9 +358,8 @@ class TopicPublisher {
     let refusal: TopicRefusal | undefined;
     if (error?.cause instanceof TopicRefusal) refusal = error.cause;
     else if (isUnexplained) {
-      refusal = await this.#admin.refusal(this.#topic, status === CONFLICT, signal).catch(() =>
-        undefined
-      );
+      refusal = await this.#admin.refusal(this.#topic, /* conflict */ status === CONFLICT, signal)
+        .catch(() => undefined);
     }
     if (refusal === undefined || signal.aborted) return false;
     this.dialError = connectionError(this.#action, refusal);
@@ -372,6 +372,7 @@ class TopicPublisher {
     if (!this.#unconfirmed.has(id)) return;
     this.#silentChecks = 0;
     const partitions = this.#partitions;
+    // An unpartitioned topic, whose receipts have a negative partition, can have no orphans.
     if (error !== undefined || !partitions || !receipt || receipt.partition < 0) {
       return this.#setOutcome(id, error);
     }

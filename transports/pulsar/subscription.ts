@@ -20,6 +20,9 @@
  * a consumer means a crash. A message that was in two crashes is a _suspect_. The worker runs it
  * alone, so that a further crash can be blamed on it.
  *
+ * Order has two independent sources: the broker's subscription type (`ordered`), and a user's limit
+ * of one running message for each key (`ordersKeys`), which the worker enforces even on `Shared`.
+ *
  * A producer may pack messages into a _batch_, which the broker redelivers whole unless one
  * consumer acknowledges all of it. `Contract:` cites the rules in `docs/contract/`.
  *
@@ -152,15 +155,14 @@ export class PulsarSource implements Source<Arrival> {
   /** Set while the worker's name is being entered in the crash notes. */
   #joining: Promise<void> | undefined;
   #windowSize: number;
-  /** Gives a topic a subscription, without which the broker would drop its messages. */
-  readonly #retention: DeadLetterQueues;
+  /** Ensures that the work or dead-letter topic has a subscription, so that it keeps messages. */
+  readonly #subscriptionKeeper: DeadLetterQueues;
   /** Makes the worker resubscribe when its partitioned topic was deleted or created again. */
   readonly #partitionWatch: PartitionWatch;
   /** This topic and subscription, as `#addressToSelf` writes them on a copy. */
   readonly #addressee: Addressee;
   readonly #batches: Batches;
-  /** Detects that the broker has sent a message twice, for a warning. */
-  readonly #repeats: Repeats = new Repeats();
+  readonly #duplicateDetector: Repeats = new Repeats();
   /**
    * At a stop on `Shared`, replaces the rest of each partly acknowledged batch with copies, so that
    * its handled messages do not run again.
@@ -171,9 +173,9 @@ export class PulsarSource implements Source<Arrival> {
   #arrivals = 0;
   /** The number of arrivals that were acknowledged without a delivery. */
   #skipped = 0;
-  #deliveries = 0;
+  #lastUnitNumber = 0;
   /** The value of `#arrivals` when a wait last ended empty, and the client had not stalled. */
-  #arrivalsAtLastSilence = -1;
+  #arrivalsAtLastEmptyWait = -1;
   /** When the open consumer last acknowledged a message, by `Clock.elapsed`. */
   #acknowledgedAtMs = -Infinity;
 
@@ -181,7 +183,7 @@ export class PulsarSource implements Source<Arrival> {
     const { connections, publisher } = setup;
     const { adapter, options, context: { clock } } = connections;
     const { queue, ended } = book;
-    // Every worker sets `keepsOrder`: it can run the messages of a key one after the other.
+    // `keepsOrder` asks for no order. It says that the subscriber can keep one, as all workers can.
     const { keepsOrder: isWorker, prefetch, window = prefetch, mayWait, deadLetterQueue } =
       book.options;
     const topic = Topic.of(queue, options);
@@ -208,12 +210,12 @@ export class PulsarSource implements Source<Arrival> {
         return publisher.publish(queue, copies, signal);
       },
     );
-    this.#retention = new DeadLetterQueues(connections, setup.admin, ended);
+    this.#subscriptionKeeper = new DeadLetterQueues(connections, setup.admin, ended);
     this.#partitionWatch = new PartitionWatch(
       book,
       topic,
       setup,
-      () => this.#retention.ensureSubscription(queue),
+      () => this.#subscriptionKeeper.ensureSubscription(queue),
     );
     this.#action = `receive from '${queue}'`;
     this.#leftInSnapshot = setup.size;
@@ -240,7 +242,6 @@ export class PulsarSource implements Source<Arrival> {
       (cause) => this.#onConsumerLost(cause),
     );
     this.#requeues = new Requeues(book, this.#buffer, this.#connection, connections);
-    // The order matters if the subscription type keeps one, or the user asks for it (`ordersKeys`).
     const mayReorder = isWorker && !this.ordered && !book.options.ordersKeys;
     this.#handOver = mayReorder ? this.#newHandOver() : undefined;
   }
@@ -269,25 +270,26 @@ export class PulsarSource implements Source<Arrival> {
   }
 
   /**
-   * Applies a new window. Permits cannot be taken back, nor the receiver queue resized. So when
-   * they are far off, `recall` makes the worker resubscribe. The thresholds lie well apart, so that
-   * a window that wavers does not replace the consumer each time.
+   * Applies a new window. Permits cannot be taken back, nor the receiver queue resized, so `recall`
+   * makes the worker resubscribe when either no longer fits. The factors and margins only add
+   * hysteresis, so that a window that wavers does not replace the consumer each time.
    */
   resize(window: number): void {
     const { prefetch, fair, recall } = this.#book.options;
     const permittedOrBuffered = (this.#connection.current?.permits ?? 0) + this.#buffer.length;
-    // A fair worker is allowed all the permits that `#fitFairPermits` can give it. If its consumer
+    // A fair worker is allowed all the permits that `#adjustFairPermitLimit` can give it. If its consumer
     // were replaced, the old one would hold on to its receiver queue until its last handler ends.
     const maxFairPermits = fair ? fairPermitsOf(prefetch) + MAX_EXTRA_PERMITS : 0;
     const maxTolerated = Math.max(2 * window + WIDE_WINDOW_MARGIN, maxFairPermits);
     const hasShrunk = window < this.#windowSize;
-    const isQueueTooLarge = this.#hasLargeReceiverQueue && window <= prefetch;
-    const isQueueTooSmall = this.#hasLargeReceiverQueue === false &&
+    const isReceiverQueueTooLarge = this.#hasLargeReceiverQueue && window <= prefetch;
+    const isReceiverQueueTooSmall = this.#hasLargeReceiverQueue === false &&
       window >= 2 * (prefetch + 2 * WIDE_WINDOW_MARGIN);
-    const holdsTooMany = hasShrunk && (permittedOrBuffered > maxTolerated || isQueueTooLarge);
+    const holdsTooMany = hasShrunk &&
+      (permittedOrBuffered > maxTolerated || isReceiverQueueTooLarge);
     if (hasShrunk) this.#flow.resetPermitLimit();
     this.#windowSize = window;
-    if (holdsTooMany || isQueueTooSmall) recall?.();
+    if (holdsTooMany || isReceiverQueueTooSmall) recall?.();
   }
 
   /**
@@ -316,12 +318,12 @@ export class PulsarSource implements Source<Arrival> {
   }
 
   async #receiveFromSnapshot(max: number, waitMs: number): Promise<readonly Delivery[]> {
-    const received = new AbortController();
-    void this.#endWaitWhenEmpty(received.signal);
+    const receiveEnded = new AbortController();
+    void this.#endWaitWhenEmpty(receiveEnded.signal);
     try {
       return await this.#receive(max, waitMs);
     } finally {
-      received.abort();
+      receiveEnded.abort();
     }
   }
 
@@ -329,15 +331,15 @@ export class PulsarSource implements Source<Arrival> {
    * A snapshot may wait in vain, because another consumer took its remaining messages. So this
    * polls the broker's count until the receive returns, and ends the wait at a count of zero.
    */
-  async #endWaitWhenEmpty(received: AbortSignal): Promise<void> {
+  async #endWaitWhenEmpty(receiveEnded: AbortSignal): Promise<void> {
     for (;;) {
-      await this.#clock.sleep(SNAPSHOT_INTERVAL_MS, received);
-      if (received.aborted) return;
+      await this.#clock.sleep(SNAPSHOT_INTERVAL_MS, receiveEnded);
+      if (receiveEnded.aborted) return;
       // A failed count proves nothing.
       if (await this.#setup.countReady().catch(() => 1) > 0) continue;
       // A message in transit is not in the count.
       await this.#connection.current?.roundTrip();
-      if (received.aborted) return;
+      if (receiveEnded.aborted) return;
       // Only the WebSocket service shows by a round trip that nothing is on its way.
       if (this.#usesNativeClient && this.#leftInSnapshot > this.#skipped) {
         const message =
@@ -389,8 +391,8 @@ export class PulsarSource implements Source<Arrival> {
       // enough until the next arrival, because the consumer checks a longer silence by itself.
       const arrivals = this.#arrivals;
       const hasSkipped = skippedBefore < this.#skipped;
-      const isNewSilence = this.#arrivalsAtLastSilence !== arrivals;
-      const mustWaitAgain = hasSkipped || (isNewSilence &&
+      const isFirstEmptyWait = this.#arrivalsAtLastEmptyWait !== arrivals;
+      const mustWaitAgain = hasSkipped || (isFirstEmptyWait &&
         await firstOf(consumer.unstall?.() ?? Promise.resolve(false), stopped, () => false));
       if (!mayKeepWaiting()) return [];
       if (consumer !== this.#connection.current) {
@@ -399,7 +401,7 @@ export class PulsarSource implements Source<Arrival> {
       const late = this.#buffer.take(max);
       if (late.length > 0) return late;
       if (mustWaitAgain) continue;
-      this.#arrivalsAtLastSilence = arrivals;
+      this.#arrivalsAtLastEmptyWait = arrivals;
       return [];
     }
   }
@@ -416,7 +418,7 @@ export class PulsarSource implements Source<Arrival> {
     this.#flow.arrived(received.payload.length);
     void this.#partitionWatch.check(received);
     if (this.#crashNotes && !this.#book.stopped.aborted) {
-      this.#noteArrival(this.#crashNotes, received);
+      this.#recordIfInherited(this.#crashNotes, received);
     }
     // The size of a snapshot counts a batch as one message.
     if (received.batch?.index === 0) this.#leftInSnapshot += received.batch.size - 1;
@@ -426,33 +428,34 @@ export class PulsarSource implements Source<Arrival> {
       this.#acknowledge(received);
     } else {
       const { warnings, connections: { options: { subscriptionType } } } = this.#setup;
-      const isDuplicate = this.#repeats.arrived(received);
+      const isDuplicate = this.#duplicateDetector.arrived(received);
       if (isDuplicate) warnings.deliveredTwice(subscriptionType);
       if (!isShared(subscriptionType) && hasDelay(received)) {
         warnings.delayIgnored(subscriptionType);
       }
       this.#buffer.push(received);
-      if (this.#book.options.fair) this.#fitFairPermits(received);
+      if (this.#book.options.fair) this.#adjustFairPermitLimit(received);
     }
     this.#sendPermits();
     this.#batchFinisher.arrived();
   }
 
   /**
-   * A fair worker has a low limit on its permits. It rises with each arrival that `#handOver` could
-   * pass on. Any other could get stuck here, and resets it. So does a wait that ends empty.
+   * More permits leave more messages in the buffer, where a fair worker cannot choose among them.
+   * So its limit rises only while the arrivals can be republished for other workers.
    */
-  #fitFairPermits(received: PulsarReceived): void {
+  #adjustFairPermitLimit(received: PulsarReceived): void {
     if (this.#handOver !== undefined && this.#mayCopy(received)) this.#flow.raisePermitLimit();
     else this.#flow.resetPermitLimit();
     this.#handOver?.start();
   }
 
   /**
-   * After another worker's crash, the next arrivals are probably its messages, and one may crash
-   * this process too. So the buffer delivers nothing until the notes list them as ours.
+   * The next arrivals after another worker's crash are probably _inherited_ from it, and may crash
+   * this process too. So the buffer delivers nothing until their ids are in the crash notes.
    */
-  #noteArrival(notes: CrashNotes, received: PulsarReceived): void {
+  #recordIfInherited(notes: CrashNotes, received: PulsarReceived): void {
+    // If so, only a key's first message starts at once. With a slow admin API, only it is listed.
     const runsKeysSerially = this.ordered && (this.#book.options.batchSize ?? 1) === 1;
     // A redelivery makes the notes look for dead workers. More may arrive in the meantime.
     const crashCheck = notes.arrived(received);
@@ -554,10 +557,11 @@ export class PulsarSource implements Source<Arrival> {
     await this.#handOver?.close();
     const nameRemoved = this.#crashNotes?.leave(this.#workerName);
     if (nameRemoved) await this.#awaitNotes(nameRemoved, LEAVE_TIMEOUT_MS);
+    // No handler will settle anything now, so include the messages that were delivered.
     await this.#batchFinisher.finish(this.#connection, "all");
     // A name that outlasts its consumer looks like a crash. If the notes list messages that this
     // worker inherited, those would become suspects, so the removal is worth a longer wait.
-    if (nameRemoved && this.#crashNotes!.hasStoredList && this.#connection.current !== undefined) {
+    if (nameRemoved && this.#crashNotes!.listsInherited && this.#connection.current !== undefined) {
       await this.#awaitNotes(nameRemoved, SLOW_LEAVE_TIMEOUT_MS);
     }
     await this.#closeConsumer();
@@ -645,7 +649,7 @@ export class PulsarSource implements Source<Arrival> {
     // later messages of a key cannot overtake them. A unique unit has that effect, and makes no
     // delivery wait for another.
     if (!this.ordered && this.#book.options.ordersKeys) {
-      delivery = { ...delivery, orderingUnit: `message ${++this.#deliveries}` };
+      delivery = { ...delivery, orderingUnit: `message ${++this.#lastUnitNumber}` };
     }
     if (this.#book.options.snapshot) {
       // Tools that export or move the message also need its Pulsar metadata.
@@ -665,8 +669,8 @@ export class PulsarSource implements Source<Arrival> {
   #onConsumerLost(cause: Error): void {
     this.#crashNotes?.connectionLost();
     this.#batches.clear();
-    this.#repeats.clear();
-    this.#arrivalsAtLastSilence = -1;
+    this.#duplicateDetector.clear();
+    this.#arrivalsAtLastEmptyWait = -1;
     this.#acknowledgedAtMs = -Infinity;
     this.#buffer.clear();
     this.#book.lose(cause);
@@ -687,8 +691,8 @@ export class PulsarSource implements Source<Arrival> {
   }
 
   /**
-   * A stopping worker allows more time for a settlement than for `close`. So during a stop, this
-   * also finishes the partly acknowledged batches.
+   * A stopping worker allows more time for a settlement than for `close`. So a stop finishes partly
+   * acknowledged batches here, except for delivered messages, whose handlers may still be running.
    */
   #acknowledgeDelivery(received: PulsarReceived): "settled" | Promise<"settled"> {
     this.#acknowledge(received);
@@ -715,10 +719,10 @@ export class PulsarSource implements Source<Arrival> {
       // A dead letter is kept only if its topic has a subscription. Create that first, and check
       // afterwards that nobody has deleted it.
       publisher.skipSubscriptionCheck(queue);
-      await firstOf(this.#retention.ensureSubscription(queue), signal);
+      await firstOf(this.#subscriptionKeeper.ensureSubscription(queue), signal);
       const outcomes = await publisher.publish(queue, [message], signal);
       if (outcomes[0]?.status === "confirmed") {
-        await firstOf(this.#retention.restoreSubscriptionIfDeleted(queue), signal);
+        await firstOf(this.#subscriptionKeeper.restoreSubscriptionIfDeleted(queue), signal);
       }
       return outcomes;
     });

@@ -140,8 +140,7 @@ export class RabbitmqSource implements Source<Arrived> {
   readonly #thresholds: CountThresholds;
   readonly #lengthLimit: LengthLimit;
   readonly #hasFixedPrefetch: boolean;
-  /** Aborted to cut `BUFFER_WAIT_MS` short. */
-  readonly #bufferWait: AbortController = new AbortController();
+  readonly #bufferWaitAbort: AbortController = new AbortController();
   #bufferRequeued: Promise<void> | undefined;
   #hasReturnsSinceFlush = false;
   /** The number of messages that go back when the channel closes. */
@@ -153,7 +152,8 @@ export class RabbitmqSource implements Source<Arrived> {
 
   /**
    * @param maxDeliveries The size of a snapshot.
-   * @param hasFixedPrefetch True keeps one consumer, with one message for each handler.
+   * @param hasFixedPrefetch True fixes the prefetch at one message for each handler. Otherwise it
+   *   follows `resize`, and each change replaces the AMQP consumer.
    */
   constructor(
     book: Book<Arrived>,
@@ -204,8 +204,8 @@ export class RabbitmqSource implements Source<Arrived> {
 
   /**
    * True forbids the worker to prefetch. With one handler, users expect the queue's order. But a
-   * quorum queue redelivers in the order of the returns, so prefetch that is returned again would
-   * fall behind the other redeliveries. Prefetch therefore waits until those have all arrived.
+   * quorum queue redelivers in the order of the returns: if A and B await redelivery, and A is
+   * prefetched and returned, B comes first. So prefetch waits until the redeliveries are over.
    */
   get fixedWindow(): boolean {
     return this.#hasFixedPrefetch ||
@@ -269,7 +269,7 @@ export class RabbitmqSource implements Source<Arrived> {
   flush(): void {
     this.consumer.current?.acks.flush();
     // The stopping worker has returned its messages, so the buffer may follow them.
-    if (this.#hasReturnsSinceFlush && this.#book.stopped.aborted) this.#bufferWait.abort();
+    if (this.#hasReturnsSinceFlush && this.#book.stopped.aborted) this.#bufferWaitAbort.abort();
     this.#hasReturnsSinceFlush = false;
   }
 
@@ -308,7 +308,7 @@ export class RabbitmqSource implements Source<Arrived> {
     const waitMs = consumer.inFlight > 0 ? BUFFER_WAIT_MS : 0;
     this.#bufferRequeued = consumer.untilArrivalsEnd().then(async () => {
       if (waitMs > 0 && consumer.buffered > 0) {
-        await sleep(this.#setup.context.clock, waitMs, this.#bufferWait.signal);
+        await sleep(this.#setup.context.clock, waitMs, this.#bufferWaitAbort.signal);
       }
       await consumer.requeueBuffer();
     });
@@ -317,7 +317,7 @@ export class RabbitmqSource implements Source<Arrived> {
 
   /** Resolves, after the end of receiving, when the queue has the buffered messages again. */
   async requeueBuffer(): Promise<void> {
-    this.#bufferWait.abort();
+    this.#bufferWaitAbort.abort();
     await this.#bufferRequeued;
   }
 
@@ -359,9 +359,10 @@ export class RabbitmqSource implements Source<Arrived> {
   }
 
   /**
-   * Builds a delivery, and translates the count of a quorum queue for the worker: `crashes` marks a
-   * suspect, and `deliveriesLeft` says how many more deliveries the message can afford. A lost
-   * connection raises the count as a crash does, so only a high one makes a suspect. Contract: Q16.
+   * Builds a delivery, and translates the count of a quorum queue for the worker. A lost connection
+   * raises that count as a crash does, so `crashes` is an estimate: absent below `suspect`, then 1,
+   * and the whole count once the message must be dead-lettered. `deliveriesLeft` says how many more
+   * deliveries the message can afford. Contract: Q16.
    */
   #deliveryOf(message: RabbitMessage): Delivery {
     const { queue, options: { maxAttempts = 0, deadLetterQueue } } = this.#book;
@@ -390,11 +391,12 @@ export class RabbitmqSource implements Source<Arrived> {
         return { ...delivery, deliveriesLeft: Math.min(deliveriesLeft, last - 1 - count) };
       }
       // `floor` is a lower bound on the attempts used. At `maxAttempts` it makes the worker
-      // dead-letter the message. At most one more delivery is offered, and none beyond `last`.
+      // dead-letter the message. The hook `onFinalFailure` may crash too, and runs only if a
+      // delivery is left. So one is offered at `last`, and none after it.
       const floor = Math.max(count, maxAttempts);
-      const left = Math.min(deliveriesLeft, count === last ? 1 : 0);
+      const cappedLeft = Math.min(deliveriesLeft, count === last ? 1 : 0);
       const counting = { ...delivery.counting, floor };
-      return { ...delivery, crashes: floor, counting, deliveriesLeft: left };
+      return { ...delivery, crashes: floor, counting, deliveriesLeft: cappedLeft };
     }
     // Without a dead-letter queue, the message is left to the broker, whose policy may have a
     // higher limit or a dead-letter exchange.

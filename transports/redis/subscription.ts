@@ -15,8 +15,9 @@
  * - On `legacy` there is no such list, so `HeadWait` watches the head of the ready list.
  *
  * A lease that runs out counts as a crash. The counts are kept in another sorted set, under
- * _marks_: the hashes of a job's value and of its member. After two crashes a job is a _suspect_,
- * which the worker runs alone, so that a further crash can be blamed on it.
+ * _marks_. The hash of a job's value holds its present count, and the hash of its member the count
+ * that applies if this lease runs out. After two crashes a job is a _suspect_, which the worker
+ * runs alone, so that a further crash can be blamed on it.
  *
  * A _snapshot_ is a tool's subscription, which reads only as many jobs as were there when it began.
  *
@@ -48,7 +49,7 @@ import {
   type Reserved,
   scoreOf,
 } from "./layouts/layout.ts";
-import { TokenPool } from "./layouts/legacy.ts";
+import { UniqueTokens } from "./layouts/legacy.ts";
 import { type Lease, Settler } from "./receiving/settler.ts";
 import { TokenWait } from "./receiving/token_wait.ts";
 
@@ -98,12 +99,14 @@ export class RedisSource implements Source<Lease> {
   /** It grows while the queue fills each call, so an idle worker sends few commands. */
   maxConcurrentReceives: number = MIN_CONCURRENT_RECEIVES;
   readonly maxDeliveries: number | undefined;
-  /** True forbids prefetch, because a crash would use up the only attempt of each waiting job. */
+  /**
+   * True forbids prefetch: on `zset` with `maxAttempts: 1`, a crash would fail all waiting jobs.
+   */
   readonly fixedWindow: boolean | undefined;
   readonly extend?: (lease: Lease) => Promise<number | null>;
   readonly #setup: SourceSetup;
   /** Sends the settlements and the reserve of one tick as a single script call. */
-  readonly #calls: FusedCalls;
+  readonly #scriptCalls: FusedCalls;
   readonly #settler: Settler;
   /** The receives that found nothing. They share one `#blockOrSleep` at a time. */
   readonly #idleReceives: Idle<Reserved>;
@@ -125,22 +128,24 @@ export class RedisSource implements Source<Lease> {
     this.fixedWindow = layout.fixedWindow;
     if (leases) this.extend = (lease) => this.#extend(lease);
     const calls = new FusedCalls(layout, connection, clock);
-    this.#calls = calls;
+    this.#scriptCalls = calls;
     this.#settler = new Settler({ book, layout, connection, clock, calls });
     const { wakeKey: key } = layout;
     if (key !== undefined && connection.canBlock) {
-      const [uniqueSuffix] = new TokenPool(context.bytes).take(1);
+      const [uniqueSuffix] = new UniqueTokens(context.bytes).take(1);
       this.#blockingWait = new TokenWait({
         ...setup,
         key,
+        // The wait also blocks on this private list, so that a push to it can end the wait.
         cancelKey: `${key}:${uniqueSuffix}`,
-        // A reserve right behind the blocking command saves a round trip. If its reply is lost,
-        // only a lease brings the jobs back. The reply may also overtake one on the main
-        // connection. `permitted` leaves out the key of the crash marks if the server's ACL forbids
-        // it.
+        // Pipelining a reserve behind the blocking command saves a round trip. But its reply may be
+        // lost, which only a lease repairs, or overtake a reply on the main connection.
         reserve: leases && !needsOrder(book.options)
-          ? (max, withinMs) =>
-            connection.permitted(layout.work(max, /* settlements */ [], clock.now(), withinMs))
+          ? (max, extraLeaseMs) =>
+            // `permitted` drops the key of the crash marks if the server's ACL forbids it.
+            connection.permitted(
+              layout.settleAndReserve(max, /* settlements */ [], clock.now(), extraLeaseMs),
+            )
           : undefined,
         requeue: (jobs) => book.track(calls.requeue(jobs)),
       });
@@ -172,7 +177,7 @@ export class RedisSource implements Source<Lease> {
     try {
       while (!stopped.aborted) {
         if (!connection.up) throw connection.unavailableError();
-        let jobs: readonly Reserved[] = knownEmpty ? [] : await this.#calls.reserve(wanted);
+        let jobs: readonly Reserved[] = knownEmpty ? [] : await this.#scriptCalls.reserve(wanted);
         if (!snapshot) this.#setup.warnIfMarksForbidden();
         if (jobs.length === 0) {
           this.maxConcurrentReceives = MIN_CONCURRENT_RECEIVES;
@@ -202,9 +207,9 @@ export class RedisSource implements Source<Lease> {
 
   settle({ handle }: BookEntry<Lease>, settlement: SourceSettlement): Promise<SettleResult> {
     const { marks } = handle.reserved;
-    // `runsAlone` has counted a crash in advance, under the member's mark. If member and value are
-    // the same bytes, the next worker reads that very mark as soon as the job is requeued. So take
-    // the count back before the settlement.
+    // `runsAlone` has counted a crash in advance, under the member's mark. If the reserve left the
+    // job's bytes unchanged, both marks are one, and the next worker would read that count as soon
+    // as the job is requeued. So take it back before the settlement.
     if (marks && marks.ofMember === marks.ofValue && this.#marksOfSoloRuns.has(marks)) {
       this.#markAlone(marks, false).catch(() => {});
     }
@@ -257,7 +262,7 @@ export class RedisSource implements Source<Lease> {
 
   /** Calls are still open only when the deadline of the close has passed. */
   close(): void {
-    this.#calls.rejectAll(this.#setup.book.ended.reason);
+    this.#scriptCalls.rejectAll(this.#setup.book.ended.reason);
     this.#blockingWait?.close();
   }
 
@@ -269,7 +274,7 @@ export class RedisSource implements Source<Lease> {
     const { layout, book } = this.#setup;
     const isNeeded = layout.wakeKey !== undefined && this.#idleReceives.isWaiting &&
       !book.stopped.aborted;
-    if (isNeeded) await this.#calls.reserve(0);
+    if (isNeeded) await this.#scriptCalls.reserve(0);
   }
 
   async #markAlone(marks: CrashMarks, isAlone: boolean): Promise<void> {
@@ -300,8 +305,8 @@ export class RedisSource implements Source<Lease> {
     const offsetMs = clock.elapsed() - clock.now();
     const bytes = jobs.reduce((sum, { member }) => sum + member.length, 0);
     this.#averageBodyBytes += (bytes / jobs.length - this.#averageBodyBytes) / AVERAGED_BATCHES;
-    const isFull = jobs.length === wanted || bytes >= MAX_BATCH_BYTES / 2;
-    if (isFull && this.maxConcurrentReceives < MAX_CONCURRENT_RECEIVES) {
+    const isFullBatch = jobs.length === wanted || bytes >= MAX_BATCH_BYTES / 2;
+    if (isFullBatch && this.maxConcurrentReceives < MAX_CONCURRENT_RECEIVES) {
       this.maxConcurrentReceives++;
     }
     return jobs.map((reserved) =>

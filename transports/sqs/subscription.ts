@@ -145,7 +145,9 @@ export class SqsSource implements Source<Receipt> {
     const wanted = Math.min(max, this.receiveBatchSize);
     const endMs = clock.elapsed() + waitMs;
     const { waitTime } = this.#setup;
-    // An SQS short poll asks only some servers, so its empty answer must not end a snapshot or a `consume()`.
+    // A short poll (0 seconds) asks only some servers, and may miss messages. So the first poll is
+    // long, unless the user chose short ones (`waitTime` 0) and `waitMs` leaves time to repeat
+    // them.
     let minSeconds = waitTime > 0 || waitMs <= 0 ? 1 : 0;
     let emptyPolls = 0;
     for (let remainingMs = waitMs;;) {
@@ -182,8 +184,8 @@ export class SqsSource implements Source<Receipt> {
           this.#visibilitySecondsOf(receipt, settlement.delayMs),
         );
       case "release":
-        // A requeue with a delay, as when a handler defers its message. A copy is copied again,
-        // because a further receive of it would be taken for a crash.
+        // A requeue with a delay, as when a handler defers its message. A second receive of a copy
+        // is read as a sign that it crashed a worker, so a copy is requeued as a fresh copy.
         return await (delivery.isCopy
           ? this.#requeueOrCopy(receipt, settlement.delayMs)
           : this.#receipts.changeVisibility(
@@ -260,8 +262,8 @@ export class SqsSource implements Source<Receipt> {
 
   /**
    * Returns how long a message that is requeued after a stop must stay hidden. Each poll that is
-   * still open would take it and requeue it, which uses one of its receives. That is tolerated for
-   * a single poll. With more, the result is at least 1, since a poll can outlast its expected end.
+   * still open would take it and requeue it. One poll costs it only one receive, but several could
+   * use up `maxReceiveCount`. The result is then at least 1 ms, since a poll can end late.
    */
   #untilPollsEndMs(): number {
     if (!this.#book.stopped.aborted || this.#openPolls.size < 2) return 0;

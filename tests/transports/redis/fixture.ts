@@ -140,7 +140,7 @@ export class Fixture extends QueueFixture {
       (layout === "zset"
         ? zsetLayout({ ...common, prefix, reserve: "splice" })
         : legacyLayout({ ...common, processingSuffix, bytes: randomBytes }))
-        .queue(this.queue).work(0, [], this.now * 1_000);
+        .queue(this.queue).settleAndReserve(0, [], this.now * 1_000);
     await this.server.call("EVAL", script.source, keys.length, ...keys, ...args);
   }
 

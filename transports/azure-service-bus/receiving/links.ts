@@ -7,7 +7,7 @@
 import { nextTick } from "node:process";
 import { ConnectionError, firstOf, sleep } from "@bq/core/transport";
 import { type ReceivedMessage, type Receiver, receiverOptions } from "../client.ts";
-import { ANSWER_TIMEOUT_MS, linkController } from "../connection.ts";
+import { ANSWER_TIMEOUT_MS, childAbortController } from "../connection.ts";
 import { explain, kindOf } from "../errors.ts";
 import {
   attachWithoutCredit,
@@ -56,7 +56,7 @@ export class LinkFeed implements MessageFeed {
     this.#wanted = Math.min(count, MAX_CREDIT);
     if (this.#replacing !== undefined) return;
     if (this.#link.distance < MAX_DISTANCE) return this.#link.credit(this.#wanted);
-    this.#replacing = this.#replace().catch((error) => this.#setup.ending.abort(error));
+    this.#replacing = this.#replace().catch((error) => this.#setup.feedAbort.abort(error));
   }
 
   async drain(): Promise<void> {
@@ -67,7 +67,7 @@ export class LinkFeed implements MessageFeed {
 
   async #replace(): Promise<void> {
     await this.#link.drain();
-    this.#setup.ending.signal.throwIfAborted();
+    this.#setup.feedAbort.signal.throwIfAborted();
     this.#link.retire();
     this.#link = new ReceiverLink(this.#setup);
     await this.#link.attached;
@@ -98,7 +98,7 @@ class ReceiverLink {
   constructor(setup: FeedSetup) {
     this.#setup = setup;
     this.#receiver = setup.connection.client.createReceiver(setup.queue, receiverOptions());
-    this.#ending = linkController(setup.ending.signal);
+    this.#ending = childAbortController(setup.feedAbort.signal);
     const { signal } = this.#ending;
     const attach = Promise.withResolvers<void>();
     this.attached = firstOf(attach.promise, signal);
@@ -106,7 +106,7 @@ class ReceiverLink {
       attached: (link) => {
         this.#link = link;
         link.on("receiver_drained", () => this.#drainAnswered(link));
-        setup.admitted();
+        setup.accessGranted();
         attach.resolve();
       },
       message: (message) => this.#arrived(message),
@@ -114,7 +114,7 @@ class ReceiverLink {
         if (signal.aborted) return;
         // Only a refused attach is fatal. After a detach, a new link can succeed with a new key.
         const detached = `Cannot receive from '${setup.queue}': ${explain(cause)}`;
-        setup.ending.abort(this.#link ? new ConnectionError(detached, { cause }) : cause);
+        setup.feedAbort.abort(this.#link ? new ConnectionError(detached, { cause }) : cause);
       },
     });
     signal.addEventListener("abort", () => {

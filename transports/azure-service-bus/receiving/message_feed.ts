@@ -42,11 +42,11 @@ export interface FeedSetup {
   /** Returns the time of the service, as far as it is known, in Unix milliseconds. */
   serverNowMs(): number;
   /** Ends the source. The source aborts it when its link fails. */
-  readonly ending: AbortController;
+  readonly feedAbort: AbortController;
   /** Aborted when the connection or the subscription ends. Until then, a lock can outlive its link. */
-  readonly locksEnded: AbortSignal;
+  readonly allLocksLost: AbortSignal;
   /** Reports that the service has accepted the entity and the login. */
-  admitted(): void;
+  accessGranted(): void;
   arrived(locked: LockedMessage): void;
   /** Reports a failure that leaves the existing locks valid. */
   failed(cause: unknown): void;
@@ -66,7 +66,7 @@ export interface MessageFeed {
 
 /** Sends a disposition and waits for the answer. It repeats the disposition while the service throttles. */
 export async function sendDisposition(
-  { clock, random, locksEnded: signal }: FeedSetup,
+  { clock, random, allLocksLost: signal }: FeedSetup,
   receiver: Receiver,
   message: ReceivedMessage,
   disposition: Disposition,

@@ -51,7 +51,7 @@ export class SessionFeed implements MessageFeed {
 
   constructor(setup: FeedSetup) {
     this.#setup = setup;
-    setup.ending.signal.addEventListener("abort", () => {
+    setup.feedAbort.signal.addEventListener("abort", () => {
       this.#wanted = 0;
       for (const session of this.#sessions) this.#release(session);
     });
@@ -82,14 +82,14 @@ export class SessionFeed implements MessageFeed {
       const releaseAtMs = clock.elapsed() + (leftMs > 0 ? leftMs : MIN_LOCK_MS) / 2;
       const reader = new SessionReader(receiver, clock);
       const session = { receiver, reader, releaseAtMs, messages: 0 };
-      this.#setup.admitted();
+      this.#setup.accessGranted();
       this.#sessions.add(session);
       onSessionDetached(receiver, () => this.#release(session));
       this.#continue(session);
     } catch (error) {
       // The service answers with a time-out when no session has a message.
       if (kindOf(error) === "timeout") {
-        this.#setup.admitted();
+        this.#setup.accessGranted();
         await clock.sleep(IDLE_TIMEOUT_MS, connection.ended);
       } else this.#fail(error);
     }
@@ -139,8 +139,8 @@ export class SessionFeed implements MessageFeed {
         const isLost = session.reader.ended;
         this.#release(session);
         if (isLost) throw lockLost();
-        const { clock, locksEnded } = this.#setup;
-        await sleep(clock, RELEASE_TIMEOUT_MS, firstOf(session.closed!, locksEnded));
+        const { clock, allLocksLost } = this.#setup;
+        await sleep(clock, RELEASE_TIMEOUT_MS, firstOf(session.closed!, allLocksLost));
       },
       forget: () => this.#release(session),
     });
@@ -154,7 +154,7 @@ export class SessionFeed implements MessageFeed {
 
   #fail(cause: unknown): void {
     this.#wanted = 0;
-    if (!this.#setup.ending.signal.aborted) this.#setup.failed(cause);
+    if (!this.#setup.feedAbort.signal.aborted) this.#setup.failed(cause);
   }
 }
 

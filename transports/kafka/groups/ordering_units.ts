@@ -7,7 +7,7 @@
 
 import { Buffer } from "node:buffer";
 import type { IncomingRecord } from "../client.ts";
-import type { ReceivedBatch, ReceivedBatchState } from "./partition_state.ts";
+import type { BatchWithPartitionState, ReceivedBatch } from "./partition_state.ts";
 
 /** The Kafka ordering unit of a record with `order: "key"`. A record without a key has none. */
 export function keyUnitOf({ partition, key }: IncomingRecord): string | undefined {
@@ -23,7 +23,7 @@ export function partitionUnitOf({ partition }: IncomingRecord): string {
 
 /** Returns the records in flight that wait behind one of their unit, the oldest first. */
 export function laterOfUnit(received: ReceivedBatch): ReceivedBatch[] {
-  const own = received as ReceivedBatchState;
+  const own = received as BatchWithPartitionState;
   const { open } = own.state;
   const at = open.indexOf(own);
   const unit = received.delivery?.orderingUnit;

@@ -22,7 +22,7 @@ export interface ReceivedBatch {
 }
 
 /** The same, with its partition. */
-export interface ReceivedBatchState extends ReceivedBatch {
+export interface BatchWithPartitionState extends ReceivedBatch {
   lost: boolean;
   readonly state: PartitionState;
   readonly records: IncomingRecord[];
@@ -39,7 +39,7 @@ export interface PartitionState extends TopicPartition {
   /** Where it goes on behind what was settled last. */
   settled: bigint | undefined;
   /** The records in flight. */
-  readonly open: ReceivedBatchState[];
+  readonly open: BatchWithPartitionState[];
   /** The bytes of the first value of each of them. */
   openBytes: number;
   progress: Progress;
@@ -113,9 +113,9 @@ export function isNew({ uncommitted }: Progress, { offset }: IncomingRecord): bo
 
 /** Takes records out of flight. Returns false when they were not. */
 export function removeOpen(received: ReceivedBatch): boolean {
-  const { state, records } = received as ReceivedBatchState;
+  const { state, records } = received as BatchWithPartitionState;
   const { open } = state;
-  const at = open.indexOf(received as ReceivedBatchState);
+  const at = open.indexOf(received as BatchWithPartitionState);
   if (at === 0) open.shift();
   else if (at > 0) open.splice(at, 1);
   if (at >= 0) state.openBytes -= records[0]!.value?.length ?? 0;

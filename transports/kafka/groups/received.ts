@@ -24,6 +24,7 @@ import type {
 } from "../client.ts";
 import { readNote, writeNote } from "./commit_note.ts";
 import {
+  type BatchWithPartitionState,
   countSettledBehind,
   isNew,
   lowestUnsettled,
@@ -31,7 +32,6 @@ import {
   newState,
   type PartitionState,
   type ReceivedBatch,
-  type ReceivedBatchState,
   removeOpen,
   settledBehind,
 } from "./partition_state.ts";
@@ -136,7 +136,7 @@ export class ReceivedRecords {
   }
 
   /** Returns how many records of the average size of those in flight have that many bytes. */
-  fittingIn(bytes: number): number {
+  recordsFittingIn(bytes: number): number {
     const openBytes = this.#turns.reduce((sum, state) => sum + state.openBytes, 0);
     return Math.floor(bytes * this.inFlight / Math.max(1, openBytes));
   }
@@ -309,8 +309,8 @@ export class ReceivedRecords {
 
   /** Adds the next records of the partition, as long as they are wanted. */
   extend(received: ReceivedBatch, max: number, wanted: (record: IncomingRecord) => boolean): void {
-    const { state, records } = received as ReceivedBatchState;
-    if (!state.open.includes(received as ReceivedBatchState)) return;
+    const { state, records } = received as BatchWithPartitionState;
+    if (!state.open.includes(received as BatchWithPartitionState)) return;
     while (records.length < max && state.waiting[0] !== undefined && wanted(state.waiting[0])) {
       records.push(state.waiting.shift()!);
     }
@@ -323,11 +323,11 @@ export class ReceivedRecords {
    * those too.
    */
   behind(received: ReceivedBatch, count: number): bigint {
-    const { state, records } = received as ReceivedBatchState;
+    const { state, records } = received as BatchWithPartitionState;
     const next = records[count - 1]!.offset + 1n;
     const last = records.length === count && state.waiting.length === 0 && !this.#closed;
     const { position } = state;
-    const passing = last && state.open.includes(received as ReceivedBatchState) &&
+    const passing = last && state.open.includes(received as BatchWithPartitionState) &&
       position !== undefined &&
       position > next;
     return state.settled = passing ? position : next;
@@ -335,7 +335,7 @@ export class ReceivedRecords {
 
   /** Marks records as settled, so that their partition continues. */
   done(received: ReceivedBatch): void {
-    const { state, records } = received as ReceivedBatchState;
+    const { state, records } = received as BatchWithPartitionState;
     if (!removeOpen(received)) return;
     const { offset } = records.at(-1)!;
     if (offset > state.progress.highest) state.progress.highest = offset;
@@ -346,7 +346,7 @@ export class ReceivedRecords {
 
   /** Passes over the record that was just taken. It needs no handling, so a crash repeats nothing of it. */
   skip(received: ReceivedBatch): void {
-    const { state } = received as ReceivedBatchState;
+    const { state } = received as BatchWithPartitionState;
     removeOpen(received);
     state.progress.uncommitted.pop();
     state.progress.committed ??= -1n;
@@ -355,7 +355,7 @@ export class ReceivedRecords {
 
   /** Puts a record back in its place: `take` returns it again. Contract: K14. */
   rewind(received: ReceivedBatch): void {
-    const { state, records } = received as ReceivedBatchState;
+    const { state, records } = received as BatchWithPartitionState;
     if (!removeOpen(received)) return;
     const later = state.waiting.findIndex(({ offset }) => offset > records[0]!.offset);
     state.waiting.splice(later < 0 ? state.waiting.length : later, 0, ...records);

@@ -99,7 +99,7 @@ export class CrashNotes {
   #isSlow = false;
   /** True while the properties may hold a name of this transport, and its list of inherited messages. */
   #hasStoredName = false;
-  #hasStoredList = false;
+  #listsInherited = false;
   /** The suspects and the counts at the last look, by id. */
   #suspects: Set<string> = new Set();
   #counts: ReadonlyMap<string, number> = new Map();
@@ -131,8 +131,8 @@ export class CrashNotes {
   }
 
   /** True while a death of this transport would make suspects. */
-  get hasStoredList(): boolean {
-    return this.#hasStoredList;
+  get listsInherited(): boolean {
+    return this.#listsInherited;
   }
 
   /** Returns a new name of a worker. The names of its consumers must begin with it. */
@@ -285,7 +285,7 @@ export class CrashNotes {
     return this.#syncing = this.#syncing.then(() => this.#write(isAfterClose)).catch((error) => {
       this.#retryAtMs = this.#context.clock.elapsed() + RETRY_AFTER_MS;
       if (!isUnsupported(error)) return;
-      this.#hasStoredName = this.#hasStoredList = false;
+      this.#hasStoredName = this.#listsInherited = false;
       if (!this.#warned.first()) return;
       const message =
         `a message of '${this.#topic.name}' that crashes its worker is redelivered without a ` +
@@ -317,7 +317,7 @@ export class CrashNotes {
       const state = await this.#admin.subscriptionState(home);
       this.#isSlow = clock.elapsed() - sinceMs > SLOW_READ_MS;
       if (state === undefined) {
-        this.#hasStoredName = this.#hasStoredList = false;
+        this.#hasStoredName = this.#listsInherited = false;
         // The topic may be missing only for a moment, in which it showed no partitions either. So the partition that
         // keeps the properties is looked up again.
         this.#home = undefined;
@@ -337,10 +337,10 @@ export class CrashNotes {
       const hasList = properties.has(INHERITED + this.#self);
       // A write whose answer is late or lost may still be made.
       this.#hasStoredName ||= hasName;
-      this.#hasStoredList ||= hasList;
+      this.#listsInherited ||= hasList;
       if (!isSame) await this.#admin.setProperties(home, Object.fromEntries(properties));
       this.#hasStoredName = hasName;
-      this.#hasStoredList = hasList;
+      this.#listsInherited = hasList;
       if (isSame || !this.#hasCompany) break;
       await clock.sleep((CHECK_AFTER_MS + clock.elapsed() - sinceMs) * (1 + random()));
     }

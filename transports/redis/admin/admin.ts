@@ -46,7 +46,7 @@ export async function snapshotSize(
   // One call migrates a limited number. `left` ends the loop even while others publish.
   let left = before.delayed + before.inFlight;
   for (;;) {
-    await connection.run(layout.work(0, [], clock.now()));
+    await connection.run(layout.settleAndReserve(0, [], clock.now()));
     const now = (await sizeOf(connection, layout)).ready;
     left -= now - ready;
     if (now <= ready || left <= 0) return now;

@@ -87,13 +87,13 @@ export interface QueueLayout {
    * Settles, and reserves up to `max` jobs. With -1 it only settles, with 0 it also migrates.
    * `withinMs` is added to the lease of a call that waits behind a blocking command.
    */
-  work(
+  settleAndReserve(
     max: number,
     settles: readonly SettlePart[],
     nowMs: number,
     withinMs?: number,
   ): WorkCall;
-  /** A settle for `work`. */
+  /** A settle for `settleAndReserve`. */
   settle(
     reserved: Reserved,
     settlement: Extract<Settlement, { kind: "ack" | "retry" | "release" | "return" }>,

@@ -74,7 +74,7 @@ const NOT_COUNTED: Counting = /* @__PURE__ */ Object.freeze({});
 
 /** Makes the legacy layout. Contract: R60–R85. */
 export function legacyLayout(options: LegacyOptions): Layout {
-  const pool = new TokenPool(options.bytes);
+  const pool = new UniqueTokens(options.bytes);
   return {
     ...legacyPublishLayout(options.retryAfter !== null),
     queue: (name) => legacyQueue(name, options, pool),
@@ -120,7 +120,7 @@ function publishingTo(ready: string): QueueLayout["publish"] {
   };
 }
 
-function legacyQueue(name: string, options: LegacyOptions, pool: TokenPool): QueueLayout {
+function legacyQueue(name: string, options: LegacyOptions, pool: UniqueTokens): QueueLayout {
   const { retryAfter } = options;
   const { ready, processing, deadlines } = legacyKeys(name, options.processingSuffix);
   const crashesKey = `${processing}:crashes`;
@@ -143,7 +143,7 @@ function legacyQueue(name: string, options: LegacyOptions, pool: TokenPool): Que
       args: argumentsOf(messages.map(elementOf)),
     }),
 
-    work(max, settles, nowMs, withinMs = 0): WorkCall {
+    settleAndReserve(max, settles, nowMs, withinMs = 0): WorkCall {
       const now = secondsOf(nowMs);
       // Computes the Redis deadline; lua/legacy_work.lua writes it.
       const deadline = secondsOf(nowMs + withinMs) + (retryAfter ?? Infinity);
@@ -230,7 +230,7 @@ const HEX: readonly string[] = /* @__PURE__ */ Array.from(
 );
 
 /** Makes unique tokens, one for each reservation. */
-export class TokenPool {
+export class UniqueTokens {
   readonly #bytes: (length: number) => Uint8Array;
   #unused: string[] = [];
 

@@ -157,7 +157,7 @@ function zsetQueue(
       args: argumentsOf(messages.map(({ body }) => body)),
     }),
 
-    work(max, settles, nowMs, withinMs = 0): WorkCall {
+    settleAndReserve(max, settles, nowMs, withinMs = 0): WorkCall {
       const now = secondsOf(nowMs);
       // Computes the Redis deadline; lua/zset_work.lua writes it.
       const deadline = secondsOf(nowMs + withinMs) + (retryAfter ?? Infinity);

@@ -91,7 +91,7 @@ export class FusedCalls {
     if (reserve) this.#openReserves++;
     try {
       const parts = settles.map(({ request }) => request);
-      const work = this.#layout.work(reserve?.request ?? -1, parts, this.#clock.now());
+      const work = this.#layout.settleAndReserve(reserve?.request ?? -1, parts, this.#clock.now());
       const reply = readWork(await this.#connection.run(work));
       let failures = 0;
       settles.forEach((settle, at) => {

@@ -28,7 +28,7 @@ export interface LibraryExport {
 }
 
 const CURES_WITHOUT_CONVERTER: ReadonlyMap<string, string> = new Map([
-  ["zod", "; use zod 4.3 or later, and import it from 'zod', not from 'zod/v3' or 'zod/mini'"],
+  ["zod", "; use zod 4.3 or later, with the entry point 'zod', not 'zod/v3' or 'zod/mini'"],
   [
     "valibot",
     "; wrap the schema in toStandardJsonSchema() of @valibot/to-json-schema 1.8 or later",

@@ -22,7 +22,9 @@ const SAME_PAGE_WEIGHT = 0.5;
 /** The options with which the index is built and read. */
 export const INDEX_OPTIONS = {
   /** @type {(text: string) => string[]} */
-  tokenize: (text) => [...wordsOf(text), ...joinedWordsOf(text), ...partsOfNames(text)],
+  tokenize: (
+    text,
+  ) => [...wordsOf(text), ...joinedWordsOf(text), ...partsOfNames(text)],
   /** @type {(word: string) => string} */
   processTerm: (word) => stemmer(word),
 };
@@ -31,12 +33,14 @@ export const INDEX_OPTIONS = {
 const wordsOf = (text) => text.match(/[\p{L}\p{N}]+/gu) ?? [];
 
 /**
- * The manual writes "back-off" and "plug-in", and many people search for them without the hyphen.
+ * The manual writes "back-off" and "Next.js", and many people search for them without the punctuation.
  *
  * @type {(text: string) => string[]}
  */
 const joinedWordsOf = (text) =>
-  (text.match(/\p{L}+-\p{L}+/gu) ?? []).map((pair) => pair.replace("-", ""));
+  (text.match(/\p{L}+[-.]\p{L}+/gu) ?? []).map((pair) =>
+    wordsOf(pair).join("")
+  );
 
 /**
  * An option such as `maxAttempts` is also found by its single words.
@@ -44,7 +48,9 @@ const joinedWordsOf = (text) =>
  * @type {(text: string) => string[]}
  */
 const partsOfNames = (text) =>
-  (text.match(/\b[a-z]+[A-Z]\w*/g) ?? []).flatMap((name) => name.split(/(?=[A-Z])/));
+  (text.match(/\b[a-z]+[A-Z]\w*/g) ?? []).flatMap((name) =>
+    name.split(/(?=[A-Z])/)
+  );
 
 /** @type {(query: string) => string[]} */
 function subjectOf(query) {
@@ -53,13 +59,15 @@ function subjectOf(query) {
 }
 
 /**
- * A guide comes first. The history and the lists of contents come last.
+ * The guides and the pages on operations come first. The history and the lists of contents come last.
  *
  * @type {(address: string) => number}
  */
 function weightOf(address) {
-  if (/CHANGELOG|upgrading|deprecated|reference\/api|docs\/README/.test(address)) return 0.2;
-  return address.includes("/guides/") ? 1.8 : 1;
+  if (
+    /CHANGELOG|upgrading|deprecated|reference\/api|docs\/README/.test(address)
+  ) return 0.2;
+  return /\/docs\/(guides|operations)\//.test(address) ? 1.8 : 1;
 }
 
 /** @type {(hits: Hit[]) => Hit[]} */

@@ -24,7 +24,7 @@ const inCloneOfPnpm = env["npm_config_user_agent"]?.startsWith("pnpm/") &&
   npm?.endsWith("npm-cli.js") && env["pnpm_config_strict_dep_builds"] === "false";
 
 if (inCloneOfNpm || inCloneOfPnpm) {
-  const { compileInPlace } = await import("./git_form.js");
+  const { compileInPlace } = await import("./install/git_form.js");
   compileInPlace();
 } else if (
   npm !== undefined &&

@@ -7,7 +7,7 @@
 
 import assert from "node:assert/strict";
 import { mkdirSync, writeFileSync } from "node:fs";
-import { samplesOf } from "../../tools/samples.ts";
+import { samplesOf } from "../../tools/docs/samples.ts";
 import { root, run } from "../../tools/shell.ts";
 import { child, test } from "../fixtures/harness.ts";
 

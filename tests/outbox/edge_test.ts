@@ -11,7 +11,7 @@ import { DatabaseSync } from "node:sqlite";
 import { BabelQueue } from "@bq/core";
 import { Outbox, OutboxRelay, sqliteStore } from "@bq/core/outbox";
 import { redisHttp } from "@bq/redis/http";
-import { fileNameOf, samplesOf } from "../../tools/samples.ts";
+import { fileNameOf, samplesOf } from "../../tools/docs/samples.ts";
 import { root } from "../../tools/shell.ts";
 import { absentRedis, brokerOfFile, startRedis } from "../fixtures/brokers/mod.ts";
 import { withClient } from "../fixtures/client.ts";

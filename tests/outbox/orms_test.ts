@@ -7,7 +7,7 @@
 
 import assert from "node:assert/strict";
 import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
-import { samplesOf } from "../../tools/samples.ts";
+import { samplesOf } from "../../tools/docs/samples.ts";
 import { root } from "../../tools/shell.ts";
 import { absentSql, brokerOfFile, startSql } from "../fixtures/brokers/mod.ts";
 import { absentPlatforms, child, test } from "../fixtures/harness.ts";

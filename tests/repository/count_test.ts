@@ -6,7 +6,7 @@
  */
 
 import assert from "node:assert/strict";
-import { count } from "../../tools/count.ts";
+import { count } from "../../tools/test/count.ts";
 import { test } from "../fixtures/harness.ts";
 
 const RUNS: readonly [runner: string, output: string, expected: [number, number, number]][] = [

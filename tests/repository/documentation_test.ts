@@ -10,7 +10,7 @@ import { existsSync, readFileSync } from "node:fs";
 import { BabelQueueError } from "../../core/errors.ts";
 import { RateLimitError } from "../../runtime/mod.ts";
 import { filesIn } from "../../tools/files.ts";
-import { documents } from "../../tools/samples.ts";
+import { documents } from "../../tools/docs/samples.ts";
 import { child, test } from "../fixtures/harness.ts";
 
 const read = (path: string): string =>

@@ -9,7 +9,7 @@
 import assert from "node:assert/strict";
 import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { stripVTControlCharacters } from "node:util";
-import { fileNameOf, samplesOf } from "../../tools/samples.ts";
+import { fileNameOf, samplesOf } from "../../tools/docs/samples.ts";
 import { root } from "../../tools/shell.ts";
 import { absentRedis, startRedis } from "../fixtures/brokers/mod.ts";
 import { child, eventually, test } from "../fixtures/harness.ts";

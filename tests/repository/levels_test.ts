@@ -6,10 +6,10 @@
  */
 
 import assert from "node:assert/strict";
-import { readTags } from "../../tools/levels.ts";
-import { runAll } from "../../tools/pool.ts";
-import { Progress } from "../../tools/progress.ts";
-import { RUNNERS, TEST_FILES } from "../../tools/runners.ts";
+import { readTags } from "../../tools/test/levels.ts";
+import { runAll } from "../../tools/test/pool.ts";
+import { Progress } from "../../tools/test/progress.ts";
+import { RUNNERS, TEST_FILES } from "../../tools/test/runners.ts";
 import { packages } from "../../tools/shell.ts";
 import { test } from "../fixtures/harness.ts";
 

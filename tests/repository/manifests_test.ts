@@ -203,7 +203,7 @@ test("every file that a task names exists", () => {
 test("the compiler, the linter and the tests are as strict as they were set", () => {
   const { compilerOptions, lint, test: { include: _, ...tests } } = JSON.parse(read("deno.json"));
   assert.deepEqual({ compilerOptions, lint, test: tests }, SETTINGS);
-  const { lib, ...web } = JSON.parse(read("tools/web.json")).compilerOptions;
+  const { lib, ...web } = JSON.parse(read("tools/check/web.json")).compilerOptions;
   assert.deepEqual([lib, web], [["esnext", "webworker"], SETTINGS.compilerOptions]);
 });
 
@@ -218,7 +218,7 @@ test("the core publishes its entry points and its rooms, and nothing else", () =
   for (
     const path of [
       "tests/fixtures/harness.ts",
-      "tools/test.ts",
+      "tools/test/main.ts",
       "transports/redis/mod.ts",
       ".ci/run",
     ]

@@ -5,7 +5,7 @@
  */
 
 import assert from "node:assert/strict";
-import { samplesOf } from "../../tools/samples.ts";
+import { samplesOf } from "../../tools/docs/samples.ts";
 
 const page = samplesOf("docs/operations/production.md")[0]!.code;
 const ofClient = /new BabelQueue\(redis\(url\), (\{[^]*?^\})\);/m.exec(page)?.[1];

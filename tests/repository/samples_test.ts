@@ -7,7 +7,7 @@
 
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
-import { documents, samplesOf } from "../../tools/samples.ts";
+import { documents, samplesOf } from "../../tools/docs/samples.ts";
 import { root } from "../../tools/shell.ts";
 import { absentPlatforms, child, test } from "../fixtures/harness.ts";
 

@@ -7,10 +7,10 @@
 
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
-import { testUrl } from "../../tools/named_brokers.ts";
-import { TEST_FILES, unitFilesOf } from "../../tools/runners.ts";
-import { select } from "../../tools/selection.ts";
-import { serversOf } from "../../tools/servers.ts";
+import { testUrl } from "../../tools/test/named_brokers.ts";
+import { TEST_FILES, unitFilesOf } from "../../tools/test/runners.ts";
+import { select } from "../../tools/test/selection.ts";
+import { serversOf } from "../../tools/test/servers.ts";
 import { root } from "../../tools/shell.ts";
 import { test } from "../fixtures/harness.ts";
 

@@ -7,8 +7,8 @@
 
 import assert from "node:assert/strict";
 import { mkdirSync, readdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
-import { runAll } from "../../tools/pool.ts";
-import { serversOf } from "../../tools/servers.ts";
+import { runAll } from "../../tools/test/pool.ts";
+import { serversOf } from "../../tools/test/servers.ts";
 import { root } from "../../tools/shell.ts";
 import { absentRedis, startRedis } from "../fixtures/brokers/mod.ts";
 import { COMPLETE } from "../fixtures/brokers/packages.ts";
@@ -71,7 +71,7 @@ function recordApt(folder: string): () => string {
 }
 
 const REDIS_SUITE = [
-  "tools/test.ts",
+  "tools/test/main.ts",
   "--quick",
   "bun",
   "--",
@@ -121,7 +121,12 @@ test(
 test("without a package manager a run passes, names the broker and counts the skips", () =>
   inFolder(async (folder) => {
     const file = "tests/transports/rabbitmq/publishing/alarm_test.ts";
-    const { code, stdout } = await onBareMachine(folder, ["tools/test.ts", "--short", "--", file]);
+    const { code, stdout } = await onBareMachine(folder, [
+      "tools/test/main.ts",
+      "--short",
+      "--",
+      file,
+    ]);
     assert.equal(code, 0, stdout);
     assert.match(stdout, /^\[\d+\/\d+\] rabbitmq: there is no rabbitmq/m);
     assert.match(stdout, /needs rabbitmq: .*install micromamba or conda/);

@@ -8,7 +8,7 @@
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
 import { withTabs } from "../../tools/site/.vitepress/tabs.js";
-import { faultsOfSite } from "../../tools/site_links.ts";
+import { faultsOfSite } from "../../tools/docs/site_links.ts";
 import { test } from "../fixtures/harness.ts";
 
 const read = (path: string): string =>

@@ -4,7 +4,7 @@
  * @module
  */
 
-import { must } from "../npm_form.ts";
+import { must } from "./npm_form.ts";
 import { root } from "../shell.ts";
 import { CLIENTS, HANDLED } from "./programs.ts";
 import type { Project } from "./project.ts";

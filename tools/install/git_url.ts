@@ -4,8 +4,8 @@
  * @module
  */
 
-import { clientRanges } from "../client_ranges.ts";
-import { must } from "../npm_form.ts";
+import { clientRanges } from "./client_ranges.ts";
+import { must } from "./npm_form.ts";
 import { root, run } from "../shell.ts";
 import { checkCommandBesideGitUrl } from "./command.ts";
 import { checkGitCommand, checkLibraryAlone } from "./git_command.ts";

@@ -4,7 +4,7 @@
  * @module
  */
 
-import { must } from "../npm_form.ts";
+import { must } from "./npm_form.ts";
 import { isPublished } from "../release/publication.ts";
 import { readTexts } from "../release/texts.ts";
 import { run } from "../shell.ts";

@@ -6,7 +6,7 @@
 
 import { basename, dirname } from "node:path";
 import { type Platform, platformPath } from "../../tests/fixtures/harness.ts";
-import { must } from "../npm_form.ts";
+import { must } from "./npm_form.ts";
 import { type Finished, root, run } from "../shell.ts";
 import { clientsProgram, entriesProgram, messageProgram } from "./programs.ts";
 

@@ -8,7 +8,7 @@
 import assert from "node:assert/strict";
 import { dirname } from "node:path";
 import { startRedis } from "../../tests/fixtures/brokers/mod.ts";
-import { must } from "../npm_form.ts";
+import { must } from "./npm_form.ts";
 import { run } from "../shell.ts";
 
 const TIMEOUT_MS = 120_000;

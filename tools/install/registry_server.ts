@@ -6,7 +6,7 @@
 
 import { createHash } from "node:crypto";
 import { filesBelow } from "../files.ts";
-import { must } from "../npm_form.ts";
+import { must } from "./npm_form.ts";
 import { run } from "../shell.ts";
 
 /** The token that a publish must bring. */

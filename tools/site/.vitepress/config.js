@@ -21,7 +21,7 @@ export default {
   outDir: `${ROOT}.out/site`,
   cacheDir: "./node_modules/.cache",
   rewrites: { "tools/site/home.md": "index.md" },
-  // `tools/site.ts` checks the finished site, with its anchors and the API reference.
+  // `tools/docs/site.ts` checks the finished site, with its anchors and the API reference.
   ignoreDeadLinks: true,
   head: [["link", { rel: "icon", href: "data:," }]],
   markdown: {

@@ -10,7 +10,7 @@ import { posix, relative } from "node:path";
 import { isPage, ROOT } from "./pages.js";
 import { withTabs } from "./tabs.js";
 
-/** The site adds the lists of `tools/api_reference.ts` and `tools/rules.ts` to these pages. */
+/** The site adds the lists of `tools/docs/api_reference.ts` and `tools/check/rules.ts` to these pages. */
 const GENERATED = new Map([
   ["docs/reference/api.md", ".out/api/index.md"],
   ["docs/contract/index.md", ".out/rules.md"],

@@ -5,8 +5,8 @@
  * @module
  */
 
-import { filesIn } from "./files.ts";
-import { type Package, packages, report, root } from "./shell.ts";
+import { filesIn } from "../files.ts";
+import { type Package, packages, report, root } from "../shell.ts";
 
 const NAME = /^\.(\/[a-z0-9]+(-[a-z0-9]+)*)*$/;
 

@@ -4,9 +4,9 @@
  * @module
  */
 
-import { filesIn } from "./files.ts";
+import { filesIn } from "../files.ts";
 import { type Runner, RUNNERS, TEST_FILES, UNIT_TESTS } from "./runners.ts";
-import { root } from "./shell.ts";
+import { root } from "../shell.ts";
 
 /** One file on one runner. */
 export interface Job {

@@ -16,7 +16,7 @@
  */
 
 import { existsSync } from "node:fs";
-import { platformPath } from "../tests/fixtures/harness.ts";
+import { platformPath } from "../../tests/fixtures/harness.ts";
 import { count, type Counts, withoutPassed } from "./count.ts";
 import { BROKERS, namedBrokers, prepareUrl } from "./named_brokers.ts";
 import { runAll } from "./pool.ts";
@@ -24,7 +24,7 @@ import { Progress } from "./progress.ts";
 import { type Job, select, type Selection, slowestFirst, suiteOf } from "./selection.ts";
 import { Installation, serversOf } from "./servers.ts";
 import { SharedBrokers } from "./shared_brokers.ts";
-import { deno, root, run } from "./shell.ts";
+import { deno, root, run } from "../shell.ts";
 
 const PROGRESS_FILE = `${root}.out/long-run.json`;
 const IN_COMPOSE = /needs (redis|rabbitmq|Kafka 4\S*|artemis|pulsar|elasticmq):/;

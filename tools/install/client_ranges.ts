@@ -4,7 +4,7 @@
  * @module
  */
 
-import { packages, root } from "./shell.ts";
+import { packages, root } from "../shell.ts";
 
 /** Returns the range of each client in its broker's manifest, by the client's name. */
 export function clientRanges(): Record<string, string> {

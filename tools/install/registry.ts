@@ -4,16 +4,16 @@
  * @module
  */
 
-import { startRedis } from "../tests/fixtures/brokers/mod.ts";
-import { checkSqlClients } from "./install/command.ts";
-import { CLIENTS, HANDLED } from "./install/programs.ts";
-import { Project, type Setup } from "./install/project.ts";
-import { checkQuickStart } from "./install/quick_start.ts";
-import { type Registry, startRegistry, TOKEN } from "./install/registry_server.ts";
+import { startRedis } from "../../tests/fixtures/brokers/mod.ts";
+import { checkSqlClients } from "./command.ts";
+import { CLIENTS, HANDLED } from "./programs.ts";
+import { Project, type Setup } from "./project.ts";
+import { checkQuickStart } from "./quick_start.ts";
+import { type Registry, startRegistry, TOKEN } from "./registry_server.ts";
 import { must } from "./npm_form.ts";
-import { forRegistry } from "./release/publication.ts";
-import { readTexts } from "./release/texts.ts";
-import { deno, packages, report, root } from "./shell.ts";
+import { forRegistry } from "../release/publication.ts";
+import { readTexts } from "../release/texts.ts";
+import { deno, packages, report, root } from "../shell.ts";
 
 /** What the command may fetch to work on Redis. */
 const MAX_MEGABYTES = 40;

@@ -14,8 +14,8 @@ import {
   startPulsar,
   startRabbitmq,
   startSqs,
-} from "../tests/fixtures/brokers/mod.ts";
-import { environment } from "../tests/fixtures/harness.ts";
+} from "../../tests/fixtures/brokers/mod.ts";
+import { environment } from "../../tests/fixtures/harness.ts";
 
 /** The launchers, by the folder of their tests below `tests/transports/`. */
 const LAUNCHERS: ReadonlyMap<string, () => Promise<RunningBroker>> = new Map([

@@ -4,10 +4,10 @@
  * @module
  */
 
-import { forRegistry, unpublishedPages } from "./release/publication.ts";
-import { readTexts, type Texts } from "./release/texts.ts";
-import { faultsOfTag, withVersion } from "./release/version.ts";
-import { report, root } from "./shell.ts";
+import { forRegistry, unpublishedPages } from "./publication.ts";
+import { readTexts, type Texts } from "./texts.ts";
+import { faultsOfTag, withVersion } from "./version.ts";
+import { report, root } from "../shell.ts";
 
 const USAGE = "Usage: deno task release X.Y.Z | --registry <repository URL> | --check vX.Y.Z";
 

@@ -7,7 +7,7 @@
 import { existsSync } from "node:fs";
 import { dirname, join } from "node:path";
 import { brokersOf } from "./shared_brokers.ts";
-import { root } from "./shell.ts";
+import { root } from "../shell.ts";
 
 const INSTALLER = "tests/fixtures/brokers/install.ts";
 

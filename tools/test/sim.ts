@@ -8,9 +8,9 @@
  * @module
  */
 
-import { mixedSeeds } from "../tests/simulation/features/seeds.ts";
-import { simulate } from "../tests/simulation/history.ts";
-import { commandOf } from "../tests/simulation/report.ts";
+import { mixedSeeds } from "../../tests/simulation/features/seeds.ts";
+import { simulate } from "../../tests/simulation/history.ts";
+import { commandOf } from "../../tests/simulation/report.ts";
 
 const given = new Map<string, string>();
 for (let i = 0; i < Deno.args.length; i++) {

@@ -5,7 +5,7 @@
  * @module
  */
 
-import { deno, type Package, packages, report, root } from "./shell.ts";
+import { deno, type Package, packages, report, root } from "../shell.ts";
 
 interface Declaration {
   readonly declarationKind: string;

@@ -5,13 +5,13 @@
  */
 
 import { mkdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
-import { filesIn } from "./files.ts";
+import { filesIn } from "../files.ts";
 import { joinSamples } from "./sample_scopes.ts";
-import { root } from "./shell.ts";
+import { root } from "../shell.ts";
 
 /** `test.exclude` in `deno.json` lets `deno test` see this folder. */
 const FOLDER = ".out/samples/";
-const NAMES = "tools/sample_names.ts";
+const NAMES = "tools/docs/sample_names.ts";
 
 const read = (path: string): string => readFileSync(root + path, "utf8");
 

@@ -9,8 +9,8 @@
 
 import { cpSync } from "node:fs";
 import { pathToFileURL } from "node:url";
-import { filesBelow } from "./files.ts";
-import { deno, type Finished, report, root, run } from "./shell.ts";
+import { filesBelow } from "../files.ts";
+import { deno, type Finished, report, root, run } from "../shell.ts";
 import { faultsOfSite } from "./site_links.ts";
 
 const GENERATOR = `${root}tools/site`;

@@ -6,8 +6,8 @@
  * @module
  */
 
-import { filesIn } from "./files.ts";
-import { report, root } from "./shell.ts";
+import { filesIn } from "../files.ts";
+import { report, root } from "../shell.ts";
 
 const BOOK = "docs/contract/";
 const SOURCES: readonly string[] = [

@@ -9,16 +9,16 @@
  * @module
  */
 
-import { TRAIT_MUTANTS } from "../tests/runtime/traits/mutants.ts";
-import { FEATURE_MUTANTS } from "../tests/simulation/features/mutants.ts";
-import { FLOW_MUTANTS } from "../tests/simulation/flow/mutants.ts";
-import { MUTANTS } from "../tests/simulation/mutants.ts";
+import { TRAIT_MUTANTS } from "../../tests/runtime/traits/mutants.ts";
+import { FEATURE_MUTANTS } from "../../tests/simulation/features/mutants.ts";
+import { FLOW_MUTANTS } from "../../tests/simulation/flow/mutants.ts";
+import { MUTANTS } from "../../tests/simulation/mutants.ts";
 import {
   type SimulationMutant,
   type TraitMutant,
   withFault,
-} from "../tests/simulation/with_fault.ts";
-import { deno, type Finished, root } from "./shell.ts";
+} from "../../tests/simulation/with_fault.ts";
+import { deno, type Finished, root } from "../shell.ts";
 
 type AnyMutant = SimulationMutant | TraitMutant;
 
@@ -43,7 +43,7 @@ const COPIED = [
   "tests/fixtures",
   "tests/runtime",
   "tests/simulation",
-  "tools/sim.ts",
+  "tools/test/sim.ts",
   "deno.json",
   "mod.ts",
   "types.ts",
@@ -121,7 +121,7 @@ async function runTests(copy: string, mutant: TraitMutant): Promise<Verdict> {
 
 /** Plays the seed that the fault remembers, and searches only if that breaks no rule. */
 function simulate(copy: string, mutant: SimulationMutant): Promise<Verdict> {
-  const sim = ["run", "--no-check", "--allow-env=BQ_*", "tools/sim.ts"];
+  const sim = ["run", "--no-check", "--allow-env=BQ_*", "tools/test/sim.ts"];
   if (FLOW_MUTANTS.includes(mutant)) sim.push("--flow");
   if (FEATURE_MUTANTS.includes(mutant)) sim.push("--features");
   const play = (...args: string[]): Promise<Finished> =>

@@ -7,13 +7,13 @@
  */
 
 import { dirname } from "node:path";
-import { startRedis } from "../tests/fixtures/brokers/mod.ts";
-import { platformPath } from "../tests/fixtures/harness.ts";
-import { checkGitCommand } from "./install/git_command.ts";
-import { repositoryOfTree } from "./install/git_url.ts";
-import { HANDLED } from "./install/programs.ts";
-import { Project, type Setup } from "./install/project.ts";
-import { report, root } from "./shell.ts";
+import { startRedis } from "../../tests/fixtures/brokers/mod.ts";
+import { platformPath } from "../../tests/fixtures/harness.ts";
+import { checkGitCommand } from "./git_command.ts";
+import { repositoryOfTree } from "./git_url.ts";
+import { HANDLED } from "./programs.ts";
+import { Project, type Setup } from "./project.ts";
+import { report, root } from "../shell.ts";
 
 const INSTALLERS = ["npm", "pnpm", "bun", "deno"];
 

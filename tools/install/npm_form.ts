@@ -4,8 +4,8 @@
  * @module
  */
 
-import { filesBelow } from "./files.ts";
-import { deno, type Finished, type Package, root, run } from "./shell.ts";
+import { filesBelow } from "../files.ts";
+import { deno, type Finished, type Package, root, run } from "../shell.ts";
 import { widened } from "./widened_types.js";
 
 interface NpmFields {

@@ -8,8 +8,8 @@
  */
 
 import { posix } from "node:path";
-import { filesBelow } from "./files.ts";
-import { deno, packages, report, root } from "./shell.ts";
+import { filesBelow } from "../files.ts";
+import { deno, packages, report, root } from "../shell.ts";
 
 const FOLDER = `${root}.out/api`;
 

@@ -5,7 +5,7 @@
  * @module
  */
 
-import { deno, report, root } from "./shell.ts";
+import { deno, report, root } from "../shell.ts";
 
 const ONCE = 'export { publishOnce } from "../features/edge/mod.ts";';
 const PUBLISHER = 'export { BabelPublisher, defineMessage } from "../features/edge/mod.ts";';

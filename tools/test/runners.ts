@@ -4,13 +4,13 @@
  * @module
  */
 
-import { SMOKE_SET } from "../tests/fixtures/smoke.ts";
-import { environment, type Platform } from "../tests/fixtures/harness.ts";
-import { filesIn } from "./files.ts";
+import { SMOKE_SET } from "../../tests/fixtures/smoke.ts";
+import { environment, type Platform } from "../../tests/fixtures/harness.ts";
+import { filesIn } from "../files.ts";
 import { readTags, type Tags } from "./levels.ts";
 import { ioredis5Lock, oldestLock } from "./oldest_clients.ts";
-import { writeSamples } from "./samples.ts";
-import { packages, root } from "./shell.ts";
+import { writeSamples } from "../docs/samples.ts";
+import { packages, root } from "../shell.ts";
 
 /** One way to run tests. */
 export interface Runner {

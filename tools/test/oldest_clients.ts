@@ -4,8 +4,8 @@
  * @module
  */
 
-import { clientRanges } from "./client_ranges.ts";
-import { root } from "./shell.ts";
+import { clientRanges } from "../install/client_ranges.ts";
+import { root } from "../shell.ts";
 
 /** The fields of the manifests and the lock file that are used here. */
 interface Files {

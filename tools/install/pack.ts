@@ -5,15 +5,15 @@
  * @module
  */
 
-import { startRedis } from "../tests/fixtures/brokers/mod.ts";
-import { checkBundles } from "./install/bundles.ts";
-import { checkCommand } from "./install/command.ts";
-import { checkGitUrl, repositoryOfTree } from "./install/git_url.ts";
-import { checkLinks } from "./install/links.ts";
-import type { Setup } from "./install/project.ts";
-import { checkTarballs, installTarballs } from "./install/tarballs.ts";
+import { startRedis } from "../../tests/fixtures/brokers/mod.ts";
+import { checkBundles } from "./bundles.ts";
+import { checkCommand } from "./command.ts";
+import { checkGitUrl, repositoryOfTree } from "./git_url.ts";
+import { checkLinks } from "./links.ts";
+import type { Setup } from "./project.ts";
+import { checkTarballs, installTarballs } from "./tarballs.ts";
 import { npmForm } from "./npm_form.ts";
-import { packages, report, root } from "./shell.ts";
+import { packages, report, root } from "../shell.ts";
 
 const checks = !Deno.args.includes("--no-check");
 if (Deno.args.length > (checks ? 0 : 1)) report(["Usage: deno task pack [--no-check]"], "");

@@ -14,7 +14,7 @@ export const CLIENT_MUTANTS: readonly TraitMutant[] = [
     symbol: "retryPace",
     text: `by.kind === "tiers"`,
     instead: `false`,
-    killedBy: "tests/contract/policy_delays_test.ts",
+    killedBy: "tests/contract/policy_delays_unit_test.ts",
   },
   {
     name: "does not bound a local delay",
@@ -22,7 +22,7 @@ export const CLIENT_MUTANTS: readonly TraitMutant[] = [
     symbol: "retryPace",
     text: `limit = by.kind === "local"`,
     instead: `limit = false`,
-    killedBy: "tests/contract/policy_delays_test.ts",
+    killedBy: "tests/contract/policy_delays_unit_test.ts",
   },
   {
     name: "SQS: asks for a delay beyond 12 hours",
@@ -30,7 +30,7 @@ export const CLIENT_MUTANTS: readonly TraitMutant[] = [
     symbol: "retryPace",
     text: `by.maxMs`,
     instead: `undefined`,
-    killedBy: "tests/contract/policy_delays_test.ts",
+    killedBy: "tests/contract/policy_delays_unit_test.ts",
   },
   {
     name: "asks for a delay of a broker that has none",
@@ -38,7 +38,7 @@ export const CLIENT_MUTANTS: readonly TraitMutant[] = [
     symbol: "retryPace",
     text: `pace = by.kind === "local"`,
     instead: `pace = false`,
-    killedBy: "tests/contract/policy_delays_test.ts",
+    killedBy: "tests/contract/policy_delays_unit_test.ts",
   },
   {
     name: "releases in a tight loop where the broker cannot delay",
@@ -46,7 +46,7 @@ export const CLIENT_MUTANTS: readonly TraitMutant[] = [
     symbol: "releasePace",
     text: `by.kind === "local"`,
     instead: `false`,
-    killedBy: "tests/contract/policy_delays_test.ts",
+    killedBy: "tests/contract/policy_delays_unit_test.ts",
   },
   {
     name: "SQS: delays a release locally although the broker can delay",

@@ -118,7 +118,7 @@ export const DELIVERY_MUTANTS: readonly TraitMutant[] = [
     symbol: "examine",
     text: `delivery.route`,
     instead: `undefined`,
-    killedBy: "tests/contract/vectors_worker_routes_test.ts",
+    killedBy: "tests/contract/vectors_worker_routes_unit_test.ts",
   },
   {
     name: "leaves the broker's count out of the attempt",
@@ -166,7 +166,7 @@ export const DELIVERY_MUTANTS: readonly TraitMutant[] = [
     symbol: "decideRequeue",
     text: `{ shutdown: kind }: SettlementPolicy, unstarted: true | undefined): Decision {`,
     instead: `_: SettlementPolicy, unstarted: true | undefined): Decision { const kind = "return";`,
-    killedBy: "tests/contract/decision_tables_test.ts",
+    killedBy: "tests/contract/decision_tables_unit_test.ts",
   },
   {
     name: "does not say that a requeued message has not started",
@@ -182,7 +182,7 @@ export const DELIVERY_MUTANTS: readonly TraitMutant[] = [
     symbol: "decideFailure",
     text: `policy.retryDelay`,
     instead: `{ kind: "native" }`,
-    killedBy: "tests/contract/policy_delays_test.ts",
+    killedBy: "tests/contract/policy_delays_unit_test.ts",
   },
   {
     name: "Service Bus: lets a deferred copy wait in the worker",
@@ -262,7 +262,7 @@ export const DELIVERY_MUTANTS: readonly TraitMutant[] = [
     symbol: "decideFinalFailure",
     text: `input.policy.exhaustedOff === "drop"`,
     instead: `true`,
-    killedBy: "tests/contract/decision_tables_test.ts",
+    killedBy: "tests/contract/decision_tables_unit_test.ts",
   },
   {
     name: "dead-letters natively at the last attempt on every broker",
@@ -270,7 +270,7 @@ export const DELIVERY_MUTANTS: readonly TraitMutant[] = [
     symbol: "decideFinalFailure",
     text: `input.policy.exhaustedOff === "drop"`,
     instead: `false`,
-    killedBy: "tests/contract/decision_tables_test.ts",
+    killedBy: "tests/contract/decision_tables_unit_test.ts",
   },
   {
     name: "lets every broker delay the release of an unknown URN",
@@ -278,7 +278,7 @@ export const DELIVERY_MUTANTS: readonly TraitMutant[] = [
     symbol: "decideUnknownUrn",
     text: `policy.retryDelay`,
     instead: `{ kind: "native" }`,
-    killedBy: "tests/contract/policy_delays_test.ts",
+    killedBy: "tests/contract/policy_delays_unit_test.ts",
   },
   {
     name: "Pulsar: releases an unknown URN without a limit",
@@ -286,7 +286,7 @@ export const DELIVERY_MUTANTS: readonly TraitMutant[] = [
     symbol: "decideUnknownUrn",
     text: `policy.release === "unbounded"`,
     instead: `true`,
-    killedBy: "tests/contract/decision_tables_test.ts",
+    killedBy: "tests/contract/decision_tables_unit_test.ts",
   },
   {
     name: "RabbitMQ: counts the release of an unknown URN",
@@ -294,7 +294,7 @@ export const DELIVERY_MUTANTS: readonly TraitMutant[] = [
     symbol: "decideUnknownUrn",
     text: `policy.release === "unbounded"`,
     instead: `false`,
-    killedBy: "tests/contract/decision_tables_test.ts",
+    killedBy: "tests/contract/decision_tables_unit_test.ts",
   },
   {
     name: "Redis: deletes poison",
@@ -302,7 +302,7 @@ export const DELIVERY_MUTANTS: readonly TraitMutant[] = [
     symbol: "decidePoison",
     text: `policy.poison.deletable`,
     instead: `true`,
-    killedBy: "tests/contract/decision_tables_test.ts",
+    killedBy: "tests/contract/decision_tables_unit_test.ts",
   },
   {
     name: "deletes poison on no broker",
@@ -310,7 +310,7 @@ export const DELIVERY_MUTANTS: readonly TraitMutant[] = [
     symbol: "decidePoison",
     text: `policy.poison.deletable`,
     instead: `false`,
-    killedBy: "tests/contract/decision_tables_test.ts",
+    killedBy: "tests/contract/decision_tables_unit_test.ts",
   },
   {
     name: "Pulsar: retries poison of a queue that has opted out",
@@ -318,7 +318,7 @@ export const DELIVERY_MUTANTS: readonly TraitMutant[] = [
     symbol: "decidePoison",
     text: `policy.poison.optedOut`,
     instead: `policy.poison.off`,
-    killedBy: "tests/contract/decision_tables_test.ts",
+    killedBy: "tests/contract/decision_tables_unit_test.ts",
   },
   {
     name: "Pulsar: drops poison at once with dead-lettering off",
@@ -326,7 +326,7 @@ export const DELIVERY_MUTANTS: readonly TraitMutant[] = [
     symbol: "decidePoison",
     text: `policy.poison.off`,
     instead: `policy.poison.optedOut`,
-    killedBy: "tests/contract/decision_tables_test.ts",
+    killedBy: "tests/contract/decision_tables_unit_test.ts",
   },
   {
     name: "lets every broker delay a retry of poison",
@@ -334,7 +334,7 @@ export const DELIVERY_MUTANTS: readonly TraitMutant[] = [
     symbol: "decidePoison",
     text: `policy.retryDelay`,
     instead: `{ kind: "native" }`,
-    killedBy: "tests/contract/policy_delays_test.ts",
+    killedBy: "tests/contract/policy_delays_unit_test.ts",
   },
   {
     name: "SQS: drops a gated message with dead-lettering off",
@@ -342,7 +342,7 @@ export const DELIVERY_MUTANTS: readonly TraitMutant[] = [
     symbol: "decideUnsupportedVersion",
     text: `input.policy.gatedOff`,
     instead: `"drop"`,
-    killedBy: "tests/contract/decision_tables_test.ts",
+    killedBy: "tests/contract/decision_tables_unit_test.ts",
   },
   {
     name: "Redis: requeues after a failed write what it should leave",
@@ -350,7 +350,7 @@ export const DELIVERY_MUTANTS: readonly TraitMutant[] = [
     symbol: "decideFailedWrite",
     text: `kind: rule.kind`,
     instead: `kind: "return"`,
-    killedBy: "tests/contract/decision_tables_test.ts",
+    killedBy: "tests/contract/decision_tables_unit_test.ts",
   },
   {
     name: "takes every broker for one on which a failed write is repeated",
@@ -358,7 +358,7 @@ export const DELIVERY_MUTANTS: readonly TraitMutant[] = [
     symbol: "decideFailedWrite",
     text: `rule.kind !== "again"`,
     instead: `false`,
-    killedBy: "tests/contract/decision_tables_test.ts",
+    killedBy: "tests/contract/decision_tables_unit_test.ts",
   },
   {
     name: "Kafka: rewinds in a tight loop after a failed write",
@@ -366,7 +366,7 @@ export const DELIVERY_MUTANTS: readonly TraitMutant[] = [
     symbol: "decideFailedWrite",
     text: `rule.localDelayMs`,
     instead: `0`,
-    killedBy: "tests/contract/decision_tables_test.ts",
+    killedBy: "tests/contract/decision_tables_unit_test.ts",
   },
   {
     name: "RabbitMQ: requeues after a failed write instead of writing again",
@@ -398,7 +398,7 @@ export const DELIVERY_MUTANTS: readonly TraitMutant[] = [
     symbol: "decideRetry",
     text: `input.policy.retry === "impossible"`,
     instead: `false`,
-    killedBy: "tests/contract/decision_tables_test.ts",
+    killedBy: "tests/contract/decision_tables_unit_test.ts",
   },
   {
     name: "SQS: names its dead-letter queue as other brokers do",
@@ -406,7 +406,7 @@ export const DELIVERY_MUTANTS: readonly TraitMutant[] = [
     symbol: "deadLetterQueueOf",
     text: `policy.deadLetterQueue(queue, options.deadLetterSuffix)`,
     instead: `queue + (options.deadLetterSuffix ?? ".dlq")`,
-    killedBy: "tests/contract/policy_names_test.ts",
+    killedBy: "tests/contract/policy_names_unit_test.ts",
   },
   {
     name: "Kafka: takes the original queue from the body",
@@ -414,7 +414,7 @@ export const DELIVERY_MUTANTS: readonly TraitMutant[] = [
     symbol: "originalQueue",
     text: `?? policy.originalQueue`,
     instead: `?? "meta" as typeof policy.originalQueue`,
-    killedBy: "tests/contract/policy_names_test.ts",
+    killedBy: "tests/contract/policy_names_unit_test.ts",
   },
   {
     name: "Artemis: takes the original queue of address::queue from the body",
@@ -422,7 +422,7 @@ export const DELIVERY_MUTANTS: readonly TraitMutant[] = [
     symbol: "originalQueue",
     text: `policy.originalQueueOf?.(subject.queue) ??`,
     instead: ``,
-    killedBy: "tests/contract/policy_names_test.ts",
+    killedBy: "tests/contract/policy_names_unit_test.ts",
   },
   {
     name: "never takes the original queue from the body",
@@ -430,7 +430,7 @@ export const DELIVERY_MUTANTS: readonly TraitMutant[] = [
     symbol: "originalQueue",
     text: `?? policy.originalQueue`,
     instead: `?? "received" as typeof policy.originalQueue`,
-    killedBy: "tests/contract/policy_names_test.ts",
+    killedBy: "tests/contract/policy_names_unit_test.ts",
   },
   {
     name: "Redis: ignores the count in a zset body",

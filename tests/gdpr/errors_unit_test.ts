@@ -72,7 +72,7 @@ for (const [secret, message, left] of QUOTES) {
   test(`an error loses its quote of ${JSON.stringify(secret)}: ${left}`, async () => {
     const error = await errorOf(secret, throwing(new Error(message)));
     assert.equal(error.message, left);
-    assert.ok(!error.stack!.includes(message) && error.stack!.includes("errors_test"));
+    assert.ok(!error.stack!.includes(message) && error.stack!.includes("errors_unit_test"));
   });
 }
 

@@ -4,7 +4,7 @@
  * @module
  */
 
-import { root } from "./shell.ts";
+import { type Package, root } from "./shell.ts";
 
 /** Never looked into. */
 const IGNORED: readonly string[] = ["node_modules", ".git", ".out", "coverage"];
@@ -32,4 +32,12 @@ export function filesBelow(folder: string, ending: string): string[] {
     if (entry.isDirectory) return IGNORED.includes(entry.name) ? [] : filesBelow(path, ending);
     return entry.name.endsWith(ending) ? [path] : [];
   }).sort();
+}
+
+/** The source files that a package publishes, as paths from the repository's root. */
+export function publishedFiles({ config, folder }: Package): string[] {
+  const included = (config.publish?.include ?? [""]).map((entry) => folder + entry);
+  return included
+    .flatMap((path) => path.endsWith("/") ? filesIn(path.slice(0, -1), ".ts") : [path])
+    .filter((path) => path.endsWith(".ts"));
 }

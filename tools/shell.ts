@@ -103,7 +103,6 @@ export interface Config {
   readonly version: string;
   readonly exports: Readonly<Record<string, string>> | string;
   readonly imports?: Readonly<Record<string, string>>;
-  readonly tasks?: Readonly<Record<string, string>>;
   readonly workspace?: readonly string[];
   readonly test?: { readonly include?: readonly string[] };
   readonly publish?: { readonly include?: readonly string[] };

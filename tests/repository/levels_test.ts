@@ -6,6 +6,7 @@
  */
 
 import assert from "node:assert/strict";
+import { matchesGlob } from "node:path";
 import { readTags } from "../../tools/test/levels.ts";
 import { runAll } from "../../tools/test/pool.ts";
 import { Progress } from "../../tools/test/progress.ts";
@@ -34,13 +35,12 @@ test("a file without a level, or with a misspelt tag, stops the run", () => {
 });
 
 test("`deno test` runs exactly the files of the level `unit`", () => {
-  const included = packages()[0]!.config.test!.include!.map((path) =>
-    new RegExp(`^${path.replaceAll("*", "[^/]*")}(/|$)`)
-  );
+  const globs = packages()[0]!.config.test!.include!.flatMap((path) => [path, `${path}/**`]);
   const wrong = [...TEST_FILES].filter(([file, { level }]) =>
-    (level === "unit") !== included.some((pattern) => pattern.test(file))
+    (level === "unit") !== globs.some((glob) => matchesGlob(file, glob))
   );
-  assert.deepEqual(wrong.map(([file]) => file), [], "their tag and `test.include` differ");
+  const names = wrong.map(([file]) => file);
+  assert.deepEqual(names, [], `'@level unit' and the ending '_unit_test.ts' go together: ${names}`);
 });
 
 test("the long run has every file that needs no cloud service, and all of the short run", () => {

@@ -1,24 +1,24 @@
 /**
  * Checks each package's exports map against the tree: kebab-case names, files that exist, are published
- * and carry a module doc, every entry in the `doc` task, and no published file that the map does not reach.
+ * and carry a module doc, and no published file that the map does not reach.
  *
  * @module
  */
 
-import { filesIn } from "../files.ts";
+import { publishedFiles } from "../files.ts";
 import { type Package, packages, report, root } from "../shell.ts";
 
 const NAME = /^\.(\/[a-z0-9]+(-[a-z0-9]+)*)*$/;
 
 const all = packages();
-const documented = all[0]?.config.tasks?.["doc"]?.split(" ") ?? [];
 const problems: string[] = [];
 let files = 0;
 for (const item of all) checkPackage(item);
 const count = all.reduce((sum, { entries }) => sum + entries.length, 0);
 report(problems, `${all.length} packages, ${count} exports, ${files} files`);
 
-function checkPackage({ config, folder, entries }: Package): void {
+function checkPackage(item: Package): void {
+  const { config, folder, entries } = item;
   const say = (problem: string): void => void problems.push(`${config.name}: ${problem}`);
   const include = (config.publish?.include ?? [""]).map((entry) => folder + entry);
   const published = (path: string): boolean =>
@@ -45,15 +45,11 @@ function checkPackage({ config, folder, entries }: Package): void {
     if (!/^\/\*\*(?:(?!\*\/)[^])*@module\b/.test(text)) {
       say(`${name}: ${path} does not begin with a module doc (@module)`);
     }
-    if (!documented.includes(path)) say(`${name}: ${path} is missing in the task 'doc'`);
     reach(path, reached, say);
   }
   files += reached.size;
 
-  const shipped = include.flatMap((entry) =>
-    entry.endsWith("/") ? filesIn(entry.slice(0, -1), ".ts") : entry.endsWith(".ts") ? [entry] : []
-  );
-  for (const path of shipped) {
+  for (const path of publishedFiles(item)) {
     if (!reached.has(path)) say(`${path}: published, but no export reaches it`);
   }
   for (const path of reached) {

@@ -1,5 +1,5 @@
 /**
- * The check of the site's links, its tabs, and the place of its generator.
+ * The checks of the site's links and search, its tabs, and the place of its generator.
  *
  * @module
  * @level short
@@ -7,6 +7,7 @@
 
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
+import { faultsOfSearch } from "../../tools/site/.vitepress/phrases.js";
 import { withTabs } from "../../tools/site/.vitepress/tabs.js";
 import { faultsOfSite } from "../../tools/docs/site_links.ts";
 import { test } from "../fixtures/harness.ts";
@@ -50,6 +51,13 @@ for (const [page, style, fault] of FAULTS) {
     assert.match(faultsOf(page, style).join("\n"), fault);
   });
 }
+
+test("the check of the search wants a phrase's page among the first three hits", () => {
+  const hits = ["a", "b", "c", "d"].map((page) => ({ id: `/docs/${page}.html#top` }));
+  assert.deepEqual(faultsOfSearch(() => hits, { c: ["third"], d: ["fourth"] }), [
+    "The search for 'fourth' misses docs/d.md, and finds /docs/a.html#top, /docs/b.html#top, /docs/c.html#top",
+  ]);
+});
 
 test("no package and no workspace installs the generator of the site", () => {
   assert.match(read("tools/site/package.json"), /"vitepress"/);

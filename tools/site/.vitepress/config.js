@@ -4,13 +4,30 @@
  * @module
  */
 
+import { readdirSync } from "node:fs";
 import process from "node:process";
+import { pathToFileURL } from "node:url";
 import { asInRepository, slugOf } from "./markdown.js";
 import { isForUsers, NAVIGATION, OTHER_FILES, ROOT, sidebars } from "./pages.js";
-import { INDEX_OPTIONS } from "./search.js";
+import { faultsOfSearch } from "./phrases.js";
+import Search, { INDEX_OPTIONS } from "./search.js";
 
 /** The folder of the site on its host, such as `/bq/`. */
 const base = process.env["BQ_SITE_BASE"] || "/";
+
+/**
+ * Fails the build if its search index no longer answers a phrase of `phrases.js`.
+ *
+ * @param {{ outDir: string }} site
+ */
+async function checkSearch({ outDir }) {
+  const folder = `${outDir}/assets/chunks`;
+  const file = readdirSync(folder).find((name) => name.startsWith("@localSearchIndex"));
+  const { default: json } = await import(pathToFileURL(`${folder}/${file}`).href);
+  const { search } = Search.loadJSON(json, { fields: ["title", "titles", "text"] });
+  const faults = faultsOfSearch(search);
+  if (faults.length > 0) throw new Error(faults.join("\n"));
+}
 
 export default {
   title: "@bq",
@@ -23,6 +40,7 @@ export default {
   rewrites: { "tools/site/home.md": "index.md" },
   // `tools/docs/site.ts` checks the finished site, with its anchors and the API reference.
   ignoreDeadLinks: true,
+  buildEnd: checkSearch,
   head: [["link", { rel: "icon", href: "data:," }]],
   markdown: {
     html: false,

@@ -22,9 +22,7 @@ const SAME_PAGE_WEIGHT = 0.5;
 /** The options with which the index is built and read. */
 export const INDEX_OPTIONS = {
   /** @type {(text: string) => string[]} */
-  tokenize: (
-    text,
-  ) => [...wordsOf(text), ...joinedWordsOf(text), ...partsOfNames(text)],
+  tokenize: (text) => [...wordsOf(text), ...joinedWordsOf(text), ...partsOfNames(text)],
   /** @type {(word: string) => string} */
   processTerm: (word) => stemmer(word),
 };
@@ -38,9 +36,7 @@ const wordsOf = (text) => text.match(/[\p{L}\p{N}]+/gu) ?? [];
  * @type {(text: string) => string[]}
  */
 const joinedWordsOf = (text) =>
-  (text.match(/\p{L}+[-.]\p{L}+/gu) ?? []).map((pair) =>
-    wordsOf(pair).join("")
-  );
+  (text.match(/\p{L}+[-.]\p{L}+/gu) ?? []).map((pair) => wordsOf(pair).join(""));
 
 /**
  * An option such as `maxAttempts` is also found by its single words.
@@ -48,9 +44,7 @@ const joinedWordsOf = (text) =>
  * @type {(text: string) => string[]}
  */
 const partsOfNames = (text) =>
-  (text.match(/\b[a-z]+[A-Z]\w*/g) ?? []).flatMap((name) =>
-    name.split(/(?=[A-Z])/)
-  );
+  (text.match(/\b[a-z]+[A-Z]\w*/g) ?? []).flatMap((name) => name.split(/(?=[A-Z])/));
 
 /** @type {(query: string) => string[]} */
 function subjectOf(query) {
@@ -64,9 +58,7 @@ function subjectOf(query) {
  * @type {(address: string) => number}
  */
 function weightOf(address) {
-  if (
-    /CHANGELOG|upgrading|deprecated|reference\/api|docs\/README/.test(address)
-  ) return 0.2;
+  if (/CHANGELOG|upgrading|deprecated|reference\/api|docs\/README/.test(address)) return 0.2;
   return /\/docs\/(guides|operations)\//.test(address) ? 1.8 : 1;
 }
 

@@ -1,0 +1,83 @@
+// @ts-check
+/**
+ * Phrases that the search must answer. The build of the site checks them, because only it has the index.
+ *
+ * @module
+ */
+
+/** A phrase is answered when its page is among this many first hits. */
+const FIRST_HITS = 3;
+
+/** The phrases for each page below `docs/`. They are model-written and model-labelled. */
+const PHRASES = {
+  "getting-started/frameworks": ["nestjs", "nextjs vercel", "nextjs", "next.js"],
+  "getting-started/install": ["nodejs"],
+  "getting-started/migrating": ["migrate from bullmq", "pgboss"],
+  "guides/companion": ["list active workers"],
+  "guides/delays": ["delayed job"],
+  "guides/jobs": ["cancel running job", "unique jobs", "parent child jobs", "job progress"],
+  "guides/outbox": ["prisma transaction"],
+  "guides/rate-limits": ["rate limit per user"],
+  "guides/recipes": ["priority"],
+  "guides/retries": ["exponential backoff"],
+  "guides/schedules": ["cron timezone"],
+  "guides/worker": ["graceful shutdown"],
+  "operations/alerts": ["prometheus metrics", "queue latency alert"],
+  "operations/backlog": [
+    "autoscale workers keda",
+    "how many workers",
+    "queue length",
+    "consumer lag",
+  ],
+  "operations/cli": ["cli"],
+  "operations/dead-letters": [
+    "retry all failed jobs",
+    "dead letter queue",
+    "requeue dlq",
+    "reprocess failed messages",
+    "edit payload",
+  ],
+  "operations/find": ["find job by id"],
+  "operations/inspector": [
+    "dashboard authentication",
+    "ui behind nginx",
+    "bullboard",
+    "management ui",
+  ],
+  "operations/maintenance": ["pause queue", "purge queue", "obliterate", "clear queue", "shovel"],
+  "operations/personal-data": ["right to be forgotten"],
+  "operations/production": [
+    "k8s liveness probe",
+    "zero downtime deploy",
+    "json logs",
+    "production checklist",
+  ],
+  "operations/tracing": ["distributed tracing"],
+  "operations/troubleshooting": [
+    "stalled jobs",
+    "jobs stuck in waiting",
+    "redis memory growing",
+    "connection lost",
+    "job ran twice",
+    "worker out of memory",
+    "lost messages",
+  ],
+};
+
+/**
+ * @param {(phrase: string) => { id: string }[]} search Returns the hits, best first. An id is an address.
+ * @param {Record<string, string[]>} phrasesByPage
+ * @returns {string[]} A line for each phrase that does not find its page.
+ */
+export function faultsOfSearch(search, phrasesByPage = PHRASES) {
+  const faults = [];
+  for (const [page, phrases] of Object.entries(phrasesByPage)) {
+    for (const phrase of phrases) {
+      const addresses = search(phrase).slice(0, FIRST_HITS).map(({ id }) => id);
+      if (addresses.some((address) => address.includes(`/docs/${page}.html`))) continue;
+      const found = addresses.join(", ") || "nothing";
+      faults.push(`The search for '${phrase}' misses docs/${page}.md, and finds ${found}`);
+    }
+  }
+  return faults;
+}

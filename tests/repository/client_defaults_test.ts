@@ -2,7 +2,7 @@
  * Tests that each documented default is the real one.
  *
  * @module
- * @level short
+ * @level quick
  */
 
 import assert from "node:assert/strict";

@@ -2,7 +2,7 @@
  * Checks the links, paths, tasks and codes of the documentation against the code.
  *
  * @module
- * @level short
+ * @level quick
  */
 
 import assert from "node:assert/strict";

@@ -2,7 +2,7 @@
  * Checks that published files import no undeclared package, and that their imports form no circle.
  *
  * @module
- * @level short
+ * @level quick
  */
 
 import assert from "node:assert/strict";

@@ -2,7 +2,7 @@
  * Tests how the test runner reads a file's level, and how the long run goes on after an interruption.
  *
  * @module
- * @level short
+ * @level quick
  */
 
 import assert from "node:assert/strict";

@@ -2,7 +2,7 @@
  * Checks that `deno.json` and `package.json` agree in every package.
  *
  * @module
- * @level short
+ * @level quick
  */
 
 import assert from "node:assert/strict";

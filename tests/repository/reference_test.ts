@@ -3,7 +3,7 @@
  * `@default` tags with what the client does.
  *
  * @module
- * @level short
+ * @level quick
  */
 
 import assert from "node:assert/strict";

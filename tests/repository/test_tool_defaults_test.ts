@@ -2,7 +2,7 @@
  * Tests the documented defaults of `memory()` and of the test tools.
  *
  * @module
- * @level short
+ * @level quick
  */
 
 import assert from "node:assert/strict";

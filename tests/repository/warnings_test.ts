@@ -2,7 +2,7 @@
  * Checks that every warning code is emitted, documented and tested.
  *
  * @module
- * @level short
+ * @level quick
  */
 
 import assert from "node:assert/strict";

@@ -18,17 +18,18 @@ const JOBS = 'export { Jobs } from "../features/jobs/mod.ts";';
 const FULL_REDIS = 'export { redis } from "../transports/redis/mod.ts";';
 const SERVICE_BUS = 'export * from "../transports/azure-service-bus/rest/mod.ts";';
 
+/** A budget is 3 to 5 % above the size, so that a small change fits and a stray import does not. */
 const BUNDLES: readonly (readonly [name: string, source: string, budgetKiB: number])[] = [
-  ["codec", 'export * from "../core/mod.ts";', 13],
-  ["publishOnce + sqsFetch", ONCE + SQS, 23],
-  ["publishOnce + redisHttp", ONCE + REDIS, 15],
-  ["publishOnce + serviceBusRest", ONCE + SERVICE_BUS, 20],
-  ["BabelPublisher + redisHttp", PUBLISHER + REDIS, 30.25],
-  ["BabelQueue + sqsFetch", CLIENT + SQS, 81],
-  ["BabelQueue + redisHttp", CLIENT + REDIS, 78.5],
-  ["BabelQueue + redisHttp + companion", CLIENT + REDIS + HTTP_COMPANION, 113],
-  ["BabelQueue + redisHttp + companion + Jobs", CLIENT + REDIS + HTTP_COMPANION + JOBS, 123.25],
-  ["BabelQueue + redis, without ioredis", CLIENT + FULL_REDIS, 150.5],
+  ["codec", 'export * from "../core/mod.ts";', 13.5],
+  ["publishOnce + sqsFetch", ONCE + SQS, 23.5],
+  ["publishOnce + redisHttp", ONCE + REDIS, 15.5],
+  ["publishOnce + serviceBusRest", ONCE + SERVICE_BUS, 19.5],
+  ["BabelPublisher + redisHttp", PUBLISHER + REDIS, 31],
+  ["BabelQueue + sqsFetch", CLIENT + SQS, 83.5],
+  ["BabelQueue + redisHttp", CLIENT + REDIS, 81],
+  ["BabelQueue + redisHttp + companion", CLIENT + REDIS + HTTP_COMPANION, 116.5],
+  ["BabelQueue + redisHttp + companion + Jobs", CLIENT + REDIS + HTTP_COMPANION + JOBS, 127],
+  ["BabelQueue + redis, without ioredis", CLIENT + FULL_REDIS, 155],
 ];
 
 const lines: string[] = [];

@@ -1,5 +1,6 @@
 /**
  * The frames of a WebSocket consumer: Deno adds pings to its acknowledgements, and Bun and Node add none.
+ * A close waits for a ping of its own.
  *
  * @module
  * @level unit
@@ -7,7 +8,7 @@
 
 import assert from "node:assert/strict";
 import { setImmediate as nextTurn } from "node:timers/promises";
-import { fakeClock } from "@bq/core/testing";
+import { type FakeClock, fakeClock } from "@bq/core/testing";
 import type { Consumer } from "../../../transports/pulsar/client.ts";
 import type { Admin } from "../../../transports/pulsar/clients/admin_api.ts";
 import { WebSocketAdapter } from "../../../transports/pulsar/clients/websocket.ts";
@@ -25,6 +26,7 @@ const SHORT_NAMES: Record<string, string> = { isEndOfTopic: "ping", negativeAckn
 class RecordingSocket extends EventTarget {
   static latest: RecordingSocket;
   readonly sent: string[] = [];
+  isClosed = false;
 
   constructor() {
     super();
@@ -41,12 +43,14 @@ class RecordingSocket extends EventTarget {
     this.dispatchEvent(new MessageEvent("message", { data: '{"endOfTopic":false}' }));
   }
 
-  close(): void {}
+  close(): void {
+    this.isClosed = true;
+  }
 }
 
-async function openConsumer(): Promise<Consumer> {
+async function openConsumer(clock: FakeClock): Promise<Consumer> {
   const options = resolveOptions({ url: "ws://127.0.0.1" });
-  const adapter = new WebSocketAdapter(options, context({ clock: fakeClock() }), {} as Admin);
+  const adapter = new WebSocketAdapter(options, context({ clock }), {} as Admin);
   const original = WebSocket;
   Reflect.set(globalThis, "WebSocket", RecordingSocket);
   try {
@@ -61,12 +65,13 @@ async function openConsumer(): Promise<Consumer> {
 
 function consumerTest(
   title: string,
-  work: (consumer: Consumer, socket: RecordingSocket) => Promise<void>,
+  work: (consumer: Consumer, socket: RecordingSocket, clock: FakeClock) => Promise<void>,
 ): void {
   test(title, async () => {
-    const consumer = await openConsumer();
+    const clock = fakeClock();
+    const consumer = await openConsumer(clock);
     try {
-      await work(consumer, RecordingSocket.latest);
+      await work(consumer, RecordingSocket.latest, clock);
     } finally {
       consumer.destroy();
     }
@@ -116,3 +121,24 @@ consumerTest("no ping follows the end of the consumer", async (consumer, { sent 
   await nextTurn();
   assert.equal(sent.at(-1), "ack");
 });
+
+consumerTest(
+  "a close outwaits a pause that delays the service's send",
+  async (consumer, socket, clock) => {
+    const countPings = () => socket.sent.filter((type) => type === "ping").length;
+    consumer.acknowledge(MESSAGE);
+    void consumer.close();
+    await nextTurn();
+    await clock.advance(99);
+    for (let n = 0; n < countPings(); n++) socket.answerPing();
+
+    // The service pauses just before it would send the acknowledgement.
+    await clock.advance(400);
+    socket.answerPing();
+    await clock.advance(149);
+    assert.equal(socket.isClosed, false);
+    await clock.advance(1);
+    assert.equal(socket.isClosed, true);
+    assert.equal(countPings(), IS_DENO ? 3 : 1);
+  },
+);

@@ -36,11 +36,9 @@ import { StallWatch } from "./stalls.ts";
 
 /** Checks for a stall within one `keepAliveMs`. */
 const CHECKS_PER_KEEP_ALIVE = 3;
-/**
- * The service collects acknowledgements and sends them to the broker every 100 ms. It loses them when
- * the consumer closes during that send. So a close waits this many milliseconds after the service has
- * read the last one.
- */
+/** The service collects acknowledgements, and sends them to the broker at this interval. */
+const ACKNOWLEDGE_INTERVAL_MS = 100;
+/** That interval, and some time for the send itself. */
 const ACKNOWLEDGE_FLUSH_MS = 150;
 /** After this many milliseconds, a close no longer waits for an acknowledgement. */
 const ACKNOWLEDGE_RECENT_MS = 500;
@@ -254,8 +252,17 @@ class WebSocketConsumer implements Consumer {
     this.#socket.send(JSON.stringify({ type: "negativeAcknowledge", messageId: id }));
   }
 
+  /**
+   * The service loses acknowledgements if the consumer closes while it sends them to the broker. So
+   * a close waits for that send, counted from a ping whose answer shows that the service has read them.
+   */
   async close(): Promise<void> {
-    if (this.#clock.elapsed() - this.#acknowledgedAtMs < ACKNOWLEDGE_RECENT_MS) {
+    const sinceAcknowledgedMs = this.#clock.elapsed() - this.#acknowledgedAtMs;
+    if (sinceAcknowledgedMs < ACKNOWLEDGE_RECENT_MS) {
+      // After a pause, as for a garbage collection, the service would run an overdue send and the
+      // close together. The ping goes out only when the send is due, so such a pause delays its answer.
+      const untilDueMs = ACKNOWLEDGE_INTERVAL_MS - sinceAcknowledgedMs;
+      if (untilDueMs > 0) await this.#clock.sleep(untilDueMs, this.closed);
       await this.roundTrip();
       await this.#clock.sleep(ACKNOWLEDGE_FLUSH_MS, this.closed);
     }

@@ -29,6 +29,10 @@ test("batches keep to their limit beside a slow idempotency store", async () => 
   for (const seed of [1_524, 7_138]) await expectGreen(seed, "features");
 });
 
+test("a killed retry completes the jobs that the broker itself has dead-lettered", async () => {
+  await expectGreen(5_866, "features");
+});
+
 test("a seed always gives the same history of features", async () => {
   const seeds = Array.from({ length: 30 }, (_, at) => at + 1);
   for (const seed of [...seeds, FIRST_FAIR_SEED, FIRST_FAIR_SEED + 1, FIRST_FLEET_SEED]) {

@@ -7,6 +7,7 @@
 
 import { planRetryJobs } from "@bq/core/operations";
 import type { Peeked, Transport } from "@bq/core/transport";
+import { text } from "../../fixtures/bytes.ts";
 import { Client } from "./client.ts";
 import { transportOf } from "./transport.ts";
 import { urnOf, type Work } from "./work.ts";
@@ -58,8 +59,15 @@ export async function retryFailedJobs(world: World): Promise<void> {
       world.broken(RULE, `${work} ran before one of its parts`);
     }
   }
-  if (broker.deadLetters.size !== lettersLeft) {
-    world.broken(RULE, `${broker.deadLetters.size} dead letters are left, not ${lettersLeft}`);
+  // A dead letter that the broker has made has no time. After a kill, the next retry cannot tell it
+  // from a new failure of its job, and so keeps it.
+  const undated = [...broker.deadLetters].filter(({ work, body }) =>
+    failed.has(work) && JSON.parse(text(body)).dead_letter === undefined
+  );
+  const mayStay = wasKilled ? new Set(undated.map(({ work }) => work)).size : 0;
+  const { size } = broker.deadLetters;
+  if (size < lettersLeft || size > lettersLeft + mayStay) {
+    world.broken(RULE, `${size} dead letters are left, not ${lettersLeft}`);
   }
 }
 

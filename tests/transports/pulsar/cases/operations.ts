@@ -120,13 +120,18 @@ it("a consumer stays open until the service has had time to send its acknowledge
   const subscription = await fixture.subscribe(await fixture.transport({}, { clock }));
   const [delivery] = await subscription.receive(1, 30_000);
   await settleOne(subscription, delivery!, { kind: "ack" });
-  const closing = subscription.close();
+  let isClosed = false;
+  const closing = subscription.close().finally(() => isClosed = true);
   try {
     await eventually(async () => assert.equal(await backlog(fixture.place, fixture.queue), 0));
     const stats = await admin(fixture.place, "GET", `${topicPath(fixture.queue)}/stats`);
     assert.equal(JSON.parse(stats).subscriptions.babelqueue.consumers.length, 1);
   } finally {
-    await clock.advance(1_000);
+    // Between its two waits the close needs an answer of the real service.
+    await eventually(async () => {
+      await clock.advance(150);
+      return isClosed;
+    });
     await closing;
   }
 });

@@ -4,6 +4,9 @@
  * @module
  */
 
+import { sep } from "node:path";
+import { fileURLToPath } from "node:url";
+
 /** The exit code and the output of a program. */
 export interface Finished {
   readonly code: number;
@@ -21,8 +24,15 @@ export interface RunOptions {
   readonly timeoutMs?: number;
 }
 
-/** Absolute path of the repository. */
-export const root: string = new URL("..", import.meta.url).pathname;
+/** Absolute path of the repository. It has forward slashes on every system, and ends with one. */
+export const root: string = fileURLToPath(new URL("..", import.meta.url)).replaceAll(sep, "/");
+
+// The tools read what their children print. `FORCE_COLOR` overrides `NO_COLOR`, and no value of it
+// means "off" to Deno, Bun and Node alike, so the children must not inherit it.
+const COLOUR = { name: "env", variable: "FORCE_COLOR" } as const;
+if (globalThis.Deno?.permissions.querySync(COLOUR).state === "granted") {
+  Deno.env.delete(COLOUR.variable);
+}
 
 /** The time that a terminated program may still print, in milliseconds. */
 const LAST_WORDS_MS = 2_000;

@@ -6,12 +6,13 @@
  */
 
 import assert from "node:assert/strict";
+import { fileURLToPath } from "node:url";
 import plugin from "../../tools/house/plugin.ts";
 import { test } from "../fixtures/harness.ts";
 
 /** The rules that a source text breaks when it stands at a path. */
 function broken(path: string, source: string): string[] {
-  const file = new URL(`../../${path}`, import.meta.url).pathname;
+  const file = fileURLToPath(new URL(`../../${path}`, import.meta.url));
   return Deno.lint.runPlugin(plugin, file, source).map(({ id }) => id.replace("house/", ""));
 }
 

@@ -96,6 +96,7 @@ test("the imports of source files form no circle, those of types included", () =
     path,
     importsOf(readFileSync(path, "utf8")).map((name) => join(dirname(path), name)),
   ]));
-  assert.ok(imports.get("transports/sqs/options.ts")?.includes("transports/sqs/client.ts"));
+  const sqs = "transports/sqs";
+  assert.ok(imports.get(join(sqs, "options.ts"))?.includes(join(sqs, "client.ts")));
   assert.deepEqual(circlesOf(imports), []);
 });

@@ -9,6 +9,7 @@ import { cpSync, mkdtempSync, renameSync, rmSync, writeFileSync } from "node:fs"
 import { tmpdir } from "node:os";
 import { dirname } from "node:path";
 import process from "node:process";
+import { pathToFileURL } from "node:url";
 import { root } from "../../tools/shell.ts";
 import { TIED } from "../fixtures/brokers/shell.ts";
 
@@ -49,7 +50,7 @@ export class NextProject {
     await this.run("git", "init", "--bare", repository);
     await this.run(...git, "add", "--all");
     await this.run(...git, ...author, "commit", "--no-gpg-sign", "--no-verify", "--message=Tree");
-    return `git+file://${repository}`;
+    return `git+${pathToFileURL(repository)}`;
   }
 
   start(...command: string[]): Program {

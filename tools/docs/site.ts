@@ -34,7 +34,11 @@ function withSourceLinks(page: string): string {
 }
 
 await Promise.all([
-  succeed(run("npm", ["ci", "--no-audit", "--no-fund", "--prefer-offline"], { cwd: GENERATOR })),
+  succeed(
+    run("npm", ["ci", "--include=dev", "--no-audit", "--no-fund", "--prefer-offline"], {
+      cwd: GENERATOR,
+    }),
+  ),
   succeed(deno(["task", "doc:html"])),
   succeed(deno(["task", "rules"])),
 ]);

@@ -4,6 +4,9 @@
  * @module
  */
 
+import { sep } from "node:path";
+import { fileURLToPath } from "node:url";
+
 /** A file of the repository, as the rules see it. */
 export interface Place {
   /** Path from the repository's root. */
@@ -14,7 +17,7 @@ export interface Place {
   readonly name: string;
 }
 
-const root = new URL("../..", import.meta.url).pathname;
+const root = fileURLToPath(new URL("../..", import.meta.url)).replaceAll(sep, "/");
 
 /** Folders that only group others. The rules apply to their subfolders. */
 const GROUPS: readonly string[] = ["features", "internal", "transports"];
@@ -200,7 +203,8 @@ const OPEN: Readonly<Record<string, readonly string[]>> = {
 };
 
 /** Places a file by its absolute path, or by its path from the repository's root. */
-export function place(file: string): Place {
+export function place(filename: string): Place {
+  const file = filename.replaceAll(sep, "/");
   const path = file.startsWith(root) ? file.slice(root.length) : file.replace(/^\.?\//, "");
   const parts = path.split("/");
   const name = parts.at(-1) ?? "";

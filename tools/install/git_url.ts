@@ -4,6 +4,7 @@
  * @module
  */
 
+import { pathToFileURL } from "node:url";
 import { clientRanges } from "./client_ranges.ts";
 import { must } from "./npm_form.ts";
 import { root, run } from "../shell.ts";
@@ -20,7 +21,7 @@ export async function checkGitUrl(
   repository: string,
   tarballs: Promise<string[]>,
 ): Promise<void> {
-  const url = `git+file://${repository}`;
+  const url = `git+${pathToFileURL(repository)}`;
   for (const [installer, platform] of [["npm", "node22"], ["bun", "bun"]] as const) {
     const project = new Project(setup, `git-${installer}`, "@bq/core/");
     await project.add(installer, [url]);

@@ -6,7 +6,8 @@
  * @module
  */
 
-import { dirname } from "node:path";
+import { delimiter, dirname } from "node:path";
+import { pathToFileURL } from "node:url";
 import { startRedis } from "../../tests/fixtures/brokers/mod.ts";
 import { platformPath } from "../../tests/fixtures/harness.ts";
 import { checkGitCommand } from "./git_command.ts";
@@ -25,7 +26,7 @@ const redis = await startRedis();
 const setup: Setup = { scratch, redisUrl: redis.url, problems: [] };
 const bin = `${scratch}/newest/node_modules/.bin`;
 const environment = {
-  PATH: [bin, dirname(platformPath("node24")!), Deno.env.get("PATH")].join(":"),
+  PATH: [bin, dirname(platformPath("node24")!), Deno.env.get("PATH")].join(delimiter),
 };
 const checks = [checkNpm, checkPnpm, checkBun, checkDeno];
 try {
@@ -53,7 +54,8 @@ async function follow(program: string, prefix: string = "@bq/core/"): Promise<Pr
   const line = page.split("\n").find((one) =>
     one.startsWith(`${program} `) && one.includes(gitUrl)
   )!;
-  const args = line.replaceAll(gitUrl, `file://${scratch}/repository.git`).split(" ").slice(1);
+  const { href } = pathToFileURL(`${scratch}/repository.git`);
+  const args = line.replaceAll(gitUrl, href).split(" ").slice(1);
   const project = new Project(setup, program, prefix, environment);
   await project.expectOf(program, args, []);
   return project;

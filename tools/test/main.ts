@@ -15,8 +15,7 @@
  * @module
  */
 
-import { existsSync } from "node:fs";
-import { platformPath } from "../../tests/fixtures/harness.ts";
+import { hasNpmPackages, platformPath } from "../../tests/fixtures/child.ts";
 import { count, type Counts, withoutPassed } from "./count.ts";
 import { BROKERS, namedBrokers, prepareUrl } from "./named_brokers.ts";
 import { runAll } from "./pool.ts";
@@ -170,8 +169,7 @@ async function runJob(job: Job, env: Record<string, string>): Promise<void> {
 /** In the quick run Deno takes the packages that npm has installed, or it would download all of them again. */
 function argsOf({ runner, file }: Job): string[] {
   const args = runner.args(file, isShort);
-  const hasPackages = existsSync(`${root}node_modules/bq-development`);
-  return isQuick && hasPackages && runner.platform === "deno"
+  return isQuick && hasNpmPackages() && runner.platform === "deno"
     ? args.toSpliced(1, 0, "--node-modules-dir=manual")
     : args;
 }

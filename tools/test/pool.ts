@@ -7,7 +7,8 @@
 
 import { cpus } from "node:os";
 
-const CORES = cpus().length;
+/** Some systems list no cores. They report no idle time either, so they keep `MIN_JOBS`. */
+const CORES = cpus().length || 1;
 const MIN_JOBS = 2 * CORES;
 const MAX_JOBS = 8 * CORES;
 const REVIEW_INTERVAL_MS = 1_000;
@@ -46,7 +47,7 @@ export async function runAll<Job>(
   let before = cpuTimes();
   const timer = setInterval(() => {
     const now = cpuTimes();
-    const hasRoom = now.idle - before.idle >= IDLE_SHARE * (now.all - before.all);
+    const hasRoom = now.idle - before.idle > IDLE_SHARE * (now.all - before.all);
     before = now;
     // On busy cores, the next job that ends is not replaced.
     limit = fixed ?? Math.min(MAX_JOBS, Math.max(MIN_JOBS, running + (hasRoom ? 1 : -1)));

@@ -5,7 +5,7 @@
  */
 
 import { existsSync } from "node:fs";
-import { dirname, join } from "node:path";
+import { dirname, join } from "node:path/posix";
 import { brokersOf } from "./shared_brokers.ts";
 import { root } from "../shell.ts";
 

@@ -9,6 +9,7 @@
 
 import assert from "node:assert/strict";
 import { mkdirSync, rmSync } from "node:fs";
+import { fileURLToPath } from "node:url";
 import { Redis as Ioredis } from "ioredis";
 import { BabelQueue, type BabelQueueEvent, memory } from "@bq/core";
 import { redis } from "@bq/redis";
@@ -45,7 +46,7 @@ function bodyOf(copy: number): Uint8Array {
       '"queue":"shop","lang":"go","schema_version":1,"created_at":1760000000123},"attempts":0}',
   );
 }
-const OUT = new URL("../../../.out/", import.meta.url).pathname;
+const OUT = fileURLToPath(new URL("../../../.out/", import.meta.url));
 
 /** The final output of a worker. */
 interface Said {

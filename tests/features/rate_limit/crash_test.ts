@@ -7,6 +7,7 @@
 
 import assert from "node:assert/strict";
 import { mkdirSync, rmSync } from "node:fs";
+import { fileURLToPath } from "node:url";
 import { BabelQueue, type BabelQueueEvent, memory } from "@bq/core";
 import {
   absentRedis,
@@ -21,7 +22,7 @@ import { runLimitedWorkers } from "./limited_workers.ts";
 import { mostWithin, openStore, startsOf } from "./fixture.ts";
 
 const URN = "urn:babel:orders:created";
-const OUT = new URL("../../../.out/", import.meta.url).pathname;
+const OUT = fileURLToPath(new URL("../../../.out/", import.meta.url));
 
 const noRedis = await absentRedis({ own: true });
 const noPostgres = await absentSql("postgres", { own: true });

@@ -6,6 +6,7 @@
  */
 
 import assert from "node:assert/strict";
+import { fileURLToPath } from "node:url";
 import { absentRedis, brokerOfFile, startRedis } from "../../fixtures/brokers/mod.ts";
 import { absentPlatforms, test } from "../../fixtures/harness.ts";
 import { freshQueue } from "../../fixtures/queue_fixture.ts";
@@ -13,7 +14,7 @@ import { outputOfServices } from "../../fixtures/service.ts";
 
 const ignore = await absentRedis() || absentPlatforms("bun", "node24");
 const broker = brokerOfFile(ignore, () => startRedis());
-const cwd = new URL("../../../examples/cron/", import.meta.url).pathname;
+const cwd = fileURLToPath(new URL("../../../examples/cron/", import.meta.url));
 const DENO = ["run", "--allow-net=127.0.0.1", "--allow-read", "--ignore-env"];
 
 test(

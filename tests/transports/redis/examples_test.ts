@@ -9,6 +9,7 @@ import assert from "node:assert/strict";
 import { spawn } from "node:child_process";
 import { mkdirSync, readFileSync, writeFileSync } from "node:fs";
 import process from "node:process";
+import { fileURLToPath } from "node:url";
 import { redrive } from "@bq/core/redrive";
 import { redis } from "@bq/redis";
 import { freshQueue } from "../../fixtures/queue_fixture.ts";
@@ -50,7 +51,7 @@ function saved(name: string, code: string, queue: string): string {
   const here = code.replace("redis://localhost:6379/0", `${broker().url}/0`)
     .replace('queue: "orders"', `queue: "${queue}"`);
   writeFileSync(file, name === "worker.ts" ? here : `${here}\nconsole.log("${ENDED}");`);
-  return file.pathname;
+  return fileURLToPath(file);
 }
 
 /** Runs a program until it has printed each of `awaited`. It must then end in order by SIGTERM. */
@@ -64,7 +65,7 @@ async function runUntil(
     platformPath(platform)!,
     ["run", ...platform === "deno" ? flags : [], path],
     {
-      cwd: root.pathname,
+      cwd: fileURLToPath(root),
       env: { NO_COLOR: "1", PATH: process.env["PATH"], HOME: process.env["HOME"] },
     },
   );

@@ -8,6 +8,7 @@
 import assert from "node:assert/strict";
 import { Buffer } from "node:buffer";
 import { readFileSync, writeFileSync } from "node:fs";
+import { fileURLToPath } from "node:url";
 import { test } from "../fixtures/harness.ts";
 import { bq, ended, valuesIn } from "./command.ts";
 import { ORDER, Shop } from "./shop.ts";
@@ -102,10 +103,8 @@ test("the steps of the README lead to one redriven message", async () => {
   )!;
   const shop = new Shop();
   for (const [, line] of section.matchAll(/^bq (\w[^#\n]*)/gm)) {
-    const args = line!.trim().replaceAll("'", "").replace(
-      "../bq/examples/",
-      `${root.pathname}examples/`,
-    );
+    const args = line!.trim().replaceAll("'", "").split(" ")
+      .map((word) => word.replace("../bq/", fileURLToPath(root)));
     ended(await shop.bq(args, { columns: 80, stdin: "y\n" }));
   }
   assert.deepEqual((await shop.data("orders")).map(({ shop }) => shop), [7]);

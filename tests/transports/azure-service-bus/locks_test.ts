@@ -9,7 +9,7 @@ import assert from "node:assert/strict";
 import { Buffer } from "node:buffer";
 import { type AddressInfo, connect, createServer } from "node:net";
 import { DeferError, RateLimitError } from "@bq/core";
-import { settleOne } from "@bq/core/testing";
+import { fakeClock, settleOne } from "@bq/core/testing";
 import type { Delivery, Subscription } from "@bq/core/transport";
 import { B0, U } from "../../contract/vectors.ts";
 import { bodyText } from "../../fixtures/bytes.ts";
@@ -46,6 +46,35 @@ for (const { when, settings, count } of RELEASES) {
     await seen.waitFor(() => seen.of("returned").length === 3);
     assert.deepEqual(await locksOf(fixture), Array(3).fill({ count, locked: false }));
   }, { lockMs, ...settings });
+}
+
+for (const [releases, count] of [["unanswered", 0], ["ignored", 1]] as const) {
+  test(`an ${releases} release ends within the second of a forced stop`, async (fixture) => {
+    const clock = fakeClock(Date.now());
+    const transport = await fixture.opened(fixture.make(), { clock });
+    const receiving = new AbortController();
+    const subscription = await transport.subscribe(fixture.queue, {
+      prefetch: 2,
+      receiving: receiving.signal,
+      lost: () => {},
+    });
+    await fixture.store(B0);
+    // One credit stays open, so the release first waits for a drain, which has no answer either.
+    const [delivery] = await subscription.receive(2, 30_000);
+    receiving.abort();
+    await clock.advance(0);
+    let result: string | undefined;
+    void settleOne(subscription, delivery!, { kind: "return", unstarted: true })
+      .then((settled) => result = settled);
+    try {
+      await clock.advance(800);
+      await eventually(() => assert.equal(result, "settled"));
+      // The open credit can lock the message again, so only its count shows the abandon.
+      assert.equal((await locksOf(fixture))[0]!.count, count);
+    } finally {
+      await fixture.call("closeConnections"); // Ends the drain.
+    }
+  }, { lockMs, releases, lateDrains: true });
 }
 
 test(

@@ -19,7 +19,6 @@ import {
   type Disposition,
   type FeedSetup,
   type MessageFeed,
-  RELEASE_TIMEOUT_MS,
   sendDisposition,
 } from "./message_feed.ts";
 
@@ -29,6 +28,11 @@ import {
  */
 const MAX_DISTANCE = 1_024;
 const MAX_CREDIT = 512;
+/**
+ * A release waits this long for an open drain, and again for its own answer. Both waits, and the
+ * abandon that may follow, must fit into the one second of a forced stop.
+ */
+const RELEASE_TIMEOUT_MS = 400;
 
 /** The current link of a subscription, and older links until their messages are settled. */
 export class LinkFeed implements MessageFeed {

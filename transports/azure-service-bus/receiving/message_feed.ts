@@ -13,9 +13,6 @@ import { byLockToken } from "../internals.ts";
 /** The service asks for a wait of two seconds when it throttles. */
 const MAX_BACK_OFF_MS = 2_000;
 
-/** Longest wait for the answer to a release, in milliseconds. */
-export const RELEASE_TIMEOUT_MS = 2_000;
-
 /** A settlement in the terms of the service. An object has the options of a native dead-letter call. */
 export type Disposition = "complete" | "abandon" | object;
 

@@ -10,17 +10,14 @@ import { type ReceivedMessage, receiverOptions, type SessionReceiver } from "../
 import { kindOf } from "../errors.ts";
 import { closeReceiver, onSessionDetached } from "../internals.ts";
 import { SessionReader } from "./session_reader.ts";
-import {
-  type FeedSetup,
-  type MessageFeed,
-  RELEASE_TIMEOUT_MS,
-  sendDisposition,
-} from "./message_feed.ts";
+import { type FeedSetup, type MessageFeed, sendDisposition } from "./message_feed.ts";
 
 /** Most open requests for the next free session. */
 const MAX_ACCEPTS = 8;
 /** A session is released after this many messages, so that a busy key does not block the others. */
 const MAX_MESSAGES = 100;
+/** Longest wait for the service to confirm that a session is closed. */
+const CLOSE_TIMEOUT_MS = 2_000;
 /** Waits for the first message of a session, which exists, and for a further one, which may not. */
 const INITIAL_TIMEOUT_MS = 5_000;
 const IDLE_TIMEOUT_MS = 25;
@@ -140,7 +137,7 @@ export class SessionFeed implements MessageFeed {
         this.#release(session);
         if (isLost) throw lockLost();
         const { clock, allLocksLost } = this.#setup;
-        await sleep(clock, RELEASE_TIMEOUT_MS, firstOf(session.closed!, allLocksLost));
+        await sleep(clock, CLOSE_TIMEOUT_MS, firstOf(session.closed!, allLocksLost));
       },
       forget: () => this.#release(session),
     });

@@ -48,7 +48,7 @@ export class ExportFile {
       const rest = await this.#lastLine(size);
       if (rest.length === 0) return;
       // A run that was killed may have left half a line. It has not removed that message.
-      if (isCut(rest.toString())) await file.truncate(size - rest.length);
+      if (isCut(rest.toString())) await this.#truncate(size - rest.length);
       else await file.appendFile("\n");
     });
   }
@@ -85,7 +85,19 @@ export class ExportFile {
     const length = (await this.#file!.stat()).size - start;
     if (length <= 0 || length > bytes.length) return;
     const written = await this.#read(start, length);
-    if (written.equals(bytes.subarray(0, length))) await this.#file!.truncate(start);
+    if (written.equals(bytes.subarray(0, length))) await this.#truncate(start);
+  }
+
+  /** Shortens the file through a second handle, because Windows refuses that on one that appends. */
+  async #truncate(size: number): Promise<void> {
+    const second = await open(this.#path, "r+");
+    try {
+      const isSameFile = (await second.stat()).ino === (await this.#file!.stat()).ino;
+      if (!isSameFile) throw new Error("another file has taken its name");
+      await second.truncate(size);
+    } finally {
+      await second.close();
+    }
   }
 
   /** The bytes behind the last line break. */

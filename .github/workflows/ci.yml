@@ -21,7 +21,8 @@ jobs:
     container:
       image: node:22-bookworm
       options: --init
-    timeout-minutes: 150
+    # The long run takes over three hours on two cores. Six hours is the limit of a hosted runner.
+    timeout-minutes: 360
     env:
       BQ_TEST_APT: "1"
       IS_LONG: ${{ github.event_name == 'schedule' || github.event_name == 'workflow_dispatch' }}
@@ -85,8 +86,12 @@ jobs:
           grep kafka deno.lock
       - run: npx deno task test deno -- tests/transports/kafka
 
-  macos:
-    runs-on: macos-latest
+  other-systems:
+    strategy:
+      fail-fast: false
+      matrix:
+        os: [macos-latest, windows-latest]
+    runs-on: ${{ matrix.os }}
     timeout-minutes: 20
     steps:
       - uses: actions/checkout@v4
@@ -99,7 +104,7 @@ jobs:
 
   publish:
     if: github.event_name == 'push' && github.ref_type == 'tag'
-    needs: [checks, macos]
+    needs: [checks, other-systems]
     runs-on: ubuntu-latest
     timeout-minutes: 15
     permissions:

@@ -34,7 +34,7 @@ export function addPublish(program: CommandUnknownOpts, session: Session): void 
       "after",
       examples(
         `bq publish urn:babel:orders:created '{"order_id":1042}' --queue orders`,
-        "bq publish urn:babel:mail:send @mail.json --queue mail --delay 5m",
+        "bq publish urn:babel:mail:send '@mail.json' --queue mail --delay 5m",
       ),
     )
     .action(async (urn, given, { key, header, delay, at, traceId, dryRun, ...options }) => {

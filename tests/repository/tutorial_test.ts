@@ -94,7 +94,7 @@ for (const platform of testedPlatforms(["deno", "bun", "node22"])) {
     const redis = await startRedis({ own: true });
     try {
       if (platform !== "deno") {
-        writeFileSync(`${folder}/package.json`, /echo '(.*)' > package.json/.exec(page)![1]!);
+        writeFileSync(`${folder}/package.json`, /save `(.*)` as `package.json`/.exec(page)![1]!);
       }
       for (const { saved, code, verb, file, output } of steps) {
         if (code === undefined) {

@@ -43,11 +43,17 @@ export const PASSAGES: readonly Passage[] = [
     paragraphs: [
       "Make a project with the core and your broker's package:",
       shell(
-        "mkdir orders && cd orders",
-        "echo '{}' > deno.json",
+        "mkdir orders",
+        "cd orders",
         "deno add jsr:@bq/core jsr:@bq/redis",
       ),
     ],
+  },
+  { path: "README.md", old: /steps 1 and 4 have/, paragraphs: ["step 4 has"] },
+  {
+    path: INSTALL,
+    old: /step 1 of the \[quick start[^]*?^Step 4/m,
+    paragraphs: ["step 4 of the [quick start](../../README.md#quick-start)"],
   },
   {
     path: "docs/getting-started/tutorial.md",
@@ -96,8 +102,8 @@ export const PASSAGES: readonly Passage[] = [
         "deno run -A jsr:@bq/cli/bin --help",
         "deno install -g -A --name babelqueue jsr:@bq/cli/bin",
       ),
-      "JSR installs no commands on Bun and Node. Add `@bq/cli` like the other packages, and start it from a file, with `bun` or `node`:",
-      shell(`echo 'import "@bq/cli/bin";' > bq.mjs`, "node bq.mjs --help"),
+      'JSR installs no commands on Bun and Node. Add `@bq/cli` like the other packages, save `import "@bq/cli/bin";` as `bq.mjs`, and start that with `bun` or `node`:',
+      shell("node bq.mjs --help"),
       "### The command from the repository",
       "On Bun and Node, the install from the git URL",
     ],

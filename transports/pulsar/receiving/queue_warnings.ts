@@ -39,7 +39,8 @@ export class QueueWarnings {
     this.#warn(
       "pulsarRepeats",
       `the broker has sent a message of '${this.#queue}' twice, so it runs twice; it does that ` +
-        `when the topic moves or its cursor is reset${fault}; make the handler idempotent`,
+        "when the topic moves or its cursor is reset, when a WebSocket of another topic closes " +
+        `just as that topic moves or is deleted${fault}; make the handler idempotent`,
     );
   }
 

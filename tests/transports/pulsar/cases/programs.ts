@@ -64,6 +64,7 @@ test("the native client passes the transport suite and the contract's cases, on 
     "tests/transports/pulsar/programs/native.ts",
     addon,
     broker().binaryUrl,
+    "--parent-broker",
   ], { env, timeoutMs: 600_000 });
   assert.equal(code, 0, stdout + stderr);
   assert.ok(Number(/^# pass (\d+)/m.exec(stdout)?.[1]) > 60, stdout);

@@ -1,5 +1,6 @@
 /**
- * Runs tests on the real addon of npm's `pulsar-client`. Arguments: its folder, and the broker's binary URL.
+ * Runs tests on the real addon of npm's `pulsar-client`. Arguments: its folder, the broker's binary URL,
+ * and `--parent-broker`.
  *
  * @module
  */

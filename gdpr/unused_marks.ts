@@ -11,6 +11,7 @@ import { isMarked } from "../features/schema/library_export.ts";
 import { lostMarksOf } from "../features/schema/standard.ts";
 import type { StandardSchema } from "../runtime/api/message.ts";
 import type { PublishContext, PublishOrigin } from "../runtime/api/plugin.ts";
+import { originOf } from "../runtime/api/other_releases.ts";
 
 /** Tells a `gdpr` plug-in under any name. Registered, because it can come from another copy of this library. */
 export const IS_GDPR: unique symbol = /* @__PURE__ */ Symbol.for("@bq/core/gdpr");
@@ -37,8 +38,9 @@ export class UnusedMarks {
   }
 
   /** Warns if a message for which the plug-in has no schema comes from a marked definition. */
-  warnIfDefinitionHasMarks(message: PublishContext & { readonly origin?: PublishOrigin }): void {
-    const { urn, origin } = message;
+  warnIfDefinitionHasMarks(message: PublishContext): void {
+    const { urn } = message;
+    const origin = originOf<PublishOrigin>(message);
     if (origin === undefined) return;
     const { schema } = origin.definition;
     if (!this.#isMarked.has(schema)) this.#isMarked.set(schema, isMarked(schema));

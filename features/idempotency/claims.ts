@@ -134,7 +134,7 @@ export async function claimed(
 
 /** Stops the handler's time-out during a write. Unlike `ctx.untimed`, it also does so inside a middleware of the user. */
 function untimed(ctx: HandlerContext, write: Promise<void>): Promise<void> {
-  return ctx instanceof MessageContext ? ctx.runState.untimed?.(write) ?? write : write;
+  return ctx instanceof MessageContext ? ctx["~run"].untimed?.(write) ?? write : write;
 }
 
 /** Asks for the claim. A delivery that runs again first releases its earlier one, which would defer it. */

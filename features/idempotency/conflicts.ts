@@ -26,7 +26,7 @@ export async function outlastingConflicts(
   canRestore: boolean,
   transaction: () => Promise<void>,
 ): Promise<void> {
-  const run = ctx instanceof MessageContext ? ctx.runState : undefined;
+  const run = ctx instanceof MessageContext ? ctx["~run"] : undefined;
   if (run?.rerunCount === undefined || (canRestore && !run.hasRateLimit)) {
     return await againAfterConflict(transaction);
   }

@@ -84,7 +84,7 @@ export function withTransaction<
       throw new BabelQueueError("unsupported", `Cannot use 'withTransaction' for a batch: ${why}`);
     }
     // The caller may have caught the request for a rerun, and try again with the changed data.
-    if (ctx instanceof MessageContext) ctx.runState.throwIfRerunRequested?.();
+    if (ctx instanceof MessageContext) ctx["~run"].throwIfRerunRequested?.();
     let value: unknown;
     const run = async (tx: SqlTransaction<Client>): Promise<void> => {
       value = await handler(data, ctx, tx);
@@ -141,7 +141,7 @@ async function transact<Client>(
   }
   if (claim === undefined) return;
   claim.marked = true;
-  if (ctx instanceof MessageContext) ctx.runState.hasMark = true;
+  if (ctx instanceof MessageContext) ctx["~run"].hasMark = true;
 }
 
 function countLoss(ctx: HandlerContext): number {

@@ -7,6 +7,7 @@
 import { BabelQueueError } from "../../core/errors.ts";
 import { projectionOf } from "../../core/projection.ts";
 import type { MessageContext } from "../../runtime/api/context.ts";
+import { runOf } from "../../runtime/api/other_releases.ts";
 import { precedesCancel } from "./cancelling.ts";
 import { expiryOf, failureOf, type JobRecord, type Retention } from "./record.ts";
 import type { Edit, Found, Records } from "./records.ts";
@@ -93,7 +94,7 @@ export class JobRun {
   progress(value: unknown): void {
     const text = JSON.stringify(value);
     // A loop that hangs may repeat its last value.
-    if (text !== this.#progress?.text) this.#ctx.runState.progressed?.();
+    if (text !== this.#progress?.text) runOf(this.#ctx).progressed?.();
     this.#progress = { value, text, isStored: false };
   }
 
@@ -114,7 +115,7 @@ export class JobRun {
     const records = this.#records;
     const { clock, link: { host: { closing } } } = records;
     let dueAtMs = clock.elapsed() + RUNNING_AFTER_MS;
-    const goesOn = (): boolean => !this.#isOver && !this.#ctx.runState.reason && !closing.aborted;
+    const goesOn = (): boolean => !this.#isOver && !runOf(this.#ctx).reason && !closing.aborted;
     for (let beat = await records.nextBeat(); goesOn(); beat = await records.nextBeat()) {
       // No beat waits for the store, which may be slow or down. The next one tries again.
       if (this.#writing !== undefined) continue;
@@ -141,8 +142,8 @@ export class JobRun {
     if (!this.isCancelled) return;
     const text = `Cannot go on with job '${this.#ctx.messageId}': it was cancelled`;
     // The handler may go on for long, and meanwhile the job must not look as if it had never started.
-    if (this.hasStarted && !this.#ctx.runState.reason) void this.#noteStart(found).catch(() => {});
-    this.#ctx.runState.cancel(new BabelQueueError("job_cancelled", text));
+    if (this.hasStarted && !runOf(this.#ctx).reason) void this.#noteStart(found).catch(() => {});
+    runOf(this.#ctx).cancel(new BabelQueueError("job_cancelled", text));
   }
 
   #noteStart(found: Found): Promise<unknown> {

@@ -12,6 +12,7 @@
 import { codeOf, messageOf } from "../../core/thrown.ts";
 import { BoundedMap } from "../../internal/util/bounded_map.ts";
 import type { MessageContext } from "../../runtime/api/context.ts";
+import { runOf, setSaveProgress } from "../../runtime/api/other_releases.ts";
 import { ClaimedError } from "../../runtime/delivery/claimed_error.ts";
 import { endsForGood } from "../../runtime/delivery/decide.ts";
 import { forWorker, PartialOutageError } from "../../runtime/delivery/outage.ts";
@@ -72,7 +73,7 @@ export class JobWorker {
     // While results cannot be stored, a handler starts only after a write of its job has succeeded.
     if (this.#unstored.size > 0) await stored(ctx, run.write({ state: "running" }));
     let ending: PromiseWithResolvers<boolean> | undefined;
-    ctx.runState.beforeMark = async (isLast) => {
+    runOf(ctx).beforeMark = async (isLast) => {
       if (isLast) {
         leaveSlot();
         await this.#lastWrite(ctx, () => run.write({ ...run.returned, state: "done" }));
@@ -81,7 +82,7 @@ export class JobWorker {
         if (!this.#records.link.calls.isDown) await ctx.untimed(run.look());
       } else if (!await keepResult(ctx, run)) ending ??= Promise.withResolvers();
       // Without an idempotency mark, the id can be used again.
-      if (run.isCancelled) throw ctx.runState.reason;
+      if (run.isCancelled) throw runOf(ctx).reason;
       return ending && { later: ending.promise };
     };
     try {
@@ -136,7 +137,7 @@ export class JobWorker {
     this.#hasFailed = false;
     if (found.record?.state === "cancelled") found = await this.#renewed(ctx, found);
     const run = new JobRun(this.#records, ctx, found, this.#retention);
-    this.#runs.set(ctx.runState, run);
+    this.#runs.set(runOf(ctx), run);
     return run;
   }
 
@@ -166,9 +167,9 @@ export class JobWorker {
     const stopFollowing = run.follow();
     const stop = (): void => {
       stopFollowing();
-      ctx.runState.saveProgress = undefined;
+      setSaveProgress(runOf(ctx), undefined);
     };
-    ctx.runState.saveProgress = (isRequeued) => run.saveLast(isRequeued);
+    setSaveProgress(runOf(ctx), (isRequeued) => run.saveLast(isRequeued));
     const running = next();
     try {
       // A handler may never return after its time-out.
@@ -181,20 +182,20 @@ export class JobWorker {
       if (!run.isCancelled) throw error;
       await running.catch(() => {});
       // The abort may have rolled back a transaction of the user's middleware.
-      if (ctx.hasUserMiddleware && !ctx.runState.hasMark) run.returned = undefined;
+      if (ctx.hasUserMiddleware && !runOf(ctx).hasMark) run.returned = undefined;
     } finally {
       stop();
     }
   }
 
   async inside(handler: JobHandler<unknown>, data: unknown, ctx: MessageContext): Promise<void> {
-    const run = this.#runs.get(ctx.runState);
+    const run = this.#runs.get(runOf(ctx));
     if (run) run.hasStarted = true;
     const result = this.#resultOf(await handler(data, this.#contextOf(ctx, run)), ctx);
     // A handler that has only met its mark returns nothing, and the result of the marked run stays.
     if (run) run.returned = result === undefined ? {} : { result };
-    if (ctx.runState.reason) throw ctx.runState.reason;
-    if (run && ctx.runState.hasMark && ctx.hasUserMiddleware) await keepResult(ctx, run);
+    if (runOf(ctx).reason) throw runOf(ctx).reason;
+    if (run && runOf(ctx).hasMark && ctx.hasUserMiddleware) await keepResult(ctx, run);
   }
 
   /** A handler of one expression returns what its library did, such as a `Response`. Its work has succeeded all the same. */
@@ -285,7 +286,7 @@ function changeAfter(
   run: JobRun,
   maxAttempts: number,
 ): Change | undefined {
-  const { reason } = ctx.runState;
+  const { reason } = runOf(ctx);
   // After a lost lease or a stop, the job belongs to the next worker.
   if (reason !== undefined && codeOf(reason) !== "handler_timeout") return undefined;
   const code = codeOf(forWorker(error));

@@ -19,6 +19,7 @@ import type { ClientInternals } from "../../runtime/api/internals.ts";
 import type { MessageDefinition } from "../../runtime/api/message.ts";
 import type { Middleware } from "../../runtime/api/plugin.ts";
 import type { HandleOptions } from "../../runtime/api/router.ts";
+import { markCurrentJobs } from "../../runtime/api/other_releases.ts";
 import type { BabelQueue } from "../../runtime/babel_queue.ts";
 import type { Link } from "../companion/link.ts";
 import { cancelJob } from "./cancelling.ts";
@@ -174,7 +175,7 @@ export class Jobs {
       await (this.#parts?.worker ?? await this.#worker())
         .around(own(ctx), next, maxAttempts, () => own(ctx).leaveSlot(around));
     this.#client.handleInside!(
-      around,
+      markCurrentJobs(around),
       message as Message,
       (data, ctx) => this.#parts!.worker!.inside(handler as JobHandler<unknown>, data, own(ctx)),
       {

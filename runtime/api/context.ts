@@ -11,6 +11,7 @@ import type { BabelQueueEvent } from "./events.ts";
 import { keyOfDelivery } from "./keys.ts";
 import type { MessageDefinition } from "./message.ts";
 import type { PublishOptions } from "./publish_options.ts";
+import { type SaveProgress, showRunToOlderJobs } from "./other_releases.ts";
 import { tickIn } from "../../internal/util/tick_meta.ts";
 import { promiseOf } from "../../internal/util/time_outs.ts";
 import { activeContext, ROOT, within } from "../../internal/util/trace_context.ts";
@@ -152,8 +153,10 @@ export interface ContextParts {
     readonly rerunCount?: number | undefined;
     rerun?: Error | undefined;
     throwIfRerunRequested?(): void;
-    saveProgress?: ((isRequeued: boolean) => Promise<unknown> | undefined) | undefined;
+    saveProgress?: SaveProgress | undefined;
   };
+  /** True when `Jobs` of release 0.11.0 or older has the handler. */
+  readonly hasOlderJobs?: boolean;
   /** The handler slot, for a run that has a middleware of this library. */
   readonly slot?: Slot | undefined;
   /** The client's publish. */
@@ -171,6 +174,7 @@ export class MessageContext implements HandlerContext {
 
   constructor(parts: ContextParts) {
     this.#parts = parts;
+    if (parts.hasOlderJobs) showRunToOlderJobs(this, parts.run);
   }
 
   get urn(): string {
@@ -285,7 +289,7 @@ export class MessageContext implements HandlerContext {
   }
 
   /** The state of this run, for a plug-in. Unlike `signal`, it costs nothing. */
-  get runState(): ContextParts["run"] {
+  get "~run"(): ContextParts["run"] {
     return this.#parts.run;
   }
 

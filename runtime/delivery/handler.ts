@@ -32,6 +32,7 @@ import {
   type Plugin,
   runLayers,
 } from "../api/plugin.ts";
+import { isOlderJobs } from "../api/other_releases.ts";
 import type { Run } from "./run.ts";
 import type { ChargePoint } from "./waits.ts";
 import type { Subscription } from "../../transports/kit/transport.ts";
@@ -99,7 +100,7 @@ export function addPlugin(runner: HandlerRunner, plugin: Plugin, client: ClientI
  */
 function guardUserMiddleware(handle: Middleware): Middleware {
   return async (ctx, next) => {
-    const run = (ctx as MessageContext).runState;
+    const run = (ctx as MessageContext)["~run"];
     run.outermostMiddleware ??= handle;
     try {
       return await handle(ctx, next);
@@ -159,6 +160,7 @@ export function contextOf(
     emit: runner.emit,
     errorRedactors: [],
     run,
+    hasOlderJobs: isOlderJobs(route.around),
     publish: runner.publish,
     slot,
   });

@@ -7,6 +7,7 @@
 import type { Clock } from "../../core/clock.ts";
 import type { Deadline, Deadlines } from "../../internal/util/deadlines.ts";
 import type { BeforeMark } from "../api/context.ts";
+import type { SaveProgress } from "../api/other_releases.ts";
 import type { BatchCall } from "./batch_call.ts";
 
 /** The time of a worker. */
@@ -42,7 +43,7 @@ export class Run {
   /** The first middleware of the user that this run has entered. */
   outermostMiddleware: object | undefined;
   /** Called when it is ended from outside. Its settlement waits a moment for the result, so that the next run finds it. */
-  saveProgress: ((isRequeued: boolean) => Promise<unknown> | undefined) | undefined;
+  saveProgress: SaveProgress | undefined;
   /** True when the transaction of its handler has written an idempotency mark. */
   hasMark = false;
   /** True when its start counts under a rate limit. */

@@ -111,7 +111,7 @@ export class PublishMessage implements PublishContext {
     return this.#encoded.isUnsent === true;
   }
   /** For `gdpr`, and not part of the public context. */
-  get origin(): PublishOrigin | undefined {
+  get "~origin"(): PublishOrigin | undefined {
     return this.#encoded.origin;
   }
   get data(): JsonObject {

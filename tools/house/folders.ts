@@ -127,6 +127,7 @@ const OPEN: Readonly<Record<string, readonly string[]>> = {
     "api/internals.ts",
     "api/message.ts",
     "api/options.ts",
+    "api/other_releases.ts",
     "api/plugin.ts",
     "api/publish_options.ts",
     "api/rate_limit_store.ts",

@@ -115,8 +115,7 @@ async function fleetRate(place: Place, isGroup: boolean): Promise<number> {
   };
   const args = [...platform === "deno" ? ["run", "-A"] : [], PROGRAM, JSON.stringify(place)];
   const workers = Array.from({ length: WORKERS }, () => {
-    const env = { ...process.env, NO_COLOR: "1" };
-    const child = spawn(process.execPath, args, { env, stdio: ["pipe", "pipe", "inherit"] });
+    const child = spawn(process.execPath, args, { stdio: ["pipe", "pipe", "inherit"] });
     createInterface({ input: child.stdout }).on("line", hear);
     return child;
   });

@@ -22,7 +22,7 @@ await bq.connect();
 const input = createInterface({ input: process.stdin });
 console.log("ready");
 await once(input, "line");
-const reports = setInterval(() => (console.log(ended), ended = 0), REPORT_MS);
+const reports = setInterval(() => (console.log(String(ended)), ended = 0), REPORT_MS);
 const running = bq.run();
 await once(input, "close");
 clearInterval(reports);

@@ -10,7 +10,7 @@ import { Buffer } from "node:buffer";
 import { type ChildProcessWithoutNullStreams, spawn, spawnSync } from "node:child_process";
 import { mkdirSync, mkdtempSync, writeFileSync } from "node:fs";
 import { join, resolve } from "node:path";
-import { environment, eventually, type Platform, platformPath } from "../fixtures/harness.ts";
+import { environment, eventually, type Platform, platformPath, skip } from "../fixtures/harness.ts";
 
 /** How a command ended, and what it printed. */
 export interface Ran {
@@ -155,7 +155,9 @@ export class Running {
 
 /** True where the `script` of util-linux can make a pseudo-terminal. */
 export function hasTerminals(): boolean {
-  return /util-linux/.test(String(spawnSync("script", ["--version"]).stdout));
+  const found = /util-linux/.test(String(spawnSync("script", ["--version"]).stdout));
+  if (!found) skip("a pseudo-terminal", "the tests make it with the `script` of util-linux");
+  return found;
 }
 
 /** Starts a command on a pseudo-terminal of 80 columns. Both of its outputs arrive as `stdout`. */

@@ -7,6 +7,7 @@
 
 import assert from "node:assert/strict";
 import { mkdirSync, writeFileSync } from "node:fs";
+import { pathToFileURL } from "node:url";
 import { samplesOf } from "../../tools/docs/samples.ts";
 import { root, run } from "../../tools/shell.ts";
 import { child, test } from "../fixtures/harness.ts";
@@ -40,7 +41,7 @@ for (const platform of ["node22", "bun"] as const) {
   for (const mode of ["plain", "traced"]) {
     test(`${platform}, ${mode}: Sentry gets each error with its own message's user`, async () => {
       await (installing ??= install());
-      const args = [PROGRAM, `${PROJECT}/sample.mjs`, mode];
+      const args = [PROGRAM, pathToFileURL(`${PROJECT}/sample.mjs`).href, mode];
       const { code, stdout, stderr } = await child(platform, args, { timeoutMs: 120_000 });
       assert.equal(code, 0, stderr);
       assert.doesNotMatch(stderr, /SentryPropagator/);

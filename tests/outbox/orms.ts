@@ -58,9 +58,9 @@ export const ORMS: Readonly<Record<string, Open>> = {
 
   async sequelize(dialect, url, { sequelizeRunner }) {
     const { Sequelize, Transaction } = await import("sequelize");
-    const sequelize = new Sequelize(dialect === "sqlite" ? `sqlite:${url}` : url, {
-      logging: false,
-    });
+    const sequelize = dialect === "sqlite"
+      ? new Sequelize({ dialect, storage: url, logging: false })
+      : new Sequelize(url, { logging: false });
     return {
       transaction: (work) =>
         sequelize.transaction((transaction) =>

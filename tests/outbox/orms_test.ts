@@ -7,6 +7,7 @@
 
 import assert from "node:assert/strict";
 import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
+import { pathToFileURL } from "node:url";
 import { samplesOf } from "../../tools/docs/samples.ts";
 import { root } from "../../tools/shell.ts";
 import { absentSql, brokerOfFile, startSql } from "../fixtures/brokers/mod.ts";
@@ -35,7 +36,7 @@ for (const kind of ["postgres", "mysql", "mariadb", "sqlite"] as const) {
             orm,
             kind === "mariadb" ? "mysql" : kind,
             server?.().url ?? `${folder}/shop.db`,
-            `${folder}/recipe.ts`,
+            pathToFileURL(`${folder}/recipe.ts`).href,
           ]);
           assert.equal(code, 0, stderr);
           const { refusals, outside, rival, ...outcome } = JSON.parse(stdout);

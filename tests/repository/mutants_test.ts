@@ -7,7 +7,8 @@
 
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
-import { readdirSync, readFileSync } from "node:fs";
+import { readFileSync } from "node:fs";
+import { filesIn } from "../../tools/files.ts";
 import { root } from "../../tools/shell.ts";
 import { test } from "../fixtures/harness.ts";
 import { TRAIT_MUTANTS } from "../runtime/traits/mutants.ts";
@@ -57,8 +58,7 @@ function readsOfTraits(code: string): Token[] {
 }
 
 test("each read of a policy or a capability in the runtime has a fault", () => {
-  const files = readdirSync(`${root}runtime`, { recursive: true, encoding: "utf8" })
-    .filter((name) => name.endsWith(".ts")).map((name) => `runtime/${name}`);
+  const files = filesIn("runtime", ".ts");
   const uncovered = files.flatMap((file) => {
     const code = read(file);
     const places = TRAIT_MUTANTS.filter((mutant) => mutant.file === file)

@@ -8,6 +8,7 @@
 
 import assert from "node:assert/strict";
 import { test } from "../fixtures/harness.ts";
+import { BLOCKED_TIMEOUT_MS } from "./programs/progress.ts";
 import type { Left } from "./programs/verbs.ts";
 import { absent, PLATFORMS, start } from "./start.ts";
 
@@ -17,8 +18,6 @@ import { absent, PLATFORMS, start } from "./start.ts";
  */
 const ALLOWED_BYTES_A_CALL = 100;
 
-const TIMEOUT_MS = 600_000;
-
 for (const platform of PLATFORMS) {
   for (const state of ["connected", "unconnected"]) {
     test(
@@ -26,7 +25,7 @@ for (const platform of PLATFORMS) {
       async () => {
         const ended = await start(platform, "long_life.ts", {
           args: [state],
-          timeoutMs: TIMEOUT_MS,
+          timeoutMs: BLOCKED_TIMEOUT_MS,
         });
         assert.equal(ended.code, 0, ended.stdout + ended.stderr);
         const all = JSON.parse(ended.stdout) as Left[];
@@ -36,7 +35,7 @@ for (const platform of PLATFORMS) {
           assert.equal(listeners, 0, `${verb} listens to the signal of the caller`);
         }
       },
-      { ignore: absent(platform), timeoutMs: TIMEOUT_MS },
+      { ignore: absent(platform), timeoutMs: BLOCKED_TIMEOUT_MS },
     );
   }
 }

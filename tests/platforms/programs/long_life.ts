@@ -8,7 +8,7 @@
 import process from "node:process";
 import { BabelQueue, memory } from "@bq/core";
 import type { Transport } from "@bq/core/transport";
-import { systemClock } from "@bq/core/codec";
+import { emptied, exitWhenStalled } from "./progress.ts";
 import {
   handleVerbs,
   type Left,
@@ -21,6 +21,7 @@ import {
 
 const CALLS = 100_000;
 
+exitWhenStalled();
 const left = process.argv[2] === "connected"
   ? await connected()
   : [await unconnected(), ...await refused()];
@@ -58,12 +59,7 @@ async function connected(): Promise<Left[]> {
       run: (signal) => bq.publish(URN, {}, { delayMs: 1, timeoutMs: 5_000, signal }),
     },
   ];
-  const left = await measure(verbs, CALLS, async () => {
-    for (let size = await bq.size("work"); size.ready + size.delayed + size.inFlight > 0;) {
-      await systemClock.sleep(5);
-      size = await bq.size("work");
-    }
-  });
+  const left = await measure(verbs, CALLS, () => emptied(bq, "work"));
   await bq.stop();
   await running;
   await bq.close();
@@ -97,7 +93,7 @@ async function unconnected(): Promise<Left> {
   open();
   await Promise.all(publishes);
   publishes.length = 0;
-  while ((await bq.size()).ready > 0) await systemClock.sleep(5);
+  await emptied(bq, "work");
   const bytes = await retainedBytes() - before;
   await bq.stop();
   await running;

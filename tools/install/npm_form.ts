@@ -33,11 +33,15 @@ export async function npmForm({ config, folder }: Package, scratch: string): Pro
   const file = `${name.replace("@", "").replace("/", "-")}-${version}.tgz`;
   const tarball = `${root}.out/${file}`;
   const inside = `${scratch}/${file}.d`;
-  const raw = `${scratch}/${file}`;
+  const archive = `${inside}/${file}`;
   await Deno.mkdir(inside, { recursive: true });
   const cwd = `${root}${folder}`;
-  must("pack", await deno(["pack", "--allow-dirty", "--no-source-maps", "--output", raw], { cwd }));
-  must("unpack", await run("tar", ["xzf", raw, "-C", inside]));
+  must(
+    "pack",
+    await deno(["pack", "--allow-dirty", "--no-source-maps", "--output", archive], { cwd }),
+  );
+  // The names are relative, because GNU tar takes the `C:` of a Windows path for a host.
+  must("unpack", await run("tar", ["xzf", file], { cwd: inside }));
 
   const path = `${inside}/package/package.json`;
   const packed = JSON.parse(await Deno.readTextFile(path));
@@ -54,7 +58,8 @@ export async function npmForm({ config, folder }: Package, scratch: string): Pro
   for (const types of filesBelow(`${inside}/package`, ".d.ts")) {
     await Deno.writeTextFile(types, widened(await Deno.readTextFile(types)));
   }
-  must("pack again", await run("tar", ["czf", tarball, "-C", inside, "package"]));
+  must("pack again", await run("tar", ["czf", file, "package"], { cwd: inside }));
+  await Deno.copyFile(archive, tarball);
 
   const known = new Set([...Object.keys({ ...dependencies, ...peerDependencies }), name]);
   const problems = [...await importsOf(`${inside}/package`)]

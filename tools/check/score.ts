@@ -41,7 +41,9 @@ async function score({ config, folder, entries }: Package): Promise<void> {
   };
 
   const docs = await Promise.all(entries.map(([, path]) => documentation(path)));
-  for (const [cited] of JSON.stringify(docs).matchAll(RULE_NUMBER)) {
+  // The URL of a source file can look like a citation: an umlaut in its path begins with `%C3`.
+  const shown = JSON.stringify(docs).replaceAll(/"file:[^"]*"/g, '""');
+  for (const [cited] of shown.matchAll(RULE_NUMBER)) {
     problems.push(
       `${config.name} shows a rule number to its users: '${cited}'; cite it below the doc comment`,
     );

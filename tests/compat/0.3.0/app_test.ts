@@ -800,7 +800,7 @@ check("new options and transportFromUrl of every transport; nothing connects", a
 // ---- The command, on Redis
 const noRedis = await absentRedis({ own: true });
 mkdirSync(".out", { recursive: true });
-const dir = mkdtempSync(`${process.cwd()}/.out/bq-`),
+const dir = mkdtempSync(".out/bq-"),
   CONFIG = `--config ${dir}/bq.config.ts`,
   children = new Set<number>();
 let server: RunningBroker, client: BabelQueue;

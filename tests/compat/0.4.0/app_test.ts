@@ -1174,7 +1174,7 @@ check("bq publish, stats, peek and timers run, with a companion in SQLite", asyn
     await cli(0, "peek php --json", env),
     await cli(
       0,
-      `--companion sqlite:${dir}/companion.db peek php --timers --where data.n:1 --json`,
+      `--companion sqlite:companion.db peek php --timers --where data.n:1 --json`,
       { BQ_URL: db(9) },
     ),
   ], [[timer], [timer]]);

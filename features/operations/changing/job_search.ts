@@ -18,7 +18,7 @@ import { linkOf } from "../../companion/admin.ts";
 import { DEFAULT_KEEP_MS, expiryOf, isFinal, type JobRecord } from "../../jobs/record.ts";
 import { Records } from "../../jobs/records.ts";
 import type { JobState } from "../../jobs/mod.ts";
-import { urnTestOf } from "../filter/match.ts";
+import { urnTestOf } from "../filter/term.ts";
 import { clientOf } from "../model/client_of.ts";
 import type { TraceOptions } from "../reading/find.ts";
 import { isAmong } from "../model/job_records.ts";

@@ -21,7 +21,7 @@ import {
   recordIdOf,
 } from "../../jobs/record.ts";
 import { Records } from "../../jobs/records.ts";
-import { urnTestOf } from "../filter/match.ts";
+import { urnTestOf } from "../filter/term.ts";
 import { clientOf } from "../model/client_of.ts";
 import type { TraceOptions } from "../reading/find.ts";
 import { type FoundJob, foundJobOf, isAmong } from "../model/job_records.ts";

@@ -49,8 +49,8 @@ const QUOTES: Readonly<Record<string, string>> = { '"': '"', "'": "'", "â€œ": "â
 const CONNECTIVES: ReadonlyMap<string, string> = new Map([
   ["and", "all terms must match, so leave it out"],
   ["&&", "all terms must match, so leave it out"],
-  ["or", "a comma lists alternatives, as in reason:failed,poison"],
-  ["||", "a comma lists alternatives, as in reason:failed,poison"],
+  ["or", "after a colon, a comma lists alternatives, as in reason:failed,poison"],
+  ["||", "after a colon, a comma lists alternatives, as in reason:failed,poison"],
   ["not", "a minus negates a term, as in -reason:poison"],
 ]);
 

@@ -54,6 +54,7 @@ import {
   startRedis,
 } from "../../fixtures/brokers/mod.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
+import { platformPath } from "../../fixtures/child.ts";
 
 const until = (holds: () => unknown, timeoutMs: number) =>
   eventually(async () => Boolean(await holds()), { timeoutMs }).catch(() => false);
@@ -767,7 +768,7 @@ check("on Bun: Bun.redis as transport and companion", async () => {
     const bq = new BabelQueue(redis({ client: Bun.redis }), { companion: redisCompanion(Bun.redis), onEvent() {} });
     bq.handle("${URN}", ({ name }) => (console.log(name), process.exit(0)));
     await bq.publish("${URN}", { name: "Zoë" }, { delayMs: 50, cancelable: true }), await bq.run({});`;
-  const { stdout } = await promisify(execFile)("node_modules/.bin/bun", [
+  const { stdout } = await promisify(execFile)(platformPath("bun")!, [
     "--no-install",
     "-e",
     program,

@@ -42,6 +42,7 @@ import assert from "node:assert/strict";
 import { spawnSync } from "node:child_process";
 import { existsSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import process from "node:process";
+import { pathToFileURL } from "node:url";
 import { Readable } from "node:stream";
 import { z } from "zod";
 import * as brokers from "../../fixtures/brokers/mod.ts";
@@ -664,7 +665,7 @@ check(
   "the package behind the git URL has the program babelqueue, and exports the command and the inspector",
   async () => {
     const { bin, exports } = JSON.parse(readFileSync("package.json", "utf8")),
-      load = (name: string) => import(`${process.cwd()}/${exports[name]}`);
+      load = (name: string) => import(pathToFileURL(exports[name]).href);
     has([existsSync(bin.babelqueue), await load("./cli"), await load("./cli/inspector")], [true, {
       run: THERE,
       defineConfig: THERE,

@@ -27,6 +27,7 @@ import { codeOf, EXIT, exitCodeOf } from "./terminal/exit.ts";
 import type { Io } from "./terminal/io.ts";
 import { secretsOf } from "./text/secrets.ts";
 import { FilterUsageError } from "./terminal/selection.ts";
+import { checkShellSlips } from "./steps/shell_slips.ts";
 import { Session } from "./setup/session.ts";
 import { VERSION } from "./setup/version.ts";
 
@@ -53,7 +54,7 @@ export async function run(args: readonly string[], io: Io): Promise<number> {
     session.out.secrets.add(secret);
   }
   try {
-    await programOf(session).parseAsync(args, { from: "user" });
+    await programOf(session, args).parseAsync(args, { from: "user" });
     await session.out.flush();
     return session.exitCode;
   } catch (error) {
@@ -63,7 +64,7 @@ export async function run(args: readonly string[], io: Io): Promise<number> {
   }
 }
 
-function programOf(session: Session): CommandUnknownOpts {
+function programOf(session: Session, args: readonly string[]): CommandUnknownOpts {
   const { out, io, name } = session;
   const renamed = (help: string): string => help.replace(COMMAND_IN_HELP, name);
   const notes = (text: string): void =>
@@ -84,7 +85,8 @@ function programOf(session: Session): CommandUnknownOpts {
       writeOut: (text) => out.text(renamed(text).replace(/\n$/, "")),
       writeErr: (text) => notes(renamed(text)),
       // It quotes what it does not understand, which may be a URL of any form.
-      outputError: (text) => notes(out.redact(text).replace(/:\/\/[^\s']+/g, "://…")),
+      outputError: (text): void =>
+        notes(out.redact(withWholeName(text, program)).replace(/:\/\/[^\s']+/g, "://…")),
       getOutHelpWidth: () => io.stdout.columns || 100,
       getOutHasColors: () => false,
       getErrHasColors: () => false,
@@ -99,6 +101,7 @@ function programOf(session: Session): CommandUnknownOpts {
       ) + `\n${EXIT_CODES}`,
     );
   program.hook("preAction", (_, command) => {
+    checkShellSlips(session, command, args);
     session.options = program.opts();
     session.readsAsGroup =
       !["timers", "schedules", "jobs"].includes(command.parent?.name() ?? "") &&
@@ -126,6 +129,17 @@ function programOf(session: Session): CommandUnknownOpts {
   addServe(program, session);
   addCompletion(program, session);
   return program;
+}
+
+/** Commander suggests only the commands of one level, so it would answer `redrive` with `serve`. */
+function withWholeName(error: string, program: CommandUnknownOpts): string {
+  const [line, typed] = /^error: unknown command '(.*)'/.exec(error) ?? [];
+  // Inside a group, the commands of another group would act on something else.
+  if (typed !== program.args[0]) return error;
+  const names = program.commands
+    .filter(({ commands }) => commands.some((command) => command.name() === typed))
+    .map((group) => `${group.name()} ${typed}`);
+  return names.length === 0 ? error : `${line}\n(Did you mean ${names.join(" or ")}?)`;
 }
 
 async function report(error: unknown, { out, io }: Session): Promise<number> {

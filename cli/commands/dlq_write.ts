@@ -44,7 +44,7 @@ export function addDlqWrite(dlq: CommandUnknownOpts, session: Session): void {
       "--every-group",
       "on Kafka and Pulsar: send to every group, not only the one that failed",
     )
-    .option("--bypass", "mark them as a replay, so that handlers skip their side effects")
+    .option("--bypass", "mark them as a replay, in which handlers skip only what is in ctx.effect")
     .addHelpText(
       "after",
       examples(
@@ -58,8 +58,8 @@ export function addDlqWrite(dlq: CommandUnknownOpts, session: Session): void {
       }
       const { bypass: signed } = await session.config();
       const replay = signed
-        ? "as a signed replay: handlers skip their side effects"
-        : "as an unsigned replay: handlers skip their side effects, unless a replayGuard requires the config's 'bypass' keys";
+        ? "as a signed replay: handlers skip only what is in ctx.effect"
+        : "as an unsigned replay: handlers skip ctx.effect (and nothing else), unless a replayGuard requires the config's 'bypass' keys";
       await write(session, options, {
         id,
         details: bypass ? [replay] : [],

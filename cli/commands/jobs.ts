@@ -41,7 +41,8 @@ import type { Column } from "../terminal/output.ts";
 import { maxOption } from "../terminal/selection.ts";
 import type { Session } from "../setup/session.ts";
 import { placeLine, placeValue } from "../steps/whereabouts.ts";
-import { age, due, number, shellWord, utc } from "../text/words.ts";
+import { shellFilter, shellWord } from "../text/shell.ts";
+import { age, due, number, utc } from "../text/words.ts";
 import { checkCanAsk, dryRunOption, type WriterOptions, yesOption } from "../steps/writer.ts";
 import { TERMINAL_ROWS } from "./dlq_look.ts";
 import { addJobsRetry } from "./jobs_retry.ts";
@@ -169,7 +170,8 @@ async function listByState(
   else if (state === "failed") out.note(`To retry a job: ${session.name} jobs retry <id>`);
   if (state === "failed" && jobs.some(({ cause }) => cause)) {
     // The filter's field `cause` is the masked message, so it does not match this column.
-    out.note(`To retry those of one cause: ${session.name} jobs retry --where 'error~<word>'`);
+    const filter = shellWord("error~<word>");
+    out.note(`To retry those of one cause: ${session.name} jobs retry --where ${filter}`);
   }
   if (state === "failed") {
     out.note(`${FAILURES_EXPIRE}: ${session.name} dlq ls <dead-letter queue>`);
@@ -259,7 +261,7 @@ function show(session: Session, bq: BabelQueue, job: JobDetails): void {
   for (const queue of new Set(failed.map(({ queue }) => queue!))) {
     const where = filterOf(failed.find((one) => one.queue === queue)!);
     const source = shellWord(bq.internals.deadLetterQueueOf(queue));
-    out.note(`To see a dead letter: ${command} dlq show ${source} --where ${shellWord(where)}`);
+    out.note(`To see a dead letter: ${command} dlq show ${source} --where ${shellFilter(where)}`);
   }
   if (state === "failed") out.note(`To retry it: ${retryLine(command, job)}`);
 }

@@ -6,7 +6,7 @@
 
 import type { BabelQueue } from "@bq/core";
 import { exportMessages, type ImportOptions, type Plan, planImport } from "@bq/core/operations";
-import { hasTooManyValues, readJsonFile } from "@bq/core/transport";
+import { hasTooManyValues, readJsonFile, unicodeEscape } from "@bq/core/transport";
 import type { CommandUnknownOpts } from "@commander-js/extra-typings";
 import { count, examples } from "../terminal/arguments.ts";
 import { mayLook } from "../steps/consent.ts";
@@ -20,6 +20,7 @@ import { type ShowProgress, withProgress } from "../steps/progress.ts";
 import { maxOption, receiveOption, selectionOf, whereOption } from "../terminal/selection.ts";
 import type { Session } from "../setup/session.ts";
 import { explainEmpty } from "../steps/whereabouts.ts";
+import { isWindows } from "../text/shell.ts";
 import { counted } from "../text/words.ts";
 import { dryRunOption, rateOption, write, yesOption } from "../steps/writer.ts";
 
@@ -141,7 +142,8 @@ export async function exportTo(
     for await (const line of lines) {
       show(++done);
       if (file === undefined) {
-        out.line(line);
+        // Windows PowerShell decodes redirected output with the console's code page.
+        out.line(isWindows() ? line.replace(/[^ -~]/g, unicodeEscape) : line);
         if (!await out.ready()) return;
       } else if (batch.push(line) > 0 && (length += line.length) > BATCH_LENGTH) {
         await file.add(batch);

@@ -5,10 +5,11 @@
  */
 
 import type { BabelQueue } from "@bq/core";
-import { lookCost, type Plan } from "@bq/core/operations";
+import { type FoundMessage, lookCost, type Plan } from "@bq/core/operations";
 import type { Session } from "../setup/session.ts";
 import { nameOf } from "../terminal/messages.ts";
-import type { Part } from "../terminal/output.ts";
+import type { Output, Part } from "../terminal/output.ts";
+import { withoutFrames } from "../text/frames.ts";
 import { cut, printable } from "../text/printable.ts";
 import { whySkipped } from "../text/skip_words.ts";
 import { counted, number, targetStatus } from "../text/words.ts";
@@ -31,6 +32,8 @@ export interface Proposal {
   readonly plan: Plan;
   readonly action: keyof typeof VERBS;
   readonly noun: "job" | "timer" | "message";
+  /** The filter, as the shell has passed it. */
+  readonly where: string | undefined;
   /** More lines of the plan. */
   readonly details: readonly string[];
   readonly dryRun: boolean;
@@ -39,19 +42,20 @@ export interface Proposal {
 /** Prints a plan and its warnings. */
 export function showPlan(session: Session, bq: BabelQueue, proposal: Proposal): void {
   const { out } = session;
-  const { plan, action, dryRun } = proposal;
+  const { plan, action, where, dryRun } = proposal;
   // The plan is the result of a dry run. Otherwise it belongs to the question, which a pipe must not hide.
   const isResult = dryRun && !out.json;
   const print = isResult ? out.line.bind(out) : out.note.bind(out);
   const { isTTY = false } = session.io[isResult ? "stdout" : "stderr"];
   // `mayLook` has printed the cost of browsing before the plan was made.
   const shown = { ...plan, notes: plan.notes.filter((note) => note !== lookCost(bq)) };
-  const [title, ...lines] = linesOf({ ...proposal, plan: shown }, isTTY);
+  const [title, ...lines] = linesOf(out, { ...proposal, plan: shown }, isTTY);
   print(title!);
   print(...placeLine(session, plan.location));
   if ((plan.timers || action === "retry") && session.companionPlace) {
     print(`  in the companion ${out.redact(session.companionPlace)}`);
   }
+  if (where !== undefined) print(`  filter: ${where}`);
   for (const line of lines) print(line);
   for (const warning of plan.warnings) out.problem("warning", warning);
 }
@@ -77,6 +81,7 @@ export function planValue(session: Session, { plan, action, dryRun }: Proposal):
 }
 
 function linesOf(
+  out: Output,
   { plan, action, noun, details }: Proposal,
   isTerminal: boolean,
 ): Part[] {
@@ -84,6 +89,8 @@ function linesOf(
   const source = action === "import" ? "" : ` of ${number(examined)} examined in '${queue}'`;
   const short = (text: string): string =>
     isTerminal ? cut(printable(text.slice(0, 500)), 100) : text;
+  const errorOf = ({ deadLetter }: FoundMessage): string =>
+    out.redact(withoutFrames(deadLetter?.error ?? ""));
   return [
     {
       text: `Plan: ${VERBS[action].ask.toLowerCase()} ${counted(count, noun)}${source}`,
@@ -99,7 +106,7 @@ function linesOf(
     )),
     ...sample.slice(0, MAX_SAMPLE).map((one): Part => ({
       text: short(
-        `  such as ${nameOf(one)}  ${one.urn}  ${withoutFrames(one.deadLetter?.error)}`.trimEnd(),
+        `  such as ${nameOf(one)}  ${one.urn}  ${errorOf(one)}`.trimEnd(),
       ),
       style: "dim",
     })),
@@ -108,9 +115,4 @@ function linesOf(
     ),
     ...notes.map((note) => `  ${note}`),
   ];
-}
-
-/** With `deadLetter: { stack: true }`, the frames would stand between an error and its causes. */
-function withoutFrames(error: string | null | undefined): string {
-  return error?.replace(/\n[ \t]+at .*/g, "") ?? "";
 }

@@ -19,6 +19,7 @@ import { counted } from "../text/words.ts";
 
 /** The options of every writer. */
 export interface WriterOptions extends Range {
+  readonly where?: string | undefined;
   readonly yes?: true | undefined;
   readonly dryRun?: true | undefined;
   readonly rate?: number | undefined;
@@ -88,7 +89,7 @@ export async function write(
   writer: Writer,
 ): Promise<void> {
   checkCanAsk(session, options);
-  const { dryRun = false } = options;
+  const { where, dryRun = false } = options;
   const { keep, details = [] } = writer;
   const bq = await (writer.client?.() ?? session.client());
   const made = await writer.plan(bq, keep && ((lines) => keep.add(lines)));
@@ -96,7 +97,7 @@ export async function write(
   const plan = session.guessesCompanion && !made.timers ? withoutAbsence(made) : made;
   const action = writer.action ?? plan.action;
   const noun = action === "retry" ? "job" : plan.timers ? "timer" : "message";
-  const proposal: Proposal = { plan, action, noun, details, dryRun };
+  const proposal: Proposal = { plan, action, noun, where, details, dryRun };
 
   showPlan(session, bq, proposal);
   explainEmptyPlan(session, proposal, writer);

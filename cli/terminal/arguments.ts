@@ -6,6 +6,7 @@
 
 import { durationOf, momentOf } from "@bq/core/operations";
 import { InvalidArgumentError } from "@commander-js/extra-typings";
+import { isWindows } from "../text/shell.ts";
 
 /** A whole number of 1 or more. */
 export function count(text: string): number {
@@ -42,5 +43,6 @@ export function repeated(text: string, earlier: readonly string[] | undefined): 
 
 /** The text for `addHelpText("after", …)`. */
 export function examples(...lines: readonly string[]): string {
-  return `\nExamples:\n${lines.map((line) => `  ${line}`).join("\n")}`;
+  const quoted = isWindows() ? lines.map((line) => line.replace(/'([^'"]*)'/g, '"$1"')) : lines;
+  return `\nExamples:\n${quoted.map((line) => `  ${line}`).join("\n")}`;
 }

@@ -8,9 +8,10 @@ import type { JsonObject } from "@bq/core";
 import type { FoundMessage, FoundTimer } from "@bq/core/operations";
 import { isBytes, toBase64Text } from "@bq/core/transport";
 import { withExactNumbers } from "../text/exact_numbers.ts";
+import { withoutFrames } from "../text/frames.ts";
 import type { Column, Output } from "./output.ts";
 import { jsonText } from "../text/printable.ts";
-import { maskEncryptedText, type Reveal } from "../text/secrets.ts";
+import { maskEncryptedText, redact, type Reveal } from "../text/secrets.ts";
 import { age, due, moment, number, utc } from "../text/words.ts";
 
 /** A message as it is printed: without its bytes, which hold ciphertexts, and with data that may be shown. */
@@ -53,7 +54,9 @@ const DATA: Column<Shown> = {
 };
 const ERROR: Column<Shown> = {
   title: "ERROR",
-  cell: ({ deadLetter, problem }) => deadLetter?.error || deadLetter?.reason || problem || "-",
+  cell: ({ deadLetter, problem }) =>
+    withoutFrames(deadLetter?.error || deadLetter?.reason || problem || "-"),
+  redacted: true,
 };
 const STATE: Column<Shown> = {
   title: "STATE",
@@ -78,7 +81,10 @@ export const COLUMNS: Readonly<
       whole: true,
     },
     { title: "AT", cell: ({ dueAtMs, parked }) => parked ? "-" : utc(dueAtMs) },
-    { ...DATA, cell: (one) => one.parked ? { text: one.parked, style: "red" } : DATA.cell(one) },
+    {
+      ...DATA,
+      cell: (one) => one.parked ? { text: redact(one.parked), style: "red" } : DATA.cell(one),
+    },
   ],
   dead: [ID, URN, {
     title: "FAILED",

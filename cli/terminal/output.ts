@@ -23,6 +23,8 @@ export interface Column<Row> {
   readonly right?: boolean;
   /** True for what is copied into the next command: it is cut only when nothing else helps. */
   readonly whole?: boolean;
+  /** True for errors, which may quote a password. */
+  readonly redacted?: boolean;
 }
 
 const GAP = "  ";
@@ -68,7 +70,9 @@ export class Output {
     const { isTTY, columns: room } = this.#io.stdout;
     const cells = [
       columns.map(({ title }): Part => ({ text: title, style: "bold" })),
-      ...rows.map((row) => columns.map(({ cell }) => cell(row))),
+      ...rows.map((row) =>
+        columns.map(({ cell, redacted }) => redacted ? this.redact(textOf(cell(row))) : cell(row))
+      ),
     ];
     const texts = cells.map((row) =>
       row.map((part) => printable(isTTY ? textOf(part).slice(0, MAX_CELL) : textOf(part)))

@@ -9,12 +9,16 @@ import { Argument, Option } from "@commander-js/extra-typings";
 import { count } from "./arguments.ts";
 import { UsageError } from "./exit.ts";
 import { printable, widthOf } from "../text/printable.ts";
+import { isWindows, shellWord } from "../text/shell.ts";
+
+/** The fault of a value that cmd.exe has passed on with its quotes. */
+export const SINGLE_QUOTES = "its value arrived in single quotes; on Windows, use double quotes";
 
 /** `--where`. Given twice, both hold: taking only the last would widen what a writer touches. */
 export function whereOption(): Option<"-w, --where <filter>", undefined, undefined, string> {
   return new Option(
     "-w, --where <filter>",
-    "a filter, such as 'urn:orders:* data.shop:7 error~timeout age>1h'",
+    `a filter, such as ${shellWord("urn:orders:* data.shop:7 error~timeout age>1h")}`,
   ).argParser((text, earlier: string | undefined) => {
     checkFilter(text);
     return earlier === undefined ? text : `${earlier} ${text}`;
@@ -60,10 +64,24 @@ export class FilterUsageError extends UsageError {
 function checkFilter(text: string): void {
   // An unset variable of a script must not select everything.
   if (text.trim() === "") throw new UsageError("Cannot use --where: it is empty");
+  if (isWindows() && isQuotedTerm(text)) {
+    throw new UsageError(`Cannot use --where: ${SINGLE_QUOTES}`);
+  }
   try {
     parseFilter(text);
   } catch (error) {
     throw error instanceof FilterError ? new FilterUsageError(error) : error;
+  }
+}
+
+/** The closing quote is missing if cmd.exe has split the filter at a space. */
+function isQuotedTerm(text: string): boolean {
+  const first = /^'([^'\s]+)(?:\s[^']*)?'?$/.exec(text)?.[1] ?? "";
+  try {
+    return parseFilter(first).terms.some(({ field }) => field !== "text");
+  } catch {
+    // A phrase such as 'error: gone' is not a term.
+    return false;
   }
 }
 

@@ -5,7 +5,8 @@
  */
 
 import type { FoundJob, JobDetails } from "@bq/core/operations";
-import { counted, number, shellWord } from "./words.ts";
+import { shellWord } from "./shell.ts";
+import { counted, number } from "./words.ts";
 
 /** The states by which jobs are listed. */
 export const JOB_STATES: readonly FoundJob["state"][] = [

@@ -69,10 +69,7 @@ export function statusReason({ reason, pausedUntilMs }: QueueStatus): string {
   return `${reason} The pause ends at ${utc(pausedUntilMs)} (${due(pausedUntilMs)}).`;
 }
 
-/** A text as one word of a POSIX shell. */
-export function shellWord(text: string): string {
-  return /^[\w./:@-]+$/.test(text) ? text : `'${text.replaceAll("'", "'\\''")}'`;
-}
+export { shellWord } from "./shell.ts";
 
 /** Says that a look has missed messages. */
 export function unseenText(count: number): string {

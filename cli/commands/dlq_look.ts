@@ -30,8 +30,19 @@ const GROUPS: readonly Column<Group>[] = [
   { title: "REASON", cell: ({ reason }) => reason || "-" },
   { title: "FIRST", cell: ({ firstAtMs }) => age(firstAtMs), right: true },
   { title: "LAST", cell: ({ lastAtMs }) => age(lastAtMs), right: true },
-  { title: "ERROR", cell: ({ error }) => error || "-" },
+  { title: "ERROR", cell: ({ error }) => error || "-", redacted: true },
 ];
+
+/** The causes get lines of their own, because a terminal cuts the last column, and scripts count the table's rows. */
+function printCauses(out: Session["out"], found: readonly Group[]): void {
+  for (const { urn, error, causes } of found) {
+    if (causes === undefined) continue;
+    out.note(`Causes of '${out.redact(error)}' in ${urn}:`);
+    for (const cause of causes) {
+      out.note(`${number(cause.count).padStart(5)}  ${out.redact(cause.error)}`);
+    }
+  }
+}
 
 /** The rows that a terminal gets unless `--max` says otherwise. A program gets all. */
 export const TERMINAL_ROWS = 50;
@@ -78,6 +89,7 @@ export function addDlqLook(dlq: CommandUnknownOpts, session: Session): void {
         return;
       }
       out.table(GROUPS, largest);
+      printCauses(out, largest);
       const shown = largest.length < found.groups.length ? `; ${number(largest.length)} shown` : "";
       out.note(
         `${counted(found.matched)} in ${

@@ -16,7 +16,7 @@ import {
 import type { Context, Hono } from "hono";
 import { HTTPException } from "hono/http-exception";
 import { isUnfinished, JOB_STATES, NO_RECORD } from "../text/job_words.ts";
-import type { RetryScope } from "./jobs.ts";
+import { type RetryScope, TRIAL_SIZE } from "./jobs.ts";
 import type { Site } from "./site.ts";
 import { jobSearchPage, jobsPage, jobsWithoutCompanion } from "./views/job_list.ts";
 import { retryConsentPage, retryOrigin } from "./views/job_retry.ts";
@@ -55,7 +55,10 @@ export function addJobRoutes(app: Hono, site: Site): void {
 
   app.post("/retry", writableOn(site), async (c) => {
     const scope = await retryScopeOf(c, site);
-    const selection = scope.id === undefined ? { urn: scope.urn ?? "*" } : scope;
+    const form = new URLSearchParams(await c.req.text());
+    const isTrial = scope.id === undefined && form.get("trial") === "true";
+    const max = isTrial ? TRIAL_SIZE : undefined;
+    const selection = scope.id === undefined ? { ...scope, urn: scope.urn ?? "*", max } : scope;
     await site.connect();
     const { signal, end } = planningOf(c);
     const plan = await planRetryJobs(bq, { ...selection, queues, receive: true, signal }).finally(
@@ -64,12 +67,12 @@ export function addJobRoutes(app: Hono, site: Site): void {
     const kept = site.jobs.add({
       plan,
       retryOf: scope,
-      queue: Object.keys(plan.targets)[0] ?? bq.internals.queue,
-      where: "",
+      queue: scope.queue ?? Object.keys(plan.targets)[0] ?? bq.internals.queue,
+      where: scope.where ?? "",
       change: "",
       request: { query: c.req.query(), form: [] },
       picked: 0,
-      isTrial: false,
+      isTrial,
     });
     return c.redirect(site.link("job", { id: kept.id }), 303);
   });
@@ -91,7 +94,12 @@ export function addJobRoutes(app: Hono, site: Site): void {
 /** A request with an id means only that job, whatever else it says, because `authorize` may have checked only the id. */
 async function retryScopeOf(c: Context, site: Site): Promise<RetryScope> {
   if (c.req.query("id") === undefined && c.req.query("all") === "true") {
-    return { urn: c.req.query("urn")?.trim() || undefined };
+    const { urn, queue, where } = c.req.query();
+    return {
+      urn: urn?.trim() || undefined,
+      queue: queue === undefined ? undefined : site.allowed(queue),
+      where: where?.trim() || undefined,
+    };
   }
   const { id } = await jobOf(c, site);
   return { id };

@@ -16,10 +16,12 @@ const MAX_RUNNING = 4;
 /** The number of messages in a trial. */
 export const TRIAL_SIZE = 5;
 
-/** The failed jobs of `@bq/core/jobs` that a retry takes: one by its id, those of a URN, or else all. */
+/** The failed jobs of `@bq/core/jobs` that a retry takes: one by its id, or else all that match the other fields. */
 export interface RetryScope {
   readonly id?: string | undefined;
   readonly urn?: string | undefined;
+  readonly queue?: string | undefined;
+  readonly where?: string | undefined;
 }
 
 /** A plan, and what has become of it. */

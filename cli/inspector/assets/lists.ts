@@ -50,6 +50,8 @@ export const LISTS: string = `
 .title { color: inherit; font-weight: 600; text-decoration: none; }
 a.title:hover { color: var(--accent); text-decoration: underline; }
 .failure { color: var(--bad); }
+.clamp { display: -webkit-box; -webkit-box-orient: vertical; -webkit-line-clamp: 3; overflow: hidden; }
+#job .facts .clamp { display: block; }
 .line { overflow: hidden; text-overflow: ellipsis; white-space: nowrap; }
 
 .rows { width: 100%; border-collapse: collapse; table-layout: fixed; }

@@ -7,9 +7,9 @@
 import type { MinuteCount, UrnWork } from "@bq/core/companion";
 import type { QueueWithStatus } from "@bq/core/operations";
 import { html } from "hono/html";
-import { redact } from "../../text/secrets.ts";
 import { runTime } from "../../text/words.ts";
 import type { Site } from "../site.ts";
+import { failure } from "./failure.ts";
 import { ago, count, type Html, shown } from "./format.ts";
 import { minuteChart } from "./minute_chart.ts";
 import { statusLine } from "./overview.ts";
@@ -63,11 +63,8 @@ function urnRow(site: Site, queue: string, work: UrnWork): Html {
     html`<a href="${site.link("trace", { id: last.messageId, queue })}">${
       shown(last.messageId)
     }</a>`;
-  const cause = last?.cause &&
-    html`<p class="failure">Caused by: ${shown(redact(last.cause), 1_000)}</p>`;
   const error = last && html`
-    <p class="failure">${shown(redact(last.message), 500)}</p>
-    ${cause}
+    ${failure(last.message, last.cause ? [last.cause] : [])}
     <p class="quiet">${ago(last.atMs, site.now())} <code>${link}</code></p>
   `;
   return html`

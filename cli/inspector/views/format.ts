@@ -78,6 +78,6 @@ export function due(atMs: number, nowMs: number): Html {
 }
 
 /** The text of an error of the client, without logins and keys. */
-export function errorText(error: Error, max: number): string {
+export function errorText(error: Pick<Error, "message">, max: number): string {
   return shown(redact(error.message.slice(0, 2 * max)), max);
 }

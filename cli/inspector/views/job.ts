@@ -6,13 +6,15 @@
 
 import type { FoundMessage, Plan, Progress, Report } from "@bq/core/operations";
 import { html } from "hono/html";
+import { JOB_STATES } from "../../text/job_words.ts";
 import { whySkipped } from "../../text/skip_words.ts";
 import { targetStatus } from "../../text/words.ts";
 import { actionOf, type Job, type RetryScope, TRIAL_SIZE } from "../jobs.ts";
 import type { Site } from "../site.ts";
 import type { Fate } from "../trial.ts";
+import { storedFailure } from "./failure.ts";
 import { count, counted, errorText, type Html, shown } from "./format.ts";
-import { retryOrigin } from "./job_retry.ts";
+import { retryOffer, retryOrigin } from "./job_retry.ts";
 import { emptyState, facts, layout, placeText, warningList } from "./layout.ts";
 import { messageRow, messageTable } from "./queue.ts";
 
@@ -33,6 +35,9 @@ const FATES: Readonly<Record<Fate["state"], string>> = {
   gone: "gone from the queue",
   unknown: "not seen",
 };
+
+/** The reasons for which a retry skips a dead letter that is not the last failure of a failed job. */
+const NO_FAILED_JOB: readonly string[] = ["noRecord", "older", ...JOB_STATES];
 
 function nounOf({ timers }: Plan): string {
   return timers ? "timer" : "dead letter";
@@ -82,21 +87,24 @@ function tally(counts: Readonly<Record<string, number>>): Html | undefined {
 }
 
 /** A form that plans the same again, with some more controls. `except` names the field that those replace. */
-function variant(site: Site, { request }: Job, controls: Html, except = ""): Html {
+function variant(site: Site, { request, retryOf }: Job, controls: Html, except = ""): Html {
   const fields = request.form.filter(([name]) => name !== except)
     .map(([name, value]) => html`<input type="hidden" name="${name}" value="${value}">`);
   return html`<form class="actions" method="post" action="${
-    site.link("plan", request.query)
+    site.link(retryOf ? "retry" : "plan", request.query)
   }">${fields}${controls}</form>`;
 }
 
 /** The other plans that a move offers: a trial, and another target. */
 function variants(site: Site, job: Job): Html | undefined {
   const { plan, isTrial } = job;
-  if (job.retryOf !== undefined) return undefined;
   if (plan.action === "drop" || (plan.timers && plan.count <= TRIAL_SIZE)) return undefined;
   const trial =
     html`<button class="button" name="trial" value="true">Try ${TRIAL_SIZE} first</button>`;
+  if (job.retryOf !== undefined) {
+    if (job.retryOf.id !== undefined || isTrial || plan.count <= TRIAL_SIZE) return undefined;
+    return html`<div class="foot actions">${variant(site, job, trial)}</div>`;
+  }
   const staysTrial = html`<input type="hidden" name="trial" value="${`${isTrial}`}">`;
   const everyGroup =
     html`${staysTrial}<button class="button" name="everyGroup" value="true">Plan for every group</button>`;
@@ -138,10 +146,11 @@ function skippedOf({ plan, retryOf }: Job): Html | undefined {
   return tally(Object.fromEntries(explained));
 }
 
-function scopeFact({ id, urn }: RetryScope): [string, Html | string] {
+function scopeFact({ id, urn, queue, where }: RetryScope): [string, Html | string] {
   if (id !== undefined) return ["Job", html`<code>${shown(id)}</code>`];
   if (urn !== undefined) return ["URN", html`<code>${shown(urn)}</code>`];
-  return ["Jobs", "all that have failed"];
+  const place = queue === undefined ? "" : ` on ${shown(queue)}`;
+  return ["Jobs", `all that have failed${place}${where ? " and match the filter" : ""}`];
 }
 
 /** A retry reads several dead-letter queues, and the link to a message must name the right one. */
@@ -170,6 +179,8 @@ function planned(site: Site, job: Job, title: string, back: string): Html {
       : picked > 0
       ? ["Selected", count(picked)]
       : ["Filter", filter],
+    ["Filter", retryOf?.where && filter],
+    ["Trial", job.isTrial ? `only the first ${TRIAL_SIZE}` : undefined],
     ["Examined", count(plan.examined)],
     ["To", tally(plan.targets)],
     ["Only for", tally(plan.groups)],
@@ -202,6 +213,7 @@ function planned(site: Site, job: Job, title: string, back: string): Html {
   `;
   return html`
     ${drops && warning}
+    ${retryOffer(site, job)}
     ${warnings}
     ${plan.notes.map((note) => html`<p class="notice">${shown(note, 1_000)}</p>`)}
     <section class="card">
@@ -252,7 +264,10 @@ function reported(
   const { plan, isTrial } = job;
   const whole = done === total && failed === 0 && error === undefined;
   const left = Object.values(plan.skipped).reduce((sum, some) => sum + some, 0);
-  const title = whole && left === 0
+  const leavesWork = job.retryOf === undefined
+    ? left > 0
+    : Object.keys(plan.skipped).some((reason) => !NO_FAILED_JOB.includes(reason));
+  const title = whole && !leavesWork
     ? "Done"
     : error
     ? "Ended early"
@@ -268,7 +283,7 @@ function reported(
   ].join(" ");
   const link = html`<a class="button primary" href="${back}">${backText(job)}</a>`;
   const rest = isTrial && variant(site, job, html`<button class="button">Plan the rest</button>`);
-  const mark = whole && left === 0 ? "check" : stopped && !error ? "stop" : "alert";
+  const mark = whole && !leavesWork ? "check" : stopped && !error ? "stop" : "alert";
   return emptyState(mark, title, text, html`${link}${rest}`);
 }
 
@@ -281,7 +296,7 @@ function fateList(site: Site, { id, queue }: Job, fates: readonly Fate[]): Html 
   const rows = fates.map(({ message, state, error }) => {
     const href = site.link("trace", { id: message.id.slice(0, 500), queue });
     const name = message.id && html`<a href="${href}"><code>${shown(message.id)}</code></a>`;
-    return [FATES[state], html`${name} ${shown(error ?? "", 500)}`] as const;
+    return [FATES[state], html`${name} ${error && storedFailure(error)}`] as const;
   });
   const unknown = fates.some(({ state }) => state === "unknown") &&
     html`<p class="foot">Not every place could be searched from here. Open an id to search for it.</p>`;

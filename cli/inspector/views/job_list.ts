@@ -20,7 +20,7 @@ import {
 } from "../../text/job_words.ts";
 import type { Site } from "../site.ts";
 import { ago, count, due, duration, type Html, shown } from "./format.ts";
-import { retryAllButton } from "./job_retry.ts";
+import { causeLinks, retryAllButton } from "./job_retry.ts";
 import { errorOf, jobHeader } from "./job_status.ts";
 import { emptyState, type Frame, icon, layout, warningList } from "./layout.ts";
 import { paged } from "./pager.ts";
@@ -44,10 +44,17 @@ export function jobsPage(
   const linkTo = (page: string): string => site.link("jobs", { urn, page });
   const { items, pager } = paged([...running, ...waiting], page, linkTo);
   const allRunning = site.link("jobs", { state: "running", urn });
+  const allFailed = site.link("jobs", { state: "failed", urn });
+  const toFailed = html`<a class="button primary" href="${allFailed}">Show the failed jobs</a>`;
   const content = html`
     ${warningList(site, isComplete ? [] : [SOME_JOBS])}
     ${jobs.length === 0 && isComplete && !mayLackStuck &&
-      emptyState("inbox", "No jobs at work", `${noJobs(urn)} To see others, choose a state.`)}
+      emptyState(
+        "inbox",
+        "No jobs at work",
+        `${noJobs(urn)} To see others, choose a state.`,
+        toFailed,
+      )}
     ${table(site, `${count(running.length)} running`, items.filter(isRunning))}
     ${table(
       site,
@@ -79,6 +86,7 @@ export function jobSearchPage(
   const content = html`
     ${warningList(site, isCut ? [SEARCH_CUT, ...(skips ? [SEARCH_SKIPS] : [])] : [])}
     ${jobs.length === 0 && emptyState("inbox", "No match", noneFound(state, isWhole, urn))}
+    ${state === "failed" && causeLinks(site, jobs, urn)}
     ${table(site, title, jobs, state === "failed" ? retryAllButton(site, urn) : undefined)}
     ${mayLackOld && html`<p class="quiet">${OLD_JOBS}</p>`}
     ${next && pager}

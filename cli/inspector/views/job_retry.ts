@@ -4,11 +4,11 @@
  * @module
  */
 
-import type { JobDetails } from "@bq/core/operations";
+import { hasCompanion, type JobDetails } from "@bq/core/operations";
 import { html } from "hono/html";
-import type { RetryScope } from "../jobs.ts";
+import type { Job, RetryScope } from "../jobs.ts";
 import type { Site } from "../site.ts";
-import type { Html } from "./format.ts";
+import { type Html, shown } from "./format.ts";
 import { askToLook, layout } from "./layout.ts";
 
 /** The button that leads to the plan, if the job can be retried from here. */
@@ -21,14 +21,47 @@ export function retryAllButton(site: Site, urn: string | undefined): Html | unde
   return button(site, { urn }, "Retry all");
 }
 
+/** Links to the causes on each queue of these jobs, where a filter chooses among them. */
+export function causeLinks(
+  site: Site,
+  jobs: readonly JobDetails[],
+  urn: string | undefined,
+): Html | undefined {
+  const where = urn && `urn:${JSON.stringify(urn)}`;
+  const links = [...new Set(jobs.flatMap(({ queue }) => queue ?? []))].map((queue) =>
+    html`<a href="${site.link("causes", { queue, where })}">Causes in ${shown(queue)}</a>`
+  );
+  if (links.length === 0) return undefined;
+  const text = site.options.write === true
+    ? "To retry one cause or tenant, filter the causes. Then press 'Redrive matches' and 'Retry as jobs'."
+    : "See why they have failed.";
+  return html`<p class="notice"><span>${text}</span>${links}</p>`;
+}
+
+/** Offers a retry in place of a redrive, unless the user has chosen a target, which a retry would ignore. */
+export function retryOffer(site: Site, job: Job): Html | undefined {
+  const { plan, queue, where, retryOf, request, isTrial } = job;
+  const isRedrive = plan.action === "redrive" && retryOf === undefined;
+  const hasTarget = request.form.some(([name, value]) =>
+    ["to", "everyGroup"].includes(name) && value !== ""
+  );
+  if (!isRedrive || hasTarget || !hasCompanion(site.bq)) return undefined;
+  return html`
+    <form class="notice" method="post" action="${retryLink(site, { queue, where })}">
+      <span>If these are jobs, retry them: a redrive also repeats a job that has succeeded since.</span>
+      <button class="button" name="trial" value="${`${isTrial}`}">Retry as jobs</button>
+    </form>
+  `;
+}
+
 /** The page from which a retry was started. */
 export function retryOrigin(site: Site, { id, urn }: RetryScope): { name: string; href: string } {
   if (id !== undefined) return { name: id, href: site.link("jobs", { id }) };
   return { name: "Failed jobs", href: site.link("jobs", { state: "failed", urn }) };
 }
 
-function retryLink(site: Site, { id, urn }: RetryScope): string {
-  return site.link("retry", id === undefined ? { all: true, urn } : { id });
+function retryLink(site: Site, { id, ...selection }: RetryScope): string {
+  return site.link("retry", id === undefined ? { all: true, ...selection } : { id });
 }
 
 function button(site: Site, scope: RetryScope, label: string): Html | undefined {

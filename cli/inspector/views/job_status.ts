@@ -14,9 +14,9 @@ import {
   progressOf,
   retryLine,
 } from "../../text/job_words.ts";
-import { redact } from "../../text/secrets.ts";
 import type { Site } from "../site.ts";
-import { ago, count, counted, date, due, duration, errorText, type Html, shown } from "./format.ts";
+import { failure } from "./failure.ts";
+import { ago, count, counted, date, due, duration, type Html, shown } from "./format.ts";
 import { retryButton } from "./job_retry.ts";
 import { facts, layout, placeText } from "./layout.ts";
 
@@ -125,8 +125,7 @@ export function cancelPage(site: Site, job: JobDetails): Html {
 
 /** The last error of a job, and its causes. */
 export function errorOf({ error, cause }: JobDetails): Html | undefined {
-  const causedBy = cause && html`<br>Caused by: ${shown(redact(cause), 1_000)}`;
-  return error && html`${shown(error.name)}: ${errorText(error, 1_000)}${causedBy}`;
+  return error && failure(`${error.name}: ${error.message}`, cause ? [cause] : []);
 }
 
 /** A read-only inspector has no button for a retry, so it names the command. */

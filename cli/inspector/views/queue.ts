@@ -15,9 +15,11 @@ import {
   type TimedQueueStats,
 } from "@bq/core/operations";
 import { html } from "hono/html";
+import { redact } from "../../text/secrets.ts";
 import type { Place, Site } from "../site.ts";
 import { activity, statusList } from "./activity.ts";
 import { dataText } from "./code.ts";
+import { storedFailure } from "./failure.ts";
 import { ago, count, counted, due, duration, errorText, type Html, shown, size } from "./format.ts";
 import { actions, emptyState, icon, layout } from "./layout.ts";
 import { chart, NUMBERS_MS, pause, tiles } from "./overview.ts";
@@ -165,9 +167,9 @@ function toolbar(site: Site, place: Place, where: string, summary: string, order
 }
 
 /** The folded error, with its placeholders set apart. */
-function causeOf({ error, reason }: Group): Html {
+function causeOf({ error, reason }: Pick<Group, "error" | "reason">): Html {
   const otherwise = reason === "unknown_urn" ? "No handler for this URN" : "No error is recorded";
-  const parts = shown(error || otherwise, 300).split(/(<[a-z]{1,8}>)/);
+  const parts = shown(redact(error) || otherwise, 300).split(/(<[a-z]{1,8}>)/);
   return html`${parts.map((part, index) => index % 2 === 0 ? part : html`<var>${part}</var>`)}`;
 }
 
@@ -182,6 +184,11 @@ export function causeList(
     const { filter } = group;
     const href = site.link("messages", { ...place, where: filter });
     const options = { primary: false, mendable: group.sample.problem === null };
+    const causes = group.causes?.map((cause) =>
+      html`<p class="failure">${count(cause.count)} caused by ${
+        causeOf({ ...group, ...cause })
+      }</p>`
+    );
     return html`
       <li class="cause">
         <div class="share">
@@ -191,6 +198,7 @@ export function causeList(
         </div>
         <div class="what">
           <a class="title" href="${href}">${causeOf(group)}</a>
+          ${causes}
           <p class="quiet meta">
             ${group.reason && html`<span class="chip bad">${shown(group.reason, 40)}</span>`}
             ${group.urn && html`<code>${shown(group.urn)}</code>`}
@@ -252,7 +260,7 @@ export function messageRow(site: Site, place: Place, message: FoundMessage, pick
       <th scope="row">
         <div class="pick">${picks && box}<div>
         <a class="title" href="${site.link("message", { ...place, ref })}">${titleOf(message)}</a>
-        ${error && html`<p class="failure line">${shown(error)}</p>`}
+        ${error && storedFailure(error)}
         <p class="quiet line"><code>${preview}</code></p>
         </div></div>
       </th>

@@ -6,9 +6,12 @@
 
 import type { BabelQueue } from "../../../runtime/babel_queue.ts";
 import { callable, checkOptions } from "../../../internal/util/option_checks.ts";
+import { withoutSecrets } from "../../../internal/util/secrets.ts";
 import { quoted } from "../filter/fields.ts";
 import { selectionOf } from "../filter/match.ts";
 import { clientOf } from "../model/client_of.ts";
+import { foldError } from "../model/fold_error.ts";
+import { causesIn } from "../model/frames.ts";
 import { explainNoMatch, type Look, LOOK_CHECKS, scan } from "./look.ts";
 import { Examined, type FoundMessage } from "../model/message.ts";
 
@@ -22,6 +25,11 @@ export interface Group {
   readonly error: string;
   /** Number of messages. */
   readonly count: number;
+  /**
+   * The five most frequent "Caused by" lines, among the first 100 different ones, each with its
+   * number of messages. They are folded, with logins and keys hidden. Absent if there are none.
+   */
+  readonly causes?: readonly { readonly error: string; readonly count: number }[];
   /**
    * The earliest failure, in Unix milliseconds; the creation time for a message without a failure
    * time.
@@ -57,9 +65,13 @@ export interface GroupsResult {
   readonly ungrouped: number;
 }
 
-type Tally = { -readonly [Name in Exclude<keyof Group, "filter">]: Group[Name] };
+type Tally = { -readonly [Name in Exclude<keyof Group, "filter" | "causes">]: Group[Name] } & {
+  readonly causes: Map<string, number>;
+};
 
 const MAX_GROUPS = 1_000;
+const MAX_COUNTED_CAUSES = 100;
+const MAX_LISTED_CAUSES = 5;
 
 /**
  * Groups the messages of a queue by their cause. Counts are exact. With more than 1,000 causes it reads the
@@ -118,7 +130,9 @@ export async function groups(
   const found = [...tallies.values()].sort((a, b) => b.count - a.count).map((tally): Group => {
     const { urn, reason, error } = tally;
     const own = `urn=${quoted(urn)} reason=${quoted(reason)} fingerprint=${quoted(error)}`;
-    return { ...tally, filter: `${prefix} ${own}`.trimStart() };
+    const { causes, ...group } = tally;
+    const filter = `${prefix} ${own}`.trimStart();
+    return { ...group, filter, ...(causes.size > 0 && { causes: mostFrequent(causes) }) };
   });
   const ungrouped = found.reduce((rest, { count }) => rest - count, matched);
   return { groups: found, examined, matched, ungrouped };
@@ -127,16 +141,34 @@ export async function groups(
 function count(tallies: Map<string, Tally>, key: string, message: Examined, error: string): void {
   const { atMs } = message;
   const tally = tallies.get(key);
+  const causes = tally?.causes ?? new Map<string, number>();
+  countCauses(causes, message.error);
   if (tally === undefined) {
     const { urn, reason } = message;
     const times = { firstAtMs: atMs, lastAtMs: atMs };
-    tallies.set(key, { urn, reason, error, count: 1, ...times, sample: message.found() });
+    tallies.set(key, { urn, reason, error, count: 1, causes, ...times, sample: message.found() });
     return;
   }
   tally.count++;
   if (atMs === null) return;
   tally.firstAtMs = Math.min(tally.firstAtMs ?? atMs, atMs);
   tally.lastAtMs = Math.max(tally.lastAtMs ?? atMs, atMs);
+}
+
+function countCauses(counts: Map<string, number>, error: string): void {
+  if (!error.includes("Caused by: ")) return;
+  // Secrets go first, because folding can change a URL so that its password is not recognised.
+  // `withoutSecrets` expects one value: of a sentence it would hide everything before an `@`.
+  const redacted = causesIn(error).map((text) => text.replace(/\S+/g, withoutSecrets));
+  for (const cause of new Set(redacted.map(foldError))) {
+    const count = counts.get(cause) ?? 0;
+    if (count > 0 || counts.size < MAX_COUNTED_CAUSES) counts.set(cause, count + 1);
+  }
+}
+
+function mostFrequent(counts: ReadonlyMap<string, number>): NonNullable<Group["causes"]> {
+  const causes = [...counts].map(([error, count]) => ({ error, count }));
+  return causes.sort((a, b) => b.count - a.count).slice(0, MAX_LISTED_CAUSES);
 }
 
 /** Finds the frequent keys of a stream in fixed memory, by the algorithm of Misra and Gries. */

@@ -1,0 +1,97 @@
+/**
+ * The causes of failed jobs in lists and plans, and the retry of one cause.
+ *
+ * @module
+ * @level short
+ */
+
+import { memory } from "@bq/core";
+import { Jobs } from "@bq/core/jobs";
+import { groups } from "@bq/core/operations";
+import assert from "node:assert/strict";
+import { eventually } from "../../fixtures/harness.ts";
+import { type Answer, DEAD, linksTo, linkTo, test, Visit, words } from "./site.ts";
+
+const HOOK = "urn:shop:hooks:send";
+const REDRIVE = { action: "redrive" };
+
+/** Fails one job for each cause on `orders`, and one more on `mail`. */
+async function failedWith(causes: readonly string[]): Promise<Visit> {
+  const client = { companion: true, deadLetter: { stack: true } };
+  const visit = new Visit({ queues: ["orders", "mail"] }, memory(), client);
+  const jobs = new Jobs(visit.bq).handle<{ n: number }>(HOOK, ({ n }) => {
+    throw new Error("fetch failed", { cause: new Error(causes[n]) });
+  });
+  for (const n of causes.keys()) await jobs.publish(HOOK, { n });
+  await jobs.publish(HOOK, { n: 0 }, { queue: "mail" });
+  for (const queue of ["orders", "mail"]) await visit.bq.consume({ queue, waitMs: 0 });
+  return visit;
+}
+
+async function applied(visit: Visit, plan: Answer): Promise<Answer> {
+  await visit.post(linkTo("apply", plan));
+  await eventually(async () => words(await visit.get(plan.path)).includes("Back to the failed"));
+  return await visit.get(plan.path);
+}
+
+test("a group counts its five most frequent causes, and is not split", async () => {
+  const { bq } = await failedWith([..."abcdef", "port 1 refused", "port 2 refused"]);
+  const [group] = (await groups(bq, "orders.dlq")).groups;
+  assert.equal(group?.count, 8);
+  assert.deepEqual(group.causes?.map(({ count }) => count), [2, 1, 1, 1, 1]);
+  assert.match(group.causes[0]!.error, /port <n> refused$/);
+});
+
+test("lists and plans show a cause without its password and frames", async () => {
+  const visit = await failedWith(["no route to postgres://app:opensesame@ledger/shop"]);
+  const [group] = (await groups(visit.bq, "orders.dlq")).groups;
+  assert.equal(group?.causes?.[0]?.error, "Error: no route to postgres://***@ledger/shop");
+  const pages = [
+    await visit.get("/causes?queue=orders"),
+    await visit.get(DEAD),
+    await visit.get("/jobs?state=failed"),
+    await visit.post("/plan?queue=orders", { action: "drop" }),
+    await visit.post("/retry?all=true"),
+  ];
+  for (const { text } of pages) {
+    assert.match(text, /no route to postgres:\S+ledger/);
+    assert.doesNotMatch(text, /opensesame|causes_test/);
+  }
+});
+
+test("a retry keeps the queue and the filter of a redrive through a trial and the rest", async () => {
+  const visit = await failedWith([...Array(7).fill("refused"), "declined"]);
+  const redrive = await visit.post("/plan?queue=orders&where=error~refused", REDRIVE);
+  const retry = await visit.post(linkTo("retry", redrive));
+  assert.match(words(retry), /Retry 7 jobs.*Filter error~refused.*Try 5 first/);
+  const trial = await applied(visit, await visit.post(linkTo("retry", retry), { trial: "true" }));
+  assert.match(words(trial), /Done 5 of 5 retried.*Now: 5 still waiting/);
+  const rest = await applied(visit, await visit.post(linkTo("retry", trial)));
+  assert.match(words(rest), /Done 2 of 2 retried/);
+  assert.equal((await visit.bodies("orders.dlq")).length, 1);
+  assert.equal((await visit.bodies("mail.dlq")).length, 1);
+});
+
+test("a retry takes only the ticked row, and neither another target nor a hidden queue", async () => {
+  const visit = await failedWith(["refused", "refused"]);
+  const ref = /name="ref" value="([^"]+)"/.exec((await visit.get(DEAD)).text)![1]!;
+  const picked = await visit.post("/plan?queue=orders&picked=true", { ...REDRIVE, ref });
+  assert.match(words(await visit.post(linkTo("retry", picked))), /Retry 1 job /);
+  const moved = await visit.post("/plan?queue=orders", { ...REDRIVE, to: "mail" });
+  assert.deepEqual(linksTo("retry", moved), []);
+  assert.equal((await visit.post("/retry?all=true&queue=payroll")).status, 404);
+  assert.equal((await visit.post("/retry?all=true&queue=")).status, 400);
+  assert.equal((await visit.post("/retry?all=true&where=age>soon")).status, 400);
+});
+
+test("beside a plain message, the failed list leads to its own URN, and a retry is done", async () => {
+  const visit = await failedWith(["refused"]);
+  await visit.fail(1);
+  for (const urn of [HOOK, "hooks:*"]) {
+    const list = await visit.get(`/jobs?state=failed&urn=${urn}`);
+    const link = linksTo("causes", list).find((one) => one.includes("queue=orders"))!;
+    assert.match(words(await visit.get(link)), /1 dead letter, 1 cause/);
+  }
+  const report = await applied(visit, await visit.post("/retry?all=true&queue=orders"));
+  assert.match(words(report), /Done 1 of 1 retried\. The plan skipped 1 more/);
+});

@@ -109,7 +109,8 @@ class Service {
     const env = { BQ_URL: this.#url, BQ_COMPANION: this.#url };
     const results: Ran[] = [];
     for (const line of quote(ANSWERS, heading, COMMAND_ARGUMENTS)) {
-      results.push(await command([...line.split(" "), ...flags], { cwd, env }));
+      const words = line.split(" ").map((word) => word.replace(/^'(.*)'$/, "$1"));
+      results.push(await command([...words, ...flags], { cwd, env }));
     }
     rmSync(cwd, { recursive: true });
     return results;

@@ -22,7 +22,8 @@ import {
 } from "../terminal/selection.ts";
 import type { Session } from "../setup/session.ts";
 import { explainEmpty } from "../steps/whereabouts.ts";
-import { age, counted, number, shellWord } from "../text/words.ts";
+import { shellFilter, shellWord } from "../text/shell.ts";
+import { age, counted, number } from "../text/words.ts";
 
 const GROUPS: readonly Column<Group>[] = [
   { title: "COUNT", cell: ({ count }) => number(count), right: true },
@@ -96,7 +97,7 @@ export function addDlqLook(dlq: CommandUnknownOpts, session: Session): void {
           counted(found.groups.length, "group")
         }${shown}. The largest:`,
       );
-      const filter = shellWord(largest[0].filter);
+      const filter = shellFilter(largest[0].filter);
       out.note({ text: `  ${name} dlq ls ${shellWord(queue)} --where ${filter}`, style: "cyan" });
     });
 

@@ -95,7 +95,7 @@ export function addDlqWrite(dlq: CommandUnknownOpts, session: Session): void {
   writer("edit", "change the data of dead letters, check it, and send them again")
     .option("--set <path=value>", "set a field; a value that is not JSON is a string", repeated)
     .option("--unset <path>", "remove a field", repeated)
-    .option("--patch <json>", "a JSON merge patch, @file, or - for standard input")
+    .option("--patch <json>", "a JSON merge patch, @file, or - for standard input", repeated)
     .option("--not-encrypted", "allow changing a value that only looks encrypted")
     .option("--to <queue>", "the target queue (default: the one that each came from)")
     .option(
@@ -110,7 +110,8 @@ export function addDlqWrite(dlq: CommandUnknownOpts, session: Session): void {
       ),
     )
     .action(async (queue, id, { to, ...options }) => {
-      const { steps, apply } = await changeOf(session.io, options);
+      const warn = (text: string): void => session.out.problem("warning", text);
+      const { steps, apply } = await changeOf(session.io, options, warn);
       const application = await applicationOf(session);
       const change = (data: JsonObject, { urn }: FoundMessage): Promise<JsonObject> =>
         application.withClear(urn, data, async (clear) => {

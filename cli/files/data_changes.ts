@@ -12,6 +12,7 @@ import { readText, refusal } from "./files.ts";
 import type { Io } from "../terminal/io.ts";
 import { jsonText } from "../text/printable.ts";
 import { MASK, maskEncrypted } from "../text/secrets.ts";
+import { isWindows, shellWord } from "../text/shell.ts";
 
 /** Parses JSON, with a `bigint` for each integer that a number would round. */
 function parseExactly(text: string): unknown {
@@ -60,15 +61,18 @@ export interface Change {
 export async function changeOf(
   io: Io,
   options: {
-    readonly patch?: string | undefined;
+    readonly patch?: readonly string[] | undefined;
     readonly set?: readonly string[] | undefined;
     readonly unset?: readonly string[] | undefined;
   },
+  warn: (text: string) => void,
 ): Promise<Change> {
-  const patch = options.patch === undefined ? {} : await objectOf(io, options.patch, "--patch");
+  const [lastPatch, ...ignored] = options.patch?.toReversed() ?? [];
+  if (ignored.length > 0) warn("Only the last --patch is applied. Merge them into one object.");
+  const patch = lastPatch === undefined ? {} : await objectOf(io, lastPatch, "--patch");
   const sets = (options.set ?? []).map((text) => {
     const [path, value] = pairOf(text, "--set");
-    return [keysOf(path), valueOf(value)] as const;
+    return [keysOf(path), valueOf(value), value] as const;
   });
   const unsets = (options.unset ?? []).map(keysOf);
   const steps = [
@@ -77,15 +81,36 @@ export async function changeOf(
     ...unsets.map((keys) => `remove data.${keys.join(".")}`),
   ];
   if (steps.length === 0) throw new UsageError("Cannot edit: pass --set, --unset or --patch");
+  const warned = new Set<readonly string[]>();
   return {
     steps,
     apply(data) {
       const changed = structuredClone(mergePatch(data, patch));
-      for (const [keys, value] of sets) set(changed, keys, structuredClone(value));
+      for (const [keys, value, typed] of sets) {
+        if (!warned.has(keys) && turnsIntoNumber(keys.reduce(memberOf, data), value, typed)) {
+          warned.add(keys);
+          const path = keys.join(".");
+          // No way to quote a double quote suits both shells of Windows.
+          const cure = isWindows()
+            ? "put it in a file for --patch"
+            : `write --set ${shellWord(`${path}="${typed}"`)}`;
+          warn(
+            `--set makes data.${path} the number ${value}. ` +
+              `For a text, ${cure}`,
+          );
+        }
+        set(changed, keys, structuredClone(value));
+      }
       for (const keys of unsets) unset(changed, keys);
       return changed;
     },
   };
+}
+
+/** Returns true if a number replaces a text, or if a new field loses the spelling that was typed, such as 1.10. */
+function turnsIntoNumber(before: unknown, value: unknown, typed: string): boolean {
+  if (typeof value !== "number" && typeof value !== "bigint") return false;
+  return typeof before === "string" || (typeof before !== "number" && String(value) !== typed);
 }
 
 /** A path is written as in a filter; `data.` may be left out. */

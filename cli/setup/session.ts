@@ -148,6 +148,7 @@ export class Session {
     const config = await this.config();
     this.label = this.#label(config);
     const transport = await this.#transport(config);
+    await this.#warnOfVariables(config, transport);
     const companion = await this.#companion(config, transport);
     this.#usesOwnServer = companion === true;
     const { companion: _, ...options } = config.options ?? {};
@@ -182,6 +183,26 @@ export class Session {
     } catch {
       // A broker that this run does not use may lack its package or its settings.
       return false;
+    }
+  }
+
+  /** A variable that is still exported for production can redirect a command that names staging. */
+  async #warnOfVariables(config: Config, transport: Transport): Promise<void> {
+    const { BQ_URL, BQ_COMPANION } = this.io.env;
+    const { url, companion, config: file } = this.options;
+    const usesOtherBroker = async (): Promise<boolean> =>
+      !await this.#isInUse(config.url ?? config.transport, transport);
+    const warn = (text: string): void => this.out.problem("warning", text);
+    if (BQ_URL && file && !url && await usesOtherBroker()) {
+      warn(`BQ_URL overrules the broker of '${file}'. Unset BQ_URL to use the config's.`);
+    }
+    // Without BQ_URL, nothing says which broker BQ_COMPANION belongs to.
+    if (BQ_URL || !BQ_COMPANION || companion || BQ_COMPANION === (url ?? config.url)) return;
+    const cure = "Unset it, or confirm it with --companion.";
+    if (await usesOtherBroker()) {
+      warn(`BQ_COMPANION is used, although --url names another broker than the config. ${cure}`);
+    } else if (file && config.options?.companion) {
+      warn(`BQ_COMPANION overrules the companion of '${file}'. ${cure}`);
     }
   }
 

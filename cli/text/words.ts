@@ -69,8 +69,6 @@ export function statusReason({ reason, pausedUntilMs }: QueueStatus): string {
   return `${reason} The pause ends at ${utc(pausedUntilMs)} (${due(pausedUntilMs)}).`;
 }
 
-export { shellWord } from "./shell.ts";
-
 /** Says that a look has missed messages. */
 export function unseenText(count: number): string {
   return `Incomplete: a worker or another operator holds about ${counted(count)} more.`;

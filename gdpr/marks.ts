@@ -93,6 +93,7 @@ export function refuseFaults([fault]: readonly MarkFault[], doing: string): void
  * @param root The place of the payload.
  * @param data The payload.
  * @param inside True also finds the marked values inside a marked object or list.
+ * @param onUnmarked Called for a field above a mark in which no marked value was found.
  * @returns The values, in the order of the data.
  * @throws {BabelQueueError} `invalid_data` when the way to a mark nests too deep, or leads through a `toJSON`.
  */
@@ -100,6 +101,7 @@ export function markedValues(
   root: Place | undefined,
   data: unknown,
   inside = false,
+  onUnmarked?: (member: MarkedValue) => void,
 ): MarkedValue[] {
   const found: MarkedValue[] = [];
   const descend = (at: Place, value: unknown, depth: number, parent?: MarkedValue): void => {
@@ -111,8 +113,10 @@ export function markedValues(
       const place = typeof key === "number" ? at.item(key) : at.member(key);
       if (place === undefined || holder[key] === undefined) continue;
       const member = { holder, key, parent, place };
+      const foundBefore = found.length;
       if (place.marked) found.push(member);
       if (!place.marked || inside) descend(place, holder[key], depth + 1, member);
+      if (found.length === foundBefore) onUnmarked?.(member);
     }
   };
   if (root !== undefined) descend(root, data, 0);

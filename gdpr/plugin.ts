@@ -180,6 +180,7 @@ export function gdpr(
     if (misspelt) {
       throw new DependencyError(`Cannot decrypt '${ctx.urn}': in its schema, ${misspelt.text}`);
     }
+    if (marks?.root === undefined) unusedMarks.warnIfHandlerGetsCiphertext(ctx);
     if (marks?.root === undefined || !isObject(ctx.data)) return await next();
     // The command-line tool also calls this middleware, with a minimal context and no worker.
     const workerCtx = ctx instanceof MessageContext ? ctx : undefined;
@@ -209,7 +210,12 @@ export function gdpr(
     else refuseFaults(marks.faults, `publish '${message.urn}'`);
     if (marks?.root === undefined) return await next();
     const data = copyOf(message.data);
-    await seal(data, marks, outageAwareCipher.forMessage());
+    await seal(
+      data,
+      marks,
+      outageAwareCipher.forMessage(),
+      (member) => unusedMarks.warnIfShapeHidesMark(message.urn, member, marks),
+    );
     return await next({ data });
   };
 

@@ -98,9 +98,14 @@ export async function protect(
 }
 
 /** Encrypts the marked members of `data`, in place. */
-export async function seal(data: unknown, marks: Marks, cipher: Cipher): Promise<void> {
+export async function seal(
+  data: unknown,
+  marks: Marks,
+  cipher: Cipher,
+  onUnmarked?: (member: MarkedValue) => void,
+): Promise<void> {
   await replaceAll(
-    markedValues(marks.root, data),
+    markedValues(marks.root, data, false, onUnmarked),
     (value) => cipher.encrypt(encoder.encode(jsonOf(value))),
   );
 }

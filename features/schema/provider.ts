@@ -104,7 +104,10 @@ export function schemaOf(schema: unknown, name: string): JsonSchema {
   const read = typeof schema === "string" ? readJsonFile(schema, no) : schema;
   if (!isObject(read)) no("it is not a JSON object");
   if (isValidator(read) || isValidator(read["schema"])) {
-    no("it is a validator or a definition, not a JSON Schema; use definitionProvider");
+    no(
+      "it is a validator or a definition, not a JSON Schema; use definitionProvider. " +
+        "For one schema, write await definitionProvider([definition]).schemaFor(definition.urn)",
+    );
   }
   if (typeof schema === "string" && losesName(MARK, schema, read)) {
     no(`an object in it has a duplicate key, so a mark '${MARK}' is lost`);

@@ -19,6 +19,9 @@ import type { Delivery } from "../../transports/kit/transport.ts";
 
 /**
  * The context that a handler gets with each message: its metadata, an abort signal and `publish`.
+ *
+ * Its fields are getters, so a spread or a rest such as `{ ...ctx, log }` loses them. To add your
+ * own, write `Object.assign(ctx, { log })`.
  */
 export interface HandlerContext {
   /** The URN of the message, which selects the handler. */
@@ -155,6 +158,8 @@ export interface ContextParts {
     throwIfRerunRequested?(): void;
     saveProgress?: SaveProgress | undefined;
   };
+  /** The definition of the handler, and all plug-ins of the client. */
+  readonly origin?: object | undefined;
   /** True when `Jobs` of release 0.11.0 or older has the handler. */
   readonly hasOlderJobs?: boolean;
   /** The handler slot, for a run that has a middleware of this library. */
@@ -291,6 +296,11 @@ export class MessageContext implements HandlerContext {
   /** The state of this run, for a plug-in. Unlike `signal`, it costs nothing. */
   get "~run"(): ContextParts["run"] {
     return this.#parts.run;
+  }
+
+  /** For `gdpr`, as that of a published message. */
+  get "~origin"(): object | undefined {
+    return this.#parts.origin;
   }
 
   /** From now on, an error of a schema, the handler or a plug-in passes `clean` before anything else sees it. */

@@ -27,7 +27,7 @@ export function runOf<Run>(ctx: { readonly "~run": Run }): Run {
   return ctx["~run"] ?? readGetter(ctx, "runState") ?? readGetter(ctx, "runAbort");
 }
 
-/** Returns the origin of a message of any release, if it has one. */
+/** Returns the origin of a message or a context of any release, if it has one. */
 export function originOf<Origin>(message: object): Origin | undefined {
   return readGetter(message, "~origin") ?? readGetter(message, "origin");
 }

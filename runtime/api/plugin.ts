@@ -38,7 +38,7 @@ export interface PublishContext {
   readonly signal: AbortSignal;
 }
 
-/** The definition that a message is published with, and all plug-ins of its client. */
+/** The definition that a message is published or handled with, and all plug-ins of its client. */
 export interface PublishOrigin {
   readonly definition: MessageDefinition<unknown, unknown>;
   readonly plugins: readonly Plugin[];

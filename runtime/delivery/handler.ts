@@ -49,6 +49,8 @@ interface HandlerLayer extends Pick<Plugin, "active"> {
 
 /** The settings that every handler of a client runs with. */
 export interface HandlerRunner {
+  /** All plug-ins, as they were added. */
+  readonly plugins: Plugin[];
   /** The plug-ins around every handler. Replaced as a whole when one is added. */
   layers: readonly HandlerLayer[];
   /** The plug-ins that check each payload after the layers. Replaced as a whole when one is added. */
@@ -76,6 +78,7 @@ export interface HandlerRunner {
  */
 export function addPlugin(runner: HandlerRunner, plugin: Plugin, client: ClientInternals): void {
   const { active, check, handle, replay, subscription } = plugin;
+  runner.plugins.push(plugin);
   if (handle) {
     const isOuterBuiltIn = isBuiltInMiddleware(handle) &&
       runner.layers.every(({ outerBuiltIn }) => outerBuiltIn);
@@ -160,6 +163,7 @@ export function contextOf(
     emit: runner.emit,
     errorRedactors: [],
     run,
+    origin: route.definition && { definition: route.definition, plugins: runner.plugins },
     hasOlderJobs: isOlderJobs(route.around),
     publish: runner.publish,
     slot,

@@ -46,12 +46,19 @@ export async function validateJsonForm(
     );
   } catch (error) {
     if (!(error instanceof InvalidPayloadError)) throw error;
-    const isZod = definition.schema["~standard"].vendor === "zod";
-    const cure = isZod ? "; for a date, write z.coerce.date()" : "";
+    const cure = cureFor(definition.schema["~standard"].vendor);
     throw new InvalidPayloadError(
       error.urn,
       error.violation,
       `${error.message}; a worker gets the data as JSON, which has no Date, bigint, undefined or class${cure}`,
     );
   }
+}
+
+function cureFor(vendor: string): string {
+  if (vendor === "zod") {
+    return "; write z.coerce.date() for a date, and z.coerce.bigint() for a bigint";
+  }
+  const pipe = vendor === "valibot" ? ", as with v.pipe(v.string(), v.toDate())" : "";
+  return `; publish a string, and let the schema convert it${pipe}`;
 }

@@ -26,7 +26,7 @@ test("a context and a message have the pinned members", () => {
     names(`constructor urn queue messageId traceId traceIdIsNew attempt headers key schedule replay
       signal envelope data delivery bigint limits checkKeys emit untilAborted leaveSlot beforeMark
       turn hasUserMiddleware lastWrite untimed cleanErrors withRedactedErrors redactError
-      keepingTrace with withoutReplay ~run`),
+      keepingTrace with withoutReplay ~run ~origin`),
   );
   assert.deepEqual(
     membersOf(PublishMessage),

@@ -294,3 +294,16 @@ test("each way to publish reports an unlisted definition, except on a client wit
   await Promise.all([bq.close(), edge.close(), several.close()]);
   assert.deepEqual(warned, ["publish", "handler", "edge", "stored"]);
 });
+
+test("the refusals of z.bigint() and v.date() name cures that work", async () => {
+  const bq = new BabelQueue(memory());
+  const publish = (shape: StandardSchema, field: unknown) =>
+    bq.publish(defineMessage(URN, shape), { field });
+  await assert.rejects(publish(z.object({ field: z.bigint() }), 7n), /z\.coerce\.bigint\(\)/);
+  await publish(z.object({ field: z.coerce.bigint() }), 7n);
+  await assert.rejects(publish(v.object({ field: v.date() }), new Date(0)), /v\.toDate\(\)/);
+  const cured = v.object({ field: v.pipe(v.string(), v.toDate()) });
+  bq.use(gdpr({ schemas: [defineMessage(URN, toStandardJsonSchema(cured))], cipher }));
+  await publish(cured, TIME);
+  await bq.close();
+});

@@ -5,7 +5,7 @@
  * @level short
  */
 
-import { BabelQueue, type JsonObject, NonRetriableError } from "@bq/core";
+import { BabelQueue, type JsonObject, NonRetriableError, type Plugin } from "@bq/core";
 import {
   AesGcmCipher,
   type Cipher,
@@ -87,17 +87,17 @@ async function importSample<Exports>(sample: string): Promise<Exports> {
 
 /** The instances of a service, and its operator's shell. */
 class Service {
-  readonly #url: string;
+  readonly url: string;
   readonly #clients: BabelQueue[] = [];
 
   constructor(url: string) {
-    this.#url = url;
+    this.url = url;
   }
 
   /** A message has one attempt, so that every failure shows as a dead letter. */
   start(release: Release, queue = "mail"): BabelQueue {
     const options = { queue, companion: true, deadLetter: true, maxAttempts: 1, onEvent() {} };
-    const bq = new BabelQueue(redis(this.#url), options);
+    const bq = new BabelQueue(redis(this.url), options);
     this.#clients.push(bq);
     release(bq);
     return bq;
@@ -106,7 +106,7 @@ class Service {
   /** Runs the commands of a section, with the cipher in their config. */
   async follow(heading: string, cipher: Cipher, ...flags: string[]): Promise<Ran[]> {
     const cwd = folderWithConfig({ schemas: marking("email"), cipher });
-    const env = { BQ_URL: this.#url, BQ_COMPANION: this.#url };
+    const env = { BQ_URL: this.url, BQ_COMPANION: this.url };
     const results: Ran[] = [];
     for (const line of quote(ANSWERS, heading, COMMAND_ARGUMENTS)) {
       const words = line.split(" ").map((word) => word.replace(/^'(.*)'$/, "$1"));
@@ -291,6 +291,7 @@ procedure("erases a customer's done, failed, waiting and delayed jobs", async (s
 interface CustomerKeys {
   readonly bq: BabelQueue;
   readonly cipher: Cipher;
+  readonly plugin: Plugin;
   readonly customer: AsyncLocalStorage<string>;
   readonly keys: Map<number, string>;
   /** Replies that the service gives first. */
@@ -314,8 +315,13 @@ function keyProcedure(
       const exported = await importSample<Pick<CustomerKeys, "cipher" | "customer">>(
         file.replace(/^import \{ env \}.*/m, `const env = ${env};`),
       );
-      const bq = service.start(releaseOf(plugins!, { ...exported, schemas: marking("email") }));
-      await body({ ...exported, bq, keys, faults }, service);
+      const untyped = plugins!.replace(": typeof inner", "").replace("!(", "(");
+      const release = releaseOf(`${untyped} return encryption;`, {
+        ...exported,
+        schemas: marking("email"),
+      });
+      const bq = service.start(() => {});
+      await body({ ...exported, bq, plugin: release(bq) as Plugin, keys, faults }, service);
     });
   });
 }
@@ -354,6 +360,14 @@ keyProcedure(
     assert.match(String(dead?.dead_letter?.error), /the customer has no key/);
   },
 );
+
+keyProcedure("keeps the customer's key in an edit", async ({ bq, plugin }, { url }) => {
+  await bq.publish(USER, ADA, { queue: "mail.dlq" });
+  const cwd = folderWithConfig({ url, plugins: [plugin] });
+  await command("dlq edit mail.dlq --to mail --set language=en --yes".split(" "), { cwd });
+  const [edited] = await stored(bq, "mail");
+  assert.match(String(edited?.data.email), /^4711:/);
+});
 
 keyProcedure("uses no attempt while the key service fails or hangs", async ({ bq, faults }) => {
   await bq.publish(USER, ADA);

@@ -8,7 +8,7 @@ import { saturate } from "./attempts.ts";
 import { systemClock } from "./clock.ts";
 import { BabelQueueError } from "./errors.ts";
 import { isObject } from "./fold.ts";
-import { messageOf, typeNameOf } from "./thrown.ts";
+import { failureTextOf, typeNameOf } from "./thrown.ts";
 import { SOURCE_LANG } from "./contract.ts";
 import type { DeadLetter, IncomingEnvelope } from "./envelope.ts";
 
@@ -121,14 +121,14 @@ export function deadLetterBlock(options: DeadLetterOptions): DeadLetter {
   const { error } = options;
   return block({
     ...options,
-    error: error === null ? null : messageOf(error),
+    error: error === null ? null : failureTextOf(error),
     exception: error === null ? null : typeNameOf(error),
   });
 }
 
 /** Returns a string unchanged and describes any other value, such as a caught error. */
 function textOrNull(given: unknown): string | null {
-  return given === undefined || given === null ? null : messageOf(given);
+  return given === undefined || given === null ? null : failureTextOf(given);
 }
 
 /** Input that every block has. */

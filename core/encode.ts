@@ -7,7 +7,7 @@
 import { checkedData, checkedQueue, checkedUrn, extensionsOf, traceIdOf } from "./make.ts";
 import { SCHEMA_VERSION, SOURCE_LANG } from "./contract.ts";
 import { toJson } from "./json.ts";
-import type { NotPortable } from "./portable.ts";
+import type { Fault, NotPortable } from "./portable.ts";
 import { splitsPair } from "./surrogates.ts";
 import { encodeUtf8 } from "./text.ts";
 import { uuid } from "./uuid.ts";
@@ -99,9 +99,11 @@ export function encodeNewText(
   const { traceId: given, messageId, meta, newId = uuid, memo, notPortable } = options;
   const head = memo ? memo.head.of(urn) : headOf(urn);
   const middle = memo ? memo.middle.of(options.queue) : middleOf(options.queue);
-  const onDeep = notPortable && (() => notPortable("nesting", urn));
-  const extension = meta ? extensionText(meta, onDeep) : "";
-  const payload = toJson(checkedData(data), "/data", onDeep);
+  const onFault = notPortable && ((fault: Fault) => notPortable(fault, urn));
+  const extension = meta ? extensionText(meta, onFault) : "";
+  const payload = toJson(checkedData(data), "/data", onFault);
+  // `checkedData` has replaced a `Buffer` by its JSON form.
+  if (ArrayBuffer.isView(data)) onFault?.("bytes");
   const traceId = traceIdOf(given, newId);
   const id = messageId ?? newId();
   // A UUID needs no escape.
@@ -161,7 +163,10 @@ class LastText {
 }
 
 /** The extension members as they follow the core ones. Contract: C51. */
-function extensionText(meta: Readonly<Record<string, unknown>>, onDeep?: () => void): string {
-  const text = toJson(extensionsOf(meta), "/meta", onDeep) ?? "{}";
+function extensionText(
+  meta: Readonly<Record<string, unknown>>,
+  onFault?: (fault: Fault) => void,
+): string {
+  const text = toJson(extensionsOf(meta), "/meta", onFault) ?? "{}";
   return text === "{}" ? "" : `,${text.slice(1, -1)}`;
 }

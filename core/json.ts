@@ -8,7 +8,7 @@
 import { BabelQueueError } from "./errors.ts";
 import { MAX_NESTING } from "./contract.ts";
 import { isObject } from "./fold.ts";
-import { isShallow, PORTABLE_NESTING } from "./portable.ts";
+import { type Fault, hasBytes, isShallow, PORTABLE_NESTING } from "./portable.ts";
 import { nestsTooDeep } from "./scan.ts";
 import { messageOf } from "./thrown.ts";
 
@@ -22,12 +22,16 @@ interface RawJson {
  *
  * @param value The value.
  * @param pointer RFC 6901 pointer to the value, for messages.
- * @param onDeep Called when the value makes its envelope nest deeper than the .NET SDK reads.
+ * @param onFault Called when the value holds bytes, or makes its envelope nest deeper than the .NET SDK reads.
  * @returns The text; undefined for a value that has none, as a function.
  * @throws {BabelQueueError} `invalid_data` for a number that is not finite, an invalid date, a cycle, a
  * function, symbol or undefined in an array, and an object whose contents JSON cannot see, as a `Map`.
  */
-export function toJson(value: unknown, pointer: string, onDeep?: () => void): string | undefined {
+export function toJson(
+  value: unknown,
+  pointer: string,
+  onFault?: (fault: Fault) => void,
+): string | undefined {
   let text: string | undefined;
   try {
     text = JSON.stringify(value);
@@ -38,13 +42,13 @@ export function toJson(value: unknown, pointer: string, onDeep?: () => void): st
     } catch (boxed) {
       throw unwritable(pointer, boxed);
     }
-    return within(text, value, pointer, onDeep);
+    return within(text, value, pointer, onFault);
   }
   // What JSON.stringify cannot write in an array, and a number that is not finite, becomes null.
   if (text !== undefined && (hasNull(text) || hasOpaque(text, value)) && !isPlain(value, 0)) {
     check(value, pointer);
   }
-  return within(text, value, pointer, onDeep);
+  return within(text, value, pointer, onFault);
 }
 
 /**
@@ -91,19 +95,20 @@ function within(
   text: string | undefined,
   value: unknown,
   pointer: string,
-  onDeep?: () => void,
+  onFault?: (fault: Fault) => void,
 ): string | undefined {
   if (text === undefined) return text;
   const above = pointer.split("/").length - 1;
   // A value within the lower limit needs no check of the higher one.
   const room = PORTABLE_NESTING - above;
-  if (
-    onDeep &&
-    (text.length < 2 * room || isShallow(value as object, room) || !nestsTooDeep(text, room))
-  ) return text;
+  if (onFault) {
+    if (isShallow(value as object, room)) return text;
+    if (hasBytes(value, room)) onFault("bytes");
+    if (!nestsTooDeep(text, room)) return text;
+  }
   const levels = MAX_NESTING - above;
   if (!nestsTooDeep(text, levels)) {
-    onDeep?.();
+    onFault?.("nesting");
     return text;
   }
   throw new BabelQueueError(

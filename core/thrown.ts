@@ -110,3 +110,9 @@ function textOf(cause: unknown): string {
     orUndefined(() => JSON.stringify(cause, ["message", "code", "status"]));
   return json && json !== "{}" ? json : messageOf(cause);
 }
+
+/** Returns the message of a thrown value. A plain object without one shows its code and status instead. */
+export function failureTextOf(thrown: unknown): string {
+  const message = messageOf(thrown);
+  return /^\[object \w+\]$/.test(message) && !isA(thrown, Error) ? textOf(thrown) : message;
+}

@@ -12,6 +12,7 @@ import { orUndefined } from "../core/thrown.ts";
 import type { BabelQueue } from "../runtime/babel_queue.ts";
 import { type MessageDefinition, queueOf } from "../runtime/api/message.ts";
 import type { PublishOptions } from "../runtime/api/publish_options.ts";
+import { Neighbours } from "./neighbours.ts";
 import type {
   OutboxDetails,
   OutboxReservation,
@@ -42,6 +43,7 @@ export class Outbox {
   readonly #bq: BabelQueue;
   readonly #store: OutboxWriterStore;
   readonly #warned: Once = new Once();
+  readonly #neighbours: Neighbours = new Neighbours();
 
   /**
    * Creates an outbox; nothing is opened, and the client need not be connected.
@@ -60,6 +62,9 @@ export class Outbox {
   /**
    * Writes one message into the caller's transaction; the caller commits it or rolls it back.
    *
+   * Await each publish and statement in turn. Under `Promise.all`, a row can be written after the
+   * rollback, and then commits alone.
+   *
    * @param transaction The open transaction, as the database client provides it.
    * @param message The URN, or a definition whose schema the data must satisfy.
    * @param data The payload.
@@ -73,6 +78,19 @@ export class Outbox {
     data: NoInfer<Input>,
     options?: PublishOptions,
   ): Promise<string> {
+    return await this.#neighbours.run(
+      this.#bq.internals.clock,
+      () =>
+        this.#publish(transaction, message as MessageDefinition<unknown, unknown>, data, options),
+    );
+  }
+
+  async #publish(
+    transaction: unknown,
+    message: string | MessageDefinition<unknown, unknown>,
+    data: unknown,
+    options: PublishOptions | undefined,
+  ): Promise<string> {
     let saving = false;
     let reserved: OutboxReservation | undefined;
     const published = this.#bq.internals.publishInto(
@@ -81,7 +99,7 @@ export class Outbox {
         const details = { key, headers, delayMs };
         await this.#save(decoder.decode(body), queue, details, reserved ?? transaction);
       },
-      message as MessageDefinition<unknown, unknown>,
+      message,
       data,
       options,
     );

@@ -160,8 +160,9 @@ export class OutboxRelay {
    * `databaseTimeoutMs`.
    *
    * @param options `signal` stops it gracefully, and `forceSignal` within two seconds.
-   * @throws {BabelQueueError} `closed` when the client is closed; `invalid_option` when the relay
-   *   is already running, or when the store has no client that it can use.
+   * @throws {BabelQueueError} `closed` at the first row after the client was closed, so stop an idle
+   *   relay by its `signal`; `invalid_option` when the relay is already running, or
+   *   when the store has no client that it can use.
    * @throws {ConnectionError} when connecting fails with a fatal error, such as a wrong password.
    */
   async run(options: OutboxRunOptions = {}): Promise<void> {

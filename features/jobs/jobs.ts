@@ -31,6 +31,7 @@ import { MessageEnds } from "./message_ends.ts";
 import { checkedOptions, JobPublisher } from "./publishing.ts";
 import { MAX_ID_LENGTH, type Retention, statusOf } from "./record.ts";
 import { Records } from "./records.ts";
+import { snapshotOf, withSnapshots } from "./snapshot.ts";
 import type {
   AnyDefinition,
   HandlerOf,
@@ -237,7 +238,11 @@ export class Jobs {
     data: NoInfer<Input>,
     options: JobPublishOptions = {},
   ): Promise<string> {
-    const checked = checkedOptions(options);
+    let checked = checkedOptions(options);
+    if (this.#parts === undefined) {
+      data = snapshotOf(data);
+      checked = withSnapshots(checked);
+    }
     const { publisher } = this.#parts ?? await this.#loaded();
     return await (checked.after === undefined
       ? publisher.publishOne(message as Message, data, checked)

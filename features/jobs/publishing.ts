@@ -34,6 +34,7 @@ import { DirectSends } from "./direct_sends.ts";
 import { DEFAULT_DEADLINE_MS, newGroup, partIdsOf } from "./groups.ts";
 import { isFinal, type JobRecord, UNFINISHED_MS } from "./record.ts";
 import type { Found, Records } from "./records.ts";
+import { withSnapshots } from "./snapshot.ts";
 import type { JobPart, JobPublishOptions } from "./types.ts";
 
 const MAX_PARTS = 20_000;
@@ -80,7 +81,7 @@ export function checkedOptions(given: JobPublishOptions): JobPublishOptions {
   if (!Array.isArray(after)) refuseOption("after", after, "an array of parts");
   if (after.length > MAX_PARTS) refuseOption("after.length", after.length, `at most ${MAX_PARTS}`);
   const parts = Array.from(after, (part, at) => checkOptions(part, ofPart, `after[${at}].`));
-  return { ...options, after: parts };
+  return { ...options, after: parts.map(withSnapshots) };
 }
 
 /** Publishes the jobs of one client. */

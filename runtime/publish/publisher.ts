@@ -72,6 +72,9 @@ const ITEM_CHECKS = { ...PUBLISH_CHECKS, message: anything, data: anything };
 
 const DEFAULT_TIMEOUT_MS = 30_000;
 
+/** From this value on, a `delayMs` is probably a Unix time. As a delay it is 31 years. */
+const MIN_TIMESTAMP_MS = 1e12;
+
 /** The longest wait of a close for the publishes under way, in milliseconds. */
 const MAX_FINISH_MS = 5_000;
 
@@ -113,12 +116,13 @@ export class Publisher {
   #checks: readonly PayloadCheck[] = [];
   /** Includes those that take no part in a publish. */
   readonly #allPlugins: Plugin[] = [];
-  /** Warns of valid JSON that the .NET SDK cannot read, such as very deep nesting. */
+  /** Warns of valid JSON that the .NET SDK cannot read, and of bytes in the data. */
   readonly #warnNotPortable: NotPortable = warnOnceEach((message) =>
     this.#env.hub.emit({ level: "warn", type: "warning", code: "notPortable", message })
   );
   #warnedOfKey = false;
   #warnedOfItem = false;
+  #warnedOfDelay = false;
 
   constructor(env: PublisherEnvironment) {
     this.#env = env;
@@ -182,6 +186,7 @@ export class Publisher {
     plainName("queue", queue);
     if (!isBytes(body)) refuseOption("body", body, "a Uint8Array");
     const outgoing = this.#outgoing(queue, copied(body), options);
+    this.#warnOfTimestamp(queue, options);
     const wait = this.#begin(options);
     try {
       const outcomes = await this.#send(queue, [outgoing], wait);
@@ -277,6 +282,8 @@ export class Publisher {
       encoded.map((one) => new PublishMessage(one, wait.calledOff)),
       (message) => message.toPrepared(this.#outgoing.bind(this), this.#warnNotPortable),
       (ready) => {
+        // The caller has its error already, and may have rolled back the transaction of `write`.
+        if (write && sending) return sending;
         sending = write
           ? this.#writeToStore(ready[0]!, encoded[0]!, write, wait)
           : this.#sendWithPublicErrors(ready, wait);
@@ -284,7 +291,7 @@ export class Publisher {
       },
     );
     const resultAfterCallOff = (): Promise<readonly PublishResult[]> =>
-      sending ?? Promise.reject(wait.notSent(encoded[0]?.queue ?? this.#env.queue));
+      sending ??= Promise.reject(wait.notSent(encoded[0]?.queue ?? this.#env.queue));
     return new Promise((resolve, reject) => {
       pipeline.then(resolve, reject);
       wait.whenCalledOff(() => void resultAfterCallOff().then(resolve, reject));
@@ -462,6 +469,7 @@ export class Publisher {
       canonical: true,
       ...(options.cancelable && { cancelId: id }),
     };
+    this.#warnOfTimestamp(queue, options);
     return { queue, outgoing, id, urn, traceId, createdAtMs, options };
   }
 
@@ -564,6 +572,15 @@ export class Publisher {
       `the key of a message to '${queue}' was dropped: '${this.#env.transport.name}' ` +
       "has no keys; a worker can take one from the data with `concurrency.key`";
     this.#env.hub.emit({ level: "warn", type: "warning", code: "keyDropped", message });
+  }
+
+  #warnOfTimestamp(queue: string, { delayMs = 0 }: MessageOptions): void {
+    if (delayMs < MIN_TIMESTAMP_MS || this.#warnedOfDelay) return;
+    this.#warnedOfDelay = true;
+    const message =
+      `a message to '${queue}' will wait for decades, because its 'delayMs' is ${delayMs}; ` +
+      "for a timestamp, write `at: new Date(timestamp)`";
+    this.#env.hub.emit({ level: "warn", type: "warning", code: "longDelay", message });
   }
 
   /** Registers a publish and starts its deadline. */

@@ -39,6 +39,8 @@ const ABANDONED_MS = 60_000;
 const GRACE_MS = 5_000;
 /** A disagreement that lasts longer is not part of a deploy. */
 const DEPLOY_MS = 900_000;
+/** A record that is further ahead than this was written by a wrong clock. */
+const MAX_SKEW_MS = 60_000;
 /** The most writes in a row that other instances may win. */
 const MAX_TRIES = 20;
 
@@ -138,6 +140,7 @@ export class Declaration {
     const agrees = record.content === this.#content && record.nextAtMs === this.#nextTick(afterMs);
     if (agrees) this.#disagreesSinceMs = Infinity;
     else this.#disagree(record, nowMs);
+    if (agrees && this.#isNew && afterMs > nowMs + MAX_SKEW_MS) this.#warnOfFuture(afterMs);
     const yieldsUntilMs = Math.min(tickMs + GRACE_MS, seenAtMs + ABANDONED_MS);
     if (!agrees && rankMs <= record.declaredAtMs && yieldsUntilMs > nowMs) {
       return Math.min(nowMs + REVIEW_MS, yieldsUntilMs);
@@ -182,6 +185,13 @@ export class Declaration {
     return Math.min(tickMs, (Math.floor((nowMs + waitMs) / REVIEW_MS) + 1) * REVIEW_MS);
   }
 
+  #warnOfFuture(afterMs: number): void {
+    const message =
+      `the schedule '${this.name}' has no tick until ${new Date(afterMs).toJSON()}, ` +
+      "because the clock that stored it was ahead of this one; call `unschedule`, and then restart your workers";
+    this.#parts.host.emit({ level: "warn", type: "warning", code: "companionClock", message });
+  }
+
   #disagree({ queue, urn }: ScheduleRecord, nowMs: number): void {
     this.#disagreesSinceMs = Math.min(this.#disagreesSinceMs, nowMs);
     this.#hasDisagreed = true;
@@ -191,7 +201,8 @@ export class Declaration {
     this.#hasWarned = true;
     const message =
       `another instance declares the schedule '${this.name}' differently, with '${urn}' on '${queue}'; ` +
-      "only the latest declaration ticks, so give each schedule a name of its own";
+      "only the latest declaration ticks, so give each schedule a name of its own. " +
+      "A rule also conflicts with itself, and skips ticks, if its `nextRun` depends on more than its argument";
     this.#parts.host.emit({ level: "warn", type: "warning", code: "scheduleConflict", message });
   }
 

@@ -139,11 +139,15 @@ export function placesOf(retry: StoredTimer): StoredTimer[] {
 }
 
 /**
- * A handler has published the next version of its message, which always takes the main id. A retry that waits there
- * moves to its own id if it belongs to the same series of versions, and is replaced otherwise.
+ * A handler has published the next version of its message, which takes the main id unless a publisher's correction
+ * waits there. A retry that waits there moves to its own id if it belongs to the same series of versions,
+ * and is replaced otherwise.
  */
 function successorStep(timer: StoredTimer, parent: string, [main]: Holders, nowMs: number): Step {
   const swap = { expected: main ?? null, timers: [timer] };
+  const waiting = main?.held?.messageVersion;
+  const isCorrected = waiting !== undefined && !isFromHandler(main) && waiting !== originOf(parent);
+  if (isCorrected) return {};
   if (!isRetry(main)) return { swap };
   const { held, ...stored } = main;
   const { messageVersion, dueAtMs } = held!;

@@ -92,11 +92,12 @@ export function addDlqLook(dlq: CommandUnknownOpts, session: Session): void {
       out.table(GROUPS, largest);
       printCauses(out, largest);
       const shown = largest.length < found.groups.length ? `; ${number(largest.length)} shown` : "";
-      out.note(
-        `${counted(found.matched)} in ${
-          counted(found.groups.length, "group")
-        }${shown}. The largest:`,
-      );
+      const summary = `${counted(found.matched)} in ${
+        counted(found.groups.length, "group")
+      }${shown}.`;
+      const hasSecret = out.redact(largest[0].error) !== largest[0].error;
+      if (hasSecret) return out.note(summary);
+      out.note(`${summary} The largest:`);
       const filter = shellFilter(largest[0].filter);
       out.note({ text: `  ${name} dlq ls ${shellWord(queue)} --where ${filter}`, style: "cyan" });
     });

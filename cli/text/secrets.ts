@@ -72,9 +72,10 @@ function masked(value: JsonValue | undefined): unknown {
 
 /**
  * The login of a URL, up to its last `@`: a password may hold any character by mistake. Without a scheme it is
- * `user:password@`, which the `npm:name@version` of an install command is not.
+ * `user:password@`, which the `npm:name@version` of an install command is not. In the error of a group,
+ * `<email>` can stand for the end of the password and the host.
  */
-const LOGIN = /(:\/\/)\S*@|(?<![^\s'"/@])(?!npm:)[^\s'"/@:]*:(?!\/\/)\S*@/g;
+const LOGIN = /(:\/\/)\S*(?:@|<email>)|(?<![^\s'"/@])(?!npm:)[^\s'"/@:]*:(?!\/\/)\S*@/g;
 const NAMED = /((?:password|passwd|secret|token|signature|sig|AccessKey|api_?key)\w*=)[^\s&;'"]+/gi;
 
 /** A shorter password is also a part of ordinary words. */

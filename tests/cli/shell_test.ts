@@ -133,6 +133,15 @@ test("lists and plans omit passwords and frames, but exact output has both", asy
   await client.close();
 });
 
+test("dlq groups prints a group's causes, and no part of a password", async () => {
+  for (const url of ["mysql://app:hunter@db", "mysql://app:hunter!two@db.example.com"]) {
+    const shop = await new Shop().fail({ fault: `${url} is down\n    Caused by: EPIPE` });
+    const { stdout, stderr } = ended(await shop.bq("dlq groups orders.dlq"));
+    assert.match(stderr, /EPIPE/);
+    assert.doesNotMatch(stdout + stderr, /hunter/);
+  }
+});
+
 test("a command without its group is answered with the whole name", async () => {
   assert.match(ended(await bq(["redrive", "a", "-y"]), 2).stderr, /Did you mean dlq redrive\?/);
   assert.match(ended(await bq(["drop"]), 2).stderr, /dlq drop or timers drop\?/);

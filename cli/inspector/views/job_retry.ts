@@ -33,7 +33,7 @@ export function causeLinks(
   );
   if (links.length === 0) return undefined;
   const text = site.options.write === true
-    ? "To retry one cause or tenant, filter the causes. Then press 'Redrive matches' and 'Retry as jobs'."
+    ? "To retry one cause or tenant, filter the causes, as with error~ECONNREFUSED or data.shop:7. Then press 'Redrive matches' and 'Retry as jobs'."
     : "See why they have failed.";
   return html`<p class="notice"><span>${text}</span>${links}</p>`;
 }

@@ -29,7 +29,9 @@ export function slipWatcher(
 ): (message: Examined) => void {
   const watched = conditions.map((condition) => ({
     condition,
-    slips: [frameSlips, causeSlips, listSlips].flatMap((slipsOf) => slipsOf(condition, nowMs)),
+    slips: [frameSlips, causeSlips, emptySlips, listSlips].flatMap((slipsOf) =>
+      slipsOf(condition, nowMs)
+    ),
   }));
   const open = new Set(watched.flatMap(({ slips }) => slips));
   // A slip does no harm where another term rules the message out anyway.
@@ -74,25 +76,44 @@ function frameSlips({ term }: Condition, nowMs: number): Slip[] {
   });
 }
 
-/** The field `cause` is the masked message, and not the error's own cause, which lists show. */
+/**
+ * Lists show what caused an error, and groups show it with masks such as `<n>`. But the field
+ * `cause` is only the masked message, and the field `error` has no masks.
+ */
 function causeSlips({ term, hits }: Condition, nowMs: number): Slip[] {
-  if (term.field !== "cause") return [];
-  const operator = term.operator === ":" ? ":" : "~";
-  const meant = conditionOf({ ...term, field: "error", operator }, nowMs);
+  const values = (term.negated ? itemsOf(term) : term.values)
+    .map((value) => value.replace(/<(?:n|id|email)>|…$/g, "*"));
+  const hasMask = term.values.some((value) => /<(?:n|id|email)>/.test(value));
+  if (term.field !== "cause" && !(hasMask && ["error", "text"].includes(term.field))) return [];
+  const meant = conditionOf({ ...term, field: "error", operator: ":", values }, nowMs);
   return [{
-    warning: `${written(term)} tests only the message of an error, and not what caused it. ` +
-      `To test both, write ${written(meant.term)}`,
+    warning: `${written(term)} misses what caused the errors of some messages. ` +
+      `To test that too, write ${written(meant.term)}`,
     affects: (message) => causesIn(message.error).some(meant.test) && !hits(message),
   }];
+}
+
+/** An empty variable between two stars leaves a pattern that matches everything. */
+function emptySlips({ term, hits }: Condition): Slip[] {
+  if (term.operator !== ":" || !term.values.includes("**")) return [];
+  return [{
+    warning: `The pattern of ${written(term)} matches any value. Is a variable empty?`,
+    affects: hits,
+  }];
+}
+
+/** Reads the values as lists. A comma before a space belongs to a sentence, and a star alone is a common value. */
+function itemsOf({ values }: FilterTerm): string[] {
+  return values.flatMap((value) => value.split(/,(?! )/)).filter((one) =>
+    one !== "" && one !== "*"
+  );
 }
 
 /** Lists, stars and short URNs work only after a colon. Elsewhere their negation spares nothing. */
 function listSlips({ term, hits }: Condition, nowMs: number): Slip[] {
   const { negated, field, operator } = term;
   if (!negated || (operator !== "=" && operator !== "~")) return [];
-  // A comma before a space belongs to a sentence, and a star alone is a common value.
-  const values = term.values.flatMap((value) => value.split(/,(?! )/))
-    .filter((value) => value !== "" && value !== "*");
+  const values = itemsOf(term);
   const takesColon = field !== "text" &&
     (term.path.length > 0 || !["data", "meta"].includes(field));
   const meant: FilterTerm[] = operator === "=" || field === "error"

@@ -31,7 +31,7 @@ const LETTERS = [
   letter("c", `card declined${JAVA}\r\nCaused by: java.io.IOException: refused${JAVA}`, {
     shop: 9,
   }),
-  letter("d", `query failed${NODE}${NODE}\n    Caused by: Error: deadlock detected`, {
+  letter("d", `query failed${NODE}${NODE}\n    Caused by: Error: deadlock detected in 17`, {
     note: "timeout",
   }),
   letter("e", "status 429:\n  at least one item (or more) is required\n  at 12:30:00", {
@@ -86,6 +86,8 @@ const SLIPS = {
   "cause~deadlock": { ids: "", advised: "d" },
   '-cause="Error: deadlock detected"': { ids: "abcde", advised: "abce" },
   "-error~declined,deadlock": { ids: "abcde", advised: "ae" },
+  '-error~"detected in <n>"': { ids: "abcde", advised: "abce" },
+  "-cause~deadlock,duplicate": { ids: "abcde", advised: "abce" },
   "-declined,deadlock": { ids: "abcde", advised: "ae" },
   "data.shop!=7,8": { ids: "abcde", advised: "cde" },
   "-data.shop~7,8": { ids: "abcde", advised: "cde" },
@@ -105,6 +107,10 @@ for (const [where, { ids, advised }] of Object.entries(SLIPS)) {
 test("where a short trace makes `cause` ambiguous, the refusal names `error~`", () => {
   const short = letter("x", "query failed\n    Caused by: Error: deadlock");
   assert.throws(() => selectionOf("-cause~deadlock", 0).matches(short), /write error~ instead/);
+});
+
+test("a pattern around an empty variable warns", () => {
+  assert.match(select("error:**").warnings.join(), /variable empty/);
 });
 
 test("a negation spares a word in a frame, and says so", () => {

@@ -201,7 +201,11 @@ export function gdpr(
       // too.
       (ctx as Partial<Pick<MessageContext, "cleanErrors">>).cleanErrors?.(cleanerOf(marks, opened));
     }
-    await next(data);
+    const run = workerCtx?.["~run"] as { call?: object; plaintext?: object } | undefined;
+    if (run?.call === undefined) return await next(data);
+    // A batch handler may change its data and throw. The item then runs alone, with the original.
+    run.plaintext = data;
+    await next(copyOf(data));
   };
 
   const publish: NonNullable<Plugin["publish"]> = async (message, next) => {

@@ -9,7 +9,7 @@ import type { HandlerContext } from "./context.ts";
 
 /** One message of a batch. */
 export interface BatchItem<Data = JsonObject> {
-  /** Its payload. */
+  /** Its payload. Inside a middleware of your own, do not change it: a single run reuses it. */
   readonly data: Data;
   /** Its context, as a handler of `handle` gets it. */
   readonly ctx: HandlerContext;

@@ -4,8 +4,8 @@
  * @module
  */
 
-import { BabelQueueError } from "../../core/errors.ts";
-import { codeOf } from "../../core/thrown.ts";
+import { BabelQueueError, HandlerTimeoutError } from "../../core/errors.ts";
+import { codeOf, isA } from "../../core/thrown.ts";
 import { firstOf } from "../../internal/util/time_outs.ts";
 import { ROOT, within } from "../../internal/util/trace_context.ts";
 import type { Deadline, Deadlines } from "../../internal/util/deadlines.ts";
@@ -30,6 +30,8 @@ export interface BatchOwner {
   yieldBeforeHandler(member: BatchMember, run?: BatchMember["run"]): Promise<void> | undefined;
   /** Runs a call as the handler of several messages. */
   runAsBatchHandler(contexts: readonly MessageContext[], work: () => Promise<void>): Promise<void>;
+  /** Ends the runs of these members as if their time were up. */
+  timeOutNow(members: readonly BatchMember[]): Promise<void>;
   /** Returns true when a failure of this member is not retried. */
   isLastAttempt(member: BatchMember): boolean;
   /** Returns true when a member must not run before another one. */
@@ -39,11 +41,16 @@ export interface BatchOwner {
 /** Runs one piece of work in the asynchronous context in which it was made. */
 type Context = (work: () => Promise<void>) => Promise<void>;
 
+/** Reads a payload anew. `payload` is for the context, and `data` is what the schema makes of it. */
+export type Reread = () => Promise<{ payload: unknown; data: unknown }>;
+
 /** A message that has passed its plug-ins. */
 interface Arrival {
   readonly member: BatchMember;
   readonly data: unknown;
   readonly ctx: MessageContext;
+  /** Absent inside a middleware of the user, whose work on the data cannot be repeated. */
+  readonly reread: Reread | undefined;
   /** The context of its plug-ins, with its trace. */
   readonly context: Context;
   readonly result: PromiseWithResolvers<void>;
@@ -86,12 +93,13 @@ export class BatchCall {
   }
 
   /** Takes the place of a member's handler. It ends as the batch handler decides about that member. */
-  join(active: BatchMember, data: unknown, ctx: MessageContext): Promise<void> {
+  join(active: BatchMember, data: unknown, ctx: MessageContext, reread?: Reread): Promise<void> {
     const result = Promise.withResolvers<void>();
     this.#arrivals.set(active, {
       member: active,
       data,
       ctx: ctx.keepingTrace(),
+      reread,
       context: presentContext(),
       result,
     });
@@ -156,6 +164,12 @@ export class BatchCall {
   /** One bad row must not make records of all: after a throw, those that would get one run singly. */
   async #runTogether(arrivals: readonly Arrival[]): Promise<void> {
     const { errors, thrown } = await this.#run(arrivals);
+    // Each item's time-out ends a little after the one before. A handler that returns at the first
+    // has not done the rest.
+    if (thrown === undefined && arrivals.some(hasTimedOut)) {
+      const rest = arrivals.filter((one) => !errors.has(one) && this.#members.has(one.member));
+      await this.#owner.timeOutNow(rest.map(({ member }) => member));
+    }
     const failed = errors.size > 0 || thrown !== undefined;
     // An error of the call may quote the personal data of any item.
     const clean = failed ? MessageContext.cleanerOfAll(arrivals.map(({ ctx }) => ctx)) : undefined;
@@ -172,7 +186,7 @@ export class BatchCall {
       resumeTimeout();
       if (wait !== undefined) arrival.result.reject(clean!(wait.error));
       else {
-        const failure = await this.#runAlone(arrival);
+        const failure = await this.#runAlone(arrival, arrival.reread);
         // A partner that asks for a wait, or is down, would get a request for each of the others.
         if (failure !== undefined && asksToWait(failure.error)) wait = failure;
       }
@@ -185,13 +199,18 @@ export class BatchCall {
   }
 
   /** Calls the handler with one item, in the context of its plug-ins. A handler that hangs is left at its abort. */
-  async #runAlone(arrival: Arrival): Promise<Failure | undefined> {
+  async #runAlone(arrival: Arrival, reread?: Reread): Promise<Failure | undefined> {
     const { member, ctx, context, result } = arrival;
     let failure: Failure | undefined;
     const running = context(async () => {
       if (member.run!.reason) return result.reject(member.run!.reason);
-      const { errors, thrown } = await this.#run([arrival]);
-      failure = errors.has(arrival) ? { error: errors.get(arrival) } : thrown;
+      try {
+        const item = reread ? await withFreshData(arrival, reread) : arrival;
+        const { errors, thrown } = await this.#run([item]);
+        failure = errors.has(item) ? { error: errors.get(item) } : thrown;
+      } catch (error) {
+        failure = { error };
+      }
       if (failure === undefined) result.resolve();
       else result.reject(failure.error);
     });
@@ -261,6 +280,19 @@ export class BatchCall {
 /** Anything can be thrown, also undefined. */
 interface Failure {
   readonly error: unknown;
+}
+
+function hasTimedOut({ ctx }: Arrival): boolean {
+  const { reason } = ctx["~run"];
+  return reason !== undefined && isA(reason, HandlerTimeoutError);
+}
+
+/** Replaces the data, which a failed call may have changed. The user's own fields stay on the context. */
+async function withFreshData(arrival: Arrival, reread: Reread): Promise<Arrival> {
+  const { ctx } = arrival;
+  const { payload, data } = await reread();
+  ctx.signal.throwIfAborted();
+  return { ...arrival, data, ctx: Object.assign(ctx.with(payload), ctx) };
 }
 
 function asksToWait(error: unknown): boolean {

@@ -18,8 +18,9 @@
  * @module
  */
 
+import { validateBody } from "../../core/reading.ts";
 import type { ActiveDelivery } from "./active_delivery.ts";
-import type { BatchOwner } from "./batch_call.ts";
+import type { BatchOwner, Reread } from "./batch_call.ts";
 import { type ContextParts, type Handler, MessageContext, type Slot } from "../api/context.ts";
 import { type Dispatch, envelopeFor } from "./examine.ts";
 import type { ClientInternals, EndListener } from "../api/internals.ts";
@@ -217,6 +218,10 @@ export function runHandler(
       () => run.hasEnded ? undefined : owner.chargeRateLimits(active, "atUserCode"),
     );
   }
+  const hasUserMiddleware = layers.length > 0 && layers.at(-1)!.outerBuiltIn === undefined;
+  const reread = batchCall && !hasUserMiddleware
+    ? rereadOf(active, run, dispatch, checks)
+    : undefined;
   const ctx = contextOf(
     runner,
     active,
@@ -227,7 +232,7 @@ export function runHandler(
       untimed: slot.untimed,
       lastWrite: slot.lastWrite,
       turn: slot.turn,
-      hasUserMiddleware: layers.length > 0 && layers.at(-1)!.outerBuiltIn === undefined,
+      hasUserMiddleware,
       // "Outermost" disregards built-in layers: it means that no code of the user is around it.
       isOutermost: (middleware) => layers.some(({ outerBuiltIn }) => outerBuiltIn === middleware),
     },
@@ -247,7 +252,7 @@ export function runHandler(
     if (run.reason) throw run.reason;
     try {
       await (batchCall
-        ? batchCall.join(active, data, innerCtx)
+        ? batchCall.join(active, data, innerCtx, reread)
         : (handler as Handler<unknown>)(data, innerCtx));
     } finally {
       run.throwIfRerunRequested();
@@ -259,6 +264,20 @@ export function runHandler(
   return Promise.all(replayChecks.map(async (check) => await check(ctx))).then((answers) =>
     runThroughLayers(layers, answers.every(Boolean) ? ctx : ctx.withoutReplay(), validateAndHandle)
   );
+}
+
+/** Decodes, checks and validates again on demand, because a snapshot would slow down every batch. */
+function rereadOf(
+  { delivery, message }: ActiveDelivery,
+  run: Run,
+  { route: { bigint, definition } }: Dispatch,
+  checks: readonly PayloadCheck[],
+): Reread {
+  return async () => {
+    const payload = run.plaintext ?? validateBody(delivery.body, { bigint }).data;
+    for (const check of checks) await check(message.urn, payload);
+    return { payload, data: definition ? await validate(definition, payload) : payload };
+  };
 }
 
 /** Returns the layers with a step in front of the first middleware of the user, if there is one. */

@@ -26,6 +26,8 @@ export class Run {
   progressAtMs: number = -Infinity;
   /** The call of a batch handler whose slot it shares. */
   call: BatchCall | undefined;
+  /** In a batch, the payload as `gdpr` has decrypted it, kept unchanged for a single run. */
+  plaintext: object | undefined;
   /** False once it has left its slot. */
   hasSlot = true;
   /** True when it has got to a middleware of the user or to the handler. Only a run under a rate limit notes that. */
@@ -123,6 +125,11 @@ export class Run {
   beginTimeout(fromMs: number, timeoutMs: number, timedOut: () => void): void {
     this.#timeoutMs = timeoutMs;
     this.#timeout = this.#timers.deadlines.at(fromMs + timeoutMs, timedOut);
+  }
+
+  /** Brings the time-out forward, unless the run has ended. */
+  timeOutNow(): void {
+    this.#timeout?.run();
   }
 
   /**

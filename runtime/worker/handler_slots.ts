@@ -159,6 +159,12 @@ export class HandlerSlots implements BatchOwner, RunOwner {
     this.abandon(active, run.isCancelled ? { kind: "handled" } : { kind: "failed", error }, error);
   }
 
+  /** Times out the rest of a batch. Their hooks must not inherit the async context of its handler. */
+  async timeOutNow(members: readonly ActiveDelivery[]): Promise<void> {
+    const runs = members.map(({ run }) => run!);
+    await this.#env.inWorkerContext(() => runs.forEach((run) => run.timeOutNow()));
+  }
+
   /**
    * Called when a webhook or a serverless call runs out of time. A last attempt then fails as timed
    * out, unless it began after `startedByMs` and so had too little time, or only waits for a store.

@@ -11,6 +11,7 @@ import { AsyncLocalStorage } from "node:async_hooks";
 import { NonRetriableError, RateLimitError } from "@bq/core";
 import { AesGcmCipher, gdpr } from "@bq/core/gdpr";
 import { mapProvider } from "@bq/core/schema";
+import type { MessageContext } from "../../../runtime/api/context.ts";
 import { bodies, URN } from "../../fixtures/client.ts";
 import { test } from "../../fixtures/harness.ts";
 import { never } from "../scripted.ts";
@@ -148,3 +149,49 @@ for (const how of ["throws it", "fails each item with a text of its own"]) {
       assert.doesNotMatch((await bodies(transport, "shop.dlq")).join(), /zed@|'zed/);
     }));
 }
+
+for (const around of ["nothing", "gdpr", "a middleware"]) {
+  test(`inside ${around}, a single run gets data that was prepared once`, () =>
+    withFlow({ maxAttempts: 1 }, async ({ bq }) => {
+      if (around === "gdpr") {
+        const schemas = mapProvider({ [URN]: { properties: { n: { "x-gdpr-sensitive": true } } } });
+        bq.use(gdpr({ schemas, cipher: new AesGcmCipher(new Uint8Array(32)) }));
+      }
+      for (const n of [1, 2]) await bq.publish(URN, { n });
+      const prepare = (data: unknown): void => void ((data as { n: number }).n += 10);
+      if (around === "a middleware") bq.use((ctx, next) => (prepare(ctx.data), next()));
+      else bq.use({ name: "prepare", check: (_, data) => prepare(data) });
+      const singles: unknown[] = [];
+      bq.handleBatch<{ n: number }>(URN, (items) => {
+        if (items.length === 1) return singles.push(items[0]!.data.n, items[0]!.ctx.data);
+        if (around !== "a middleware") items.forEach(({ data }) => data.n *= 100);
+        throw new Error("no");
+      }, { maxSize: 2 });
+      await bq.consume({ waitMs: 0 });
+      assert.deepEqual(singles, [11, { n: 11 }, 12, { n: 12 }]);
+    }));
+}
+
+test("a return at the time-out of one item acknowledges none of the others", () =>
+  withFlow({ maxAttempts: 1 }, async ({ bq, put, start, seen, clock }) => {
+    let successes = 0;
+    bq.use(async (ctx, next) => {
+      // A wait for a store puts off the time-out of this item.
+      if (ctx.envelope.data.n !== 0) {
+        await (ctx as MessageContext)["~run"].untimed!(clock.sleep(50));
+      }
+      await next();
+      successes++;
+    });
+    bq.handleBatch(
+      URN,
+      ([first]) => new Promise((resolve) => first!.ctx.signal.addEventListener("abort", resolve)),
+      { maxSize: 3, timeoutMs: 1_000, onFinalFailure() {} },
+    );
+    await put(3);
+    await start();
+    await clock.advance(2_000);
+    const errors = seen.of("failed").map(({ error }) => (error as Error).name);
+    assert.deepEqual(errors, Array(3).fill("HandlerTimeoutError"));
+    assert.deepEqual([seen.of("handled").length, successes], [0, 3]);
+  }));

@@ -47,6 +47,7 @@ import {
   type Plugin,
   pluginOf,
 } from "./api/plugin.ts";
+import { watchMiddleware, watchPublish } from "./api/missing_next.ts";
 import { type AddedPlugins, watcherFor } from "./api/repeated_plugins.ts";
 import type {
   PublishItem,
@@ -533,16 +534,19 @@ export class BabelQueue implements AsyncDisposable {
    * ```
    */
   use(plugin: Plugin | Middleware | Omit<Plugin, "attach">): this {
-    const added = pluginOf(
-      typeof plugin === "function" ? warningOfData(plugin, this.internals.emit) : plugin,
-    );
-    attachPlugin(added, { transport: this.transport.name, emit: this.internals.emit });
-    const watcher = watcherFor(added, this.#plugins, this.internals.emit);
+    const { emit } = this.internals;
+    let added = pluginOf(plugin);
+    if (typeof plugin === "function") {
+      // The outer wrapper hides the function's parameters, so the watch goes inside it.
+      added = pluginOf(warningOfData(watchMiddleware(added, plugin, emit), plugin.name, emit));
+    }
+    attachPlugin(added, { transport: this.transport.name, emit });
+    const watcher = watcherFor(added, this.#plugins, emit);
     if (watcher !== undefined) this.use(watcher);
     // A message that is already running keeps the plug-ins that it started with.
     addPlugin(this.#runner, added, this.internals);
     if (added.event) this.#hub.observe((event) => added.event!(event), isOwnObserver(added.event));
-    this.#publisher.use(added);
+    this.#publisher.use(watchPublish(added, emit));
     return this;
   }
 

@@ -12,15 +12,17 @@ import type { Middleware } from "../../runtime/api/plugin.ts";
  * `.then(next)` passes a value by accident, even when that is `undefined`.
  *
  * @param middleware The function.
+ * @param name Its name, which may be empty.
  * @param emit Emits the warning.
  * @returns A middleware that behaves in the same way.
  */
 export function warningOfData(
   middleware: Middleware,
+  name: string,
   emit: (event: BabelQueueEvent) => void,
 ): Middleware {
   let warned = false;
-  const who = middleware.name ? `the middleware '${middleware.name}'` : "a middleware";
+  const who = name ? `the middleware '${name}'` : "a middleware";
   const message = `${who} passes a value to next(), which replaces the handler's data: write ` +
     ".then(() => next()) if that is an accident, or use({ name, handle }) if it is not";
   return (ctx, next) =>

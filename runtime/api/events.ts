@@ -311,6 +311,7 @@ export type WarningCode =
   | "dataReplaced"
   | "abortIgnored"
   | "workAfterMark"
+  | "handlerSkipped"
   | "publishSkipped"
   | "longDelay"
   | "pluginRepeated"

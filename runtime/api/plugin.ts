@@ -144,6 +144,15 @@ export type Middleware = NonNullable<Plugin["handle"]>;
  */
 export function pluginOf(given: Plugin | Middleware): Plugin {
   if (typeof given === "function") return { name: given.name || "function", handle: given };
+  if (isPlugin(given)) return given;
+  throw new BabelQueueError(
+    "invalid_option",
+    "Cannot use a plug-in: it must be a function, or an object with a name and 'check', 'publish', 'handle', 'replay', 'subscription' or 'event'",
+  );
+}
+
+/** Returns true for an object with a name and at least one hook. */
+export function isPlugin(given: unknown): boolean {
   const { name, check, publish, handle, replay, subscription, event, active } =
     (given ?? {}) as Partial<
       Plugin
@@ -153,11 +162,7 @@ export function pluginOf(given: Plugin | Middleware): Plugin {
   );
   const works = sides.length > 0 &&
     [...sides, active ?? pluginOf].every(isFunction);
-  if (typeof name === "string" && name !== "" && works) return given;
-  throw new BabelQueueError(
-    "invalid_option",
-    "Cannot use a plug-in: it must be a function, or an object with a name and 'check', 'publish', 'handle', 'replay', 'subscription' or 'event'",
-  );
+  return typeof name === "string" && name !== "" && works;
 }
 
 function isFunction(value: unknown): boolean {
@@ -186,12 +191,14 @@ export type Layer<Context, Changed, Result> = (
 
 /**
  * Runs `last` inside layers, the first one outermost. A layer fails if it calls `next` twice or
- * after it has returned. The result waits for every layer that has started.
+ * after it has returned. The result waits for every layer that has started. An error from inside
+ * counts unless the layer has awaited or chained the promise of `next`.
  *
  * @param layers The layers.
  * @param context What the first one is given.
  * @param derive Makes the context of what is inside from what a layer hands on.
  * @param last The innermost work.
+ * @param builtInCount The number of outer layers that are known to await `next`.
  * @returns What the first layer returned.
  */
 export function runLayers<Context, Changed, Result>(
@@ -199,6 +206,7 @@ export function runLayers<Context, Changed, Result>(
   context: Context,
   derive: (context: Context, changed: Changed) => Context,
   last: (context: Context) => Promise<Result>,
+  builtInCount: number = 0,
 ): Promise<unknown> {
   const step = async (index: number, outer: Context, changed: [Changed?]): Promise<unknown> => {
     const at = changed.length === 0 ? outer : derive(outer, changed[0]!);
@@ -220,6 +228,7 @@ export function runLayers<Context, Changed, Result>(
         inner = step(index + 1, at, handed);
         const close = (): boolean => open = false;
         inner.then(close, close);
+        if (index >= builtInCount) WatchedPromise.watch(inner);
         return inner as Promise<Result>;
       });
     } finally {
@@ -229,9 +238,26 @@ export function runLayers<Context, Changed, Result>(
       if (open) await inner;
     }
     if (misused) throw misused;
+    if (inner instanceof WatchedPromise && !inner.isSeen) await inner;
     return result;
   };
   return step(0, context, []);
+}
+
+/** Notes whether anybody waits for it. `await` bypasses `then`, but both read `constructor`. */
+class WatchedPromise extends Promise<unknown> {
+  declare isSeen?: boolean;
+
+  /** Changes the promise in place, because a second one would settle a tick later. */
+  static watch(promise: Promise<unknown>): void {
+    // An application may have replaced the global class.
+    if (promise instanceof Promise) Object.setPrototypeOf(promise, WatchedPromise.prototype);
+  }
+
+  override get ["constructor"](): PromiseConstructor {
+    this.isSeen = true;
+    return Promise;
+  }
 }
 
 const OWN: unique symbol = /* @__PURE__ */ Symbol();

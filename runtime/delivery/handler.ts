@@ -25,6 +25,7 @@ import { type ContextParts, type Handler, MessageContext, type Slot } from "../a
 import { type Dispatch, envelopeFor } from "./examine.ts";
 import type { ClientInternals, EndListener } from "../api/internals.ts";
 import { validate } from "../api/message.ts";
+import { watchMiddleware } from "../api/missing_next.ts";
 import {
   activeOf,
   isBuiltInMiddleware,
@@ -86,7 +87,7 @@ export function addPlugin(runner: HandlerRunner, plugin: Plugin, client: ClientI
     const layer = {
       handle: isBuiltInMiddleware(handle)
         ? handle.bind(plugin)
-        : guardUserMiddleware(handle.bind(plugin)),
+        : guardUserMiddleware(watchMiddleware(plugin, handle, client.emit)),
       outerBuiltIn: isOuterBuiltIn ? handle : undefined,
       ...(active && { active: active.bind(plugin) }),
     };
@@ -314,5 +315,6 @@ function runThroughLayers(
     ctx,
     (innerCtx, data: unknown) => innerCtx.with(data),
     innermost,
+    layers.findLastIndex(({ outerBuiltIn }) => outerBuiltIn) + 1,
   ) as Promise<void>;
 }

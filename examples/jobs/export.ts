@@ -35,8 +35,8 @@ const jobs = new Jobs(bq);
 
 jobs.handle<{ user: number }>(EXPORT, async ({ user }, ctx) => {
   for (let percent = 10; percent <= 100; percent += 10) {
-    ctx.signal.throwIfAborted();
     await new Promise((resolve) => setTimeout(resolve, 150)); // writes some rows
+    ctx.signal.throwIfAborted();
     ctx.progress({ percent });
   }
   return { url: `/files/${user}.csv` };

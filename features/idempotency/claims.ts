@@ -21,6 +21,7 @@ import {
   keyOfMessage,
   type MaybePromise,
 } from "./store.ts";
+import { warnOfFailureAfterMark, warnOfIgnoredAbort } from "./warnings.ts";
 
 /** A claim that lasts while a handler runs. */
 export interface Claim {
@@ -31,6 +32,8 @@ export interface Claim {
   readonly leaseMs: number;
   /** True when the transaction of the handler has marked the message already. */
   marked: boolean;
+  /** True when the abort came during that commit, so that it says nothing about later work. */
+  wasAbortedInCommit?: boolean;
   /** Takes the place of `store.extend`, once a transaction may mark the claim. */
   extendBeside?: (leaseMs: number) => MaybePromise<boolean>;
   /** The last extension. It never rejects. */
@@ -116,11 +119,18 @@ export async function claimed(
     if (claim.extendBeside && await claim.extending) await release();
   };
   let later: Promise<boolean> | undefined;
+  let hasReturned = false;
   try {
     await work(claim);
+    hasReturned = true;
+    if (ctx instanceof MessageContext && ctx["~run"].reason) {
+      if (!claim.marked) warnOfIgnoredAbort(ctx);
+      else if (!claim.wasAbortedInCommit) warnOfFailureAfterMark(ctx);
+    }
     const storing = middleware && ctx instanceof MessageContext && ctx.beforeMark(middleware);
     if (storing) later = (await storing)?.later;
   } catch (error) {
+    if (claim.marked && !hasReturned) warnOfFailureAfterMark(ctx);
     if (!await release()) releaseLater(claim, delivery ?? ctx);
     throw error;
   } finally {

@@ -33,6 +33,8 @@ export const CLAIMING: readonly string[] = [
  * message that is handled again when its claim expires. {@linkcode withTransaction} makes them
  * atomic.
  *
+ * A handler that returns is marked, even after `ctx.signal` has aborted. So at an abort, throw.
+ *
  * @param store Where claims and marks are kept.
  * @param options Times and hooks.
  * @returns The plug-in. Register it after tracing, and before plug-ins that do expensive work.

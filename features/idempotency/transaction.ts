@@ -18,6 +18,8 @@ import { type Snapshot, snapshotOf } from "./data_snapshot.ts";
 import { checkStore, type IdempotentOptions, resolveOptions } from "./options.ts";
 import { CLAIMING } from "./plugin.ts";
 import type { SqlStore } from "./sql_store.ts";
+import { isUsableId } from "./store.ts";
+import { warnOfSecondTransaction } from "./warnings.ts";
 
 /**
  * Lost connections and read-only errors of one delivery that use no attempt. A message can be the cause too, for
@@ -25,6 +27,9 @@ import type { SqlStore } from "./sql_store.ts";
  */
 const MAX_LOSSES = 3;
 const losses: WeakMap<object, number> = new WeakMap();
+
+/** The stores in which each run has begun a transaction that has not failed. */
+const usedStores: WeakMap<object, Set<object>> = new WeakMap();
 
 /** Handles one message inside a transaction. What it does through `tx` happens exactly once. */
 export type TransactionHandler<Data = JsonObject, Client = unknown, Context = HandlerContext> = (
@@ -38,6 +43,9 @@ export type TransactionHandler<Data = JsonObject, Client = unknown, Context = Ha
  * transaction. The handler's writes through `tx` and the mark are committed together or not at all,
  * so a message changes this database exactly once, even after a crash. Other side effects are not
  * covered.
+ *
+ * A table holds one mark for each message, so a second transaction needs a store with its own
+ * `table`. So does {@linkcode idempotent}, if work after the transaction is to be retried.
  *
  * After a serialization failure or a deadlock the handler runs again in a new transaction, without
  * using an attempt. Under a rate limit, or if the data holds an instance of a class, the middleware
@@ -86,15 +94,35 @@ export function withTransaction<
     // The caller may have caught the request for a rerun, and try again with the changed data.
     if (ctx instanceof MessageContext) ctx["~run"].throwIfRerunRequested?.();
     let value: unknown;
+    let hasRun = false;
     const run = async (tx: SqlTransaction<Client>): Promise<void> => {
+      hasRun = true;
       value = await handler(data, ctx, tx);
     };
     const work = (claim?: Claim): Promise<void> =>
       transact(store, ctx, claim, claim?.leaseMs ?? resolved.leaseMs, snapshotOf(data), run);
     const claim = claimOf(ctx, store);
-    await (claim === undefined ? claimed(store, resolved, ctx, work) : work(claim));
+    const used = storesUsedBy(ctx);
+    if (used.has(store) && isUsableId(ctx.messageId)) warnOfSecondTransaction(ctx);
+    used.add(store);
+    try {
+      await (claim === undefined ? claimed(store, resolved, ctx, work) : work(claim));
+    } catch (error) {
+      used.delete(store);
+      throw error;
+    }
+    // Two stores may stand for one table. In a retry, an earlier attempt may have done this step.
+    if (!hasRun && ctx.attempt === 1 && ctx instanceof MessageContext && ctx["~run"].hasMark) {
+      warnOfSecondTransaction(ctx);
+    }
     return value;
   };
+}
+
+function storesUsedBy(ctx: HandlerContext): Set<object> {
+  const run = ctx instanceof MessageContext ? ctx["~run"] : ctx;
+  if (!usedStores.has(run)) usedStores.set(run, new Set());
+  return usedStores.get(run)!;
 }
 
 /** Runs the handler and writes the mark in one transaction, which the signal of the handler ends. */
@@ -141,6 +169,7 @@ async function transact<Client>(
   }
   if (claim === undefined) return;
   claim.marked = true;
+  claim.wasAbortedInCommit = signal.aborted;
   if (ctx instanceof MessageContext) ctx["~run"].hasMark = true;
 }
 

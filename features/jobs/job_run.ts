@@ -30,6 +30,8 @@ export class JobRun {
   hasWritten = false;
   /** True once the handler was called. */
   hasStarted = false;
+  /** True once the handler has reported new progress after its abort. */
+  hasLateProgress = false;
   /** Set when the handler has returned. */
   returned: Pick<JobRecord, "result"> | undefined;
   readonly #records: Records;
@@ -94,7 +96,11 @@ export class JobRun {
   progress(value: unknown): void {
     const text = JSON.stringify(value);
     // A loop that hangs may repeat its last value.
-    if (text !== this.#progress?.text) runOf(this.#ctx).progressed?.();
+    if (text !== this.#progress?.text) {
+      const run = runOf(this.#ctx);
+      run.progressed?.();
+      this.hasLateProgress = run.reason !== undefined;
+    }
     this.#progress = { value, text, isStored: false };
   }
 

@@ -194,6 +194,7 @@ export class JobWorker {
     const result = this.#resultOf(await handler(data, this.#contextOf(ctx, run)), ctx);
     // A handler that has only met its mark returns nothing, and the result of the marked run stays.
     if (run) run.returned = result === undefined ? {} : { result };
+    if (run?.hasLateProgress && !run.isCancelled) warnOfLateProgress(ctx);
     if (runOf(ctx).reason) throw runOf(ctx).reason;
     if (run && runOf(ctx).hasMark && ctx.hasUserMiddleware) await keepResult(ctx, run);
   }
@@ -272,6 +273,14 @@ async function keepResult(ctx: MessageContext, run: JobRun): Promise<boolean> {
   if (run.returned?.result === undefined) return true;
   const writing = ctx.untimed(run.write({ ...run.returned, state: "running" }));
   return await writing.then(() => true, () => false);
+}
+
+/** The progress is stored all the same, because a checkpoint in `finally` looks no different. */
+function warnOfLateProgress(ctx: MessageContext): void {
+  const message = `Job '${ctx.messageId}' reported progress after ctx.signal aborted, and then ` +
+    "returned, so a run that goes on from ctx.lastProgress may skip work; " +
+    "call ctx.signal.throwIfAborted() before ctx.progress()";
+  ctx.emit({ level: "warn", type: "warning", code: "abortIgnored", message });
 }
 
 /** A message without such an id runs, and has no record. */

@@ -44,6 +44,9 @@ export interface JobContext<Progress = unknown> extends HandlerContext {
    * Reports progress: any JSON value of up to 4 KiB. It is stored at most four times a second, in
    * the background. Any other value is left out, with the warning `progressIgnored`.
    *
+   * Progress after an abort can be stored too. Call `signal.throwIfAborted()` first, so that the
+   * next run does not skip the work that the abort has cut off.
+   *
    * @returns A promise that never rejects, and need not be awaited. A handler that computes awaits
    *   it, so that its progress is stored and it sees a cancel. The type is open, so that a test
    *   double may return anything.

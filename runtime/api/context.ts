@@ -66,10 +66,14 @@ export interface HandlerContext {
   /**
    * Aborted when the lease is lost, when the handler times out, and at the shutdown deadline. The
    * first request to stop does not abort it, so that the handler can finish.
+   *
+   * At an abort, throw: call `signal.throwIfAborted()` between steps, and after catching errors.
+   * `idempotent` takes a return for a success, so the work that was skipped would not run again.
    */
   readonly signal: AbortSignal;
   /**
    * Publishes a message that continues this one's trace. It does not copy this message's headers.
+   * It still sends after `signal` has aborted.
    *
    * @returns `meta.id` of the new message.
    */

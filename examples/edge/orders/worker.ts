@@ -21,8 +21,8 @@ const bq = new BabelQueue(redis(process.argv[2] ?? "redis://localhost:6379"), {
 
 new Jobs(bq).handle<Order>(PACK, async ({ quantity }, ctx) => {
   for (let packed = 1; packed <= quantity; packed++) {
-    ctx.signal.throwIfAborted();
     await new Promise((resolve) => setTimeout(resolve, 300)); // packs one lamp
+    ctx.signal.throwIfAborted();
     await ctx.progress({ percent: Math.round(100 * packed / quantity) });
   }
   return `${quantity} packed`;

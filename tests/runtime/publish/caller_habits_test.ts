@@ -74,6 +74,7 @@ const SLIPS = [
   ["nested bytes", { url: new URL("a:b"), all: [new Uint8Array(1)] }, {}, ["notPortable"]],
   ["data that resembles bytes", { type: "Buffer", data: [1], stars: { 0: 1 } }, {}, []],
   ["a timestamp as the delay", {}, { delayMs: NOW_MS }, ["longDelay"]],
+  ["a delay of a century", {}, { delayMs: 36_500 * 86_400_000 }, []],
   ["a distant date", {}, { at: new Date(2 * NOW_MS) }, []],
 ] as const;
 

@@ -10,7 +10,7 @@ import { MAX_NESTING } from "./contract.ts";
 import { isObject } from "./fold.ts";
 import { type Fault, hasBytes, isShallow, PORTABLE_NESTING } from "./portable.ts";
 import { nestsTooDeep } from "./scan.ts";
-import { messageOf } from "./thrown.ts";
+import { messageOf, orUndefined } from "./thrown.ts";
 
 /** `JSON.rawJSON`, which no library of types knows yet. */
 interface RawJson {
@@ -102,8 +102,9 @@ function within(
   // A value within the lower limit needs no check of the higher one.
   const room = PORTABLE_NESTING - above;
   if (onFault) {
-    if (isShallow(value as object, room)) return text;
-    if (hasBytes(value, room)) onFault("bytes");
+    // These walks only warn, so a getter that throws must not fail the publish.
+    if (orUndefined(() => isShallow(value as object, room))) return text;
+    if (orUndefined(() => hasBytes(value, room))) onFault("bytes");
     if (!nestsTooDeep(text, room)) return text;
   }
   const levels = MAX_NESTING - above;

@@ -23,7 +23,7 @@ export function warnOfIgnoredAbort(ctx: HandlerContext): void {
 /** Warns of a run that has failed or was aborted after its transaction wrote the plug-in's mark. */
 export function warnOfFailureAfterMark(ctx: HandlerContext): void {
   const message = `Message '${ctx.messageId}' failed after 'withTransaction' had marked it as ` +
-    "handled, so the work after the transaction will not run again; " +
+    "handled, so unfinished work after the transaction will not run again; " +
     "give 'idempotent' a store with another 'table'";
   warn(ctx, "workAfterMark", message);
 }

@@ -30,7 +30,8 @@ function copyOf(value: unknown, depth: number): unknown {
   if (prototype === Date.prototype) return new Date(value as Date);
   if ("toJSON" in value) return value;
   if (Array.isArray(value)) return value.map((item) => copyOf(item, depth + 1));
-  if (prototype !== Object.prototype && prototype !== null) return value;
+  const isDictionary = prototype === null && !("rawJSON" in value);
+  if (prototype !== Object.prototype && !isDictionary) return value;
   return Object.fromEntries(
     Object.entries(value).map(([name, one]) => [name, copyOf(one, depth + 1)]),
   );

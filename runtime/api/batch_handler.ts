@@ -25,7 +25,7 @@ export interface BatchItem<Data = JsonObject> {
 export interface BatchContext {
   /**
    * Aborted when the signals of all items are aborted: at the time-out, at the shutdown deadline,
-   * or when the last lease is lost.
+   * or when the last lease is lost. At an abort, throw, as with `signal.throwIfAborted()`.
    */
   readonly signal: AbortSignal;
 }

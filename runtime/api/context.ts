@@ -178,7 +178,7 @@ export interface ContextParts {
 
 /** The {@linkcode HandlerContext} of one delivery. */
 export class MessageContext implements HandlerContext {
-  readonly #parts: ContextParts;
+  #parts: ContextParts;
   #envelope: Envelope | undefined;
 
   constructor(parts: ContextParts) {
@@ -336,6 +336,14 @@ export class MessageContext implements HandlerContext {
       if (!redacted.has(error)) redacted.set(error, errorRedactors[0]!(error, values));
       return redacted.get(error);
     };
+  }
+
+  /** Replaces the data in place, because a handler may recognise an item by its context. */
+  static replaceData(ctx: MessageContext, data: unknown): void {
+    if (ctx.envelope.data === ctx.data) {
+      ctx.#envelope = { ...ctx.envelope, data: data as JsonObject };
+    }
+    ctx.#parts = { ...ctx.#parts, data };
   }
 
   /** The same context, whose `publish` and `effect` keep the trace that is active now. */

@@ -287,12 +287,13 @@ function hasTimedOut({ ctx }: Arrival): boolean {
   return reason !== undefined && isA(reason, HandlerTimeoutError);
 }
 
-/** Replaces the data, which a failed call may have changed. The user's own fields stay on the context. */
+/** Replaces the data, which a failed call may have changed. */
 async function withFreshData(arrival: Arrival, reread: Reread): Promise<Arrival> {
   const { ctx } = arrival;
   const { payload, data } = await reread();
   ctx.signal.throwIfAborted();
-  return { ...arrival, data, ctx: Object.assign(ctx.with(payload), ctx) };
+  MessageContext.replaceData(ctx, payload);
+  return { ...arrival, data };
 }
 
 function asksToWait(error: unknown): boolean {

@@ -225,6 +225,11 @@ export async function publishAll(
         (at, changed: PublishChange) => at.with(changed),
         (last) => barrier.pass(index, prepare(last)),
       );
+      if (typeof id === "function" && barrier.awaits(index)) {
+        const text =
+          `Cannot publish '${message.urn}': a plug-in returned 'next' without calling it`;
+        throw new BabelQueueError("invalid_option", text);
+      }
       barrier.skip(index);
       return { id: typeof id === "string" ? id : message.messageId, status: "confirmed" };
     } catch (error) {
@@ -264,6 +269,11 @@ class Barrier {
     const result = (await this.#sent.promise).get(index)!;
     if (result.status === "confirmed") return result.id;
     throw result.error;
+  }
+
+  /** Returns true until a message has arrived or was skipped. */
+  awaits(index: number): boolean {
+    return this.#open.has(index);
   }
 
   /** A plug-in ended without going on: its message is not sent. */

@@ -144,3 +144,36 @@ test("a schedule from the future warns, and ticks after the advised cure", async
     assert.deepEqual({ handled, codes: codesOf(restarted) }, { handled: 1, codes: [] });
   });
 });
+
+test("a publish hook that returns next without calling it is refused", () =>
+  withClient({}, async ({ bq }) => {
+    bq.use({ name: "slip", publish: (_, next) => next as never });
+    await assert.rejects(bq.publish(URN, {}), /without calling it/);
+  }));
+
+test("a first job keeps raw JSON, and an inherited getter fails no publish", () =>
+  withClient({ companion: true }, async ({ bq, transport }) => {
+    const price = (JSON as unknown as { rawJSON(text: string): object }).rawJSON("1.10");
+    const model = Object.create({
+      get lazy() {
+        throw new Error("not loaded");
+      },
+    });
+    await new Jobs(bq).publish(URN, { price, model: Object.assign(model, { id: 7 }) });
+    assert.match((await bodies(transport, "shop"))[0]!, /{"price":1.10,"model":{"id":7}}/);
+  }));
+
+test("the single run of a batch's item has the same context, with a fresh envelope", () =>
+  withClient({ maxAttempts: 1, deadLetter: true }, async ({ bq, clock }) => {
+    const amounts = new Map<object, unknown>();
+    bq.handleBatch<{ amount: number }>(URN, (items) => {
+      for (const { ctx, data } of items) {
+        amounts.set(ctx, ctx.envelope.data.amount);
+        data.amount *= 100;
+      }
+      if (items.length > 1) throw new Error("a bad row");
+    });
+    for (const amount of [1, 2]) await bq.publish(URN, { amount });
+    const { handled } = await ended(bq.consume({ waitMs: 0 }), clock);
+    assert.deepEqual({ handled, amounts: [...amounts.values()] }, { handled: 2, amounts: [1, 2] });
+  }));

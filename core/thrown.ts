@@ -31,6 +31,17 @@ export function codeOf(thrown: unknown): unknown {
  * @internal Exported for the packages of this library.
  */
 export function messageOf(thrown: unknown): string {
+  return ownMessageOf(thrown) || failedConnectsOf(thrown);
+}
+
+/** A connect to a name with several addresses fails with an empty `AggregateError`. Parts of another kind may hold secrets. */
+function failedConnectsOf(thrown: unknown): string {
+  const isConnect = (part: unknown): boolean =>
+    orUndefined(() => (part as { syscall?: unknown }).syscall) === "connect";
+  return (partsOf(thrown) ?? []).filter(isConnect).map(ownMessageOf).join("; ");
+}
+
+function ownMessageOf(thrown: unknown): string {
   const message = orUndefined(() => (thrown as { message?: unknown }).message);
   if (isObject(thrown) && typeof message === "string") return message;
   return orUndefined(() => String(thrown)) ??
@@ -65,7 +76,7 @@ const MAX_FRAMES = 4_000;
 
 /** Returns the frames of an error's stack trace, each behind a line break. Its first lines repeat the message. */
 export function framesOf(error: unknown): string {
-  const stack = orUndefined(() => (error as Error).stack!.replace(messageOf(error), "")) ?? "";
+  const stack = orUndefined(() => (error as Error).stack!.replace(ownMessageOf(error), "")) ?? "";
   return shortened((stack.match(/\n[ \t]+at .*/g) ?? []).join(""), MAX_FRAMES).toWellFormed();
 }
 
@@ -97,7 +108,9 @@ export function causesOf(error: unknown, show: (text: string) => string = String
       if (cause === undefined || cause === null || found.has(cause)) continue;
       if (found.size > MAX_CAUSES) return `${text}\n    Caused by: more errors`;
       found.add(cause);
-      const line = isA(cause, Error) ? `${typeNameOf(cause)}: ${messageOf(cause)}` : textOf(cause);
+      const line = isA(cause, Error)
+        ? `${typeNameOf(cause)}: ${ownMessageOf(cause)}`
+        : textOf(cause);
       text += `\n    Caused by: ${show(shortened(line, MAX_CAUSE_LENGTH).toWellFormed())}`;
     }
   }
@@ -111,8 +124,8 @@ function textOf(cause: unknown): string {
   return json && json !== "{}" ? json : messageOf(cause);
 }
 
-/** Returns the message of a thrown value. A plain object without one shows its code and status instead. */
+/** Returns the `error` of a dead letter. A plain object without a message shows its code and status instead. */
 export function failureTextOf(thrown: unknown): string {
-  const message = messageOf(thrown);
+  const message = ownMessageOf(thrown);
   return /^\[object \w+\]$/.test(message) && !isA(thrown, Error) ? textOf(thrown) : message;
 }

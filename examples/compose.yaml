@@ -21,6 +21,7 @@ services:
     image: rabbitmq:4
     ports: ["127.0.0.1:5672:5672"]
 
+  # RabbitMQ has the usual port, so pass the examples artemis://guest:guest@localhost:5673.
   artemis:
     image: apache/activemq-artemis:2.41.0
     ports: ["127.0.0.1:5673:5672"]

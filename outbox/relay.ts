@@ -373,7 +373,7 @@ export class OutboxRelay {
     const { leaseMs, timeoutMs: publishTimeoutMs } = this.#options;
     return this.#timedStore((error, waitedMs) => {
       if (signal.aborted || waitedMs >= leaseMs - publishTimeoutMs) return false;
-      this.#claimProblem = error.message;
+      this.#claimProblem = messageOf(error);
       this.#reportBlocked(error, 0);
       return true;
     });

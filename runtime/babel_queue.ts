@@ -151,6 +151,7 @@ export class BabelQueue implements AsyncDisposable {
     this.#inspection = { transport, connection, clock, companion };
     this.#publisher = new Publisher({ ...this.#inspection, deadlines, queue, hub: this.#hub });
     this.#runner = {
+      maxAttempts: this.#options.maxAttempts,
       plugins: [],
       layers: [],
       checks: [],

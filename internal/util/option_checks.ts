@@ -17,14 +17,14 @@ const OF_BULLMQ: Readonly<Record<string, string>> = {
   delay: "'delayMs' of a publish",
   attempts: "'maxAttempts' of the handler or the client",
   backoff: "'retry' of the handler or the client",
-  jobId: "'messageId' of a publish",
-  deduplication: "'messageId' of a publish",
+  jobId: "'messageId' with jobs.publish() or the idempotency plug-in",
+  deduplication: "'messageId' with jobs.publish() or the idempotency plug-in",
   priority: "a queue of its own",
   repeat: "schedule()",
   limiter: "'rateLimit'",
   connection: "a transport, such as redis(url)",
   lockDuration: "'retryAfterMs' of redis()",
-  removeOnComplete: "nothing, or 'keepMs' of Jobs",
+  removeOnComplete: `nothing, or 'keepMs' of Jobs; to free an id, restart: "finished"`,
   removeOnFail: "'deadLetter' of the client, or 'keepFailedMs' of Jobs",
 };
 

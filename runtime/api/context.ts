@@ -41,6 +41,12 @@ export interface HandlerContext {
   // Contract: G41a.
   readonly attempt: number;
   /**
+   * The limit of attempts for this message: that of its handler, or else that of the client. A
+   * worker always sets it. `attempt` can exceed it where the broker counts deferrals, so test for
+   * the last attempt with `ctx.attempt >= ctx.maxAttempts!`.
+   */
+  readonly maxAttempts?: number | undefined;
+  /**
    * The envelope as it was received. Its `attempts` is the number in the body, not the broker's
    * count.
    */
@@ -128,6 +134,7 @@ export interface ContextParts {
   readonly computedKey: { readonly key?: string | undefined } | undefined;
   readonly traceIdIsNew: boolean;
   readonly attempt: number;
+  readonly maxAttempts: number;
   readonly headers: Readonly<Record<string, string>>;
   /** Reads the envelope; called once, on first use. */
   readonly readEnvelope: () => Envelope;
@@ -178,11 +185,14 @@ export interface ContextParts {
 
 /** The {@linkcode HandlerContext} of one delivery. */
 export class MessageContext implements HandlerContext {
+  /** Not a getter, because programs keep a field of their own under this name. */
+  readonly maxAttempts: number;
   #parts: ContextParts;
   #envelope: Envelope | undefined;
 
   constructor(parts: ContextParts) {
     this.#parts = parts;
+    this.maxAttempts = parts.maxAttempts;
     if (parts.hasOlderJobs) showRunToOlderJobs(this, parts.run);
   }
 

@@ -153,7 +153,11 @@ const anyText: OptionCheck = (name, value) => {
 /** SQS and Service Bus take ids of 128 characters, and that of a dead-letter record has a time behind it. */
 export const messageId: OptionCheck = (name, value) => {
   if (typeof value === "string" && /^[!-~]{1,100}$/.test(value)) return;
-  refuseOption(name, value, "1 to 100 visible characters of ASCII");
+  refuseOption(
+    name,
+    value,
+    "1 to 100 visible characters of ASCII; uuidFor() of @bq/core/idempotency makes an id of any text",
+  );
 };
 const date: OptionCheck = (name, value) => {
   if (!(value instanceof Date) || Number.isNaN(value.getTime())) {

@@ -68,6 +68,8 @@ export interface HandlerRunner {
   beforeEnd?: EndListener;
   readonly publish: ContextParts["publish"];
   readonly emit: ContextParts["emit"];
+  /** The option of the client. */
+  readonly maxAttempts: number;
   readonly limits: ContextParts["limits"];
 }
 
@@ -157,6 +159,7 @@ export function contextOf(
     // A canonical body (laid out as this library writes it) has every field.
     traceIdIsNew: !message.canonical && body.missing.includes("trace_id"),
     attempt: active.eventFields().attempt,
+    maxAttempts: message.maxAttempts ?? runner.maxAttempts,
     headers: active.delivery.headers,
     readEnvelope: () => envelopeFor(body, message),
     data: body.data,

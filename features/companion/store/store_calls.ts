@@ -6,7 +6,7 @@
 
 import type { Clock } from "../../../core/clock.ts";
 import { ConnectionError, PublishUncertainError } from "../../../core/errors.ts";
-import { asError, codeOf } from "../../../core/thrown.ts";
+import { codeOf, messageOf } from "../../../core/thrown.ts";
 import { FAILOVER_ADVICE } from "../../../internal/sql/failover.ts";
 import { isReadOnly } from "../../../internal/util/sql_errors.ts";
 import { promiseOf, sleep, withoutStalls, withTimeout } from "../../../internal/util/time_outs.ts";
@@ -97,9 +97,7 @@ export class StoreCalls {
       this.#succeeded(doing);
       return answer;
     } catch (cause) {
-      const text = `Cannot ${doing} in the companion (${this.#store.name}): ${
-        asError(cause).message
-      }`;
+      const text = `Cannot ${doing} in the companion (${this.#store.name}): ${messageOf(cause)}`;
       const error = new ConnectionError(text, { cause });
       if (!signal?.aborted && !closing.aborted) this.#failed(doing, error);
       throw error;

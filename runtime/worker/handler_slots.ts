@@ -104,7 +104,9 @@ export class HandlerSlots implements BatchOwner, RunOwner {
     if (run.isFirst && this.#parts.gate.paused === undefined) this.starts++;
     // A malformed message, or one without a handler, already has its outcome.
     if (next.kind !== "dispatch") return this.finish(active, next, false);
-    const { batch, timeoutMs = options.handlerTimeoutMs } = next.route;
+    const { batch, timeoutMs: limitMs = options.handlerTimeoutMs } = next.route;
+    const source = this.transportSubscriptions.get(active.subscription);
+    const timeoutMs = source?.handlerTimeoutOf?.(limitMs) ?? limitMs;
     run.rerunCount = active.rerunCount;
     run.hasRateLimit = this.#parts.gate.limits?.appliesTo(active) === true;
     // A delivery for a batch handler starts singly if it is a suspect, or if that handler was added

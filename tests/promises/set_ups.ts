@@ -66,7 +66,9 @@ async function declareOnRabbitmq({ trial, url, queue }: Place): Promise<void> {
   if (trial.event !== "a long wait") return;
   const { Admin } = await import("../transports/rabbitmq/admin.ts");
   const admin = await Admin.open(url, { keep: true });
-  await admin.declare(queue, { "x-consumer-timeout": SHORT_LEASE_MS });
+  // From RabbitMQ 4.3 on, a classic queue has no time-out, and refuses the argument.
+  const timesOut = trial.setUp === "rabbitmq quorum" || !await admin.isAtLeast("4.3");
+  await admin.declare(queue, timesOut ? { "x-consumer-timeout": SHORT_LEASE_MS } : {});
   await admin.close();
 }
 

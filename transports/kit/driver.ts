@@ -181,6 +181,8 @@ export interface Source<Handle> {
   readonly ordered?: boolean | undefined;
   /** As in a `Subscription`. */
   readonly fixedWindow?: boolean | undefined;
+  /** As in a `Subscription`. */
+  handlerTimeoutOf?(timeoutMs: number): number;
   /** As in a `Subscription`. The first size is `book.options.window`. */
   resize?(window: number): void;
   /** As in a `Subscription`. */

@@ -88,6 +88,10 @@ export class ShellSubscription<Handle> implements Subscription {
     return this.#source.fixedWindow;
   }
 
+  handlerTimeoutOf(timeoutMs: number): number {
+    return this.#source.handlerTimeoutOf?.(timeoutMs) ?? timeoutMs;
+  }
+
   async runsAlone(delivery: Delivery, isAlone: boolean = true): Promise<void> {
     const entry = this.#entryOf(delivery);
     if (entry !== undefined) await this.#source.runsAlone?.(entry, isAlone);

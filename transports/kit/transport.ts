@@ -447,6 +447,12 @@ export interface Subscription {
    */
   readonly fixedWindow?: boolean | undefined;
   /**
+   * Returns the time that a handler gets when its limit is `timeoutMs`. It is a little less where
+   * the broker would take the message back at that same moment, before the failure is settled.
+   * It must not throw.
+   */
+  handlerTimeoutOf?(timeoutMs: number): number;
+  /**
    * Sets the number of unsettled messages that the worker wants from now on, at least 1. A
    * transport whose broker pushes applies it as its prefetch, and requeues the excess messages that
    * it has not passed to the worker. Others need only the `max` of `receive`. It must not throw.

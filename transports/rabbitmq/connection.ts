@@ -12,6 +12,7 @@ import {
   type ConnectionStateEvent,
   firstOf,
   importClient,
+  messageOf,
   rethrow,
   sleep,
   SupervisedConnection,
@@ -286,7 +287,7 @@ export class BrokerConnection {
   /** The user's connection does not recover. */
   #endGiven(): void {
     this.#isFatal = true;
-    const why = this.#lastError?.message ?? "it was closed";
+    const why = messageOf(this.#lastError ?? "it was closed");
     const hint = this.#ended ? "" : "; one made with 'recovery: true' reconnects";
     this.#lastError = new ConnectionError(
       `Cannot use the connection that was given: ${why}${hint}`,

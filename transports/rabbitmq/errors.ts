@@ -4,7 +4,7 @@
  * @module
  */
 
-import { asError, ConnectionError, tlsFailure } from "@bq/core/transport";
+import { asError, ConnectionError, messageOf, tlsFailure } from "@bq/core/transport";
 
 /** One class of errors. */
 interface Known {
@@ -184,7 +184,7 @@ export function sizeLimitOf(error: Error | undefined): number | undefined {
 export function connectionError(doing: string, error: unknown): ConnectionError {
   if (error instanceof ConnectionError) return error;
   const cause = asError(error);
-  const message = cause.message.trim();
+  const message = messageOf(cause).trim();
   const said = `${cause.name}: ${message} ${(cause as { code?: unknown }).code ?? ""}`;
   const tls = tlsFailure(cause);
   const { fatal = false, hint } = tls !== undefined

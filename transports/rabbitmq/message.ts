@@ -105,6 +105,12 @@ export function deliveriesOf(headers: RabbitHeaders | undefined): number {
   return isNumber(count) ? Number(count) : 0;
 }
 
+/** The count of earlier deliveries with those that ended in a `basic.nack`; 0 before RabbitMQ 4.3. */
+export function acquiredCountOf({ fields, properties }: RabbitMessage): number {
+  const count = properties.headers?.["x-acquired-count"];
+  return fields.redelivered && isNumber(count) ? Number(count) : 0;
+}
+
 function isNumber(value: unknown): boolean {
   return typeof value === "number" || typeof value === "bigint";
 }

@@ -208,6 +208,21 @@ export function unusedKeysOf({ url }: ResolvedOptions): string[] {
   return [...url.query.keys()].filter((key) => FOREIGN.test(key));
 }
 
+/** The socket options that ask for TLS. */
+const TLS_KEYS =
+  /^(ca|cert|key|pfx|passphrase|servername|rejectUnauthorized|checkServerIdentity|minVersion|ciphers|secureContext|tls|ssl)$/;
+
+/** Returns the warning of TLS options beside `amqp://`. For amqplib, only the scheme turns TLS on. */
+export function ignoredTlsOf({ url, clientOptions }: ResolvedOptions): string | undefined {
+  if (url.scheme === "amqps") return undefined;
+  const names = Object.entries(clientOptions)
+    .filter(([key, value]) => TLS_KEYS.test(key) && value && value.length !== 0)
+    .map(([key]) => `'clientOptions.${key}'`);
+  if (names.length === 0) return undefined;
+  return `the connection is not encrypted, because amqp:// ignores ${names.join(", ")}; ` +
+    "for TLS, use a URL with amqps://";
+}
+
 /** Reads a URL, or several as one with all their hosts. */
 function readUrl(given: string | readonly string[], option: string): BrokerUrl {
   const form = "amqp://user:password@host:port/vhost";

@@ -55,11 +55,13 @@ import {
   withCountHeader,
 } from "./receiving/delivery_limit.ts";
 import type { Consumer } from "./receiving/consumer.ts";
+import { handlerTimeoutOn } from "./receiving/consumer_timeout.ts";
 import type { GuaranteeWarnings } from "./receiving/guarantee_warnings.ts";
 import { brokerVersionOf } from "./internals.ts";
 import { LengthLimit } from "./publishing/length_limit.ts";
 import type { Management } from "./connecting/management.ts";
 import {
+  acquiredCountOf,
   copyProperties,
   deliveryOf,
   isCounted,
@@ -212,6 +214,10 @@ export class RabbitmqSource implements Source<Arrived> {
       (this.#lastWasQuorumRedelivery && this.#book.options.concurrency === 1);
   }
 
+  handlerTimeoutOf(timeoutMs: number): number {
+    return handlerTimeoutOn(brokerVersionOf(this.#setup.receiving.broker.connection), timeoutMs);
+  }
+
   async receive(max: number, waitMs: number): Promise<readonly Delivery[]> {
     const arrived = await this.consumer.receive(max, this.#book.options.snapshot ? 0 : waitMs);
     // The broker has requeued the messages of a channel that has died meanwhile.
@@ -221,8 +227,7 @@ export class RabbitmqSource implements Source<Arrived> {
         if (this.#book.options.snapshot) {
           // A tool that only peeks at a message requeues it, which raises its count. Tell the tool
           // how many more peeks are safe, and attach the native properties for an export.
-          const deliveriesLeft = safePeeksLeft(this.#totalCountOf(one.message), this.#thresholds);
-          delivery = { ...delivery, deliveriesLeft };
+          delivery = { ...delivery, deliveriesLeft: this.#peeksLeftOf(one.message) };
           withOriginal(delivery, originalOf(one.message, this.#user));
         }
         return this.#book.enter(delivery, one);
@@ -354,7 +359,7 @@ export class RabbitmqSource implements Source<Arrived> {
    */
   #returnsByClosing(message: RabbitMessage): boolean {
     return this.#book.options.snapshot === true && this.#thresholds.limit === Infinity &&
-      safePeeksLeft(this.#totalCountOf(message), this.#thresholds) > 0 &&
+      this.#peeksLeftOf(message) > 0 &&
       brokerVersionOf(this.#setup.receiving.broker.connection)?.startsWith("3.") === true;
   }
 
@@ -407,6 +412,15 @@ export class RabbitmqSource implements Source<Arrived> {
       "exchange; set 'deadLetter' to keep it as a dead letter";
     this.#setup.context.emit({ type: "warning", code: "deliveryLimit", message: text });
     return delivery;
+  }
+
+  /**
+   * On RabbitMQ 4.3 a return does not count towards the limit. But a second one still moves the
+   * message behind the others that were returned, so the tools count it there too.
+   */
+  #peeksLeftOf(message: RabbitMessage): number {
+    const count = Math.max(this.#totalCountOf(message), acquiredCountOf(message));
+    return safePeeksLeft(count, this.#thresholds);
   }
 
   /** Returns the broker's count of earlier deliveries, plus the count in a copy's header. */

@@ -44,6 +44,7 @@ import { assertName } from "./publishing/names.ts";
 import { Nodes } from "./connecting/nodes.ts";
 import { Omissions } from "./publishing/omissions.ts";
 import {
+  ignoredTlsOf,
   nodesOf,
   peerOf,
   type RabbitmqOptions,
@@ -192,6 +193,8 @@ async function connect(
 ): Promise<Open> {
   warnOfUnusedKeys(unusedKeysOf(options), context);
   warnOfTwoLogins(options.credentials, options.url, context);
+  const ignoredTls = ignoredTlsOf(options);
+  if (ignoredTls) context.emit({ type: "warning", code: "setting", message: ignoredTls });
   const guaranteeWarnings = new GuaranteeWarnings(context);
   const [publishing, receiving] = connectionsOf(options, context, guaranteeWarnings);
   try {

@@ -7,6 +7,7 @@
  */
 
 import assert from "node:assert/strict";
+import { handlerTimeoutOn } from "../../../transports/rabbitmq/receiving/consumer_timeout.ts";
 import { URN } from "../../fixtures/client.ts";
 import { test } from "../../fixtures/harness.ts";
 import { RABBITMQ, RABBITMQ_POLLED } from "./brokers.ts";
@@ -84,3 +85,26 @@ test("RabbitMQ: the message that uses up a shared limit of a day runs", () => {
     assert.deepEqual(started, [0]);
   });
 });
+
+for (
+  const { version, timeoutMs, endMs } of [
+    { version: "4.3.6", endMs: HOUR / 2 - 25_000 },
+    { version: "4.10.0", endMs: HOUR / 2 - 25_000 },
+    { version: undefined, endMs: HOUR / 2 - 25_000 },
+    { version: "4.3.6", timeoutMs: HOUR, endMs: HOUR - 25_000 },
+    { version: "4.3.6", timeoutMs: HOUR / 3, endMs: HOUR / 3 },
+    { version: "4.2.5", endMs: HOUR / 2 },
+    { version: "3.13.7", endMs: HOUR / 2 },
+  ]
+) {
+  const subscription = { handlerTimeoutOf: (ms: number) => handlerTimeoutOn(version, ms) };
+  test(`RabbitMQ ${version ?? "of unknown version"}: a hung handler fails after ${endMs} ms`, () =>
+    withBroker({ ...RABBITMQ, subscription }, {}, async ({ bq, broker, clock, start }) => {
+      bq.handle(URN, () => new Promise(() => {}), timeoutMs ? { timeoutMs } : {});
+      broker.put(1);
+      await start();
+      await clock.advance(endMs);
+      const settled = broker.settled.map(({ settlement, atMs }) => [settlement.kind, atMs]);
+      assert.deepEqual(settled, [["retry", endMs]]);
+    }));
+}

@@ -48,6 +48,12 @@ export class Admin {
     return admin;
   }
 
+  /** Returns true when the broker has this version, or a newer one. */
+  async isAtLeast(version: string): Promise<boolean> {
+    const { serverProperties } = (await this.#open()).connection.connection;
+    return serverProperties.version.localeCompare(version, "en", { numeric: true }) >= 0;
+  }
+
   /** Opens a channel. */
   async channel(): Promise<Channel> {
     return await (await this.#open()).connection.createChannel();

@@ -1,5 +1,5 @@
 /**
- * The answers of RabbitMQ 4.3, which cannot be installed here. A real broker does the work, and the channels of a
+ * The answers of RabbitMQ 4.3, which the tests do not install. A real broker does the work, and the channels of a
  * given client change its answers.
  *
  * @module
@@ -7,6 +7,7 @@
  */
 
 import assert from "node:assert/strict";
+import { planDrop, search } from "@bq/core/operations";
 import amqp, { type Channel, type ChannelModel, type ConsumeMessage } from "amqplib";
 import { B0, U } from "../../contract/vectors.ts";
 import { absentRabbitmq, brokerOfFile, startRabbitmq } from "../../fixtures/brokers/mod.ts";
@@ -104,10 +105,11 @@ it(
     await timeOut!();
     await seen.waitFor("leaseLost");
     await seen.waitFor("handled");
-    assert.match(reasons()[0]!, /consumer_timeout/);
+    assert.match(reasons()[0]!, /'consumer_timeout' above .*'timeoutMs'/);
     assert.doesNotMatch(reasons()[0]!, /deleted/);
     await admin.delete(queue);
     await eventually(() => assert.match(reasons()[1]!, /the queue was deleted/));
+    assert.doesNotMatch(reasons()[1]!, /timeoutMs/);
     await bq.stop();
     await run;
   },
@@ -169,3 +171,42 @@ it(
     });
   },
 );
+
+it("a subscription shortens a handler's limit by the broker's version", async (fixture, client) => {
+  const { transport } = await fixture.open({ client });
+  const options = { prefetch: 1, receiving: new AbortController().signal, lost() {} };
+  const subscription = await transport.subscribe(fixture.queue, options);
+  for (const [version, limitMs] of [["4.2.5", 1_800_000], ["4.3.6", 1_775_000]] as const) {
+    client.connection.serverProperties.version = version;
+    assert.equal(subscription.handlerTimeoutOf!(1_800_000), limitMs);
+  }
+  await subscription.close();
+});
+
+it("a drop takes the dead letter that repeated looks have shown", async (fixture, client) => {
+  const { admin } = fixture;
+  const queue = `${fixture.queue}.dlq`;
+  await admin.declare(queue, { "x-queue-type": "quorum" });
+  changeChannels(client, (channel) => {
+    const get = channel.get.bind(channel);
+    channel.get = async (name) => {
+      const message = await get(name);
+      if (message && message.fields.redelivered) {
+        const { "x-delivery-count": count, ...others } = message.properties.headers ?? {};
+        message.properties.headers = { "x-acquired-count": count, ...others };
+      }
+      return message;
+    };
+  });
+  const { bq } = fixture.client({ deadLetter: true }, fixture.transport({ client }));
+  for (let n = 0; n < 6; n++) await bq.publish(U, { n }, { queue });
+  const look = async (max: number, length: number): Promise<unknown[]> => {
+    await eventually(async () => await admin.count(queue) === length);
+    return await Array.fromAsync(search(bq, queue, { max, receive: true }), ({ id }) => id);
+  };
+  const [first, ...others] = await look(3, 6);
+  assert.deepEqual([...await look(1, 6), ...await look(1, 6)], [first, first]);
+  await eventually(async () => await admin.count(queue) === 6);
+  await (await planDrop(bq, queue, { max: 1, receive: true })).apply();
+  assert.deepEqual(await look(2, 5), others);
+});

@@ -18,7 +18,7 @@ import {
   type RabbitmqPolicyOptions,
 } from "@bq/rabbitmq";
 import { dial } from "../../../transports/rabbitmq/connection.ts";
-import { resolveOptions } from "../../../transports/rabbitmq/options.ts";
+import { ignoredTlsOf, resolveOptions } from "../../../transports/rabbitmq/options.ts";
 import { delayFor } from "../../../transports/rabbitmq/publishing/delays.ts";
 import { test } from "../../fixtures/harness.ts";
 import type { SocketOptions } from "amqplib";
@@ -205,4 +205,16 @@ test("'clientOptions' takes the option type of amqplib, and a wrong name does no
   assert.deepEqual(resolveOptions({ clientOptions }).clientOptions, clientOptions);
   // @ts-expect-error The name is `servername`.
   rabbitmq({ clientOptions: { serverName: "broker" } });
+});
+
+test("TLS options get a warning beside the default URL, and none if they work or are empty", () => {
+  const warningOf = (options: object) => ignoredTlsOf(resolveOptions(options));
+  for (const key of ["ca", "cert", "key", "pfx", "servername", "tls"]) {
+    const clientOptions = { [key]: "given" };
+    assert.ok(warningOf({ clientOptions })?.includes(`'clientOptions.${key}'`), key);
+    assert.equal(warningOf({ url: "amqps://localhost", clientOptions }), undefined);
+    for (const empty of [undefined, null, false, "", []]) {
+      assert.equal(warningOf({ clientOptions: { [key]: empty, keepAlive: true } }), undefined);
+    }
+  }
 });

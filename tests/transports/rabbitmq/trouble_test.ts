@@ -44,7 +44,9 @@ const both = (
  * The broker closes a channel that `open` makes when a delivery is not acknowledged within a second.
  * Later channels have the default time-out.
  */
-async function withShortTimeout<T>(open: () => Promise<T>): Promise<T> {
+async function withShortTimeout<T>({ admin, queue }: Fixture, open: () => Promise<T>): Promise<T> {
+  // From RabbitMQ 4.3 on, only a quorum queue has the time-out.
+  if (await admin.isAtLeast("4.3")) await admin.declare(queue, { "x-queue-type": "quorum" });
   const set = (ms: number): Promise<string> =>
     broker().ctl("eval", `application:set_env(rabbit, consumer_timeout, ${ms}).`);
   await set(1_000);
@@ -92,10 +94,16 @@ both(
   "a delivery of a channel that the broker timed out settles as expired, is reported, and is redelivered",
   async (fixture, way) => {
     const worker = working(fixture, fixture.transport(way));
+    // RabbitMQ 4.3 reads the time-out at each `basic.get`. There the message must arrive while that
+    // is short, and a pause keeps its redelivery back until it is long again.
+    const readsAtGet = way.receive === "get" && await fixture.admin.isAtLeast("4.3");
+    const started = Promise.withResolvers<void>();
     const aborted: boolean[] = [];
     const { promise: ended, resolve: end } = Promise.withResolvers<void>();
     worker.bq.handle(U, async (_, ctx) => {
       if (aborted.length === 0) {
+        if (readsAtGet) worker.bq.pause();
+        started.resolve();
         await new Promise<void>((resolve) => {
           ctx.signal.addEventListener("abort", () => resolve(), { once: true });
         });
@@ -103,18 +111,23 @@ both(
       aborted.push(ctx.signal.aborted);
       if (aborted.length === 2) end();
     });
-    const { run } = await withShortTimeout(async () => {
+    const { run } = await withShortTimeout(fixture, async () => {
       const run = worker.start();
       await eventually(() => worker.bq.health().queues[0]?.state === "working");
+      if (readsAtGet) await Promise.all([worker.bq.publish(U, {}), started.promise]);
       return { run };
     });
-    await worker.bq.publish(U, {});
+    if (readsAtGet) worker.bq.resume();
+    else await worker.bq.publish(U, {});
     const lost = await worker.seen.waitFor("leaseLost");
-    assert.match(lost.error!.message, /timed out/);
+    assert.match(lost.error!.message, /timed out|unsettled for longer/);
     await ended;
     assert.deepEqual(aborted, [true, false]);
     const warnings = worker.seen.of("warning").map(({ code, message }) => `${code}: ${message}`);
-    assert.ok(warnings.some((message) => /channelLost.*timed out/.test(message)), `${warnings}`);
+    assert.ok(
+      warnings.some((message) => /channelLost.*consumer_timeout.*timeoutMs/.test(message)),
+      `${warnings}`,
+    );
     assert.equal(worker.seen.of("disconnected").length, 0, "the connection stays");
     worker.stop();
     await run;
@@ -128,16 +141,16 @@ both("a settle on a dead channel touches nothing of the next one", async (fixtur
   const body = bytes("any");
   const lost: unknown[] = [];
   const { signal } = new AbortController();
-  const subscription = await withShortTimeout(() =>
-    transport.subscribe(fixture.queue, {
+  const { subscription, late } = await withShortTimeout(fixture, async () => {
+    const subscription = await transport.subscribe(fixture.queue, {
       prefetch: 5,
       receiving: signal,
       lost: (delivery) => void lost.push(delivery),
-    })
-  );
-  const first = subscription.receive(1, 30_000);
-  await transport.publish(fixture.queue, [{ body }]);
-  const [late] = await first;
+    });
+    const first = subscription.receive(1, 30_000);
+    await transport.publish(fixture.queue, [{ body }]);
+    return { subscription, late: (await first)[0] };
+  });
   await eventually(() => lost.length === 1);
   assert.equal(lost[0], late);
   const [again] = await subscription.receive(1, 30_000);

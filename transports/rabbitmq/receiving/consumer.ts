@@ -8,6 +8,7 @@ import type { Book, TransportContext } from "@bq/core/transport";
 import type { Queues } from "../publishing/queues.ts";
 import type { BrokerConnection } from "../connection.ts";
 import { type Arrived, ConsumerChannel } from "./consumer_channel.ts";
+import { withTimeoutCure } from "./consumer_timeout.ts";
 import { connectionError } from "../errors.ts";
 
 /** The collaborators of a {@linkcode Consumer}. */
@@ -98,7 +99,7 @@ export abstract class Consumer {
     this.buffer = [];
     this.lost(cause);
     if (alone) {
-      const message = `the channel of '${book.queue}' was lost: ${cause.message}`;
+      const message = `the channel of '${book.queue}' was lost: ${withTimeoutCure(cause.message)}`;
       context.emit({ type: "warning", code: "channelLost", message });
     }
     book.lose(cause, ({ consumerChannel }) => consumerChannel === dead);

@@ -106,13 +106,11 @@ for (const limit of [undefined, 1]) {
     assert.ok((shuffles ? ids(5, 25) : ["m5"]).includes(show.ids[0] as string));
     const { stderr } = await scene.run("dlq redrive Q --max 5 --yes");
     assert.doesNotMatch(show.stderr + stderr, /goes through the whole/);
-    // Newer brokers do not count a return, so there nothing has to move.
-    const rest = REORDERED.test(show.stderr) && REORDERED.test(stderr)
-      ? [...ids(30, LENGTH), ...ids(5, 25)]
-      : ids(10, LENGTH);
+    assert.match(show.stderr, REORDERED);
+    assert.match(stderr, REORDERED);
     const found = await scene.rest();
     if (shuffles) found.push(...found.splice(-20).sort((a, b) => +a.slice(1) - +b.slice(1)));
-    assert.deepEqual(found, rest);
+    assert.deepEqual(found, [...ids(30, LENGTH), ...ids(5, 25)]);
   });
 }
 

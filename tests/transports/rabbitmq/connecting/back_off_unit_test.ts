@@ -11,6 +11,7 @@ import type { Clock } from "@bq/core/transport";
 import { fakeClock } from "@bq/core/testing";
 import type { RabbitConnection } from "@bq/rabbitmq";
 import { BrokerConnection } from "../../../../transports/rabbitmq/connection.ts";
+import { connectionError } from "../../../../transports/rabbitmq/errors.ts";
 import { test } from "../../../fixtures/harness.ts";
 
 /** Longer than every back-off. */
@@ -146,4 +147,12 @@ test("a connection that is closed during a back-off is not dialled again", async
   assert.equal(clock.pending, 0, "no sleep is left");
   await clock.advance(60_000);
   assert.deepEqual(dialsMs, [0]);
+});
+
+test("a failed dial of a name with several addresses names each of them", () => {
+  const parts = ["::1", "127.0.0.1"].map((address) =>
+    Object.assign(new Error(`connect ECONNREFUSED ${address}:5672`), { syscall: "connect" })
+  );
+  const { message } = connectionError("reach RabbitMQ", new AggregateError(parts));
+  assert.match(message, /::1:5672.*127\.0\.0\.1:5672; no server listens there/);
 });

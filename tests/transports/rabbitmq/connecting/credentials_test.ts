@@ -181,6 +181,13 @@ it("'credentials' wins over the login of the URL, with a warning", async (fixtur
   assert.deepEqual(events, [{ type: "warning", code: "setting", message }, { type: "connected" }]);
 });
 
+it("TLS options beside amqp:// get one warning, and the connection stays plain", async (fixture) => {
+  const { events } = await fixture.open({ clientOptions: { cert: "public", key: "secret" } });
+  const message = "the connection is not encrypted, because amqp:// ignores " +
+    "'clientOptions.cert', 'clientOptions.key'; for TLS, use a URL with amqps://";
+  assert.deepEqual(events, [{ type: "warning", code: "setting", message }, { type: "connected" }]);
+});
+
 it("credentials that cannot be had fail the dial, and the next dial asks again", async (fixture) => {
   let asked = 0;
   const credentials = () => {

@@ -33,7 +33,10 @@ it("a publisher needs only to write to the default exchange", async ({ admin, cl
   await admin.declare(queue);
   const { bq } = client({}, transport({ url: await user(NONE, EXCHANGE, NONE) }));
   await bq.publish(U, {});
-  assert.equal((await bq.size(queue)).ready, 1);
+  assert.equal(await admin.count(queue), 1);
+  // Newer brokers answer only a user who has some permission on the queue.
+  if (await admin.isAtLeast("4.2.7")) await assert.rejects(bq.size(queue), /ACCESS.REFUSED/);
+  else assert.equal((await bq.size(queue)).ready, 1);
 });
 
 it("a user who may only read counts, checks and handles, and cannot publish", async (fixture) => {

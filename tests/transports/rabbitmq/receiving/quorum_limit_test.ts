@@ -109,7 +109,9 @@ it("a message that is returned often is a copy with all properties, and is not c
   }
   const found = [await admin.next(queue)];
   assert.equal(bodyOf(found[0]!), B0);
-  const { "x-delivery-count": counted = 0, ...headers } = headersOf(found[0]!);
+  const { "x-delivery-count": counted = 0, "x-acquired-count": _acquired, ...headers } = headersOf(
+    found[0]!,
+  );
   assert.ok(Number(counted) <= LIMIT, `${counted}`);
   assert.deepEqual(headers, properties.headers);
   const { headers: _, ...wanted } = properties;
@@ -133,7 +135,8 @@ it("a message that is returned at the stop does not reach a second consumer of t
     await subscription.close();
   }
   await eventually(async () => await admin.count(queue) === 1, { timeoutMs: 30_000 });
-  assert.equal(headersOf(await admin.take(queue))["x-delivery-count"], LIMIT);
+  const header = await admin.isAtLeast("4.3") ? "x-acquired-count" : "x-delivery-count";
+  assert.equal(headersOf(await admin.take(queue))[header], LIMIT);
 });
 
 it("a record that its full queue refuses is kept on a quorum queue, and written when there is room", async (fixture) => {
@@ -216,15 +219,7 @@ it("a copy that its queue refuses is written when there is room, and the stop wa
   const { admin, client, queue } = fixture;
   await admin.declare(queue, { ...QUORUM, "x-max-length": 5, "x-overflow": "reject-publish" });
   await admin.put(queue, B0);
-  for (let delivery = 0; delivery < LIMIT; delivery++) {
-    const channel = await admin.channel();
-    await eventually(async () => {
-      const message = await channel.get(queue);
-      if (message) channel.nack(message);
-      return message !== false;
-    }, { timeoutMs: 30_000 });
-    await channel.close();
-  }
+  await crash(fixture, LIMIT);
   const { bq, seen } = client({ shutdownTimeoutMs: 20_000, maxAttempts: 9 });
   let started = 0;
   bq.handle(U, (_, { signal }) => {
@@ -286,7 +281,9 @@ for (const ordersKeys of [false, true]) {
     for (const { crashes, headers } of await requeue(fixture, 25, { ordersKeys })) {
       assert.deepEqual({ crashes, headers: { ...headers } }, { crashes: 1, headers: {} });
     }
-    await crash(fixture, ordersKeys ? 2 : 5);
+    // With ordered keys, three requeues were in place. RabbitMQ 4.3 does not count those.
+    const counted = ordersKeys && !await fixture.admin.isAtLeast("4.3") ? 3 : 0;
+    await crash(fixture, 5 - counted);
     assert.equal((await requeue(fixture, 1, { ordersKeys }))[0]!.crashes, 15);
   });
 }

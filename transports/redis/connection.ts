@@ -53,7 +53,7 @@ const LEAVE_TIMEOUT_MS = 2_000;
 const ROLE_INTERVAL_MS = 2_500;
 /** Interval of the check of a user's client that has no events, in milliseconds. */
 const STATE_INTERVAL_MS = 250;
-/** Time without a reply after which a publish first probes the connection, in milliseconds. */
+/** Time without a reply after which a publish or a companion first probes the connection, in milliseconds. */
 const STALE_MS = 10_000;
 
 /** Time for which a server that has accepted the login may refuse it, in milliseconds. */
@@ -315,12 +315,18 @@ export class BrokerConnection {
     const [args, key, script] = "script" in command
       ? [commandOf(command), command.keys[0], command.script]
       : [command.command, command.key];
-    // The connection of a frozen process may be dead, and a publish on it would be uncertain.
+    return this.afterProbe(key, () => this.call(args, key, script, true));
+  }
+
+  /**
+   * Calls `send`, after a probe if the connection has long been silent. The connection of a frozen process may be
+   * dead. The probe reveals that, so that the command fails as unsent, and can safely be repeated.
+   */
+  afterProbe(key: string | undefined, send: () => Promise<RedisReply>): Promise<RedisReply> {
     if (this.#probe === undefined && this.#context.clock.now() - this.#provenAtMs > STALE_MS) {
       this.#probe = this.call(["ECHO", "role"], key).catch(() => {});
       void this.#probe.then(() => this.#probe = undefined);
     }
-    const send = (): Promise<RedisReply> => this.call(args, key, script, true);
     return this.#probe?.then(send) ?? send();
   }
 

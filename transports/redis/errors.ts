@@ -50,6 +50,10 @@ const HINTS: readonly (readonly [answer: RegExp, hint: string])[] = [
     "the key holds other data, such as a Redis Stream of Symfony Messenger, and this library " +
     "keeps a queue in a list; the command TYPE shows which; use another name or prefix",
   ],
+  [
+    /unknown redis command|unknown command .B?LMOVE/i,
+    "this library needs Redis 6.2 or newer, with none of its commands disabled",
+  ],
   [/cluster support disabled/, "the server is not a Redis Cluster; give it as 'url'"],
   [
     /^the Sentinel at .*\b(NOAUTH|WRONGPASS)\b/,

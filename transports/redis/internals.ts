@@ -17,7 +17,13 @@ interface Client {
     readonly enableAutoPipelining?: boolean;
     readonly showFriendlyErrorStack?: boolean;
   };
+  /** The `keyPrefix` of node-redis 6: of a client, a pool, a cluster or Sentinels. */
+  readonly _keyPrefix?: { readonly length: number };
   sendCommand?(command: object): Promise<unknown>;
+  pipeline?(): {
+    readonly _queue?: readonly { getKeys?(): readonly unknown[] }[];
+    callBuffer?(name: string, key: string): unknown;
+  };
 }
 
 /** The class `Command`. */
@@ -33,7 +39,29 @@ export function isCluster(client: Client): boolean {
 
 /** Returns the text that a client puts before every key. Only the listing of queues needs it. */
 export function keyPrefixOf(client: Client): string {
-  return client.options?.keyPrefix ?? "";
+  return losesKeyPrefix(client) ? "" : client.options?.keyPrefix ?? "";
+}
+
+/**
+ * Returns true for a client that has a `keyPrefix`, and does not apply it to the transport's commands. node-redis
+ * prefixes no raw command. With automatic pipelines, the commands are written in lower case.
+ */
+export function losesKeyPrefix(client: Client): boolean {
+  if (client._keyPrefix?.length) return true;
+  return Boolean(client.options?.keyPrefix) && !hasAutoPipelining(client) && overlooksKeys(client);
+}
+
+/** Returns true for iovalkey and ioredis before 5.9, which find no keys in a command that is written in capitals. */
+export function overlooksKeys(client: Client): boolean {
+  // This pipeline is never sent. It only shows how the client builds a command.
+  const pipeline = client.pipeline?.();
+  pipeline?.callBuffer?.("LLEN", "key");
+  return pipeline?._queue?.[0]?.getKeys?.().length === 0;
+}
+
+/** Returns true for a client that collects its commands into pipelines. */
+export function hasAutoPipelining(client: Client): boolean {
+  return Boolean(client.options?.enableAutoPipelining);
 }
 
 /** Returns the bytes that the socket of a client has received. */

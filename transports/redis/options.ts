@@ -30,8 +30,10 @@ import { readUrl } from "./connecting/url.ts";
 export interface RedisClientOptions {
   /** Path of a Unix socket, instead of host and port. */
   readonly path?: string | undefined;
-  /** Number of the database. */
+  /** Number of the database, beside a `url` that has none. The default URL has database 0. */
   readonly db?: number | undefined;
+  /** Prefix of every key, on both layouts and with `companion: true`. */
+  readonly keyPrefix?: string | undefined;
   /** User name, unless the URL or `credentials` set one. */
   readonly username?: string | undefined;
   /** Password, unless the URL or `credentials` have one. */
@@ -190,6 +192,8 @@ export interface RedisOptions extends DeprecatedOptions {
 
 /** Options with every default filled in. */
 export interface ResolvedOptions {
+  /** The URL, if one was given. */
+  readonly url: string | undefined;
   readonly server: ServerOptions;
   readonly client: RedisClientLike | undefined;
   readonly cluster: readonly ServerOptions[] | undefined;
@@ -294,6 +298,7 @@ export function resolveOptions(given: RedisOptions): ResolvedOptions {
   refuseForeign(all, layout);
   const retryAfterMs = all.retryAfterMs === undefined ? 90_000 : all.retryAfterMs;
   return {
+    url: options.url,
     server,
     client: all.client,
     cluster: nodes?.map((node) => node.server),
@@ -330,8 +335,9 @@ function refuseForeign(options: RedisOptions, layout: "legacy" | "zset"): void {
     : ["prefix", "reserve"] as const;
   const name = foreign.find((candidate) => options[candidate] !== undefined);
   if (name === undefined) return;
+  const cure = name === "prefix" ? "; to prefix every key, set 'clientOptions.keyPrefix'" : "";
   throw new BabelQueueError(
     "invalid_option",
-    `Cannot set option '${name}': the ${layout} layout does not use it`,
+    `Cannot set option '${name}': the ${layout} layout does not use it${cure}`,
   );
 }

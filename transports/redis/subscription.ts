@@ -328,7 +328,8 @@ export class RedisSource implements Source<Lease> {
     const { layout, connection, book, context: { clock } } = this.#setup;
     try {
       const reply = await connection.run(layout.extend(lease.reserved, clock.now()));
-      if (reply === 0) return null;
+      // With its option `stringNumbers`, ioredis returns an integer as text.
+      if (replyText(reply) === "0") return null;
       const endsAtMs = scoreOf(replyText(reply)) * 1_000;
       lease.untilMs = endsAtMs - clock.now() + clock.elapsed();
       return endsAtMs;

@@ -46,7 +46,7 @@ test("redis() refuses invalid options, naming option, value and bound", () => {
   refused({ cluster: [] }, /'cluster'/);
   refused({ cluster: ["nowhere"] }, /'cluster\[0\]'/);
   refused({ retryAfter: 90 }, /'retryAfter': the options here are url, client/);
-  refused({ prefix: "x:" }, /'prefix': the legacy layout does not use it/);
+  refused({ prefix: "x:" }, /'prefix': the legacy layout does not use it.*keyPrefix/);
   refused({ reserve: "cjson" }, /'reserve': the legacy layout/);
   refused({ layout: "zset", processingSuffix: ":p" }, /'processingSuffix': the zset layout/);
   refused({ url: "redis://h", cluster: ["redis://h"] }, /'url' and 'cluster' together/);
@@ -99,6 +99,7 @@ test("an option overrides the URL", () => {
 // Contract: C320, R2.
 test("the defaults are the contract's", () => {
   assert.deepEqual(resolveOptions({}), {
+    url: undefined,
     server: { host: "localhost", port: 6379, db: 0 },
     client: undefined,
     cluster: undefined,

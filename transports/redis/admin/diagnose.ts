@@ -101,6 +101,7 @@ export async function diagnose(setup: DiagnoseSetup, given: DiagnoseOptions): Pr
         async () => [
           ...await accessFaults(connection, layoutOf(queue)),
           ...await accessFaults(connection, layoutOf(deadLetterQueue)),
+          ...await versionFaults(setup, layoutOf(queue)),
           ...unmarkedFaults(connection, layoutOf(queue)),
         ],
       ),
@@ -123,6 +124,21 @@ async function expiryFaults(connection: BrokerConnection, layout: QueueLayout): 
     });
   }
   return faults;
+}
+
+/** Asks for the command itself, because `INFO` may be forbidden. Without arguments, it moves nothing. */
+async function versionFaults(
+  { connection, options }: DiagnoseSetup,
+  layout: QueueLayout,
+): Promise<Fault[]> {
+  if (options.layout !== "legacy") return [];
+  const refusal = await connection.call(["LMOVE"], layout.keys[0]).then(() => "", String);
+  if (!/unknown command/i.test(refusal)) return [];
+  return [{
+    level: "error",
+    message: "the server lacks the command LMOVE, which a worker on the legacy layout needs",
+    cure: "use Redis 6.2 or newer, or layout=zset in all services",
+  }];
 }
 
 async function accessFaults(connection: BrokerConnection, layout: QueueLayout): Promise<Fault[]> {

@@ -48,7 +48,7 @@ export function toolSupport(
 
 /** The options of the client go before those of the URL. */
 function serverOf({ server, clientOptions }: ResolvedOptions): Readonly<Record<string, unknown>> {
-  return { ...server, ...clientOptions };
+  return { ...clientOptions, ...server };
 }
 
 function locationOf(options: ResolvedOptions): BrokerLocation {

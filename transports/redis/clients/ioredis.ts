@@ -7,6 +7,7 @@
 import { Buffer } from "node:buffer";
 import type { ConnectionListener, RedisArgument, RedisClient, RedisReply } from "../client.ts";
 import { bytesReadOf, type Call, hideCommand, isCluster, keyPrefixOf } from "../internals.ts";
+import { autoPipelinedCall } from "./auto_pipelines.ts";
 
 /**
  * The part of `ioredis`, `iovalkey` and their `Cluster` that the transport uses. It is structural,
@@ -79,7 +80,8 @@ export class Ioredis implements RedisClient {
 
   /** @param call Replaces `callBuffer`. */
   constructor(client: IoredisLike, call?: Call) {
-    this.#call = call ?? ((name, args) => client.callBuffer(name, ...args as never[]));
+    this.#call = call ?? autoPipelinedCall(client) ??
+      ((name, args) => client.callBuffer(name, ...args as never[]));
     this.client = client;
     this.cluster = isCluster(client);
   }

@@ -65,7 +65,10 @@ export class Session {
       for (let obstacle: unknown;; await sleep(systemClock, AGAIN_MS, over)) {
         const connection = await this.#ready(over, obstacle);
         try {
-          const reply = stores ? connection.store(call) : connection.run(call);
+          const reply = stores ? connection.store(call) : connection.afterProbe(this.#key, () => {
+            over.throwIfAborted();
+            return connection.run(call);
+          });
           return await firstOf(reply, over, () => {
             throw new Error("the server has not answered");
           });

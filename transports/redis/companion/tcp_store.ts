@@ -5,7 +5,7 @@
  */
 
 import { type ClientKind, isPlainClient, type StoreWarning } from "@bq/core/companion";
-import type { Finding } from "@bq/core/transport";
+import { type Finding, Once } from "@bq/core/transport";
 import { checkServer } from "../connecting/server_checks.ts";
 import type { RedisReply, ScriptCall } from "../client.ts";
 import type { ResolvedOptions } from "../options.ts";
@@ -28,6 +28,7 @@ export class RedisCompanionStore extends ScriptStore {
   readonly #options: ResolvedOptions;
   readonly #warns: boolean;
   readonly #listeners: Set<(warning: StoreWarning) => void> = new Set();
+  readonly #warned: Once = new Once();
   #session: Session | undefined;
 
   /** @param warns False where a transport has the same server and settings, and so the same warnings. */
@@ -72,6 +73,8 @@ export class RedisCompanionStore extends ScriptStore {
   #opened(): Session {
     return this.#session ??= new Session(this.#options, this.keys.timers, (event) => {
       if (event.type !== "warning") return;
+      // While the server is down, each attempt to connect finds the same settings.
+      if (event.code === "setting" && !this.#warned.first(event.message)) return;
       const warning = { code: event.code, message: `the companion (Redis): ${event.message}` };
       for (const listener of this.#listeners) listener(warning);
     });

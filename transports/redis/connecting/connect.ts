@@ -17,6 +17,7 @@ import { ownClients } from "../clients/own.ts";
 import { BrokerConnection, type ClientSource } from "../connection.ts";
 import { connectionError } from "../errors.ts";
 import { missesFailovers } from "../internals.ts";
+import { ignoredSettings } from "./ignored_settings.ts";
 import { openError } from "./open_error.ts";
 import type { ResolvedOptions } from "../options.ts";
 
@@ -32,6 +33,9 @@ export async function connect(
   { signal, closed }: { readonly signal: AbortSignal; readonly closed: AbortSignal },
 ): Promise<BrokerConnection> {
   warnOfUnusedKeys(options.unusedKeys, context);
+  for (const message of ignoredSettings(options)) {
+    context.emit({ type: "warning", code: "setting", message });
+  }
   if (options.client !== undefined && missesFailovers(options.client as object)) {
     const message =
       "the given client does not follow the Sentinels, so a planned failover erases " +

@@ -109,7 +109,11 @@ export function readUrl(
       );
     }
   }
-  return { server: { ...forClient, ...serverOf(url) }, fromQuery, unused };
+  const server = { ...forClient, ...serverOf(url) };
+  const overridden = Object.keys(forClient).filter((key) =>
+    forClient[key] && forClient[key] !== server[key]
+  );
+  return { server, fromQuery, unused: [...unused, ...overridden] };
 }
 
 function queryOptions(query: BrokerUrl["query"], option: string): QueryOptions {

@@ -128,7 +128,8 @@ export class Settler {
 
   async #sendAlone(command: Command): Promise<SettleResult> {
     const { connection, book } = this.#setup;
-    return await firstOf(connection.send(command), book.ended) === 1 ? "settled" : "expired";
+    const reply = await firstOf(connection.send(command), book.ended);
+    return Number(reply) === 1 ? "settled" : "expired";
   }
 
   /** Repeats a failed settle until its lease ends. That is safe, because the command checks the reservation. */

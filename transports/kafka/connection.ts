@@ -69,8 +69,9 @@ export class BrokerConnection {
     options: ResolvedBroker,
     context: ConnectionContext,
   ): Promise<BrokerConnection> {
-    const { client, credentials, unusedLogin = {} } = options;
+    const { client, credentials, tlsWarning, unusedLogin = {} } = options;
     warnOfTwoLogins(credentials, unusedLogin, context);
+    if (tlsWarning) context.emit({ type: "warning", code: "setting", message: tlsWarning });
     const made = client === undefined ? await ownClient(options) : adapted(client);
     if (made.warning) context.emit({ type: "warning", code: "setting", message: made.warning });
     return new BrokerConnection(made, context);

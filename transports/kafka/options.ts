@@ -196,6 +196,8 @@ export interface ResolvedBroker extends Required<GroupOptions> {
   readonly credentials: CredentialsOption | undefined;
   /** The login of the URL, where the option `credentials` takes its place. */
   readonly unusedLogin: Credentials | undefined;
+  /** The warning about a setting of TLS that has no effect. */
+  readonly tlsWarning: string | undefined;
   readonly saslMechanism: SaslMechanism;
   readonly prefix: string;
   readonly tiersMs: readonly number[];
@@ -316,6 +318,7 @@ export function resolveBroker(options: BrokerOptions): ResolvedBroker {
     clientOptions: { ...address, ...options.clientOptions },
     credentials: credentialsOf(options, login),
     unusedLogin: options.credentials === undefined ? undefined : login,
+    tlsWarning: tlsWarningOf(address, options.clientOptions),
     saslMechanism: options.saslMechanism ?? "plain",
     prefix: options.prefix ?? "",
     tiersMs: Object.freeze([...options.retryTiersMs ?? []]),
@@ -327,6 +330,21 @@ export function resolveBroker(options: BrokerOptions): ResolvedBroker {
     maxWaitMs,
     maxBytesPerPartition: options.maxBytesPerPartition ?? 1_048_576,
   };
+}
+
+/** A program with such a setting may work on a plain port, so it is neither applied nor refused. */
+function tlsWarningOf(
+  inUrl: KafkaClientOptions,
+  given: KafkaClientOptions | undefined,
+): string | undefined {
+  const { ssl, tls }: KafkaClientOptions & { tls?: unknown } = { ...inUrl, ...given };
+  if (inUrl.ssl && !ssl) {
+    return "the connection has no TLS, because 'clientOptions.ssl' turns off that of the URL, " +
+      "even when it is undefined: leave the option out, or set it to true";
+  }
+  const repeatsSsl = tls === ssl || (tls === true && Boolean(ssl));
+  if (!tls || repeatsSsl) return undefined;
+  return "'clientOptions.tls' has no effect: the option for TLS is 'clientOptions.ssl'";
 }
 
 /** The one login that the options give. */

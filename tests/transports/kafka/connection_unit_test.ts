@@ -18,6 +18,7 @@ import {
   RetryReinjector,
 } from "@bq/kafka";
 import { NoLeaderError, PartialWriteError } from "../../../transports/kafka/errors.ts";
+import { resolveOptions } from "../../../transports/kafka/options.ts";
 import { context } from "../../fixtures/context.ts";
 import { test } from "../../fixtures/harness.ts";
 
@@ -300,4 +301,17 @@ test("a key without a leader keeps its order, and holds up no other key", async 
   await clock.advance(10_500);
   assert.equal(await late, "failed");
   await transport.close();
+});
+
+test("a request for TLS that has no effect gets a warning", () => {
+  const warningOf = (query: string, clientOptions: object): string =>
+    resolveOptions({ url: `kafka://h${query}`, clientOptions }).tlsWarning ?? "";
+  for (const off of [undefined, null, false]) {
+    assert.match(warningOf("?ssl=true", { ssl: off }), /has no TLS/);
+    assert.equal(warningOf("", { ssl: off, tls: off }), "");
+  }
+  assert.match(warningOf("", { tls: true }), /'clientOptions.tls' has no effect/);
+  assert.match(warningOf("?ssl=true", { tls: { ca: "pem" } }), /'clientOptions.ssl'/);
+  assert.equal(warningOf("?ssl=true", { tls: true }), "");
+  assert.equal(warningOf("?ssl=true", { ssl: { ca: "pem" } }), "");
 });

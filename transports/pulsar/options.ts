@@ -317,3 +317,15 @@ function refuseBeside(
     `Cannot set option '${beside}' together with ${what}: it applies to WebSockets only`,
   );
 }
+
+/** Returns the warning about an option of TLS beside a URL without TLS. Only the scheme turns TLS on. */
+export function tlsWarningOf(options: ResolvedOptions): string | undefined {
+  const { adminUrl, client, clientOptions, serviceUrl, url } = options;
+  if (client !== undefined || /^(wss|pulsar\+ssl):/.test(serviceUrl ?? url)) return undefined;
+  // Bun's `tls` also applies to the requests to `adminUrl`.
+  const ofPlatform = adminUrl?.startsWith("https:") ? [] : ["tls"];
+  const name = [...ofPlatform, "ssl", "tlsTrustCertsFilePath"].find((one) => clientOptions[one]);
+  if (name === undefined) return undefined;
+  const scheme = serviceUrl === undefined ? "wss" : "pulsar+ssl";
+  return `'clientOptions.${name}' does not turn TLS on: use a ${scheme}:// URL`;
+}

@@ -35,7 +35,12 @@ import { diagnose } from "./admin/diagnose.ts";
 import { CONFLICT, connectionError, statusOf } from "./errors.ts";
 import { QueueWarnings } from "./receiving/queue_warnings.ts";
 import { type Arrival, continued, fromNative, type PulsarReceived, toMessage } from "./message.ts";
-import { type PulsarOptions, type ResolvedOptions, resolveOptions } from "./options.ts";
+import {
+  type PulsarOptions,
+  type ResolvedOptions,
+  resolveOptions,
+  tlsWarningOf,
+} from "./options.ts";
 import { OtherSubscriptions } from "./receiving/other_subscriptions.ts";
 import { isShared, pulsarPolicy } from "./policy.ts";
 import { Policies } from "./admin/policy_faults.ts";
@@ -186,6 +191,8 @@ async function connect(
   signal: AbortSignal,
   closed: AbortSignal,
 ): Promise<Open> {
+  const tlsWarning = tlsWarningOf(options);
+  if (tlsWarning) context.emit({ type: "warning", code: "setting", message: tlsWarning });
   const admin = new Admin(
     options,
     context.clock,

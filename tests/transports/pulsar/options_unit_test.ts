@@ -8,6 +8,7 @@
 import assert from "node:assert/strict";
 import { pulsar, type PulsarOptions } from "@bq/pulsar";
 import { publishFailure } from "../../../transports/pulsar/errors.ts";
+import { resolveOptions, tlsWarningOf } from "../../../transports/pulsar/options.ts";
 import { context } from "../../fixtures/context.ts";
 import { test } from "../../fixtures/harness.ts";
 
@@ -31,6 +32,18 @@ test("pulsar() refuses a bad option and names it", () => {
   for (const [options, message] of rows) {
     assert.throws(() => pulsar(options as PulsarOptions), { code: "invalid_option", message });
   }
+});
+
+test("an option of TLS gets a warning only where no URL has TLS", () => {
+  const warningOf = (options: PulsarOptions) => tlsWarningOf(resolveOptions(options)) ?? "";
+  const clientOptions = { tls: { ca: "pem" } };
+  assert.match(warningOf({ clientOptions }), /'clientOptions.tls'.*wss:/);
+  const native = { clientOptions: { tlsTrustCertsFilePath: "ca.pem" } };
+  assert.match(warningOf({ url: "pulsar://h:6650", ...native }), /pulsar\+ssl:/);
+  assert.equal(warningOf({ url: "pulsar+ssl://h:6651", ...native }), "");
+  assert.equal(warningOf({ url: "wss://h:8443", clientOptions }), "");
+  assert.equal(warningOf({ adminUrl: "https://h:8443", clientOptions }), "");
+  assert.equal(warningOf({ clientOptions: { tls: false } }), "");
 });
 
 test("a pulsar:// URL without its package is fatal, and names the command and the WebSocket service", async () => {

@@ -18,6 +18,7 @@ import {
   connectionError,
   isRefusal,
   isUnsupported,
+  statusOf,
   TopicRefusal,
   unsupported,
 } from "../errors.ts";
@@ -192,14 +193,26 @@ export class Admin {
     };
   }
 
-  /** Replaces all properties of that subscription. */
-  async setProperties(topic: Topic, properties: Readonly<Record<string, string>>): Promise<void> {
+  /**
+   * Replaces all properties of that subscription. The broker answers 500 to a write that overlaps another.
+   *
+   * @param mayOverlap True returns false for that answer, instead of throwing.
+   */
+  async setProperties(
+    topic: Topic,
+    properties: Readonly<Record<string, string>>,
+    mayOverlap: boolean,
+  ): Promise<boolean> {
     const subscription = encodeURIComponent(this.#options.subscription);
     const path = `/admin/v2/${topic.path}/subscription/${subscription}/properties`;
     const write = (over: AbortSignal): Promise<void> => put(this.#options, path, properties, over);
-    await withTimeout(REQUEST_TIMEOUT_MS, this.#clock, this.#closing, write).catch((error) => {
-      throw failure(`write the properties of the subscription of '${topic.name}'`, error);
-    });
+    return await withTimeout(REQUEST_TIMEOUT_MS, this.#clock, this.#closing, write).then(
+      () => true,
+      (error) => {
+        if (mayOverlap && statusOf(error) === 500) return false;
+        throw failure(`write the properties of the subscription of '${topic.name}'`, error);
+      },
+    );
   }
 
   /**

@@ -66,6 +66,8 @@ const SUSPECTS_FOR_MS = 86_400_000;
 const CHECK_AFTER_MS = 30;
 /** Most writes of one sync, while other workers keep undoing them. */
 const MAX_WRITES = 4;
+/** Most repeats in one sync of a write that the broker refuses, because it overlaps that of another worker. */
+const MAX_OVERLAPS = 4;
 /** A failed write is repeated at the first message that arrives this many milliseconds later. */
 const RETRY_AFTER_MS = 10_000;
 /** After a read that took this many milliseconds, a short stop may not have the time to remove its name. */
@@ -312,7 +314,8 @@ export class CrashNotes {
     // Workers often stop together. So one whose consumer has gone since `leave` is taken to have stopped, not
     // crashed.
     let seen = isAfterClose ? this.#consumers : [];
-    for (let writes = 0; writes < MAX_WRITES; writes++) {
+    let overlaps = 0;
+    for (let writes = 0; writes < MAX_WRITES + overlaps; writes++) {
       const sinceMs = clock.elapsed();
       const state = await this.#admin.subscriptionState(home);
       this.#isSlow = clock.elapsed() - sinceMs > SLOW_READ_MS;
@@ -328,8 +331,8 @@ export class CrashNotes {
       // So the names of consumers that have gone since the last read are removed.
       const gone = seen.filter((name) => !state.consumers.includes(name));
       const properties = this.#revised(state, changes, gone);
-      seen = this.#consumers = state.consumers;
-      this.#hasCompany = seen.some((name) => !name.startsWith(this.#self));
+      this.#consumers = state.consumers;
+      this.#hasCompany = state.consumers.some((name) => !name.startsWith(this.#self));
       const before = Object.entries(state.properties);
       const isSame = before.length === properties.size &&
         before.every(([key, value]) => properties.get(key) === value);
@@ -338,7 +341,18 @@ export class CrashNotes {
       // A write whose answer is late or lost may still be made.
       this.#hasStoredName ||= hasName;
       this.#listsInherited ||= hasList;
-      if (!isSame) await this.#admin.setProperties(home, Object.fromEntries(properties));
+      const isStored = isSame ||
+        await this.#admin.setProperties(
+          home,
+          Object.fromEntries(properties),
+          overlaps < MAX_OVERLAPS,
+        );
+      if (!isStored) {
+        overlaps++;
+        await clock.sleep(CHECK_AFTER_MS * overlaps * random());
+        continue;
+      }
+      seen = state.consumers;
       this.#hasStoredName = hasName;
       this.#listsInherited = hasList;
       if (isSame || !this.#hasCompany) break;

@@ -153,6 +153,25 @@ it("a worker that stops leaves no evidence of a crash, and foreign properties st
   assert.deepEqual(await propertiesOf(fixture), { owner: "billing" });
 });
 
+it("a stop repeats a write that overlaps another, and keeps what the other wrote", async (fixture) => {
+  await fixture.createSubscription();
+  const { bq } = fixture.client({ deadLetter: true, clock: PATIENT_CLOCK });
+  void bq.handle(U, () => {}).run();
+  await eventually(async () => assert.equal(Object.keys(await propertiesOf(fixture)).length, 1));
+  const ofRival = JSON.stringify({ ...await propertiesOf(fixture), owner: "billing" });
+  // A real overlap cannot be timed, so the worker's first three writes are replaced by the rival's.
+  const realFetch = globalThis.fetch;
+  let overlaps = 0;
+  globalThis.fetch = async (url, init) => {
+    const isWrite = init?.method === "PUT" && String(url).endsWith(pathOf(fixture));
+    if (!isWrite || ++overlaps > 3) return await realFetch(url, init);
+    await (await realFetch(url, { ...init, body: ofRival })).text();
+    return new Response("BadVersionException", { status: 500 });
+  };
+  await bq.close().finally(() => globalThis.fetch = realFetch);
+  assert.deepEqual(await propertiesOf(fixture), { owner: "billing" });
+});
+
 /** A worker on `KeyShared` with an admin API behind a proxy. Its handlers end when it is told to stop. */
 async function slowWorker(fixture: Fixture, delayMs: number) {
   const proxy = await startProxy(Number(new URL(fixture.place.url).port));

@@ -9,6 +9,7 @@ import { decodeTimer } from "../companion/timers/timer.ts";
 import { type Groups, partIdsOf } from "./groups.ts";
 import { isFinal, type JobRecord, UNFINISHED_MS } from "./record.ts";
 import type { Found, Records } from "./records.ts";
+import { isOfOtherStart } from "./starts.ts";
 
 /** Returns true if the job was known and had not ended. A repeat completes a cancel that failed on the way. */
 export async function cancelJob(records: Records, groups: Groups, id: string): Promise<boolean> {
@@ -51,7 +52,7 @@ export async function markDropped(
   { createdAtMs, run }: Dropped = {},
 ): Promise<void> {
   await records.change(id, (record) => {
-    if (record?.state !== "cancelled") return undefined;
+    if (record?.state !== "cancelled" || isOfOtherStart(record, known.record!)) return undefined;
     const isLater = typeof createdAtMs === "number" &&
       createdAtMs > (record.droppedCreatedAt ?? -Infinity);
     if (record.isDropped && !isLater && run === undefined) return undefined;

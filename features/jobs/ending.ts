@@ -8,12 +8,14 @@ import { markDropped } from "./cancelling.ts";
 import type { Groups } from "./groups.ts";
 import { expiryOf, failureOf, isFinal, MAX_ID_LENGTH, type Retention } from "./record.ts";
 import type { Records } from "./records.ts";
+import { isOfOtherStart } from "./starts.ts";
 
 /** A message that will not come again by itself. */
 export interface EndedMessage {
   readonly id: string;
   readonly queue: string;
   readonly urn?: string | undefined;
+  readonly messageVersion: string;
   readonly error: unknown;
 }
 
@@ -27,7 +29,7 @@ export interface EndedMessage {
 export async function endJobOf(
   records: Records,
   groups: Groups,
-  { id, queue, urn, error }: EndedMessage,
+  { id, queue, urn, messageVersion, error }: EndedMessage,
   retention?: Retention,
   caller?: object,
 ): Promise<boolean> {
@@ -36,7 +38,8 @@ export async function endJobOf(
   const found = await records.change(
     id,
     (record) => {
-      isOurs = record?.queue === queue && (!urn || !record.urn || record.urn === urn);
+      isOurs = record?.queue === queue && (!urn || !record.urn || record.urn === urn) &&
+        !isOfOtherStart(record, { messageVersion });
       hasEnded = isOurs && !isFinal(record!.state);
       if (!hasEnded) return undefined;
       const failed = { ...record!, state: "failed", updatedAtMs: records.now() } as const;

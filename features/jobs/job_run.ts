@@ -8,9 +8,11 @@ import { BabelQueueError } from "../../core/errors.ts";
 import { projectionOf } from "../../core/projection.ts";
 import type { MessageContext } from "../../runtime/api/context.ts";
 import { runOf } from "../../runtime/api/other_releases.ts";
+import { versionOf } from "../companion/timers/versions.ts";
 import { precedesCancel } from "./cancelling.ts";
 import { expiryOf, failureOf, type JobRecord, type Retention } from "./record.ts";
 import type { Edit, Found, Records } from "./records.ts";
+import { isOfOtherStart } from "./starts.ts";
 
 /** A job is stored as `running` once it has lasted so long, and again at this interval. In milliseconds. */
 const RUNNING_AFTER_MS = 200;
@@ -41,6 +43,7 @@ export class JobRun {
   #progress: { readonly value: unknown; readonly text: string; isStored: boolean } | undefined;
   #writing: Promise<unknown> | undefined;
   #isOver = false;
+  #messageVersion: string | undefined;
 
   constructor(records: Records, ctx: MessageContext, found: Found, retention: Retention) {
     this.#records = records;
@@ -74,6 +77,10 @@ export class JobRun {
   /** `created_at` of its message. */
   get createdAtMs(): number | undefined {
     return projectionOf(this.#ctx.delivery.body)?.createdAtMs ?? undefined;
+  }
+
+  get messageVersion(): string {
+    return this.#messageVersion ??= versionOf(this.#ctx.delivery.body);
   }
 
   /** An event can reach two queues, and an id can be used again. Neither may go on from the progress of the other. */
@@ -140,6 +147,8 @@ export class JobRun {
   async look(): Promise<void> {
     const before = this.found;
     const found = await this.#records.read(this.#ctx.messageId).catch(() => before);
+    // The id may restart as soon as this job is done, while this run still needs its own record to expire its parts.
+    if (this.found.record?.state === "done" && isOfOtherStart(found.record, this)) return;
     if (this.found === before || found.record?.state === "cancelled") this.#saw(found);
   }
 
@@ -155,7 +164,7 @@ export class JobRun {
   #noteStart(found: Found): Promise<unknown> {
     const { messageId, attempt } = this.#ctx;
     const edit: Edit = (record) =>
-      record?.state === "cancelled" && record.attempt < attempt
+      record?.state === "cancelled" && record.attempt < attempt && !isOfOtherStart(record, this)
         ? { record: { ...record, attempt } }
         : undefined;
     return this.#records.change(messageId, edit, found);
@@ -198,6 +207,7 @@ export class JobRun {
   }
 
   #changed(record: JobRecord | undefined, { failure, ...change }: Change): JobRecord | undefined {
+    if (isOfOtherStart(record, this)) return undefined;
     const { attempt, queue, urn } = this.#ctx;
     const { error: _error, cause: _cause, progress: earlier, ...kept } = record ??
       {} as Partial<JobRecord>;

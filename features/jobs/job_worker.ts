@@ -29,6 +29,7 @@ import {
 } from "./record.ts";
 import type { Found, Records } from "./records.ts";
 import { letPartsStart, REDRIVE_WAIT_MS } from "./redrive_wait.ts";
+import { isOfOtherStart } from "./starts.ts";
 import type { JobContext, JobHandler } from "./types.ts";
 
 /** A parent waits so many milliseconds for redriven parts in its worker, and then on the broker. */
@@ -227,6 +228,7 @@ export class JobWorker {
     const isOpen = !isFinal(run.found.record?.state) || run.found.record!.state === "failed";
     if (isOpen || run.lacksResult) await run.write(change);
     const record = run.found.record!;
+    if (isOfOtherStart(record, run)) return;
     if (record.parentId !== undefined) await this.#groups.partChanged(id, record);
     if (run.isCancelled) {
       // A cancel may have come too late, so the record shows how far the job got.

@@ -203,7 +203,7 @@ export class Jobs {
    *
    * With `messageId`, a repeat is safe: it publishes nothing while the job waits, runs or is done,
    * and completes a job whose parts were not all stored. A job that has failed or was cancelled
-   * starts anew, unless `restart` is false.
+   * starts anew, unless `restart` is false. With `restart: "finished"`, a done job does too.
    *
    * @param message The URN, or a definition whose schema the data must satisfy.
    * @param data The payload.

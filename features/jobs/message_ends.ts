@@ -11,6 +11,7 @@ import { isWorkerd } from "../../internal/util/workerd.ts";
 import type { EndListener } from "../../runtime/api/internals.ts";
 import type { Link } from "../companion/link.ts";
 import { CALL_TIMEOUT_MS } from "../companion/store/store_calls.ts";
+import { versionOf } from "../companion/timers/versions.ts";
 import type { EndedMessage } from "./ending.ts";
 
 /** The longest wait of a message for its note, and the time between two tries, in milliseconds. */
@@ -42,7 +43,13 @@ export class MessageEnds {
     if (isDeleted && this.#link.host.transport.forCompanion?.copyFor) return undefined;
     const read = id === "" ? frameOfBytes(body) : { messageId: id, urn };
     if (!read?.messageId || this.#kept >= MAX_KEPT) return undefined;
-    const message = { id: read.messageId, queue, urn: read.urn, error };
+    const message = {
+      id: read.messageId,
+      queue,
+      urn: read.urn,
+      messageVersion: versionOf(body),
+      error,
+    };
     const { calls, host: { clock } } = this.#link;
     const first = this.#try(message);
     if (calls.isDown || clock.elapsed() < this.#silentUntilMs) {

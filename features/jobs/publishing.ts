@@ -15,7 +15,6 @@ import { codeOf } from "../../core/thrown.ts";
 import {
   checkOptions,
   duration,
-  flag,
   type OptionCheck,
   refuseOption,
 } from "../../internal/util/option_checks.ts";
@@ -32,9 +31,10 @@ import { isUncertain } from "../companion/store/store_calls.ts";
 import { inheritedCancel } from "./cancelling.ts";
 import { DirectSends } from "./direct_sends.ts";
 import { DEFAULT_DEADLINE_MS, newGroup, partIdsOf } from "./groups.ts";
-import { isFinal, type JobRecord, UNFINISHED_MS } from "./record.ts";
+import { isFinal, type JobRecord, statusOf, UNFINISHED_MS } from "./record.ts";
 import type { Found, Records } from "./records.ts";
 import { withSnapshots } from "./snapshot.ts";
+import { newStart } from "./starts.ts";
 import type { JobPart, JobPublishOptions } from "./types.ts";
 
 const MAX_PARTS = 20_000;
@@ -43,10 +43,16 @@ const SPARE_MS = 15_000;
 
 type Message = string | MessageDefinition<unknown, unknown>;
 /** A message after the plug-ins. It has the time of its option `at`, if there is one. */
-type Ready = EncodedMessage & { readonly dueAtMs?: number };
+type Ready = EncodedMessage & { readonly dueAtMs?: number; readonly messageVersion?: string };
+type Restart = JobPublishOptions["restart"];
 
 function refusing(why: string): OptionCheck {
   return (name, value) => void (value === false || refuseOption(name, value, why));
+}
+
+function checkRestart(name: string, value: unknown): void {
+  if (typeof value === "boolean" || value === "finished") return;
+  refuseOption(name, value, 'true, false or "finished"');
 }
 
 /** @throws {BabelQueueError} `invalid_option`. */
@@ -63,7 +69,7 @@ export function checkedOptions(given: JobPublishOptions): JobPublishOptions {
   const checks = {
     ...PUBLISH_CHECKS,
     cancelable,
-    restart: flag,
+    restart: checkRestart,
     deadlineMs: duration(1),
     after: anything,
   };
@@ -105,7 +111,8 @@ export class JobPublisher {
     /** What was stored for a message whose publish fails with the broker. */
     let direct: { record: ReturnType<Records["timerOf"]>; spare: StoredTimer[] } | undefined;
     let tidying: PromiseWithResolvers<boolean> | undefined;
-    const write = async (ready: Ready): Promise<void | "unsent" | "send"> => {
+    const write = async (encoded: Ready): Promise<void | "unsent" | "send"> => {
+      const ready = this.#versioned(encoded, restart);
       const { id, key } = ready;
       const dueAtMs = this.#dueAtMs(ready);
       const isRepeatable = messageId !== undefined;
@@ -113,13 +120,15 @@ export class JobPublisher {
         if (!startsAnew(ready, found.record, restart)) return "unsent";
         const isNew = !ready.delayMs && found.version === undefined;
         // Several workers release timers side by side, so a timer would not keep the order of a key.
-        const needsBroker = !isRepeatable || (isNew && key != null);
+        // "finished" promises no order, and the answer "send" would publish the body without its version.
+        const keepsOrder = isNew && key != null && restart !== "finished";
+        const needsBroker = !isRepeatable || keepsOrder;
         const isDirect = needsBroker || (isNew && !this.#direct.isBrokerDown);
         const atMs = isDirect ? dueAtMs + timeoutMs + SPARE_MS : dueAtMs;
         const timers = isRepeatable ? [this.#timerOf(ready, atMs, found)] : [];
         const record = this.#waiting(ready, dueAtMs, {
           timerId: isDirect ? undefined : timers[0]!.id,
-          cancelledAtMs: inheritedCancel(found.record, ready.body),
+          ...inherited(found.record, ready),
         });
         const written = await records.replace(id, found, { record, timers }).catch((error) => {
           // A record without a timer starts nothing.
@@ -129,7 +138,13 @@ export class JobPublisher {
         if (!isDirect) return;
         if (!needsBroker) {
           const { queue, body, headers } = ready;
-          const message = { queue, id, body, ...(headers && { headers }) };
+          const message = {
+            queue,
+            id,
+            body,
+            ...(headers && { headers }),
+            ...(key != null && { key }),
+          };
           return await this.#direct.send(message, written, timers[0]!, timeoutMs);
         }
         direct = { record: records.timerOf(id, written.version!), spare: timers };
@@ -167,7 +182,7 @@ export class JobPublisher {
   ): Promise<string> {
     const { after = [], deadlineMs = DEFAULT_DEADLINE_MS, restart, ...options } = given;
     const records = this.#records;
-    const ready = await this.#ready(message, data, options);
+    const ready = this.#versioned(await this.#ready(message, data, options), restart);
     const { id } = ready;
     const failed = (error: unknown): never => {
       reportThrown(this.#client, ready.queue, error);
@@ -223,7 +238,7 @@ export class JobPublisher {
     const record = this.#waiting(ready, timer.dueAtMs, {
       timerId: timer.id,
       group,
-      cancelledAtMs: inheritedCancel(found.record, ready.body),
+      ...inherited(found.record, ready),
     });
     return { record, timers: [timer] };
   }
@@ -271,6 +286,11 @@ export class JobPublisher {
     throw new BabelQueueError("publish_failed", "Cannot publish a job: a plug-in has left it out");
   }
 
+  #versioned(ready: Ready, restart: Restart): Ready {
+    if (restart !== "finished") return ready;
+    return { ...ready, ...newStart(ready.body, this.#records.link) };
+  }
+
   #dueAtMs({ dueAtMs, delayMs = 0 }: Ready): number {
     const nowMs = this.#records.now();
     return Math.ceil(Math.max(nowMs, dueAtMs ?? nowMs + delayMs));
@@ -295,6 +315,7 @@ export class JobPublisher {
       attempt: 0,
       queue: ready.queue,
       urn: urnOf(ready),
+      messageVersion: ready.messageVersion,
       updatedAtMs,
       expiresAtMs,
       ...more,
@@ -302,13 +323,21 @@ export class JobPublisher {
   }
 }
 
+/** Returns the fields that a restarted job takes from the record which it replaces. */
+function inherited(earlier: JobRecord | undefined, ready: Ready): Partial<JobRecord> {
+  return {
+    cancelledAtMs: inheritedCancel(earlier, ready.body),
+    previous: earlier && ready.messageVersion ? statusOf(ready.id, earlier) : undefined,
+  };
+}
+
 /**
- * Returns false when the job with this id is done, will run, or must stay as it is, so that a publish has nothing to do.
+ * Returns false when the job with this id will run, or must stay as it is, so that a publish has nothing to do.
  *
  * @throws {BabelQueueError} `invalid_option` when that job is of another kind; `job_cancelled` while the message of a
  *   cancelled job may still come, and would run too.
  */
-function startsAnew(ready: Ready, record: JobRecord | undefined, restart: boolean = true): boolean {
+function startsAnew(ready: Ready, record: JobRecord | undefined, restart: Restart = true): boolean {
   if (record === undefined) return true;
   const { state, isDropped, urn } = record;
   if (restart && (state === "failed" || (state === "cancelled" && isDropped))) return true;
@@ -318,7 +347,7 @@ function startsAnew(ready: Ready, record: JobRecord | undefined, restart: boolea
       `Cannot publish job '${ready.id}' again yet: it was cancelled, and no worker has dropped its message; use another id`,
     );
   }
-  if (urn === undefined || urn === urnOf(ready)) return false;
+  if (urn === undefined || urn === urnOf(ready)) return restart === "finished" && state === "done";
   throw new BabelQueueError(
     "invalid_option",
     `Cannot publish job '${ready.id}' as '${urnOf(ready)}': a job of '${urn}' has that id, ` +

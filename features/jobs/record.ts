@@ -61,6 +61,10 @@ export interface JobRecord extends Omit<JobStatus, "id" | "parts"> {
   readonly cause?: { readonly text: string; readonly updatedAtMs: number } | undefined;
   /** `created_at` of the message that has made the progress. */
   readonly progressCreatedAt?: number | undefined;
+  /** With `restart: "finished"`: `meta.bq_version` of the only message that may change this record. */
+  readonly messageVersion?: string | undefined;
+  /** The final status of the start before, for a watcher that has not read it in time. No final record keeps it. */
+  readonly previous?: JobStatus | undefined;
   /** The id of the timer in which its message was stored. */
   readonly timerId?: string | undefined;
   /** For a cancelled job: true once its message is gone, so that the id may be used again. */
@@ -101,7 +105,8 @@ export function expiryOf(
 }
 
 export function encodeRecord(record: JobRecord): Uint8Array {
-  return new TextEncoder().encode(JSON.stringify({ v: 1, ...record }));
+  const previous = isFinal(record.state) ? undefined : record.previous;
+  return new TextEncoder().encode(JSON.stringify({ v: 1, ...record, previous }));
 }
 
 /** Returns undefined for bytes that are no record of this format, because no record may keep a message from running. */

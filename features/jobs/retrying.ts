@@ -84,6 +84,8 @@ function writeOf(
     queue,
     urn,
     retried,
+    // The dead letter may be that of an earlier start, and must be able to end the job.
+    messageVersion: undefined,
     timerId: timer.id,
     group: group &&
       {

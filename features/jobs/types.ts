@@ -113,11 +113,16 @@ export interface JobPublishOptions extends Omit<PublishOptions, "cancelable"> {
    */
   readonly deadlineMs?: number;
   /**
-   * False leaves a job with this `messageId` as it is if it has failed or was cancelled.
+   * Says when a job with this `messageId` runs again. An unfinished job is never published twice.
+   *
+   * - `true`: after it has failed or was cancelled.
+   * - `"finished"`: also after it is done, like BullMQ's `jobId` with `removeOnComplete: true`.
+   *   A publish while the job runs is dropped, and a `key` keeps no order.
+   * - `false`: only after its record has expired.
    *
    * @default {true}
    */
-  readonly restart?: boolean;
+  readonly restart?: boolean | "finished";
 }
 
 /** Options of {@linkcode Jobs.watch} and {@linkcode Jobs.result}. */

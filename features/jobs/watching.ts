@@ -9,6 +9,7 @@ import { firstOf } from "../../internal/util/time_outs.ts";
 import { closedError } from "../../transports/kit/rules.ts";
 import { isFinal, type JobRecord, statusOf } from "./record.ts";
 import type { Records } from "./records.ts";
+import { isOfOtherStart } from "./starts.ts";
 import type { JobStatus, JobWatchOptions } from "./types.ts";
 
 /** A watcher reads at so many beats in a row, for a quick job, and from then on at every second one. */
@@ -28,6 +29,7 @@ export async function* changesOf(
   const stopListening = records.listen(id, () => written.resolve(undefined));
   const aborted = (): undefined => undefined;
   let last: string | undefined;
+  let lastRecord: JobRecord | undefined;
   const sinceMs = records.clock.elapsed();
   try {
     for (let beats = 0; !signal?.aborted;) {
@@ -39,11 +41,14 @@ export async function* changesOf(
       const record = found?.record;
       if (found && !record && (ifUnknown !== "wait" || last !== undefined)) throw unknownJob(id);
       if (record !== undefined) {
-        const status = statusOf(id, record);
+        // A busy id can end and restart between two reads.
+        const hasRestarted = lastRecord !== undefined && isOfOtherStart(record, lastRecord);
+        const status = hasRestarted && record.previous ? record.previous : statusOf(id, record);
         const text = JSON.stringify({ ...status, updatedAtMs: 0 });
         if (text !== last) yield status;
         if (isFinal(status.state)) return;
         last = text;
+        lastRecord = record;
       }
       const earlyMs = found &&
         earlyIntervalOf(record, records.clock.elapsed() - sinceMs, records.now());

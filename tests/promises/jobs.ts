@@ -1,6 +1,7 @@
 /**
  * Plays a trial of jobs. In each round a publisher and a worker are killed, and in all but the first the store too.
  * Every job must get the right final state, and no parent may start before its parts have ended or its deadline has come.
+ * One id restarts in each round, just before the kills.
  * At the end, the failed jobs are retried, and the groups are erased.
  *
  * @module
@@ -42,6 +43,9 @@ const ABANDONED = 3;
 const DEADLINE_MS = 3_000;
 /** The serial of the job that is cancelled while it runs. */
 const HANGING = 9_001;
+/** The id that restarts, and its serial in each round. These are slow jobs, so that a kill can meet them. */
+const UNIQUE = { messageId: "unique", restart: "finished" } as const;
+const RESTARTS = ROUNDS.map((round) => 10_000 + 10 * round);
 /** These jobs fail after the last kill, so nothing excuses a repeat of their retry. */
 const LATE_FAILURES = partsOf(8).filter(failsForGood);
 const ALL_SINGLES = [...[...ROUNDS, ABANDONED].flatMap(singlesOf), ...LATE_FAILURES];
@@ -74,7 +78,16 @@ export async function playJobs(
       });
       const begun = () => ledger.of("begun").filter(({ n }) => partsOf(round).includes(n));
       await ledger.until("parts run", () => begun().length >= 10);
+      const data = { n: RESTARTS[round] };
+      await publishing(async (_, jobs) => {
+        await Promise.all([1, 2, 3].map(() => jobs.publish(STEP, data, UNIQUE)));
+      });
       await Promise.all([workers.kill(begun().at(-1)!.worker), round > 0 && store.restart()]);
+      await ledger.until(
+        "the restart is done",
+        async () => await stateOf(UNIQUE.messageId) === "done",
+      );
+      assert.deepEqual(await jobs.result(UNIQUE.messageId), data);
     }
     const earliestMs = Date.now() + DEADLINE_MS;
     await publishing((place) =>
@@ -180,7 +193,7 @@ async function audit(jobs: Jobs, ledger: Ledger, earliestMs: number): Promise<vo
     }
   }
 
-  const all = [...ALL_SINGLES, ...ROUNDS.flatMap(partsOf)];
+  const all = [...ALL_SINGLES, ...RESTARTS, ...ROUNDS.flatMap(partsOf)];
   const serialsOf = (kind: "done" | "failed") => new Set(ledger.of(kind).map(({ n }) => n));
   assert.deepEqual({ handled: serialsOf("done"), hooked: serialsOf("failed") }, {
     handled: new Set(all.filter((n) => !failsForGood(n))),

@@ -5,7 +5,7 @@
  */
 
 import { orUndefined } from "../../../core/thrown.ts";
-import { versionIn } from "../../../internal/util/message_version.ts";
+import { cancelableVersionIn } from "../../../internal/util/message_version.ts";
 import { promiseOf } from "../../../internal/util/time_outs.ts";
 
 /** The part of `AsyncLocalStorage` that is used. It holds the version of each running message by its id. */
@@ -32,9 +32,9 @@ let running = 0;
 
 /** Runs the handler of the messages that have these values of `meta`. */
 export function asHandlerOf<T>(metas: readonly unknown[], work: () => Promise<T>): Promise<T> {
-  if (!metas.some(versionIn) || !(storage ??= newStorage())) return work();
+  if (!metas.some(cancelableVersionIn) || !(storage ??= newStorage())) return work();
   const versions = new Map<unknown, string>(
-    metas.filter(versionIn).map((meta) => [Object(meta).id, versionIn(meta)!]),
+    metas.filter(cancelableVersionIn).map((meta) => [Object(meta).id, cancelableVersionIn(meta)!]),
   );
   running++;
   return storage.run(versions, () => promiseOf(work)).finally(() => {

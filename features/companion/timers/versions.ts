@@ -13,7 +13,11 @@
 import { projectionOf } from "../../../core/projection.ts";
 import { decodeWindow, encodeUtf8 } from "../../../core/text.ts";
 import { orUndefined } from "../../../core/thrown.ts";
-import { VERSION_MEMBER, versionIn } from "../../../internal/util/message_version.ts";
+import {
+  cancelableVersionIn,
+  VERSION_MEMBER,
+  versionIn,
+} from "../../../internal/util/message_version.ts";
 import type { BabelQueueEvent } from "../../../runtime/api/events.ts";
 import { messageId } from "../../../runtime/api/publish_options.ts";
 import { hashOf } from "../store/hash.ts";
@@ -42,16 +46,26 @@ function withoutMeta(head: string, name: string): string {
   return head;
 }
 
+/** Returns `meta` of a message that may have a version. Any other body is not parsed. */
+function versionedMetaOf(body: Uint8Array): { readonly id?: unknown } | undefined {
+  const text = decodeWindow(body);
+  return text.includes(VERSION_MEMBER) ? orUndefined(() => JSON.parse(text).meta) : undefined;
+}
+
+/** Returns the version of a cancelable message or of a job, or an empty text. */
+export function versionOf(body: Uint8Array): string {
+  return versionIn(versionedMetaOf(body)) ?? "";
+}
+
 /** Returns `meta.id` and the version of a cancelable message, and undefined for any other. */
 export function identityOf(body: Uint8Array): { id: string; version: string } | undefined {
-  const text = decodeWindow(body);
-  const meta = text.includes(VERSION_MEMBER) && orUndefined(() => JSON.parse(text).meta);
-  const version = versionIn(meta);
+  const meta = versionedMetaOf(body);
+  const version = cancelableVersionIn(meta);
   if (version === undefined) return undefined;
   // Any producer can write this member, also beside an id that is too long for a store.
   return orUndefined(() => {
-    messageId("meta.id", meta.id);
-    return { id: meta.id, version };
+    messageId("meta.id", meta!.id);
+    return { id: meta!.id as string, version };
   });
 }
 

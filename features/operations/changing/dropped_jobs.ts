@@ -8,6 +8,7 @@ import { BabelQueueError } from "../../../core/errors.ts";
 import { codeOf, messageOf } from "../../../core/thrown.ts";
 import type { BabelQueue } from "../../../runtime/babel_queue.ts";
 import { linkOf } from "../../companion/admin.ts";
+import { versionOf } from "../../companion/timers/versions.ts";
 import { endJobOf } from "../../jobs/ending.ts";
 import { Groups } from "../../jobs/groups.ts";
 import { Records } from "../../jobs/records.ts";
@@ -49,9 +50,10 @@ export async function droppedJobsOf(
     async end(messages): Promise<Error[]> {
       const [error, caller] = [new Error("An operator has dropped its message"), {}];
       const results = await Promise.allSettled(
-        messages.map(({ id, queue, urn }) =>
-          endJobOf(records, groups, { id, queue, urn, error }, undefined, caller)
-        ),
+        messages.map(({ id, queue, urn, stored }) => {
+          const ended = { id, queue, urn, messageVersion: versionOf(stored.body), error };
+          return endJobOf(records, groups, ended, undefined, caller);
+        }),
       );
       const failure = results.find((one) => one.status === "rejected");
       if (failure === undefined) return [];

@@ -120,7 +120,12 @@ export class RetryChoice {
     const unread = [...new Set(ids)].filter((id) => !this.known.has(id));
     for await (const [id, record] of readRecords(this.#records, unread, this.#scope.signal)) {
       // Results and progress can be large, and the swap reads the record again.
-      this.known.set(id, { ...record, result: undefined, progress: undefined });
+      this.known.set(id, {
+        ...record,
+        result: undefined,
+        progress: undefined,
+        previous: undefined,
+      });
     }
   }
 

@@ -47,6 +47,13 @@ const CALLS = {
   // The tenant's middleware is around `idempotent`, so the result and `done` are two writes.
   job: { ...HANDLED, "companion.find": 1, "companion.swap": 3 },
   followedJob: { ...HANDLED, "companion.find": 20, "companion.swap": 4 },
+  restartedJob: {
+    ...HANDLED,
+    "companion.claim": 1,
+    "companion.find": 2,
+    "companion.remove": 1,
+    "companion.swap": 4,
+  },
   erasedJob: { "companion.find": 2, "companion.swap": 1 },
   // With the calls of the plan, which also reads the status of the queue.
   retriedJob: {
@@ -140,6 +147,17 @@ for (const [name, broker] of SET_UPS) {
           results.push(jobs.result(id));
         }
       };
+      /** Publishes one id twice, of which the first runs. */
+      const restart = (round: number) =>
+        Promise.all(TENANTS.map((one) =>
+          tenant.run(one, async () => {
+            const name = `${one}-${round}-unique-job`;
+            const options = { messageId: `${one}-unique`, restart: "finished" } as const;
+            dueAtMs.set(name, clock.elapsed());
+            for (let n = 0; n < 2; n++) await jobs.publish(JOB, service.data(name, 5), options);
+            results.push(jobs.result(options.messageId));
+          })
+        ));
       const workers: BabelQueue[] = [];
       const deploy = async () => {
         const bq = service.client();
@@ -170,9 +188,11 @@ for (const [name, broker] of SET_UPS) {
         10: () => publish("index", 5, { delayMs: 30 * SECOND, cancelable: true }),
         11: () => publish("index", 5, { delayMs: 30 * SECOND, cancelable: true }),
         20: follow,
+        24: () => restart(1),
         25: deploy,
         26: deploy,
         27: retry,
+        28: () => restart(2),
       };
       await deploy();
       await deploy();
@@ -213,7 +233,7 @@ for (const [name, broker] of SET_UPS) {
         late: [],
         laterAttempts: [],
         ticks: [2, 6, 10, 14, 18, 22].flatMap((minute) => [minute, minute]),
-        results: [...TENANTS, ...TENANTS],
+        results: [...TENANTS, ...TENANTS, ...TENANTS, ...TENANTS],
         left: { ready: 0, inFlight: 2 },
       });
     }));
@@ -253,6 +273,9 @@ for (const [name, broker] of SET_UPS) {
           job: await callsOf(() => jobs.publish(JOB, service.data("job", 5))),
           followedJob: await callsOf(() => jobs.publish(JOB, service.data("job", 10 * SECOND))),
           retriedJob: await callsOf(() => service.retry(bq, "retried")),
+          restartedJob: await callsOf(() =>
+            jobs.publish(JOB, service.data("job", 5), { messageId: "retried", restart: "finished" })
+          ),
           erasedJob: await callsOf(() => jobs.erase("retried")),
           tick: await callsOf(async () => {
             await bq.schedule("sync", { everyMs: MINUTE }, WORK, service.data("tick", 5), {

@@ -54,6 +54,7 @@ test(
       "unknown job failed",
       "dropped job failed",
       ...["job", "parent", "after a kill"].map((what) => `retried ${what}`),
+      ...["job", "parent", "after a kill"].map((what) => `restarted ${what}`),
       "hook",
       "stall behind silent handlers",
       "event tickSkipped",

@@ -16,6 +16,7 @@ import type { Taken } from "./broker.ts";
 import { Client } from "./client.ts";
 import { drawFeatures } from "./features.ts";
 import { eraseJobs } from "./erasure.ts";
+import { restartJobs } from "./restarts.ts";
 import { retryFailedJobs } from "./retries.ts";
 import { FinalStates } from "./rules/final_states.ts";
 import { Line } from "./rules/line.ts";
@@ -83,6 +84,7 @@ async function play(world: World): Promise<void> {
     for (const rule of world.rules) await rule.end?.();
     await retryFailedJobs(world);
     await eraseJobs(world);
+    await restartJobs(world);
     await world.producer.stop();
   });
   await until(world, () => world.planned === 0);

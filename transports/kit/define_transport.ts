@@ -4,6 +4,7 @@
  * @module
  */
 
+import { Once } from "../../core/once.ts";
 import { withDeprecatedCalls } from "../../internal/compat/transport.ts";
 import { DeliveryBook } from "./book.ts";
 import type { Book, Driver, DriverAdmin } from "./driver.ts";
@@ -116,6 +117,7 @@ class LifeCycle<Connection, Handle> {
   readonly #closed: AbortController = new AbortController();
   /** Aborted by the signal of any call of `close`. */
   readonly #deadline: AbortController = new AbortController();
+  readonly #warned: Once = new Once();
   #state: "new" | "opening" | "open" | "closed" = "new";
   #open: { readonly connection: Connection; readonly context: TransportContext } | undefined;
   #closing: Promise<void> | undefined;
@@ -144,9 +146,21 @@ class LifeCycle<Connection, Handle> {
     this.#state = "opening";
     const closed = this.#closed.signal;
     const { signal, end } = firstOf([options?.signal, closed]);
+    // While the broker is down, each attempt to open finds the same settings.
+    const emit: TransportContext["emit"] = (event) => {
+      const isOfSetting = event.type === "warning" && event.code === "setting";
+      if (!isOfSetting || this.#warned.first(event.message)) context.emit(event);
+    };
+    const forDriver: TransportContext = {
+      ...context,
+      clock: context.clock,
+      random: () => context.random(),
+      bytes: (length) => context.bytes(length),
+      emit,
+    };
     let connection: Connection;
     try {
-      connection = await this.#driver.open(context, { signal, closed, books: this.#books });
+      connection = await this.#driver.open(forDriver, { signal, closed, books: this.#books });
     } catch (error) {
       if (this.#isClosed) throw cannotOpen(this.#title, true);
       this.#state = "new";

@@ -69,7 +69,8 @@ export function urlAndOptions<Options extends object>(
   }
   if (!isUrl || !isPlain(more) || (more as { url?: unknown }).url !== undefined) {
     const message =
-      "Cannot use the second argument: give a URL and an object of options without 'url', or options alone";
+      "Cannot use the second argument: give a URL and an object of options without 'url', or options alone" +
+      (isUrl ? "" : "; the URL is missing, perhaps because its variable is not set");
     throw new BabelQueueError("invalid_option", message);
   }
   return { ...more, url: first } as Options;

@@ -36,6 +36,7 @@ jobs.handle<Step>(STEP, async ({ n, hangs }, ctx) => {
   if (hangs) write({ is: "turnedAway", n });
   ctx.signal.throwIfAborted();
   if (failsForGood(n) && !plan.isMended) throw new NonRetriableError(`job ${n} is broken`);
+  if (ctx.maxAttempts !== 8) throw new NonRetriableError("a wrong limit");
   if (failsOnce(n) && ctx.attempt === 1) throw new Error("not yet");
   write({ is: "done", n });
   return { n };

@@ -138,9 +138,10 @@ export class Service {
 
   async work(
     { name, workMs, email }: Record<string, unknown>,
-    ctx: { attempt: number },
+    ctx: { attempt: number; maxAttempts?: number | undefined },
   ): Promise<void> {
     const { clock, tenant } = this;
+    if (ctx.maxAttempts !== 8) throw new Error(`the limit of attempts is ${ctx.maxAttempts}`);
     this.runs.push({ name: String(name), attempt: ctx.attempt, atMs: clock.elapsed() });
     await clock.sleep(Number(workMs));
     if (email !== `owner@${tenant.getStore()}.example`) {

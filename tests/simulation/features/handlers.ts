@@ -122,6 +122,9 @@ class UserCode {
     });
     for (const { taken, ctx } of all) {
       if (log.traced) log.step(client.name, `begins ${taken.work}`);
+      if (ctx.maxAttempts !== world.settings.options.maxAttempts) {
+        world.broken("a handler knows its limit of attempts", String(taken.work));
+      }
       world.tell((rule) => rule.attemptBegins?.(taken, ctx.attempt));
       world.tell((rule) => rule.handlerBegins?.(taken));
       setRunning(taken, true);

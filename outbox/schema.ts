@@ -132,6 +132,12 @@ const INDEXES = [
 ] as const;
 
 /**
+ * The index that counts parked rows without reading kept ones; on MySQL, `due` does that. Only a new table gets it,
+ * because building it blocks writes, and programs run `migrate()` or the printed schema at each start.
+ */
+const PARKED_INDEX = ["parked", "", "(id) WHERE status = 'parked'"] as const;
+
+/**
  * Returns the statements that create the table, for a migration tool.
  *
  * @param dialect The database.
@@ -173,7 +179,7 @@ export function outboxSchema(
 function indexOn(
   dialect: SqlDialect,
   { schema, table, quoted, quotedTable }: TableName,
-  [end, plain, partial]: typeof INDEXES[number],
+  [end, plain, partial]: readonly [string, string, string],
 ): string {
   const name = `${table}_${end}`;
   if (dialect === "mysql") return `CREATE INDEX ${name} ON ${quoted} ${plain}`;
@@ -199,6 +205,7 @@ async function createMissing(runner: SqlRunner, name: TableName): Promise<void> 
   let columns = await columnNames(runner, name);
   if (columns.size === 0) {
     await runner.execute(outboxSchema(dialect, optionsOf(name))[0]);
+    if (dialect !== "mysql") await runner.execute(indexOn(dialect, name, PARKED_INDEX));
     columns = await columnNames(runner, name);
   }
   for (const [column, type] of OURS) {

@@ -375,13 +375,12 @@ export class SqlOutboxStore implements LeasingOutboxStore {
    * @returns Pending and parked rows, and how long the oldest pending one has waited.
    */
   async backlog(): Promise<OutboxBacklog> {
-    const counts = await storeRows(
-      this.#db,
-      `SELECT status, count(*) AS rows_there FROM ${this.#name.quoted} ` +
-        "WHERE status IN ('pending', 'parked') GROUP BY status",
+    // Each status has a partial index of its own, which a test for both at once would not use.
+    const counting = ["pending", "parked"].map((status) =>
+      `(SELECT count(*) FROM ${this.#name.quoted} WHERE status = '${status}') AS ${status}`
     );
-    const of = (status: string): number =>
-      Number(counts.find((row) => row["status"] === status)?.["rows_there"] ?? 0);
+    const [counts] = await storeRows(this.#db, `SELECT ${counting.join(", ")}`);
+    const of = (status: string): number => Number(counts?.[status] ?? 0);
     const [oldest] = await storeRows(
       this.#db,
       `SELECT ${this.#dialect.age} AS age_ms FROM ${this.#name.quoted} WHERE status = 'pending' ORDER BY id LIMIT 1`,

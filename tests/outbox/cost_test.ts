@@ -10,6 +10,7 @@ import { systemClock } from "../../core/clock.ts";
 import type { SqlRunner } from "../../outbox/mod.ts";
 import { test } from "../fixtures/harness.ts";
 import { clientsOfFile, openSqlite, tableName } from "../fixtures/databases.ts";
+import { fill, reads } from "./rows_read.ts";
 import { MAKE } from "./sql_fixture.ts";
 
 const BACKLOG = 10_000;
@@ -17,30 +18,6 @@ const BATCH = 10;
 const CLAIMS = 15;
 /** Reads that one claim may need on average; a scan of the backlog is far above it. */
 const MAX_READS = 2_500;
-
-/** Adds rows; `key` and `status` are SQL, and may use the number `n` of the row. */
-function fill(db: SqlRunner, table: string, count: number, key: string, status = "'pending'") {
-  const digits = `(${
-    Array.from({ length: 10 }, (_, d) => `SELECT ${d} AS d`).join(" UNION ALL ")
-  })`;
-  const numbers = "SELECT a.d + 10 * b.d + 100 * c.d + 1000 * e.d AS n " +
-    `FROM ${digits} a, ${digits} b, ${digits} c, ${digits} e`;
-  return db.execute(
-    `INSERT INTO ${table} (queue, body, message_key, status) ` +
-      `SELECT 'orders', '{}', ${key}, ${status} FROM (${numbers}) x WHERE n < ${count} ORDER BY n`,
-  );
-}
-
-/** Rows and index entries that this connection has read. SQLite does not count them. */
-async function reads(db: SqlRunner, table: string): Promise<number> {
-  if (db.dialect === "sqlite") return 0;
-  const rows = await db.query(
-    db.dialect === "mysql"
-      ? "SHOW SESSION STATUS WHERE Variable_name LIKE 'Handler_read%' OR Variable_name = 'Handler_icp_attempts'"
-      : `SELECT pg_stat_get_xact_tuples_returned(oid) AS "Value" FROM pg_class WHERE relname LIKE '${table}%'`,
-  );
-  return rows.reduce((sum, row) => sum + Number(row["Value"]), 0);
-}
 
 type Part = readonly [count: number, key: string, status?: string];
 

@@ -273,16 +273,28 @@ export class SqlTimers {
     const { from, untilMs, max, backwards } = range;
     const key = await this.keyOf(queue);
     const past = backwards ? "<" : ">";
-    const behind = from ? ` AND due_at ${past}= ? AND (due_at ${past} ? OR id ${past} ?)` : "";
-    // Given `queue_key = ?`, MariaDB reads backwards from the end of the queue, and not from the position.
-    const [ofQueue, order, keys] = backwards && this.#dialect === "mysql"
-      ? ["queue_key >= ? AND queue_key <= ?", `queue_key DESC, ${orderOf(range)}`, [key, key]]
+    // Given `queue_key = ?`, MariaDB reads from one end of the queue, and not from the position.
+    const byQueue = backwards ? "queue_key DESC" : "queue_key";
+    const [ofQueue, order, keys] = (backwards || from) && this.#dialect === "mysql"
+      ? ["queue_key >= ? AND queue_key <= ?", `${byQueue}, ${orderOf(range)}`, [key, key]]
       : ["queue_key = ?", orderOf(range), [key]];
+    const conditions = [ofQueue];
+    const values: SqlValue[] = [...keys];
+    // Of two upper bounds, SQLite seeks to only one, so that must be the position.
+    if (!backwards || !from) {
+      conditions.push("due_at <= ?");
+      values.push(untilMs);
+    }
+    // Among timers of one time, MySQL seeks only by the long form, and the others only by a comparison of rows.
+    if (from && this.#dialect === "mysql") {
+      conditions.push(`(due_at ${past} ? OR (due_at = ? AND id ${past} ?))`);
+      values.push(from[0], ...from);
+    } else if (from) {
+      conditions.push(`(due_at, id) ${past} (?, ?)`);
+      values.push(...from);
+    }
     const sql = `SELECT id, ${columns} FROM ${this.#rows.name} ` +
-      `WHERE ${ofQueue} AND due_at <= ?${behind} ORDER BY ${order} LIMIT ?`;
-    // Of two upper bounds, SQLite seeks to only one, so both are the position.
-    const values: SqlValue[] = [...keys, backwards && from ? from[0] : untilMs];
-    if (from) values.push(from[0], ...from);
+      `WHERE ${conditions.join(" AND ")} ORDER BY ${order} LIMIT ?`;
     return [sql, [...values, Math.min(max, Number.MAX_SAFE_INTEGER)]];
   }
 

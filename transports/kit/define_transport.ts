@@ -89,10 +89,10 @@ function adminMembers<Connection>(
     };
   }
   if (admin.queues) {
-    members.queues = async function* ({ signal } = {}) {
+    members.queues = async function* ({ signal, cheap } = {}) {
       const connection = use("list the queues");
       signal?.throwIfAborted();
-      yield* admin.queues!(connection, signal);
+      yield* admin.queues!(connection, signal, cheap);
     };
   }
   if (admin.remove) {

@@ -87,10 +87,11 @@ export interface DriverAdmin<Connection> {
   size?(connection: Connection, queue: string, gaps?: boolean, cheap?: boolean): Promise<QueueSize>;
   /** Reads waiting messages without removing any. */
   peek?(connection: Connection, queue: string, options: PeekOptions): AsyncIterable<Peeked>;
-  /** Lists the queues. */
+  /** Lists the queues. With `cheap`, the list may be a minute old. */
   queues?(
     connection: Connection,
     signal: AbortSignal | undefined,
+    cheap?: boolean,
   ): AsyncIterable<string> | Iterable<string>;
   /** Removes ready messages that `peek` returned. */
   remove?(

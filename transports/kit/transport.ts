@@ -636,7 +636,12 @@ export interface Transport extends AsyncDisposable {
   /** Counts the messages of a queue. */
   size?(queue: string, options?: SizeOptions): Promise<QueueSize>;
   /** Lists the queues, dead-letter queues included, without those that the transport keeps for itself. */
-  queues?(options?: SignalOptions): AsyncIterable<string>;
+  queues?(
+    options?: SignalOptions & {
+      /** True accepts a list that is up to a minute old, for a caller that polls. */
+      readonly cheap?: boolean;
+    },
+  ): AsyncIterable<string>;
   /**
    * Removes ready messages, and leaves the others untouched and in order. A running `peek` of that
    * queue on this transport misses no message because of it.

@@ -32,7 +32,7 @@ import { PollBackOff } from "./receiving/idle_wait.ts";
 import type { Layout } from "./layouts/layout.ts";
 import { legacyLayout } from "./layouts/legacy.ts";
 import { zsetKeys, zsetLayout } from "./layouts/zset.ts";
-import { storedQueues } from "./admin/listing.ts";
+import { KeptLists } from "./admin/kept_lists.ts";
 import { type RedisOptions, type ResolvedOptions, resolveOptions } from "./options.ts";
 import { type LayoutMove, moveMessages } from "./admin/other_layout.ts";
 import { ownCompanion } from "./companion/companion.ts";
@@ -147,6 +147,7 @@ export function redis(
         context,
         publish: publisherOf({ ...layout, queue: layoutOf }, connection, context, signals.closed),
         checks: new ServerChecks(connection, context),
+        lists: new KeptLists(connection, resolved, context.clock),
         browserOf: perQueue((name) => new Browser(name, connection, layoutOf(name), layout.unpack)),
       };
     },
@@ -182,7 +183,7 @@ export function redis(
   };
   return defineTransport(driver, (use) => ({
     forLooks: { peekReadsInTurn: true as const },
-    forTools: toolSupport(resolved, () => use("inspect the server").connection),
+    forTools: toolSupport(resolved, () => use("inspect the server")),
     async requeueUnexpiring(queue: string): Promise<number> {
       const doing = `requeue '${queue}'`;
       const { connection } = use(doing, queue);
@@ -204,6 +205,7 @@ interface Open {
   readonly context: TransportContext;
   readonly publish: PublishFunction;
   readonly checks: ServerChecks;
+  readonly lists: KeptLists;
   browserOf(queue: string): Browser;
 }
 
@@ -214,9 +216,9 @@ function adminOf(options: ResolvedOptions, layoutOf: Layout["queue"]): DriverAdm
     peek: ({ browserOf }, queue, given) => browserOf(queue).peek(given),
     remove: ({ browserOf, context }, queue, messages) =>
       browserOf(queue).remove(messages, context.bytes(16)),
-    async *queues({ connection }, signal) {
+    async *queues({ lists }, signal, cheap) {
       try {
-        for await (const { queue } of storedQueues(connection, options, "own", signal)) yield queue;
+        for (const { queue } of await lists.queues("own", signal, cheap)) yield queue;
       } catch (error) {
         if (error instanceof BabelQueueError || signal?.aborted) throw error;
         throw connectionError("list the queues", error);

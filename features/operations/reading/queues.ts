@@ -44,6 +44,7 @@ export async function queuesOf(
   bq: BabelQueue,
   given: readonly string[] | undefined,
   signal: AbortSignal | undefined,
+  cheap: boolean = false,
 ): Promise<Queues> {
   const { transport, internals: { deadLetterQueueOf, connected } } = clientOf(bq);
   if (given === undefined && transport.queues === undefined) {
@@ -61,7 +62,7 @@ export async function queuesOf(
         bq,
         "list the queues",
         signal,
-        (signal) => Array.fromAsync(transport.queues!({ signal })),
+        (signal) => Array.fromAsync(transport.queues!({ signal, ...(cheap && { cheap }) })),
       ),
   );
   if (given === undefined) {

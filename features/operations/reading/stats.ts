@@ -35,7 +35,7 @@ export interface StatsOptions {
 export interface CountOptions extends StatsOptions {
   /**
    * True counts as cheaply as a metrics scrape does, for a caller that polls. A count may then have
-   * a `limitation`.
+   * a `limitation`, and on a large Redis a new queue can show a minute late.
    *
    * @default {false}
    */
@@ -98,7 +98,7 @@ export async function stats(
 ): Promise<readonly QueueStats[]> {
   const checks = { queues: queueList, cheap: flag, signal: abortSignal };
   const { queues, cheap, signal } = checkOptions(options, checks);
-  return await statsOf(bq, (await queuesOf(bq, queues, signal)).pairs, signal, cheap);
+  return await statsOf(bq, (await queuesOf(bq, queues, signal, cheap)).pairs, signal, cheap);
 }
 
 /** Counts pairs of queues. */
@@ -110,6 +110,10 @@ export async function statsOf(
 ): Promise<QueueStats[]> {
   const all: QueueStats[] = [];
   const sizeOf = sizerOf(bq, cheap);
+  // Redis may have answered with an older list, so a queue that it lacks can have messages by now.
+  if (cheap && bq.transport.name === "redis") {
+    pairs = pairs.map((pair) => ({ ...pair, unlisted: false }));
+  }
   for (let at = 0; at < pairs.length; at += CONCURRENCY) {
     const some = Promise.all(
       pairs.slice(at, at + CONCURRENCY).map((pair) => count(bq, pair, sizeOf)),

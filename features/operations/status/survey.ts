@@ -99,7 +99,7 @@ export class Survey {
 
   #list(): Promise<readonly string[] | undefined> {
     return this.#listed ??= this.#ask(async (signal) => {
-      const { pairs } = await queuesOf(this.#bq, undefined, signal);
+      const { pairs } = await queuesOf(this.#bq, undefined, signal, true);
       return pairs.flatMap(({ queue, deadLetterQueue }) => [queue, deadLetterQueue]);
     });
   }

@@ -18,6 +18,8 @@ import { Trail } from "./trail.ts";
 const PEEK_PAGE = 16;
 /** Pages double while they have fewer bytes: Redis walks the list for each one (bench/operations). */
 const PEEK_PAGE_BYTES = 262_144;
+/** The distances, in pages, at which a peek looks for its place in a list that has moved. */
+const PAGES_BACK: readonly number[] = [0.25, 2, 8];
 /** Limits of one call that removes, so that other clients do not wait long. */
 const REMOVE_BATCH = 1_000;
 const REMOVE_BYTES = 1_048_576;
@@ -198,12 +200,29 @@ export class Browser {
     const { index, stored } = follow(anchor);
     const members = await this.#page(ready, index, count);
     if (stored === undefined || isSame(members[0], stored)) return { start: index, members };
+    // Workers move the list towards its head. LPOS walks all of it, so look nearby first.
+    for (const pages of PAGES_BACK) {
+      const start = Math.max(0, index - Math.ceil(pages * count));
+      const nearby = await this.#page(ready, start, index - start + count);
+      const beginsBeforeAnchor = start === 0 || trail.hasOnce(nearby[0]);
+      if (!beginsBeforeAnchor) continue;
+      const [at, twin] = nearby.flatMap((member, at) => isSame(member, stored) ? at : []);
+      if (at === undefined || twin !== undefined || start + at > index) {
+        return await this.#overlappingPage(index, trail, count);
+      }
+      return { start: start + at, members: nearby.slice(at, at + count) };
+    }
     const found = (await this.#list(["LPOS", ready, stored, "COUNT", "0"], ready)).map(Number);
     // The list may move once more before the next read. Of equal values, none is known to be the anchor.
     if (found.length === 1 && found[0]! < index && tries > 1) {
       return await this.#readyPage({ ...anchor, index: found[0]! }, trail, count, tries - 1);
     }
-    // Others have removed it, and any number around it. What is left of the trail lies before all the rest.
+    return await this.#overlappingPage(index, trail, count);
+  }
+
+  /** Others may have removed the anchor, and any number around it. What is left of the trail lies before all the rest. */
+  async #overlappingPage(index: number, trail: Trail, count: number): Promise<Page> {
+    const { ready } = this.#layout.places;
     for (let back = count;; back *= 2) {
       const start = Math.max(0, index - back);
       const members = await this.#page(ready, start, count);

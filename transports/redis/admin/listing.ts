@@ -13,9 +13,11 @@ import { unframe } from "../message.ts";
 import type { ResolvedOptions } from "../options.ts";
 
 /** Number of keys that one SCAN looks at. */
-const SCAN_COUNT = "1000";
+const SCAN_COUNT = "5000";
 /** Any key prefix of Laravel. */
 const LARAVEL = /^.*?queues:(?=.)/s;
+
+type KeyType = "list" | "zset";
 
 /** A queue, and the layout that it is stored in. */
 export interface StoredQueue {
@@ -36,16 +38,21 @@ export async function* storedQueues(
   options: ResolvedOptions,
   wanted: "own" | "all",
   signal: AbortSignal | undefined,
+  onScan?: () => void,
 ): AsyncGenerator<StoredQueue> {
   if (wanted === "own") await refuseLoneNode(connection);
   const seen = new Set<string>();
   const prefix = wanted === "own" && options.layout === "zset" ? options.prefix : "";
-  for (const type of ["list", "zset"] as const) {
-    for await (const keys of scan(connection, prefix, type, signal)) {
+  for (const types of passesOf(options, wanted)) {
+    for await (const keys of scan(connection, prefix, types, signal)) {
+      onScan?.();
       const found = await Promise.all(keys.map(async (key) => {
-        const stored = await queueOf(connection, options, key, type);
-        if (stored === undefined || (wanted === "own" && !stored.own)) return [];
-        return await holdsMessages(connection, key, type) ? [stored] : [];
+        for (const type of types) {
+          const stored = await queueOf(connection, options, key, type);
+          if (stored === undefined || (wanted === "own" && !stored.own)) continue;
+          if (await holdsMessages(connection, key, type)) return [stored];
+        }
+        return [];
       }));
       for (const stored of found.flat()) {
         const name = JSON.stringify(stored);
@@ -54,6 +61,16 @@ export async function* storedQueues(
       }
     }
   }
+}
+
+/**
+ * Returns the types of key for each pass. SCAN filters by only one type, and without that filter it
+ * would send the name of every key. So one pass serves both types only under a prefix for queues.
+ */
+function passesOf({ layout, prefix }: ResolvedOptions, wanted: "own" | "all"): KeyType[][] {
+  if (wanted === "own" && layout === "legacy") return [["list"]];
+  if (wanted === "own" && prefix.endsWith("queues:")) return [["zset", "list"]];
+  return [["list"], ["zset"]];
 }
 
 /** SCAN on one node of a cluster succeeds, and misses the keys of the others. A user may lack the right to ask. */
@@ -73,16 +90,17 @@ async function refuseLoneNode(connection: BrokerConnection): Promise<void> {
 async function* scan(
   connection: BrokerConnection,
   prefix: string,
-  type: string,
+  types: readonly KeyType[],
   signal: AbortSignal | undefined,
 ): AsyncGenerator<string[]> {
   const { keyPrefix } = connection;
   const pattern = `${(keyPrefix + prefix).replace(/[\\*?[\]]/g, "\\$&")}*`;
+  const ofType = types.length === 1 ? ["TYPE", ...types] : [];
   for (const server of await connection.servers()) {
     let cursor = "0";
     do {
       signal?.throwIfAborted();
-      const command = ["SCAN", cursor, "MATCH", pattern, "COUNT", SCAN_COUNT, "TYPE", type];
+      const command = ["SCAN", cursor, "MATCH", pattern, "COUNT", SCAN_COUNT, ...ofType];
       const [next, keys] = await server.call(command) as [RedisReply, readonly RedisReply[]];
       cursor = replyText(next);
       yield keys.map((key) => replyText(key).slice(keyPrefix.length));
@@ -95,7 +113,7 @@ async function queueOf(
   connection: BrokerConnection,
   { layout, prefix, processingSuffix }: ResolvedOptions,
   key: string,
-  type: "list" | "zset",
+  type: KeyType,
 ): Promise<StoredQueue | undefined> {
   const ready = type === "list" ? key : /^(.+):(?:delayed|reserved)$/s.exec(key)?.[1];
   if (ready === undefined || key.endsWith(":notify")) return undefined;

@@ -7,20 +7,21 @@
 import type { BrokerLocation, ToolSupport } from "@bq/core/transport";
 import { replyText } from "../client.ts";
 import type { BrokerConnection } from "../connection.ts";
-import { hasTokens, type StoredQueue, storedQueues } from "./listing.ts";
+import type { KeptLists } from "./kept_lists.ts";
+import { hasTokens, type StoredQueue } from "./listing.ts";
 import type { ResolvedOptions } from "../options.ts";
 
-/** Makes the answers for tools. `connection` returns that of the open transport. */
+/** Makes the answers for tools. `open` returns the parts of the open transport. */
 export function toolSupport(
   options: ResolvedOptions,
-  connection: () => BrokerConnection,
+  open: () => { readonly connection: BrokerConnection; readonly lists: KeptLists },
 ): ToolSupport {
   return {
     location: () => locationOf(options),
     async elsewhere(queues, signal) {
       const sentences = new Set<string>();
       let isBare = true;
-      for await (const stored of storedQueues(connection(), options, "all", signal)) {
+      for (const stored of await open().lists.queues("all", signal, true)) {
         isBare = false;
         // The dead letters of a queue are often all that it has.
         const wanted = queues.flatMap((queue) => [queue, `${queue}.dlq`]);
@@ -33,12 +34,12 @@ export function toolSupport(
           }
         }
       }
-      return isBare ? await otherDatabases(connection(), options) : [...sentences];
+      return isBare ? await otherDatabases(open().connection, options) : [...sentences];
     },
     async settingsBehind(name, queue) {
       const prefix = name.slice(0, -queue.length);
       const isLegacy = options.layout === "legacy";
-      if (!prefix.endsWith("queues:") && !(isLegacy && await hasTokens(connection(), name))) {
+      if (!prefix.endsWith("queues:") && !(isLegacy && await hasTokens(open().connection, name))) {
         return undefined;
       }
       return `layout=zset&prefix=${isLegacy ? "" : options.prefix}${prefix}`;

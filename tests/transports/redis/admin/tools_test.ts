@@ -7,6 +7,7 @@
 
 import assert from "node:assert/strict";
 import type { Peeked, Transport } from "@bq/core/transport";
+import { stats, whyEmpty } from "@bq/core/operations";
 import { redis, transportFromUrl } from "@bq/redis";
 import { B0 } from "../../../contract/vectors.ts";
 import {
@@ -17,6 +18,7 @@ import {
 } from "../../../fixtures/brokers/mod.ts";
 import { bytes, latinText } from "../../../fixtures/bytes.ts";
 import { test } from "../../../fixtures/harness.ts";
+import { URN, withClient } from "../../../fixtures/client.ts";
 import { assertFaults, faultsOf, MINUTE_AHEAD, type Open, withTransports } from "../../findings.ts";
 
 const ignore = await absentRedis({ own: true });
@@ -177,3 +179,56 @@ onServer(
     }
   },
 );
+
+/** Counts the calls of one command during some work. */
+async function callsOf(server: RespClient, name: string, work: () => Promise<unknown>) {
+  await server.call("CONFIG", "RESETSTAT");
+  await work();
+  const info = latinText(await server.call("INFO", "commandstats") as Uint8Array);
+  return Number(new RegExp(`cmdstat_${name}:calls=(\\d+)`).exec(info)?.[1] ?? 0);
+}
+
+for (const layout of ["legacy", "zset"] as const) {
+  onServer(
+    `a cheap count keeps the list of queues only among many keys, ${layout}`,
+    (server, url) =>
+      withClient({ transport: redis({ url, layout }) }, async ({ bq, clock }) => {
+        const shown = async (cheap = true) =>
+          (await stats(bq, { cheap })).map(({ queue, ready }) => `${queue} ${ready}`);
+        assert.deepEqual(await shown(), []);
+        await bq.publish(URN, {}, { queue: "a.dlq" });
+        assert.deepEqual(await shown(), ["a 0"]);
+
+        await server.call("EVAL", "for n = 1, 58000 do redis.call('SET', n, 1) end", 0);
+        assert.equal(await callsOf(server, "scan", shown), 12);
+        await whyEmpty(bq, ["a"]);
+        assert.equal(
+          await callsOf(server, "scan", () => shown().then(() => whyEmpty(bq, ["a"]))),
+          0,
+        );
+        for (const queue of ["a", "b"]) await bq.publish(URN, {}, { queue });
+        assert.deepEqual(await shown(), ["a 1"]);
+        await clock.advance(6_000);
+        assert.deepEqual(await shown(), ["a 1", "b 1"]);
+        await bq.publish(URN, {}, { queue: "c" });
+        assert.deepEqual(await shown(false), ["a 1", "b 1", "c 1"]);
+      }),
+  );
+}
+
+for (const move of [["LPOP", "q", 3], ["LPOP", "q", 10], ["LPUSH", "q", "requeued"]]) {
+  onServer(`a peek needs no LPOS beside ${move.join(" ")}`, async (server, url, open) => {
+    const transport = await open(redis(url));
+    await server.call("RPUSH", "q", ...numbers(2_000));
+    const seen: string[] = [];
+    const searches = await callsOf(server, "lpos", async () => {
+      for await (const { body } of transport.peek("q", { max: Infinity })) {
+        const count = seen.push(latinText(body));
+        if (move[0] === "LPOP" ? count % 10 === 0 : count === 300) await server.call(...move);
+      }
+    });
+    assert.equal(searches, 0);
+    assert.deepEqual([...new Set(seen)].filter((text) => text !== "requeued"), numbers(2_000));
+    if (move[0] === "LPOP") assert.equal(seen.length, 2_000);
+  });
+}

@@ -47,7 +47,7 @@ export function toolSupport(
   };
 }
 
-/** The options of the client go before those of the URL. */
+/** The URL overrules the options of the client. */
 function serverOf({ server, clientOptions }: ResolvedOptions): Readonly<Record<string, unknown>> {
   return { ...clientOptions, ...server };
 }

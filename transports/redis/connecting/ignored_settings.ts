@@ -85,6 +85,7 @@ function besideCluster(given: Settings, nodes: readonly ServerOptions[]): string
 function ofOtherClients(given: Settings, used: Settings): string[] {
   const socket: Settings = Object(given["socket"]);
   const hasTls = Boolean(used["tls"]);
+  const hasRedisOptions = Object.values(given["redisOptions"] ?? {}).some(Boolean);
   const rows: readonly (readonly [name: string, value: unknown, used: unknown, cure: string])[] = [
     ["url", given["url"], used["url"], USE_URL],
     ["database", given["database"], used["db"], USE_URL],
@@ -92,6 +93,15 @@ function ofOtherClients(given: Settings, used: Settings): string[] {
     ["socket.port", socket["port"], used["port"], USE_URL],
     ["socket.tls", socket["tls"], hasTls, USE_TLS],
     ["ssl", given["ssl"], hasTls, USE_TLS],
+    ["ca", given["ca"], Object(used["tls"]).ca, USE_TLS],
+    ["socket.path", socket["path"], used["path"], "set 'clientOptions.path'"],
+    ["prefix", given["prefix"], used["keyPrefix"], `set 'clientOptions.keyPrefix'; ${KEYS_MOVE}`],
+    [
+      "redisOptions",
+      hasRedisOptions,
+      false,
+      "move its fields, such as 'tls', into 'clientOptions'",
+    ],
   ];
   return rows.flatMap(([name, value, inUse, cure]) =>
     differs(value, inUse) ? noEffect([name], `in ioredis: ${cure}`) : []

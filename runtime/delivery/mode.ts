@@ -10,8 +10,8 @@ import type { WorkerOptions } from "../api/run_options.ts";
 export interface Mode {
   /** True when it ends at an empty queue, at a manual pause, and after a long outage of a dependency. */
   readonly endsWithQueue: boolean;
-  /** True when messages may wait in it, and are reviewed meanwhile. The sender of pushed messages waits for an answer. */
-  readonly keepsMessages: boolean;
+  /** True for a webhook or a serverless call. Its sender waits for the answer, so no message may wait in the worker. */
+  readonly isPushed: boolean;
   /** True when it keeps to the limits of the queue's other workers, and counts an outage that began before it. */
   readonly adoptsGateState: boolean;
   /** True when the sender makes each retry, so that the later messages of a key go back with a failed one. */
@@ -20,19 +20,19 @@ export interface Mode {
 
 const RUN: Mode = {
   endsWithQueue: false,
-  keepsMessages: true,
+  isPushed: false,
   adoptsGateState: false,
   senderRetries: false,
 };
 const CONSUME: Mode = {
   endsWithQueue: true,
-  keepsMessages: true,
+  isPushed: false,
   adoptsGateState: false,
   senderRetries: false,
 };
 const PUSHED: Mode = {
   endsWithQueue: true,
-  keepsMessages: false,
+  isPushed: true,
   adoptsGateState: true,
   senderRetries: true,
 };

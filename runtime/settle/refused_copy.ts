@@ -33,7 +33,7 @@ export function planForFullQueue(
   error: unknown,
   { clock, choices, mode }: DeliveryEnvironment,
 ): QueueFullPlan | undefined {
-  if (plannedMs === undefined || !isFullError(error) || !mode.keepsMessages) return undefined;
+  if (plannedMs === undefined || !isFullError(error) || mode.isPushed) return undefined;
   if (isForAnotherWorker(settlement, cause)) return undefined;
   const nowMs = clock.elapsed();
   const dueAtMs = Math.max(plannedMs, nowMs + (cause === "deferred" ? DEFERRAL_PAUSE_MS : 0));

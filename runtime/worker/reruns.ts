@@ -162,7 +162,7 @@ export class Reruns {
     active.turnedAway++;
     this.#endRun(active, error);
     this.backOff.remove(active);
-    if (!this.#env.mode.keepsMessages) return this.#parts.conclude(active, outcome);
+    if (this.#env.mode.isPushed) return this.#parts.conclude(active, outcome);
     this.#parts.backlog.addAgain([active]);
     this.#parts.report.outcome(active, outcome);
   }
@@ -278,7 +278,7 @@ export class Reruns {
     active.run!.call?.runsAgain(active, outcome.error);
     active.turnedAway++;
     this.#slots.release(active);
-    if (!keeps || !this.#env.mode.keepsMessages || active.lost) {
+    if (!keeps || this.#env.mode.isPushed || active.lost) {
       return this.#parts.conclude(active, outcome);
     }
     this.backOff.remove(active);

@@ -393,6 +393,9 @@ export interface SubscribeOptions {
   /**
    * True when the subscriber runs the deliveries of an {@linkcode Delivery.orderingUnit} one after the other, as a
    * worker does. Otherwise the transport has at most one unsettled delivery in each unit.
+   *
+   * It asks for no order, and every worker sets it. `ordersKeys` says that the user wants an order, and `ordered` of
+   * a subscription says that the broker has one.
    */
   readonly keepsOrder?: boolean;
   /** True when the worker promises the order of a key. A transport that cannot keep it warns with `promiseLimited`. */

@@ -10,10 +10,10 @@
  * 3. The _book_, which lists the deliveries that the subscriber has yet to _settle_: acknowledge,
  *    requeue, or replace with a retry copy or a dead letter.
  *
- * The subscriber is usually a worker, whose _window_ is the number of unsettled messages that it
- * wants. Unlike the `prefetch` option, it changes while the worker runs. A _fair_ worker lets
- * tenants take turns. It cannot choose among messages that wait here, so it gets few permits. A
- * _snapshot_ is a subscription that reads only as many messages as were there when it began.
+ * In `receiving/`, `receives.ts` waits and sends permits, and `consumer_size.ts` sizes the receiver queue.
+ *
+ * The subscriber is usually a worker. A _fair_ worker lets tenants take turns. It cannot choose
+ * among messages that wait here, so it gets few permits.
  *
  * Pulsar does not count the redeliveries after a crash. So workers keep _crash notes_ in the
  * subscription's properties, through the admin API. Each enters its name there, and a name without
@@ -42,7 +42,6 @@ import {
   type Source,
   type SourceSettlement,
   withOriginal,
-  withTimeout,
 } from "@bq/core/transport";
 import type { Admin } from "./clients/admin_api.ts";
 import { BatchFinisher } from "./receiving/batch_finisher.ts";
@@ -50,16 +49,11 @@ import { Batches, type SettledMembers } from "./receiving/batches.ts";
 import type { Consumer } from "./client.ts";
 import type { Connection, Connections } from "./connection.ts";
 import { type CrashNotes, SLOW_LEAVE_TIMEOUT_MS } from "./receiving/crash_notes.ts";
-import { DeadLetterQueues } from "./receiving/dead_letter_queues.ts";
+import { SubscriptionKeeper } from "./receiving/subscription_keeper.ts";
 import { connectionError } from "./errors.ts";
 import type { QueueWarnings } from "./receiving/queue_warnings.ts";
-import {
-  fairPermitsOf,
-  Flow,
-  LARGE_RECEIVER_QUEUE,
-  MAX_EXTRA_PERMITS,
-  receiverQueueOf,
-} from "./receiving/flow.ts";
+import { ConsumerSize } from "./receiving/consumer_size.ts";
+import { fairPermitsOf, Flow } from "./receiving/flow.ts";
 import { HandOver } from "./receiving/hand_over.ts";
 import {
   addressed,
@@ -76,6 +70,8 @@ import {
 import { isShared, withoutPartition } from "./policy.ts";
 import type { Publisher } from "./publisher.ts";
 import { PartitionWatch } from "./receiving/partition_watch.ts";
+import { awaitPredecessor } from "./receiving/predecessor.ts";
+import { Receives } from "./receiving/receives.ts";
 import { Repeats } from "./receiving/repeats.ts";
 import { Requeues } from "./receiving/requeues.ts";
 import { queueOfTopic, Topic } from "./connecting/topics.ts";
@@ -83,23 +79,12 @@ import { ReceiveBuffer } from "./receiving/receive_buffer.ts";
 
 /** While one receive waits, a second one asks for the handler slots that have become free. */
 const MAX_CONCURRENT_RECEIVES = 2;
-/** The broker does not report an empty queue, so a receive without a wait takes this many milliseconds. */
-const MIN_WAIT_MS = 250;
-/** Interval at which an idle snapshot asks the broker whether messages are left, in milliseconds. */
-const SNAPSHOT_INTERVAL_MS = 2_000;
-/** How long a receive may outlast its wait because the client stalled or messages were skipped. */
-const MAX_OVERTIME_MS = 10_000;
 /** How long a receive or a settlement waits for a read or write of the crash notes. */
 const NOTES_TIMEOUT_MS = 2_000;
 /** How long `close` usually waits for the worker's name to be removed from the crash notes. */
 const LEAVE_TIMEOUT_MS = 600;
 /** How long `close` then spends on checking that no other worker has written the name back. */
 const CONFIRM_LEAVE_TIMEOUT_MS = 200;
-/** How long a new consumer waits for the broker to drop the one that it replaces. */
-const PREDECESSOR_TIMEOUT_MS = 5_000;
-const PREDECESSOR_POLL_MS = 25;
-/** A window is _wide_ when it exceeds the `prefetch` option by this many messages. */
-const WIDE_WINDOW_MARGIN = 8;
 
 /** The arguments of a {@linkcode PulsarSource}. */
 export interface SourceSetup {
@@ -139,13 +124,11 @@ export class PulsarSource implements Source<Arrival> {
   /** Gives the oldest deliveries to whichever concurrent receive resolves first. */
   readonly #answerOrder: AnswerOrder = new AnswerOrder();
   readonly #topic: Topic;
-  readonly #usesNativeClient: boolean;
   /** Identifies this source in the crash notes. The names of its consumers begin with it. */
   readonly #workerName: string;
   /** Only for a worker with a dead-letter queue, where a message that keeps crashing can go. */
   readonly #crashNotes: CrashNotes | undefined;
-  /** Whether the receiver queue was sized for a wide window. Undefined if the window has no say. */
-  readonly #hasLargeReceiverQueue: boolean | undefined;
+  readonly #consumerSize: ConsumerSize;
   readonly #requeues: Requeues;
   /**
    * Republishes messages that are stuck in the buffer, so that other workers can take them. Only a
@@ -154,9 +137,7 @@ export class PulsarSource implements Source<Arrival> {
   readonly #handOver: HandOver | undefined;
   /** Set while the worker's name is being entered in the crash notes. */
   #joining: Promise<void> | undefined;
-  #windowSize: number;
-  /** Ensures that the work or dead-letter topic has a subscription, so that it keeps messages. */
-  readonly #subscriptionKeeper: DeadLetterQueues;
+  readonly #subscriptionKeeper: SubscriptionKeeper;
   /** Makes the worker resubscribe when its partitioned topic was deleted or created again. */
   readonly #partitionWatch: PartitionWatch;
   /** This topic and subscription, as `#addressToSelf` writes them on a copy. */
@@ -168,14 +149,8 @@ export class PulsarSource implements Source<Arrival> {
    * its handled messages do not run again.
    */
   readonly #batchFinisher: BatchFinisher;
-  /** Messages that are left of a snapshot. The number grows when one of them turns out to be a batch. */
-  #leftInSnapshot: number;
-  #arrivals = 0;
-  /** The number of arrivals that were acknowledged without a delivery. */
-  #skipped = 0;
+  readonly #receives: Receives;
   #lastUnitNumber = 0;
-  /** The value of `#arrivals` when a wait last ended empty, and the client had not stalled. */
-  #arrivalsAtLastEmptyWait = -1;
   /** When the open consumer last acknowledged a message, by `Clock.elapsed`. */
   #acknowledgedAtMs = -Infinity;
 
@@ -183,9 +158,7 @@ export class PulsarSource implements Source<Arrival> {
     const { connections, publisher } = setup;
     const { adapter, options, context: { clock } } = connections;
     const { queue, ended } = book;
-    // `keepsOrder` asks for no order. It says that the subscriber can keep one, as all workers can.
-    const { keepsOrder: isWorker, prefetch, window = prefetch, mayWait, deadLetterQueue } =
-      book.options;
+    const { keepsOrder: isWorker, prefetch, deadLetterQueue } = book.options;
     const topic = Topic.of(queue, options);
     const name = setup.notes.newName();
     this.#setup = setup;
@@ -193,7 +166,6 @@ export class PulsarSource implements Source<Arrival> {
     this.#topic = topic;
     this.#workerName = name;
     this.#crashNotes = isWorker && deadLetterQueue !== undefined ? setup.notes : undefined;
-    this.#windowSize = window;
     this.#flow = new Flow(book.options.fair ? fairPermitsOf(prefetch) : Infinity);
     this.#clock = clock;
     this.ordered = options.subscriptionType !== "Shared";
@@ -210,7 +182,7 @@ export class PulsarSource implements Source<Arrival> {
         return publisher.publish(queue, copies, signal);
       },
     );
-    this.#subscriptionKeeper = new DeadLetterQueues(connections, setup.admin, ended);
+    this.#subscriptionKeeper = new SubscriptionKeeper(connections, setup.admin, ended);
     this.#partitionWatch = new PartitionWatch(
       book,
       topic,
@@ -218,29 +190,35 @@ export class PulsarSource implements Source<Arrival> {
       () => this.#subscriptionKeeper.ensureSubscription(queue),
     );
     this.#action = `receive from '${queue}'`;
-    this.#leftInSnapshot = setup.size;
     // The buffer keeps the order by delivering one message of a key at a time.
     const orderKeeper = !this.ordered ? "nobody" : isWorker ? "subscriber" : "buffer";
     const deliver = (received: PulsarReceived): Delivery =>
       this.#answerOrder.made(this.#deliver(received, orderKeeper === "subscriber"));
     const arrived = (received: PulsarReceived): void => this.#onArrival(received);
-    this.#usesNativeClient = (options.client ?? options.serviceUrl) !== undefined;
-    // A native client refills its receiver queue across the network, so a small one slows quick
-    // handlers down. A wide window therefore gets a large one, unless messages may have to wait in
-    // the worker, as for a rate limit (`mayWait`).
-    const sizesQueueByWindow = this.#usesNativeClient && !this.ordered && !mayWait &&
-      options.receiverQueueSize === undefined && prefetch < LARGE_RECEIVER_QUEUE;
-    this.#hasLargeReceiverQueue = sizesQueueByWindow
-      ? window >= prefetch + WIDE_WINDOW_MARGIN
-      : undefined;
-    const receiverQueueSize = options.receiverQueueSize ??
-      (this.#hasLargeReceiverQueue ? LARGE_RECEIVER_QUEUE : receiverQueueOf(prefetch));
+    const usesNativeClient = (options.client ?? options.serviceUrl) !== undefined;
+    this.#consumerSize = new ConsumerSize(book.options, this.#flow, {
+      usesNativeClient,
+      ordered: this.ordered,
+      receiverQueueSize: options.receiverQueueSize,
+    });
+    const { receiverQueueSize } = this.#consumerSize;
     this.#buffer = new ReceiveBuffer(clock, orderKeeper, deliver);
     this.#connection = connections.create(
       this.#action,
       (dial) => adapter.openConsumer({ ...options, receiverQueueSize, topic, name, arrived }, dial),
       (cause) => this.#onConsumerLost(cause),
     );
+    this.#receives = new Receives({
+      book,
+      buffer: this.#buffer,
+      connection: this.#connection,
+      context: connections.context,
+      flow: this.#flow,
+      action: this.#action,
+      usesNativeClient,
+      size: setup.size,
+      countReady: () => setup.countReady(),
+    });
     this.#requeues = new Requeues(book, this.#buffer, this.#connection, connections);
     const mayReorder = isWorker && !this.ordered && !book.options.ordersKeys;
     this.#handOver = mayReorder ? this.#newHandOver() : undefined;
@@ -253,7 +231,7 @@ export class PulsarSource implements Source<Arrival> {
 
   /** Opens the consumer. */
   async open(): Promise<void> {
-    await this.#awaitPredecessor();
+    await awaitPredecessor(this.#book, this.#topic, this.#setup);
     await firstOf(this.#connection.open(), this.#book.ended);
     void this.#partitionWatch.run();
   }
@@ -269,27 +247,9 @@ export class PulsarSource implements Source<Arrival> {
       .then(() => void (this.#joining = undefined));
   }
 
-  /**
-   * Applies a new window. Permits cannot be taken back, nor the receiver queue resized, so `recall`
-   * makes the worker resubscribe when either no longer fits. The factors and margins only add
-   * hysteresis, so that a window that wavers does not replace the consumer each time.
-   */
   resize(window: number): void {
-    const { prefetch, fair, recall } = this.#book.options;
     const permittedOrBuffered = (this.#connection.current?.permits ?? 0) + this.#buffer.length;
-    // A fair worker is allowed all the permits that `#adjustFairPermitLimit` can give it. If its consumer
-    // were replaced, the old one would hold on to its receiver queue until its last handler ends.
-    const maxFairPermits = fair ? fairPermitsOf(prefetch) + MAX_EXTRA_PERMITS : 0;
-    const maxTolerated = Math.max(2 * window + WIDE_WINDOW_MARGIN, maxFairPermits);
-    const hasShrunk = window < this.#windowSize;
-    const isReceiverQueueTooLarge = this.#hasLargeReceiverQueue && window <= prefetch;
-    const isReceiverQueueTooSmall = this.#hasLargeReceiverQueue === false &&
-      window >= 2 * (prefetch + 2 * WIDE_WINDOW_MARGIN);
-    const holdsTooMany = hasShrunk &&
-      (permittedOrBuffered > maxTolerated || isReceiverQueueTooLarge);
-    if (hasShrunk) this.#flow.resetPermitLimit();
-    this.#windowSize = window;
-    if (holdsTooMany || isReceiverQueueTooSmall) recall?.();
+    this.#consumerSize.resize(window, permittedOrBuffered);
   }
 
   /**
@@ -312,119 +272,18 @@ export class PulsarSource implements Source<Arrival> {
 
   #receiveOnceJoined(max: number, waitMs: number): Promise<readonly Delivery[]> {
     if (this.#joining) return this.#joining.then(() => this.#receiveOnceJoined(max, waitMs));
-    return this.#book.options.snapshot
-      ? this.#receiveFromSnapshot(max, waitMs)
-      : this.#receive(max, waitMs);
-  }
-
-  async #receiveFromSnapshot(max: number, waitMs: number): Promise<readonly Delivery[]> {
-    const receiveEnded = new AbortController();
-    void this.#endWaitWhenEmpty(receiveEnded.signal);
-    try {
-      return await this.#receive(max, waitMs);
-    } finally {
-      receiveEnded.abort();
-    }
-  }
-
-  /**
-   * A snapshot may wait in vain, because another consumer took its remaining messages. So this
-   * polls the broker's count until the receive returns, and ends the wait at a count of zero.
-   */
-  async #endWaitWhenEmpty(receiveEnded: AbortSignal): Promise<void> {
-    for (;;) {
-      await this.#clock.sleep(SNAPSHOT_INTERVAL_MS, receiveEnded);
-      if (receiveEnded.aborted) return;
-      // A failed count proves nothing.
-      if (await this.#setup.countReady().catch(() => 1) > 0) continue;
-      // A message in transit is not in the count.
-      await this.#connection.current?.roundTrip();
-      if (receiveEnded.aborted) return;
-      // Only the WebSocket service shows by a round trip that nothing is on its way.
-      if (this.#usesNativeClient && this.#leftInSnapshot > this.#skipped) {
-        const message =
-          `this run misses ${this.#leftInSnapshot - this.#skipped} of the messages of ` +
-          `'${this.#book.queue}', because they did not arrive in time; unless another receiver ` +
-          "has them, run it again";
-        this.#setup.connections.context.emit({ type: "warning", code: "transport", message });
-      }
-      this.#buffer.waiters.clear();
-    }
-  }
-
-  async #receive(max: number, waitMs: number): Promise<readonly Delivery[]> {
-    const { stopped } = this.#book;
-    const wanted = Math.min(max, this.#leftInSnapshot);
-    if (wanted <= 0) return [];
-    const consumer = this.#connection.current ??
-      await firstOf(this.#connection.open(), stopped, () => undefined);
-    if (consumer === undefined || stopped.aborted) return [];
-    const ready = this.#buffer.take(wanted);
-    if (ready.length === 0) {
-      return await this.#waitForMessages(consumer, wanted, waitMs <= 0 ? MIN_WAIT_MS : waitMs);
-    }
-    this.#sendPermits();
-    return ready;
-  }
-
-  /**
-   * The subscriber takes an empty result for an empty queue, and may stop. So the wait is repeated
-   * if the client had stalled, or if all that arrived was skipped.
-   */
-  async #waitForMessages(
-    consumer: Consumer,
-    max: number,
-    waitMs: number,
-  ): Promise<readonly Delivery[]> {
-    const { stopped } = this.#book;
-    const clock = this.#clock;
-    const untilMs = clock.elapsed() + waitMs + MAX_OVERTIME_MS;
-    const mayKeepWaiting = (): boolean => !stopped.aborted && clock.elapsed() < untilMs;
-    for (let ms = waitMs;; ms = Math.min(ms, 4 * MIN_WAIT_MS)) {
-      const skippedBefore = this.#skipped;
-      const arrival = this.#buffer.waiters.wait(ms, max);
-      this.#sendPermits();
-      const deliveries = await arrival;
-      if (deliveries.length > 0 || !mayKeepWaiting()) return deliveries;
-      this.#flow.resetPermitLimit();
-      // A client can _stall_: it passes nothing on although messages are waiting. One check is
-      // enough until the next arrival, because the consumer checks a longer silence by itself.
-      const arrivals = this.#arrivals;
-      const hasSkipped = skippedBefore < this.#skipped;
-      const isFirstEmptyWait = this.#arrivalsAtLastEmptyWait !== arrivals;
-      const mustWaitAgain = hasSkipped || (isFirstEmptyWait &&
-        await firstOf(consumer.unstall?.() ?? Promise.resolve(false), stopped, () => false));
-      if (!mayKeepWaiting()) return [];
-      if (consumer !== this.#connection.current) {
-        throw connectionError(this.#action, new Error("the consumer was lost"));
-      }
-      const late = this.#buffer.take(max);
-      if (late.length > 0) return late;
-      if (mustWaitAgain) continue;
-      this.#arrivalsAtLastEmptyWait = arrivals;
-      return [];
-    }
-  }
-
-  #sendPermits(): void {
-    const consumer = this.#connection.current;
-    if (consumer === undefined || this.#book.stopped.aborted) return;
-    const missing = this.#flow.missing(this.#buffer, consumer.permits, this.#leftInSnapshot);
-    if (missing > 0) consumer.permit(missing);
+    return this.#receives.receive(max, waitMs);
   }
 
   #onArrival(received: PulsarReceived): void {
-    this.#arrivals++;
-    this.#flow.arrived(received.payload.length);
+    this.#receives.arrived(received);
     void this.#partitionWatch.check(received);
     if (this.#crashNotes && !this.#book.stopped.aborted) {
       this.#recordIfInherited(this.#crashNotes, received);
     }
-    // The size of a snapshot counts a batch as one message.
-    if (received.batch?.index === 0) this.#leftInSnapshot += received.batch.size - 1;
     const isAlreadySettled = this.#batches.arrived(received);
     if (isAlreadySettled || isForAnother(received, this.#addressee)) {
-      this.#skipped++;
+      this.#receives.skipped();
       this.#acknowledge(received);
     } else {
       const { warnings, connections: { options: { subscriptionType } } } = this.#setup;
@@ -436,7 +295,7 @@ export class PulsarSource implements Source<Arrival> {
       this.#buffer.push(received);
       if (this.#book.options.fair) this.#adjustFairPermitLimit(received);
     }
-    this.#sendPermits();
+    this.#receives.sendPermits();
     this.#batchFinisher.arrived();
   }
 
@@ -580,33 +439,6 @@ export class PulsarSource implements Source<Arrival> {
     return this.#connection.close(this.#book.ended, untilMs - this.#clock.elapsed());
   }
 
-  /**
-   * The WebSocket service drops a consumer, and requeues its messages, only some time after its
-   * socket has closed. On `Shared`, a new consumer would get later messages first. So a worker that
-   * relies on the order waits until the old consumer is gone.
-   */
-  async #awaitPredecessor(): Promise<void> {
-    const { admin, lastClosed, warnings } = this.#setup;
-    const { queue, ended, options: { ordersKeys, concurrency, batchSize = 1 } } = this.#book;
-    const name = lastClosed.get(queue);
-    // `concurrency` counts messages here, and one handler takes `batchSize` of them.
-    const hasOneHandler = concurrency === batchSize;
-    const needsOrder = ordersKeys || hasOneHandler;
-    if (name === undefined || this.ordered || !needsOrder) return;
-    const isStillConnected = async (): Promise<boolean> => {
-      const state = await admin.subscriptionState(await admin.firstPartition(this.#topic));
-      return state?.consumers.some((one) => one.startsWith(name)) ?? false;
-    };
-    const wait = async (signal: AbortSignal): Promise<void> => {
-      while (!signal.aborted && await firstOf(isStillConnected(), signal)) {
-        await this.#clock.sleep(PREDECESSOR_POLL_MS, signal);
-      }
-    };
-    await withTimeout(PREDECESSOR_TIMEOUT_MS, this.#clock, ended, wait).catch((error) => {
-      if (!this.#book.stopped.aborted) warnings.requeuedMayBeOvertaken(error);
-    });
-  }
-
   /** Waits for work on the crash notes, but at most `ms`, because the admin API may be slow. */
   async #awaitNotes(work: Promise<void>, ms: number = NOTES_TIMEOUT_MS): Promise<void> {
     await sleep(this.#clock, ms, firstOf(work, this.#book.ended, () => {}));
@@ -656,7 +488,7 @@ export class PulsarSource implements Source<Arrival> {
       const { options } = this.#setup.connections;
       withOriginal(delivery, originalOf(received, (topic) => queueOfTopic(topic, options)));
     }
-    this.#leftInSnapshot--;
+    this.#receives.delivered();
     this.#setup.receivedByDelivery.set(delivery, received);
     if (received.batch !== undefined) this.#batches.delivered(received);
     if (this.ordered && this.#book.options.keepsOrder && (received.batch?.size ?? 1) > 1) {
@@ -670,7 +502,7 @@ export class PulsarSource implements Source<Arrival> {
     this.#crashNotes?.connectionLost();
     this.#batches.clear();
     this.#duplicateDetector.clear();
-    this.#arrivalsAtLastEmptyWait = -1;
+    this.#receives.consumerLost();
     this.#acknowledgedAtMs = -Infinity;
     this.#buffer.clear();
     this.#book.lose(cause);

@@ -1,5 +1,5 @@
 /**
- * Gives each dead-letter queue a subscription, also after somebody has deleted it. Without one the broker drops the records.
+ * Gives a work or dead-letter topic a subscription, also after somebody has deleted it. Without one the broker drops the records.
  *
  * @module
  */
@@ -20,8 +20,8 @@ interface Check {
   readonly done: Promise<void>;
 }
 
-/** The dead-letter queues of one subscription. */
-export class DeadLetterQueues {
+/** Keeps the subscriptions of the topics that one worker writes to. */
+export class SubscriptionKeeper {
   readonly #connections: Connections;
   readonly #admin: Admin;
   readonly #ended: AbortSignal;
@@ -42,7 +42,7 @@ export class DeadLetterQueues {
     this.#ended = ended;
   }
 
-  /** Creates the subscription of a dead-letter queue once. */
+  /** Creates the subscription of a queue once. */
   ensureSubscription(queue: string): Promise<void> {
     const created = this.#retained.get(queue) ?? this.#createSubscription(queue).catch((error) => {
       this.#retained.delete(queue);

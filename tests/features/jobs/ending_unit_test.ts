@@ -328,3 +328,17 @@ for (const stack of [false, true]) {
       }, { job: stack, workers: stack, status: false });
     }));
 }
+
+test("without keepFailedMs, a failed job is kept for keepMs", () =>
+  withJobs({ maxAttempts: 1 }, async (fixture) => {
+    const { jobs, clock } = fixture;
+    const { bq: worker } = fixture.client();
+    new Jobs(worker, { keepMs: 5 * HOUR }).handle(JOB, fail);
+    const id = await jobs.publish(JOB, {});
+    void worker.run();
+    await clock.advance(1_000);
+    await Promise.all([worker.close(), clock.advance(4 * HOUR)]);
+    assert.equal(await stateOf(fixture, id), "failed");
+    await clock.advance(2 * HOUR);
+    assert.equal(await stateOf(fixture, id), undefined);
+  }));

@@ -7,7 +7,7 @@
  */
 
 import assert from "node:assert/strict";
-import { BabelQueue, defineMessage, DependencyError, memory } from "@bq/core";
+import { BabelQueue, DeferError, defineMessage, DependencyError, memory } from "@bq/core";
 import { drain, fakeClock } from "@bq/core/testing";
 import { redis } from "@bq/redis";
 import { NO_COUNTS } from "../../fixtures/client.ts";
@@ -234,4 +234,19 @@ test("drain() names the first of several failures", async () => {
     message: "Cannot drain: 3 handler calls failed; the first: attempt 1",
   });
   await bq.close();
+});
+
+test("drain() with untilEmpty runs no deferred message before its time, also beside a success", async () => {
+  const options = { concurrency: 10, deadLetter: true, clock: fakeClock(), onEvent() {} };
+  const bq = new BabelQueue(memory({ like: redis() }), options);
+  let deferrals = 0;
+  bq.handle(URN, ({ defers }) => {
+    if (!defers) return;
+    deferrals++;
+    throw new DeferError(20_000);
+  });
+  for (const defers of [true, false]) await bq.publish(URN, { defers });
+  const { handled, released } = await drain(bq, { untilEmpty: true });
+  await bq.close();
+  assert.deepEqual({ handled, released, deferrals }, { handled: 1, released: 1, deferrals: 1 });
 });

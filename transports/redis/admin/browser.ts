@@ -207,10 +207,13 @@ export class Browser {
       const beginsBeforeAnchor = start === 0 || trail.hasOnce(nearby[0]);
       if (!beginsBeforeAnchor) continue;
       const [at, twin] = nearby.flatMap((member, at) => isSame(member, stored) ? at : []);
-      if (at === undefined || twin !== undefined || start + at > index) {
-        return await this.#overlappingPage(index, trail, count);
-      }
-      return { start: start + at, members: nearby.slice(at, at + count) };
+      // If the anchor is gone, an equal message further on must not pass for it.
+      const isAnchor = at !== undefined && twin === undefined && start + at <= index &&
+        trail.hasAll(nearby.slice(0, at));
+      if (isAnchor) return { start: start + at, members: nearby.slice(at, at + count) };
+      // A peek that began at a cursor has not given the messages before it, so only LPOS can tell.
+      if (at !== undefined && start + at < index) break;
+      return await this.#overlappingPage(index, trail, count);
     }
     const found = (await this.#list(["LPOS", ready, stored, "COUNT", "0"], ready)).map(Number);
     // The list may move once more before the next read. Of equal values, none is known to be the anchor.

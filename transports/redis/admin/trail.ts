@@ -18,6 +18,15 @@ export class Trail {
     return first >= 0 && first === this.#prints.lastIndexOf(print);
   }
 
+  /** Returns true when the peek has given all of these in this order. Others between them may have been removed. */
+  hasAll(members: readonly Uint8Array[]): boolean {
+    let at = this.#prints.length;
+    return members.toReversed().every((member) => {
+      at = at > 0 ? this.#prints.lastIndexOf(fingerprintOf(member), at - 1) : -1;
+      return at >= 0;
+    });
+  }
+
   /** Says that the peek has stepped back. */
   rewind(): void {
     this.#again = 0;

@@ -232,3 +232,17 @@ for (const move of [["LPOP", "q", 3], ["LPOP", "q", 10], ["LPUSH", "q", "requeue
     if (move[0] === "LPOP") assert.equal(seen.length, 2_000);
   });
 }
+
+onServer(
+  "a peek takes no equal message for the one that a worker has taken",
+  async (server, url, open) => {
+    const transport = await open(redis(url));
+    const stored = numbers(1_000).map((text, at) => [16, 32, 900].includes(at) ? "equal" : text);
+    await server.call("RPUSH", "q", ...stored);
+    const seen: string[] = [];
+    for await (const { body } of transport.peek("q", { max: Infinity })) {
+      if (seen.push(latinText(body)) === 16) await server.call("LPOP", "q", 17);
+    }
+    assert.deepEqual(seen, stored.toSpliced(16, 1));
+  },
+);

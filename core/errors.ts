@@ -104,7 +104,7 @@ export class EnvelopeKeyError extends BabelQueueError {
   readonly pointer: string;
 
   /**
-   * Makes the error.
+   * Reports a field that an envelope must not contain.
    *
    * @param pointer RFC 6901 pointer to the offending field.
    * @param message What could not be written.
@@ -127,7 +127,7 @@ export class InvalidPayloadError extends BabelQueueError {
   readonly violation: string;
 
   /**
-   * Makes the error.
+   * Reports that a message's `data` does not satisfy the schema of its URN.
    *
    * @param urn The URN whose schema was violated.
    * @param violation The first violation, as `<path>: <reason>`.
@@ -151,7 +151,7 @@ export class DecryptError extends BabelQueueError {
   static override readonly bqName: string = "DecryptError";
 
   /**
-   * Makes the error.
+   * Reports that a field cannot be decrypted. Keep the field's value out of the message.
    *
    * @param message What could not be decrypted, and why.
    * @param options `cause`: what the cipher threw.
@@ -169,7 +169,7 @@ export class MalformedCiphertextError extends BabelQueueError {
   static override readonly bqName: string = "MalformedCiphertextError";
 
   /**
-   * Makes the error.
+   * Reports that a text does not have the form of a ciphertext.
    *
    * @param message What is wrong with the text.
    */
@@ -186,7 +186,7 @@ export class InvalidKeySizeError extends BabelQueueError {
   static override readonly bqName: string = "InvalidKeySizeError";
 
   /**
-   * Makes the error.
+   * Reports a key whose length the cipher does not accept.
    *
    * @param message The key's name and its length.
    */
@@ -205,7 +205,7 @@ export class UnknownUrnError extends BabelQueueError {
   readonly urn: string;
 
   /**
-   * Makes the error.
+   * Reports that no handler is registered for a URN.
    *
    * @param urn The URN without a handler.
    * @param queue The queue that the message was received from.
@@ -226,7 +226,8 @@ export class NonRetriableError extends BabelQueueError {
   static override readonly bqName: string = "NonRetriableError";
 
   /**
-   * Makes the error.
+   * Throw it from a handler when a retry cannot succeed. The worker skips the remaining attempts
+   * and dead-letters the message. Without the client's option `deadLetter`, most brokers drop it.
    *
    * @param message Why another attempt cannot succeed.
    * @param options `cause`: the underlying error.
@@ -248,7 +249,12 @@ export class RetryAfterError extends BabelQueueError {
   readonly delayMs: number;
 
   /**
-   * Makes the error.
+   * Throw it from a handler to retry this message after `delayMs`, instead of the usual back-off.
+   * It uses an attempt, so no retry follows the last one. To wait without failing, throw
+   * {@linkcode DeferError}.
+   *
+   * If the broker cannot delay, a wait over `retry.maxLocalDelayMs` (30 s) needs a `companion`.
+   * Without one, Kafka ignores the time and uses its retry tiers.
    *
    * @param delayMs The wait before the next attempt, in milliseconds, 0 or more.
    * @param message Why this attempt failed.
@@ -281,7 +287,12 @@ export class DeferError extends BabelQueueError {
   readonly delayMs: number;
 
   /**
-   * Makes the error.
+   * Throw it from a handler or a plug-in to postpone this message by `delayMs`. It uses no attempt,
+   * except on SQS and Service Bus, which count every delivery. It can repeat forever, so your code
+   * must decide when to give up.
+   *
+   * If the broker cannot delay, a wait over `retry.maxLocalDelayMs` (30 s) needs a `companion`.
+   * Without one, Kafka ignores the time and uses its retry tiers.
    *
    * @param delayMs The wait before the next delivery, in milliseconds, 0 or more.
    * @param message Why the message cannot be handled now.
@@ -314,7 +325,11 @@ export class DependencyError extends BabelQueueError {
   static override readonly bqName: string = "DependencyError";
 
   /**
-   * Makes the error.
+   * Throw it from a handler or a plug-in when a service that every message needs is down. The
+   * worker keeps the message, backs off and runs it again, without using an attempt.
+   *
+   * Do not throw it for a fault of one message, which would never be dead-lettered and would keep
+   * occupying a handler slot.
    *
    * @param message Which dependency failed, and how.
    * @param options `cause`: the error of the dependency.
@@ -331,7 +346,7 @@ export class PublishUncertainError extends BabelQueueError {
   static override readonly bqName: string = "PublishUncertainError";
 
   /**
-   * Makes the error.
+   * Reports a message that was sent but not confirmed, so that a repeat can duplicate it.
    *
    * @param message What was being published where, and what ended the wait.
    * @param options `cause`: the underlying error.
@@ -359,7 +374,7 @@ export class PublishManyError extends BabelQueueError {
   readonly results: readonly PublishResult[];
 
   /**
-   * Makes the error.
+   * Reports that some messages of a `publishMany` were not confirmed.
    *
    * @param results One result for each message, in the order given.
    */
@@ -390,7 +405,8 @@ export class SettleWriteError extends BabelQueueError {
   readonly tooLarge: boolean;
 
   /**
-   * Makes the error.
+   * Throw it from a transport that cannot write a retry's copy or a dead letter. Leave the delivery
+   * unsettled.
    *
    * @param message What could not be written where.
    * @param options `tooLarge` (default false) and `cause`.
@@ -414,7 +430,8 @@ export class ConnectionError extends BabelQueueError {
   readonly fatal: boolean;
 
   /**
-   * Makes the error.
+   * Throw it from a transport that cannot reach or use its broker. Set `fatal` if a retry cannot
+   * succeed.
    *
    * @param message What could not be reached or used, and why.
    * @param options `fatal` (default false) and `cause`.
@@ -432,7 +449,7 @@ export class HandlerTimeoutError extends BabelQueueError {
   static override readonly bqName: string = "HandlerTimeoutError";
 
   /**
-   * Makes the error.
+   * Reports that a handler ran past its time-out.
    *
    * @param urn The URN of the message.
    * @param timeoutMs The time-out that passed, in milliseconds.

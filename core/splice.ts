@@ -119,7 +119,7 @@ export function resetForRedrive(
   if (!isObject(record)) {
     throw new BabelQueueError(
       "invalid_envelope",
-      "Cannot reset a dead letter: it is not an object",
+      "Cannot reset a dead letter: it must be bytes, a string or an envelope object",
     );
   }
   const { dead_letter: _, ...rest } = record;

@@ -58,7 +58,8 @@ export class AesGcmCipher implements Cipher {
   readonly #key: GcmKey;
 
   /**
-   * Takes a key. It is imported when it is first used, once.
+   * Creates an AES-GCM cipher for the plug-in `gdpr`, from a key of 16, 24 or 32 bytes. Publishers
+   * and workers need the same key. To change it while messages are queued, use {@linkcode keyRing}.
    *
    * @param key The key.
    * @throws {InvalidKeySizeError} when it does not have 16, 24 or 32 bytes, or is not an AES-GCM

@@ -48,7 +48,9 @@ export interface GdprOptions<Schemas = SchemaProvider>
   extends Pick<UnprotectOptions, "acceptClear"> {
   /** A provider, or a list of definitions. The marks of a URN's schema say what is encrypted. */
   readonly schemas: Schemas;
-  /** Encrypts and decrypts. */
+  /**
+   * Encrypts and decrypts the marked fields: an `AesGcmCipher`, a `keyRing`, or your own cipher.
+   */
   readonly cipher: Cipher;
   /**
    * False only decrypts, and publishes unencrypted. It is the first step of a roll-out, until every

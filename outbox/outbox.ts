@@ -46,7 +46,11 @@ export class Outbox {
   readonly #neighbours: Neighbours = new Neighbours();
 
   /**
-   * Creates an outbox; nothing is opened, and the client need not be connected.
+   * Creates an outbox, which writes messages into a table within your database transaction, so that
+   * they are sent only if you commit. The client need not be connected.
+   *
+   * Create the table with `store.migrate()`. Nothing reaches the broker until an `OutboxRelay`
+   * runs.
    *
    * @param bq The client whose definitions, plug-ins and default queue apply.
    * @param store The store of the rows.
@@ -60,7 +64,8 @@ export class Outbox {
   }
 
   /**
-   * Writes one message into the caller's transaction; the caller commits it or rolls it back.
+   * Writes one message into the caller's transaction; the caller commits it or rolls it back. Pass
+   * the transaction and not the pool, or the message survives a rollback.
    *
    * Await each publish and statement in turn. Under `Promise.all`, a row can be written after the
    * rollback, and then commits alone.

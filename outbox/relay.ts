@@ -117,7 +117,9 @@ export class OutboxRelay {
   #claimProblem: string | undefined;
 
   /**
-   * Creates a relay; nothing is opened yet.
+   * Creates a relay, which publishes the committed rows of an outbox once you call `run` or
+   * `drain`. Several relays can share a table. After a crash a row can be published twice, so make
+   * handlers idempotent.
    *
    * @param bq The client that publishes; the user closes it.
    * @param store The store of the rows.

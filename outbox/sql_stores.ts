@@ -15,7 +15,7 @@ import { listenerOf, runnerOf } from "./clients.ts";
 import { type SqlOutboxOptions, SqlOutboxStore } from "./sql_store.ts";
 
 /**
- * A store in PostgreSQL 12 or newer.
+ * Creates the store of an `Outbox` and its relay, in PostgreSQL 12 or newer.
  *
  * @param client The result of `postgres(url)`, `neon(url)` or `new pg.Pool()`, or an executor for another
  *   client. A store that only writes needs none, since each write is given its transaction.
@@ -28,7 +28,7 @@ export function postgresStore(client?: unknown, options?: SqlOutboxOptions): Sql
 }
 
 /**
- * A store in MySQL 8 or MariaDB 10.6, or newer.
+ * Creates the store of an `Outbox` and its relay, in MySQL 8 or MariaDB 10.6, or newer.
  *
  * @param client A pool of `mysql2/promise`, or an executor for another client. A store that only
  *   writes needs none.
@@ -41,9 +41,9 @@ export function mysqlStore(client?: unknown, options?: SqlOutboxOptions): SqlOut
 }
 
 /**
- * A store in SQLite 3.35 or newer. Give the relay a connection of its own, or write through
- * `executor.transaction()` of the same executor: every statement on a connection with an open
- * transaction becomes part of that transaction.
+ * Creates the store of an `Outbox` and its relay, in SQLite 3.35 or newer. Give the relay a
+ * connection of its own, or write through `executor.transaction()` of the same executor: every
+ * statement on a connection with an open transaction becomes part of that transaction.
  *
  * @param client A `DatabaseSync` of `node:sqlite`, a `Database` of `bun:sqlite`, a client of D1 or
  *   libSQL, or an executor. A store that only writes needs none.

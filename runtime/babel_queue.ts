@@ -113,7 +113,11 @@ export class BabelQueue implements AsyncDisposable {
   #closed = false;
 
   /**
-   * Creates a client. It connects on first use.
+   * Creates a client that publishes and consumes messages. It connects on first use.
+   *
+   * In a worker, set `retry` and `deadLetter`: by default a failed message is retried at once, and
+   * most brokers drop it after the last attempt. A message can arrive twice, so make handlers safe
+   * to repeat.
    *
    * @param transport The transport of the broker. The client owns it, and `close` disconnects it.
    * @param options The options that differ from the defaults.
@@ -344,7 +348,8 @@ export class BabelQueue implements AsyncDisposable {
 
   /**
    * Publishes a message at each tick of a rule. Declare it at the start of every instance: each
-   * tick is published once, and after downtime one message is published for all missed ticks.
+   * tick is published once, and after downtime one message is published for all missed ticks. It
+   * needs the client's option `companion`.
    *
    * @param name The name of the schedule in the companion. The latest declaration of a name wins.
    * @param rule `{ everyMs }`, or a `Cron` of the library `croner`.

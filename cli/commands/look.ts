@@ -108,7 +108,7 @@ export function addLook(program: CommandUnknownOpts, session: Session): void {
     .description("show the status of queues, and count their messages, timers and dead letters")
     .argument(
       "[queues...]",
-      "also shows their URNs and last errors; default: those of the config, or all that the broker lists",
+      "the queues to show in detail, with URNs and last errors (default: a summary of those in the config, or else of all that the broker lists)",
     )
     .option("--watch", "refresh continuously, with rates and the time until a queue is empty")
     .option(

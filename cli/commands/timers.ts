@@ -31,7 +31,7 @@ const QUEUE: Column<{ readonly queue: string }> = { title: "QUEUE", cell: ({ que
 export function addTimers(program: CommandUnknownOpts, session: Session): void {
   const { out, io: { signal, stdout } } = session;
   const timers = program.command("timers")
-    .description("list, drop, send, export and release the timers of the companion")
+    .description("manage timers: the delayed messages and retries that wait in the companion")
     .addHelpText("after", examples("bq timers list", "bq timers drop --help"));
 
   timers.command("list")
@@ -123,7 +123,7 @@ export function addTimers(program: CommandUnknownOpts, session: Session): void {
 
   timers.command("run")
     .description(
-      "send due timers to the broker until Ctrl-C, for consumers of other SDKs, and the backlog of a fair queue without workers",
+      "send due timers and the backlogs of fair queues to the broker, until Ctrl-C; needed only for a queue that no worker of this library reads",
     )
     .argument("[queues...]", "default: all that have timers")
     .addHelpText("after", examples("bq timers run", "bq timers run orders mail"))

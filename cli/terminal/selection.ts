@@ -34,7 +34,7 @@ export function maxOption(help: string): Option<"-n, --max <count>", undefined, 
 export function receiveOption(): Option<"--receive"> {
   return new Option(
     "--receive",
-    "do not ask before browsing on a broker that can only browse by receiving",
+    "browse without asking, even if that receives and requeues messages, which can reorder them or count as a delivery",
   );
 }
 

@@ -64,7 +64,8 @@ export class BabelPublisher implements AsyncDisposable {
   #closing: Promise<void> | undefined;
 
   /**
-   * Makes a client. It connects at the first publish.
+   * Creates a client that only publishes, for a small bundle. It connects at the first publish. It
+   * has no companion, so it offers only the delays of the broker.
    *
    * @param transport The broker. `close` disconnects it.
    * @param options The options that differ from the defaults.

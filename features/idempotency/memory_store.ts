@@ -66,7 +66,8 @@ export class InMemoryStore implements ClaimingStore {
   readonly #clock: Clock;
 
   /**
-   * Creates an empty store.
+   * Creates a store for `idempotent` that keeps the ids of handled messages in memory. Other
+   * processes do not share it and a restart empties it, so use it for tests or a single worker.
    *
    * @param options Capacity and clock.
    * @throws {BabelQueueError} `invalid_option` for an option that is unknown or out of bounds.

@@ -22,18 +22,16 @@ export const CLAIMING: readonly string[] = [
 ];
 
 /**
- * Handles each message once, by its `meta.id`, and a cancelable one once in each version. The
- * message is claimed before the handler and marked after it; a failure releases it for the next
- * attempt. A duplicate is acknowledged without the handler. While another delivery has the claim, a
- * message waits in its worker, without a handler slot and without using an attempt.
- * A message without a usable id is handled. When the store does not answer the claim,
- * the worker backs off and uses no attempt.
+ * Creates a plug-in for `bq.use` that skips duplicates. When a handler returns, it stores the
+ * message's `meta.id`, and later messages with that id are acknowledged without a run. Give each
+ * service its own store, or one skips the messages that another has handled.
  *
- * The handler's effect and the mark are two writes, so a worker that dies between them leaves a
- * message that is handled again when its claim expires. {@linkcode withTransaction} makes them
- * atomic.
+ * A worker that dies before the id is stored leaves a message that runs again.
+ * {@linkcode withTransaction} prevents that for writes to a database. A return counts as a success
+ * even after `ctx.signal` has aborted, so throw at an abort.
  *
- * A handler that returns is marked, even after `ctx.signal` has aborted. So at an abort, throw.
+ * While a duplicate is running or the store is down, a message waits without using an attempt. Each
+ * version of a cancelable message runs once, and a message without a usable id always runs.
  *
  * @param store Where claims and marks are kept.
  * @param options Times and hooks.

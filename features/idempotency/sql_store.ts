@@ -95,7 +95,8 @@ const TRIES = 5;
 
 /**
  * Stores the ids of handled messages in a table. It is the table of the Go SDK, with one more
- * column for claims.
+ * column for claims. `migrate()` creates the table. Give each service its own, or one skips the
+ * messages that another has handled.
  *
  * @param executor The database.
  * @param options The table and its schema.

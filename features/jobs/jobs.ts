@@ -91,7 +91,11 @@ export class Jobs {
   #parts: Parts | undefined;
 
   /**
-   * Adds jobs to a client.
+   * Adds jobs to a client. A job is a message whose state, progress and result you can read by its
+   * id. They are stored in the client's `companion`, which publishers and workers must share.
+   *
+   * Create one in both, and register handlers with `jobs.handle`, because `bq.handle` leaves a job
+   * `waiting`.
    *
    * @param bq A client with the option `companion`.
    * @param options The times for which records are kept.
@@ -192,7 +196,11 @@ export class Jobs {
     return this;
   }
 
-  /** Publishes a {@linkcode Job}, and returns an id that carries its types. */
+  /**
+   * Publishes a {@linkcode Job}, as `bq.publish` does, and stores its record. The returned id
+   * carries the job's types to `status`, `watch` and `result`. A repeat with the same `messageId`
+   * publishes nothing while the job waits or runs; after its end, `restart` decides.
+   */
   publish<Definition>(
     message: Definition & AnyDefinition & OnlyJob<Definition>,
     data: NoInfer<InputOf<Definition & object>>,
@@ -254,7 +262,8 @@ export class Jobs {
   /** Reads the status of a job, with the types of its {@linkcode JobId}. */
   status<Id>(id: Id & string & Typed): Promise<StatusOf<Id> | undefined>;
   /**
-   * Reads the status of a job.
+   * Reads the state, progress and result of a job. The record of a finished job expires after
+   * `keepMs`, an hour by default.
    *
    * @param id The id of the job.
    * @returns Undefined when it has no record, or that has expired.
@@ -318,7 +327,7 @@ export class Jobs {
     id: string & NoJob,
     options?: JobWatchOptions,
   ): AsyncGenerator<JobStatus<Result>, void>;
-  /** Yields each status of a job, with the types of its {@linkcode JobId}. */
+  /** Yields each status of a job until it has ended, with the types of its {@linkcode JobId}. */
   watch<Id>(id: Id & string & Typed, options?: JobWatchOptions): AsyncGenerator<StatusOf<Id>, void>;
   /**
    * Yields the status of a job, and then each change that it sees, until the job has ended. It
@@ -360,12 +369,19 @@ export class Jobs {
     yield* changesOf(records, checkedId(id), checked) as AsyncGenerator<JobStatus<Result>, void>;
   }
 
-  /** Waits for the result of a job. Throws if the job fails or is cancelled. */
+  /**
+   * Waits for the result of a job. Throws if the job fails or is cancelled. It has no time-out, so
+   * pass a `signal`.
+   */
   result<Result = unknown>(id: string & NoJob, options?: JobWatchOptions): Promise<Result>;
-  /** Waits for the result of a job, which has the type of its {@linkcode JobId}. */
+  /**
+   * Waits for the result of a job, which has the type of its {@linkcode JobId}. Throws if the job
+   * fails or is cancelled. It has no time-out, so pass a `signal`.
+   */
   result<Id>(id: Id & string & Typed, options?: JobWatchOptions): Promise<ResultOf<Id>>;
   /**
-   * Waits for the end of a job.
+   * Waits for the result of a job. Throws if the job fails or is cancelled. It has no time-out, so
+   * pass a `signal`.
    *
    * @param id The id of the job.
    * @param options `signal` ends the wait with its reason. The job goes on.

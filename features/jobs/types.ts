@@ -71,15 +71,18 @@ export type JobHandler<Data = JsonObject> = (data: Data, ctx: JobContext) => unk
 /** Options of {@linkcode Jobs}. */
 export interface JobsOptions {
   /**
-   * Time for which the record of a job is kept after it is done or has failed, in milliseconds.
-   * The value of the worker counts.
+   * Time for which the record of a job is kept after it is done or has failed, in milliseconds. Its
+   * status and result are then gone. Set it in the worker.
    *
    * @default {3600000}
    */
   readonly keepMs?: number;
   /**
-   * Replaces `keepMs` for a failed job, so that it can be retried days later. Failed parents and
-   * parts have longer times of their own. The value of the worker counts.
+   * Time for which the record of a failed job is kept, in milliseconds, so that you can find and
+   * retry the job later. Set it in the worker.
+   *
+   * It does not apply to a job with `after` or to its parts. Those stay for seven days after the
+   * job's deadline, which makes 14 days by default.
    *
    * @default {keepMs}
    */

@@ -27,7 +27,8 @@ export interface SchemaProvider {
 }
 
 /**
- * A provider over a plain record.
+ * Creates a provider of JSON Schemas for the plug-ins `schema` and `gdpr`, from an object whose
+ * keys are URNs.
  *
  * @param schemas The schemas by URN, each an object or its JSON text.
  * @returns The provider.

@@ -47,7 +47,8 @@ export interface Recorder {
 }
 
 /**
- * Makes a recorder of events.
+ * Creates a recorder that collects a client's events for a test. Pass it as the option `onEvent`,
+ * and read the events of one type with `of`.
  *
  * @returns The recorder, for the option `onEvent` of a `BabelQueue`.
  *

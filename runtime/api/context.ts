@@ -66,7 +66,13 @@ export interface HandlerContext {
   readonly key?: string | Uint8Array | undefined;
   /** For the tick of a schedule: the name of that schedule, and the time of the tick in Unix milliseconds. */
   readonly schedule?: { readonly name: string; readonly atMs: number } | undefined;
-  /** True when the message is a replay. */
+  /**
+   * True when the message was sent again by `bq dlq redrive --bypass`, or by `redrive` with
+   * `bypass`. `ctx.effect` then skips its function. A retry or a plain redrive does not set it.
+   *
+   * It comes from a header that any publisher can write, unless a `replayGuard` requires a
+   * signature.
+   */
   // Contract: C199.
   readonly replay: boolean;
   /**

@@ -90,7 +90,8 @@ export interface RateLimitOptions {
    */
   readonly key?: KeyOf;
   /**
-   * Shares the limit between processes.
+   * Shares the limit between processes, for example through `redisRateLimitStore`. Without it,
+   * three workers start three times `max`.
    *
    * @default {the limit applies to this client only}
    */
@@ -141,19 +142,21 @@ export interface CircuitBreakerOptions {
 export interface FlowOptions {
   /**
    * Maximum number of concurrent handlers for each queue, or an object that also sets a maximum for
-   * each key.
+   * each key. Each client counts for itself. Above 1, messages can finish out of order.
    *
    * @default {1}
    */
   readonly concurrency?: number | ConcurrencyOptions;
   /**
-   * One rate limit, or several that all have to allow a message.
+   * Limits how many messages start in a period, as in `{ max: 10, perMs: 1_000 }`. In a list, every
+   * limit has to allow a message. Without a `store`, each client counts for itself.
    *
    * @default {no limit}
    */
   readonly rateLimit?: RateLimitOptions | readonly RateLimitOptions[];
   /**
-   * Pauses a queue whose handlers fail, until a probe message succeeds.
+   * Pauses a queue whose handlers fail, until a probe message succeeds. With `true`, it pauses when
+   * half of the last 20 results are failures.
    *
    * @default {false}
    */

@@ -79,7 +79,10 @@ export interface MessageDefinition<Input = JsonObject, Output = Input> {
 export function defineMessage<Input, Output>(
   urn: string,
   schema: StandardSchema<Input, Output>,
-  options: { readonly queue?: string } = {},
+  options: {
+    /** The default queue for publishing this message. Its handler still runs on any queue. */
+    readonly queue?: string;
+  } = {},
 ): MessageDefinition<Input, Output> {
   if (typeof urn !== "string" || isBlank(urn)) {
     throw new BabelQueueError("invalid_option", `Cannot define a message: its URN is blank`);

@@ -40,13 +40,15 @@ export type UnknownUrnStrategy = "fail" | "delete" | "release" | "dead_letter";
 // Contract: G46.
 export interface RetryOptions {
   /**
-   * Wait after the first failure, in milliseconds.
+   * Wait after the first failure, in milliseconds. Each later wait is `multiplier` times the one
+   * before. With 0, every retry is immediate.
    *
    * @default {0}
    */
   readonly baseMs?: number;
   /**
-   * Factor from one wait to the next, 1 or more.
+   * Factor from one wait to the next, 1 or more. 1 keeps the wait constant, and 2 doubles it, up to
+   * `maxMs`. It has no effect without `baseMs`.
    *
    * @default {1}
    */
@@ -87,7 +89,8 @@ export interface DeadLetterQueueOptions {
    */
   readonly suffix?: string;
   /**
-   * Adds the stack trace to the `error` of a dead letter.
+   * Stores the stack trace and the error's causes in the `error` of a dead letter, and lets the
+   * tools show the causes. They are not encrypted, and a cause can quote a secret.
    *
    * @default {false}
    */
@@ -118,16 +121,22 @@ export interface BabelQueueOptions extends FlowOptions, DeprecatedOptions {
    */
   readonly queue?: string;
   /**
-   * The strategy for a message whose URN has no handler. It also applies to poison messages and to
-   * those with an unsupported schema version, but only if you set it. `dead_letter` enables
-   * dead-lettering for every failure.
+   * The strategy for a message whose URN has no handler:
+   *
+   * - `"fail"` treats it as a failed attempt, up to `maxAttempts`.
+   * - `"release"` requeues it for another worker, after `unknownUrnReleaseDelayMs`. On most brokers
+   *   that uses no attempt, so a misspelt URN is requeued forever.
+   * - `"dead_letter"` dead-letters it at once, and enables dead-lettering for every failure.
+   * - `"delete"` drops it, even with `deadLetter`. It also drops messages with an unsupported
+   *   schema version and, on most brokers, poison messages, whose body cannot be read.
    *
    * @default {"fail"}
    */
   readonly onUnknownUrn?: UnknownUrnStrategy;
   /**
-   * Maximum number of attempts for a message, including the first; 1 or more. A deferral is not an
-   * attempt.
+   * Maximum number of attempts for a message, including the first; 1 or more. After the last one,
+   * `deadLetter` decides what happens to it. A `DeferError` uses no attempt, except on SQS and
+   * Service Bus.
    *
    * @default {3}
    */
@@ -145,14 +154,23 @@ export interface BabelQueueOptions extends FlowOptions, DeprecatedOptions {
   // Contract: G30, G34.
   readonly deadLetter?: boolean | string | DeadLetterQueueOptions;
   /**
-   * The back-off between attempts.
+   * The back-off between attempts. `{ baseMs: 1_000, multiplier: 2 }` waits 1 s, then 2 s, and so
+   * on. By default there is no wait, so even a short outage uses all attempts.
+   *
+   * If the broker cannot delay, a wait over `maxLocalDelayMs` needs a `companion`.
+   * Without one, Kafka ignores the time and uses its retry tiers.
    *
    * @default {{ baseMs: 0, multiplier: 1, maxMs: 0, jitter: "none", maxLocalDelayMs: 30000 }}
    */
   readonly retry?: RetryOptions & DeprecatedRetryOptions;
   /**
-   * Enables delays of any length on every broker, and lets `bq workers` and `bq pause` reach this
-   * worker. `true` uses the transport's own server on Redis, and its store on `memory()`.
+   * A Redis or SQL store beside the broker. You need it for jobs, schedules, cancelable messages,
+   * fair queues, `bq workers`, `bq pause`, and delays that the broker cannot provide.
+   *
+   * `true` uses the transport's own server on Redis, and its store on `memory()`. On other brokers,
+   * pass `redisCompanion(url)` or `sqlCompanion(executor)`.
+   *
+   * Give publishers and workers the same companion, or no worker finds the delayed messages.
    *
    * @default {undefined}
    */
@@ -196,7 +214,8 @@ export interface BabelQueueOptions extends FlowOptions, DeprecatedOptions {
    */
   readonly limits?: BodyLimits;
   /**
-   * Time-out of a handler, in milliseconds. A handler that exceeds it fails its attempt.
+   * Time-out of a handler, in milliseconds. A handler that exceeds it fails its attempt, and
+   * `ctx.signal` is aborted. Code that ignores the signal keeps running.
    *
    * @default {1800000}
    */

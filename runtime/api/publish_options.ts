@@ -51,11 +51,15 @@ export interface MessageOptions {
   /**
    * Wait before the first delivery, in milliseconds.
    *
+   * A delay that the broker cannot provide needs the same `companion` in the publisher and the
+   * workers. Without a companion, such a publish rejects with `unsupported`.
+   *
    * @default {0}
    */
   readonly delayMs?: number;
   /**
-   * The time of the first delivery, instead of `delayMs`. A time in the past means now.
+   * The time of the first delivery, instead of `delayMs`. A time in the past means now. Like
+   * `delayMs`, it needs a `companion` if the broker cannot provide the delay.
    *
    * @default {undefined}
    */
@@ -126,7 +130,10 @@ export interface PublishRawOptions extends SendOptions {
  * library `croner`. `nextRun` returns the first tick after a time, or null when there is none.
  */
 export type ScheduleRule =
-  | { readonly everyMs: number }
+  | {
+    /** The interval in milliseconds. Ticks fall on its multiples in Unix time, whenever you start. */
+    readonly everyMs: number;
+  }
   | { nextRun(after: Date): Date | null | undefined };
 
 /** Options of `schedule`. All but `overlap` are as for `publish`. */

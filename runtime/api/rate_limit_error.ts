@@ -43,7 +43,11 @@ export class RateLimitError extends DeferError {
   declare readonly keyOnly?: true;
 
   /**
-   * Makes the error.
+   * Throw it from a handler when a service asks you to wait, as with HTTP status 429. The whole
+   * queue pauses, or with `keyOnly` only this message's key. The message then runs again, without
+   * using an attempt.
+   *
+   * A number means milliseconds, but a string means seconds: pass a `Retry-After` header as it is.
    *
    * @param retryAfter A number of milliseconds, or the text of a `Retry-After` header: seconds, a
    *   date or a Unix time. A header pauses for at most a day, and for a second if it cannot be

@@ -49,7 +49,8 @@ export interface HandleOptions {
    */
   readonly retry?: RetryOptions;
   /**
-   * Time-out of the handler, in milliseconds.
+   * Time-out of the handler, in milliseconds. A handler that exceeds it fails its attempt, and
+   * `ctx.signal` is aborted. Code that ignores the signal keeps running.
    *
    * @default {the client's handlerTimeoutMs}
    */

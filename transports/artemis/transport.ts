@@ -81,8 +81,7 @@ export interface ArtemisTransport extends Transport {
  * The query of the URL takes `scheduler`.
  *
  * @param options A URL, or {@linkcode ArtemisOptions}.
- * @param more More options, when `options` is a URL. They override its query. A number is ignored,
- *   so that `map` can call this function.
+ * @param more More options, when `options` is a URL. They override its query.
  * @returns The transport, for {@linkcode BabelQueue}.
  * @throws {BabelQueueError} `invalid_option` for an invalid option.
  *

@@ -92,8 +92,7 @@ export interface ServiceBusTransport extends Transport {
  * `?sessions=` in the second take `true`, or queue names separated by commas.
  *
  * @param options A connection string, or {@linkcode ServiceBusOptions}.
- * @param more More options, when `options` is a URL. They override its query. A number is ignored,
- *   so that `map` can call this function.
+ * @param more More options, when `options` is a URL. They override its query.
  * @returns The transport, for the constructor of `BabelQueue`.
  * @throws {BabelQueueError} `invalid_option`, with the option and the reason.
  *

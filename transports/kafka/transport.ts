@@ -76,8 +76,7 @@ export interface KafkaTransport extends Transport {
  * (milliseconds, separated by commas) and `reinject_group`.
  *
  * @param options A URL, or {@linkcode KafkaOptions}.
- * @param more More options, when `options` is a URL. They override its query. A number is ignored,
- *   so that `map` can call this function.
+ * @param more More options, when `options` is a URL. They override its query.
  * @returns The transport, for {@linkcode BabelQueue}.
  * @throws {BabelQueueError} `invalid_option` for an invalid option.
  *

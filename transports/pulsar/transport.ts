@@ -76,8 +76,7 @@ export interface PulsarTransport extends Transport {
  * `subscription_type`, `admin_url` and `token`.
  *
  * @param options The URL of the WebSocket service, a `pulsar://` URL for npm's `pulsar-client`, or {@linkcode PulsarOptions}.
- * @param more More options, when `options` is a URL. They override its query. A number is ignored,
- *   so that `map` can call this function.
+ * @param more More options, when `options` is a URL. They override its query.
  * @returns The transport, for {@linkcode BabelQueue}.
  * @throws {BabelQueueError} `invalid_option` for an invalid option.
  *

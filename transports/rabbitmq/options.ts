@@ -341,7 +341,8 @@ export function resolveOptions(given: RabbitmqOptions): ResolvedOptions {
   if (options.arguments !== undefined && queues !== "declare") {
     throw new BabelQueueError(
       "invalid_option",
-      `Cannot use option 'arguments' with 'queues: "${queues}"': nothing is declared`,
+      `Cannot use option 'arguments' with 'queues: "${queues}"': arguments apply only when this client declares a queue; ` +
+        `remove them, or set 'queues: "declare"'`,
     );
   }
   if (delay === "queues" && queues === "leave") {

@@ -73,8 +73,7 @@ const MAX_TIMER_MS = 2 ** 31 - 1;
  * `amqp://user:password@one,two,three/vhost`.
  *
  * @param options A URL, the URLs of the nodes of a cluster, or {@linkcode RabbitmqOptions}.
- * @param more More options, when `options` is a URL. They override its query. A number is ignored,
- *   so that `map` can call this function.
+ * @param more More options, when `options` is a URL. They override its query.
  * @returns The transport, for {@linkcode BabelQueue}.
  * @throws {BabelQueueError} `invalid_option` for an invalid option.
  *

@@ -81,8 +81,7 @@ export interface RedisTransport extends Transport {
  * `processing_suffix`, `min_replicas`, and `cluster=1` when the host is a node of a cluster.
  *
  * @param options A URL, your own client, or {@linkcode RedisOptions}.
- * @param more More options, when `options` is a URL or a client. They override a query. A number is ignored,
- *   so that `map` can call this function.
+ * @param more More options, when `options` is a URL or a client. They override a query.
  * @returns The transport for {@linkcode BabelQueue}.
  * @throws {BabelQueueError} `invalid_option` for an invalid option; also for a client that cannot
  *   return bytes.

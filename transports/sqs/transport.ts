@@ -89,8 +89,7 @@ export interface SqsTransport extends Transport {
  * Makes a transport on Amazon SQS.
  *
  * @param options A URL, or {@linkcode SqsOptions}.
- * @param more More options, when `options` is a URL. They override its query. A number is ignored,
- *   so that `map` can call this function.
+ * @param more More options, when `options` is a URL. They override its query.
  * @returns The transport, for {@linkcode BabelQueue}.
  * @throws {BabelQueueError} `invalid_option` for an invalid option.
  *

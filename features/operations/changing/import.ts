@@ -172,7 +172,8 @@ export async function planImport(
       await keepRate(source, rate, batch.length, startMs, stop);
     }
     const message =
-      `Cannot import ${count} messages: the lines have changed, and end after ${read}`;
+      `Cannot import ${count} messages: the input had only ${read} when it was read again; ` +
+      "it must give the same lines for the plan and for the import";
     throw new BabelQueueError("invalid_option", message);
   });
   const reviewed = await review.result(count);

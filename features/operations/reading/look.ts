@@ -209,7 +209,8 @@ export async function* scanBroker(
   assertMayLook(bq, `'${queue}'`, receive);
   const { name, capabilities } = bq.transport;
   if (after !== undefined && !capabilities.peek) {
-    const message = `Cannot continue from a cursor: '${name}' has no cursors`;
+    const message =
+      `Cannot continue from a cursor: '${name}' can only browse a queue from its start; leave out the option 'after'`;
     throw new BabelQueueError("unsupported", message);
   }
   const source = new Source(bq, queue, signal);

@@ -233,7 +233,7 @@ testWith("an import that ends early says where the next one continues", [], asyn
   await (await planImport(bq, () => records(250), { ...options, skip })).apply();
   assert.deepEqual(await bodiesOn(bq, DLQ), records(250).slice(10));
   const once = records(2).values();
-  assert.match((await (await planImport(bq, () => once)).apply()).error!.message, /end after 0/);
+  assert.match((await (await planImport(bq, () => once)).apply()).error!.message, /had only 0/);
 });
 
 /** Lets a client die at a step: before and after each write. From then on no call has an effect. */

@@ -54,8 +54,7 @@ export interface ServiceBusRestOptions extends NamespaceOptions {
  * the first publish reports a wrong key or a missing queue.
  *
  * @param options A connection string, or {@linkcode ServiceBusRestOptions}.
- * @param more More options, when `options` is a connection string or a URL. A number is ignored, so
- *   that `map` can call this function.
+ * @param more More options, when `options` is a connection string or a URL.
  * @returns The transport, for the constructor of `BabelQueue`.
  * @throws {BabelQueueError} `invalid_option`, with the option and the reason.
  *

@@ -38,7 +38,8 @@ export class OtherSubscriptions {
       throw new BabelQueueError("invalid_option", `Cannot set option 'concurrency.fair': ${why}`);
     }
     this.#begun.set(queue, "warned");
-    const message = `${why}; remove the option 'concurrency.fair', which the next start refuses`;
+    const message =
+      `${why}; remove the option 'concurrency.fair', or this worker will fail at its next start`;
     this.#context.emit({ type: "warning", code: "setting", message });
   }
 }

@@ -26,8 +26,7 @@ import { type RedisHttpOptions, resolveHttpOptions } from "./options.ts";
  * reports a wrong token.
  *
  * @param options The address, or the options: the address, the token and the layout.
- * @param more More options, when `options` is an address. A number is ignored, so that `map` can
- *   call this function.
+ * @param more More options, when `options` is an address.
  * @returns The transport. It cannot subscribe, count or peek.
  * @throws {BabelQueueError} `invalid_option`.
  *

@@ -16,8 +16,7 @@ import { resolveFetchOptions, type SqsFetchOptions } from "./options.ts";
  * AWS SDK. Opening it makes no call: the first publish reports wrong credentials and missing queues.
  *
  * @param options A URL, or the options: region, credentials, and what differs from the defaults.
- * @param more More options, when `options` is a URL. A number is ignored, so that `map` can call
- *   this function.
+ * @param more More options, when `options` is a URL.
  * @returns The transport, for {@linkcode BabelQueue}.
  * @throws {BabelQueueError} `invalid_option` for an invalid option.
  *

@@ -16,7 +16,7 @@ import {
 import type { Context, Hono } from "hono";
 import { HTTPException } from "hono/http-exception";
 import { isUnfinished, JOB_STATES, NO_RECORD } from "../text/job_words.ts";
-import { type RetryScope, TRIAL_SIZE } from "./jobs.ts";
+import { type RetryScope, TRIAL_SIZE } from "./plans.ts";
 import type { Site } from "./site.ts";
 import { jobSearchPage, jobsPage, jobsWithoutCompanion } from "./views/job_list.ts";
 import { retryConsentPage, retryOrigin } from "./views/job_retry.ts";
@@ -49,7 +49,9 @@ export function addJobRoutes(app: Hono, site: Site): void {
 
   app.get("/retry", writableOn(site), async (c) => {
     const scope = await retryScopeOf(c, site);
-    if (site.cost !== undefined) return c.html(retryConsentPage(site, scope, site.cost));
+    if (site.receiveWarning !== undefined) {
+      return c.html(retryConsentPage(site, scope, site.receiveWarning));
+    }
     return c.redirect(retryOrigin(site, scope).href, 303);
   });
 
@@ -64,7 +66,7 @@ export function addJobRoutes(app: Hono, site: Site): void {
     const plan = await planRetryJobs(bq, { ...selection, queues, receive: true, signal }).finally(
       end,
     );
-    const kept = site.jobs.add({
+    const kept = site.plans.add({
       plan,
       retryOf: scope,
       queue: scope.queue ?? Object.keys(plan.targets)[0] ?? bq.internals.queue,

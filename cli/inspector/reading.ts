@@ -1,5 +1,18 @@
 /**
- * The routes that change nothing. Where looking means receiving, only a POST looks.
+ * The inspector's web pages that show queues and messages, and their downloads.
+ *
+ * Most requests name a `Place`: the messages of a queue, its dead letters, or its _timers_. Timers
+ * are delayed messages that wait in the _companion_, a database beside the broker. The parameter
+ * `where` is a filter, and `ref` identifies one message. `Site` has the client and the caches that
+ * all pages share.
+ *
+ * Some brokers cannot peek. Browsing them means receiving messages and requeuing them, with side
+ * effects that `site.receiveWarning` describes. A GET must not cause those, so `browseWithConsent`
+ * takes three steps there:
+ *
+ * 1. A GET shows the warning and a button.
+ * 2. The button's POST browses once, caches the HTML, and redirects.
+ * 3. The GET that follows shows the cached HTML, and so does each refresh.
  *
  * @module
  */
@@ -25,7 +38,7 @@ import { labelOf } from "../text/label.ts";
 import { unseenText, unsureText } from "../text/words.ts";
 import { newestOf } from "./newest.ts";
 import type { Place, Site } from "./site.ts";
-import { briefly, findOn } from "./tracing.ts";
+import { findOn, tryWithin } from "./tracing.ts";
 import { filterProblem } from "./views/error.ts";
 import type { Html } from "./views/format.ts";
 import { askToLook, lookedAt, warningList } from "./views/layout.ts";
@@ -45,34 +58,36 @@ import { traceList } from "./views/trace.ts";
 const PAGE_SIZE = 50;
 
 /** How long the page of a message looks for the rest of its trace. */
-const TRACE_MS = 2_000;
+const TRACE_TIMEOUT_MS = 2_000;
 
 /** Adds the pages that read. */
 export function addReading(app: Hono, site: Site): void {
-  const both = ["GET", "POST"];
+  const getAndPost = ["GET", "POST"];
 
   app.get("/", async (c) => {
     const all = await site.allStats();
     const isEmpty = all.rows.every((row) =>
       !row.ready && !row.delayed && !row.inFlight && !row.deadLetters
     );
-    // An open page asks again and again, and needs only the numbers.
-    const asks = isEmpty && c.req.query("live") === undefined;
-    const causes = asks ? await whyEmpty(site.bq, site.options.queues ?? []) : [];
-    // The numbers say when the companion is down, and the page does not wait for it twice.
-    const isDown = all.rows.some(({ timers }) => timers === null);
-    const schedules = isDown ? [] : await site.schedules().catch(() => []);
+    // An open page polls with the parameter `live`. A poll needs only the counts, so skip the
+    // diagnosis of why all queues are empty.
+    const shouldExplain = isEmpty && c.req.query("live") === undefined;
+    const emptyReasons = shouldExplain ? await whyEmpty(site.bq, site.options.queues ?? []) : [];
+    // A timer count of null means that the companion has not answered. It also stores the
+    // schedules, so do not wait for it a second time.
+    const isCompanionDown = all.rows.some(({ timers }) => timers === null);
+    const schedules = isCompanionDown ? [] : await site.schedules().catch(() => []);
     return c.html(
       overviewPage(
         site,
         { ...all, page: c.req.query("page") },
-        causes,
+        emptyReasons,
         scheduleList(site, schedules),
       ),
     );
   });
 
-  // The numbers above a list, which an open page asks for again and again.
+  // The counts above a queue's list, which an open page polls.
   app.get("/numbers", async (c) => {
     const place = placeOf(c, site);
     const [row] = await site.stats([place.queue]);
@@ -80,7 +95,9 @@ export function addReading(app: Hono, site: Site): void {
     return c.html(queuePage(site, { place, tab: "list", where: "", row: row!, minutes }, raw("")));
   });
 
-  app.on(both, "/:tab{causes|messages}", async (c) => {
+  // The two tabs of a queue: its dead letters grouped by the cause of their failure, and the list
+  // of messages.
+  app.on(getAndPost, "/:tab{causes|messages}", async (c) => {
     const tab = c.req.param("tab") === "causes" ? "causes" : "list";
     const place = {
       ...placeOf(c, site),
@@ -103,37 +120,53 @@ export function addReading(app: Hono, site: Site): void {
       if (!(error instanceof FilterError)) throw error;
       return c.html(queuePage(site, view, filterProblem(error), true), 400);
     }
-    return await looking(
+    return await browseWithConsent(
       c,
       site,
-      site.costOf(place),
+      site.receiveWarningFor(place),
       (content) => queuePage(site, view, content),
-      async (look) => {
+      async (browseOptions) => {
         if (tab === "list") {
           const schedules = place.timers && scheduleList(site, await site.schedules([place.queue]));
-          return html`${schedules}${await list(site, view, c.req.query("after"), look)}`;
+          return html`${schedules}${await renderList(
+            site,
+            view,
+            c.req.query("after"),
+            browseOptions,
+          )}`;
         }
-        const found = await groups(site.bq, site.nameOf(place), { ...look, where });
-        return await explained(site, place, found.matched, causeList(site, view, found));
+        const found = await groups(site.bq, site.nameOf(place), { ...browseOptions, where });
+        return await explainIfEmpty(site, place, found.matched, causeList(site, view, found));
       },
     );
   });
 
-  app.on(both, "/message", async (c) => {
+  app.on(getAndPost, "/message", async (c) => {
     const place = placeOf(c, site);
     const ref = c.req.query("ref") ?? "";
     const page = (content: Html): Html => messagePage(site, place, content);
-    const seen = c.req.method === "POST" ? undefined : site.recall(place, ref);
-    if (seen !== undefined) return c.html(page(messageDetails(site, place, seen, null)));
-    return await looking(c, site, site.costOf(place), page, async (look) => {
-      const message = await find(site, place, ref, look);
-      return messageDetails(site, place, message, await quickTrace(site, place, message));
-    });
+    // On a broker that cannot peek, a list caches its messages, so opening one needs no receive.
+    const cached = c.req.method === "POST" ? undefined : site.recall(place, ref);
+    if (cached !== undefined) return c.html(page(messageDetails(site, place, cached, null)));
+    return await browseWithConsent(
+      c,
+      site,
+      site.receiveWarningFor(place),
+      page,
+      async (browseOptions) => {
+        const message = await findMessage(site, place, ref, browseOptions);
+        return messageDetails(site, place, message, await renderInlineTrace(site, place, message));
+      },
+    );
   });
 
   app.get("/bytes", async (c) => {
-    const { body, queue, ref } = await atHand(site, placeOf(c, site), c.req.query("ref") ?? "");
-    const headers = download(site, `${queue}-${ref}`, "bin");
+    const { body, queue, ref } = await findWithoutReceiving(
+      site,
+      placeOf(c, site),
+      c.req.query("ref") ?? "",
+    );
+    const headers = downloadHeaders(site, `${queue}-${ref}`, "bin");
     return new Response(body as Uint8Array<ArrayBuffer>, { headers });
   });
 
@@ -156,28 +189,37 @@ export function addReading(app: Hono, site: Site): void {
       cancel: async (): Promise<void> => void await lines.return?.(),
     });
     return new Response(body, {
-      headers: download(site, place.timers ? `${queue}-timers` : queue, "ndjson"),
+      headers: downloadHeaders(site, place.timers ? `${queue}-timers` : queue, "ndjson"),
     });
   });
 }
 
-/** The queue that a request names. */
+/** Reads the place from the query string. Throws if this inspector may not open its queue. */
 export function placeOf(c: Context, site: Site): Place {
-  const [queue, dead] = [site.allowed(c.req.query("queue")), c.req.query("dead") === "true"];
+  const queue = site.allowed(c.req.query("queue"));
+  const dead = c.req.query("dead") === "true";
   return { queue, dead, timers: !dead && c.req.query("timers") === "true" };
 }
 
 function messagesAt(site: Site, place: Place, options: SearchOptions): AsyncIterable<FoundMessage> {
   if (!place.timers) return search(site.bq, site.nameOf(place), options);
-  // The companion shows every timer.
+  // These callbacks report messages that consumers hide from a search. No timer is ever hidden.
   const { onUnseen: _unseen, onUnsure: _unsure, ...range } = options;
   return searchTimers(site.bq, site.nameOf(place), range);
 }
 
-/** Gives a message without receiving: from the broker where that is free, else from an earlier look. */
-export async function atHand(site: Site, place: Place, ref: string): Promise<FoundMessage> {
-  const message = site.costOf(place) === undefined
-    ? await find(site, place, ref, {})
+/**
+ * Returns a message by peeking, or from the cache if the broker cannot peek.
+ *
+ * @throws {HTTPException} 404 if the message is gone, and 410 if it is not in the cache.
+ */
+export async function findWithoutReceiving(
+  site: Site,
+  place: Place,
+  ref: string,
+): Promise<FoundMessage> {
+  const message = site.receiveWarningFor(place) === undefined
+    ? await findMessage(site, place, ref, {})
     : site.recall(place, ref);
   if (message !== undefined) return message;
   const text = "Cannot show this message without receiving it. Open it from its list again.";
@@ -185,48 +227,55 @@ export async function atHand(site: Site, place: Place, ref: string): Promise<Fou
 }
 
 /**
- * Answers with what `read` finds. Where that receives, a GET gets the cost and a button. The POST of
- * the button reads once and redirects to the kept result, so that a refresh does not read again.
+ * Responds with a page whose content needs browsing, and asks first if that has side effects.
+ *
+ * @param receiveWarning The text to confirm. Without one, the content is rendered at once.
+ * @param page Wraps the content, or the question, in the page's layout.
+ * @param render Browses with the given options, and returns the content.
  */
-async function looking(
+async function browseWithConsent(
   c: Context,
   site: Site,
-  cost: string | undefined,
+  receiveWarning: string | undefined,
   page: (content: Html) => Html,
-  read: (look: Look) => Promise<Html>,
+  render: (browseOptions: Look) => Promise<Html>,
 ): Promise<Response> {
   const { signal } = c.req.raw;
-  const readWhole = async (receive: boolean): Promise<Html> => {
-    const gaps = new Set<string>();
-    const content = await read({
+  const renderWithWarnings = async (receive: boolean): Promise<Html> => {
+    const warnings = new Set<string>();
+    const content = await render({
       signal,
       ...(receive && { receive }),
-      onUnseen: (count) => gaps.add(unseenText(count)),
-      onUnsure: (workers) => gaps.add(unsureText(workers)),
+      // Messages that consumers hold are invisible. The search reports how many it has missed, or,
+      // if the broker cannot tell, how many workers may hold some.
+      onUnseen: (count) => warnings.add(unseenText(count)),
+      onUnsure: (workers) => warnings.add(unsureText(workers)),
     });
-    return html`${warningList(site, [...gaps])}${content}`;
+    return html`${warningList(site, [...warnings])}${content}`;
   };
-  if (cost === undefined) return c.html(page(await readWhole(false)));
-  const { look: id = "", ...query } = c.req.query();
+  if (receiveWarning === undefined) return c.html(page(await renderWithWarnings(false)));
+  const { look: cacheId = "", ...query } = c.req.query();
   const name = c.req.path.slice(1);
-  const here = site.link(name, query);
+  const pageUrl = site.link(name, query);
   if (c.req.method === "POST") {
-    const content = `${await readWhole(true)}`;
-    const look = crypto.randomUUID();
-    site.looks.set(look, { of: here, atMs: site.now(), content });
-    return c.redirect(site.link(name, { ...query, look }), 303);
+    const content = `${await renderWithWarnings(true)}`;
+    const newCacheId = crypto.randomUUID();
+    site.cachedPages.set(newCacheId, { of: pageUrl, atMs: site.now(), content });
+    return c.redirect(site.link(name, { ...query, look: newCacheId }), 303);
   }
-  const kept = site.looks.get(id);
-  if (kept?.of !== here) return c.html(page(askToLook(here, cost)));
-  return c.html(page(lookedAt(site, here, cost, kept.atMs, raw(kept.content))));
+  const cached = site.cachedPages.get(cacheId);
+  if (cached?.of !== pageUrl) return c.html(page(askToLook(pageUrl, receiveWarning)));
+  return c.html(page(lookedAt(site, pageUrl, receiveWarning, cached.atMs, raw(cached.content))));
 }
 
-async function list(
+/** Renders one page of messages, starting behind the cursor `after`. */
+async function renderList(
   site: Site,
   { place, where, newest = false }: QueueView,
   after: string | undefined,
-  look: Look,
+  browseOptions: Look,
 ): Promise<Html> {
+  // One extra message shows whether there is a next page.
   const max = PAGE_SIZE + 1;
   const rowOf = (message: FoundMessage): Html => {
     site.remember(message);
@@ -234,15 +283,15 @@ async function list(
   };
   // Each message becomes its row at once, so that fifty large ones are never held together.
   const found = newest
-    ? await newestOf(messagesAt(site, place, { ...look, where }), max, after, rowOf)
+    ? await newestOf(messagesAt(site, place, { ...browseOptions, where }), max, after, rowOf)
     : await Array.fromAsync(
-      messagesAt(site, place, { ...look, where, max, ...(after ? { after } : {}) }),
+      messagesAt(site, place, { ...browseOptions, where, max, ...(after ? { after } : {}) }),
       (message) => ({ cursor: message.cursor, row: rowOf(message) }),
     );
   const page = found.slice(0, PAGE_SIZE);
   const rows = page.map(({ row }) => row);
   const range = { first: !after, more: found.length === max, cursor: page.at(-1)?.cursor };
-  return await explained(
+  return await explainIfEmpty(
     site,
     place,
     rows.length,
@@ -250,16 +299,28 @@ async function list(
   );
 }
 
-/** Puts the likely causes above an empty answer. */
-async function explained(site: Site, place: Place, found: number, content: Html): Promise<Html> {
-  if (found > 0 || place.timers) return content;
+/** If no message was found, puts the likely reasons above the content. */
+async function explainIfEmpty(
+  site: Site,
+  place: Place,
+  count: number,
+  content: Html,
+): Promise<Html> {
+  if (count > 0 || place.timers) return content;
   return html`${warningList(site, await whyEmpty(site.bq, [site.nameOf(place)]))}${content}`;
 }
 
-async function find(site: Site, place: Place, ref: string, look: Look): Promise<FoundMessage> {
+async function findMessage(
+  site: Site,
+  place: Place,
+  ref: string,
+  browseOptions: Look,
+): Promise<FoundMessage> {
   const queue = site.nameOf(place);
   await site.connect();
-  for await (const message of messagesAt(site, place, { ...look, where: only(ref), max: 1 })) {
+  for await (
+    const message of messagesAt(site, place, { ...browseOptions, where: refFilter(ref), max: 1 })
+  ) {
     site.remember(message);
     return message;
   }
@@ -269,28 +330,37 @@ async function find(site: Site, place: Place, ref: string, look: Look): Promise<
   throw new HTTPException(404, { message });
 }
 
-/** The filter that selects one message. */
-export function only(ref: string): string {
+/** Returns the filter that selects one message. Refuses a `ref` that could add other terms. */
+export function refFilter(ref: string): string {
   if (/^[\w.~:-]+$/.test(ref)) return `ref:${ref}`;
   throw new HTTPException(400, { message: "Cannot find this message: its address is incomplete." });
 }
 
-/** The trace of a message; null where it takes a look of its own or too long. */
-async function quickTrace(site: Site, place: Place, message: FoundMessage): Promise<Html | null> {
-  if (site.cost !== undefined || message.traceId === "") return null;
+/**
+ * Renders the messages that share this one's trace id. Returns null if it has none, or if the
+ * search would have to receive, fails or times out. The page then only links to the trace.
+ */
+async function renderInlineTrace(
+  site: Site,
+  place: Place,
+  message: FoundMessage,
+): Promise<Html | null> {
+  if (site.receiveWarning !== undefined || message.traceId === "") return null;
   const search = (signal: AbortSignal): Promise<FindResult> =>
     findOn(site, message.traceId, place.queue, { signal });
-  // Without a result the page links to the trace, which shows the cause of a failure.
-  const result = await briefly(site, TRACE_MS, search);
+  // An error can be ignored here, because the linked page repeats the search and reports it.
+  const result = await tryWithin(site, TRACE_TIMEOUT_MS, search);
   return result ? traceList(site, result, message) : null;
 }
 
-/** The headers of a file that is named for its label, its subject and its time. */
-function download(site: Site, subject: string, ending: string): Record<string, string> {
+/**
+ * Returns the headers of a download, named after the inspector's label, the subject and the time.
+ */
+function downloadHeaders(site: Site, subject: string, extension: string): Record<string, string> {
   const { label } = site.options;
   const time = new Date(site.now()).toISOString().replace(/[-:]|\.\d+/g, "");
   const start = label === undefined ? subject : `${labelOf(label).text}-${subject}`;
-  const name = `${start.replace(/^\.|[^\w.-]/g, "_").slice(0, 180)}-${time}.${ending}`;
+  const name = `${start.replace(/^\.|[^\w.-]/g, "_").slice(0, 180)}-${time}.${extension}`;
   return {
     "content-type": "application/octet-stream",
     "content-disposition": `attachment; filename="${name}"`,

@@ -107,7 +107,7 @@ export async function serveInspector(
     async close(): Promise<void> {
       const closed = new Promise((resolve) => server.close(resolve));
       server.closeAllConnections();
-      await Promise.all([closed, site.jobs.stop()]);
+      await Promise.all([closed, site.plans.stop()]);
     },
   };
 }

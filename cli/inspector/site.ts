@@ -18,7 +18,7 @@ import {
 } from "@bq/core/operations";
 import { messageOf } from "@bq/core/transport";
 import { HTTPException } from "hono/http-exception";
-import { Jobs } from "./jobs.ts";
+import { Plans } from "./plans.ts";
 import type { InspectorOptions } from "./options.ts";
 import { Shelf } from "./shelf.ts";
 
@@ -53,10 +53,12 @@ export class Site {
   readonly options: InspectorOptions;
   /** The base path, without a slash at its end. */
   readonly base: string;
-  readonly jobs: Jobs;
-  /** Where looking means receiving: the pages that were asked for, so that a refresh is free. */
-  readonly looks: Shelf<{ readonly of: string; readonly atMs: number; readonly content: string }>;
-  /** The messages on those pages, so that opening one is free too. */
+  readonly plans: Plans;
+  /** The pages for which messages were received, so that a refresh does not receive again. */
+  readonly cachedPages: Shelf<
+    { readonly of: string; readonly atMs: number; readonly content: string }
+  >;
+  /** The messages on those pages, so that opening one does not receive either. */
   readonly #seen: Shelf<FoundMessage>;
   /** A queue stays here when its last worker has stopped, because that is when it needs an alert. */
   readonly #unlisted: Set<string> = new Set();
@@ -67,20 +69,22 @@ export class Site {
     this.bq = bq;
     this.options = options;
     this.base = new URL(options.basePath ?? "/", "http://localhost").pathname.replace(/\/$/, "");
-    this.jobs = new Jobs(clock);
-    this.looks = new Shelf(clock, 20);
+    this.plans = new Plans(clock);
+    this.cachedPages = new Shelf(clock, 20);
     this.#seen = new Shelf(clock, 1_000, 32 * 2 ** 20);
     this.#depths = new Shelf(clock, 2_000);
   }
 
-  /** What looking costs on this broker; undefined where it is free. */
-  get cost(): string | undefined {
+  /**
+   * The side effects of browsing, on a broker that must receive for it. Undefined if it can peek.
+   */
+  get receiveWarning(): string | undefined {
     return lookCost(this.bq);
   }
 
-  /** What looking at a place costs. Timers are read from the companion, which is always free. */
-  costOf({ timers }: Place): string | undefined {
-    return timers ? undefined : this.cost;
+  /** The same for one place. Timers are read from the companion, which has no side effects. */
+  receiveWarningFor({ timers }: Place): string | undefined {
+    return timers ? undefined : this.receiveWarning;
   }
 
   now(): number {
@@ -116,7 +120,7 @@ export class Site {
   }
 
   remember(message: FoundMessage): void {
-    if (this.cost === undefined || "dueAtMs" in message) return;
+    if (this.receiveWarning === undefined || "dueAtMs" in message) return;
     this.#seen.set(`${message.ref} ${message.queue}`, message, message.body.length);
   }
 

@@ -69,8 +69,16 @@ export function addTracing(app: Hono, site: Site): void {
       const content = findOn(site, id, queue, { receive, onProgress }).then((result) => {
         const skipped = result.gaps.some(({ reason }) => reason === "needsReceive");
         const more = receive
-          ? askToLook(site.link("trace", { ...query, all: true }), site.cost!, "Search live queues")
-          : askToLook(site.link("trace", { id, queue }), site.cost!, "Search the dead letters");
+          ? askToLook(
+            site.link("trace", { ...query, all: true }),
+            site.receiveWarning!,
+            "Search live queues",
+          )
+          : askToLook(
+            site.link("trace", { id, queue }),
+            site.receiveWarning!,
+            "Search the dead letters",
+          );
         return html`${traceList(site, result)}${skipped && more}`;
       });
       // The request that shows the result reports a failure.
@@ -83,9 +91,11 @@ export function addTracing(app: Hono, site: Site): void {
       kept.progress.askedAtMs = site.now();
       const content = await within(site, WAIT_MS / 4, kept.content);
       if (content === undefined) return c.html(searchingPage(site, id, kept.progress));
-      return c.html(tracePage(site, id, lookedAt(site, here, site.cost ?? "", kept.atMs, content)));
+      return c.html(
+        tracePage(site, id, lookedAt(site, here, site.receiveWarning ?? "", kept.atMs, content)),
+      );
     }
-    const receives = c.req.method === "POST" && site.cost !== undefined;
+    const receives = c.req.method === "POST" && site.receiveWarning !== undefined;
     const run = start(receives && (query.all || "deadLetters"));
     const content = await within(site, WAIT_MS, run.content);
     if (content !== undefined && !receives) return c.html(tracePage(site, id, content));
@@ -100,7 +110,7 @@ export function addTracing(app: Hono, site: Site): void {
 async function jobWith(site: Site, id: string): Promise<JobDetails | undefined> {
   if (!hasCompanion(site.bq)) return undefined;
   const { queues } = site.options;
-  const job = await briefly(site, WAIT_MS, (signal) => findJob(site.bq, id, { queues, signal }));
+  const job = await tryWithin(site, WAIT_MS, (signal) => findJob(site.bq, id, { queues, signal }));
   return job?.queue === null ? undefined : job;
 }
 
@@ -130,7 +140,7 @@ async function within<T>(site: Site, ms: number, result: Promise<T>): Promise<T 
 }
 
 /** Runs a search that only adds to a page; undefined when it fails or takes too long. */
-export async function briefly<T>(
+export async function tryWithin<T>(
   site: Site,
   ms: number,
   search: (signal: AbortSignal) => Promise<T>,

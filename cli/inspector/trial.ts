@@ -5,9 +5,9 @@
  */
 
 import { findMessages, type FindResult, type FoundMessage } from "@bq/core/operations";
-import type { Job } from "./jobs.ts";
+import type { TrackedPlan } from "./plans.ts";
 import type { Site } from "./site.ts";
-import { briefly } from "./tracing.ts";
+import { tryWithin } from "./tracing.ts";
 
 /** How long the report of a trial searches. */
 const SEARCH_MS = 5_000;
@@ -21,12 +21,12 @@ export interface Fate {
 }
 
 /** Searches the targets of a trial that has ended. It never receives. */
-export async function fatesOf(site: Site, { plan, queue }: Job): Promise<Fate[]> {
+export async function fatesOf(site: Site, { plan, queue }: TrackedPlan): Promise<Fate[]> {
   const { sample } = plan;
   const targets = Object.keys(plan.targets);
   const queues = [...targets, queue].filter((name) => site.options.queues?.includes(name) ?? true);
   const ids = sample.map(({ id }) => id).filter((id) => id !== "");
-  const result = await briefly(
+  const result = await tryWithin(
     site,
     SEARCH_MS,
     (signal) => findMessages(site.bq, ids, { queues, signal }),

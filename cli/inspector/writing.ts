@@ -19,12 +19,12 @@ import {
 import type { Context, Hono, MiddlewareHandler } from "hono";
 import { HTTPException } from "hono/http-exception";
 import { changeOf } from "./changes.ts";
-import { TRIAL_SIZE } from "./jobs.ts";
-import { atHand, only, placeOf } from "./reading.ts";
+import { TRIAL_SIZE } from "./plans.ts";
+import { findWithoutReceiving, placeOf, refFilter } from "./reading.ts";
 import type { Place, Site } from "./site.ts";
 import { fatesOf } from "./trial.ts";
 import { editableText, editPage } from "./views/edit.ts";
-import { jobPage } from "./views/job.ts";
+import { planPage } from "./views/plan.ts";
 import { removalPage } from "./views/schedules.ts";
 
 /** The guard of every route that leads to a change. */
@@ -52,7 +52,9 @@ export function addWriting(app: Hono, site: Site): void {
   app.get("/edit", writable, async (c) => {
     const selection = selectionOf(c, site);
     const { queue, ref } = selection;
-    const message = ref === "" ? null : await atHand(site, { queue, dead: true }, ref);
+    const message = ref === ""
+      ? null
+      : await findWithoutReceiving(site, { queue, dead: true }, ref);
     const text = editableText(message?.data ?? null);
     return c.html(editPage(site, { ...selection, whole: text !== null, text: text ?? "{\n  \n}" }));
   });
@@ -122,7 +124,7 @@ export function addWriting(app: Hono, site: Site): void {
     } finally {
       making.end();
     }
-    const { id } = site.jobs.add({
+    const { id } = site.plans.add({
       plan,
       queue,
       where,
@@ -135,21 +137,22 @@ export function addWriting(app: Hono, site: Site): void {
   });
 
   app.get("/job", writable, async (c) => {
-    const job = site.jobs.get(c.req.query("id") ?? "");
-    const hasTried = job.isTrial && job.report !== undefined && job.plan.action !== "drop";
-    return c.html(jobPage(site, job, hasTried ? await fatesOf(site, job) : []));
+    const tracked = site.plans.get(c.req.query("id") ?? "");
+    const hasTried = tracked.isTrial && tracked.report !== undefined &&
+      tracked.plan.action !== "drop";
+    return c.html(planPage(site, tracked, hasTried ? await fatesOf(site, tracked) : []));
   });
 
   app.post("/apply", writable, async (c) => {
-    const job = site.jobs.get(c.req.query("id") ?? "");
+    const tracked = site.plans.get(c.req.query("id") ?? "");
     const typed = new URLSearchParams(await c.req.text()).get("rate")?.trim();
     const rate = typed ? Number(typed) : undefined;
     if (rate !== undefined && !(rate > 0 && Number.isFinite(rate))) {
       throw new HTTPException(400, { message: "Cannot start: the rate must be a number above 0." });
     }
-    site.jobs.start(job, rate);
-    for (const message of job.plan.sample) site.forget(message);
-    return c.redirect(site.link("job", { id: job.id }), 303);
+    site.plans.start(tracked, rate);
+    for (const message of tracked.plan.sample) site.forget(message);
+    return c.redirect(site.link("job", { id: tracked.id }), 303);
   });
 
   app.get("/unschedule", writable, async (c) => {
@@ -162,9 +165,9 @@ export function addWriting(app: Hono, site: Site): void {
   });
 
   app.post("/stop", writable, (c) => {
-    const job = site.jobs.get(c.req.query("id") ?? "");
-    if (job.progress !== undefined) job.stop.abort();
-    return c.redirect(site.link("job", { id: job.id }), 303);
+    const tracked = site.plans.get(c.req.query("id") ?? "");
+    if (tracked.progress !== undefined) tracked.stop.abort();
+    return c.redirect(site.link("job", { id: tracked.id }), 303);
   });
 }
 
@@ -172,7 +175,7 @@ export function addWriting(app: Hono, site: Site): void {
 function selectionOf(c: Context, site: Site): { queue: string; where: string; ref: string } {
   const { where = "", ref } = c.req.query();
   // An empty `ref` must not widen one message to all.
-  if (ref !== undefined) only(ref);
+  if (ref !== undefined) refFilter(ref);
   return { queue: placeOf(c, site).queue, where, ref: ref ?? "" };
 }
 
@@ -187,7 +190,7 @@ async function scheduleOf(c: Context, site: Site): Promise<Schedule> {
 /** The rows that were checked. None must not mean all. */
 function pickedIn(form: URLSearchParams, place: Place): string[] {
   const refs = form.getAll("ref");
-  refs.forEach(only);
+  refs.forEach(refFilter);
   if (refs.length > 0) return refs;
   throw new HTTPException(400, {
     message: `Cannot plan: no ${

@@ -226,7 +226,7 @@ export class Link implements CompanionLink {
       ...options,
       ...(crashes && { countsCrashes: true }),
       lost(delivery, cause): void {
-        if (intake?.lost(delivery)) return;
+        if (intake?.forgetIfHeld(delivery)) return;
         void crashes?.ended(delivery, undefined);
         options.lost(delivery, cause);
       },

@@ -64,7 +64,7 @@ export function withCompanion(
       const answers = crashes.ended(alone.delivery, alone.settlement)!.then(() => settle(batch));
       return batch.map(async (_, at) => await (await answers)[at]!);
     }
-    intake?.settled(batch);
+    intake?.onSettle(batch);
     const writes = batch.map(({ delivery, settlement }) => retries.write(delivery, settlement));
     const plain = batch.filter((_, at) => writes[at] === undefined);
     const answers = (plain.length > 0 ? source.settle(plain) : []).values();
@@ -97,7 +97,7 @@ export function withCompanion(
     receive,
     settle,
     async runsAlone(delivery, isAlone = true): Promise<void> {
-      if (isAlone) await intake?.empty();
+      if (isAlone) await intake?.flushHeld();
       await source.runsAlone?.(delivery, isAlone);
       await crashes?.runsAlone(delivery, isAlone);
     },

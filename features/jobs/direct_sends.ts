@@ -1,6 +1,16 @@
 /**
- * Sends the message of a job straight to the broker, so that it wakes a function or a scaler. A spare timer is stored
- * first, and delivers the message if the broker is down or the publisher dies.
+ * Sends the message of a job straight to the broker, where it can wake a serverless function or an
+ * autoscaler.
+ *
+ * The caller has already stored the job's status record and a _fallback_: a timer, or scheduled
+ * copy of the message, which workers send if it is still in the store when it is due. The broker's
+ * answer decides what happens to the fallback:
+ *
+ * - Confirmed: it is removed, or the job would run twice. A failed removal is retried.
+ * - Failed: it becomes due now, so that workers take over the delivery.
+ * - Uncertain: it stays as it is. The job is not lost, but may run twice.
+ *
+ * The job is safe in each case, so the caller waits only briefly and gets no error.
  *
  * @module
  */
@@ -10,100 +20,137 @@ import type { ClientInternals, EncodedMessage } from "../../runtime/api/internal
 import { CallLine } from "../companion/store/call_line.ts";
 import type { StoredTimer, TimerVersion } from "../companion/store/store.ts";
 import type { Found, Records } from "./records.ts";
-import { Spares } from "./spares.ts";
+import { PendingFallbacks } from "./spares.ts";
 
-/** A publish waits so many milliseconds for the broker, and for the removal of the spare. Then it resolves, and its send goes on. */
+/**
+ * The longest time that `send` keeps its caller waiting. The work then continues in the background.
+ */
 const MAX_WAIT_MS = 1_000;
 
 /** The direct sends of one client. */
 export class DirectSends {
-  readonly spares: Spares;
+  /** The unfinished sends and removals, which the client awaits when it closes. */
+  readonly pendingFallbacks: PendingFallbacks;
   readonly #client: ClientInternals;
   readonly #records: Records;
-  readonly #removals: CallLine<TimerVersion, undefined>;
-  /** The number of sends that have outlasted their publish. */
-  #overdue = 0;
+  readonly #removalBatcher: CallLine<TimerVersion, undefined>;
+  /** The number of sends that are still running after `MAX_WAIT_MS`. */
+  #overdueSends = 0;
   #wasConnected = false;
 
   constructor(client: ClientInternals, records: Records) {
-    // A client can have several `Jobs`, and closes once.
-    this.spares = (records.link.jobSpares ??= new Spares(records.link.host)) as Spares;
+    // All `Jobs` of a client share one tracker. It is kept on `link`, the client's connection to
+    // the store, whose close awaits it.
+    records.link.jobSpares ??= new PendingFallbacks(records.link.host);
+    this.pendingFallbacks = records.link.jobSpares as PendingFallbacks;
     this.#client = client;
     this.#records = records;
-    this.#removals = new CallLine<TimerVersion, undefined>(records.link.calls, records.clock, {
-      call: async (timers) => {
-        await records.call("remove jobs", (store, signal) => store.remove(timers, signal));
-        return [];
+    this.#removalBatcher = new CallLine<TimerVersion, undefined>(
+      records.link.calls,
+      records.clock,
+      {
+        call: async (timers) => {
+          await records.call("remove jobs", (store, signal) => store.remove(timers, signal));
+          // The batcher expects a list of answers, and a removal has none.
+          return [];
+        },
       },
-    });
+    );
   }
 
-  /** True while a send would only wait, so that a timer should take the message at once. */
+  /**
+   * True while a send is overdue or the connection is lost. The publisher then leaves new jobs to
+   * timers. A client that was never seen connected is not down, because it connects on first use.
+   */
   get isBrokerDown(): boolean {
     const isConnected = this.#client.connected();
     this.#wasConnected ||= isConnected;
-    return this.#overdue > 0 || (this.#wasConnected && !isConnected);
+    return this.#overdueSends > 0 || (this.#wasConnected && !isConnected);
   }
 
-  /** Sends a message whose record and spare timer are stored. It never rejects. */
+  /**
+   * Sends a message whose record and fallback are stored. It never rejects.
+   *
+   * @param storedJob The job's record, with its version in the store.
+   */
   async send(
     message: EncodedMessage,
-    stored: Found,
-    spare: StoredTimer,
+    storedJob: Found,
+    fallback: StoredTimer,
     timeoutMs: number,
   ): Promise<void> {
-    const sending = this.#sendAndTidy(message, stored, spare, timeoutMs);
-    this.spares.track(sending);
-    if (await sleep(this.#records.clock, MAX_WAIT_MS, sending)) return;
-    this.#overdue++;
-    void sending.then(() => this.#overdue--);
+    const sending = this.#sendAndSettleFallback(message, storedJob, fallback, timeoutMs);
+    this.pendingFallbacks.track(sending);
+    // The sleep ends early, with true, when `sending` resolves.
+    const endedInTime = await sleep(this.#records.clock, MAX_WAIT_MS, sending);
+    if (endedInTime) return;
+    this.#overdueSends++;
+    void sending.then(() => this.#overdueSends--);
   }
 
-  /** Returns false if the spare stays although the broker may have the message. */
-  async #sendAndTidy(
+  /** Returns false if the job may run twice: the broker may have it, and the fallback remains. */
+  async #sendAndSettleFallback(
     message: EncodedMessage,
-    stored: Found,
-    spare: StoredTimer,
+    storedJob: Found,
+    fallback: StoredTimer,
     timeoutMs: number,
   ): Promise<boolean> {
     const [result] = await this.#client.sendEncoded([message], { timeoutMs }).catch(() => []);
-    if (result?.status === "confirmed") return await this.#removeAgain([spare], 0);
-    // The broker may have it, so its spare keeps its time.
+    if (result?.status === "confirmed") return await this.#removeWithRetries([fallback], 0);
     if (result?.status === "uncertain") return false;
-    await this.#makeDue(message.id, stored, spare).catch(() => {});
+    await this.#handOverToFallback(message.id, storedJob, fallback).catch(() => {});
     return true;
   }
 
-  /** Lets the spare deliver its message now. The record names it, so that a cancel removes it. */
-  async #makeDue(id: string, stored: Found, spare: StoredTimer): Promise<void> {
+  /** Makes the fallback due now. If that fails, it is still sent at its original time. */
+  async #handOverToFallback(id: string, storedJob: Found, fallback: StoredTimer): Promise<void> {
     const records = this.#records;
     const dueAtMs = records.now();
-    await records.call("store jobs", (store, signal) => store.postpone([spare], dueAtMs, signal));
-    records.link.releaser.stored({ ...spare, dueAtMs });
-    await records.replace(id, stored, { record: { ...stored.record!, timerId: spare.id } });
+    await records.call(
+      "store jobs",
+      (store, signal) => store.postpone([fallback], dueAtMs, signal),
+    );
+    // Wake this client's loop that sends due timers.
+    records.link.releaser.stored({ ...fallback, dueAtMs });
+    // Write the timer's id into the job's record, so that a cancel can find and remove the timer.
+    await records.replace(id, storedJob, {
+      record: { ...storedJob.record!, timerId: fallback.id },
+    });
   }
 
-  /** Removes timers or records. After a failure it goes on in the background, because a spare would repeat its job. */
+  /**
+   * Removes fallbacks or job records, which the store also keeps as timers. It awaits one try, and
+   * retries in the background.
+   */
   async remove(timers: readonly TimerVersion[]): Promise<void> {
-    if (await this.#hasRemoved(timers)) return;
-    this.spares.track(this.#removeAgain(timers, 1));
+    if (await this.#tryRemove(timers)) return;
+    this.pendingFallbacks.track(this.#removeWithRetries(timers, 1));
   }
 
-  /** A close ends the back-off for one last try. Returns false if that fails too. */
-  async #removeAgain(timers: readonly TimerVersion[], earlierFailures: number): Promise<boolean> {
+  /**
+   * Tries with back-off until the timers are removed. When the client closes, it makes one last try
+   * at once, and returns false if that fails.
+   */
+  async #removeWithRetries(
+    timers: readonly TimerVersion[],
+    earlierFailures: number,
+  ): Promise<boolean> {
     const { clock, link: { host: { closing } } } = this.#records;
     for (let failures = earlierFailures;; failures++) {
       if (failures > 0) {
         await sleep(clock, backOffMs(failures, this.#client.random(), 5_000), closing);
       }
-      if (await this.#hasRemoved(timers)) return true;
+      if (await this.#tryRemove(timers)) return true;
       if (closing.aborted) return false;
     }
   }
 
-  #hasRemoved(timers: readonly TimerVersion[]): Promise<boolean> {
+  #tryRemove(timers: readonly TimerVersion[]): Promise<boolean> {
+    // Requests with the same `caller` object may be batched into one call of the store.
     const caller = {};
-    return Promise.all(timers.map((timer) => this.#removals.ask(timer, { id: timer.id, caller })))
+    return Promise.all(
+      timers.map((timer) => this.#removalBatcher.ask(timer, { id: timer.id, caller })),
+    )
       .then(() => true, () => false);
   }
 }

@@ -1,7 +1,17 @@
 /**
- * A job that waits for its parts. Its message is a timer that is due at its deadline, and the write that ends the last
- * part moves that timer to the present. Its record has a bit for each part, so a part that ends twice counts once.
- * A part that is redriven clears its bit.
+ * Makes a _parent_ job wait for other jobs, its _parts_. Each job has a status record in a shared
+ * store, and the field `group` of the parent's record tracks the parts.
+ *
+ * 1. The parent's message is stored as a _timer_, which workers _release_ (send to the broker) when
+ *    it is due. At first it is due at the deadline for the parts.
+ * 2. A part that ends sets its bit in `group.bits`, so a part that is delivered twice counts once.
+ * 3. The write that sets the last bit also brings the timer forward, and the parent runs.
+ *
+ * An operator can redrive a failed part, which clears its bit. The parent's timer may be gone by
+ * then, so a worker that receives a parent asks `awaitsParts` whether it must still wait.
+ *
+ * A part's id is the group's _seed_, a random prefix, plus the part's index. A parent that is
+ * restarted under the same id gets a new seed, so its old parts no longer count.
  *
  * @module
  */
@@ -19,7 +29,7 @@ import type { JobState, JobStatus } from "./types.ts";
 /** The id of a part is a UUID whose last hexadecimal digits are its index. */
 const INDEX_DIGITS = 6;
 /** The most records whose expiry one call changes. */
-const MAX_POSTPONED = 500;
+const EXPIRY_BATCH_SIZE = 500;
 
 /** The default of `deadlineMs`. */
 export const DEFAULT_DEADLINE_MS: number = 7 * 86_400_000;
@@ -36,7 +46,7 @@ export function partIdsOf({ seed, total }: Pick<Group, "seed" | "total">): strin
   );
 }
 
-/** Returns false for a part whose parent is cancelled, has started anew or has expired. */
+/** Returns false for a part whose parent is cancelled, was restarted or has expired. */
 export function isPartOf(id: string, parent: JobRecord | undefined): boolean {
   return parent?.group !== undefined && parent.state !== "cancelled" &&
     id.startsWith(parent.group.seed);
@@ -46,117 +56,167 @@ export function isPartOf(id: string, parent: JobRecord | undefined): boolean {
 type PartChange = readonly [id: string, state: JobState];
 
 /** The changes of one job's parts that are not stored yet. */
-interface Ending {
+interface ChangeBatch {
   readonly changes: PartChange[];
   readonly stored: Promise<void>;
+}
+
+/** Serializes this client's writes to the record of one parent. */
+interface WriteQueue {
+  /** The batch that still takes changes, because its write has not begun. */
+  nextBatch?: ChangeBatch | undefined;
+  /** Resolves when the last queued write has ended. It never rejects. */
+  tail: Promise<unknown>;
+  /** The parent's record after the previous write, which saves the next one a read. */
+  cachedParent?: Found;
 }
 
 /** The groups of one client. */
 export class Groups {
   readonly #records: Records;
-  /** For each seed: the parts that wait for the next write, and the end of the last one. */
-  readonly #lines: Map<
-    string,
-    { next?: Ending | undefined; last: Promise<unknown>; found?: Found }
-  > = new Map();
+  readonly #writeQueuesBySeed: Map<string, WriteQueue> = new Map();
 
   constructor(records: Records) {
     this.#records = records;
   }
 
   /**
-   * Notes in a job that one of its parts has ended, or runs again. All workers compete for that record, so each makes one write at a
-   * time, with all the parts that have changed meanwhile. Bench line: `a group of 10,000 parts`.
+   * Records in the parent that a part has ended, or runs again. All workers compete for the
+   * parent's record, so each makes one write at a time, with all the changes that have come
+   * meanwhile. The benchmark `a group of 10,000 parts` measures this.
    */
   partChanged(
     id: string,
     { parentId, state }: Pick<JobRecord, "parentId" | "state">,
   ): Promise<void> {
     if (parentId === undefined) return Promise.resolve();
-    // On workerd the request that makes a shared write may end first.
-    if (isWorkerd()) return this.#mark(parentId, [[id, state]]).then(() => {});
-    // Two tenants can share a parent's id, but not a seed. So the context of any of these parts chooses the right store.
+    // On Cloudflare Workers (workerd), a write dies with the request that began it, so other
+    // requests must not depend on it.
+    if (isWorkerd()) return this.#storeChanges(parentId, [[id, state]]).then(() => {});
+    // A store may choose a tenant's database by the async context, and a batch is written in that
+    // of its first part. So batch by seed: two tenants can use the same parent id, but never the
+    // same seed.
     const seed = id.slice(0, -INDEX_DIGITS);
-    const line = this.#lines.get(seed) ?? { last: Promise.resolve() };
-    this.#lines.set(seed, line);
-    if (line.next === undefined) {
+    const writes = this.#writeQueuesBySeed.get(seed) ?? { tail: Promise.resolve() };
+    this.#writeQueuesBySeed.set(seed, writes);
+    if (writes.nextBatch === undefined) {
       const changes: PartChange[] = [];
-      const stored = line.last.then(async () => {
-        line.next = undefined;
-        line.found = await this.#mark(parentId, changes, line.found);
+      const stored = writes.tail.then(async () => {
+        writes.nextBatch = undefined;
+        writes.cachedParent = await this.#storeChanges(parentId, changes, writes.cachedParent);
       });
-      line.next = { changes, stored };
-      line.last = stored.catch(() => {}).then(() => line.next ?? this.#lines.delete(seed));
+      writes.nextBatch = { changes, stored };
+      writes.tail = stored.catch(() => {}).then(() =>
+        writes.nextBatch ?? this.#writeQueuesBySeed.delete(seed)
+      );
     }
-    line.next.changes.push([id, state]);
-    return line.next.stored;
+    writes.nextBatch.changes.push([id, state]);
+    return writes.nextBatch.stored;
   }
 
-  /** Notes the parts that have ended without their bit, as after an interrupted retry. Their job would wait for them. */
+  /**
+   * Sets the missing bits of parts that have ended, so that the parent `id` does not wait for them.
+   * A retry that is interrupted after it has cleared a bit leaves such a part.
+   */
   async recount(id: string): Promise<void> {
     const { group } = (await this.#records.read(id)).record ?? {};
     if (group === undefined) return;
-    const ended = (await this.#readOpen(group)).filter(({ record }) => isFinal(record?.state));
-    if (ended.length > 0) await this.#mark(id, ended.map(({ id, record }) => [id, record!.state]));
+    const ended = (await this.#readUnmarkedParts(group)).filter(({ record }) =>
+      isFinal(record?.state)
+    );
+    if (ended.length > 0) {
+      await this.#storeChanges(id, ended.map(({ id, record }) => [id, record!.state]));
+    }
   }
 
-  async #mark(parentId: string, changes: readonly PartChange[], known?: Found): Promise<Found> {
-    const edit: Edit = (parent) => parent && this.#marked(parent, changes);
-    const found = await this.#records.change(parentId, edit, known);
-    // Only a write proves that an earlier reading is current.
-    return found === known ? await this.#records.change(parentId, edit) : found;
+  /** Applies changes to the parent's record with a compare-and-swap, and returns the result. */
+  async #storeChanges(
+    parentId: string,
+    changes: readonly PartChange[],
+    cached?: Found,
+  ): Promise<Found> {
+    const edit: Edit = (parent) => parent && this.#buildParentWrite(parent, changes);
+    const found = await this.#records.change(parentId, edit, cached);
+    // `change` returns `cached` itself if the edit found nothing to write. No swap has checked its
+    // version then, and it may be stale, so try again with a fresh read.
+    return found === cached ? await this.#records.change(parentId, edit) : found;
   }
 
-  async #marked(parent: JobRecord, changes: readonly PartChange[]): Promise<Write | undefined> {
+  /**
+   * Returns the parent's next record, with its timer if the last part has ended. Returns undefined
+   * if there is nothing to write.
+   */
+  async #buildParentWrite(
+    parent: JobRecord,
+    changes: readonly PartChange[],
+  ): Promise<Write | undefined> {
     const { group: before, state } = parent;
     if (before === undefined || state === "cancelled") return undefined;
     // A part of an earlier job with the same id has another seed.
     const group = withChanges(before, changes.filter(([id]) => id.startsWith(before.seed)));
     if (group.bits === before.bits && group.failed === before.failed) return undefined;
     const nowMs = this.#records.now();
-    // A job that is still a timer waits as that timer, so that it runs when an operator sends it now.
+    // The timer counts as released once all parts had ended or the parent has started. If a part
+    // runs again after that, `deadlineAtMs` makes workers hold the parent back. It is not set
+    // earlier, because it would also stop a parent whose timer an operator sends ahead of time.
     const wasReleased = before.ended === before.total || state !== "waiting" || parent.attempt > 0;
-    const isReopened = wasReleased && changes.some(([, state]) => !isFinal(state));
+    const mustWaitAgain = wasReleased && changes.some(([, state]) => !isFinal(state));
     const record = {
       ...parent,
-      group: isReopened ? { ...group, deadlineAtMs: deadlineAfterRedrive(parent, nowMs) } : group,
+      group: mustWaitAgain
+        ? { ...group, deadlineAtMs: deadlineAfterRedrive(parent, nowMs) }
+        : group,
       updatedAtMs: isFinal(state) ? parent.updatedAtMs : nowMs,
     };
     const isDue = group.ended === group.total && state === "waiting";
-    return { record, timers: isDue ? await this.#dueNow(parent) : [] };
+    return { record, timers: isDue ? await this.#timerBroughtForward(parent) : [] };
   }
 
-  /** Returns true while a message of a job must wait: a part was redriven, or the job has started anew. */
+  /**
+   * Returns true if a parent's message has arrived but must not run yet, because parts are
+   * unfinished after a redrive or a restart. A parent that arrives at its deadline runs without
+   * them.
+   */
   async awaitsParts({ group, timerId }: JobRecord, body: Uint8Array): Promise<boolean> {
     if (group === undefined || group.ended === group.total) return false;
-    const isReopened = this.#records.now() < (group.deadlineAtMs ?? -Infinity);
-    if (!isReopened && !await this.#overtakesTimer(timerId!, body)) return false;
-    // A worker of 0.7.0 notes no end in a job that has failed.
-    return (await this.#readOpen(group)).some(({ record }) => !isFinal(record?.state));
+    const awaitsRedrivenPart = this.#records.now() < (group.deadlineAtMs ?? -Infinity);
+    if (!awaitsRedrivenPart && !await this.#isSupersededByTimer(timerId!, body)) return false;
+    // The bits may be stale, since a worker of release 0.7.0 sets none in a failed parent. So check
+    // the parts' own records.
+    return (await this.#readUnmarkedParts(group)).some(({ record }) => !isFinal(record?.state));
   }
 
-  #readOpen(group: Group): Promise<(Found & { id: string })[]> {
-    const bits = fromBase64(group.bits)!;
-    return this.#read(partIdsOf(group).filter((_, index) => !hasBit(bits, index)));
+  /** Reads the records of the parts whose bit is not set. */
+  #readUnmarkedParts(group: Group): Promise<(Found & { id: string })[]> {
+    const endedBits = fromBase64(group.bits)!;
+    return this.#readRecords(partIdsOf(group).filter((_, index) => !hasBit(endedBits, index)));
   }
 
-  /** Returns true for a message that comes while its job waits as another, such as a dead letter of an earlier start. */
-  async #overtakesTimer(timerId: string, body: Uint8Array): Promise<boolean> {
+  /**
+   * Returns true if the parent's timer is not due yet and holds another message than `body`. That
+   * happens when a dead letter is redriven after its job was restarted.
+   */
+  async #isSupersededByTimer(timerId: string, body: Uint8Array): Promise<boolean> {
     const stored = await this.#records.readTimer(timerId);
     const timer = stored && decodeTimer(stored.data);
     if (timer === undefined || timer.dueAtMs <= this.#records.now()) return false;
-    // When an operator sends the timer now, its message may arrive before the timer is removed.
-    const own = timer.message.body;
-    return own.length !== body.length || own.some((byte, at) => byte !== body[at]);
+    // Compare the bodies, because the timer's own message can arrive early too: an operator may
+    // have sent it, and not yet removed the timer.
+    const timerBody = timer.message.body;
+    return timerBody.length !== body.length || timerBody.some((byte, at) => byte !== body[at]);
   }
 
-  /** Returns the timer of a parent with its new time, or none if the deadline has made it due already. */
-  async #dueNow({ timerId, group }: JobRecord): Promise<StoredTimer[]> {
+  /**
+   * Returns the parent's timer, due as soon as the parent's own delay allows. The list is empty if
+   * the timer is gone, or is due by then anyway.
+   */
+  async #timerBroughtForward({ timerId, group }: JobRecord): Promise<StoredTimer[]> {
     const stored = await this.#records.readTimer(timerId!);
     const timer = stored && decodeTimer(stored.data);
     const dueAtMs = Math.max(this.#records.now(), group!.notBeforeMs);
     if (timer === undefined || timer.dueAtMs <= dueAtMs) return [];
-    // Tools count the age of the message from this time, so that its wait is no backlog.
+    // Monitoring counts a message's age from this field of `meta`. Update it, so that the wait for
+    // the parts does not look like a backlog.
     const message = { ...timer.message, body: withMeta(timer.message.body, DUE_MEMBER, dueAtMs) };
     const version = this.#records.link.writer.nextId();
     return [{ ...stored!, version, dueAtMs, data: encodeTimer({ ...timer, dueAtMs, message }) }];
@@ -169,14 +229,17 @@ export class Groups {
     );
   }
 
-  /** Lets the parts that have ended expire with their job. Until then they were kept beyond its deadline. */
+  /**
+   * Makes the records of done and failed parts expire with that of their parent. The store keeps a
+   * record as a timer that is due at its expiry, so `postpone` sets the new time.
+   */
   async expireParts({ group, expiresAtMs }: JobRecord): Promise<void> {
     const records = this.#records;
     const timers = (await this.#readParts(group))
       .filter(({ record }) => record?.state === "done" || record?.state === "failed")
-      .map(({ id, version }) => records.timerOf(id, version!));
+      .map(({ id, version }) => records.refOf(id, version!));
     while (timers.length > 0) {
-      const some = timers.splice(0, MAX_POSTPONED);
+      const some = timers.splice(0, EXPIRY_BATCH_SIZE);
       await records.call(
         "store jobs",
         (store, signal) => store.postpone(some, expiresAtMs, signal),
@@ -185,47 +248,56 @@ export class Groups {
   }
 
   #readParts(group: Group | undefined): Promise<(Found & { id: string })[]> {
-    return this.#read(group ? partIdsOf(group) : []);
+    return this.#readRecords(group ? partIdsOf(group) : []);
   }
 
-  #read(ids: readonly string[]): Promise<(Found & { id: string })[]> {
-    const caller = {};
-    return Promise.all(ids.map(async (id) => ({ id, ...await this.#records.read(id, caller) })));
+  #readRecords(ids: readonly string[]): Promise<(Found & { id: string })[]> {
+    // Reads with the same key may be batched into one call of the store.
+    const batchKey = {};
+    return Promise.all(ids.map(async (id) => ({ id, ...await this.#records.read(id, batchKey) })));
   }
 }
 
 /** Returns a group with the bits and counts of its parts' new states. */
 function withChanges(group: Group, changes: readonly PartChange[]): Group {
-  const bits = fromBase64(group.bits)!;
-  const failedBits = fromBase64(group.failedBits ?? "")!;
-  const failures = failedBits.length > 0 ? failedBits : new Uint8Array(bits.length);
+  const endedBits = fromBase64(group.bits)!;
+  const storedFailedBits = fromBase64(group.failedBits ?? "")!;
+  const failedBits = storedFailedBits.length > 0
+    ? storedFailedBits
+    : new Uint8Array(endedBits.length);
   let { ended, failed = 0 } = group;
   for (const [id, state] of changes) {
     const index = parseInt(id.slice(-INDEX_DIGITS), 16);
-    ended += setBit(bits, index, isFinal(state));
-    failed += setBit(failures, index, state === "failed");
+    ended += setBit(endedBits, index, isFinal(state));
+    failed += setBit(failedBits, index, state === "failed");
   }
-  const counted = { ...group, ended, bits: toBase64Text(bits) };
+  const counted = { ...group, ended, bits: toBase64Text(endedBits) };
+  // A group that release 0.7.0 has stored has no count of failures, and one begun now could be too
+  // low.
   if (group.failed === undefined) return counted;
-  return { ...counted, failed, failedBits: failed > 0 ? toBase64Text(failures) : undefined };
+  return { ...counted, failed, failedBits: failed > 0 ? toBase64Text(failedBits) : undefined };
 }
 
 function hasBit(bits: Uint8Array, index: number): boolean {
   return (bits[index >> 3]! & 1 << (index & 7)) !== 0;
 }
 
-/** Returns the change in the number of bits that are set. */
+/** Sets or clears a bit. Returns the change in the number of set bits: 1, 0 or -1. */
 function setBit(bits: Uint8Array, index: number, isSet: boolean): number {
   if (hasBit(bits, index) === isSet) return 0;
   bits[index >> 3]! ^= 1 << (index & 7);
   return isSet ? 1 : -1;
 }
 
-/** A job that has failed may be redriven long after its deadline, so its wait begins again. */
+/**
+ * Returns the time until which a parent waits for a redriven part. If the parent has run, its
+ * deadline may be long past, so it gets a full `deadlineMs` again.
+ */
 function deadlineAfterRedrive(
   { group, state, attempt, expiresAtMs }: JobRecord,
   nowMs: number,
 ): number {
+  // The record of a waiting parent expires `UNFINISHED_MS` after its original deadline.
   const { deadlineMs = DEFAULT_DEADLINE_MS, deadlineAtMs = expiresAtMs - UNFINISHED_MS } = group!;
   const hasRun = state === "failed" || attempt > 0;
   return hasRun ? Math.max(deadlineAtMs, nowMs + deadlineMs) : deadlineAtMs;

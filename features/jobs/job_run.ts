@@ -111,33 +111,33 @@ export class JobRun {
     this.#progress = { value, text, isStored: false };
   }
 
-  /** Stores the state and the progress at each beat, and looks for a cancel, until the result is called. */
+  /** Stores the state and the progress at each poll, and looks for a cancel, until the result is called. */
   follow(): () => void {
     const { messageId } = this.#ctx;
     const stopListening = this.#records.listen(messageId, () => {
       if (this.#writing === undefined) void this.look();
     });
-    void this.#beat();
+    void this.#poll();
     return () => {
       this.#isOver = true;
       stopListening();
     };
   }
 
-  async #beat(): Promise<void> {
+  async #poll(): Promise<void> {
     const records = this.#records;
     const { clock, link: { host: { closing } } } = records;
     let dueAtMs = clock.elapsed() + RUNNING_AFTER_MS;
     const goesOn = (): boolean => !this.#isOver && !runOf(this.#ctx).reason && !closing.aborted;
-    for (let beat = await records.nextBeat(); goesOn(); beat = await records.nextBeat()) {
-      // No beat waits for the store, which may be slow or down. The next one tries again.
+    for (let poll = await records.nextPoll(); goesOn(); poll = await records.nextPoll()) {
+      // No poll waits for the store, which may be slow or down. The next one tries again.
       if (this.#writing !== undefined) continue;
       if (clock.elapsed() >= dueAtMs || this.hasNewProgress) {
         this.write({ state: "running" }).then(
           () => dueAtMs = clock.elapsed() + HEARTBEAT_MS,
           () => {},
         );
-      } else if (beat % 2 === 0 && this.hasWritten && this.found.record?.state !== "done") {
+      } else if (poll % 2 === 0 && this.hasWritten && this.found.record?.state !== "done") {
         void this.look();
       }
     }

@@ -1,10 +1,24 @@
 /**
- * Publishes a job: its record, its message, and those of its parts.
+ * Publishes jobs. A job is a message plus a _record_ of its state. Records are kept in the
+ * _companion_, a database beside the broker. It also keeps _timers_: stored messages that workers
+ * send to the broker when they are due, as from an outbox.
  *
- * A job with a new id has its record stored first, and is then published as usual. Where a publish may be repeated,
- * because the caller gave the id or the job has parts, the message is stored as a timer in one step with its record.
- * A repeat then completes what is missing, and doubles nothing. For a new job without a delay or parts, that timer is
- * only a spare.
+ * A caller who gives the job's id may repeat the publish, which must neither lose nor duplicate the
+ * job. So its record and a timer are stored atomically, with a compare-and-swap. If the publisher
+ * sends the message itself, that timer is a _fallback_ in case the publisher dies. It is due after
+ * the send has timed out, and is removed when the broker confirms.
+ *
+ * After its record is stored, a message takes one of four routes:
+ *
+ * 1. `plain`: the id is generated. It is an ordinary publish, without a timer.
+ * 2. `ordered`: the id is given and unused, and the message has a key and no delay. It is an
+ *    ordinary publish with a fallback. As with `plain`, a failure of the broker reaches the caller.
+ * 3. `direct`: the same, with no order to keep. `DirectSends` sends the message, and leaves it to
+ *    the fallback if the broker fails, so the publish still succeeds.
+ * 4. `timer`: only the timer delivers the message. This serves the other given ids: the job is
+ *    delayed, the id was used before, or the broker is known to be down.
+ *
+ * A _parent_ is a job that waits for other jobs, its _parts_. All of these are stored as timers.
  *
  * @module
  */
@@ -26,7 +40,7 @@ import {
   type PublishOptions,
 } from "../../runtime/api/publish_options.ts";
 import { namingItem, reportThrown } from "../../runtime/publish/publish_errors.ts";
-import type { StoredTimer } from "../companion/store/store.ts";
+import type { StoredTimer, TimerVersion } from "../companion/store/store.ts";
 import { isUncertain } from "../companion/store/store_calls.ts";
 import { inheritedCancel } from "./cancelling.ts";
 import { DirectSends } from "./direct_sends.ts";
@@ -38,15 +52,22 @@ import { newStart } from "./starts.ts";
 import type { JobPart, JobPublishOptions } from "./types.ts";
 
 const MAX_PARTS = 20_000;
-/** The timer of a message that is published directly is due so many milliseconds after that publish has timed out. */
-const SPARE_MS = 15_000;
+/** The time between the time-out of a send and the due time of its fallback. */
+const FALLBACK_MARGIN_MS = 15_000;
 
 type Message = string | MessageDefinition<unknown, unknown>;
-/** A message after the plug-ins. It has the time of its option `at`, if there is one. */
-type Ready = EncodedMessage & { readonly dueAtMs?: number; readonly messageVersion?: string };
+/** A message that has passed its schema and the plug-ins, and is encoded. */
+type PreparedMessage = EncodedMessage & {
+  /** The option `at`, in Unix milliseconds. */
+  readonly dueAtMs?: number;
+  /** Set by `#withMessageVersion`. It is unrelated to the version of a record in the store. */
+  readonly messageVersion?: string;
+};
 type Restart = JobPublishOptions["restart"];
+type Route = "plain" | "ordered" | "direct" | "timer";
 
-function refusing(why: string): OptionCheck {
+/** Returns a check that refuses any value but `false`. `why` goes into the error. */
+function forbiddenOption(why: string): OptionCheck {
   return (name, value) => void (value === false || refuseOption(name, value, why));
 }
 
@@ -55,14 +76,18 @@ function checkRestart(name: string, value: unknown): void {
   refuseOption(name, value, 'true, false or "finished"');
 }
 
-/** @throws {BabelQueueError} `invalid_option`. */
+/**
+ * Validates the options of a job, and those of its parts in the option `after`.
+ *
+ * @throws {BabelQueueError} `invalid_option`.
+ */
 export function checkedOptions(given: JobPublishOptions): JobPublishOptions {
-  const cancelable = refusing("left out, because jobs.cancel() cancels any job");
-  const { timeoutMs: _timeoutMs, signal: _signal, ...ofMessage } = PUBLISH_CHECKS;
-  const ofPart = {
-    ...ofMessage,
+  const cancelable = forbiddenOption("left out, because jobs.cancel() cancels any job");
+  const { timeoutMs: _timeoutMs, signal: _signal, ...messageChecks } = PUBLISH_CHECKS;
+  const partChecks = {
+    ...messageChecks,
     cancelable,
-    messageId: refusing("left out, because the id of a part is derived from its job"),
+    messageId: forbiddenOption("left out, because the id of a part is derived from its job"),
     message: anything,
     data: anything,
   };
@@ -86,7 +111,7 @@ export function checkedOptions(given: JobPublishOptions): JobPublishOptions {
   }
   if (!Array.isArray(after)) refuseOption("after", after, "an array of parts");
   if (after.length > MAX_PARTS) refuseOption("after.length", after.length, `at most ${MAX_PARTS}`);
-  const parts = Array.from(after, (part, at) => checkOptions(part, ofPart, `after[${at}].`));
+  const parts = Array.from(after, (part, at) => checkOptions(part, partChecks, `after[${at}].`));
   return { ...options, after: parts.map(withSnapshots) };
 }
 
@@ -94,13 +119,13 @@ export function checkedOptions(given: JobPublishOptions): JobPublishOptions {
 export class JobPublisher {
   readonly #client: ClientInternals;
   readonly #records: Records;
-  readonly #direct: DirectSends;
-  #hasWarned = false;
+  readonly #directSends: DirectSends;
+  #hasWarnedOfDefaultQueue = false;
 
   constructor(client: ClientInternals, records: Records) {
     this.#client = client;
     this.#records = records;
-    this.#direct = new DirectSends(client, records);
+    this.#directSends = new DirectSends(client, records);
   }
 
   /** Publishes a job without parts. */
@@ -108,36 +133,36 @@ export class JobPublisher {
     const { restart, ...options } = given;
     const { messageId, timeoutMs = 30_000 } = options;
     const records = this.#records;
-    /** What was stored for a message whose publish fails with the broker. */
-    let direct: { record: ReturnType<Records["timerOf"]>; spare: StoredTimer[] } | undefined;
-    let tidying: PromiseWithResolvers<boolean> | undefined;
-    const write = async (encoded: Ready): Promise<void | "unsent" | "send"> => {
-      const ready = this.#versioned(encoded, restart);
-      const { id, key } = ready;
-      const dueAtMs = this.#dueAtMs(ready);
-      const isRepeatable = messageId !== undefined;
+    /** On the routes `plain` and `ordered`: the entries to clean up after the send. */
+    let stored: { recordRef: TimerVersion; fallbacks: StoredTimer[] } | undefined;
+    /** Makes a closing client wait for that clean-up. Resolves with false if the fallback stays. */
+    let fallbackRemoved: PromiseWithResolvers<boolean> | undefined;
+    // `publishInto` calls this with the encoded message. The result tells it to publish as usual
+    // ("send"), that the job exists already ("unsent"), or that the message is taken care of
+    // (undefined).
+    const write = async (encoded: PreparedMessage): Promise<void | "unsent" | "send"> => {
+      const prepared = this.#withMessageVersion(encoded, restart);
+      const { id, key } = prepared;
+      const dueAtMs = this.#dueAtMs(prepared);
+      const hasGivenId = messageId !== undefined;
+      // The first try assumes an unused id, which saves a read. A conflict reads and tries again.
       for (let found: Found = {};; found = await records.read(id)) {
-        if (!startsAnew(ready, found.record, restart)) return "unsent";
-        const isNew = !ready.delayMs && found.version === undefined;
-        // Several workers release timers side by side, so a timer would not keep the order of a key.
-        // "finished" promises no order, and the answer "send" would publish the body without its version.
-        const keepsOrder = isNew && key != null && restart !== "finished";
-        const needsBroker = !isRepeatable || keepsOrder;
-        const isDirect = needsBroker || (isNew && !this.#direct.isBrokerDown);
-        const atMs = isDirect ? dueAtMs + timeoutMs + SPARE_MS : dueAtMs;
-        const timers = isRepeatable ? [this.#timerOf(ready, atMs, found)] : [];
-        const record = this.#waiting(ready, dueAtMs, {
-          timerId: isDirect ? undefined : timers[0]!.id,
-          ...inherited(found.record, ready),
+        if (!shouldStart(prepared, found.record, restart)) return "unsent";
+        const route = hasGivenId ? this.#routeForGivenId(prepared, found, restart) : "plain";
+        const atMs = route === "timer" ? dueAtMs : dueAtMs + timeoutMs + FALLBACK_MARGIN_MS;
+        const timers = hasGivenId ? [this.#newTimer(prepared, atMs, found)] : [];
+        const record = this.#waitingRecord(prepared, dueAtMs, {
+          timerId: route === "timer" ? timers[0]!.id : undefined,
+          ...inheritedFields(found.record, prepared),
         });
         const written = await records.replace(id, found, { record, timers }).catch((error) => {
-          // A record without a timer starts nothing.
-          throw isRepeatable ? publishErrorOf(error, records) : error;
+          // Without a timer the job cannot run, even if the write did reach the store.
+          throw hasGivenId ? publishErrorOf(error, records) : error;
         });
         if (written === undefined) continue;
-        if (!isDirect) return;
-        if (!needsBroker) {
-          const { queue, body, headers } = ready;
+        if (route === "timer") return;
+        if (route === "direct") {
+          const { queue, body, headers } = prepared;
           const message = {
             queue,
             id,
@@ -145,34 +170,49 @@ export class JobPublisher {
             ...(headers && { headers }),
             ...(key != null && { key }),
           };
-          return await this.#direct.send(message, written, timers[0]!, timeoutMs);
+          return await this.#directSends.send(message, written, timers[0]!, timeoutMs);
         }
-        direct = { record: records.timerOf(id, written.version!), spare: timers };
-        if (isRepeatable) {
-          tidying ??= Promise.withResolvers();
-          this.#direct.spares.track(tidying.promise);
+        stored = { recordRef: records.refOf(id, written.version!), fallbacks: timers };
+        if (route === "ordered") {
+          fallbackRemoved ??= Promise.withResolvers();
+          this.#directSends.pendingFallbacks.track(fallbackRemoved.promise);
         }
         return "send";
       }
     };
     try {
       const id = await this.#client.publishInto(write, message, data, options);
-      await this.#direct.remove(direct?.spare ?? []);
+      await this.#directSends.remove(stored?.fallbacks ?? []);
       return id;
     } catch (error) {
-      const isUnsent = direct !== undefined && codeOf(error) !== "publish_uncertain";
-      if (isUnsent) await this.#direct.remove([direct!.record, ...direct!.spare]);
-      tidying?.resolve(isUnsent);
+      // Undo the write, unless the broker may have the message after all.
+      const isCertainFailure = stored !== undefined && codeOf(error) !== "publish_uncertain";
+      if (isCertainFailure) {
+        await this.#directSends.remove([stored!.recordRef, ...stored!.fallbacks]);
+      }
+      fallbackRemoved?.resolve(isCertainFailure);
       throw error;
     } finally {
-      tidying?.resolve(true);
+      fallbackRemoved?.resolve(true);
     }
   }
 
+  #routeForGivenId({ delayMs, key }: PreparedMessage, found: Found, restart: Restart): Route {
+    const isIdUsed = found.version !== undefined;
+    if (delayMs || isIdUsed) return "timer";
+    // Workers send timers concurrently, so a timer would not keep the order of a key. The mode
+    // "finished" is exempt: it promises no order, and an ordinary publish would send the original
+    // body, without the field that `#withMessageVersion` has added.
+    if (key != null && restart !== "finished") return "ordered";
+    return this.#directSends.isBrokerDown ? "timer" : "direct";
+  }
+
   /**
-   * Publishes a job and its parts.
+   * Stores a parent, and then its parts. This is not atomic, but a repeat with the same id adds the
+   * missing parts.
    *
-   * @param abandon Called with the id of a job whose parts were not all stored, if no repeat can complete it.
+   * @param abandon Called if a part was not stored and the id is generated, so that no repeat can
+   *   complete the job.
    */
   async publishGroup(
     message: Message,
@@ -182,18 +222,22 @@ export class JobPublisher {
   ): Promise<string> {
     const { after = [], deadlineMs = DEFAULT_DEADLINE_MS, restart, ...options } = given;
     const records = this.#records;
-    const ready = this.#versioned(await this.#ready(message, data, options), restart);
-    const { id } = ready;
-    const failed = (error: unknown): never => {
-      reportThrown(this.#client, ready.queue, error);
+    const prepared = this.#withMessageVersion(await this.#prepare(message, data, options), restart);
+    const { id } = prepared;
+    const reportAndThrow = (error: unknown): never => {
+      reportThrown(this.#client, prepared.queue, error);
       throw error;
     };
-    const writeFailed = (error: Error): never => failed(publishErrorOf(error, records));
+    const throwWriteError = (error: Error): never => reportAndThrow(publishErrorOf(error, records));
     while (true) {
-      const found = options.messageId === undefined ? {} : await records.read(id).catch(failed);
-      const isNew = startsAnew(ready, found.record, restart);
+      const found = options.messageId === undefined
+        ? {}
+        : await records.read(id).catch(reportAndThrow);
+      const isNew = shouldStart(prepared, found.record, restart);
       if (!isNew && isFinal(found.record?.state)) return id;
-      const parent = isNew ? this.#parent(ready, after.length, deadlineMs, found) : undefined;
+      const parent = isNew
+        ? this.#parentWrite(prepared, after.length, deadlineMs, found)
+        : undefined;
       const { group, expiresAtMs } = parent?.record ?? found.record!;
       if (group?.total !== after.length) {
         throw new BabelQueueError(
@@ -203,74 +247,90 @@ export class JobPublisher {
           }`,
         );
       }
-      const parts = await this.#readyParts(after, partIdsOf(group), options);
-      this.#warnOfQueue(after, parts, options.queue);
+      const parts = await this.#prepareParts(after, partIdsOf(group), options);
+      this.#warnOfDefaultQueue(after, parts, options.queue);
       const writes = parts.map((part) => {
-        const timer = this.#timerOf(part, this.#dueAtMs(part));
-        const record = this.#waiting(part, timer.dueAtMs, { timerId: timer.id, parentId: id });
-        // A part's record outlives the run of its parent.
+        const timer = this.#newTimer(part, this.#dueAtMs(part));
+        const record = this.#waitingRecord(part, timer.dueAtMs, {
+          timerId: timer.id,
+          parentId: id,
+        });
+        // The parent reads the results of its parts, so their records must not expire before its
+        // own.
         const lasting = { ...record, expiresAtMs: Math.max(record.expiresAtMs, expiresAtMs) };
         return { id: part.id, record: lasting, timers: [timer] };
       });
       options.signal?.throwIfAborted();
-      if (parent && !await records.replace(id, found, parent).catch(writeFailed)) continue;
-      const caller = {};
+      if (parent) {
+        const written = await records.replace(id, found, parent).catch(throwWriteError);
+        if (written === undefined) continue;
+      }
+      // One key lets the writes be batched. Each expects no record (`{}`), so a part that an
+      // earlier publish has stored stays as it is.
+      const batchKey = {};
       const stored = await Promise.allSettled(
-        writes.map((write) => records.replace(write.id, {}, write, caller)),
+        writes.map((write) => records.replace(write.id, {}, write, batchKey)),
       );
       const failure = stored.find((one) => one.status === "rejected");
       if (failure === undefined) return id;
       if (options.messageId === undefined) await abandon(id).catch(() => {});
-      return writeFailed(failure.reason);
+      return throwWriteError(failure.reason);
     }
   }
 
-  #parent(
-    ready: Ready,
+  /**
+   * Builds a parent's record and timer. The timer is due at the deadline for the parts, and
+   * `groups.ts` brings it forward when the last part ends.
+   */
+  #parentWrite(
+    prepared: PreparedMessage,
     total: number,
     deadlineMs: number,
     found: Found,
   ): { record: JobRecord; timers: StoredTimer[] } {
-    const notBeforeMs = this.#dueAtMs(ready);
+    const notBeforeMs = this.#dueAtMs(prepared);
     const dueAtMs = Math.max(notBeforeMs, total > 0 ? this.#records.now() + deadlineMs : 0);
-    const timer = this.#timerOf(ready, dueAtMs, found);
+    const timer = this.#newTimer(prepared, dueAtMs, found);
     const group = { ...newGroup(total), notBeforeMs, deadlineMs };
-    const record = this.#waiting(ready, timer.dueAtMs, {
+    const record = this.#waitingRecord(prepared, timer.dueAtMs, {
       timerId: timer.id,
       group,
-      ...inherited(found.record, ready),
+      ...inheritedFields(found.record, prepared),
     });
     return { record, timers: [timer] };
   }
 
-  /** Parts do not inherit the queue of their job, and the default queue may have no worker. */
-  #warnOfQueue(
+  /**
+   * Warns once if a parent names a queue and a part does not. Parts do not inherit the queue, and
+   * the default queue may have no worker.
+   */
+  #warnOfDefaultQueue(
     given: readonly JobPart[],
-    parts: readonly Ready[],
+    parts: readonly PreparedMessage[],
     queue: string | undefined,
   ): void {
-    const { queue: byDefault } = this.#client;
-    if (this.#hasWarned || queue === undefined || queue === byDefault) return;
-    this.#hasWarned = given.some((part, at) =>
-      (part.queue ?? queueOf(part.message)) === undefined && parts[at]!.queue === byDefault
+    const { queue: defaultQueue } = this.#client;
+    if (this.#hasWarnedOfDefaultQueue || queue === undefined || queue === defaultQueue) return;
+    this.#hasWarnedOfDefaultQueue = given.some((part, at) =>
+      (part.queue ?? queueOf(part.message)) === undefined && parts[at]!.queue === defaultQueue
     );
-    if (!this.#hasWarned) return;
+    if (!this.#hasWarnedOfDefaultQueue) return;
     const message =
-      `a job goes to '${queue}', and its parts to the default queue '${byDefault}'; ` +
+      `a job goes to '${queue}', and its parts to the default queue '${defaultQueue}'; ` +
       "give each part its own 'queue'";
     this.#client.emit({ level: "warn", type: "warning", code: "partsOnDefaultQueue", message });
   }
 
-  /** Passes all parts through their schemas and the plug-ins, so that nothing is stored if one is invalid. */
-  async #readyParts(
+  /** Prepares all parts before any write, so that nothing is stored if one is invalid. */
+  async #prepareParts(
     parts: readonly JobPart[],
     ids: readonly string[],
     { signal, timeoutMs, traceId }: PublishOptions,
-  ): Promise<Ready[]> {
+  ): Promise<PreparedMessage[]> {
     const shared = { signal, timeoutMs, traceId };
     const results = await Promise.allSettled(parts.map(({ message, data, ...own }, at) => {
       const options = { ...shared, ...own, messageId: ids[at] } as PublishOptions;
-      return this.#ready(message as Message, data, options).catch(namingItem(at, "after"));
+      return this.#prepare(message as Message, data, options).catch(namingItem(at, "after"));
     }));
     return results.map((one) => {
       if (one.status === "rejected") throw one.reason;
@@ -278,44 +338,59 @@ export class JobPublisher {
     });
   }
 
-  async #ready(message: Message, data: unknown, options: PublishOptions): Promise<Ready> {
-    let ready: Ready | undefined;
-    const keep = (one: Ready): Promise<void> => Promise.resolve(void (ready = one));
+  /** Runs the steps of a publish, but captures the encoded message instead of sending it. */
+  async #prepare(
+    message: Message,
+    data: unknown,
+    options: PublishOptions,
+  ): Promise<PreparedMessage> {
+    let prepared: PreparedMessage | undefined;
+    const keep = (one: PreparedMessage): Promise<void> => Promise.resolve(void (prepared = one));
     await this.#client.publishInto(keep, message, data, options);
-    if (ready !== undefined) return ready;
+    if (prepared !== undefined) return prepared;
     throw new BabelQueueError("publish_failed", "Cannot publish a job: a plug-in has left it out");
   }
 
-  #versioned(ready: Ready, restart: Restart): Ready {
-    if (restart !== "finished") return ready;
-    return { ...ready, ...newStart(ready.body, this.#records.link) };
+  /**
+   * With `restart: "finished"`, an id runs again after it has succeeded. Each such message gets a
+   * unique version in its `meta`, so that workers can tell it from a duplicate of the last one.
+   */
+  #withMessageVersion(prepared: PreparedMessage, restart: Restart): PreparedMessage {
+    if (restart !== "finished") return prepared;
+    return { ...prepared, ...newStart(prepared.body, this.#records.link) };
   }
 
-  #dueAtMs({ dueAtMs, delayMs = 0 }: Ready): number {
+  #dueAtMs({ dueAtMs, delayMs = 0 }: PreparedMessage): number {
     const nowMs = this.#records.now();
     return Math.ceil(Math.max(nowMs, dueAtMs ?? nowMs + delayMs));
   }
 
-  #timerOf({ queue, body, headers, key }: Ready, atMs: number, earlier?: Found): StoredTimer {
+  #newTimer(
+    { queue, body, headers, key }: PreparedMessage,
+    atMs: number,
+    earlier?: Found,
+  ): StoredTimer {
     const { writer } = this.#records.link;
     const message = {
       body,
       ...(headers && { headers }),
       ...(key !== undefined && { key }),
-      // A broker that detects duplicates may still know the id from the earlier job.
+      // A broker that detects duplicates may remember the id from the earlier job, and would drop
+      // the message. `writeId` gives it a new id to compare.
       ...(earlier?.version !== undefined && { timer: { writeId: writer.nextId() } }),
     };
     return writer.timerOf(queue, message, atMs, { isNew: true });
   }
 
-  #waiting(ready: Ready, dueAtMs: number, more: Partial<JobRecord>): JobRecord {
-    const [updatedAtMs, expiresAtMs] = [this.#records.now(), dueAtMs + UNFINISHED_MS];
+  #waitingRecord(prepared: PreparedMessage, dueAtMs: number, more: Partial<JobRecord>): JobRecord {
+    const updatedAtMs = this.#records.now();
+    const expiresAtMs = dueAtMs + UNFINISHED_MS;
     return {
       state: "waiting",
       attempt: 0,
-      queue: ready.queue,
-      urn: urnOf(ready),
-      messageVersion: ready.messageVersion,
+      queue: prepared.queue,
+      urn: urnOf(prepared),
+      messageVersion: prepared.messageVersion,
       updatedAtMs,
       expiresAtMs,
       ...more,
@@ -324,40 +399,51 @@ export class JobPublisher {
 }
 
 /** Returns the fields that a restarted job takes from the record which it replaces. */
-function inherited(earlier: JobRecord | undefined, ready: Ready): Partial<JobRecord> {
+function inheritedFields(
+  earlier: JobRecord | undefined,
+  prepared: PreparedMessage,
+): Partial<JobRecord> {
   return {
-    cancelledAtMs: inheritedCancel(earlier, ready.body),
-    previous: earlier && ready.messageVersion ? statusOf(ready.id, earlier) : undefined,
+    cancelledAtMs: inheritedCancel(earlier, prepared.body),
+    previous: earlier && prepared.messageVersion ? statusOf(prepared.id, earlier) : undefined,
   };
 }
 
 /**
- * Returns false when the job with this id will run, or must stay as it is, so that a publish has nothing to do.
+ * Returns true if the id is unused, or if its job has ended in a state that `restart` may replace.
+ * Otherwise the publish is a duplicate.
  *
- * @throws {BabelQueueError} `invalid_option` when that job is of another kind; `job_cancelled` while the message of a
- *   cancelled job may still come, and would run too.
+ * @throws {BabelQueueError} `invalid_option` if a job with another URN has the id; `job_cancelled`
+ *   while the message of a cancelled job may still arrive, and would run too.
  */
-function startsAnew(ready: Ready, record: JobRecord | undefined, restart: Restart = true): boolean {
+function shouldStart(
+  prepared: PreparedMessage,
+  record: JobRecord | undefined,
+  restart: Restart = true,
+): boolean {
   if (record === undefined) return true;
   const { state, isDropped, urn } = record;
   if (restart && (state === "failed" || (state === "cancelled" && isDropped))) return true;
   if (restart && state === "cancelled") {
     throw new BabelQueueError(
       "job_cancelled",
-      `Cannot publish job '${ready.id}' again yet: it was cancelled, and no worker has dropped its message; use another id`,
+      `Cannot publish job '${prepared.id}' again yet: it was cancelled, and no worker has dropped its message; use another id`,
     );
   }
-  if (urn === undefined || urn === urnOf(ready)) return restart === "finished" && state === "done";
+  if (urn === undefined || urn === urnOf(prepared)) {
+    return restart === "finished" && state === "done";
+  }
   throw new BabelQueueError(
     "invalid_option",
-    `Cannot publish job '${ready.id}' as '${urnOf(ready)}': a job of '${urn}' has that id, ` +
+    `Cannot publish job '${prepared.id}' as '${urnOf(prepared)}': a job of '${urn}' has that id, ` +
       "and an id counts for all queues; put the kind of job into the id",
   );
 }
 
 /**
- * When the answer to the write of a job's timer is lost, the job may run. Programs with other companions than that of
- * the edge repeat such a publish on `connection`, so they get that code.
+ * Chooses the error for a failed write of a timer. If only the answer was lost, the job may still
+ * run. The HTTP store of edge functions reports that as `publish_uncertain`. Other stores keep the
+ * code `connection`, because existing programs repeat their publish on it.
  */
 function publishErrorOf(error: Error, { link }: Records): Error {
   return link.isAtEdge && isUncertain(error)
@@ -365,6 +451,6 @@ function publishErrorOf(error: Error, { link }: Records): Error {
     : error;
 }
 
-function urnOf({ body }: Ready): string | undefined {
+function urnOf({ body }: PreparedMessage): string | undefined {
   return projectionOf(body)?.urn;
 }

@@ -1,5 +1,17 @@
 /**
- * Reads and writes the records of jobs in the companion. The requests of one moment share a call.
+ * Reads and writes the _records_ of jobs, which hold their state, progress and result.
+ *
+ * Records are kept in the _companion_, a database beside the broker. Its store is made for
+ * _timers_: entries with an id, a version, a queue and a due time, which normally hold a delayed
+ * message. A record is stored as such a timer, in a queue that no worker serves, and is due when it
+ * expires. `sweep` deletes the due ones.
+ *
+ * Each write is a compare-and-swap on the version. `replace` tries once, and `change` retries.
+ *
+ * Concurrent requests are batched into one call of the store. But some stores choose a tenant's
+ * database by the async context. There, only requests with the same `batchKey` are batched: any
+ * object, by which a caller says that they belong together. Code that polls records sleeps with
+ * `nextPoll` or `sleepUntilAligned`, so that its requests coincide.
  *
  * @module
  */
@@ -14,21 +26,25 @@ import type { Link } from "../companion/link.ts";
 import type { CompanionStore, StoredTimer, TimerSwap } from "../companion/store/store.ts";
 import { decodeRecord, encodeRecord, type JobRecord, recordIdOf } from "./record.ts";
 
-/** The interval in which progress is stored, and in which watchers and running jobs may read, in milliseconds. */
-const BEAT_MS = 250;
+/** The interval at which running jobs store progress, and at which records are polled. */
+const POLL_INTERVAL_MS = 250;
 
-/** Expired records are looked for so often, in milliseconds, and removed so many at a time. */
+/** The minimum time between two sweeps for expired records. */
 const SWEEP_INTERVAL_MS = 60_000;
+/** The most records and bytes that a sweep takes in one call. */
 const SWEEP_SIZE = 500;
 const SWEEP_BYTES = 4_194_304;
 
-/** What a read has found. An expired or unreadable record has only a version. */
+/**
+ * A record and its version, as last read or written. Both are absent if nothing is stored. An
+ * expired or unreadable record has only a version, which is needed to overwrite it.
+ */
 export interface Found {
   readonly record?: JobRecord | undefined;
   readonly version?: string | undefined;
 }
 
-/** A record, and the timers that are stored with it in one step. */
+/** A record, and any timers with messages that must be stored atomically with it. */
 export interface Write {
   readonly record: JobRecord;
   readonly timers?: readonly StoredTimer[];
@@ -41,21 +57,24 @@ export type Edit = (
 
 /** The records of one client. Each method rejects with a `ConnectionError` while the store is down. */
 export class Records {
+  /** The client's connection to the companion. */
   readonly link: Link;
   readonly clock: Clock;
   /** True once this client has a handler of jobs. */
   runsJobs = false;
-  readonly #queue: string;
-  readonly #reads: CallLine<string, Omit<StoredTimer, "dueAtMs"> | undefined>;
-  readonly #swaps: CallLine<TimerSwap, boolean>;
-  #beat: Promise<number> | undefined;
-  #beats = 0;
-  readonly #multiples: Map<number, Promise<unknown>> = new Map();
+  readonly #recordQueue: string;
+  readonly #readBatcher: CallLine<string, Omit<StoredTimer, "dueAtMs"> | undefined>;
+  readonly #swapBatcher: CallLine<TimerSwap, boolean>;
+  #pollSleep: Promise<number> | undefined;
+  #pollCount = 0;
+  /** The running sleeps of `sleepUntilAligned`, by their interval. */
+  readonly #alignedSleeps: Map<number, Promise<unknown>> = new Map();
   #sweptAtMs = -Infinity;
 
   /** @throws {BabelQueueError} `unsupported` for a store that lacks a method. */
   constructor(link: Link) {
-    const { calls, host: { clock }, names } = this.link = link;
+    this.link = link;
+    const { calls, host: { clock }, names } = link;
     if (!calls.swaps || !calls.finds) {
       throw new BabelQueueError(
         "unsupported",
@@ -63,118 +82,150 @@ export class Records {
       );
     }
     this.clock = clock;
-    this.#queue = names.jobs;
-    this.#reads = new CallLine(calls, clock, {
+    this.#recordQueue = names.jobs;
+    this.#readBatcher = new CallLine(calls, clock, {
       call: (ids) => this.call("read jobs", (store, signal) => store.find!(ids, signal)),
     });
-    this.#swaps = new CallLine(calls, clock, {
+    this.#swapBatcher = new CallLine(calls, clock, {
       call: (swaps, evenIfFull) =>
         this.call("store jobs", (store, signal) => store.swap!(swaps, signal, evenIfFull)),
+      // Two swaps of the same record go into separate calls.
       isDistinct: true,
     });
   }
 
-  /** The present time, as a store takes it. */
+  /** Returns the Unix time in whole milliseconds, as stores require. */
   now(): number {
     return Math.floor(this.clock.now());
   }
 
-  /** Calls the store outside the trace of any one job. */
+  /**
+   * Calls the store outside the current trace, because a batch serves many jobs.
+   *
+   * @param action Names the call in an error message.
+   */
   call<T>(
-    doing: string,
+    action: string,
     work: (store: CompanionStore, signal: AbortSignal) => Promise<T>,
   ): Promise<T> {
-    return within(ROOT, () => this.link.calls.call(doing, work));
+    return within(ROOT, () => this.link.calls.call(action, work));
   }
 
-  /** @param caller The same object for the requests of one caller, which may then share a call on any store. */
-  async read(id: string, caller?: object): Promise<Found> {
-    const stored = await this.readTimer(this.#idOf(id), caller);
+  /** Reads the record of a job. An expired one counts as absent, even before it is swept. */
+  async read(id: string, batchKey?: object): Promise<Found> {
+    const stored = await this.readTimer(this.#timerIdOf(id), batchKey);
     const record = stored && decodeRecord(stored.data);
-    const lives = record !== undefined && record.expiresAtMs > this.now();
-    return { record: lives ? record : undefined, version: stored?.version };
+    const isLive = record !== undefined && record.expiresAtMs > this.now();
+    return { record: isLive ? record : undefined, version: stored?.version };
   }
 
-  readTimer(id: string, caller?: object): Promise<Omit<StoredTimer, "dueAtMs"> | undefined> {
-    return this.#reads.ask(id, { id, caller });
+  /** Reads any entry of the store, whether it holds a record or a message. */
+  readTimer(timerId: string, batchKey?: object): Promise<Omit<StoredTimer, "dueAtMs"> | undefined> {
+    return this.#readBatcher.ask(timerId, { id: timerId, caller: batchKey });
   }
 
   /**
-   * Edits a record until no other writer comes between. A full store takes this too, since it leads to the end of a job.
+   * Reads, edits and writes a record, and starts over after a conflict. It writes even to a store
+   * that has reached its size limit, because existing jobs could not finish otherwise.
    *
-   * @param known The last reading, which spares a call while it is current. `{}` expects no record.
-   * @returns The record as it is afterwards.
+   * @param cached An earlier result, which replaces the first read. Pass `{}` to assume that no
+   *   record exists.
+   * @returns The written record, or the one that `edit` has left unchanged.
    */
-  async change(id: string, edit: Edit, known?: Found, caller?: object): Promise<Found> {
-    for (let found = known;; found = undefined) {
-      found ??= await this.read(id, caller);
+  async change(id: string, edit: Edit, cached?: Found, batchKey?: object): Promise<Found> {
+    for (let found = cached;; found = undefined) {
+      found ??= await this.read(id, batchKey);
       const write = await edit(found.record);
       if (write === undefined) return found;
-      const written = await this.replace(id, found, write, caller, true);
+      const written = await this.replace(id, found, write, batchKey, true);
       if (written !== undefined) return written;
     }
   }
 
-  /** Writes a record, unless it has changed since it was found. Returns undefined then. */
+  /**
+   * Writes a record and its timers if the stored version is still the given one.
+   *
+   * @returns The record with its new version, or undefined after a conflict.
+   */
   async replace(
     id: string,
     { version }: Found,
     { record, timers = [] }: Write,
-    caller?: object,
+    batchKey?: object,
     evenIfFull?: boolean,
   ): Promise<Found | undefined> {
     const { writer, releaser, jobListeners } = this.link;
-    const own: StoredTimer = {
-      id: this.#idOf(id),
+    const entry: StoredTimer = {
+      id: this.#timerIdOf(id),
       version: writer.nextId(),
-      queue: this.#queue,
+      queue: this.#recordQueue,
       dueAtMs: record.expiresAtMs,
       data: encodeRecord(record),
     };
-    const expected = version === undefined ? null : { id: own.id, queue: own.queue, version };
-    const bytes = timers.reduce((sum, { data }) => sum + data.length, own.data.length);
-    const swap = { expected, timers: [own, ...timers] };
-    if (!await this.#swaps.ask(swap, { id: own.id, bytes, caller, evenIfFull })) return undefined;
+    const expected = version === undefined ? null : { id: entry.id, queue: entry.queue, version };
+    const bytes = timers.reduce((sum, { data }) => sum + data.length, entry.data.length);
+    const swap = { expected, timers: [entry, ...timers] };
+    const ticket = { id: entry.id, bytes, caller: batchKey, evenIfFull };
+    const isSwapped = await this.#swapBatcher.ask(swap, ticket);
+    if (!isSwapped) return undefined;
+    // The releaser sends due timers to the broker, and may have to wake early for these.
     for (const timer of timers) releaser.stored(timer);
-    for (const listener of jobListeners.get(own.id) ?? []) listener();
+    for (const listener of jobListeners.get(entry.id) ?? []) listener();
+    // An edge function that only publishes is short-lived, so it leaves the sweep to workers.
     if (this.runsJobs || !this.link.isAtEdge) this.sweep();
-    return { record, version: own.version };
+    return { record, version: entry.version };
   }
 
-  /** Returns the version of a record as the store names it. */
-  timerOf(id: string, version: string): Pick<StoredTimer, "id" | "version" | "queue"> {
-    return { id: this.#idOf(id), version, queue: this.#queue };
-  }
-
-  /** Calls a listener after each write of a record through this companion in this process. The result removes it. */
-  listen(id: string, listener: () => void): () => void {
-    const [all, key] = [this.link.jobListeners, this.#idOf(id)];
-    const listeners = all.get(key) ?? new Set();
-    all.set(key, listeners.add(listener));
-    return () => void (listeners.delete(listener) && listeners.size === 0 && all.delete(key));
+  /** Returns the reference by which the store removes or postpones this version of a record. */
+  refOf(id: string, version: string): Pick<StoredTimer, "id" | "version" | "queue"> {
+    return { id: this.#timerIdOf(id), version, queue: this.#recordQueue };
   }
 
   /**
-   * Resolves with the number of the next beat, or at once when the client closes. All callers wake together, so that
-   * their requests share a call, and each stays in its own async context.
+   * Calls a listener whenever this process writes the record through this companion. Returns a
+   * function that unsubscribes.
    */
-  nextBeat(): Promise<number> {
-    // On workerd a timer ends with its request.
-    if (isWorkerd()) this.#beat = undefined;
-    return this.#beat ??= sleep(this.clock, BEAT_MS, this.link.host.closing).then(() => {
-      this.#beat = undefined;
-      return isWorkerd() ? 0 : ++this.#beats;
-    });
+  listen(id: string, listener: () => void): () => void {
+    const all = this.link.jobListeners;
+    const key = this.#timerIdOf(id);
+    const listeners = all.get(key) ?? new Set();
+    all.set(key, listeners.add(listener));
+    return () => {
+      const wasListening = listeners.delete(listener);
+      if (wasListening && listeners.size === 0) all.delete(key);
+    };
   }
 
-  /** Resolves at the next multiple of an interval, so that the reads of all who wait for a young job share a call. */
-  nextMultipleOf(intervalMs: number): Promise<unknown> {
-    const known = isWorkerd() ? undefined : this.#multiples.get(intervalMs);
-    if (known !== undefined) return known;
+  /**
+   * Sleeps until the next poll, or until the client closes. All callers wake together, each in its
+   * own async context.
+   *
+   * @returns The sequence number of the poll, so that slower pollers can all skip the same ones. It
+   *   is 0 where callers cannot share a sleep.
+   */
+  nextPoll(): Promise<number> {
+    // On Cloudflare Workers (workerd), a sleep dies with the request that began it, so each caller
+    // needs its own.
+    if (isWorkerd()) this.#pollSleep = undefined;
+    return this.#pollSleep ??= sleep(this.clock, POLL_INTERVAL_MS, this.link.host.closing).then(
+      () => {
+        this.#pollSleep = undefined;
+        return isWorkerd() ? 0 : ++this.#pollCount;
+      },
+    );
+  }
+
+  /**
+   * Sleeps until the clock reaches a multiple of `intervalMs`, so that callers with the same
+   * interval wake together. Watchers use it for their first, more frequent reads.
+   */
+  sleepUntilAligned(intervalMs: number): Promise<unknown> {
+    const cached = isWorkerd() ? undefined : this.#alignedSleeps.get(intervalMs);
+    if (cached !== undefined) return cached;
     const waitMs = intervalMs - this.clock.elapsed() % intervalMs;
     const next = sleep(this.clock, waitMs, this.link.host.closing)
-      .then(() => this.#multiples.delete(intervalMs));
-    this.#multiples.set(intervalMs, next);
+      .then(() => this.#alignedSleeps.delete(intervalMs));
+    this.#alignedSleeps.set(intervalMs, next);
     return next;
   }
 
@@ -182,15 +233,16 @@ export class Records {
   sweep(): void {
     if (this.clock.elapsed() - this.#sweptAtMs < SWEEP_INTERVAL_MS) return;
     this.#sweptAtMs = this.clock.elapsed();
-    // What is left stays expired, and the next sweep finds it.
+    // A failure is harmless: reads ignore expired records, and a later sweep finds them.
     this.#removeExpired().catch(() => {});
   }
 
   async #removeExpired(): Promise<void> {
     while (!this.link.host.closing.aborted) {
       const nowMs = this.now();
+      // A claim returns due entries, and hides them from other sweeps until `untilMs`.
       const claim = {
-        queues: [this.#queue],
+        queues: [this.#recordQueue],
         nowMs,
         untilMs: nowMs + SWEEP_INTERVAL_MS,
         max: SWEEP_SIZE,
@@ -206,7 +258,7 @@ export class Records {
     }
   }
 
-  #idOf(id: string): string {
-    return recordIdOf(this.#queue, id);
+  #timerIdOf(id: string): string {
+    return recordIdOf(this.#recordQueue, id);
   }
 }

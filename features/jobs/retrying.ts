@@ -1,5 +1,16 @@
 /**
- * Makes a failed job wait again. As in a restart, one swap stores its record and its message.
+ * Stores an operator's retry of a failed job, which takes the job from `failed` back to `waiting`.
+ *
+ * One compare-and-swap writes the job's status _record_ together with a _timer_: a stored message
+ * that workers send to the broker when it is due. Usually the operator's tool sends the message
+ * itself and removes the timer, so workers step in only if the tool fails.
+ *
+ * A _parent_ is a job that waits for other jobs, its _parts_. The field `group` of its record
+ * tracks which parts have ended. That adds two cases:
+ *
+ * - A retried part is first marked as unfinished in its parent.
+ * - A retried parent with unfinished parts is not sent. Its timer is due at a new deadline, and the
+ *   last part to end brings it forward.
  *
  * @module
  */
@@ -11,7 +22,10 @@ import { DEFAULT_DEADLINE_MS, type Groups, isPartOf } from "./groups.ts";
 import { isFinal, type JobRecord, UNFINISHED_MS } from "./record.ts";
 import type { Records, Write } from "./records.ts";
 
-/** The caller has so many milliseconds to send a timer, which is well before workers take it over. */
+/**
+ * The time that the tool has to send a retry's message. It is well below `MAX_POSTPONED_MS`, after
+ * which workers send it.
+ */
 export const SEND_WITHIN_MS = 20_000;
 
 /** One job and the message that runs it again. */
@@ -22,7 +36,10 @@ export interface JobRetry extends Required<Pick<JobRecord, "queue" | "urn" | "re
   readonly message: Timer["message"];
 }
 
-/** The version of a record cannot tell this, because the parts of a failed parent change it too. */
+/**
+ * Returns true if a record still shows the failure that the operator has seen. Comparing versions
+ * would be too strict, because a failed parent's record is rewritten whenever a part changes.
+ */
 export function isSameFailure(record: JobRecord | undefined, seen: JobRecord | undefined): boolean {
   if (record === undefined || seen === undefined) return record === seen;
   return record.state === "failed" && record.updatedAtMs === seen.updatedAtMs &&
@@ -30,53 +47,65 @@ export function isSameFailure(record: JobRecord | undefined, seen: JobRecord | u
 }
 
 /**
- * Stores the retry of a job, unless the job has changed since it was seen.
+ * Stores the retry of a job, unless the job has changed since the operator saw it.
  *
- * @param caller The same object for the jobs of one batch, which may then share their calls.
- * @returns The timer that the caller must send and remove, or why there is none.
+ * @param batchKey Any object. Retries that pass the same one may be batched in calls of the store.
+ * @returns The timer, whose message the caller must send before removing it; "awaitsParts" if the
+ *   retry is stored with nothing to send yet; or "changed" if it is not stored.
  */
 export async function retryJob(
   records: Records,
   groups: Groups,
   retry: JobRetry,
-  caller: object,
+  batchKey: object,
 ): Promise<StoredTimer | "awaitsParts" | "changed"> {
   const { id, seen } = retry;
+  // An interrupted retry may have left a failed part marked as unfinished. Correct that, or this
+  // parent would wait for it until the deadline.
   if (seen?.group) await groups.recount(id);
-  let isReopened = false;
+  let isMarkedUnfinished = false;
   while (true) {
-    const found = await records.read(id, caller);
+    const found = await records.read(id, batchKey);
     const { record } = found;
     if (!isSameFailure(record, seen)) {
-      // Another operator was faster, and that run may have ended before its bit was cleared here.
-      if (isReopened && isFinal(record?.state)) await groups.partChanged(id, record!);
+      // Another operator has retried this part first. If that run ended before this loop marked the
+      // part as unfinished, the mark is wrong, so report the end to the parent again.
+      if (isMarkedUnfinished && isFinal(record?.state)) await groups.partChanged(id, record!);
       return "changed";
     }
     if (record?.parentId !== undefined) {
-      if (!isPartOf(id, (await records.read(record.parentId, caller)).record)) return "changed";
-      // The parent first: after a kill in between, a repeat still finds a failed part.
+      const parent = await records.read(record.parentId, batchKey);
+      if (!isPartOf(id, parent.record)) return "changed";
+      // Update the parent first. If the process dies between the two writes, the part is still
+      // `failed`, and the operator can retry it again.
       await groups.partChanged(id, { ...record, state: "waiting" });
-      isReopened = true;
+      isMarkedUnfinished = true;
     }
-    const write = writeOf(records, record, retry);
-    if (await records.replace(id, found, write, caller) === undefined) continue;
-    return write.isDue ? write.timers![0]! : "awaitsParts";
+    const write = buildRetryWrite(records, record, retry);
+    const written = await records.replace(id, found, write, batchKey);
+    if (written === undefined) continue;
+    return write.sendsNow ? write.timers![0]! : "awaitsParts";
   }
 }
 
-function writeOf(
+/** Builds the `waiting` record that replaces a failed one, and the timer with its message. */
+function buildRetryWrite(
   records: Records,
   failed: JobRecord | undefined,
   { queue, urn, retried, message }: JobRetry,
-): Write & { readonly isDue: boolean } {
+): Write & { readonly sendsNow: boolean } {
   const { error: _error, cause: _cause, group, ...kept } = failed ?? {} as Partial<JobRecord>;
   const nowMs = records.now();
-  const hasOpenParts = group !== undefined && group.ended < group.total;
-  const deadlineAtMs = nowMs + (hasOpenParts ? group.deadlineMs ?? DEFAULT_DEADLINE_MS : 0);
-  const isDue = !hasOpenParts || !endsAsOurs(message.body);
-  const timer = records.link.writer.timerOf(queue, message, isDue ? nowMs : deadlineAtMs, {});
-  // A part must outlive the run of its parent. For any other job, tools read the due time from the expiry.
-  const leastExpiryMs = kept.parentId === undefined ? 0 : kept.expiresAtMs!;
+  const hasUnfinishedParts = group !== undefined && group.ended < group.total;
+  const deadlineAtMs = nowMs + (hasUnfinishedParts ? group.deadlineMs ?? DEFAULT_DEADLINE_MS : 0);
+  // The last part adds a field to `meta` when it brings its parent's timer forward. If the body
+  // does not allow that, send the parent now. The worker that receives it then makes it wait for
+  // the parts, until `group.deadlineAtMs`.
+  const sendsNow = !hasUnfinishedParts || !canAppendToMeta(message.body);
+  const timer = records.link.writer.timerOf(queue, message, sendsNow ? nowMs : deadlineAtMs, {});
+  // A part's expiry must not shrink, because its parent will read the record. Any other record must
+  // expire exactly `UNFINISHED_MS` after it is due, since listings derive the due time from that.
+  const minExpiresAtMs = kept.parentId === undefined ? 0 : kept.expiresAtMs!;
   const record: JobRecord = {
     ...kept,
     state: "waiting",
@@ -84,31 +113,32 @@ function writeOf(
     queue,
     urn,
     retried,
-    // The dead letter may be that of an earlier start, and must be able to end the job.
+    // A record with a `messageVersion` ignores messages of other versions. The retried message may
+    // come from an earlier publish of this id, and must still be able to end the job.
     messageVersion: undefined,
     timerId: timer.id,
     group: group &&
       {
         ...group,
         notBeforeMs: nowMs,
-        deadlineAtMs: isDue && hasOpenParts ? deadlineAtMs : undefined,
+        deadlineAtMs: sendsNow && hasUnfinishedParts ? deadlineAtMs : undefined,
       },
     updatedAtMs: nowMs,
-    expiresAtMs: Math.max(leastExpiryMs, Math.ceil(deadlineAtMs) + UNFINISHED_MS),
+    expiresAtMs: Math.max(minExpiresAtMs, Math.ceil(deadlineAtMs) + UNFINISHED_MS),
   };
-  // A due timer is stored as if it were claimed, so that no worker sends it as well.
+  // If the tool sends the message, postpone the timer so that no worker sends it meanwhile.
   return {
     record,
-    timers: [isDue ? { ...timer, dueAtMs: nowMs + MAX_POSTPONED_MS } : timer],
-    isDue,
+    timers: [sendsNow ? { ...timer, dueAtMs: nowMs + MAX_POSTPONED_MS } : timer],
+    sendsNow,
   };
 }
 
 /**
- * The last part edits the end of its parent's timer, which must be `meta` and `attempts`. If another SDK has
- * reordered the fields, the parent is sent at once, and waits for its parts as after a redrive.
+ * Returns true if the JSON ends with the fields `meta` and `"attempts":0`, as this library writes
+ * it. Fields are spliced into `meta` as text, and an SDK in another language may use another order.
  */
-function endsAsOurs(body: Uint8Array): boolean {
+function canAppendToMeta(body: Uint8Array): boolean {
   const text = decodeWindow(body);
   return text.endsWith('},"attempts":0}') && Object.keys(JSON.parse(text)).at(-2) === "meta";
 }

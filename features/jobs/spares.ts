@@ -1,6 +1,7 @@
 /**
- * The spare timer of a job repeats its message, unless it is removed once the broker has confirmed. That work can
- * outlast its publish, so a client that closes waits for it.
+ * The fallback timer of a job repeats its message, unless it is removed once the broker has
+ * confirmed. That work can outlast its publish, so a client that closes waits for it. Users know
+ * these timers as _spare timers_.
  *
  * @module
  */
@@ -9,27 +10,27 @@ import { firstOf } from "../../internal/util/time_outs.ts";
 import type { CompanionHost } from "../../runtime/delivery/companion_link.ts";
 import { afterOtherCall } from "../companion/store/store_calls.ts";
 
-/** The spare timers that one client has yet to remove. */
-export class Spares {
+/** The fallback timers that one client has yet to remove. */
+export class PendingFallbacks {
   readonly #host: CompanionHost;
   readonly #pending: Set<Promise<void>> = new Set();
-  /** The number of spares that were given up during the close. */
+  /** The number of fallbacks that were given up during the close. */
   #left = 0;
 
   constructor(host: CompanionHost) {
     this.#host = host;
   }
 
-  /** @param work Resolves with false if it leaves a spare that may repeat its job. It never rejects. */
+  /** @param work Resolves with false if it leaves a fallback that may repeat its job. It never rejects. */
   track(work: Promise<boolean>): void {
-    const pending = work.then((isTidy) => {
+    const pending = work.then((isSafe) => {
       this.#pending.delete(pending);
-      if (!isTidy && this.#host.closing.aborted) this.#left++;
+      if (!isSafe && this.#host.closing.aborted) this.#left++;
     });
     this.#pending.add(pending);
   }
 
-  /** Waits for the sends and removals until the signal aborts, and warns of the spares that are left. */
+  /** Waits for the sends and removals until the signal aborts, and warns of the fallbacks that are left. */
   async close(signal: AbortSignal): Promise<void> {
     if (this.#pending.size === 0) return this.#warn();
     // The client emits nothing after the turn of the abort, so the warning cannot wait for a promise.
@@ -47,8 +48,9 @@ export class Spares {
   #warn(): void {
     const count = this.#left + this.#pending.size;
     if (count === 0) return;
-    const message = `${count} of the published jobs may run twice: the client has closed before ` +
-      "their spare timers were removed, because the broker or the companion did not confirm in time";
+    const message = `${count} of the published jobs may run twice: the broker or the companion ` +
+      "did not confirm before the client closed, so a backup copy of each may still be in the " +
+      "companion, and workers will send it; make sure that these jobs are safe to repeat";
     this.#host.emit({ level: "warn", type: "warning", code: "spareTimersLeft", message });
   }
 }

@@ -12,8 +12,8 @@ import type { Records } from "./records.ts";
 import { isOfOtherStart } from "./starts.ts";
 import type { JobStatus, JobWatchOptions } from "./types.ts";
 
-/** A watcher reads at so many beats in a row, for a quick job, and from then on at every second one. */
-const EAGER_BEATS = 8;
+/** A watcher reads at so many polls in a row, for a quick job, and from then on at every second one. */
+const EAGER_POLLS = 8;
 
 /** The bounds of the interval in which a young job is read, in milliseconds. It is about a quarter of that job's age. */
 const MIN_EARLY_MS = 4;
@@ -32,7 +32,7 @@ export async function* changesOf(
   let lastRecord: JobRecord | undefined;
   const sinceMs = records.clock.elapsed();
   try {
-    for (let beats = 0; !signal?.aborted;) {
+    for (let polls = 0; !signal?.aborted;) {
       if (records.link.host.closing.aborted) {
         throw closedError(`follow job '${id}'`, "the client is closed");
       }
@@ -53,22 +53,22 @@ export async function* changesOf(
       const earlyMs = found &&
         earlyIntervalOf(record, records.clock.elapsed() - sinceMs, records.now());
       if (earlyMs !== undefined) {
-        const early = records.nextMultipleOf(earlyMs);
+        const early = records.sleepUntilAligned(earlyMs);
         await firstOf(Promise.race([written.promise, early]), signal, aborted);
         continue;
       }
       const wait = (): Promise<number | undefined> =>
-        firstOf(Promise.race([written.promise, records.nextBeat()]), signal, aborted);
-      const beat = await wait();
-      beats++;
-      if (beat !== undefined && beat % 2 === 1 && beats >= EAGER_BEATS) await wait();
+        firstOf(Promise.race([written.promise, records.nextPoll()]), signal, aborted);
+      const poll = await wait();
+      polls++;
+      if (poll !== undefined && poll % 2 === 1 && polls >= EAGER_POLLS) await wait();
     }
   } finally {
     stopListening();
   }
 }
 
-/** Returns the interval of the next read, while a job may be a quick one that ends before the next beat. */
+/** Returns the interval of the next read, while a job may be a quick one that ends before the next poll. */
 function earlyIntervalOf(
   record: JobRecord | undefined,
   watchedMs: number,

@@ -56,7 +56,7 @@ export function editPage(site: Site, { queue, where, ref, whole, text, problem }
       <p class="quiet" id="help">${help}</p>
       <textarea id="text" name="text" rows="${whole ? 18 : 8}" aria-describedby="help"
         autocapitalize="off" spellcheck="false" required>${text}</textarea>
-      ${site.cost && html`<p class="quiet">${site.cost}</p>`}
+      ${site.receiveWarning && html`<p class="quiet">${site.receiveWarning}</p>`}
       <div class="actions"><button class="button primary">Show the plan</button><a class="button" href="${back}">Cancel</a></div>
     </form>
   `;

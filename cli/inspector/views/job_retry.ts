@@ -6,7 +6,7 @@
 
 import { hasCompanion, type JobDetails } from "@bq/core/operations";
 import { html } from "hono/html";
-import type { Job, RetryScope } from "../jobs.ts";
+import type { RetryScope, TrackedPlan } from "../plans.ts";
 import type { Site } from "../site.ts";
 import { type Html, shown } from "./format.ts";
 import { askToLook, layout } from "./layout.ts";
@@ -39,8 +39,8 @@ export function causeLinks(
 }
 
 /** Offers a retry in place of a redrive, unless the user has chosen a target, which a retry would ignore. */
-export function retryOffer(site: Site, job: Job): Html | undefined {
-  const { plan, queue, where, retryOf, request, isTrial } = job;
+export function retryOffer(site: Site, tracked: TrackedPlan): Html | undefined {
+  const { plan, queue, where, retryOf, request, isTrial } = tracked;
   const isRedrive = plan.action === "redrive" && retryOf === undefined;
   const hasTarget = request.form.some(([name, value]) =>
     ["to", "everyGroup"].includes(name) && value !== ""
@@ -67,7 +67,9 @@ function retryLink(site: Site, { id, ...selection }: RetryScope): string {
 function button(site: Site, scope: RetryScope, label: string): Html | undefined {
   if (site.options.write !== true) return undefined;
   const href = retryLink(site, scope);
-  if (site.cost !== undefined) return html`<a class="button primary" href="${href}">${label}</a>`;
+  if (site.receiveWarning !== undefined) {
+    return html`<a class="button primary" href="${href}">${label}</a>`;
+  }
   return html`
     <form method="post" action="${href}"><button class="button primary">${label}</button></form>
   `;

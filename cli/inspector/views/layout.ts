@@ -8,7 +8,7 @@ import { type Location, locationOf } from "@bq/core/operations";
 import { html } from "hono/html";
 import { labelOf } from "../../text/label.ts";
 import { ASSETS } from "../assets/files.ts";
-import { actionOf } from "../jobs.ts";
+import { actionOf } from "../plans.ts";
 import type { Site } from "../site.ts";
 import { ago, count, type Html, shown } from "./format.ts";
 
@@ -142,7 +142,7 @@ export function warningList(site: Site, warnings: readonly string[]): Html[] {
 
 /** A way back to each plan that is running. */
 function running(site: Site): Html[] {
-  return site.jobs.running().map(({ id, plan, retryOf, progress }) =>
+  return site.plans.running().map(({ id, plan, retryOf, progress }) =>
     html`
       <p class="notice">
         <span>

@@ -159,7 +159,7 @@ function toolbar(site: Site, place: Place, where: string, summary: string, order
     <div class="toolbar">
       <h2>${summary}</h2>
       ${order}
-      ${site.costOf(place) === undefined && save}
+      ${site.receiveWarningFor(place) === undefined && save}
       ${canPick(site, place) &&
         actions(site, { queue: place.queue, timers: place.timers, where }, { suffix })}
     </div>

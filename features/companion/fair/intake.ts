@@ -1,6 +1,23 @@
 /**
- * Stands between a subscription and its worker. Every worker empties the line of its queue through it, and a fair
- * one also sweeps the broker's backlog into the line.
+ * Serves a worker's receives so that keys, such as tenants, take turns.
+ *
+ * A broker delivers in order, so one key's backlog delays all others. A worker with the option
+ * `fair` therefore moves the backlog into the queue's _line_: a list in a shared database, ordered
+ * round-robin by key. Messages travel in a circle:
+ *
+ * 1. A periodic _probe_ asks the broker whether it has a backlog.
+ * 2. If so, a _sweep_ receives that backlog into `Held`, a buffer of unacknowledged messages. The
+ *    worker's receives are served from this buffer first.
+ * 3. The `Mover` _moves_ the messages that the worker does not need soon: it stores them in the
+ *    line, and acknowledges them.
+ * 4. The `Feeder` _releases_ messages: it publishes them from the head of the line to the broker,
+ *    at the rate that `Demand` measures. It stays a little _ahead_, so that the worker never idles.
+ *
+ * A worker without `fair` takes only step 4, so that a line empties even with no fair worker left.
+ *
+ * A key is _restricted_ when it has reached its limit `perKey`, or is slow and must yield handler
+ * slots. While that can happen (`demand.refusesKeys`), ordinary receives pass through the buffer
+ * too, and the messages of such keys go back into the line.
  *
  * @module
  */
@@ -19,36 +36,42 @@ import { BATCH, BATCH_BYTES, type Line, type LineParts } from "./line.ts";
 import type { Lines } from "./lines.ts";
 import { Mover } from "./mover.ts";
 
-/** The interval of the work that only time makes due, in milliseconds. */
+/** The interval of the periodic work in `#tickWhileNeeded`. */
 const TICK_MS = 100;
 
 /** The least time between two probes for a backlog, in milliseconds. */
-const PROBE_MS = 500;
+const PROBE_INTERVAL_MS = 500;
 
-/** A receive that gets nothing for so long shows an empty broker, in milliseconds. */
-const EMPTY_MS = 100;
+/** The broker counts as empty when a receive has got nothing for this time. */
+const EMPTY_AFTER_MS = 100;
 
 /**
- * Other workers may take most of what a worker has counted, and steady traffic would then keep its sweep going. No
- * release is made meanwhile. So a sweep ends after this time, in milliseconds, and the worker counts again.
+ * The time limit of a sweep, during which this worker releases nothing. If other workers take most
+ * of the probed backlog, the sweep would otherwise go on collecting new traffic.
  */
-const SWEEP_MS = 2_000;
+const MAX_SWEEP_MS = 2_000;
 
-/** Without a count, a sweep begins no new part after this time, in milliseconds. */
+/**
+ * A sweep is _blind_ if the broker cannot count its backlog. It starts no batch after this time.
+ */
 const BLIND_SWEEP_MS = 1_000;
 
-/** Such a sweep begins with a receive of this size. */
-const FIRST_BLIND_RECEIVE = 8;
+/** The size of the first batch of a blind sweep. */
+const INITIAL_BLIND_BATCH = 8;
 
-/** The round trips after which a broker that pushes has widened its window. */
-const WIDENING_TRIPS = 4;
+/** The round trips to allow for a higher prefetch limit to take effect. */
+const RESIZE_ROUND_TRIPS = 4;
 
-/** A receive that a sweep has made in vain stops the releases, so the next probe waits so many times as long. */
-const REST_FACTOR = 4;
+/**
+ * An empty receive of a sweep has paused the releases for nothing. The next probe waits for this
+ * multiple of the wasted time.
+ */
+const PROBE_BACK_OFF_FACTOR = 4;
 
-/** The time in which a broker delivers what was just released, and the number of such waits of a `consume`. */
-const ARRIVAL_MS = 1_000;
-const MAX_ARRIVALS = 10;
+/** The time to allow for the broker to deliver a message that was just released. */
+const ARRIVAL_TIMEOUT_MS = 1_000;
+/** The number of empty receives after which `#drainLine` gives up. */
+const MAX_DRAIN_RECEIVES = 10;
 
 /** A sweep receives no more while it holds so many messages or bytes. */
 const MAX_HELD = 2 * BATCH;
@@ -59,14 +82,15 @@ export interface IntakeSetup {
   readonly worker: CompanionWorker;
   readonly lines: Lines;
   readonly line: Line;
-  /** Absent without the option `fair`. */
+  /** The run times of handlers, by key. Absent without the option `fair`. */
   readonly durations: Durations | undefined;
+  /** Aborts when the worker stops receiving. */
   readonly receiving: AbortSignal;
 }
 
-/** Serves the receives of a worker: from what a sweep holds, and otherwise from the broker. */
+/** Wraps one worker's subscription to the broker, its `source`. */
 export class Intake {
-  readonly #parts: LineParts;
+  readonly #services: LineParts;
   readonly #setup: IntakeSetup;
   readonly #source: Subscription;
   readonly #isFair: boolean;
@@ -77,31 +101,37 @@ export class Intake {
   readonly #probe: BacklogProbe;
   readonly #closed: AbortController = new AbortController();
   /** The number of open receives at the source. */
-  #receives = 0;
-  /** The window that the worker wants, and what is added to it. */
-  #window: number;
-  #extra = 0;
+  #openReceives = 0;
+  /** The prefetch limit that the worker has asked for. */
+  #workerPrefetch: number;
+  /** The addition to that limit for held messages. */
+  #extraPrefetch = 0;
   /** The size of the largest recent body. */
-  #bodyBytes = 1;
+  #peakBodyBytes = 1;
   #isTicking = false;
-  #probesAtMs: number;
+  #nextProbeAtMs: number;
   #probing: Promise<void> | undefined;
-  /** The number of messages for a sweep that waits for its first receive. */
-  #backlog = 0;
+  /** The backlog for a sweep that has yet to start: 0 for none, `Infinity` for an unknown size. */
+  #pendingSweepSize = 0;
   #sweeping: Promise<void> | undefined;
-  #change: PromiseWithResolvers<void> | undefined;
+  #advanced: PromiseWithResolvers<void> | undefined;
 
-  constructor(parts: LineParts, setup: IntakeSetup, source: Subscription, window: number) {
-    const { host } = this.#parts = parts;
-    const { worker, line, receiving } = this.#setup = setup;
+  constructor(services: LineParts, setup: IntakeSetup, source: Subscription, window: number) {
+    const { host } = services;
+    const { worker, line, receiving } = setup;
+    this.#services = services;
+    this.#setup = setup;
     this.#source = source;
-    this.#window = window;
+    this.#workerPrefetch = window;
     this.#isFair = worker.options.flow.byKey?.fair === true;
-    const hasBacklog = (): boolean => line.isActive || this.#mover.isMoving;
-    const demand = this.#demand = new Demand(host.clock, worker, setup.durations, hasBacklog);
-    const feeder = this.#feeder = new Feeder(parts, { line, demand, worker }, () => this.#feed());
-    const held = this.#held = new Held(source, host.clock, line.rounds);
-    this.#mover = new Mover(parts, {
+    const isLineInUse = (): boolean => line.isActive || this.#mover.isMoving;
+    const demand = new Demand(host.clock, worker, setup.durations, isLineInUse);
+    const feeder = new Feeder(services, { line, demand, worker }, () => this.#releaseIfNeeded());
+    const held = new Held(source, host.clock, line.rounds);
+    this.#demand = demand;
+    this.#feeder = feeder;
+    this.#held = held;
+    this.#mover = new Mover(services, {
       source,
       line,
       held,
@@ -112,19 +142,24 @@ export class Intake {
       moved: () => this.#advance(),
     });
     this.#probe = new BacklogProbe(host, line.queue);
-    this.#probesAtMs = host.clock.elapsed() + TICK_MS;
+    this.#nextProbeAtMs = host.clock.elapsed() + TICK_MS;
     receiving.addEventListener("abort", () => this.#advance(), { once: true });
   }
 
+  /**
+   * False while the worker stops, or isolates a message that is suspected of crashing it. A crash
+   * would count against the held messages too.
+   */
   get #mayHold(): boolean {
     return !this.#setup.receiving.aborted && !this.#setup.worker.isIsolating();
   }
 
   /**
-   * True when the messages of a full or slow key go back into the line. Only those that the worker takes make room for a
-   * release then, or two workers would pass theirs back and forth without a pause.
+   * True while messages of restricted keys go back into the line. The feeder then replaces only
+   * messages that the worker has taken. If it replaced all that arrive, two workers would pass
+   * restricted ones back and forth without a pause.
    */
-  get #bounces(): boolean {
+  get #restrictsKeys(): boolean {
     return this.#isFair && this.#demand.refusesKeys;
   }
 
@@ -134,137 +169,174 @@ export class Intake {
     let deliveries: readonly Delivery[] = [];
     this.#demand.asked(max);
     try {
-      const look = lines.look(line)?.then(() => this.#feed());
-      this.#feed();
-      deliveries = await (this.#isFair ? this.#next(max, waitMs) : this.#fromSource(max, waitMs));
-      if (deliveries.length > 0 || !worker.options.untilEmpty) return deliveries;
-      await look;
-      return deliveries = await this.#restOfLine(max);
+      // Other processes may have filled a line that seemed empty. `look` checks that now and then.
+      const lineCheck = lines.look(line)?.then(() => this.#releaseIfNeeded());
+      this.#releaseIfNeeded();
+      deliveries = await (this.#isFair
+        ? this.#receiveFairly(max, waitMs)
+        : this.#receiveFromBroker(max, waitMs));
+      if (deliveries.length > 0 || !worker.options.untilEmpty) {
+        return deliveries;
+      }
+      await lineCheck;
+      deliveries = await this.#drainLine(max);
+      return deliveries;
     } finally {
-      if (this.#bounces) this.#feeder.arrived(deliveries.length);
+      if (this.#restrictsKeys) this.#feeder.arrived(deliveries.length);
       this.#demand.answered(max, deliveries.length);
     }
   }
 
-  /** Notes that the worker settles messages. A key at its cap has room then, while a receive is open already. */
-  settled(batch: readonly SettleEntry[]): void {
+  /**
+   * Called when the worker settles messages. Their keys may drop below `perKey`, so release more
+   * for a receive that is already waiting.
+   */
+  onSettle(batch: readonly SettleEntry[]): void {
     if (!this.#isFair) return;
     this.#demand.settled(batch);
-    if (this.#demand.hasCap && this.#demand.wanted > 0) outsideTrace(() => this.#feed());
+    if (this.#demand.hasCap && this.#demand.wanted > 0) outsideTrace(() => this.#releaseIfNeeded());
   }
 
   /** As {@linkcode Subscription.resize}. */
   resize(window: number): void {
-    this.#source.resize!((this.#window = window) + this.#extra);
+    this.#workerPrefetch = window;
+    this.#source.resize!(window + this.#extraPrefetch);
   }
 
-  /** Returns true for a lost delivery that the worker has never had. */
-  lost(delivery: Delivery): boolean {
+  /**
+   * Forgets a delivery that the broker has taken back. Returns false if it is not in the buffer.
+   */
+  forgetIfHeld(delivery: Delivery): boolean {
     return this.#held.lost(delivery);
   }
 
-  /** Gets rid of what is held, if the worker isolates or stops. It never rejects. */
-  async empty(): Promise<void> {
+  /**
+   * Called when the worker isolates or stops. Waits for the sweep, and lets the mover store or
+   * requeue the held messages where it can. It never rejects.
+   */
+  async flushHeld(): Promise<void> {
     await this.#sweeping;
     this.#advance();
     await this.#mover.idle();
   }
 
-  /** Ends the moves and releases under way, at the latest when `signal` aborts. Each would be repeated otherwise. */
+  /**
+   * Waits for the moves and releases under way, until `signal` aborts. Each writes a copy before it
+   * removes the original, so an interrupted one duplicates messages.
+   */
   async close(signal: AbortSignal | undefined): Promise<void> {
     this.#closed.abort();
     if (this.#isTicking || this.#setup.line.totals.hasUnsent || this.#isFair) {
-      await firstOf(this.empty().then(() => this.#feeder.close()), signal, () => {});
+      await firstOf(this.flushHeld().then(() => this.#feeder.close()), signal, () => {});
     }
     this.#held.close();
   }
 
-  async #next(max: number, waitMs: number): Promise<readonly Delivery[]> {
-    const { clock } = this.#parts.host;
-    const [held, demand] = [this.#held, this.#demand];
-    const untilMs = clock.elapsed() + Math.max(waitMs, ARRIVAL_MS);
-    this.#beginSweep();
+  /** Serves a receive from the buffer if it can, and otherwise from the broker. */
+  async #receiveFairly(max: number, waitMs: number): Promise<readonly Delivery[]> {
+    const { clock } = this.#services.host;
+    const held = this.#held;
+    const demand = this.#demand;
+    const untilMs = clock.elapsed() + Math.max(waitMs, ARRIVAL_TIMEOUT_MS);
+    this.#startPendingSweep();
     for (;;) {
-      const taken = held.size > 0 && !this.#setup.receiving.aborted ? this.#take(max) : [];
+      const taken = held.size > 0 && !this.#setup.receiving.aborted ? this.#takeHeld(max) : [];
       if (taken.length > 0 || this.#setup.receiving.aborted) return taken;
-      // With `perKey`, the worker receives for its idle slots while the messages of a full key are moved.
-      if (!this.#sweeping && (!demand.refusesKeys || !this.#isCrowded)) break;
+      // Wait for a running sweep, which fills the buffer. Held messages of restricted keys are no
+      // reason to wait until the buffer is full, because other keys could use the idle handler
+      // slots.
+      const mayReceive = !this.#sweeping && (!demand.refusesKeys || !this.#isBufferFull);
+      if (mayReceive) break;
       if (clock.elapsed() >= untilMs && !this.#setup.worker.options.untilEmpty) return [];
-      await this.#changed();
+      await this.#nextAdvance();
     }
-    const deliveries = await this.#fromSource(max, waitMs);
+    const deliveries = await this.#receiveFromBroker(max, waitMs);
     if (!demand.refusesKeys || deliveries.length === 0 || !this.#mayHold) return deliveries;
     this.#hold(deliveries);
-    const taken = this.#take(max);
+    const taken = this.#takeHeld(max);
     this.#advance();
     return taken;
   }
 
-  #take(max: number): Delivery[] {
+  /**
+   * Takes messages out of the buffer for the worker. It skips restricted keys, unless the line
+   * cannot take their messages now.
+   */
+  #takeHeld(max: number): Delivery[] {
     const demand = this.#demand;
     const room = demand.refusesKeys && this.#mover.mayMove ? demand.keyRoom() : undefined;
     const taken = this.#held.take(max, room);
+    // Count these against their keys now, because a concurrent receive cannot see them in the
+    // worker yet.
     for (const { delivery, key } of room ? taken : []) demand.taken.set(delivery, key);
     return taken.map(({ delivery }) => delivery);
   }
 
-  async #fromSource(max: number, waitMs: number): Promise<readonly Delivery[]> {
-    this.#receives++;
+  async #receiveFromBroker(max: number, waitMs: number): Promise<readonly Delivery[]> {
+    this.#openReceives++;
     try {
       const deliveries = await this.#source.receive(max, waitMs);
-      if (!this.#bounces) this.#feeder.arrived(deliveries.length);
+      if (!this.#restrictsKeys) this.#feeder.arrived(deliveries.length);
       if (this.#isFair) {
         this.#mover.returned = Math.max(0, this.#mover.returned - deliveries.length);
         for (const { body } of deliveries) {
-          this.#bodyBytes = Math.max(body.length, this.#bodyBytes * 0.99);
+          this.#peakBodyBytes = Math.max(body.length, this.#peakBodyBytes * 0.99);
         }
       }
       return deliveries;
     } finally {
-      this.#receives--;
+      this.#openReceives--;
     }
   }
 
-  /** A `consume` ends at an empty receive, so it first gets what the line has. */
-  async #restOfLine(max: number): Promise<readonly Delivery[]> {
+  /**
+   * Releases and receives messages that remain in the line. A worker with `untilEmpty` stops at an
+   * empty receive, so an empty broker alone must not cause one.
+   */
+  async #drainLine(max: number): Promise<readonly Delivery[]> {
     const { line, receiving } = this.#setup;
-    for (let turn = 0; turn < MAX_ARRIVALS && !receiving.aborted; turn++) {
+    for (let turn = 0; turn < MAX_DRAIN_RECEIVES && !receiving.aborted; turn++) {
       await this.#mover.idle();
       await this.#feeder.idle();
       if (line.hasWaiting) this.#feeder.wake();
-      this.#feed();
+      this.#releaseIfNeeded();
       await this.#feeder.idle();
-      const mayCome = this.#feeder.ahead > 0 || this.#held.waiting.length > 0;
-      if (!mayCome && (!line.hasWaiting || this.#parts.calls.isDown)) break;
-      const deliveries = await this.#next(max, ARRIVAL_MS);
+      const expectsMessages = this.#feeder.ahead > 0 || this.#held.waiting.length > 0;
+      if (!expectsMessages && (!line.hasWaiting || this.#services.calls.isDown)) break;
+      const deliveries = await this.#receiveFairly(max, ARRIVAL_TIMEOUT_MS);
       if (deliveries.length > 0) return deliveries;
     }
     return [];
   }
 
-  get #isCrowded(): boolean {
+  get #isBufferFull(): boolean {
     return this.#held.size >= MAX_HELD || this.#held.bytes >= MAX_HELD_BYTES;
   }
 
-  /** A release in a sweep would only land behind the backlog. */
-  #feed(): void {
+  /** Starts the periodic work, and lets the feeder release as many messages as the worker lacks. */
+  #releaseIfNeeded(): void {
     const { line, receiving } = this.#setup;
     if (!(line.isActive || this.#isFair) || receiving.aborted || this.#closed.signal.aborted) {
       return;
     }
     if (!this.#isTicking) void outsideTrace(() => this.#tickWhileNeeded());
-    if (!this.#sweeping) this.#feeder.feed(this.#bounces ? 0 : this.#held.waiting.length);
+    // During a sweep, a released message would only land behind the backlog.
+    if (!this.#sweeping) this.#feeder.feed(this.#restrictsKeys ? 0 : this.#held.waiting.length);
   }
 
+  /**
+   * Runs the periodic work: always for a fair worker, and for any other while the line may have
+   * entries (`isActive`) or changes of its size are not stored yet.
+   */
   async #tickWhileNeeded(): Promise<void> {
     const { line, receiving } = this.#setup;
     const { signal, end } = firstOf([receiving, this.#closed.signal]);
     this.#isTicking = true;
     while (this.#isFair || line.isActive || line.totals.hasUnsent) {
-      await sleep(this.#parts.host.clock, TICK_MS, signal);
+      await sleep(this.#services.host.clock, TICK_MS, signal);
       if (signal.aborted) return end();
       this.#feeder.tick();
-      // What has not reached the worker by now was lost on the way.
+      // These entries only bridge the hand-over to the worker, so any that remain are stale.
       this.#demand.taken.clear();
       // A receive may be a long poll, and other workers may fill the line meanwhile.
       if (this.#isFair && this.#demand.wanted > 0) void this.#setup.lines.look(line);
@@ -275,116 +347,142 @@ export class Intake {
     end();
   }
 
-  /** Moves, releases and serves what has become possible. */
+  /**
+   * Starts any move or release that has become possible, and wakes the callers of `#nextAdvance`.
+   */
   #advance(): void {
     this.#mover.move();
-    this.#feed();
-    this.#fitWindow();
-    this.#change?.resolve();
-    this.#change = undefined;
+    this.#releaseIfNeeded();
+    this.#adjustPrefetch();
+    this.#advanced?.resolve();
+    this.#advanced = undefined;
   }
 
-  #changed(): Promise<void> {
-    return (this.#change ??= Promise.withResolvers()).promise;
+  #nextAdvance(): Promise<void> {
+    return (this.#advanced ??= Promise.withResolvers()).promise;
   }
 
-  /** A broker that pushes counts what is held. */
-  #fitWindow(): void {
-    const extra = this.#sweeping
-      ? MAX_HELD
-      : this.#held.size > 0
-      ? Math.max(this.#extra, BATCH)
-      : 0;
-    if (extra === this.#extra || this.#source.resize === undefined) return;
-    this.#extra = extra;
-    this.resize(this.#window);
+  /**
+   * Raises the prefetch limit while messages are swept or held. They are not acknowledged yet, so a
+   * broker such as RabbitMQ would otherwise stop delivering.
+   */
+  #adjustPrefetch(): void {
+    let extra = 0;
+    if (this.#sweeping) extra = MAX_HELD;
+    else if (this.#held.size > 0) extra = Math.max(this.#extraPrefetch, BATCH);
+    if (extra === this.#extraPrefetch || this.#source.resize === undefined) return;
+    this.#extraPrefetch = extra;
+    this.resize(this.#workerPrefetch);
   }
 
   #probeIfDue(): void {
-    const nowMs = this.#parts.host.clock.elapsed();
-    if (this.#probing || this.#sweeping || nowMs < this.#probesAtMs) return;
-    this.#backlog = 0;
-    const isEmpty = this.#demand.unservedMs >= EMPTY_MS && !this.#isWindowFull;
-    if (isEmpty) return void (this.#mover.returned = 0);
+    const nowMs = this.#services.host.clock.elapsed();
+    if (this.#probing || this.#sweeping || nowMs < this.#nextProbeAtMs) return;
+    this.#pendingSweepSize = 0;
+    const isEmpty = this.#demand.unservedMs >= EMPTY_AFTER_MS && !this.#isPrefetchFull;
+    if (isEmpty) {
+      this.#mover.returned = 0;
+      return;
+    }
     if (!this.#maySweep) return;
-    this.#probesAtMs = nowMs + PROBE_MS;
+    this.#nextProbeAtMs = nowMs + PROBE_INTERVAL_MS;
     this.#probing = this.#probeNow().then(() => this.#probing = undefined);
   }
 
-  /** With the option `prefetch`, a broker that pushes may leave a receive open although it has a backlog. */
-  get #isWindowFull(): boolean {
+  /** True at the prefetch limit, where the broker delivers nothing even if it has a backlog. */
+  get #isPrefetchFull(): boolean {
     if (this.#source.resize === undefined) return false;
     const unsettled = [...this.#setup.worker.deliveries()].length + this.#held.size;
-    return unsettled >= this.#window + this.#extra;
+    return unsettled >= this.#workerPrefetch + this.#extraPrefetch;
   }
 
   get #maySweep(): boolean {
     const mover = this.#mover;
-    return this.#mayHold && mover.mayMove && mover.returned === 0 && !this.#isCrowded;
+    // `returned` counts messages that the mover has requeued because it could not store them. A
+    // sweep would only fetch them again.
+    return this.#mayHold && mover.mayMove && mover.returned === 0 && !this.#isBufferFull;
   }
 
-  /** What the workers release ahead is no backlog, and neither is as much again. */
+  /** Checks the broker for a backlog, and starts a sweep if it has one. */
   async #probeNow(): Promise<void> {
     const { line, receiving } = this.#setup;
     const demand = this.#demand;
     const ready = await this.#probe.ready(receiving);
-    const released = AHEAD_MS * Math.max(demand.pace, line.isActive ? line.totals.pace : 0);
+    // Workers keep up to `AHEAD_MS` of work ready on the broker on purpose (`pace` is messages per
+    // millisecond), so only more than twice that is a backlog. If the broker cannot count, assume a
+    // backlog when the worker is saturated.
+    const expectedReady = AHEAD_MS * Math.max(demand.pace, line.isActive ? line.totals.pace : 0);
     const hasBacklog = ready === undefined
-      ? (demand.wasFilled && demand.wanted === 0) || this.#isWindowFull
-      : ready > Math.max(1, 2 * released);
+      ? (demand.wasFilled && demand.wanted === 0) || this.#isPrefetchFull
+      : ready > Math.max(1, 2 * expectedReady);
     if (!hasBacklog) {
-      // Other messages take their share of the workers. This pauses the releases for less than a probe's interval.
-      if (line.isActive && ready! > released) this.#feeder.ahead = Math.ceil(1.5 * demand.ahead);
+      // Newly published messages are using some of the workers' capacity. Tell the feeder that it
+      // is further ahead than its target, which pauses releases for less than a probe's interval.
+      if (line.isActive && ready! > expectedReady) {
+        this.#feeder.ahead = Math.ceil(1.5 * demand.ahead);
+      }
       return;
     }
     if (!this.#maySweep || !await this.#mover.hasRoom()) return;
-    this.#backlog = ready ?? Infinity;
-    this.#beginSweep();
+    this.#pendingSweepSize = ready ?? Infinity;
+    this.#startPendingSweep();
   }
 
-  #beginSweep(): void {
-    if (this.#backlog === 0 || this.#receives >= this.#source.maxConcurrentReceives) return;
-    const backlog = this.#backlog;
-    this.#backlog = 0;
-    const untilMs = this.#parts.host.clock.elapsed() + SWEEP_MS;
+  /**
+   * Starts the sweep that a probe has asked for. If the transport allows no further concurrent
+   * receive, the worker's next receive tries again.
+   */
+  #startPendingSweep(): void {
+    if (this.#pendingSweepSize === 0 || this.#openReceives >= this.#source.maxConcurrentReceives) {
+      return;
+    }
+    const backlog = this.#pendingSweepSize;
+    this.#pendingSweepSize = 0;
+    const untilMs = this.#services.host.clock.elapsed() + MAX_SWEEP_MS;
     const sweep = (): Promise<unknown> =>
       backlog === Infinity ? this.#sweepBlindly(untilMs) : this.#sweep(backlog, untilMs);
-    // The worker's own receive reports a failure of the broker.
+    // Ignore a failure of the broker here, because the worker's own receive reports it.
     this.#sweeping = Promise.resolve().then(sweep).catch(() => {}).then(() => {
       this.#sweeping = undefined;
       this.#feeder.ahead = 0;
       this.#advance();
     });
-    this.#fitWindow();
+    this.#adjustPrefetch();
   }
 
   /**
-   * Sweeps a backlog of unknown size, in parts that grow while the broker fills them. A broker that pushes goes on
-   * sending what was asked for, and counts it when it comes back.
+   * Sweeps a backlog of unknown size, in batches that double while the broker fills them. It starts
+   * small because a broker that pushes goes on sending what was asked for, and counts a delivery
+   * attempt for each message that is then requeued.
    */
   async #sweepBlindly(untilMs: number): Promise<void> {
-    const { clock } = this.#parts.host;
-    const lastPartAtMs = clock.elapsed() + BLIND_SWEEP_MS;
-    for (let part = FIRST_BLIND_RECEIVE; clock.elapsed() < lastPartAtMs; part *= 2) {
-      if (!await this.#sweep(Math.min(part, BATCH), untilMs)) return;
+    const { clock } = this.#services.host;
+    const lastBatchAtMs = clock.elapsed() + BLIND_SWEEP_MS;
+    for (let batchSize = INITIAL_BLIND_BATCH; clock.elapsed() < lastBatchAtMs; batchSize *= 2) {
+      if (!await this.#sweep(Math.min(batchSize, BATCH), untilMs)) return;
     }
   }
 
-  /** Receives a backlog of `left` messages, while the mover stores the earlier ones. Returns true if it has got all. */
+  /**
+   * Receives `left` messages, while the mover stores the earlier ones. Returns true if it got all.
+   */
   async #sweep(left: number, untilMs: number): Promise<boolean> {
-    const { clock } = this.#parts.host;
+    const { clock } = this.#services.host;
     while (left > 0 && this.#mayHold && this.#mover.mayMove && clock.elapsed() < untilMs) {
-      if (this.#isCrowded) {
+      if (this.#isBufferFull) {
         if (!this.#mover.isMoving) break;
-        await this.#changed();
+        await this.#nextAdvance();
         continue;
       }
-      const fitting = Math.ceil(BATCH_BYTES / this.#bodyBytes);
+      const maxByBytes = Math.ceil(BATCH_BYTES / this.#peakBodyBytes);
       const sinceMs = clock.elapsed();
-      const count = await this.#gather(Math.min(left, fitting, BATCH, MAX_HELD - this.#held.size));
+      const count = await this.#receiveIntoBuffer(
+        Math.min(left, maxByBytes, BATCH, MAX_HELD - this.#held.size),
+      );
       if (count === 0) {
-        const restMs = REST_FACTOR * Math.min(clock.elapsed() - sinceMs, ARRIVAL_MS);
-        this.#probesAtMs = Math.max(this.#probesAtMs, clock.elapsed() + restMs);
+        const backOffMs = PROBE_BACK_OFF_FACTOR *
+          Math.min(clock.elapsed() - sinceMs, ARRIVAL_TIMEOUT_MS);
+        this.#nextProbeAtMs = Math.max(this.#nextProbeAtMs, clock.elapsed() + backOffMs);
         break;
       }
       left -= count;
@@ -393,13 +491,13 @@ export class Intake {
   }
 
   /** Receives up to `max` messages, in as many receives as the broker needs and allows. Returns their number. */
-  async #gather(max: number): Promise<number> {
+  async #receiveIntoBuffer(max: number): Promise<number> {
     const { maxConcurrentReceives, receiveBatchSize: size = max } = this.#source;
-    const length = Math.min(Math.ceil(max / size), maxConcurrentReceives - this.#receives);
-    const wideningMs = Math.ceil(WIDENING_TRIPS * this.#probe.roundTripMs);
-    const waitMs = Math.max(EMPTY_MS, Math.min(wideningMs, ARRIVAL_MS));
+    const length = Math.min(Math.ceil(max / size), maxConcurrentReceives - this.#openReceives);
+    const resizeMs = Math.ceil(RESIZE_ROUND_TRIPS * this.#probe.roundTripMs);
+    const waitMs = Math.max(EMPTY_AFTER_MS, Math.min(resizeMs, ARRIVAL_TIMEOUT_MS));
     const counts = await Promise.allSettled(Array.from({ length }, async (_, at) => {
-      const deliveries = await this.#fromSource(Math.min(size, max - at * size), waitMs);
+      const deliveries = await this.#receiveFromBroker(Math.min(size, max - at * size), waitMs);
       this.#hold(deliveries);
       this.#advance();
       return deliveries.length;
@@ -408,17 +506,22 @@ export class Intake {
   }
 
   #hold(deliveries: readonly Delivery[]): void {
-    const sinceMs = this.#parts.host.clock.elapsed();
+    const sinceMs = this.#services.host.clock.elapsed();
     this.#held.add(deliveries.map((delivery): HeldMessage => {
       const keyed = this.#setup.worker.keyOf(delivery);
       const isMovable = keyed !== undefined && losesNothingAsCopy(delivery);
+      // A message that was just released has waited for its turn already, and goes to the front.
       const isDue = this.#feeder.hasReleased(delivery.body);
       return { delivery, key: keyed?.key, isDue, isMovable, sinceMs, isLost: false };
     }));
   }
 }
 
-/** A copy has only the body, the headers and the key. It would hide what the broker has counted, and a native route. */
+/**
+ * Returns true if a delivery may be moved to the line, which stores a copy of its body, headers and
+ * key. The copy would lose what the broker knows beyond those: earlier deliveries, a count of
+ * attempts (the fields of `counting`), or a message type (`route`) that differs from the body's.
+ */
 function losesNothingAsCopy(delivery: Delivery): boolean {
   const { body, route, counting: { floor, replaces, beside } } = delivery;
   if (delivery.redelivered || delivery.crashes || delivery.isCopy || floor) return false;

@@ -1,5 +1,17 @@
 /**
- * Releases due timers: it claims them, publishes them, and removes them. No process leads.
+ * Sends delayed messages to the broker when they are due. Until then each is a _timer_ in the store
+ * of the _companion_, a database beside the broker. To _release_ a timer takes three steps:
+ *
+ * 1. _Claim_ a batch of due timers. The store moves their due time to the end of a lease, which
+ *    hides them from other processes. So every client can run this loop, and no leader is needed.
+ * 2. Publish their messages, separately for each queue.
+ * 3. Remove the timers that the broker has confirmed. After a crash before this step, the lease
+ *    ends and they are published again, so delivery is at least once.
+ *
+ * A timer whose publish fails is put back for another try. One that is unreadable or too large can
+ * never succeed, so it is _parked_: it gets a due time that never comes, and waits for an operator.
+ *
+ * The store knows a queue by its _full name_, which adds the transport's name and prefix.
  *
  * @module
  */
@@ -18,73 +30,86 @@ import { decodeTimer, MAX_POSTPONED_MS, PARKED_AT_MS, type Timer } from "./timer
 import { Unremoved } from "./unremoved.ts";
 import { outdatedAmong, outdating, retryReplaced } from "./versions.ts";
 
-/** The longest wait between two claims, in milliseconds. A timer of another process is seen so late at most. */
-const POLL_MS = 250;
-/** The shortest one after a claim that was not full, so that timers which follow each other share a claim. */
+/** The longest wait between two claims, and thus until a timer of another process is noticed. */
+const MAX_POLL_MS = 250;
+/** The shortest wait when nothing more is due, so that timers in close succession share a claim. */
 const MIN_POLL_MS = 10;
 /** The wait after a failure of the store or the broker, in milliseconds. */
 const BACK_OFF_MS = 1_000;
 
 /**
- * The timers and bytes of one claim, which a crash or a failed removal repeats. A claim doubles while timers are
- * left over and the store answers within `QUICK_MS`. A store whose pool the handlers use up does not.
+ * The bounds of one claim. A crash or a failed removal can duplicate a whole claim, so it starts
+ * small, and doubles only while there is a backlog and the store is quick.
  */
-const MIN_TIMERS = 50;
-const MAX_TIMERS = 500;
-const MAX_BYTES = 4_194_304;
-const QUICK_MS = 250;
+const MIN_CLAIM_SIZE = 50;
+const MAX_CLAIM_SIZE = 500;
+const MAX_CLAIM_BYTES = 4_194_304;
+/**
+ * A call this slow resets the claim size. Handlers may be using up the connections of the store.
+ */
+const SLOW_CALL_MS = 250;
 
-/** The lease of a claim, in milliseconds. The timers of a process that has died are so late. */
+/** The lease of a claim. If its process dies, the timers are late by this time. */
 const LEASE_MS = 15_000;
 /** The end of the lease that is kept for removing what was published, in milliseconds. */
-const REMOVAL_MS = 4_000;
+const REMOVAL_RESERVE_MS = 4_000;
 
-/** The least wait of a timer that the broker has refused, in milliseconds. It grows with the timer's lateness. */
-const MIN_REFUSED_MS = 1_000;
-/** A queue rests so much longer for each call that has put timers back, in milliseconds. */
-const PUT_BACK_MS = 5;
+/** The minimum delay of a timer that is postponed after a failed publish. */
+const MIN_POSTPONED_MS = 1_000;
+/**
+ * Added to a queue's back-off for each call that puts timers back, to limit the load on the store.
+ */
+const BACK_OFF_PER_CALL_MS = 5;
 
-/** A queue's refusals are a warning so often, in milliseconds. */
+/** The minimum time between two warnings of the same kind for one queue. */
 const WARNING_INTERVAL_MS = 60_000;
 
-/** A claimed timer, and what it holds. */
-interface Due {
+/** A claimed timer in its stored and its decoded form. */
+interface ClaimedTimer {
   readonly stored: StoredTimer;
   readonly timer: Timer;
 }
 
-/** Releases the timers of the queues that it is told of. */
+/** Polls the store, and releases the due timers of the queues that one client serves. */
 export class Releaser {
   /** The number of timers that the broker has confirmed. */
   released = 0;
-  /** The full names of the queues that have got a timer. Who waits for its arrival takes the name out. */
+  /**
+   * The full names of the queues to which a timer was released. A worker that stops at an empty
+   * queue deletes its entry, and receives once more if there was one.
+   */
   readonly fed: Set<string> = new Set();
-  /** For each queue whose last release has left a timer behind, the cause. */
+  /** The publish error of each queue whose last release has failed for some timer, by full name. */
   readonly refusals: Map<string, Error> = new Map();
+  /**
+   * Makes this client's handlers wait briefly until the timer of their message is removed. A
+   * handler that crashes the process would otherwise duplicate the whole claim.
+   */
   readonly unremoved: Unremoved;
-  /** Called before each claim, so that other work of a worker needs no timer of its own. */
+  /** Called before each claim of the loop, so that other periodic work needs no loop of its own. */
   onRound: (() => void) | undefined;
-  /** Hears of a message before its timer is parked. */
+  /** Called and awaited with the message and the error, before a readable timer is parked. */
   beforePark: EndListener | undefined;
   readonly #calls: StoreCalls;
   readonly #host: CompanionHost;
-  readonly #served: () => ReadonlyMap<string, string>;
+  readonly #servedQueues: () => ReadonlyMap<string, string>;
   readonly #hasWorkers: () => boolean;
   /** The release under way for each queue. One queue that hangs holds up no other. */
-  readonly #busy: Map<string, Promise<void>> = new Map();
-  /** For each queue whose publishes all failed, the end of its rest, by `Clock.elapsed`. */
-  readonly #restsUntilMs: Map<string, number> = new Map();
+  readonly #activeReleases: Map<string, Promise<void>> = new Map();
+  /** For each queue whose publishes all failed, the end of its back-off, by `Clock.elapsed`. */
+  readonly #backOffUntilMs: Map<string, number> = new Map();
   readonly #warnedAtMs: Map<string, number> = new Map();
   /** Timers that are published or withdrawn, and that the store has not removed yet. */
-  #published: TimerVersion[] = [];
-  /** The changes of counters that go before their removal. */
-  #notes: CounterChange[] = [];
-  #claimSize: number = MIN_TIMERS;
+  #pendingRemovals: TimerVersion[] = [];
+  /** Updates of the store's version counters, which are written just before those removals. */
+  #pendingCounterChanges: CounterChange[] = [];
+  #claimSize: number = MIN_CLAIM_SIZE;
   #loop: Promise<void> | undefined;
   #claiming: Promise<unknown> | undefined;
-  #woken: AbortController = new AbortController();
+  /** Aborted to end the loop's sleep early. */
+  #wakeUp: AbortController = new AbortController();
   /** The time of the next claim, in Unix milliseconds. */
-  #nextAtMs = Infinity;
+  #nextClaimAtMs = Infinity;
 
   /**
    * @param served Returns the queues to serve now: for each full name, the name that the transport takes.
@@ -98,29 +123,31 @@ export class Releaser {
   ) {
     this.#calls = calls;
     this.#host = host;
-    this.#served = served;
+    this.#servedQueues = served;
     this.#hasWorkers = hasWorkers;
     this.unremoved = new Unremoved(host.clock);
   }
 
   /** Claims now, and goes on while there is a queue to serve. */
   start(): void {
-    this.#woken.abort(null);
+    this.#wakeUp.abort(null);
     this.#loop ??= outsideTrace(() => this.#run());
   }
 
-  /** Notes a timer of this process, which may be due before the next claim. */
+  /**
+   * Called when this client has stored a timer. Wakes the loop if it is due before the next claim.
+   */
   stored({ dueAtMs }: StoredTimer): void {
-    const nextAtMs = Math.min(this.#nextAtMs, this.#host.clock.now() + POLL_MS);
-    if (dueAtMs < nextAtMs) this.#woken.abort(null);
+    const nextAtMs = Math.min(this.#nextClaimAtMs, this.#host.clock.now() + MAX_POLL_MS);
+    if (dueAtMs < nextAtMs) this.#wakeUp.abort(null);
   }
 
-  /** Removes a timer before the next claim. */
+  /** Queues a timer for removal from the store, at the latest before the next claim. */
   withdraw({ id, version, queue }: TimerVersion): void {
-    this.#published.push({ id, version, queue });
+    this.#pendingRemovals.push({ id, version, queue });
   }
 
-  /** Releases what is due now, or one claim of it. It never rejects. */
+  /** Claims one batch of due timers, and waits for its release. It never rejects. */
   async releaseDue(): Promise<void> {
     await this.idle();
     if (!this.#calls.isDown) await this.#claim();
@@ -130,35 +157,42 @@ export class Releaser {
   /** Resolves when the claims and releases under way have ended. It never rejects. */
   async idle(): Promise<void> {
     await this.#claiming;
-    await Promise.all(this.#busy.values());
+    await Promise.all(this.#activeReleases.values());
   }
 
-  /** As `idle`, after a queue has ceased to be served. It tries once more to remove what is published. */
+  /**
+   * Called when a queue is no longer served. Waits for the releases under way, forgets the errors
+   * of such queues, and tries the pending removals once more.
+   */
   async left(): Promise<void> {
-    this.#woken.abort(null);
+    this.#wakeUp.abort(null);
     await this.idle();
-    const served = this.#served();
-    for (const name of this.refusals.keys()) if (!served.has(name)) this.refusals.delete(name);
-    await this.#remove();
+    const served = this.#servedQueues();
+    for (const fullName of this.refusals.keys()) {
+      if (!served.has(fullName)) this.refusals.delete(fullName);
+    }
+    await this.#flushRemovals();
   }
 
   async #run(): Promise<void> {
     const { clock } = this.#host;
     // `start` must have stored this promise before the loop can end.
     await undefined;
-    // A stop can outlast a lease, so a removal that has failed is tried again until the last worker has left.
-    while (this.#hasWorkers() || this.#served().size > 0) {
-      const { signal } = this.#woken = new AbortController();
-      this.#nextAtMs = Infinity;
-      if (this.onRound && this.#served().size > 0) this.onRound();
+    // A stopping worker serves no queue, but its shutdown can outlast a lease. Keep retrying failed
+    // removals until it is gone, or another process would publish those timers again.
+    while (this.#hasWorkers() || this.#servedQueues().size > 0) {
+      this.#wakeUp = new AbortController();
+      const { signal } = this.#wakeUp;
+      this.#nextClaimAtMs = Infinity;
+      if (this.onRound && this.#servedQueues().size > 0) this.onRound();
       const waitMs = await this.#claim();
-      this.#nextAtMs = clock.now() + waitMs;
+      this.#nextClaimAtMs = clock.now() + waitMs;
       if (waitMs > 0) await sleep(clock, waitMs, signal);
     }
     this.#loop = undefined;
   }
 
-  /** Makes one claim at a time, and begins to release it. Returns the time until the next, and never rejects. */
+  /** Runs `#claimNow` after any claim under way. A failure resolves with the back-off. */
   #claim(): Promise<number> {
     const claiming = Promise.resolve(this.#claiming).then(() => this.#claimNow()).catch(() =>
       BACK_OFF_MS
@@ -167,111 +201,143 @@ export class Releaser {
     return claiming;
   }
 
+  /** Claims due timers, and starts their releases. Returns the wait until the next claim. */
   async #claimNow(): Promise<number> {
     const { clock } = this.#host;
-    // Otherwise this claim could take them again.
-    if (this.#published.length > 0 && !await this.#remove()) return BACK_OFF_MS;
-    const [served, sinceMs] = [this.#served(), clock.elapsed()];
-    const queues = [...served.keys()].filter((name) =>
-      !this.#busy.has(name) && (this.#restsUntilMs.get(name) ?? -Infinity) <= sinceMs
+    // Remove published timers first. If their lease has ended, this claim would take them again.
+    if (this.#pendingRemovals.length > 0 && !await this.#flushRemovals()) return BACK_OFF_MS;
+    const served = this.#servedQueues();
+    const startedAtMs = clock.elapsed();
+    const queues = [...served.keys()].filter((fullName) =>
+      !this.#activeReleases.has(fullName) &&
+      (this.#backOffUntilMs.get(fullName) ?? -Infinity) <= startedAtMs
     );
-    if (queues.length === 0) return POLL_MS;
+    if (queues.length === 0) return MAX_POLL_MS;
     const nowMs = Math.floor(clock.now());
     const claim = {
       queues,
       nowMs,
       untilMs: nowMs + LEASE_MS,
       max: this.#claimSize,
-      maxBytes: MAX_BYTES,
+      maxBytes: MAX_CLAIM_BYTES,
     };
     const { timers, nextDueAtMs = Infinity } = await this.#calls.call(
       "claim due timers",
       (store, signal) => store.claim(claim, signal),
     );
+    // A failed timer is never postponed this far, so none is waiting and the errors are obsolete.
     if (nextDueAtMs > nowMs + MAX_POSTPONED_MS) {
-      for (const name of queues) this.refusals.delete(name);
+      for (const fullName of queues) this.refusals.delete(fullName);
     }
-    // What is still due did not fit into this claim.
+    // A timer that is still due did not fit into this claim.
     const hasMore = timers.length > 0 && nextDueAtMs <= nowMs;
-    const grows = hasMore && clock.elapsed() - sinceMs < QUICK_MS;
-    // An empty claim has left out the queues that are busy or rest, and says nothing of their backlog.
+    const shouldGrow = hasMore && clock.elapsed() - startedAtMs < SLOW_CALL_MS;
+    // Keep the size after an empty claim, because a queue that was skipped may still have a
+    // backlog.
     if (timers.length > 0) {
-      this.#claimSize = grows ? Math.min(MAX_TIMERS, 2 * claim.max) : MIN_TIMERS;
+      this.#claimSize = shouldGrow ? Math.min(MAX_CLAIM_SIZE, 2 * claim.max) : MIN_CLAIM_SIZE;
     }
-    // No larger claim will reach the timers behind these.
-    const blocks = hasMore && (this.#claimSize <= claim.max || timers.length < claim.max);
-    for (const [name, own] of Map.groupBy(timers, ({ queue }) => queue)) {
+    // The next claim reaches no further if its size does not grow, or if the byte limit cut this
+    // one.
+    const blocksOthers = hasMore && (this.#claimSize <= claim.max || timers.length < claim.max);
+    for (const [fullName, queueTimers] of Map.groupBy(timers, ({ queue }) => queue)) {
       const release = this.#release(
-        name,
-        served.get(name)!,
-        own,
-        sinceMs + LEASE_MS - REMOVAL_MS,
-        blocks,
+        fullName,
+        served.get(fullName)!,
+        queueTimers,
+        startedAtMs + LEASE_MS - REMOVAL_RESERVE_MS,
+        blocksOthers,
       );
-      this.#busy.set(
-        name,
-        release.then(() => this.#ended(name, hasMore ? -Infinity : nextDueAtMs)),
+      this.#activeReleases.set(
+        fullName,
+        release.then(() => this.#onReleaseEnded(fullName, hasMore ? -Infinity : nextDueAtMs)),
       );
     }
-    return hasMore ? 0 : Math.min(POLL_MS, Math.max(MIN_POLL_MS, nextDueAtMs - clock.now()));
+    return hasMore ? 0 : Math.min(MAX_POLL_MS, Math.max(MIN_POLL_MS, nextDueAtMs - clock.now()));
   }
 
-  /** A claim that was made meanwhile has left this queue out, and knows nothing of its next timer. */
-  #ended(name: string, nextDueAtMs: number): void {
-    this.#busy.delete(name);
-    if (nextDueAtMs + MIN_POLL_MS < this.#nextAtMs) this.#woken.abort(null);
+  /**
+   * Wakes the loop if it would sleep past `nextDueAtMs`. Claims skip a queue during its release, so
+   * the loop has chosen its sleep without that queue's next timer.
+   */
+  #onReleaseEnded(fullName: string, nextDueAtMs: number): void {
+    this.#activeReleases.delete(fullName);
+    if (nextDueAtMs + MIN_POLL_MS < this.#nextClaimAtMs) this.#wakeUp.abort(null);
   }
 
-  /** It never rejects. `blocks` says that other due timers cannot be claimed while these keep their place. */
+  /**
+   * Publishes the claimed timers of one queue, and removes, parks or puts back each. It never
+   * rejects.
+   *
+   * @param blocksOthers True if other due timers cannot be claimed while these stay first in the
+   *   store.
+   */
   async #release(
-    name: string,
+    fullName: string,
     queue: string,
     timers: readonly StoredTimer[],
-    untilMs: number,
-    blocks: boolean,
+    publishUntilMs: number,
+    blocksOthers: boolean,
   ): Promise<void> {
-    const unfit = new Map<StoredTimer, Error>();
-    const read: Due[] = [];
+    const unsendable = new Map<StoredTimer, Error>();
+    const decoded: ClaimedTimer[] = [];
     for (const stored of timers) {
       const timer = readTimer(stored.data);
-      if (timer instanceof Error) unfit.set(stored, timer);
-      else read.push({ stored, timer });
+      if (timer instanceof Error) unsendable.set(stored, timer);
+      else decoded.push({ stored, timer });
     }
-    // Timers whose lease has ended share one time in the store.
-    const due = (await this.#current(read)).sort((a, b) => a.timer.dueAtMs - b.timer.dueAtMs);
+    // Restore the original order. A claim overwrites the due times in the store, so timers whose
+    // lease has expired come back unordered.
+    const due = (await this.#dropOutdatedRetries(decoded)).sort((a, b) =>
+      a.timer.dueAtMs - b.timer.dueAtMs
+    );
     const messages = due.map(({ timer }) => timer.message);
-    const removed = this.unremoved.add(messages);
-    const { outcomes, isOutage } = await publishDue(this.#host, queue, messages, untilMs);
-    const lastTaken = outcomes.findLastIndex(({ status }) => status === "confirmed");
-    const [refused, unsent]: [Due[], Due[]] = [[], []];
+    const unblockHandlers = this.unremoved.add(messages);
+    const { outcomes, isOutage } = await publishDue(this.#host, queue, messages, publishUntilMs);
+    const lastConfirmedIndex = outcomes.findLastIndex(({ status }) => status === "confirmed");
+    const toPostpone: ClaimedTimer[] = [];
+    const toRestore: ClaimedTimer[] = [];
     let error: Error | undefined;
     for (const [at, one] of due.entries()) {
       const outcome = outcomes[at]!;
-      if (outcome.status === "confirmed") this.#confirmed(name, one);
-      else if (isTooLargeError(outcome.error)) unfit.set(one.stored, outcome.error);
+      if (outcome.status === "confirmed") this.#onConfirmed(fullName, one);
+      else if (isTooLargeError(outcome.error)) unsendable.set(one.stored, outcome.error);
       else {
         error = outcome.error;
-        // A timer keeps its place, unless the broker takes later ones or might do so.
-        (at < lastTaken || (blocks && !isOutage) ? refused : unsent).push(one);
+        // A failed timer normally keeps its place, to preserve the order. Postpone it if the broker
+        // has accepted a later one, or is up and might accept those that this claim blocks.
+        const mustMakeWay = at < lastConfirmedIndex || (blocksOthers && !isOutage);
+        if (mustMakeWay) toPostpone.push(one);
+        else toRestore.push(one);
       }
     }
-    await this.#remove();
-    removed();
-    if (unfit.size > 0) await this.#park(queue, unfit);
-    if (error === undefined) return void this.refusals.delete(name);
-    this.refusals.set(name, error);
+    await this.#flushRemovals();
+    unblockHandlers();
+    if (unsendable.size > 0) await this.#park(queue, unsendable);
+    if (error === undefined) return void this.refusals.delete(fullName);
+    this.refusals.set(fullName, error);
     this.#warn(`a due timer of '${queue}' was not released; it stays, and is tried again`, error);
-    if (isOutage) this.#claimSize = MIN_TIMERS;
-    const calls = await this.#putBack(refused, unsent, untilMs + REMOVAL_MS);
-    if (lastTaken >= 0) return;
-    this.#restsUntilMs.set(name, this.#host.clock.elapsed() + BACK_OFF_MS + calls * PUT_BACK_MS);
+    if (isOutage) this.#claimSize = MIN_CLAIM_SIZE;
+    const callCount = await this.#putBack(
+      toPostpone,
+      toRestore,
+      publishUntilMs + REMOVAL_RESERVE_MS,
+    );
+    if (lastConfirmedIndex >= 0) return;
+    this.#backOffUntilMs.set(
+      fullName,
+      this.#host.clock.elapsed() + BACK_OFF_MS + callCount * BACK_OFF_PER_CALL_MS,
+    );
   }
 
-  /** Withdraws the outdated retries, and returns the other timers. */
-  async #current(due: Due[]): Promise<Due[]> {
+  /**
+   * Withdraws the delayed retries whose message has since been cancelled, or replaced by a newer
+   * version. Returns the other timers.
+   */
+  async #dropOutdatedRetries(due: ClaimedTimer[]): Promise<ClaimedTimer[]> {
     const retries = due.filter(({ timer }) => timer.retryOf).map(({ timer }) => timer);
     if (retries.length === 0) return due;
-    // A store that refuses this must still get rid of its timers.
+    // If the check fails, release all of them, so that it cannot hold up the queue.
     const outdated = await this.#calls.call(
       "check retries",
       (store, signal) => outdatedAmong(store, retries, this.#host.clock.now(), signal),
@@ -281,45 +347,68 @@ export class Releaser {
     return due.filter(({ timer }) => !outdated.has(timer));
   }
 
-  #confirmed(name: string, { stored, timer: { messageVersion, retryOf } }: Due): void {
+  #onConfirmed(
+    fullName: string,
+    { stored, timer: { messageVersion, retryOf } }: ClaimedTimer,
+  ): void {
     this.released++;
-    this.fed.add(name);
+    this.fed.add(fullName);
     this.withdraw(stored);
-    if (messageVersion && !retryOf) this.#notes.push(...outdating(stored.id, messageVersion));
+    // Record the released version of a cancelable message, which outdates retries of older ones.
+    if (messageVersion && !retryOf) {
+      this.#pendingCounterChanges.push(...outdating(stored.id, messageVersion));
+    }
   }
 
-  /** Returns false when the store has failed. The timers are then kept for the next try. */
-  async #remove(): Promise<boolean> {
-    const timers = this.#published;
+  /**
+   * Removes the pending timers. If the store fails, it keeps them for the next try and returns
+   * false.
+   */
+  async #flushRemovals(): Promise<boolean> {
+    const timers = this.#pendingRemovals;
     if (timers.length === 0) return true;
-    this.#published = [];
-    const [notes, sinceMs] = [this.#notes.splice(0), this.#host.clock.elapsed()];
+    this.#pendingRemovals = [];
+    const counterChanges = this.#pendingCounterChanges.splice(0);
+    const startedAtMs = this.#host.clock.elapsed();
     try {
       const nowMs = Math.floor(this.#host.clock.now());
-      const changes = [...releasesOf(timers, nowMs), ...notes];
+      // `releasesOf` records when each recurring schedule last had a timer released.
+      const changes = [...releasesOf(timers, nowMs), ...counterChanges];
       await this.#calls.call("remove released timers", async (store, signal) => {
-        // A store that refuses this must still get rid of its timers.
+        // A failure of the counters must not prevent the removal, or the messages would be
+        // duplicated.
         if (changes.length > 0) await store.change(changes, nowMs, signal).catch(() => {});
         await store.remove(timers, signal);
       });
-      if (this.#host.clock.elapsed() - sinceMs >= QUICK_MS) this.#claimSize = MIN_TIMERS;
+      if (this.#host.clock.elapsed() - startedAtMs >= SLOW_CALL_MS) {
+        this.#claimSize = MIN_CLAIM_SIZE;
+      }
       return true;
     } catch {
-      this.#claimSize = MIN_TIMERS;
-      this.#notes = [...notes, ...this.#notes];
-      this.#published = [...timers, ...this.#published];
+      this.#claimSize = MIN_CLAIM_SIZE;
+      this.#pendingCounterChanges = [...counterChanges, ...this.#pendingCounterChanges];
+      this.#pendingRemovals = [...timers, ...this.#pendingRemovals];
       return false;
     }
   }
 
-  /** Gives refused timers a later time, and unsent ones their own. Returns the number of these times. */
-  async #putBack(refused: Due[], unsent: readonly Due[], leaseEndMs: number): Promise<number> {
+  /**
+   * Ends the claim on timers whose publish has failed. `toRestore` get their original due time.
+   * `toPostpone` are delayed by a quarter of their lateness, so repeated failures back off.
+   *
+   * @returns The number of calls that this needs: one for each distinct time.
+   */
+  async #putBack(
+    toPostpone: ClaimedTimer[],
+    toRestore: readonly ClaimedTimer[],
+    leaseEndMs: number,
+  ): Promise<number> {
     const { clock } = this.#host;
     const nowMs = Math.floor(clock.now());
-    const byTime = Map.groupBy(unsent, ({ timer }) => Math.min(timer.dueAtMs, nowMs));
-    if (refused.length > 0) {
-      const waitMs = Math.max(MIN_REFUSED_MS, (nowMs - refused.at(-1)!.timer.dueAtMs) / 4);
-      byTime.set(nowMs + Math.ceil(Math.min(MAX_POSTPONED_MS, waitMs)), refused);
+    const byTime = Map.groupBy(toRestore, ({ timer }) => Math.min(timer.dueAtMs, nowMs));
+    if (toPostpone.length > 0) {
+      const waitMs = Math.max(MIN_POSTPONED_MS, (nowMs - toPostpone.at(-1)!.timer.dueAtMs) / 4);
+      byTime.set(nowMs + Math.ceil(Math.min(MAX_POSTPONED_MS, waitMs)), toPostpone);
     }
     try {
       for (const [atMs, due] of byTime) {
@@ -331,26 +420,28 @@ export class Releaser {
         );
       }
     } catch {
-      // The lease of the rest ends by itself.
+      // The remaining timers become due again when their lease ends.
     }
     return byTime.size;
   }
 
-  /** A swap also clears the mark of the claim, so that `cancel` works. Where it fails, the lease ends by itself. */
-  async #park(queue: string, unfit: ReadonlyMap<StoredTimer, Error>): Promise<void> {
-    await Promise.all([...unfit].map(([{ data }, error]) => {
+  /** Parks timers, and warns. If the store fails, they are claimed again after their lease. */
+  async #park(queue: string, unsendable: ReadonlyMap<StoredTimer, Error>): Promise<void> {
+    await Promise.all([...unsendable].map(([{ data }, error]) => {
       const timer = readTimer(data);
       if (timer instanceof Error) return undefined;
       return this.beforePark?.({ queue: timer.queue, id: "", body: timer.message.body }, "", error);
     }));
-    const timers = [...unfit.keys()].map((timer) => ({ ...timer, dueAtMs: PARKED_AT_MS }));
+    const timers = [...unsendable.keys()].map((timer) => ({ ...timer, dueAtMs: PARKED_AT_MS }));
+    // Prefer `swap` to `postpone`: it also marks the timer as unclaimed, so that it can be
+    // cancelled.
     const swaps = timers.map((timer) => ({ expected: timer, timers: [timer] }));
     await this.#calls.call<unknown>(
       "park timers",
       (store, signal) =>
         store.swap?.(swaps, signal, true) ?? store.postpone(timers, PARKED_AT_MS, signal),
     ).catch(() => {});
-    const [cause] = unfit.values();
+    const [cause] = unsendable.values();
     this.#warn(`a due timer of '${queue}' is parked, as 'bq timers list' shows`, cause!);
   }
 

@@ -25,7 +25,7 @@ export interface RetryScope {
 }
 
 /** A plan, and what has become of it. */
-export interface Job {
+export interface TrackedPlan {
   readonly id: string;
   readonly plan: Plan;
   /** Set only for a retry. */
@@ -52,63 +52,63 @@ export interface Job {
 
 /** The name of what a plan does. The plan itself calls a retry a redrive. */
 export function actionOf(
-  { plan, retryOf }: Pick<Job, "plan" | "retryOf">,
+  { plan, retryOf }: Pick<TrackedPlan, "plan" | "retryOf">,
 ): Plan["action"] | "retry" {
   return retryOf === undefined ? plan.action : "retry";
 }
 
 /** The plans of one inspector. A running one is never forgotten. */
-export class Jobs {
-  readonly #kept: Shelf<Job>;
-  readonly #running: Map<Job, Promise<void>> = new Map();
+export class Plans {
+  readonly #kept: Shelf<TrackedPlan>;
+  readonly #running: Map<TrackedPlan, Promise<void>> = new Map();
 
   constructor(clock: Clock) {
     this.#kept = new Shelf(clock, MAX_KEPT);
   }
 
-  add(planned: Omit<Job, "id" | "stop">): Job {
-    const job = { ...planned, id: crypto.randomUUID(), stop: new AbortController() };
-    this.#kept.set(job.id, job);
-    return job;
+  add(planned: Omit<TrackedPlan, "id" | "stop">): TrackedPlan {
+    const tracked = { ...planned, id: crypto.randomUUID(), stop: new AbortController() };
+    this.#kept.set(tracked.id, tracked);
+    return tracked;
   }
 
-  get(id: string): Job {
-    const job = this.running().find((one) => one.id === id) ?? this.#kept.get(id);
-    if (job !== undefined) return job;
+  get(id: string): TrackedPlan {
+    const tracked = this.running().find((one) => one.id === id) ?? this.#kept.get(id);
+    if (tracked !== undefined) return tracked;
     throw new HTTPException(410, {
       message: "Cannot find this plan: only the latest are kept, for 15 minutes. Make a new one.",
     });
   }
 
-  running(): readonly Job[] {
+  running(): readonly TrackedPlan[] {
     return [...this.#running.keys()];
   }
 
-  /** Starts the job, unless that was done before. */
-  start(job: Job, rate: number | undefined): void {
-    if (job.progress !== undefined) return;
+  /** Applies the plan, unless that was done before. */
+  start(tracked: TrackedPlan, rate: number | undefined): void {
+    if (tracked.progress !== undefined) return;
     if (this.#running.size >= MAX_RUNNING) {
       const message = `Cannot start this plan: ${MAX_RUNNING} others are running. Wait for one.`;
       throw new HTTPException(429, { message });
     }
-    let progress = job.progress = { done: 0, total: job.plan.count, failed: 0 };
-    const run = job.plan.apply({
+    let progress = tracked.progress = { done: 0, total: tracked.plan.count, failed: 0 };
+    const run = tracked.plan.apply({
       ...(rate === undefined ? {} : { rate }),
-      signal: job.stop.signal,
-      onProgress: (next) => progress = job.progress = next,
+      signal: tracked.stop.signal,
+      onProgress: (next) => progress = tracked.progress = next,
     })
       .catch((error): Report => ({ ...progress, stopped: false, error: asError(error) }))
       .then((report) => {
-        job.report = report;
-        this.#running.delete(job);
-        this.#kept.set(job.id, job);
+        tracked.report = report;
+        this.#running.delete(tracked);
+        this.#kept.set(tracked.id, tracked);
       });
-    this.#running.set(job, run);
+    this.#running.set(tracked, run);
   }
 
   /** Stops every run, and waits until each has settled what it holds. */
   async stop(): Promise<void> {
-    for (const job of this.running()) job.stop.abort();
+    for (const tracked of this.running()) tracked.stop.abort();
     await Promise.all(this.#running.values());
   }
 }

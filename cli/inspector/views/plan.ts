@@ -9,7 +9,7 @@ import { html } from "hono/html";
 import { JOB_STATES } from "../../text/job_words.ts";
 import { whySkipped } from "../../text/skip_words.ts";
 import { targetStatus } from "../../text/words.ts";
-import { actionOf, type Job, type RetryScope, TRIAL_SIZE } from "../jobs.ts";
+import { actionOf, type RetryScope, type TrackedPlan, TRIAL_SIZE } from "../plans.ts";
 import type { Site } from "../site.ts";
 import type { Fate } from "../trial.ts";
 import { storedFailure } from "./failure.ts";
@@ -43,14 +43,14 @@ function nounOf({ timers }: Plan): string {
   return timers ? "timer" : "dead letter";
 }
 
-function backText({ plan, retryOf }: Job): string {
+function backText({ plan, retryOf }: TrackedPlan): string {
   if (retryOf === undefined) return `Back to the ${nounOf(plan)}s`;
   return retryOf.id === undefined ? "Back to the failed jobs" : "Back to the job";
 }
 
-/** The page of a job as it stands. */
-export function jobPage(site: Site, job: Job, fates: readonly Fate[]): Html {
-  const { plan, progress, report, queue, retryOf } = job;
+/** The page of a plan as it stands. */
+export function planPage(site: Site, tracked: TrackedPlan, fates: readonly Fate[]): Html {
+  const { plan, progress, report, queue, retryOf } = tracked;
   const origin = retryOf && retryOrigin(site, retryOf);
   const back = origin !== undefined
     ? origin.href
@@ -58,16 +58,18 @@ export function jobPage(site: Site, job: Job, fates: readonly Fate[]): Html {
     ? site.link("messages", { queue, timers: true })
     : site.link("causes", { queue });
   const noun = retryOf === undefined ? nounOf(plan) : "job";
-  const title = `${WORDS[actionOf(job)].verb} ${counted(plan.count, noun)}`;
+  const title = `${WORDS[actionOf(tracked)].verb} ${counted(plan.count, noun)}`;
   const step = report ? 2 : progress ? 1 : 0;
   const steps = ["Plan", "Progress", "Report"].map((name, index) =>
     html`<li aria-current="${index === step ? "step" : "false"}">${name}</li>`
   );
   const body = report
-    ? html`${reported(site, job, report, back)}${fates.length > 0 && fateList(site, job, fates)}`
+    ? html`${reported(site, tracked, report, back)}${
+      fates.length > 0 && fateList(site, tracked, fates)
+    }`
     : progress
-    ? running(site, job, progress)
-    : planned(site, job, title, back);
+    ? running(site, tracked, progress)
+    : planned(site, tracked, title, back);
   const content = html`
     <div class="heading">
       <h1>${title}</h1>
@@ -87,7 +89,7 @@ function tally(counts: Readonly<Record<string, number>>): Html | undefined {
 }
 
 /** A form that plans the same again, with some more controls. `except` names the field that those replace. */
-function variant(site: Site, { request, retryOf }: Job, controls: Html, except = ""): Html {
+function variant(site: Site, { request, retryOf }: TrackedPlan, controls: Html, except = ""): Html {
   const fields = request.form.filter(([name]) => name !== except)
     .map(([name, value]) => html`<input type="hidden" name="${name}" value="${value}">`);
   return html`<form class="actions" method="post" action="${
@@ -96,14 +98,14 @@ function variant(site: Site, { request, retryOf }: Job, controls: Html, except =
 }
 
 /** The other plans that a move offers: a trial, and another target. */
-function variants(site: Site, job: Job): Html | undefined {
-  const { plan, isTrial } = job;
+function variants(site: Site, tracked: TrackedPlan): Html | undefined {
+  const { plan, isTrial } = tracked;
   if (plan.action === "drop" || (plan.timers && plan.count <= TRIAL_SIZE)) return undefined;
   const trial =
     html`<button class="button" name="trial" value="true">Try ${TRIAL_SIZE} first</button>`;
-  if (job.retryOf !== undefined) {
-    if (job.retryOf.id !== undefined || isTrial || plan.count <= TRIAL_SIZE) return undefined;
-    return html`<div class="foot actions">${variant(site, job, trial)}</div>`;
+  if (tracked.retryOf !== undefined) {
+    if (tracked.retryOf.id !== undefined || isTrial || plan.count <= TRIAL_SIZE) return undefined;
+    return html`<div class="foot actions">${variant(site, tracked, trial)}</div>`;
   }
   const staysTrial = html`<input type="hidden" name="trial" value="${`${isTrial}`}">`;
   const everyGroup =
@@ -116,9 +118,9 @@ function variants(site: Site, job: Job): Html | undefined {
   `;
   return html`
     <div class="foot actions">
-      ${plan.count > TRIAL_SIZE && variant(site, job, trial)}
-      ${!plan.timers && variant(site, job, target, "to")}
-      ${!plan.timers && Object.keys(plan.groups).length > 0 && variant(site, job, everyGroup)}
+      ${plan.count > TRIAL_SIZE && variant(site, tracked, trial)}
+      ${!plan.timers && variant(site, tracked, target, "to")}
+      ${!plan.timers && Object.keys(plan.groups).length > 0 && variant(site, tracked, everyGroup)}
     </div>
   `;
 }
@@ -139,7 +141,7 @@ function statusesOf(plan: Plan): Html | undefined {
   return lines.length === 0 ? undefined : html`${lines}`;
 }
 
-function skippedOf({ plan, retryOf }: Job): Html | undefined {
+function skippedOf({ plan, retryOf }: TrackedPlan): Html | undefined {
   if (retryOf === undefined) return tally(plan.skipped);
   const explained = Object.entries(plan.skipped)
     .map(([reason, letters]) => [whySkipped(reason, "retry"), letters]);
@@ -154,16 +156,20 @@ function scopeFact({ id, urn, queue, where }: RetryScope): [string, Html | strin
 }
 
 /** A retry reads several dead-letter queues, and the link to a message must name the right one. */
-function workQueueOf(site: Site, { plan, queue, retryOf }: Job, message: FoundMessage): string {
+function workQueueOf(
+  site: Site,
+  { plan, queue, retryOf }: TrackedPlan,
+  message: FoundMessage,
+): string {
   if (retryOf === undefined) return queue;
   const holdsIt = (queue: string): boolean => site.nameOf({ queue, dead: true }) === message.queue;
   return [message.deadLetter?.originalQueue || queue, ...Object.keys(plan.targets)].find(holdsIt) ??
     queue;
 }
 
-function planned(site: Site, job: Job, title: string, back: string): Html {
-  const { id, plan, queue, where, change, picked, retryOf } = job;
-  const schedule = plan.timers && job.request.query["schedule"];
+function planned(site: Site, tracked: TrackedPlan, title: string, back: string): Html {
+  const { id, plan, queue, where, change, picked, retryOf } = tracked;
+  const schedule = plan.timers && tracked.request.query["schedule"];
   const filter = where === ""
     ? `none: all ${nounOf(plan)}s`
     : html`<code>${shown(where, 1_000)}</code>`;
@@ -180,28 +186,28 @@ function planned(site: Site, job: Job, title: string, back: string): Html {
       ? ["Selected", count(picked)]
       : ["Filter", filter],
     ["Filter", retryOf?.where && filter],
-    ["Trial", job.isTrial ? `only the first ${TRIAL_SIZE}` : undefined],
+    ["Trial", tracked.isTrial ? `only the first ${TRIAL_SIZE}` : undefined],
     ["Examined", count(plan.examined)],
     ["To", tally(plan.targets)],
     ["Only for", tally(plan.groups)],
     ["Status", statusesOf(plan)],
     ["Consumers", consumersOf(plan)],
-    ["Skipped", skippedOf(job)],
+    ["Skipped", skippedOf(tracked)],
     [
       "Change",
       change === "" ? undefined : html`<pre>${shown(change.replaceAll("\r\n", "\n"), 2_000)}</pre>`,
     ],
   ]);
   if (plan.count === 0) {
-    const link = html`<a class="button" href="${back}">${backText(job)}</a>`;
+    const link = html`<a class="button" href="${back}">${backText(tracked)}</a>`;
     const none = emptyState("inbox", "Nothing to do", "This plan affects no messages.", link);
     return html`${warnings}${none}<section class="card">${summary}${
-      plan.skipped["noTarget"] && variants(site, job)
+      plan.skipped["noTarget"] && variants(site, tracked)
     }</section>`;
   }
   const drops = plan.action === "drop";
   const file = site.link("export", { ...place, where });
-  const save = site.costOf(place) === undefined &&
+  const save = site.receiveWarningFor(place) === undefined &&
     html`<a href="${file}" download>Export them first</a>`;
   const warning = html`
     <p class="notice bad"><span>Dropped messages cannot be restored.</span>${save}</p>
@@ -213,7 +219,7 @@ function planned(site: Site, job: Job, title: string, back: string): Html {
   `;
   return html`
     ${drops && warning}
-    ${retryOffer(site, job)}
+    ${retryOffer(site, tracked)}
     ${warnings}
     ${plan.notes.map((note) => html`<p class="notice">${shown(note, 1_000)}</p>`)}
     <section class="card">
@@ -224,23 +230,23 @@ function planned(site: Site, job: Job, title: string, back: string): Html {
         <a class="button" href="${back}">Cancel</a>
         ${plan.count > 1 && rate}
       </form>
-      ${variants(site, job)}
+      ${variants(site, tracked)}
     </section>
     <section class="card">
       <div class="toolbar"><h2>${sample}</h2></div>
       ${messageTable(
         place,
         plan.sample.map((message) =>
-          messageRow(site, { ...place, queue: workQueueOf(site, job, message) }, message)
+          messageRow(site, { ...place, queue: workQueueOf(site, tracked, message) }, message)
         ),
       )}
     </section>
   `;
 }
 
-function running(site: Site, job: Job, { done, total, failed }: Progress): Html {
-  const { id, stop } = job;
-  const text = `${count(done)} of ${count(total)} ${WORDS[actionOf(job)].past}`;
+function running(site: Site, tracked: TrackedPlan, { done, total, failed }: Progress): Html {
+  const { id, stop } = tracked;
+  const text = `${count(done)} of ${count(total)} ${WORDS[actionOf(tracked)].past}`;
   return html`
     <section class="card empty">
       <div class="meter" id="meter" data-live>
@@ -257,14 +263,14 @@ function running(site: Site, job: Job, { done, total, failed }: Progress): Html 
 
 function reported(
   site: Site,
-  job: Job,
+  tracked: TrackedPlan,
   { done, total, failed, stopped, error }: Report,
   back: string,
 ): Html {
-  const { plan, isTrial } = job;
+  const { plan, isTrial } = tracked;
   const whole = done === total && failed === 0 && error === undefined;
   const left = Object.values(plan.skipped).reduce((sum, some) => sum + some, 0);
-  const leavesWork = job.retryOf === undefined
+  const leavesWork = tracked.retryOf === undefined
     ? left > 0
     : Object.keys(plan.skipped).some((reason) => !NO_FAILED_JOB.includes(reason));
   const title = whole && !leavesWork
@@ -275,20 +281,21 @@ function reported(
     ? "Stopped"
     : "Partly done";
   const text = [
-    `${count(done)} of ${count(total)} ${WORDS[actionOf(job)].past}.`,
+    `${count(done)} of ${count(total)} ${WORDS[actionOf(tracked)].past}.`,
     failed > 0 ? `${count(failed)} failed.` : "",
     left > 0 ? `The plan skipped ${count(left)} more.` : "",
     error ? errorText(error, 1_000) : "",
     whole ? "" : "Make a new plan for the rest.",
   ].join(" ");
-  const link = html`<a class="button primary" href="${back}">${backText(job)}</a>`;
-  const rest = isTrial && variant(site, job, html`<button class="button">Plan the rest</button>`);
+  const link = html`<a class="button primary" href="${back}">${backText(tracked)}</a>`;
+  const rest = isTrial &&
+    variant(site, tracked, html`<button class="button">Plan the rest</button>`);
   const mark = whole && !leavesWork ? "check" : stopped && !error ? "stop" : "alert";
   return emptyState(mark, title, text, html`${link}${rest}`);
 }
 
 /** What has become of the messages of a trial. */
-function fateList(site: Site, { id, queue }: Job, fates: readonly Fate[]): Html {
+function fateList(site: Site, { id, queue }: TrackedPlan, fates: readonly Fate[]): Html {
   const sums = Object.entries(FATES).flatMap(([state, text]) => {
     const { length } = fates.filter((fate) => fate.state === state);
     return length === 0 ? [] : `${length} ${text}`;

@@ -49,7 +49,7 @@ export class PendingFallbacks {
     const count = this.#left + this.#pending.size;
     if (count === 0) return;
     const message = `${count} of the published jobs may run twice: the broker or the companion ` +
-      "did not confirm before the client closed, so a backup copy of each may still be in the " +
+      "did not confirm before the client closed, so a spare timer with a copy of each may still be in the " +
       "companion, and workers will send it; make sure that these jobs are safe to repeat";
     this.#host.emit({ level: "warn", type: "warning", code: "spareTimersLeft", message });
   }

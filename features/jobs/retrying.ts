@@ -9,7 +9,7 @@
  * tracks which parts have ended. That adds two cases:
  *
  * - A retried part is first marked as unfinished in its parent.
- * - A retried parent with unfinished parts is not sent. Its timer is due at a new deadline, and the
+ * - A retried parent with unfinished parts normally waits. Its timer is due at a new deadline, and the
  *   last part to end brings it forward.
  *
  * @module

@@ -149,6 +149,25 @@ test("the recipe with two queues sends a reset while newsletters fill their slot
   return assertPrints(program, ["ada", "bulk", "urgent"]);
 });
 
+test("the recipe with several services reaches each, and retries only the one that fails", () => {
+  const program = `${CLIENT}${recipe("Fan out")}
+    const runs = { billing: [], shipping: [] };
+    const retried = Promise.withResolvers();
+    bq.handle(message, ({ order_id }, { queue, attempt }) => {
+      runs[queue].push(order_id);
+      if (queue === "shipping") return;
+      if (attempt === 1) throw new Error("the bank is down");
+      retried.resolve();
+    });
+    const running = bq.run({ queue: "billing" });
+    await retried.promise;
+    await bq.consume({ queue: "shipping", waitMs: 0 });
+    await bq.close();
+    await running;
+    console.log(JSON.stringify(runs));`;
+  return assertPrints(program, { billing: [1042, 1042], shipping: [1042] });
+});
+
 test("the recipe with two schemas handles the old shape and the new", () => {
   const program = `${CLIENT}${recipe("Change a schema")}
     const invited = [];

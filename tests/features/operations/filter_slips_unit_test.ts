@@ -8,10 +8,12 @@
 
 import assert from "node:assert/strict";
 import fc from "fast-check";
+import { withoutFrames as asListed } from "../../../cli/text/frames.ts";
 import { DEFAULT_LIMITS } from "../../../core/limits.ts";
 import { causesOf, framesOf } from "../../../core/thrown.ts";
 import { quoted } from "../../../features/operations/filter/fields.ts";
 import { selectionOf } from "../../../features/operations/filter/match.ts";
+import { withoutFrames } from "../../../features/operations/model/frames.ts";
 import { Examined } from "../../../features/operations/model/message.ts";
 import { bytes } from "../../fixtures/bytes.ts";
 import { test } from "../../fixtures/harness.ts";
@@ -111,6 +113,10 @@ test("where a short trace makes `cause` ambiguous, the refusal names `error~`", 
 
 test("a pattern around an empty variable warns", () => {
   assert.match(select("error:**").warnings.join(), /variable empty/);
+});
+
+test("the lists of the command omit the same frames as the filter", () => {
+  for (const { error } of LETTERS) assert.equal(asListed(error), withoutFrames(error));
 });
 
 test("a negation spares a word in a frame, and says so", () => {

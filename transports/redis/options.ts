@@ -8,6 +8,7 @@ import {
   BabelQueueError,
   checkCredentials,
   checkOptions,
+  cleanUrl,
   type CredentialsOption,
   namePart,
   oneOf,
@@ -298,7 +299,7 @@ export function resolveOptions(given: RedisOptions): ResolvedOptions {
   refuseForeign(all, layout);
   const retryAfterMs = all.retryAfterMs === undefined ? 90_000 : all.retryAfterMs;
   return {
-    url: options.url,
+    url: options.url === undefined ? undefined : cleanUrl("url", options.url),
     server,
     client: all.client,
     cluster: nodes?.map((node) => node.server),

@@ -33,6 +33,13 @@ test("a killed retry completes the jobs that the broker itself has dead-lettered
   await expectGreen(5_866, "features");
 });
 
+test("an ended job restarts beside jobs that a killed worker has left waiting", async () => {
+  const { violations, seen } = await simulate(5_002, false, "features");
+  assert.deepEqual(violations, []);
+  assert.ok(seen.has("unknown job waiting"));
+  assert.ok(seen.has("restarted job"));
+});
+
 test("a seed always gives the same history of features", async () => {
   const seeds = Array.from({ length: 30 }, (_, at) => at + 1);
   for (const seed of [...seeds, FIRST_FAIR_SEED, FIRST_FAIR_SEED + 1, FIRST_FLEET_SEED]) {

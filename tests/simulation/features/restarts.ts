@@ -18,8 +18,9 @@ const RUN_MS = 500;
 /** Two publishers race for one id. Its second start needs a retry, and in half of the histories loses its worker. */
 export async function restartJobs(world: World): Promise<void> {
   const { chance, log, producer } = world;
-  const candidates = world.works.filter((one) => one.isJob && !one.parent && !one.isCancelled);
-  const work = candidates.at(-1);
+  const work = world.works.findLast((one) =>
+    one.isJob && !one.parent && !one.isCancelled && !one.isLeftWaiting
+  );
   if (work === undefined) return;
   world.rules.length = 0;
 

@@ -55,6 +55,8 @@ export class Work {
   /** True once a worker has reported a failure that it does not retry, and then once that message is acknowledged. */
   hasFailedForGood = false;
   isDropped = false;
+  /** True when its job has no final state, because its worker did not outlive an outage of the companion. */
+  isLeftWaiting = false;
 
   constructor(n: number, tenant: Tenant, publishAtMs: number, durationMs: number) {
     this.n = n;

@@ -53,7 +53,8 @@ export class FinalStates implements Rule {
       if (work.isDropped) log.seen.add(`dropped job ${status?.state}`);
       if (isTrue(status, work)) continue;
       const isLost = [...this.#metBy.get(work) ?? []].some((one) => this.#endedEarly.has(one));
-      if (isLost && status?.state === "waiting") continue;
+      work.isLeftWaiting = isLost && status?.state === "waiting";
+      if (work.isLeftWaiting) continue;
       this.#world.broken("5 a job has its true final state", `${work}: ${JSON.stringify(status)}`);
     }
   }

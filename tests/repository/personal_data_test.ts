@@ -257,11 +257,15 @@ procedure("copies the data of one customer only", async (service) => {
   assert.deepEqual(copied, Array(26).fill(ADA));
 });
 
-procedure("erases a customer's done, failed, waiting and delayed jobs", async (service) => {
+function importErasure() {
   const [sample] = quote(ANSWERS, "Erase a customer", SAMPLE);
-  const { eraseJobs } = await importSample<{ eraseJobs(jobs: Jobs, ids: string[]): Promise<void> }>(
+  return importSample<{ eraseJobs(jobs: Jobs, ids: string[], tries?: number): Promise<void> }>(
     sample,
   );
+}
+
+procedure("erases a customer's done, failed, waiting and delayed jobs", async (service) => {
+  const { eraseJobs } = await importErasure();
   const bq = service.start(encryptingEmail(cipher));
   const jobs = new Jobs(bq);
   jobs.handle(USER, ({ phone, fails }) => {
@@ -285,6 +289,23 @@ procedure("erases a customer's done, failed, waiting and delayed jobs", async (s
   await eraseJobs(jobs, ids);
   assert.deepEqual(await traces(), { records: 0, ready: 0, delayed: 0, dead: 0 });
   assert.deepEqual(await jobs.result(other), { phone: BOB.phone });
+});
+
+procedure("names a job whose message was purged, and erases those after it", async (service) => {
+  const { eraseJobs } = await importErasure();
+  const bq = service.start(encryptingEmail(cipher));
+  const jobs = new Jobs(bq);
+  jobs.handle(USER, ({ phone }) => ({ phone }));
+  const done = await jobs.publish(USER, ADA);
+  await bq.consume({ waitMs: 0 });
+  const purged = await jobs.publish(USER, ADA);
+  const messages = await Array.fromAsync(bq.transport.peek!("mail", { max: 1 }));
+  assert.deepEqual(await bq.transport.remove!("mail", messages), [true]);
+
+  await assert.rejects(eraseJobs(jobs, [purged, done], 1), {
+    message: `Erase these jobs again later: ${purged}`,
+  });
+  assert.equal(await jobs.result(done), undefined);
 });
 
 /** A client with the page's cipher, and the state of its key service. */

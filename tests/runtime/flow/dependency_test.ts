@@ -128,6 +128,25 @@ test("RabbitMQ gets a message back uncounted before its consumer time-out", asyn
   });
 });
 
+test("RabbitMQ gets it back once, uncounted, when its last back-off ends with the worker's review", async () => {
+  const transport = new ScriptedTransport({}, { policy: POLICIES["rabbitmq"]! });
+  // The worker reviews its messages each second. With a third back-off of 300 ms, the last ends at 921 s.
+  const jitter = [0, 0, 0.5];
+  const random = () => jitter.shift() ?? 0;
+  await withClient({ transport, maxAttempts: 1, random }, async ({ bq, clock, seen }) => {
+    withOutage(bq);
+    transport.put("shop");
+    void bq.run();
+    await clock.advance(931_000);
+    assert.deepEqual([transport.settlements, seen.of("failed")], [["return"], []]);
+
+    transport.put("shop");
+    const rounds = seen.of("dependencyFailed").length;
+    await clock.advance(1_000);
+    assert.ok(seen.of("dependencyFailed").length > rounds, "the worker receives again");
+  });
+});
+
 test("consume() waits for a short outage, and ends in a long one with the messages on the queue", async () => {
   await withClient({ maxAttempts: 1, deadLetter: true, concurrency: 4 }, async ({ bq, clock }) => {
     const outage = withOutage(bq);

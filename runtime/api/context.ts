@@ -64,8 +64,13 @@ export interface HandlerContext {
    * returned.
    */
   readonly key?: string | Uint8Array | undefined;
-  /** For the tick of a schedule: the name of that schedule, and the time of the tick in Unix milliseconds. */
-  readonly schedule?: { readonly name: string; readonly atMs: number } | undefined;
+  /** The schedule's name and the tick's time, if the message is the tick of a schedule. */
+  readonly schedule?: {
+    /** The name under which the schedule was declared. */
+    readonly name: string;
+    /** The time of the tick, in Unix milliseconds. Its handler may start later. */
+    readonly atMs: number;
+  } | undefined;
   /**
    * True when the message was sent again by `bq dlq redrive --bypass`, or by `redrive` with
    * `bypass`. `ctx.effect` then skips its function. A retry or a plain redrive does not set it.

@@ -90,7 +90,11 @@ export type BabelQueueEvent =
   & { readonly level: "info" | "warn" | "error" }
   & (
     /** The worker of some queues started or stopped. */
-    | { readonly type: "started" | "stopped"; readonly queues: readonly string[] }
+    | {
+      /** What happened. Check it to reach the other fields; `docs/reference/events.md` lists them. */
+      readonly type: "started" | "stopped";
+      readonly queues: readonly string[];
+    }
     /**
      * A queue is paused, either for `forMs` because of `error`, or until `resume()`. An open
      * circuit emits this event after each failed probe.
@@ -126,10 +130,12 @@ export type BabelQueueEvent =
     /** A tick of a schedule with `overlap: "skip"` came due before the last run ended; it is acknowledged next. */
     | ({ readonly type: "tickSkipped" } & EventSubject)
     /** A handler threw, or timed out; another event reports the settlement. */
-    | (
-      & { readonly type: "failed"; readonly error: unknown; readonly durationMs: number }
-      & EventSubject
-    )
+    | ({
+      readonly type: "failed";
+      /** The cause of the failure. A handler can throw any value, so it may not be an `Error`. */
+      readonly error: unknown;
+      readonly durationMs: number;
+    } & EventSubject)
     /** A plug-in or a handler threw a `DeferError`; another event reports the settlement. */
     | ({ readonly type: "deferred"; readonly error: unknown } & EventSubject)
     /**

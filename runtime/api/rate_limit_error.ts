@@ -60,8 +60,19 @@ export class RateLimitError extends DeferError {
    */
   constructor(
     retryAfter?: number | string | null,
-    message?: string | ErrorOptions & { readonly keyOnly?: boolean },
-    options?: ErrorOptions & { readonly keyOnly?: boolean },
+    message?:
+      | string
+      | ErrorOptions & {
+        /**
+         * True pauses only this message's key, or its tenant on a fair queue. Without such a tenant
+         * or a `key` in `rateLimit`, the whole queue pauses.
+         */
+        readonly keyOnly?: boolean;
+      },
+    options?: ErrorOptions & {
+      /** True pauses only this message's `rateLimit` key or fair-queue tenant, if it has one. */
+      readonly keyOnly?: boolean;
+    },
   ) {
     const [text, given] = typeof message === "object" ? [undefined, message] : [message, options];
     const isWait = typeof retryAfter === "number" && !isUnixMs(retryAfter);

@@ -75,7 +75,18 @@ function masked(value: JsonValue | undefined): unknown {
  * `user:password@`, which the `npm:name@version` of an install command is not. In the error of a group,
  * `<email>` can stand for the end of the password and the host.
  */
-const LOGIN = /(:\/\/)\S*(?:@|<email>)|(?<![^\s'"/@])(?!npm:)[^\s'"/@:]*:(?!\/\/)\S*@/g;
+const LOGIN = /:\/\/\S*(?:@|<email>)|(?<![^\s'"/@])(?!npm:)[^\s'"/@:]*:(?!\/\/)\S*@/g;
+/** The start of a login that is only punctuation, and stays visible: `://`, `:"` or `:`. */
+const LOGIN_PUNCTUATION = /^:(?:\/\/|\\*")?/;
+/** The position before a JSON member, also in JSON that is quoted inside a string. */
+const JSON_MEMBER = /(?=[,{]\\*"[^\s"]*":)/;
+/**
+ * The start of a URL in which a later `@` belongs to the path: a `file:` URL, or a web URL whose
+ * host contains a dot. A host without a dot may be a token that contains a slash. A port is left
+ * out of the match, because `first.last:1234/abc@` may also be a user and a password.
+ */
+const URL_WITHOUT_LOGIN =
+  /\b(file:\/\/\/(?:[a-z]:(?=\/))?|https?:\/\/[\w-]+(?:\.[\w-]+)+(?:\/|(?=:\d+\/)))/i;
 const NAMED = /((?:password|passwd|secret|token|signature|sig|AccessKey|api_?key)\w*=)[^\s&;'"]+/gi;
 
 /** A shorter password is also a part of ordinary words. */
@@ -101,8 +112,18 @@ function decoded(text: string): string {
 /** The text of an error or a warning without logins, keys and the secrets given. */
 export function redact(text: string, secrets: Iterable<string> = []): string {
   for (const secret of secrets) text = text.replaceAll(secret, "***");
+  return text.split(JSON_MEMBER).map(maskLogins).join("").replace(NAMED, "$1***");
+}
+
+function maskLogins(text: string): string {
+  // `split` puts the captured start of each URL at an odd index.
+  return text.split(URL_WITHOUT_LOGIN)
+    .map((part, index) => index % 2 === 1 ? part : part.replace(LOGIN, maskLogin))
+    .join("");
+}
+
+function maskLogin(login: string): string {
   // The hints of the transports show the form of a URL with these two words.
-  const hidden = (login: string, start = ""): string =>
-    login === "://user:password@" ? login : `${start}***@`;
-  return text.replace(LOGIN, hidden).replace(NAMED, "$1***");
+  if (login === "://user:password@") return login;
+  return `${LOGIN_PUNCTUATION.exec(login)?.[0] ?? ""}***@`;
 }

@@ -123,6 +123,45 @@ test("an install command is not taken for a login", () => {
   assert.equal(redact(`redis://user:password1@a ${hint}`), `redis://***@a ${hint}`);
 });
 
+test("an address in an error hides neither the reason nor the host", () => {
+  const expected = {
+    '{"status":422,"error":"mailbox_full","to":"ada@shop.example"}':
+      '{"status":422,"error":"mailbox_full","to":"***@shop.example"}',
+    '{"error":{"to":"ada@shop.example"}}': '{"error":{"to":"***@shop.example"}}',
+    '{\\"error\\":\\"full\\",\\"to\\":\\"ada@shop.example\\"}':
+      '{\\"error\\":\\"full\\",\\"to\\":\\"***@shop.example\\"}',
+    "https://mail.example:8443/ada@shop.example": "https://mail.example:***@shop.example",
+  };
+  for (const [text, shown] of Object.entries(expected)) assert.equal(redact(text), shown);
+  const unchanged = [
+    "POST https://mail.example/users/ada@shop.example/send failed",
+    "POST https://mail.example/users/<email>/send failed",
+    '{"url":"https://mail.example/users/ada@shop.example"}',
+    "Cannot find file:///app/node_modules/@shop/mail/mod.js",
+    "Cannot find file:///C:/app/node_modules/@shop/mail/mod.js",
+  ];
+  for (const text of unchanged) assert.equal(redact(text), text);
+});
+
+test("a login that resembles an address or a path is hidden", () => {
+  const logins = [
+    "postgres://app:hunter22/x@db/shop",
+    "https://hunter22@partner.example/hook",
+    "https://a.hunter22@partner.example/hook",
+    "https://ab1/hunter22@git.example/shop.git",
+    "https://app:1234/hunter22@partner.example/hook",
+    "https://first.last:1234/hunter22@partner.example/hook",
+    "https://first.last:hunter22/x@partner.example/hook",
+    "https://proxy.example/?to=amqp://app:hunter22@broker",
+    "https://proxy.example/app:hunter22@db",
+    "file://app:hunter22@share/export",
+    'redis://app:hunter22,"x@cache',
+    '{"user":"app","password":"hunter22@2024"}',
+    '{"code":7,"dsn":"scott/hunter22@db:1521/shop"}',
+  ];
+  for (const login of logins) assert.doesNotMatch(redact(login), /hunter22/);
+});
+
 test("a wrong config is a usage error that names it and quotes no value", async () => {
   const configs = {
     "export default { cipher: 'hunter22' }": /'cipher' must be a cipher/,

@@ -45,7 +45,7 @@ export function toJson(
     return within(text, value, pointer, onFault);
   }
   // What JSON.stringify cannot write in an array, and a number that is not finite, becomes null.
-  if (text !== undefined && (hasNull(text) || hasOpaque(text, value)) && !isPlain(value, 0)) {
+  if (text !== undefined && (hasNull(text) || hasOpaque(text, value)) && !isWritable(value, 0)) {
     check(value, pointer);
   }
   return within(text, value, pointer, onFault);
@@ -58,7 +58,7 @@ export function toJson(
  */
 export function assertWritable(value: object, pointer: string): void {
   try {
-    if (isJson(value, 0)) return;
+    if (isWritable(value, 0)) return;
   } catch (cause) {
     // A getter has thrown. `toJson` has the error for that, unless its second reading works.
     toJson(value, pointer);
@@ -67,27 +67,62 @@ export function assertWritable(value: object, pointer: string): void {
   toJson(value, pointer);
 }
 
-/** Returns true for plain objects and arrays of JSON values; false is not certain. */
-function isJson(value: object, depth: number): boolean {
-  if (depth === SHALLOW || (value as { toJSON?: unknown }).toJSON !== undefined) return false;
+/**
+ * Returns true if `JSON.stringify` can write a value and `check` would refuse nothing in it. This
+ * walk tracks no path, so it is much cheaper than `check`. It accepts JSON values, valid dates and
+ * instances of ordinary classes. False means only that the value needs the full check.
+ *
+ * @param depth The number of arrays and objects that enclose the value.
+ */
+function isWritable(value: unknown, depth: number): boolean {
+  if (typeof value === "string" || typeof value === "boolean") return true;
+  if (typeof value === "number") return Number.isFinite(value);
+  if (typeof value === "object") return value === null || isWritableObject(value, depth);
+  if (typeof value !== "bigint") return false;
+  // Some applications define `BigInt.prototype.toJSON`.
+  const json = toJsonOf(value)?.call(value, "");
+  return typeof json === "string" || Number.isFinite(json);
+}
+
+function isWritableObject(value: object, depth: number): boolean {
+  // The depth limit also stops the walk on a cycle.
+  if (depth === PORTABLE_NESTING) return false;
+  if (typeof (value as { toJSON?: unknown }).toJSON === "function") return isValidDate(value);
   if (Array.isArray(value)) {
     for (let index = 0; index < value.length; index++) {
-      if (!isJsonMember(value[index], depth)) return false;
+      if (!isWritable(value[index], depth + 1)) return false;
     }
     return true;
   }
-  if (Object.getPrototypeOf(value) !== Object.prototype) return false;
+  if (!isOrdinaryObject(value)) return false;
   for (const key in value) {
+    // `JSON.stringify` skips inherited members, and an inherited getter may throw. V8 optimizes
+    // this call inside `for...in`, but not `Object.hasOwn`.
+    if (!Object.prototype.hasOwnProperty.call(value, key)) continue;
     const member = (value as Record<string, unknown>)[key];
-    if (member !== undefined && !isJsonMember(member, depth)) return false;
+    if (!isWritable(member, depth + 1) && !isOmitted(member)) return false;
   }
   return true;
 }
 
-function isJsonMember(value: unknown, depth: number): boolean {
-  if (typeof value === "string" || typeof value === "boolean") return true;
-  if (typeof value === "number") return Number.isFinite(value);
-  return typeof value === "object" && (value === null || isJson(value, depth + 1));
+/** Returns false for a subclass or a date with its own `toJSON`, which could write anything. */
+function isValidDate(value: object): boolean {
+  if (Object.getPrototypeOf(value) !== Date.prototype) return false;
+  const date = value as Date;
+  return date.toJSON === Date.prototype.toJSON && Number.isFinite(date.getTime());
+}
+
+/** Returns false for an instance of a built-in class, such as a `Map` or a boxed number. */
+function isOrdinaryObject(value: object): boolean {
+  const prototype: unknown = Object.getPrototypeOf(value);
+  return prototype === Object.prototype || prototype === null ||
+    Object.prototype.toString.call(value) === "[object Object]";
+}
+
+/** Returns true if `JSON.stringify` leaves out an object's member that has this value. */
+function isOmitted(value: unknown): boolean {
+  if (typeof value === "function") return toJsonOf(value) === undefined;
+  return value === undefined || typeof value === "symbol";
 }
 
 /** Refuses a text that nests deeper than anyone may read. Contract: C68. */
@@ -190,41 +225,6 @@ function opaqueKind(value: object): string | undefined {
   if (Array.isArray(value)) return undefined;
   const tag = Object.prototype.toString.call(value).slice(8, -1);
   return OPAQUE.test(tag) ? tag : undefined;
-}
-
-/** Nesting up to which the quick look goes. */
-const SHALLOW = 64;
-
-/** Returns true when every null and every `{}` in the text of a value stood in the value; false is not certain. */
-function isPlain(value: unknown, depth: number): boolean {
-  switch (typeof value) {
-    case "number":
-      return Number.isFinite(value);
-    case "object":
-      break;
-    default:
-      return true;
-  }
-  if (value === null) return true;
-  if (depth === SHALLOW || typeof (value as { toJSON?: unknown }).toJSON === "function") {
-    return false;
-  }
-  if (Array.isArray(value)) {
-    for (let index = 0; index < value.length; index++) {
-      const item = value[index] as unknown;
-      if (item === undefined || typeof item === "function" || typeof item === "symbol") {
-        return false;
-      }
-      if (!isPlain(item, depth + 1)) return false;
-    }
-    return true;
-  }
-  const prototype: unknown = Object.getPrototypeOf(value);
-  if (prototype !== Object.prototype && prototype !== null) return false;
-  for (const key in value) {
-    if (!isPlain((value as Record<string, unknown>)[key], depth + 1)) return false;
-  }
-  return true;
 }
 
 /** Returns true when a value that could not be written contains a `bigint` and nothing worse. */

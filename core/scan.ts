@@ -210,20 +210,34 @@ export function stringAt(text: string, start: number, end: number): string | und
 }
 
 /**
- * Returns true when the containers of a text nest deeper than `room`; false on text that is not
- * JSON.
+ * Returns true if the arrays and objects of a JSON text nest deeper than `room`. For text that is
+ * not JSON, the result may be either.
+ *
+ * An exact scan is slow, so this first counts the opening brackets that could add a level, and
+ * scans only if there are more than `room`. Brackets inside strings can only raise that count.
  */
 export function nestsTooDeep(text: string, room: number): boolean {
-  // Each takes two characters. Counting is much the cheaper test, and few bodies contain that many.
+  // Each level takes two characters.
   if (text.length < 2 * room) return false;
   let brace = text.indexOf("{");
   let bracket = text.indexOf("[");
-  for (let left = room; left >= 0; left--) {
+  for (let remaining = room; remaining >= 0;) {
     const at = bracket < 0 || (brace >= 0 && brace < bracket) ? brace : bracket;
     // The rest of the text must hold the brackets that are left to open, and all that close.
-    if (at < 0 || text.length - at < left + room) return false;
+    if (at < 0 || text.length - at < remaining + room) return false;
+    if (!followsSibling(text, at)) remaining--;
     if (at === brace) brace = text.indexOf("{", at + 1);
     else bracket = text.indexOf("[", at + 1);
   }
   return endOfContainer(text, 0, room) === TOO_DEEP;
+}
+
+/**
+ * Returns true if the opening bracket at `at` directly follows `},` or `],`. Such a bracket reopens
+ * the level that was just closed, so a flat list counts as two levels however long it is.
+ */
+function followsSibling(text: string, at: number): boolean {
+  if (at < 2 || text.charCodeAt(at - 1) !== COMMA) return false;
+  const code = text.charCodeAt(at - 2);
+  return code === CLOSE_OBJECT || code === CLOSE_ARRAY;
 }

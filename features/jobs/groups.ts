@@ -18,6 +18,7 @@
 
 import { fromBase64, toBase64Text } from "../../core/base64.ts";
 import { uuid } from "../../core/uuid.ts";
+import { sleep } from "../../internal/util/time_outs.ts";
 import { isWorkerd } from "../../internal/util/workerd.ts";
 import type { StoredTimer } from "../companion/store/store.ts";
 import { decodeTimer, DUE_MEMBER, encodeTimer } from "../companion/timers/timer.ts";
@@ -30,6 +31,9 @@ import type { JobState, JobStatus } from "./types.ts";
 const INDEX_DIGITS = 6;
 /** The most records whose expiry one call changes. */
 const EXPIRY_BATCH_SIZE = 500;
+/** How long `isMissingParts` waits for another publish to store more parts, and how often it checks. */
+const PARTS_GRACE_MS = 3_000;
+const PARTS_POLL_MS = 100;
 
 /** The default of `deadlineMs`. */
 export const DEFAULT_DEADLINE_MS: number = 7 * 86_400_000;
@@ -50,6 +54,29 @@ export function partIdsOf({ seed, total }: Pick<Group, "seed" | "total">): strin
 export function isPartOf(id: string, parent: JobRecord | undefined): boolean {
   return parent?.group !== undefined && parent.state !== "cancelled" &&
     id.startsWith(parent.group.seed);
+}
+
+/**
+ * Returns true if a parent waits for parts that were never stored, because its publish failed
+ * halfway. A publish that is still in progress looks the same, so this waits as long as more parts
+ * keep appearing.
+ */
+export async function isMissingParts(records: Records, parent: JobRecord): Promise<boolean> {
+  const { state, group } = parent;
+  if (state !== "waiting" || group === undefined || group.ended === group.total) return false;
+  const { clock, link } = records;
+  let missingIds = partIdsOf(group);
+  let giveUpAtMs = clock.elapsed() + PARTS_GRACE_MS;
+  while (true) {
+    const batchKey = {};
+    const parts = await Promise.all(missingIds.map((id) => records.read(id, batchKey)));
+    const stillMissingIds = missingIds.filter((_, index) => parts[index]!.version === undefined);
+    if (stillMissingIds.length === 0) return false;
+    if (stillMissingIds.length < missingIds.length) giveUpAtMs = clock.elapsed() + PARTS_GRACE_MS;
+    if (clock.elapsed() >= giveUpAtMs || link.host.closing.aborted) return true;
+    missingIds = stillMissingIds;
+    await sleep(clock, PARTS_POLL_MS, link.host.closing);
+  }
 }
 
 /** The id of a part, and its new state. */

@@ -44,7 +44,7 @@ import type { StoredTimer, TimerVersion } from "../companion/store/store.ts";
 import { isUncertain } from "../companion/store/store_calls.ts";
 import { inheritedCancel } from "./cancelling.ts";
 import { DirectSends } from "./direct_sends.ts";
-import { DEFAULT_DEADLINE_MS, newGroup, partIdsOf } from "./groups.ts";
+import { DEFAULT_DEADLINE_MS, isMissingParts, newGroup, partIdsOf } from "./groups.ts";
 import { isFinal, type JobRecord, statusOf, UNFINISHED_MS } from "./record.ts";
 import type { Found, Records } from "./records.ts";
 import { withSnapshots } from "./snapshot.ts";
@@ -240,11 +240,17 @@ export class JobPublisher {
         : undefined;
       const { group, expiresAtMs } = parent?.record ?? found.record!;
       if (group?.total !== after.length) {
+        const isDropped = restart === "finished" &&
+          !await isMissingParts(records, found.record!).catch(reportAndThrow);
+        if (isDropped) return id;
+        const total = group?.total ?? 0;
+        const remedy = restart === "finished"
+          ? `, and not all of them are stored; repeat the publish with those ${total} parts`
+          : "";
         throw new BabelQueueError(
           "invalid_option",
-          `Cannot publish job '${id}' with ${after.length} parts: it waits already, with ${
-            group?.total ?? 0
-          }`,
+          `Cannot publish job '${id}' with ${after.length} parts: ` +
+            `it is already waiting for ${total} parts${remedy}`,
         );
       }
       const parts = await this.#prepareParts(after, partIdsOf(group), options);

@@ -10,7 +10,8 @@ import { NonRetriableError } from "@bq/core";
 import type { JobPart, Jobs } from "@bq/core/jobs";
 import { drain } from "@bq/core/testing";
 import assert from "node:assert/strict";
-import { test } from "../../fixtures/harness.ts";
+import { ended } from "../../fixtures/client.ts";
+import { eventually, test } from "../../fixtures/harness.ts";
 import { down, HOUR, withJobs } from "./fixture.ts";
 
 const [RESIZE, ZIP] = ["urn:babel:photos:resize", "urn:babel:albums:zip"];
@@ -112,13 +113,72 @@ test("a repeated publish completes a group that was half stored", () =>
     await assert.rejects(publish(700), { code: "connection" });
     fixture.fault = undefined;
     assert.equal((await bq.size()).delayed, 501);
-    await assert.rejects(publish(3), /waits already, with 700/);
+    await assert.rejects(publish(3), /already waiting for 700 parts$/);
     await Promise.all([publish(700), publish(700)]);
     await run(5_000);
     assert.deepEqual({ result: await jobs.result("album"), runs }, {
       result: [...Array(700).keys()],
       runs: { parent: 1, parts: 700 },
     });
+  }));
+
+function publishAlbum(jobs: Jobs, partCount: number): Promise<string> {
+  return jobs.publish(ZIP, {}, {
+    messageId: "album",
+    restart: "finished",
+    after: partsOf(partCount),
+  });
+}
+
+test('restart "finished" drops a publish with other parts while the job waits or runs', () =>
+  withJobs({}, async ({ jobs, clock, run }) => {
+    const partCounts: number[] = [];
+    jobs.handle(RESIZE, () => {}).handle(ZIP, async (_, ctx) => {
+      partCounts.push((await ctx.parts()).length);
+      await publishAlbum(jobs, 5);
+    });
+    await publishAlbum(jobs, 2);
+    await publishAlbum(jobs, 3);
+    await run(5_000);
+    await publishAlbum(jobs, 4);
+    await clock.advance(5_000);
+    assert.deepEqual(partCounts, [2, 4]);
+  }));
+
+test('restart "finished" waits for a concurrent publish to store its parts', () =>
+  withJobs({ concurrency: 50 }, async ({ jobs, clock, store, run }) => {
+    const runs = serve(jobs);
+    const swap = store.swap.bind(store);
+    let swaps = 0;
+    store.swap = async (...given) => {
+      const isWriteOfParts = ++swaps === 2;
+      if (isWriteOfParts) await clock.sleep(1_000);
+      return await swap(...given);
+    };
+    const first = publishAlbum(jobs, 2);
+    await eventually(() => swaps > 1);
+    const both = Promise.all([first, publishAlbum(jobs, 3)]);
+    await ended(both, clock);
+    await run(5_000);
+    assert.deepEqual({ ids: await both, runs }, {
+      ids: ["album", "album"],
+      runs: { parent: 1, parts: 2 },
+    });
+  }));
+
+test('restart "finished" refuses other parts if the waiting job is missing some', () =>
+  withJobs({}, async (fixture) => {
+    const { jobs, clock } = fixture;
+    let swaps = 0;
+    fixture.fault = (method) => method === "swap" && ++swaps > 2 ? down() : undefined;
+    await assert.rejects(publishAlbum(jobs, 700), { code: "connection" });
+    fixture.fault = undefined;
+    const refusal = assert.rejects(publishAlbum(jobs, 3), {
+      code: "invalid_option",
+      message: /not all of them are stored; repeat the publish with those 700 parts$/,
+    });
+    await ended(refusal, clock);
+    await refusal;
   }));
 
 test("a half-stored group whose id the caller never gets is cancelled", () =>

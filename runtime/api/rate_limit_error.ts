@@ -14,6 +14,8 @@ const DEFAULT_PAUSE_MS = 1_000;
 const MAX_PAUSE_MS = 86_400_000;
 /** From here on a number is no wait but a Unix time in seconds, as some partners send it. */
 const MIN_UNIX_SECONDS = 1e9;
+/** Matches the weekday of an HTTP date, or the year and month of an ISO date. */
+const DATE_START = /^\s*([a-z]{3}|\d{4}-\d\d)/i;
 
 /**
  * Throw it from a handler when an external service asks you to wait, for example with HTTP status
@@ -49,10 +51,10 @@ export class RateLimitError extends DeferError {
    *
    * A number means milliseconds, but a string means seconds: pass a `Retry-After` header as it is.
    *
-   * @param retryAfter A number of milliseconds, or the text of a `Retry-After` header: seconds, a
-   *   date or a Unix time. A header pauses for at most a day, and for a second if it cannot be
-   *   parsed. A number of 10^12 or more, which would be 31 years, is read like a header with a Unix
-   *   time in milliseconds.
+   * @param retryAfter A number of milliseconds, or the text of a `Retry-After` header: seconds, an
+   *   HTTP or ISO date, or a Unix time. A header pauses for at most a day, and for a second if it
+   *   cannot be parsed. Two kinds of number are read like a header with a Unix time: one of 10^12
+   *   or more, which would be 31 years, and one that is within a day of now as Unix seconds.
    * @param message The reason for the pause. The options may take its place.
    * @param options `cause`: the underlying error. `keyOnly`: true pauses only the key that the
    *   queue's `rateLimit` gives this message, or else its tenant on a fair queue.
@@ -75,7 +77,8 @@ export class RateLimitError extends DeferError {
     },
   ) {
     const [text, given] = typeof message === "object" ? [undefined, message] : [message, options];
-    const isWait = typeof retryAfter === "number" && !isUnixMs(retryAfter);
+    const isWait = typeof retryAfter === "number" && !isUnixMs(retryAfter) &&
+      !isNearbyUnixSeconds(retryAfter);
     super(isWait ? retryAfter : delayOf(`${retryAfter ?? ""}`), text ?? "too many requests", given);
     this.name = "RateLimitError";
     if (given?.keyOnly !== undefined) flag("keyOnly", given.keyOnly);
@@ -87,8 +90,16 @@ function isUnixMs(value: number): boolean {
   return value >= 1_000 * MIN_UNIX_SECONDS && value < Infinity;
 }
 
+/**
+ * As milliseconds, today's Unix seconds are about three weeks, which can be a real pause for a
+ * monthly quota. So only a number close to the current time is taken for a timestamp.
+ */
+function isNearbyUnixSeconds(value: number): boolean {
+  return Math.abs(1_000 * value - systemClock.now()) <= MAX_PAUSE_MS;
+}
+
 function delayOf(header: string): number {
-  const ms = /^\s*[a-z]{3}/i.test(header)
+  const ms = DATE_START.test(header)
     ? Date.parse(header) - systemClock.now()
     : delayOfNumber(parseFloat(header));
   return Number.isFinite(ms) ? Math.min(Math.max(0, ms), MAX_PAUSE_MS) : DEFAULT_PAUSE_MS;

@@ -81,6 +81,25 @@ test("a Unix time that the handler has turned into milliseconds is no pause of 5
   assert.throws(() => new RateLimitError(Infinity), { code: "invalid_option" });
 });
 
+test("a reset time is read from an ISO date, and from a number of Unix seconds", () => {
+  const inAnHour = Date.now() + 3_600_000;
+  for (const reset of [new Date(inAnHour).toISOString(), Math.floor(inAnHour / 1_000)]) {
+    const before = Date.now();
+    const { delayMs } = new RateLimitError(reset);
+    const isUntilReset = delayMs <= inAnHour - before && delayMs >= inAnHour - 1_000 - Date.now();
+    assert.ok(isUntilReset, `${reset} pauses for ${delayMs} ms`);
+  }
+  assert.equal(new RateLimitError("2020-01-01T00:00:00+02:00").delayMs, 0);
+  assert.equal(new RateLimitError(Math.floor(Date.now() / 1_000) - 60).delayMs, 0);
+});
+
+test("a pause of some weeks is not mistaken for Unix seconds", () => {
+  const twoDaysAheadInSeconds = Math.floor(Date.now() / 1_000) + 2 * 86_400;
+  for (const ms of [15 * 86_400_000, 28 * 86_400_000, twoDaysAheadInSeconds]) {
+    assert.equal(new RateLimitError(ms).delayMs, ms);
+  }
+});
+
 test("a probe that times out keeps its place, and its late result is not that of its next run", () =>
   withFlow(
     {

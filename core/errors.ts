@@ -294,7 +294,7 @@ export class DeferError extends BabelQueueError {
    * If the broker cannot delay, a wait over `retry.maxLocalDelayMs` (30 s) needs a `companion`.
    * Without one, Kafka ignores the time and uses its retry tiers.
    *
-   * @param delayMs The wait before the next delivery, in milliseconds, 0 or more.
+   * @param delayMs The wait before the next delivery, 0 or more. It is a duration, not a timestamp.
    * @param message Why the message cannot be handled now.
    * @param options `cause`: the underlying error.
    * @throws {BabelQueueError} `invalid_option` when `delayMs` is not a number, negative or not

@@ -16,6 +16,10 @@ import {
   refuseOption,
 } from "../../internal/util/option_checks.ts";
 
+/** From this value on, a `delayMs` may be a Unix time. As a delay it is 31 years. */
+const MIN_TIMESTAMP_MS = 1e12;
+const TWO_YEARS_MS = 63_072_000_000;
+
 /** Options of a publish that are not about the message itself. */
 export interface SendOptions {
   /**
@@ -221,4 +225,12 @@ export function delayOf(
   if (at === undefined) return delayMs ?? 0;
   if (delayMs !== undefined) refuseOption("delayMs", delayMs, "left out beside 'at'");
   return Math.max(0, at.getTime() - clock.now());
+}
+
+/**
+ * Returns true if a delay is probably a Unix time in milliseconds that was passed by mistake. It
+ * must be close to now, because a delay of a hundred years is a way to say "until further notice".
+ */
+export function looksLikeTimestamp(delayMs: number, clock: Clock): boolean {
+  return delayMs >= MIN_TIMESTAMP_MS && Math.abs(delayMs - clock.now()) <= TWO_YEARS_MS;
 }

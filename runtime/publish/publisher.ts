@@ -49,6 +49,7 @@ import {
 import {
   anything,
   delayOf,
+  looksLikeTimestamp,
   type MessageOptions,
   PUBLISH_CHECKS,
   type PublishItem,
@@ -71,10 +72,6 @@ import { survivesJson, validateJsonForm } from "./json_form.ts";
 const ITEM_CHECKS = { ...PUBLISH_CHECKS, message: anything, data: anything };
 
 const DEFAULT_TIMEOUT_MS = 30_000;
-
-/** From this value on, a `delayMs` may be a Unix time. As a delay it is 31 years. */
-const MIN_TIMESTAMP_MS = 1e12;
-const TWO_YEARS_MS = 63_072_000_000;
 
 /** The longest wait of a close for the publishes under way, in milliseconds. */
 const MAX_FINISH_MS = 5_000;
@@ -576,9 +573,7 @@ export class Publisher {
   }
 
   #warnOfTimestamp(queue: string, { delayMs = 0 }: MessageOptions): void {
-    if (delayMs < MIN_TIMESTAMP_MS || this.#warnedOfDelay) return;
-    // A delay of a hundred years is a way to say "until further notice".
-    if (Math.abs(delayMs - this.#env.clock.now()) > TWO_YEARS_MS) return;
+    if (this.#warnedOfDelay || !looksLikeTimestamp(delayMs, this.#env.clock)) return;
     this.#warnedOfDelay = true;
     const message =
       `a message to '${queue}' will wait for decades, because its 'delayMs' is ${delayMs}; ` +

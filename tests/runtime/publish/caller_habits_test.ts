@@ -5,6 +5,7 @@
  * @level unit
  */
 
+import { DeferError, RetryAfterError } from "@bq/core";
 import { memoryCompanion } from "@bq/core/companion";
 import { Jobs } from "@bq/core/jobs";
 import { InMemoryOutboxStore, Outbox } from "@bq/core/outbox";
@@ -83,6 +84,26 @@ for (const [title, data, options, codes] of SLIPS) {
     withClient({}, async (fixture) => {
       for (let count = 0; count < 2; count++) await fixture.bq.publish(URN, data, options);
       assert.deepEqual(codesOf(fixture), codes);
+    }));
+}
+
+const HANDLER_SLIPS = [
+  ["a timestamp in DeferError", new DeferError(NOW_MS + 500), ["longDelay"]],
+  ["a timestamp in RetryAfterError", new RetryAfterError(NOW_MS + 500), ["longDelay"]],
+  ["a deferral of 30 days", new DeferError(30 * 86_400_000), []],
+] as const;
+
+for (const [title, error, codes] of HANDLER_SLIPS) {
+  test(`two messages with ${title} give the warnings [${codes}]`, () =>
+    withClient({}, async (fixture) => {
+      const { bq } = fixture;
+      bq.handle(URN, () => Promise.reject(error));
+      for (let count = 0; count < 2; count++) await bq.publish(URN, {});
+      await bq.consume({ waitMs: 0 });
+      assert.deepEqual({ codes: codesOf(fixture), delayed: (await bq.size()).delayed }, {
+        codes,
+        delayed: 2,
+      });
     }));
 }
 

@@ -154,7 +154,7 @@ export async function receiveWebhook(
   }
   const causes: string[] = [];
   const results = await receivePushed(bq, messages, push, (index, cause) => causes[index] = cause);
-  return respond(results, causes);
+  return respond(bq, results, causes);
 }
 
 function refuse(status: number, why: string, headers: Record<string, string> = {}): Response {
@@ -162,7 +162,11 @@ function refuse(status: number, why: string, headers: Record<string, string> = {
 }
 
 /** A sender that reads only the status must not lose a message, so 200 means that all are finished. */
-function respond(given: readonly PushResult[], causes: readonly string[]): Response {
+function respond(
+  bq: BabelQueue,
+  given: readonly PushResult[],
+  causes: readonly string[],
+): Response {
   const results = given.map((result, index) =>
     result.status === "rejected" ? { ...result, cause: causes[index] } : result
   );
@@ -174,5 +178,13 @@ function respond(given: readonly PushResult[], causes: readonly string[]): Respo
   // At least one second, so that a retry with the same id has another timestamp.
   const waitMs = retries.reduce((max, { delayMs }) => Math.max(max, delayMs), 1_000);
   const headers = { "retry-after": String(Math.ceil(waitMs / 1_000)) };
-  return Response.json({ results }, { status: 503, headers });
+  return Response.json({ results, error: closedClientError(bq) }, { status: 503, headers });
+}
+
+/** A closed client runs no handler and emits no event, so only the response can name that cause. */
+function closedClientError(bq: BabelQueue): string | undefined {
+  const { state } = bq.health();
+  if (state !== "closed" && state !== "stopping") return undefined;
+  return `Cannot handle all messages: the receiver's client is ${state}; ` +
+    "await receiveWebhook before close(), and do not close a client that later requests use";
 }

@@ -180,6 +180,22 @@ test("webhook: plug-ins see the trace context and signed headers, but no replay 
   });
 });
 
+test("webhook: the 503 of a closed client names that cause, and an ordinary retry does not", async () => {
+  await withClient({}, async ({ bq, clock }) => {
+    bq.handle(U, () => Promise.reject(new RetryAfterError(0)));
+    const push = async () => {
+      const options = { secret, replayCache: new InMemoryStore() };
+      const response = await receiveWebhook(bq, await signed(B0), options);
+      return { status: response.status, ...await response.json() };
+    };
+    assert.deepEqual(await push(), { status: 503, results: [RETRY] });
+    await ended(bq.close(), clock);
+    const { error, ...rest } = await push();
+    assert.deepEqual(rest, { status: 503, results: [RETRY] });
+    assert.match(error, /client is closed; await receiveWebhook before close\(\)/);
+  });
+});
+
 test("webhook: calls overlap, close() waits for their handlers, and the rest gets a retry", async () => {
   await withClient({}, async ({ bq, clock }) => {
     const { opened, open } = latch();

@@ -5,7 +5,7 @@
  */
 
 import type { CommandUnknownOpts } from "@commander-js/extra-typings";
-import { applicationOf } from "../setup/application.ts";
+import { type Application, applicationOf } from "../setup/application.ts";
 import { warnOfMissingKey } from "../setup/missing_key.ts";
 import { durationMs, examples, instant, repeated } from "../terminal/arguments.ts";
 import { objectOf, pairOf } from "../files/data_changes.ts";
@@ -49,9 +49,8 @@ export function addPublish(program: CommandUnknownOpts, session: Session): void 
       if (!application.encrypts) await warnOfMissingKey(session, urn, data);
       if (dryRun) {
         await application.encrypt(urn, data);
-        return out.json
-          ? out.value({ urn, dryRun })
-          : out.line("The data is valid. Nothing was sent.");
+        if (out.json) return out.value({ urn, dryRun });
+        return out.line(`${await verdictOf(application, urn)} Nothing was sent.`);
       }
       const bq = await session.client();
       for (const plugin of application.plugins) bq.use(plugin);
@@ -77,4 +76,10 @@ export function addPublish(program: CommandUnknownOpts, session: Session): void 
       out.line(id);
       out.note(`Published to '${queue}'.`);
     });
+}
+
+async function verdictOf(application: Application, urn: string): Promise<string> {
+  return await application.validates(urn)
+    ? "The data is valid."
+    : `The data was not validated: no schema is configured for '${urn}'.`;
 }

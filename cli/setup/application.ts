@@ -15,10 +15,15 @@ import {
   type PublishContext,
 } from "@bq/core";
 import { gdpr } from "@bq/core/gdpr";
-import { definitionProvider, schema } from "@bq/core/schema";
+import { definitionProvider, schema, type SchemaProvider } from "@bq/core/schema";
 import { EXIT, UsageError } from "../terminal/exit.ts";
 import { maskEncrypted, type Reveal } from "../text/secrets.ts";
 import type { Session } from "./session.ts";
+
+interface ConfiguredSchemas {
+  readonly provider: SchemaProvider;
+  readonly plugin: Plugin;
+}
 
 /** The rules of the application for its data. */
 export class Application {
@@ -26,11 +31,15 @@ export class Application {
   readonly plugins: readonly (Plugin | Middleware)[];
   readonly #definitions: readonly MessageDefinition<unknown, unknown>[];
   readonly #encryption: Plugin | undefined;
+  /** The config's `schemas`, and the plugin that was created to apply them. */
+  readonly #schemas: ConfiguredSchemas | undefined;
 
   constructor(
     plugins: readonly (Plugin | Middleware)[],
     definitions: readonly MessageDefinition<unknown, unknown>[],
+    schemas?: ConfiguredSchemas,
   ) {
+    this.#schemas = schemas;
     this.plugins = plugins;
     this.#definitions = definitions;
     this.#encryption = pluginNamed(plugins, "gdpr");
@@ -49,6 +58,19 @@ export class Application {
   /** Returns the queue that the definition of a URN names. */
   queueOf(urn: string): string | undefined {
     return this.definitionOf(urn)?.queue;
+  }
+
+  /**
+   * Returns false if `check` has nothing to apply to this URN, and so accepts any data. A `check`
+   * in the config's own `plugins` always counts, because a plugin does not say which URNs it knows.
+   */
+  async validates(urn: string): Promise<boolean> {
+    const hasOwnCheck = this.plugins.some((plugin) =>
+      plugin !== this.#schemas?.plugin && typeof plugin !== "function" && plugin.check !== undefined
+    );
+    if (hasOwnCheck || this.definitionOf(urn) !== undefined) return true;
+    const found = await this.#schemas?.provider.schemaFor(urn);
+    return found !== undefined && found !== null;
   }
 
   /** Throws unless the definition and every plug-in accept the clear data. */
@@ -131,9 +153,10 @@ function pluginNamed(plugins: readonly (Plugin | Middleware)[], name: string): P
 export async function applicationOf(session: Session): Promise<Application> {
   const { definitions = [], schemas, cipher, plugins: own = [] } = await session.config();
   const onWarning = (message: string): void => session.out.problem("warning", message);
-  const plugins = schemas && !pluginNamed(own, "schema")
-    ? [schema(schemas, { onWarning }), ...own]
-    : [...own];
+  const configured = schemas && !pluginNamed(own, "schema")
+    ? { provider: schemas, plugin: schema(schemas, { onWarning }) }
+    : undefined;
+  const plugins = configured ? [configured.plugin, ...own] : [...own];
   if (cipher !== undefined) {
     if (pluginNamed(own, "gdpr")) {
       throw new UsageError("Cannot use the config: it has 'cipher' and the gdpr plug-in; keep one");
@@ -145,7 +168,7 @@ export async function applicationOf(session: Session): Promise<Application> {
     }
     plugins.push(gdpr({ schemas: schemas ?? definitionProvider(definitions), cipher, onWarning }));
   }
-  return new Application(plugins, definitions);
+  return new Application(plugins, definitions, configured);
 }
 
 /** Masks encrypted fields, or with `--reveal` decrypts them. What no key opens stays masked. */

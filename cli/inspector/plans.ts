@@ -44,6 +44,8 @@ export interface TrackedPlan {
   readonly picked: number;
   /** True when it takes only the first few of what was asked for. */
   readonly isTrial: boolean;
+  /** True for a redrive whose dead letters are all jobs, as far as they were looked up. */
+  readonly hasOnlyJobs?: boolean;
   readonly stop: AbortController;
   /** Set from the start of the run on. */
   progress?: Progress;

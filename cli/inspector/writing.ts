@@ -19,6 +19,7 @@ import {
 import type { Context, Hono, MiddlewareHandler } from "hono";
 import { HTTPException } from "hono/http-exception";
 import { changeOf } from "./changes.ts";
+import { selectsOnlyJobs } from "./job_selection.ts";
 import { TRIAL_SIZE } from "./plans.ts";
 import { findWithoutReceiving, placeOf, refFilter } from "./reading.ts";
 import type { Place, Site } from "./site.ts";
@@ -90,6 +91,7 @@ export function addWriting(app: Hono, site: Site): void {
       ...(refs.length > 0 && { refs }),
     };
     let plan: Plan;
+    let hasOnlyJobs = false;
     try {
       if (c.req.query("schedule") !== undefined) {
         if (action !== "now") {
@@ -105,6 +107,7 @@ export function addWriting(app: Hono, site: Site): void {
         plan = await planOf(site.bq, queue, { where, max, signal: making.signal });
       } else if (action === "redrive") {
         plan = await planRedrive(site.bq, source, { ...look, ...move });
+        hasOnlyJobs = await selectsOnlyJobs(site, plan, { queue, where, signal: making.signal });
       } else if (action === "drop") plan = await planDrop(site.bq, source, look);
       else if (action === "edit") {
         const check = (urn: string, data: JsonObject): unknown => site.options.check?.(urn, data);
@@ -132,6 +135,7 @@ export function addWriting(app: Hono, site: Site): void {
       request: { query: c.req.query(), form: [...form].filter(([name]) => name !== "trial") },
       picked: ref === "" ? refs.length : 0,
       isTrial,
+      hasOnlyJobs,
     });
     return c.redirect(site.link("job", { id }), 303);
   });

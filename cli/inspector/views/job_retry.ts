@@ -6,6 +6,7 @@
 
 import { hasCompanion, type JobDetails } from "@bq/core/operations";
 import { html } from "hono/html";
+import { isRetryAdvice } from "../job_selection.ts";
 import type { RetryScope, TrackedPlan } from "../plans.ts";
 import type { Site } from "../site.ts";
 import { type Html, shown } from "./format.ts";
@@ -38,20 +39,47 @@ export function causeLinks(
   return html`<p class="notice"><span>${text}</span>${links}</p>`;
 }
 
+/** A retry as the alternative to a redrive, on the page of the redrive's plan. */
+export interface RetryOffer {
+  /** Explains the difference. Contains the retry button, unless `mainButton` is set. */
+  readonly notice: Html;
+  /** Set if all dead letters are jobs: the form whose button becomes the page's main button. */
+  readonly mainButton?: Html;
+}
+
 /** Offers a retry in place of a redrive, unless the user has chosen a target, which a retry would ignore. */
-export function retryOffer(site: Site, tracked: TrackedPlan): Html | undefined {
-  const { plan, queue, where, retryOf, request, isTrial } = tracked;
+export function retryOffer(site: Site, tracked: TrackedPlan): RetryOffer | undefined {
+  const { plan, queue, where, retryOf, request, isTrial, hasOnlyJobs } = tracked;
   const isRedrive = plan.action === "redrive" && retryOf === undefined;
   const hasTarget = request.form.some(([name, value]) =>
     ["to", "everyGroup"].includes(name) && value !== ""
   );
   if (!isRedrive || hasTarget || !hasCompanion(site.bq)) return undefined;
-  return html`
-    <form class="notice" method="post" action="${retryLink(site, { queue, where })}">
-      <span>If these are jobs, retry them: a redrive also repeats a job that has succeeded since.</span>
-      <button class="button" name="trial" value="${`${isTrial}`}">Retry as jobs</button>
-    </form>
+  const href = retryLink(site, { queue, where });
+  const style = hasOnlyJobs ? "button primary" : "button";
+  const submit = html`
+    <button class="${style}" name="trial" value="${`${isTrial}`}">Retry as jobs</button>
   `;
+  const advice = `${adviceOf(tracked)}: a redrive also repeats a job that has succeeded since.`;
+  if (!hasOnlyJobs) {
+    return {
+      notice:
+        html`<form class="notice" method="post" action="${href}"><span>${advice}</span>${submit}</form>`,
+    };
+  }
+  return {
+    notice: html`<p class="notice">${advice}</p>`,
+    mainButton: html`<form method="post" action="${href}">${submit}</form>`,
+  };
+}
+
+function adviceOf({ plan, hasOnlyJobs }: TrackedPlan): string {
+  if (hasOnlyJobs) {
+    return plan.count === 1 ? "This is a job, so retry it" : "These are jobs, so retry them";
+  }
+  return plan.notes.some(isRetryAdvice)
+    ? "Some of these are jobs. Retry those"
+    : "If these are jobs, retry them";
 }
 
 /** The page from which a retry was started. */

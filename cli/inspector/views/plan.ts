@@ -9,6 +9,7 @@ import { html } from "hono/html";
 import { JOB_STATES } from "../../text/job_words.ts";
 import { whySkipped } from "../../text/skip_words.ts";
 import { targetStatus } from "../../text/words.ts";
+import { isRetryAdvice } from "../job_selection.ts";
 import { actionOf, type RetryScope, type TrackedPlan, TRIAL_SIZE } from "../plans.ts";
 import type { Site } from "../site.ts";
 import type { Fate } from "../trial.ts";
@@ -217,17 +218,23 @@ function planned(site: Site, tracked: TrackedPlan, title: string, back: string):
     <label
       class="rate">At most <input name="rate" type="number" min="1" placeholder="any"> per second</label>
   `;
+  const retry = retryOffer(site, tracked);
+  // The offer replaces the plan's own advice, which is written for the command line.
+  const notes = retry ? plan.notes.filter((note) => !isRetryAdvice(note)) : plan.notes;
+  const applyStyle = drops ? "danger" : retry?.mainButton ? "" : "primary";
+  const cancel = html`<a class="button" href="${back}">Cancel</a>`;
   return html`
     ${drops && warning}
-    ${retryOffer(site, tracked)}
+    ${retry?.notice}
     ${warnings}
-    ${plan.notes.map((note) => html`<p class="notice">${shown(note, 1_000)}</p>`)}
+    ${notes.map((note) => html`<p class="notice">${shown(note, 1_000)}</p>`)}
     <section class="card">
       <div class="toolbar"><h2>Nothing has changed yet</h2></div>
       ${summary}
+      ${retry?.mainButton && html`<div class="foot actions">${retry.mainButton}${cancel}</div>`}
       <form class="foot actions" method="post" action="${site.link("apply", { id })}">
-        <button class="button ${drops ? "danger" : "primary"}">${title}</button>
-        <a class="button" href="${back}">Cancel</a>
+        <button class="button ${applyStyle}">${title}</button>
+        ${!retry?.mainButton && cancel}
         ${plan.count > 1 && rate}
       </form>
       ${variants(site, tracked)}

@@ -95,3 +95,44 @@ test("beside a plain message, the failed list leads to its own URN, and a retry 
   const report = await applied(visit, await visit.post("/retry?all=true&queue=orders"));
   assert.match(words(report), /Done 1 of 1 retried\. The plan skipped 1 more/);
 });
+
+/** The main buttons and the notices of a plan. */
+function adviceOn(page: Answer): { main: string[]; notices: string[] } {
+  const texts = (pattern: RegExp): string[] =>
+    [...page.text.matchAll(pattern)].map(([, text]) => words({ ...page, text: text! }).trim());
+  return {
+    main: texts(/class="button primary"[^>]*>([^<]*)/g),
+    notices: texts(/class="notice"[^>]*>(.*?)<\/(?:p|span)>/gs).map((text) => text.split(":")[0]!),
+  };
+}
+
+test("a retry is the main button of a redrive only while all its dead letters are jobs", async () => {
+  // There are more jobs than the plan's sample holds, and the plain message comes after them.
+  const visit = await failedWith(Array(7).fill("refused"));
+  await visit.fail(1);
+  const plan = async (where: string, form: Record<string, string> = {}) =>
+    adviceOn(await visit.post(`/plan?queue=orders&where=${where}`, { ...REDRIVE, ...form }));
+  assert.deepEqual(await plan("urn:hooks:*"), {
+    main: ["Retry as jobs"],
+    notices: ["These are jobs, so retry them"],
+  });
+  assert.deepEqual(await plan("data.n:3"), {
+    main: ["Retry as jobs"],
+    notices: ["This is a job, so retry it"],
+  });
+  assert.deepEqual(await plan(""), {
+    main: ["Redrive 8 dead letters"],
+    notices: ["Some of these are jobs. Retry those"],
+  });
+  assert.deepEqual(await plan("urn:orders:*"), {
+    main: ["Redrive 1 dead letter"],
+    notices: ["If these are jobs, retry them"],
+  });
+  assert.deepEqual((await plan("urn:hooks:*", { to: "mail" })).main, ["Redrive 7 dead letters"]);
+});
+
+test("jobs can still be redriven", async () => {
+  const visit = await failedWith(["refused", "refused"]);
+  const plan = await visit.post("/plan?queue=orders", REDRIVE);
+  assert.match(await visit.apply(plan), /2 of 2 redriven/);
+});

@@ -120,6 +120,34 @@ test("support retries a failed job from its page, and sees it finish", async () 
   }
 }, { ignore: await absentChromium(), sanitize: false });
 
+test("support plans a redrive of jobs, and follows the main button to a retry", async () => {
+  const crew = new Crew();
+  try {
+    const bq = crew.client("web-1");
+    const jobs = new Jobs(bq).handle(ORDER, () => Promise.reject(new Error("no mail server")));
+    const ids = [await jobs.publish(ORDER, {}), await jobs.publish(ORDER, {})];
+    const states = () => Promise.all(ids.map(async (id) => (await jobs.status(id))?.state));
+    await eventually(async () => {
+      await bq.consume({ waitMs: 0 });
+      return (await states()).every((state) => state === "failed");
+    });
+    await inChromium(crew.client(), async (open) => {
+      const page = await open({ viewport: { width: 375, height: 700 } });
+      await page.goto(new URL("messages?queue=orders&dead=true", page.url()).href);
+      await page.getByRole("button", { name: "Redrive all" }).click();
+      await page.getByText("Nothing has changed yet").waitFor();
+      await assertAccessible(page);
+      assert.equal(await page.locator(".notice:not(.warn)").count(), 1);
+      await page.locator(".primary").click();
+      await page.getByRole("button", { name: "Retry 2 jobs" }).click();
+      await page.getByText("2 of 2 retried.").waitFor();
+    });
+    assert.deepEqual(await states(), ["waiting", "waiting"]);
+  } finally {
+    await crew.close();
+  }
+}, { ignore: await absentChromium(), sanitize: false });
+
 test("support retries all failed jobs of one URN, after a look at the plan", async () => {
   const crew = new Crew();
   try {

@@ -1,0 +1,53 @@
+/**
+ * Finds out whether a redrive selects only jobs, so that its page can recommend a retry instead.
+ *
+ * @module
+ */
+
+import { findJob, type FoundMessage, type Plan, search } from "@bq/core/operations";
+import type { Site } from "./site.ts";
+
+/** Maximum number of dead letters whose job records are looked up for one plan. */
+const MAX_LOOKUPS = 100;
+
+interface Selection {
+  /** The work queue. */
+  readonly queue: string;
+  readonly where: string;
+  readonly signal: AbortSignal;
+}
+
+/** Recognizes the note that `planRedrive` adds when it finds at least one job. */
+export function isRetryAdvice(note: string): boolean {
+  return note.includes("'bq jobs retry'");
+}
+
+/** Returns true if the first dead letters of a redrive plan are all jobs of the work queue. */
+export async function selectsOnlyJobs(
+  site: Site,
+  plan: Plan,
+  selection: Selection,
+): Promise<boolean> {
+  if (plan.action !== "redrive" || !plan.notes.some(isRetryAdvice)) return false;
+  const { queue, signal } = selection;
+  const isJob = async ({ id }: FoundMessage): Promise<boolean> =>
+    id !== "" && (await findJob(site.bq, id, { signal }))?.queue === queue;
+  try {
+    const letters = await firstLetters(site, plan, selection);
+    return letters.length > 0 && (await Promise.all(letters.map(isJob))).every(Boolean);
+  } catch {
+    // The result only chooses the main button, so a failed lookup must not fail the plan.
+    return false;
+  }
+}
+
+/** Where browsing receives messages, a second read has side effects, so the sample must do. */
+async function firstLetters(
+  site: Site,
+  { queue, count, sample }: Plan,
+  { where, signal }: Selection,
+): Promise<readonly FoundMessage[]> {
+  if (sample.length === count || site.receiveWarning !== undefined) return sample;
+  const max = Math.min(count, MAX_LOOKUPS);
+  return await Array.fromAsync(search(site.bq, queue, { where, max, signal }));
+}

@@ -40,6 +40,7 @@ import {
 import type { Column } from "../terminal/output.ts";
 import { maxOption } from "../terminal/selection.ts";
 import type { Session } from "../setup/session.ts";
+import { withCompanionHint } from "../text/companion_hint.ts";
 import { placeLine, placeValue } from "../steps/whereabouts.ts";
 import { shellFilter, shellWord } from "../text/shell.ts";
 import { age, due, number, utc } from "../text/words.ts";
@@ -140,7 +141,9 @@ async function listActive(
     session.exitCode = EXIT.partly;
   } else if (found.mayLackStuck) out.note(`${STUCK_JOBS} To find it, add --state running`);
   else if (found.jobs.length === 0) {
-    out.note(`${noJobs(urn)} To see others, add --state, as in --state failed`);
+    out.note(
+      `${withCompanionHint(session, noJobs(urn))} To see others, add --state, as in --state failed`,
+    );
   }
   return found.jobs;
 }
@@ -166,8 +169,9 @@ async function listByState(
     hasErrors ? [...NAMES, UPDATED, ...errorColumns(session, jobs)] : columnsOf(jobs),
     jobs,
   );
-  if (jobs.length === 0) out.note(noneFound(state, !next && !after, urn));
-  else if (state === "failed") out.note(`To retry a job: ${session.name} jobs retry <id>`);
+  if (jobs.length === 0) {
+    out.note(withCompanionHint(session, noneFound(state, !next && !after, urn)));
+  } else if (state === "failed") out.note(`To retry a job: ${session.name} jobs retry <id>`);
   if (state === "failed" && jobs.some(({ cause }) => cause)) {
     // The filter's field `cause` is the masked message, so it does not match this column.
     const filter = shellWord("error~<word>");
@@ -226,7 +230,7 @@ async function jobOf(
 ): Promise<JobDetails> {
   const job = await findJob(bq, id, { ...await session.queues(), signal: session.io.signal });
   if (job !== undefined) return job;
-  throw new UsageError(`Cannot ${verb} job '${id}': ${NO_RECORD}`);
+  throw new UsageError(withCompanionHint(session, `Cannot ${verb} job '${id}': ${NO_RECORD}`));
 }
 
 function show(session: Session, bq: BabelQueue, job: JobDetails): void {

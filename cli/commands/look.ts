@@ -29,6 +29,7 @@ import {
   whereOption,
 } from "../terminal/selection.ts";
 import type { Session } from "../setup/session.ts";
+import { withCompanionHint } from "../text/companion_hint.ts";
 import { explainEmpty } from "../steps/whereabouts.ts";
 import { counted, due, duration, moment, number, runTime } from "../text/words.ts";
 import { type Round, watchStats } from "./stats_watch.ts";
@@ -162,8 +163,11 @@ export function addLook(program: CommandUnknownOpts, session: Session): void {
           noun = "message of the broker";
         }
       }
-      if (total === 0) out.note(`No ${noun} in '${queue}'${options.where ? " matches" : ""}.`);
-      if (total === 0 && !options.timers) await explainEmpty(session, bq, [queue]);
+      if (total === 0) {
+        const none = `No ${noun} in '${queue}'${options.where ? " matches" : ""}.`;
+        out.note(options.timers ? withCompanionHint(session, none) : none);
+        if (!options.timers) await explainEmpty(session, bq, [queue]);
+      }
       if (total === PEEK_MAX && !options.max) {
         out.note(`The first ${counted(total)}; --max shows more.`);
       }

@@ -4,14 +4,17 @@
  * @module
  */
 
+import type { BabelQueue } from "@bq/core";
 import { companionAdmin, type Schedule } from "@bq/core/companion";
-import { locationOf, planRunSchedule } from "@bq/core/operations";
+import { locationOf, type Plan, planRunSchedule } from "@bq/core/operations";
+import { messageOf } from "@bq/core/transport";
 import type { CommandUnknownOpts } from "@commander-js/extra-typings";
 import { examples } from "../terminal/arguments.ts";
 import { confirm } from "../steps/consent.ts";
-import { UsageError } from "../terminal/exit.ts";
+import { codeOf, UsageError } from "../terminal/exit.ts";
 import type { Column } from "../terminal/output.ts";
 import type { Session } from "../setup/session.ts";
+import { withCompanionHint } from "../text/companion_hint.ts";
 import { placeLine, placeValue } from "../steps/whereabouts.ts";
 import { due, SCHEDULE_REMOVAL, utc } from "../text/words.ts";
 import {
@@ -52,7 +55,9 @@ export function addSchedules(program: CommandUnknownOpts, session: Session): voi
       const found = (await admin.schedules({ details: true }))
         .filter(({ queue }) => named.length === 0 || named.includes(queue));
       session.out.table([...SCHEDULES, ...DETAILS], found);
-      if (found.length === 0) session.out.note("No schedule was found.");
+      if (found.length === 0) {
+        session.out.note(withCompanionHint(session, "No schedule was found."));
+      }
     });
 
   const writer = (name: string, description: string) =>
@@ -66,12 +71,22 @@ export function addSchedules(program: CommandUnknownOpts, session: Session): voi
   writer("run", "send an extra tick, and leave the next one in place").action((name, options) =>
     write(session, options, {
       client: () => session.companionClient("run a schedule").then(() => session.client()),
-      plan: (bq) => planRunSchedule(bq, name, { signal: session.io.signal }),
+      plan: (bq) => planRun(session, bq, name),
     })
   );
 
   writer("remove", "end a schedule in all instances")
     .action((name, options) => remove(session, name, options));
+}
+
+async function planRun(session: Session, bq: BabelQueue, name: string): Promise<Plan> {
+  try {
+    return await planRunSchedule(bq, name, { signal: session.io.signal });
+  } catch (cause) {
+    // `invalid_option` means that the companion does not have the schedule or its next tick.
+    if (!session.guessesCompanion || codeOf(cause) !== "invalid_option") throw cause;
+    throw new UsageError(withCompanionHint(session, messageOf(cause)), { cause });
+  }
 }
 
 async function remove(session: Session, name: string, options: WriterOptions): Promise<void> {
@@ -80,7 +95,11 @@ async function remove(session: Session, name: string, options: WriterOptions): P
   checkCanAsk(session, options);
   const bq = await session.companionClient("remove a schedule");
   const found = (await (await companionAdmin(bq)).schedules()).find((one) => one.name === name);
-  if (!found) throw new UsageError(`Cannot remove '${name}': there is no such schedule`);
+  if (!found) {
+    throw new UsageError(
+      withCompanionHint(session, `Cannot remove '${name}': there is no such schedule`),
+    );
+  }
   const location = locationOf(bq);
   const print = dryRun && !out.json ? out.line.bind(out) : out.note.bind(out);
   print({ text: `Plan: remove the schedule '${name}' of '${found.queue}'`, style: "bold" });

@@ -58,8 +58,15 @@ export function addServe(program: CommandUnknownOpts, session: Session): void {
             `and the queues that a companion knows. Name the queues, as in '${session.name} serve orders mail'.`,
         );
       }
-      const { label } = session;
-      await serve(session, bq, { ...options, ...queues, check, label, metricsToken });
+      const { label, guessesCompanion } = session;
+      await serve(session, bq, {
+        ...options,
+        ...queues,
+        check,
+        label,
+        metricsToken,
+        guessesCompanion,
+      });
     });
 
   program.command("demo")

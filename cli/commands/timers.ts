@@ -19,6 +19,7 @@ import { COLUMNS, printList } from "../terminal/messages.ts";
 import type { Column } from "../terminal/output.ts";
 import { maxOption, revealOption, selectionOf, whereOption } from "../terminal/selection.ts";
 import type { Session } from "../setup/session.ts";
+import { withCompanionHint } from "../text/companion_hint.ts";
 import { counted } from "../text/words.ts";
 import { drop, dryRunOption, keepOption, rateOption, write, yesOption } from "../steps/writer.ts";
 import { TERMINAL_ROWS } from "./dlq_look.ts";
@@ -59,7 +60,9 @@ export function addTimers(program: CommandUnknownOpts, session: Session): void {
       }
       const columns = named.length === 1 ? COLUMNS.timers : [QUEUE, ...COLUMNS.timers];
       const total = await printList(out, columns, found(max), reveal);
-      if (total === 0) out.note(`No timer ${where ? "matches" : "waits"}.`);
+      if (total === 0) {
+        out.note(withCompanionHint(session, `No timer ${where ? "matches" : "waits"}.`));
+      }
       if (total === max && !options.max) {
         out.note(`The first ${counted(total, "timer")}; --max shows more.`);
       }

@@ -20,6 +20,7 @@ import { examples } from "../terminal/arguments.ts";
 import type { Column, Output, Part } from "../terminal/output.ts";
 import { isProblem } from "../text/problems.ts";
 import type { Session } from "../setup/session.ts";
+import { withCompanionHint } from "../text/companion_hint.ts";
 import { age, number, statusReason, workerState } from "../text/words.ts";
 import { chartLines } from "../terminal/work_chart.ts";
 
@@ -77,7 +78,10 @@ export function addWorkers(program: CommandUnknownOpts, session: Session): void 
       });
       if (found.queues.some((work) => work.workers.length > 0)) return;
       out.note(
-        "No worker reports to this companion. Workers without the option 'companion' are not listed.",
+        withCompanionHint(
+          session,
+          "No worker reports to this companion. Workers without the option 'companion' are not listed.",
+        ),
       );
     });
 }

@@ -15,6 +15,7 @@ import {
 } from "@bq/core/operations";
 import type { Context, Hono } from "hono";
 import { HTTPException } from "hono/http-exception";
+import { withCompanionHint } from "../text/companion_hint.ts";
 import { isUnfinished, JOB_STATES, NO_RECORD } from "../text/job_words.ts";
 import { type RetryScope, TRIAL_SIZE } from "./plans.ts";
 import type { Site } from "./site.ts";
@@ -108,10 +109,12 @@ async function retryScopeOf(c: Context, site: Site): Promise<RetryScope> {
 }
 
 /** The job that a request means, among those of the queues that this inspector may open. */
-async function jobOf(c: Context, { bq, options: { queues } }: Site): Promise<JobDetails> {
+async function jobOf(c: Context, site: Site): Promise<JobDetails> {
+  const { bq, options: { queues } } = site;
   const id = c.req.query("id");
   if (!id) throw new HTTPException(400, { message: "Cannot find a job: no id is given." });
   const job = await findJob(bq, id, { queues, signal: c.req.raw.signal });
   if (job !== undefined) return job;
-  throw new HTTPException(404, { message: `Cannot find the job '${id}': ${NO_RECORD}.` });
+  const message = withCompanionHint(site, `Cannot find the job '${id}': ${NO_RECORD}.`);
+  throw new HTTPException(404, { message });
 }

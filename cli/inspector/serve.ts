@@ -45,6 +45,12 @@ export interface ServeOptions
    * @default {none, so that the route is closed}
    */
   readonly metricsToken?: string | undefined;
+  /**
+   * True if no companion was named, and the client uses the default one on the broker's server.
+   *
+   * @default {false}
+   */
+  readonly guessesCompanion?: boolean;
 }
 
 /** An inspector that listens. */
@@ -66,7 +72,14 @@ export async function serveInspector(
   bq: BabelQueue,
   options: ServeOptions = {},
 ): Promise<InspectorServer> {
-  const { port = 0, host = "127.0.0.1", publicUrl, metricsToken, ...rest } = options;
+  const {
+    port = 0,
+    host = "127.0.0.1",
+    publicUrl,
+    metricsToken,
+    guessesCompanion = false,
+    ...rest
+  } = options;
   // An empty host would mean every address of the machine.
   plainName("host", host);
   if (!Number.isInteger(port) || port < 0 || port > 65_535) {
@@ -83,6 +96,7 @@ export async function serveInspector(
   const site = new Site(
     bq,
     checkedOptions({ ...rest, hosts: [...named, ...own], basePath, authorize }),
+    { guessesCompanion },
   );
   const [pages, metrics] = [handlerOf(site), metricsOf(site, metricsToken)];
   const listener = getRequestListener(

@@ -51,6 +51,8 @@ export type Query = Readonly<Record<string, string | boolean | undefined>>;
 export class Site {
   readonly bq: BabelQueue;
   readonly options: InspectorOptions;
+  /** True if `bq serve` was given no companion, so an empty list may come from the wrong one. */
+  readonly guessesCompanion: boolean;
   /** The base path, without a slash at its end. */
   readonly base: string;
   readonly plans: Plans;
@@ -64,10 +66,15 @@ export class Site {
   readonly #unlisted: Set<string> = new Set();
   readonly #depths: Shelf<readonly Depth[]>;
 
-  constructor(bq: BabelQueue, options: InspectorOptions) {
+  constructor(
+    bq: BabelQueue,
+    options: InspectorOptions,
+    { guessesCompanion = false }: { readonly guessesCompanion?: boolean } = {},
+  ) {
     const { clock } = bq.internals;
     this.bq = bq;
     this.options = options;
+    this.guessesCompanion = guessesCompanion;
     this.base = new URL(options.basePath ?? "/", "http://localhost").pathname.replace(/\/$/, "");
     this.plans = new Plans(clock);
     this.cachedPages = new Shelf(clock, 20);

@@ -14,6 +14,7 @@ import { ExportFile } from "../files/export_file.ts";
 import { withProgress } from "./progress.ts";
 import { type Range, reportChange, reportNoChange, skipsAny } from "./report.ts";
 import type { Session } from "../setup/session.ts";
+import { withCompanionHint } from "../text/companion_hint.ts";
 import { type Proposal, showPlan, VERBS } from "./show_plan.ts";
 import { counted } from "../text/words.ts";
 
@@ -108,17 +109,19 @@ export async function write(
 
 /** Gives a hint if the command has selected nothing at all. */
 function explainEmptyPlan(
-  { out, name }: Session,
+  session: Session,
   { plan, action, noun }: Proposal,
   writer: Writer,
 ): void {
+  const { out, name } = session;
   if (plan.count > 0 || skipsAny(plan) || action === "import") return;
   if (writer.onNoMatch) writer.onNoMatch(plan);
   else if (plan.examined === 0) {
     const hint = plan.timers
       ? `'${name} timers list' shows all`
       : `'${name} stats' lists the dead-letter queues`;
-    out.note(`No ${noun} in '${plan.queue}'. ${hint}.`);
+    const none = `No ${noun} in '${plan.queue}'. ${hint}.`;
+    out.note(plan.timers ? withCompanionHint(session, none) : none);
   } else if (writer.id) {
     out.note(`No ${noun} has the id '${writer.id}'. To filter, use --where.`);
   }

@@ -6,6 +6,7 @@
 
 import type { JobDetails, JobSearch, listJobs } from "@bq/core/operations";
 import { html } from "hono/html";
+import { withCompanionHint } from "../../text/companion_hint.ts";
 import {
   FAILURES_EXPIRE,
   JOB_STATES,
@@ -52,7 +53,7 @@ export function jobsPage(
       emptyState(
         "inbox",
         "No jobs at work",
-        `${noJobs(urn)} To see others, choose a state.`,
+        `${withCompanionHint(site, noJobs(urn))} To see others, choose a state.`,
         toFailed,
       )}
     ${table(site, `${count(running.length)} running`, items.filter(isRunning))}
@@ -77,6 +78,7 @@ export function jobSearchPage(
   const { state, urn, after } = query;
   const isWhole = !next && !after;
   const title = `${count(jobs.length)} ${state}${isWhole ? "" : " on this page"}`;
+  const none = withCompanionHint(site, noneFound(state, isWhole, urn));
   const onward = site.link("jobs", { state, urn, after: next });
   const pager = html`
     <nav class="heading" aria-label="Pages">
@@ -85,7 +87,7 @@ export function jobSearchPage(
   `;
   const content = html`
     ${warningList(site, isCut ? [SEARCH_CUT, ...(skips ? [SEARCH_SKIPS] : [])] : [])}
-    ${jobs.length === 0 && emptyState("inbox", "No match", noneFound(state, isWhole, urn))}
+    ${jobs.length === 0 && emptyState("inbox", "No match", none)}
     ${state === "failed" && causeLinks(site, jobs, urn)}
     ${table(site, title, jobs, state === "failed" ? retryAllButton(site, urn) : undefined)}
     ${mayLackOld && html`<p class="quiet">${OLD_JOBS}</p>`}

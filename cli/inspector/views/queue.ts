@@ -15,6 +15,7 @@ import {
   type TimedQueueStats,
 } from "@bq/core/operations";
 import { html } from "hono/html";
+import { withCompanionHint } from "../../text/companion_hint.ts";
 import { redact } from "../../text/secrets.ts";
 import type { Place, Site } from "../site.ts";
 import { activity, statusList } from "./activity.ts";
@@ -144,7 +145,10 @@ function nothing(site: Site, place: Place, where: string): Html {
     );
   }
   const name = shown(site.nameOf(place));
-  if (place.timers) return emptyState("inbox", "No timers", `No timer of ${name} waits right now.`);
+  if (place.timers) {
+    const text = withCompanionHint(site, `No timer of ${name} waits right now.`);
+    return emptyState("inbox", "No timers", text);
+  }
   return place.dead
     ? emptyState("check", "No dead letters", `${name} is empty.`)
     : emptyState("inbox", "No messages", `Nothing waits in ${name} right now.`);

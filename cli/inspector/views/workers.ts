@@ -7,6 +7,7 @@
 import type { Pause } from "@bq/core/companion";
 import type { FoundWorker, QueueWork, Workforce } from "@bq/core/operations";
 import { html } from "hono/html";
+import { withCompanionHint } from "../../text/companion_hint.ts";
 import { workerState } from "../../text/words.ts";
 import type { Site } from "../site.ts";
 import { ago, count, counted, duration, errorText, type Html, shown } from "./format.ts";
@@ -66,7 +67,10 @@ export function workList(
   const none = emptyState(
     "inbox",
     "No worker reports to this companion",
-    "A worker appears here when its client has the same option 'companion'.",
+    withCompanionHint(
+      site,
+      "A worker appears here when its client has the same option 'companion'.",
+    ),
   );
   const state = pauseOfAll === null
     ? html`<span class="quiet">${counted(total, "queue")}</span>`

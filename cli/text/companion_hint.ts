@@ -1,0 +1,20 @@
+/**
+ * The hint for an empty answer from a guessed companion, shared by the commands and the inspector.
+ *
+ * If no companion is configured, `bq` reads the default one on the broker's own server. Workers
+ * with another server or key prefix store nothing there, so an empty answer may be wrong.
+ *
+ * @module
+ */
+
+const HINT = "No companion was named, so bq used the default one on the broker's server. " +
+  "If your workers use another, pass --companion or set BQ_COMPANION.";
+
+/** Appends the hint to a message that reports an empty answer, if the companion was guessed. */
+export function withCompanionHint(
+  { guessesCompanion }: { readonly guessesCompanion: boolean },
+  message: string,
+): string {
+  if (!guessesCompanion) return message;
+  return `${message}${message.endsWith(".") ? "" : "."} ${HINT}`;
+}

@@ -18,6 +18,7 @@ const CONFLICTS: ReadonlySet<unknown> = new Set([
   "40P01",
   "ER_LOCK_DEADLOCK",
   "ER_CHECKREAD",
+  "P2034", // Prisma's code for a write conflict or a deadlock
 ]);
 
 /** PostgreSQL's refusal of a statement in a transaction that has failed. */
@@ -38,7 +39,19 @@ export function isConflict(error: unknown): boolean {
 function codesOf(error: unknown): unknown[] {
   // Drizzle keeps the error of the database in `cause`, and Sequelize in `original`.
   const inner = orUndefined(() => Object(error).cause ?? Object(error).original);
-  return [sqlCodeOf(error), sqlCodeOf(inner)];
+  return [sqlCodeOf(error), sqlCodeOf(inner), orUndefined(() => sqlStateOfPrismaError(error))];
+}
+
+/**
+ * Prisma uses `P2034` only for the queries of a model. A failed raw statement always has the code
+ * `P2010`, with the database's error in `meta`. A failed commit throws the error of Prisma's driver
+ * adapter, which has no `code`.
+ */
+function sqlStateOfPrismaError(error: unknown): unknown {
+  const { code, meta, cause } = Object(error);
+  if (code !== "P2010") return cause?.originalCode;
+  // Without a driver adapter, Prisma's own engine puts the SQLSTATE in `meta.code`.
+  return meta?.driverAdapterError?.cause?.originalCode ?? meta?.code;
 }
 
 /** Runs a statement or a whole transaction again when the database says that it met another one. */

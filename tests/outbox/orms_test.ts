@@ -16,6 +16,24 @@ import { ORMS } from "./orms.ts";
 
 const PROGRAM = "tests/outbox/programs/orms.ts";
 
+// Prisma is not a dependency, so plain objects stand in for its client and its transaction.
+test("the recipe for Prisma refuses the client and accepts a transaction", async () => {
+  const recipe = samplesOf("docs/reference/outbox.md")
+    .find(({ code }) => code.includes("function prismaRunner"))!;
+  mkdirSync(`${root}.out`, { recursive: true });
+  const folder = mkdtempSync(`${root}.out/orm-`);
+  try {
+    writeFileSync(`${folder}/recipe.ts`, recipe.code);
+    const { prismaRunner } = await import(pathToFileURL(`${folder}/recipe.ts`).href);
+    // In Prisma 7, a transaction has `$transaction` too.
+    const tx = { $transaction() {}, $executeRawUnsafe: () => Promise.resolve(1) };
+    assert.throws(() => prismaRunner({ ...tx, $connect() {} }), /client, not a transaction/);
+    assert.equal(await prismaRunner(tx).execute("DELETE FROM orders"), 1);
+  } finally {
+    rmSync(folder, { recursive: true });
+  }
+});
+
 for (const kind of ["postgres", "mysql", "mariadb", "sqlite"] as const) {
   const ignore = absentPlatforms("node22") || (kind !== "sqlite" && await absentSql(kind));
   const server = kind === "sqlite" ? undefined : brokerOfFile(ignore, () => startSql(kind));

@@ -88,6 +88,15 @@ const JSON_MEMBER = /(?=[,{]\\*"[^\s"]*":)/;
 const URL_WITHOUT_LOGIN =
   /\b(file:\/\/\/(?:[a-z]:(?=\/))?|https?:\/\/[\w-]+(?:\.[\w-]+)+(?:\/|(?=:\d+\/)))/i;
 const NAMED = /((?:password|passwd|secret|token|signature|sig|AccessKey|api_?key)\w*=)[^\s&;'"]+/gi;
+/** A key or a password in a URL's query, under a name that is too common to mask elsewhere. */
+const QUERY_SECRET = /([?&](?:key|pass)=)[^\s&;'"]+/gi;
+/**
+ * A JSON member whose name ends like a secret's. The second group captures the backslashes of JSON
+ * that is quoted inside a string. A value with a space stays visible, because it is more likely a
+ * reason, as in `"password":"is too short"`.
+ */
+const JSON_SECRET =
+  /((?:password|passwd|secret|token|api[-_]?key)(\\*)": ?\2")(?!\2")\S+?(?=(?<!\\)\2")/gi;
 
 /** A shorter password is also a part of ordinary words. */
 const MIN_SECRET_LENGTH = 6;
@@ -112,7 +121,10 @@ function decoded(text: string): string {
 /** The text of an error or a warning without logins, keys and the secrets given. */
 export function redact(text: string, secrets: Iterable<string> = []): string {
   for (const secret of secrets) text = text.replaceAll(secret, "***");
-  return text.split(JSON_MEMBER).map(maskLogins).join("").replace(NAMED, "$1***");
+  return text.split(JSON_MEMBER).map(maskLogins).join("")
+    .replace(NAMED, "$1***")
+    .replace(QUERY_SECRET, "$1***")
+    .replace(JSON_SECRET, "$1***");
 }
 
 function maskLogins(text: string): string {

@@ -143,6 +143,20 @@ test("an address in an error hides neither the reason nor the host", () => {
   for (const text of unchanged) assert.equal(redact(text), text);
 });
 
+test("a secret in a JSON member or in a query is hidden, and a reason is not", () => {
+  const expected = {
+    '{"user":"ann","password":"hun\\"ter2","email":"ann@shop.example"}':
+      '{"user":"ann","password":"***","email":"***@shop.example"}',
+    '{\\"x-api-key\\":\\"hunter2\\",\\"code\\":7}': '{\\"x-api-key\\":\\"***\\",\\"code\\":7}',
+    "https://api.example/v1?key=hunter2&to=a@b.example":
+      "https://api.example/v1?key=***&to=a@b.example",
+    "https://api.example/login?pass=hunter2@1": "https://api.example/login?pass=***",
+  };
+  for (const [text, shown] of Object.entries(expected)) assert.equal(redact(text), shown);
+  const harmless = '{"password":"is too short","token":"","token_type":"bearer"}';
+  assert.equal(redact(harmless), harmless);
+});
+
 test("a login that resembles an address or a path is hidden", () => {
   const logins = [
     "postgres://app:hunter22/x@db/shop",

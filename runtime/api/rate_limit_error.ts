@@ -14,8 +14,10 @@ const DEFAULT_PAUSE_MS = 1_000;
 const MAX_PAUSE_MS = 86_400_000;
 /** From here on a number is no wait but a Unix time in seconds, as some partners send it. */
 const MIN_UNIX_SECONDS = 1e9;
-/** Matches the weekday of an HTTP date, or the year and month of an ISO date. */
-const DATE_START = /^\s*([a-z]{3}|\d{4}-\d\d)/i;
+/** Matches the weekday of an HTTP date, or the date part of an ISO date. */
+const DATE_START = /^\s*([a-z]{3}|\d{4}-\d\d-\d\d)/i;
+/** `Date.parse` would read such a time in the worker's zone, which the partner cannot know. */
+const ISO_TIME_WITHOUT_ZONE = /^\d{4}-\d\d-\d\d[T ][\d:.]+$/;
 
 /**
  * Throw it from a handler when an external service asks you to wait, for example with HTTP status
@@ -100,7 +102,7 @@ function isNearbyUnixSeconds(value: number): boolean {
 
 function delayOf(header: string): number {
   const ms = DATE_START.test(header)
-    ? Date.parse(header) - systemClock.now()
+    ? Date.parse(header.trim().replace(ISO_TIME_WITHOUT_ZONE, "$&Z")) - systemClock.now()
     : delayOfNumber(parseFloat(header));
   return Number.isFinite(ms) ? Math.min(Math.max(0, ms), MAX_PAUSE_MS) : DEFAULT_PAUSE_MS;
 }

@@ -83,7 +83,8 @@ test("a Unix time that the handler has turned into milliseconds is no pause of 5
 
 test("a reset time is read from an ISO date, and from a number of Unix seconds", () => {
   const inAnHour = Date.now() + 3_600_000;
-  for (const reset of [new Date(inAnHour).toISOString(), Math.floor(inAnHour / 1_000)]) {
+  const iso = new Date(inAnHour).toISOString();
+  for (const reset of [iso, iso.replace("Z", ""), Math.floor(inAnHour / 1_000)]) {
     const before = Date.now();
     const { delayMs } = new RateLimitError(reset);
     const isUntilReset = delayMs <= inAnHour - before && delayMs >= inAnHour - 1_000 - Date.now();

@@ -61,7 +61,11 @@ export function isPartOf(id: string, parent: JobRecord | undefined): boolean {
  * halfway. A publish that is still in progress looks the same, so this waits as long as more parts
  * keep appearing.
  */
-export async function isMissingParts(records: Records, parent: JobRecord): Promise<boolean> {
+export async function isMissingParts(
+  records: Records,
+  parent: JobRecord,
+  signal: AbortSignal | undefined,
+): Promise<boolean> {
   const { state, group } = parent;
   if (state !== "waiting" || group === undefined || group.ended === group.total) return false;
   const { clock, link } = records;
@@ -76,6 +80,7 @@ export async function isMissingParts(records: Records, parent: JobRecord): Promi
     if (clock.elapsed() >= giveUpAtMs || link.host.closing.aborted) return true;
     missingIds = stillMissingIds;
     await sleep(clock, PARTS_POLL_MS, link.host.closing);
+    signal?.throwIfAborted();
   }
 }
 

@@ -241,16 +241,18 @@ export class JobPublisher {
       const { group, expiresAtMs } = parent?.record ?? found.record!;
       if (group?.total !== after.length) {
         const isDropped = restart === "finished" &&
-          !await isMissingParts(records, found.record!).catch(reportAndThrow);
+          !await isMissingParts(records, found.record!, options.signal).catch(reportAndThrow);
         if (isDropped) return id;
         const total = group?.total ?? 0;
         const remedy = restart === "finished"
           ? `, and not all of them are stored; repeat the publish with those ${total} parts`
           : "";
+        const why = total === 0
+          ? "an unfinished job without parts has that id"
+          : `it is already waiting for ${total} parts${remedy}`;
         throw new BabelQueueError(
           "invalid_option",
-          `Cannot publish job '${id}' with ${after.length} parts: ` +
-            `it is already waiting for ${total} parts${remedy}`,
+          `Cannot publish job '${id}' with ${after.length} parts: ${why}`,
         );
       }
       const parts = await this.#prepareParts(after, partIdsOf(group), options);

@@ -94,11 +94,13 @@ function isWritableObject(value: object, depth: number): boolean {
     }
     return true;
   }
-  if (!isOrdinaryObject(value)) return false;
+  const prototype: unknown = Object.getPrototypeOf(value);
+  const isInstance = prototype !== Object.prototype && prototype !== null;
+  // A built-in class, such as `Map` or a boxed number, has another tag.
+  if (isInstance && Object.prototype.toString.call(value) !== "[object Object]") return false;
   for (const key in value) {
-    // `JSON.stringify` skips inherited members, and an inherited getter may throw. V8 optimizes
-    // this call inside `for...in`, but not `Object.hasOwn`.
-    if (!Object.prototype.hasOwnProperty.call(value, key)) continue;
+    // `JSON.stringify` skips inherited members, and an inherited getter may throw.
+    if (isInstance && !Object.prototype.hasOwnProperty.call(value, key)) continue;
     const member = (value as Record<string, unknown>)[key];
     if (!isWritable(member, depth + 1) && !isOmitted(member)) return false;
   }
@@ -110,13 +112,6 @@ function isValidDate(value: object): boolean {
   if (Object.getPrototypeOf(value) !== Date.prototype) return false;
   const date = value as Date;
   return date.toJSON === Date.prototype.toJSON && Number.isFinite(date.getTime());
-}
-
-/** Returns false for an instance of a built-in class, such as a `Map` or a boxed number. */
-function isOrdinaryObject(value: object): boolean {
-  const prototype: unknown = Object.getPrototypeOf(value);
-  return prototype === Object.prototype || prototype === null ||
-    Object.prototype.toString.call(value) === "[object Object]";
 }
 
 /** Returns true if `JSON.stringify` leaves out an object's member that has this value. */

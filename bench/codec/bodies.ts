@@ -11,7 +11,17 @@ export interface Sample {
 }
 
 /** The kinds of bodies, by what is special about them. */
-export type Size = "0.3 KB" | "2 KB" | (typeof FOREIGN)[number] | "64 KB" | "64 KB containers";
+export type Size =
+  | "0.3 KB"
+  | "2 KB"
+  | (typeof FOREIGN)[number]
+  | (typeof ROWS)[number]
+  | "64 KB"
+  | "64 KB containers"
+  | "128 KB flat list";
+
+/** The kinds that are shaped like database rows. Each item has a `null`. */
+export const ROWS = ["2 KB date and nulls", "2 KB class and nulls"] as const;
 
 /** The kinds that are not of the canonical shape. */
 export const FOREIGN = [
@@ -31,6 +41,8 @@ const DEAD_LETTER = {
 };
 
 const COPIES = 16;
+const ORDER_LINES = 13;
+const LIST_ROWS = 3_200;
 const encoder = new TextEncoder();
 const decoder = new TextDecoder();
 
@@ -63,7 +75,28 @@ function itemOf(index: number): object {
   };
 }
 
+/** An item as an ORM returns it: a class instance with an empty column. */
+class OrderLine {
+  constructor(index: number) {
+    Object.assign(this, itemOf(index), { note: null });
+  }
+}
+
 function dataOf(size: Size): object {
+  if (size === "128 KB flat list") {
+    const rowOf = (index: number): object => ({
+      sku: `A-${1000 + index}`,
+      amount: index % 7,
+      cents: 1299 + index,
+    });
+    return { rows: Array.from({ length: LIST_ROWS }, (_, index) => rowOf(index)) };
+  }
+  if (size === "2 KB date and nulls" || size === "2 KB class and nulls") {
+    const items = Array.from({ length: ORDER_LINES }, (_, index) => new OrderLine(index));
+    if (size === "2 KB class and nulls") return { order_id: 1042, items };
+    const plainItems = items.map((item) => ({ ...item }));
+    return { order_id: 1042, placed_at: new Date(1749132727000), items: plainItems };
+  }
   if (size === "0.3 KB") {
     return { order_id: 1042, customer: "c-77", total_cents: 12990, paid: true };
   }
@@ -89,7 +122,10 @@ function shaped(envelope: object, size: Size): object {
 export function bodiesOf(size: Size): Sample {
   const meta = size === "2 KB with meta.ext" ? { ext: { acme: { tenant: 7 } } } : {};
   const all = Array.from({ length: COPIES }, () => {
-    const bytes = encoder.encode(JSON.stringify(shaped(envelopeOf(dataOf(size), meta), size)));
+    const data = dataOf(size);
+    const bytes = encoder.encode(JSON.stringify(shaped(envelopeOf(data, meta), size)));
+    // Parsing would turn the dates into strings, and the instances into plain objects.
+    if (ROWS.some((kind) => kind === size)) return { bytes, data };
     return { bytes, data: (JSON.parse(decoder.decode(bytes)) as { data: object }).data };
   });
   let next = 0;

@@ -8,13 +8,13 @@
 import { EnvelopeCodec, readEnvelope, reemit } from "@bq/core/codec";
 import { EncodeMemo, encodeNew } from "../../core/encode.ts";
 import { keep, platform, ratio, report } from "../support/measure.ts";
-import { bodiesOf, FOREIGN, type Size } from "./bodies.ts";
+import { bodiesOf, FOREIGN, ROWS, type Size } from "./bodies.ts";
 
 /** A name, and the call that is timed under it. */
 type Way = readonly [name: string, work: () => unknown];
 
 const IS_DENO_BENCH: boolean = platform === "deno" && !import.meta.main;
-const WRITTEN: readonly Size[] = ["0.3 KB", "2 KB", "64 KB containers"];
+const WRITTEN: readonly Size[] = ["0.3 KB", "2 KB", ...ROWS, "64 KB containers"];
 const encoder = new TextEncoder();
 const decoder = new TextDecoder();
 const URN = "urn:babel:orders:created";
@@ -71,7 +71,7 @@ for (const size of ["2 KB", ...FOREIGN] as const) {
     ["JSON.parse", () => JSON.parse(text)],
   );
 }
-for (const size of ["0.3 KB", "2 KB", ...FOREIGN] as const) {
+for (const size of ["0.3 KB", "2 KB", ...FOREIGN, "128 KB flat list"] as const) {
   const { bytes } = bodiesOf(size);
   compare(
     size,

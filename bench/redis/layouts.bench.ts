@@ -11,6 +11,7 @@ import { Redis } from "ioredis";
 import { startRedis } from "../../tests/fixtures/brokers/mod.ts";
 import { countdown, dataOf, median, URN } from "../support/load.ts";
 import { platform, report } from "../support/measure.ts";
+import { serverCpuUs } from "./server_cpu.ts";
 
 const ROUNDS = 3;
 
@@ -24,11 +25,6 @@ const CASES = [
 
 const broker = await startRedis({ own: true });
 const observer = new Redis(broker.url);
-
-async function serverUs(): Promise<number> {
-  const times = (await observer.info("cpu")).matchAll(/^used_cpu_(?:sys|user):([\d.]+)/gm);
-  return [...times].reduce((sum, [, seconds]) => sum + Number(seconds) * 1e6, 0);
-}
 
 /** Works a backlog off, and returns the server's microseconds for a message. */
 async function cost(
@@ -44,9 +40,9 @@ async function cost(
     await new Promise((resolve) => setTimeout(resolve, waitMs * (1 + Math.random())));
     tick();
   });
-  const before = await serverUs();
+  const before = await serverCpuUs(observer);
   await Promise.all([bq.run({ concurrency }), done.then(() => bq.close())]);
-  return (await serverUs() - before) / count;
+  return (await serverCpuUs(observer) - before) / count;
 }
 
 console.log(`Redis layouts on ${platform}, ${ROUNDS} rounds: µs of the server's CPU a message`);

@@ -29,7 +29,7 @@ test("deno bench needs no permission for a group with a baseline, and says how t
   const denied = ["env", "read", "write", "run", "net", "sys", "ffi"].map((name) =>
     `--deny-${name}`
   );
-  const args = [...AS_JSON, "make + encode, text, 2 KB", ...denied];
+  const args = [...AS_JSON, "make + encode, text, 2 KB:", ...denied];
   const { code, stdout, stderr } = await child("deno", args);
   assert.equal(code, 0, stderr);
   const group = "make + encode, text / object, stringify, 2 KB";

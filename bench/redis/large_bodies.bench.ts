@@ -1,0 +1,110 @@
+/**
+ * Measures how much CPU time the Redis server spends on a large message, in each layout and with
+ * BullMQ. Every library has its default options, apart from the number of handlers.
+ *
+ * @module
+ */
+
+import { BabelQueue } from "@bq/core";
+import { redis, type RedisOptions } from "@bq/redis";
+import { Queue, Worker } from "bullmq";
+import { Redis } from "ioredis";
+import { startRedis } from "../../tests/fixtures/brokers/mod.ts";
+import { countdown, dataOf, median, URN } from "../support/load.ts";
+import { platform, report } from "../support/measure.ts";
+import { serverCpuUs } from "./server_cpu.ts";
+
+const ROUNDS = 5;
+const CONCURRENCY = 10;
+const BYTES_PER_ROUND = 50_000_000;
+const BODY_BYTES: readonly number[] = [100_000, 300_000, 1_000_000];
+const QUEUE = "orders";
+
+interface Library {
+  /** Publishes `count` messages, one at a time. */
+  publish(data: object, count: number): Promise<void>;
+  /** Runs a worker with empty handlers until it has handled `count` messages. */
+  consume(count: number): Promise<void>;
+}
+
+/** The server's CPU time per message, in microseconds. */
+interface Cost {
+  readonly consuming: number;
+  /** Publishing and consuming. */
+  readonly total: number;
+}
+
+const broker = await startRedis({ own: true });
+const observer = new Redis(broker.url);
+const connection = { host: "127.0.0.1", port: broker.port };
+
+function bqWith(options: RedisOptions): Library {
+  const open = (): BabelQueue =>
+    new BabelQueue(redis({ url: broker.url, ...options }), { queue: QUEUE, onEvent() {} });
+  return {
+    async publish(data, count): Promise<void> {
+      const bq = open();
+      for (let sent = 0; sent < count; sent++) await bq.publish(URN, data);
+      await bq.close();
+    },
+    async consume(count): Promise<void> {
+      const bq = open();
+      const { done, tick } = countdown(count);
+      bq.handle(URN, () => tick());
+      await Promise.all([bq.run({ concurrency: CONCURRENCY }), done.then(() => bq.close())]);
+    },
+  };
+}
+
+const bullMq: Library = {
+  async publish(data, count): Promise<void> {
+    const queue = new Queue(QUEUE, { connection });
+    for (let sent = 0; sent < count; sent++) await queue.add("order", data);
+    await queue.close();
+  },
+  async consume(count): Promise<void> {
+    const { done, tick } = countdown(count);
+    const worker = new Worker(QUEUE, () => Promise.resolve(tick()), {
+      connection,
+      concurrency: CONCURRENCY,
+    });
+    await done;
+    await worker.close();
+  },
+};
+
+/** Fills a queue on an empty server, then drains it. */
+async function measure(library: Library, bodyBytes: number): Promise<Cost> {
+  const count = Math.round(BYTES_PER_ROUND / bodyBytes);
+  await observer.flushall("SYNC");
+  const atStart = await serverCpuUs(observer);
+  await library.publish(dataOf(bodyBytes), count);
+  const afterPublishing = await serverCpuUs(observer);
+  await library.consume(count);
+  const atEnd = await serverCpuUs(observer);
+  return { consuming: (atEnd - afterPublishing) / count, total: (atEnd - atStart) / count };
+}
+
+console.log(`Large bodies on ${platform}, ${ROUNDS} rounds: the server's CPU time per message`);
+for (const bodyBytes of BODY_BYTES) {
+  const rounds: Record<"base" | "legacy" | "zset", Cost>[] = [];
+  for (let round = 0; round <= ROUNDS; round++) {
+    const costs = {
+      base: await measure(bullMq, bodyBytes),
+      legacy: await measure(bqWith({}), bodyBytes),
+      zset: await measure(bqWith({ layout: "zset" }), bodyBytes),
+    };
+    // The first round only warms up.
+    if (round > 0) rounds.push(costs);
+  }
+  for (const phase of ["total", "consuming"] as const) {
+    const title = `${bodyBytes / 1_000} KB, ${phase}`;
+    report(`${title}: BullMQ, µs`, median(rounds.map(({ base }) => base[phase])));
+    for (const layout of ["legacy", "zset"] as const) {
+      const ratios = rounds.map((costs) => costs[layout][phase] / costs.base[phase]);
+      report(`${title}: ${layout}, times as much as BullMQ`, median(ratios));
+    }
+  }
+}
+observer.disconnect();
+await broker.stop();

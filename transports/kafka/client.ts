@@ -144,6 +144,12 @@ export interface ConsumerSetup {
   readonly maxWaitMs: number;
   /** Maximum bytes that one fetch returns for one partition. */
   readonly maxBytesPerPartition: number;
+  /**
+   * How long the broker keeps the offsets that this member commits; the broker's default if absent.
+   * It is set on dead-letter topics, where removed records come back if the offset expires. Only
+   * versions 2 to 4 of the request `OffsetCommit` can carry it.
+   */
+  readonly offsetRetentionMs?: number | undefined;
   /** The clock. */
   readonly clock: Clock;
   /** The consumer's callbacks. */
@@ -277,6 +283,12 @@ export interface KafkaClient {
    * in its group.
    */
   clientIds?(groupId: string): Promise<readonly string[]>;
+  /**
+   * Returns the topics that a member of a group subscribes to and of which no member has a
+   * partition, or `undefined` while the group rebalances. Without this method a member cannot
+   * report that the group's leader has left it out.
+   */
+  unassignedTopics?(groupId: string): Promise<readonly string[] | undefined>;
   /** Reads the settings of topics that exist. */
   configs(topics: readonly string[]): Promise<ReadonlyMap<string, ReadonlyMap<string, string>>>;
   /**

@@ -389,6 +389,10 @@ export function missingAclAdvice(error: unknown, topic: string): string | undefi
   return `the user needs the right Write on the topic '${topic}', and before Kafka 2.8 IdempotentWrite on the cluster`;
 }
 
+/** How to fix a topic that does not exist. */
+export const CREATE_TOPIC_ADVICE: string =
+  "create it, for instance with createTopics() of @bq/kafka";
+
 /** Some records of a batch were not written; the others were. */
 export class PartialWriteError extends Error {
   /** Those that were not, and why. */

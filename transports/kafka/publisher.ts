@@ -32,10 +32,12 @@ import {
 import type { KafkaClient, OutgoingRecord, WriteOptions } from "./client.ts";
 import {
   connectionError,
+  CREATE_TOPIC_ADVICE,
   isAboutARecord,
   isNoLeader,
   isProducerStartFailure,
   isTooLarge,
+  isUnknownTopic,
   mayBeWrittenDespite,
   missingAclAdvice,
   PartialWriteError,
@@ -254,6 +256,13 @@ export function outcomeOf(
   if (error instanceof BabelQueueError) {
     const text = `Cannot ${doing}: ${textOf(error)}`;
     return { status: "failed", error: new BabelQueueError(error.code, text, { cause: error }) };
+  }
+  if (isUnknownTopic(error)) {
+    return failedOutcome(
+      doing,
+      error,
+      `the topic '${topic}' does not exist; ${CREATE_TOPIC_ADVICE}`,
+    );
   }
   const aclAdvice = missingAclAdvice(error, topic);
   const why = aclAdvice === undefined ? textOf(error) : `${textOf(error)}; ${aclAdvice}`;

@@ -30,11 +30,13 @@ import {
   BabelQueueError,
   type Book,
   type BookEntry,
+  ConnectionError,
   type Delivery,
   firstOf,
   type Once,
   type PromiseException,
   type SettleResult,
+  sleep,
   type Source,
   type SourceSettlement,
   systemClock,
@@ -46,11 +48,13 @@ import { setImmediate as nextTurn } from "node:timers/promises";
 import { unread } from "./groups/unread.ts";
 import { CLIENT_ID, type IncomingRecord } from "./client.ts";
 import type { BrokerConnection } from "./connection.ts";
-import { connectionError } from "./errors.ts";
+import { connectionError, whenReady } from "./errors.ts";
+import { AssignmentCheck, unassignedText } from "./groups/assignment_check.ts";
 import { Committer } from "./groups/committer.ts";
 import { keyUnitOf, laterOfUnit, partitionUnitOf } from "./groups/ordering_units.ts";
 import { Membership } from "./groups/membership.ts";
 import { NoteKeeper } from "./groups/note_keeper.ts";
+import { offsetRetentionMsOf } from "./groups/offset_retention.ts";
 import type { BatchWithPartitionState, ReceivedBatch } from "./groups/partition_state.ts";
 import type { ReceivedRecords } from "./groups/received.ts";
 import {
@@ -72,6 +76,8 @@ import type { Reinjections } from "./tiers/reinjector.ts";
 const CATCH_UP_TIMEOUT_MS = 15_000;
 /** How often a wait checks whether the fetches have caught up, or the deliveries are settled. */
 const POLL_INTERVAL_MS = 50;
+/** How long an empty receive waits to learn why the member has no partitions. */
+const ASSIGNMENT_CHECK_WAIT_MS = 2_000;
 /** Interval at which an idle snapshot reads the committed offsets, in milliseconds. */
 const SNAPSHOT_INTERVAL_MS = 500;
 /** Longest time that a snapshot delays a rebalance for its active deliveries, in milliseconds. */
@@ -131,6 +137,7 @@ export class KafkaSource implements Source<ReceivedBatch> {
   /** Names the ordering unit of a record. Absent where a partition has one record in flight. */
   readonly #unitOf: ((record: IncomingRecord) => string | undefined) | undefined;
   readonly #membership: Membership;
+  readonly #assignmentCheck: AssignmentCheck;
   /** Commits in the background, after a `wake`. Only a worker has one. */
   readonly #committer: Committer | undefined;
   readonly #waiters: Waiters;
@@ -175,6 +182,7 @@ export class KafkaSource implements Source<ReceivedBatch> {
     this.#setup = setup;
     this.#groupAndTopic = { topic, groupId: options.groupId };
     this.#waiters = new Waiters(clock);
+    const offsetRetentionMs = offsetRetentionMsOf(queue, book.options);
     const membership = new Membership({
       doing: `receive from '${queue}'`,
       // Keep fetching from a partition while one of its records is in flight.
@@ -182,7 +190,13 @@ export class KafkaSource implements Source<ReceivedBatch> {
       context,
       ended,
       consumer: (events) =>
-        connection.client.consumer({ ...options, topics: [topic], clock, events }),
+        connection.client.consumer({
+          ...options,
+          topics: [topic],
+          offsetRetentionMs,
+          clock,
+          events,
+        }),
       ...((snapshot || isWorker) &&
         { joining: () => this.#joinPreparation ??= this.#beforeJoin() }),
       ...(isWorker && {
@@ -207,6 +221,13 @@ export class KafkaSource implements Source<ReceivedBatch> {
       },
     });
     this.#membership = membership;
+    this.#assignmentCheck = new AssignmentCheck({
+      client,
+      membership,
+      groupId: options.groupId,
+      topics: [topic],
+      clock,
+    });
     this.buffer = membership.buffer;
     this.#committer = isWorker ? new Committer(membership, topic, context, notes) : undefined;
   }
@@ -254,7 +275,9 @@ export class KafkaSource implements Source<ReceivedBatch> {
         continue;
       }
       const deliveries = this.#take(max);
-      if (deliveries.length > 0 || this.#isSnapshotDone) return deliveries;
+      if (deliveries.length > 0) return deliveries;
+      // A snapshot without partitions looks done, even if no member reads its records.
+      if (this.#isSnapshotDone && await this.#confirmSnapshotEnd()) return [];
       const leftMs = (endMs ??= clock.elapsed() + waitMs) - clock.elapsed();
       // A receive without a wait still polls for a while, until the fetches have caught up.
       const skipsCatchUp = waitMs > 0 || -leftMs > CATCH_UP_TIMEOUT_MS;
@@ -263,10 +286,17 @@ export class KafkaSource implements Source<ReceivedBatch> {
       } else if (skipsCatchUp || !await this.#isBehind()) {
         // The subscriber may stop after an empty receive, with little time to close. So commit now.
         await this.committed();
+        if (this.buffer.partitions.length === 0) {
+          // A failed check is repeated by a later receive, and must not disturb an idle member.
+          const checked = firstOf(this.#assignmentCheck.checkRecords(), stopped, () => {});
+          await sleep(clock, ASSIGNMENT_CHECK_WAIT_MS, checked);
+        }
         const late = this.#take(max);
-        // A member without its offsets gets no records, which must not pass for an empty topic.
-        if (late.length === 0) membership.assertOffsetsReadable();
-        return late;
+        if (late.length > 0) return late;
+        // A member without offsets or partitions gets no records, but its topic may not be empty.
+        membership.assertOffsetsReadable();
+        if (this.#assignmentCheck.hasStrandedRecords) throw this.#unassignedError();
+        return [];
       } else await this.#waiters.wait(POLL_INTERVAL_MS);
       const { joined, failure } = membership;
       if (!joined && failure && !stopped.aborted) throw membership.errorOf(failure);
@@ -553,6 +583,31 @@ export class KafkaSource implements Source<ReceivedBatch> {
     await this.#waiters.wait(Math.min(ms, SNAPSHOT_INTERVAL_MS));
     if (this.buffer.hasAvailable || this.#book.stopped.aborted) return;
     this.#snapshot!.noteUnread(await this.#fetchUnreadEnds());
+  }
+
+  /**
+   * Returns false while a rebalance hides whether another member reads the snapshot's records.
+   *
+   * @throws {ConnectionError} when no member reads them.
+   */
+  async #confirmSnapshotEnd(): Promise<boolean> {
+    if (this.#snapshot!.isEmpty) return true;
+    const check = whenReady(
+      this.#setup.context.clock,
+      () => this.#assignmentCheck.unassignedTopics(),
+    );
+    const unassigned = await firstOf(check, this.#book.stopped, () => []).catch((error) => {
+      throw connectionError(`receive from '${this.queue}'`, error);
+    });
+    if (unassigned?.length) throw this.#unassignedError();
+    // The member may have been given partitions during the check.
+    return unassigned !== undefined && this.#isSnapshotDone;
+  }
+
+  #unassignedError(): ConnectionError {
+    const { topic, groupId } = this.#groupAndTopic;
+    const why = unassignedText([topic], groupId, "groupId");
+    return new ConnectionError(`Cannot receive from '${this.queue}': ${why}`);
   }
 
   /** True when a snapshot has nothing left to come. */

@@ -175,9 +175,12 @@ test("a worker that is to stop does not wait for a join that does not end", asyn
   await transport.close();
 });
 
-test("a publish that fails names the topic that it was for, where that is another one", () => {
+test("a publish to a missing topic names that topic, and says how to create it", () => {
   const refused = Object.assign(new Error("no such topic"), { type: "UNKNOWN_TOPIC_OR_PARTITION" });
   const outcome = outcomeOf("orders", { topic: "orders.retry.1" } as OutgoingRecord, refused);
   assert.equal(outcome.status, "failed");
-  assert.match(outcome.error.message, /'orders', topic 'orders.retry.1': no such topic/);
+  assert.match(
+    outcome.error.message,
+    /'orders', topic 'orders.retry.1': the topic 'orders.retry.1' does not exist; .*createTopics\(\)/,
+  );
 });

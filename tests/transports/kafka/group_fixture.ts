@@ -6,7 +6,7 @@
 
 import type { BabelQueue, BabelQueueOptions } from "@bq/core";
 import type { Delivery, SubscribeOptions, Subscription, TransportEvent } from "@bq/core/transport";
-import { kafka, type KafkaOptions, type KafkaTransport } from "@bq/kafka";
+import { kafka, type KafkaOptions, type KafkaTransport, platformaticClient } from "@bq/kafka";
 import type { RunningBroker } from "../../fixtures/brokers/mod.ts";
 import { eventually } from "../../fixtures/harness.ts";
 import { QueueFixture, type RecordedClient } from "../../fixtures/queue_fixture.ts";
@@ -125,6 +125,16 @@ export class GroupFixture extends QueueFixture {
     return stop;
   }
 }
+
+/** The options that select each supported client. Each call creates a client for one transport. */
+export const CLIENTS: Readonly<
+  Record<string, (broker: Pick<RunningBroker, "port">) => KafkaOptions>
+> = {
+  "kafkajs": () => ({}),
+  "@platformatic/kafka": ({ port }) => ({
+    client: platformaticClient({ bootstrapBrokers: [`127.0.0.1:${port}`] }),
+  }),
+};
 
 /** Runs a test on a fixture of its own. */
 export function withGroupFixture(

@@ -139,6 +139,27 @@ for (const [name, optionsOf] of Object.entries(clients)) {
   );
 
   it(
+    `${name}: a leader assigns the topics of a service that it may not describe`,
+    async (group, firstQueue) => {
+      for (const queue of [firstQueue, await group.newQueue(1)]) {
+        const transport = await transportOf(group, [
+          ...[queue, `${queue}.retry.1`].flatMap((
+            topic,
+          ): Right[] => [[TOPIC, topic, READ], [TOPIC, topic, WRITE]]),
+          ...[group.groupId, group.reinjectGroupId].map((id): Right => [GROUP, id, READ]),
+        ], { reinject: true });
+        const { bq, seen } = group.client(queue, { maxAttempts: 2 }, transport);
+        bq.handle(U, (_, { attempt }) => {
+          if (attempt === 1) throw new Error("fails");
+        });
+        await bq.publish(U, {});
+        group.work(bq);
+        await eventually(() => seen.of("handled").length === 1, LONG);
+      }
+    },
+  );
+
+  it(
     `${name}: a count needs Describe, and a missing right is an error, not 0`,
     async (group, queue) => {
       await group.client(queue).bq.publish(U, {});

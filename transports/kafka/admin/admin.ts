@@ -17,7 +17,7 @@ import {
 } from "@bq/core/transport";
 import type { KafkaClient, NewTopic } from "../client.ts";
 import { withConnection } from "../connection.ts";
-import { connectionError, NotYetError, whenReady } from "../errors.ts";
+import { connectionError, CREATE_TOPIC_ADVICE, NotYetError, whenReady } from "../errors.ts";
 import { MAX_NAME, relatedTopic, topicOf } from "../message.ts";
 import {
   type KafkaOptions,
@@ -212,8 +212,8 @@ export async function faultsOf(
 
 /** The fault of a topic that does not exist. */
 export function missingTopic(topic: string): TopicFault {
-  const cure = "create it, for instance with createTopics() of @bq/kafka";
-  return { topic, code: "missing", message: `the topic '${topic}' does not exist`, cure };
+  const message = `the topic '${topic}' does not exist`;
+  return { topic, code: "missing", message, cure: CREATE_TOPIC_ADVICE };
 }
 
 /** Finds a policy that compacts a topic. */
@@ -309,5 +309,7 @@ export async function assertTopic(
     throw connectionError(doing, error);
   });
   if (there.has(topic)) return;
-  throw new ConnectionError(`Cannot ${doing}: the topic '${topic}' does not exist`);
+  throw new ConnectionError(
+    `Cannot ${doing}: the topic '${topic}' does not exist; ${CREATE_TOPIC_ADVICE}`,
+  );
 }

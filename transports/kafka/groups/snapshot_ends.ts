@@ -17,6 +17,11 @@ export class SnapshotEnds {
     this.#ends = ends;
   }
 
+  /** True when the group had no unread record when the snapshot began. */
+  get isEmpty(): boolean {
+    return this.#ends.size === 0;
+  }
+
   /** Returns true for a record that came after the snapshot began. */
   isLate({ partition, offset }: IncomingRecord): boolean {
     return offset >= (this.#ends.get(partition) ?? 0n);

@@ -18,6 +18,7 @@ import {
   sleep,
   systemClock,
   type TransportEvent,
+  withTimeout,
 } from "@bq/core/transport";
 import type { IncomingRecord } from "../client.ts";
 import { currentOptions } from "../compat.ts";
@@ -28,6 +29,11 @@ import {
   withConnection,
 } from "../connection.ts";
 import { connectionError, isRefusedOption, textOf } from "../errors.ts";
+import {
+  AssignmentCheck,
+  RECHECK_INTERVAL_MS,
+  unassignedText,
+} from "../groups/assignment_check.ts";
 import { Membership } from "../groups/membership.ts";
 import type { ReceivedBatch } from "../groups/partition_state.ts";
 import { forwardRecord, relatedTopic, topicOf } from "../message.ts";
@@ -267,6 +273,8 @@ export class Reinjection {
   readonly #ended: AbortController = new AbortController();
   #signal: AbortSignal = new AbortController().signal;
   #wake: () => void = () => {};
+  /** The run of `#watchAssignment`, which starts after the first join. */
+  #assignmentWatch: Promise<void> | undefined;
 
   /** @param setup Its options and collaborators. */
   constructor(setup: ReinjectionSetup) {
@@ -321,6 +329,7 @@ export class Reinjection {
           await connection.open(signal);
           await connection.probeOnFailure(this.#membership.join(signal));
           failures = 0;
+          this.#assignmentWatch ??= this.#watchAssignment();
           await this.#untilWoken();
           if (!signal.aborted) {
             throw this.#membership.failure ?? new Error("the consumer has ended");
@@ -350,6 +359,34 @@ export class Reinjection {
     this.#membership.buffer.stopDelivering();
     await sleep(this.#setup.context.clock, DRAIN_TIMEOUT_MS, end());
     this.#ended.abort();
+  }
+
+  /** Warns each time that the group's leader begins to leave these tiers unassigned. Never rejects. */
+  async #watchAssignment(): Promise<void> {
+    const { broker: { reinjectGroupId: groupId }, connection: { client }, context: { clock } } =
+      this.#setup;
+    const membership = this.#membership;
+    const topics = [...this.#tiers.keys()];
+    const check = new AssignmentCheck({ client, membership, groupId, topics, clock });
+    let hasWarned = false;
+    while (!this.#signal.aborted && !membership.ended.aborted) {
+      const nextJoin = membership.buffer.joined;
+      const unassigned = await check.unassignedTopics().catch(() => undefined);
+      if (unassigned?.length && !hasWarned) {
+        const why = unassignedText(unassigned, groupId, "reinjectGroupId");
+        this.#warn(
+          `Cannot serve the retry tiers: ${why}; retried and delayed messages wait meanwhile`,
+        );
+      }
+      if (unassigned !== undefined) hasWarned = unassigned.length > 0;
+      const waitMs = unassigned === undefined ? RECHECK_INTERVAL_MS : Infinity;
+      await withTimeout(
+        waitMs,
+        clock,
+        membership.ended,
+        (over) => firstOf(nextJoin, over, () => {}),
+      );
+    }
   }
 
   async #untilWoken(): Promise<void> {

@@ -14,6 +14,10 @@ import {
   range,
   roundRobin,
 } from "../../../../transports/kafka/groups/assignment.ts";
+import {
+  encodeCounts,
+  reportedCounts,
+} from "../../../../transports/kafka/groups/partition_counts.ts";
 import { kafkajsAssigners } from "../../../../transports/kafka/clients/kafkajs/assigners.ts";
 import { loadKafkajs } from "../../../../transports/kafka/clients/kafkajs/load.ts";
 import { bytes } from "../../../fixtures/bytes.ts";
@@ -74,7 +78,8 @@ test("members and their leader speak in the bytes that every client reads", asyn
   } as never;
   const assigner = kafkajsAssigners(() => AssignerProtocol)[0]!({ cluster });
   const { metadata } = assigner.protocol({ topics: ["ab", "ü"] });
-  assert.equal(metadata.toString("hex"), "00000000000200026162" + "0002c3bc" + "00000000");
+  const userData = "0000000d" + Buffer.from("bq1 ab=2 ü=0").toString("hex");
+  assert.equal(metadata.toString("hex"), "00000000000200026162" + "0002c3bc" + userData);
   // Later versions of the format go on behind it: partitions that are owned, a generation, a rack.
   const later = Buffer.concat([Buffer.from([0, 3]), metadata.subarray(2), Buffer.alloc(9)]);
   for (const memberMetadata of [metadata, later]) {
@@ -84,6 +89,19 @@ test("members and their leader speak in the bytes that every client reads", asyn
       "0000" + "00000001" + "00026162" + "00000002" + "00000000" + "00000001" + "00000000",
     );
   }
+});
+
+test("the highest reported count of a topic wins, and other userData is ignored", () => {
+  const reports = [
+    encodeCounts(["b", "a"], () => 3),
+    encodeCounts(["a", "gone"], (topic) => topic === "a" ? 5 : 0),
+    encodeCounts(["a"], () => 4),
+    ...["", "bq2 a=9", "a=9", "bq1 a=9999999 b=x c"].map((text) => bytes(text)),
+    null,
+  ];
+  const members = reports.map((userData) => ({ ...member("m", "a", "b"), userData }));
+  assert.deepEqual(Object.fromEntries(reportedCounts(members)), { a: 5, b: 3 });
+  assert.equal(`${reports[0]}`, "bq1 a=3 b=3");
 });
 
 test("a key goes where the Java clients put it", () => {

@@ -9,7 +9,7 @@ import assert from "node:assert/strict";
 import { type KafkaOptions, platformaticClient } from "@bq/kafka";
 import { systemClock } from "@bq/core/codec";
 import { absentKafka, brokerOfFile, startKafka } from "../../../fixtures/brokers/mod.ts";
-import { U } from "../../../contract/vectors.ts";
+import { B0, U } from "../../../contract/vectors.ts";
 import { eventually, test } from "../../../fixtures/harness.ts";
 import { withGroupFixture } from "../group_fixture.ts";
 
@@ -79,6 +79,32 @@ for (const [name, options] of Object.entries(clients)) {
         };
         await eventually(usesAll, { timeoutMs: 75_000 });
         await eventually(() => seen.size === 31 + next - 100, { timeoutMs: 60_000 });
+      }),
+    { ignore, timeoutMs: 240_000, sanitize: name === "kafkajs" },
+  );
+
+  test(
+    `${name}: new partitions of a topic that only a follower reads are assigned`,
+    () =>
+      withGroupFixture(broker(), {}, async (group) => {
+        const [leaderQueue, followerQueue] = [await group.newQueue(1), await group.newQueue(1)];
+        let handled = 0;
+        // The first member of a group becomes its leader.
+        for (const queue of [leaderQueue, followerQueue]) {
+          const { bq, seen } = group.client(queue, {}, group.transport(options()));
+          group.work(bq.handle(U, () => void handled++));
+          await bq.publish(U, {});
+          await seen.waitFor("handled");
+        }
+        const admin = group.fixture.kafka.admin() as unknown as Admin;
+        await admin.connect();
+        await admin.createPartitions({ topicPartitions: [{ topic: followerQueue, count: 2 }] });
+        await admin.disconnect();
+        await eventually(async () =>
+          (await group.fixture.client.ranges(followerQueue)).length === 2
+        );
+        await group.fixture.write(followerQueue, [{ value: B0, partition: 1 }]);
+        await eventually(() => handled === 3, { timeoutMs: 90_000 });
       }),
     { ignore, timeoutMs: 240_000, sanitize: name === "kafkajs" },
   );

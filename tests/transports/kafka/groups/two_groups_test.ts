@@ -11,38 +11,51 @@ import { U } from "../../../contract/vectors.ts";
 import { absentKafka, brokerOfFile, startKafka } from "../../../fixtures/brokers/mod.ts";
 import { eventually, test } from "../../../fixtures/harness.ts";
 import { fresh } from "../fixture.ts";
-import { withGroupFixture } from "../group_fixture.ts";
+import { CLIENTS, withGroupFixture } from "../group_fixture.ts";
 
 const ignore = await absentKafka();
 const broker = brokerOfFile(ignore, () => startKafka());
 
-test(
-  "another group skips and commits the retries and the redrive of a message",
-  () =>
-    withGroupFixture(broker(), { retryTiersMs: [50], reinject: true }, async (group) => {
-      const queue = await group.newQueue(1);
-      const billing = group.client(queue, { deadLetter: true, maxAttempts: 3 });
-      const groupId = fresh("mail");
-      const mail = group.clientOn(group.transport({ groupId, reinject: false }), { queue });
-      const attempts = { billing: [] as number[], mail: [] as number[] };
-      billing.bq.handle(U, (_, ctx) => {
-        assert.deepEqual(Object.keys(ctx.headers), []);
-        if (attempts.billing.push(ctx.attempt) <= 3) throw new Error("fails");
-      });
-      mail.bq.handle(U, (_, ctx) => void attempts.mail.push(ctx.attempt));
-      await billing.bq.publish(U, {});
-      const stops = [group.work(billing.bq), group.work(mail.bq)];
-      await billing.seen.waitFor(() => billing.seen.of("deadLettered").length === 1);
-      await eventually(async () => await group.fixture.committed(groupId, queue) === 3n);
-      assert.deepEqual(attempts, { billing: [1, 2, 3], mail: [1] });
-      await redrive(billing.bq, `${queue}.dlq`);
-      await eventually(() => attempts.billing.length === 4);
-      await eventually(async () => await group.fixture.committed(groupId, queue) === 4n);
-      assert.deepEqual(attempts.mail, [1]);
-      for (const stop of stops) await stop();
-    }),
-  { ignore },
-);
+for (const [name, optionsOf] of Object.entries(CLIENTS)) {
+  test(
+    `${name}: two services each succeed once, although one retries, dead-letters and redrives`,
+    () =>
+      withGroupFixture(broker(), { retryTiersMs: [50], reinject: true }, async (group) => {
+        const queue = await group.newQueue(1);
+        const billing = group.client(
+          queue,
+          { deadLetter: true, maxAttempts: 3 },
+          group.transport(optionsOf(broker())),
+        );
+        const groupId = fresh("mail");
+        const mail = group.clientOn(
+          group.transport({ ...optionsOf(broker()), groupId, reinject: false }),
+          { queue },
+        );
+        const attempts = { billing: [] as number[], mail: [] as number[] };
+        billing.bq.handle(U, (_, ctx) => {
+          assert.deepEqual(Object.keys(ctx.headers), []);
+          if (attempts.billing.push(ctx.attempt) <= 3) throw new Error("fails");
+        });
+        mail.bq.handle(U, (_, ctx) => void attempts.mail.push(ctx.attempt));
+        await billing.bq.publish(U, {});
+        const stops = [group.work(billing.bq), group.work(mail.bq)];
+        await billing.seen.waitFor(() => billing.seen.of("deadLettered").length === 1);
+        await eventually(async () => await group.fixture.committed(groupId, queue) === 3n);
+        assert.deepEqual(attempts, { billing: [1, 2, 3], mail: [1] });
+        await redrive(billing.bq, `${queue}.dlq`);
+        await eventually(() => attempts.billing.length === 4);
+        await eventually(async () => await group.fixture.committed(groupId, queue) === 4n);
+        for (const stop of stops) await stop();
+        assert.deepEqual(attempts.mail, [1]);
+        assert.deepEqual(
+          { billing: billing.seen.of("handled").length, mail: mail.seen.of("handled").length },
+          { billing: 1, mail: 1 },
+        );
+      }),
+    { ignore, sanitize: name === "kafkajs" },
+  );
+}
 
 test(
   "the members of one client on two topics do not disturb each other",

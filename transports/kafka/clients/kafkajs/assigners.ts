@@ -7,6 +7,7 @@
 import { Buffer } from "node:buffer";
 import type { KafkajsAssigner } from "./types.ts";
 import { ASSIGNORS, topicsOf } from "../../groups/assignment.ts";
+import { encodeCounts, reportedCounts } from "../../groups/partition_counts.ts";
 import type { KafkajsCluster } from "./cluster.ts";
 
 /** The client's encoders of what members and their leader tell each other. */
@@ -23,15 +24,15 @@ export function kafkajsAssigners(
     version: 0,
     async assign({ members }) {
       const { MemberMetadata, MemberAssignment } = formats();
-      const wanted = members.map(({ memberId, memberMetadata }) => ({
-        memberId,
-        topics: MemberMetadata.decode(memberMetadata)!.topics,
-      }));
-      const counts = new Map<string, number>();
+      const wanted = members.map(({ memberId, memberMetadata }) => {
+        const { topics, userData } = MemberMetadata.decode(memberMetadata)!;
+        return { memberId, topics, userData };
+      });
+      const counts = reportedCounts(wanted);
       for (const topic of topicsOf(wanted)) {
-        // One topic that is gone must not keep the whole group from being assigned.
-        await cluster.addMultipleTargetTopics([topic]).catch(() => {});
-        counts.set(topic, cluster.findTopicPartitionMetadata(topic).length);
+        // A topic that is gone or forbidden must not keep the whole group from being assigned.
+        if (!counts.has(topic)) await cluster.addMultipleTargetTopics([topic]).catch(() => {});
+        counts.set(topic, Math.max(counts.get(topic) ?? 0, knownCount(cluster, topic)));
       }
       return [...share(wanted, counts)].map(([memberId, assignment]) => ({
         memberId,
@@ -40,7 +41,16 @@ export function kafkajsAssigners(
     },
     protocol: ({ topics }) => ({
       name,
-      metadata: formats().MemberMetadata.encode({ ...FORMAT, topics }),
+      metadata: formats().MemberMetadata.encode({
+        ...FORMAT,
+        topics,
+        userData: encodeCounts(topics, (topic) => knownCount(cluster, topic)),
+      }),
     }),
   }));
+}
+
+/** Returns a topic's partition count in the cached metadata, or 0 if the topic is not in it. */
+function knownCount(cluster: KafkajsCluster, topic: string): number {
+  return cluster.findTopicPartitionMetadata(topic).length;
 }

@@ -32,7 +32,12 @@ import { COMPRESSIONS } from "../../records/codecs.ts";
 import { AdminPool, commitsOf, partitionsOf, RETRY } from "./admin.ts";
 import type { PartitionMetadata } from "./cluster.ts";
 import { KafkajsMember } from "./consumer.ts";
-import { type GroupMember, NOT_A_CLASSIC_GROUP } from "../../groups/members.ts";
+import {
+  type ClassicGroup,
+  type GroupMember,
+  NOT_A_CLASSIC_GROUP,
+  unassignedTopicsOf,
+} from "../../groups/members.ts";
 import {
   type ClusterHooks,
   hasInternals,
@@ -229,22 +234,38 @@ export class Kafkajs implements KafkaClient {
     return (await this.#describe(groupId)).flatMap(({ clientId }) => clientId ?? []);
   }
 
+  async unassignedTopics(groupId: string): Promise<readonly string[] | undefined> {
+    return unassignedTopicsOf(await this.#describeClassic(groupId));
+  }
+
   async #describe(groupId: string): Promise<readonly GroupMember[]> {
-    const { MemberMetadata } = (await loadKafkajs()).AssignerProtocol;
-    const answer = await this.#admins.ask(async (admin) => await admin.describeGroups?.([groupId]));
-    const { state, members = [] } = answer?.groups[0] ?? {};
+    const { state, members } = await this.#describeClassic(groupId);
     if (state === NOT_A_CLASSIC_GROUP && hasInternals(this.#kafka)) {
       return await this.#onCluster({}, async (cluster) => {
         await cluster.refreshMetadata();
         return await newProtocolMembers(cluster, groupId);
       });
     }
-    return members.map(({ clientId, memberMetadata }) => ({
-      clientId,
-      topics: memberMetadata.length === 0
-        ? []
-        : MemberMetadata.decode(Buffer.from(memberMetadata))!.topics,
-    }));
+    return members.map(({ clientId, subscribed }) => ({ clientId, topics: subscribed }));
+  }
+
+  async #describeClassic(groupId: string): Promise<ClassicGroup> {
+    const { MemberMetadata, MemberAssignment } = (await loadKafkajs()).AssignerProtocol;
+    const answer = await this.#admins.ask(async (admin) => await admin.describeGroups?.([groupId]));
+    const { state, members = [] } = answer?.groups[0] ?? {};
+    return {
+      state,
+      members: members.map(({ clientId, memberMetadata, memberAssignment = [] }) => {
+        const { assignment = {} } = MemberAssignment.decode(Buffer.from(memberAssignment)) ?? {};
+        return {
+          clientId,
+          subscribed: memberMetadata.length === 0
+            ? []
+            : MemberMetadata.decode(Buffer.from(memberMetadata))!.topics,
+          assigned: Object.keys(assignment).filter((topic) => assignment[topic]!.length > 0),
+        };
+      }),
+    };
   }
 
   configs(topics: readonly string[]): Promise<ReadonlyMap<string, ReadonlyMap<string, string>>> {

@@ -89,6 +89,7 @@ export class KafkajsMember implements KafkaConsumer {
       topicIds: true,
       refreshed: (topics) => this.#looked(topics),
       skipLeaderless: true,
+      offsetRetentionMs: setup.offsetRetentionMs,
       made: (cluster) => {
         this.#cluster = cluster;
         fetchUntil(cluster, this.#ended.signal);

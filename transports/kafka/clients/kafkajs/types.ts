@@ -129,7 +129,12 @@ export interface KafkajsAdmin {
   describeGroups?(
     groupIds: string[],
   ): Promise<
-    { groups: { state?: string; members: { memberMetadata: Uint8Array; clientId?: string }[] }[] }
+    {
+      groups: {
+        state?: string;
+        members: { memberMetadata: Uint8Array; memberAssignment?: Uint8Array; clientId?: string }[];
+      }[];
+    }
   >;
   /** Returns the settings of topics. */
   describeConfigs(options: {

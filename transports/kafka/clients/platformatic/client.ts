@@ -38,7 +38,12 @@ import {
 } from "../../errors.ts";
 import { keyOf, LEADERLESS, Partitioner } from "../../records/partitions.ts";
 import { EARLIEST, LATEST, PlatformaticMember } from "./consumer.ts";
-import { type GroupMember, NOT_A_CLASSIC_GROUP } from "../../groups/members.ts";
+import {
+  type ClassicGroup,
+  type GroupMember,
+  NOT_A_CLASSIC_GROUP,
+  unassignedTopicsOf,
+} from "../../groups/members.ts";
 import {
   Clients,
   fetchRaw,
@@ -302,12 +307,31 @@ class Platformatic implements KafkaClient {
     return (await this.#describe(groupId)).flatMap(({ clientId }) => clientId ?? []);
   }
 
+  async unassignedTopics(groupId: string): Promise<readonly string[] | undefined> {
+    return unassignedTopicsOf(await this.#describeClassic(groupId));
+  }
+
   async #describe(groupId: string): Promise<readonly GroupMember[]> {
+    const { state, members } = await this.#describeClassic(groupId);
+    if (state === NOT_A_CLASSIC_GROUP) {
+      return await newProtocolMembers(await this.#administrating(), groupId);
+    }
+    return members.map(({ clientId, subscribed }) => ({ clientId, topics: subscribed }));
+  }
+
+  async #describeClassic(groupId: string): Promise<ClassicGroup> {
     const admin = await this.#administrating();
     const group = (await admin.describeGroups({ groups: [groupId] })).get(groupId);
-    if (group?.state === NOT_A_CLASSIC_GROUP) return await newProtocolMembers(admin, groupId);
-    return [...group?.members.values() ?? []]
-      .map(({ clientId, metadata }) => ({ clientId, topics: metadata?.topics ?? [] }));
+    const members = [...group?.members.values() ?? []].map((
+      { clientId, metadata, assignments },
+    ) => ({
+      clientId,
+      subscribed: metadata?.topics ?? [],
+      assigned: [...assignments?.values() ?? []]
+        .filter(({ partitions }) => partitions.length > 0)
+        .map(({ topic }) => topic),
+    }));
+    return { state: group?.state, members };
   }
 
   async configs(

@@ -15,6 +15,7 @@ import type {
 } from "../../client.ts";
 import { isMovedOn, isOutOfRange } from "../../errors.ts";
 import { range } from "../../groups/assignment.ts";
+import { encodeCounts, reportedCounts } from "../../groups/partition_counts.ts";
 import { keyOf, LEADERLESS } from "../../records/partitions.ts";
 import { BatchReader, LOOK_INTERVAL_MS, type RawRecords } from "../../records/batches.ts";
 import { loadCodecs } from "../../records/codecs.ts";
@@ -22,10 +23,13 @@ import {
   type Clients,
   type Commit,
   commitsMetadata,
+  commitsWithRetention,
   destroy,
   fetchRaw,
+  joinsWithUserData,
   load,
   readsOffsetsAsOutsider,
+  tolerateOtherTopics,
 } from "./internals.ts";
 
 /** Wait before what failed is tried again, in milliseconds. */
@@ -100,12 +104,16 @@ export class PlatformaticMember implements KafkaConsumer {
   async start(): Promise<void> {
     const module = await load();
     this.#reader = new BatchReader(this.#setup, await loadCodecs());
-    const { groupId, topics } = this.#setup;
+    const { groupId, topics, offsetRetentionMs } = this.#setup;
     // The client's own way to try again would commit as whatever member it is by then.
     const options = { ...this.#common, groupId, retries: 0 };
     const member: Consumer = this.#clients.add(module, new module.Consumer(options as never));
     this.#member = member;
+    if (offsetRetentionMs) commitsWithRetention(module, member, offsetRetentionMs);
     this.#commit = commitsMetadata(module, member);
+    tolerateOtherTopics(module, member, topics);
+    const userDataOf = (): Buffer => encodeCounts(topics, (topic) => this.#countForJoin(topic));
+    joinsWithUserData(module, member, topics, userDataOf);
     readsOffsetsAsOutsider(module, member);
     this.#fetcher = this.#clients.add(module, new module.Consumer(options as never));
     fetchRaw(this.#fetcher, module);
@@ -172,6 +180,13 @@ export class PlatformaticMember implements KafkaConsumer {
         await clock.sleep(RETRY_INTERVAL_MS, this.#stopping.signal);
       }
     }
+  }
+
+  /** Returns the partition count to report. The first one is also the baseline for new partitions. */
+  #countForJoin(topic: string): number {
+    const count = this.#member!.currentMetadata?.topics.get(topic)?.partitionsCount;
+    if (count && !this.#seen.has(topic)) this.#seen.set(topic, count);
+    return count ?? this.#seen.get(topic) ?? 0;
   }
 
   async #rejoin(): Promise<void> {
@@ -427,7 +442,11 @@ function leaderOf(metadata: Metadata, { topic, partition }: TopicPartition): num
   return leader === LEADERLESS ? undefined : leader;
 }
 
-interface Members extends ReadonlyMap<string, { readonly topics?: readonly string[] }> {}
+/** The subscriptions by member id. The client calls their `userData` `metadata`. */
+type Members = ReadonlyMap<
+  string,
+  { readonly topics?: readonly string[]; readonly metadata?: Uint8Array | null }
+>;
 
 /** Shares as the `range` of every client does, over the topics of all members. */
 function assign(
@@ -436,10 +455,15 @@ function assign(
   _topics: unknown,
   metadata: Metadata,
 ): unknown {
-  const wanted = [...members].map(([memberId, { topics = [] }]) => ({ memberId, topics }));
-  const counts = new Map(
-    [...metadata.topics].map(([topic, { partitionsCount }]) => [topic, partitionsCount]),
-  );
+  const wanted = [...members].map(([memberId, { topics = [], metadata: userData }]) => ({
+    memberId,
+    topics,
+    userData,
+  }));
+  const counts = reportedCounts(wanted);
+  for (const [topic, { partitionsCount }] of metadata.topics) {
+    counts.set(topic, Math.max(counts.get(topic) ?? 0, partitionsCount));
+  }
   return [...range(wanted, counts)].map(([memberId, share]) => ({
     memberId,
     assignments: new Map(

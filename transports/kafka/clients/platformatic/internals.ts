@@ -8,7 +8,7 @@
  */
 
 import { ConnectionError, importClient, rethrow } from "@bq/core/transport";
-import type { Admin, Consumer, Producer, Reader } from "@platformatic/kafka";
+import type { Admin, Consumer, Producer, Reader, Writer } from "@platformatic/kafka";
 import type { Buffer } from "node:buffer";
 import type {
   KafkaReader,
@@ -19,6 +19,7 @@ import type {
 } from "../../client.ts";
 import { isRefusedCode, NoLeaderError } from "../../errors.ts";
 import { type GroupMember, NO_SUCH_GROUP } from "../../groups/members.ts";
+import { LAST_COMMIT_VERSION_WITH_RETENTION } from "../../groups/offset_retention.ts";
 import { keyOf } from "../../records/partitions.ts";
 import { peekBatches, type RawRecords, splitFetch } from "../../records/batches.ts";
 import { loadCodecs } from "../../records/codecs.ts";
@@ -205,30 +206,81 @@ const ABOUT_A_LEADER: ReadonlySet<unknown> = new Set([
   "REPLICA_NOT_AVAILABLE",
 ]);
 const OF_A_PARTITION = /^\/topics\/\d+\/partitions\/\d+$/;
+const OF_A_TOPIC = /^\/topics\/(\d+)$/;
 
-/** Makes a client take an answer in which partitions have no leader; its metadata then says -1 for them. */
-function tolerateLeaderless(module: PlatformaticModule, client: object): void {
+/** One of the errors in an answer to `Metadata`. `path` says which topic or partition it is about. */
+interface MetadataFault {
+  readonly path?: string;
+  readonly apiId?: unknown;
+}
+
+interface MetadataAnswer {
+  readonly topics: readonly { readonly name: string }[];
+}
+
+/** Makes a client accept metadata whose errors are all harmless. It would reject the whole answer. */
+function tolerateMetadataFaults(
+  module: PlatformaticModule,
+  client: object,
+  isHarmless: (fault: MetadataFault, answer: MetadataAnswer) => boolean,
+): void {
   wrapRequest(module, client, "Metadata", (api) => (connection, ...args) => {
     const callback = args.pop() as Callback;
     api(connection, ...args, (error: unknown, answer: unknown) => {
-      const usable = leaderlessAnswer(error);
-      if (usable === undefined) callback(error, answer);
-      else callback(null, usable);
+      const { errors, response } = (error ?? {}) as {
+        readonly errors?: readonly MetadataFault[];
+        readonly response?: MetadataAnswer;
+      };
+      if (response && errors?.every((fault) => isHarmless(fault, response))) {
+        callback(null, response);
+      } else callback(error, answer);
     });
   });
 }
 
-/** The answer inside an error that is only about partitions without a leader. */
-function leaderlessAnswer(error: unknown): unknown {
-  const { errors, response } = (error ?? {}) as {
-    readonly errors?: readonly { readonly path?: string; readonly apiId?: unknown }[];
-    readonly response?: unknown;
-  };
-  if (errors === undefined || response === undefined) return undefined;
-  const harmless = errors.every(({ path = "", apiId }) =>
-    OF_A_PARTITION.test(path) && ABOUT_A_LEADER.has(apiId)
-  );
-  return harmless ? response : undefined;
+/** Returns true for a partition without a leader, for which the accepted metadata then says -1. */
+function isLeaderless({ path = "", apiId }: MetadataFault): boolean {
+  return OF_A_PARTITION.test(path) && ABOUT_A_LEADER.has(apiId);
+}
+
+/**
+ * As its group's leader, a consumer describes the topics of all members, and fails to join if one
+ * of them is forbidden or gone. This makes such a topic look like one without partitions, unless it
+ * is one of `ownTopics`.
+ */
+export function tolerateOtherTopics(
+  module: PlatformaticModule,
+  consumer: Consumer,
+  ownTopics: readonly string[],
+): void {
+  tolerateMetadataFaults(module, consumer, (fault, { topics }) => {
+    const topic = topics[Number(OF_A_TOPIC.exec(fault.path ?? "")?.[1])];
+    return topic === undefined ? isLeaderless(fault) : !ownTopics.includes(topic.name);
+  });
+}
+
+/**
+ * Sets the `userData` of a consumer's subscription in each join. The client's own hook for that,
+ * `protocolsMetadata`, costs an extra request for metadata. `userDataOf` is called after the client
+ * has loaded the metadata that it needs anyway.
+ */
+export function joinsWithUserData(
+  module: PlatformaticModule,
+  consumer: Consumer,
+  topics: readonly string[],
+  userDataOf: () => Buffer,
+): void {
+  wrapRequest(module, consumer, "JoinGroup", (api) => (connection, ...args) => {
+    // Version 0 of the subscription, which is not in the compact format.
+    const { buffer } = module.Writer.create()
+      .appendInt16(0)
+      .appendArray([...topics], (writer, topic) => writer.appendString(topic, false), false, false)
+      .appendBytes(userDataOf(), false);
+    for (const protocol of args.find(Array.isArray) as { metadata: Buffer }[]) {
+      protocol.metadata = buffer;
+    }
+    api(connection, ...args);
+  });
 }
 
 /**
@@ -254,6 +306,71 @@ type CommitTopics = readonly {
     committedMetadata: string | null;
   }[];
 }[];
+
+/** The number of the request `OffsetCommit`. */
+const OFFSET_COMMIT = 8;
+
+/**
+ * Gives the commits of a consumer a retention time, if the broker supports a version of the request
+ * that has one. The client picks the newest version, and even in older ones writes no retention.
+ * Call this before {@linkcode commitsMetadata}, because it replaces the request that that one wraps.
+ */
+export function commitsWithRetention(
+  module: PlatformaticModule,
+  consumer: Consumer,
+  retentionMs: number,
+): void {
+  const version = LAST_COMMIT_VERSION_WITH_RETENTION;
+  const { Writer, createAPI, offsetCommitV4: { parseResponse } } = module;
+  const encode = (
+    groupId: string,
+    generation: number,
+    memberId: string,
+    _instanceId: unknown,
+    topics: CommitTopics,
+  ): Writer => {
+    const writer = Writer.create()
+      .appendString(groupId, false)
+      .appendInt32(generation)
+      .appendString(memberId, false)
+      .appendInt64(BigInt(retentionMs))
+      .appendInt32(topics.length);
+    for (const { name, partitions } of topics) {
+      writer.appendString(name, false).appendInt32(partitions.length);
+      for (const { partitionIndex, committedOffset, committedMetadata } of partitions) {
+        writer.appendInt32(partitionIndex).appendInt64(committedOffset);
+        writer.appendString(committedMetadata, false);
+      }
+    }
+    return writer;
+  };
+  const withRetention = createAPI(OFFSET_COMMIT, version, encode, parseResponse, false, false);
+  wrapRequest(
+    module,
+    consumer,
+    "OffsetCommit",
+    (api) => (connection, ...args) =>
+      (speaks(consumer, OFFSET_COMMIT, version) ? withRetention as unknown as Api : api)(
+        connection,
+        ...args,
+      ),
+  );
+}
+
+interface VersionRange {
+  readonly apiKey: number;
+  readonly minVersion: number;
+  readonly maxVersion: number;
+}
+
+/** Returns false if the versions that a client has cached from its broker exclude this one. */
+function speaks(client: object, apiKey: number, version: number): boolean {
+  const key = Object.getOwnPropertySymbols(client)
+    .find(({ description }) => description === "plt.kafka.base.apis");
+  const cached: readonly VersionRange[] = key ? Reflect.get(client, key) : [];
+  const range = cached.find((one) => one.apiKey === apiKey);
+  return range === undefined || (range.minVersion <= version && version <= range.maxVersion);
+}
 
 /** Returns the commit of a consumer that writes metadata. The client's own always writes none. */
 export function commitsMetadata(module: PlatformaticModule, consumer: Consumer): Commit {
@@ -398,7 +515,7 @@ export class Clients {
 
   /** Adds a new client, with the hooks that each one needs. */
   add<C extends Endable & HostChooser>(module: PlatformaticModule, client: C): C {
-    tolerateLeaderless(module, client);
+    tolerateMetadataFaults(module, client, isLeaderless);
     this.#hosts.watch(client);
     this.#open.add(client);
     return client;

@@ -12,12 +12,13 @@ import { patchMetadata, refreshLeaderlessSooner, skipLeaderless } from "./metada
 import { replaceTimers } from "./timers.ts";
 import { watchWrites } from "./requests.ts";
 import { readFetches } from "./fetches.ts";
+import { commitWithRetention } from "./commits.ts";
 
 /** The warning about a client for which {@linkcode hasInternals} is false. */
 export const UNTESTED: string =
   "the given client differs internally from kafkajs 2.2.4, the version that is tested, so it " +
-  "reads records by itself: it checks no checksum, a rebalance can repeat records, and there " +
-  "is no peek()";
+  "reads records by itself: it checks no checksum, a rebalance can repeat records, removed " +
+  "dead letters come back when their offsets expire, and there is no peek()";
 
 const MAKER = "private:Kafka:createCluster";
 const checked: WeakMap<KafkajsLike, boolean> = new WeakMap();
@@ -87,6 +88,7 @@ function patchCluster(cluster: InnerCluster, hooks: ClusterHooks): InnerCluster 
     for (const connection of broker.connectionPool?.pool ?? []) replaceTimers(connection, hooks);
     if (hooks.read) readFetches(broker, hooks);
     if (hooks.mayBeStored) watchWrites(broker, hooks.mayBeStored);
+    if (hooks.offsetRetentionMs) commitWithRetention(broker, hooks.offsetRetentionMs);
     return broker;
   };
   refreshLeaderlessSooner(cluster, hooks);

@@ -42,9 +42,13 @@ function askedOffset(
   topic: string,
   partition: number,
 ): bigint | undefined {
-  const asked = topics.find((one) => one.topic === topic)
-    ?.partitions.find((one) => one.partition === partition);
-  return asked && BigInt(asked.fetchOffset);
+  // kafkajs shuffles the partitions of a fetch, so one topic can have several entries.
+  for (const entry of topics) {
+    if (entry.topic !== topic) continue;
+    const asked = entry.partitions.find((one) => one.partition === partition);
+    if (asked !== undefined) return BigInt(asked.fetchOffset);
+  }
+  return undefined;
 }
 
 type Read = NonNullable<ClusterHooks["read"]>;

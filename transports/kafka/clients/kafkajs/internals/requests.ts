@@ -49,7 +49,7 @@ export function watchWrites(broker: Broker, mayBeStored: (message: KafkajsMessag
 
 export function speaks(
   { versions }: Broker,
-  { apiKey, apiVersion }: NewerRequest<unknown>,
+  { apiKey, apiVersion }: Pick<NewerRequest<unknown>, "apiKey" | "apiVersion">,
 ): boolean {
   const known = versions?.[apiKey];
   return known !== undefined && known.minVersion <= apiVersion && apiVersion <= known.maxVersion;

@@ -76,6 +76,7 @@ export interface Broker extends KafkajsBroker {
   readonly versions?: Readonly<Record<number, { minVersion: number; maxVersion: number }>> | null;
   describeGroups(request: { groupIds: string[] }): Promise<unknown>;
   joinGroup(request: unknown): Promise<unknown>;
+  offsetCommit(request: object): Promise<unknown>;
   produce(request: ProduceRequest): Promise<unknown>;
   /** Each connect waits for it with a timer. A release ends one wait. */
   readonly lock?: { release(): unknown };
@@ -133,6 +134,8 @@ export interface ClusterHooks {
   outOfRange?(place: PartitionOffset): Promise<void>;
   /** Sees each message of a failed write to one topic, unless the node has refused its partition. */
   mayBeStored?(message: KafkajsMessage): void;
+  /** The retention time of every commit. */
+  readonly offsetRetentionMs?: number | undefined;
   /** A socket has connected. */
   connected?(socket: Socket): void;
   /** A request on a socket has timed out. */

@@ -1,0 +1,99 @@
+/**
+ * Members without partitions: left out by another service's leader, or just standing by.
+ *
+ * @module
+ * @level short
+ */
+
+import assert from "node:assert/strict";
+import { redrive } from "@bq/core/redrive";
+import kafkajs from "kafkajs";
+import { B0, U } from "../../../contract/vectors.ts";
+import { absentKafka, brokerOfFile, startKafka } from "../../../fixtures/brokers/mod.ts";
+import { eventually, test } from "../../../fixtures/harness.ts";
+import { kafkaOf } from "../fixture.ts";
+import { CLIENTS, type GroupFixture, withGroupFixture } from "../group_fixture.ts";
+
+const ignore = await absentKafka();
+const broker = brokerOfFile(ignore, () => startKafka());
+const { MemberMetadata, MemberAssignment } = kafkajs.AssignerProtocol;
+
+/** Assigns nothing, like a leader that may not describe the other members' topics. */
+const assignNothing: kafkajs.PartitionAssigner = () => ({
+  name: "range",
+  version: 0,
+  protocol: ({ topics }) => ({
+    name: "range",
+    metadata: MemberMetadata.encode({ version: 0, topics } as never),
+  }),
+  assign: ({ members }) =>
+    Promise.resolve(members.map(({ memberId }) => ({
+      memberId,
+      memberAssignment: MemberAssignment.encode({ version: 0, assignment: {} } as never),
+    }))),
+});
+
+async function startLeader(group: GroupFixture, groupId: string): Promise<kafkajs.Consumer> {
+  const leader = (kafkaOf(broker()) as unknown as kafkajs.Kafka).consumer({
+    groupId,
+    partitionAssigners: [assignNothing],
+    heartbeatInterval: 100,
+    maxWaitTimeInMs: 50,
+  });
+  group.onClose(() => leader.disconnect());
+  await leader.subscribe({ topic: await group.newQueue(1) });
+  await leader.run({ eachMessage: () => Promise.resolve() });
+  return leader;
+}
+
+for (const [name, optionsOf] of Object.entries(CLIENTS)) {
+  test(
+    `${name}: a worker, its re-injector and a redrive report a leader that leaves them out`,
+    () =>
+      withGroupFixture(broker(), { retryTiersMs: [50], reinject: true }, async (group) => {
+        const queue = await group.newQueue(1);
+        const leader = await startLeader(group, group.groupId);
+        await startLeader(group, group.reinjectGroupId);
+        for (const topic of [queue, `${queue}.dlq`]) {
+          await group.fixture.write(topic, [{ value: B0 }]);
+        }
+        const transport = group.transport(optionsOf(broker()));
+        const { bq, seen } = group.client(queue, { stallAfterMs: 100 }, transport);
+        group.work(bq.handle(U, () => {}));
+
+        await seen.waitFor("stalled");
+        assert.equal(bq.health().ok, false);
+        const failure = new RegExp(`has assigned '${queue}' to no member.*'groupId'`);
+        assert.match(seen.of("receiveFailed").at(-1)!.error.message, failure);
+        await eventually(() =>
+          seen.of("warning").some(({ code, message }) =>
+            code === "reinject" && message.includes("'reinjectGroupId'")
+          )
+        );
+        await assert.rejects(
+          redrive(bq, `${queue}.dlq`, { toQueue: queue }),
+          /\.dlq' to no member/,
+        );
+
+        await leader.disconnect();
+        await eventually(() => seen.of("handled").length === 1 && bq.health().ok);
+      }),
+    { ignore, sanitize: false },
+  );
+
+  test(
+    `${name}: a member that stands by is quiet, although records wait`,
+    () =>
+      withGroupFixture(broker(), {}, async (group) => {
+        const queue = await group.newQueue(1);
+        await group.fixture.write(queue, [{ value: B0 }, { value: B0 }]);
+        const subscribe = async () =>
+          group.subscribeTo(queue, { transport: await group.open(optionsOf(broker())) });
+        const members = [await subscribe(), await subscribe()];
+        await group.oneOf(members);
+        for (const member of members) await member.receive(1, 1);
+        assert.deepEqual(await group.fixture.client.unassignedTopics!(group.groupId), []);
+      }),
+    { ignore, sanitize: name === "kafkajs" },
+  );
+}

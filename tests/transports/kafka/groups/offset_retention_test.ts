@@ -1,0 +1,71 @@
+/**
+ * The expiry that the broker stores with a commit. `offset_expiry_test.ts` waits for it to act.
+ *
+ * @module
+ * @level short
+ */
+
+import assert from "node:assert/strict";
+import { Buffer } from "node:buffer";
+import { redrive } from "@bq/core/redrive";
+import { offsetRetentionMsOf } from "../../../../transports/kafka/groups/offset_retention.ts";
+import { B0, U } from "../../../contract/vectors.ts";
+import { absentKafka, brokerOfFile, startKafka } from "../../../fixtures/brokers/mod.ts";
+import { test } from "../../../fixtures/harness.ts";
+import { CLIENTS, type GroupFixture, withGroupFixture } from "../group_fixture.ts";
+
+const ignore = await absentKafka({ own: true });
+const broker = brokerOfFile(ignore, () => startKafka({ own: true }));
+const YEAR_MS = 365 * 86_400_000;
+
+/** Returns in how many years the group's last commit on a topic expires, if it has its own expiry. */
+async function yearsToExpiry(group: GroupFixture, topic: string): Promise<number | undefined> {
+  // The key is a version, the group, the topic and the partition. A string has a 2-byte length.
+  const names = [group.groupId, topic].map((name) =>
+    `\0${String.fromCharCode(name.length)}${name}`
+  );
+  const commit = (await group.fixture.read("__consumer_offsets"))
+    .findLast(({ key }) => Buffer.from(key!).includes(names.join("")));
+  const value = Buffer.from(commit!.value!);
+  // Only version 1 of the value has an expiry, as its last field.
+  if (value.readInt16BE() !== 1) return undefined;
+  return Math.round((Number(value.readBigInt64BE(value.length - 8)) - Date.now()) / YEAR_MS);
+}
+
+for (const [name, optionsOf] of Object.entries(CLIENTS)) {
+  test(
+    `${name}: the broker keeps commits on a dead-letter topic for 100 years, but not a worker's`,
+    () =>
+      withGroupFixture(broker(), {}, async (group) => {
+        const [queue, other] = [await group.newQueue(1), await group.newQueue(1)];
+        const [redriven, consumed] = [`${queue}.dlq`, `${other}.dlq`];
+        const { bq } = group.client(queue, {}, group.transport(optionsOf(broker())));
+        bq.handle(U, () => {});
+        for (const topic of [redriven, consumed]) await group.fixture.write(topic, [{ value: B0 }]);
+        await redrive(bq, redriven, { toQueue: queue });
+        for (const topic of [queue, consumed]) {
+          await bq.consume({ queue: topic, maxMessages: 1, waitMs: 60_000 });
+        }
+        assert.deepEqual({
+          redriven: await yearsToExpiry(group, redriven),
+          consumed: await yearsToExpiry(group, consumed),
+          work: await yearsToExpiry(group, queue),
+        }, { redriven: 100, consumed: 100, work: undefined });
+      }),
+    { ignore, sanitize: name === "kafkajs" },
+  );
+}
+
+test("a dead-letter topic with another name is recognized by a snapshot, or by the client's suffix", () => {
+  assert.deepEqual({
+    tool: offsetRetentionMsOf("failed", { snapshot: true }),
+    suffix: offsetRetentionMsOf("orders-dead", { deadLetterQueue: "orders-dead-dead" }),
+    work: offsetRetentionMsOf("orders", { deadLetterQueue: "orders-dead" }),
+    workWithSharedQueue: offsetRetentionMsOf("orders", { deadLetterQueue: "failed" }),
+  }, {
+    tool: 100 * YEAR_MS,
+    suffix: 100 * YEAR_MS,
+    work: undefined,
+    workWithSharedQueue: undefined,
+  });
+});

@@ -1,0 +1,30 @@
+/**
+ * Gives the commits of a consumer a retention time.
+ *
+ * @module
+ */
+
+import { LAST_COMMIT_VERSION_WITH_RETENTION } from "../../../groups/offset_retention.ts";
+import type { Broker, Lookup } from "./shapes.ts";
+import { speaks } from "./requests.ts";
+
+const COMMIT_WITH_RETENTION = { apiKey: 8, apiVersion: LAST_COMMIT_VERSION_WITH_RETENTION };
+
+/**
+ * kafkajs picks the newest version of `OffsetCommit` that it implements, which has no retention
+ * time. So it is offered only the last version that has one, if the node supports that version.
+ */
+export function commitWithRetention(broker: Broker, retentionTime: number): void {
+  const { offsetCommit } = broker;
+  const value: Lookup = (apiKey, definition) =>
+    broker.lookupRequest(apiKey, {
+      ...definition as object,
+      versions: [COMMIT_WITH_RETENTION.apiVersion],
+    });
+  const view = Object.create(broker, { lookupRequest: { value } });
+  broker.offsetCommit = (request) =>
+    offsetCommit.call(speaks(broker, COMMIT_WITH_RETENTION) ? view : broker, {
+      ...request,
+      retentionTime,
+    });
+}

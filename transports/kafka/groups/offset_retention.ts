@@ -1,0 +1,31 @@
+/**
+ * Decides how long the broker keeps a subscriber's committed offsets.
+ *
+ * Removing a dead letter only commits the group's offset past it; the record stays on its topic.
+ * Kafka expires the offsets of a topic that no member of the group subscribes to, after seven days
+ * by default, and the removed records would then be dead letters again. So commits on a dead-letter
+ * topic carry a retention time of their own, which needs no extra ACL.
+ *
+ * Other commits keep the broker's default, so that the broker still forgets abandoned groups.
+ *
+ * @module
+ */
+
+import type { SubscribeOptions } from "@bq/core/transport";
+
+/** The last version of the request `OffsetCommit` that has a retention time. */
+export const LAST_COMMIT_VERSION_WITH_RETENTION: number = 4;
+
+const HUNDRED_YEARS_MS = 100 * 365 * 86_400_000;
+
+/** Returns the retention for a subscriber's commits, or `undefined` for the broker's default. */
+export function offsetRetentionMsOf(
+  queue: string,
+  { snapshot, deadLetterQueue }: Pick<SubscribeOptions, "snapshot" | "deadLetterQueue">,
+): number | undefined {
+  // A client with its own dead-letter suffix reveals it in the name of this queue's dead letters.
+  const hasOwnSuffix = deadLetterQueue?.startsWith(queue) &&
+    queue.endsWith(deadLetterQueue.slice(queue.length));
+  // Only tools read snapshots, and their dead-letter topic may have any name.
+  return snapshot || queue.endsWith(".dlq") || hasOwnSuffix ? HUNDRED_YEARS_MS : undefined;
+}

@@ -41,6 +41,7 @@ import { assertAddress } from "./connecting/addresses.ts";
 import type { AmqpOutgoing } from "./client.ts";
 import { type BrokerConnection, SESSION_BUFFER } from "./connection.ts";
 import type { Topics } from "./connecting/topics.ts";
+import type { CopyTargets } from "./receiving/copy_targets.ts";
 import type { DeliveryLimits } from "./receiving/delivery_limits.ts";
 import type { Filters } from "./receiving/filters.ts";
 import { connectionError } from "./errors.ts";
@@ -81,6 +82,8 @@ export interface SourceSetup {
   readonly suspectDetector: SuspectDetector;
   /** The broker's own limits of deliveries. */
   readonly limits: DeliveryLimits;
+  /** Finds the name to which the copies of a queue are sent. */
+  readonly copyTargets: CopyTargets;
   /** Warns of a filter that may discard copies. */
   readonly filters: Filters;
   /** Keeps links from changing a multicast address. */
@@ -477,13 +480,15 @@ export class ArtemisSource implements Source<Arrival> {
     outgoing: Outgoing,
     overrides?: MessageOptions,
   ): Promise<SettleResult> {
-    const { window, filters, context: { clock } } = this.#setup;
+    const { window, filters, copyTargets, context: { clock } } = this.#setup;
     const { handle: arrival } = entry;
-    if (queue === this.#book.queue) void this.#book.track(filters.check(queue));
-    const isStillHeld = await this.#book.write(entry, queue, (deadline) => {
+    const isCopy = queue === this.#book.queue;
+    if (isCopy) void filters.check(queue);
+    const isStillHeld = await this.#book.write(entry, queue, async (deadline) => {
       assertAddress(queue);
-      return window.publish(
-        queue,
+      const target = isCopy ? (await firstOf(copyTargets.of(queue), deadline)).name : queue;
+      return await window.publish(
+        target,
         [toMessage(outgoing, clock.now(), arrival.received, overrides)],
         deadline,
       );

@@ -10,6 +10,7 @@ import {
   type Delivery,
   type Driver,
   type DriverAdmin,
+  firstOf,
   optionsOfUrl,
   type Peeked,
   type PeekOptions,
@@ -30,6 +31,7 @@ import { browse, isMissing, listQueues, sizeOf } from "./admin/admin.ts";
 import { assertAddress } from "./connecting/addresses.ts";
 import type { AmqpOutgoing } from "./client.ts";
 import { BrokerConnection, type Dialler } from "./connection.ts";
+import { CopyTargets } from "./receiving/copy_targets.ts";
 import { DeliveryLimits } from "./receiving/delivery_limits.ts";
 import { diagnose, schedulerFaults } from "./admin/diagnose.ts";
 import { Filters } from "./receiving/filters.ts";
@@ -127,7 +129,7 @@ export function artemis(
       opened = partsOf(connection, context, nativeMessages, closed);
       return opened;
     },
-    publish({ window, context, connection, topics }, queue, messages, signal) {
+    publish({ window, context, connection, topics, copyTargets }, queue, messages, signal) {
       const nowMs = context.clock.now();
       const written = messages.map((one) => {
         const stored = one.timer?.properties;
@@ -138,10 +140,19 @@ export function artemis(
         return toMessage(one, nowMs, exported ?? (one.from && nativeMessages.get(one.from)));
       });
       const source = messages[0]?.from?.queue;
-      const send = (): Promise<readonly PublishOutcome[]> => window.publish(queue, written, signal);
-      if (source === undefined || source === queue || !connection.up) return send();
+      const send = (target: string): Promise<readonly PublishOutcome[]> =>
+        window.publish(target, written, signal);
+      // A timer, or a message that a tool puts back, must reach the queue that it belongs to.
+      const isTimer = source === undefined && messages.some(({ timer }) => timer !== undefined);
+      if (source === queue || isTimer) {
+        return firstOf(copyTargets.of(queue), signal).then(
+          ({ name }) => send(name),
+          (error) => messages.map(() => outcomeOf(`publish to '${queue}'`, error, false)),
+        );
+      }
+      if (source === undefined || !connection.up) return send(queue);
       return topics.refusalOfMove(source, queue).then((error) =>
-        error === undefined ? send() : messages.map(() => ({ status: "failed", error }))
+        error === undefined ? send(queue) : messages.map(() => ({ status: "failed", error }))
       );
     },
     async listen(open, book) {
@@ -237,6 +248,7 @@ function partsOf(
   const senders = new Map<string, Publisher>();
   const topics = new Topics(connection, context.clock);
   const limits = new DeliveryLimits(connection, context);
+  const copyTargets = new CopyTargets(connection, context, limits);
   const window = new PublishWindow<AmqpOutgoing>({
     closed,
     limits: BATCH_LIMITS,
@@ -261,7 +273,8 @@ function partsOf(
     countCorrector: new CountCorrector(),
     suspectDetector: new SuspectDetector(),
     limits,
-    filters: new Filters(connection, context, limits),
+    copyTargets,
+    filters: new Filters(context, copyTargets),
   };
 }
 

@@ -23,6 +23,7 @@ import {
   settingsOf,
 } from "../connecting/settings.ts";
 import { ask } from "../connecting/management.ts";
+import { findQueueElsewhere, shortNameProblem } from "../connecting/short_names.ts";
 
 /** The capability of a broker that schedules messages. */
 const SCHEDULER = "DELAYED_DELIVERY";
@@ -130,6 +131,14 @@ async function addressFaults(
 ): Promise<Fault[]> {
   const settings = await settingsOf(broker, clock, queue);
   const own = await queueSettingsOf(broker, clock, queue);
+  const elsewhere = own === undefined ? await findQueueElsewhere(broker, clock, queue) : undefined;
+  if (elsewhere !== undefined) {
+    const message = shortNameProblem(queue, elsewhere);
+    return [
+      { level: "error", message, cure: `use its full name, '${elsewhere.fullName}'` },
+      ...await addressFaults(broker, clock, elsewhere.fullName),
+    ];
+  }
   const faults = lossFaults(queue, settings, own);
   if (own !== undefined) return faults;
   const refuses = settings.autoCreateQueues === false ||

@@ -70,16 +70,31 @@ export async function queueSettingsOf(
   clock: Clock,
   queue: string,
 ): Promise<QueueSettings | undefined> {
-  const [address, name] = queue.split("::");
-  const filter = JSON.stringify({ field: "address", operation: "EQUALS", value: address });
+  const [address = queue, name] = queue.split("::");
+  const data = await queuesWhere(broker, clock, queue, "address", address);
+  const named = data.find((one) => one["name"] === (name ?? address));
+  // A link to an address takes an anycast queue of any name.
+  return named ?? data.find((one) => name === undefined && one["routingType"] === "ANYCAST");
+}
+
+/**
+ * Lists the queues whose `field` has this value.
+ *
+ * @param queue The name that error messages mention.
+ */
+export async function queuesWhere(
+  broker: BrokerConnection,
+  clock: Clock,
+  queue: string,
+  field: "address" | "name",
+  value: string,
+): Promise<QueueSettings[]> {
+  const filter = JSON.stringify({ field, operation: "EQUALS", value });
   const question = {
     resource: "broker",
     operation: "listQueues",
     parameters: [filter, 1, MAX_QUEUES],
   };
   const answer = await ask(broker, clock, `read the settings of '${queue}'`, question);
-  const { data } = JSON.parse(String(answer)) as { data: QueueSettings[] };
-  const named = data.find((one) => one["name"] === (name ?? address));
-  // A link to an address takes an anycast queue of any name.
-  return named ?? data.find((one) => name === undefined && one["routingType"] === "ANYCAST");
+  return (JSON.parse(String(answer)) as { data: QueueSettings[] }).data;
 }

@@ -2,12 +2,15 @@
  * Keeps links from changing a multicast address. Artemis adds the routing type anycast to the address of a link that
  * asks for a queue, and from then on gives no subscription to a receiver that names no routing type.
  *
+ * The same checks refuse a short name (see `short_names.ts`) as the target of a tool or of a dead letter.
+ *
  * @module
  */
 
 import { asError, type Clock, ConnectionError } from "@bq/core/transport";
 import type { BrokerConnection } from "../connection.ts";
 import { ARTEMIS_PRODUCT, manage } from "./management.ts";
+import { findQueueElsewhere, shortNameProblem } from "./short_names.ts";
 
 /** Most queues of one address that are read. */
 const MAX_QUEUES = 1_000;
@@ -60,13 +63,15 @@ export class Topics {
    *
    * @param doing The purpose, for messages.
    * @returns True when the queue is known to exist.
-   * @throws {ConnectionError} when the link would change a topic.
+   * @throws {ConnectionError} when the link would change a topic, or send to a short name.
    */
   async check(doing: string, queue: string): Promise<boolean> {
     // A worker must be able to drain a broker that is too full to take a question.
-    const address = await this.#read(doing, queue).catch(() => undefined);
+    const address = await this.#read(doing, queue).catch(() => null);
+    if (address === null) return false;
     if (address?.isMulticastOnly) this.watch(queue);
-    const refusal = address && refusalOf(doing, queue, address);
+    const refusal = (address && refusalOf(doing, queue, address)) ??
+      await this.#refusalOfShortName(doing, queue, address).catch(() => undefined);
     if (refusal !== undefined) throw refusal;
     return address !== undefined && hasQueue(address, queue);
   }
@@ -79,12 +84,28 @@ export class Topics {
     const nowMs = this.#clock.elapsed();
     if (this.#accepted?.move === move && nowMs < this.#accepted.untilMs) return undefined;
     const doing = `publish to '${queue}'`;
-    const refusal = await this.#read(doing, queue).then(
-      (address) => address && refusalOf(doing, queue, address, source),
-      asError,
-    );
+    const refusal = await this.#read(doing, queue).then((address) =>
+      (address && refusalOf(doing, queue, address, source)) ??
+        this.#refusalOfShortName(doing, queue, address)
+    ).catch(asError);
     if (refusal === undefined) this.#accepted = { move, untilMs: nowMs + ACCEPTED_MS };
     return refusal;
+  }
+
+  async #refusalOfShortName(
+    doing: string,
+    queue: string,
+    address: Address | undefined,
+  ): Promise<Error | undefined> {
+    const hasAnycastQueue = address?.queues.some(({ routingType }) => routingType === "ANYCAST");
+    if (hasAnycastQueue || this.#isForbidden) return undefined;
+    const elsewhere = await findQueueElsewhere(this.#connection, this.#clock, queue).catch(
+      (error) => Object(error).code === "unsupported" ? undefined : Promise.reject(error),
+    );
+    return elsewhere && new ConnectionError(
+      `Cannot ${doing}: ${shortNameProblem(queue, elsewhere)}; ` +
+        `use its full name, '${elsewhere.fullName}'`,
+    );
   }
 
   /** Returns undefined when the address does not exist, or the broker does not tell. */

@@ -9,7 +9,7 @@ import type { BrokerConnection } from "../connection.ts";
 import { deliveryLimitOf } from "../connecting/settings.ts";
 
 /** Longest time for which the close of a subscription waits for the answer, in milliseconds. */
-export const WAIT_MS = 2_000;
+const WAIT_MS = 2_000;
 
 /** Asks once for each queue, because the broker logs each refusal. */
 export class DeliveryLimits {

@@ -5,10 +5,8 @@
  * @module
  */
 
-import { sleep, type TransportContext } from "@bq/core/transport";
-import type { BrokerConnection } from "../connection.ts";
-import { type DeliveryLimits, WAIT_MS } from "./delivery_limits.ts";
-import { queueSettingsOf } from "../connecting/settings.ts";
+import type { TransportContext } from "@bq/core/transport";
+import type { CopyTargets } from "./copy_targets.ts";
 
 /** A text in quotes, or a name. */
 const TOKEN = /'[^']*'|"[^"]*"|[\p{L}_$][\p{L}\d_$]*/gu;
@@ -47,35 +45,23 @@ function isUnsafe(name: string, rest: string, isNegated: boolean): boolean {
   return CHANGED.some((names) => names.test(name));
 }
 
-/** Reads the filter of a queue at its first copy, so that a worker that makes none pays no call. */
+/** Checks the filter of a queue at its first copy. It shares that lookup with `CopyTargets`. */
 export class Filters {
-  readonly #connection: BrokerConnection;
   readonly #context: TransportContext;
-  readonly #limits: DeliveryLimits;
+  readonly #targets: CopyTargets;
   readonly #checked: Set<string> = new Set();
 
-  constructor(connection: BrokerConnection, context: TransportContext, limits: DeliveryLimits) {
-    this.#connection = connection;
+  constructor(context: TransportContext, targets: CopyTargets) {
     this.#context = context;
-    this.#limits = limits;
+    this.#targets = targets;
   }
 
   /** Warns once for each queue, and is silent without the permission `manage`. It never rejects. */
   async check(queue: string): Promise<void> {
-    // The broker logs each refusal.
-    if (this.#checked.has(queue) || this.#limits.isRefused) return;
+    if (this.#checked.has(queue)) return;
     this.#checked.add(queue);
-    await sleep(this.#context.clock, WAIT_MS, this.#ask(queue));
-  }
-
-  async #ask(queue: string): Promise<void> {
-    const settings = await queueSettingsOf(this.#connection, this.#context.clock, queue).catch(
-      () => {
-        // On a working connection the failure may last, and each copy would then ask again.
-        if (!this.#connection.up) this.#checked.delete(queue);
-      },
-    );
-    const fields = unsafeFields(String(settings?.["filter"] ?? "")).join(", ");
+    const target = await this.#targets.of(queue).catch(() => void this.#checked.delete(queue));
+    const fields = unsafeFields(String(target?.settings?.["filter"] ?? "")).join(", ");
     if (fields === "") return;
     this.#context.emit({
       type: "warning",

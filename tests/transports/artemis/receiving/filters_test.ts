@@ -18,6 +18,7 @@ import { redrive } from "@bq/core/redrive";
 import assert from "node:assert/strict";
 import { linkOf } from "../../../../features/companion/admin.ts";
 import { linePages } from "../../../../features/companion/fair/waiting.ts";
+import { CopyTargets } from "../../../../transports/artemis/receiving/copy_targets.ts";
 import { DeliveryLimits } from "../../../../transports/artemis/receiving/delivery_limits.ts";
 import { Filters, unsafeFields } from "../../../../transports/artemis/receiving/filters.ts";
 import { ARTEMIS_PRODUCT } from "../../../../transports/artemis/connecting/management.ts";
@@ -194,7 +195,8 @@ test("a failed read of a filter is repeated only if the connection was down", as
       throw new Error("no answer");
     };
     const connection = { up, product: ARTEMIS_PRODUCT, session } as unknown as BrokerConnection;
-    const filters = new Filters(connection, context(), new DeliveryLimits(connection, context()));
+    const limits = new DeliveryLimits(connection, context());
+    const filters = new Filters(context(), new CopyTargets(connection, context(), limits));
     for (let copy = 0; copy < 3; copy++) await filters.check("orders");
     assert.equal(questions, up ? 1 : 3);
   }

@@ -4,7 +4,6 @@
  * @module
  */
 
-import { Once } from "../../core/once.ts";
 import { messageOf } from "../../core/thrown.ts";
 import type { BabelQueue } from "../../runtime/babel_queue.ts";
 import { firstOf } from "../../internal/util/time_outs.ts";
@@ -18,6 +17,7 @@ import {
   moveOf,
   type Step,
 } from "./batch.ts";
+import { GroupWarnings } from "./group_warnings.ts";
 import { type RedriveOptions, type ResolvedOptions, resolveOptions } from "./options.ts";
 import { plan } from "./plan.ts";
 import { RedriveError, type RedriveItem, type RedriveResult } from "./result.ts";
@@ -130,22 +130,6 @@ async function takeTurn(
   }
 }
 
-/** Makes a function that warns once for each other group whose dead letters the run moves. */
-function groupWatch(source: Source): (delivery: Delivery, target: string) => void {
-  const groups = source.transport.forTools?.groups;
-  const warned = new Once();
-  return ({ copyFor }, target) => {
-    if (groups === undefined || !copyFor?.startsWith(groups.markStartOf(target))) return;
-    const { noun, own } = groups;
-    const group = copyFor.slice(groups.markStartOf(target).length);
-    if (group === own || !warned.first(group)) return;
-    source.warn(
-      `this run reads '${source.queue}' as the ${noun} '${own}', and moves messages that failed in '${group}'; ` +
-        `each ${noun} has its own position there, so a redrive as '${group}' runs them too`,
-    );
-  };
-}
-
 async function* run(
   source: Source,
   options: ResolvedOptions,
@@ -167,12 +151,15 @@ async function* run(
     }
     return;
   }
-  const watch = groupWatch(source);
+  const groupWarnings = new GroupWarnings(source);
   const decide = (deliveries: readonly Delivery[]): Promise<(Step & { item: RedriveItem })[]> =>
     Promise.all(deliveries.map(async (delivery) => {
       const item = await plan(delivery, queue, options, checkTarget);
-      if (item.skipped) return { delivery, item };
-      watch(delivery, item.to);
+      if (item.skipped) {
+        groupWarnings.noteSkipped(delivery);
+        return { delivery, item };
+      }
+      groupWarnings.noteMoved(delivery, item.to);
       return { delivery, item, action: await moveOf(item, delivery.body, source, options) };
     }));
   // A run that picks single messages leaves the others in place. With `max`, the next run must meet other

@@ -97,7 +97,12 @@ export async function redriveInGroups(
         /1 of the plan do not record which/,
       )
     );
+    // A run republishes the letters of `billing` that it skips.
+    const doublings = (): number => heard.filter((text) => /finds each twice/.test(text)).length;
+    await redrive(stranger, dlq, { select: () => false });
+    assert.equal(doublings(), 1);
     await redrive(stranger, dlq);
+    assert.equal(doublings(), 1);
     assert.match(
       heard.join(),
       /as the \w+ 'babelqueue', and moves messages that failed in 'billing'/,

@@ -1,0 +1,56 @@
+/**
+ * Warns when a redrive can make another service run a message twice. On Kafka and Pulsar, several
+ * groups can share a dead-letter topic, and each has its own position there. A dead letter's
+ * `copyFor` mark, `<topic>/<group>`, names the group in which it failed.
+ *
+ * @module
+ */
+
+import { Once } from "../../core/once.ts";
+import type { Delivery } from "../../transports/kit/transport.ts";
+import type { Source } from "./source.ts";
+
+/** The warnings of one run. */
+export class GroupWarnings {
+  readonly #source: Source;
+  readonly #movedGroups: Once = new Once();
+  #hasWarnedOfSkipped = false;
+
+  constructor(source: Source) {
+    this.#source = source;
+  }
+
+  /** Warns once for each other group whose dead letters the run moves. */
+  noteMoved({ copyFor }: Delivery, target: string): void {
+    const source = this.#source;
+    const groups = source.transport.forTools?.groups;
+    if (groups === undefined || !copyFor?.startsWith(groups.markStartOf(target))) return;
+    const { noun, own } = groups;
+    const group = copyFor.slice(groups.markStartOf(target).length);
+    if (group === own || !this.#movedGroups.first(group)) return;
+    source.warn(
+      `this run reads '${source.queue}' as the ${noun} '${own}', and moves messages that failed in '${group}'; ` +
+        `each ${noun} has its own position there, so a redrive as '${group}' runs them too`,
+    );
+  }
+
+  /**
+   * Warns once if the run skips a dead letter of another group, because it then republishes the
+   * letter to every group. Acknowledging it without a copy would be wrong: an operator who reads
+   * as a separate group would not find it in a later run.
+   */
+  noteSkipped({ copyFor }: Delivery): void {
+    const source = this.#source;
+    const groups = source.transport.forTools?.groups;
+    if (groups === undefined || copyFor === undefined || this.#hasWarnedOfSkipped) return;
+    const { noun, own } = groups;
+    // A skipped message has no target, so only the end of its mark can be compared.
+    if (copyFor.endsWith(`/${own}`)) return;
+    this.#hasWarnedOfSkipped = true;
+    source.warn(
+      `this run skips dead letters of another ${noun} than '${own}', and republishes them to the end of ` +
+        `'${source.queue}'; that ${noun} then finds each twice, and its redrive would run them twice: ` +
+        `connect as the ${noun} that failed, and give each its own 'deadLetter.queue'`,
+    );
+  }
+}

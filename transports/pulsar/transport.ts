@@ -25,6 +25,7 @@ import {
   urlAndOptions,
 } from "@bq/core/transport";
 import { Admin } from "./clients/admin_api.ts";
+import { ExpiryWarnings } from "./clients/expiry_warnings.ts";
 import { MAX_BATCHES, type SettledMembers } from "./receiving/batches.ts";
 import { KEEPS_PROCESS, loadClient, type OwnClient } from "./clients/load.ts";
 import { NativeAdapter } from "./clients/native.ts";
@@ -146,6 +147,7 @@ interface Open {
   readonly connections: Connections;
   readonly publisher: Publisher;
   readonly admin: Admin;
+  readonly expiryWarnings: ExpiryWarnings;
   /** The client of a `pulsar://` URL. */
   readonly own: OwnClient | undefined;
   /** The native message of each delivery, for a publish that continues it. */
@@ -192,11 +194,13 @@ async function connect(
 ): Promise<Open> {
   const tlsWarning = tlsWarningOf(options);
   if (tlsWarning) context.emit({ type: "warning", code: "setting", message: tlsWarning });
+  const expiryWarnings = new ExpiryWarnings(context, options.subscription);
   const admin = new Admin(
     options,
     context.clock,
     closed,
     (message) => context.emit({ type: "warning", code: "transport", message }),
+    expiryWarnings,
   );
   const own = options.serviceUrl === undefined ? undefined : await loadClient(options, signal);
   if (own !== undefined && typeof options.credentials === "function") {
@@ -219,6 +223,7 @@ async function connect(
     connections,
     publisher,
     admin,
+    expiryWarnings,
     own,
     closed,
     receivedByDelivery: new WeakMap(),
@@ -249,7 +254,8 @@ async function listen(open: Open, book: Book<Arrival>): Promise<PulsarSource> {
   const countReady = async (): Promise<number> => (await admin.size(topic)).ready;
   const settledMembers = open.settledMembers.get(book.queue) ?? new BoundedMap(MAX_BATCHES);
   open.settledMembers.set(book.queue, settledMembers);
-  const notes = open.crashNotes.get(book.queue) ?? new CrashNotes(options, topic, context);
+  const notes = open.crashNotes.get(book.queue) ??
+    new CrashNotes(options, topic, context, open.expiryWarnings);
   open.crashNotes.set(book.queue, notes);
   publisher.skipSubscriptionCheck(book.queue);
   const size = book.options.snapshot ? await countReady() : Infinity;

@@ -15,6 +15,8 @@ import "./cases/crashes.ts";
 import "./cases/topics.ts";
 import "./cases/deleted_partitions.ts";
 import "./cases/topic_policies.ts";
+import "./cases/expiry.ts";
+import "./cases/fan_out.ts";
 import "./cases/operations.ts";
 import "./cases/sockets.ts";
 import "./cases/hosts.ts";

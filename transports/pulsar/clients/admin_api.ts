@@ -12,6 +12,7 @@ import {
   type QueueSize,
   withTimeout,
 } from "@bq/core/transport";
+import type { ExpiryWarnings } from "./expiry_warnings.ts";
 import { get, put } from "./http.ts";
 import {
   AbsentError,
@@ -71,6 +72,7 @@ interface SubscriptionStats {
   readonly msgInReplay?: number;
   readonly nonContiguousDeletedMessagesRanges?: number;
   readonly msgOutCounter: number;
+  readonly totalMsgExpired?: number;
   readonly unackedMessages: number;
   readonly type?: string;
   readonly subscriptionProperties?: Readonly<Record<string, string>>;
@@ -90,6 +92,7 @@ export class Admin {
   readonly #clock: Clock;
   readonly #closing: AbortSignal;
   readonly #warn: (message: string) => void;
+  readonly #expiryWarnings: ExpiryWarnings;
   /** The topics whose count was reported as too low. */
   readonly #undercounted: Once = new Once();
 
@@ -98,7 +101,9 @@ export class Admin {
     clock: Clock,
     closing: AbortSignal,
     warn: (message: string) => void,
+    expiryWarnings: ExpiryWarnings,
   ) {
+    this.#expiryWarnings = expiryWarnings;
     this.#warn = warn;
     this.#options = options;
     this.#clock = clock;
@@ -501,11 +506,20 @@ export class Admin {
       partitioned ? "partitioned-stats" : "stats",
       signal,
     );
-    return stats === undefined ? [] : Object.values(stats.partitions ?? [stats]);
+    const parts = stats === undefined ? [] : Object.values(stats.partitions ?? [stats]);
+    this.#reportExpired(topic, parts);
+    return parts;
   }
 
   async #subscription(topic: Topic, resource: string): Promise<SubscriptionStats | undefined> {
-    return this.#own(await this.#get<TopicStats>(topic, resource) ?? {});
+    const stats = await this.#get<TopicStats>(topic, resource) ?? {};
+    this.#reportExpired(topic, [stats]);
+    return this.#own(stats);
+  }
+
+  #reportExpired(topic: Topic, parts: readonly TopicStats[]): void {
+    const count = parts.reduce((sum, part) => sum + (this.#own(part)?.totalMsgExpired ?? 0), 0);
+    this.#expiryWarnings.observe(topic, count);
   }
 
   #own({ subscriptions = {} }: TopicStats): SubscriptionStats | undefined {

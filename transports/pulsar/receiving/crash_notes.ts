@@ -19,6 +19,7 @@
 
 import { firstOf, messageOf, Once, sleep, toHex, type TransportContext } from "@bq/core/transport";
 import { Admin, type SubscriptionState } from "../clients/admin_api.ts";
+import type { ExpiryWarnings } from "../clients/expiry_warnings.ts";
 import { isUnsupported } from "../errors.ts";
 import { isBefore, type Position } from "../clients/ids.ts";
 import { idOf, type PulsarReceived } from "../message.ts";
@@ -125,8 +126,13 @@ export class CrashNotes {
   /** The consumers at the last look. */
   #consumers: readonly string[] = [];
 
-  constructor(options: ResolvedOptions, topic: Topic, context: TransportContext) {
-    this.#admin = new Admin(options, context.clock, this.#closed.signal, () => {});
+  constructor(
+    options: ResolvedOptions,
+    topic: Topic,
+    context: TransportContext,
+    expiryWarnings: ExpiryWarnings,
+  ) {
+    this.#admin = new Admin(options, context.clock, this.#closed.signal, () => {}, expiryWarnings);
     this.#topic = topic;
     this.#context = context;
     this.#self = `bq-${toHex(context.bytes(6))}`;

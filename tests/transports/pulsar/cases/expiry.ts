@@ -1,0 +1,38 @@
+/**
+ * The warning about expired messages, which needs only the statistics of a topic.
+ *
+ * @module
+ */
+
+import assert from "node:assert/strict";
+import { B0, U } from "../../../contract/vectors.ts";
+import { eventually } from "../../../fixtures/harness.ts";
+import type { RecordedClient } from "../../../fixtures/queue_fixture.ts";
+import { admin, backlog, topicPath } from "../peer.ts";
+import { it } from "../shared_broker.ts";
+
+function retentionWarnings({ seen }: RecordedClient): string[] {
+  return seen.of("warning").filter(({ code }) => code === "retention").map((one) => one.message);
+}
+
+it("a worker warns once if messages of its own subscription have expired", async (fixture) => {
+  const { place, queue } = fixture;
+  for (const name of ["babelqueue", "other"]) await fixture.createSubscription(name);
+  for (let n = 0; n < 2; n++) await fixture.send(B0);
+  // This does what the broker's periodic TTL check does. It is refused while another one runs.
+  await eventually(async () => {
+    await admin(place, "POST", `${topicPath(queue)}/subscription/babelqueue/expireMessages/1`);
+    assert.equal(await backlog(place, queue), 0);
+  });
+
+  const worker = fixture.client({ deadLetter: true });
+  void worker.bq.handle(U, () => {}).run();
+  await eventually(() => retentionWarnings(worker).length > 0);
+  await worker.bq.size();
+  assert.equal(retentionWarnings(worker).length, 1);
+  assert.match(retentionWarnings(worker)[0]!, /at least 2 of the messages .* have expired.*TTL/);
+
+  const other = fixture.client({}, { subscription: "other" });
+  await other.bq.size();
+  assert.deepEqual(retentionWarnings(other), []);
+});

@@ -1,11 +1,13 @@
 /**
- * Finds the arguments and policies with which RabbitMQ deletes a queue or its messages.
+ * Finds the arguments and policies with which RabbitMQ deletes a queue or its messages, or cuts a
+ * delay short.
  *
  * @module
  */
 
 import { type Fault, notChecked } from "@bq/core/transport";
 import type { QueueDescription } from "../connecting/management.ts";
+import { delayOfQueue } from "../publishing/delays.ts";
 
 /** The counts of deliveries that matter on a quorum queue. */
 export interface DeliveryCounts {
@@ -57,6 +59,15 @@ export function policyFaults(
       limitOf("message-ttl")
     } ms`;
     add("warning", message, remove("message-ttl"));
+  }
+  if (role === "delay" && limitOf("message-ttl") < delayOfQueue(name)) {
+    add(
+      "warning",
+      `a message-ttl of ${limitOf("message-ttl")} ms cuts short the delay of ` +
+        `${delayOfQueue(name)} ms in '${name}', so its messages run early`,
+      "exclude delay queues from the policy that sets 'message-ttl'; their own 'x-message-ttl' " +
+        "must equal the delay in their name",
+    );
   }
   // The argument and the policy may differ, and the types of queues do not agree on the winner.
   const overflows = valuesOf("overflow").map(String);

@@ -54,6 +54,11 @@ export function spareQueueOf(queue: string, delayMs: number): string {
   return `${queue}.delay.0${delayMs}`;
 }
 
+/** Returns the delay that the name of a delay queue states. */
+export function delayOfQueue(delayQueue: string): number {
+  return Number(delayQueue.slice(delayQueue.lastIndexOf(".") + 1));
+}
+
 /** Every name under which messages of a queue may wait. */
 export function delayQueuesOf(queue: string): string[] {
   const namings = [quorumDelayQueueOf, delayQueueOf, spareQueueOf];

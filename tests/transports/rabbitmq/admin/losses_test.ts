@@ -11,6 +11,7 @@ import { BabelQueue } from "@bq/core";
 import { stats } from "@bq/core/operations";
 import type { Transport } from "@bq/core/transport";
 import { rabbitmq, transportFromUrl } from "@bq/rabbitmq";
+import { delayArguments } from "../../../../transports/rabbitmq/publishing/delays.ts";
 import { absentRabbitmq, brokerOfFile, startRabbitmq } from "../../../fixtures/brokers/mod.ts";
 import { bytes } from "../../../fixtures/bytes.ts";
 import { eventually, test } from "../../../fixtures/harness.ts";
@@ -154,6 +155,33 @@ it("a delay queue that expires deletes the messages that wait in it", async (tra
   assert.deepEqual(names.filter((name) => name.startsWith("late")), ["late"]);
   await policy(waiting, { expires: 100 });
   await eventually(async () => await admin.count(waiting) === null);
+});
+
+it("a message-ttl policy cuts short the delays that are longer", async (transport, admin) => {
+  const [second, day] = ["early.delay.001000", "early.delay.0086400000"];
+  await admin.declare("early");
+  await admin.declare(second, delayArguments("early", 1_000, true));
+  await admin.declare(day, delayArguments("early", 86_400_000, true));
+  for (const waiting of [second, day]) await policy(waiting, { "message-ttl": 1_000 });
+  const fault = /message-ttl of 1000 ms cuts short the delay of 86400000 ms/;
+  await seeFault(transport, "early", fault);
+  await eventually(async () =>
+    assertFaults(await uncheckedOf(transport, "early"), /deadLetterQueue/)
+  );
+  assertFaults(await faultsOf(transport, "early"), fault);
+  await admin.put(day, "tomorrow");
+  await eventually(async () => await admin.count("early") === 1);
+});
+
+it("a worker on a stream skips the messages from before its start", async (transport, admin) => {
+  await admin.declare("skipped", { "x-queue-type": "stream" });
+  await admin.put("skipped", "earlier");
+  const { signal: receiving } = new AbortController();
+  const subscription = await transport.subscribe("skipped", { prefetch: 1, receiving, lost() {} });
+  await admin.put("skipped", "later");
+  const [first] = await subscription.receive(1, 30_000);
+  assert.equal(new TextDecoder().decode(first!.body), "later");
+  await subscription.close();
 });
 
 it("a stream deletes its old segments", async (transport, admin) => {

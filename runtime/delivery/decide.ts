@@ -50,6 +50,8 @@ export interface Subject {
   readonly body: Uint8Array;
   /** `meta.queue` of a readable body. */
   readonly metaQueue?: string | null | undefined;
+  /** The queue to which the broker's own routing delivered the message, if the transport knows it. */
+  readonly routedTo?: string | undefined;
   /**
    * True if the body is laid out exactly as this library writes it. A retry copy or a dead letter
    * then needs no second scan of `data`.
@@ -607,7 +609,9 @@ export function toNativeDeadLetterQueue(reason: string, description: string | nu
 
 /** The queue for `original_queue` of a readable message. Contract: C109, G35. */
 export function originalQueue({ subject, policy }: DecisionInput): string {
-  const { metaQueue } = subject;
+  const { metaQueue, routedTo } = subject;
+  // After a fan-out, `meta.queue` may name another service's queue.
+  if (routedTo !== undefined) return routedTo;
   const source = policy.originalQueueOf?.(subject.queue) ?? policy.originalQueue;
   if (source === "received" || typeof metaQueue !== "string") return subject.queue;
   return isBlank(metaQueue) ? subject.queue : metaQueue;

@@ -32,6 +32,7 @@ export function decideDelivery(
     queue: delivery.queue,
     body: delivery.body,
     metaQueue,
+    routedTo: delivery.routedTo,
     reconciled,
     canonical,
     isNearLimit: isCopied && !delivery.isCopy,

@@ -7,6 +7,14 @@
 import type { PublishDelay } from "./policy.ts";
 
 /**
+ * The header in which a copy carries `Delivery.routedTo`, in the broker and in a companion's store.
+ *
+ * @internal Exported for the packages of this library.
+ */
+// Contract: C312a.
+export const HEADER_ROUTED_TO = "bq-routed-to";
+
+/**
  * Describes how a broker differs from the companion's default: queues with plain names that accept
  * any copy. Every field is optional.
  */

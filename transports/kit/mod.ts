@@ -45,7 +45,7 @@ export { type Projection, projectionOf } from "../../core/projection.ts";
 export { asError, messageOf } from "../../core/thrown.ts";
 export { AnswerOrder } from "./answer_order.ts";
 export { Batcher, type BatcherOptions, type BatchLimits } from "./batcher.ts";
-export type { CompanionSupport } from "./companion_support.ts";
+export { type CompanionSupport, HEADER_ROUTED_TO } from "./companion_support.ts";
 export type { BrokerLocation, QueueUse, ReaderGroups, ToolSupport } from "./tool_support.ts";
 export { defineTransport, type UseConnection } from "./define_transport.ts";
 export type {

@@ -258,6 +258,11 @@ export interface Delivery {
   /** The native route; only set by a transport that routes on it. */
   readonly route?: string;
   /**
+   * The queue to which the broker's own routing, such as a RabbitMQ exchange, delivered the
+   * message. A dead letter names it as `original_queue`, in place of `meta.queue`.
+   */
+  readonly routedTo?: string;
+  /**
    * The ordering unit of the message, if the subscriber sets
    * {@linkcode SubscribeOptions.keepsOrder}. Several deliveries of one unit may then be unsettled.
    * When one of them is requeued in its position, the transport immediately reports the later ones

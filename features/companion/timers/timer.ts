@@ -6,7 +6,10 @@
 
 import { isBytes } from "../../../core/bytes.ts";
 import { fromBase64, toBase64Text } from "../../../core/base64.ts";
-import type { CompanionSupport } from "../../../transports/kit/companion_support.ts";
+import {
+  type CompanionSupport,
+  HEADER_ROUTED_TO,
+} from "../../../transports/kit/companion_support.ts";
 import type { Delivery, Outgoing } from "../../../transports/kit/transport.ts";
 
 /** A finished message and its time. */
@@ -56,12 +59,12 @@ export function copyOfDelivery(
   queue: string,
   support: CompanionSupport = {},
 ): Timer["message"] {
-  const { body, headers, key } = delivery;
+  const { body, headers, key, routedTo } = delivery;
   const copyFor = support.copyFor?.(queue);
   const properties = support.propertiesOf?.(delivery);
   return {
     body,
-    headers,
+    headers: routedTo === undefined ? headers : { ...headers, [HEADER_ROUTED_TO]: routedTo },
     ...(key !== undefined && { key }),
     timer: { ...(copyFor !== undefined && { copyFor }), ...(properties && { properties }) },
   };

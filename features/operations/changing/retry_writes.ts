@@ -188,8 +188,9 @@ export class RetryWriter {
   }
 
   #copyOf(delivery: Delivery, { queue, letter: { stored: { copyFor } } }: Retry): Timer["message"] {
-    const { key, timer } = copyOfDelivery(delivery, queue, this.#bq.transport.forCompanion);
-    const { [HEADER_REPLAY_BYPASS]: _marker, ...headers } = delivery.headers;
+    const copy = copyOfDelivery(delivery, queue, this.#bq.transport.forCompanion);
+    const { key, timer } = copy;
+    const { [HEADER_REPLAY_BYPASS]: _marker, ...headers } = copy.headers ?? {};
     const hasKey = key !== undefined && !(delivery instanceof InPlace && key === null);
     return {
       body: resetForRedrive(delivery.body),

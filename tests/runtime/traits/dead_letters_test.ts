@@ -11,7 +11,7 @@ import { type Settlement, SettleWriteError } from "@bq/core/transport";
 import { bytes } from "../../fixtures/bytes.ts";
 import { envelope } from "../../fixtures/client.ts";
 import { test } from "../../fixtures/harness.ts";
-import { REDIS, REDIS_ZSET, SERVICE_BUS, SQS } from "./brokers.ts";
+import { RABBITMQ, REDIS, REDIS_ZSET, SERVICE_BUS, SQS } from "./brokers.ts";
 import { withBroker } from "./fixture.ts";
 
 for (
@@ -27,6 +27,16 @@ for (
       assert.deepEqual(broker.settled.map(({ settlement }) => settlement.kind), [kind]);
     }));
 }
+
+test("RabbitMQ: a dead letter names the queue to which an exchange routed the message", () =>
+  withBroker(RABBITMQ, { maxAttempts: 1 }, async ({ broker, start }) => {
+    broker.put([{ routedTo: "billing" }]);
+    await start(() => Promise.reject(new Error("no")));
+    const { settlement } = broker.settled[0]!;
+    assert(settlement.kind === "deadLetter");
+    const record = JSON.parse(new TextDecoder().decode(settlement.record));
+    assert.equal(record.dead_letter.original_queue, "billing");
+  }));
 
 function refusal({ kind }: Settlement): Error | undefined {
   if (kind !== "retry") return undefined;

@@ -425,6 +425,14 @@ export const DELIVERY_MUTANTS: readonly TraitMutant[] = [
     killedBy: "tests/contract/policy_names_unit_test.ts",
   },
   {
+    name: "RabbitMQ: takes the original queue of a routed message from the body",
+    file: "runtime/delivery/decide.ts",
+    symbol: "originalQueue",
+    text: `routedTo !== undefined`,
+    instead: `routedTo !== undefined && false`,
+    killedBy: "tests/runtime/traits/dead_letters_test.ts",
+  },
+  {
     name: "never takes the original queue from the body",
     file: "runtime/delivery/decide.ts",
     symbol: "originalQueue",

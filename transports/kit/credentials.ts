@@ -22,7 +22,8 @@ export interface Credentials {
 /**
  * Credentials, or a function that returns them before every connect and reconnect. Use a function
  * for rotated passwords and for tokens that expire. Its signal aborts when the connection attempt
- * times out. Redis also calls it at intervals, to renew the login of its open connections.
+ * times out. Redis also calls it at intervals, to renew the login of its open connections, and
+ * RabbitMQ calls it before a JWT expires.
  */
 export type CredentialsOption =
   | Credentials

@@ -31,6 +31,7 @@ import {
 } from "./internals.ts";
 import { loginOf, type Node, type ResolvedOptions, targetOf } from "./options.ts";
 import { refusalOf } from "./connecting/refusal_probe.ts";
+import type { RenewableConnection } from "./connecting/token_renewal.ts";
 
 /** Longest back-off between two dials, in milliseconds. Contract: Q15. */
 const MAX_RECONNECT_DELAY_MS = 5_000;
@@ -353,18 +354,21 @@ export class BrokerConnection {
  * @param options The login and the sockets.
  * @param node The peer.
  * @param signal Destroys the socket when it is aborted during the dial.
+ * @param onLogin Gets the open connection, and the password that the broker accepted.
  */
 export async function dial(
   options: ResolvedOptions,
   node: Node,
   signal: AbortSignal,
+  onLogin?: (connection: RenewableConnection, password: string) => void,
 ): Promise<RabbitConnection> {
   const { default: amqp } = await importClient(
     "amqplib",
     () => import("amqplib").catch(rethrow),
     "2",
   );
-  const target = targetOf(options, node, await loginOf(options, signal));
+  const login = await loginOf(options, signal);
+  const target = targetOf(options, node, login);
   const { hostname, port } = target;
   // The client's types do not know the signal; it hands the socket whatever it gets.
   const socket = {
@@ -374,13 +378,18 @@ export async function dial(
     signal,
     timeout: options.connectTimeoutMs,
   };
-  const connecting: Promise<RabbitConnection> = amqp.connect(target as never, socket as never);
+  const connecting: Promise<RabbitConnection & RenewableConnection> = amqp.connect(
+    target as never,
+    socket as never,
+  );
   try {
-    return await firstOf(connecting, signal, () => {
+    const connection = await firstOf(connecting, signal, () => {
       // It may be up after its time-out.
       connecting.then(cut, () => {});
       throw new Error(`no answer from ${hostname}:${port}`);
     });
+    onLogin?.(connection, login.password);
+    return connection;
   } catch (error) {
     const cause = asError(error ?? new Error("the connection ended while it was opened"));
     if (isRefusedVhost(cause)) {

@@ -7,6 +7,7 @@
 
 import {
   type Delivery,
+  HEADER_ROUTED_TO,
   type HeaderCarrier,
   isBytes,
   NO_HEADERS,
@@ -17,6 +18,7 @@ import {
   type Settlement,
 } from "@bq/core/transport";
 import type { RabbitHeaders, RabbitMessage, RabbitProperties } from "./client.ts";
+import { routedToOf } from "./routed_to.ts";
 
 /** Headers of the contract. Contract: Q1, Q5. */
 const CONTRACT: ReadonlySet<string> = /* @__PURE__ */ new Set([
@@ -31,9 +33,10 @@ const CONTRACT: ReadonlySet<string> = /* @__PURE__ */ new Set([
  * broker's own `x-death` counts as a cycle, and is dropped, when a delay queue sends it to a queue of that
  * record.
  * `bq-deliveries` continues the broker's count on a copy, and is treated like that count.
+ * `bq-routed-to` continues the broker's route, and is set again on each copy.
  */
 const BROKER =
-  /^(CC|BCC|x-death|x-(first|last)-death-.*|x-delivery-count|x-acquired-count|bq-deliveries)$/;
+  /^(CC|BCC|x-death|x-(first|last)-death-.*|x-delivery-count|x-acquired-count|bq-(deliveries|routed-to))$/;
 
 /** The headers in which the broker records why it has dead-lettered a message. */
 const DEATHS = /^x-(death$|(first|last)-death-)/;
@@ -363,20 +366,23 @@ function short(value: string | null | undefined): string | undefined {
 }
 
 /** Makes the delivery of a message. The count beside the body is for a body that cannot be read. Contract: Q7. */
-export function deliveryOf(queue: string, { content, properties }: RabbitMessage): Delivery {
+export function deliveryOf(queue: string, message: RabbitMessage): Delivery {
+  const { content, properties } = message;
+  const routedTo = routedToOf(queue, message);
   const beside = attemptsOf(properties.headers);
   return {
     queue,
     body: new Uint8Array(content.buffer, content.byteOffset, content.byteLength),
     headers: textHeaders(properties.headers),
     counting: beside === undefined ? {} : { beside },
+    ...(routedTo !== undefined && { routedTo }),
   };
 }
 
-/** Properties with fewer headers, for headers that cannot be written again: first all texts and those of the contract, then the contract's alone. */
+/** Properties with fewer headers, for headers that cannot be written again: first all texts and those of the contract, then the contract's and `bq-routed-to` alone. */
 export function lighterProperties(properties: RabbitProperties): readonly RabbitProperties[] {
   const headers = Object.entries(properties.headers ?? {});
-  const contract = headers.filter(([name]) => isContract(name));
+  const contract = headers.filter(([name]) => isContract(name) || name === HEADER_ROUTED_TO);
   const texts = headers.filter(([name, value]) => isContract(name) || typeof value === "string");
   return [texts, contract].map((kept) => ({ ...properties, headers: Object.fromEntries(kept) }));
 }

@@ -65,9 +65,10 @@ export interface RabbitmqOptions extends DeprecatedOptions {
   readonly client?: RabbitConnection;
   /**
    * User and password, or a function that returns them before every connection attempt. Use a
-   * function for rotated passwords and for tokens that expire. `username` is `guest` by default. It
-   * overrides a login in the URL, with the warning `setting`. Do not combine it with
-   * `clientOptions.credentials`.
+   * function for rotated passwords and for tokens that expire. If the password is a JWT, the
+   * function is also called before the token expires, to renew it on the open connection.
+   * `username` is `guest` by default. The option overrides a login in the URL, with the warning
+   * `setting`. Do not combine it with `clientOptions.credentials`.
    *
    * @default {undefined}
    */

@@ -74,6 +74,7 @@ import { type Draft, Publication } from "./publishing/publication.ts";
 import type { Publisher } from "./publisher.ts";
 import { PullConsumer } from "./receiving/pull.ts";
 import { PushConsumer } from "./receiving/push.ts";
+import { routedToOf, withRoutedTo } from "./routed_to.ts";
 
 /**
  * The longest wait in this process for a delay that the broker cannot apply. The message stays
@@ -227,8 +228,14 @@ export class RabbitmqSource implements Source<Arrived> {
         if (this.#book.options.snapshot) {
           // A tool that only peeks at a message requeues it, which raises its count. Tell the tool
           // how many more peeks are safe, and attach the native properties for an export.
-          delivery = { ...delivery, deliveriesLeft: this.#peeksLeftOf(one.message) };
-          withOriginal(delivery, originalOf(one.message, this.#user));
+          const { routedTo, ...rest } = delivery;
+          delivery = { ...rest, deliveriesLeft: this.#peeksLeftOf(one.message) };
+          // A message that a tool moves out of its routed queue no longer belongs there. That queue
+          // may even be a dead-letter queue, which another client fills through an exchange.
+          if (routedTo !== undefined && routedTo !== delivery.queue) {
+            delivery = { ...delivery, routedTo };
+          }
+          withOriginal(delivery, originalOf(one.message, this.#user, routedTo));
         }
         return this.#book.enter(delivery, one);
       });
@@ -475,7 +482,7 @@ export class RabbitmqSource implements Source<Arrived> {
     let open = this.#openWrites.get(arrived);
     if (open === undefined) {
       const withdrawn = new AbortController();
-      const copy = this.#publicationOf(draft);
+      const copy = this.#publicationOf(draft, arrived);
       open = { copy, withdrawn, outcome: this.#write(copy, arrived, withdrawn.signal) };
       this.#openWrites.set(arrived, open);
     }
@@ -518,7 +525,7 @@ export class RabbitmqSource implements Source<Arrived> {
     const { signal, end } = firstOf([arrived.consumerChannel.dead, this.#book.stopped]);
     await sleep(clock, Math.min(delayMs, MAX_LOCAL_DELAY_MS), signal).finally(end);
     // The delay may have used up the time of the first write.
-    const copy = this.#publicationOf({ ...draft, place: { queue } });
+    const copy = this.#publicationOf({ ...draft, place: { queue } }, arrived);
     const write = (deadline: AbortSignal) => this.#write(copy, arrived, deadline);
     return [await withTimeout(WRITE_TIMEOUT_MS, clock, this.#book.ended, write)];
   }
@@ -535,7 +542,7 @@ export class RabbitmqSource implements Source<Arrived> {
     );
     const draft = { place: { queue: this.#book.queue }, body: message.content, properties };
     for (let failures = 1; !deadline.aborted; failures++) {
-      const outcome = await this.#write(this.#publicationOf(draft), arrived, deadline);
+      const outcome = await this.#write(this.#publicationOf(draft, arrived), arrived, deadline);
       if (outcome.status === "confirmed") return consumerChannel.ack(message);
       if (deadline.aborted) break;
       // The broker's limit was lowered since it took the message, so no copy can ever be written.
@@ -546,9 +553,11 @@ export class RabbitmqSource implements Source<Arrived> {
     return false;
   }
 
-  #publicationOf(draft: Draft): Publication {
+  #publicationOf(draft: Draft, { message }: Arrived): Publication {
+    const properties = withRoutedTo(draft.properties, routedToOf(this.#book.queue, message));
     const inheritsHeaders = true;
-    return new Publication(draft, inheritsHeaders, this.#setup.options.delayExchange);
+    const { delayExchange } = this.#setup.options;
+    return new Publication({ ...draft, properties }, inheritsHeaders, delayExchange);
   }
 
   /** The write ends with the channel, because the broker then requeues the original. */

@@ -57,6 +57,8 @@ import { fromNative, REWRITE_CHANGES } from "./receiving/original.ts";
 import { rabbitmqPolicy } from "./policy.ts";
 import { Publication } from "./publishing/publication.ts";
 import { Publisher } from "./publisher.ts";
+import { carriedRoutedTo, routedToOf, withRoutedTo } from "./routed_to.ts";
+import { renewToken } from "./connecting/token_renewal.ts";
 import { type ConnectionWithQueues, RabbitmqSource, type SourceSetup } from "./subscription.ts";
 import { toolSupport } from "./admin/tool_support.ts";
 import { Turns } from "./admin/turns.ts";
@@ -195,7 +197,7 @@ async function connect(
   const ignoredTls = ignoredTlsOf(options);
   if (ignoredTls) context.emit({ type: "warning", code: "setting", message: ignoredTls });
   const guaranteeWarnings = new GuaranteeWarnings(context);
-  const [publishing, receiving] = connectionsOf(options, context, guaranteeWarnings);
+  const [publishing, receiving] = connectionsOf(options, context, guaranteeWarnings, closed);
   try {
     await firstOf(publishing.broker.open(), signal);
   } catch (error) {
@@ -226,15 +228,23 @@ function connectionsOf(
   options: ResolvedOptions,
   context: TransportContext,
   guaranteeWarnings: GuaranteeWarnings,
+  closed: AbortSignal,
 ): [ConnectionWithQueues, ConnectionWithQueues] {
   const { clock, random, emit } = context;
   const credentials = watchCredentials(options.credentials, context);
   const down = new Set<BrokerConnection>();
   const bound: Bound = new Map();
   const addresses = nodesOf(options);
+  const renewal = { credentials, timeoutMs: options.connectTimeoutMs, context, closed };
   const nodes = new Nodes({
     nodes: addresses,
-    dial: (node, signal) => dial({ ...options, credentials }, node, signal),
+    dial: (node, signal) =>
+      dial(
+        { ...options, credentials },
+        node,
+        signal,
+        (connection, password) => void renewToken(connection, password, renewal),
+      ),
     timeoutMs: options.connectTimeoutMs,
     clock,
     random,
@@ -284,8 +294,23 @@ function publicationOf(open: Open, queue: string, message: Outgoing): Publicatio
     : verbatim
     ? verbatimProperties(origin, userOf(options))
     : continuedProperties(origin, body, headers, userOf(options));
-  const draft = { place: { queue, delayMs }, body, properties };
+  const routedTo = routedToOfOutgoing(message, origin);
+  const draft = { place: { queue, delayMs }, body, properties: withRoutedTo(properties, routedTo) };
   return new Publication(draft, origin !== undefined, options.delayExchange);
+}
+
+/** Returns the routed queue of a message that is imported, put back, moved, or released by a timer. */
+function routedToOfOutgoing(
+  { from, headers, timer, verbatim }: Outgoing,
+  origin: RabbitMessage | Pick<RabbitMessage, "properties"> | undefined,
+): string | undefined {
+  if (origin === undefined) {
+    return from?.routedTo ?? carriedRoutedTo(timer === undefined ? from?.headers : headers);
+  }
+  if (from === undefined || !("fields" in origin)) {
+    return carriedRoutedTo(origin.properties.headers);
+  }
+  return verbatim ? routedToOf(from.queue, origin) : from.routedTo;
 }
 
 /** Returns the message of an unsettled delivery, as it came. */

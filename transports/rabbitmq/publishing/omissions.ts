@@ -4,7 +4,7 @@
  * @module
  */
 
-import type { Outgoing, TransportContext } from "@bq/core/transport";
+import { HEADER_ROUTED_TO, type Outgoing, type TransportContext } from "@bq/core/transport";
 import { isForeign } from "../message.ts";
 
 /** Warns once of reserved headers. */
@@ -17,9 +17,11 @@ export class Omissions {
   }
 
   /** Looks at a message that is about to be published. */
-  check(queue: string, { headers }: Outgoing): void {
+  check(queue: string, { headers, timer }: Outgoing): void {
     if (this.#warned || headers === undefined) return;
-    const reserved = Object.keys(headers).filter((name) => !isForeign(name));
+    const isKept = (name: string): boolean =>
+      isForeign(name) || (name === HEADER_ROUTED_TO && timer !== undefined);
+    const reserved = Object.keys(headers).filter((name) => !isKept(name));
     if (reserved.length === 0) return;
     this.#warned = true;
     const message = `a message for '${queue}' is published without these headers, whose names ` +

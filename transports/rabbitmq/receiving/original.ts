@@ -8,6 +8,7 @@ import { type BrokerCause, isBytes, type Original } from "@bq/core/transport";
 import { Buffer } from "node:buffer";
 import type { RabbitHeaders, RabbitMessage, RabbitProperties } from "../client.ts";
 import { deathOf, verbatimProperties } from "../message.ts";
+import { withRoutedTo } from "../routed_to.ts";
 
 /** What a look cannot keep. */
 export const REWRITE_CHANGES: string =
@@ -23,10 +24,20 @@ const REASONS: ReadonlyMap<string, string> = new Map([
   ["delivery_limit", "it reached the delivery limit of its queue"],
 ]);
 
-/** @param user User of the connection. */
-export function originalOf(message: RabbitMessage, user: string | undefined): Original {
+/**
+ * @param user User of the connection.
+ * @param routedTo The queue to which an exchange routed the message.
+ */
+export function originalOf(
+  message: RabbitMessage,
+  user: string | undefined,
+  routedTo: string | undefined,
+): Original {
   const death = deathOf(message.properties.headers);
-  return { cause: death && causeOf(death), native: () => verbatimProperties(message, user) };
+  return {
+    cause: death && causeOf(death),
+    native: () => withRoutedTo(verbatimProperties(message, user), routedTo),
+  };
 }
 
 /** Reads the native form of an export. */

@@ -1,0 +1,120 @@
+/**
+ * Getters in the TLS options are read for each connection, so that a renewed client certificate
+ * reaches a running worker.
+ *
+ * @module
+ * @level long
+ * @portable long
+ */
+
+import { mkdir, mkdtemp, rm, writeFile } from "node:fs/promises";
+import { join } from "node:path";
+import type { Transport } from "@bq/core/transport";
+import { rabbitmq } from "@bq/rabbitmq";
+import { redis } from "@bq/redis";
+import { Redis } from "ioredis";
+import { root } from "../../tools/shell.ts";
+import { U } from "../contract/vectors.ts";
+import {
+  absent,
+  absentRabbitmq,
+  absentRedis,
+  type Certificates,
+  makeCertificates,
+  startRabbitmq,
+  startRedis,
+  TLS_OFFSET,
+} from "../fixtures/brokers/mod.ts";
+import { eventually, test } from "../fixtures/harness.ts";
+import { QueueFixture } from "../fixtures/queue_fixture.ts";
+
+const hasNoOpenssl = await absent("openssl", () => makeCertificates());
+
+/** A broker that requires a client certificate on its TLS port. */
+interface Setup {
+  /** A transport without TLS. */
+  readonly plain: Transport;
+  secure(tls: Certificates): Transport;
+  /** Makes the broker trust only this authority for clients, and closes its connections. */
+  trustOnly(ca: string): Promise<void>;
+}
+
+async function assertRenewalArrives(
+  fixture: QueueFixture,
+  first: Certificates,
+  { plain, secure, trustOnly }: Setup,
+): Promise<void> {
+  let mounted = first;
+  const { bq: worker } = fixture.clientOn(secure({
+    ca: first.ca,
+    get cert(): string {
+      return mounted.cert;
+    },
+    get key(): string {
+      return mounted.key;
+    },
+  }));
+  const { bq: publisher } = fixture.clientOn(plain);
+  const handled = new Set<unknown>();
+  const running = worker.handle(U, ({ when }) => void handled.add(when)).run();
+  await worker.publish(U, { when: "before" });
+  await eventually(() => handled.has("before"));
+
+  mounted = await makeCertificates();
+  await trustOnly(mounted.ca);
+  await publisher.publish(U, { when: "after" });
+  await eventually(() => handled.has("after"), { timeoutMs: 60_000 });
+  await Promise.all([worker.close(), running]);
+}
+
+test(
+  "RabbitMQ: a worker reconnects with a renewed certificate",
+  () =>
+    new QueueFixture().run(async (fixture) => {
+      const first = await makeCertificates();
+      const conf = ["ssl_options.verify = verify_peer", "ssl_options.fail_if_no_peer_cert = true"];
+      const server = await startRabbitmq({ tls: first, conf });
+      fixture.onClose(() => server.stop());
+      await assertRenewalArrives(fixture, first, {
+        plain: rabbitmq(server.url),
+        secure: (tls) => rabbitmq(server.tlsUrl, { clientOptions: tls }),
+        async trustOnly(ca) {
+          await server.ctl(
+            "eval",
+            `{ok, Tls} = application:get_env(rabbit, ssl_options),
+           ok = file:write_file(proplists:get_value(cacertfile, Tls), ${JSON.stringify(ca)}),
+           ssl:clear_pem_cache().`,
+          );
+          await server.ctl("close_all_connections", "renewal");
+        },
+      });
+    }),
+  { ignore: hasNoOpenssl || await absentRabbitmq({ own: true }), timeoutMs: 300_000 },
+);
+
+test(
+  "Redis: a worker reconnects with a renewed certificate",
+  () =>
+    new QueueFixture().run(async (fixture) => {
+      const first = await makeCertificates();
+      const server = await startRedis({ own: true, tls: first });
+      fixture.onClose(() => server.stop());
+      const admin = new Redis(server.url);
+      fixture.onClose(() => admin.disconnect());
+      await mkdir(`${root}.out`, { recursive: true });
+      const folder = await mkdtemp(`${root}.out/tls-`);
+      fixture.onClose(() => rm(folder, { recursive: true }));
+      await admin.config("SET", "tls-auth-clients", "yes");
+      await assertRenewalArrives(fixture, first, {
+        plain: redis(server.url),
+        secure: (tls) =>
+          redis(`rediss://127.0.0.1:${server.port + TLS_OFFSET}`, { clientOptions: { tls } }),
+        async trustOnly(ca) {
+          await writeFile(join(folder, "ca.pem"), ca);
+          await admin.config("SET", "tls-ca-cert-file", join(folder, "ca.pem"));
+          await admin.call("CLIENT", "KILL", "TYPE", "normal");
+        },
+      });
+    }),
+  { ignore: hasNoOpenssl || await absentRedis({ own: true }) },
+);

@@ -217,7 +217,7 @@ export async function receivePushed(
   const waited = new Set(checked.keys());
   const failed = new Set<number>();
   const working = bq.internals.consumeFrom({
-    policy: pushPolicy(bq.transport.policy),
+    policy: pushPolicy(bq.transport.policy, checked),
     subscribe: (queue, { lost }) => {
       const deliveries = checked.map((message) => toDelivery(queue, message, given));
       const list = listSubscription(bq, checked, deliveries, lost, results, rejected);
@@ -281,11 +281,20 @@ export function checkMessage(message: PushedMessage, index: number): PushedMessa
 }
 
 /** The sender delays retries and keeps rejected messages. The broker names the dead-letter queue. */
-function pushPolicy(broker: SettlementPolicy): SettlementPolicy {
+function pushPolicy(
+  broker: SettlementPolicy,
+  messages: readonly PushedMessage[],
+): SettlementPolicy {
   return {
     broker: "webhook",
     deadLetterQueue: (queue, suffix) => broker.deadLetterQueue(queue, suffix),
     originalQueue: "meta",
+    // The option `queue` may be a mere label, to which a redrive could not publish. The broker's
+    // rule applies only if the messages really came from that queue, as Lambda's records can show.
+    originalQueueOf: (queue) =>
+      messages.every(({ from }) => from?.queue === queue)
+        ? broker.originalQueueOf?.(queue) ?? broker.originalQueue
+        : undefined,
     retry: "possible",
     retryDelay: { kind: "native" },
     release: "unbounded",

@@ -13,8 +13,8 @@ import { POLICIES } from "./decisions.ts";
 /** The names that most brokers give. */
 const DOTTED: RecordNames = { deadLetterQueue: "shop-eu.dlq", originalQueue: "shop" };
 
-/** Kafka names the topic that the record came from. */
-const WORK_TOPIC: RecordNames = { deadLetterQueue: "shop-eu.dlq", originalQueue: "shop-eu" };
+/** Kafka, SQS and Service Bus name the queue that the message came from. */
+const RECEIVED: RecordNames = { deadLetterQueue: "shop-eu.dlq", originalQueue: "shop-eu" };
 
 function of(name: string): SettlementPolicy {
   const policy = POLICIES[name];
@@ -101,7 +101,7 @@ decisionTable(
 decisionTable(
   "sqs",
   of("sqs"),
-  { ...DOTTED, deadLetterQueue: "shop-eu-dlq" },
+  { ...RECEIVED, deadLetterQueue: "shop-eu-dlq" },
   `
 |                    | on            | off     | null    | delete on | delete off | release on | release off | dead_letter off | dead_letter null |
 | ok                 | ack |
@@ -122,7 +122,7 @@ decisionTable(
 decisionTable(
   "service bus",
   of("service bus"),
-  DOTTED,
+  RECEIVED,
   `
 |                    | on            | off     | null    | delete on | delete off | release on  | release off | dead_letter off | dead_letter null |
 | ok                 | ack |
@@ -185,7 +185,7 @@ decisionTable(
 decisionTable(
   "kafka",
   of("kafka"),
-  WORK_TOPIC,
+  RECEIVED,
   `
 |                    | on            | off     | null    | delete on | delete off | release on    | release off | dead_letter off | dead_letter null |
 | ok                 | ack |
@@ -206,7 +206,7 @@ decisionTable(
 decisionTable(
   "kafka without tiers",
   of("kafka without tiers"),
-  WORK_TOPIC,
+  RECEIVED,
   `
 |                    | on            | off        | null       | delete on | delete off | release on    | release off | dead_letter off | dead_letter null |
 | ok                 | ack |

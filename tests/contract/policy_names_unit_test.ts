@@ -95,12 +95,14 @@ test("poison on redis goes to the default name when the queue is opted out (C154
 
 test("original_queue is meta.queue when it is not blank, else the queue received from (C109)", () => {
   const cases: readonly [broker: string, metaQueue: string | null | undefined, want: string][] = [
-    ["sqs", "shop", "shop"],
-    ["sqs", "", "shop-eu"],
-    ["sqs", " \t\n", "shop-eu"],
-    ["sqs", "\u00a0", "\u00a0"],
-    ["sqs", null, "shop-eu"],
-    ["sqs", undefined, "shop-eu"],
+    ["memory", "shop", "shop"],
+    ["memory", "", "shop-eu"],
+    ["memory", " \t\n", "shop-eu"],
+    ["memory", "\u00a0", "\u00a0"],
+    ["memory", null, "shop-eu"],
+    ["memory", undefined, "shop-eu"],
+    ["sqs", "shop", "shop-eu"],
+    ["service bus", "shop", "shop-eu"],
     ["kafka", "shop", "shop-eu"],
     ["kafka without tiers", "shop", "shop-eu"],
   ];
@@ -120,7 +122,7 @@ test("original_queue of poison is the queue received from, whatever meta.queue s
   const { settlement } = decide(
     POISON,
     subject({ metaQueue: "shop" }),
-    POLICIES["sqs"] ?? assert.fail(),
+    POLICIES["memory"] ?? assert.fail(),
     options({ deadLetter: true }),
   );
   assert(settlement.kind === "deadLetter");

@@ -5,7 +5,7 @@
  */
 
 import type { Capabilities, SettlementPolicy } from "@bq/core/transport";
-import { asQueueName } from "./connecting/entities.ts";
+import { acceptsPublishes, asQueueName } from "./connecting/entities.ts";
 
 /** The most messages that a worker takes ahead of its handlers. They come with one grant of credit. */
 const MAX_PREFETCH = 10;
@@ -29,6 +29,9 @@ export function serviceBusPolicy(
     deadLetterQueue: (queue: string, suffix: string = ".dlq"): string =>
       asQueueName(queue) + suffix,
     originalQueue: "meta",
+    // After forwarding, `meta.queue` may be a topic or the queue of another service. But a
+    // subscription accepts no publish, so a redrive could not return to it. Contract: C109.
+    originalQueueOf: (queue: string) => acceptsPublishes(queue) ? "received" : undefined,
     retry: "possible",
     retryDelay: Object.freeze({ kind: "local" }),
     release: "unbounded",

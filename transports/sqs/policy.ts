@@ -46,7 +46,8 @@ export function sqsPolicy(): SettlementPolicy {
   return Object.freeze({
     broker: "sqs",
     deadLetterQueue: sqsDeadLetterQueue,
-    originalQueue: "meta",
+    // After an SNS fan-out, `meta.queue` may be the queue of another service. Contract: C109.
+    originalQueue: "received",
     retry: "possible",
     retryDelay: Object.freeze({ kind: "native", maxMs: MAX_VISIBILITY_MS }),
     release: "unbounded",

@@ -12,6 +12,7 @@ import { aside, locate, locationOf } from "../model/location.ts";
 import { hiddenText } from "../reading/look.ts";
 import type { Examined } from "../model/message.ts";
 import { type Plan, tally } from "../model/plan.ts";
+import { fanOutWarnings } from "./fan_out_warning.ts";
 import { statuses } from "../status/status.ts";
 import { MAX_SURVEYED, Survey, whyEmpty } from "../status/survey.ts";
 
@@ -146,6 +147,9 @@ export class Review {
       consumers.set(target, await this.#check(survey, target, warnings));
     }
     const queues = [...consumers.keys()].slice(0, MAX_SURVEYED);
+    if (source !== undefined && this.#options.toQueue === undefined) {
+      warnings.push(...await fanOutWarnings(bq, source, queues, signal));
+    }
     const ask = (signal: AbortSignal) => statuses(bq, { queues, signal, cheap: true });
     const rows = queues.length === 0 ? [] : await aside(bq, signal, ask) ?? [];
     for (const { queue } of rows.filter(({ status }) => status.state === "paused")) {

@@ -102,12 +102,20 @@ function workQueuesOf(names: Set<string>, deadLetterQueueOf: (queue: string) => 
   const [one, other] = [deadLetterQueueOf("a"), deadLetterQueueOf("b")];
   // The option `deadLetterQueue` gives all queues the same one.
   if (one === other) return [...names].filter((name) => name !== one || names.size === 1).sort();
-  const suffix = one.slice(1);
-  const work = [...names].map((name) => {
-    // On SQS the suffix stands before `.fifo`.
-    const at = name.lastIndexOf(suffix);
-    const queue = name.slice(0, at) + name.slice(at + suffix.length);
-    return at > 0 && deadLetterQueueOf(queue) === name ? queue : name;
-  });
-  return [...new Set(work)].sort();
+  return [...new Set([...names].map((name) => ownerOf(name, deadLetterQueueOf) ?? name))].sort();
+}
+
+/** Returns the queue after which a dead-letter queue is named, or undefined for any other name. */
+export function ownerOf(
+  name: string,
+  deadLetterQueueOf: (queue: string) => string,
+): string | undefined {
+  const example = deadLetterQueueOf("a");
+  // With the option `deadLetterQueue`, all queues share one, so it has no owner.
+  if (example === deadLetterQueueOf("b")) return undefined;
+  const suffix = example.slice(1);
+  // On SQS the suffix comes before `.fifo`.
+  const at = name.lastIndexOf(suffix);
+  const queue = name.slice(0, at) + name.slice(at + suffix.length);
+  return at > 0 && deadLetterQueueOf(queue) === name ? queue : undefined;
 }

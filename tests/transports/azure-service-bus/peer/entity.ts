@@ -18,6 +18,8 @@ export interface EntitySettings {
   readonly duplicateDetection?: boolean;
   readonly partitioned?: boolean;
   readonly topic?: boolean;
+  /** On a subscription: the queue that gets its messages instead. */
+  readonly forwardTo?: string;
   readonly sendDisabled?: boolean;
   /** Further elements of its description, which change nothing here. */
   readonly described?: Readonly<Record<string, string>>;

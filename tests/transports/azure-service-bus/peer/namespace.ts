@@ -119,7 +119,11 @@ export class Namespace {
     // [guide: Links] A subscription has the node name <topic>/subscriptions/<name>.
     const targets = !topic ? [entity] : [...this.entities]
       .filter(([name]) => name.startsWith(`${path}/subscriptions/`) && !name.includes("$"))
-      .map(([, subscription]) => subscription);
+      // [assumed] Forwarding moves the message unchanged.
+      .map(([, subscription]) => {
+        const { forwardTo } = subscription.settings;
+        return forwardTo === undefined ? subscription : this.entities.get(forwardTo.toLowerCase())!;
+      });
     entity.sends.push(messages.length);
     for (const [at, message] of messages.entries()) {
       // [duplicates] A known id is accepted and dropped. With partitions, the key is part of the id.

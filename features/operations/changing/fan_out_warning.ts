@@ -1,0 +1,49 @@
+/**
+ * Warns when a redrive may send dead letters to another service.
+ *
+ * An exchange or a topic can route one message into the queues of several services. Some SDKs then
+ * record the producer's `meta.queue` as `original_queue`, not the queue in which the message failed.
+ * Such a dead letter looks exactly like one in a shared dead-letter queue, so a plan cannot correct
+ * the target. It can only point out that the target is not the _owner_: the queue after which the
+ * dead-letter queue is named.
+ *
+ * @module
+ */
+
+import type { BabelQueue } from "../../../runtime/babel_queue.ts";
+import type { Transport } from "../../../transports/kit/transport.ts";
+import { aside } from "../model/location.ts";
+import { ownerOf } from "../reading/queues.ts";
+
+/** Returns a warning if some targets of a redrive from `source` are not its owner. */
+export async function fanOutWarnings(
+  bq: BabelQueue,
+  source: string,
+  targets: readonly string[],
+  signal: AbortSignal | undefined,
+): Promise<string[]> {
+  const { deadLetterQueueOf } = bq.internals;
+  const owner = ownerOf(source, deadLetterQueueOf);
+  const others = targets.filter((target) => deadLetterQueueOf(target) !== source);
+  if (owner === undefined || others.length === 0) return [];
+  if (!await aside(bq, signal, () => isFanOutQueue(bq.transport, owner))) return [];
+  return [
+    `'${source}' is the dead-letter queue of '${owner}', but this plan sends messages to ` +
+    `${others.map((target) => `'${target}'`).join(", ")}. If an exchange or a topic routed them ` +
+    `to '${owner}', another service will run them again and '${owner}' will not get them. ` +
+    `In that case, name '${owner}' as the target.`,
+  ];
+}
+
+/** Returns true if the queue exists, on a broker that can route messages of other queues into it. */
+async function isFanOutQueue(transport: Transport, queue: string): Promise<boolean> {
+  const { forTools, policy } = transport;
+  // Kafka and Pulsar: all services read one topic, and the plan has other warnings for that.
+  if (forTools?.groups !== undefined) return false;
+  // RabbitMQ and Artemis.
+  if (forTools?.useOf !== undefined) return (await forTools.useOf(queue)).exists;
+  // SQS and Service Bus record the receiving queue because they can fan out. Redis cannot.
+  if ((policy.originalQueueOf?.(queue) ?? policy.originalQueue) !== "received") return false;
+  const size = await transport.size?.(queue, { cheap: true });
+  return size !== undefined && !size.missing;
+}

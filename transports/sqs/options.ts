@@ -99,8 +99,9 @@ export interface SqsOptions {
   // Contract: S3.
   readonly groupId?: string;
   /**
-   * For FIFO queues with content-based deduplication: a new message gets no
-   * deduplication id.
+   * For FIFO queues with content-based deduplication: a new message gets no deduplication id, so
+   * SQS compares bodies. Each publish has its own trace id and time, so SQS then no longer drops a
+   * repeated publish with the same `messageId`.
    *
    * @default {false}
    */

@@ -197,7 +197,9 @@ async function listen(
   const settings = JSON.stringify([queue, attempts, deadLetterQueue]);
   const isNew = !validatedSettings.has(settings);
   const ofQueue = await inspectQueue(connection, queue, isNew ? attempts : undefined);
-  if (deadLetterQueue && isNew) await checkDeadLetterQueue(connection, deadLetterQueue);
+  if (deadLetterQueue && isNew) {
+    await checkDeadLetterQueue(connection, deadLetterQueue, ofQueue?.redriveTarget);
+  }
   validatedSettings.add(settings);
   const fifo = isFifo(queue, options);
   for (

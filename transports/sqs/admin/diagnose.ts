@@ -16,6 +16,7 @@ import {
   missingDeadLetterQueue,
   readAttributes,
   redriveFaults,
+  redriveTargetOf,
 } from "../receiving/queue_settings.ts";
 import type { BrokerConnection } from "../connection.ts";
 import { isMissingQueue } from "../errors.ts";
@@ -52,11 +53,14 @@ export async function diagnose(
           ok: `'${deadLetterQueue}' exists, with the longest retention`,
           needs,
         },
-        () => deadLetterFaults(connection, deadLetterQueue),
+        () =>
+          deadLetterFaults(connection, deadLetterQueue, {
+            redriveTarget: redriveTargetOf(attributes?.[0])?.queue,
+          }),
       ),
     );
     if (attributes === undefined) continue;
-    const [policy = "", seconds] = attributes;
+    const [policy, seconds] = attributes;
     findings.push(
       ...await runCheck(
         {
@@ -68,7 +72,7 @@ export async function diagnose(
         () => retentionFaults(queue, seconds, "messages", DEFAULT_RETENTION),
       ),
     );
-    const [, account, target] = /"arn:[^"]*:([^":]*):([^":]+)"/.exec(policy) ?? [];
+    const { queue: target, account } = redriveTargetOf(policy) ?? {};
     if (target === undefined || target === deadLetterQueue) continue;
     findings.push(
       ...await runCheck(
@@ -79,7 +83,7 @@ export async function diagnose(
             `'${target}', to which the RedrivePolicy moves messages, exists with the longest retention`,
           needs,
         },
-        () => deadLetterFaults(connection, target, account),
+        () => deadLetterFaults(connection, target, { account }),
       ),
     );
   }
@@ -117,14 +121,16 @@ function retentionFaults(
 async function deadLetterFaults(
   connection: BrokerConnection,
   queue: string,
-  account?: string,
+  { account, redriveTarget }: { account?: string | undefined; redriveTarget?: string | undefined },
 ): Promise<Fault[]> {
   try {
     const names = ["MessageRetentionPeriod"];
     const [seconds] = await readAttributes(connection, "inspect", queue, names, account);
     return retentionFaults(queue, seconds, "dead letters", MAX_RETENTION);
   } catch (error) {
-    if (isMissingQueue((error as Error).cause)) return [missingDeadLetterQueue(queue)];
+    if (isMissingQueue((error as Error).cause)) {
+      return [missingDeadLetterQueue(queue, redriveTarget)];
+    }
     throw error;
   }
 }

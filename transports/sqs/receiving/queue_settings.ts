@@ -29,6 +29,8 @@ export interface QueueSettings {
   readonly visibilityTimeout: number | undefined;
   /** The limit of the RedrivePolicy; undefined without one. */
   readonly maxReceiveCount: number | undefined;
+  /** The queue to which the RedrivePolicy moves messages; undefined without one. */
+  readonly redriveTarget: string | undefined;
 }
 
 /**
@@ -58,6 +60,7 @@ export async function inspectQueue(
   return {
     visibilityTimeout: Number(values[0]) || undefined,
     maxReceiveCount: maxReceiveCountOf(values[1]),
+    redriveTarget: redriveTargetOf(values[1])?.queue,
   };
 }
 
@@ -115,10 +118,11 @@ export function redriveFaults(
 export async function checkDeadLetterQueue(
   connection: BrokerConnection,
   queue: string,
+  redriveTarget: string | undefined,
 ): Promise<void> {
   await readAttributes(connection, "inspect", queue, ["QueueArn"]).catch((error) => {
     if (!isMissingQueue(error.cause)) return;
-    const { message, cure } = missingDeadLetterQueue(queue);
+    const { message, cure } = missingDeadLetterQueue(queue, redriveTarget);
     connection.context.emit({
       type: "warning",
       code: "noDeadLetterQueue",
@@ -127,13 +131,29 @@ export async function checkDeadLetterQueue(
   });
 }
 
-/** The fault of a dead-letter queue that SQS does not know. */
-export function missingDeadLetterQueue(queue: string): Fault {
+/**
+ * The fault of a dead-letter queue that SQS does not know.
+ *
+ * @param redriveTarget The target of the work queue's RedrivePolicy. Tools such as CDK give it a
+ *   name of their own, and it is probably the queue that the user wants.
+ */
+export function missingDeadLetterQueue(queue: string, redriveTarget?: string): Fault {
   const message = `the dead-letter queue '${queue}' does not exist, or these credentials may not ` +
     "see it: no dead letter can be written, and SQS redelivers the message";
-  const cure = "create the queue, or if it exists, allow sqs:SendMessage and " +
-    "sqs:GetQueueAttributes on it";
+  const permissions = "allow sqs:SendMessage and sqs:GetQueueAttributes on it";
+  const cure = redriveTarget === undefined || redriveTarget === queue
+    ? `create the queue, or if it exists, ${permissions}`
+    : `set deadLetter: "${redriveTarget}" to use the queue of the RedrivePolicy, or create ` +
+      `'${queue}'; either way, ${permissions}`;
   return { level: "error", message, cure };
+}
+
+/** Reads the dead-letter queue's name and account from the JSON of a RedrivePolicy. */
+export function redriveTargetOf(
+  redrivePolicy: string = "",
+): { readonly queue: string; readonly account: string } | undefined {
+  const [, account = "", queue] = /"arn:[^"]*:([^":]*):([^":]+)"/.exec(redrivePolicy) ?? [];
+  return queue === undefined ? undefined : { queue, account };
 }
 
 /** Reads `maxReceiveCount`, which is a number or a text, from the JSON of a RedrivePolicy. */

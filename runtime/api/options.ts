@@ -147,7 +147,8 @@ export interface BabelQueueOptions extends FlowOptions, DeprecatedOptions {
    * `"false"` is rejected. An object sets a `queue` or a `suffix`.
    *
    * `false` drops such messages and emits an event, unless `onUnknownUrn` is `dead_letter`. If you
-   * omit the option, they are dropped too, and the worker warns about that when it starts.
+   * omit the option, they are dropped too, and the worker warns about that when it starts. Service
+   * Bus moves them to its own dead-letter sub-queue instead.
    *
    * @default {undefined}
    */

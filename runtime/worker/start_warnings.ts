@@ -23,11 +23,13 @@ export function startWarnings(
   deadLetterSet: boolean,
 ): readonly (readonly [WarningCode, string])[] {
   const { router, options, transport: { policy } } = env;
+  const choices = choicesOf(policy);
   const warnings: [WarningCode, string][] = [];
   if (router.size === 0) {
     warnings.push(["noHandlers", "no handler is registered: every message has an unknown URN"]);
   }
-  if (!deadLetterSet) {
+  // Service Bus keeps such messages in its own dead-letter sub-queue.
+  if (!deadLetterSet && !choices.keepsExhausted) {
     const text = "deadLetter is not set: messages that finally fail are dropped";
     warnings.push(["deadLetterNotSet", text]);
   }
@@ -37,7 +39,7 @@ export function startWarnings(
     warnings.push(["retryImpossible", text]);
   }
   const batchWaitMs = Math.max(...queues.map((queue) => router.maxWaitMs(queue)));
-  const longestMs = BATCH_WAIT_SHARE * choicesOf(policy).maxWaitMs;
+  const longestMs = BATCH_WAIT_SHARE * choices.maxWaitMs;
   if (batchWaitMs > longestMs) {
     const text =
       `a batch waits ${longestMs} ms, not its maxWaitMs of ${batchWaitMs}: '${policy.broker}' would redeliver it`;

@@ -40,7 +40,7 @@ export interface NamespaceOptions {
   readonly credentials?: TokenCredential | CredentialsOption;
   /**
    * The queues, topics and subscriptions that have sessions; `true` means all. On these, `key` is
-   * the session id.
+   * the session id. To publish to a subscription with sessions, list its topic too.
    *
    * @default {false}
    */

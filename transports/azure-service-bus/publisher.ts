@@ -31,7 +31,7 @@ import {
   childAbortController,
   type Connection,
 } from "./connection.ts";
-import { connectionError, explain, isSizeRefusal, kindOf } from "./errors.ts";
+import { connectionError, type ErrorKind, explain, isSizeRefusal, kindOf } from "./errors.ts";
 import { encodedSize, maxMessageBytesOf, onSenderDetached } from "./internals.ts";
 
 /** The premium tier accepts a larger message, but no larger batch. */
@@ -97,9 +97,9 @@ export class Publisher {
     this.#context = context;
   }
 
-  /** Returns true when the service says that the entity does not exist. It sends no message. */
-  isMissing(): Promise<boolean> {
-    return this.#attach().then(() => false, (error) => kindOf(error) === "notFound");
+  /** Attaches the link without sending a message. Returns the kind of error if that fails. */
+  probe(): Promise<ErrorKind | undefined> {
+    return this.#attach().then(() => undefined, kindOf);
   }
 
   /** Sends round after round. It repeats only what the service certainly did not store. */

@@ -31,6 +31,7 @@ import {
 import {
   browse,
   checkMaxDeliveryCount,
+  forbiddenDeadLetterQueue,
   listQueues,
   missingDeadLetterQueue,
 } from "./admin/admin.ts";
@@ -329,8 +330,11 @@ class OpenBus {
 
   /** Attaches the sender of the records early, which needs no more than the Send right. */
   async #checkDeadLetterQueue(queue: string): Promise<void> {
-    if (!await this.#publisherOf(queue).isMissing()) return;
-    const fault = missingDeadLetterQueue(queue);
+    const refusal = await this.#publisherOf(queue).probe();
+    if (refusal !== "notFound" && refusal !== "unauthorized") return;
+    const fault = refusal === "notFound"
+      ? missingDeadLetterQueue(queue)
+      : forbiddenDeadLetterQueue(queue);
     const message = `${fault.message}; ${fault.cure}`;
     this.context.emit({ type: "warning", code: "noDeadLetterQueue", message });
   }

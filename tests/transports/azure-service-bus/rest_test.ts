@@ -26,6 +26,13 @@ test("REST stores the same message as AMQP", async (fixture) => {
   assert.deepEqual(rest, amqp);
 }, { sessions: true });
 
+test("REST reads Sessions= of a connection string", async (fixture) => {
+  const { bq } = fixture.clientOn(serviceBusRest(`${fixture.url};Sessions=${fixture.queue}`));
+  await bq.publish(U, {});
+  const [stored] = await fixture.messages();
+  assert.equal(stored!.fields.group_id, fixture.queue);
+}, { sessions: true });
+
 test("REST carries headers that HTTP would change, and rounds a delay up", async (fixture) => {
   const headers = { Tenant: 'größe "7"', authorization: "mine", n: "7" };
   const dueMs = Date.now() + 60_001;

@@ -110,6 +110,27 @@ test("a worker warns at its start of a missing dead-letter queue", async (fixtur
   await eventually(() => seen.of("warning").some(({ code }) => code === "noDeadLetterQueue"));
 });
 
+test("a worker warns at its start if it may not send to its dead-letter queue", async (fixture) => {
+  const { queue, url } = fixture;
+  const deadLetter = `failed-${queue}`;
+  await fixture.call("configure", deadLetter, {});
+  await fixture.call("policy", queue, { key: "key", rights: ["Send", "Listen"], entity: queue });
+  const { bq, seen } = fixture.client({ deadLetter }, {
+    url: `${url};EntityPath=${queue}`,
+    credentials: { username: queue, password: "key" },
+  });
+  void bq.handle(U, () => {}).run();
+  const warning = () => seen.of("warning").find(({ code }) => code === "noDeadLetterQueue");
+  await eventually(() => warning() !== undefined);
+  assert.match(warning()!.message, /may not send to the dead-letter queue 'failed-/);
+});
+
+test("a worker without deadLetter does not warn that messages are dropped", async (fixture) => {
+  const { bq, seen } = fixture.client({ deadLetter: undefined as never });
+  await bq.handle(U, () => {}).consume({ waitMs: 0 });
+  assert.deepEqual(seen.of("warning").map(({ code }) => code), []);
+});
+
 for (const sessions of [false, true]) {
   test(`a throttled settle is repeated, sessions: ${sessions}`, async (fixture) => {
     const subscription = await fixture.subscribe(await fixture.transport());

@@ -114,6 +114,15 @@ export function missingDeadLetterQueue(queue: string): Fault {
   return { level: "error", message, cure: "create the queue" };
 }
 
+/** The fault of a dead-letter queue to which the login may not send. */
+export function forbiddenDeadLetterQueue(queue: string): Fault {
+  const message =
+    `this login may not send to the dead-letter queue '${queue}': no dead letter can be written, ` +
+    "and Service Bus redelivers the message up to MaxDeliveryCount";
+  const cure = "grant the Send right on it, or remove 'deadLetter' to use the sub-queue";
+  return { level: "error", message, cure };
+}
+
 /**
  * Lists the queues of the namespace, without topics and their subscriptions.
  *

@@ -5,17 +5,17 @@
  */
 
 import { cleanUrl, readSwitch, withUrlKeys } from "@bq/core/transport";
-import type { ServiceBusOptions } from "../options.ts";
+import type { NamespaceOptions } from "../options.ts";
 
-function sessions(value: string): ServiceBusOptions {
+function sessions(value: string): Pick<NamespaceOptions, "sessions"> {
   return { sessions: readSwitch(value) ?? value.split(",") };
 }
 
 /** Returns the options, with those that their URL names. */
-export function withOptionsOfUrl(given: ServiceBusOptions): ServiceBusOptions {
-  const { url } = Object(given) as ServiceBusOptions;
+export function withOptionsOfUrl<Options extends NamespaceOptions>(given: Options): Options {
+  const { url } = Object(given) as NamespaceOptions;
   if (typeof url !== "string" || !/(^|;|["'])\s*endpoint=/i.test(url)) {
-    return withUrlKeys(given, { sessions }, []);
+    return withUrlKeys<NamespaceOptions>(given, { sessions }, []) as Options;
   }
   const value = /(?:^|;)\s*sessions=([^;]*)/i.exec(cleanUrl("url", url))?.[1];
   return value === undefined || given.sessions !== undefined

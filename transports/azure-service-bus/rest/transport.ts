@@ -37,6 +37,7 @@ import {
 } from "../options.ts";
 import { serviceBusCapabilities, serviceBusPolicy } from "../policy.ts";
 import { authorization, tokenProvider } from "../connecting/tokens.ts";
+import { withOptionsOfUrl } from "../connecting/url_keys.ts";
 import { nextRequest, type SendRequest } from "./requests.ts";
 
 /** Options of {@linkcode serviceBusRest}. */
@@ -73,7 +74,7 @@ export function serviceBusRest(
   options: string | ServiceBusRestOptions,
   more?: Omit<ServiceBusRestOptions, "url"> | number,
 ): Transport {
-  const given = urlAndOptions<ServiceBusRestOptions>(options, more);
+  const given = withOptionsOfUrl(urlAndOptions<ServiceBusRestOptions>(options, more));
   const checked = checkOptions(given, { ...NAMESPACE_CHECKS, client: callable });
   const namespace = namespaceOf(checked);
   return publishOnlyTransport({

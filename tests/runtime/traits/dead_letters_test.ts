@@ -30,12 +30,12 @@ for (
 
 test("RabbitMQ: a dead letter names the queue to which an exchange routed the message", () =>
   withBroker(RABBITMQ, { maxAttempts: 1 }, async ({ broker, start }) => {
-    broker.put([{ routedTo: "billing" }]);
+    broker.put([{ routedTo: "audit" }]);
     await start(() => Promise.reject(new Error("no")));
     const { settlement } = broker.settled[0]!;
     assert(settlement.kind === "deadLetter");
     const record = JSON.parse(new TextDecoder().decode(settlement.record));
-    assert.equal(record.dead_letter.original_queue, "billing");
+    assert.equal(record.dead_letter.original_queue, "audit");
   }));
 
 function refusal({ kind }: Settlement): Error | undefined {

@@ -65,7 +65,7 @@ export async function diagnose(
   return [...findings, {
     check: "offsets",
     ...notChecked(
-      `the broker's offsets.retention.minutes, after which it forgets the offsets of the group '${groupId}' on a topic that no member reads, even while workers run on other topics; all messages that the topic still has then run again. Dead letters that this library removed stay removed, but those that another SDK or a release up to 0.11.0 removed can come back`,
+      `the broker's offsets.retention.minutes, after which it forgets the offsets of the group '${groupId}' on a topic that no member reads, even while workers run on other topics; all messages that the topic still has then run again. Dead letters that this library removed stay removed, but those that another SDK or a release up to 0.12.0 removed can come back`,
       "keep it at least as long as the retention of the work topics and tiers; both are 7 days by default",
     ),
   }];

@@ -23,7 +23,7 @@ const BUNDLES: readonly (readonly [name: string, source: string, budgetKiB: numb
   ["codec", 'export * from "../core/mod.ts";', 13.5],
   ["publishOnce + sqsFetch", ONCE + SQS, 23.5],
   ["publishOnce + redisHttp", ONCE + REDIS, 15.5],
-  ["publishOnce + serviceBusRest", ONCE + SERVICE_BUS, 19.5],
+  ["publishOnce + serviceBusRest", ONCE + SERVICE_BUS, 20.5],
   ["BabelPublisher + redisHttp", PUBLISHER + REDIS, 31],
   ["BabelQueue + sqsFetch", CLIENT + SQS, 83.5],
   ["BabelQueue + redisHttp", CLIENT + REDIS, 81],

@@ -27,10 +27,13 @@ test("REST stores the same message as AMQP", async (fixture) => {
 }, { sessions: true });
 
 test("REST reads Sessions= of a connection string", async (fixture) => {
-  const { bq } = fixture.clientOn(serviceBusRest(`${fixture.url};Sessions=${fixture.queue}`));
+  const { bq } = fixture.clientOn(
+    serviceBusRest(`${fixture.url};Sessions=other, ${fixture.queue}`),
+  );
   await bq.publish(U, {});
   const [stored] = await fixture.messages();
   assert.equal(stored!.fields.group_id, fixture.queue);
+  assert.doesNotThrow(() => serviceBusRest(`${fixture.url};Sessions=`));
 }, { sessions: true });
 
 test("REST carries headers that HTTP would change, and rounds a delay up", async (fixture) => {

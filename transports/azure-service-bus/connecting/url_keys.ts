@@ -8,7 +8,7 @@ import { cleanUrl, readSwitch, withUrlKeys } from "@bq/core/transport";
 import type { NamespaceOptions } from "../options.ts";
 
 function sessions(value: string): Pick<NamespaceOptions, "sessions"> {
-  return { sessions: readSwitch(value) ?? value.split(",") };
+  return { sessions: readSwitch(value) ?? value.split(",").map((name) => name.trim()) };
 }
 
 /** Returns the options, with those that their URL names. */
@@ -17,8 +17,6 @@ export function withOptionsOfUrl<Options extends NamespaceOptions>(given: Option
   if (typeof url !== "string" || !/(^|;|["'])\s*endpoint=/i.test(url)) {
     return withUrlKeys<NamespaceOptions>(given, { sessions }, []) as Options;
   }
-  const value = /(?:^|;)\s*sessions=([^;]*)/i.exec(cleanUrl("url", url))?.[1];
-  return value === undefined || given.sessions !== undefined
-    ? given
-    : { ...given, ...sessions(value.trim()) };
+  const value = /(?:^|;)\s*sessions=([^;]*)/i.exec(cleanUrl("url", url))?.[1]?.trim();
+  return !value || given.sessions !== undefined ? given : { ...given, ...sessions(value) };
 }

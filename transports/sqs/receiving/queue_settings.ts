@@ -143,8 +143,8 @@ export function missingDeadLetterQueue(queue: string, redriveTarget?: string): F
   const permissions = "allow sqs:SendMessage and sqs:GetQueueAttributes on it";
   const cure = redriveTarget === undefined || redriveTarget === queue
     ? `create the queue, or if it exists, ${permissions}`
-    : `set deadLetter: "${redriveTarget}" to use the queue of the RedrivePolicy, or create ` +
-      `'${queue}'; either way, ${permissions}`;
+    : `set deadLetter: "${redriveTarget}" to use the queue of the RedrivePolicy for all queues ` +
+      `of this client, or create '${queue}'; either way, ${permissions}`;
   return { level: "error", message, cure };
 }
 

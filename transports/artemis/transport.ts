@@ -34,7 +34,7 @@ import { BrokerConnection, type Dialler } from "./connection.ts";
 import { CopyTargets } from "./receiving/copy_targets.ts";
 import { DeliveryLimits } from "./receiving/delivery_limits.ts";
 import { diagnose, schedulerFaults } from "./admin/diagnose.ts";
-import { Filters } from "./receiving/filters.ts";
+import { Filters, refusalOfPutBack } from "./receiving/filters.ts";
 import { dial, unanswered } from "./connecting/dial.ts";
 import { REFUSAL_TIMEOUT_MS } from "./errors.ts";
 import { SuspectDetector } from "./receiving/suspect_detector.ts";
@@ -142,17 +142,22 @@ export function artemis(
       const source = messages[0]?.from?.queue;
       const send = (target: string): Promise<readonly PublishOutcome[]> =>
         window.publish(target, written, signal);
+      const refuse = (error: Error): PublishOutcome[] =>
+        messages.map(() => ({ status: "failed", error }));
       // A timer, or a message that a tool puts back, must reach the queue that it belongs to.
       const isTimer = source === undefined && messages.some(({ timer }) => timer !== undefined);
       if (source === queue || isTimer) {
         return firstOf(copyTargets.of(queue), signal).then(
-          ({ name }) => send(name),
+          (target) => {
+            const error = isTimer ? undefined : refusalOfPutBack(target, written);
+            return error === undefined ? send(target.name) : refuse(error);
+          },
           (error) => messages.map(() => outcomeOf(`publish to '${queue}'`, error, false)),
         );
       }
       if (source === undefined || !connection.up) return send(queue);
       return topics.refusalOfMove(source, queue).then((error) =>
-        error === undefined ? send(queue) : messages.map(() => ({ status: "failed", error }))
+        error === undefined ? send(queue) : refuse(error)
       );
     },
     async listen(open, book) {

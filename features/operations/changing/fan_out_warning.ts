@@ -24,15 +24,28 @@ export async function fanOutWarnings(
 ): Promise<string[]> {
   const { deadLetterQueueOf } = bq.internals;
   const owner = ownerOf(source, deadLetterQueueOf);
-  const others = targets.filter((target) => deadLetterQueueOf(target) !== source);
-  if (owner === undefined || others.length === 0) return [];
+  const candidates = targets.filter((target) => deadLetterQueueOf(target) !== source);
+  if (owner === undefined || candidates.length === 0) return [];
   if (!await aside(bq, signal, () => isFanOutQueue(bq.transport, owner))) return [];
+  const others: string[] = [];
+  for (const target of candidates) {
+    const isHome = await aside(bq, signal, () => isAddressOf(bq.transport, target, owner));
+    if (!isHome) others.push(target);
+  }
+  if (others.length === 0) return [];
   return [
     `'${source}' is the dead-letter queue of '${owner}', but this plan sends messages to ` +
     `${others.map((target) => `'${target}'`).join(", ")}. If an exchange or a topic routed them ` +
     `to '${owner}', another service will run them again and '${owner}' will not get them. ` +
     `In that case, name '${owner}' as the target.`,
   ];
+}
+
+/** Returns true if `target` is the Artemis address of `queue`. */
+async function isAddressOf(transport: Transport, target: string, queue: string): Promise<boolean> {
+  if (transport.name !== "artemis" || target.includes("::")) return false;
+  const size = await transport.size?.(`${target}::${queue}`, { cheap: true });
+  return size !== undefined && !size.missing;
 }
 
 /** Returns true if the queue exists, on a broker that can route messages of other queues into it. */

@@ -133,10 +133,12 @@ async function addressFaults(
   const own = await queueSettingsOf(broker, clock, queue);
   const elsewhere = own === undefined ? await findQueueElsewhere(broker, clock, queue) : undefined;
   if (elsewhere !== undefined) {
+    const faults = await addressFaults(broker, clock, elsewhere.fullName);
+    if (elsewhere.divertedTo.length > 0) return faults;
     const message = shortNameProblem(queue, elsewhere);
     return [
       { level: "error", message, cure: `use its full name, '${elsewhere.fullName}'` },
-      ...await addressFaults(broker, clock, elsewhere.fullName),
+      ...faults,
     ];
   }
   const faults = lossFaults(queue, settings, own);

@@ -102,7 +102,8 @@ export class Topics {
     const elsewhere = await findQueueElsewhere(this.#connection, this.#clock, queue).catch(
       (error) => Object(error).code === "unsupported" ? undefined : Promise.reject(error),
     );
-    return elsewhere && new ConnectionError(
+    if (elsewhere === undefined || elsewhere.divertedTo.length > 0) return undefined;
+    return new ConnectionError(
       `Cannot ${doing}: ${shortNameProblem(queue, elsewhere)}; ` +
         `use its full name, '${elsewhere.fullName}'`,
     );

@@ -3,16 +3,24 @@
  * normally the name from which the original was received. If that is a short name (see
  * `short_names.ts`), the broker would discard the copy, so it goes to `address::queue`.
  *
- * Each queue is looked up at its first copy, so that a worker that makes none pays no call.
+ * Each queue is looked up at its first copy, so that a worker that makes none pays no call. If the
+ * management does not answer, the copy goes to the unchanged name, and the next copy starts another
+ * lookup, which continues in the background if it is slow.
  *
  * @module
  */
 
-import type { TransportContext } from "@bq/core/transport";
+import { sleep, type TransportContext } from "@bq/core/transport";
 import type { BrokerConnection } from "../connection.ts";
 import { type QueueSettings, queueSettingsOf } from "../connecting/settings.ts";
 import { findQueueElsewhere, shortNameProblem } from "../connecting/short_names.ts";
 import type { DeliveryLimits } from "./delivery_limits.ts";
+
+/**
+ * How long copies wait for a lookup after an earlier query has timed out. A management that has
+ * recovered can answer within this time, so that the first copy to a short name is not lost.
+ */
+const GRACE_MS = 250;
 
 /** The queue that receives the copies. */
 export interface CopyTarget {
@@ -20,6 +28,8 @@ export interface CopyTarget {
   readonly name: string;
   /** Undefined if the queue does not exist, or the broker does not report it. */
   readonly settings?: QueueSettings | undefined;
+  /** True if the management has not answered, so that `name` may be a short name. */
+  readonly isAssumed?: boolean;
 }
 
 /** Remembers the target of each queue. Without the permission `manage`, it changes no name. */
@@ -28,6 +38,7 @@ export class CopyTargets {
   readonly #context: TransportContext;
   readonly #limits: DeliveryLimits;
   readonly #lookups: Map<string, Promise<CopyTarget>> = new Map();
+  #hasTimedOut = false;
 
   constructor(connection: BrokerConnection, context: TransportContext, limits: DeliveryLimits) {
     this.#connection = connection;
@@ -42,12 +53,22 @@ export class CopyTargets {
    * not be sent then. The next call looks the queue up again.
    */
   of(queue: string): Promise<CopyTarget> {
-    const lookup = this.#lookups.get(queue) ?? this.#lookUp(queue).catch((error) => {
-      this.#lookups.delete(queue);
-      throw error;
-    });
-    this.#lookups.set(queue, lookup);
-    return lookup;
+    const known = this.#lookups.get(queue);
+    if (known !== undefined) return known;
+    const lookup = this.#lookUp(queue);
+    const mayWait = !this.#hasTimedOut && !this.#limits.isUnanswered;
+    const target = mayWait ? lookup : this.#withinGrace(queue, lookup);
+    this.#lookups.set(queue, target);
+    lookup.then(
+      ({ isAssumed }) => isAssumed ? this.#lookups.delete(queue) : this.#lookups.set(queue, lookup),
+      () => this.#lookups.delete(queue),
+    );
+    return target;
+  }
+
+  async #withinGrace(queue: string, lookup: Promise<CopyTarget>): Promise<CopyTarget> {
+    await sleep(this.#context.clock, GRACE_MS, lookup.catch(() => {}));
+    return await Promise.race([lookup, { name: queue, isAssumed: true }]);
   }
 
   async #lookUp(queue: string): Promise<CopyTarget> {
@@ -57,15 +78,19 @@ export class CopyTargets {
     if (this.#limits.isRefused) return { name: queue };
     try {
       const settings = await queueSettingsOf(connection, clock, queue);
+      this.#hasTimedOut = false;
       if (settings !== undefined) return { name: queue, settings };
     } catch (error) {
       if (!connection.up) throw error;
+      if (Object(error).code === "unsupported") return { name: queue };
       // On a working connection the failure may last, and no copy could ever be sent.
-      return { name: queue };
+      this.#hasTimedOut = true;
+      return { name: queue, isAssumed: true };
     }
     const elsewhere = await findQueueElsewhere(connection, clock, queue);
     if (elsewhere === undefined) return { name: queue };
-    const { fullName, settings } = elsewhere;
+    const { fullName, settings, divertedTo } = elsewhere;
+    if (divertedTo.includes(String(settings["address"]))) return { name: queue, settings };
     this.#context.emit({
       type: "warning",
       code: "transport",

@@ -19,6 +19,7 @@ export class DeliveryLimits {
   /** The queues whose large messages were warned of. */
   readonly #withLarge: Once = new Once();
   #isRefused = false;
+  #isUnanswered = false;
 
   constructor(connection: BrokerConnection, context: TransportContext) {
     this.#connection = connection;
@@ -28,6 +29,11 @@ export class DeliveryLimits {
   /** True once the management has refused this user, or the broker has none. */
   get isRefused(): boolean {
     return this.#isRefused;
+  }
+
+  /** True if the latest query got no answer on a working connection. */
+  get isUnanswered(): boolean {
+    return this.#isUnanswered;
   }
 
   /** Returns the limit of a queue; infinite when it has none, or when it is not known. */
@@ -59,8 +65,10 @@ export class DeliveryLimits {
   async #ask(queue: string): Promise<void> {
     try {
       this.#limits.set(queue, await deliveryLimitOf(this.#connection, this.#context.clock, queue));
+      this.#isUnanswered = false;
     } catch (error) {
       if (Object(error).code === "unsupported") this.#isRefused = true;
+      this.#isUnanswered = this.#connection.up && !this.#isRefused;
       if (!this.#connection.up) this.#limits.delete(queue);
     }
     if (this.of(queue) > 1) return;

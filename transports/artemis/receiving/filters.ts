@@ -5,17 +5,21 @@
  * @module
  */
 
-import type { TransportContext } from "@bq/core/transport";
-import type { CopyTargets } from "./copy_targets.ts";
+import { ConnectionError, type TransportContext } from "@bq/core/transport";
+import type { AmqpOutgoing } from "../client.ts";
+import type { CopyTarget, CopyTargets } from "./copy_targets.ts";
 
 /** A text in quotes, or a name. */
 const TOKEN = /'[^']*'|"[^"]*"|[\p{L}_$][\p{L}\d_$]*/gu;
 
+/** Fields that the broker sets, and that a copy normally loses. */
+const OF_THE_BROKER = /^(_{1,2}AMQ_(?!GROUP_)|m\.x-opt-(ORIG-|ACTUAL-EXPIRY))/;
+
 /** Fields that a copy changes or loses. */
 const CHANGED: readonly RegExp[] = [
   /^(AMQSize|AMQExpiration|AMQAddress|JMSXUserID|bq_attempts|bq_delay|bq[-_]replay[-_]bypass)$/,
-  /^_{1,2}AMQ_(?!GROUP_)/,
-  /^m\.x-opt-(delivery-|routing-type$|ORIG-|ACTUAL-EXPIRY)/,
+  /^m\.x-opt-(delivery-|routing-type$)/,
+  OF_THE_BROKER,
 ];
 
 /** Fields that a copy keeps, and gains if its original has none. */
@@ -45,6 +49,34 @@ function isUnsafe(name: string, rest: string, isNegated: boolean): boolean {
   return CHANGED.some((names) => names.test(name));
 }
 
+/**
+ * Returns an error if the filter of a queue reads a field of the broker that one of the copies does
+ * not have. A tool must then leave the originals on the queue.
+ */
+export function refusalOfPutBack(
+  { name, settings }: CopyTarget,
+  copies: readonly AmqpOutgoing[],
+): Error | undefined {
+  // A copy without the field passes `IS NULL`.
+  const filter = String(settings?.["filter"] ?? "").replace(/[\w"]+\s+IS\s+NULL\b/gi, "TRUE");
+  const lost = unsafeFields(filter).find((field) =>
+    OF_THE_BROKER.test(field) && !copies.every((copy) => hasField(copy, field))
+  );
+  if (lost === undefined) return undefined;
+  return new ConnectionError(
+    `Cannot put a message back on '${name}': the queue's filter reads ${lost}, which a copy ` +
+      "loses, so Artemis would discard the copy; redrive all messages, or first move them to a " +
+      "queue without a filter",
+  );
+}
+
+function hasField(message: AmqpOutgoing, field: string): boolean {
+  if (message instanceof Uint8Array) return false;
+  return field.startsWith("m.")
+    ? message.message_annotations?.[field.slice("m.".length)] !== undefined
+    : message.application_properties?.[field] !== undefined;
+}
+
 /** Checks the filter of a queue at its first copy. It shares that lookup with `CopyTargets`. */
 export class Filters {
   readonly #context: TransportContext;
@@ -60,7 +92,8 @@ export class Filters {
   async check(queue: string): Promise<void> {
     if (this.#checked.has(queue)) return;
     this.#checked.add(queue);
-    const target = await this.#targets.of(queue).catch(() => void this.#checked.delete(queue));
+    const target = await this.#targets.of(queue).catch(() => undefined);
+    if (target === undefined || target.isAssumed) this.#checked.delete(queue);
     const fields = unsafeFields(String(target?.settings?.["filter"] ?? "")).join(", ");
     if (fields === "") return;
     this.#context.emit({

@@ -9,7 +9,7 @@
 import assert from "node:assert/strict";
 import { artemis } from "@bq/artemis";
 import { memoryCompanion } from "@bq/core/companion";
-import { planSendTimers } from "@bq/core/operations";
+import { planRedrive, planSendTimers } from "@bq/core/operations";
 import { redrive } from "@bq/core/redrive";
 import { B0, U } from "../../../contract/vectors.ts";
 import { absentArtemis, brokerOfFile, startArtemis } from "../../../fixtures/brokers/mod.ts";
@@ -90,6 +90,38 @@ live("a worker keeps a message whose dead-letter queue has a short name", async 
   await running;
   const { bq: tool } = fixture.client();
   await eventually(async () => assert.equal((await tool.size()).ready, 1));
+});
+
+live("a plan that targets the queue's address does not advise the short name", async (fixture) => {
+  await declare(fixture, fixture.queue);
+  const { bq, seen } = fixture.client({ deadLetter: true, maxAttempts: 1 });
+  bq.handle(U, () => Promise.reject(new Error("down")));
+  await bq.publish(U, {}, { queue: `shop.${fixture.queue}` });
+  await bq.consume({ maxMessages: 1, waitMs: 10_000 });
+  assert.equal(seen.of("deadLettered").length, 1);
+  const { warnings } = await planRedrive(bq, fixture.dead);
+  assert.deepEqual(warnings.filter((warning) => warning.includes("as the target")), []);
+});
+
+live("a short name with a divert takes retries, dead letters and redrives", async (fixture) => {
+  const { peer, queue, dead } = fixture;
+  const fullName = await declare(fixture, queue, [B0]);
+  await declare(fixture, dead);
+  for (const from of [queue, dead]) {
+    const name = `divert.${from}`;
+    await peer.manage("broker", "createAddress", from, "ANYCAST");
+    await peer.manage("broker", "createDivert", name, name, from, `shop.${from}`, true, "", "");
+  }
+  const worker = fixture.client({ deadLetter: true, maxAttempts: 2, retry: { baseMs: 20 } });
+  void worker.bq.handle(U, () => Promise.reject(new Error("down"))).run();
+  await eventually(() => worker.seen.of("deadLettered").length === 1);
+  await worker.bq.close();
+  assert.deepEqual(worker.seen.of("warning"), []);
+
+  const { bq } = fixture.client();
+  await redrive(bq, dead, { toQueue: queue });
+  assert.equal((await bq.size(fullName)).ready, 1);
+  assert.deepEqual(await faultsOf(await fixture.transport(), queue), []);
 });
 
 live("the doctor reports the short name only", async (fixture) => {

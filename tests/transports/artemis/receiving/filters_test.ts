@@ -187,17 +187,46 @@ test("only a field that can fail a copy makes a filter unsafe", () => {
   }
 });
 
-test("a failed read of a filter is repeated only if the connection was down", async () => {
-  for (const up of [true, false]) {
+test("a failed read of a filter is repeated unless the broker refused it", async () => {
+  const cases = [
+    { up: true, code: "unsupported", expected: 1 },
+    { up: true, code: "connection", expected: 3 },
+    { up: false, code: "connection", expected: 3 },
+  ];
+  for (const { up, code, expected } of cases) {
     let questions = 0;
     const session = (): never => {
       questions++;
-      throw new Error("no answer");
+      throw Object.assign(new Error("no answer"), { code });
     };
     const connection = { up, product: ARTEMIS_PRODUCT, session } as unknown as BrokerConnection;
     const limits = new DeliveryLimits(connection, context());
     const filters = new Filters(context(), new CopyTargets(connection, context(), limits));
     for (let copy = 0; copy < 3; copy++) await filters.check("orders");
-    assert.equal(questions, up ? 1 : 3);
+    assert.deepEqual({ up, code, questions }, { up, code, questions: expected });
   }
 });
+
+live(
+  "a redrive loses nothing from a dead-letter queue that the broker created",
+  async (fixture) => {
+    const { peer, queue } = fixture;
+    const settings = {
+      deadLetterAddress: `DLA.${queue}`,
+      autoCreateDeadLetterResources: true,
+      deadLetterQueuePrefix: "DLQ.",
+    };
+    await peer.manage("broker", "addAddressSettings", queue, JSON.stringify(settings));
+    await fill(fixture, 2);
+    await peer.manage(`queue.${queue}`, "sendMessagesToDeadLetterAddress", "");
+    const { bq } = fixture.client();
+    const fullName = `DLA.${queue}::DLQ.${queue}`;
+    for (const name of [fullName, `DLQ.${queue}`]) {
+      await assert.rejects(redrive(bq, name, { select: () => false }), /reads _AMQ_ORIG_ADDRESS/);
+      await eventually(async () =>
+        assert.deepEqual(await bq.size(fullName), { ready: 2, delayed: 0, inFlight: 0 })
+      );
+    }
+    assert.equal((await redrive(bq, fullName)).redriven, 2);
+  },
+);

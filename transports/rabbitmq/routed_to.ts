@@ -37,6 +37,20 @@ export function routedToOf(
   return wasRouted ? firstQueue : carriedRoutedTo(headers);
 }
 
+/**
+ * Returns `target` if an exchange first routed the message there, and the broker then dead-lettered
+ * it. A redrive to that queue shows that it is a work queue, even if the message expired in it.
+ */
+export function routedToIfReturning(
+  target: string,
+  { properties: { headers } }: RabbitMessage,
+): string | undefined {
+  const deaths = headers?.["x-death"];
+  if (!Array.isArray(deaths)) return undefined;
+  const { queue, exchange, "routing-keys": keys } = Object(deaths.at(-1));
+  return queue === target && isRouted(target, exchange, keys?.[0], headers) ? target : undefined;
+}
+
 /** Reads the header `bq-routed-to`. */
 export function carriedRoutedTo(headers: RabbitHeaders | undefined): string | undefined {
   return nameOf(headers?.[HEADER_ROUTED_TO]);

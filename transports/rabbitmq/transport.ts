@@ -57,7 +57,7 @@ import { fromNative, REWRITE_CHANGES } from "./receiving/original.ts";
 import { rabbitmqPolicy } from "./policy.ts";
 import { Publication } from "./publishing/publication.ts";
 import { Publisher } from "./publisher.ts";
-import { carriedRoutedTo, routedToOf, withRoutedTo } from "./routed_to.ts";
+import { carriedRoutedTo, routedToIfReturning, routedToOf, withRoutedTo } from "./routed_to.ts";
 import { renewToken } from "./connecting/token_renewal.ts";
 import { type ConnectionWithQueues, RabbitmqSource, type SourceSetup } from "./subscription.ts";
 import { toolSupport } from "./admin/tool_support.ts";
@@ -294,13 +294,14 @@ function publicationOf(open: Open, queue: string, message: Outgoing): Publicatio
     : verbatim
     ? verbatimProperties(origin, userOf(options))
     : continuedProperties(origin, body, headers, userOf(options));
-  const routedTo = routedToOfOutgoing(message, origin);
+  const routedTo = routedToOfOutgoing(queue, message, origin);
   const draft = { place: { queue, delayMs }, body, properties: withRoutedTo(properties, routedTo) };
   return new Publication(draft, origin !== undefined, options.delayExchange);
 }
 
 /** Returns the routed queue of a message that is imported, put back, moved, or released by a timer. */
 function routedToOfOutgoing(
+  target: string,
   { from, headers, timer, verbatim }: Outgoing,
   origin: RabbitMessage | Pick<RabbitMessage, "properties"> | undefined,
 ): string | undefined {
@@ -310,7 +311,8 @@ function routedToOfOutgoing(
   if (from === undefined || !("fields" in origin)) {
     return carriedRoutedTo(origin.properties.headers);
   }
-  return verbatim ? routedToOf(from.queue, origin) : from.routedTo;
+  if (verbatim) return routedToOf(from.queue, origin);
+  return from.routedTo ?? routedToIfReturning(target, origin);
 }
 
 /** Returns the message of an unsettled delivery, as it came. */

@@ -110,6 +110,24 @@ it("a routed message that fails in a sandbox names its own service's queue", asy
   assert.equal(await takeOriginalQueue(fixture, sandbox), queue);
 });
 
+it("a routed message that has expired and is redriven names its own queue", async (fixture) => {
+  const { admin, queue } = fixture;
+  const expired = admin.queue();
+  await admin.declare(expired);
+  await admin.declare(`${queue}.dlq`);
+  const channel = await admin.channel();
+  const exchange = `events-${crypto.randomUUID()}`;
+  await channel.assertExchange(exchange, "fanout", { autoDelete: true });
+  await channel.assertQueue(queue, { deadLetterExchange: "", deadLetterRoutingKey: expired });
+  await channel.bindQueue(queue, exchange, "");
+  const event = EnvelopeCodec.encode(EnvelopeCodec.make(U, {}, { queue: "orders" }));
+  channel.publish(exchange, "orders.created", Buffer.from(event), { expiration: 0 });
+  await eventually(async () => await admin.count(expired) === 1);
+  await redrive(fixture.client().bq, expired, { toQueue: queue });
+  await failOnce(fixture, queue);
+  assert.equal(await takeOriginalQueue(fixture, queue), queue);
+});
+
 it("a dead-letter queue behind an exchange is not taken for the routed queue", async (fixture) => {
   const { admin, queue } = fixture;
   await fanOut(fixture, [queue, `${queue}.dlq`]);

@@ -77,7 +77,7 @@ function programOf(session: Session, args: readonly string[]): CommandUnknownOpt
     .option("--label <name[:colour]>", "a name for the broker in plans and pages; or set BQ_LABEL")
     .option("--config <file>", "the config file (default: ./bq.config.ts)")
     .option("--json", "print JSON; a list has one value per line")
-    .option("--timeout <seconds>", "the connection time-out", positive, session.options.timeout)
+    .option("--timeout <seconds>", "the connection timeout", positive, session.options.timeout)
     .exitOverride()
     .showHelpAfterError("Add --help to see options and examples.")
     .configureHelp({ showGlobalOptions: true })

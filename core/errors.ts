@@ -249,7 +249,7 @@ export class RetryAfterError extends BabelQueueError {
   readonly delayMs: number;
 
   /**
-   * Throw it from a handler to retry this message after `delayMs`, instead of the usual back-off.
+   * Throw it from a handler to retry this message after `delayMs`, instead of the usual backoff.
    * It uses an attempt, so no retry follows the last one. To wait without failing, throw
    * {@linkcode DeferError}.
    *
@@ -276,7 +276,7 @@ export class RetryAfterError extends BabelQueueError {
 }
 
 /**
- * Throw it from a handler or a plug-in to postpone a message without failing it. The worker
+ * Throw it from a handler or a plugin to postpone a message without failing it. The worker
  * requeues the message, without using an attempt if the broker allows that.
  */
 export class DeferError extends BabelQueueError {
@@ -287,7 +287,7 @@ export class DeferError extends BabelQueueError {
   readonly delayMs: number;
 
   /**
-   * Throw it from a handler or a plug-in to postpone this message by `delayMs`. It uses no attempt,
+   * Throw it from a handler or a plugin to postpone this message by `delayMs`. It uses no attempt,
    * except on SQS and Service Bus, which count every delivery. It can repeat forever, so your code
    * must decide when to give up.
    *
@@ -314,7 +314,7 @@ export class DeferError extends BabelQueueError {
 }
 
 /**
- * Throw it from a handler or a plug-in when a dependency is down, such as a database or a key
+ * Throw it from a handler or a plugin when a dependency is down, such as a database or a key
  * service. The worker keeps the message, backs off and runs it again, without using an attempt.
  *
  * Do not throw it for a failure that affects only this message, because the queue waits until the
@@ -325,7 +325,7 @@ export class DependencyError extends BabelQueueError {
   static override readonly bqName: string = "DependencyError";
 
   /**
-   * Throw it from a handler or a plug-in when a service that every message needs is down. The
+   * Throw it from a handler or a plugin when a service that every message needs is down. The
    * worker keeps the message, backs off and runs it again, without using an attempt.
    *
    * Do not throw it for a fault of one message, which would never be dead-lettered and would keep
@@ -449,10 +449,10 @@ export class HandlerTimeoutError extends BabelQueueError {
   static override readonly bqName: string = "HandlerTimeoutError";
 
   /**
-   * Reports that a handler ran past its time-out.
+   * Reports that a handler ran past its timeout.
    *
    * @param urn The URN of the message.
-   * @param timeoutMs The time-out that passed, in milliseconds.
+   * @param timeoutMs The timeout that passed, in milliseconds.
    */
   constructor(urn: string, timeoutMs: number) {
     super("handler_timeout", `Cannot finish the handler of '${urn}': it ran past ${timeoutMs} ms`);

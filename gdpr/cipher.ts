@@ -58,7 +58,7 @@ export class AesGcmCipher implements Cipher {
   readonly #key: GcmKey;
 
   /**
-   * Creates an AES-GCM cipher for the plug-in `gdpr`, from a key of 16, 24 or 32 bytes. Publishers
+   * Creates an AES-GCM cipher for the plugin `gdpr`, from a key of 16, 24 or 32 bytes. Publishers
    * and workers need the same key. To change it while messages are queued, use {@linkcode keyRing}.
    *
    * @param key The key.

@@ -22,7 +22,7 @@ const RECEIVED =
 export function cleanerOf(marks: Marks, { values, recall }: Opened): ErrorCleaner {
   let last: { readonly error: unknown } | undefined;
   const clean = (thrown: unknown, more: readonly unknown[] = []): unknown => {
-    // An error passes each plug-in on its way out.
+    // An error passes each plugin on its way out.
     if (last !== undefined && last.error === thrown && more.length === 0) return thrown;
     const error = withoutReceived(forWorker(thrown), values);
     last = { error: redact(error, [...recall(), ...more], (name) => marks.graph.declares(name)) };

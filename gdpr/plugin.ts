@@ -1,8 +1,8 @@
 /**
- * The plug-in that encrypts personal data on publish, and decrypts it before the handler.
+ * The plugin that encrypts personal data on publish, and decrypts it before the handler.
  *
  * A _mark_ is the keyword `x-gdpr-sensitive` on a field of a JSON Schema. For each message, the
- * plug-in looks up the schema of its URN (its type), and copies the payload. It then encrypts
+ * plugin looks up the schema of its URN (its type), and copies the payload. It then encrypts
  * (`seal`) or decrypts (`open`) the marked fields of the copy in place, and passes the copy on.
  *
  * `Marks` is the analysis of one schema. Its `graph` links the subschemas. Its `root` leads to the
@@ -53,7 +53,7 @@ export interface GdprOptions<Schemas = SchemaProvider>
    */
   readonly cipher: Cipher;
   /**
-   * False only decrypts, and publishes unencrypted. It is the first step of a roll-out, until every
+   * False only decrypts, and publishes unencrypted. It is the first step of a rollout, until every
    * worker can decrypt.
    *
    * @default {true}
@@ -77,10 +77,10 @@ export interface GdprOptions<Schemas = SchemaProvider>
  * cannot be decrypted is retried or dead-lettered like any failure. Decrypted values are removed
  * from the errors of handlers and schemas. A mark that cannot be applied rejects the publish.
  *
- * Register it last: the other plug-ins then see ciphertext in `handle`, and plaintext in `publish`.
+ * Register it last: the other plugins then see ciphertext in `handle`, and plaintext in `publish`.
  *
  * @param options Schemas and cipher.
- * @returns The plug-in.
+ * @returns The plugin.
  * @throws {BabelQueueError} `invalid_option` when one of them is missing; for definitions, the
  *   errors of `definitionProvider`.
  *
@@ -117,7 +117,7 @@ export function gdpr(
   if (typeof schemas?.schemaFor !== "function" || typeof cipher?.encrypt !== "function") {
     throw new BabelQueueError(
       "invalid_option",
-      "Cannot make the gdpr plug-in: it needs 'schemas' with schemaFor() or as a list of definitions, " +
+      "Cannot make the gdpr plugin: it needs 'schemas' with schemaFor() or as a list of definitions, " +
         "and 'cipher' with encrypt() and decrypt()",
     );
   }
@@ -233,9 +233,9 @@ export function gdpr(
 
   return {
     name: "gdpr",
-    // Lets other `gdpr` plug-ins recognise this one. It is spread because `Plugin` lacks the key.
+    // Lets other `gdpr` plugins recognise this one. It is spread because `Plugin` lacks the key.
     ...{ [IS_GDPR]: true },
-    // If a client gets this plug-in twice, `watchRepeat` compares the `setup` of both, and warns
+    // If a client gets this plugin twice, `watchRepeat` compares the `setup` of both, and warns
     // when they protect the same field with the same key.
     ...repeatCheck({ factory: "gdpr", setup, watch: watchRepeat }),
     ...(encrypt && { publish }),

@@ -1,5 +1,5 @@
 /**
- * Finds two `gdpr` plug-ins of a client that protect the same field with the same key. A pair for
+ * Finds two `gdpr` plugins of a client that protect the same field with the same key. A pair for
  * different fields works, and so do two layers with different keys.
  *
  * @module
@@ -12,7 +12,7 @@ import type { ReportHarm, Watcher } from "../runtime/api/repeated_plugins.ts";
 import type { Cipher } from "./cipher.ts";
 import { type MarkedValue, pathOf, valueOf } from "./marks.ts";
 
-/** What one plug-in protects. */
+/** What one plugin protects. */
 export interface GdprSetup {
   readonly cipher: Cipher;
   readonly encrypt: boolean;
@@ -45,7 +45,7 @@ export function watchRepeat(
   return { ...(own.encrypt && { publish }), handle };
 }
 
-/** Makes the test for a field that another plug-in marks too, and that this one can decrypt. */
+/** Makes the test for a field that another plugin marks too, and that this one can decrypt. */
 function overlapTest(
   own: GdprSetup,
   others: readonly GdprSetup[],
@@ -63,7 +63,7 @@ function overlapTest(
     if (!answers.has(urn)) answers.set(urn, decrypts(own.cipher, text));
     return await answers.get(urn)!;
   };
-  // The plug-in itself reports a provider that fails.
+  // The plugin itself reports a provider that fails.
   return (urn, data) => answers.get(urn) ?? test(urn, data).catch(() => false);
 }
 

@@ -1,5 +1,5 @@
 /**
- * Warns of marks that never reach the plug-in, or that miss their data. Their fields stay unencrypted, because
+ * Warns of marks that never reach the plugin, or that miss their data. Their fields stay unencrypted, because
  * the workers that are running would take a ciphertext for the value.
  *
  * @module
@@ -18,14 +18,14 @@ import { type MarkedValue, markedValues, pathOf, valueOf } from "./marks.ts";
 import { Marks, type Place } from "./places.ts";
 import { isUndeclared, shapeOf } from "./shapes.ts";
 
-/** Tells a `gdpr` plug-in under any name. Registered, because it can come from another copy of this library. */
+/** Tells a `gdpr` plugin under any name. Registered, because it can come from another copy of this library. */
 export const IS_GDPR: unique symbol = /* @__PURE__ */ Symbol.for("@bq/core/gdpr");
 
 const ROLL_OUT: string =
   "Workers must be able to decrypt a field before it is encrypted, so follow " +
   "docs/guides/gdpr.md#turn-encryption-on-while-messages-are-queued";
 
-/** Gives the warnings of one plug-in, once for each URN. */
+/** Gives the warnings of one plugin, once for each URN. */
 export class UnusedMarks {
   readonly #onWarning: (message: string) => void;
   readonly #warned: Once = new Once();
@@ -44,7 +44,7 @@ export class UnusedMarks {
     void this.#warn(`In the schema of '${urn}', ${loss}. ${ROLL_OUT}`);
   }
 
-  /** Warns if a message for which the plug-in has no schema comes from a marked definition. */
+  /** Warns if a message for which the plugin has no schema comes from a marked definition. */
   warnIfDefinitionHasMarks(message: PublishContext): void {
     const { urn } = message;
     const origin = originOf<PublishOrigin>(message);
@@ -100,7 +100,7 @@ export class UnusedMarks {
   }
 }
 
-/** Another plug-in of the client may list the definition. */
+/** Another plugin of the client may list the definition. */
 function hasSeveralGdpr({ plugins }: PublishOrigin): boolean {
   return plugins.filter((one) => IS_GDPR in one || one.name === "gdpr").length > 1;
 }

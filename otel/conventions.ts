@@ -194,7 +194,7 @@ export class Conventions {
     return this.#options.system || (this.#systemOfClients ?? ANY_SYSTEM);
   }
 
-  /** Takes the system from a client's transport. A plug-in that serves different brokers names none of them. */
+  /** Takes the system from a client's transport. A plugin that serves different brokers names none of them. */
   addTransport(name: string): void {
     const system = this.table.systems[name] ?? ANY_SYSTEM;
     this.#systemOfClients = (this.#systemOfClients ?? system) === system ? system : ANY_SYSTEM;

@@ -1,5 +1,5 @@
 /**
- * Bounds the values of a metric's attribute: each value is a series that the provider keeps for ever.
+ * Bounds the values of a metric's attribute: each value is a series that the provider keeps forever.
  *
  * @module
  */

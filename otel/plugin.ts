@@ -1,5 +1,5 @@
 /**
- * The OpenTelemetry plug-in: a producer span around each publish, a consumer span around each
+ * The OpenTelemetry plugin: a producer span around each publish, a consumer span around each
  * handler, and metrics of both.
  *
  * A message carries its trace in two places. The W3C header `traceparent` names the producer's
@@ -77,7 +77,7 @@ export interface OtelOptions extends ShapeOptions {
   readonly detail?: "messages" | "all";
 }
 
-/** Maximum number of trace ids that one plug-in warns of. */
+/** Maximum number of trace ids that one plugin warns of. */
 const MAX_HASHED_IDS = 1_024;
 
 /** An unknown option is only a warning, because earlier releases accepted it. */
@@ -92,13 +92,13 @@ const OPTIONS: readonly string[] = [
 ] satisfies (keyof OtelOptions)[];
 
 /**
- * Traces and measures a client with OpenTelemetry. You install the API and a provider. The plug-in
+ * Traces and measures a client with OpenTelemetry. You install the API and a provider. The plugin
  * finds the provider that is registered with `@opentelemetry/api`, including Deno's own
- * (`OTEL_DENO=true`). Without a provider the plug-in does nothing. Use it first, so that it is
+ * (`OTEL_DENO=true`). Without a provider the plugin does nothing. Use it first, so that it is
  * outermost.
  *
  * @param options Contract, tracer, meter, relation, detail.
- * @returns The plug-in.
+ * @returns The plugin.
  * @throws {BabelQueueError} `invalid_option` for another contract, relation or detail.
  *
  * @example
@@ -125,7 +125,7 @@ export function otel(options: OtelOptions = {}): Plugin {
   const handlerSpans = detail === "all" ? new ProcessSpans() : undefined;
   let instruments: Instruments | undefined;
   /**
-   * Creates the instruments on first use, because a provider may be registered after the plug-in.
+   * Creates the instruments on first use, because a provider may be registered after the plugin.
    */
   const currentInstruments = (): Instruments | undefined => {
     if (instruments !== undefined) return instruments;
@@ -156,7 +156,7 @@ export function otel(options: OtelOptions = {}): Plugin {
   };
   return {
     name: "otel",
-    // If a client gets this plug-in twice, `watchRepeat` compares the `setup` of both, and warns
+    // If a client gets this plugin twice, `watchRepeat` compares the `setup` of both, and warns
     // when they record to the same tracer or meter (their `targets`).
     ...repeatCheck({ factory: "otel", setup, watch: watchRepeat }),
     attach(client): void {
@@ -181,7 +181,7 @@ export function otel(options: OtelOptions = {}): Plugin {
       const tracer = currentTracer();
       const metrics = currentInstruments();
       if (tracer !== undefined) warnIfHashed(ctx);
-      // A time-out ends the span and the measurement, though the handler may never end.
+      // A timeout ends the span and the measurement, though the handler may never end.
       let running: Promise<void> | undefined;
       const runUntilAborted = (): Promise<void> => {
         running = next();
@@ -197,7 +197,7 @@ export function otel(options: OtelOptions = {}): Plugin {
         await (metrics === undefined ? work() : metrics.measureHandler(ctx, systemClock, work));
       } catch (error) {
         if (!ctx.signal.aborted || running === undefined) throw error;
-        // The outer plug-ins still get the handler's own result.
+        // The outer plugins still get the handler's own result.
         await running;
       }
     }),

@@ -1,5 +1,5 @@
 /**
- * Finds two `otel` plug-ins of a client that record the same things in the same place. A pair for
+ * Finds two `otel` plugins of a client that record the same things in the same place. A pair for
  * two back ends works, and so does one for two versions of the contract.
  *
  * @module
@@ -8,7 +8,7 @@
 import { ownMiddleware } from "../runtime/api/plugin.ts";
 import type { ReportHarm, Watcher } from "../runtime/api/repeated_plugins.ts";
 
-/** What one plug-in records, and where. */
+/** What one plugin records, and where. */
 export interface OtelSetup {
   /** Differs between the versions of the contract. */
   readonly schemaUrl: string | undefined;

@@ -1,5 +1,5 @@
 /**
- * The contract's small store as a relay uses it: it knows no leases, so back-off and parking are this process's own.
+ * The contract's small store as a relay uses it: it knows no leases, so backoff and parking are this process's own.
  *
  * @module
  */

@@ -2,7 +2,7 @@
  * Delays the error of a publish until its _neighbours_ have ended: those that were started in the same tick.
  *
  * Under `Promise.all`, the first error makes the caller roll back. A neighbour that is still in a
- * plug-in would write its row after that, where it commits alone. The transaction cannot tell
+ * plugin would write its row after that, where it commits alone. The transaction cannot tell
  * neighbours apart, because callers wrap it anew for each publish.
  *
  * @module
@@ -27,7 +27,7 @@ export class Neighbours {
   async run<T>(clock: Clock, publish: () => Promise<T>): Promise<T> {
     if (this.#current === undefined) void Promise.resolve().then(() => this.#current = undefined);
     const tick = this.#current ?? { publishes: [] };
-    // A plug-in may publish inside this call. That publish must not wait for the one around it.
+    // A plugin may publish inside this call. That publish must not wait for the one around it.
     this.#current = undefined;
     const published = publish();
     this.#current = tick;

@@ -21,7 +21,7 @@ import type {
 } from "./store.ts";
 
 /**
- * Writes messages into the outbox. Definitions, plug-ins and the codec of the client apply as in
+ * Writes messages into the outbox. Definitions, plugins and the codec of the client apply as in
  * `publish`, so a message from the outbox is identical to one that was published directly.
  *
  * @example A message and an order, or neither
@@ -52,7 +52,7 @@ export class Outbox {
    * Create the table with `store.migrate()`. Nothing reaches the broker until an `OutboxRelay`
    * runs.
    *
-   * @param bq The client whose definitions, plug-ins and default queue apply.
+   * @param bq The client whose definitions, plugins and default queue apply.
    * @param store The store of the rows.
    */
   constructor(bq: BabelQueue, store: OutboxWriterStore) {
@@ -122,7 +122,7 @@ export class Outbox {
 
   /**
    * Returns the INSERT of one message without running it, for a batch of D1, Neon or libSQL.
-   * Schemas and plug-ins run in this call, and the store needs no client.
+   * Schemas and plugins run in this call, and the store needs no client.
    *
    * @param message The URN, or a definition whose schema the data must satisfy.
    * @param data The payload.
@@ -155,7 +155,7 @@ export class Outbox {
     if (made.length === 1) return { id, ...made[0]! };
     throw new BabelQueueError(
       "unsupported",
-      `Cannot make a statement: the plug-ins passed on ${made.length} messages, and a statement holds one`,
+      `Cannot make a statement: the plugins passed on ${made.length} messages, and a statement holds one`,
     );
   }
 
@@ -175,13 +175,13 @@ export class Outbox {
       type: "warning",
       code: "outboxLateWrite",
       message: "a synchronous transaction was committed before its message had passed schema and " +
-        "plug-ins, so a crash can lose such a message; await the publish inside " +
+        "plugins, so a crash can lose such a message; await the publish inside " +
         "sqliteExecutor(database).transaction()",
     });
   }
 
   /**
-   * Writes an existing envelope, without running schemas or plug-ins.
+   * Writes an existing envelope, without running schemas or plugins.
    *
    * @param transaction The transaction that is open.
    * @param envelope The envelope; its `meta.queue` says where it goes, else `default`.

@@ -5,7 +5,7 @@
  *    `leaseMs`. Of the rows with the same queue and key, only the oldest can be claimed.
  * 2. `BatchPublisher` publishes them.
  * 3. It _marks_ each row in the store as published or failed, and _releases_ those that it did not
- *    try. A failed row is due again after a back-off, or is _parked_: kept, but not tried any more.
+ *    try. A failed row is due again after a backoff, or is _parked_: kept, but not tried any more.
  *
  * `flush` and `drain` take these steps one after another. `run` overlaps them: it claims the next
  * batch while it publishes a full one, and marks published rows together with a later claim.
@@ -123,7 +123,7 @@ export class OutboxRelay {
    *
    * @param bq The client that publishes; the user closes it.
    * @param store The store of the rows.
-   * @param options Batches, leases, back-off, parking.
+   * @param options Batches, leases, backoff, parking.
    * @throws {BabelQueueError} `invalid_option`, with the option, its value and the limit.
    */
   constructor(
@@ -266,7 +266,7 @@ export class OutboxRelay {
     const failedIds: Set<string> = new Set();
     const held: Batch[] = [];
     // After a batch that published nothing, failed rows that are due again stay claimed and unsent. Otherwise
-    // they would come before the rows behind them for ever.
+    // they would come before the rows behind them forever.
     let holdsFailedRows = false;
     try {
       // Large rows split one batch into several claims (`isCut`), so the budget is counted in rows.
@@ -344,7 +344,7 @@ export class OutboxRelay {
           failure = outcome.outage ?? outcome.markError;
           this.#unmarkedIds.push(...outcome.published);
           await this.#markUnpublished(outcome);
-          // Mark now: the back-off delays the next claim.
+          // Mark now: the backoff delays the next claim.
           if (failure !== undefined) await this.#markPublished();
         }
       } catch (error) {
@@ -367,7 +367,7 @@ export class OutboxRelay {
   }
 
   /**
-   * Returns a store that keeps waiting for a claim after its time-out, as long as enough of the
+   * Returns a store that keeps waiting for a claim after its timeout, as long as enough of the
    * lease is left to publish. A second claim could be as slow. And if the store has reserved rows
    * for the first, the second would get later rows and publish them out of order.
    */

@@ -55,14 +55,14 @@ export interface OutboxRelayOptions {
    */
   readonly maxAttempts?: number;
   /**
-   * Back-off after the first rejected publish of a row, in milliseconds. It doubles with each
+   * Backoff after the first rejected publish of a row, in milliseconds. It doubles with each
    * further one.
    *
    * @default {1000}
    */
   readonly backoffStepMs?: number;
   /**
-   * Maximum back-off, in milliseconds.
+   * Maximum backoff, in milliseconds.
    *
    * @default {300000}
    */

@@ -1,6 +1,6 @@
 /**
  * Holds the place of a row in a transaction of SQLite. A synchronous `database.transaction(fn)` ends before a
- * schema or a plug-in has answered, so an empty row is written at once, and filled if it was not rolled back.
+ * schema or a plugin has answered, so an empty row is written at once, and filled if it was not rolled back.
  *
  * @module
  */

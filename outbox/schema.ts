@@ -1,5 +1,5 @@
 /**
- * The table: the contract's column set, and our columns for leases, back-off and headers.
+ * The table: the contract's column set, and our columns for leases, backoff and headers.
  *
  * @module
  */

@@ -1,5 +1,5 @@
 /**
- * One timer for all time-outs of a relay (bench line: `relay / bare loop`).
+ * One timer for all timeouts of a relay (bench line: `relay / bare loop`).
  *
  * @module
  */

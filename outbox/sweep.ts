@@ -1,6 +1,6 @@
 /**
  * Decides where a claim looks for rows. Rows that cannot be claimed may be many: those behind the oldest row of a
- * key, and those in a back-off. So a claim reads one window of rows, and a position moves past windows that have
+ * key, and those in a backoff. So a claim reads one window of rows, and a position moves past windows that have
  * nothing to give. Rows before the position are found by their ids, where this store has freed them, or when the
  * position returns to the oldest row.
  *
@@ -23,7 +23,7 @@ const CHECK_EVERY = 8;
 /** Passed rows that may be read again for each claim, and for each millisecond between two claims. */
 const REREAD_PER_CLAIM = 100;
 const REREAD_PER_MS = 20;
-/** Most rows in a back-off that are remembered, and most successors. */
+/** Most rows in a backoff that are remembered, and most successors. */
 const MAX_REMEMBERED = 10_000;
 
 /** Stands for a successor that was not looked up. */
@@ -69,7 +69,7 @@ export class Sweep {
   #unchecked = 0;
   /** Successors of claimed rows, by the id of the claimed row. */
   readonly #successors: Map<string, string> = new Map();
-  /** False until the position first moves: each window finds the successors then, and a look-up is wasted. */
+  /** False until the position first moves: each window finds the successors then, and a lookup is wasted. */
   #withNext = false;
   /** True when a row has ended whose successor is unknown, so that the position may have passed it. */
   #missed = false;

@@ -1,5 +1,5 @@
 /**
- * Puts a time-out on each call of a store, so that a silent database cannot block a relay.
+ * Puts a timeout on each call of a store, so that a silent database cannot block a relay.
  *
  * @module
  */
@@ -12,18 +12,18 @@ import type { SharedTimer } from "./shared_timer.ts";
 /** The part of a store that a relay uses. */
 export type RelayStore = Omit<LeasingOutboxStore, "save">;
 
-/** Called at each time-out of a call, with the sum of its time-outs. If it returns true, the wait continues. */
+/** Called at each timeout of a call, with the sum of its timeouts. If it returns true, the wait continues. */
 export type KeepWaiting = (error: Error, waitedMs: number) => boolean;
 
 /**
- * Wraps a store. A time-out ends only the wait: the database may still run the statement. That is safe, because
+ * Wraps a store. A timeout ends only the wait: the database may still run the statement. That is safe, because
  * a mark can be repeated, and a late update changes only the rows of its own claim.
  *
  * @param store The store.
  * @param timeoutMs Time for each call, in milliseconds.
  * @param timer The timer of the relay.
  * @param abandoned Returns the signal that ends every wait at a forced stop, if there can be one.
- * @param keepWaiting Decides at each time-out.
+ * @param keepWaiting Decides at each timeout.
  */
 export function timedStore(
   store: RelayStore,
@@ -82,7 +82,7 @@ export function timedStore(
   if (store.listen) {
     wrapped.listen = async (wake, signal) => {
       const listening = store.listen!(wake, signal);
-      // The time-out starts at the stop.
+      // The timeout starts at the stop.
       await firstOf(listening, signal).catch(() => {});
       await timer.settledWithin(firstOf(listening, abandoned()), timeoutMs);
     };

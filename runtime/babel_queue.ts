@@ -277,7 +277,7 @@ export class BabelQueue implements AsyncDisposable {
    * none is sent.
    *
    * @param items The messages.
-   * @param options Time-out and signal for the whole call.
+   * @param options Timeout and signal for the whole call.
    * @returns `meta.id` of each.
    * @throws {PublishManyError} when some were not confirmed; `results` has the result of each
    *   message.
@@ -421,7 +421,7 @@ export class BabelQueue implements AsyncDisposable {
    *
    * @param message The URN, or a definition whose schema gives the data's type.
    * @param handler Gets the data and the context.
-   * @param options Queue, attempts, retries, time-out, exact integers.
+   * @param options Queue, attempts, retries, timeout, exact integers.
    * @returns This client.
    * @throws {BabelQueueError} `duplicate_handler`, `invalid_option`, or `closed` after `close()`.
    *
@@ -462,7 +462,7 @@ export class BabelQueue implements AsyncDisposable {
 
   /**
    * Registers a handler that gets several messages of a URN in one call, which uses one handler
-   * slot. Each message has its own attempts, lease and plug-ins. `item.fail(error)` fails one of
+   * slot. Each message has its own attempts, lease and plugins. `item.fail(error)` fails one of
    * them, and throwing fails all.
    *
    * @param message The URN, or a definition whose schema gives the data's type.
@@ -514,10 +514,10 @@ export class BabelQueue implements AsyncDisposable {
   }
 
   /**
-   * Adds a plug-in around every publish, every handler, or both; the first one is outermost. It
+   * Adds a plugin around every publish, every handler, or both; the first one is outermost. It
    * applies to publishes and handlers that start after this call.
    *
-   * @param plugin A plug-in; a function wraps only handlers.
+   * @param plugin A plugin; a function wraps only handlers.
    * @returns This client.
    * @throws {BabelQueueError} `invalid_option` when it is neither.
    *
@@ -549,7 +549,7 @@ export class BabelQueue implements AsyncDisposable {
     attachPlugin(added, { transport: this.transport.name, emit });
     const watcher = watcherFor(added, this.#plugins, emit);
     if (watcher !== undefined) this.use(watcher);
-    // A message that is already running keeps the plug-ins that it started with.
+    // A message that is already running keeps the plugins that it started with.
     addPlugin(this.#runner, added, this.internals);
     if (added.event) this.#hub.observe((event) => added.event!(event), isOwnObserver(added.event));
     this.#publisher.use(watchPublish(added, emit));

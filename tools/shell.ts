@@ -39,7 +39,7 @@ const LAST_WORDS_MS = 2_000;
 
 /**
  * Runs a program to its end without a shell. A program that does not exist has code 127. What was
- * printed until a time-out is kept, even when children of the program still hold its output open.
+ * printed until a timeout is kept, even when children of the program still hold its output open.
  */
 export async function run(
   program: string,

@@ -1,6 +1,6 @@
 /**
  * Measures how long a small tenant waits in a fair queue, and what the option costs the big tenant.
- * Arguments choose the set-ups (`redis`, `rabbitmq`) and the distances (`near`, `away`). With `fleet`, it measures only three workers.
+ * Arguments choose the setups (`redis`, `rabbitmq`) and the distances (`near`, `away`). With `fleet`, it measures only three workers.
  *
  * @module
  */

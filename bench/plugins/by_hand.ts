@@ -1,5 +1,5 @@
 /**
- * The work of the plug-ins as a user of BullMQ would write it: the same schema, a span with its
+ * The work of the plugins as a user of BullMQ would write it: the same schema, a span with its
  * metrics, two encrypted fields, and a claim and a mark on Redis. No job of the bench fails, so
  * nothing here records an error or releases a claim.
  *

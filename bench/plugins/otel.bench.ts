@@ -34,7 +34,7 @@ function client(plugged: boolean): { round(): Promise<number>; close(): Promise<
 }
 
 /**
- * Returns the time that the plug-in adds to a message, in microseconds: the median of rounds in
+ * Returns the time that the plugin adds to a message, in microseconds: the median of rounds in
  * turn.
  */
 async function added(): Promise<number> {

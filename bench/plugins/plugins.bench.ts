@@ -1,5 +1,5 @@
 /**
- * Measures what the plug-ins cost a worker and a publisher, with Redis and PostgreSQL at a distance. The arguments
+ * Measures what the plugins cost a worker and a publisher, with Redis and PostgreSQL at a distance. The arguments
  * `worker`, `waiting`, `publish` and `outbox` choose tables; without any, all are measured.
  *
  * @module
@@ -74,7 +74,7 @@ const onRedis = (): Setup => ({ idempotency: idempotent(redisStore(client), { tt
 const onPostgres = (): Setup => ({ idempotency: idempotent(ids, { ttlMs: TTL_MS }) });
 
 await table("worker", {
-  "BullMQ, without plug-ins": () => bullWorker(load),
+  "BullMQ, without plugins": () => bullWorker(load),
   "bare": () => ourWorker(load, {}),
   "otel": () => ourWorker(load, { traced: true }),
   "gdpr, two fields": () => ourWorker(load, { encrypted: true }),
@@ -86,12 +86,12 @@ await table("worker", {
 });
 const waiting: Load = { ...load, count: Math.ceil(JOBS / 4), concurrency: 10, handlerMs: 5 };
 await table("waiting", {
-  "BullMQ, without plug-ins": () => bullWorker(waiting),
+  "BullMQ, without plugins": () => bullWorker(waiting),
   "typed, and all three": () => ourWorker(waiting, { ...ALL, ...onRedis() }),
   "BullMQ, the same by hand": () => bullWorker(waiting, client),
 });
 await table("publish", {
-  "BullMQ, without plug-ins": () => bullPublisher(port, JOBS),
+  "BullMQ, without plugins": () => bullPublisher(port, JOBS),
   "bare": () => ourPublisher(port, JOBS, {}),
   "otel": () => ourPublisher(port, JOBS, { traced: true }),
   "gdpr, two fields": () => ourPublisher(port, JOBS, { encrypted: true }),

@@ -28,7 +28,7 @@ export async function ourPublisher(port: number, count: number, setup: Setup): P
   return figure;
 }
 
-/** Measures `add` of BullMQ, alone or with the work of the plug-ins written by hand. */
+/** Measures `add` of BullMQ, alone or with the work of the plugins written by hand. */
 export async function bullPublisher(
   port: number,
   count: number,

@@ -1,5 +1,5 @@
 /**
- * The orders, the clients and the stopwatch that the rows of the plug-in bench share.
+ * The orders, the clients and the stopwatch that the rows of the plugin bench share.
  *
  * @module
  */
@@ -64,7 +64,7 @@ const cipher = new AesGcmCipher(crypto.getRandomValues(new Uint8Array(32)));
 
 startTelemetry();
 
-/** Makes a client of Redis, with its plug-ins in the order of the manual. */
+/** Makes a client of Redis, with its plugins in the order of the manual. */
 export function clientOf(port: number, { traced, idempotency, encrypted }: Setup): BabelQueue {
   const bq = new BabelQueue(redis(`redis://127.0.0.1:${port}/0`), {
     queue: "orders",

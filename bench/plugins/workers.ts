@@ -42,7 +42,7 @@ export async function ourWorker(load: Load, setup: Setup): Promise<Figure> {
 
 /**
  * Measures a worker of BullMQ, which removes its completed jobs. With a `store` for the ids, it
- * also does the work of the plug-ins by hand.
+ * also does the work of the plugins by hand.
  */
 export async function bullWorker(load: Load, store?: Redis): Promise<Figure> {
   const { port, workerPort = port, concurrency } = load;

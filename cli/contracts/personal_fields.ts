@@ -44,7 +44,7 @@ export function personalFields(urn: string, schema: JsonSchema, config: Config):
 
 type Verdict = Pick<PersonalField, "encrypted" | "why">;
 
-/** `mask` refuses the schemas that the plug-in refuses. */
+/** `mask` refuses the schemas that the plugin refuses. */
 function faultOf(schema: JsonSchema): Verdict | undefined {
   try {
     return void mask({}, schema);

@@ -64,7 +64,7 @@ async function* fileChunks(path: string): AsyncGenerator<Uint8Array> {
   }
 }
 
-/** The next bytes of an input that may stay silent for ever; undefined at its end and after Ctrl-C. */
+/** The next bytes of an input that may stay silent forever; undefined at its end and after Ctrl-C. */
 export function nextChunk(
   input: AsyncIterator<Uint8Array>,
   signal: AbortSignal,

@@ -27,7 +27,7 @@ interface ConfiguredSchemas {
 
 /** The rules of the application for its data. */
 export class Application {
-  /** The plug-ins of a publish: the schemas first, encryption last. */
+  /** The plugins of a publish: the schemas first, encryption last. */
   readonly plugins: readonly (Plugin | Middleware)[];
   readonly #definitions: readonly MessageDefinition<unknown, unknown>[];
   readonly #encryption: Plugin | undefined;
@@ -73,7 +73,7 @@ export class Application {
     return found !== undefined && found !== null;
   }
 
-  /** Throws unless the definition and every plug-in accept the clear data. */
+  /** Throws unless the definition and every plugin accept the clear data. */
   async check(urn: string, data: unknown): Promise<void> {
     const definition = this.definitionOf(urn);
     const [issue] = (await definition?.schema["~standard"].validate(data))?.issues ?? [];
@@ -159,7 +159,7 @@ export async function applicationOf(session: Session): Promise<Application> {
   const plugins = configured ? [configured.plugin, ...own] : [...own];
   if (cipher !== undefined) {
     if (pluginNamed(own, "gdpr")) {
-      throw new UsageError("Cannot use the config: it has 'cipher' and the gdpr plug-in; keep one");
+      throw new UsageError("Cannot use the config: it has 'cipher' and the gdpr plugin; keep one");
     }
     if (schemas === undefined && definitions.length === 0) {
       throw new UsageError(

@@ -43,7 +43,7 @@ export interface Config {
   readonly cipher?: Cipher;
   /** The keys that sign the marker of `redrive --bypass`, for workers with a `replayGuard`. */
   readonly bypass?: SignedBypassOptions;
-  /** The plug-ins of the application, in its order. */
+  /** The plugins of the application, in its order. */
   readonly plugins?: readonly (Plugin | Middleware)[];
 }
 
@@ -91,7 +91,7 @@ const CHECKS: Record<keyof Config, OptionCheck> = {
   schemas: must("a schema provider, such as mapProvider(…)", has("schemaFor")),
   cipher: must("a cipher, such as new AesGcmCipher(key)", has("decrypt")),
   bypass: must("an object with 'keys'", has("keys")),
-  plugins: must("a list of plug-ins", Array.isArray),
+  plugins: must("a list of plugins", Array.isArray),
 };
 
 /** Loads the config that is named, or that of the working folder. Without one, it is empty. */

@@ -249,7 +249,7 @@ tests:
           - labels: '{alertname="MessagesWaitTooLong",queue="untouched"}'
             value: 1
 
-  - name: a URN is released for ever, another only during a deploy, and a third is deleted on purpose
+  - name: a URN is released forever, another only during a deploy, and a third is deleted on purpose
     interval: 1m
     input_series:
       - series: bq_ok{instance="a"}

@@ -13,7 +13,7 @@ import { CAPABILITIES, skeletonPolicy } from "./policy.ts";
 export interface SkeletonOptions {
   /** A ready client. It stays yours. */
   readonly client: SkeletonClient;
-  /** Time-out of one attempt to connect, in milliseconds; 10,000 by default. */
+  /** Timeout of one attempt to connect, in milliseconds; 10,000 by default. */
   readonly connectTimeoutMs?: number;
 }
 

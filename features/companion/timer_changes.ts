@@ -45,7 +45,7 @@ export async function* timerPages(
   takes: (timer: ListedTimer) => boolean,
   max: number = PAGE,
 ): AsyncGenerator<readonly ListedTimer[]> {
-  // SQLite answers at once, so a long read would block signals and time-outs.
+  // SQLite answers at once, so a long read would block signals and timeouts.
   const turns = new EventLoopYield(host.clock);
   try {
     for (const target of names.servedBy(queue)) {

@@ -19,13 +19,13 @@ const notPortable = /* @__PURE__ */ warnOnceEach(warn);
 
 /**
  * Publishes one message and waits for the broker's confirmation. It writes the same bytes as
- * `BabelQueue.publish` with a fifth of the bundle, but it has no schemas and no plug-ins. Warnings go to
+ * `BabelQueue.publish` with a fifth of the bundle, but it has no schemas and no plugins. Warnings go to
  * `console.warn`.
  *
  * @param transport A new transport. This call opens and closes it.
  * @param urn The URN of the message.
  * @param data The payload, a JSON object.
- * @param options As for `BabelQueue.publish`. The queue is `default` and the time-out 30,000 ms, unless set.
+ * @param options As for `BabelQueue.publish`. The queue is `default` and the timeout 30,000 ms, unless set.
  * @returns `meta.id` of the message.
  * @throws {PublishUncertainError} when the message was sent and not confirmed.
  * @throws {BabelQueueError} with the codes of `BabelQueue.publish` when the broker does not have it.

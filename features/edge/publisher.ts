@@ -38,7 +38,7 @@ export type BabelPublisherOptions = Pick<
 const CHECKS = { queue: plainName, onEvent: callable, shutdownTimeoutMs: duration(0) };
 
 /**
- * Publishes as `BabelQueue` does, with typed messages and plug-ins, on any transport. It has no worker and no companion.
+ * Publishes as `BabelQueue` does, with typed messages and plugins, on any transport. It has no worker and no companion.
  *
  * @example Publish two messages
  * ```ts
@@ -113,7 +113,7 @@ export class BabelPublisher implements AsyncDisposable {
    * Publishes several messages. If one of them is invalid, none is sent.
    *
    * @param items The messages.
-   * @param options Time-out and signal for the whole call.
+   * @param options Timeout and signal for the whole call.
    * @returns `meta.id` of each.
    * @throws {PublishManyError} when some were not confirmed; `results` has the result of each
    *   message.
@@ -126,11 +126,11 @@ export class BabelPublisher implements AsyncDisposable {
   }
 
   /**
-   * Adds a plug-in. The first one is the outermost.
+   * Adds a plugin. The first one is the outermost.
    *
-   * @param plugin A plug-in with `check`, `publish` or `event`. Its hooks for handlers are not used.
+   * @param plugin A plugin with `check`, `publish` or `event`. Its hooks for handlers are not used.
    * @returns This client.
-   * @throws {BabelQueueError} `invalid_option` for a plug-in that would have no effect here.
+   * @throws {BabelQueueError} `invalid_option` for a plugin that would have no effect here.
    */
   use(plugin: Plugin): this {
     const added = pluginOf(plugin);

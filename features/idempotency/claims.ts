@@ -47,7 +47,7 @@ const claims: WeakMap<object, readonly Claim[]> = new WeakMap();
 const unreleased: WeakMap<object, Map<ClaimingStore, string>> = new WeakMap();
 
 /**
- * The claim that a plug-in has for the delivery of a context.
+ * The claim that a plugin has for the delivery of a context.
  *
  * @param ctx The context.
  * @param store Only a claim of this store counts.
@@ -142,7 +142,7 @@ export async function claimed(
   void later.then((isDue) => (ended.resolve(), isDue ? mark() : void release()));
 }
 
-/** Stops the handler's time-out during a write. Unlike `ctx.untimed`, it also does so inside a middleware of the user. */
+/** Stops the handler's timeout during a write. Unlike `ctx.untimed`, it also does so inside a middleware of the user. */
 function untimed(ctx: HandlerContext, write: Promise<void>): Promise<void> {
   return ctx instanceof MessageContext ? ctx["~run"].untimed?.(write) ?? write : write;
 }

@@ -28,7 +28,7 @@ export interface InMemoryStoreOptions {
 /** The entry of an id: a claim has a token, a mark has none. */
 interface Entry {
   readonly token?: string;
-  /** By `Clock.elapsed`; Infinity = for ever. */
+  /** By `Clock.elapsed`; Infinity = forever. */
   readonly untilMs: number;
 }
 

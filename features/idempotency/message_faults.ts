@@ -1,6 +1,6 @@
 /**
  * Tells the errors of a store that are about one message from its outages. Taken for an outage, such a message
- * would keep its handler slot for ever.
+ * would keep its handler slot forever.
  *
  * @module
  */

@@ -1,5 +1,5 @@
 /**
- * The options of the plug-in and of `withTransaction`.
+ * The options of the plugin and of `withTransaction`.
  *
  * @module
  */
@@ -41,8 +41,8 @@ export interface IdempotentOptions {
    */
   readonly deferMs?: number;
   /**
-   * Time-out of each call of the store, in milliseconds. A claim without an answer then counts as a failure of the
-   * store and uses no attempt, so keep it below the time-out of the handler.
+   * Timeout of each call of the store, in milliseconds. A claim without an answer then counts as a failure of the
+   * store and uses no attempt, so keep it below the timeout of the handler.
    *
    * @default {10000}
    */
@@ -62,7 +62,7 @@ export interface IdempotentOptions {
   // Contract: C211.
   readonly onStoreError?: (messageId: string, error: unknown) => void;
   /**
-   * The clock for extending claims and for the time-outs of the store.
+   * The clock for extending claims and for the timeouts of the store.
    *
    * @default {the system's clock}
    */

@@ -1,5 +1,5 @@
 /**
- * The plug-in that lets each message be handled once.
+ * The plugin that lets each message be handled once.
  *
  * @module
  */
@@ -22,7 +22,7 @@ export const CLAIMING: readonly string[] = [
 ];
 
 /**
- * Creates a plug-in for `bq.use` that skips duplicates. When a handler returns, it stores the
+ * Creates a plugin for `bq.use` that skips duplicates. When a handler returns, it stores the
  * message's `meta.id`, and later messages with that id are acknowledged without a run. Give each
  * service its own store, or one skips the messages that another has handled.
  *
@@ -35,7 +35,7 @@ export const CLAIMING: readonly string[] = [
  *
  * @param store Where claims and marks are kept.
  * @param options Times and hooks.
- * @returns The plug-in. Register it after tracing, and before plug-ins that do expensive work.
+ * @returns The plugin. Register it after tracing, and before plugins that do expensive work.
  * @throws {BabelQueueError} `invalid_option` for something that is not a store, or a wrong option.
  *
  * @example A duplicate is handled once

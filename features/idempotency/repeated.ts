@@ -1,5 +1,5 @@
 /**
- * Finds two `idempotent` plug-ins of a client whose stores hold the same claims. The inner one then
+ * Finds two `idempotent` plugins of a client whose stores hold the same claims. The inner one then
  * waits for the claim of the outer one. A pair with separate stores works.
  *
  * @module
@@ -30,7 +30,7 @@ export function watchRepeat(
         }
       }
     } catch {
-      // The plug-in itself reports a store that fails. The next refusal tries again.
+      // The plugin itself reports a store that fails. The next refusal tries again.
       isCompared = false;
     }
   };

@@ -55,7 +55,7 @@ export interface Statements {
   rememberMany(count: number): string;
   /** Values: `count` ids. Gives `message_id` and `claimed_by`. */
   owners(count: number): string;
-  /** Values: id. Gives `claimed_by`, `left_ms` (null = for ever) and `lease_ms` of the row beside a claim. */
+  /** Values: id. Gives `claimed_by`, `left_ms` (null = forever) and `lease_ms` of the row beside a claim. */
   readonly look: string;
   /** Values: id. */
   readonly seen: string;

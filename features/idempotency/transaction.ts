@@ -23,7 +23,7 @@ import { warnOfSecondTransaction } from "./warnings.ts";
 
 /**
  * Lost connections and read-only errors of one delivery that use no attempt. A message can be the cause too, for
- * instance with a handler that outlasts `idle_in_transaction_session_timeout`, and must then not run for ever.
+ * instance with a handler that outlasts `idle_in_transaction_session_timeout`, and must then not run forever.
  */
 const MAX_LOSSES = 3;
 const losses: WeakMap<object, number> = new WeakMap();
@@ -57,7 +57,7 @@ export type TransactionHandler<Data = JsonObject, Client = unknown, Context = Ha
  *
  * @param store The store.
  * @param handler The handler; `tx.client` is the transaction object of the database client.
- * @param options As for {@linkcode idempotent}; ignored if the plug-in has the claim.
+ * @param options As for {@linkcode idempotent}; ignored if the plugin has the claim.
  * @returns The handler for `bq.handle` or `jobs.handle`. It passes on what `handler` returns.
  * @throws {BabelQueueError} `invalid_option` for something that is not a SQL store, or a wrong
  *   option.
@@ -88,7 +88,7 @@ export function withTransaction<
   const resolved = resolveOptions(options);
   return async (data, ctx) => {
     if (Array.isArray(data) && !("messageId" in ctx)) {
-      const why = "it marks one message; use 'handle', or the plug-in 'idempotent'";
+      const why = "it marks one message; use 'handle', or the plugin 'idempotent'";
       throw new BabelQueueError("unsupported", `Cannot use 'withTransaction' for a batch: ${why}`);
     }
     // The caller may have caught the request for a rerun, and try again with the changed data.

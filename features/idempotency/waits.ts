@@ -1,5 +1,5 @@
 /**
- * The waits of all messages at work, on one timer. A plug-in is never closed, so the timer ends with the last wait.
+ * The waits of all messages at work, on one timer. A plugin is never closed, so the timer ends with the last wait.
  *
  * @module
  */

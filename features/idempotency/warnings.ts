@@ -20,7 +20,7 @@ export function warnOfIgnoredAbort(ctx: HandlerContext): void {
   warn(ctx, "abortIgnored", message);
 }
 
-/** Warns of a run that has failed or was aborted after its transaction wrote the plug-in's mark. */
+/** Warns of a run that has failed or was aborted after its transaction wrote the plugin's mark. */
 export function warnOfFailureAfterMark(ctx: HandlerContext): void {
   const message = `Message '${ctx.messageId}' failed after 'withTransaction' had marked it as ` +
     "handled, so unfinished work after the transaction will not run again; " +

@@ -128,7 +128,7 @@ export class DirectSends {
   }
 
   /**
-   * Tries with back-off until the timers are removed. When the client closes, it makes one last try
+   * Tries with backoff until the timers are removed. When the client closes, it makes one last try
    * at once, and returns false if that fails.
    */
   async #removeWithRetries(

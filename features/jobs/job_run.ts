@@ -221,7 +221,7 @@ export class JobRun {
     if (state === "done" || state === "cancelled" || (state === "failed" && !mayRevive)) {
       return undefined;
     }
-    // The write after a time-out is not awaited, so the next attempt may have overtaken it.
+    // The write after a timeout is not awaited, so the next attempt may have overtaken it.
     if (change.state === "retrying" && !this.#revives && attempt < (kept.attempt ?? 0)) {
       return undefined;
     }

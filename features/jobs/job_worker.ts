@@ -1,7 +1,7 @@
 /**
- * The way of a job through a worker. A plug-in or a schema can end a message before its handler, so there are three parts:
+ * The way of a job through a worker. A plugin or a schema can end a message before its handler, so there are three parts:
  *
- * - `around`, outside of all plug-ins, drops a cancelled job, and stores how an attempt has ended. A middleware of the
+ * - `around`, outside of all plugins, drops a cancelled job, and stores how an attempt has ended. A middleware of the
  *   user can still fail after the handler, so a job is `done` only when all of them have returned.
  * - `inside`, around the handler, takes the result. It is stored before an idempotency mark, which would hide it.
  * - `failed` is the hook `onFinalFailure`.
@@ -129,7 +129,7 @@ export class JobWorker {
 
   async #begin(ctx: MessageContext): Promise<JobRun> {
     const { calls } = this.#records.link;
-    // A silent store would keep each job in its slot until the time-out. The claims of timers notice its return.
+    // A silent store would keep each job in its slot until the timeout. The claims of timers notice its return.
     if (this.#hasFailed && calls.isDown) throw calls.error;
     let found = await this.#records.read(ctx.messageId).catch((error) => {
       this.#hasFailed = true;
@@ -173,7 +173,7 @@ export class JobWorker {
     setSaveProgress(runOf(ctx), (isRequeued) => run.saveLast(isRequeued));
     const running = next();
     try {
-      // A handler may never return after its time-out.
+      // A handler may never return after its timeout.
       await ctx.untilAborted(running);
     } catch (error) {
       stop();

@@ -370,17 +370,17 @@ export class Jobs {
   }
 
   /**
-   * Waits for the result of a job. Throws if the job fails or is cancelled. It has no time-out, so
+   * Waits for the result of a job. Throws if the job fails or is cancelled. It has no timeout, so
    * pass a `signal`.
    */
   result<Result = unknown>(id: string & NoJob, options?: JobWatchOptions): Promise<Result>;
   /**
    * Waits for the result of a job, which has the type of its {@linkcode JobId}. Throws if the job
-   * fails or is cancelled. It has no time-out, so pass a `signal`.
+   * fails or is cancelled. It has no timeout, so pass a `signal`.
    */
   result<Id>(id: Id & string & Typed, options?: JobWatchOptions): Promise<ResultOf<Id>>;
   /**
-   * Waits for the result of a job. Throws if the job fails or is cancelled. It has no time-out, so
+   * Waits for the result of a job. Throws if the job fails or is cancelled. It has no timeout, so
    * pass a `signal`.
    *
    * @param id The id of the job.

@@ -25,7 +25,7 @@ export class MessageEnds {
   readonly #write: (message: EndedMessage) => Promise<unknown>;
   /** The number of notes whose message has gone on without them. */
   #kept = 0;
-  /** A call that got no answer shows an outage only at its time-out. Until then, by `Clock.elapsed`, no message waits. */
+  /** A call that got no answer shows an outage only at its timeout. Until then, by `Clock.elapsed`, no message waits. */
   #silentUntilMs = -Infinity;
   #nextTry: Promise<void> | undefined;
 

@@ -52,11 +52,11 @@ import { newStart } from "./starts.ts";
 import type { JobPart, JobPublishOptions } from "./types.ts";
 
 const MAX_PARTS = 20_000;
-/** The time between the time-out of a send and the due time of its fallback. */
+/** The time between the timeout of a send and the due time of its fallback. */
 const FALLBACK_MARGIN_MS = 15_000;
 
 type Message = string | MessageDefinition<unknown, unknown>;
-/** A message that has passed its schema and the plug-ins, and is encoded. */
+/** A message that has passed its schema and the plugins, and is encoded. */
 type PreparedMessage = EncodedMessage & {
   /** The option `at`, in Unix milliseconds. */
   readonly dueAtMs?: number;
@@ -135,7 +135,7 @@ export class JobPublisher {
     const records = this.#records;
     /** On the routes `plain` and `ordered`: the entries to clean up after the send. */
     let stored: { recordRef: TimerVersion; fallbacks: StoredTimer[] } | undefined;
-    /** Makes a closing client wait for that clean-up. Resolves with false if the fallback stays. */
+    /** Makes a closing client wait for that cleanup. Resolves with false if the fallback stays. */
     let fallbackRemoved: PromiseWithResolvers<boolean> | undefined;
     // `publishInto` calls this with the encoded message. The result tells it to publish as usual
     // ("send"), that the job exists already ("unsent"), or that the message is taken care of
@@ -356,7 +356,7 @@ export class JobPublisher {
     const keep = (one: PreparedMessage): Promise<void> => Promise.resolve(void (prepared = one));
     await this.#client.publishInto(keep, message, data, options);
     if (prepared !== undefined) return prepared;
-    throw new BabelQueueError("publish_failed", "Cannot publish a job: a plug-in has left it out");
+    throw new BabelQueueError("publish_failed", "Cannot publish a job: a plugin has left it out");
   }
 
   /**

@@ -133,7 +133,7 @@ function countsOf({ total, ended, failed }: Group): NonNullable<JobStatus["parts
   return { total, ended, ...(failed !== undefined && { failed }) };
 }
 
-/** Returns the fields of a record for an error. The plug-ins have removed its personal data already. */
+/** Returns the fields of a record for an error. The plugins have removed its personal data already. */
 export function failureOf(
   thrown: unknown,
   updatedAtMs: number,

@@ -13,7 +13,7 @@ import type { Link } from "../companion/link.ts";
 import { withMeta } from "../companion/timers/versions.ts";
 import type { JobRecord } from "./record.ts";
 
-/** Gives a new message the version of a start. It comes after the plug-ins, which may replace `meta`. */
+/** Gives a new message the version of a start. It comes after the plugins, which may replace `meta`. */
 export function newStart(
   body: Uint8Array,
   { writer }: Link,

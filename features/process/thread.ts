@@ -31,7 +31,7 @@ import(workerData.${MODULE_KEY}).then(() => parentPort.postMessage({ is: "loaded
 /** Errors of the program. Another start would meet them again. */
 const FINAL_CODES: readonly unknown[] = ["invalid_option", "duplicate_handler", "unsupported"];
 
-/** After a life of this length, the back-off begins anew, in milliseconds. */
+/** After a life of this length, the backoff begins anew, in milliseconds. */
 const STEADY_MS = 60_000;
 
 /** The time in which a thread may end by itself after its work, or after a forced stop, in milliseconds. */

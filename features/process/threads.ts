@@ -99,7 +99,7 @@ const CHECKS = {
  * program that passes the `stop` of {@linkcode shutdownSignal} to `run`. Each thread has its own
  * client and connection.
  *
- * A thread that crashes is restarted with back-off. An error that a restart cannot fix stops all
+ * A thread that crashes is restarted with backoff. An error that a restart cannot fix stops all
  * threads: a fatal broker error, an invalid option, or any error before the first `run`.
  *
  * @param module The URL of the module, as `new URL("./worker.ts", import.meta.url)` gives it.

@@ -57,7 +57,7 @@ const INSERTS_BETWEEN_PURGES = 100;
 const EXPIRY_GRAIN_MS = 1_000;
 /** Most tries of a step whose row other writers change first. */
 const MAX_TRIES = 200;
-/** Longest back-off between two of these tries, in milliseconds. */
+/** Longest backoff between two of these tries, in milliseconds. */
 const MAX_BACK_OFF_MS = 50;
 
 /**

@@ -1,5 +1,5 @@
 /**
- * Protects handlers from forged replay markers: a plug-in for workers, a header filter for gateways.
+ * Protects handlers from forged replay markers: a plugin for workers, a header filter for gateways.
  *
  * @module
  */
@@ -27,11 +27,11 @@ export interface ReplayGuardOptions {
 }
 
 /**
- * Creates a plug-in that verifies replay markers before any other plug-in or handler sees the
+ * Creates a plugin that verifies replay markers before any other plugin or handler sees the
  * message. The worker emits `replayVerified` or `replayUnverified` for each marked delivery.
  *
  * @param options Policy and keys.
- * @returns The plug-in.
+ * @returns The plugin.
  * @throws {BabelQueueError} `invalid_option` for an unknown policy, or a missing or short key.
  *
  * @example An unsigned marker does not suppress the mail

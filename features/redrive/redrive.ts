@@ -34,7 +34,7 @@ interface Batch extends Omit<BatchResult<Step>, "steps" | "done" | "contested"> 
 /**
  * Moves the messages that wait on a dead-letter queue back to their queues, with `attempts` 0 and
  * without `dead_letter`. Key, headers and all other fields stay. Skipped messages stay byte for
- * byte, and it acknowledges a message only after the broker confirmed its copy. Plug-ins do not
+ * byte, and it acknowledges a message only after the broker confirmed its copy. Plugins do not
  * run.
  *
  * @param on A client or a transport. The run opens and closes a transport that is not open yet, so pass

@@ -1,5 +1,5 @@
 /**
- * The dead-letter queue as a redrive uses it: connection, snapshot and writes, each with a time-out.
+ * The dead-letter queue as a redrive uses it: connection, snapshot and writes, each with a timeout.
  *
  * @module
  */
@@ -176,7 +176,7 @@ export class Source {
       }
     } finally {
       eventLoop.close();
-      // After a time-out this call hangs too, and the time-out is the error to report.
+      // After a timeout this call hangs too, and the timeout is the error to report.
       const returned = promiseOf(async () => await messages.return?.()).catch(() => {});
       // The messages must be back on their queue before the next step looks for them.
       if (this.transport.capabilities.peekReceives) {

@@ -8,7 +8,7 @@
  * A JSON Schema as a registry stores it. These keywords are checked: `type` (a name or a list of
  * names), `required`, `properties`, `additionalProperties: false`, `items` (one schema), `enum`,
  * `const`, `minLength`, `maxLength`, `minimum`. Others are not checked, `$ref`, `pattern` and
- * combinators included; the plug-in warns of them.
+ * combinators included; the plugin warns of them.
  */
 // Contract: C278.
 export type JsonSchema = { readonly [keyword: string]: unknown };

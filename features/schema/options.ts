@@ -1,5 +1,5 @@
 /**
- * The options that the plug-in and the schema of a definition share.
+ * The options that the plugin and the schema of a definition share.
  *
  * @module
  */

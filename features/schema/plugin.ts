@@ -1,5 +1,5 @@
 /**
- * The plug-in that checks every payload against the schema of its URN.
+ * The plugin that checks every payload against the schema of its URN.
  *
  * @module
  */
@@ -24,7 +24,7 @@ import { providerOf } from "./standard.ts";
  *
  * @param schemas A provider, or definitions whose schemas offer their JSON Schema.
  * @param options Where warnings go.
- * @returns The plug-in; its position among the plug-ins does not matter.
+ * @returns The plugin; its position among the plugins does not matter.
  * @throws {BabelQueueError} `invalid_option` when the provider has no `schemaFor`; for definitions,
  *   the errors of `definitionProvider`.
  *

@@ -27,7 +27,7 @@ export interface SchemaProvider {
 }
 
 /**
- * Creates a provider of JSON Schemas for the plug-ins `schema` and `gdpr`, from an object whose
+ * Creates a provider of JSON Schemas for the plugins `schema` and `gdpr`, from an object whose
  * keys are URNs.
  *
  * @param schemas The schemas by URN, each an object or its JSON text.

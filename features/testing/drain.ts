@@ -25,7 +25,7 @@ export interface DrainOptions {
   readonly maxMessages?: number;
   /**
    * Also handles what the handlers publish, until nothing is ready. Without it, a `concurrency`
-   * above 1 can leave such messages on the queue. Retries that wait for their back-off stay.
+   * above 1 can leave such messages on the queue. Retries that wait for their backoff stay.
    *
    * @default {false}
    */
@@ -37,7 +37,7 @@ export interface DrainOptions {
  * errors.
  *
  * With a fake clock, or the fake timers of a test runner, messages that wait for a rate limit, a
- * pause or a back-off stay on the queue. Advance the time and call it again.
+ * pause or a backoff stay on the queue. Advance the time and call it again.
  *
  * @param bq The client.
  * @param options The queue, and when to stop.

@@ -35,7 +35,7 @@ export interface Recorder {
    * Waits for the first event of a type, or the first one that a predicate accepts. Events that are
    * already recorded count too.
    *
-   * @throws {Error} on a time-out, with a list of the events that arrived instead. An error of a
+   * @throws {Error} on a timeout, with a list of the events that arrived instead. An error of a
    *   predicate is rethrown.
    */
   waitFor<Type extends EventType>(type: Type, options?: WaitForOptions): Promise<EventOf<Type>>;

@@ -24,7 +24,7 @@ const PROBLEMS = [
   "settleFailed",
 ];
 
-/** The metrics that grow with each message. As a plug-in, it sees the events and the handlers. */
+/** The metrics that grow with each message. As a plugin, it sees the events and the handlers. */
 export class WorkerMetrics implements Plugin {
   readonly name: string = "monitor";
   readonly #clock: Clock;

@@ -97,9 +97,9 @@ export interface PushOptions {
    */
   readonly concurrency?: number;
   /**
-   * Time-out of the call, in milliseconds. Unfinished messages then get `retry`. The signals of
+   * Timeout of the call, in milliseconds. Unfinished messages then get `retry`. The signals of
    * running handlers abort a tenth of that time earlier, at most a second. A last attempt that has
-   * had half of the time fails then, as at the time-out of its handler.
+   * had half of the time fails then, as at the timeout of its handler.
    *
    * @default {no limit}
    */
@@ -153,17 +153,17 @@ const MESSAGE_CHECKS: Readonly<Record<keyof PushedMessage, OptionCheck>> = {
   },
 };
 
-/** Time-out of the write of a dead-letter record, in milliseconds. The sender waits meanwhile. */
+/** Timeout of the write of a dead-letter record, in milliseconds. The sender waits meanwhile. */
 const WRITE_TIMEOUT_MS = 10_000;
 const RETRY_NOW: PushResult = { status: "retry", delayMs: 0 };
 
 /**
  * Handles messages whose sender you have authenticated, for instance a batch of Cloudflare Queues.
- * Plug-ins, schemas, time-outs and events work as in `run()`. The client connects only to publish.
+ * Plugins, schemas, timeouts and events work as in `run()`. The client connects only to publish.
  *
  * @param bq The client with the handlers.
  * @param messages The messages; handlers start in this order.
- * @param options Queue, concurrency and time-out.
+ * @param options Queue, concurrency and timeout.
  * @returns One result for each message, in the same order. If the client is closed, the result is
  *   `retry`.
  * @throws {BabelQueueError} `invalid_option` for an invalid option or message; no handler has run.

@@ -113,7 +113,7 @@ export type Outcome = CurrentOutcome | { readonly kind: "unknownUrn"; readonly e
  * @deprecated Use `DecideOptions` of `@bq/core/testing`.
  */
 export interface DecideOptions extends Omit<CurrentDecideOptions, "retry"> {
-  /** The back-off, and the maximum local delay. */
+  /** The backoff, and the maximum local delay. */
   readonly retry: Omit<CurrentDecideOptions["retry"], "maxLocalDelayMs"> & {
     readonly maxHoldMs: number;
   };

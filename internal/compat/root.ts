@@ -143,7 +143,7 @@ export {
 } from "../../transports/memory/mod.ts";
 
 /**
- * The back-off between the attempts of a message.
+ * The backoff between the attempts of a message.
  *
  * @deprecated Use `RetryOptions` of `@bq/core/types`.
  * @internal

@@ -26,7 +26,7 @@ const answered: WeakSet<object> = new WeakSet();
 
 /**
  * Renews a pool if the error is a refused write. Otherwise each idle connection would cost a further failure and its
- * back-off.
+ * backoff.
  */
 export function renewIfReadOnly(pool: object, error: unknown, renew: Renew): void {
   if (!isReadOnly(error)) return;

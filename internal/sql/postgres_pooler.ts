@@ -3,7 +3,7 @@
  *
  * With `prepare: false`, version 4 describes a statement on a connection that still waits for an earlier answer.
  * PgBouncer 1.18 unlinks the server at that answer and drops the description ("got packet '1' from server when not
- * linked"), so the connection waits for ever.
+ * linked"), so the connection waits forever.
  *
  * @module
  */

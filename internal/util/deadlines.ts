@@ -40,12 +40,12 @@ class Entry implements Deadline {
 
 /**
  * Many deadlines on one sleep of the clock, measured in elapsed time, so that a wall clock that is set
- * back or forward changes none of them. A message adds two or three (time-out, lease, settle) and
+ * back or forward changes none of them. A message adds two or three (timeout, lease, settle) and
  * nearly always removes them again before they are due; a timer each would cost more than the rest of
  * the worker.
  *
  * On workerd a timer ends with its request, so each deadline has its own there. It stays outside of the ring, which
- * would keep the deadlines of cancelled requests for ever.
+ * would keep the deadlines of cancelled requests forever.
  */
 export class Deadlines {
   readonly #clock: Clock;

@@ -63,7 +63,7 @@ export function sleep(
   return withTimeout(ms, clock, undefined, (over) => firstOf(settled, over, () => false));
 }
 
-/** The time-out of a store is counted in steps of so many milliseconds. */
+/** The timeout of a store is counted in steps of so many milliseconds. */
 export const STEP_MS = 500;
 
 /** Returns how much of a step that took `tookMs` counts against a store. */
@@ -72,7 +72,7 @@ export function countedMs(tookMs: number): number {
 }
 
 /**
- * Returns a clock for the time-out of a store. While the process stands still, for instance to load a client in a
+ * Returns a clock for the timeout of a store. While the process stands still, for instance to load a client in a
  * small container, it can read no answer. So in a sleep of this clock, each stall counts as two steps at most.
  */
 export function withoutStalls(clock: Clock): Clock {
@@ -135,7 +135,7 @@ export function firstOf(
 }
 
 /**
- * Runs work with a signal that aborts at the time-out, or when another signal aborts.
+ * Runs work with a signal that aborts at the timeout, or when another signal aborts.
  *
  * @param ms The time, in milliseconds. It may be `Infinity`.
  * @param clock Reads the time.

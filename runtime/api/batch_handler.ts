@@ -24,7 +24,7 @@ export interface BatchItem<Data = JsonObject> {
 /** The context of a whole batch. Each item also has its own. */
 export interface BatchContext {
   /**
-   * Aborted when the signals of all items are aborted: at the time-out, at the shutdown deadline,
+   * Aborted when the signals of all items are aborted: at the timeout, at the shutdown deadline,
    * or when the last lease is lost. At an abort, throw, as with `signal.throwIfAborted()`.
    */
   readonly signal: AbortSignal;

@@ -1,5 +1,5 @@
 /**
- * The context of a handler and of a plug-in.
+ * The context of a handler and of a plugin.
  *
  * @module
  */
@@ -51,7 +51,7 @@ export interface HandlerContext {
    * count.
    */
   readonly envelope: Envelope;
-  /** The payload after the outer plug-ins and before the schema. `envelope.data` stays unchanged. */
+  /** The payload after the outer plugins and before the schema. `envelope.data` stays unchanged. */
   readonly data: unknown;
   /**
    * The headers of the message, except the broker's copies of envelope fields. The object is frozen
@@ -180,7 +180,7 @@ export interface ContextParts {
     throwIfRerunRequested?(): void;
     saveProgress?: SaveProgress | undefined;
   };
-  /** The definition of the handler, and all plug-ins of the client. */
+  /** The definition of the handler, and all plugins of the client. */
   readonly origin?: object | undefined;
   /** True when `Jobs` of release 0.11.0 or older has the handler. */
   readonly hasOlderJobs?: boolean;
@@ -255,33 +255,33 @@ export class MessageContext implements HandlerContext {
     return this.#parts.delivery;
   }
 
-  /** The handler's option `bigint`, for a plug-in that parses JSON. */
+  /** The handler's option `bigint`, for a plugin that parses JSON. */
   get bigint(): boolean {
     return this.#parts.bigint;
   }
 
-  /** The client's option `limits`, for a plug-in that parses JSON. */
+  /** The client's option `limits`, for a plugin that parses JSON. */
   get limits(): Required<BodyLimits> {
     return this.#parts.limits;
   }
 
-  /** Warns if a key function reads a field that a plug-in has just decrypted. */
+  /** Warns if a key function reads a field that a plugin has just decrypted. */
   checkKeys(decrypted: unknown): void {
     this.#parts.checkKeys?.(this.data, decrypted);
   }
 
-  /** Emits an event of the client, for a plug-in. */
+  /** Emits an event of the client, for a plugin. */
   emit(event: BabelQueueEvent): void {
     this.#parts.emit(event);
   }
 
-  /** Waits for work, or rejects when `signal` is aborted, for a plug-in. */
+  /** Waits for work, or rejects when `signal` is aborted, for a plugin. */
   untilAborted<T>(work: Promise<T>): Promise<T> {
     return this.#parts.run.race(work);
   }
 
   /**
-   * Frees the handler slot of a message that only waits for a last write, for a plug-in. The acknowledgement still
+   * Frees the handler slot of a message that only waits for a last write, for a plugin. The acknowledgement still
    * follows that write. The slot stays in use where code of the user is around the caller.
    *
    * @param from The middleware that calls.
@@ -300,25 +300,25 @@ export class MessageContext implements HandlerContext {
     return this.#parts.slot?.turn();
   }
 
-  /** True when a middleware of the user is around the handler, for a plug-in. */
+  /** True when a middleware of the user is around the handler, for a plugin. */
   get hasUserMiddleware(): boolean {
     return this.#parts.slot?.hasUserMiddleware === true;
   }
 
   /**
-   * Makes a write of an attempt that has succeeded, for a plug-in. While it fails, the worker backs off and repeats it,
+   * Makes a write of an attempt that has succeeded, for a plugin. While it fails, the worker backs off and repeats it,
    * because a requeue would repeat the handler. It rejects when the worker can keep the message no longer.
    */
   lastWrite<T>(write: () => Promise<T>): Promise<T> {
     return this.#parts.slot?.lastWrite(write) ?? write();
   }
 
-  /** Waits for a store, and does not count that time towards the time-out of the handler. */
+  /** Waits for a store, and does not count that time towards the timeout of the handler. */
   untimed<T>(work: Promise<T>): Promise<T> {
     return this.#parts.slot?.untimed(work) ?? work;
   }
 
-  /** The state of this run, for a plug-in. Unlike `signal`, it costs nothing. */
+  /** The state of this run, for a plugin. Unlike `signal`, it costs nothing. */
   get "~run"(): ContextParts["run"] {
     return this.#parts.run;
   }
@@ -328,7 +328,7 @@ export class MessageContext implements HandlerContext {
     return this.#parts.origin;
   }
 
-  /** From now on, an error of a schema, the handler or a plug-in passes `clean` before anything else sees it. */
+  /** From now on, an error of a schema, the handler or a plugin passes `clean` before anything else sees it. */
   cleanErrors(clean: ErrorCleaner): void {
     this.#parts.errorRedactors.push(clean);
   }
@@ -341,7 +341,7 @@ export class MessageContext implements HandlerContext {
     });
   }
 
-  /** Returns an error without the values that plug-ins have decrypted so far. */
+  /** Returns an error without the values that plugins have decrypted so far. */
   redactError(thrown: unknown): unknown {
     return this.#parts.errorRedactors.reduce<unknown>((error, clean) => clean(error), thrown);
   }

@@ -66,7 +66,7 @@ export type StallReason =
   | "rateLimit"
   /** The store of a rate limit fails. */
   | "rateLimitStore"
-  /** A dependency of a plug-in or a handler fails. */
+  /** A dependency of a plugin or a handler fails. */
   | "dependency"
   /** A batch is still filling, for up to `maxWaitMs`. */
   | "batch"
@@ -136,11 +136,11 @@ export type BabelQueueEvent =
       readonly error: unknown;
       readonly durationMs: number;
     } & EventSubject)
-    /** A plug-in or a handler threw a `DeferError`; another event reports the settlement. */
+    /** A plugin or a handler threw a `DeferError`; another event reports the settlement. */
     | ({ readonly type: "deferred"; readonly error: unknown } & EventSubject)
     /**
-     * A plug-in or a handler threw a `DependencyError`. The message runs again after `backOffMs`, as the same
-     * attempt. Other messages that fail during this back-off share it and have no event.
+     * A plugin or a handler threw a `DependencyError`. The message runs again after `backOffMs`, as the same
+     * attempt. Other messages that fail during this backoff share it and have no event.
      */
     | (
       & { readonly type: "dependencyFailed"; readonly error: Error; readonly backOffMs: number }
@@ -341,7 +341,7 @@ export type WarningCode =
 export class EventHub {
   readonly #callback: ((event: BabelQueueEvent) => void) | undefined;
   readonly #readers: Set<EventReader> = new Set();
-  /** Plug-ins; they do not count as listeners, since they print nothing. */
+  /** Plugins; they do not count as listeners, since they print nothing. */
   readonly #observers: ((event: BabelQueueEvent) => void)[] = [];
   /** The metrics. They publish nothing, so they get each failed publish at once. */
   readonly #ownObservers: ((event: BabelQueueEvent) => void)[] = [];

@@ -19,7 +19,7 @@ import {
 import type { Transport } from "../../transports/kit/transport.ts";
 import type { RateLimitStore } from "./rate_limit_store.ts";
 
-/** A received message, before any plug-in or schema has processed it. */
+/** A received message, before any plugin or schema has processed it. */
 export interface KeyedMessage {
   /** The URN. */
   readonly urn: string;

@@ -11,7 +11,7 @@ import type { PauseReason, Stall } from "./events.ts";
 export interface QueueHealth {
   /** The queue. */
   readonly queue: string;
-  /** The state. `backingOff`: the broker or a dependency of a plug-in fails; see `lastError`. */
+  /** The state. `backingOff`: the broker or a dependency of a plugin fails; see `lastError`. */
   readonly state: "subscribing" | "working" | "backingOff" | "paused" | "stopping";
   /** The cause of the pause; absent if the queue is not paused. */
   readonly paused?: PauseReason;

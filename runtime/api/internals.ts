@@ -51,7 +51,7 @@ export interface ClientInternals {
   readonly companion: Promise<object> | undefined;
   /** Returns the same link, unless it is still being loaded. */
   companionNow?(): object | undefined;
-  /** As `BabelQueue.handle`, inside a middleware of this library that is outside of all plug-ins. */
+  /** As `BabelQueue.handle`, inside a middleware of this library that is outside of all plugins. */
   handleInside?(
     around: Middleware,
     message: string | MessageDefinition<unknown, unknown>,
@@ -108,15 +108,15 @@ export interface ClientInternals {
     },
   ): Promise<number>;
   /**
-   * Ends the `consume` of a queue if it is only waiting for a pause, a rate limit or a back-off to
+   * Ends the `consume` of a queue if it is only waiting for a pause, a rate limit or a backoff to
    * end.
    */
   endIfWaiting(queue: string): void;
   /**
-   * Publishes to another target than the broker. Schema, plug-ins and codec apply, and `write`
+   * Publishes to another target than the broker. Schema, plugins and codec apply, and `write`
    * replaces the transport.
    *
-   * @param write Called once, with the message after all plug-ins. It answers `unsent` if it has stored nothing,
+   * @param write Called once, with the message after all plugins. It answers `unsent` if it has stored nothing,
    *   and `send` to have the message published as usual.
    * @param message The URN, or a definition.
    * @param data The payload.
@@ -133,11 +133,11 @@ export interface ClientInternals {
     createdAtMs?: number,
   ): Promise<string>;
   /**
-   * Sends messages that were encoded before, byte for byte and without plug-ins, in the order given within a
+   * Sends messages that were encoded before, byte for byte and without plugins, in the order given within a
    * queue; connects on first use.
    *
    * @param messages The messages.
-   * @param options Time-out and signal for the whole call.
+   * @param options Timeout and signal for the whole call.
    * @returns One result for each message, also for one that cannot be sent.
    * @throws {BabelQueueError} `closed`, `invalid_option`: nothing was sent.
    */

@@ -46,7 +46,7 @@ export function watchMiddleware(
   };
 }
 
-/** Returns the plug-in for the publisher. If its `publish` takes no `next`, that warns at its first success. */
+/** Returns the plugin for the publisher. If its `publish` takes no `next`, that warns at its first success. */
 export function watchPublish(plugin: Plugin, emit: (event: BabelQueueEvent) => void): Plugin {
   const { name, check, publish } = plugin;
   if (publish === undefined || !alwaysSkips(plugin, publish)) return plugin;
@@ -70,7 +70,7 @@ export function watchPublish(plugin: Plugin, emit: (event: BabelQueueEvent) => v
   };
 }
 
-/** A plug-in with `active`, such as a dry run, skips on purpose. */
+/** A plugin with `active`, such as a dry run, skips on purpose. */
 function alwaysSkips({ active }: Plugin, hook: (...given: never[]) => unknown): boolean {
   return active === undefined && hook.length < 2 && !MAY_TAKE_MORE.test(String(hook));
 }
@@ -79,5 +79,5 @@ function alwaysSkips({ active }: Plugin, hook: (...given: never[]) => unknown): 
 function mistakeIn(result: unknown, next: unknown): string | undefined {
   if (result === next) return "returned 'next' without calling it: write next()";
   const isFromFactory = typeof result === "function" ? result.length === 2 : isPlugin(result);
-  return isFromFactory ? "returned a plug-in: call it first, as in use(otel())" : undefined;
+  return isFromFactory ? "returned a plugin: call it first, as in use(otel())" : undefined;
 }

@@ -36,7 +36,7 @@ export const MIN_POLL_TIMEOUT_MS = 10;
 // Contract: C144–C147.
 export type UnknownUrnStrategy = "fail" | "delete" | "release" | "dead_letter";
 
-/** The back-off between the attempts of a message. */
+/** The backoff between the attempts of a message. */
 // Contract: G46.
 export interface RetryOptions {
   /**
@@ -155,7 +155,7 @@ export interface BabelQueueOptions extends FlowOptions, DeprecatedOptions {
   // Contract: G30, G34.
   readonly deadLetter?: boolean | string | DeadLetterQueueOptions;
   /**
-   * The back-off between attempts. `{ baseMs: 1_000, multiplier: 2 }` waits 1 s, then 2 s, and so
+   * The backoff between attempts. `{ baseMs: 1_000, multiplier: 2 }` waits 1 s, then 2 s, and so
    * on. By default there is no wait, so even a short outage uses all attempts.
    *
    * If the broker cannot delay, a wait over `maxLocalDelayMs` needs a `companion`.
@@ -188,7 +188,7 @@ export interface BabelQueueOptions extends FlowOptions, DeprecatedOptions {
    * signal of `run`, `stop()` or `close()`), and later requests get the remaining time.
    *
    * The last tenth, at most a second, is reserved for requeueing the messages whose handlers are
-   * still running. Requeueing may take a second, even if the time-out is shorter.
+   * still running. Requeueing may take a second, even if the timeout is shorter.
    *
    * @default {30000}
    */
@@ -215,7 +215,7 @@ export interface BabelQueueOptions extends FlowOptions, DeprecatedOptions {
    */
   readonly limits?: BodyLimits;
   /**
-   * Time-out of a handler, in milliseconds. A handler that exceeds it fails its attempt, and
+   * Timeout of a handler, in milliseconds. A handler that exceeds it fails its attempt, and
    * `ctx.signal` is aborted. Code that ignores the signal keeps running.
    *
    * @default {1800000}

@@ -1,7 +1,7 @@
 /**
  * The internal members that cross between two releases in one process.
  *
- * In a monorepo, `Jobs` or a plug-in of one release can meet the client of another. They find the
+ * In a monorepo, `Jobs` or a plugin of one release can meet the client of another. They find the
  * run of a context and the origin of a message under names with a tilde, because users keep fields
  * of their own on both objects. Releases up to 0.11.0 use other names, which only this file knows:
  *

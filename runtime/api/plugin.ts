@@ -1,5 +1,5 @@
 /**
- * Plug-ins wrap publishes and handlers. The first plug-in is the outermost.
+ * Plugins wrap publishes and handlers. The first plugin is the outermost.
  *
  * @module
  */
@@ -38,19 +38,19 @@ export interface PublishContext {
   readonly signal: AbortSignal;
 }
 
-/** The definition that a message is published or handled with, and all plug-ins of its client. */
+/** The definition that a message is published or handled with, and all plugins of its client. */
 export interface PublishOrigin {
   readonly definition: MessageDefinition<unknown, unknown>;
   readonly plugins: readonly Plugin[];
 }
 
-/** The parts of a message that a plug-in may change in a publish. */
+/** The parts of a message that a plugin may change in a publish. */
 export type PublishChange = Partial<
   Pick<PublishContext, "queue" | "data" | "traceId" | "meta" | "headers" | "key" | "delayMs">
 >;
 
 /**
- * A plug-in wraps publishes, handlers or both. An omitted hook costs nothing.
+ * A plugin wraps publishes, handlers or both. An omitted hook costs nothing.
  *
  * The order for a publish: the definition's schema, the codec, every `check`, every `publish`. The
  * order for a delivery: the codec, every `handle`, every `check`, the definition's schema, the
@@ -58,10 +58,10 @@ export type PublishChange = Partial<
  */
 // Contract: C269.
 export interface Plugin {
-  /** Name of the plug-in in error messages. */
+  /** Name of the plugin in error messages. */
   readonly name: string;
   /**
-   * Checks a payload while it is unencrypted: before all plug-ins on a publish, and after all of
+   * Checks a payload while it is unencrypted: before all plugins on a publish, and after all of
    * them on a delivery. An error fails the publish or the delivery.
    *
    * @param urn The URN.
@@ -72,7 +72,7 @@ export interface Plugin {
    * Wraps every publish, including `publishMany` and `ctx.publish`, but not `publishRaw`. An error
    * fails the publish.
    *
-   * @param message The message, after the outer plug-ins.
+   * @param message The message, after the outer plugins.
    * @param next Continues with the given changes; resolves with `meta.id` when the broker has
    *   confirmed.
    * @returns `meta.id`, as `next` returned it.
@@ -84,7 +84,7 @@ export interface Plugin {
   /**
    * Wraps every handler and its schema. An error fails the delivery.
    *
-   * @param ctx The context; its `data` comes from the outer plug-ins.
+   * @param ctx The context; its `data` comes from the outer plugins.
    * @param next Continues, with other data if you pass some. It resolves when the handler returns,
    *   and rejects with the handler's error.
    */
@@ -95,7 +95,7 @@ export interface Plugin {
    *
    * @param ctx The context, with the marker in its headers.
    * @param client Clock and events of the client.
-   * @returns False hides the marker from plug-ins and handler, so that effects run.
+   * @returns False hides the marker from plugins and handler, so that effects run.
    */
   replay?(
     ctx: HandlerContext,
@@ -105,7 +105,7 @@ export interface Plugin {
    * Wraps the subscription of a queue, and so every receive and every settlement. Called once for
    * each subscription, when the worker subscribes.
    *
-   * @param subscription The transport's subscription, wrapped by the inner plug-ins.
+   * @param subscription The transport's subscription, wrapped by the inner plugins.
    * @param queue The queue.
    * @returns A subscription that calls that one, in the same tick and with the same deliveries.
    *   Its `receive` must wait before it returns `[]`, because the worker calls it again at once.
@@ -118,28 +118,28 @@ export interface Plugin {
    */
   event?(event: BabelQueueEvent): void;
   /**
-   * Called before each publish and each handler. `false` skips the plug-in's `publish` and `handle`.
+   * Called before each publish and each handler. `false` skips the plugin's `publish` and `handle`.
    */
   active?(): boolean;
   /**
-   * Called by `use`, once for each client that gets the plug-in.
+   * Called by `use`, once for each client that gets the plugin.
    *
    * @param client The name of its transport, and the function that emits an event on it.
    */
   attach?(client: { readonly transport: string; emit(event: BabelQueueEvent): void }): void;
 }
 
-/** The `check` of a plug-in. */
+/** The `check` of a plugin. */
 export type PayloadCheck = NonNullable<Plugin["check"]>;
 
-/** A function that wraps every handler: a plug-in with only `handle`. */
+/** A function that wraps every handler: a plugin with only `handle`. */
 export type Middleware = NonNullable<Plugin["handle"]>;
 
 /**
- * Checks what is given to `use`. A function is a plug-in with `handle` alone.
+ * Checks what is given to `use`. A function is a plugin with `handle` alone.
  *
- * @param given A plug-in or a function.
- * @returns The plug-in.
+ * @param given A plugin or a function.
+ * @returns The plugin.
  * @throws {BabelQueueError} `invalid_option` when it is neither.
  */
 export function pluginOf(given: Plugin | Middleware): Plugin {
@@ -147,7 +147,7 @@ export function pluginOf(given: Plugin | Middleware): Plugin {
   if (isPlugin(given)) return given;
   throw new BabelQueueError(
     "invalid_option",
-    "Cannot use a plug-in: it must be a function, or an object with a name and 'check', 'publish', 'handle', 'replay', 'subscription' or 'event'",
+    "Cannot use a plugin: it must be a function, or an object with a name and 'check', 'publish', 'handle', 'replay', 'subscription' or 'event'",
   );
 }
 
@@ -170,9 +170,9 @@ function isFunction(value: unknown): boolean {
 }
 
 /**
- * Leaves out the plug-ins that say that they have nothing to do.
+ * Leaves out the plugins that say that they have nothing to do.
  *
- * @param plugins Plug-ins, or parts of them.
+ * @param plugins Plugins, or parts of them.
  * @returns The others.
  */
 export function activeOf<Part extends Pick<Plugin, "active">>(
@@ -220,7 +220,7 @@ export function runLayers<Context, Changed, Result>(
     try {
       result = await layer(at, (...handed) => {
         if (inner || ended) {
-          const when = inner ? "twice by one plug-in" : "after its plug-in had ended";
+          const when = inner ? "twice by one plugin" : "after its plugin had ended";
           misused = new Error(`next() was called ${when}`);
           return quiet(Promise.reject(misused));
         }
@@ -279,7 +279,7 @@ function quiet<T>(promise: Promise<T>): Promise<T> {
 }
 
 /**
- * Calls the hook `attach`. A plug-in may use that name for a member of its own: a field, or a method that fails
+ * Calls the hook `attach`. A plugin may use that name for a member of its own: a field, or a method that fails
  * because it asks its argument for something that a client does not have.
  */
 export function attachPlugin(
@@ -296,7 +296,7 @@ export function attachPlugin(
   });
   const failed = (error: unknown): void => {
     if (missing === undefined || !(error instanceof TypeError)) throw error;
-    const message = `use() calls 'attach' of the plug-in '${plugin.name}' with a client, ` +
+    const message = `use() calls 'attach' of the plugin '${plugin.name}' with a client, ` +
       `which has no '${missing}': rename the method if it is not that hook`;
     console.warn(`BabelQueue: ${message}`);
   };
@@ -307,7 +307,7 @@ export function attachPlugin(
   }
 }
 
-/** Marks the `event` of a plug-in of this library that only counts, and so gets each failed publish at once. */
+/** Marks the `event` of a plugin of this library that only counts, and so gets each failed publish at once. */
 export function ownObserver(event: NonNullable<Plugin["event"]>): NonNullable<Plugin["event"]> {
   return Object.assign(event, { [OWN]: true });
 }

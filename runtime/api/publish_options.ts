@@ -23,7 +23,7 @@ const TWO_YEARS_MS = 63_072_000_000;
 /** Options of a publish that are not about the message itself. */
 export interface SendOptions {
   /**
-   * Time-out of the publish, in milliseconds, schema and connecting included. In its last tenth, at
+   * Timeout of the publish, in milliseconds, schema and connecting included. In its last tenth, at
    * most a second, the client starts no new send.
    *
    * @default {30000}

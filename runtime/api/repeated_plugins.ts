@@ -1,5 +1,5 @@
 /**
- * Warns when a plug-in of this library does harm because a client has it twice. A pair may be
+ * Warns when a plugin of this library does harm because a client has it twice. A pair may be
  * deliberate, so the second `use` only adds a watcher, which waits for the harm itself.
  *
  * @module
@@ -8,32 +8,32 @@
 import type { BabelQueueEvent } from "./events.ts";
 import type { Plugin } from "./plugin.ts";
 
-/** Registered, because in Next.js the second plug-in comes from another copy of this library. */
+/** Registered, because in Next.js the second plugin comes from another copy of this library. */
 const REPEAT: unique symbol = /* @__PURE__ */ Symbol.for("@bq/core/repeat");
 
-/** The hooks that run just outside a repeated plug-in. They change nothing. */
+/** The hooks that run just outside a repeated plugin. They change nothing. */
 export type Watcher = Pick<Plugin, "publish" | "handle">;
 
 /** Reports the harm, in words that follow "so". */
 export type ReportHarm = (harm: string) => void;
 
-/** How a plug-in finds out that it repeats the work of another one. */
+/** How a plugin finds out that it repeats the work of another one. */
 export interface RepeatCheck<Setup = unknown> {
-  /** The function that makes the plug-in. */
+  /** The function that makes the plugin. */
   readonly factory: string;
-  /** What later plug-ins of that function compare themselves with. */
+  /** What later plugins of that function compare themselves with. */
   readonly setup: Setup;
-  /** Makes the watcher, from its own set-up and those that the client has already. */
+  /** Makes the watcher, from its own setup and those that the client has already. */
   watch(own: Setup, earlier: readonly Setup[], report: ReportHarm): Watcher;
 }
 
-/** What one client knows of its plug-ins, by their factory. */
+/** What one client knows of its plugins, by their factory. */
 export type AddedPlugins = Map<
   string,
   { readonly plugins: Plugin[]; readonly setups: unknown[]; hasWarned: boolean }
 >;
 
-/** Notes a plug-in. Unless it is the first of its kind, returns the watcher to add before it. */
+/** Notes a plugin. Unless it is the first of its kind, returns the watcher to add before it. */
 export function watcherFor(
   plugin: Plugin,
   added: AddedPlugins,
@@ -42,7 +42,7 @@ export function watcherFor(
   return (plugin as { [REPEAT]?: typeof watcherFor })[REPEAT]?.(plugin, added, emit);
 }
 
-/** Returns the member to spread into a plug-in. It carries the code, which other bundles then lack. */
+/** Returns the member to spread into a plugin. It carries the code, which other bundles then lack. */
 export function repeatCheck<Setup>({ factory, setup, watch }: RepeatCheck<Setup>): object {
   const note: typeof watcherFor = (plugin, added, emit) => {
     const known = added.get(factory);

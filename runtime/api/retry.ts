@@ -30,7 +30,7 @@ export interface Pace {
  * The wait after a failed delivery: `min(maxMs, baseMs * multiplier^(counted - 1))`, not rounded.
  * Contract: G46, C157–C159.
  *
- * @param retry The resolved back-off options; `maxMs` 0 means no limit.
+ * @param retry The resolved backoff options; `maxMs` 0 means no limit.
  * @param counted Ordinal of the failed delivery, 1 for the first.
  * @param random A number of at least 0 and below 1; with `full` jitter the wait is this part of it.
  * @returns The wait in milliseconds, always finite.

@@ -43,13 +43,13 @@ export interface HandleOptions {
    */
   readonly maxAttempts?: number;
   /**
-   * The back-off between attempts. An omitted field keeps the client's value.
+   * The backoff between attempts. An omitted field keeps the client's value.
    *
    * @default {the client's retry}
    */
   readonly retry?: RetryOptions;
   /**
-   * Time-out of the handler, in milliseconds. A handler that exceeds it fails its attempt, and
+   * Timeout of the handler, in milliseconds. A handler that exceeds it fails its attempt, and
    * `ctx.signal` is aborted. Code that ignores the signal keeps running.
    *
    * @default {the client's handlerTimeoutMs}
@@ -63,7 +63,7 @@ export interface HandleOptions {
   readonly bigint?: boolean;
   /**
    * Called before a message of this handler is dead-lettered or dropped, whatever the cause, and
-   * awaited for up to 30 s. It runs outside of the plug-ins, so `ctx.data` is the payload as it
+   * awaited for up to 30 s. It runs outside of the plugins, so `ctx.data` is the payload as it
    * arrived: possibly invalid, and still encrypted. If it throws a `DependencyError`, it is called
    * again. After any other error the worker warns, and ends the message all the same.
    *
@@ -99,7 +99,7 @@ export interface HandlerRoute {
   readonly timeoutMs: number | undefined;
   readonly bigint: boolean;
   readonly onFinalFailure: HandleOptions["onFinalFailure"];
-  /** A middleware of this library that is outside of all plug-ins. */
+  /** A middleware of this library that is outside of all plugins. */
   readonly around: Middleware | undefined;
   /** Set for a batch handler. */
   readonly batch: BatchRoute | undefined;

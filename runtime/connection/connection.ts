@@ -1,5 +1,5 @@
 /**
- * The connection of a client to its transport: opened once, with back-off while another try can help.
+ * The connection of a client to its transport: opened once, with backoff while another try can help.
  *
  * @module
  */
@@ -26,7 +26,7 @@ const OPEN_TIMEOUT_MS = 30_000;
 /** With less time left a close waits for no open, in milliseconds: a late timer would outlast the close. */
 const MIN_TIME_TO_WAIT_MS = 100;
 
-/** Time-out of `connect`, in milliseconds. */
+/** Timeout of `connect`, in milliseconds. */
 const CONNECT_TIMEOUT_MS = 30_000;
 
 /** Opens a transport once, however many ask for it at a time, and tries again while that can help. */
@@ -39,7 +39,7 @@ export class Connection {
   opened = false;
   /**
    * A disconnected transport may refuse a call without I/O. Without this yield, a caller that retries at
-   * once would block the timer of the reconnect for ever.
+   * once would block the timer of the reconnect forever.
    */
   readonly yieldAfterFailure: EventLoopYield;
   readonly #transport: Transport;
@@ -49,7 +49,7 @@ export class Connection {
   readonly #closing: AbortController = new AbortController();
   /** The end of each wait for the connection: adding the n-th listener to one signal takes Node n steps. */
   readonly #waits: Set<AbortController> = new Set();
-  /** The end of each back-off; the next `connected` aborts them. */
+  /** The end of each backoff; the next `connected` aborts them. */
   readonly #backOffs: Set<AbortController> = new Set();
   /** Resolved at the next loss, or failed attempt to connect. */
   #nextDown: PromiseWithResolvers<void> | undefined;

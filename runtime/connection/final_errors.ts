@@ -24,7 +24,7 @@ const MAX_CAUSES = 8;
 /** Errors of the program in a row that end a worker. */
 const MAX_IN_A_ROW = 3;
 
-/** The same where the transport reports them as trouble of the connection: up to 51 s of back-off. */
+/** The same where the transport reports them as trouble of the connection: up to 51 s of backoff. */
 const MAX_WRAPPED_IN_A_ROW = 10;
 
 /** The codes of programming errors, which a retry cannot cure. */

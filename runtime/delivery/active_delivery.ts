@@ -22,7 +22,7 @@
  * ```
  *
  * Every state above `deciding` also moves to `deciding`, and every state to `gone`.
- * A delivery is `running` in its plug-ins, handler or hook, `deciding` with its outcome, `settling` until the broker
+ * A delivery is `running` in its plugins, handler or hook, `deciding` with its outcome, `settling` until the broker
  * answers, and `gone` when it is settled, lost or given up. The other states are waits, which `waits.ts` explains.
  *
  * @module

@@ -1,5 +1,5 @@
 /**
- * Calls a batch handler. Each message passes the plug-ins and the schema alone, and the messages then meet in one call.
+ * Calls a batch handler. Each message passes the plugins and the schema alone, and the messages then meet in one call.
  *
  * @module
  */
@@ -14,7 +14,7 @@ import { forWorker } from "./outage.ts";
 import type { BatchItem, BatchRoute } from "../api/batch_handler.ts";
 import { MessageContext } from "../api/context.ts";
 
-/** Shortest wait of the first call for a message that is still in a plug-in, in milliseconds. */
+/** Shortest wait of the first call for a message that is still in a plugin, in milliseconds. */
 const MIN_STRAGGLER_WAIT_MS = 1_000;
 
 /** An active delivery, as its batch sees it. */
@@ -26,7 +26,7 @@ export interface BatchMember {
 
 /** The handler slots, as a batch sees them. */
 export interface BatchOwner {
-  /** Returns the wait for a turn of the event loop, if other handlers have used up the time. It suspends the time-out. */
+  /** Returns the wait for a turn of the event loop, if other handlers have used up the time. It suspends the timeout. */
   yieldBeforeHandler(member: BatchMember, run?: BatchMember["run"]): Promise<void> | undefined;
   /** Runs a call as the handler of several messages. */
   runAsBatchHandler(contexts: readonly MessageContext[], work: () => Promise<void>): Promise<void>;
@@ -44,14 +44,14 @@ type Context = (work: () => Promise<void>) => Promise<void>;
 /** Reads a payload anew. `payload` is for the context, and `data` is what the schema makes of it. */
 export type Reread = () => Promise<{ payload: unknown; data: unknown }>;
 
-/** A message that has passed its plug-ins. */
+/** A message that has passed its plugins. */
 interface Arrival {
   readonly member: BatchMember;
   readonly data: unknown;
   readonly ctx: MessageContext;
   /** Absent inside a middleware of the user, whose work on the data cannot be repeated. */
   readonly reread: Reread | undefined;
-  /** The context of its plug-ins, with its trace. */
+  /** The context of its plugins, with its trace. */
   readonly context: Context;
   readonly result: PromiseWithResolvers<void>;
 }
@@ -70,7 +70,7 @@ export class BatchCall {
   #neutral: Context = presentContext();
   #calling = false;
   #hasCalled = false;
-  /** True when all arrivals must follow a member that is still in a plug-in, so that only that member can bring a call. */
+  /** True when all arrivals must follow a member that is still in a plugin, so that only that member can bring a call. */
   #awaitsMember = false;
   #stragglers: Deadline | undefined;
   #starts: BatchStarts<BatchMember> | undefined;
@@ -132,8 +132,8 @@ export class BatchCall {
   #callWhenComplete(): void {
     if (this.#calling || this.#awaitsMember || this.#arrivals.size === 0) return;
     if (this.#arrivals.size === this.#members.size) return void this.#call();
-    // A plug-in may keep a message until the others have ended, for instance for want of a connection.
-    // Once that has happened, a long wait before each further call would use up the time-out of the rest.
+    // A plugin may keep a message until the others have ended, for instance for want of a connection.
+    // Once that has happened, a long wait before each further call would use up the timeout of the rest.
     const leastMs = this.#hasCalled ? 0 : MIN_STRAGGLER_WAIT_MS;
     const waitMs = Math.max(this.#route.maxWaitMs, leastMs);
     this.#stragglers ??= this.#deadlines.add(waitMs, () => void this.#call());
@@ -164,7 +164,7 @@ export class BatchCall {
   /** One bad row must not make records of all: after a throw, those that would get one run singly. */
   async #runTogether(arrivals: readonly Arrival[]): Promise<void> {
     const { errors, thrown } = await this.#run(arrivals);
-    // Each item's time-out ends a little after the one before. A handler that returns at the first
+    // Each item's timeout ends a little after the one before. A handler that returns at the first
     // has not done the rest.
     if (thrown === undefined && arrivals.some(hasTimedOut)) {
       const rest = arrivals.filter((one) => !errors.has(one) && this.#members.has(one.member));
@@ -198,7 +198,7 @@ export class BatchCall {
     return codeOf(error) === "non_retriable" || this.#owner.isLastAttempt(member);
   }
 
-  /** Calls the handler with one item, in the context of its plug-ins. A handler that hangs is left at its abort. */
+  /** Calls the handler with one item, in the context of its plugins. A handler that hangs is left at its abort. */
   async #runAlone(arrival: Arrival, reread?: Reread): Promise<Failure | undefined> {
     const { member, ctx, context, result } = arrival;
     let failure: Failure | undefined;

@@ -84,7 +84,7 @@ export interface DeclaredSchedule {
   readonly options: ScheduleOptions;
 }
 
-/** The result of a tick that has not run. A plug-in can return any other value. */
+/** The result of a tick that has not run. A plugin can return any other value. */
 export const SKIPPED: unique symbol = /* @__PURE__ */ Symbol.for("bq.skipped");
 
 /** The companion of one client. */

@@ -79,7 +79,7 @@ export interface Subject {
 export type Outcome =
   /** The handler returned. */
   | { readonly kind: "handled" }
-  /** The handler threw, or ran past its time-out. `NonRetriableError` and `RetryAfterError` are obeyed. */
+  /** The handler threw, or ran past its timeout. `NonRetriableError` and `RetryAfterError` are obeyed. */
   | { readonly kind: "failed"; readonly error: unknown }
   /**
    * The handler threw a `DeferError`: the message is requeued, without using an attempt if the
@@ -133,7 +133,7 @@ export interface DecideOptions {
   readonly deadLetterSuffix?: string | undefined;
   /** Adds the stack trace of an error to its dead letter. */
   readonly deadLetterStack?: boolean | undefined;
-  /** The back-off, and the maximum local delay. */
+  /** The backoff, and the maximum local delay. */
   readonly retry: Required<RetryOptions>;
   /** Delay of an unknown URN's release, in milliseconds. */
   readonly unknownUrnReleaseDelayMs: number;
@@ -264,7 +264,7 @@ function attemptNumberOf({ subject }: DecisionInput): number {
 }
 
 /**
- * Retries a failure after its back-off, unless it was the last attempt or cannot be retried.
+ * Retries a failure after its backoff, unless it was the last attempt or cannot be retried.
  * Contract: G41, C138.
  */
 function decideFailure(
@@ -355,7 +355,7 @@ export function cutByTier(
   }
   let requestedMs = 0;
   if (outcome.kind === "failed") {
-    // With 1 as the random number, this is the longest back-off that jitter allows.
+    // With 1 as the random number, this is the longest backoff that jitter allows.
     requestedMs = delayOf(outcome.error, "retry_after") ??
       retryDelayMs(options.retry, settlement.attempts, 1);
   } else if (outcome.kind === "deferred") {
@@ -505,7 +505,7 @@ function decideUnsupportedVersion(input: DecisionInput, version: unknown): Decis
 }
 
 /**
- * Gives the original back, or first repeats the write with a back-off if the policy says "again".
+ * Gives the original back, or first repeats the write with a backoff if the policy says "again".
  */
 function decideFailedWrite(
   { writeFailed: rule }: SettlementPolicy,

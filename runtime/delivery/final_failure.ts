@@ -14,7 +14,7 @@ import type { DeliveryEnvironment } from "./environment.ts";
 import { contextOf } from "./handler.ts";
 import type { Run } from "./run.ts";
 
-/** Time-out of one call of the hook, in milliseconds. */
+/** Timeout of one call of the hook, in milliseconds. */
 export const HOOK_TIMEOUT_MS = 30_000;
 
 /** Returns undefined unless an outcome ends a message whose handler has the hook. */
@@ -60,7 +60,7 @@ export function notifyFailureListener(
   return runner.beforeEnd({ queue, id: message.messageId, body }, message.urn, error, isDeleted);
 }
 
-/** Calls the hook. The payload is read again, because a plug-in or the handler may have changed it. */
+/** Calls the hook. The payload is read again, because a plugin or the handler may have changed it. */
 export async function callHook(
   active: ActiveDelivery,
   run: Run,

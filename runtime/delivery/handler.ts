@@ -1,8 +1,8 @@
 /**
- * Runs a handler inside its plug-ins. One such pass of a delivery is a _run_.
+ * Runs a handler inside its plugins. One such pass of a delivery is a _run_.
  *
- * Each plug-in's middleware is a _layer_ that wraps the next. From the outside in, a run passes the
- * layers, the plug-ins' payload checks, the schema, and then the handler. Meanwhile it occupies one
+ * Each plugin's middleware is a _layer_ that wraps the next. From the outside in, a run passes the
+ * layers, the plugins' payload checks, the schema, and then the handler. Meanwhile it occupies one
  * of the worker's `concurrency` handler _slots_.
  *
  * A middleware is either _built in_ (part of this library) or the user's. That matters in three
@@ -39,7 +39,7 @@ import type { Run } from "./run.ts";
 import type { ChargePoint } from "./waits.ts";
 import type { Subscription } from "../../transports/kit/transport.ts";
 
-/** A plug-in around the handlers. */
+/** A plugin around the handlers. */
 interface HandlerLayer extends Pick<Plugin, "active"> {
   readonly handle: Middleware;
   /**
@@ -51,13 +51,13 @@ interface HandlerLayer extends Pick<Plugin, "active"> {
 
 /** The settings that every handler of a client runs with. */
 export interface HandlerRunner {
-  /** All plug-ins, as they were added. */
+  /** All plugins, as they were added. */
   readonly plugins: Plugin[];
-  /** The plug-ins around every handler. Replaced as a whole when one is added. */
+  /** The plugins around every handler. Replaced as a whole when one is added. */
   layers: readonly HandlerLayer[];
-  /** The plug-ins that check each payload after the layers. Replaced as a whole when one is added. */
+  /** The plugins that check each payload after the layers. Replaced as a whole when one is added. */
   checks: readonly PayloadCheck[];
-  /** The plug-ins around every subscription, the first one outermost. Replaced as a whole when one is added. */
+  /** The plugins around every subscription, the first one outermost. Replaced as a whole when one is added. */
   subscriptions: readonly NonNullable<Plugin["subscription"]>[];
   /**
    * A header marks a message as a _replay_, one that an operator has sent again. The handler sees
@@ -74,10 +74,10 @@ export interface HandlerRunner {
 }
 
 /**
- * Adds a plug-in. Running handlers and open subscriptions keep their earlier plug-ins.
+ * Adds a plugin. Running handlers and open subscriptions keep their earlier plugins.
  *
  * @param runner Changed in place.
- * @param plugin The plug-in.
+ * @param plugin The plugin.
  * @param client The client that uses it.
  */
 export function addPlugin(runner: HandlerRunner, plugin: Plugin, client: ClientInternals): void {
@@ -112,7 +112,7 @@ function guardUserMiddleware(handle: Middleware): Middleware {
     try {
       return await handle(ctx, next);
     } catch (error) {
-      // Errors must not quote values that the `gdpr` plug-in has decrypted, as that of a failed
+      // Errors must not quote values that the `gdpr` plugin has decrypted, as that of a failed
       // commit may. Redacting copies the error, so it waits until no middleware of the user can
       // catch it.
       throw run.outermostMiddleware === handle ? (ctx as MessageContext).redactError(error) : error;
@@ -124,9 +124,9 @@ function guardUserMiddleware(handle: Middleware): Middleware {
 }
 
 /**
- * Puts the plug-ins around a subscription.
+ * Puts the plugins around a subscription.
  *
- * @param runner The plug-ins.
+ * @param runner The plugins.
  * @param subscription The transport's own.
  * @param queue Its queue.
  * @returns What the worker uses.
@@ -179,7 +179,7 @@ export function contextOf(
  * The controls that the worker gives to built-in middleware:
  *
  * - `leave` frees the slot before the run ends.
- * - `untimed` awaits a store while the handler's time-out stands still.
+ * - `untimed` awaits a store while the handler's timeout stands still.
  * - `lastWrite` repeats a failing write that follows a successful handler, such as an idempotency
  *   mark.
  * - `turn` yields to the event loop if handlers have blocked it for too long.
@@ -193,10 +193,10 @@ export interface RunOwner extends Pick<BatchOwner, "yieldBeforeHandler"> {
 }
 
 /**
- * Runs the handler of one message inside the plug-ins, on validated data.
+ * Runs the handler of one message inside the plugins, on validated data.
  *
  * @param slot The controls of the run's slot, if built-in middleware may use them.
- * @throws whatever the schema, a plug-in or the handler throws.
+ * @throws whatever the schema, a plugin or the handler throws.
  */
 export function runHandler(
   runner: HandlerRunner,
@@ -206,7 +206,7 @@ export function runHandler(
   owner: RunOwner,
   slot: SlotControls | undefined,
 ): Promise<void> {
-  // A handler may have a built-in middleware outside all plug-ins, for example to store its result.
+  // A handler may have a built-in middleware outside all plugins, for example to store its result.
   const { definition, handler, around: routeMiddleware } = dispatch.route;
   const { checks, replayChecks } = runner;
   // Set for a batch handler: each message passes the layers alone, and then joins one shared call.
@@ -248,11 +248,11 @@ export function runHandler(
       : await validate(definition, innerCtx.data);
     const charging = isRateLimited && !run.hasEnded && owner.chargeRateLimits(active, "atHandler");
     if (charging) await charging;
-    // A plug-in, a schema or a rate limit may resume many messages at once. Their handlers would
+    // A plugin, a schema or a rate limit may resume many messages at once. Their handlers would
     // run back to back and starve timers and I/O, so yield to the event loop when that is due.
     const yielding = batchCall ? undefined : owner.yieldBeforeHandler(active, run);
     if (yielding) await yielding;
-    // If a time-out or the like has aborted the run, the message is already settled or lost.
+    // If a timeout or the like has aborted the run, the message is already settled or lost.
     if (run.reason) throw run.reason;
     try {
       await (batchCall

@@ -1,5 +1,5 @@
 /**
- * Keeps the async context of a worker. What a plug-in asks of the worker may start other messages, and those must not
+ * Keeps the async context of a worker. What a plugin asks of the worker may start other messages, and those must not
  * run in the context of its tenant or its trace.
  *
  * @module

@@ -1,5 +1,5 @@
 /**
- * One run of a delivery, from the start of its plug-ins or its hook until it has an outcome or must wait.
+ * One run of a delivery, from the start of its plugins or its hook until it has an outcome or must wait.
  *
  * @module
  */
@@ -16,7 +16,7 @@ interface Timers {
   readonly deadlines: Deadlines;
 }
 
-/** The abort, the time-out and the slot of a run. A result that comes after its end is stale. */
+/** The abort, the timeout and the slot of a run. A result that comes after its end is stale. */
 export class Run {
   /** True for the first run of its delivery. */
   readonly isFirst: boolean;
@@ -32,13 +32,13 @@ export class Run {
   hasSlot = true;
   /** True when it has got to a middleware of the user or to the handler. Only a run under a rate limit notes that. */
   reachedUserCode = false;
-  /** True when it has passed the plug-ins and the schema. */
+  /** True when it has passed the plugins and the schema. */
   reachedHandler = false;
   /** True when an earlier run of its delivery has got that far. */
   readonly reachedHandlerBefore: boolean;
   /** True for the tick of a schedule that is acknowledged without its handler. */
   isSkipped = false;
-  /** True when its message is no longer wanted, and so is acknowledged even at the time-out. */
+  /** True when its message is no longer wanted, and so is acknowledged even at the timeout. */
   isCancelled = false;
   hasEnded = false;
   beforeMark: BeforeMark | undefined;
@@ -111,12 +111,12 @@ export class Run {
     this.progressAtMs = this.#timers.clock.elapsed();
   }
 
-  /** The time until its time-out, in milliseconds. */
+  /** The time until its timeout, in milliseconds. */
   get leftMs(): number {
     return (this.#timeout?.atMs ?? Infinity) - this.#timers.clock.elapsed();
   }
 
-  /** True while its time counts towards the time-out. */
+  /** True while its time counts towards the timeout. */
   get isTimeoutRunning(): boolean {
     return this.#timeout !== undefined && this.#pauses === 0;
   }
@@ -127,13 +127,13 @@ export class Run {
     this.#timeout = this.#timers.deadlines.at(fromMs + timeoutMs, timedOut);
   }
 
-  /** Brings the time-out forward, unless the run has ended. */
+  /** Brings the timeout forward, unless the run has ended. */
   timeOutNow(): void {
     this.#timeout?.run();
   }
 
   /**
-   * Stops the time-out, and returns the function that lets it go on.
+   * Stops the timeout, and returns the function that lets it go on.
    *
    * @param startsOver True when the handler only starts then, and so gets the whole time.
    */
@@ -151,7 +151,7 @@ export class Run {
     };
   }
 
-  /** Waits for a store, and does not count that time towards the time-out. */
+  /** Waits for a store, and does not count that time towards the timeout. */
   untimed<T>(work: Promise<T>): Promise<T> {
     return this.hasEnded ? work : work.finally(this.pauseTimeout());
   }

@@ -21,7 +21,7 @@ export type RequeueCause = "shutdown" | "paused" | "surplus";
 export type Room = "ready" | "blocked" | "withSlot" | "withoutSlot" | "delay" | "finishing";
 
 /**
- * When a run is charged to a rate limit: before its plug-ins, after those of this library, or after all of them.
+ * When a run is charged to a rate limit: before its plugins, after those of this library, or after all of them.
  * A limit without a store reserves the start until then, and gives it back if the run ends first.
  */
 export type ChargePoint = "atStart" | "atUserCode" | "atHandler";

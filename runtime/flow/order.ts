@@ -10,7 +10,7 @@ import type { DeliveryEnvironment } from "../delivery/environment.ts";
 
 /** The order of one worker's queue. */
 export class Order {
-  /** The subscription of the transport. A plug-in around it need not pass these members on. */
+  /** The subscription of the transport. A plugin around it need not pass these members on. */
   source: Pick<Subscription, "lookAhead" | "cumulative" | "ordered" | "fixedWindow"> = {};
   /** On a `cumulative` subscription: the latest arrival that has started. A stop runs those before it. */
   latestStarted = 0;

@@ -1,5 +1,5 @@
 /**
- * The back-off of one worker while a dependency of a plug-in or a handler fails.
+ * The backoff of one worker while a dependency of a plugin or a handler fails.
  *
  * @module
  */
@@ -14,10 +14,10 @@ import type { DeliveryEnvironment } from "../delivery/environment.ts";
 const MIN_PROOF_MS = 2_000;
 const MAX_PROOF_MS = 30_000;
 
-/** The longest back-off while a last write waits, in milliseconds. It must come before the deadline of a stop. */
+/** The longest backoff while a last write waits, in milliseconds. It must come before the deadline of a stop. */
 const MAX_WRITE_BACK_OFF_MS = 5_000;
 
-/** The deliveries of an outage share one back-off, so that it makes one event for each round. */
+/** The deliveries of an outage share one backoff, so that it makes one event for each round. */
 export class OutageBackOff {
   readonly #env: DeliveryEnvironment;
   readonly #runAgain: (deliveries: ActiveDelivery[]) => void;
@@ -25,13 +25,13 @@ export class OutageBackOff {
   readonly #sinceMs: Map<ActiveDelivery, number> = new Map();
   /** Those that wait. One that is still at work has the function that repeats its last write. */
   readonly #waiting: Map<ActiveDelivery, (() => void) | undefined> = new Map();
-  /** The time that a handler must outlast. It is 0 while only plug-ins have failed. */
+  /** The time that a handler must outlast. It is 0 while only plugins have failed. */
   #proofMs = 0;
   #recoversAtMs = Infinity;
   #rounds = 0;
   #timer: Deadline | undefined;
 
-  /** @param runAgain Takes the deliveries that waited, at the end of each back-off. */
+  /** @param runAgain Takes the deliveries that waited, at the end of each backoff. */
   constructor(env: DeliveryEnvironment, runAgain: (deliveries: ActiveDelivery[]) => void) {
     this.#env = env;
     this.#runAgain = runAgain;
@@ -56,10 +56,10 @@ export class OutageBackOff {
   }
 
   /**
-   * Keeps a delivery until the end of the back-off.
+   * Keeps a delivery until the end of the backoff.
    *
    * @param repeat Called then in place of another run.
-   * @returns The back-off in milliseconds if this call starts it.
+   * @returns The backoff in milliseconds if this call starts it.
    */
   add(active: ActiveDelivery, error: Error, repeat?: () => void): number | undefined {
     const { clock, deadlines, options } = this.#env;
@@ -80,7 +80,7 @@ export class OutageBackOff {
     return waitMs;
   }
 
-  /** Notes a write that has succeeded after a failure. The others try again at once, and then after a short back-off. */
+  /** Notes a write that has succeeded after a failure. The others try again at once, and then after a short backoff. */
   recovered(): void {
     this.#rounds = 0;
     this.#endRound();
@@ -99,7 +99,7 @@ export class OutageBackOff {
     this.#waiting.clear();
   }
 
-  /** Forgets a delivery that has another outcome, or is lost. After the last one the back-off starts short again. */
+  /** Forgets a delivery that has another outcome, or is lost. After the last one the backoff starts short again. */
   remove(active: ActiveDelivery): void {
     if (this.#sinceMs.size === 0 || !this.#sinceMs.delete(active)) return;
     this.#waiting.delete(active);

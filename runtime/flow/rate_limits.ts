@@ -25,7 +25,7 @@ export interface Refusal {
   readonly undecided?: Promise<void> | undefined;
 }
 
-/** After a run that has paid and not started, so many others ask a store only when they have passed our plug-ins. */
+/** After a run that has paid and not started, so many others ask a store only when they have passed our plugins. */
 const LATE_RUNS = 100;
 
 /** Stands for the limit of a paused tenant that has none. It sets no pace for the return of the messages. */
@@ -151,7 +151,7 @@ export class RateLimits {
       );
       for (const [at, [name, group]] of groups.entries()) {
         const { taken, waitMs, unused } = grants[at]!;
-        // A grant that has waited for the time-out of another key's request belongs to an earlier span.
+        // A grant that has waited for the timeout of another key's request belongs to an earlier span.
         for (const active of group.slice(store.failure ? 0 : taken)) {
           refused.add(active);
           refuse(active, { limit, name, waitMs, unused });

@@ -13,9 +13,9 @@ import { backOffMs, promiseOf, withoutStalls, withTimeout } from "../../internal
 import type { RateLimitOptions } from "../api/flow_options.ts";
 import type { PausedGrant, RateLimitGrant, RateLimitStore } from "../api/rate_limit_store.ts";
 
-/** Time-out of a call of the store, in milliseconds. */
+/** Timeout of a call of the store, in milliseconds. */
 const STORE_TIMEOUT_MS = 5_000;
-/** Longest back-off while the store fails, in milliseconds. */
+/** Longest backoff while the store fails, in milliseconds. */
 const MAX_BACK_OFF_MS = 5_000;
 /**
  * One request asks for at most this share of the limit. A process that stalls after the store's answer starts its
@@ -164,7 +164,7 @@ export class SharedLimit {
     }
   }
 
-  /** The failures of one back-off share it, and have one event. */
+  /** The failures of one backoff share it, and have one event. */
   #failed(thrown: unknown): void {
     const nowMs = this.#env.clock.elapsed();
     this.#answered = false;

@@ -11,14 +11,14 @@ import { promiseOf } from "../../internal/util/time_outs.ts";
 import { isCancelled } from "./publish_errors.ts";
 
 /**
- * The part of the time-out in which the transport may report the result of an aborted publish; at
+ * The part of the timeout in which the transport may report the result of an aborted publish; at
  * most a second.
  */
 const ANSWER_SHARE = 0.1;
 const MAX_ANSWER_MS = 1_000;
 
 /**
- * The time a publish may take. It is aborted a tenth of the time-out, at most a second, before that
+ * The time a publish may take. It is aborted a tenth of the timeout, at most a second, before that
  * ends, so that the transport can still report whether it was sent; at the end no caller waits any
  * more.
  */
@@ -83,7 +83,7 @@ export class PublishWait {
     });
   }
 
-  /** Runs the sending, at most until the end of the time-out. */
+  /** Runs the sending, at most until the end of the timeout. */
   sending<T>(call: () => Promise<T>, queue: string): Promise<T> {
     const unconfirmed = (): Error =>
       new PublishUncertainError(`Cannot confirm a publish to '${queue}': ${this.#why()}`);

@@ -67,7 +67,7 @@ export function unconfirmedError(
   });
 }
 
-/** Returns true when the caller has cancelled a publish. A signal that is a time-out does not count. */
+/** Returns true when the caller has cancelled a publish. A signal that is a timeout does not count. */
 export function isCancelled(signal: AbortSignal | undefined): boolean {
   return signal?.aborted === true && !typeNameOf(signal.reason).endsWith("TimeoutError");
 }
@@ -91,7 +91,7 @@ export function reportFailures(
   if (error) client.emit({ level: "info", type: "publishFailed", queue, count, error });
 }
 
-/** As {@linkcode reportFailures}, for what a plug-in or a store threw. A foreign error may refuse the message, so it has no event. */
+/** As {@linkcode reportFailures}, for what a plugin or a store threw. A foreign error may refuse the message, so it has no event. */
 export function reportThrown(
   client: Parameters<typeof reportFailures>[0],
   queue: string,

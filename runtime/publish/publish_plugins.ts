@@ -1,5 +1,5 @@
 /**
- * The way of messages through the plug-ins to the broker: each message passes on its own, and nothing is
+ * The way of messages through the plugins to the broker: each message passes on its own, and nothing is
  * sent before every message of the call has passed.
  *
  * @module
@@ -26,7 +26,7 @@ import type { NotPortable } from "../../core/portable.ts";
 import type { Publishable } from "../delivery/companion_link.ts";
 import type { Outgoing } from "../../transports/kit/transport.ts";
 
-/** One check for each member that a plug-in may change. */
+/** One check for each member that a plugin may change. */
 const CHANGE_CHECKS = {
   queue: PUBLISH_CHECKS.queue,
   traceId: PUBLISH_CHECKS.traceId,
@@ -37,7 +37,7 @@ const CHANGE_CHECKS = {
   data: anything,
 };
 
-/** A plug-in that stands around publishes. */
+/** A plugin that stands around publishes. */
 export type PublishPlugin = Plugin & Required<Pick<Plugin, "publish">>;
 
 /** A message that is ready to be sent. */
@@ -68,7 +68,7 @@ export class PublishMessage implements PublishContext {
   readonly signal: AbortSignal;
   readonly #encoded: Encoded;
   readonly #changed: PublishChange;
-  /** Shared by all contexts of the message, since a plug-in may have changed it in place. */
+  /** Shared by all contexts of the message, since a plugin may have changed it in place. */
   readonly #own: { data?: JsonObject };
 
   constructor(
@@ -126,7 +126,7 @@ export class PublishMessage implements PublishContext {
   }
 
   /**
-   * The message as the plug-ins left it. It is encoded again, with the same ids and time, when one of them
+   * The message as the plugins left it. It is encoded again, with the same ids and time, when one of them
    * changed the body, or has looked at the data and may have changed it in place.
    *
    * @param outgoing Makes what a transport is given.
@@ -200,14 +200,14 @@ export async function checkPayload(
 const BODY: readonly (keyof PublishChange)[] = ["data", "meta", "queue"];
 
 /**
- * Publishes messages through plug-ins.
+ * Publishes messages through plugins.
  *
- * @param plugins The plug-ins, the first one outermost.
+ * @param plugins The plugins, the first one outermost.
  * @param messages The messages.
  * @param prepare Makes of a message what is sent; throws when it cannot be sent.
  * @param send Sends all that arrived, in their order, and says what became of each. Called once, or never.
- * @returns What became of each message, by the plug-ins' word.
- * @throws what the first plug-in threw before its message could be sent; nothing was sent then.
+ * @returns What became of each message, by the plugins' word.
+ * @throws what the first plugin threw before its message could be sent; nothing was sent then.
  */
 export async function publishAll(
   plugins: readonly PublishPlugin[],
@@ -226,8 +226,7 @@ export async function publishAll(
         (last) => barrier.pass(index, prepare(last)),
       );
       if (typeof id === "function" && barrier.awaits(index)) {
-        const text =
-          `Cannot publish '${message.urn}': a plug-in returned 'next' without calling it`;
+        const text = `Cannot publish '${message.urn}': a plugin returned 'next' without calling it`;
         throw new BabelQueueError("invalid_option", text);
       }
       barrier.skip(index);
@@ -276,7 +275,7 @@ class Barrier {
     return this.#open.has(index);
   }
 
-  /** A plug-in ended without going on: its message is not sent. */
+  /** A plugin ended without going on: its message is not sent. */
   skip(index: number): void {
     this.#close(index);
   }

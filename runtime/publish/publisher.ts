@@ -2,14 +2,14 @@
  * Publishes the messages of one client. A publish has three stages:
  *
  * 1. _Prepare_: encode the envelope, and validate the data against its schema.
- * 2. Pass the plug-ins, which may change the message.
+ * 2. Pass the plugins, which may change the message.
  * 3. _Send_: connect if necessary, call the transport, and await the broker's confirmation. If the
  *    client has a _companion_, a store for delayed and cancelable messages, the call goes through
  *    it.
  *
  * Three types hold a message on that way. A `Publishable` is what is sent: the body, key, headers
  * and delay. `Prepared` adds the queue and the id. `Encoded` further adds what is needed to encode
- * it again after a plug-in's change.
+ * it again after a plugin's change.
  *
  * Each call has one `PublishWait`, its deadline for all stages. The publish is _called off_ when
  * time is nearly up, when the client closes, or when the caller _cancels_ it with a signal. Nothing
@@ -82,7 +82,7 @@ const MAX_FINISH_MS = 5_000;
  * - nothing, when it has stored the message;
  * - "send", to have the message sent to the broker as usual;
  * - "unsent", when no message is needed, as for a job that exists already. The caller still gets a
- *   success, and plug-ins can see that nothing went out.
+ *   success, and plugins can see that nothing went out.
  */
 type StoreWrite = (message: EncodedMessage) => Promise<void | "unsent" | "send">;
 
@@ -110,7 +110,7 @@ export class Publisher {
   #finishing: { readonly awaited: Set<PublishWait>; resolve(): void } | undefined;
   /** Replaced as a whole when one is added, so that a publish in progress keeps its list. */
   #plugins: readonly PublishPlugin[] = [];
-  /** The plug-ins' checks of a payload, replaced in the same way. */
+  /** The plugins' checks of a payload, replaced in the same way. */
   #checks: readonly PayloadCheck[] = [];
   /** Includes those that take no part in a publish. */
   readonly #allPlugins: Plugin[] = [];
@@ -126,7 +126,7 @@ export class Publisher {
     this.#env = env;
   }
 
-  /** Adds a plug-in, inside of those that are there. */
+  /** Adds a plugin, inside of those that are there. */
   use(plugin: Plugin): void {
     const { check, publish } = plugin;
     this.#allPlugins.push(plugin);
@@ -174,7 +174,7 @@ export class Publisher {
     }
   }
 
-  /** Publishes bytes as they are, without an envelope, a schema or plug-ins. */
+  /** Publishes bytes as they are, without an envelope, a schema or plugins. */
   async publishRaw(
     queue: string,
     body: Uint8Array,
@@ -264,7 +264,7 @@ export class Publisher {
   }
 
   /**
-   * Runs the plug-ins, with the send or `write` innermost. A plug-in may hang, so a publish that is
+   * Runs the plugins, with the send or `write` innermost. A plugin may hang, so a publish that is
    * called off stops waiting for them. It takes the result of the send if that has begun, and
    * otherwise fails as not sent.
    */
@@ -341,7 +341,7 @@ export class Publisher {
   }
 
   /**
-   * Waits for the publishes under way, unless the broker is known to be down. Their plug-ins may still publish.
+   * Waits for the publishes under way, unless the broker is known to be down. Their plugins may still publish.
    *
    * @param leftMs The time left for closing the client. Half of it is kept for disconnecting.
    * @param force Ends the wait.
@@ -405,7 +405,7 @@ export class Publisher {
   }
 
   /**
-   * Waits for the schema and the checks of the plug-ins. A schema's error has priority over the
+   * Waits for the schema and the checks of the plugins. A schema's error has priority over the
    * codec's.
    */
   async #encodeAndValidate(
@@ -436,7 +436,7 @@ export class Publisher {
     const ready = await encoded;
     if (typeof message !== "string") {
       // `gdpr` warns of a definition that it should encrypt but does not know, unless the client
-      // has a second `gdpr` plug-in that may know it.
+      // has a second `gdpr` plugin that may know it.
       ready.origin = { definition: message, plugins: this.#allPlugins };
     }
     return ready;
@@ -519,7 +519,7 @@ export class Publisher {
         : { status: "failed", error: asPublishError(error, queue) };
       outcomes = messages.map(() => outcome);
     }
-    // The caller's own cancellation needs no event. Nor does a publish that ended while a plug-in
+    // The caller's own cancellation needs no event. Nor does a publish that ended while a plugin
     // held it up: that was reported then.
     if (!wait.isCancelled && this.#underWay.has(wait)) reportFailures(hub, queue, outcomes);
     // A disconnected transport may fail without any I/O. A caller that retries in a loop would then
@@ -528,7 +528,7 @@ export class Publisher {
     return outcomes;
   }
 
-  /** Reports a failure before the sending: in a plug-in, or in the store that takes the place of the transport. */
+  /** Reports a failure before the sending: in a plugin, or in the store that takes the place of the transport. */
   #reportFailureBeforeSend(
     items: readonly Pick<PublishItem<unknown>, "message" | "queue">[],
     error: unknown,
@@ -544,7 +544,7 @@ export class Publisher {
   }
 
   /**
-   * Warns once of an item with its own signal or time-out. Throwing would break programs that
+   * Warns once of an item with its own signal or timeout. Throwing would break programs that
    * spread shared options into their items.
    */
   #warnOfIgnoredItemOptions(items: readonly PublishOptions[], callOptions: SendOptions): void {
@@ -583,7 +583,7 @@ export class Publisher {
 
   /** Registers a publish and starts its deadline. */
   #begin({ timeoutMs = DEFAULT_TIMEOUT_MS, signal }: SendOptions): PublishWait {
-    // While a close waits for publishes, their plug-ins may start new ones. Afterwards the
+    // While a close waits for publishes, their plugins may start new ones. Afterwards the
     // connection counts as closed already.
     const isAboutToClose = this.#finishing?.awaited.size === 0;
     this.#env.connection.throwIfClosed(isAboutToClose);

@@ -54,7 +54,7 @@ export function decideDelivery(
     decideBy(transport.policy);
   const { settlement } = decision;
   if (settlement.kind !== "return" || !settlement.unstarted) return decision;
-  // Service Bus counts only a delivery that has run. Without that count, a deferral could repeat for ever.
+  // Service Bus counts only a delivery that has run. Without that count, a deferral could repeat forever.
   const { run } = active;
   const hasRun = outcome.kind === "deferred" || run?.reachedHandler || run?.reachedHandlerBefore;
   return hasRun ? { ...decision, settlement: { ...settlement, hasRun } } : decision;

@@ -1,5 +1,5 @@
 /**
- * Sends the settlements of one tick to the transport, and waits for each answer under one time-out.
+ * Sends the settlements of one tick to the transport, and waits for each answer under one timeout.
  *
  * @module
  */
@@ -8,7 +8,7 @@ import type { Deadlines } from "../../internal/util/deadlines.ts";
 import type { SettleEntry, SettleResult } from "../../transports/kit/transport.ts";
 import type { ActiveDelivery, SettleCause } from "../delivery/active_delivery.ts";
 
-/** Time-out of the answer to a settle, in milliseconds; a later answer changes nothing. */
+/** Timeout of the answer to a settle, in milliseconds; a later answer changes nothing. */
 const SETTLE_TIMEOUT_MS = 30_000;
 
 /** A settlement on its way to the transport. */
@@ -29,7 +29,7 @@ export interface SettleListener {
  * Settles a batch.
  *
  * @param batch At least one settlement, all of one subscription.
- * @param deadlines Keep the time-out.
+ * @param deadlines Keep the timeout.
  * @param listener Gets the answers.
  */
 export function settleBatch(
@@ -61,7 +61,7 @@ export function settleBatch(
     answers = batch.map(() => Promise.reject(error));
   }
   batch.forEach((settling, at) => {
-    // A user's plug-in may stand around the subscription.
+    // A user's plugin may stand around the subscription.
     Promise.resolve(answers?.[at] ?? Promise.reject(new Error(NO_PROMISE))).then((result) => {
       if (first(at)) listener.settleAnswered(settling, result);
     }, (error) => failed(at, error));

@@ -86,7 +86,7 @@ export class Settler implements SettleListener {
     new Map();
   #lastWriteError: Error | undefined;
   /**
-   * Tracks failing messages that are returned without using an attempt, and so may loop for ever.
+   * Tracks failing messages that are returned without using an attempt, and so may loop forever.
    */
   readonly loops: ReturnLoops;
   /** The deliveries whose write is overdue or has failed. */

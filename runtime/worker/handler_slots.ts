@@ -1,8 +1,8 @@
 /**
  * Runs a worker's handlers, each in one of its `concurrency` _slots_.
  *
- * A _run_ is one pass of a received message (a _delivery_) through the plug-ins and its handler.
- * `start` takes a slot, decodes the message, sets the time-out and calls them. Then one of these
+ * A _run_ is one pass of a received message (a _delivery_) through the plugins and its handler.
+ * `start` takes a slot, decodes the message, sets the timeout and calls them. Then one of these
  * follows:
  *
  * - The run has an _outcome_, such as handled or failed. `finish` frees the slot, and passes the
@@ -10,7 +10,7 @@
  *   `onFinalFailure` _hook_ first gets a run of its own.
  * - It meets an obstacle that is not the message's fault, such as a database that is down. `Reruns`
  *   keeps the delivery for a _rerun_, which unlike a retry stays in the worker and uses no attempt.
- * - A time-out or a shutdown _abandons_ it. The handler may go on, but its result is ignored.
+ * - A timeout or a shutdown _abandons_ it. The handler may go on, but its result is ignored.
  *
  * Three other parts have a say:
  *
@@ -62,7 +62,7 @@ export class HandlerSlots implements BatchOwner, RunOwner {
   lateResults = 0;
   readonly reruns: Reruns;
   /**
-   * Maps each subscription as the plug-ins have wrapped it to the transport's own. There may be
+   * Maps each subscription as the plugins have wrapped it to the transport's own. There may be
    * several, because a delivery can belong to a subscription that the worker has since replaced.
    */
   readonly transportSubscriptions: WeakMap<Subscription, Subscription> = new WeakMap();
@@ -116,7 +116,7 @@ export class HandlerSlots implements BatchOwner, RunOwner {
     this.#dispatch(active, run, next);
   }
 
-  /** Calls the companion, the plug-ins and the handler, one inside the other, and takes the result. */
+  /** Calls the companion, the plugins and the handler, one inside the other, and takes the result. */
   #dispatch(active: ActiveDelivery, run: Run, dispatch: Dispatch): void {
     const { companion, runner } = this.#env;
     const { body, route } = dispatch;
@@ -178,7 +178,7 @@ export class HandlerSlots implements BatchOwner, RunOwner {
     if (this.isLastAttempt(active)) this.#timeOut(active, run, ranMs);
   }
 
-  /** Returns the functions by which built-in middleware controls a run's slot and time-out. */
+  /** Returns the functions by which built-in middleware controls a run's slot and timeout. */
   #slotControlsOf(active: ActiveDelivery, run: Run): SlotControls {
     // Leaving the slot may start the next handler, which must not inherit the async context (such
     // as the trace) of this one. A promise's callback runs in the context that registered it.

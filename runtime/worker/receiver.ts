@@ -13,16 +13,16 @@ const SHRINK_AFTER_MS = 1_000;
 export class Receiver {
   /** The size of the window that the transport knows. */
   window: number;
-  /** The subscription inside the plug-ins, once it is made. */
+  /** The subscription inside the plugins, once it is made. */
   subscription: Subscription | undefined;
-  /** The subscription as the transport made it. A plug-in around it need not pass `resize` on. */
+  /** The subscription as the transport made it. A plugin around it need not pass `resize` on. */
   source: Subscription | undefined;
   /** True until the worker has a subscription, or has given up. */
   isSubscribing = true;
   /** Number of open receives, and of the messages that they ask for. */
   openReceiveCount = 0;
   requestedMessages = 0;
-  /** Back-offs under way; two open receives can fail one after the other. */
+  /** Backoffs under way; two open receives can fail one after the other. */
   backOffs = 0;
   readonly #receiving: AbortController = new AbortController();
   /** The largest size that was wanted since a time of `Clock.elapsed`. */

@@ -31,10 +31,10 @@ import { subscribeOptionsOf } from "./subscribe_options.ts";
 /** Time that a receive may take beyond its own wait before it counts as hung, in milliseconds. */
 const RECEIVE_GRACE_MS = 30_000;
 
-/** Time-out of a subscribe, in milliseconds. */
+/** Timeout of a subscribe, in milliseconds. */
 const SUBSCRIBE_TIMEOUT_MS = 30_000;
 
-/** Time-out of the close of a subscription while the worker goes on, in milliseconds. */
+/** Timeout of the close of a subscription while the worker goes on, in milliseconds. */
 const CLOSE_TIMEOUT_MS = 30_000;
 
 /** The parts of its client that the receivers use. */
@@ -76,7 +76,7 @@ export class Receivers {
   /** Every receiver whose subscription is not closed yet, with its close once that has begun. */
   readonly #unclosed: Map<Receiver, Promise<void> | undefined> = new Map();
   #subscribing: Promise<void> | undefined;
-  /** The failed receives and subscribes since the last success. The back-off grows with them. */
+  /** The failed receives and subscribes since the last success. The backoff grows with them. */
   #failuresInARow = 0;
   /** How often the client had connected at the last failure. A higher count shows a reconnect. */
   #connectsAtLastFailure = 0;
@@ -161,7 +161,7 @@ export class Receivers {
   #receive(receiver: Receiver, max: number): void {
     const { queue, clock, deadlines, choices } = this.#env;
     // On Kafka the worker cannot end a poll by unsubscribing. A message that must run alone after a
-    // crash waits for the open polls, so they must return well within the broker's time-out.
+    // crash waits for the open polls, so they must return well within the broker's timeout.
     const longestMs = choices.pause === "stopPolling" ? choices.maxWaitMs / 2 : Infinity;
     const waitMs = Math.min(this.#env.waitMs, longestMs);
     receiver.openReceiveCount++;

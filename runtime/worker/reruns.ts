@@ -257,7 +257,7 @@ export class Reruns {
 
   /**
    * Takes a probe that has failed. The head of an ordered queue may be broken itself, and would then keep the circuit
-   * open for ever. It is the probe again only when no other message comes, and at last its failure counts.
+   * open forever. It is the probe again only when no other message comes, and at last its failure counts.
    *
    * @returns False when the failure is its outcome.
    */

@@ -27,7 +27,7 @@ export interface TimeUp {
 
 /**
  * Splits the shutdown time. The last tenth, at most a second, is reserved for returning unfinished
- * messages. With a time-out below a second, returning may take until that second ends. Contract: C164–C168.
+ * messages. With a timeout below a second, returning may take until that second ends. Contract: C164–C168.
  *
  * @param nowMs Now, in milliseconds of `Clock.elapsed`.
  * @param timeoutMs `shutdownTimeoutMs`; 0 = handlers get no time.

@@ -147,7 +147,7 @@ jobTest("an inspector keeps to its queues, and cancels only with write", async (
 });
 
 jobTest(
-  "a look-up reads no timer, and a list at most one page of finished jobs",
+  "a lookup reads no timer, and a list at most one page of finished jobs",
   async (crew, jobs) => {
     await storeRecords(crew, 2_000, "done", 3_599_000);
     await crew.timer(1);

@@ -118,7 +118,7 @@ const ADA = '{"shop":7,"email":"ada@example.com"}';
 for (
   const [name, config] of Object.entries({
     "a cipher": { definitions, schemas, cipher },
-    "the gdpr plug-in": { definitions, plugins: [gdpr({ schemas, cipher })] },
+    "the gdpr plugin": { definitions, plugins: [gdpr({ schemas, cipher })] },
   })
 ) {
   test(`with ${name}, publish and edit check and encrypt, and only --reveal decrypts`, async () => {

@@ -72,7 +72,7 @@ export function options(overrides: Partial<DecideOptions> = {}): DecideOptions {
   };
 }
 
-/** The default back-off, unless overridden. */
+/** The default backoff, unless overridden. */
 export function backoff(overrides: Partial<DecideOptions["retry"]> = {}): DecideOptions["retry"] {
   return {
     baseMs: 0,

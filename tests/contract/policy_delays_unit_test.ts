@@ -1,5 +1,5 @@
 /**
- * Tests the back-off and the delays of `decide` under each broker's policy.
+ * Tests the backoff and the delays of `decide` under each broker's policy.
  *
  * @module
  * @level unit
@@ -204,7 +204,7 @@ test("decide() rounds a delay up to whole milliseconds", () => {
   assert.equal(settlement.delayMs, 334);
 });
 
-test("decide() puts the delay of a RetryAfterError in the place of the back-off", () => {
+test("decide() puts the delay of a RetryAfterError in the place of the backoff", () => {
   const retry = backoff({ baseMs: 2_000, maxMs: 3_000, jitter: "full" });
   const outcome: Outcome = { kind: "failed", error: new RetryAfterError(12_000) };
   assert.equal(delayOf(on("sqs", outcome, { retry })), 12_000);

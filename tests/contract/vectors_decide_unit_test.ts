@@ -1,5 +1,5 @@
 /**
- * Worked cases on back-off and the failure route.
+ * Worked cases on backoff and the failure route.
  *
  * @module
  * @level unit
@@ -43,7 +43,7 @@ test("the shared body has the length that the worked cases state", () => {
   assert.equal(NOW_MS, 1_760_000_005_000);
 });
 
-test("the back-off grows by its factor up to its limit", () => {
+test("the backoff grows by its factor up to its limit", () => {
   const waits = (maxMs: number, count: number): number[] =>
     Array.from(
       { length: count },

@@ -111,7 +111,7 @@ const HABITS: readonly Habit[] = [{
 }];
 
 const CELLS = (["message", "batch", "job"] as const).flatMap((kind) =>
-  (["time-out", "forced stop"] as const).flatMap((abort) =>
+  (["timeout", "forced stop"] as const).flatMap((abort) =>
     [false, true].map((isIdempotent) => ({ kind, abort, isIdempotent }))
   )
 );

@@ -1,5 +1,5 @@
 /**
- * Adds each plug-in twice. The second one also comes from another copy of the library, as in Next.js.
+ * Adds each plugin twice. The second one also comes from another copy of the library, as in Next.js.
  *
  * @module
  * @level short
@@ -24,7 +24,7 @@ const IDS = ["first", "second", "third"];
 const HEALTHY = { right: IDS.length, warned: [] };
 const original = { gdpr, idempotent, otel, replayGuard, schema };
 
-/** Loads the plug-ins from a copy of the source, which shares no class and no module with this one. */
+/** Loads the plugins from a copy of the source, which shares no class and no module with this one. */
 async function loadCopy(): Promise<typeof original> {
   const root = new URL("../../", import.meta.url);
   const copy = new URL(`.out/copy-${crypto.randomUUID()}/`, root);
@@ -42,7 +42,7 @@ async function loadCopy(): Promise<typeof original> {
   }
 }
 
-/** Returns the plug-in that each warning names. */
+/** Returns the plugin that each warning names. */
 function warnedIn(events: readonly BabelQueueEvent[]): string[] {
   return events.flatMap((event) => {
     if (event.type !== "warning" || event.code !== "pluginRepeated") return [];
@@ -172,14 +172,14 @@ for (
   });
 }
 
-test("a plug-in that is switched off makes no pair", async () => {
+test("a plugin that is switched off makes no pair", async () => {
   const off = { ...otel(), active: () => false };
   for (const pair of [[off, otel()], [otel(), off]]) {
     await traced(async () => assert.deepEqual(await trial(pair, pair), HEALTHY));
   }
 });
 
-test("BabelPublisher warns of a repeated plug-in too", async () => {
+test("BabelPublisher warns of a repeated plugin too", async () => {
   const events: BabelQueueEvent[] = [];
   const publisher = new BabelPublisher(memory(), { onEvent: (event) => events.push(event) });
   publisher.use(gdpr(protecting("email"))).use(gdpr(protecting("email")));
@@ -206,7 +206,7 @@ test("a publisher decrypts only to compare two layers on one field, and then onc
   }, { alone: 0, otherField: 0, sameField: 1 });
 });
 
-test("withTransaction() uses the claim of its store, whichever of two plug-ins has it", async () => {
+test("withTransaction() uses the claim of its store, whichever of two plugins has it", async () => {
   const { executor, close } = await openSqlite(":memory:");
   try {
     const store = sqlStore(executor);

@@ -1,5 +1,5 @@
 /**
- * The copy of a payload in which the plug-in replaces members.
+ * The copy of a payload in which the plugin replaces members.
  *
  * @module
  * @level unit

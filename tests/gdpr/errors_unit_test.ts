@@ -32,7 +32,7 @@ const SCHEMA = {
 const schemas = mapProvider({ [URN]: SCHEMA });
 const aes = new AesGcmCipher(new Uint8Array(32));
 
-/** The error that a plug-in around `gdpr` sees, when `work` runs as the handler of a marked value. */
+/** The error that a plugin around `gdpr` sees, when `work` runs as the handler of a marked value. */
 async function errorOf(secret: unknown, work: (secret: never) => unknown, issue?: object) {
   const bq = new BabelQueue(memory(), { deadLetter: true, maxAttempts: 1, onEvent: () => {} });
   let seen: unknown;

@@ -241,7 +241,7 @@ test("zod 4.2 causes one warning, and the marks that it keeps encrypt", async ()
   assert.match(warnings[0]!, ROLL_OUT);
 });
 
-/** A schema that the plug-in lacks, and its number of warnings. */
+/** A schema that the plugin lacks, and its number of warnings. */
 const UNLISTED: Record<string, readonly [StandardSchema, number]> = {
   "a mark": [zod(z.string()), 1],
   "a mark beside a refused type": [zod(z.custom(yes)), 1],

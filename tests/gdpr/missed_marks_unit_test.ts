@@ -19,7 +19,7 @@ const MARKED = { type: "string", "x-gdpr-sensitive": true };
 const PERSON = { type: "object", properties: { name: MARKED } };
 const User = defineMessage(URN, standardSchema<object>(PERSON));
 
-/** A plug-in whose `onWarning` throws, which must fail no message. */
+/** A plugin whose `onWarning` throws, which must fail no message. */
 function strictGdpr(schemas: Record<string, Record<string, unknown>>, warnings: string[]) {
   return gdpr({
     schemas: mapProvider(schemas),

@@ -1,5 +1,5 @@
 /**
- * The plug-in of `@bq/core/gdpr`: clear text inside, ciphertext everywhere else. Contract: C264, C266–C270.
+ * The plugin of `@bq/core/gdpr`: clear text inside, ciphertext everywhere else. Contract: C264, C266–C270.
  *
  * @module
  * @level unit

@@ -69,7 +69,7 @@ async function checkSize(harness: LiveSqsHarness): Promise<void> {
 function registerSuite(url: string, fifo: boolean): void {
   const name = `live sqs, ${fifo ? "FIFO" : "standard"}`;
   let harness: LiveSqsHarness;
-  // The suite does not close a harness when its set-up fails or its test hangs, so clean up here.
+  // The suite does not close a harness when its setup fails or its test hangs, so clean up here.
   const testAndCleanUp = (title: string, run: () => Promise<void>): void =>
     test(title, async () => {
       harness = new LiveSqsHarness(url, fifo);

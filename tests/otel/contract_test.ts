@@ -165,7 +165,7 @@ for (
     ));
 }
 
-test("a plug-in that serves two brokers names neither", () =>
+test("a plugin that serves two brokers names neither", () =>
   traced(async ({ spans }) => {
     const plugin = otel(NEW);
     const clients = ["redis", "kafka"].map((name) =>

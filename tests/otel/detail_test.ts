@@ -1,5 +1,5 @@
 /**
- * Spans of `otel({ detail: "all" })`, and every metric of the plug-in.
+ * Spans of `otel({ detail: "all" })`, and every metric of the plugin.
  *
  * @module
  * @level short

@@ -1,5 +1,5 @@
 /**
- * The options of the plug-in.
+ * The options of the plugin.
  *
  * @module
  * @level short

@@ -1,5 +1,5 @@
 /**
- * Spans and metrics of the plug-in of `@bq/core/otel`, with the real API and SDK. Contract: C238–C240, C245, C249–C251.
+ * Spans and metrics of the plugin of `@bq/core/otel`, with the real API and SDK. Contract: C238–C240, C245, C249–C251.
  *
  * @module
  * @level quick

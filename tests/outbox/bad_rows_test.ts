@@ -82,7 +82,7 @@ on("counts no row while every publish is uncertain", () => "uncertain", async (f
 
 for (const backoffStepMs of [0, 60_000]) {
   on(
-    `drains the rows behind batches that are all refused, with a back-off of ${backoffStepMs} ms`,
+    `drains the rows behind batches that are all refused, with a backoff of ${backoffStepMs} ms`,
     (n) => n < 25 ? "refused" : "confirmed",
     async ({ bq, store, write, published }) => {
       for (const n of upTo(27)) await write(n);

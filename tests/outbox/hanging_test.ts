@@ -120,7 +120,7 @@ for (
 }
 
 on(
-  "releases the rows of a claim that answers after its time-out",
+  "releases the rows of a claim that answers after its timeout",
   () => "confirmed",
   async ({ bq, store, write }) => {
     await write(1);
@@ -178,14 +178,14 @@ on(
 );
 
 on(
-  "publishes when every claim answers after its time-out",
+  "publishes when every claim answers after its timeout",
   () => "confirmed",
   async ({ bq, store, write, published }) => {
     await write(1, "k");
     await write(2, "k");
     const claim = store.markAndClaim.bind(store);
     const end = new AbortController();
-    // The fault: each answer takes six times the time-out.
+    // The fault: each answer takes six times the timeout.
     store.markAndClaim = (...args) =>
       claim(...args).finally(() => systemClock.sleep(30, end.signal));
     const relay = new OutboxRelay(bq, store, { ...LONG, databaseTimeoutMs: 5 });

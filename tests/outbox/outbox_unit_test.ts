@@ -95,8 +95,8 @@ test("Outbox.publish() writes nothing that publish() would refuse, and passes on
   await assert.rejects(outbox.publish(null, " ", {}), code("invalid_envelope"));
   await assert.rejects(outbox.publish(null, URN, { a: NaN }), code("invalid_data"));
   await assert.rejects(outbox.publish(null, URN, {}, { queue: "" }), code("invalid_option"));
-  bq.use({ name: "no", publish: () => Promise.reject(new Error("the plug-in says no")) });
-  await assert.rejects(outbox.publish(null, URN, {}), /the plug-in says no/);
+  bq.use({ name: "no", publish: () => Promise.reject(new Error("the plugin says no")) });
+  await assert.rejects(outbox.publish(null, URN, {}), /the plugin says no/);
   assert.equal(store.pendingCount(), 0);
   const full = new Error("the disk is full");
   const plain = new BabelQueue(memory());

@@ -28,7 +28,7 @@ on(
 );
 
 on(
-  "tries a refused row again with back-off; its key waits for it, and no other",
+  "tries a refused row again with backoff; its key waits for it, and no other",
   (n, times) => n === 1 && times < 4 ? "refused" : "confirmed",
   async ({ bq, store, write, published, eventsOf }) => {
     await write(1, "a");

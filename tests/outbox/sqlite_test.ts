@@ -88,7 +88,7 @@ on(
 );
 
 on(
-  "lets no row overtake an earlier one of its key that waits for a plug-in",
+  "lets no row overtake an earlier one of its key that waits for a plugin",
   () => "confirmed",
   async (fixture) => {
     const { bq, store, client, published } = fixture;

@@ -113,7 +113,7 @@ function nothingTwice(books: Books): Findings {
   // A kill between the write of a copy and the acknowledgement of its original leaves both.
   const retried = serialsOf(ledger.of("failed"));
   const hasCopies = (n: number): boolean =>
-    retried.includes(n) || isDelayed(n, trial) || trial.feature === "the plug-ins together" ||
+    retried.includes(n) || isDelayed(n, trial) || trial.feature === "the plugins together" ||
     (setUp.requeuesCopies === true && killed.length > 2);
   // A message chooses its own moment to kill, so the ledger cannot wait for the commit before.
   const isBounded = !(setUp.commitsLater && trial.event === "a killer");
@@ -218,7 +218,7 @@ function nothingLeaks({ plan: { trial }, ledger, records }: Books): Findings {
     ...records,
     ...[...ledger.of("event"), ...ledger.of("span")].map(({ text }) => text),
   ];
-  const isEncrypted = trial.feature === "the plug-ins together";
+  const isEncrypted = trial.feature === "the plugins together";
   return {
     "with the data or the trace of another": serialsOf(mixed),
     "with the error of another": records.filter((record) => {

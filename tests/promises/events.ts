@@ -40,7 +40,7 @@ const IDLE_TIMEOUT_MS = 25_000;
 
 /** A publisher whose connection was dropped tries again at this interval, in milliseconds. */
 const PUBLISH_INTERVAL_MS = 1_000;
-/** It counts as cut off after this time, which is over two time-outs of a request on each broker. */
+/** It counts as cut off after this time, which is over two timeouts of a request on each broker. */
 const RECOVERY_TIMEOUT_MS = 60_000;
 
 /** Promise 5. A function of Lambda lives only during its calls, so there the trial waits for the cause alone. */

@@ -20,7 +20,7 @@ const key = ({ data }: { data: Record<string, unknown> }): unknown => data.tenan
 
 /** Returns true for the features that keep something in a store. */
 export function needsStore({ trial: { feature } }: WorkerPlan): boolean {
-  return feature === "a shared limit" || feature === "the plug-ins together";
+  return feature === "a shared limit" || feature === "the plugins together";
 }
 
 export async function companionOf(
@@ -57,7 +57,7 @@ export function handle(bq: BabelQueue, { trial: { feature } }: WorkerPlan, work:
     "batches": URNS,
     "two kinds of batches": URNS,
     "batches beside a plain handler": [URNS[0]],
-    "the plug-ins together": [URNS[0]],
+    "the plugins together": [URNS[0]],
   }[feature as string] ?? [] as readonly string[];
   for (const urn of URNS) {
     if (!batched.includes(urn as never)) {

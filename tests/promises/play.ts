@@ -128,7 +128,7 @@ async function publisherOf(place: Place, store: RunningBroker): Promise<BabelQue
     onEvent() {},
     ...await companionOf({ trial, storeUrl: store.url }),
   });
-  if (trial.feature === "the plug-ins together") bq.use(encryption());
+  if (trial.feature === "the plugins together") bq.use(encryption());
   return bq;
 }
 

@@ -1,5 +1,5 @@
 /**
- * How the queue of each set-up is made, and what it promises.
+ * How the queue of each setup is made, and what it promises.
  *
  * @module
  */
@@ -66,7 +66,7 @@ async function declareOnRabbitmq({ trial, url, queue }: Place): Promise<void> {
   if (trial.event !== "a long wait") return;
   const { Admin } = await import("../transports/rabbitmq/admin.ts");
   const admin = await Admin.open(url, { keep: true });
-  // From RabbitMQ 4.3 on, a classic queue has no time-out, and refuses the argument.
+  // From RabbitMQ 4.3 on, a classic queue has no timeout, and refuses the argument.
   const timesOut = trial.setUp === "rabbitmq quorum" || !await admin.isAtLeast("4.3");
   await admin.declare(queue, timesOut ? { "x-consumer-timeout": SHORT_LEASE_MS } : {});
   await admin.close();

@@ -34,7 +34,7 @@ const TIMEOUT_MS = 420_000;
 const UNBOUNDED: readonly Trial["feature"][] = ["plain", "retries with delays"];
 
 /**
- * @param name The first word of its set-ups.
+ * @param name The first word of its setups.
  * @param start Starts the broker. With `own` it must be one that may be restarted.
  */
 export async function ledgerTests(

@@ -1,5 +1,5 @@
 /**
- * The transport of each set-up. Only time-outs differ from the defaults. A worker loads one client alone.
+ * The transport of each setup. Only timeouts differ from the defaults. A worker loads one client alone.
  *
  * @module
  */

@@ -1,5 +1,5 @@
 /**
- * The trials of the ledger. Together they hold every pair of set-up, feature, event and number of handlers that can meet.
+ * The trials of the ledger. Together they hold every pair of setup, feature, event and number of handlers that can meet.
  *
  * @module
  */
@@ -34,7 +34,7 @@ export const FEATURES = [
   "a shared limit",
   "the breaker",
   "retries with delays",
-  "the plug-ins together",
+  "the plugins together",
 ] as const;
 
 export const EVENTS = [
@@ -119,7 +119,7 @@ export function trialsOf(seed: number): Trial[] {
   return trials;
 }
 
-/** Returns the trials of the companion. On each set-up a worker dies, the store dies, and one more thing happens. */
+/** Returns the trials of the companion. On each setup a worker dies, the store dies, and one more thing happens. */
 export function companionTrialsOf(seed: number): Trial[] {
   const others = EVENTS.filter((event) => event !== "a killer");
   return SET_UPS.flatMap((setUp, s) =>
@@ -165,13 +165,13 @@ function pausedKeysOn(setUp: SetUpName): Trial {
   return { setUp, feature: "perKey", event: "pauses", handlers: 10 };
 }
 
-/** Returns one trial for each set-up and feature. */
+/** Returns one trial for each setup and feature. */
 function gridOf(seed: number): Trial[] {
   const chance = new Chance(seed);
   const [setUps, features, events] = [SET_UPS, FEATURES, EVENTS].map((list) =>
     shuffled(list.length, chance)
   ) as [number[], number[], number[]];
-  // There are more set-ups and more features than events, so each of them meets every event.
+  // There are more setups and more features than events, so each of them meets every event.
   return SET_UPS.flatMap((setUp, s) =>
     FEATURES.map((feature, f) => ({
       setUp,
@@ -182,7 +182,7 @@ function gridOf(seed: number): Trial[] {
   );
 }
 
-/** Returns one trial for each set-up and event with a cost. The set-ups share the event's range among them. */
+/** Returns one trial for each setup and event with a cost. The setups share the event's range among them. */
 function costTrialsOf(seed: number): Trial[] {
   const chance = new Chance(seed);
   return Object.entries(COST_EVENTS).flatMap(([event, { features, handlers }]) =>

@@ -34,7 +34,7 @@ function missingPairs(trials: Trial[], values: Record<keyof Trial, readonly unkn
   );
 }
 
-test("the trials hold every pair of set-up, feature, event and number of handlers", () => {
+test("the trials hold every pair of setup, feature, event and number of handlers", () => {
   for (const seed of SEEDS) {
     const trials = trialsOf(seed);
     const all = { setUp: SET_UPS, feature: FEATURES, event: EVENTS, handlers: HANDLERS };
@@ -43,7 +43,7 @@ test("the trials hold every pair of set-up, feature, event and number of handler
   }
 });
 
-test("each event with a cost meets every set-up, and all of its features and numbers of handlers", () => {
+test("each event with a cost meets every setup, and all of its features and numbers of handlers", () => {
   for (const seed of SEEDS) {
     for (const [event, { features, handlers }] of Object.entries(COST_EVENTS)) {
       const range = { setUp: SET_UPS, feature: features, event: [event], handlers };
@@ -52,7 +52,7 @@ test("each event with a cost meets every set-up, and all of its features and num
   }
 });
 
-test("every seed pairs perKey with pauses on each set-up", () => {
+test("every seed pairs perKey with pauses on each setup", () => {
   for (const seed of SEEDS) {
     const paused = trialsOf(seed).filter(({ feature, event, handlers }) =>
       feature === "perKey" && event === "pauses" && handlers === 10
@@ -67,7 +67,7 @@ test("the short run kills a worker on each broker", () => {
   assert.deepEqual(kills.map(({ setUp }) => brokerOf(setUp)), [...new Set(SET_UPS.map(brokerOf))]);
 });
 
-test("the companion meets every set-up, event and number of handlers", () => {
+test("the companion meets every setup, event and number of handlers", () => {
   for (const seed of SEEDS) {
     const sizes = (["setUp", "event", "handlers"] as const).map((part) =>
       new Set(companionTrialsOf(seed).map((trial) => trial[part])).size

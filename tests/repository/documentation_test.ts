@@ -60,7 +60,7 @@ test("a heading of the guides answers each of the terms that people search for",
     read(page).match(/^#+ .*/gm) ?? []
   );
   const terms = [
-    "Exponential back-off",
+    "Exponential backoff",
     "Graceful shutdown",
     "Unique jobs",
     "Priority",

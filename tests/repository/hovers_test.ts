@@ -31,7 +31,7 @@ const CALLS: readonly (readonly [call: string, fact: RegExp])[] = [
   ["(event: core.BabelQueueEvent) => event.^type", /other fields/],
   ["(event: core.BabelQueueEvent) => event.type === 'failed' && event.^error", /any value/],
   ["new ^Jobs(bq)", /companion/],
-  ["new Jobs(bq).^result('id')", /no time-out/],
+  ["new Jobs(bq).^result('id')", /no timeout/],
   ["new ^Outbox(bq, postgresStore())", /OutboxRelay/],
 ];
 

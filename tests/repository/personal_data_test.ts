@@ -40,7 +40,7 @@ const NEW_KEY = "02".repeat(32);
 const cipher = new AesGcmCipher(KEY);
 const ignore = await absentRedis({ own: true });
 
-/** Adds the plug-ins of one release of a service to its client. */
+/** Adds the plugins of one release of a service to its client. */
 type Release = (bq: BabelQueue) => unknown;
 
 function schemaMarking(fields: string[]) {
@@ -147,7 +147,7 @@ async function withWorker(bq: BabelQueue, body: () => Promise<unknown>): Promise
   await Promise.all([bq.run({ signal: stop.signal }), body().finally(() => stop.abort())]);
 }
 
-/** A release of a roll-out, and the personal fields that it publishes unencrypted. */
+/** A release of a rollout, and the personal fields that it publishes unencrypted. */
 interface Step {
   readonly release: Release;
   readonly clear: string[];

@@ -48,7 +48,7 @@ export interface HandlerCall {
   /** True if it began as the probe of a circuit, and if that circuit is still open. */
   wasProbe?: boolean;
   probe?: boolean;
-  /** Behind a plug-in: the call of the handler, which a batch shares. */
+  /** Behind a plugin: the call of the handler, which a batch shares. */
   inCall?: object;
   /** True once that call has thrown for several messages, so that this one may be called singly. */
   batchThrew?: boolean;
@@ -219,13 +219,13 @@ export class Delivered {
     return this.settles.length > 0 || (this.lost && this.lostInStep < steps);
   }
 
-  /** Checks whether the handler ended in this step, at or after its time-out. */
+  /** Checks whether the handler ended in this step, at or after its timeout. */
   endsLate({ steps }: Time): boolean {
     if (this.handler === null || this.handler.endedInStep !== steps) return false;
     return this.handler.endedAtMs >= this.handler.startedAtMs + this.handler.timeoutMs;
   }
 
-  /** True if the handler returned before its time-out. */
+  /** True if the handler returned before its timeout. */
   get handled(): boolean {
     if (this.handler?.state !== "returned") return false;
     return this.handler.endedAtMs < this.handler.startedAtMs + this.handler.timeoutMs;

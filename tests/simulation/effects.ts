@@ -27,7 +27,7 @@ export function applySettlement(
   const { item } = delivered;
   const { message, queue, headers, gated } = item;
   const { counting, copies, marks, returnCounts, returnsToEnd } = broker.plan;
-  // With hardly any time a message that is released at once would turn in a circle for ever.
+  // With hardly any time a message that is released at once would turn in a circle forever.
   const releaseMs = settlement.kind === "release" ? Math.max(50, settlement.delayMs) : 0;
   switch (settlement.kind) {
     case "ack":

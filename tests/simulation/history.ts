@@ -15,10 +15,10 @@ import { type HistoryKind, makeFixture, type SimulatedBroker } from "./simulated
 
 /**
  * The time that a worker has to recover after the faults end, in milliseconds. It covers all its
- * time-outs.
+ * timeouts.
  */
 const RECOVERY_MS = 200_000;
-/** The time-out of the last worker, in milliseconds. */
+/** The timeout of the last worker, in milliseconds. */
 const DRAIN_MS = 600_000;
 /** The maximum number of steps; a history that needs more is in an endless loop. */
 const MAX_STEPS = 100_000;

@@ -28,7 +28,7 @@ interface Call {
   reject(error: Error): void;
 }
 
-/** The delays of a late answer, in milliseconds: below every time-out of the worker, or far above. */
+/** The delays of a late answer, in milliseconds: below every timeout of the worker, or far above. */
 export const LATE_MS: readonly number[] = [100, 2_000, 12_000, 45_000];
 
 /** The connection of one process to the broker. */

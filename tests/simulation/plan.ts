@@ -125,7 +125,7 @@ export function drawPlan(chance: Chance): Plan {
   const base = chance.pick(KINDS);
   const mixed = chance.hits(0.25);
   const leases = mixed ? chance.hits(0.5) : base.leases;
-  // The longest is above every time-out of the worker.
+  // The longest is above every timeout of the worker.
   const horizonMs = chance.pick([500, 5_000, 5_000, 40_000, 40_000, 120_000]);
   const long = horizonMs > 60_000;
   const counting = mixed ? chance.pick(["none", "floor", "replaces"] as const) : base.counting;

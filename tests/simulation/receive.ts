@@ -12,7 +12,7 @@ import { LATE_MS } from "./line.ts";
 import type { SimSubscription } from "./subscription.ts";
 import type { Entry } from "./time.ts";
 
-/** The worker's time-out for a receive, beyond its wait, in milliseconds. */
+/** The worker's timeout for a receive, beyond its wait, in milliseconds. */
 const TIMEOUT_MS = 30_000;
 
 /** The callbacks that answer a receive. */

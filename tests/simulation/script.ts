@@ -129,7 +129,7 @@ export class Script {
     const { chance, plan } = this.#simulated;
     if (chance.hits(0.7)) return "good";
     const kind = chance.pick(KINDS);
-    // Without retries it would hold up its ordering unit for ever.
+    // Without retries it would hold up its ordering unit forever.
     if (kind === "unknown" && plan.flow?.units && plan.policy.retry === "impossible") return "good";
     return kind === "gated" && !plan.broker.gate ? "poison" : kind;
   }

@@ -16,7 +16,7 @@ import { Messages } from "./message.ts";
 import { drawPlan, type Plan } from "./plan.ts";
 import { Time } from "./time.ts";
 
-/** Turns of the promise queue in a step, where plug-ins and batches make the chains longer. */
+/** Turns of the promise queue in a step, where plugins and batches make the chains longer. */
 const FLOW_TURNS = 96;
 
 /**

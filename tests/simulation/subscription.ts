@@ -21,7 +21,7 @@ import { extend, settle } from "./settling.ts";
 import type { SimTransport } from "./transport.ts";
 import type { Host } from "./simulated_broker.ts";
 
-/** Minimum back-off after a failure, in milliseconds. */
+/** Minimum backoff after a failure, in milliseconds. */
 const MIN_BACK_OFF_MS = 50;
 
 /** One queue's deliveries on one connection. */

@@ -164,7 +164,7 @@ export class SimTransport implements Transport {
     time.at(downMs, () => {
       if (this.#closed || !this.#host.alive) return;
       this.line.up = true;
-      // A reconnect ends every back-off.
+      // A reconnect ends every backoff.
       for (const subscription of this.subscriptions) subscription.quietUntilMs = -1;
       this.#context?.emit({ type: "connected" });
     });

@@ -36,7 +36,7 @@ const [COUNT, SMALL] = [300, 270];
 /** The fair worker starts no more than this many, and its slots. */
 const STARTS = 60;
 
-/** What differs from the plain set-up of a broker. */
+/** What differs from the plain setup of a broker. */
 interface Variant {
   transport?(): Transport;
   /** The most ready messages that the broker counts, as when the others arrive later. With 0 it cannot count. */

@@ -12,7 +12,7 @@ export const HANDLED: readonly string[] = ["memory", "redis"].map((name) =>
   `${name}: handled 1 [{"order_id":1042}]`
 );
 
-/** Publishes and handles a message on memory and on Redis, through the plug-ins. */
+/** Publishes and handles a message on memory and on Redis, through the plugins. */
 export function messageProgram(prefix: string, redisUrl: string): string {
   return `
 import { BabelQueue, memory } from "@bq/core";

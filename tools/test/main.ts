@@ -35,7 +35,7 @@ const { run: runName, jobs: all } = await readRequest();
 const isQuick = runName === "quick";
 const isShort = runName !== "long";
 
-/** Time-out of one file, in milliseconds. It ends a process that hangs; each test has its own limit. */
+/** Timeout of one file, in milliseconds. It ends a process that hangs; each test has its own limit. */
 const FILE_TIMEOUT_MS = isShort ? 1_200_000 : 3_600_000;
 
 await installPlatforms();

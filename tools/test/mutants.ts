@@ -53,9 +53,9 @@ const COPIED = [
 const SEEDS = 20_000;
 /** The machine of CI has two cores. */
 const JOBS = 2;
-/** The time-out of one search, in milliseconds. */
+/** The timeout of one search, in milliseconds. */
 const SEARCH_TIMEOUT_MS = 600_000;
-/** The time-out of one test file, in milliseconds. It is shorter than that of a test, so a hang is no failed test. */
+/** The timeout of one test file, in milliseconds. It is shorter than that of a test, so a hang is no failed test. */
 const TEST_TIMEOUT_MS = 60_000;
 
 const option = (name: string): string | undefined => {

@@ -36,9 +36,9 @@ import {
 } from "./errors.ts";
 import { assertSupported } from "./internals.ts";
 
-/** Longest back-off between two dials, in milliseconds. */
+/** Longest backoff between two dials, in milliseconds. */
 const MAX_RECONNECT_DELAY_MS = 5_000;
-/** Time-out of one dial, the answer to the AMQP open included, in milliseconds. */
+/** Timeout of one dial, the answer to the AMQP open included, in milliseconds. */
 const DIAL_TIMEOUT_MS = 10_000;
 /** The connection itself, among what a broker can refuse. */
 const LOGIN = "login";

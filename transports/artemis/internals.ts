@@ -21,7 +21,7 @@ interface InnerConnection {
   abort_socket?(socket: Socket): void;
   /** While it is false, rhea writes nothing. */
   socket_ready?: boolean;
-  /** The timer of the idle time-out, and the field of the open frame that it follows. */
+  /** The timer of the idle timeout, and the field of the open frame that it follows. */
   readonly heartbeat_in?: number;
   readonly local?: { readonly open: { idle_time_out: number } };
 }

@@ -76,7 +76,7 @@ export interface ArtemisOptions extends DeprecatedOptions {
    */
   readonly clientOptions?: ArtemisClientOptions;
   /**
-   * Idle time-out, in milliseconds; at most 1,073,741,823. The connection counts as lost when the
+   * Idle timeout, in milliseconds; at most 1,073,741,823. The connection counts as lost when the
    * broker is silent for twice this time.
    *
    * @default {15000}

@@ -228,7 +228,7 @@ export class ArtemisSource implements Source<Arrival> {
     await this.#finalDrain;
     if (connection.product === ARTEMIS_PRODUCT) {
       // A crash rolls the transaction back, which Artemis always counts. Given a promise, `sleep`
-      // waits for it, but no longer than the time-out.
+      // waits for it, but no longer than the timeout.
       await sleep(clock, DRAIN_TIMEOUT_MS, arrival.receiver.acceptInTransaction(arrival));
     }
     // The other messages must be settled by now, but the broker confirms no settlement. Opening a

@@ -116,7 +116,7 @@ export async function brokerConnection(
   });
 }
 
-/** Reports a connection that stays silent after a ping. The idle time-out of the SDK takes two minutes. */
+/** Reports a connection that stays silent after a ping. The idle timeout of the SDK takes two minutes. */
 async function watchPulse(
   { received, ping }: Pulse,
   ended: AbortSignal,

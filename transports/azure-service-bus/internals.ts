@@ -159,7 +159,7 @@ export function useTokens(client: SdkClient, tokens: TokenProvider): void {
 }
 
 /**
- * Gives a signal and a time-out to the management requests that have none. The SDK would wait a minute for their
+ * Gives a signal and a timeout to the management requests that have none. The SDK would wait a minute for their
  * link, with timers that keep the process alive after the connection has ended.
  */
 export function limitRequests(

@@ -57,7 +57,7 @@ export interface ServiceBusClientOptions {
   /** Address to connect to instead of the namespace, for instance that of a gateway. */
   readonly customEndpointAddress?: string;
   /**
-   * Retries and time-outs of the SDK, in milliseconds. The transport sets `maxRetries: 0`, because
+   * Retries and timeouts of the SDK, in milliseconds. The transport sets `maxRetries: 0`, because
    * a retry can send a message twice. `mode` is a `RetryMode` of the SDK.
    */
   readonly retryOptions?: {

@@ -85,7 +85,7 @@ export interface SourceSetup {
   readonly mayReplaceWithCopy: boolean;
   /** Returns the limit of the entity, where it has one. */
   maxDeliveryCount(): number | undefined;
-  /** Returns the look-up of that limit, which may still be under way. */
+  /** Returns the lookup of that limit, which may still be under way. */
   limitLookup(): Promise<void> | undefined;
   warnOnce(code: TransportWarningCode, message: string): void;
   /** Publishes a dead letter or a copy. */
@@ -238,7 +238,7 @@ export class ServiceBusSource implements Source<Unsettled> {
     }
   }
 
-  /** Waits until the inbox has a message. At the time-out it takes the credit back. */
+  /** Waits until the inbox has a message. At the timeout it takes the credit back. */
   async #awaitMessages(max: number, waitMs: number): Promise<void> {
     const { context: { clock }, snapshot } = this.#setup;
     const { stopped } = this.#book;

@@ -7,7 +7,7 @@
 import type { Clock, SignalOptions, TlsOptions } from "@bq/core/transport";
 import type { Compression } from "./records/codecs.ts";
 
-/** Default time-out of a request, in milliseconds: above the 20 s of Event Hubs, below the 30 s of a publish. */
+/** Default timeout of a request, in milliseconds: above the 20 s of Event Hubs, below the 30 s of a publish. */
 export const REQUEST_TIMEOUT_MS: number = 25_000;
 
 /** The name that a client gives the broker, unless the user sets one. */
@@ -322,17 +322,17 @@ export interface KafkaClientOptions {
    */
   readonly clientId?: string;
   /**
-   * Time-out of one socket's connect, in milliseconds.
+   * Timeout of one socket's connect, in milliseconds.
    *
    * @default {5000}
    */
   readonly connectionTimeout?: number;
-  /** Time-out of a login, in milliseconds. */
+  /** Timeout of a login, in milliseconds. */
   readonly authenticationTimeout?: number;
   /** How long before its SASL session expires the client logs in again, in milliseconds. */
   readonly reauthenticationThreshold?: number;
   /**
-   * Time-out of a request, in milliseconds. If you do not set it, the client also drops a broker
+   * Timeout of a request, in milliseconds. If you do not set it, the client also drops a broker
    * that has not answered on any connection for 10 s.
    *
    * @default {25000}

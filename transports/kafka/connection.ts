@@ -44,9 +44,9 @@ export function adapted(client: unknown): KafkaClient {
   );
 }
 
-/** Time-out of a dial, in milliseconds. It leaves the client time to try several bootstrap brokers. */
+/** Timeout of a dial, in milliseconds. It leaves the client time to try several bootstrap brokers. */
 const DIAL_TIMEOUT_MS = 25_000;
-/** Time-out of the close at the end of {@linkcode withConnection}, in milliseconds. */
+/** Timeout of the close at the end of {@linkcode withConnection}, in milliseconds. */
 const CLOSE_TIMEOUT_MS = 5_000;
 
 /** Number of connections on each client; the last one closes it. */
@@ -55,7 +55,7 @@ const users: WeakMap<KafkaClient, number> = new WeakMap();
 /** Time, jitter and the listener of events. */
 export type ConnectionContext = Pick<TransportContext, "clock" | "random" | "emit">;
 
-/** A client and its state: up, or lost and probed with back-off until a broker answers. */
+/** A client and its state: up, or lost and probed with backoff until a broker answers. */
 export class BrokerConnection {
   /** The client. It takes calls while the connection is lost, too. */
   readonly client: KafkaClient;
@@ -119,7 +119,7 @@ export class BrokerConnection {
     this.#probing = undefined;
   }
 
-  /** Probes when the work fails. Only a loss that is noticed ends with `connected`, which ends the back-offs. */
+  /** Probes when the work fails. Only a loss that is noticed ends with `connected`, which ends the backoffs. */
   async probeOnFailure<T>(work: Promise<T>): Promise<T> {
     try {
       return await work;
@@ -129,7 +129,7 @@ export class BrokerConnection {
     }
   }
 
-  /** Waits for a back-off, which ends early when a lost connection is up again. */
+  /** Waits for a backoff, which ends early when a lost connection is up again. */
   async backOff(ms: number, signal: AbortSignal): Promise<void> {
     const up = new AbortController();
     const unwatch = this.#supervised.watch((event) => event?.code === "up" && up.abort());

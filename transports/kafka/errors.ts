@@ -325,7 +325,7 @@ export interface ReadyOptions {
  * @param ask The question.
  * @param options `timeoutMs`: how long; `signal`: ends it.
  * @returns The first answer.
- * @throws The last error after the time-out, and any other error at once.
+ * @throws The last error after the timeout, and any other error at once.
  */
 export async function whenReady<T>(
   clock: Clock,

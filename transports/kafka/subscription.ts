@@ -83,8 +83,8 @@ const SNAPSHOT_INTERVAL_MS = 500;
 /** Longest time that a snapshot delays a rebalance for its active deliveries, in milliseconds. */
 const JOIN_DELAY_TIMEOUT_MS = 8_000;
 /**
- * The group drops a member that delays a rebalance beyond its time-outs. So each of a worker's two
- * waits in `#beforeJoin` gets the shorter time-out divided by this, which leaves two thirds spare.
+ * The group drops a member that delays a rebalance beyond its timeouts. So each of a worker's two
+ * waits in `#beforeJoin` gets the shorter timeout divided by this, which leaves two thirds spare.
  */
 const JOIN_TIMEOUT_DIVISOR = 6;
 /** Most records of a partition that are delivered and not committed, unless there are more handlers. */

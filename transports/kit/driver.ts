@@ -99,7 +99,7 @@ export interface DriverAdmin<Connection> {
     queue: string,
     messages: readonly Peeked[],
   ): Promise<readonly boolean[]>;
-  /** Checks the broker's set-up. */
+  /** Checks the broker's setup. */
   diagnose?(connection: Connection, options: DiagnoseOptions): Promise<readonly Finding[]>;
 }
 

@@ -138,7 +138,7 @@ export interface SettlementPolicy {
   readonly writeFailed: WriteFailedRule;
   /**
    * Maximum time that a delivery may wait in the worker before it is requeued, in milliseconds.
-   * Leave a margin to the broker's own time-out. Absent if the broker has no limit.
+   * Leave a margin to the broker's own timeout. Absent if the broker has no limit.
    */
   readonly maxHoldMs?: number;
   /**

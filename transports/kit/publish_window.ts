@@ -65,7 +65,7 @@ export interface PublishWindowOptions<Message> {
   ): Promise<void>;
   /**
    * Returns the reason why nothing can be sent to a queue at the moment. It is used in the error of
-   * a time-out.
+   * a timeout.
    */
   obstacleOf?(queue: string): unknown;
   /**

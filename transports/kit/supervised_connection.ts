@@ -1,5 +1,5 @@
 /**
- * A supervised connection: dial and probe under one time-out, up; lost, back-off with jitter, dial again.
+ * A supervised connection: dial and probe under one timeout, up; lost, backoff with jitter, dial again.
  * It knows no broker: the transport provides the dial, and the dial includes the first answer.
  *
  * @module
@@ -9,7 +9,7 @@ import type { Clock } from "../../core/clock.ts";
 import { asError } from "../../core/thrown.ts";
 import { backOffMs, firstOf } from "../../internal/util/time_outs.ts";
 
-/** Longest back-off between two dials, in milliseconds. */
+/** Longest backoff between two dials, in milliseconds. */
 const MAX_RECONNECT_DELAY_MS = 2_000;
 
 /** A change of state of a supervised connection. */
@@ -27,16 +27,16 @@ export interface SupervisedConnectionOptions<Connection> {
   readonly clock: Clock;
   /** Jitter: a number of at least 0 and below 1. */
   random(): number;
-  /** Time-out of one dial, the first answer included, in milliseconds. */
+  /** Timeout of one dial, the first answer included, in milliseconds. */
   readonly dialTimeoutMs: number;
   /**
-   * Host and port, for the text of a time-out.
+   * Host and port, for the text of a timeout.
    *
    * @default {"none: the text names no peer"}
    */
   readonly peer?: string;
   /**
-   * The back-off before the next dial, in milliseconds, where the contract of a broker sets its own.
+   * The backoff before the next dial, in milliseconds, where the contract of a broker sets its own.
    *
    * @param failures Dials that failed since the connection was lost.
    * @param random A number of at least 0 and below 1.
@@ -57,7 +57,7 @@ export interface SupervisedConnectionOptions<Connection> {
 }
 
 /**
- * The back-off before the next dial: 50 ms, doubled after each failure, with up to 50 % random jitter, so
+ * The backoff before the next dial: 50 ms, doubled after each failure, with up to 50 % random jitter, so
  * that workers do not reconnect in lockstep.
  *
  * @param failures Dials that failed since the connection was lost.
@@ -67,7 +67,7 @@ export function reconnectDelayMs(failures: number, random: number): number {
   return backOffMs(failures, 1 - random, MAX_RECONNECT_DELAY_MS);
 }
 
-/** Keeps one connection up until it is closed, and reconnects with back-off. */
+/** Keeps one connection up until it is closed, and reconnects with backoff. */
 export class SupervisedConnection<Connection> {
   readonly #options: SupervisedConnectionOptions<Connection>;
   readonly #watchers: Set<ConnectionWatcher> = new Set();
@@ -93,7 +93,7 @@ export class SupervisedConnection<Connection> {
 
   /**
    * Returns the current connection. If there is none, it connects immediately, even during a
-   * back-off; concurrent calls share one attempt. It rejects if that attempt fails. After the first
+   * backoff; concurrent calls share one attempt. It rejects if that attempt fails. After the first
    * success, a lost connection is reconnected automatically.
    */
   async open(): Promise<Connection> {

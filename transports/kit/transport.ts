@@ -160,7 +160,7 @@ export type TransportWarningCode =
   /** Pulsar: the WebSocket service cannot deliver a message with a null value. */
   | "nullValue"
   /**
-   * SQS: a message could not be requeued, so it is redelivered only when its visibility time-out
+   * SQS: a message could not be requeued, so it is redelivered only when its visibility timeout
    * ends.
    */
   | "notGivenBack"
@@ -436,7 +436,7 @@ export interface Subscription {
   /**
    * The number of deliveries that may wait in the worker behind busy ordering units, while it receives for its free
    * handlers. Without it, each of them uses a handler slot. It may change at any time. The worker reads it, and
-   * `cumulative`, from the transport, so a plug-in need not pass them on.
+   * `cumulative`, from the transport, so a plugin need not pass them on.
    *
    * It is not the policy's `maxLookAhead`, which limits the prefetch: messages that wait only for a free handler.
    */
@@ -474,7 +474,7 @@ export interface Subscription {
   runsAlone?(delivery: Delivery, isAlone?: boolean): Promise<void>;
   /**
    * Takes up to `max` messages, waiting up to `waitMs` milliseconds for the first; 0 = do not wait.
-   * Resolves with `[]` on time-out and, when receiving stops, with what it has already taken.
+   * Resolves with `[]` on timeout and, when receiving stops, with what it has already taken.
    * Rejects while the connection is failing. The worker calls it again at once after `[]`, so it
    * must really wait. Each delivery is a new object, also when a message is redelivered.
    */
@@ -539,7 +539,7 @@ export interface PeekOptions {
   readonly after?: string;
 }
 
-/** Something in the set-up of a broker that an operator should know. */
+/** Something in the setup of a broker that an operator should know. */
 export interface Finding {
   /** `error` loses or stalls messages, `warning` can, and `ok` is a check that has passed. */
   readonly level: "ok" | "warning" | "error";
@@ -659,7 +659,7 @@ export interface Transport extends AsyncDisposable {
    */
   remove?(queue: string, messages: readonly Peeked[]): Promise<readonly boolean[]>;
   /**
-   * Checks the broker's set-up for settings that can lose or stall messages. It changes nothing.
+   * Checks the broker's setup for settings that can lose or stall messages. It changes nothing.
    */
   diagnose?(options: DiagnoseOptions): Promise<readonly Finding[]>;
   /**

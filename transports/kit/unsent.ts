@@ -4,7 +4,7 @@
  * @module
  */
 
-/** Codes of Node and Bun for a failed name look-up, connect or certificate check. */
+/** Codes of Node and Bun for a failed name lookup, connect or certificate check. */
 const CODES =
   /^(ECONNREFUSED|ENOTFOUND|EAI_AGAIN|UND_ERR_CONNECT_TIMEOUT|ConnectionRefused|FailedToOpenSocket)$|CERT/;
 /** Deno names the phase only in the text. */

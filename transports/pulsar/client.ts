@@ -15,7 +15,7 @@ export const REDELIVERY_DELAY_MS = 1_000;
 
 /** A producer or a consumer. */
 export interface Endpoint {
-  /** Closes gracefully. It never rejects, and it may wait for ever on a silent broker. */
+  /** Closes gracefully. It never rejects, and it may wait forever on a silent broker. */
   close(): Promise<void>;
   /** Closes at once. */
   destroy(): void;

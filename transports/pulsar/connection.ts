@@ -27,9 +27,9 @@ import {
 import type { ResolvedOptions } from "./options.ts";
 import { Topic } from "./connecting/topics.ts";
 
-/** Time-out of one dial or probe, in milliseconds. */
+/** Timeout of one dial or probe, in milliseconds. */
 const DIAL_TIMEOUT_MS = 15_000;
-/** Time-out of a probe while there is another host to try, in milliseconds. */
+/** Timeout of a probe while there is another host to try, in milliseconds. */
 const HOST_TIMEOUT_MS = 5_000;
 /** The usual wait for the broker's answer to a close, in milliseconds. */
 const CLOSE_TIMEOUT_MS = 1_000;
@@ -49,9 +49,9 @@ export interface Connection<T extends Endpoint> {
   /** Destroys the endpoint and reconnects. */
   drop(cause: Error): void;
   /**
-   * Closes gracefully; destroys the endpoint after a time-out, or when `signal` is aborted.
+   * Closes gracefully; destroys the endpoint after a timeout, or when `signal` is aborted.
    *
-   * @param minTimeoutMs Lengthens the time-out.
+   * @param minTimeoutMs Lengthens the timeout.
    */
   close(signal?: AbortSignal, minTimeoutMs?: number): Promise<void>;
 }

@@ -37,7 +37,7 @@ export interface PulsarReceived {
   readonly payload: Uint8Array;
   readonly properties: Properties;
   readonly key: string | undefined;
-  /** Counts negative acknowledgements and acknowledgement time-outs, but no lost connection. */
+  /** Counts negative acknowledgements and acknowledgement timeouts, but no lost connection. */
   readonly redeliveryCount: number;
   /** The value that the client acknowledges. */
   readonly id: unknown;

@@ -255,7 +255,7 @@ class TopicPublisher {
 
   /**
    * True when a new producer is safer than this one. A producer has no ping, so a long idle socket may be
-   * half-open; and after some errors, a deleted topic for one, a producer fails for ever.
+   * half-open; and after some errors, a deleted topic for one, a producer fails forever.
    */
   get stale(): boolean {
     return this.idle && this.#connections.context.clock.elapsed() >= this.#freshUntilMs;

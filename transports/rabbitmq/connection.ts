@@ -33,7 +33,7 @@ import { loginOf, type Node, type ResolvedOptions, targetOf } from "./options.ts
 import { refusalOf } from "./connecting/refusal_probe.ts";
 import type { RenewableConnection } from "./connecting/token_renewal.ts";
 
-/** Longest back-off between two dials, in milliseconds. Contract: Q15. */
+/** Longest backoff between two dials, in milliseconds. Contract: Q15. */
 const MAX_RECONNECT_DELAY_MS = 5_000;
 /** Longest wait for the broker's answer to a close, in milliseconds. */
 const CLOSE_TIMEOUT_MS = 2_000;
@@ -44,9 +44,9 @@ const PROBE_TIMEOUT_MS = 5_000;
 export interface BrokerConnectionOptions {
   /** Dials, and gives up when the signal is aborted. */
   dial(signal: AbortSignal): Promise<RabbitConnection>;
-  /** Time-out of one dial, the broker's first answers included, in milliseconds. */
+  /** Timeout of one dial, the broker's first answers included, in milliseconds. */
   readonly dialTimeoutMs: number;
-  /** Host and port, for the text of a time-out. */
+  /** Host and port, for the text of a timeout. */
   readonly peer: string;
   /** The ready connection of the user; the transport neither dials nor closes it. */
   readonly given?: RabbitConnection | undefined;
@@ -384,7 +384,7 @@ export async function dial(
   );
   try {
     const connection = await firstOf(connecting, signal, () => {
-      // It may be up after its time-out.
+      // It may be up after its timeout.
       connecting.then(cut, () => {});
       throw new Error(`no answer from ${hostname}:${port}`);
     });

@@ -10,7 +10,7 @@ import { asError, ConnectionError, messageOf, tlsFailure } from "@bq/core/transp
 interface Known {
   /** Matches name and text of the error. */
   readonly error: RegExp;
-  /** True when a retry does not help. Every other error passes, and is retried with back-off. */
+  /** True when a retry does not help. Every other error passes, and is retried with backoff. */
   readonly fatal: boolean;
   /** Advice to the user. */
   readonly hint?: string;

@@ -87,7 +87,7 @@ export interface RabbitmqOptions extends DeprecatedOptions {
    */
   readonly heartbeatMs?: number;
   /**
-   * Time-out for connecting to one node, including the AMQP handshake, in milliseconds.
+   * Timeout for connecting to one node, including the AMQP handshake, in milliseconds.
    *
    * @default {10000}
    */

@@ -91,7 +91,7 @@ const WRITE_TIMEOUT_MS = 25_000;
  */
 const BUFFER_WAIT_MS = 1_250;
 
-/** Longest back-off before a refused copy is written again, in milliseconds. */
+/** Longest backoff before a refused copy is written again, in milliseconds. */
 const MAX_COPY_DELAY_MS = 5_000;
 
 /** How often a closing snapshot checks whether its messages are back on the queue. */

@@ -165,7 +165,7 @@ export interface OwnClients {
   /**
    * Makes the client of one dial. It may still need its `connect`.
    *
-   * @param watcher Absent for a blocking client, which has no command time-out.
+   * @param watcher Absent for a blocking client, which has no command timeout.
    */
   make(signal: AbortSignal, watcher?: ClientWatcher): Promise<OwnClient>;
   /** Ends every connection, and the work in the background. */

@@ -41,11 +41,11 @@ import {
 } from "./errors.ts";
 import { ReplyWatchdog } from "./clients/reply_watchdog.ts";
 
-/** Time-out of one dial with its probe, in milliseconds. */
+/** Timeout of one dial with its probe, in milliseconds. */
 export const DIAL_TIMEOUT_MS = 5_000;
-/** The same for the user's client, which has its own back-off. */
+/** The same for the user's client, which has its own backoff. */
 const USER_DIAL_TIMEOUT_MS = 10_000;
-/** Time-out of closing the sockets, in milliseconds. */
+/** Timeout of closing the sockets, in milliseconds. */
 const CLOSE_TIMEOUT_MS = 500;
 /** Longest wait for the open replies of a server that the transport leaves, in milliseconds. */
 const LEAVE_TIMEOUT_MS = 2_000;
@@ -434,7 +434,7 @@ export class BrokerConnection {
       this.#supervised.start();
     }
     if (up) {
-      // This skips the back-off. When the probe fails, the supervised connection dials again.
+      // This skips the backoff. When the probe fails, the supervised connection dials again.
       this.#supervised.open().catch(() => {});
       void this.#checkRoleRegularly();
     } else this.#supervised.drop(error ?? new Error(CLOSED));
@@ -470,7 +470,7 @@ export class BrokerConnection {
     } else if (this.#source.user === undefined) this.#lastError = event.error;
     else {
       this.#lastError ??= event.error;
-      // The user's client may wait for ever for the first reply of a silent server.
+      // The user's client may wait forever for the first reply of a silent server.
       if (!this.#userClientUp) this.#reconnect(event.error);
     }
   }

@@ -158,7 +158,7 @@ export function wasRepeated(error: unknown): boolean {
   return GAVE_UP.test(messageOf(error));
 }
 
-/** Returns true when the publish was refused for the moment, and is retried within its time-out. */
+/** Returns true when the publish was refused for the moment, and is retried within its timeout. */
 export function isTemporaryRefusal(error: unknown): boolean {
   const kind = errorKindOf(error);
   return kind === "redial" || kind === "moving" || kind === "unsent";

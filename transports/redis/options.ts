@@ -48,13 +48,13 @@ export interface RedisClientOptions {
   /** Name of the connection in `CLIENT LIST`. */
   readonly connectionName?: string | undefined;
   /**
-   * Time-out of the TCP connect, in milliseconds. A connection attempt ends after 5 seconds in any
+   * Timeout of the TCP connect, in milliseconds. A connection attempt ends after 5 seconds in any
    * case.
    */
   readonly connectTimeout?: number | undefined;
-  /** Time-out of a command that does not block, in milliseconds. */
+  /** Timeout of a command that does not block, in milliseconds. */
   readonly commandTimeout?: number | undefined;
-  /** Time-out of a silent socket, in milliseconds. It must be above 1,000. */
+  /** Timeout of a silent socket, in milliseconds. It must be above 1,000. */
   readonly socketTimeout?: number | undefined;
   /** Idle time before TCP keep-alive probes, in milliseconds. */
   readonly keepAlive?: number | undefined;
@@ -131,7 +131,7 @@ export interface RedisOptions extends DeprecatedOptions {
   /**
    * Number of replicas that must have a message before its publish is confirmed. With 0 only the
    * master confirms, so if it crashes, messages that were not yet replicated are lost. While
-   * replicas are missing, a publish waits until its time-out. It needs the command `WAIT`, and
+   * replicas are missing, a publish waits until its timeout. It needs the command `WAIT`, and
    * cannot be used with `client`.
    *
    * @default {0}

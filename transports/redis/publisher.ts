@@ -180,7 +180,7 @@ export function publisherOf(
   async function awaitConnection(batch: Batch, ended: Promise<void>): Promise<void> {
     const error = connection.unavailableError();
     if (error.fatal) throw error;
-    // Forget an earlier refusal, so that a time-out names the lost connection (`obstacleOf`).
+    // Forget an earlier refusal, so that a timeout names the lost connection (`obstacleOf`).
     setSendState(batch, UNSENT);
     const batchEnded = new AbortController();
     void ended.then(() => batchEnded.abort());

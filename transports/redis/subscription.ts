@@ -77,7 +77,7 @@ export interface SourceSetup {
   readonly leases: boolean;
   /** Maximum number of jobs in one call. */
   readonly batchSize: number;
-  /** The back-off between polls of this queue. */
+  /** The backoff between polls of this queue. */
   readonly poll: PollBackOff;
   /** The size of a snapshot. */
   readonly maxDeliveries: number | undefined;

@@ -192,7 +192,7 @@ export async function useClient(options: ClientSetup): Promise<ClientInUse> {
           ...await currentCredentials(credentials, destroyed.signal),
         }) as never,
     }),
-    // The transport retries, within the time-out of a publish or within a lease.
+    // The transport retries, within the timeout of a publish or within a lease.
     maxAttempts: 1,
     requestHandler: new FetchHandler(),
     // The default reads the version of the operating system, which needs a permission on Deno.

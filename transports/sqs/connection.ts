@@ -24,7 +24,7 @@ import {
   UnsentError,
 } from "./errors.ts";
 
-/** Time-out of a request, in addition to the wait of a long poll. */
+/** Timeout of a request, in addition to the wait of a long poll. */
 const ANSWER_TIMEOUT_MS = 15_000;
 const DIAL_TIMEOUT_MS = 10_000;
 /** The most probes of one attempt to connect. */
@@ -55,7 +55,7 @@ export class Requests {
   readonly #client: ClientInUse;
   readonly #prefix: string | undefined;
   readonly #urls: Map<string, Promise<string>> = new Map();
-  /** The start of the URLs in the account of the credentials, once a look-up has shown it. */
+  /** The start of the URLs in the account of the credentials, once a lookup has shown it. */
   #ownPrefix: string | undefined;
 
   /** @param prefix The start of every queue URL, where it is known. */
@@ -169,7 +169,7 @@ export class Requests {
    * SQS tells a role without `sqs:GetQueueUrl` that the queue does not exist, although the role may use it. Where
    * the account is known, so is the URL, and the request itself shows whether the queue is there.
    *
-   * @throws {UnsentError} the error of the look-up, when it is no refusal or the account is unknown.
+   * @throws {UnsentError} the error of the lookup, when it is no refusal or the account is unknown.
    */
   #derive(queue: string, account: string | undefined, error: UnsentError): string {
     const endpoint = this.#client.endpoint?.();
@@ -254,7 +254,7 @@ export class BrokerConnection extends Requests {
 
   /**
    * A NAT that drops connections silently leaves the pool full of dead sockets, and each request would wait on the
-   * next one. So after a time-out, more probes go out at once than the pool has sockets.
+   * next one. So after a timeout, more probes go out at once than the pool has sockets.
    */
   #suspectPool(): void {
     this.#probes = Math.min(this.#mostOpen + 1, MAX_PROBES);

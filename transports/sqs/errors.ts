@@ -7,7 +7,7 @@
 import { ConnectionError, messageOf, permissionError } from "@bq/core/transport";
 
 /**
- * The kind of an error. `lost`: no answer. `busy`: try again after a back-off. `expired`: the receipt
+ * The kind of an error. `lost`: no answer. `busy`: try again after a backoff. `expired`: the receipt
  * handle is no longer valid. `fatal`: no request can succeed. `refused`: only this request is wrong.
  */
 export type ErrorKind = "lost" | "busy" | "expired" | "fatal" | "refused";

@@ -228,7 +228,7 @@ function utf8Length(text: string): number {
  *
  * @param queue The queue it came from.
  * @param message The message.
- * @param leaseUntilMs The end of its visibility time-out, in Unix milliseconds.
+ * @param leaseUntilMs The end of its visibility timeout, in Unix milliseconds.
  * @param maxReceiveCount The limit of the RedrivePolicy, where it is known.
  */
 export function toDelivery(

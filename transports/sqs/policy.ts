@@ -14,10 +14,10 @@ import {
 } from "@bq/core/transport";
 import { attributesOf, oversizedOutcome, sizeOfMessage } from "./message.ts";
 
-/** 12 hours, the longest visibility time-out. Contract: S21. */
+/** 12 hours, the longest visibility timeout. Contract: S21. */
 export const MAX_VISIBILITY_MS = 43_200_000;
 
-/** 11 hours. The handler of a message that has waited so long has the last hour of its visibility time-out. */
+/** 11 hours. The handler of a message that has waited so long has the last hour of its visibility timeout. */
 const MAX_HOLD_MS = MAX_VISIBILITY_MS - 3_600_000;
 
 /** The messages of one receive. */

@@ -1,7 +1,7 @@
 /**
  * Receives and settles the messages of one SQS queue.
  *
- * A poll hides each message for its visibility time-out, the _lease_. The worker can extend that up
+ * A poll hides each message for its visibility timeout, the _lease_. The worker can extend that up
  * to the _cap_, 12 hours after the receive. An acknowledgement deletes the message, and a retry or
  * requeue sets the lease to the wanted delay.
  *
@@ -230,7 +230,7 @@ export class SqsSource implements Source<Receipt> {
   /** Makes a message visible that no worker will settle. */
   giveBack(receipt: Receipt): Promise<unknown> {
     return this.#requeueOrCopy(receipt).catch((error) => {
-      const message = `${messageOf(error)}; SQS redelivers it after its visibility time-out`;
+      const message = `${messageOf(error)}; SQS redelivers it after its visibility timeout`;
       this.#context.emit({ type: "warning", code: "notGivenBack", message });
     });
   }

@@ -44,7 +44,7 @@ const REWRITE_CHANGES: string =
   `'${SOURCE}' where there is room, so 'bq' can redrive it, and the AWS console only to a ` +
   "queue that you choose.";
 
-/** The visibility time-out when neither the options nor the queue set one, in seconds. */
+/** The visibility timeout when neither the options nor the queue set one, in seconds. */
 const DEFAULT_VISIBILITY = 30;
 
 /** The transport made by {@linkcode sqs}: it can count its queues and create them. */
@@ -56,7 +56,7 @@ export interface SqsTransport extends Transport {
    * Call it on a transport that is open: after `connect()` of its client.
    *
    * @param queues Names; FIFO queues end with `.fifo`.
-   * @param options The RedrivePolicy and the visibility time-out.
+   * @param options The RedrivePolicy and the visibility timeout.
    * @throws {ConnectionError} when SQS refuses, for instance for an existing queue with other attributes.
    */
   createQueues(queues: readonly string[], options?: CreateQueuesOptions): Promise<void>;

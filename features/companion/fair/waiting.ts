@@ -52,7 +52,7 @@ export async function* linePages(
     : CURSOR.exec(cursor) ?? refuseOption("after", cursor, "the cursor of a message");
   let after = round === undefined ? undefined : { dueAtMs: Number(round), id };
   const seen = new Set<string>();
-  // SQLite answers at once, so a long read would block signals and time-outs.
+  // SQLite answers at once, so a long read would block signals and timeouts.
   const turns = new EventLoopYield(clock);
   try {
     for (let hasMore = true; hasMore && seen.size < max;) {

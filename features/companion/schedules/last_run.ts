@@ -115,7 +115,7 @@ export class LastRuns {
     if (result.status === "rejected") throw result.reason;
   }
 
-  /** Waits for half of the time that the handler has left, so that a silent store is no time-out of the handler. */
+  /** Waits for half of the time that the handler has left, so that a silent store is no timeout of the handler. */
   #comesInTime({ leftMs }: Run, answer: Promise<unknown>): Promise<boolean> {
     return sleep(this.#host.clock, Math.max(0, leftMs) / 2, answer);
   }
@@ -157,7 +157,7 @@ export class LastRuns {
     });
   }
 
-  /** A handler that was abandoned, as at its time-out, keeps the lease only until that expires. */
+  /** A handler that was abandoned, as at its timeout, keeps the lease only until that expires. */
   async #renew(
     id: string,
     token: string,

@@ -25,7 +25,7 @@ export function isMissingTable(error: unknown): boolean {
   return MISSING_TABLE.includes(sqlCodeOf(error)) || messageOf(error).includes("no such table");
 }
 
-/** Returns true when the database is up, and has refused a statement because of its set-up. */
+/** Returns true when the database is up, and has refused a statement because of its setup. */
 export function isLastingFault(error: unknown): boolean {
   return isMissingTable(error) || REFUSED.includes(sqlCodeOf(error)) ||
     SQLITE_REFUSED.test(messageOf(error));

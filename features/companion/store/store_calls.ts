@@ -1,5 +1,5 @@
 /**
- * Calls a store within a time-out, and knows whether it is down.
+ * Calls a store within a timeout, and knows whether it is down.
  *
  * @module
  */
@@ -15,7 +15,7 @@ import type { CompanionHost } from "../../../runtime/delivery/companion_link.ts"
 import { isFullError } from "../../../transports/kit/rules.ts";
 import type { CompanionStore } from "./store.ts";
 
-/** Time-out of a call, and the further time in which the store can name the cause, in milliseconds. */
+/** Timeout of a call, and the further time in which the store can name the cause, in milliseconds. */
 export const CALL_TIMEOUT_MS = 5_000;
 const ANSWER_MS = 1_000;
 

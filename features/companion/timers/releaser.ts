@@ -57,7 +57,7 @@ const REMOVAL_RESERVE_MS = 4_000;
 /** The minimum delay of a timer that is postponed after a failed publish. */
 const MIN_POSTPONED_MS = 1_000;
 /**
- * Added to a queue's back-off for each call that puts timers back, to limit the load on the store.
+ * Added to a queue's backoff for each call that puts timers back, to limit the load on the store.
  */
 const BACK_OFF_PER_CALL_MS = 5;
 
@@ -96,7 +96,7 @@ export class Releaser {
   readonly #hasWorkers: () => boolean;
   /** The release under way for each queue. One queue that hangs holds up no other. */
   readonly #activeReleases: Map<string, Promise<void>> = new Map();
-  /** For each queue whose publishes all failed, the end of its back-off, by `Clock.elapsed`. */
+  /** For each queue whose publishes all failed, the end of its backoff, by `Clock.elapsed`. */
   readonly #backOffUntilMs: Map<string, number> = new Map();
   readonly #warnedAtMs: Map<string, number> = new Map();
   /** Timers that are published or withdrawn, and that the store has not removed yet. */
@@ -192,7 +192,7 @@ export class Releaser {
     this.#loop = undefined;
   }
 
-  /** Runs `#claimNow` after any claim under way. A failure resolves with the back-off. */
+  /** Runs `#claimNow` after any claim under way. A failure resolves with the backoff. */
   #claim(): Promise<number> {
     const claiming = Promise.resolve(this.#claiming).then(() => this.#claimNow()).catch(() =>
       BACK_OFF_MS

@@ -26,7 +26,7 @@ import { identityOf } from "./versions.ts";
 type Active = Parameters<CompanionLink["decide"]>[0];
 type Waiting = Extract<Settlement, { kind: "retry" | "release" }>;
 
-/** Time-out of a copy that is due at once, in milliseconds. The worker waits 30 s for the whole settle. */
+/** Timeout of a copy that is due at once, in milliseconds. The worker waits 30 s for the whole settle. */
 const COPY_TIMEOUT_MS = 20_000;
 
 /** Plans the timers of retries and releases, and writes them. */

@@ -38,7 +38,7 @@ export async function sendExtraTicks(
       ...(name !== undefined && tickMeta(name, id, tick?.overlap && "wait")),
     };
     const { traceparent: _parent, tracestate: _state, ...headers } = stored;
-    // The payload has passed the publish plug-ins and may be encrypted, so it keeps its bytes.
+    // The payload has passed the publish plugins and may be encrypted, so it keeps its bytes.
     messages.push({
       body: withPatch(text, { trace_id: uuid(), meta }),
       headers,

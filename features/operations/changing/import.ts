@@ -85,7 +85,7 @@ const CHECKS = { queue: plainName, max: maxCount, skip: integer(0), signal: abor
 
 /**
  * Plans to publish lines of an export, byte for byte and with their headers and keys. A line can also be a plain
- * envelope. On the `zset` layout of Redis, a message without `attempts` gains `"attempts":0`. Plug-ins do not run.
+ * envelope. On the `zset` layout of Redis, a message without `attempts` gains `"attempts":0`. Plugins do not run.
  * A second run publishes every line again, unless `skip` is set.
  *
  * @param bq The client.

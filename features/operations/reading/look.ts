@@ -90,7 +90,7 @@ export interface Range extends Omit<Look, "where"> {
   readonly onShort?: (() => void) | undefined;
 }
 
-/** Messages in one batch of a free look. Each batch has a time-out, which costs as much as ten messages. */
+/** Messages in one batch of a free look. Each batch has a timeout, which costs as much as ten messages. */
 const LOOK_BATCH_SIZE = 250;
 
 /**

@@ -83,7 +83,7 @@ export async function queuesOf(
   };
 }
 
-/** Makes a call of the transport within a time-out. */
+/** Makes a call of the transport within a timeout. */
 export async function answerOf<T>(
   bq: BabelQueue,
   doing: string,

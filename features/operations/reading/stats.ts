@@ -125,7 +125,7 @@ export async function statsOf(
 
 type Sizer = (queue: string, gaps: boolean) => Promise<QueueSize>;
 
-/** A silent companion costs a time-out for each call, so after one failure only the broker is asked. */
+/** A silent companion costs a timeout for each call, so after one failure only the broker is asked. */
 function sizerOf(bq: BabelQueue, cheap: boolean): Sizer {
   let isDown = false;
   return async (queue, gaps) => {

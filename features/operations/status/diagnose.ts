@@ -30,7 +30,7 @@ const CHECKS: Partial<Record<QueueState, string>> = {
 const LOGIN = /auth|log ?in|password|credential|access|denied|permission|sasl|token|WRONGPASS/i;
 
 /**
- * Checks the connection, the broker's set-up, the dead letters and the status of each queue. It
+ * Checks the connection, the broker's setup, the dead letters and the status of each queue. It
  * changes nothing, and returns problems as findings instead of throwing.
  *
  * @param bq The client. Its `maxAttempts` and dead-letter queues should be those of the workers.

@@ -80,7 +80,7 @@ const UNHANDLED_MS = 900_000;
 const DEFERRED_MS = 1_800_000;
 
 const STALL_CURE =
-  "'bq workers' shows what they run. Read their logs, and give handlers a time-out.";
+  "'bq workers' shows what they run. Read their logs, and give handlers a timeout.";
 const LIMIT_CURE = "Raise the 'rateLimit' if you can, or wait.";
 
 const LABELS: Readonly<Record<QueueState, string>> = {

@@ -239,7 +239,7 @@ export async function reaches(
   }
 }
 
-/** Waits for a promise, but not for ever. */
+/** Waits for a promise, but not forever. */
 export async function within<T>(
   promise: Promise<T>,
   what: string,

@@ -10,7 +10,7 @@ import { URN } from "./bodies.ts";
 import type { SuiteTest } from "./test_function.ts";
 import { type Client, eventually, type Fixture, simulateWork } from "./fixture.ts";
 
-/** Time-out for a broker that restarts, in milliseconds: it loads its queues before it serves them. */
+/** Timeout for a broker that restarts, in milliseconds: it loads its queues before it serves them. */
 const RESTART_MS = 120_000;
 
 /** Longest time that a handler holds its message while the broker restarts, in milliseconds. */

@@ -144,7 +144,7 @@ async function inFixture(
   try {
     await run(fixture);
   } catch (error) {
-    // The first error is more useful than the clean-up errors that it caused.
+    // The first error is more useful than the cleanup errors that it caused.
     await fixture.close().catch(() => {});
     fixture.checkAnswers();
     throw error;

@@ -167,6 +167,6 @@ overlapTest("one tick of an outage runs after it", async ({ worker, until, runs 
   await bq.unschedule("sync");
   isDown = false;
   await until(165);
-  assert.ok(inFlight <= 4, `${inFlight} ticks waited, more than come in one back-off`);
+  assert.ok(inFlight <= 4, `${inFlight} ticks waited, more than come in one backoff`);
   assert.equal(runs.ticks.filter((tick) => tick < 125).length, 1);
 });

@@ -41,7 +41,7 @@ function routed<T extends object>(make: () => T, hidden?: string): T {
   });
 }
 
-test("each tick passes the plug-ins in the context of its own declaration", () =>
+test("each tick passes the plugins in the context of its own declaration", () =>
   withFixture(BROKERS.redis, async ({ clock, client }) => {
     const { bq } = client();
     const headersOf: Record<string, unknown[]> = { acme: [], birch: [], cedar: [] };

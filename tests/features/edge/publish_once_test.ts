@@ -40,7 +40,7 @@ test("publishOnce() gives the transport the same message as publish()", async ()
   });
 });
 
-test("publishOnce() ends at its time-out, throws the outcome and closes the transport", async () => {
+test("publishOnce() ends at its timeout, throws the outcome and closes the transport", async () => {
   const transport = publishOnlyTransport(FACTS, () => async (_queue, _messages, signal) => {
     await eventually(() => signal!.aborted);
     return [uncertainOutcome("publish", new Error("no answer"))];

@@ -28,7 +28,7 @@ async function stored(transport: ReturnType<typeof memory>) {
   });
 }
 
-test("it stores what a BabelQueue stores, through the same plug-ins", async () => {
+test("it stores what a BabelQueue stores, through the same plugins", async () => {
   const traceId = "7b3f9c2a-e41d-4f88-9b2a-1c0d5e6f7a8b";
   const found = [];
   for (const Client of [BabelPublisher, BabelQueue]) {
@@ -52,7 +52,7 @@ test("data that fails its schema is refused", async () => {
   await publisher.close();
 });
 
-test("a listener and a plug-in get its events, and a closed client refuses to publish", async () => {
+test("a listener and a plugin get its events, and a closed client refuses to publish", async () => {
   const [seen, heard] = [recorder(), recorder()];
   const publisher = new BabelPublisher(memory(), { onEvent: seen }).use({
     name: "log",
@@ -64,13 +64,13 @@ test("a listener and a plug-in get its events, and a closed client refuses to pu
   await assert.rejects(publisher.publish(Order, { id: 2 }), { code: "closed" });
 });
 
-test("a plug-in learns the name of the transport", () => {
+test("a plugin learns the name of the transport", () => {
   const names: string[] = [];
   new BabelPublisher(memory()).use({ ...tenant, attach: ({ transport }) => names.push(transport) });
   assert.deepEqual(names, ["memory"]);
 });
 
-test("options and plug-ins of a worker are refused", () => {
+test("options and plugins of a worker are refused", () => {
   const refusal = { code: "invalid_option" };
   assert.throws(() => new BabelPublisher(memory(), { maxAttempts: 3 } as never), refusal);
   assert.throws(() => new BabelPublisher(memory()).use({ name: "timing", handle() {} }), refusal);

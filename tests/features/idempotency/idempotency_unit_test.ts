@@ -1,5 +1,5 @@
 /**
- * The plug-in on a client: what runs, what is deferred, what a store that does not answer does.
+ * The plugin on a client: what runs, what is deferred, what a store that does not answer does.
  *
  * @module
  * @level unit
@@ -42,7 +42,7 @@ interface Setup extends ClientFixture {
   receive(): Promise<Record<string, number>>;
 }
 
-/** A client with the plug-in and one handler, on a store whose clock is the client's. */
+/** A client with the plugin and one handler, on a store whose clock is the client's. */
 async function withPlugin(
   options: IdempotentOptions & {
     readonly handler?: (clock: FakeClock) => unknown;
@@ -341,7 +341,7 @@ test("a claim is extended again after a store that was down for a moment", async
   );
 });
 
-test("a handler past its time-out loses its claim when the lease is over, and not before", async () => {
+test("a handler past its timeout loses its claim when the lease is over, and not before", async () => {
   await withClient({ handlerTimeoutMs: 2_000, maxAttempts: 1 }, async ({ bq, clock, seen }) => {
     const store = new InMemoryStore({ clock });
     bq.use(idempotent(store, { clock, leaseMs: 3_000 }));

@@ -75,7 +75,7 @@ for (const { name, ignore, open } of await clientsOfFile()) {
     }, { ignore });
 
   for (const plugged of [false, true]) {
-    const how = plugged ? "with the plug-in" : "by itself";
+    const how = plugged ? "with the plugin" : "by itself";
     const plug = ({ bq, store }: Setup): void => void (plugged && bq.use(idempotent(store)));
 
     on(`${how}: a duplicate has one effect`, async (setup) => {
@@ -105,7 +105,7 @@ for (const { name, ignore, open } of await clientsOfFile()) {
       assert.deepEqual([await effects(), await store.seen(ID)], [1, true]);
     });
 
-    on(`${how}: a time-out ends the transaction and the claim`, async (setup) => {
+    on(`${how}: a timeout ends the transaction and the claim`, async (setup) => {
       const { bq, store, effect, effects, deliver, events } = setup;
       plug(setup);
       const hanging: TransactionHandler = async (data, ctx, tx) => {

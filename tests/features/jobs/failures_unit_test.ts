@@ -49,7 +49,7 @@ test("a job whose payload is invalid fails", () =>
     await assert.rejects(jobs.result(id), /it failed: .*user/);
   }));
 
-test("a handler that returns after its time-out is not done", () =>
+test("a handler that returns after its timeout is not done", () =>
   withJobs(RETRIES, async ({ jobs, clock, run }) => {
     jobs.handle(JOB, () => clock.sleep(600), { timeoutMs: 100 });
     const id = await jobs.publish(JOB, {});
@@ -140,7 +140,7 @@ test("a failure is stored before its dead letter, also after an outage", () =>
     }, { state: "failed", dead: 1 });
   }));
 
-test("a job that a plug-in ends is done, and a record that cannot be read stops no job", () =>
+test("a job that a plugin ends is done, and a record that cannot be read stops no job", () =>
   withJobs({}, async ({ jobs, bq, store, run }) => {
     bq.use((ctx, next) => ctx.messageId === "skipped" ? undefined : next());
     jobs.handle(JOB, () => "ran");
@@ -163,7 +163,7 @@ test("a job that an ordinary companion has not confirmed fails with 'connection'
     }
   }));
 
-test("a publish that fails leaves no job that waits for ever", () =>
+test("a publish that fails leaves no job that waits forever", () =>
   withJobs({}, async (fixture) => {
     const { jobs, bq, records } = fixture;
     fixture.fault = down;
@@ -209,7 +209,7 @@ test("progress that cannot be stored is one warning, and the job goes on", () =>
     });
   }));
 
-test("a cancelled job whose handler ignores its signal is acknowledged at its time-out", () =>
+test("a cancelled job whose handler ignores its signal is acknowledged at its timeout", () =>
   withJobs({ maxAttempts: 1 }, async ({ jobs, clock, run, seen }) => {
     jobs.handle(JOB, () => new Promise(() => {}), { timeoutMs: 5_000 });
     const id = await jobs.publish(JOB, {});

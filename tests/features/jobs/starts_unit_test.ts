@@ -55,7 +55,7 @@ async function runFirst({ bq, jobs, clock }: Fixture): Promise<Uint8Array> {
 for (
   const [kind, more] of Object.entries({ job: {}, "keyed job": { key: "a" }, parent: { after } })
 ) {
-  test(`each burst runs a ${kind} once, under idempotency and a plug-in that replaces meta`, () =>
+  test(`each burst runs a ${kind} once, under idempotency and a plugin that replaces meta`, () =>
     withJobs({}, async (fixture) => {
       const { bq, jobs, clock, run } = fixture;
       bq.use(idempotent(new InMemoryStore()));

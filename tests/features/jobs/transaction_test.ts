@@ -16,7 +16,7 @@ import { JOB } from "./fixture.ts";
 
 for (const { name, ignore, open } of await clientsOfFile()) {
   for (const hasPlugin of [false, true]) {
-    const how = `over ${name}${hasPlugin ? ", with the plug-in" : ""}`;
+    const how = `over ${name}${hasPlugin ? ", with the plugin" : ""}`;
     test(`a job gets progress and result from withTransaction() ${how}`, async () => {
       const { executor, close } = await open();
       const table = tableName();

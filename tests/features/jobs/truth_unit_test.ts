@@ -183,7 +183,7 @@ test("parts that miss the queue of their job give one warning", () =>
     assert.deepEqual(codes(), ["partsOnDefaultQueue"]);
   }));
 
-test("each run goes on from the last progress: after a stop, a time-out, errors and a redrive", () =>
+test("each run goes on from the last progress: after a stop, a timeout, errors and a redrive", () =>
   withJobs({ maxAttempts: 3, shutdownTimeoutMs: 1_000 }, async (fixture) => {
     const { bq, jobs, clock, store, run } = fixture;
     const swap = store.swap.bind(store);

@@ -21,7 +21,7 @@ const PLAIN = "urn:babel:mails:send";
 const refusesWrites = (method: string) => method === "swap" ? down() : undefined;
 
 const PLUGINS: Record<string, (fixture: Fixture) => unknown> = {
-  "no plug-in": () => {},
+  "no plugin": () => {},
   "idempotent": ({ bq, clock }) => bq.use(idempotent(new InMemoryStore({ clock }), { clock })),
   "a middleware": ({ bq }) => bq.use((_, next) => next()),
   "a middleware around idempotent": ({ bq, clock }) =>

@@ -102,7 +102,7 @@ const SYSTEMS: Record<string, System> = {
     work: () => 0,
     urn: "urn:babel:orders:new",
   },
-  "a URN without a handler is released for ever": {
+  "a URN without a handler is released forever": {
     ...RELEASED,
     shows: /^no handler\. The workers have released 'urn:babel:orders:new' for \d+ minutes/,
     from: 16,

@@ -72,7 +72,7 @@ test("a forced stop ends the handlers", async () => {
   assert.deepEqual([of("handled"), state], [[], "closed"]);
 });
 
-test("a thread that dies starts again, after a back-off", async () => {
+test("a thread that dies starts again, after a backoff", async () => {
   const { of } = await run("dies");
   assert.ok(of("started").length >= 4);
   const [, message, , backOffMs] = of("threadDied")[0]!;

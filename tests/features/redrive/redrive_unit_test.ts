@@ -129,7 +129,7 @@ testWith("moves poison only if it is selected and complete (C192, C193)", ODD, a
   assert.deepEqual(await bodiesOn(bq, DLQ), ODD.slice(1));
 });
 
-testWith("shows select the stored message, and runs no plug-in", [
+testWith("shows select the stored message, and runs no plugin", [
   record("a", { exception: "TypeError" }, { data: '{"email":"Y2lwaGVy"}' }),
   '{"job":"u"}',
 ], async (bq) => {
@@ -229,7 +229,7 @@ for (const [name, moved] of [["select", 0], ["onProgress", 100]] as const) {
   });
 }
 
-testWith("does not wait for ever for a silent broker", records(1), async (bq, clock) => {
+testWith("does not wait forever for a silent broker", records(1), async (bq, clock) => {
   bq.transport.subscribe = () => new Promise(() => {});
   const failed = failure(redrive(bq, DLQ));
   await clock.advance(0);

@@ -63,7 +63,7 @@ async function deliver(given: Case): Promise<string[]> {
   await bq.publishRaw(queue, bytes(body), { headers: { "bq-replay-bypass": marker } });
   assert.equal((await bq.consume({ waitMs: 0 })).handled, 1);
   await bq.close();
-  assert.deepEqual(outer, Array(2).fill(effects === "skipped"), "an earlier plug-in sees the same");
+  assert.deepEqual(outer, Array(2).fill(effects === "skipped"), "an earlier plugin sees the same");
   const unverified = seen.of("replayUnverified");
   for (const event of unverified) assert.deepEqual([event.level, event.effects], ["warn", effects]);
   const keyIds = seen.of("replayVerified").map(({ keyId }) => keyId);

@@ -200,7 +200,7 @@ test("drain() leaves a late follow-up, and with untilEmpty runs all up to maxMes
   await bq.close();
 });
 
-test("drain() with untilEmpty runs no retry before its back-off, also beside a success", async () => {
+test("drain() with untilEmpty runs no retry before its backoff, also beside a success", async () => {
   for (const transport of [memory(), memory({ like: redis() })]) {
     const options = { concurrency: 10, retry: { baseMs: 20_000 }, onEvent() {} };
     const bq = new BabelQueue(transport, { ...options, clock: fakeClock(), deadLetter: true });

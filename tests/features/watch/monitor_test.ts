@@ -41,7 +41,7 @@ test("a broker that is down fails /ready with the reasons, and not /live", () =>
     await clock.advance(1_000);
     assert.deepEqual(await probes(), [OK, OK]);
 
-    // The second receive hangs, so the worker is between two back-offs.
+    // The second receive hangs, so the worker is between two backoffs.
     const answers = [Promise.reject(new Error("channel gone")), never<never>()];
     answers[0]!.catch(() => {});
     transport.script = { receive: () => answers.shift() };

@@ -27,7 +27,7 @@ function failuresOf(bq: BabelQueue): () => Promise<Record<string, number>> {
 const refuse = (): Promise<never> => Promise.reject(new Error("refused"));
 const TWO = [{ message: URN, data: {} }, { message: URN, data: {} }];
 
-test("each refused message counts once, with and without a plug-in", () =>
+test("each refused message counts once, with and without a plugin", () =>
   withClient({ transport: new ScriptedTransport() }, async ({ bq, transport }) => {
     const failures = failuresOf(bq);
     await bq.publish(URN, {});
@@ -51,7 +51,7 @@ test("the series of another queue begins at 0 too", () =>
     assert.deepEqual(await failures(), { shop: 0, mail: 1 });
   }));
 
-test("no connection and a time-out count, but not invalid data or a cancel", () =>
+test("no connection and a timeout count, but not invalid data or a cancel", () =>
   withClient({ transport: new ScriptedTransport() }, async ({ bq, transport, clock }) => {
     const failures = failuresOf(bq);
     transport.script = { open: () => Promise.reject(new ConnectionError("refused")) };
@@ -67,7 +67,7 @@ test("no connection and a time-out count, but not invalid data or a cancel", () 
     assert.deepEqual(await failures(), { shop: 3 });
   }));
 
-test("a plug-in that is slow or lacks its dependency counts once, and its refusal does not", () =>
+test("a plugin that is slow or lacks its dependency counts once, and its refusal does not", () =>
   withClient({}, async ({ bq, clock }) => {
     const failures = failuresOf(bq);
     let before = (): Promise<unknown> => clock.sleep(1_000);

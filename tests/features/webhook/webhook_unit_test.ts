@@ -166,7 +166,7 @@ test("webhook: the sender keeps a message whose record cannot be written", async
   });
 });
 
-test("webhook: plug-ins see the trace context and signed headers, but no replay marker", async () => {
+test("webhook: plugins see the trace context and signed headers, but no replay marker", async () => {
   await withClient({}, async ({ bq }) => {
     const seen: unknown[] = [];
     bq.handle(U, () => {}).use((ctx, next) => {
@@ -217,7 +217,7 @@ test("webhook: calls overlap, close() waits for their handlers, and the rest get
   });
 });
 
-test("webhook: a wrong set-up throws, and the error contains no secret", async () => {
+test("webhook: a wrong setup throws, and the error contains no secret", async () => {
   await withClient({}, async ({ bq }) => {
     const error = { code: "invalid_option", message: /^(?!.*hunter)/ };
     for (const wrong of [undefined, "", [], "hunter22", [secret, "hunter"]]) {

@@ -103,7 +103,7 @@ async function encryptedWithOtherKey(data: User): Promise<Uint8Array> {
   return message!.body;
 }
 
-/** Makes publishes that a schema or a plug-in refuses, and records their errors. */
+/** Makes publishes that a schema or a plugin refuses, and records their errors. */
 export async function failPublishes({ bq, rejections }: Service): Promise<void> {
   const refused = async (publish: Promise<unknown>, reason = /InvalidPayloadError/) => {
     const error = await publish.then(() => assert.fail("published"), (error) => error);

@@ -1,5 +1,5 @@
 /**
- * The service of the canary test: its messages, its plug-ins, and the records of all its output.
+ * The service of the canary test: its messages, its plugins, and the records of all its output.
  *
  * @module
  */
@@ -123,7 +123,7 @@ export async function withService(
     transport: redis(setup.redisUrl),
     ...(setup.hasLogger && { onEvent: logEvents(console, { level: "debug" }) }),
   };
-  // `traced` has added `otel()` as the first plug-in.
+  // `traced` has added `otel()` as the first plugin.
   const serve = async (tracing: Traced): Promise<void> => {
     const { bq } = tracing;
     const probes = monitor(bq);

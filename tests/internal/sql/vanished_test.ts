@@ -28,7 +28,7 @@ function vanishing(db: SqlExecutor) {
   return { db: { ...db, transaction }, silent: silent.promise, comeBack: over.resolve };
 }
 
-/** The clients run side by side, because each waits for its server's time-out. */
+/** The clients run side by side, because each waits for its server's timeout. */
 function onEachServer(title: string, work: (db: SqlExecutor) => Promise<void>) {
   test(title, async () => {
     await Promise.all(servers.map(async ({ name, open }) => {

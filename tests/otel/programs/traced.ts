@@ -1,5 +1,5 @@
 /**
- * Publishes and handles one message with the plug-in; the caller supplies the provider.
+ * Publishes and handles one message with the plugin; the caller supplies the provider.
  *
  * @module
  */

@@ -53,7 +53,7 @@ transport.publish = (...args) => during("publish", () => publish(...args));
 const relay = new OutboxRelay(bq, crashing, {
   batchSize: 10,
   pollIntervalMs: 20,
-  // Only the claims of a relay that dies have to end during a test. A time-out would add duplicates.
+  // Only the claims of a relay that dies have to end during a test. A timeout would add duplicates.
   ...(step === "" ? {} : { timeoutMs: 1_500, leaseMs: 3_000 }),
   backlogIntervalMs: 0,
 });

@@ -55,7 +55,7 @@ async function connected(): Promise<Left[]> {
     },
     { name: "connect", run: (signal) => bq.connect({ signal }) },
     {
-      name: "publish with a delay and a time-out",
+      name: "publish with a delay and a timeout",
       run: (signal) => bq.publish(URN, {}, { delayMs: 1, timeoutMs: 5_000, signal }),
     },
   ];

@@ -41,7 +41,7 @@ shared.use({
   publish: ({ headers }, next) => headers["silent"] ? new Promise(() => {}) : next(),
 });
 
-/** Handles one message with a client of the request and the plug-in of the module. */
+/** Handles one message with a client of the request and the plugin of the module. */
 async function handle(messageId: string, work: () => Promise<void>): Promise<void> {
   const bq = new BabelQueue(memory(), { onEvent() {} }).use(plugin);
   bq.handle(URN, async () => {

@@ -48,7 +48,7 @@ const partner = new Partner(plan, (entry) => {
   else noteLoad(entry);
   write(entry);
 });
-if (trial.feature === "the plug-ins together") {
+if (trial.feature === "the plugins together") {
   partner.spanTraceId = await usePlugins(bq, plan, store!, write);
 }
 handle(bq, plan, partner.work);

@@ -108,7 +108,7 @@ const ROWS: Readonly<Record<string, Row>> = {
     handler: never,
     emitted: ["warn leaseLost"],
   },
-  "outlasts its time-out": {
+  "outlasts its timeout": {
     options: { ...last, handlerTimeoutMs: 1_000 },
     handler: (over) => over,
     emitted: ["warn failed", "warn dropped", "info lateResult"],

@@ -170,7 +170,7 @@ test("use() refuses a value that is not a function", async () => {
         name: "BabelQueueError",
         code: "invalid_option",
         message:
-          "Cannot use a plug-in: it must be a function, or an object with a name and 'check', 'publish', 'handle', 'replay', 'subscription' or 'event'",
+          "Cannot use a plugin: it must be a function, or an object with a name and 'check', 'publish', 'handle', 'replay', 'subscription' or 'event'",
       });
     }
     await bq.connect();
@@ -189,13 +189,13 @@ test("next() that is called after its middleware ended runs no handler, and says
     await ended(bq.consume({ waitMs: 0 }), clock);
     assert.deepEqual(transported(seen.events), ["handled"]);
     await clock.advance(100);
-    await assert.rejects(calls[0]!, /^Error: next\(\) was called after its plug-in had ended$/);
+    await assert.rejects(calls[0]!, /^Error: next\(\) was called after its plugin had ended$/);
     assert.equal(handled, 0);
   });
 });
 
-test("a middleware that takes longer than the handler's time-out, or the worker's, starts no handler", async () => {
-  for (const ends of ["time-out", "force"] as const) {
+test("a middleware that takes longer than the handler's timeout, or the worker's, starts no handler", async () => {
+  for (const ends of ["timeout", "force"] as const) {
     await withClient({ deadLetter: true, maxAttempts: 1 }, async ({ bq, clock, seen }) => {
       const force = new AbortController();
       let handled = 0;
@@ -203,7 +203,7 @@ test("a middleware that takes longer than the handler's time-out, or the worker'
         await clock.sleep(500);
         await next();
       });
-      bq.handle(URN, () => void handled++, ends === "time-out" ? { timeoutMs: 100 } : {});
+      bq.handle(URN, () => void handled++, ends === "timeout" ? { timeoutMs: 100 } : {});
       await bq.publish(URN, {});
       const running = bq.run({ forceSignal: force.signal });
       await clock.advance(100);

@@ -19,7 +19,7 @@ async function linger(): Promise<void> {
 }
 
 const MIDDLEWARE: Record<string, [Middleware, RegExp | "warns" | "quiet"]> = {
-  "makes a plug-in": [() => ({ name: "made", handle: filter }), /call it first/],
+  "makes a plugin": [() => ({ name: "made", handle: filter }), /call it first/],
   "makes a middleware": [() => Promise.resolve(filter), /call it first/],
   "returns next": [(_, next) => next, /write next\(\)/],
   "forgets to await": [(_, next) => void next(), /broken/],

@@ -1,5 +1,5 @@
 /**
- * Plug-ins around subscriptions, and plug-ins that have nothing to do.
+ * Plugins around subscriptions, and plugins that have nothing to do.
  *
  * @module
  * @level unit
@@ -11,7 +11,7 @@ import { BabelQueue, memory, type Plugin } from "@bq/core";
 import { test } from "../../fixtures/harness.ts";
 import { ended, URN, withClient } from "../../fixtures/client.ts";
 
-test("subscription: plug-ins see every receive and settle, the first one outermost", async () => {
+test("subscription: plugins see every receive and settle, the first one outermost", async () => {
   await withClient({ deadLetter: true, maxAttempts: 1 }, async ({ bq, clock }) => {
     const seen: string[] = [];
     const around = (name: string): Plugin => ({
@@ -81,14 +81,14 @@ test("active: while it says false, publish and handle are left out; the other si
 });
 
 for (const side of ["subscription", "active"]) {
-  test(`use() refuses a plug-in whose ${side} is not a function`, () => {
+  test(`use() refuses a plugin whose ${side} is not a function`, () => {
     const bq = new BabelQueue(memory());
     const plugin = { name: "bad", handle: () => {}, [side]: true };
     assert.throws(() => bq.use(plugin as unknown as Plugin), { code: "invalid_option" });
   });
 }
 
-test("use() refuses a plug-in that has nothing but active", () => {
+test("use() refuses a plugin that has nothing but active", () => {
   const bq = new BabelQueue(memory());
   assert.throws(() => bq.use({ name: "bad", active: () => true }), { code: "invalid_option" });
 });

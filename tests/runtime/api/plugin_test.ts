@@ -1,5 +1,5 @@
 /**
- * Plug-ins around handlers, and what is taken for a plug-in.
+ * Plugins around handlers, and what is taken for a plugin.
  *
  * @module
  * @level unit
@@ -24,7 +24,7 @@ async function bodiesOn(bq: BabelQueue, queue = "shop"): Promise<string[]> {
   return found;
 }
 
-test("handle: data that one plug-in hands on is what the inner ones, the schema and the handler see", async () => {
+test("handle: data that one plugin hands on is what the inner ones, the schema and the handler see", async () => {
   await withClient({ deadLetter: true }, async ({ bq, clock }) => {
     const seen: unknown[] = [];
     bq.use({
@@ -74,7 +74,7 @@ test("handle: next(undefined) hands on undefined, next() hands on nothing", asyn
   });
 });
 
-test("handle: a plug-in's error takes the failure route, and the bytes stay unchanged", async () => {
+test("handle: a plugin's error takes the failure route, and the bytes stay unchanged", async () => {
   await withClient({ deadLetter: true, maxAttempts: 2 }, async ({ bq, clock }) => {
     bq.use({
       name: "decrypting",
@@ -109,7 +109,7 @@ for (
   });
 }
 
-test("use() keeps a plug-in's own this", async () => {
+test("use() keeps a plugin's own this", async () => {
   class Counting implements Plugin {
     readonly name = "counting";
     published = 0;
@@ -132,7 +132,7 @@ test("use() keeps a plug-in's own this", async () => {
   });
 });
 
-test("check: sees clear data in both directions, at any position of the plug-in", async () => {
+test("check: sees clear data in both directions, at any position of the plugin", async () => {
   for (const first of [true, false]) {
     await withClient({}, async ({ bq, clock }) => {
       const seen: unknown[] = [];

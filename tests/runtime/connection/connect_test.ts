@@ -1,5 +1,5 @@
 /**
- * Tests `connect()`: back-off, time-outs and fatal errors.
+ * Tests `connect()`: backoff, timeouts and fatal errors.
  *
  * @module
  * @level unit
@@ -120,7 +120,7 @@ test("an error whose cause is itself or cannot be looked at, or that a network r
   }
 });
 
-test("connect() doubles its back-off and emits every failure", async () => {
+test("connect() doubles its backoff and emits every failure", async () => {
   const failure = new ConnectionError("refused");
   const at: number[] = [];
   const transport = new ScriptedTransport({
@@ -137,7 +137,7 @@ test("connect() doubles its back-off and emits every failure", async () => {
   });
 });
 
-test("connect() shortens each back-off by up to 50 % jitter", async () => {
+test("connect() shortens each backoff by up to 50 % jitter", async () => {
   const at: number[] = [];
   const transport = new ScriptedTransport({
     open: ({ clock }) => {

@@ -1,5 +1,5 @@
 /**
- * Tests that an error of the program is not retried for ever, and that one of the network is retried.
+ * Tests that an error of the program is not retried forever, and that one of the network is retried.
  *
  * @module
  * @level unit

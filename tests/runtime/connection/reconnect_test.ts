@@ -15,7 +15,7 @@ import { ScriptedTransport } from "../scripted.ts";
 const down = (): Promise<never> => Promise.reject(new ConnectionError("the broker is down"));
 const queues = ["a", "b", "c"];
 
-test("`connected` ends the back-off of every queue", async () => {
+test("`connected` ends the backoff of every queue", async () => {
   const transport = new ScriptedTransport();
   await withClient({ transport }, async ({ bq, clock, seen }) => {
     const handled: string[] = [];
@@ -34,7 +34,7 @@ test("`connected` ends the back-off of every queue", async () => {
   });
 });
 
-test("a receive that fails just after the reconnect begins with the shortest back-off", async () => {
+test("a receive that fails just after the reconnect begins with the shortest backoff", async () => {
   const transport = new ScriptedTransport();
   await withClient({ transport }, async ({ bq, clock, seen }) => {
     bq.handle(URN, () => {});
@@ -54,7 +54,7 @@ test("a receive that fails just after the reconnect begins with the shortest bac
   });
 });
 
-test("the first connection ends the back-off of every queue that waited for it", async () => {
+test("the first connection ends the backoff of every queue that waited for it", async () => {
   const transport = new ScriptedTransport({ open: down });
   await withClient({ transport }, async ({ bq, clock }) => {
     bq.handle(URN, () => {});
@@ -67,7 +67,7 @@ test("the first connection ends the back-off of every queue that waited for it",
   });
 });
 
-test("the back-off of a tool, such as the outbox relay, ends too", async () => {
+test("the backoff of a tool, such as the outbox relay, ends too", async () => {
   const transport = new ScriptedTransport();
   await withClient({ transport }, async ({ bq, clock }) => {
     await bq.connect();

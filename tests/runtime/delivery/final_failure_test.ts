@@ -131,7 +131,7 @@ test("a hook that runs again after a DependencyError does not count under the ra
   });
 });
 
-test("a batch that throws after its time-out does not run again beside the hooks", () =>
+test("a batch that throws after its timeout does not run again beside the hooks", () =>
   withBroker(traits.REDIS, { maxAttempts: 1 }, async ({ bq, broker, clock, start }) => {
     let calls = 0;
     bq.handleBatch(URN, () => (calls++, clock.sleep(200).then(fail)), {

@@ -182,7 +182,7 @@ test("a handler that changes its data and headers changes nothing of the retry",
   });
 });
 
-test("the back-off before a retry grows as configured, with jitter", async () => {
+test("the backoff before a retry grows as configured, with jitter", async () => {
   const rows: readonly [retry: RetryOptions, chance: number, delays: readonly number[]][] = [
     [{ baseMs: 100 }, 0.5, [100, 100, 100, 100]],
     [{ baseMs: 100, multiplier: 3 }, 0.5, [100, 300, 900, 2_700]],

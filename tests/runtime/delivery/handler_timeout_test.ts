@@ -1,5 +1,5 @@
 /**
- * Tests the time-out of a handler.
+ * Tests the timeout of a handler.
  *
  * @module
  * @level unit
@@ -23,7 +23,7 @@ import {
 } from "../../fixtures/client.ts";
 import { never, ScriptedTransport } from "../scripted.ts";
 
-test("a handler past its time-out: its message takes the failure route at once, its signal is aborted", async () => {
+test("a handler past its timeout: its message takes the failure route at once, its signal is aborted", async () => {
   await withClient(
     { handlerTimeoutMs: 500, maxAttempts: 3 },
     async ({ bq, transport, clock, seen }) => {
@@ -49,7 +49,7 @@ test("a handler past its time-out: its message takes the failure route at once, 
   );
 });
 
-test("a handler past its time-out gives its slot to the next message", async () => {
+test("a handler past its timeout gives its slot to the next message", async () => {
   await withClient({ handlerTimeoutMs: 500, maxAttempts: 1 }, async ({ bq, clock }) => {
     const handled: unknown[] = [];
     bq.handle(URN, ({ n }) => n === 0 ? never() : handled.push(n));
@@ -94,7 +94,7 @@ test("the late result of a handler is ignored and counted, a late failure too", 
   );
 });
 
-test("a handler that never returns is dead-lettered at its last attempt with the time-out", async () => {
+test("a handler that never returns is dead-lettered at its last attempt with the timeout", async () => {
   await withClient({ maxAttempts: 2, deadLetter: true }, async ({ bq, transport, clock }) => {
     bq.handle(URN, () => never(), { timeoutMs: 100 });
     await inject(bq, "shop", B0);
@@ -110,7 +110,7 @@ test("a handler that never returns is dead-lettered at its last attempt with the
   });
 });
 
-test("a handler that ends in time has no time-out afterwards", async () => {
+test("a handler that ends in time has no timeout afterwards", async () => {
   await withClient({ handlerTimeoutMs: 500 }, async ({ bq, clock, seen }) => {
     const signals: AbortSignal[] = [];
     bq.handle(URN, async (_, ctx) => {
@@ -124,7 +124,7 @@ test("a handler that ends in time has no time-out afterwards", async () => {
   });
 });
 
-test("a handler that ended in time has no time-out while its message is being settled", async () => {
+test("a handler that ended in time has no timeout while its message is being settled", async () => {
   const settling = latch();
   const transport = new ScriptedTransport({ settle: () => settling.opened.then(() => "settled") });
   await withClient({ transport, handlerTimeoutMs: 500 }, async ({ bq, clock, seen }) => {
@@ -142,7 +142,7 @@ test("a handler that ended in time has no time-out while its message is being se
   });
 });
 
-test("the time-out covers middlewares and the schema", async () => {
+test("the timeout covers middlewares and the schema", async () => {
   await withClient({ handlerTimeoutMs: 500, maxAttempts: 1 }, async ({ bq, clock, seen }) => {
     let handled = 0;
     bq.use(async (_, next) => {
@@ -179,7 +179,7 @@ test("a signal that is asked for late is aborted already", async () => {
   });
 });
 
-test("the first reason of an abort stays: a time-out is not replaced by the shutdown", async () => {
+test("the first reason of an abort stays: a timeout is not replaced by the shutdown", async () => {
   const transport = new ScriptedTransport();
   await withClient({ transport, handlerTimeoutMs: 500 }, async ({ bq, clock }) => {
     let signal: AbortSignal | undefined;
@@ -196,7 +196,7 @@ test("the first reason of an abort stays: a time-out is not replaced by the shut
   });
 });
 
-test("a wall clock that is set back or forward changes no time-out", async () => {
+test("a wall clock that is set back or forward changes no timeout", async () => {
   for (const setMs of [-3_600_000, 3_600_000]) {
     await withClient({ handlerTimeoutMs: 500 }, async (fixture) => {
       const { clock } = fixture;

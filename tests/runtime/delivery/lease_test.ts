@@ -47,7 +47,7 @@ test("a lease is not extended once the settle was issued, however long the answe
   });
 });
 
-test("a lease is extended until the handler's time-out, not beyond", async () => {
+test("a lease is extended until the handler's timeout, not beyond", async () => {
   await onLease({ leaseMs: 10_000, handlerTimeoutMs: 60_000 }, async ({ transport, clock }) => {
     transport.put("shop");
     await clock.advance(60_000);

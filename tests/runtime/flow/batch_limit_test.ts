@@ -1,5 +1,5 @@
 /**
- * Tests a rate limit on batches whose items leave the plug-ins at different times.
+ * Tests a rate limit on batches whose items leave the plugins at different times.
  *
  * @module
  * @level unit

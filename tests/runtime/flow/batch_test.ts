@@ -62,7 +62,7 @@ test("a failed item has its own attempts and dead letter, and a throw fails all"
     assert.throws(() => late!.fail(new Error("late")), /its batch handler has ended/);
   }));
 
-test("each item passes its schema and its plug-ins alone", () =>
+test("each item passes its schema and its plugins alone", () =>
   withFlow({ maxAttempts: 1 }, async ({ bq, clock, put }) => {
     const even = defineMessage<{ n: number }, number>(URN, {
       "~standard": {
@@ -94,7 +94,7 @@ test("withTransaction() refuses a batch, whose messages it could not mark", () =
     assert.match(`${seen.of("failed")[0]!.error}`, /Cannot use 'withTransaction' for a batch/);
   }));
 
-test("a plug-in that lets one message in at a time makes smaller calls, and no deadlock", () =>
+test("a plugin that lets one message in at a time makes smaller calls, and no deadlock", () =>
   withFlow({}, async ({ bq, clock, put, start }) => {
     let turn: Promise<unknown> = Promise.resolve();
     bq.use((_, next) => turn = turn.then(() => next()));
@@ -134,7 +134,7 @@ test("an item that waits does not hold up its key where perKey keeps no order", 
     assert.deepEqual(calls, ["12", "0"]);
   }));
 
-test("an item whose plug-in waits for a dependency is not overtaken within its key", () =>
+test("an item whose plugin waits for a dependency is not overtaken within its key", () =>
   withFlow({ concurrency: { perKey: 1, key: ({ data }) => data.tenant } }, async (fixture) => {
     const { bq, clock, put, start } = fixture;
     let failures = 1;
@@ -147,7 +147,7 @@ test("an item whose plug-in waits for a dependency is not overtaken within its k
     assert.deepEqual(calls, ["2", "01"]);
   }));
 
-test("a batch past its time-out fails each item, aborts its signal, and frees its slot", () =>
+test("a batch past its timeout fails each item, aborts its signal, and frees its slot", () =>
   withFlow({ maxAttempts: 1 }, async ({ bq, clock, seen, put, start }) => {
     const signals: AbortSignal[] = [];
     bq.handleBatch(URN, (_, { signal }) => (signals.push(signal), new Promise(() => {})), {

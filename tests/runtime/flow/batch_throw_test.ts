@@ -38,7 +38,7 @@ for (
     }));
 }
 
-test("each single run has the whole time-out, and one that hangs fails alone", () =>
+test("each single run has the whole timeout, and one that hangs fails alone", () =>
   withFlow({ maxAttempts: 1 }, async ({ bq, put, start, seen, clock }) => {
     bq.handleBatch(URN, async (items) => {
       await clock.sleep(800);
@@ -172,11 +172,11 @@ for (const around of ["nothing", "gdpr", "a middleware"]) {
     }));
 }
 
-test("a return at the time-out of one item acknowledges none of the others", () =>
+test("a return at the timeout of one item acknowledges none of the others", () =>
   withFlow({ maxAttempts: 1 }, async ({ bq, put, start, seen, clock }) => {
     let successes = 0;
     bq.use(async (ctx, next) => {
-      // A wait for a store puts off the time-out of this item.
+      // A wait for a store puts off the timeout of this item.
       if (ctx.envelope.data.n !== 0) {
         await (ctx as MessageContext)["~run"].untimed!(clock.sleep(50));
       }

@@ -273,7 +273,7 @@ test("Pulsar: a wait for a claim does not keep a consumer from closing", () =>
     assert.deepEqual(started, [1]);
   }));
 
-test("two duplicates do not take the claim and the start of a shared limit from each other for ever", () =>
+test("two duplicates do not take the claim and the start of a shared limit from each other forever", () =>
   withBroker(traits.REDIS, {}, async ({ bq, broker, clock }) => {
     const [windows, claims] = [new SlidingWindows(), new InMemoryStore({ clock })];
     const store: RateLimitStore = {

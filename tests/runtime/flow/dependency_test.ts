@@ -14,7 +14,7 @@ import { B0, ended, latch, NO_COUNTS, URN, withClient } from "../../fixtures/cli
 import { test } from "../../fixtures/harness.ts";
 import { ScriptedTransport } from "../scripted.ts";
 
-/** Adds a plug-in whose dependency is down until the test says otherwise, and a handler. */
+/** Adds a plugin whose dependency is down until the test says otherwise, and a handler. */
 function withOutage(bq: BabelQueue): { down: boolean; tries: number; attempts: number[] } {
   const outage = { down: true, tries: 0, attempts: [] as number[] };
   bq.use(async (_, next) => {
@@ -101,7 +101,7 @@ test("a message that waits for a dependency takes one slot, and each run gets fr
   });
 });
 
-test("a message whose lease is lost during the back-off does not run again, and frees its slot", async () => {
+test("a message whose lease is lost during the backoff does not run again, and frees its slot", async () => {
   const transport = new ScriptedTransport({}, { leaseMs: 5_000, extends: false });
   await withClient({ transport }, async ({ bq, clock, seen }) => {
     const outage = withOutage(bq);
@@ -117,7 +117,7 @@ test("a message whose lease is lost during the back-off does not run again, and 
   });
 });
 
-test("RabbitMQ gets a message back uncounted before its consumer time-out", async () => {
+test("RabbitMQ gets a message back uncounted before its consumer timeout", async () => {
   const transport = new ScriptedTransport({}, { policy: POLICIES["rabbitmq"]! });
   await withClient({ transport, maxAttempts: 1 }, async ({ bq, clock }) => {
     withOutage(bq);
@@ -128,9 +128,9 @@ test("RabbitMQ gets a message back uncounted before its consumer time-out", asyn
   });
 });
 
-test("RabbitMQ gets it back once, uncounted, when its last back-off ends with the worker's review", async () => {
+test("RabbitMQ gets it back once, uncounted, when its last backoff ends with the worker's review", async () => {
   const transport = new ScriptedTransport({}, { policy: POLICIES["rabbitmq"]! });
-  // The worker reviews its messages each second. With a third back-off of 300 ms, the last ends at 921 s.
+  // The worker reviews its messages each second. With a third backoff of 300 ms, the last ends at 921 s.
   const jitter = [0, 0, 0.5];
   const random = () => jitter.shift() ?? 0;
   await withClient({ transport, maxAttempts: 1, random }, async ({ bq, clock, seen }) => {

@@ -122,7 +122,7 @@ test("consume() handles the queued deliveries that it has taken", () =>
     assert.equal((await ended(counts, clock)).handled, 3);
   }));
 
-test("behind a plug-in that passes on neither lookAhead nor cumulative, free keys pass and a stop leaves no gap", () =>
+test("behind a plugin that passes on neither lookAhead nor cumulative, free keys pass and a stop leaves no gap", () =>
   withUnits({ lookAhead: 5, cumulative: true, concurrency: 2 }, async (fixture) => {
     const { bq, transport, clock, started, put, finish } = fixture;
     bq.use({

@@ -1,5 +1,5 @@
 /**
- * The control of the flow where two things meet: a pause and a stop, a limit and an end, a batch and its plug-ins.
+ * The control of the flow where two things meet: a pause and a stop, a limit and an end, a batch and its plugins.
  *
  * @module
  * @level unit

@@ -354,7 +354,7 @@ test("a broker that pushes hears of room for keys only while a key is blocked", 
   });
 });
 
-test("under a limit that outlasts the broker's time-out, the worker has no consumer between its turns", () => {
+test("under a limit that outlasts the broker's timeout, the worker has no consumer between its turns", () => {
   const { transport, calls } = distant({ resizes: true, policy: { maxHoldMs: HOUR / 4 } });
   const options = { transport, concurrency: 20, rateLimit: { max: 5, perMs: HOUR } };
   return withFlow(options, async ({ bq, clock, put, start, seen }) => {
@@ -367,7 +367,7 @@ test("under a limit that outlasts the broker's time-out, the worker has no consu
   });
 });
 
-test("what has waited until near the broker's time-out goes back in its order", () => {
+test("what has waited until near the broker's timeout goes back in its order", () => {
   const { transport, calls } = distant({ policy: { maxHoldMs: 60_000 } });
   const key = () => "one";
   const options = {
@@ -387,7 +387,7 @@ test("what has waited until near the broker's time-out goes back in its order", 
   });
 });
 
-test("a batch does not wait for the broker's time-out, and the worker says so", () => {
+test("a batch does not wait for the broker's timeout, and the worker says so", () => {
   const { transport, calls } = distant({ policy: { maxHoldMs: 60_000 } });
   return withFlow({ transport }, async ({ bq, clock, put, start, seen }) => {
     bq.handleBatch(URN, () => {}, { maxWaitMs: HOUR });

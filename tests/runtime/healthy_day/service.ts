@@ -1,5 +1,5 @@
 /**
- * A service with two tenants, the production settings and the recommended plug-ins, on the fake clock.
+ * A service with two tenants, the production settings and the recommended plugins, on the fake clock.
  * It counts each call of the broker and the stores, and notes each value that has crossed tenants.
  *
  * @module

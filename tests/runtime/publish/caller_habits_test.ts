@@ -24,7 +24,7 @@ import { test } from "../../fixtures/harness.ts";
 
 const codesOf = ({ seen }: ClientFixture) => seen.of("warning").map(({ code }) => code);
 
-/** An outbox whose plug-in takes `ms` for a message, and refuses one without. */
+/** An outbox whose plugin takes `ms` for a message, and refuses one without. */
 function slowOutbox({ bq, clock }: ClientFixture) {
   const store = new InMemoryOutboxStore();
   const outbox = new Outbox(bq, store);
@@ -56,7 +56,7 @@ for (const [title, messages, atError] of TICKS) {
     }));
 }
 
-test("an outbox writes no row after a time-out or an abort", () =>
+test("an outbox writes no row after a timeout or an abort", () =>
   withClient({}, async (fixture) => {
     const { outbox, now } = slowOutbox(fixture);
     const stop = new AbortController();

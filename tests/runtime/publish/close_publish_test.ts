@@ -15,7 +15,7 @@ import { URN } from "../../fixtures/client.ts";
 import { test } from "../../fixtures/harness.ts";
 
 for (const Client of [BabelQueue, BabelPublisher]) {
-  test(`${Client.name}.close() lets a publish connect and pass its plug-ins, and refuses a later one`, async () => {
+  test(`${Client.name}.close() lets a publish connect and pass its plugins, and refuses a later one`, async () => {
     const store = new MemoryStore();
     const client = new Client(memory({ store }));
     client.use({

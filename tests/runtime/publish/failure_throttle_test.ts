@@ -39,7 +39,7 @@ for (const end of ["the end of the second", "the close"]) {
     }));
 }
 
-test("a plug-in that publishes each failed publish does so ten times a second", () =>
+test("a plugin that publishes each failed publish does so ten times a second", () =>
   withClient({}, async ({ bq, clock, seen }) => {
     const publish = refusing(bq);
     bq.use({

@@ -1,5 +1,5 @@
 /**
- * Plug-ins around publishes.
+ * Plugins around publishes.
  *
  * @module
  * @level unit
@@ -30,7 +30,7 @@ async function dataOn(bq: BabelQueue, queue = "shop"): Promise<unknown[]> {
   return (await bodiesOn(bq, queue)).map((body) => JSON.parse(body).data);
 }
 
-test("publish: the first plug-in is outermost and sees what it hands on confirmed", async () => {
+test("publish: the first plugin is outermost and sees what it hands on confirmed", async () => {
   await withClient({}, async ({ bq }) => {
     const steps: string[] = [];
     for (const name of ["outer", "inner"]) {
@@ -57,7 +57,7 @@ test("publish: the first plug-in is outermost and sees what it hands on confirme
   });
 });
 
-test("publish: a plug-in that only looks leaves the same bytes as none", async () => {
+test("publish: a plugin that only looks leaves the same bytes as none", async () => {
   const values = {
     big: 9007199254740993n,
     2: "two",
@@ -80,7 +80,7 @@ test("publish: a plug-in that only looks leaves the same bytes as none", async (
   assert.equal(bodies[2], bodies[0]);
 });
 
-test("publish: the message has a plug-in's changes and keeps its other fields", async () => {
+test("publish: the message has a plugin's changes and keeps its other fields", async () => {
   const transport = memory();
   await withClient({ transport }, async ({ bq, clock }) => {
     bq.use({
@@ -149,7 +149,7 @@ test("publish: the message is taken in the call, whatever the caller changes mea
   });
 });
 
-test("publish: the schema comes first, and a plug-in's error is the publish's", async () => {
+test("publish: the schema comes first, and a plugin's error is the publish's", async () => {
   await withClient({}, async ({ bq }) => {
     let seen = 0;
     const error = new Error("vault is down");
@@ -180,7 +180,7 @@ for (
     ["a forbidden extension", { meta: { attempts: 1 } }, "envelope_key"],
   ] as const
 ) {
-  test(`publish: a plug-in that hands on ${name} fails the publish, and nothing is sent`, async () => {
+  test(`publish: a plugin that hands on ${name} fails the publish, and nothing is sent`, async () => {
     await withClient({}, async ({ bq }) => {
       bq.use({ name: "bad", publish: (_, next) => next(changed as object) });
       await assert.rejects(bq.publish(URN, {}), { code });
@@ -189,7 +189,7 @@ for (
   });
 }
 
-test("publish: a plug-in may call next() only once", async () => {
+test("publish: a plugin may call next() only once", async () => {
   await withClient({}, async ({ bq }) => {
     bq.use({
       name: "twice",
@@ -203,7 +203,7 @@ test("publish: a plug-in may call next() only once", async () => {
   });
 });
 
-test("publish: a plug-in that does not call next() has published by its own means", async () => {
+test("publish: a plugin that does not call next() has published by its own means", async () => {
   await withClient({}, async ({ bq }) => {
     bq.use({ name: "sink", publish: () => Promise.resolve("elsewhere") });
     assert.equal(await bq.publish(URN, {}), "elsewhere");
@@ -212,7 +212,7 @@ test("publish: a plug-in that does not call next() has published by its own mean
   });
 });
 
-test("publish: a plug-in that hangs is left at the time-out, and nothing is sent later", async () => {
+test("publish: a plugin that hangs is left at the timeout, and nothing is sent later", async () => {
   await withClient({}, async ({ bq, clock }) => {
     const { promise, resolve } = Promise.withResolvers<void>();
     bq.use({ name: "hanging", publish: (_, next) => promise.then(() => next()) });
@@ -226,7 +226,7 @@ test("publish: a plug-in that hangs is left at the time-out, and nothing is sent
   });
 });
 
-test("publish: the broker's answer counts when a plug-in hangs afterwards", async () => {
+test("publish: the broker's answer counts when a plugin hangs afterwards", async () => {
   await withClient({}, async ({ bq, clock }) => {
     bq.use({
       name: "hanging",
@@ -263,7 +263,7 @@ test("publishMany: each message passes, in order, and all are sent at once", asy
   });
 });
 
-test("publishMany: one message that a plug-in refuses keeps all from being sent", async () => {
+test("publishMany: one message that a plugin refuses keeps all from being sent", async () => {
   await withClient({}, async ({ bq }) => {
     const heard: unknown[] = [];
     const error = new Error("no key for tenant 2");
@@ -290,7 +290,7 @@ test("publishMany: one message that a plug-in refuses keeps all from being sent"
   });
 });
 
-test("ctx.publish passes the plug-ins and continues the trace", async () => {
+test("ctx.publish passes the plugins and continues the trace", async () => {
   await withClient({}, async ({ bq, clock }) => {
     const traces: string[] = [];
     bq.use({
@@ -309,7 +309,7 @@ test("ctx.publish passes the plug-ins and continues the trace", async () => {
   });
 });
 
-test("publishRaw passes no plug-in", async () => {
+test("publishRaw passes no plugin", async () => {
   await withClient({}, async ({ bq }) => {
     bq.use({ name: "none", publish: () => Promise.reject(new Error("asked")) });
     await bq.publishRaw("shop", bytes("raw"));
@@ -317,7 +317,7 @@ test("publishRaw passes no plug-in", async () => {
   });
 });
 
-test("publish: a plug-in that changes the trace id changes nothing else", async () => {
+test("publish: a plugin that changes the trace id changes nothing else", async () => {
   const uuid = crypto.randomUUID();
   for (const given of [uuid, "order-42", "é".repeat(36)]) {
     for (const traceId of [given, crypto.randomUUID(), "abc", '"'.repeat(36)]) {

@@ -50,7 +50,7 @@ for (const [name, data, expected] of ROWS) {
     }));
 }
 
-test("each fault has its own warning, also in meta and in the data of a plug-in", () =>
+test("each fault has its own warning, also in meta and in the data of a plugin", () =>
   withClient({}, async ({ bq, seen }) => {
     await bq.publish(URN, {}, { meta: { tree: nested(66) } });
     bq.use({ name: "cut", publish: (_, next) => next({ data: { text: HALF } }) });

@@ -1,5 +1,5 @@
 /**
- * Tests the time-out and the abort signal of a publish.
+ * Tests the timeout and the abort signal of a publish.
  *
  * @module
  * @level unit
@@ -167,7 +167,7 @@ test("a publish whose signal is aborted once it was sent is uncertain a second l
   });
 });
 
-test("a publish whose signal is aborted takes no longer for it than its time-out", async () => {
+test("a publish whose signal is aborted takes no longer for it than its timeout", async () => {
   const transport = new ScriptedTransport({ publish: () => never() });
   await withClient({ transport }, async ({ bq, clock }) => {
     // Before it is aborted, and after that.

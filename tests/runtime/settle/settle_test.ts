@@ -177,7 +177,7 @@ const AGAIN = {
   writeFailed: { kind: "again", localDelayMs: 1_000, maxLocalDelayMs: 4_000, forMs: 20_000 },
 } as const;
 
-test("the worker repeats a failed write with back-off, keeps the delivery and does not rerun the handler", async () => {
+test("the worker repeats a failed write with backoff, keeps the delivery and does not rerun the handler", async () => {
   for (const deadLetter of [true, false]) {
     const options = { policy: AGAIN, deadLetter, maxAttempts: deadLetter ? 1 : 3 };
     const wanted: Settlement["kind"] = deadLetter ? "deadLetter" : "retry";

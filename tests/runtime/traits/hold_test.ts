@@ -1,5 +1,5 @@
 /**
- * No message stays unsettled in the worker until the broker's own time-out.
+ * No message stays unsettled in the worker until the broker's own timeout.
  *
  * @module
  * @level unit
@@ -16,7 +16,7 @@ import { withBroker } from "./fixture.ts";
 const HOUR = 3_600_000;
 const MAX_HOLD_MS = RABBITMQ.policy.maxHoldMs!;
 
-test("RabbitMQ: the worker cancels its consumer as soon as a rate limit outlasts the time-out", () =>
+test("RabbitMQ: the worker cancels its consumer as soon as a rate limit outlasts the timeout", () =>
   withBroker(RABBITMQ, { rateLimit: { max: 1, perMs: HOUR } }, async (fixture) => {
     const { broker, clock, start, started } = fixture;
     broker.put(2);
@@ -35,7 +35,7 @@ for (
     { behaviour: "keeps a subscription that polls", traits: RABBITMQ_POLLED, receiving: 1 },
   ]
 ) {
-  test(`RabbitMQ: a worker that is busy beyond the time-out ${behaviour}`, () =>
+  test(`RabbitMQ: a worker that is busy beyond the timeout ${behaviour}`, () =>
     withBroker(traits, { handlerTimeoutMs: 2 * HOUR }, async ({ broker, clock, start }) => {
       broker.put(2);
       await start(() => clock.sleep(HOUR));
@@ -46,7 +46,7 @@ for (
     }));
 }
 
-test("RabbitMQ: a prefetched message is requeued at the time-out", () =>
+test("RabbitMQ: a prefetched message is requeued at the timeout", () =>
   withBroker(RABBITMQ_POLLED, { prefetch: 2, handlerTimeoutMs: 2 * HOUR }, async (fixture) => {
     const { broker, clock, start } = fixture;
     broker.put(2);
@@ -57,7 +57,7 @@ test("RabbitMQ: a prefetched message is requeued at the time-out", () =>
     assert.deepEqual(broker.requeued, [1]);
   }));
 
-test("RabbitMQ: a batch stops gathering before the time-out", () =>
+test("RabbitMQ: a batch stops gathering before the timeout", () =>
   withBroker(RABBITMQ, {}, async ({ bq, broker, clock, start }) => {
     bq.handleBatch(URN, () => {}, { maxWaitMs: HOUR });
     broker.put(1);

@@ -34,7 +34,7 @@ test("Kafka: a late item of a batch does not pass an earlier record that waits f
   withBroker(KAFKA, {}, async ({ bq, broker, clock, start }) => {
     const calls: unknown[][] = [];
     bq.use(async (ctx, next) => {
-      // The call waits a second for an item that is still in a plug-in.
+      // The call waits a second for an item that is still in a plugin.
       if (calls.length === 0 && (ctx.data as { n: number }).n === 1) await clock.sleep(1_010);
       await next();
     });

@@ -22,7 +22,7 @@ test("Kafka: without retry tiers, the worker warns and names the option", () =>
     assert.match(seen.of("warning")[0]!.message, /'kafka' cannot retry .* 'retryTiersMs'/);
   }));
 
-test("RabbitMQ: the worker warns of a batch that would wait beyond the broker's time-out", () =>
+test("RabbitMQ: the worker warns of a batch that would wait beyond the broker's timeout", () =>
   withBroker(RABBITMQ, {}, async ({ bq, start, warnings }) => {
     bq.handleBatch(URN, () => {}, { maxWaitMs: RABBITMQ.policy.maxHoldMs! });
     await start();

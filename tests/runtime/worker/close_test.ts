@@ -1,5 +1,5 @@
 /**
- * Tests `close()`: its order of steps and its time-out.
+ * Tests `close()`: its order of steps and its timeout.
  *
  * @module
  * @level unit

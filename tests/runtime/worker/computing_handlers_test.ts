@@ -37,7 +37,7 @@ async function longestWork(run: (compute: (ms: number) => void) => Promise<void>
 
 const SET_UPS: Record<string, (bq: BabelQueue, work: () => void) => unknown> = {
   "a plain handler": (bq, work) => bq.handle(URN, work),
-  "a handler behind a plug-in that waits": (bq, work) =>
+  "a handler behind a plugin that waits": (bq, work) =>
     bq.use((_, next) => Promise.resolve().then(() => next())).handle(URN, work),
   "a batch handler": (bq, work) => bq.handleBatch(URN, work, { maxSize: 1, maxWaitMs: 0 }),
 };

@@ -20,7 +20,7 @@ async function letsTimersRun(round: () => Promise<unknown>): Promise<boolean> {
   let ran = false;
   const timer = setTimeout(() => ran = true, 20);
   const start = performance.now();
-  // A look at the time ends what would go on for ever.
+  // A look at the time ends what would go on forever.
   while (!ran && performance.now() - start < 5_000) await round();
   clearTimeout(timer);
   return ran;
@@ -66,7 +66,7 @@ test("a loop of calls that a disconnected transport refuses at once lets timers 
   await bq.close();
 });
 
-test("a handler that publishes in a loop on memory is aborted by its time-out", async () => {
+test("a handler that publishes in a loop on memory is aborted by its timeout", async () => {
   const bq = new BabelQueue(memory(), {
     deadLetter: true,
     maxAttempts: 1,

@@ -81,7 +81,7 @@ test("a transport that is closed under the worker ends the run", async () => {
   });
 });
 
-test("the worker reports failed receives, doubles its back-off and continues", async () => {
+test("the worker reports failed receives, doubles its backoff and continues", async () => {
   const failures: readonly unknown[] = [
     new ConnectionError("reset by peer"),
     new Error("protocol error"),
@@ -276,7 +276,7 @@ test("the messages of a hung receive are not settled when the run and their leas
   });
 });
 
-test("a plug-in whose settle() is async fails the settle, and does not crash the process", async () => {
+test("a plugin whose settle() is async fails the settle, and does not crash the process", async () => {
   const transport = new ScriptedTransport();
   await withClient({ transport }, async ({ bq, clock, seen }) => {
     bq.use({

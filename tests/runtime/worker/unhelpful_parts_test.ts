@@ -24,7 +24,7 @@ function schema(answer: () => Promise<{ value: object }>): StandardSchema<object
   return { "~standard": { version: 1, vendor: "test", validate: answer } };
 }
 
-test("a publish whose schema never answers ends with its time-out, its signal and close()", async () => {
+test("a publish whose schema never answers ends with its timeout, its signal and close()", async () => {
   const Silent = defineMessage(URN, schema(never));
   await withClient({}, async ({ bq, clock }) => {
     const refused = { code: "publish_failed" };

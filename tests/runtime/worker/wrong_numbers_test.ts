@@ -37,7 +37,7 @@ test("RetryAfterError takes a finite number of at least 0 and nothing else", () 
   assert.equal(new RetryAfterError(0.5).delayMs, 0.5);
 });
 
-test("a wait that was changed to no number does not keep a message for ever", async () => {
+test("a wait that was changed to no number does not keep a message forever", async () => {
   const cannotDelay = { policy: { retryDelay: { kind: "local" } } } as const;
   for (const delayMs of [NaN, 5n, "5", -1, Infinity]) {
     const transport = new ScriptedTransport({}, cannotDelay);

@@ -38,9 +38,9 @@ export class Fleet {
   readonly clock: FakeClock = fakeClock();
   readonly jobs: Job[] = [];
   crashes = 0;
-  /** The jitter of each back-off. */
+  /** The jitter of each backoff. */
   random = (): number => 0.5;
-  /** Adds plug-ins to each new process. */
+  /** Adds plugins to each new process. */
   equip?: (bq: BabelQueue, clock: Clock) => void;
   /** Becomes the handler's `onFinalFailure`. It gets the function that kills its process. */
   hook?: (kill: () => void) => unknown;

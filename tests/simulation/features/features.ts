@@ -30,7 +30,7 @@ interface Feature {
   add?(world: World): void;
 }
 
-/** The longest back-off after a failure, and the lease of a claimed timer, in milliseconds. */
+/** The longest backoff after a failure, and the lease of a claimed timer, in milliseconds. */
 export const RECOVERY_MS = 35_000;
 
 /** The most duplicates of one message. */
@@ -173,7 +173,7 @@ export const FEATURES: readonly Feature[] = [
     name: "breaker",
     share: 0.15,
     add(world): void {
-      // A broken message would be the probe for ever.
+      // A broken message would be the probe forever.
       const when = (error: unknown): boolean => error instanceof PartnerError;
       const circuitBreaker = { window: 6, maxOpenMs: 4_000, when };
       world.settings.options = { ...world.settings.options, circuitBreaker };

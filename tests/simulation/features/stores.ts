@@ -31,7 +31,7 @@ export interface Outage extends Period {
   readonly how: "down" | "slow" | "refusesWrites" | "hangs" | "isFull" | "isUncertain";
 }
 
-/** The most that a slow store adds to each way, in milliseconds. No call reaches its time-out. */
+/** The most that a slow store adds to each way, in milliseconds. No call reaches its timeout. */
 const SLOW_MS = 900;
 
 /** More claims than these at one moment are a loop without a wait. */
@@ -147,7 +147,7 @@ export class Stores {
       world.tell((rule) => rule.called?.(client, method, args));
     }
     if (isWatched && method === "claim" && this.#countClaim() > MAX_CLAIMS_AT_ONCE) {
-      // With a store that answers at once, virtual time would stand still for ever.
+      // With a store that answers at once, virtual time would stand still forever.
       world.broken("no worker spins", `${client.name} claims without a pause`);
       await new Promise(() => {});
     }

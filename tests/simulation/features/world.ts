@@ -116,7 +116,7 @@ export class World {
   readonly keyPausedUntilMs: Record<Tenant, number> = { big: 0, small: 0 };
   /** The number of planned actions that have not ended. */
   planned = 0;
-  /** Until then a fault, or the back-off after it, may keep any message from starting. */
+  /** Until then a fault, or the backoff after it, may keep any message from starting. */
   troubledUntilMs = 0;
 
   constructor(seed: number, traced: boolean) {

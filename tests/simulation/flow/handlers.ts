@@ -1,5 +1,5 @@
 /**
- * The plug-in, the handlers and the batch handlers of a process that controls its flow.
+ * The plugin, the handlers and the batch handlers of a process that controls its flow.
  *
  * @module
  */
@@ -14,12 +14,12 @@ import type { Process } from "../process.ts";
 import { Outage } from "./pauses.ts";
 import { checkCall } from "./rules.ts";
 
-/** The work on a message begins and ends in the plug-in. The handlers say how it has to end. */
+/** The work on a message begins and ends in the plugin. The handlers say how it has to end. */
 export class Handlers {
   readonly #process: Process;
   readonly #timeoutsMs: Map<string, number> = new Map();
   readonly #verdicts: WeakMap<HandlerCall, "returned" | "threw"> = new WeakMap();
-  /** Resolves when the serial plug-in is free for one more message. */
+  /** Resolves when the serial plugin is free for one more message. */
   #turn: Promise<unknown> = Promise.resolve();
 
   constructor(process: Process) {
@@ -87,8 +87,8 @@ export class Handlers {
         await turn;
         await this.#process.wait(0);
       }
-      if (faults.strikes("plug-in throws")) throw new Error("the plug-in failed");
-      if (faults.strikes("plug-in lacks a dependency")) throw new DependencyError("no store");
+      if (faults.strikes("plugin throws")) throw new Error("the plugin failed");
+      if (faults.strikes("plugin lacks a dependency")) throw new DependencyError("no store");
       await next();
     } finally {
       done.resolve();

@@ -49,7 +49,7 @@ export const FLOW_MUTANTS: readonly SimulationMutant[] = [
     seed: 205,
   },
   {
-    name: "keeps what waits beyond the broker's time-out",
+    name: "keeps what waits beyond the broker's timeout",
     file: "runtime/worker/worker.ts",
     symbol: "Worker.#shedExcessMessages",
     text: `nowMs - waitingSinceMs >=`,

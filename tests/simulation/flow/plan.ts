@@ -38,7 +38,7 @@ export interface FlowPlan {
   readonly breaker: Required<Omit<CircuitBreakerOptions, "when">> | undefined;
   /** The URNs that have a batch handler. */
   readonly batches: Readonly<Record<string, { maxSize: number; maxWaitMs: number }>>;
-  /** A `serial` plug-in lets one message through at a time, as a pool with one connection does. */
+  /** A `serial` plugin lets one message through at a time, as a pool with one connection does. */
   readonly plugin: "prompt" | "slow" | "serial";
   /** The time in which the dependency of all handlers is down. */
   readonly outage: { readonly fromMs: number; readonly untilMs: number } | undefined;

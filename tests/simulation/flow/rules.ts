@@ -142,7 +142,7 @@ export function checkRest(
     (mayHang ? RECEIVE_TIMEOUT_MS : ORDINARY_RECEIVE_MS);
   const overdue = waiting.filter(({ deliveredAtMs }) => time.nowMs > deliveredAtMs + longestMs);
   if (!cumulative && overdue.length > delayedLocally) {
-    rules.broken("nothing waits for the broker's time-out", `${overdue}`);
+    rules.broken("nothing waits for the broker's timeout", `${overdue}`);
   }
   // Limits, suspects and a return that waits for a receive are further reasons to wait.
   if (state !== "working" || limits.length > 0 || recent.some((one) => one.isSuspect)) return;

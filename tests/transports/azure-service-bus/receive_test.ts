@@ -196,7 +196,7 @@ test("forty sessions run side by side", async (fixture) => {
   await eventually(() => seen.of("handled").length === 40);
 }, { sessions: true });
 
-test("a worker outlasts the time-outs of an empty session queue", async (fixture) => {
+test("a worker outlasts the timeouts of an empty session queue", async (fixture) => {
   const { bq, seen } = fixture.client({ deadLetter: false }, {
     clientOptions: { retryOptions: { timeoutInMs: 100 } },
   });

@@ -65,7 +65,7 @@ function scriptedTransport(...dials: (() => Promise<void>)[]) {
   return { client, transport, open, subscribe, clock, states, members, commits, dials };
 }
 
-test("a silent broker ends open() after the dial time-out, and the next open() works", async () => {
+test("a silent broker ends open() after the dial timeout, and the next open() works", async () => {
   const { transport, open, clock, states } = scriptedTransport(silent);
   const failed = assert.rejects(open(), {
     fatal: false,
@@ -153,7 +153,7 @@ test("an unanswered publish and probe mark the connection as lost, and close() e
   assert.equal(dials.length, 1);
 });
 
-test("the re-injector of a worker restarts with back-off after fatal errors", async () => {
+test("the re-injector of a worker restarts with backoff after fatal errors", async () => {
   const { client, clock, members, commits } = scriptedTransport();
   const tier = { topic: "shop.retry.1", partition: 0 };
   const written: string[] = [];

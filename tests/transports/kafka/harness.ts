@@ -29,7 +29,7 @@ export const FEATURES: SuiteFeatures = {
     "a message whose lease has ended goes to another worker; without leases it stays":
       "there is no lease, and a member that joins the group takes partitions over; tests/transports/kafka/groups/group_test.ts has what becomes of unsettled records",
     "a handler that takes longer than the lease keeps its message":
-      "there is no lease, and a member that joins the group takes partitions over; tests/transports/kafka/groups/group_test.ts has handlers beyond the session time-out",
+      "there is no lease, and a member that joins the group takes partitions over; tests/transports/kafka/groups/group_test.ts has handlers beyond the session timeout",
     "a worker that cannot write records goes on with its other messages":
       "head-of-line blocking of the partition is accepted (K14); tests/transports/kafka/trouble_test.ts shows that the other partitions go on",
   },

@@ -112,7 +112,7 @@ test(
   { ignore, timeoutMs: 240_000 },
 );
 
-test("a back-off of the re-injector ends when the connection is up again", async () => {
+test("a backoff of the re-injector ends when the connection is up again", async () => {
   const connection = await BrokerConnection.create(
     resolveOptions({ url: broker().url }),
     contextOf(),

@@ -79,7 +79,7 @@ test("a record whose settle took longer than the worker waits is redelivered", a
     close: () => Promise.resolve(),
   } satisfies KafkaClient;
   const transport = kafka({ client, retryTiersMs: [1_000], reinject: false });
-  // The process sleeps through the end of the write's time-out.
+  // The process sleeps through the end of the write's timeout.
   let asleepMs = 0;
   const { now, sleep } = clock;
   await transport.open(

@@ -10,7 +10,7 @@ import assert from "node:assert/strict";
 import { Refusals, systemClock } from "@bq/core/transport";
 import { test } from "../../fixtures/harness.ts";
 
-/** Returns refusals with a time-out of 10 s, and a function that records one at a given time. */
+/** Returns refusals with a timeout of 10 s, and a function that records one at a given time. */
 function scenario() {
   let elapsedMs = 0;
   const refusals = new Refusals({ ...systemClock, elapsed: () => elapsedMs }, 10_000);
@@ -21,7 +21,7 @@ function scenario() {
   return { refusals, isFatalAt };
 }
 
-test("a refusal is fatal after its time-out, for each action by itself", () => {
+test("a refusal is fatal after its timeout, for each action by itself", () => {
   const { isFatalAt } = scenario();
   assert.deepEqual([0, 9_999, 10_000].map((ms) => isFatalAt(ms)), [false, false, true]);
   assert.equal(isFatalAt(10_000, "receive"), false);

@@ -1,5 +1,5 @@
 /**
- * Tests the shared rules and time-outs of the transport kit.
+ * Tests the shared rules and timeouts of the transport kit.
  *
  * @module
  * @level unit
@@ -114,7 +114,7 @@ test("a promise may still reject after the wait for it has ended", async () => {
   await systemClock.sleep(0);
 });
 
-test("work is aborted by its time-out and by the caller's signal", async () => {
+test("work is aborted by its timeout and by the caller's signal", async () => {
   const clock = fakeClock();
   const abortedAt = (over: AbortSignal): Promise<string> =>
     firstOf(never, over, () => `at ${clock.elapsed() - startMs}`);

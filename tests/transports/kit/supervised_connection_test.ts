@@ -135,7 +135,7 @@ test("close() destroys the connection and a running dial, and emits nothing", as
   await assert.rejects(kept.open(), /closed/);
 });
 
-test("open() during a back-off dials at once, and calls at the same time share the dial", async () => {
+test("open() during a backoff dials at once, and calls at the same time share the dial", async () => {
   const { clock, dials, events, kept } = scenario();
   const opening = kept.open();
   const second = kept.open();
@@ -147,13 +147,13 @@ test("open() during a back-off dials at once, and calls at the same time share t
   const again = kept.open();
   dials[1]!.answer("second");
   assert.equal(await again, "second");
-  // The back-off of the first loss is still on when the connection is lost again.
+  // The backoff of the first loss is still on when the connection is lost again.
   dials[1]!.lost(new Error("gone"));
   await turns();
   assert.deepEqual(clock.sleeping.map(({ ms }) => ms), [50, 50]);
   clock.sleeping[0]!.end();
   await turns();
-  assert.equal(dials.length, 2, "the back-off of the second loss counts alone");
+  assert.equal(dials.length, 2, "the backoff of the second loss counts alone");
   clock.sleeping[0]!.end();
   await turns();
   assert.equal(dials.length, 3);
@@ -179,7 +179,7 @@ test("a connection that answers in the moment of close() is destroyed", async ()
   assert.equal(clock.sleeping.length, 0, "no timer is left");
 });
 
-test("a broker may set its own back-off, and a time-out names the peer", async () => {
+test("a broker may set its own backoff, and a timeout names the peer", async () => {
   const asked: number[][] = [];
   const delayMs = (...numbers: number[]): number => 70 + asked.push(numbers);
   const { clock, dials, kept } = scenario({ peer: "broker:1", reconnectDelayMs: delayMs });

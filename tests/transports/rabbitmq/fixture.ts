@@ -70,7 +70,7 @@ export async function withFixture(
   await common.run(() => work(fixture));
 }
 
-/** Makes a client whose first dial has failed, so that a short publish time-out reports that error. */
+/** Makes a client whose first dial has failed, so that a short publish timeout reports that error. */
 export async function afterFailedDial(transport: FixtureTransport): Promise<BabelQueue> {
   const failed = new AbortController();
   const bq = new BabelQueue(transport, {

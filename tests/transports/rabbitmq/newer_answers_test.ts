@@ -76,7 +76,7 @@ it(
 );
 
 it(
-  "a cancel at the consumer's time-out is told from a deleted queue, and work goes on",
+  "a cancel at the consumer's timeout is told from a deleted queue, and work goes on",
   async (fixture, client) => {
     const { admin, queue } = fixture;
     await admin.declare(queue, { "x-queue-type": "quorum" });

@@ -42,10 +42,10 @@ const both = (
 
 /**
  * The broker closes a channel that `open` makes when a delivery is not acknowledged within a second.
- * Later channels have the default time-out.
+ * Later channels have the default timeout.
  */
 async function withShortTimeout<T>({ admin, queue }: Fixture, open: () => Promise<T>): Promise<T> {
-  // From RabbitMQ 4.3 on, only a quorum queue has the time-out.
+  // From RabbitMQ 4.3 on, only a quorum queue has the timeout.
   if (await admin.isAtLeast("4.3")) await admin.declare(queue, { "x-queue-type": "quorum" });
   const set = (ms: number): Promise<string> =>
     broker().ctl("eval", `application:set_env(rabbit, consumer_timeout, ${ms}).`);
@@ -94,7 +94,7 @@ both(
   "a delivery of a channel that the broker timed out settles as expired, is reported, and is redelivered",
   async (fixture, way) => {
     const worker = working(fixture, fixture.transport(way));
-    // RabbitMQ 4.3 reads the time-out at each `basic.get`. There the message must arrive while that
+    // RabbitMQ 4.3 reads the timeout at each `basic.get`. There the message must arrive while that
     // is short, and a pause keeps its redelivery back until it is long again.
     const readsAtGet = way.receive === "get" && await fixture.admin.isAtLeast("4.3");
     const started = Promise.withResolvers<void>();

@@ -100,7 +100,7 @@ for (const layout of LAYOUTS) {
         proxy.cut();
         for (let n = 0; n < 10; n++) await side.publish(URN, { n });
         await side.close();
-        // Connections that open now stay silent for ever.
+        // Connections that open now stay silent forever.
         await eventually(() => proxy.connections > 0);
         proxy.resumeNew();
         await eventually(() => handled.size === 11, { timeoutMs: 40_000 });
@@ -179,7 +179,7 @@ for (const layout of LAYOUTS) {
     }
   }, { ignore, timeoutMs: 90_000 });
 
-  test(`close() ends within its time-out while the peer is silent, ${layout}`, async () => {
+  test(`close() ends within its timeout while the peer is silent, ${layout}`, async () => {
     await withProxy(async (proxy) => {
       await working(
         { url: `redis://127.0.0.1:${proxy.port}`, layout },

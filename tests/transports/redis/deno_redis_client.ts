@@ -66,7 +66,7 @@ export class DenoRedisShape {
         this.isClosed = false;
         return await this.#connection.call(...command);
       } catch {
-        // The module's back-off. An error reply counts as a failed try too.
+        // The module's backoff. An error reply counts as a failed try too.
         await systemClock.sleep(50);
       }
     }

@@ -170,7 +170,7 @@ export interface Given {
   close(): unknown;
 }
 
-/** Makes a client of this kind, and returns its options and its clean-up. */
+/** Makes a client of this kind, and returns its options and its cleanup. */
 export function clientOf({ broker, client = "own", cluster = false }: RedisFixture): Given {
   if (client === "own") {
     const given = cluster ? { cluster: [broker.url] } : { url: broker.url };

@@ -269,7 +269,7 @@ for (const layout of LAYOUTS) {
   }, [layout]);
 }
 
-test("the plug-in's cipher is the peer's, value by value", async (side) => {
+test("the plugin's cipher is the peer's, value by value", async (side) => {
   const { queue, peer } = side;
   const cipher = new AesGcmCipher(KEY);
   await peer.ask("publishProtected", {

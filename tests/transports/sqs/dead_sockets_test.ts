@@ -10,7 +10,7 @@ import assert from "node:assert/strict";
 import { BrokerConnection } from "../../../transports/sqs/connection.ts";
 import { test } from "../../fixtures/harness.ts";
 
-test("forty dead sockets cost one request's time-out, not forty, and a healthy start sends one probe", async () => {
+test("forty dead sockets cost one request's timeout, not forty, and a healthy start sends one probe", async () => {
   const clock = fakeClock();
   const events: string[] = [];
   let [dead, probes] = [0, 0];

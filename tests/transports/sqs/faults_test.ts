@@ -275,10 +275,10 @@ faultTest(
 );
 
 faultTest(
-  "a publish that ends during a back-off is failed, and names the throttling",
+  "a publish that ends during a backoff is failed, and names the throttling",
   async (fixture, proxy) => {
     const deadline = new AbortController();
-    // The transport draws the jitter when its back-off begins.
+    // The transport draws the jitter when its backoff begins.
     const random = (): number => (deadline.abort(), 0);
     const transport = await fixture.transport(fixture.own(proxy.options), { random });
     proxy.next(SEND, throttle);
@@ -342,7 +342,7 @@ faultTest(
   },
 );
 
-faultTest("a refused look-up in an unknown account names its cures", async (fixture, proxy) => {
+faultTest("a refused lookup in an unknown account names its cures", async (fixture, proxy) => {
   proxy.next("GetQueueUrl", awsError(400, "QueueDoesNotExist"));
   const { bq } = fixture.client({}, fixture.own({ endpoint: proxy.options.endpoint }));
   await assert.rejects(bq.publish(U, {}), /allow sqs:GetQueueUrl or set 'prefix'/);

@@ -255,7 +255,7 @@ test(
       const { bq } = fixture.client({ maxAttempts: 2, deadLetter: true });
       bq.handle(URN, () => Promise.reject(new RetryAfterError(1_000)));
       const handler = sqsLambda(bq);
-      /** Polls as Lambda does, with a visibility time-out that outlasts the test. */
+      /** Polls as Lambda does, with a visibility timeout that outlasts the test. */
       const invoke = async (): Promise<string> => {
         const message = await eventually(async () => (await peer.receive(queue, 1, 3_600))[0]);
         const count = Number(message!.Attributes!["ApproximateReceiveCount"]);

@@ -16,7 +16,7 @@ import { groupTest, tableTests } from "./table.ts";
 const ignore = await absentSqs({ kind: "moto" });
 const moto = brokerOfFile(ignore, () => startSqs({ kind: "moto" }));
 
-const SLOW = "moto is too slow for so many messages within the suite's time-out; ElasticMQ runs it";
+const SLOW = "moto is too slow for so many messages within the suite's timeout; ElasticMQ runs it";
 const skip = {
   "of 500 messages with failing handlers none is lost and none ends twice": SLOW,
   "a worker that is stopped and one that takes over handle every message, none twice": SLOW,

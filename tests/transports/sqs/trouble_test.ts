@@ -91,7 +91,7 @@ for (const by of ["sqs()", "sqsFetch()"]) {
     // Without a kept connection, the publish has to make a new one.
     proxy.next("ListQueues", () => Response.json({}, { headers: { connection: "close" } }));
     const deadline = new AbortController();
-    // The transport draws the jitter when its back-off begins.
+    // The transport draws the jitter when its backoff begins.
     let timer: unknown;
     const random = (): number => (timer ??= setTimeout(() => deadline.abort()), 0);
     const transport = await fixture.opened(make(fixture, { options }), { random });

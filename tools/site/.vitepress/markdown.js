@@ -43,7 +43,7 @@ export function slugOf(heading) {
 /**
  * @param {string} base The folder of the site on its host.
  * @param {string | undefined} source The address of the repository's files. Without it, a link to code is plain text.
- * @returns {(markdown: { core: { ruler: Rules } }) => void} A plug-in of markdown-it.
+ * @returns {(markdown: { core: { ruler: Rules } }) => void} A plugin of markdown-it.
  */
 export function asInRepository(base, source) {
   return ({ core: { ruler } }) => {

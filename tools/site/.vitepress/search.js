@@ -31,7 +31,7 @@ export const INDEX_OPTIONS = {
 const wordsOf = (text) => text.match(/[\p{L}\p{N}]+/gu) ?? [];
 
 /**
- * The manual writes "back-off" and "Next.js", and many people search for them without the punctuation.
+ * The manual writes "re-injector" and "Next.js", and many people search for them without the punctuation.
  *
  * @type {(text: string) => string[]}
  */

@@ -147,7 +147,7 @@ export async function dial(
   const destroy = (): void => {
     if (destroyed) return;
     destroyed = true;
-    // rhea arms a timer after each event that it emits, so the clean-up must follow its call.
+    // rhea arms a timer after each event that it emits, so the cleanup must follow its call.
     queueMicrotask(() => socket && destroySocket(connection, socket));
   };
   connection.on("connection_open", () => {

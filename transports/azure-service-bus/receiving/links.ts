@@ -92,7 +92,7 @@ class ReceiverLink {
   #arrivals = 0;
   /** The last credit that was given since the last drain. */
   #given = 0;
-  /** Arrival number of the oldest message that stays unsettled for ever. */
+  /** Arrival number of the oldest message that stays unsettled forever. */
   #forgotten = Infinity;
   #retired = false;
   #draining: PromiseWithResolvers<void> | undefined;

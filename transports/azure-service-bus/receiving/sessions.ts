@@ -84,7 +84,7 @@ export class SessionFeed implements MessageFeed {
       onSessionDetached(receiver, () => this.#release(session));
       this.#continue(session);
     } catch (error) {
-      // The service answers with a time-out when no session has a message.
+      // The service answers with a timeout when no session has a message.
       if (kindOf(error) === "timeout") {
         this.#setup.accessGranted();
         await clock.sleep(IDLE_TIMEOUT_MS, connection.ended);

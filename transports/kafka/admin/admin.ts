@@ -265,7 +265,7 @@ function findings(
   return found;
 }
 
-/** Time-out for the brokers to know of topics that were made, in milliseconds. */
+/** Timeout for the brokers to know of topics that were made, in milliseconds. */
 const CREATION_TIMEOUT_MS = 30_000;
 
 /**

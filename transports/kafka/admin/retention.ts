@@ -19,7 +19,7 @@ const NEEDED = [
 /**
  * Returns the faults of one topic.
  *
- * @param role The time of a tier is compared with its delay elsewhere. Dead letters should stay for ever.
+ * @param role The time of a tier is compared with its delay elsewhere. Dead letters should stay forever.
  */
 export function retentionFaults(
   topic: string,

@@ -40,9 +40,9 @@ import { type CommitWindow, ReceivedRecords, type ReceivedRecordsEvents } from "
 const RETRY_INTERVAL_MS = 100;
 /** Longest single wait of a late commit for the member to be one again, in milliseconds. */
 const JOIN_TIMEOUT_MS = 1_000;
-/** Time-out of a commit with its tries, in milliseconds. */
+/** Timeout of a commit with its tries, in milliseconds. */
 const TIMEOUT_MS = 15_000;
-/** Time-out of one answer to a commit, in milliseconds. */
+/** Timeout of one answer to a commit, in milliseconds. */
 const ANSWER_TIMEOUT_MS = 30_000;
 /** Wait of leaving for a start that is under way, in milliseconds. */
 const START_TIMEOUT_MS = 1_000;

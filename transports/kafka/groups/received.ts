@@ -98,7 +98,7 @@ export class ReceivedRecords {
   readonly #readsAhead: boolean;
   readonly #window: CommitWindow | undefined;
   readonly #partitions: Map<string, PartitionState> = new Map();
-  /** The partitions, and whose turn it is to deliver, so that none waits for ever. */
+  /** The partitions, and whose turn it is to deliver, so that none waits forever. */
   #turns: readonly PartitionState[] = [];
   #turn = -1;
   #memberId: string | undefined;

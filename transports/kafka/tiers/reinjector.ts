@@ -340,7 +340,7 @@ export class Reinjection {
           const cause = connectionError("serve the retry tiers", error);
           if (cause.fatal && onFatal === "throw") throw cause;
           this.#warn(`${cause.message}; retried and delayed messages wait meanwhile`);
-          // A refusal can follow each successful join, so a join does not reset its back-off.
+          // A refusal can follow each successful join, so a join does not reset its backoff.
           const count = cause.fatal ? ++refusals : ++failures;
           await connection.backOff(backOffMs(count, context.random()), signal);
         }
@@ -350,7 +350,7 @@ export class Reinjection {
     }
   }
 
-  /** Drains the pending writes and leaves the group, within a time-out. */
+  /** Drains the pending writes and leaves the group, within a timeout. */
   async #end(): Promise<void> {
     const end = async (): Promise<void> => {
       await Promise.all([...this.#working]);

@@ -29,7 +29,7 @@ import type { ResolvedOptions } from "../options.ts";
 import { type Cursor, cursorOf, type InternalStats, readBacklog } from "./reader.ts";
 import type { Topic } from "../connecting/topics.ts";
 
-/** Time-out of one request, in milliseconds. */
+/** Timeout of one request, in milliseconds. */
 const REQUEST_TIMEOUT_MS = 10_000;
 /** Messages of each partition that `size` reads to find the delayed ones. */
 const MAX_INSPECTED = 1_000;

@@ -11,7 +11,7 @@ import type { Properties, PulsarOutgoing, PulsarReceived } from "../message.ts";
 /** A parsed frame of the broker. */
 export type Frame = Readonly<Record<string, unknown>>;
 
-/** The only command that the service answers. It also resets the service's idle time-out. */
+/** The only command that the service answers. It also resets the service's idle timeout. */
 export const PING: string = '{"type":"isEndOfTopic"}';
 
 /** One UTF-16 unit takes at most this many bytes of UTF-8. */

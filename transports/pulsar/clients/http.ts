@@ -97,7 +97,7 @@ async function request(
   maxRedirects: number,
   body?: string,
 ): ReturnType<typeof get> {
-  // After a network fault, each half-open connection in the pool of `fetch` would cost a whole time-out.
+  // After a network fault, each half-open connection in the pool of `fetch` would cost a whole timeout.
   const headers = { connection: "close", ...(body && { "content-type": "application/json" }) };
   const init = {
     ...requestOptions(options, await askToken(options, signal), headers),

@@ -16,7 +16,7 @@ import { askToken } from "./http.ts";
 import type { PulsarClient } from "./native_types.ts";
 
 const PACKAGE = "pulsar-client";
-/** Time-out of a call of `credentials`, in milliseconds. The client's network thread waits for it. */
+/** Timeout of a call of `credentials`, in milliseconds. The client's network thread waits for it. */
 const CREDENTIALS_TIMEOUT_MS = 5_000;
 
 /** The warning about a `credentials` function beside the native client. */
@@ -44,7 +44,7 @@ function importAddon(name: string): Promise<{ readonly default: Addon }> {
 
 /**
  * The function that the client calls for each login, and when the broker finds a token expired. It would wait
- * for ever after a rejection, so it gets the last token then.
+ * forever after a rejection, so it gets the last token then.
  */
 function supplier(options: ResolvedOptions, last: string): () => Promise<string> {
   const ask = (over: AbortSignal) => askToken(options, over);

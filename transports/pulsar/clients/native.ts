@@ -90,7 +90,7 @@ export class NativeAdapter implements Adapter {
   }
 
   async openProducer(topic: Topic, answered: Answered, { signal }: Dial): Promise<Producer> {
-    // The client repeats a message that the topic's policy refuses until its time-out, and the others wait.
+    // The client repeats a message that the topic's policy refuses until its timeout, and the others wait.
     const maxBytes = await withTimeout(
       LIMIT_TIMEOUT_MS,
       this.#context.clock,
@@ -211,7 +211,7 @@ class NativeConsumer implements Consumer {
   async #receive(): Promise<void> {
     this.#receiving = true;
     while (this.permits > 0) {
-      // With a time-out, each call would block one of the four threads of Node's pool.
+      // With a timeout, each call would block one of the four threads of Node's pool.
       const message = await this.#consumer.receive();
       if (this.#closing !== undefined) return;
       this.permits--;

@@ -63,7 +63,7 @@ export class OutageWatch {
     if (this.#checksSinceAnswer >= OUTAGE_CHECKS) {
       throw new Error("the client has lost its connection to the broker");
     }
-    // With a dead broker, a lookup stays open until the client's time-out. Waiting for it would
+    // With a dead broker, a lookup stays open until the client's timeout. Waiting for it would
     // delay the report of the outage.
     void this.#lookUp();
   }

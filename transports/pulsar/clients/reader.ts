@@ -20,7 +20,7 @@ import { originalOf, toPeeked } from "../message.ts";
 import type { ResolvedOptions } from "../options.ts";
 import { queueOfTopic, type Topic } from "../connecting/topics.ts";
 
-/** Time-out of the handshake and of a ping, in milliseconds. */
+/** Timeout of the handshake and of a ping, in milliseconds. */
 const ANSWER_TIMEOUT_MS = 15_000;
 /** The last entry can be an internal marker that no reader gets, so a quiet time ends the read too. */
 const QUIET_TIMEOUT_MS = 5_000;

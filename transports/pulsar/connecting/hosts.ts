@@ -25,7 +25,7 @@ export class Hosts {
   }
 
   /**
-   * Asks one host after the other until one answers, with success or with a status. After a time-out, and after
+   * Asks one host after the other until one answers, with success or with a status. After a timeout, and after
    * a fault of the broker, the next call begins with the next host.
    *
    * @param ask Gets `host:port`.

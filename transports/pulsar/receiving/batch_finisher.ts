@@ -11,7 +11,7 @@ import type { Consumer } from "../client.ts";
 import type { Connection } from "../connection.ts";
 import type { PulsarReceived } from "../message.ts";
 
-/** Time-out for the rest of the batches and its copies, in milliseconds. */
+/** Timeout for the rest of the batches and its copies, in milliseconds. */
 const FINISH_TIMEOUT_MS = 20_000;
 /** The rest of a batch counts as complete after this many milliseconds without a message. */
 const QUIET_MS = 2_000;

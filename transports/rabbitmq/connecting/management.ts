@@ -14,7 +14,7 @@ import {
 } from "@bq/core/transport";
 import { loginOf, type ResolvedOptions } from "../options.ts";
 
-/** Time-out of one request, in milliseconds. */
+/** Timeout of one request, in milliseconds. */
 const TIMEOUT_MS = 10_000;
 /** The most queues that the API gives in one answer. */
 const PAGE = 500;

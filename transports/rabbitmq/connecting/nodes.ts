@@ -15,7 +15,7 @@ export interface NodesOptions {
   readonly nodes: readonly Node[];
   /** Dials one node, and gives up when the signal is aborted. */
   dial(node: Node, signal: AbortSignal): Promise<RabbitConnection>;
-  /** Time-out of the dial of one node, in milliseconds. */
+  /** Timeout of the dial of one node, in milliseconds. */
   readonly timeoutMs: number;
   readonly clock: Clock;
   /** A number of at least 0 and below 1. */
@@ -45,7 +45,7 @@ export class Nodes {
       try {
         const connection = await this.#dialInTime(nodes[index]!, signal);
         this.#next = index;
-        // A node that hangs would cost the next dial its whole time-out.
+        // A node that hangs would cost the next dial its whole timeout.
         connection.on("close", () => this.#leave(index));
         return connection;
       } catch (error) {

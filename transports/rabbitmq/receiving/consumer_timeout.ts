@@ -3,7 +3,7 @@
  *
  * Its default equals that of a handler's time limit. Before 4.3 the broker looks once a minute, so
  * the handler usually fails first. From 4.3 on it keeps the time exactly and counts no delivery, so
- * a hung message would start again for ever. The consumer argument `x-consumer-timeout` is no cure:
+ * a hung message would start again forever. The consumer argument `x-consumer-timeout` is no cure:
  * it replaces the operator's value, and a classic queue refuses it.
  *
  * @module
@@ -22,7 +22,7 @@ const TIMED_OUT = /acknowledgement .*timed out|consumer_timeout/;
 
 /**
  * Returns the time that a handler gets. A limit above the default ends early too, because the
- * operator may have raised the broker's time-out to the same value.
+ * operator may have raised the broker's timeout to the same value.
  *
  * @param version The broker's version. A client with `recovery` does not show it.
  */
@@ -31,7 +31,7 @@ export function handlerTimeoutOn(version: string | undefined, timeoutMs: number)
   return endsEarly ? timeoutMs - SETTLE_MARGIN_MS : timeoutMs;
 }
 
-/** Adds the cure to the reason for a lost channel, if that is the time-out. */
+/** Adds the cure to the reason for a lost channel, if that is the timeout. */
 export function withTimeoutCure(reason: string): string {
   if (!TIMED_OUT.test(reason)) return reason;
   return `${reason}; the message starts again without using an attempt, so set the broker's ` +

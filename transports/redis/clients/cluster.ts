@@ -27,7 +27,7 @@ const MAX_TRIES = 16;
 const PAUSE_MS = 100;
 /** Longest pause between two looks for a new master, in milliseconds. */
 const MAX_PAUSE_MS = 500;
-/** Time-out of a connect to one node, in milliseconds. */
+/** Timeout of a connect to one node, in milliseconds. */
 const NODE_TIMEOUT_MS = 5_000;
 const REDIRECT = /^(MOVED|ASK) \d+ (.*):(\d+)$/;
 

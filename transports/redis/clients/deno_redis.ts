@@ -63,7 +63,7 @@ export function denoRedisClient(client: DenoRedisLike): RedisClient {
       return !reconnecting && !interrupted && !this.ended;
     },
     async call(given, _key, source): Promise<RedisReply> {
-      // After a restart of Redis, a repeated `EVALSHA` would get `NOSCRIPT` for ever.
+      // After a restart of Redis, a repeated `EVALSHA` would get `NOSCRIPT` forever.
       const [command, ...args] = source === undefined ? given : ["EVAL", source, ...given.slice(2)];
       pending++;
       try {

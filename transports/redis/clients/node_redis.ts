@@ -133,7 +133,7 @@ class NodeRedis implements RedisClient {
   async close(): Promise<void> {
     if (this.#client.isOpen) this.#client.destroy();
     if (!this.cluster || this.#connecting === undefined) return;
-    // A cluster that is destroyed while it asks for its nodes still connects to them, and would reconnect for ever.
+    // A cluster that is destroyed while it asks for its nodes still connects to them, and would reconnect forever.
     await this.#connecting.catch(() => {});
     this.#client.destroy();
   }

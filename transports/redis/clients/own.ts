@@ -35,7 +35,7 @@ type RedisOptions = IoredisOptions & { protocol?: 2 | 3 | undefined };
 type Context = Pick<TransportContext, "clock" | "emit">;
 type Ioredis = Pick<typeof import("ioredis"), "Command" | "Redis">;
 
-/** Time-out of a connect, in milliseconds. */
+/** Timeout of a connect, in milliseconds. */
 const CONNECT_TIMEOUT_MS = 10_000;
 /** The default of `sentinelMaxConnections` in ioredis. */
 const MAX_SENTINELS = 10;

@@ -13,7 +13,7 @@ import {
 } from "@bq/core/transport";
 import type { ServerClient } from "./server.ts";
 
-/** Time-out of one renewal, and the longest pause after a failed one, in milliseconds. */
+/** Timeout of one renewal, and the longest pause after a failed one, in milliseconds. */
 const RENEWAL_TIMEOUT_MS = 10_000;
 
 /** The parts that the renewal needs. */

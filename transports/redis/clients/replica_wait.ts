@@ -8,7 +8,7 @@ import { type Clock, messageOf } from "@bq/core/transport";
 import type { RedisClient, RedisReply } from "../client.ts";
 import { isAnswer, UncertainError, UnsentError } from "../errors.ts";
 
-/** Time-out of one `WAIT`, in milliseconds. It is short, because the commands behind it wait too. */
+/** Timeout of one `WAIT`, in milliseconds. It is short, because the commands behind it wait too. */
 const ROUND_MS = 100;
 /** Longest wait for the replicas after a write, in milliseconds. */
 const REPLICA_TIMEOUT_MS = 5_000;

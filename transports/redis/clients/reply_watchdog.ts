@@ -7,14 +7,14 @@
 import { type Clock, ConnectionError } from "@bq/core/transport";
 import type { RedisArgument } from "../client.ts";
 
-/** Time-out for any byte of a reply while commands are pending, in milliseconds. */
+/** Timeout for any byte of a reply while commands are pending, in milliseconds. */
 const REPLY_TIMEOUT_MS = 10_000;
 /** Number of checks within that time. */
 const CHECKS_PER_TIMEOUT = 4;
 const CHECK_INTERVAL_MS = REPLY_TIMEOUT_MS / CHECKS_PER_TIMEOUT;
 /** A socket does not show how much of a command has arrived, so a command gets one more check for so many bytes. */
 const BYTES_PER_CHECK = 100_000;
-/** For this long a time-out doubles the next one, where a large reply looks like silence. In milliseconds. */
+/** For this long a timeout doubles the next one, where a large reply looks like silence. In milliseconds. */
 const PATIENCE_MS = 600_000;
 
 /**

@@ -32,7 +32,7 @@ const ABORTED: readonly string[] = [
 const FAILOVER_TIMEOUT_MS = 10_000;
 /** Interval of the question for the master, which makes up for a missed event, in milliseconds. */
 const POLL_INTERVAL_MS = 2_000;
-/** Time-out of a connect to a Sentinel, in milliseconds. */
+/** Timeout of a connect to a Sentinel, in milliseconds. */
 const SENTINEL_TIMEOUT_MS = 3_000;
 
 /** The parts of {@linkcode Sentinels}. */

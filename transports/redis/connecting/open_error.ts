@@ -21,7 +21,7 @@ import type { ResolvedOptions } from "../options.ts";
 /** Symptoms of a connection on which only one side speaks TLS. Redis often just closes it, or waits. */
 const TLS_MISMATCH =
   /before secure TLS|handshake|ECONNRESET|EPIPE|connection is closed|RESP type 21|no answer|timeout/i;
-/** Time-out of the question whether a port speaks plain text, in milliseconds. */
+/** Timeout of the question whether a port speaks plain text, in milliseconds. */
 const PROBE_TIMEOUT_MS = 1_000;
 
 /** The server that could not be reached, and the settings that concern it. */

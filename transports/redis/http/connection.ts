@@ -30,7 +30,7 @@ export function argumentText(argument: RedisArgument): string {
   return typeof argument === "string" ? argument : utf8.decode(argument);
 }
 
-/** The HTTP service. It counts as down during the back-off after a request that ran no command. */
+/** The HTTP service. It counts as down during the backoff after a request that ran no command. */
 export class HttpConnection implements PublishConnection {
   readonly #options: RedisHttpOptions;
   readonly #context: TransportContext;
@@ -94,7 +94,7 @@ export class HttpConnection implements PublishConnection {
     throw status === 429 ? this.#backOff(text) : failureOf(answer);
   }
 
-  /** Requests that fail during a back-off share it. */
+  /** Requests that fail during a backoff share it. */
   #backOff(reason: string): ConnectionError {
     if (this.up) {
       const waitMs = backOffMs(++this.#failures, this.#context.random(), MAX_BACK_OFF_MS);

@@ -25,7 +25,7 @@ export interface BlockingSetup {
   readonly connection: BrokerConnection;
 }
 
-/** Formats the time-out of a blocking command. Redis reads 0 as "no time-out". */
+/** Formats the timeout of a blocking command. Redis reads 0 as "no timeout". */
 export function timeoutSeconds(ms: number): string {
   return (Math.max(1, Math.ceil(ms)) / 1_000).toString();
 }

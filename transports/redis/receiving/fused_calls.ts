@@ -74,7 +74,7 @@ export class FusedCalls {
     this.#open.clear();
   }
 
-  /** Requeues jobs that no receive waits for. Without a lease they would stay reserved for ever. */
+  /** Requeues jobs that no receive waits for. Without a lease they would stay reserved forever. */
   requeue(jobs: readonly Reserved[]): Promise<unknown> {
     return Promise.allSettled(
       jobs.filter(({ delivery }) => !delivery.undecodable)

@@ -118,7 +118,7 @@ export class HeadWait {
     this.#restMs = 2 * ms;
   }
 
-  /** Resolves with the head of the list, or with null after the time-out. */
+  /** Resolves with the head of the list, or with null after the timeout. */
   async #block(client: RedisClient, ms: number): Promise<RedisReply> {
     const { key } = this.#setup;
     try {

@@ -1,5 +1,5 @@
 /**
- * The idle receives of a Redis worker, and its back-off where it has to poll.
+ * The idle receives of a Redis worker, and its backoff where it has to poll.
  *
  * @module
  */
@@ -93,7 +93,7 @@ export class Idle<T> {
 const INITIAL_POLL_MS = 100;
 const MAX_POLL_MS = 1_000;
 
-/** The back-off between polls of one queue. It outlives a subscription. */
+/** The backoff between polls of one queue. It outlives a subscription. */
 export class PollBackOff {
   #nextMs: number = INITIAL_POLL_MS;
 

@@ -13,7 +13,7 @@ import { readWork, type Reserved, type WorkCall } from "../layouts/layout.ts";
 
 /** Maximum time of one blocking command, in milliseconds. Contract: R19. */
 const MAX_BLOCK_MS = 1_000;
-/** Time-out of a cancelled wait, in milliseconds. After it the connection is closed. */
+/** Timeout of a cancelled wait, in milliseconds. After it the connection is closed. */
 const CANCEL_TIMEOUT_MS = 2 * MAX_BLOCK_MS;
 /** Lifetime of the wake key, in seconds: the wait may reach the server after the wake. */
 const CANCEL_KEY_SECONDS = "10";
@@ -26,7 +26,7 @@ export interface TokenWaitSetup extends BlockingSetup {
   readonly cancelKey: string;
   /**
    * Returns the call that reserves up to `max` jobs within `withinMs` milliseconds. Absent without
-   * leases, because a job whose reply is lost would stay reserved for ever, and where the order must hold.
+   * leases, because a job whose reply is lost would stay reserved forever, and where the order must hold.
    */
   readonly reserve: ((max: number, withinMs: number) => WorkCall) | undefined;
   /** Requeues jobs that arrived after the wait ended. */
@@ -81,7 +81,7 @@ export class TokenWait {
     const blocked = this.#blocked;
     if (blocked !== undefined && reserve !== undefined) {
       const woken = connection.call(["RPUSH", cancelKey, "1"], key).catch((error) => {
-        // A full server refuses the wake. The command then ends by its own time-out.
+        // A full server refuses the wake. The command then ends by its own timeout.
         if (errorKindOf(error) !== "full") throw error;
       });
       void connection.call(["EXPIRE", cancelKey, CANCEL_KEY_SECONDS], key).catch(() => {});

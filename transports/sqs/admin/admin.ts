@@ -29,7 +29,7 @@ export interface CreateQueuesOptions {
   // Contract: S26.
   readonly maxReceiveCount?: number;
   /**
-   * Visibility time-out of the queues, in milliseconds, from 1 second to 12 hours.
+   * Visibility timeout of the queues, in milliseconds, from 1 second to 12 hours.
    *
    * @default {30000}
    */

@@ -101,7 +101,7 @@ export function sqsLambda(
     return waiting.filter((_, index) => copied[index]).map(({ record }) => record);
   };
 
-  /** Without this a retry waits for the visibility time-out of the queue. So a failure costs no message. */
+  /** Without this a retry waits for the visibility timeout of the queue. So a failure costs no message. */
   const delay = async (
     arn: string,
     retries: Redelivery[],
@@ -168,7 +168,7 @@ export function sqsLambda(
       await inTime((signal) => delay(arn, retries, signal)).catch((error) => {
         warnOnce(
           "delayCut",
-          `retries of '${queue}' wait for its visibility time-out, not for their ` +
+          `retries of '${queue}' wait for its visibility timeout, not for their ` +
             `own delay: ${messageOf(error)}`,
         );
       });

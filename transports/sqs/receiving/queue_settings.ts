@@ -25,7 +25,7 @@ export async function readAttributes(
 
 /** What a worker needs to know of its queue. */
 export interface QueueSettings {
-  /** The visibility time-out in seconds; undefined when it is 0. */
+  /** The visibility timeout in seconds; undefined when it is 0. */
   readonly visibilityTimeout: number | undefined;
   /** The limit of the RedrivePolicy; undefined without one. */
   readonly maxReceiveCount: number | undefined;

@@ -1,5 +1,5 @@
 /**
- * Deletes received messages and changes their SQS visibility time-out, by their receipt handles.
+ * Deletes received messages and changes their SQS visibility timeout, by their receipt handles.
  *
  * @module
  */
@@ -13,7 +13,7 @@ import { connectionError, errorKindOf } from "../errors.ts";
 /** A received message and its lease. Times are milliseconds of `Clock.elapsed`. */
 export interface Receipt {
   readonly native: ReceivedMessage;
-  /** The end of the visibility time-out. */
+  /** The end of the visibility timeout. */
   hiddenUntilMs: number;
   /** The latest possible end: 12 hours after the receive. */
   readonly capMs: number;

@@ -1,6 +1,6 @@
 /**
  * Which deliveries run the handler: the section `idempotency`, by the wrapper of the other SDKs and by the
- * plug-in on a client.
+ * plugin on a client.
  *
  * @module
  */

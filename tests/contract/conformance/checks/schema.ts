@@ -15,7 +15,7 @@ export const checkPayloadSchema: CaseCheck = (item) => {
   assert.equal(violation === null, item.value["valid"], `the violation is ${violation}`);
 };
 
-/** `payload_schema_keywords`: the verdict, and the places that the plug-in warns of. Contract: C278, C281. */
+/** `payload_schema_keywords`: the verdict, and the places that the plugin warns of. Contract: C278, C281. */
 export const checkPayloadKeywords: CaseCheck = ({ value }) => {
   const rules = record(value, "schema");
   const violation = validateSchema(rules, value["data"]);

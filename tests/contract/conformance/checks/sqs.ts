@@ -89,7 +89,7 @@ export const checkSqsDelay: CaseCheck = async ({ value }, _suite, servers) => {
   }, { fifo });
 };
 
-/** The visibility time-out of a release. */
+/** The visibility timeout of a release. */
 export const checkSqsRelease: CaseCheck = async ({ value }, _suite, servers) => {
   await withFixture(await urlOf(servers), async (fixture) => {
     await fixture.peer.send(fixture.queue, B0);

@@ -45,7 +45,7 @@ const LONG_MS = 60_000;
 const plan = JSON.parse(process.argv[2] ?? "{}") as Plan;
 const { table, dieAt } = plan;
 
-/** SIGKILL allows no clean-up. */
+/** SIGKILL allows no cleanup. */
 async function die(at: Plan["dieAt"]): Promise<void> {
   if (dieAt !== at) return;
   process.kill(process.pid, "SIGKILL");

@@ -75,7 +75,7 @@ const FLIPS: readonly (readonly [name: string, wrong: Partial<Choices>, test: st
   ],
   ["Redis: keeps excess prefetch", { excessPrefetch: "run" }, "traits/prefetch"],
   ["Redis: never prefetches", { maxPrefetch: 0 }, "traits/prefetch"],
-  ["RabbitMQ: waits for a dependency beyond the broker's time-out", {
+  ["RabbitMQ: waits for a dependency beyond the broker's timeout", {
     maxDependencyWaitMs: Infinity,
   }, "flow/dependency"],
   [

@@ -377,7 +377,7 @@ export const DELIVERY_MUTANTS: readonly TraitMutant[] = [
     killedBy: "tests/runtime/settle/settle_test.ts",
   },
   {
-    name: "RabbitMQ: does not bound the back-off of a failed write",
+    name: "RabbitMQ: does not bound the backoff of a failed write",
     file: "runtime/delivery/decide.ts",
     symbol: "decideFailedWrite",
     text: `1), maxLocalDelayMs`,
@@ -385,7 +385,7 @@ export const DELIVERY_MUTANTS: readonly TraitMutant[] = [
     killedBy: "tests/runtime/settle/settle_test.ts",
   },
   {
-    name: "RabbitMQ: repeats a failed write beyond the broker's time-out",
+    name: "RabbitMQ: repeats a failed write beyond the broker's timeout",
     file: "runtime/delivery/decide.ts",
     symbol: "decideFailedWrite",
     text: `failed.forMs >= forMs`,

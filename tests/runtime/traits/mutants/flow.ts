@@ -33,7 +33,7 @@ export const FLOW_MUTANTS: readonly TraitMutant[] = [
     killedBy: "tests/runtime/traits/limits_test.ts",
   },
   {
-    name: "RabbitMQ: gathers a batch beyond the broker's time-out",
+    name: "RabbitMQ: gathers a batch beyond the broker's timeout",
     file: "runtime/flow/backlog.ts",
     symbol: "Backlog.#openBatch",
     text: `this.#env.choices.maxWaitMs`,

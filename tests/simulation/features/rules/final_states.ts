@@ -10,7 +10,7 @@ import type { Client } from "../client.ts";
 import type { Work } from "../work.ts";
 import type { Rule, World } from "../world.ts";
 
-/** A worker repeats a write within so many milliseconds after an outage: the time-out of a call, and a pause. */
+/** A worker repeats a write within so many milliseconds after an outage: the timeout of a call, and a pause. */
 const REPEAT_MS = 8_000;
 
 /**

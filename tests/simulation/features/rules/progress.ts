@@ -132,7 +132,7 @@ class View {
   readonly #items: Map<Work, Item[]>;
   /** The items that have an earlier one in their ordering unit. */
   readonly #behind: Set<Item> = new Set();
-  /** True while jobs and timers wait for the companion, or for the back-off after its outage. */
+  /** True while jobs and timers wait for the companion, or for the backoff after its outage. */
   readonly #lacksCompanion: boolean;
   /** The workers with a free slot, and those of them that must also receive. */
   readonly #free: readonly Client[];

@@ -1,5 +1,5 @@
 /**
- * The back-off of reconnects, with a clock that records each wait.
+ * The backoff of reconnects, with a clock that records each wait.
  *
  * @module
  * @level unit
@@ -19,7 +19,7 @@ import { connectionError } from "../../../../transports/artemis/errors.ts";
 import { context } from "../../../fixtures/context.ts";
 import { eventually, test } from "../../../fixtures/harness.ts";
 
-/** Time-out of one dial; the answer cancels that wait. */
+/** Timeout of one dial; the answer cancels that wait. */
 const DIAL_TIMEOUT_MS = 10_000;
 
 /** A connection of which nothing is asked but its end. */
@@ -140,7 +140,7 @@ test("each wait has up to 50 % jitter, so that clients do not reconnect in locks
   await fixture.close();
 });
 
-test("the back-off starts again after each success", async () => {
+test("the backoff starts again after each success", async () => {
   const fixture = await opened(() => 0);
   assert.deepEqual(await fixture.lose(refused(4)), [100, 200, 400, 800, 1_600]);
   assert.deepEqual(await fixture.lose([]), [100]);

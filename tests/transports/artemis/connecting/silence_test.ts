@@ -1,5 +1,5 @@
 /**
- * A peer that accepts connections and says nothing: each attempt to connect has one time-out.
+ * A peer that accepts connections and says nothing: each attempt to connect has one timeout.
  *
  * @module
  * @level short

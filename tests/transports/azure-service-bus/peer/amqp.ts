@@ -36,7 +36,7 @@ const SESSION_FILTER = "com.microsoft:session-filter";
 const BATCH_FORMAT = 0x80013700;
 /** Smaller than the frames of the service, so that a message of the standard tier needs several. */
 const MAX_FRAME_BYTES = 65_536;
-/** [assumed] The service announces an idle time-out, so a client has a timer for heartbeats. */
+/** [assumed] The service announces an idle timeout, so a client has a timer for heartbeats. */
 const IDLE_TIMEOUT_MS = 240_000;
 /** [live] The answer to a successful settlement repeats its outcome. */
 const ECHOES = { complete: "accepted", abandon: "modified", release: "released" };
@@ -266,7 +266,7 @@ class LinkConsumer implements Consumer {
     this.#entity.leave(this);
   }
 
-  /** [sdk] The service delays its attach until a session is free, or until the time-out of the link. */
+  /** [sdk] The service delays its attach until a session is free, or until the timeout of the link. */
   #awaitSession(): void {
     this.#entity.sessionRequests++;
     stateOf(this.#link)._process = () => {};

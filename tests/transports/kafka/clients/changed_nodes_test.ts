@@ -18,7 +18,7 @@ import { withGroupFixture } from "../group_fixture.ts";
 const ignore = await absentKafka();
 const broker = brokerOfFile(ignore, () => startKafka());
 
-/** Each fetch reads the list of nodes. The test ends a loop after so many readings, because no time-out could. */
+/** Each fetch reads the list of nodes. The test ends a loop after so many readings, because no timeout could. */
 const ENDLESS = 1_000;
 
 test(
@@ -97,7 +97,7 @@ test(
           };
         },
       });
-      // With these time-outs, a fetch hangs after ten steps of 2 s.
+      // With these timeouts, a fetch hangs after ten steps of 2 s.
       let steps = 0;
       const sleep = (ms: number, signal?: AbortSignal) => {
         if (isGone && ms === 2_000) steps++;

@@ -1,5 +1,5 @@
 /**
- * A rebalance time-out below the session, which kafkajs takes and `@platformatic/kafka` does not.
+ * A rebalance timeout below the session, which kafkajs takes and `@platformatic/kafka` does not.
  *
  * @module
  * @level short

@@ -21,7 +21,7 @@ import { it } from "../shared_broker.ts";
 
 const PROGRAM = fileURLToPath(new URL("../programs/mortal.ts", import.meta.url));
 
-/** The worker gives its notes two seconds, and less than one at a stop. Here those time-outs are long, so that no speed decides. */
+/** The worker gives its notes two seconds, and less than one at a stop. Here those timeouts are long, so that no speed decides. */
 const PATIENT_CLOCK = {
   ...systemClock,
   sleep: (ms: number, signal?: AbortSignal): Promise<void> =>

@@ -1,5 +1,5 @@
 /**
- * The back-off of a lost connection: a clock that records its sleeps, and no broker.
+ * The backoff of a lost connection: a clock that records its sleeps, and no broker.
  *
  * @module
  * @level unit
@@ -14,7 +14,7 @@ import { BrokerConnection } from "../../../../transports/rabbitmq/connection.ts"
 import { connectionError } from "../../../../transports/rabbitmq/errors.ts";
 import { test } from "../../../fixtures/harness.ts";
 
-/** Longer than every back-off. */
+/** Longer than every backoff. */
 const DIAL_TIMEOUT_MS = 10_000;
 const NEVER: Promise<void> = new Promise(() => {});
 
@@ -31,14 +31,14 @@ class Losable extends EventEmitter implements RabbitConnection {
   }
 }
 
-/** A connection that is up; it can be lost, and its back-offs are recorded. */
+/** A connection that is up; it can be lost, and its backoffs are recorded. */
 async function standing(chance: readonly number[] = [0]) {
   const waitsMs: number[] = [];
   const { now, elapsed } = fakeClock();
   const clock: Clock = {
     now,
     elapsed,
-    // The time-out of a dial does not come here.
+    // The timeout of a dial does not come here.
     sleep: (ms) => ms === DIAL_TIMEOUT_MS ? NEVER : Promise.resolve(void waitsMs.push(ms)),
   };
   let refusals: Error[] = [];
@@ -59,7 +59,7 @@ async function standing(chance: readonly number[] = [0]) {
   });
   await supervised.open();
   return {
-    /** Loses the connection; returns the back-offs until the dial after the refused ones succeeds. */
+    /** Loses the connection; returns the backoffs until the dial after the refused ones succeeds. */
     async lose(...refused: readonly Error[]): Promise<readonly number[]> {
       waitsMs.length = 0;
       refusals = [...refused];
@@ -75,7 +75,7 @@ async function standing(chance: readonly number[] = [0]) {
 const times = (count: number, message = "connect ECONNREFUSED"): readonly Error[] =>
   Array.from({ length: count }, () => new Error(message));
 
-test("Q15 the back-offs of a lost connection double from 100 ms to 5 s", async () => {
+test("Q15 the backoffs of a lost connection double from 100 ms to 5 s", async () => {
   const { lose, close } = await standing();
   assert.deepEqual(
     await lose(...times(8)),
@@ -84,7 +84,7 @@ test("Q15 the back-offs of a lost connection double from 100 ms to 5 s", async (
   await close();
 });
 
-test("after a connection was up the back-offs begin at the first again", async () => {
+test("after a connection was up the backoffs begin at the first again", async () => {
   const { lose, close } = await standing();
   assert.deepEqual(await lose(...times(3)), [100, 200, 400, 800]);
   assert.deepEqual(await lose(), [100]);
@@ -92,13 +92,13 @@ test("after a connection was up the back-offs begin at the first again", async (
   await close();
 });
 
-test("jitter takes up to a half of each back-off, and does not make the next one shorter", async () => {
+test("jitter takes up to a half of each backoff, and does not make the next one shorter", async () => {
   const { lose, close } = await standing([0, 0.5, 0.75, 1, 0]);
   assert.deepEqual(await lose(...times(7)), [100, 150, 250, 400, 1_600, 3_200, 3_750, 3_125]);
   await close();
 });
 
-test("after a fatal refusal the back-offs are the longest", async () => {
+test("after a fatal refusal the backoffs are the longest", async () => {
   const { lose, close } = await standing();
   const refused = times(2, "Handshake terminated by server: 403 (ACCESS-REFUSED)");
   assert.deepEqual(await lose(...times(1), ...refused), [100, 200, 5_000, 5_000]);
@@ -127,7 +127,7 @@ async function byHand() {
   return { clock, dialsMs, broker, supervised };
 }
 
-test("a connection that is lost again after a call dialled it backs off once, from the first back-off", async () => {
+test("a connection that is lost again after a call dialled it backs off once, from the first backoff", async () => {
   const { clock, dialsMs, broker, supervised } = await byHand();
   broker.connection.emit("close");
   await clock.advance(50);
@@ -139,7 +139,7 @@ test("a connection that is lost again after a call dialled it backs off once, fr
   await supervised.close(undefined);
 });
 
-test("a connection that is closed during a back-off is not dialled again", async () => {
+test("a connection that is closed during a backoff is not dialled again", async () => {
   const { clock, dialsMs, broker, supervised } = await byHand();
   broker.connection.emit("close");
   await clock.advance(99);

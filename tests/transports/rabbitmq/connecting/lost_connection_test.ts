@@ -92,7 +92,7 @@ async function silentServer(
 }
 
 for (const scheme of ["amqp", "amqps"]) {
-  test(`a dial over ${scheme} that is accepted and never answered ends with its time-out, and close() ends it`, async () => {
+  test(`a dial over ${scheme} that is accepted and never answered ends with its timeout, and close() ends it`, async () => {
     const server = await silentServer();
     try {
       const url = `${scheme}://127.0.0.1:${server.port}`;
@@ -114,7 +114,7 @@ for (const scheme of ["amqp", "amqps"]) {
   });
 }
 
-test("a dial to a peer that sends single bytes ends with its time-out, too", async () => {
+test("a dial to a peer that sends single bytes ends with its timeout, too", async () => {
   const server = await silentServer((socket) => {
     // The beginning of a frame, one byte at a time.
     const timer = setInterval(() => socket.write("\x01"), 50);

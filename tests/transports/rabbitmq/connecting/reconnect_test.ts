@@ -204,7 +204,7 @@ it("a window beyond the largest of the protocol becomes the largest", async (fix
   await subscription.close();
 });
 
-it("close() during a dial destroys its socket, whatever the time-out", async (fixture) => {
+it("close() during a dial destroys its socket, whatever the timeout", async (fixture) => {
   const proxy = await startProxy(broker().port);
   proxy.stall();
   const url = new URL(fixture.url);

@@ -113,7 +113,7 @@ for (
   });
 }
 
-it("a record that the broker holds back beyond the time-out of a write arrives once", async (fixture) => {
+it("a record that the broker holds back beyond the timeout of a write arrives once", async (fixture) => {
   const sleep = (ms: number, signal?: AbortSignal) =>
     systemClock.sleep(ms === 20_000 ? 100 : ms, signal);
   const clock = { ...systemClock, sleep };

@@ -39,7 +39,7 @@ test("the close of a cluster client waits for its slowest node", async () => {
   await client.connect?.();
   const nodes = cluster.nodes();
   await Promise.all(nodes.map((node) => node.ping()));
-  // This node never hears of the close, so its socket stays open until the time-out.
+  // This node never hears of the close, so its socket stays open until the timeout.
   const { stream } = nodes[0]!;
   stream.end = () => stream;
   await client.close?.();

@@ -131,7 +131,7 @@ test("a transport reconnects to a silent server and loses nothing", async () => 
   }
 }, { ignore });
 
-test("a client that shows no progress gets twice the time after a time-out, for ten minutes", async () => {
+test("a client that shows no progress gets twice the time after a timeout, for ten minutes", async () => {
   const { clock, step } = stepped();
   const limits: number[] = [];
   let nowMs = 0;

@@ -1,5 +1,5 @@
 /**
- * A message that needs longer than the time-out of a reply for each way over a slow link.
+ * A message that needs longer than the timeout of a reply for each way over a slow link.
  *
  * @module
  * @level long

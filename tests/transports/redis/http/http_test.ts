@@ -158,7 +158,7 @@ test("Redis over HTTP: a wrong option is refused, and the error contains no secr
   }
 });
 
-httpTest("requests that are throttled together share one back-off", async (bridge) => {
+httpTest("requests that are throttled together share one backoff", async (bridge) => {
   const clock = fakeClock();
   const connection = new HttpConnection(
     { url: bridge.url, credentials: { token: bridge.token } },

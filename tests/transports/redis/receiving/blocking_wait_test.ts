@@ -30,7 +30,7 @@ class RecordingClient implements RedisClient {
   readonly #port: number;
   readonly #inner: Promise<RespClient>;
   readonly sent: string[] = [];
-  /** The time-outs of its BLPOP commands, in seconds. */
+  /** The timeouts of its BLPOP commands, in seconds. */
   readonly slices: number[] = [];
   readonly copies: RecordingClient[] = [];
   /** Replies wait for this promise. */
@@ -39,7 +39,7 @@ class RecordingClient implements RedisClient {
   closed = false;
   /** A copy connects when this has resolved. */
   connecting: Promise<void> = Promise.resolve();
-  /** When false, a BLPOP has no time-out on the server, so it cannot end between two steps of a test. */
+  /** When false, a BLPOP has no timeout on the server, so it cannot end between two steps of a test. */
   timesOut = false;
 
   constructor(port: number) {

@@ -38,7 +38,7 @@ class Scene {
     this.server = server;
   }
 
-  /** `later` replaces the system's clock after the first dial, which needs its real time-out. */
+  /** `later` replaces the system's clock after the first dial, which needs its real timeout. */
   async subscribe(options: RedisOptions, later: Partial<Clock> = {}): Promise<Subscription> {
     const transport = redis(options);
     const clock = { ...systemClock };
@@ -156,7 +156,7 @@ scene("a user without BLMOVE is warned once, and polls", async (on) => {
   );
 });
 
-/** A clock that the test moves. Sleeps of a second at most end at once; the longer ones are time-outs. */
+/** A clock that the test moves. Sleeps of a second at most end at once; the longer ones are timeouts. */
 function steppedClock(): { clock: Partial<Clock>; slept: number[]; pass(ms: number): void } {
   let elapsed = systemClock.elapsed() | 0;
   const slept: number[] = [];

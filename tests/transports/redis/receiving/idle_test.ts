@@ -96,7 +96,7 @@ function counting(): { clock: Clock; slept: number[] } {
   };
 }
 
-/** Opens on the system clock, so that the dial has its real time-out, then changes the clock. */
+/** Opens on the system clock, so that the dial has its real timeout, then changes the clock. */
 async function openWith(transport: RedisTransport, later: Clock): Promise<void> {
   const clock = { ...systemClock };
   await transport.open({ clock, random: () => 0, bytes: randomBytes, emit: () => {} });
@@ -119,7 +119,7 @@ test(
       });
       assert.deepEqual(await subscription.receive(1, 5_000), []);
       assert.deepEqual(slept, [100, 200, 400, 800, 1000, 1000, 1000, 500]);
-      // The back-off continues across receives.
+      // The backoff continues across receives.
       await subscription.receive(1, 1_000);
       assert.deepEqual(slept.slice(8), [1000]);
       await transport.publish(queue, [{ body: BODY }]);

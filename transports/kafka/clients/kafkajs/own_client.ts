@@ -23,7 +23,7 @@ import type { KafkajsLike } from "./types.ts";
 
 /** Longest time for a connection, in milliseconds. */
 const CONNECT_TIMEOUT_MS = 5_000;
-/** Time-out of a call of `credentials`, in milliseconds. */
+/** Timeout of a call of `credentials`, in milliseconds. */
 const CREDENTIALS_TIMEOUT_MS = 5_000;
 /** kafkajs' level for no log at all: what matters comes as an error or an event. */
 const NO_LOG = 0;
@@ -34,7 +34,7 @@ export async function ownClient(
 ): Promise<KafkaClient> {
   const kafkajs = await loadKafkajs();
   const { brokers, requestTimeout, socketFactory } = clientOptions;
-  // A time-out that the user has chosen is the only one.
+  // A timeout that the user has chosen is the only one.
   const sockets = new Sockets(systemClock, socketFactory as SocketFactory, !requestTimeout);
   const sasl = credentials === undefined
     ? clientOptions.sasl

@@ -59,7 +59,7 @@ export class Sockets {
   #answering = "";
   #counting = false;
 
-  /** @param asksSilent False leaves a silent node to the time-out of its request. */
+  /** @param asksSilent False leaves a silent node to the timeout of its request. */
   constructor(clock: Clock, factory: SocketFactory = open, asksSilent: boolean = true) {
     this.#clock = clock;
     this.#factory = factory;
@@ -90,7 +90,7 @@ export class Sockets {
   /**
    * Closes a socket that has received nothing since a request that has timed out: a NAT may have dropped it, and
    * kafkajs would write to it for minutes. Other sockets to that node which were silent for as long are closed too,
-   * because each of them would cost another time-out. `dropped` is called first.
+   * because each of them would cost another timeout. `dropped` is called first.
    */
   async timedOut(socket: Socket, sentAtMs: number, dropped: (cause: Error) => void): Promise<void> {
     // After a blocked event loop, timers run before the bytes that have arrived meanwhile are read.

@@ -9,7 +9,7 @@ import { Buffer } from "node:buffer";
 import { connectionError } from "../../errors.ts";
 import type { SocketOptions, Sockets } from "./sockets.ts";
 
-/** Time-out of one diagnostic request, in milliseconds. */
+/** Timeout of one diagnostic request, in milliseconds. */
 const DIAGNOSIS_TIMEOUT_MS = 3_000;
 const REQUEST_ID = 7;
 /** A SaslHandshake request, version 1, for the mechanism `?`. It holds no secret. */

@@ -121,7 +121,7 @@ class Platformatic implements KafkaClient {
     await (await this.#administrating()).metadata({ topics: [], forceUpdate: true });
   }
 
-  /** A write that never ends would block its topic for good. So it gets a time-out, and the next one a new producer. */
+  /** A write that never ends would block its topic for good. So it gets a timeout, and the next one a new producer. */
   async send(records: readonly OutgoingRecord[], options: WriteOptions = {}): Promise<void> {
     if (this.#closed) throw closedError("write to Kafka", "the client is closed");
     const using = this.#producer ??= this.#produce();

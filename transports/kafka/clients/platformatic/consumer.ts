@@ -36,7 +36,7 @@ import {
 const RETRY_INTERVAL_MS = 200;
 /** Longest wait of a fetch while a partition is paused, which may soon have room, in milliseconds. */
 const PAUSED_WAIT_MS = 50;
-/** Time-out for leaving the group, in milliseconds. */
+/** Timeout for leaving the group, in milliseconds. */
 const LEAVE_TIMEOUT_MS = 10_000;
 /** Failures of a fetch or a join in a row after which the member gives up. */
 const MAX_FAILURES = 20;

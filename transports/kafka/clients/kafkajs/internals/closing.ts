@@ -38,7 +38,7 @@ export function connectUntil(cluster: InnerCluster, over: AbortSignal, open: Set
     broker.connect = () =>
       firstOf(connect(), over, () => {
         destroyBroker(broker);
-        // A login whose connection broke can keep the lock for ever.
+        // A login whose connection broke can keep the lock forever.
         broker.lock?.release();
         throw new ClosedError();
       });
@@ -62,7 +62,7 @@ function destroyBroker({ connectionPool }: Broker): void {
 
 /**
  * When a node comes or goes, the client replaces its fetchers, even if it was stopped meanwhile. Those never wait,
- * and block the event loop for ever. So once `over` aborts, the consumer is shown no nodes, and starts no fetcher.
+ * and block the event loop forever. So once `over` aborts, the consumer is shown no nodes, and starts no fetcher.
  */
 export function fetchUntil(cluster: KafkajsCluster, over: AbortSignal): void {
   const { getNodeIds } = cluster;

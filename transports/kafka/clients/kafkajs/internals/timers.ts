@@ -9,7 +9,7 @@ import type { ClusterHooks, Connection, RequestQueue } from "./shapes.ts";
 
 /**
  * After its first answer, a connection sets a timer with a negative delay, and that one sets the next: a thousand a
- * second, and a warning of the platform. It also looks for time-outs ten times a second. So the first timer is set
+ * second, and a warning of the platform. It also looks for timeouts ten times a second. So the first timer is set
  * only while requests are pending, and `checkTimeouts` takes the place of the second.
  */
 export function replaceTimers(connection: Connection, hooks: ClusterHooks): void {
@@ -38,7 +38,7 @@ export function replaceTimers(connection: Connection, hooks: ClusterHooks): void
 
 /**
  * Ends the requests that have timed out, and sleeps until the next deadline. A request that is sent meanwhile has at
- * least the time-out of the connection, so no sleep is longer than that.
+ * least the timeout of the connection, so no sleep is longer than that.
  */
 async function checkTimeouts(
   queue: RequestQueue,

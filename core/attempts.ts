@@ -1,28 +1,29 @@
 /**
- * The arithmetic of counting deliveries: the broker's count and the body's count become one.
- * Contract: C136, C137, C139a.
+ * Works out how many times a message has been delivered before. The body has one count,
+ * `attempts`, and many brokers keep another. A transport reports the broker's count as a
+ * `Counting`, and the worker uses the larger of the two. Contract: C136, C137, C139a.
  *
  * @module
  */
 
-/** The largest count that is ever written; larger ones read as this. */
+/** The maximum count that is ever written. A larger count is read as this value. */
 // Contract: C139a.
 export const MAX_ATTEMPTS: number = Number.MAX_SAFE_INTEGER;
 
-/** The broker's count of earlier deliveries. */
+/** What the broker knows about the number of earlier deliveries of a message. */
 export interface Counting {
-  /** A native count that replaces the body's own. */
+  /** A count from a header or a property that replaces the body's `attempts`, as on Kafka. */
   readonly replaces?: number;
-  /** The broker's own count of earlier deliveries. The larger of this and the body's count applies. */
+  /** The broker's own count. The worker uses this or the body's count, whichever is larger. */
   readonly floor?: number;
-  /** The count that the transport keeps outside a body that has no readable count. */
+  /** A count that the transport stores outside the body. Used if the body has no readable count. */
   readonly beside?: number;
 }
 
 /**
- * Limits a count to the range that may be written: 0 to {@linkcode MAX_ATTEMPTS}.
+ * Clamps a count to the range that may be written: 0 to {@linkcode MAX_ATTEMPTS}.
  *
- * @param count The count; a negative one or no number at all is 0.
+ * @param count The count. A negative value, or a value that is not a number, becomes 0.
  * @returns A whole number within the range.
  */
 export function saturate(count: number): number {
@@ -31,43 +32,44 @@ export function saturate(count: number): number {
 }
 
 /**
- * Combines the count in the body with what the broker counted.
+ * Combines the body's count of earlier deliveries with the broker's count.
  *
- * @param bodyAttempts `attempts` of the body; null when it is missing, or when the body may not be read.
- * @param counting What the broker counted.
- * @returns The number of earlier deliveries, 0 on the first.
+ * @param bodyAttempts The body's `attempts`, or null if it is missing or the body must not be read.
+ * @param counting The broker's counts.
+ * @returns The number of earlier deliveries, which is 0 on the first delivery.
  * @internal Exported for the packages of this library.
  */
 export function reconcile(bodyAttempts: number | null, counting: Counting): number {
-  const base = saturate(counting.replaces ?? bodyAttempts ?? counting.beside ?? 0);
-  return Math.max(base, saturate(counting.floor ?? 0));
+  const messageCount = saturate(counting.replaces ?? bodyAttempts ?? counting.beside ?? 0);
+  return Math.max(messageCount, saturate(counting.floor ?? 0));
 }
 
 /**
- * Reads a broker's own count of deliveries as a floor.
+ * Converts a broker's own delivery count to a {@linkcode Counting}.
  *
  * @param count The count as it was received.
- * @param first The broker's count on the first delivery.
- * @returns The number of earlier deliveries as a floor; nothing when the count is not an integer.
+ * @param first The count that the broker reports for a first delivery.
+ * @returns The number of earlier deliveries as `floor`. The object is empty if there were none, or
+ *   if `count` is not an integer.
  */
 export function nativeCounting(count: unknown, first: 0 | 1): Counting {
-  const earlier = (decimal(count) ?? 0) - first;
-  return earlier > 0 ? { floor: saturate(earlier) } : {};
+  const earlierDeliveries = (parseInteger(count) ?? 0) - first;
+  return earlierDeliveries > 0 ? { floor: saturate(earlierDeliveries) } : {};
 }
 
 /**
  * Reads a count from a header or a property.
  *
  * @param count The count as it was received.
- * @returns The count, from 0 to {@linkcode MAX_ATTEMPTS}; null when it is not a decimal integer.
+ * @returns The count, from 0 to {@linkcode MAX_ATTEMPTS}, or null if it is not a decimal integer.
  */
 export function readCount(count: unknown): number | null {
-  const value = decimal(count);
+  const value = parseInteger(count);
   return value === null ? null : saturate(value);
 }
 
-/** An optional sign and decimal digits, a whole number, or a `bigint`; null for everything else. */
-function decimal(value: unknown): number | null {
+/** Accepts a whole number, a `bigint`, or decimal digits with an optional sign. Otherwise null. */
+function parseInteger(value: unknown): number | null {
   switch (typeof value) {
     case "string":
       return /^[+-]?[0-9]+$/.test(value) ? Number(value) : null;

@@ -1,6 +1,10 @@
 /**
- * Checks a body for a queue whose workers raise `attempts` in the broker, as Laravel's do on Redis. Laravel's script
- * removes a message first, and then fails on one that it cannot decode, count and encode. Contract: R14, R33–R36.
+ * Checks whether a Redis script could increment `attempts` inside a body.
+ *
+ * Laravel's workers count a delivery with a Lua script that decodes the JSON, increments `attempts`
+ * and encodes it again. The script removes the message from the queue first, so the message is lost
+ * if one of those steps fails. The Redis transport, and the tools that import or move messages, use
+ * this check to find such bodies. Contract: R14, R33–R36.
  *
  * @module
  */
@@ -12,48 +16,52 @@ import { orUndefined } from "./thrown.ts";
 
 const CLOSE_OBJECT = 0x7d;
 /** The deepest nesting that the JSON library of Redis accepts. */
-const MAX_DEPTH = 1_000;
+const MAX_REDIS_DEPTH = 1_000;
 
-/** The reason why a delivery cannot be counted in a body. */
+/** The reason why the script cannot increment `attempts` in a body. */
 interface CountFault {
-  /** Continues a sentence about the body. */
+  /** A phrase that completes a sentence about the body, such as "is not a JSON object". */
   readonly problem: string;
-  /** The body with `"attempts":0` added and every other byte kept, if it lacks nothing else. */
+  /** The body with `"attempts":0` added and every other byte kept, if that is all it needs. */
   readonly mended?: Uint8Array;
 }
 
 /**
- * Finds out why a delivery cannot be counted in a body.
+ * Returns the reason why a Redis script could not increment `attempts` in a body.
  *
  * @param body The body.
- * @param queue Its target. No worker reads a dead-letter queue, so any body may go there.
- * @returns The fault; undefined without one, and for a body with too many values to be parsed.
+ * @param queue The target queue. No worker reads a dead-letter queue, so any body may go there.
+ * @returns The fault, or undefined if there is none or the body has too many values to parse.
  * @internal Exported for the packages of this library.
  */
 export function countFaultOf(body: Uint8Array, queue: string): CountFault | undefined {
   if (queue.endsWith(".dlq") || hasTooManyValues(body)) return undefined;
   const text = new TextDecoder("utf-8", { ignoreBOM: true }).decode(body);
-  const value: unknown = orUndefined(() => JSON.parse(text));
-  if (!isObject(value)) return { problem: "is not a JSON object" };
-  if (splitsPair(text) || !isEncodable(value, 1)) {
+  const envelope: unknown = orUndefined(() => JSON.parse(text));
+  if (!isObject(envelope)) return { problem: "is not a JSON object" };
+  if (splitsPair(text) || !canRedisEncode(envelope, 1)) {
     return { problem: "has a lone surrogate, an infinite number or too many levels" };
   }
-  if (typeof value["attempts"] === "number") return undefined;
+  if (typeof envelope["attempts"] === "number") return undefined;
   const problem = "has no number in 'attempts'";
-  if ("attempts" in value || !("job" in value || "urn" in value) || "dead_letter" in value) {
+  // Offer a fix only for an envelope that has no `attempts` at all and is not a dead letter.
+  if (
+    "attempts" in envelope || !("job" in envelope || "urn" in envelope) || "dead_letter" in envelope
+  ) {
     return { problem };
   }
-  const end = body.lastIndexOf(CLOSE_OBJECT);
-  const member = new TextEncoder().encode(',"attempts":0');
-  const mended = new Uint8Array(body.length + member.length);
-  mended.set(body.subarray(0, end));
-  mended.set(member, end);
-  mended.set(body.subarray(end), end + member.length);
+  const closingBraceIndex = body.lastIndexOf(CLOSE_OBJECT);
+  const attemptsMember = new TextEncoder().encode(',"attempts":0');
+  const mended = new Uint8Array(body.length + attemptsMember.length);
+  mended.set(body.subarray(0, closingBraceIndex));
+  mended.set(attemptsMember, closingBraceIndex);
+  mended.set(body.subarray(closingBraceIndex), closingBraceIndex + attemptsMember.length);
   return { problem, mended };
 }
 
-function isEncodable(value: unknown, depth: number): boolean {
+function canRedisEncode(value: unknown, depth: number): boolean {
   if (typeof value === "number") return Number.isFinite(value);
   if (typeof value !== "object" || value === null) return true;
-  return depth <= MAX_DEPTH && Object.values(value).every((one) => isEncodable(one, depth + 1));
+  return depth <= MAX_REDIS_DEPTH &&
+    Object.values(value).every((child) => canRedisEncode(child, depth + 1));
 }

@@ -1,12 +1,12 @@
 /**
- * Recognizes bytes from any realm.
+ * Recognizes a `Uint8Array`, whichever JavaScript realm created it.
  *
  * @module
  */
 
 /**
- * Returns true for a `Uint8Array`. A test environment such as jsdom replaces that global, so neither a `Buffer` nor
- * the result of a `TextEncoder` is an instance of it.
+ * Returns true for a `Uint8Array`. `instanceof` is unreliable, because a test environment such as
+ * jsdom replaces the global class. It then rejects a `Buffer` and the output of a `TextEncoder`.
  *
  * @internal Exported for the packages of this library.
  */

@@ -1,5 +1,9 @@
 /**
- * The only place that reads the time; tests and the simulation replace it.
+ * The only module that reads the system time. Other code takes a `Clock`, so that tests and the
+ * simulation can control time.
+ *
+ * It also has the helpers that yield to the event loop. These must not hang when a test runner has
+ * installed fake timers, so they detect that case and yield through a `MessageChannel` instead.
  *
  * @module
  */
@@ -8,18 +12,19 @@
 export interface Clock {
   /** The wall clock, in Unix milliseconds. */
   now(): number;
-  /** Monotonic time in milliseconds, for measuring durations. Its start is arbitrary. */
+  /** Monotonic time in milliseconds, for measuring durations. Its origin is arbitrary. */
   elapsed(): number;
   /**
-   * Resolves after `ms` milliseconds, but never before the next turn of the event loop. An abort
-   * resolves it early; it never rejects.
+   * Resolves after `ms` milliseconds, but never before the next turn of the event loop. It resolves
+   * early if `signal` aborts, and never rejects.
    */
   sleep(ms: number, signal?: AbortSignal): Promise<void>;
 }
 
-/** Maximum delay that `setTimeout` takes without wrapping, in milliseconds. */
+/** The longest delay that `setTimeout` accepts without overflowing. */
 const MAX_TIMEOUT_MS = 2_147_483_647;
 
+/** Saved in order to detect that `setTimeout` has been replaced since this module was loaded. */
 const setTimeoutAtLoad = setTimeout;
 
 /** The real clock: `Date.now`, `performance.now` and `setTimeout`. */
@@ -27,65 +32,77 @@ export const systemClock: Clock = {
   now: (): number => Date.now(),
   elapsed: (): number => performance.now(),
   async sleep(ms: number, signal?: AbortSignal): Promise<void> {
-    if (ms <= 0 && timersAreFake()) return await messageTurn();
-    let left = ms;
+    if (ms <= 0 && timersAreFake()) return await yieldViaMessagePort();
+    let remainingMs = ms;
     do {
-      await timer(Math.min(left, MAX_TIMEOUT_MS), signal);
-      left -= MAX_TIMEOUT_MS;
-    } while (left > 0 && !signal?.aborted);
+      await waitForTimer(Math.min(remainingMs, MAX_TIMEOUT_MS), signal);
+      remainingMs -= MAX_TIMEOUT_MS;
+    } while (remainingMs > 0 && !signal?.aborted);
   },
 };
 
-/** As `clock.sleep`, for a short time. The timer of the real clock keeps no process alive, where it has `unref`. */
+/**
+ * Like `clock.sleep`, but the system clock's timer does not keep the process alive, on platforms
+ * whose timers have `unref`. For short delays only: `ms` is not split at `MAX_TIMEOUT_MS`.
+ */
 export function sleepInBackground(clock: Clock, ms: number, signal: AbortSignal): Promise<void> {
-  return clock.sleep === systemClock.sleep ? timer(ms, signal, true) : clock.sleep(ms, signal);
+  return clock.sleep === systemClock.sleep
+    ? waitForTimer(ms, signal, true)
+    : clock.sleep(ms, signal);
 }
 
-function timer(ms: number, signal?: AbortSignal, inBackground: boolean = false): Promise<void> {
+function waitForTimer(
+  ms: number,
+  signal?: AbortSignal,
+  shouldUnref: boolean = false,
+): Promise<void> {
   return new Promise((resolve) => {
     if (signal?.aborted) return resolve();
-    const done = (): void => {
-      clearTimeout(id);
-      signal?.removeEventListener("abort", done);
+    const finish = (): void => {
+      clearTimeout(timerId);
+      signal?.removeEventListener("abort", finish);
       resolve();
     };
-    const id = setTimeout(done, Math.max(0, ms));
-    if (inBackground) Object(id).unref?.();
-    // The first setTimeout of a Deno process runs pending promise jobs, and one of them may abort.
-    if (signal?.aborted) done();
-    else signal?.addEventListener("abort", done, { once: true });
+    const timerId = setTimeout(finish, Math.max(0, ms));
+    if (shouldUnref) Object(timerId).unref?.();
+    // Check again: the first `setTimeout` of a Deno process runs pending microtasks, and one of
+    // them may have aborted the signal.
+    if (signal?.aborted) finish();
+    else signal?.addEventListener("abort", finish, { once: true });
   });
 }
 
 /**
- * Returns true while a test runner fakes the timers, which then fire only when the test moves them.
- * Jest, Vitest and Bun mark their `setTimeout` with `clock`; other runners only replace it.
+ * Returns true if a test runner seems to have installed fake timers, which fire only when the test
+ * advances them. Jest, Vitest and Bun add a `clock` property to their `setTimeout`. Other runners
+ * only replace the function, but so does a spy or a tracer: `timersRun` tells those apart.
  */
 export function timersAreFake(): boolean {
   return setTimeout !== setTimeoutAtLoad || "clock" in setTimeout;
 }
 
-/** Ends the wait for a timer of 0 ms, in case the timers were fake already when this module was loaded. */
+/** Bounds the wait in `timersRun`, in case `setTimeoutAtLoad` is itself fake and never fires. */
 const MAX_PROBE_TURNS = 2_000;
 
-/** Returns true if a replaced `setTimeout` still fires by itself, as under a spy or a tracer. */
+/** Returns true if a replaced `setTimeout` still fires on its own, as with a spy or a tracer. */
 export async function timersRun(): Promise<boolean> {
   if ("clock" in setTimeout) return false;
-  let [hasFired, isOverdue] = [false, false];
-  // Timers of the same length fire in the order in which they were set.
-  const probe = setTimeout(() => hasFired = true, 0);
-  setTimeoutAtLoad(() => isOverdue = true, 0);
-  for (let turns = 0; !isOverdue && turns < MAX_PROBE_TURNS; turns++) await messageTurn();
+  let [hasProbeFired, isProbeDue] = [false, false];
+  // Timers with equal delays fire in the order in which they were set. So if the probe is a real
+  // timer, it has fired by the time the second timer does.
+  const probe = setTimeout(() => hasProbeFired = true, 0);
+  setTimeoutAtLoad(() => isProbeDue = true, 0);
+  for (let turns = 0; !isProbeDue && turns < MAX_PROBE_TURNS; turns++) await yieldViaMessagePort();
   clearTimeout(probe);
-  return hasFired;
+  return hasProbeFired;
 }
 
-/** Resolves in a later turn of the event loop without a timer: no test runner fakes a message port. */
-function messageTurn(): Promise<void> {
-  if (typeof MessageChannel === "undefined") return timer(0);
+/** Resolves in a later event-loop turn. It uses a message port, which no test runner fakes. */
+function yieldViaMessagePort(): Promise<void> {
+  if (typeof MessageChannel === "undefined") return waitForTimer(0);
   const { port1, port2 } = new MessageChannel();
   return new Promise((resolve) => {
-    // The types of Node 22 lack `onmessage`.
+    // Node 22's type definitions do not declare `onmessage`.
     Object(port1).onmessage = (): void => {
       port1.close();
       port2.close();
@@ -105,8 +122,8 @@ export function systemRandom(): number {
 }
 
 /**
- * Resolves in the next turn of the event loop: all pending promise jobs have run by then. It
- * prefers `setImmediate`, which takes microseconds; a timer of 0 takes over a millisecond.
+ * Resolves in the next turn of the event loop, after all pending microtasks have run. It prefers
+ * `setImmediate`, which takes microseconds, to a 0 ms timer, which takes over a millisecond.
  */
 export function turn(): Promise<void> {
   const { setImmediate } = globalThis as { setImmediate?: (run: () => void) => unknown };
@@ -114,10 +131,13 @@ export function turn(): Promise<void> {
   return new Promise((resolve) => void setImmediate(() => resolve()));
 }
 
-/** On Deno only a timer that is not due yet lets the event loop read its sockets; `setImmediate` does not. */
+/**
+ * Deno's event loop reads its sockets only while it waits for a timer that is not yet due, so
+ * `setImmediate` is not enough.
+ */
 const IO_TURN_MS = 3;
 
-/** Resolves when sockets, timers and signals have had a turn. It does not wait for a faked timer. */
+/** Lets the event loop serve sockets, timers and signals. It never waits for a fake timer. */
 export async function ioTurn(): Promise<void> {
   await systemClock.sleep(!timersAreFake() || await timersRun() ? IO_TURN_MS : 0);
 }

@@ -1,5 +1,5 @@
 /**
- * The public codec: makes, encodes, decodes and validates envelopes as plain objects.
+ * The public codec: creates, encodes, decodes and validates envelopes as plain objects.
  *
  * An _envelope_ is the JSON object that BabelQueue's SDKs exchange in every language: `{ job,
  * trace_id, data, meta, attempts }`. `job` holds the _URN_, the name of the message's type.
@@ -30,7 +30,7 @@ import { uuid } from "./uuid.ts";
 
 export { SCHEMA_VERSION, SOURCE_LANG };
 
-/** The reasons to reject an envelope, in the order of the checks. */
+/** The reasons to reject an envelope, in the order in which they are checked. */
 // Contract: C41.
 export type RejectReason =
   | "missing_urn"
@@ -43,13 +43,13 @@ export type RejectReason =
 /** Options of {@linkcode Codec.make}. */
 export interface MakeOptions {
   /**
-   * Queue that the message is for.
+   * The queue that the message will be published to.
    *
    * @default {"default"}
    */
   readonly queue?: string | undefined;
   /**
-   * Trace id to continue. It is trimmed, and a blank one starts a new trace.
+   * The id of the trace to continue. It is trimmed, and a blank id starts a new trace.
    *
    * @default {a new UUID}
    */
@@ -68,7 +68,7 @@ export interface MakeOptions {
    */
   readonly now?: number | undefined;
   /**
-   * Makes `meta.id` and, where none is given, the trace id.
+   * Generates `meta.id`, and also the trace id if none is given.
    *
    * @default {crypto.randomUUID}
    */
@@ -78,7 +78,7 @@ export interface MakeOptions {
 /** Options of {@linkcode Codec.decode} and {@linkcode Codec.decodeLenient}. */
 export interface DecodeOptions {
   /**
-   * Called once for each field that was removed or ignored; its errors reach the caller.
+   * Called once for each field that was removed or ignored. If it throws, the decode throws too.
    *
    * @default {undefined}
    */
@@ -95,30 +95,30 @@ export interface DecodeOptions {
 /** The functions of {@linkcode EnvelopeCodec}. */
 // Contract: C98.
 export interface Codec {
-  /** Version of the envelope. */
+  /** The version of the envelope format. */
   readonly SCHEMA_VERSION: typeof SCHEMA_VERSION;
-  /** The `lang` that this library writes. */
+  /** The value that this library writes to `meta.lang`. */
   readonly SOURCE_LANG: typeof SOURCE_LANG;
   /**
-   * Makes a new envelope. The top level of `data` is copied.
+   * Creates an envelope with a shallow copy of `data`.
    *
-   * @param urn The URN; it is trimmed.
-   * @param data The payload; null and undefined are an empty object.
-   * @param options Queue, trace id, extensions.
-   * @returns The envelope, fields in canonical order.
-   * @throws {BabelQueueError} `invalid_envelope` for an empty URN and for a queue or a trace id
-   *   that is not a string, `invalid_data` for data or extensions that JSON cannot carry.
-   * @throws {EnvelopeKeyError} for an extension named like a field of the contract.
+   * @param urn The URN, which is trimmed.
+   * @param data The payload. Null and undefined become an empty object.
+   * @param options The queue, the trace id and extensions of `meta`.
+   * @returns The envelope, with its fields in canonical order.
+   * @throws {BabelQueueError} `invalid_envelope` if the URN is empty, or the queue or the trace id
+   *   is not a string. `invalid_data` if JSON cannot represent the data or the extensions.
+   * @throws {EnvelopeKeyError} if an extension has the name of a core or forbidden field of `meta`.
    */
   // Contract: C89–C94.
   make(urn: string, data: object | null | undefined, options?: MakeOptions): Envelope;
   /**
-   * Makes a new envelope from a message object that provides its own URN.
+   * Creates an envelope from a message object that provides its own URN.
    *
    * @param message The message.
-   * @param queue Queue that the message is for.
+   * @param queue The queue that the message will be published to.
    * @returns The envelope.
-   * @throws {BabelQueueError} as `make`, and `invalid_envelope` if it lacks a required method.
+   * @throws {BabelQueueError} like `make`, and `invalid_envelope` if a required method is missing.
    */
   // Contract: C96.
   fromMessage(message: PolyglotMessage, queue?: string): Envelope;
@@ -126,42 +126,42 @@ export interface Codec {
    * Writes an envelope as compact JSON.
    *
    * @param envelope The envelope.
-   * @returns The text.
+   * @returns The JSON text.
    * @throws {EnvelopeKeyError} for a forbidden field or `urn`.
    * @throws {BabelQueueError} `invalid_data` for a value that JSON cannot represent.
    */
   // Contract: C12–C14, C20.
   encode(envelope: IncomingEnvelope): string;
-  /** Encodes as `encode` does, to UTF-8 bytes. */
+  /** Like `encode`, but returns UTF-8 bytes. */
   encodeBytes(envelope: IncomingEnvelope): Uint8Array<ArrayBuffer>;
   /**
    * Parses a body, renames the alias `urn` to `job` and removes forbidden fields.
    *
-   * @param body The body, bytes or text.
+   * @param body The body, as bytes or text.
    * @param options The callback for warnings, and `bigint`.
-   * @returns The envelope; empty when the body is not a JSON object.
+   * @returns The envelope, or an empty object if the body is not a JSON object.
    * @throws {BabelQueueError} `invalid_envelope` when the object has no URN.
    */
   // Contract: C24–C32.
   decode(body: Uint8Array | string, options?: DecodeOptions): IncomingEnvelope;
-  /** Decodes as `decode` does, but does not throw for an object without a URN. */
+  /** Like `decode`, but does not throw for an object without a URN. */
   decodeLenient(body: Uint8Array | string, options?: DecodeOptions): IncomingEnvelope;
   /**
-   * Returns the URN of an envelope: a valid `job`, else a valid `urn`, else empty.
+   * Returns an envelope's URN: `job` if it is valid, otherwise a valid `urn`, otherwise `""`.
    *
    * @param envelope Any value; the function never throws.
    */
   // Contract: C99.
   urn(envelope: unknown): string;
   /**
-   * Returns true when an envelope is complete and of this version.
+   * Returns true if an envelope is complete and has the supported schema version.
    *
    * @param envelope Any value; the function never throws.
    */
   // Contract: C38.
   accepts(envelope: unknown): boolean;
   /**
-   * Returns the reason to reject an envelope; null when it is accepted.
+   * Returns the reason to reject an envelope, or null if `accepts` would return true.
    *
    * @param envelope Any value; the function never throws.
    */
@@ -170,7 +170,7 @@ export interface Codec {
 }
 
 /**
- * The codec of the wire envelope.
+ * Creates, encodes, decodes and validates envelopes, the JSON objects that are sent to the broker.
  *
  * @example Make, encode, decode
  * ```ts
@@ -240,18 +240,18 @@ function fromMessage(message: PolyglotMessage, queue?: string): Envelope {
   });
 }
 
-/** The members that must never be written, in the order in which they are reported. Contract: C22. */
+/** The fields that must never be written. `encode` reports the first it finds. Contract: C22. */
 const FORBIDDEN_PATHS: readonly (readonly string[])[] = /* @__PURE__ */ [["timestamp"]].concat(
   /* @__PURE__ */ FORBIDDEN_META.map((name) => ["meta", name]),
   [["urn"]],
 );
 
-function encode(given: IncomingEnvelope): string {
-  const envelope = afterToJson(given);
-  for (const [outer = "", inner] of FORBIDDEN_PATHS) {
-    const parent = inner === undefined ? envelope : own(envelope, outer);
-    if (isObject(parent) && Object.hasOwn(parent, inner ?? outer)) {
-      const pointer = inner === undefined ? `/${outer}` : `/${outer}/${inner}`;
+function encode(input: IncomingEnvelope): string {
+  const envelope = resolveToJsonMethods(input);
+  for (const [rootKey = "", nestedKey] of FORBIDDEN_PATHS) {
+    const parent = nestedKey === undefined ? envelope : own(envelope, rootKey);
+    if (isObject(parent) && Object.hasOwn(parent, nestedKey ?? rootKey)) {
+      const pointer = nestedKey === undefined ? `/${rootKey}` : `/${rootKey}/${nestedKey}`;
       throw new EnvelopeKeyError(pointer, `Cannot encode ${pointer}: the field is forbidden`);
     }
   }
@@ -262,9 +262,9 @@ function encode(given: IncomingEnvelope): string {
  * Applies any `toJSON` of the envelope and of its `meta`, as `JSON.stringify` would. Otherwise such
  * a method could slip a forbidden field past the check.
  */
-function afterToJson(given: unknown): Record<string, unknown> {
+function resolveToJsonMethods(input: unknown): Record<string, unknown> {
   // The root's key and JSON pointer are both empty.
-  const envelope = isObject(given) ? applyToJson(given, "", "") : given;
+  const envelope = isObject(input) ? applyToJson(input, "", "") : input;
   if (!isObject(envelope)) {
     throw new BabelQueueError("invalid_envelope", "Cannot encode an envelope: it is not an object");
   }
@@ -291,7 +291,7 @@ function decodeLenient(
   return decodeAndWarn(body, options) ?? {};
 }
 
-/** Decodes a body and reports its warnings; null when it is not a JSON object. */
+/** Decodes a body and reports its warnings. Returns null if the body is not a JSON object. */
 function decodeAndWarn(body: Uint8Array | string, options: DecodeOptions): IncomingEnvelope | null {
   const result = decodeBody(body, options.bigint === true);
   if (result === null) return null;
@@ -301,7 +301,7 @@ function decodeAndWarn(body: Uint8Array | string, options: DecodeOptions): Incom
 
 function rejectReasonOf(envelope: unknown): RejectReason | null {
   const reason = orUndefined(() => firstRejectReason(envelope));
-  // A value that cannot be read, such as one with a getter that throws, has no URN either.
+  // A value that cannot be read, for example because a getter throws, counts as having no URN.
   return reason === undefined ? "missing_urn" : reason;
 }
 

@@ -1,31 +1,31 @@
 /**
- * The fixed words and numbers of the wire contract.
+ * Constants of the wire contract, the message format that all BabelQueue SDKs share.
  *
  * @module
  */
 
-/** Version of the envelope; independent of the version of this library. */
+/** The version of the envelope format. It is independent of this library's version. */
 // Contract: C11.
 export const SCHEMA_VERSION = 1 as const;
 
 /**
- * The `lang` that this library writes.
+ * The value that this library writes to `meta.lang` and `dead_letter.lang`, on every platform.
  *
  * @internal Exported for the packages of this library.
  */
 // Contract: C7.
 export const SOURCE_LANG = "node" as const;
 
-/** Queue of a message that names none. Contract: C89, C94. */
+/** The queue of a new message whose queue is missing or empty. Contract: C89, C94. */
 export const DEFAULT_QUEUE = "default";
 
-/** Deepest nesting of containers, the root counted as 1. Contract: C68. */
+/** Maximum nesting depth of objects and arrays, with the envelope as level 1. Contract: C68. */
 export const MAX_NESTING = 1000;
 
-/** Members of `meta` that may never be written, in the order in which they are reported. Contract: C20, C22. */
+/** Keys that must never be written to `meta`, in the order of reporting. Contract: C20, C22. */
 export const FORBIDDEN_META: readonly string[] = ["max_retries", "attempts", "source", "ts"];
 
-/** Members of `meta` that only the codec writes. Contract: C52. */
+/** Keys of `meta` that only the codec writes, so an extension cannot use them. Contract: C52. */
 export const CORE_META: readonly string[] = [
   "id",
   "queue",

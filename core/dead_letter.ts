@@ -1,5 +1,6 @@
 /**
- * The `dead_letter` block of a record on a dead-letter queue. Contract: C101–C108.
+ * Builds the `dead_letter` block: the envelope field that records why and when a message was
+ * dead-lettered. Contract: C101–C108.
  *
  * @module
  */
@@ -20,32 +21,32 @@ import type { DeadLetter, IncomingEnvelope } from "./envelope.ts";
 export interface DeadLetterOptions {
   /** `failed`, `unknown_urn` or `poison`. */
   readonly reason: string;
-  /** The thrown value; null when there is none. */
+  /** The thrown value, or null if nothing was thrown. */
   readonly error: unknown;
-  /** Queue that the message belonged to. */
+  /** The queue that the message came from. */
   readonly originalQueue: string;
-  /** Deliveries so far. */
+  /** The number of deliveries so far. */
   readonly attempts: number;
   /** The current time, in Unix milliseconds. */
   readonly failedAtMs: number;
 }
 
-/** Optional input of {@linkcode annotate}, beside the reason and the queue. */
+/** Options of {@linkcode annotate}. */
 export interface AnnotateOptions {
   /**
-   * Deliveries so far.
+   * The number of deliveries so far.
    *
    * @default {the envelope's own `attempts`, else 0}
    */
   readonly attempts?: number;
   /**
-   * Message of the last error.
+   * The last error's message.
    *
    * @default {null}
    */
   readonly error?: string | null;
   /**
-   * Type name of the last error.
+   * The name of the last error's type.
    *
    * @default {null}
    */
@@ -59,13 +60,13 @@ export interface AnnotateOptions {
 }
 
 /**
- * Adds a `dead_letter` block to a copy of an envelope, as its last field; an existing block is
- * replaced. Nothing else changes, the top-level `attempts` included.
+ * Returns a copy of an envelope with a `dead_letter` block as its last field, replacing any
+ * existing block. All other fields stay the same, including the top-level `attempts`.
  *
- * @param envelope The envelope; it stays as it is.
+ * @param envelope The envelope, which is not modified.
  * @param reason `failed`, `unknown_urn` or `poison`.
- * @param originalQueue Queue that the message belonged to.
- * @param options The rest of the block.
+ * @param originalQueue The queue that the message came from.
+ * @param options The remaining fields of the block.
  * @returns The copy.
  * @throws {BabelQueueError} `invalid_envelope` when the envelope is not an object.
  *
@@ -94,13 +95,13 @@ export function annotate<E extends IncomingEnvelope>(
     );
   }
   const { dead_letter: _, ...rest } = envelope;
-  const own = envelope["attempts"];
+  const envelopeAttempts = envelope["attempts"];
   const dead_letter = block({
     reason,
     error: textOrNull(options.error),
     exception: textOrNull(options.exception),
     originalQueue,
-    attempts: options.attempts ?? (typeof own === "number" ? own : 0),
+    attempts: options.attempts ?? (typeof envelopeAttempts === "number" ? envelopeAttempts : 0),
     failedAtMs: options.failedAtMs ?? systemClock.now(),
   });
   return { ...rest, dead_letter } as Omit<E, "dead_letter"> & {
@@ -109,11 +110,11 @@ export function annotate<E extends IncomingEnvelope>(
 }
 
 /**
- * Makes the `dead_letter` block of a message that failed. It describes any thrown value and never
- * throws. Unpaired surrogates become U+FFFD, so that the block is UTF-8.
+ * Creates the `dead_letter` block for a failed message. It accepts any thrown value and never
+ * throws. Unpaired surrogates become U+FFFD, so that the block can be encoded as UTF-8.
  *
  * @param options What happened to the message.
- * @returns The block; `error` and `exception` are null only for an `error` of null.
+ * @returns The block. Its `error` and `exception` are null only if `options.error` is null.
  * @internal Exported for the packages of this library.
  */
 // Contract: C101, C102, C108.
@@ -127,25 +128,25 @@ export function deadLetterBlock(options: DeadLetterOptions): DeadLetter {
 }
 
 /** Returns a string unchanged and describes any other value, such as a caught error. */
-function textOrNull(given: unknown): string | null {
-  return given === undefined || given === null ? null : failureTextOf(given);
+function textOrNull(value: unknown): string | null {
+  return value === undefined || value === null ? null : failureTextOf(value);
 }
 
-/** Input that every block has. */
-interface Block extends Omit<DeadLetterOptions, "error"> {
+/** The contents of a block, with the error already converted to text. */
+interface BlockFields extends Omit<DeadLetterOptions, "error"> {
   readonly error: string | null;
   readonly exception: string | null;
 }
 
-/** The block, members in the order of the wire; unpaired surrogates become U+FFFD. Contract: C101. */
-export function block(of: Block): DeadLetter {
+/** Builds a block in wire order, and replaces unpaired surrogates with U+FFFD. Contract: C101. */
+export function block(fields: BlockFields): DeadLetter {
   return {
-    reason: of.reason,
-    error: of.error?.toWellFormed() ?? null,
-    exception: of.exception?.toWellFormed() ?? null,
-    failed_at: of.failedAtMs,
-    original_queue: of.originalQueue.toWellFormed(),
-    attempts: saturate(of.attempts),
+    reason: fields.reason,
+    error: fields.error?.toWellFormed() ?? null,
+    exception: fields.exception?.toWellFormed() ?? null,
+    failed_at: fields.failedAtMs,
+    original_queue: fields.originalQueue.toWellFormed(),
+    attempts: saturate(fields.attempts),
     lang: SOURCE_LANG,
   };
 }

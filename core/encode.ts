@@ -1,5 +1,11 @@
 /**
- * Makes and encodes a new message in one step, the way of a publish.
+ * Encodes a new message for a publish. Unlike `EnvelopeCodec`, it builds no envelope object, and
+ * concatenates the JSON text directly. The _head_ depends only on the URN and the _middle_ only on
+ * the queue, so a publisher can cache both in an `EncodeMemo`:
+ *
+ * ```text
+ * <head><trace id>","data":<data>,"meta":{"id":"<id><middle><time><extensions>},"attempts":0}
+ * ```
  *
  * @module
  */
@@ -12,44 +18,44 @@ import { splitsPair } from "./surrogates.ts";
 import { encodeUtf8 } from "./text.ts";
 import { uuid } from "./uuid.ts";
 
-/** Input of a new message, beside its URN and its data. */
+/** Everything that a new message needs, apart from its URN and its data. */
 export interface EncodeNewOptions {
-  /** Queue that the message is published to. */
+  /** The queue that the message is published to. */
   readonly queue: string;
-  /** Now, in Unix milliseconds. */
+  /** The current Unix time, for `meta.created_at`. */
   readonly nowMs: number;
   /**
-   * Trace id to continue.
+   * The id of the trace to continue.
    *
    * @default {a new UUID}
    */
   readonly traceId?: string | null | undefined;
   /**
-   * `meta.id`.
+   * The value of `meta.id`.
    *
    * @default {a new UUID}
    */
   readonly messageId?: string | undefined;
   /**
-   * Extension members of `meta`.
+   * Extension fields of `meta`.
    *
    * @default {undefined}
    */
   readonly meta?: Readonly<Record<string, unknown>> | undefined;
   /**
-   * Makes `meta.id` and, where none is given, the trace id.
+   * Generates `meta.id` and the trace id, unless they are given.
    *
    * @default {crypto.randomUUID}
    */
   readonly newId?: (() => string) | undefined;
   /**
-   * State that the caller keeps from one message to the next.
+   * A cache that the caller reuses from one message to the next.
    *
    * @default {undefined}
    */
   readonly memo?: EncodeMemo | undefined;
   /**
-   * Called for a message that another SDK refuses.
+   * Called if the .NET SDK could not read the message, or if it has bytes, which arrive changed.
    *
    * @default {undefined}
    */
@@ -58,28 +64,27 @@ export interface EncodeNewOptions {
 
 /** A new message, encoded. */
 export interface EncodedMessage {
-  /** The body. */
+  /** The envelope as UTF-8 bytes. */
   readonly body: Uint8Array<ArrayBuffer>;
-  /** The body as a text. */
+  /** The envelope as JSON text. */
   readonly text: string;
-  /** `meta.id`. */
+  /** The envelope's `meta.id`. */
   readonly id: string;
-  /** `trace_id`. */
+  /** The envelope's `trace_id`. */
   readonly traceId: string;
 }
 
 /**
- * Encodes a new message. The bytes are those of `EnvelopeCodec.encode(EnvelopeCodec.make(…))` with the
- * same ids and time, but for extensions with names like `"1"`: an object of JavaScript has them before
- * its other members, and here they stand behind the core ones. Contract: C2, C3, C12–C14, C89–C94.
+ * Encodes a new message. Given the same ids and time, the bytes equal those of
+ * `EnvelopeCodec.encode(EnvelopeCodec.make(…))`. The exception is an extension with an integer name
+ * such as `"1"`: a JavaScript object lists that key first, but here it follows the core fields of
+ * `meta`. Contract: C2, C3, C12–C14, C89–C94.
  *
- * @param urn The URN; it is trimmed.
- * @param data The payload; null and undefined are an empty object.
- * @param options Queue, time, trace id, extensions.
- * @returns The body and the ids.
- * @throws {BabelQueueError} `invalid_envelope` for an empty URN and for a queue or a trace id that is
- * no string, `invalid_data` for data that JSON cannot carry.
- * @throws {EnvelopeKeyError} for an extension named like a member of the contract.
+ * @param urn The URN, which is trimmed.
+ * @param data The payload. Null and undefined become an empty object.
+ * @throws {BabelQueueError} `invalid_envelope` if the URN is empty, or the queue or the trace id is
+ *   not a string. `invalid_data` if JSON cannot represent the data.
+ * @throws {EnvelopeKeyError} if an extension has the name of a core or forbidden field of `meta`.
  */
 export function encodeNew(
   urn: string,
@@ -90,80 +95,79 @@ export function encodeNew(
   return { body: encodeUtf8(text), text, id, traceId };
 }
 
-/** Encodes as {@linkcode encodeNew} does, to text only. */
+/** Like {@linkcode encodeNew}, but skips the conversion to bytes. */
 export function encodeNewText(
   urn: string,
   data: object | null | undefined,
   options: EncodeNewOptions,
 ): Omit<EncodedMessage, "body"> {
-  const { traceId: given, messageId, meta, newId = uuid, memo, notPortable } = options;
+  const { traceId: parentTraceId, messageId, meta, newId = uuid, memo, notPortable } = options;
   const head = memo ? memo.head.of(urn) : headOf(urn);
   const middle = memo ? memo.middle.of(options.queue) : middleOf(options.queue);
   const onFault = notPortable && ((fault: Fault) => notPortable(fault, urn));
-  const extension = meta ? extensionText(meta, onFault) : "";
+  const extensions = meta ? encodeExtensions(meta, onFault) : "";
   const payload = toJson(checkedData(data), "/data", onFault);
-  // `checkedData` has replaced a `Buffer` by its JSON form.
+  // If `data` itself is a `Buffer`, `toJson` did not see it: `checkedData` applied its `toJSON`.
   if (ArrayBuffer.isView(data)) onFault?.("bytes");
-  const traceId = traceIdOf(given, newId);
+  const traceId = traceIdOf(parentTraceId, newId);
   const id = messageId ?? newId();
-  // A UUID needs no escape.
-  const trace = given || newId !== uuid ? escaped(traceId) : traceId;
-  const own = messageId || newId !== uuid ? escaped(id) : id;
+  // Skip escaping for an id that `uuid` generated, because a UUID has nothing to escape.
+  const traceIdText = parentTraceId || newId !== uuid ? escapeString(traceId) : traceId;
+  const idText = messageId || newId !== uuid ? escapeString(id) : id;
   const createdAt = Math.trunc(options.nowMs);
-  const text = `${head}${trace}","data":${payload},"meta":{"id":"${own}${middle}${createdAt}` +
-    `${extension}},"attempts":0}`;
+  const text =
+    `${head}${traceIdText}","data":${payload},"meta":{"id":"${idText}${middle}${createdAt}` +
+    `${extensions}},"attempts":0}`;
   if (notPortable && splitsPair(text)) notPortable("surrogate", urn);
   return { text, id, traceId };
 }
 
-/** A string as it stands between its quotes. */
-function escaped(value: string): string {
+/** Escapes a string for JSON, without the enclosing quotes. */
+function escapeString(value: string): string {
   return JSON.stringify(value).slice(1, -1);
 }
 
-/** The text of a new message up to its trace id. */
+/** Returns the head: the envelope's text up to and including the trace id's opening quote. */
 export function headOf(urn: string): string {
   return `{"job":${JSON.stringify(checkedUrn(urn))},"trace_id":"`;
 }
 
-/** From the message's id to its time. */
+/** Returns the middle: the text between the value of `meta.id` and the value of `created_at`. */
 function middleOf(queue: string): string {
   return `","queue":${JSON.stringify(checkedQueue(queue))},"lang":"${SOURCE_LANG}"` +
     `,"schema_version":${SCHEMA_VERSION},"created_at":`;
 }
 
 /**
- * The parts of the last message: a publisher mostly writes the same URN to the same queue. Bench line:
- * `body of a publish`, 0.3 KB.
+ * Caches the head and the middle of the last message, because a publisher usually sends the same
+ * URN to the same queue. The codec benchmark measures this in `body of a publish`, at 0.3 KB.
  */
 export class EncodeMemo {
-  /** Text for the last URN. */
   readonly head: LastText = new LastText(headOf);
-  /** Text for the last queue. */
   readonly middle: LastText = new LastText(middleOf);
 }
 
-/** Remembers the last text it made. */
+/** Memoizes a function from string to string, for its most recent argument only. */
 class LastText {
-  #given: string | null = null;
-  #text = "";
-  readonly #make: (given: string) => string;
+  #lastInput: string | null = null;
+  #lastText = "";
+  readonly #render: (input: string) => string;
 
-  constructor(make: (given: string) => string) {
-    this.#make = make;
+  constructor(render: (input: string) => string) {
+    this.#render = render;
   }
 
-  of(given: string): string {
-    if (given !== this.#given) {
-      this.#text = this.#make(given);
-      this.#given = given;
+  of(input: string): string {
+    if (input !== this.#lastInput) {
+      this.#lastText = this.#render(input);
+      this.#lastInput = input;
     }
-    return this.#text;
+    return this.#lastText;
   }
 }
 
-/** The extension members as they follow the core ones. Contract: C51. */
-function extensionText(
+/** Returns the text that follows the core fields of `meta`: `,"name":…` or `""`. Contract: C51. */
+function encodeExtensions(
   meta: Readonly<Record<string, unknown>>,
   onFault?: (fault: Fault) => void,
 ): string {

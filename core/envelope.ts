@@ -1,10 +1,11 @@
 /**
- * The shape of the wire envelope. Members keep their wire names; everything here is type only.
+ * Types for the _envelope_, the JSON object that carries a message through the broker. Fields keep
+ * the names that they have on the wire.
  *
  * @module
  */
 
-/** A JSON value as `JSON.parse` gives it, and `bigint` where exact integers were asked for. */
+/** A value that `JSON.parse` can return, or a `bigint` if exact integers were requested. */
 export type JsonValue =
   | null
   | boolean
@@ -20,17 +21,17 @@ export type JsonObject = { readonly [key: string]: JsonValue };
 /** The `meta` field: written once by the producer, never changed afterwards. */
 // Contract: C3, C5.
 export interface EnvelopeMeta {
-  /** Identity of this message, a UUID v4; consumers deduplicate on it. */
+  /** The message's unique id, a UUID v4. Consumers use it to detect duplicates. */
   readonly id: string;
-  /** Logical queue the message was published to. */
+  /** The logical queue that the message was published to. */
   readonly queue: string;
-  /** Language of the producer's SDK; `node` for this one. */
+  /** The language of the producer's SDK. This library writes `node`. */
   readonly lang: string;
-  /** Version of the envelope, 1. */
+  /** The version of the envelope format, currently 1. */
   readonly schema_version: number;
-  /** The time of the publish, in Unix milliseconds. */
+  /** When the message was published, in Unix milliseconds. */
   readonly created_at: number;
-  /** Extensions, for instance `ext`. */
+  /** Extension fields, such as `ext`. */
   readonly [extension: string]: unknown;
 }
 
@@ -39,32 +40,32 @@ export interface EnvelopeMeta {
 export interface DeadLetter {
   /** `failed`, `unknown_urn` or `poison`; readers tolerate other values. */
   readonly reason: string;
-  /** Message of the last error, or null. */
+  /** The last error's message, or null. */
   readonly error: string | null;
-  /** Type name of the last error, or null. */
+  /** The name of the last error's type, or null. */
   readonly exception: string | null;
-  /** Time of the dead-lettering, in Unix milliseconds. */
+  /** When the message was dead-lettered, in Unix milliseconds. */
   readonly failed_at: number;
-  /** Queue that the message belonged to. */
+  /** The queue that the message came from. */
   readonly original_queue: string;
-  /** Deliveries so far. */
+  /** The number of deliveries so far. */
   readonly attempts: number;
-  /** Language of the SDK that dead-lettered the message. */
+  /** The language of the SDK that dead-lettered the message. */
   readonly lang: string;
 }
 
-/** One message as it is on the wire. */
+/** A message in its wire format. */
 // Contract: C2, C5.
 export interface Envelope {
-  /** The URN that consumers route on. */
+  /** The URN, which names the message's type. Consumers route on it. */
   readonly job: string;
-  /** The trace id. Messages that this one causes have the same id. */
+  /** The trace id, which is shared by every message that this message causes. */
   readonly trace_id: string;
   /** The payload. */
   readonly data: JsonObject;
   /** Metadata that the producer wrote. */
   readonly meta: EnvelopeMeta;
-  /** Failed or unfinished deliveries so far; 0 on the first. */
+  /** The number of earlier deliveries that failed or did not finish. It starts at 0. */
   readonly attempts: number;
   /** Present only on a dead letter. */
   readonly dead_letter?: DeadLetter;
@@ -72,19 +73,20 @@ export interface Envelope {
   readonly [unknown: string]: unknown;
 }
 
-/** An envelope as it was read: any field may be missing or have another type. */
+/** A received envelope that has not been validated: any field may be missing or of any type. */
 export type IncomingEnvelope = { readonly [member: string]: unknown };
 
-/** A problem in an envelope that is not an error. */
+/** A problem that was tolerated while an envelope was read. */
 // Contract: C25–C27, C32, C33.
 export interface EnvelopeWarning {
   /**
-   * `forbiddenKey`: removed; `urnAlias`: `urn` beside a valid `job`, removed; `jobIgnored`: `job`
-   * is not a string.
+   * - `forbiddenKey`: a forbidden field was removed.
+   * - `urnAlias`: `urn` was removed, because the envelope also has a valid `job`.
+   * - `jobIgnored`: `job` was ignored, because it is not a string.
    */
   readonly code: "forbiddenKey" | "urnAlias" | "jobIgnored";
   /** RFC 6901 pointer to the field. */
   readonly pointer: string;
-  /** One sentence for a log. */
+  /** A one-sentence description, suitable for a log. */
   readonly message: string;
 }

@@ -1,11 +1,11 @@
 /**
- * The error classes and codes of this library. Callers branch on `code` or, where that helps, on
- * the class; `cause` is the error that a client or a handler threw.
+ * This library's error classes and codes. Callers can branch on `code` or on the class. If an error
+ * wraps one that a broker's client or a handler threw, the original is its `cause`.
  *
  * @module
  */
 
-/** Kind of failure of a {@linkcode BabelQueueError}. */
+/** The kind of failure that a {@linkcode BabelQueueError} reports. */
 export type ErrorCode =
   | "invalid_option"
   | "invalid_envelope"
@@ -37,7 +37,7 @@ export type ErrorCode =
 /**
  * The base class of this library's errors. Check `code` for the kind of failure.
  *
- * The message states the action, its target, the limit and the value.
+ * The message states which action failed, on what, and any limit and value involved.
  *
  * @example Branch on the code
  * ```ts
@@ -55,15 +55,15 @@ export type ErrorCode =
  */
 export class BabelQueueError extends Error {
   /**
-   * The name by which other copies of this library know the class. A bundler does not change it.
+   * Identifies the class to other copies of this library. Unlike `name`, it survives bundling.
    *
    * @internal
    */
   static readonly bqName: string = "BabelQueueError";
 
   /**
-   * Lets `instanceof` recognise the errors of another copy of this library, such as a second
-   * bundle. A subclass of the user has no `bqName` of its own, and stays exact.
+   * Lets `instanceof` recognize errors from another copy of this library, such as a second bundle.
+   * A user's subclass has no `bqName` of its own, so it matches only its real instances.
    */
   static override [Symbol.hasInstance](value: unknown): boolean {
     if (Function.prototype[Symbol.hasInstance].call(this, value)) return true;
@@ -74,11 +74,11 @@ export class BabelQueueError extends Error {
     return false;
   }
 
-  /** Kind of failure. */
+  /** The kind of failure. */
   readonly code: ErrorCode;
 
   /**
-   * Makes an error.
+   * Creates an error.
    *
    * @param code The kind of failure.
    * @param message The action that failed, its target, the limit and the value.
@@ -131,7 +131,7 @@ export class InvalidPayloadError extends BabelQueueError {
    *
    * @param urn The URN whose schema was violated.
    * @param violation The first violation, as `<path>: <reason>`.
-   * @param message The whole message; by default made from the other two.
+   * @param message The full error message. By default, it is built from `urn` and `violation`.
    */
   constructor(urn: string, violation: string, message?: string) {
     super("invalid_payload", message ?? `Cannot accept data of '${urn}': ${violation}`);
@@ -162,16 +162,16 @@ export class DecryptError extends BabelQueueError {
   }
 }
 
-/** A text is not a ciphertext: it is not base64, or too short. */
+/** A string cannot be a ciphertext, because it is not base64 or is too short. */
 // Contract: C273.
 export class MalformedCiphertextError extends BabelQueueError {
   /** @internal */
   static override readonly bqName: string = "MalformedCiphertextError";
 
   /**
-   * Reports that a text does not have the form of a ciphertext.
+   * Reports that a string does not have the form of a ciphertext.
    *
-   * @param message What is wrong with the text.
+   * @param message What is wrong with the string.
    */
   constructor(message: string) {
     super("decrypt_failed", message);
@@ -340,15 +340,18 @@ export class DependencyError extends BabelQueueError {
   }
 }
 
-/** The broker may or may not have stored the message: it was sent, and the connection ended or the deadline passed before the confirmation. Publishing again can duplicate it. */
+/**
+ * The broker may or may not have stored the message. It was sent, but the connection closed or the
+ * deadline passed before the broker confirmed it. Publishing it again can create a duplicate.
+ */
 export class PublishUncertainError extends BabelQueueError {
   /** @internal */
   static override readonly bqName: string = "PublishUncertainError";
 
   /**
-   * Reports a message that was sent but not confirmed, so that a repeat can duplicate it.
+   * Reports a message that was sent but not confirmed, so publishing it again can duplicate it.
    *
-   * @param message What was being published where, and what ended the wait.
+   * @param message What was being published to where, and why no confirmation arrived.
    * @param options `cause`: the underlying error.
    */
   constructor(message: string, options?: ErrorOptions) {
@@ -357,7 +360,7 @@ export class PublishUncertainError extends BabelQueueError {
   }
 }
 
-/** Result of one message of a failed `publishMany`. `uncertain` means sent, but not confirmed. */
+/** One message's result in a failed `publishMany`. `uncertain` means sent but not confirmed. */
 export type PublishResult =
   | { readonly status: "confirmed"; readonly id: string }
   | { readonly status: "failed" | "uncertain"; readonly id: string; readonly error: Error };
@@ -379,11 +382,11 @@ export class PublishManyError extends BabelQueueError {
    * @param results One result for each message, in the order given.
    */
   constructor(results: readonly PublishResult[]) {
-    const open = results.filter((result) => result.status !== "confirmed");
-    const first = open[0];
+    const unconfirmed = results.filter((result) => result.status !== "confirmed");
+    const first = unconfirmed[0];
     super(
       "publish_failed",
-      `Cannot publish ${open.length} of ${results.length} messages; the first error: ${
+      `Cannot publish ${unconfirmed.length} of ${results.length} messages; the first error: ${
         first && "error" in first ? first.error.message : "none"
       }`,
       first && "error" in first ? { cause: first.error } : undefined,
@@ -394,14 +397,14 @@ export class PublishManyError extends BabelQueueError {
 }
 
 /**
- * Thrown by a transport when it cannot write the copy or the dead letter that must precede the
- * acknowledgement. The delivery is still unsettled.
+ * Thrown by a transport that cannot write a retry's copy of a message, or its dead letter. That
+ * write must succeed before the original is acknowledged, so the delivery is still unsettled.
  */
 export class SettleWriteError extends BabelQueueError {
   /** @internal */
   static override readonly bqName: string = "SettleWriteError";
 
-  /** True when the message is larger than the broker or the queue allows, so that the same write can never succeed. */
+  /** True if the message is too large for the broker or queue, so this write can never succeed. */
   readonly tooLarge: boolean;
 
   /**
@@ -443,7 +446,7 @@ export class ConnectionError extends BabelQueueError {
   }
 }
 
-/** A handler timed out; the delivery counts as failed, and the late result is ignored. */
+/** A handler timed out. The delivery counts as failed, and any late result is ignored. */
 export class HandlerTimeoutError extends BabelQueueError {
   /** @internal */
   static override readonly bqName: string = "HandlerTimeoutError";
@@ -452,7 +455,7 @@ export class HandlerTimeoutError extends BabelQueueError {
    * Reports that a handler ran past its timeout.
    *
    * @param urn The URN of the message.
-   * @param timeoutMs The timeout that passed, in milliseconds.
+   * @param timeoutMs The timeout that expired, in milliseconds.
    */
   constructor(urn: string, timeoutMs: number) {
     super("handler_timeout", `Cannot finish the handler of '${urn}': it ran past ${timeoutMs} ms`);

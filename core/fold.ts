@@ -1,6 +1,9 @@
 /**
- * The changes that reading makes to a parsed envelope: the alias `urn` becomes `job`, forbidden members go, and
- * each is reported once. Contract: C25–C28, C32.
+ * _Folds_ (normalizes) a received envelope after it has been parsed: renames the alias `urn` to
+ * `job` and removes the fields that the wire contract forbids. Each field that is dropped or
+ * ignored produces one warning. Contract: C25–C28, C32.
+ *
+ * It also has the helpers that the codec uses to inspect parsed values.
  *
  * @module
  */
@@ -9,30 +12,30 @@ import { isBlank } from "./blank.ts";
 import { FORBIDDEN_META } from "./contract.ts";
 import type { EnvelopeWarning, IncomingEnvelope } from "./envelope.ts";
 
-/** An envelope after reading, and the findings to report. */
+/** A normalized envelope, and the warnings that normalizing it produced. */
 export interface Folded {
   readonly envelope: IncomingEnvelope;
   readonly warnings: readonly EnvelopeWarning[];
 }
 
-/** Returns true when a value can be an identity: a string that is not blank. Contract: C45. */
+/** Returns true for a non-blank string, which is what a valid URN must be. Contract: C45. */
 export function isIdentity(value: unknown): value is string {
   return typeof value === "string" && !isBlank(value);
 }
 
-/** A member of a parsed value, never one of its prototype. */
+/** Reads an own property. Returns undefined if it is inherited or `value` is not an object. */
 export function own(value: unknown, name: string): unknown {
   return typeof value === "object" && value !== null && Object.hasOwn(value, name)
     ? (value as Record<string, unknown>)[name]
     : undefined;
 }
 
-/** Returns true when a value is an object and no array. */
+/** Returns true for an object that is not an array. */
 export function isObject(value: unknown): value is Record<string, unknown> {
   return typeof value === "object" && value !== null && !Array.isArray(value);
 }
 
-/** The identity of a parsed envelope: a valid `job`, else a valid `urn`, else empty. Contract: C99. */
+/** Returns `job` if it is valid, otherwise a valid `urn`, otherwise `""`. Contract: C99. */
 export function urnOrEmpty(envelope: unknown): string {
   const job = own(envelope, "job");
   if (isIdentity(job)) return job;
@@ -40,21 +43,21 @@ export function urnOrEmpty(envelope: unknown): string {
   return isIdentity(urn) ? urn : "";
 }
 
-/** Folds a parsed envelope. The argument is not changed; without a fold it is the result. */
+/** Normalizes an envelope without modifying it. If nothing needs to change, no copy is made. */
 export function fold(parsed: IncomingEnvelope): Folded {
   const warnings: EnvelopeWarning[] = [];
-  let envelope = foldIdentity(parsed, warnings);
+  let envelope = foldUrnAlias(parsed, warnings);
   if (Object.hasOwn(envelope, "timestamp")) {
-    envelope = without(envelope, ["timestamp"], "", warnings);
+    envelope = removeForbidden(envelope, ["timestamp"], "", warnings);
   }
   const meta = own(envelope, "meta");
   if (isObject(meta) && FORBIDDEN_META.some((name) => Object.hasOwn(meta, name))) {
-    envelope = { ...envelope, meta: without(meta, FORBIDDEN_META, "/meta", warnings) };
+    envelope = { ...envelope, meta: removeForbidden(meta, FORBIDDEN_META, "/meta", warnings) };
   }
   return { envelope, warnings };
 }
 
-function foldIdentity(parsed: IncomingEnvelope, warnings: EnvelopeWarning[]): IncomingEnvelope {
+function foldUrnAlias(parsed: IncomingEnvelope, warnings: EnvelopeWarning[]): IncomingEnvelope {
   const { job, urn } = { job: own(parsed, "job"), urn: own(parsed, "urn") };
   if (Object.hasOwn(parsed, "job") && typeof job !== "string") {
     warnings.push({
@@ -70,14 +73,14 @@ function foldIdentity(parsed: IncomingEnvelope, warnings: EnvelopeWarning[]): In
       pointer: "/urn",
       message: "Removed field /urn: the message has a job",
     });
-    return removed(parsed, ["urn"]);
+    return omit(parsed, ["urn"]);
   }
-  // Without an identity there is nothing to fold, and the object stays as it came.
+  // Neither field holds a valid URN, so leave the envelope as it arrived.
   if (!isIdentity(urn)) return parsed;
-  return { job: urn, ...removed(parsed, ["urn", "job"]) };
+  return { job: urn, ...omit(parsed, ["urn", "job"]) };
 }
 
-function without(
+function removeForbidden(
   object: IncomingEnvelope,
   names: readonly string[],
   pointer: string,
@@ -92,11 +95,11 @@ function without(
       message: `Removed field ${path}: it is forbidden`,
     });
   }
-  return removed(object, names);
+  return omit(object, names);
 }
 
-/** A copy without some members; `__proto__` is a member like any other. Contract: C73. */
-function removed(object: IncomingEnvelope, names: readonly string[]): Record<string, unknown> {
+/** Copies an object without the named keys. `__proto__` is an ordinary key. Contract: C73. */
+function omit(object: IncomingEnvelope, names: readonly string[]): Record<string, unknown> {
   const copy: Record<string, unknown> = { ...object };
   for (const name of names) delete copy[name];
   return copy;

@@ -1,37 +1,39 @@
 /**
- * Headers travel beside the body, never inside it. This file cleans them, merges them with a
- * broker's own slots, and reads the replay marker. Contract: C199–C205, C303, C304.
+ * Helpers for headers, the string map that is sent alongside a body and never inside it.
+ *
+ * One header is the _replay marker_. A redrive can set it so that handlers skip external side
+ * effects, such as an email that was already sent. Contract: C199–C205, C303, C304.
  *
  * @module
  */
 
-/** A map of headers without a prototype. */
+/** A message's headers, in an object without a prototype. */
 // Contract: C303, C315.
 export type HeaderCarrier = Readonly<Record<string, string>>;
 
-/** Header that marks a replayed message; any value but the empty one counts. */
+/** The header that marks a message as a replay. Any non-empty value counts. */
 // Contract: C199.
 export const HEADER_REPLAY_BYPASS = "bq-replay-bypass";
 
 /**
- * Header of the W3C trace context.
+ * The header that carries the W3C trace context.
  *
  * @internal Exported for the packages of this library.
  */
 export const HEADER_TRACEPARENT = "traceparent";
 
 /**
- * Header of the W3C trace state.
+ * The header that carries the W3C trace state.
  *
  * @internal Exported for the packages of this library.
  */
 export const HEADER_TRACESTATE = "tracestate";
 
 /**
- * Copies a map of headers without entries that have an empty name or an empty or null value; other
- * values are converted to strings.
+ * Copies headers and converts their values to strings. It drops entries with an empty name, or
+ * with an empty or null value.
  *
- * @param headers The map; null and undefined are an empty one.
+ * @param headers The headers. Null and undefined count as no headers.
  * @returns A new map without a prototype.
  * @internal Exported for the packages of this library.
  */
@@ -39,21 +41,21 @@ export const HEADER_TRACESTATE = "tracestate";
 export function sanitizeHeaders(
   headers: Readonly<Record<string, unknown>> | null | undefined,
 ): HeaderCarrier {
-  const clean = emptyHeaders();
-  if (typeof headers !== "object" || headers === null) return clean;
+  const sanitized = emptyHeaders();
+  if (typeof headers !== "object" || headers === null) return sanitized;
   for (const name of Object.keys(headers)) {
     const value = headerText(headers[name]);
-    if (name !== "" && value !== "") clean[name] = value;
+    if (name !== "" && value !== "") sanitized[name] = value;
   }
-  return clean;
+  return sanitized;
 }
 
 /**
- * Merges the broker's copies of envelope fields into the other headers. Such a copy replaces a
- * header of the same name.
+ * Merges a message's headers with the headers in which a transport repeats envelope fields for the
+ * broker. If a name is in both maps, the envelope field wins.
  *
- * @param riders The other headers; they are sanitised.
- * @param contract The copies of envelope fields, used unchanged.
+ * @param riders The message's headers, which are sanitized.
+ * @param contract The copies of envelope fields, which are used unchanged.
  * @returns A new map without a prototype.
  * @internal Exported for the packages of this library.
  */
@@ -66,11 +68,11 @@ export function mergeHeaders(
 }
 
 /**
- * Returns the headers for a dead letter: those of the delivery, without the replay marker. A later
- * redrive must run the side effects, unless it asks to skip them.
+ * Returns the headers for a dead letter: the delivery's headers without the replay marker. The
+ * marker is removed so that a later redrive runs the side effects, unless it asks to skip them.
  *
- * @param headers The headers of the delivery.
- * @returns The same map when it has no marker.
+ * @param headers The delivery's headers.
+ * @returns A copy without the marker, or `headers` itself if it has no marker.
  */
 // Contract: G9a.
 export function recordHeaders(headers: HeaderCarrier): HeaderCarrier {
@@ -80,10 +82,10 @@ export function recordHeaders(headers: HeaderCarrier): HeaderCarrier {
 }
 
 /**
- * Returns true when a message is a replay. A marker of `0` or `false` also means a replay.
+ * Returns true if a message is a replay. Even a marker of `0` or `false` means a replay.
  *
- * @param headers The headers of the delivery.
- * @returns True when the replay marker is there and not empty.
+ * @param headers The delivery's headers.
+ * @returns True if the replay marker is present and not empty.
  */
 // Contract: C199.
 export function isReplay(
@@ -97,7 +99,7 @@ export function isReplay(
 /** Options of {@linkcode bypassExternalEffects}. */
 export interface BypassOptions {
   /**
-   * Called when the effect is skipped, to count or to log it.
+   * Called when the effect is skipped, so that you can count or log that.
    *
    * @default {undefined}
    */
@@ -105,11 +107,11 @@ export interface BypassOptions {
 }
 
 /**
- * Runs an external effect, unless the message is a replay. Wrap effects only: the marker is not
- * authenticated, so authorization, validation and limits must run on a replay too.
+ * Runs an external side effect, unless the message is a replay. Wrap only side effects: the marker
+ * is not authenticated, so authorization, validation and limits must run on a replay too.
  *
- * @param headers The headers of the delivery.
- * @param effect The effect.
+ * @param headers The delivery's headers.
+ * @param effect The function that performs the side effect.
  * @param options The callback for a skipped effect.
  * @returns The result of the effect, or undefined when it was skipped.
  *
@@ -140,7 +142,7 @@ function emptyHeaders(): Record<string, string> {
   return Object.create(null) as Record<string, string>;
 }
 
-/** The text of a header's value; empty when it has none. */
+/** Converts a header value to a string. Returns `""` for null or undefined, or if that throws. */
 function headerText(value: unknown): string {
   if (typeof value === "string") return value;
   if (value === null || value === undefined) return "";

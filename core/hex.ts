@@ -1,11 +1,11 @@
 /**
- * Writes bytes and characters in hexadecimal.
+ * Formats bytes and characters as hexadecimal.
  *
  * @module
  */
 
 /**
- * Returns two lower-case digits for each byte.
+ * Encodes each byte as two lowercase hexadecimal digits.
  *
  * @internal
  */

@@ -1,5 +1,5 @@
 /**
- * HMAC-SHA-256 on WebCrypto.
+ * Signs and verifies bytes with HMAC-SHA-256, using WebCrypto.
  *
  * @module
  */
@@ -13,9 +13,9 @@ function importKey(secret: Bytes, usage: "sign" | "verify"): Promise<CryptoKey> 
 /**
  * Signs bytes with HMAC-SHA-256.
  *
- * @param secret The key; at least one byte.
+ * @param secret The key, which must have at least one byte.
  * @param data The bytes to sign.
- * @returns The 32 bytes of the signature.
+ * @returns The 32-byte signature.
  * @internal Exported for the packages of this library.
  */
 export async function signHmac(
@@ -25,7 +25,7 @@ export async function signHmac(
   return new Uint8Array(await crypto.subtle.sign("HMAC", await importKey(secret, "sign"), data));
 }
 
-/** Returns true when the signature is right. WebCrypto compares in constant time. */
+/** Returns true if the signature is valid. WebCrypto compares it in constant time. */
 export async function verifyHmac(secret: Bytes, data: Bytes, signature: Bytes): Promise<boolean> {
   return await crypto.subtle.verify("HMAC", await importKey(secret, "verify"), signature, data);
 }

@@ -1,5 +1,7 @@
 /**
- * The identity check of a body for consumers that read nothing else.
+ * Checks that a body is well-formed and has an _identity_, that is, a URN to route on. This is a
+ * shortcut for consumers that need nothing else from `readEnvelope`.
+ *
  * @module
  */
 
@@ -7,9 +9,12 @@ import { readEnvelope } from "./reading.ts";
 
 /** Result of {@linkcode identityVerdict}. */
 export interface IdentityVerdict {
-  /** `ok`, `no_identity` or `poison`; the last two are settled in the same way. */
+  /**
+   * `no_identity` means that the body has no URN, and `poison` that it is malformed. A worker
+   * treats both in the same way.
+   */
   readonly verdict: "ok" | "no_identity" | "poison";
-  /** The reason if it is not `ok`; empty otherwise. */
+  /** Why the verdict is not `ok`. It is empty for `ok`. */
   readonly cause: string;
 }
 
@@ -17,8 +22,8 @@ export interface IdentityVerdict {
  * Checks the field types and the URN of a body. It does not check the schema version; do that after
  * an `ok`.
  *
- * @param body The body, bytes or text; the function never throws.
- * @returns The status and its cause.
+ * @param body The body, as bytes or text. The function never throws.
+ * @returns The verdict and its cause.
  *
  * @example Distinguish the three results
  * ```ts

@@ -1,6 +1,12 @@
 /**
- * Writes JSON as `JSON.stringify` does, and refuses what that would silently lose. Contract: C12–C14,
- * C17.
+ * Encodes JSON like `JSON.stringify`, but throws for values that it would silently lose, such as
+ * `NaN` (written as `null`) or a `Map` (written as `{}`). Contract: C12–C14, C17.
+ *
+ * Checking every value of every message would be slow, so `toJson` works in three stages:
+ *
+ * 1. It calls `JSON.stringify`, and looks for signs of loss, such as `null` or `{}` in the text.
+ * 2. If there are any, `isWritable` makes a cheap walk that clears ordinary data.
+ * 3. If doubt remains, `checkEveryValue` makes a full walk, and throws with the bad value's path.
  *
  * @module
  */
@@ -12,7 +18,7 @@ import { type Fault, hasBytes, isShallow, PORTABLE_NESTING } from "./portable.ts
 import { nestsTooDeep } from "./scan.ts";
 import { messageOf, orUndefined } from "./thrown.ts";
 
-/** `JSON.rawJSON`, which no library of types knows yet. */
+/** Declares `JSON.rawJSON`, which the standard type definitions do not include yet. */
 interface RawJson {
   rawJSON(text: string): unknown;
 }
@@ -20,12 +26,13 @@ interface RawJson {
 /**
  * Writes a value as compact JSON. A `bigint` becomes an integer literal.
  *
- * @param value The value.
- * @param pointer RFC 6901 pointer to the value, for messages.
- * @param onFault Called when the value holds bytes, or makes its envelope nest deeper than the .NET SDK reads.
- * @returns The text; undefined for a value that has none, as a function.
- * @throws {BabelQueueError} `invalid_data` for a number that is not finite, an invalid date, a cycle, a
- * function, symbol or undefined in an array, and an object whose contents JSON cannot see, as a `Map`.
+ * @param pointer The value's location in the envelope, as an RFC 6901 pointer such as `/data`. It
+ *   appears in error messages, and its depth counts towards the nesting limits.
+ * @param onFault Called if the value contains bytes, or nests too deeply for the .NET SDK.
+ * @returns The JSON text, or undefined for a value that has none, such as a function.
+ * @throws {BabelQueueError} `invalid_data` for a non-finite number, an invalid date, a cycle, an
+ *   object whose contents JSON cannot see (such as a `Map`), or an array that contains a function,
+ *   a symbol or undefined.
  */
 export function toJson(
   value: unknown,
@@ -36,23 +43,27 @@ export function toJson(
   try {
     text = JSON.stringify(value);
   } catch (cause) {
-    if (!hasBigint(value, pointer)) throw unwritable(pointer, cause);
+    // `JSON.stringify` throws for a `bigint`. A replacer is used only once that has happened.
+    if (!failsOnlyForBigint(value, pointer)) throw unwritable(pointer, cause);
     try {
-      text = JSON.stringify(value, writeBigint);
-    } catch (boxed) {
-      throw unwritable(pointer, boxed);
+      text = JSON.stringify(value, bigintReplacer);
+    } catch (retryError) {
+      throw unwritable(pointer, retryError);
     }
-    return within(text, value, pointer, onFault);
+    return checkNesting(text, value, pointer, onFault);
   }
-  // What JSON.stringify cannot write in an array, and a number that is not finite, becomes null.
-  if (text !== undefined && (hasNull(text) || hasOpaque(text, value)) && !isWritable(value, 0)) {
-    check(value, pointer);
+  // `JSON.stringify` writes `null` for a non-finite number and for an unsupported array element.
+  if (
+    text !== undefined && (hasNull(text) || mayHaveOpaque(text, value)) && !isWritable(value, 0)
+  ) {
+    checkEveryValue(value, pointer);
   }
-  return within(text, value, pointer, onFault);
+  return checkNesting(text, value, pointer, onFault);
 }
 
 /**
- * Refuses what {@linkcode toJson} refuses, but does not write plain data. Bench line: `make + encode`.
+ * Rejects the same values as {@linkcode toJson}, but saves the cost of serializing plain data. The
+ * codec benchmark measures this in `make + encode`.
  *
  * @throws {BabelQueueError} as `toJson` does.
  */
@@ -60,7 +71,7 @@ export function assertWritable(value: object, pointer: string): void {
   try {
     if (isWritable(value, 0)) return;
   } catch (cause) {
-    // A getter has thrown. `toJson` has the error for that, unless its second reading works.
+    // A getter threw. `toJson` reports that too, unless the getter succeeds on a second read.
     toJson(value, pointer);
     throw unwritable(pointer, cause);
   }
@@ -68,9 +79,9 @@ export function assertWritable(value: object, pointer: string): void {
 }
 
 /**
- * Returns true if `JSON.stringify` can write a value and `check` would refuse nothing in it. This
- * walk tracks no path, so it is much cheaper than `check`. It accepts JSON values, valid dates and
- * instances of ordinary classes. False means only that the value needs the full check.
+ * Returns true if `JSON.stringify` can write a value and `checkEveryValue` would accept it. This
+ * walk tracks no path, so it is much cheaper. It accepts JSON values, valid dates and instances of
+ * ordinary classes. False means only that the value needs the full check.
  *
  * @param depth The number of arrays and objects that enclose the value.
  */
@@ -80,7 +91,7 @@ function isWritable(value: unknown, depth: number): boolean {
   if (typeof value === "object") return value === null || isWritableObject(value, depth);
   if (typeof value !== "bigint") return false;
   // Some applications define `BigInt.prototype.toJSON`.
-  const json = toJsonOf(value)?.call(value, "");
+  const json = getToJsonMethod(value)?.call(value, "");
   return typeof json === "string" || Number.isFinite(json);
 }
 
@@ -116,39 +127,42 @@ function isValidDate(value: object): boolean {
 
 /** Returns true if `JSON.stringify` leaves out an object's member that has this value. */
 function isOmitted(value: unknown): boolean {
-  if (typeof value === "function") return toJsonOf(value) === undefined;
+  if (typeof value === "function") return getToJsonMethod(value) === undefined;
   return value === undefined || typeof value === "symbol";
 }
 
-/** Refuses a text that nests deeper than anyone may read. Contract: C68. */
-function within(
+/**
+ * Returns `text`, or throws if it would make the envelope nest deeper than the wire contract
+ * allows. It also reports bytes, and nesting that only .NET rejects, to `onFault`. Contract: C68.
+ */
+function checkNesting(
   text: string | undefined,
   value: unknown,
   pointer: string,
   onFault?: (fault: Fault) => void,
 ): string | undefined {
   if (text === undefined) return text;
-  const above = pointer.split("/").length - 1;
-  // A value within the lower limit needs no check of the higher one.
-  const room = PORTABLE_NESTING - above;
+  const enclosingLevels = pointer.split("/").length - 1;
+  // The .NET limit is the lower one, so a value within it needs no check against `MAX_NESTING`.
+  const portableLevels = PORTABLE_NESTING - enclosingLevels;
   if (onFault) {
     // These walks only warn, so a getter that throws must not fail the publish.
-    if (orUndefined(() => isShallow(value as object, room))) return text;
-    if (orUndefined(() => hasBytes(value, room))) onFault("bytes");
-    if (!nestsTooDeep(text, room)) return text;
+    if (orUndefined(() => isShallow(value as object, portableLevels))) return text;
+    if (orUndefined(() => hasBytes(value, portableLevels))) onFault("bytes");
+    if (!nestsTooDeep(text, portableLevels)) return text;
   }
-  const levels = MAX_NESTING - above;
-  if (!nestsTooDeep(text, levels)) {
+  const maxLevels = MAX_NESTING - enclosingLevels;
+  if (!nestsTooDeep(text, maxLevels)) {
     onFault?.("nesting");
     return text;
   }
   throw new BabelQueueError(
     "invalid_data",
-    `Cannot encode ${pointer || "the envelope"}: it nests deeper than ${levels} containers`,
+    `Cannot encode ${pointer || "the envelope"}: it nests deeper than ${maxLevels} containers`,
   );
 }
 
-/** The error of a value whose own code, or whose shape, `JSON.stringify` cannot take. */
+/** Creates the error for a value that made serialization throw, for example in a getter. */
 export function unwritable(pointer: string, cause: unknown): BabelQueueError {
   return new BabelQueueError(
     "invalid_data",
@@ -158,18 +172,19 @@ export function unwritable(pointer: string, cause: unknown): BabelQueueError {
 }
 
 /**
- * The value that `JSON.stringify` writes in place of one that knows its own JSON, so that it can be
- * looked at before it is written. A value without `toJSON` is given back as it is.
+ * Applies a value's `toJSON` method as `JSON.stringify` would, so that the caller can inspect the
+ * result before it is written. A value without `toJSON` is returned unchanged.
  *
  * @throws {BabelQueueError} `invalid_data` when its `toJSON` throws.
  */
 export function applyToJson(value: unknown, key: string, pointer: string): unknown {
   try {
-    const toJSON = toJsonOf(value);
+    const toJSON = getToJsonMethod(value);
     if (toJSON === undefined) return value;
     const result: unknown = toJSON.call(value, key);
-    if (!isObject(result) || toJsonOf(result) === undefined) return result;
-    // JSON.stringify calls toJSON once, and not again on its result.
+    if (!isObject(result) || getToJsonMethod(result) === undefined) return result;
+    // `JSON.stringify` applies `toJSON` only once. Remove the result's own `toJSON`, or it would
+    // run when the caller serializes the result.
     const { toJSON: _, ...members } = result;
     return members;
   } catch (cause) {
@@ -177,25 +192,26 @@ export function applyToJson(value: unknown, key: string, pointer: string): unkno
   }
 }
 
-/** Function that returns the value to write in place of another. */
-function toJsonOf(value: unknown): ((this: unknown, key: string) => unknown) | undefined {
-  const found = (value as { toJSON?: unknown } | null | undefined)?.toJSON;
-  if (typeof found !== "function") return undefined;
-  return found as (this: unknown, key: string) => unknown;
+function getToJsonMethod(value: unknown): ((this: unknown, key: string) => unknown) | undefined {
+  const method = (value as { toJSON?: unknown } | null | undefined)?.toJSON;
+  if (typeof method !== "function") return undefined;
+  return method as (this: unknown, key: string) => unknown;
 }
 
 function hasNull(text: string): boolean {
-  // Engines look for the first character of a short word, and most texts contain more n than u.
-  // Bench line: `body of a publish`, 2 KB, on Deno and Node.
+  // Engines search for a short string by its first character, and most texts have more `n` than
+  // `u`, so "ull" is ruled out faster. Benchmark: `body of a publish`, 2 KB, on Deno and Node.
   return text.includes("ull") && text.includes("null");
 }
 
 /**
- * Returns true when a text may lack the content of an object of a built-in class: it is written as `{}`, and an
- * error with members that were added to it, or bytes, as members. These are looked for where they mostly
- * stand, since more would cost every message (`body of a publish` in the codec's bench).
+ * Returns true if the value may contain an _opaque_ object: an instance of a built-in class whose
+ * contents JSON does not preserve. Most are written as `{}`, but a typed array, or an error with
+ * added properties, is written with members. Those two are looked for only in the value and its
+ * direct members, where they usually are, because a deeper search would slow down every message
+ * (benchmark: `body of a publish`).
  */
-function hasOpaque(text: string, value: unknown): boolean {
+function mayHaveOpaque(text: string, value: unknown): boolean {
   if (text.includes("{}")) return true;
   for (const key in value as Record<string, unknown>) {
     const member = (value as Record<string, unknown>)[key];
@@ -208,68 +224,78 @@ function isOpaqueWithMembers(value: unknown): boolean {
   return value instanceof Error || ArrayBuffer.isView(value);
 }
 
-/** Built-in classes whose objects JSON writes without their content, by their tags. */
-const OPAQUE = new RegExp(
+/** Matches the `Object.prototype.toString` tags of the opaque built-in classes. */
+const OPAQUE_TAGS = new RegExp(
   "^(Map|Set|WeakMap|WeakSet|WeakRef|Error|DOMException|RegExp|Promise|ArrayBuffer|SharedArrayBuffer|" +
     "DataView|.*Array|.* Iterator|Generator|AsyncGenerator|Headers|FormData|URLSearchParams|Blob|File|" +
     "Request|Response|ReadableStream)$",
 );
 
-/** Name of the class of an object that JSON would write without its content. */
-function opaqueKind(value: object): string | undefined {
+/** Returns the class name of an opaque object, or undefined for any other object. */
+function opaqueClassName(value: object): string | undefined {
   if (Array.isArray(value)) return undefined;
   const tag = Object.prototype.toString.call(value).slice(8, -1);
-  return OPAQUE.test(tag) ? tag : undefined;
+  return OPAQUE_TAGS.test(tag) ? tag : undefined;
 }
 
-/** Returns true when a value that could not be written contains a `bigint` and nothing worse. */
-function hasBigint(value: unknown, pointer: string): boolean {
+/**
+ * Diagnoses a value for which `JSON.stringify` threw. Returns true if its only problem is a
+ * `bigint`. Throws if `checkEveryValue` rejects the value, because that error names the path.
+ */
+function failsOnlyForBigint(value: unknown, pointer: string): boolean {
   try {
-    return check(value, pointer);
+    return checkEveryValue(value, pointer);
   } catch (error) {
     if (error instanceof BabelQueueError) throw error;
     return false;
   }
 }
 
-function writeBigint(_key: string, value: unknown): unknown {
+function bigintReplacer(_key: string, value: unknown): unknown {
   return typeof value === "bigint" ? (JSON as unknown as RawJson).rawJSON(String(value)) : value;
 }
 
-/** A container on the way down. */
-interface Level {
+/** An object or array on the stack of `checkEveryValue`. */
+interface StackFrame {
   readonly value: object;
   readonly keys: readonly string[];
   readonly isArray: boolean;
+  /** The index in `keys` of the next child to visit. */
   next: number;
 }
 
-/** Looks at every value that would be written; returns true when one of them is a `bigint`. */
-function check(root: unknown, pointer: string): boolean {
-  const levels: Level[] = [];
-  const above = new Set<object>();
-  let found = false;
+/**
+ * Walks depth-first through every value that would be written, and throws at the first that JSON
+ * would lose. Returns true if any of the values is a `bigint`.
+ */
+function checkEveryValue(root: unknown, pointer: string): boolean {
+  const stack: StackFrame[] = [];
+  const ancestors = new Set<object>();
+  let hasBigint = false;
   const path = (): string =>
-    pointer + levels.map(({ keys, next }) => `/${escape(keys[next - 1] ?? "")}`).join("");
-  const refuse = (what: string): never => {
-    throw new BabelQueueError("invalid_data", `Cannot encode ${path() || "the envelope"}: ${what}`);
+    pointer + stack.map(({ keys, next }) => `/${escape(keys[next - 1] ?? "")}`).join("");
+  const refuse = (reason: string): never => {
+    throw new BabelQueueError(
+      "invalid_data",
+      `Cannot encode ${path() || "the envelope"}: ${reason}`,
+    );
   };
 
   const refuseOpaque = (value: object): void => {
-    const kind = opaqueKind(value);
-    if (kind === undefined) return;
-    refuse(`JSON has no form of ${article(kind)} ${kind}`);
+    const className = opaqueClassName(value);
+    if (className === undefined) return;
+    refuse(`JSON has no form of ${article(className)} ${className}`);
   };
 
-  const visit = (given: unknown, key: string, inArray: boolean): void => {
-    const value = written(given, key);
+  const visit = (original: unknown, key: string, inArray: boolean): void => {
+    const value = valueToCheck(original, key);
     switch (typeof value) {
       case "number":
         if (!Number.isFinite(value)) refuse(`${value} is not a JSON number`);
         return;
       case "bigint":
         if (!Number.isFinite(Number(value))) refuse("the bigint is beyond the range of a double");
-        found = true;
+        hasBigint = true;
         return;
       case "function":
       case "symbol":
@@ -278,48 +304,48 @@ function check(root: unknown, pointer: string): boolean {
         return;
       case "object":
         if (value === null) {
-          if (given instanceof Date) refuse("the date is invalid");
+          if (original instanceof Date) refuse("the date is invalid");
           return;
         }
-        if (above.has(value)) refuse("the value contains itself");
+        if (ancestors.has(value)) refuse("the value contains itself");
         refuseOpaque(value);
-        if (levels.length >= MAX_NESTING) {
+        if (stack.length >= MAX_NESTING) {
           refuse(`it nests deeper than ${MAX_NESTING} levels`);
         }
-        above.add(value);
-        levels.push(levelOf(value));
+        ancestors.add(value);
+        stack.push(createFrame(value));
     }
   };
 
   visit(root, "", false);
-  for (let level = levels.at(-1); level !== undefined; level = levels.at(-1)) {
-    const key = level.keys[level.next++];
+  for (let frame = stack.at(-1); frame !== undefined; frame = stack.at(-1)) {
+    const key = frame.keys[frame.next++];
     if (key === undefined) {
-      above.delete(level.value);
-      levels.pop();
+      ancestors.delete(frame.value);
+      stack.pop();
     } else {
-      visit((level.value as Record<string, unknown>)[key], key, level.isArray);
+      visit((frame.value as Record<string, unknown>)[key], key, frame.isArray);
     }
   }
-  return found;
+  return hasBigint;
 }
 
 function article(noun: string): string {
   return /^[AEIO]/.test(noun) ? "an" : "a";
 }
 
-function levelOf(value: object): Level {
+function createFrame(value: object): StackFrame {
   const isArray = Array.isArray(value);
-  // An array's holes are written too.
+  // `Object.keys` would skip an array's holes, which `JSON.stringify` writes as `null`.
   const keys = isArray ? Array.from(value, (_, index) => String(index)) : Object.keys(value);
   return { value, keys, isArray, next: 0 };
 }
 
-/** The value that JSON.stringify writes in place of another. */
-function written(value: unknown, key: string): unknown {
+/** Applies `toJSON` and unboxes a number. A boxed string or boolean is safe, and becomes null. */
+function valueToCheck(value: unknown, key: string): unknown {
   let result = value;
   if (typeof value === "bigint" || (typeof value === "object" && value !== null)) {
-    const toJSON = toJsonOf(value);
+    const toJSON = getToJsonMethod(value);
     if (toJSON !== undefined) result = toJSON.call(value, key);
   }
   if (result instanceof Number || result instanceof BigInt) return result.valueOf();
@@ -327,7 +353,7 @@ function written(value: unknown, key: string): unknown {
   return result;
 }
 
-/** A name inside an RFC 6901 pointer. Contract: C53. */
+/** Escapes a key for use in an RFC 6901 pointer. Contract: C53. */
 export function escape(name: string): string {
   return name.replaceAll("~", "~0").replaceAll("/", "~1");
 }

@@ -1,6 +1,10 @@
 /**
- * The layout of a body: where its known members stand in the text, and whether each occurrence is
- * well typed. Contract: C46, C65, C68.
+ * Finds the _layout_ of a body, that is, the positions of the known envelope fields in its JSON
+ * text, and checks the fields' types. The codec uses it to validate and edit bodies of any shape.
+ *
+ * The check works on the text because `JSON.parse` hides two things that the wire contract forbids:
+ * an integer that is written as `1.0`, and a duplicate key whose earlier value has the wrong type.
+ * Contract: C46, C65, C68.
  *
  * @module
  */
@@ -18,13 +22,13 @@ import {
   TOO_DEEP,
 } from "./scan.ts";
 
-/** Required type of a typed member; null always counts as absent. */
+/** A field's required type, worded for error messages. `null` is always allowed, as "absent". */
 type Kind = "a string" | "an object" | "a 64-bit integer";
 
-/** The typed members of an object. */
+/** Maps the names of an object's fields to their required types. */
 export type Kinds = ReadonlyMap<string, Kind>;
 
-/** The typed members of an envelope. */
+/** The required types of an envelope's top-level fields. */
 export const ROOT_KINDS: Kinds = new Map<string, Kind>([
   ["trace_id", "a string"],
   ["data", "an object"],
@@ -51,6 +55,7 @@ const DEAD_LETTER_KINDS: Kinds = new Map<string, Kind>([
   ["lang", "a string"],
 ]);
 
+// The fields whose positions a scan records. It skips all others.
 const ROOT_NAMES = /* @__PURE__ */ namesOf([
   ...ROOT_KINDS.keys(),
   "job",
@@ -60,18 +65,22 @@ const ROOT_NAMES = /* @__PURE__ */ namesOf([
 const META_NAMES = /* @__PURE__ */ namesOf([...META_KINDS.keys(), ...FORBIDDEN_META]);
 const DEAD_LETTER_NAMES = /* @__PURE__ */ namesOf([...DEAD_LETTER_KINDS.keys()]);
 
+/** PHP encodes an empty associative array as `[]`, where the envelope needs `{}`. */
 const EMPTY_LIST_HINT = " but []; PHP's json_encode writes {} for (object) []";
 
 const OPEN_OBJECT = 0x7b;
 const QUOTE = 0x22;
 
-/** Finds the known members of the one object that a body has to be, or returns the reason why there is none. */
+/**
+ * Locates the known top-level fields of a body. If the body is not a single JSON object, returns
+ * the reason as a string. Values are not parsed, so success does not prove that the JSON is valid.
+ */
 export function layoutOf(text: string): ObjectSpan | string {
-  const at = skipSpace(text, 0);
-  if (at === text.length) return "the body is empty";
-  if (text.charCodeAt(at) === 0xfeff) return "the body begins with a byte order mark";
-  if (text.charCodeAt(at) !== OPEN_OBJECT) return "the body is no JSON object";
-  const root = scanObject(text, at, ROOT_NAMES, MAX_NESTING);
+  const start = skipSpace(text, 0);
+  if (start === text.length) return "the body is empty";
+  if (text.charCodeAt(start) === 0xfeff) return "the body begins with a byte order mark";
+  if (text.charCodeAt(start) !== OPEN_OBJECT) return "the body is no JSON object";
+  const root = scanObject(text, start, ROOT_NAMES, MAX_NESTING);
   if (root === TOO_DEEP) return `the body nests deeper than ${MAX_NESTING} levels`;
   if (root === MALFORMED || skipSpace(text, root.end) !== text.length) {
     return "the body is no valid JSON";
@@ -79,81 +88,81 @@ export function layoutOf(text: string): ObjectSpan | string {
   return root;
 }
 
-/** The members of a `meta` value; null when it is not an object. */
+/** Locates the known fields inside `meta`. Returns null if `meta` is not an object. */
 export function metaSpan(text: string, meta: Member): ObjectSpan | null {
-  return nested(text, meta, META_NAMES);
+  return scanNestedObject(text, meta, META_NAMES);
 }
 
-function nested(text: string, member: Member, names: Names): ObjectSpan | null {
+function scanNestedObject(text: string, member: Member, names: Names): ObjectSpan | null {
   if (text.charCodeAt(member.valueStart) !== OPEN_OBJECT) return null;
   const span = scanObject(text, member.valueStart, names, MAX_NESTING);
   return typeof span === "number" ? null : span;
 }
 
-/** The last occurrence of a member, which is the one that counts. */
+/** Finds a field. If its key is duplicated, the last occurrence wins. */
 export function lastMember(span: ObjectSpan, name: string): Member | undefined {
   return span.members.findLast((member) => member.name === name);
 }
 
-/** The value of a member as a string; undefined when it is absent or no string. */
+/** Reads a field's value as a string. Returns undefined if it is absent or not a string. */
 export function stringOf(text: string, member: Member | undefined): string | undefined {
   return member && stringAt(text, member.valueStart, member.valueEnd);
 }
 
-/** The value of a member as an integer; null when it is absent, null or no 64-bit integer literal. */
+/** Reads a field's value as an integer. Returns null if it is absent or not an int64 literal. */
 export function integerOf(text: string, member: Member | undefined): number | null {
   if (member === undefined) return null;
   const literal = text.slice(member.valueStart, member.valueEnd);
   return isInt64(literal) ? Number(literal) : null;
 }
 
-/** Returns the first typed member that has another type, or null. Contract: C46, C65. */
+/** Describes the first field that has the wrong type, or returns null. Contract: C46, C65. */
 export function illTyped(text: string, root: ObjectSpan): string | null {
   for (const member of root.members) {
     const kind = ROOT_KINDS.get(member.name);
-    if (kind !== undefined && !isKind(text, member, kind)) {
+    if (kind !== undefined && !hasKind(text, member, kind)) {
       const isEmptyList = kind === "an object" && text[member.valueStart] === "[" &&
         text[skipSpace(text, member.valueStart + 1)] === "]";
       return `${member.name} is not ${kind}${isEmptyList ? EMPTY_LIST_HINT : ""}`;
     }
-    const inner = kindsInside(member.name);
-    const finding = inner && illTypedInside(text, member, inner);
-    if (finding) return finding;
+    const nestedKinds = kindsInside(member.name);
+    const problem = nestedKinds && findNestedTypeError(text, member, nestedKinds);
+    if (problem) return problem;
   }
   return null;
 }
 
-/** The typed members inside a member of an envelope. */
+/** Returns the required types inside the top-level field `name`, if it has any. */
 export function kindsInside(name: string): Kinds | undefined {
   return name === "meta" ? META_KINDS : name === "dead_letter" ? DEAD_LETTER_KINDS : undefined;
 }
 
-function illTypedInside(
+function findNestedTypeError(
   text: string,
-  outer: Member,
+  parent: Member,
   kinds: Kinds,
 ): string | null {
   const names = kinds === META_KINDS ? META_NAMES : DEAD_LETTER_NAMES;
-  for (const member of nested(text, outer, names)?.members ?? []) {
+  for (const member of scanNestedObject(text, parent, names)?.members ?? []) {
     const kind = kinds.get(member.name);
-    if (kind !== undefined && !isKind(text, member, kind)) {
-      return `${outer.name}.${member.name} is not ${kind}`;
+    if (kind !== undefined && !hasKind(text, member, kind)) {
+      return `${parent.name}.${member.name} is not ${kind}`;
     }
   }
   return null;
 }
 
-function isKind(text: string, { valueStart, valueEnd }: Member, kind: Kind): boolean {
+function hasKind(text: string, { valueStart, valueEnd }: Member, kind: Kind): boolean {
   if (text.startsWith("null", valueStart)) return true;
-  const first = text.charCodeAt(valueStart);
-  if (kind === "a string") return first === QUOTE;
-  if (kind === "an object") return first === OPEN_OBJECT;
+  const firstCode = text.charCodeAt(valueStart);
+  if (kind === "a string") return firstCode === QUOTE;
+  if (kind === "an object") return firstCode === OPEN_OBJECT;
   return isInt64(text.slice(valueStart, valueEnd));
 }
 
-/** Returns true when a number literal is an integer within 64 bits, neither fraction nor exponent. */
+/** Returns true if a literal has no fraction or exponent, and fits in a signed 64-bit integer. */
 function isInt64(literal: string): boolean {
-  // Nineteen digits and a sign; more of them cannot fit, as JSON has no leading zeros.
+  // An int64 has at most 19 digits and a sign. JSON has no leading zeros, so nothing longer fits.
   if (literal.length > 20 || !/^-?[0-9]+$/.test(literal)) return false;
   if (literal.length < 19) return true;
   const value = BigInt(literal);

@@ -1,12 +1,13 @@
 /**
- * Limits on a received body. They are checked in its bytes, before anything is parsed.
+ * Enforces limits on the size and complexity of a received body. The checks run on the raw bytes,
+ * so that a body that would be too costly to parse is never parsed.
  *
  * @module
  */
 
 import { MAX_NESTING } from "./contract.ts";
 
-/** Limits on a received body. A body that exceeds one is poison. */
+/** Limits on a received body. A body that exceeds any of them is treated as a poison message. */
 export interface BodyLimits {
   /**
    * Maximum size, in bytes.
@@ -21,7 +22,7 @@ export interface BodyLimits {
    */
   readonly maxValues?: number;
   /**
-   * Maximum nesting of objects and arrays, the envelope counted as 1. It is at most 1000.
+   * Maximum nesting depth of objects and arrays, with the envelope as level 1. At most 1000.
    *
    * @default {1000}
    */
@@ -29,7 +30,7 @@ export interface BodyLimits {
   readonly maxNesting?: number;
 }
 
-/** The limits where none is set. */
+/** The limits that apply unless the user sets others. */
 export const DEFAULT_LIMITS: Required<BodyLimits> = {
   maxBytes: 67_108_864,
   maxValues: 2_000_000,
@@ -40,17 +41,16 @@ const QUOTE = 0x22;
 const COMMA = 0x2c;
 const SPACE = 0x20;
 const BACKSLASH = 0x5c;
-/** `[` and `]` differ from these in one bit. */
-const OPEN = 0x7b;
-const CLOSE = 0x7d;
+/** `{` and `}`. Setting bit 0x20 maps `[` and `]` to these, so one comparison matches both. */
+const OPEN_BRACE = 0x7b;
+const CLOSE_BRACE = 0x7d;
 
 /**
- * Says which limit a body exceeds. A value takes two bytes with its comma, so a smaller body than twice
- * `maxValues` is not read. The nesting of the contract is left to the reading, which checks it anyway.
+ * Describes the limit that a body exceeds, or returns null. The body need not be valid JSON.
  *
- * @param body The body; it need not be JSON.
- * @param limits The limits.
- * @returns The cause; null within the limits.
+ * Most bodies need no scan. Each value takes at least two bytes, counting its comma, so a body
+ * shorter than twice `maxValues` cannot have too many. The default nesting limit needs no scan
+ * either, because `reading.ts` enforces it anyway.
  */
 export function excessOf(body: Uint8Array, limits: Required<BodyLimits>): string | null {
   const { maxBytes, maxValues, maxNesting } = limits;
@@ -64,7 +64,7 @@ export function excessOf(body: Uint8Array, limits: Required<BodyLimits>): string
   return nesting > maxNesting ? `the body nests deeper than ${maxNesting} levels` : null;
 }
 
-/** Counts the values and the levels of a JSON text. It stops as soon as one of them is past its maximum. */
+/** Counts the values and the nesting depth of JSON. It stops once either exceeds its maximum. */
 export function measure(
   json: Uint8Array,
   maxValues: number,
@@ -73,16 +73,17 @@ export function measure(
   let values = 1;
   let depth = 0;
   let nesting = 0;
-  let opened = false;
-  for (let at = 0; at < json.length; at++) {
-    const byte = json[at]!;
+  let hasJustOpened = false;
+  for (let index = 0; index < json.length; index++) {
+    const byte = json[index]!;
     if (byte <= SPACE) continue;
-    const closes = (byte | 0x20) === CLOSE;
-    if ((byte === COMMA || (opened && !closes)) && ++values > maxValues) break;
-    opened = (byte | 0x20) === OPEN;
-    if (closes) depth--;
-    else if (opened && ++depth > nesting && ++nesting > maxNesting) break;
-    else if (byte === QUOTE) at = closingQuote(json, at);
+    const isClosing = (byte | 0x20) === CLOSE_BRACE;
+    // A value starts after each comma, and after the opening bracket of a non-empty container.
+    if ((byte === COMMA || (hasJustOpened && !isClosing)) && ++values > maxValues) break;
+    hasJustOpened = (byte | 0x20) === OPEN_BRACE;
+    if (isClosing) depth--;
+    else if (hasJustOpened && ++depth > nesting && ++nesting > maxNesting) break;
+    else if (byte === QUOTE) index = findClosingQuote(json, index);
   }
   return { values, nesting };
 }
@@ -97,12 +98,14 @@ export function hasTooManyValues(body: Uint8Array, limits?: BodyLimits): boolean
   return excessOf(body, { ...DEFAULT_LIMITS, maxValues, maxBytes: Infinity }) !== null;
 }
 
-function closingQuote(body: Uint8Array, at: number): number {
+/** Returns the index of the quote that closes the string at `index`, or the body's length. */
+function findClosingQuote(body: Uint8Array, index: number): number {
   for (;;) {
-    at = body.indexOf(QUOTE, at + 1);
-    if (at < 0) return body.length;
-    let first = at;
-    while (body[first - 1] === BACKSLASH) first--;
-    if ((at - first) % 2 === 0) return at;
+    index = body.indexOf(QUOTE, index + 1);
+    if (index < 0) return body.length;
+    let backslashStart = index;
+    while (body[backslashStart - 1] === BACKSLASH) backslashStart--;
+    // The quote is escaped if an odd number of backslashes precedes it.
+    if ((index - backslashStart) % 2 === 0) return index;
   }
 }

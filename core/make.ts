@@ -1,5 +1,6 @@
 /**
- * The checks that making an envelope and encoding a new one share.
+ * Validates and normalizes the inputs of a new message. `EnvelopeCodec.make` and the publisher's
+ * `encodeNew` share these checks, so that both accept the same messages.
  *
  * @module
  */
@@ -10,7 +11,7 @@ import { BabelQueueError, EnvelopeKeyError } from "./errors.ts";
 import { isObject } from "./fold.ts";
 import { applyToJson, escape } from "./json.ts";
 
-/** The URN of a new message, trimmed. Contract: C90. */
+/** Trims the URN, and throws if it is then empty or is not a string. Contract: C90. */
 export function checkedUrn(urn: string): string {
   const job = typeof urn === "string" ? trimAscii(urn) : "";
   if (job === "") {
@@ -19,52 +20,58 @@ export function checkedUrn(urn: string): string {
   return job;
 }
 
-/** On publish, a missing or blank trace id gives a new one. Any other is trimmed. Contract: C91. */
+/** Trims the trace id, or generates a new id if it is missing or blank. Contract: C91. */
 export function traceIdOf(traceId: string | null | undefined, newId: () => string): string {
   return trimAscii(optionalText("traceId", traceId)) || newId();
 }
 
-/** The queue of a new message. Contract: C94. */
+/** Returns the queue's name, or the default if it is missing or empty. Contract: C94. */
 export function checkedQueue(queue: string | undefined): string {
   return optionalText("queue", queue) || DEFAULT_QUEUE;
 }
 
-/** Returns the value of an option, or an empty string when it is absent; any other type would be poison to every reader. */
+/**
+ * Returns a string option, or `""` if it is absent. Throws for any other type, because every
+ * consumer would reject the resulting envelope as poison.
+ */
 function optionalText(name: string, value: unknown): string {
   if (typeof value === "string") return value;
   if (value === undefined || value === null) return "";
-  const what = Array.isArray(value)
+  const description = Array.isArray(value)
     ? "an array"
     : typeof value === "object" || typeof value === "function"
     ? `of type ${typeof value}`
     : String(value);
   throw new BabelQueueError(
     "invalid_envelope",
-    `Cannot make an envelope: '${name}' is ${what}, and must be a string`,
+    `Cannot make an envelope: '${name}' is ${description}, and must be a string`,
   );
 }
 
-/** The payload of a new message, as an object that may be written. Contract: C92, GR-3. */
+/** Returns the payload, which must be a JSON object. Nullish becomes `{}`. Contract: C92, GR-3. */
 export function checkedData(data: object | null | undefined): object {
-  return objectOf(data ?? {}, "data");
+  return toJsonObject(data ?? {}, "data");
 }
 
-/** Returns the object to write as a member that has to be an object. */
-function objectOf(given: unknown, name: string): Record<string, unknown> {
-  const value = applyToJson(given, name, `/${name}`);
+/** Applies any `toJSON` of the envelope field `name`, and throws unless the result is an object. */
+function toJsonObject(input: unknown, name: string): Record<string, unknown> {
+  const value = applyToJson(input, name, `/${name}`);
   if (isObject(value)) return value;
-  const what = Array.isArray(value) ? "an array" : value === null ? "null" : typeof value;
+  const actualType = Array.isArray(value) ? "an array" : value === null ? "null" : typeof value;
   throw new BabelQueueError(
     "invalid_data",
-    `Cannot encode /${name}: it must be a JSON object, not ${what}`,
+    `Cannot encode /${name}: it must be a JSON object, not ${actualType}`,
   );
 }
 
-/** The extensions of `meta` as they are written; none may be named like a member of the contract. Contract: C51, C52. */
+/**
+ * Returns the user's extension fields for `meta`, after any `toJSON`. Throws if an extension has
+ * the name of a core or forbidden field. Contract: C51, C52.
+ */
 export function extensionsOf(
   meta: Readonly<Record<string, unknown>>,
 ): Readonly<Record<string, unknown>> {
-  const extensions = objectOf(meta, "meta");
+  const extensions = toJsonObject(meta, "meta");
   for (const name of Object.keys(extensions)) {
     if (!CORE_META.includes(name) && !FORBIDDEN_META.includes(name)) continue;
     const pointer = `/meta/${escape(name)}`;

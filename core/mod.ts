@@ -1,5 +1,5 @@
 /**
- * The codec: pure functions over an envelope's bytes.
+ * The codec: pure functions that create, read and edit the JSON envelope of a message.
  *
  * @module
  */

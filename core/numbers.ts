@@ -1,23 +1,28 @@
 /**
- * Validates the numbers inside `data` by their literals: one that is not a finite double, and integers that
- * a double cannot represent exactly. Contract: C69, C70.
+ * Finds the numbers in JSON text that `JSON.parse` cannot represent faithfully:
  *
- * Both are rare, so texts without any are recognised first, by tests that know nothing of strings and
- * err on the side of a second look.
+ * - A number that _overflows_ a double, such as `1e400`. Inside `data`, it makes the body invalid.
+ * - A _long integer_, beyond 2^53. It is rounded unless `parseExactly` reads it as a `bigint`.
+ *
+ * Both are rare, so quick tests (`may…`) rule them out first. These tests also see digits inside
+ * strings, so a positive result needs an exact scan to confirm it. Contract: C69, C70.
  *
  * @module
  */
 
 import { endOfString } from "./scan.ts";
 
-/** The beginning of an exponent of three digits, without which only a very long number overflows; of one length, which the engines search fastest. */
+/**
+ * Matches the start of an exponent that may have three digits. Without such an exponent, only a
+ * very long number overflows. The pattern has a fixed length, which engines search fastest.
+ */
 const LONG_EXPONENT = /[0-9][eE][+0-9][0-9][0-9]/g;
 
-/** With exponents below 100, a number of fewer digits than this is finite. */
-const FINITE_DIGITS = 200;
+/** A number with fewer digits than this, and an exponent below 100, is always finite. */
+const MIN_OVERFLOW_DIGITS = 200;
 
-/** An integer beyond 2^53 has as many digits, then the first is a nine; or more. */
-const SAFE_DIGITS = 16;
+/** An integer beyond 2^53 has more digits than this, or exactly this many and starts with a 9. */
+const LONG_INTEGER_DIGITS = 16;
 
 const QUOTE = 0x22;
 const PLUS = 0x2b;
@@ -28,12 +33,11 @@ const NINE = 0x39;
 const UPPER_E = 0x45;
 const LOWER_E = 0x65;
 
-/** Predicate on the numbers of a text. */
-type Question = (literal: string) => boolean;
+type LiteralPredicate = (literal: string) => boolean;
 
-const isInfinite: Question = (literal) => Math.abs(Number(literal)) === Infinity;
+const isInfinite: LiteralPredicate = (literal) => Math.abs(Number(literal)) === Infinity;
 
-const isLongInteger: Question = (literal) =>
+const isLongInteger: LiteralPredicate = (literal) =>
   Math.abs(Number(literal)) > Number.MAX_SAFE_INTEGER && /^-?[0-9]+$/.test(literal);
 
 /** Returns true when a JSON text contains a number that is not a finite double. */
@@ -46,72 +50,76 @@ export function holdsLongInteger(text: string): boolean {
   return someNumber(text, isLongInteger);
 }
 
-/** Returns true when a text may contain a number that is not a finite double; false is certain. */
+/** Quick test for a number that overflows. It has false positives, but no false negatives. */
 function mayOverflow(text: string): boolean {
   LONG_EXPONENT.lastIndex = 0;
   while (LONG_EXPONENT.test(text)) {
     let start = LONG_EXPONENT.lastIndex;
     let end = start;
-    while (isOfNumber(text.charCodeAt(start - 1))) start--;
-    while (isOfNumber(text.charCodeAt(end))) end++;
-    const alone = isBoundary(text.charCodeAt(start - 1)) && isBoundary(text.charCodeAt(end));
-    if (alone && isInfinite(text.slice(start, end))) return true;
+    while (isNumberChar(text.charCodeAt(start - 1))) start--;
+    while (isNumberChar(text.charCodeAt(end))) end++;
+    const isDelimited = isBoundary(text.charCodeAt(start - 1)) && isBoundary(text.charCodeAt(end));
+    if (isDelimited && isInfinite(text.slice(start, end))) return true;
     LONG_EXPONENT.lastIndex = end;
   }
-  return hasManyDigits(text);
+  return hasOverflowingDigitRun(text);
 }
 
 /** Returns true when a text has enough digits in a row to overflow without a long exponent. */
-function hasManyDigits(text: string): boolean {
-  // A run of that many digits cannot hide between two probes.
-  for (let at = FINITE_DIGITS - 1; at < text.length; at += FINITE_DIGITS) {
-    if (!isDigit(text.charCodeAt(at))) continue;
-    let start = at;
+function hasOverflowingDigitRun(text: string): boolean {
+  // Sample one character in every `MIN_OVERFLOW_DIGITS`. A run that long must include a sample.
+  for (let index = MIN_OVERFLOW_DIGITS - 1; index < text.length; index += MIN_OVERFLOW_DIGITS) {
+    if (!isDigit(text.charCodeAt(index))) continue;
+    let start = index;
     while (isDigit(text.charCodeAt(start - 1))) start--;
-    while (isDigit(text.charCodeAt(at))) at++;
-    if (at - start >= FINITE_DIGITS) return true;
+    while (isDigit(text.charCodeAt(index))) index++;
+    if (index - start >= MIN_OVERFLOW_DIGITS) return true;
   }
   return false;
 }
 
-/** Returns true when a body may contain an integer beyond 2^53; false is certain. */
+/** Quick test for an integer beyond 2^53. It has false positives, but no false negatives. */
 export function mayHoldLongInteger(body: Uint8Array | string): boolean {
   return typeof body === "string"
-    ? hasLongRun(body.length, (at) => body.charCodeAt(at))
-    : hasLongRun(body.length, (at) => body[at]);
+    ? hasLongIntegerRun(body.length, (index) => body.charCodeAt(index))
+    : hasLongIntegerRun(body.length, (index) => body[index]);
 }
 
-function hasLongRun(length: number, codeAt: (at: number) => number | undefined): boolean {
-  const half = SAFE_DIGITS / 2;
-  for (let at = SAFE_DIGITS - 1; at < length; at += SAFE_DIGITS) {
-    if (!isDigit(codeAt(at))) continue;
-    // A run that long reaches half its length to at least one side.
-    if (!isDigit(codeAt(at - half)) && !isDigit(codeAt(at + half))) continue;
-    let start = at;
-    let end = at + 1;
+/** Samples every 16th character, and measures the run of digits around each sampled digit. */
+function hasLongIntegerRun(length: number, codeAt: (index: number) => number | undefined): boolean {
+  const half = LONG_INTEGER_DIGITS / 2;
+  for (let index = LONG_INTEGER_DIGITS - 1; index < length; index += LONG_INTEGER_DIGITS) {
+    if (!isDigit(codeAt(index))) continue;
+    // A run of 16 digits extends at least 8 characters to one side of the sample.
+    if (!isDigit(codeAt(index - half)) && !isDigit(codeAt(index + half))) continue;
+    let start = index;
+    let end = index + 1;
     while (isDigit(codeAt(start - 1))) start--;
     while (isDigit(codeAt(end))) end++;
-    if (end - start > SAFE_DIGITS || (end - start === SAFE_DIGITS && codeAt(start) === NINE)) {
+    if (
+      end - start > LONG_INTEGER_DIGITS ||
+      (end - start === LONG_INTEGER_DIGITS && codeAt(start) === NINE)
+    ) {
       const before = codeAt(start - 1);
       if ((before === MINUS || isBoundary(before)) && isBoundary(codeAt(end))) return true;
     }
-    at = end - 1;
+    index = end - 1;
   }
   return false;
 }
 
-/** Tests each number of a JSON text, strings skipped, until the predicate returns true. */
-function someNumber(text: string, question: Question): boolean {
-  for (let at = 0; at < text.length; at++) {
-    const code = text.charCodeAt(at);
+/** Returns true if any number literal in a JSON text satisfies the predicate. Skips strings. */
+function someNumber(text: string, predicate: LiteralPredicate): boolean {
+  for (let index = 0; index < text.length; index++) {
+    const code = text.charCodeAt(index);
     if (code === QUOTE) {
-      at = endOfString(text, at) - 1;
-      if (at < 0) return false;
+      index = endOfString(text, index) - 1;
+      if (index < 0) return false;
     } else if (code === MINUS || isDigit(code)) {
-      const start = at;
-      while (isOfNumber(text.charCodeAt(at))) at++;
-      if (question(text.slice(start, at))) return true;
-      at--;
+      const start = index;
+      while (isNumberChar(text.charCodeAt(index))) index++;
+      if (predicate(text.slice(start, index))) return true;
+      index--;
     }
   }
   return false;
@@ -121,12 +129,12 @@ function isDigit(code: number | undefined): boolean {
   return code !== undefined && code >= ZERO && code <= NINE;
 }
 
-function isOfNumber(code: number): boolean {
+function isNumberChar(code: number): boolean {
   return isDigit(code) || code === LOWER_E || code === UPPER_E || code === DOT ||
     code === MINUS || code === PLUS;
 }
 
-/** Returns true when a number may stand beside this character: white space, or one of `,:[]}`. */
+/** Returns true for a character that can be next to a JSON number: whitespace or one of `,:[]}`. */
 function isBoundary(code: number | undefined): boolean {
   switch (code) {
     case 0x09:
@@ -144,24 +152,25 @@ function isBoundary(code: number | undefined): boolean {
   }
 }
 
-/** The third argument of a reviver, as far as it is used. */
+/** The third argument of a `JSON.parse` reviver. `source` is the value's original text. */
 interface ReviverContext {
   readonly source?: string;
 }
 
 /**
- * Parses a JSON text, integers beyond 2^53 as `bigint`.
+ * Parses JSON text, and returns integers beyond 2^53 as `bigint`.
  *
- * @param text The text.
- * @param sparing True keeps a number that is written with the same digits again.
+ * @param onlyIfLossy If true, an integer stays a `number` if it would be written back with the
+ *   same digits.
  */
-export function parseExactly(text: string, sparing: boolean = false): unknown {
+export function parseExactly(text: string, onlyIfLossy: boolean = false): unknown {
   const revive = (_key: string, value: unknown, context?: ReviverContext): unknown => {
     if (typeof value !== "number" || Math.abs(value) <= Number.MAX_SAFE_INTEGER) return value;
-    // Beyond a double it is poison anyway, and a bigint of millions of digits takes its time.
+    // An overflowing number makes the body invalid anyway, and building a `bigint` from millions
+    // of digits is slow.
     if (!Number.isFinite(value)) return value;
     const source = context?.source;
-    if (sparing && source === String(value)) return value;
+    if (onlyIfLossy && source === String(value)) return value;
     return source !== undefined && /^-?[0-9]+$/.test(source) ? BigInt(source) : value;
   };
   return JSON.parse(text, revive as Parameters<typeof JSON.parse>[1]);

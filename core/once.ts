@@ -1,18 +1,18 @@
 /**
- * Remembers what has been said, so that a warning is given once.
+ * Lets a caller emit each warning only once.
  *
  * @module
  */
 
 /**
- * Tells the first occurrence of each key from the later ones.
+ * Tracks which keys have been seen. Keys are never forgotten.
  *
  * @internal
  */
 export class Once {
   readonly #seen: Set<string> = new Set();
 
-  /** Returns true the first time that it is called with a key. */
+  /** Records a key, and returns true if it had not been seen before. */
   first(key: string = ""): boolean {
     if (this.#seen.has(key)) return false;
     this.#seen.add(key);

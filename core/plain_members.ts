@@ -1,6 +1,10 @@
 /**
- * Reads an envelope whose members are each written as the contract has them, in whatever order, with `meta.ext` or
- * `dead_letter`. Patterns show that they are well typed, so only `data` needs a parse. Contract: C46, C65.
+ * A fast path of `reading.ts` for _plain_ envelopes: each top-level field appears once and is
+ * written in the contract's compact form. The fields may be in any order, and the envelope may have
+ * `meta.ext` or `dead_letter`.
+ *
+ * Each field is matched by a regular expression, which also proves that it has the required type.
+ * So only `data` has to be parsed. Contract: C46, C65.
  *
  * @module
  */
@@ -9,71 +13,77 @@ import { isBlank } from "./blank.ts";
 import type { Cut } from "./cut.ts";
 import type { RoutingFields } from "./routing_fields.ts";
 
-/** Returns the pattern of each member. The first five are required. */
-function memberPatterns(): RegExp[] {
-  const itself = "[ !#-[\\]-\\uffff]";
-  const plain = `"${itself}*"`;
-  const identity = `"(?![ "])${itself}*"`;
-  const text = `"(?:${itself}|\\\\["\\\\/bfnrt]|\\\\u[0-9a-fA-F]{4})*"`;
-  // Fifteen digits are within the safe range.
+/** Builds one sticky pattern per top-level field. The first five fields are required. */
+function buildFieldPatterns(): RegExp[] {
+  // Any character that needs no escape: not a quote, a backslash or a control character.
+  const literalChar = "[ !#-[\\]-\\uffff]";
+  const plainString = `"${literalChar}*"`;
+  const nonBlankString = `"(?![ "])${literalChar}*"`;
+  const anyString = `"(?:${literalChar}|\\\\["\\\\/bfnrt]|\\\\u[0-9a-fA-F]{4})*"`;
+  // An integer of up to 15 digits is always below 2^53.
   const count = "(?:0|[1-9][0-9]{0,14})";
-  const scalar = `${text}|-?${count}|true|false|null`;
-  const upTo = (levels: number): string =>
-    levels === 0
+  const scalar = `${anyString}|-?${count}|true|false|null`;
+  const nestedValue = (maxDepth: number): string =>
+    maxDepth === 0
       ? `(?:${scalar})`
-      : `(?:${scalar}|\\{(?:${text}:${upTo(levels - 1)}(?:,(?=")|(?=\\})))*\\})`;
+      : `(?:${scalar}|\\{(?:${anyString}:${nestedValue(maxDepth - 1)}(?:,(?=")|(?=\\})))*\\})`;
   return [
-    `"job":${identity}`,
-    `"trace_id":${identity}`,
+    `"job":${nonBlankString}`,
+    `"trace_id":${nonBlankString}`,
     '"data":null',
-    `"meta":\\{"id":${plain},"queue":${plain},"lang":${plain},"schema_version":1,` +
-    `"created_at":${count}(?:,"ext":${upTo(3)})?\\}`,
+    `"meta":\\{"id":${plainString},"queue":${plainString},"lang":${plainString},"schema_version":1,` +
+    `"created_at":${count}(?:,"ext":${nestedValue(3)})?\\}`,
     `"attempts":${count}`,
-    `"dead_letter":\\{"reason":${text},"error":(?:${text}|null),"exception":(?:${text}|null),` +
-    `"failed_at":${count},"original_queue":${text},"attempts":${count},"lang":${text}\\}`,
+    `"dead_letter":\\{"reason":${anyString},"error":(?:${anyString}|null),"exception":(?:${anyString}|null),` +
+    `"failed_at":${count},"original_queue":${anyString},"attempts":${count},"lang":${anyString}\\}`,
   ].map((source) => new RegExp(source, "y"));
 }
 
-const PATTERNS = /* @__PURE__ */ memberPatterns();
+const FIELD_PATTERNS = /* @__PURE__ */ buildFieldPatterns();
+/** Indexes into `FIELD_PATTERNS`. Each is also the field's bit position in a mask of fields. */
 const [JOB, TRACE_ID, DATA, META, ATTEMPTS] = [0, 1, 2, 3, 4];
-const REQUIRED = 0b11111;
-/** The second letter of each name, in the order of the patterns. Only `meta` and `dead_letter` share theirs. */
+const REQUIRED_MASK = 0b11111;
+/**
+ * The second letter of each field's name, in the order of the patterns. It identifies the field,
+ * except that `dead_letter` shares its `e` with `meta` and is tested separately.
+ */
 const SECOND_LETTERS = "oraet";
 const DEAD_LETTER = 5;
 
-/** The routing fields of such an envelope. */
+/** The fields of a plain envelope that a worker needs in order to route it. */
 export interface PlainMembers extends RoutingFields {
   readonly attempts: number;
-  /** The envelope with `null` in the place of `data`. */
+  /** The envelope's text, with `null` in place of `data`. */
   readonly around: string;
 }
 
-/** Returns null for an envelope that is written in any other way. */
+/** Reads a plain envelope, given the position of its `data`. Returns null for any other body. */
 export function plainMembersOf(text: string, { dataStart, dataTail }: Cut): PlainMembers | null {
   const around = `${text.slice(0, dataStart)}null${text.slice(text.length - dataTail)}`;
-  let [urn, traceId, metaAt, attempts, seen, at] = ["", "", 0, 0, 0, 0];
+  let [urn, traceId, idStart, attempts, seenMask, pos] = ["", "", 0, 0, 0, 0];
+  // Each iteration matches the field after `pos`, which is at the opening brace or a comma.
   do {
-    const start = at + 1;
-    const member = around.startsWith("de", start + 1)
+    const start = pos + 1;
+    const field = around.startsWith("de", start + 1)
       ? DEAD_LETTER
       : SECOND_LETTERS.indexOf(around.charAt(start + 2));
-    const pattern = PATTERNS[member];
-    if (pattern === undefined || seen & (1 << member)) return null;
+    const pattern = FIELD_PATTERNS[field];
+    if (pattern === undefined || seenMask & (1 << field)) return null;
     pattern.lastIndex = start;
     if (!pattern.test(around)) return null;
-    seen |= 1 << member;
-    at = pattern.lastIndex;
-    if (member === JOB) urn = around.slice(start + '"job":"'.length, at - 1);
-    else if (member === TRACE_ID) traceId = around.slice(start + '"trace_id":"'.length, at - 1);
-    else if (member === META) metaAt = start + '"meta":{"id":"'.length;
-    else if (member === ATTEMPTS) attempts = Number(around.slice(start + '"attempts":'.length, at));
-    else if (member === DATA && at !== dataStart + "null".length) return null;
-  } while (around[at] === ",");
-  const isWhole = around[0] === "{" && around[at] === "}" && at === around.length - 1;
-  if (!isWhole || (seen & REQUIRED) !== REQUIRED) return null;
-  const idEnd = around.indexOf('"', metaAt);
-  const queueAt = idEnd + '","queue":"'.length;
-  const queue = around.slice(queueAt, around.indexOf('"', queueAt));
-  const messageId = around.slice(metaAt, idEnd);
+    seenMask |= 1 << field;
+    pos = pattern.lastIndex;
+    if (field === JOB) urn = around.slice(start + '"job":"'.length, pos - 1);
+    else if (field === TRACE_ID) traceId = around.slice(start + '"trace_id":"'.length, pos - 1);
+    else if (field === META) idStart = start + '"meta":{"id":"'.length;
+    else if (field === ATTEMPTS) attempts = Number(around.slice(start + '"attempts":'.length, pos));
+    else if (field === DATA && pos !== dataStart + "null".length) return null;
+  } while (around[pos] === ",");
+  const isFullyMatched = around[0] === "{" && around[pos] === "}" && pos === around.length - 1;
+  if (!isFullyMatched || (seenMask & REQUIRED_MASK) !== REQUIRED_MASK) return null;
+  const idEnd = around.indexOf('"', idStart);
+  const queueStart = idEnd + '","queue":"'.length;
+  const queue = around.slice(queueStart, around.indexOf('"', queueStart));
+  const messageId = around.slice(idStart, idEnd);
   return { urn, traceId, messageId, metaQueue: isBlank(queue) ? null : queue, attempts, around };
 }

@@ -1,5 +1,15 @@
 /**
- * The client: publishing, handling, and the life of both.
+ * Defines `BabelQueue`, the client with which applications publish and consume messages.
+ *
+ * The class is a facade. Its constructor wires these parts together, and most methods delegate:
+ *
+ * - `Connection` opens the _transport_, the adapter for one broker, on first use.
+ * - `Publisher` validates, encodes and sends messages.
+ * - `Router` maps each _URN_, the name of a message type, to its handler.
+ * - `WorkerPool` starts and stops the workers, one for each queue that is consumed.
+ * - `EventHub` delivers events to the application and to plugins.
+ * - The optional _companion_ is a Redis or SQL store for features that the broker does not have,
+ *   such as schedules and cancelable messages. The client reaches it through a `CompanionLink`.
  *
  * @module
  */
@@ -94,9 +104,9 @@ import { WorkerPool } from "./worker/worker_pool.ts";
  * ```
  */
 export class BabelQueue implements AsyncDisposable {
-  /** The transport. */
+  /** The transport that was passed to the constructor. */
   readonly transport: Transport;
-  /** For the tools of this library, such as the outbox. Applications do not need it. */
+  /** Used by other parts of this library, such as the outbox. Applications do not need it. */
   readonly internals: ClientInternals;
   readonly #options: ResolvedOptions;
   readonly #hub: EventHub;
@@ -105,26 +115,28 @@ export class BabelQueue implements AsyncDisposable {
   readonly #publisher: Publisher;
   readonly #router: Router = new Router();
   readonly #inspection: Inspection;
-  readonly #plugins: AddedPlugins = new Map();
+  /** Records the plugins that should be added only once, in order to warn about duplicates. */
+  readonly #addedPlugins: AddedPlugins = new Map();
   readonly #runner: HandlerRunner;
   readonly #pool: WorkerPool;
   readonly #companion: CompanionSlot | undefined;
+  /** Set by the first call of `close`. `#isClosed` becomes true at the end of that shutdown. */
   #closing: Promise<void> | undefined;
-  #closed = false;
+  #isClosed = false;
 
   /**
    * Creates a client that publishes and consumes messages. It connects on first use.
    *
-   * In a worker, set `retry` and `deadLetter`: by default a failed message is retried at once, and
-   * most brokers drop it after the last attempt. A message can arrive twice, so make handlers safe
-   * to repeat.
+   * In a worker, set `retry` and `deadLetter`. By default a failed message is retried immediately,
+   * and most brokers drop it after the last attempt. A message can arrive twice, so make handlers
+   * safe to repeat.
    *
    * @param transport The transport of the broker. The client owns it, and `close` disconnects it.
-   * @param options The options that differ from the defaults.
+   * @param options Overrides for the default options.
    * @throws {BabelQueueError} `invalid_option` for an invalid option.
    */
   constructor(transport: Transport, options?: BabelQueueOptions);
-  /** Creates a client on a transport of the deprecated type `Transport` from `@bq/core`. */
+  /** Creates a client from a transport of the deprecated type `Transport` in `@bq/core`. */
   constructor(transport: DeprecatedTransport, options?: BabelQueueOptions);
   constructor(transport: unknown, options: BabelQueueOptions = {}) {
     assertTransport(transport);
@@ -133,13 +145,15 @@ export class BabelQueue implements AsyncDisposable {
     assertFair(this.#options, transport, Boolean(this.#options.companion));
     const { clock, random, onEvent, queue, limits, maxAttempts, stallAfterMs } = this.#options;
     this.transport = transport;
-    const deadLetterSet = options.deadLetter !== undefined ||
+    // Unless the user has chosen for or against dead letters, a worker may warn when it starts.
+    const hasDeadLetterChoice = options.deadLetter !== undefined ||
       this.#options.deadLetterQueue !== undefined || options.onUnknownUrn === "dead_letter";
     this.#hub = new EventHub(onEvent, clock);
     this.#deadlines = new Deadlines(clock);
     this.#connection = new Connection(transport, clock, random, this.#hub);
     const [connection, deadlines] = [this.#connection, this.#deadlines];
     const emit = (event: BabelQueueEvent): void => this.#hub.emit(event);
+    // Adapts `policy` and `subscribe`, in case the transport implements the deprecated interface.
     const consuming = consumingSide(transport);
     const companion = this.#companion = this.#options.companion
       ? companionSlot(this.#options.companion, {
@@ -173,8 +187,8 @@ export class BabelQueue implements AsyncDisposable {
       queue,
       companion: companion?.ready,
       companionNow: () => companion?.link,
-      handleInside: (around, message, handler, given) =>
-        this.#addHandler(message, handler, given, false, around),
+      handleInside: (around, message, handler, handleOptions) =>
+        this.#addHandler(message, handler, handleOptions, false, around),
       beforeEnd: (listener) => void (this.#runner.beforeEnd = listener),
       definedQueues: () => this.#router.queuesOfDefinitions,
       random,
@@ -183,16 +197,18 @@ export class BabelQueue implements AsyncDisposable {
       deadLetterQueueOf: (name) => deadLetterQueueOf(name, transport.policy, this.#options),
       emit,
       assertPushable: () => assertPushable(this.#options),
-      consumeFrom: (source, given) => this.#pool.consumeFrom(source, given),
+      consumeFrom: (source, consumeOptions) => this.#pool.consumeFrom(source, consumeOptions),
       endIfWaiting: (name) => this.#pool.endIfWaiting(name),
       sendEncoded: this.#publisher.sendEncoded.bind(this.#publisher),
-      publishInto: (write, message, data, given, createdAtMs) =>
-        this.#publisher.publish(message, data, given, write, createdAtMs),
+      publishInto: (write, message, data, publishOptions, createdAtMs) =>
+        this.#publisher.publish(message, data, publishOptions, write, createdAtMs),
     };
     this.#pool = new WorkerPool({
+      // With a companion, workers subscribe through its link, for features such as fair queues.
       transport: companion === undefined ? consuming : {
         policy: consuming.policy,
-        subscribe: async (name, given) => await (await companion.ready).subscribe(name, given),
+        subscribe: async (name, subscribeOptions) =>
+          await (await companion.ready).subscribe(name, subscribeOptions),
       },
       companion,
       options: this.#options,
@@ -206,17 +222,17 @@ export class BabelQueue implements AsyncDisposable {
       countWaiting: async (name) => (await sizeOf(this.#inspection, name)).ready,
       supportsFairOption: (name) => obstacleToFairness(transport, name) === undefined,
       runner: this.#runner,
-    }, deadLetterSet);
+    }, hasDeadLetterChoice);
   }
 
   /**
    * Opens and checks the connection. Publishes and workers connect automatically, so call this only
    * to detect a failure early. It retries for 30 s, or until the signal is aborted.
    *
-   * @param options `signal` ends the wait.
-   * @throws {ConnectionError} the error of the last try. A fatal error is thrown immediately.
+   * @param options `signal` aborts the wait.
+   * @throws {ConnectionError} the error of the last attempt. A fatal error is thrown immediately.
    *
-   * @example Fail at the start if the broker is down
+   * @example Fail at startup if the broker is down
    * ```ts
    * import { BabelQueue, memory } from "@bq/core";
    * import assert from "node:assert/strict";
@@ -233,19 +249,20 @@ export class BabelQueue implements AsyncDisposable {
   }
 
   /**
-   * Publishes one message and waits for the broker's confirmation; connects on first use.
+   * Publishes one message and waits for the broker's confirmation. It connects on first use.
    *
    * @param message The URN, or a definition whose schema the data must satisfy.
-   * @param data The payload, a JSON object; a `bigint` is written as an integer.
-   * @param options Queue, key, delay, headers, trace, deadline.
-   * @returns `meta.id` of the message.
+   * @param data The payload, a JSON object. A `bigint` is written as an integer.
+   * @param options The queue, key, delay, headers, trace and deadline.
+   * @returns The message's `meta.id`.
    * @throws {InvalidPayloadError} when the data does not satisfy the schema.
-   * @throws {PublishUncertainError} when it was sent and not confirmed: the broker may have it.
+   * @throws {PublishUncertainError} when the message was sent but not confirmed, so the broker may
+   *   have it.
    * @throws {BabelQueueError} `invalid_data`, `invalid_envelope`, `invalid_option`, `unsupported`
-   *   (a delay that the transport does not support), `publish_failed`, `connection`, `closed`: the
-   *   broker does not have it.
+   *   (a delay that the transport does not support), `publish_failed`, `connection` or `closed`. In
+   *   these cases the broker does not have the message.
    *
-   * @example Later, on another queue
+   * @example Publish with a delay, to another queue
    * ```ts
    * import { BabelQueue, memory } from "@bq/core";
    * import assert from "node:assert/strict";
@@ -278,13 +295,13 @@ export class BabelQueue implements AsyncDisposable {
    *
    * @param items The messages.
    * @param options Timeout and signal for the whole call.
-   * @returns `meta.id` of each.
-   * @throws {PublishManyError} when some were not confirmed; `results` has the result of each
-   *   message.
-   * @throws {BabelQueueError} as `publish`, for the first message that is not valid; the error
-   *   includes its index, as in `items[3]`.
+   * @returns The `meta.id` of each message.
+   * @throws {PublishManyError} when some messages were not confirmed. Its `results` has the result
+   *   of each message.
+   * @throws {BabelQueueError} the same errors as `publish`, for the first invalid message. The
+   *   error includes the message's index, as in `items[3]`.
    *
-   * @example A mail for each user
+   * @example Send an email to each user
    * ```ts
    * import { BabelQueue, memory } from "@bq/core";
    * import assert from "node:assert/strict";
@@ -308,10 +325,10 @@ export class BabelQueue implements AsyncDisposable {
   /**
    * Publishes bytes unchanged, without an envelope. Use it for bridges, tools and tests.
    *
-   * @param queue Queue to publish to.
-   * @param body The bytes.
-   * @param options Key, delay, headers, deadline.
-   * @throws {BabelQueueError} as `publish`.
+   * @param queue The queue to publish to.
+   * @param body The message body.
+   * @param options The key, delay, headers and deadline.
+   * @throws {BabelQueueError} the same errors as `publish`.
    */
   publishRaw(queue: string, body: Uint8Array, options?: PublishRawOptions): Promise<void> {
     return this.#publisher.publishRaw(queue, body, options);
@@ -321,13 +338,13 @@ export class BabelQueue implements AsyncDisposable {
    * Cancels a delayed message that was published with `cancelable: true`.
    *
    * @param messageId `meta.id` of the message, as returned by `publish`.
-   * @param options `signal` ends the wait.
+   * @param options `signal` aborts the wait.
    * @returns True if the message was cancelled, and so will never be delivered. False if it is
    *   being sent or was already sent to the broker, or was not published as cancelable.
    * @throws {BabelQueueError} `unsupported` without the option `companion`; `connection` when the
    *   companion is down.
    *
-   * @example Take back a reminder
+   * @example Cancel a reminder
    * ```ts
    * import { BabelQueue, memory } from "@bq/core";
    * import assert from "node:assert/strict";
@@ -343,20 +360,21 @@ export class BabelQueue implements AsyncDisposable {
    */
   async cancel(messageId: string, options: SignalOptions = {}): Promise<boolean> {
     const { signal } = checkOptions(options, { signal: abortSignal });
-    return await (await this.#link("cancel")).cancel(messageId, signal);
+    return await (await this.#requireCompanion("cancel")).cancel(messageId, signal);
   }
 
   /**
-   * Publishes a message at each tick of a rule. Declare it at the start of every instance: each
-   * tick is published once, and after downtime one message is published for all missed ticks. It
-   * needs the client's option `companion`.
+   * Publishes a message on a recurring schedule. Declare the schedule whenever an instance starts.
+   * Each due time (a _tick_) is published once, and after downtime one message is published for all
+   * missed ticks. It requires the client option `companion`.
    *
-   * @param name The name of the schedule in the companion. The latest declaration of a name wins.
-   * @param rule `{ everyMs }`, or a `Cron` of the library `croner`.
-   * @param message The URN, or a definition.
+   * @param name The schedule's name in the companion. The latest declaration of a name wins.
+   * @param rule `{ everyMs }`, or a `Cron` from the `croner` library.
+   * @param message The URN, or a message definition.
    * @param data The payload of each tick.
-   * @param options Queue, key, headers, meta and `overlap`.
-   * @throws {BabelQueueError} as `publish`; `unsupported` without the option `companion`.
+   * @param options The queue, key, headers, meta and `overlap`.
+   * @throws {BabelQueueError} the same errors as `publish`, and `unsupported` without the option
+   *   `companion`.
    *
    * @example Every five minutes, and every night
    * ```ts
@@ -378,19 +396,19 @@ export class BabelQueue implements AsyncDisposable {
     options: ScheduleOptions = {},
   ): Promise<void> {
     const queue = options?.queue ?? queueOf(message);
-    const given = queue === undefined ? options : { ...options, queue };
-    const declared = { name, rule, message, data, options: given } as DeclaredSchedule;
-    await (await this.#link("schedule")).scheduler.schedule(declared, this.internals);
+    const optionsWithQueue = queue === undefined ? options : { ...options, queue };
+    const declared = { name, rule, message, data, options: optionsWithQueue } as DeclaredSchedule;
+    await (await this.#requireCompanion("schedule")).scheduler.schedule(declared, this.internals);
   }
 
   /**
    * Removes a schedule for all instances, until one of them declares it again.
    *
-   * @param name As given to `schedule`.
-   * @returns False when there was no such schedule.
-   * @throws {BabelQueueError} as `cancel`.
+   * @param name The name that was passed to `schedule`.
+   * @returns False if there was no such schedule.
+   * @throws {BabelQueueError} the same errors as `cancel`.
    *
-   * @example End a schedule
+   * @example Remove a schedule
    * ```ts
    * import { BabelQueue, memory } from "@bq/core";
    * import assert from "node:assert/strict";
@@ -402,26 +420,27 @@ export class BabelQueue implements AsyncDisposable {
    * ```
    */
   async unschedule(name: string): Promise<boolean> {
-    return await (await this.#link("unschedule")).scheduler.unschedule(name);
+    return await (await this.#requireCompanion("unschedule")).scheduler.unschedule(name);
   }
 
-  #link(verb: string): Promise<CompanionLink> {
+  /** Returns the companion link. Throws if the client is closed or has no companion. */
+  #requireCompanion(verb: string): Promise<CompanionLink> {
     this.#connection.throwIfClosed();
     if (this.#companion !== undefined) return this.#companion.ready;
-    const text = `Cannot ${verb} a message without the option 'companion'`;
-    throw new BabelQueueError("unsupported", text);
+    const errorMessage = `Cannot ${verb} a message without the option 'companion'`;
+    throw new BabelQueueError("unsupported", errorMessage);
   }
 
   /**
-   * Registers the handler of a URN. Returning acknowledges the message; throwing retries it, and
-   * dead-letters or drops it at the last attempt.
+   * Registers the handler for a URN. If the handler returns, the message is acknowledged. If it
+   * throws, the message is retried, and after the last attempt it is dead-lettered or dropped.
    *
-   * If another producer left out `data`, the handler of a plain URN gets null, unless the client's
-   * option `strict` is on.
+   * If another producer omitted `data`, a handler that was registered with a plain URN receives
+   * null, unless the client option `strict` is on.
    *
    * @param message The URN, or a definition whose schema gives the data's type.
-   * @param handler Gets the data and the context.
-   * @param options Queue, attempts, retries, timeout, exact integers.
+   * @param handler Called with the message's data and context.
+   * @param options The queue, attempts, retries, timeout and exact integers.
    * @returns This client.
    * @throws {BabelQueueError} `duplicate_handler`, `invalid_option`, or `closed` after `close()`.
    *
@@ -441,12 +460,16 @@ export class BabelQueue implements AsyncDisposable {
    * await bq.close();
    * ```
    */
-  // Contract: C48a.
-  // One signature, and `NoInfer`: a wrong handler then gets one error, which names the member.
-  // The first condition tells a generic wrapper the data of a plain URN. Only `any` meets the last:
-  // a message or a schema without a type takes every handler. Only one member may remain callable, or
-  // `bun check` gives the parameters no type. Nothing matches `{ call: never }`; with `never` in its
-  // place, a generic definition would get both signatures.
+  // Missing `data` reaches the handler as null. Contract: C48a.
+  //
+  // There is one signature with `NoInfer` rather than overloads, so that a wrongly typed handler
+  // gets a single compiler error, which names the member at fault. In the type of `handler`:
+  //
+  // - The first conditional type gives a generic wrapper the data type of a plain URN.
+  // - Only `any` satisfies the last one, so an untyped message or schema accepts every handler.
+  // - Only one member of the union may remain callable, or `bun check` leaves the handler's
+  //   parameters untyped. `{ call: never }` matches nothing. With a plain `never` in its place, a
+  //   generic definition would get both signatures.
   handle<Input = JsonObject, Output = Input, Message = unknown>(
     message: Message & (string | MessageDefinition<Input, Output>),
     handler:
@@ -461,17 +484,17 @@ export class BabelQueue implements AsyncDisposable {
   }
 
   /**
-   * Registers a handler that gets several messages of a URN in one call, which uses one handler
-   * slot. Each message has its own attempts, lease and plugins. `item.fail(error)` fails one of
-   * them, and throwing fails all.
+   * Registers a handler that receives several messages of one URN in a single call, which counts
+   * once towards `concurrency`. Each message has its own attempts and lease, and passes through the
+   * plugins on its own. `item.fail(error)` fails one message, and throwing fails them all.
    *
    * @param message The URN, or a definition whose schema gives the data's type.
-   * @param handler Gets the items, in the order in which they arrived.
-   * @param options `maxSize`, `maxWaitMs`, and those of `handle`.
+   * @param handler Called with the items, in the order in which they arrived.
+   * @param options `maxSize`, `maxWaitMs`, and the options of `handle`.
    * @returns This client.
-   * @throws {BabelQueueError} as `handle`.
+   * @throws {BabelQueueError} the same errors as `handle`.
    *
-   * @example Store up to 100 rows at once
+   * @example Store up to 100 rows at a time
    * ```ts
    * import { BabelQueue, memory } from "@bq/core";
    * import assert from "node:assert/strict";
@@ -503,23 +526,25 @@ export class BabelQueue implements AsyncDisposable {
 
   #addHandler(...route: Parameters<Router["add"]>): void {
     if (this.#closing) throw closedError("add a handler", "the client is closed");
-    const { urn, retry: { baseMs = 0, maxMs: ownMaxMs } = {} } = this.#router.add(...route);
+    const { urn, retry: { baseMs = 0, maxMs: handlerMaxMs } = {} } = this.#router.add(...route);
     const { maxMs } = this.#options.retry;
-    if (ownMaxMs === undefined && maxMs > 0 && baseMs > maxMs) {
+    if (handlerMaxMs === undefined && maxMs > 0 && baseMs > maxMs) {
       const message = `the retry.baseMs of '${urn}', ${baseMs}, is cut to the client's ` +
         `retry.maxMs of ${maxMs}; give the handler its own, or 'maxMs: 0' for no cap`;
       this.#hub.emit({ level: "warn", type: "warning", code: "delayCut", message });
     }
+    // `route` is `[message, handler, options, …]`. If the options or the definition name a queue, a
+    // `run` that is already in progress may not be consuming that queue.
     if ((route[2].queue ?? queueOf(route[0])) !== undefined) this.#pool.warnOfUnread();
   }
 
   /**
-   * Adds a plugin around every publish, every handler, or both; the first one is outermost. It
-   * applies to publishes and handlers that start after this call.
+   * Adds a plugin that wraps every publish, every handler, or both. The plugin that was added first
+   * is outermost. A plugin applies to publishes and handlers that start after this call.
    *
-   * @param plugin A plugin; a function wraps only handlers.
+   * @param plugin A plugin, or a middleware function, which wraps only handlers.
    * @returns This client.
-   * @throws {BabelQueueError} `invalid_option` when it is neither.
+   * @throws {BabelQueueError} `invalid_option` when the argument is neither.
    *
    * @example Log each message
    * ```ts
@@ -541,25 +566,31 @@ export class BabelQueue implements AsyncDisposable {
    */
   use(plugin: Plugin | Middleware | Omit<Plugin, "attach">): this {
     const { emit } = this.internals;
-    let added = pluginOf(plugin);
+    let normalized = pluginOf(plugin);
     if (typeof plugin === "function") {
-      // The outer wrapper hides the function's parameters, so the watch goes inside it.
-      added = pluginOf(warningOfData(watchMiddleware(added, plugin, emit), plugin.name, emit));
+      // `watchMiddleware` inspects the parameters of the user's function. The `warningOfData`
+      // wrapper would hide them, so that wrapper goes on the outside.
+      normalized = pluginOf(
+        warningOfData(watchMiddleware(normalized, plugin, emit), plugin.name, emit),
+      );
     }
-    attachPlugin(added, { transport: this.transport.name, emit });
-    const watcher = watcherFor(added, this.#plugins, emit);
-    if (watcher !== undefined) this.use(watcher);
+    attachPlugin(normalized, { transport: this.transport.name, emit });
+    // Some built-in plugins can do harm if added twice. A watcher plugin then warns if they do.
+    const duplicateWatcher = watcherFor(normalized, this.#addedPlugins, emit);
+    if (duplicateWatcher !== undefined) this.use(duplicateWatcher);
     // A message that is already running keeps the plugins that it started with.
-    addPlugin(this.#runner, added, this.internals);
-    if (added.event) this.#hub.observe((event) => added.event!(event), isOwnObserver(added.event));
-    this.#publisher.use(watchPublish(added, emit));
+    addPlugin(this.#runner, normalized, this.internals);
+    if (normalized.event) {
+      this.#hub.observe((event) => normalized.event!(event), isOwnObserver(normalized.event));
+    }
+    this.#publisher.use(watchPublish(normalized, emit));
     return this;
   }
 
   /**
    * Consumes messages until `signal`, `stop()` or `close()` stops the worker.
    *
-   * @param options Queues, concurrency, signals.
+   * @param options The queues, concurrency and signals.
    * @throws {BabelQueueError} `invalid_option`, `closed`, or when this client is already
    *   consuming one of the queues.
    * @throws {ConnectionError} when the transport has a fatal error.
@@ -577,21 +608,23 @@ export class BabelQueue implements AsyncDisposable {
    * ```
    */
   async run(options: RunOptions = {}): Promise<void> {
-    const [given, wanted] = workersOfRun(options, this.#options, this.transport);
-    announceRun(given.signal, this);
-    const workers = this.#pool.start(wanted);
-    await this.#pool.run(workers, given.signal, given.forceSignal);
+    const [checkedOptions, workerOptions] = workersOfRun(options, this.#options, this.transport);
+    // A signal from `shutdownSignal()` keeps track of the clients that it will stop.
+    announceRun(checkedOptions.signal, this);
+    const workers = this.#pool.start(workerOptions);
+    await this.#pool.run(workers, checkedOptions.signal, checkedOptions.forceSignal);
   }
 
   /**
-   * Handles messages until the first empty receive, or until it has received `maxMessages`.
-   * It also ends at a `pause`, and when a dependency has failed or the circuit has been open for 30 s.
+   * Handles messages until a receive returns nothing, or until `maxMessages` have been received.
+   * It also returns on a `pause`, and when a dependency has failed or the circuit has been open for
+   * 30 s.
    *
-   * @param options Queue, limits.
-   * @returns The counts of the outcomes.
-   * @throws as `run`.
+   * @param options The queue and limits.
+   * @returns The number of messages with each outcome.
+   * @throws the same errors as `run`.
    *
-   * @example Handle what waits, and end
+   * @example Handle the waiting messages, then return
    * ```ts
    * import { BabelQueue, memory } from "@bq/core";
    * import assert from "node:assert/strict";
@@ -605,18 +638,18 @@ export class BabelQueue implements AsyncDisposable {
    * ```
    */
   async consume(options: ConsumeOptions = {}): Promise<ConsumeResult> {
-    const [given, wanted] = workerOfConsume(options, this.#options, this.transport);
-    announceRun(given.signal, this);
-    const [worker] = this.#pool.start([wanted]);
-    await this.#pool.run([worker!], given.signal);
+    const [checkedOptions, workerOptions] = workerOfConsume(options, this.#options, this.transport);
+    announceRun(checkedOptions.signal, this);
+    const [worker] = this.#pool.start([workerOptions]);
+    await this.#pool.run([worker!], checkedOptions.signal);
     return { ...worker!.counts };
   }
 
   /**
-   * Browses the messages of a queue without removing any; connects on first use. Delayed messages
-   * in the companion come last.
+   * Browses the messages of a queue without removing any. It connects on first use. Delayed
+   * messages in the companion come last.
    *
-   * @param queue The queue; it can be a dead-letter queue.
+   * @param queue The queue, which can be a dead-letter queue.
    * @param options The maximum number of messages.
    * @returns The messages. The iterator connects, and throws errors, on its first `next()`.
    * @throws {BabelQueueError} `unsupported` if the transport does not support it.
@@ -639,16 +672,16 @@ export class BabelQueue implements AsyncDisposable {
   }
 
   /**
-   * Counts the messages of a queue; connects on first use.
+   * Counts the messages in a queue. It connects on first use.
    *
-   * @param queue The queue; it can be a dead-letter queue.
+   * @param queue The queue, which can be a dead-letter queue.
    * @param options `gaps` also lists the counts that the broker cannot provide. A number, such as
    *   the index from `Array.map`, is ignored.
    * @returns The numbers of ready, delayed and in-flight messages.
    * @throws {BabelQueueError} `unsupported` if the transport does not support it.
    * @throws {ConnectionError} when the broker does not answer within 30 s.
    *
-   * @example Count what waits
+   * @example Count the waiting messages
    * ```ts
    * import { BabelQueue, memory } from "@bq/core";
    * import assert from "node:assert/strict";
@@ -687,10 +720,10 @@ export class BabelQueue implements AsyncDisposable {
   }
 
   /**
-   * Resumes one queue, or all queues. It ends a pause from `pause` if there is one; otherwise a
-   * pause from a `RateLimitError`; otherwise it closes an open circuit.
+   * Resumes one queue, or all queues. It lifts a pause from `pause` if there is one. Otherwise it
+   * lifts a pause from a `RateLimitError`, and failing that, it closes an open circuit.
    *
-   * @example Go on after a pause
+   * @example Continue after a pause
    * ```ts
    * import { BabelQueue, memory } from "@bq/core";
    * import assert from "node:assert/strict";
@@ -731,8 +764,8 @@ export class BabelQueue implements AsyncDisposable {
 
   /**
    * Stops the workers and disconnects, within `shutdownTimeoutMs` of the first request to stop.
-   * After the signal of `run` or a `stop()`, it has only the remaining time. Further calls wait for
-   * the first. Publishes that were already called get up to five seconds to finish.
+   * If the signal of `run` or a `stop()` came first, only the remaining time is available. Further
+   * calls wait for the first one. Publishes in progress get up to five seconds to finish.
    *
    * @example A graceful shutdown
    * ```ts
@@ -776,14 +809,17 @@ export class BabelQueue implements AsyncDisposable {
    * ```
    */
   health(): ReportedHealth {
-    const { state: work, queues } = this.#pool.health();
-    const state = this.#closed ? "closed" : this.#closing ? "stopping" : work;
-    const ends = state === "closed" || state === "stopping" ? `the client is ${state}` : [];
-    const reasons = [ends, this.#connection.trouble ?? [], this.#pool.troubles].flat();
+    const { state: poolState, queues } = this.#pool.health();
+    const state = this.#isClosed ? "closed" : this.#closing ? "stopping" : poolState;
+    // A reason that does not apply is `[]`, which `flat` removes.
+    const shutdownReason = state === "closed" || state === "stopping"
+      ? `the client is ${state}`
+      : [];
+    const reasons = [shutdownReason, this.#connection.trouble ?? [], this.#pool.troubles].flat();
     return {
       ok: reasons.length === 0,
       reasons,
-      alive: !this.#closed && !this.#pool.failed,
+      alive: !this.#isClosed && !this.#pool.failed,
       state,
       connected: this.#connection.up,
       ...(this.#companion && { companion: { error: this.#companion.link?.error ?? null } }),
@@ -792,7 +828,7 @@ export class BabelQueue implements AsyncDisposable {
   }
 
   /**
-   * Returns an iterator over all future events. It ends when the client is closed.
+   * Returns an iterator over all future events. It finishes when the client is closed.
    *
    * @returns The iterator.
    *
@@ -815,25 +851,36 @@ export class BabelQueue implements AsyncDisposable {
     return this.#hub.read();
   }
 
+  /**
+   * Stops the workers, waits for publishes in progress, and then closes the connection and the
+   * companion concurrently. All steps share one deadline, `endsAtMs`.
+   */
   async #close(): Promise<void> {
     const { clock } = this.#options;
-    // An earlier abort is part of the plan, for as long as that shutdown lasts.
-    const force = this.#pool.forceSignal?.aborted ? undefined : this.#pool.forceSignal;
+    // If `forceSignal` has already aborted, the deadlines from `#pool.close` reflect that for as
+    // long as that shutdown lasts. So only a later abort cuts short the wait for publishes.
+    const forceSignal = this.#pool.forceSignal?.aborted ? undefined : this.#pool.forceSignal;
     const { endsAtMs, handlersUntilMs } = await this.#pool.close();
-    const finishing = this.#publisher.finish(handlersUntilMs - clock.elapsed(), force);
-    if (finishing) await finishing;
-    const abort = new AbortController();
-    const leftMs = Math.max(0, endsAtMs - clock.elapsed());
-    const disconnecting = this.#connection.close(abort.signal, leftMs);
-    const leaving = this.#companion?.ready.then((link) => link.close(abort.signal), () => {});
-    const closing = leaving ? disconnecting.finally(() => leaving) : disconnecting;
-    const inTime = await sleep(clock, leftMs, closing);
-    abort.abort();
+    const pendingPublishes = this.#publisher.finish(handlersUntilMs - clock.elapsed(), forceSignal);
+    if (pendingPublishes) await pendingPublishes;
+    const closeAbort = new AbortController();
+    const remainingMs = Math.max(0, endsAtMs - clock.elapsed());
+    const disconnecting = this.#connection.close(closeAbort.signal, remainingMs);
+    const closingCompanion = this.#companion?.ready.then(
+      (link) => link.close(closeAbort.signal),
+      () => {},
+    );
+    const closingBoth = closingCompanion
+      ? disconnecting.finally(() => closingCompanion)
+      : disconnecting;
+    const closedInTime = await sleep(clock, remainingMs, closingBoth);
+    closeAbort.abort();
     this.#publisher.close();
     this.#deadlines.close();
-    this.#closed = true;
-    if (!inTime) this.#hub.emit({ level: "error", type: "shutdownTimedOut", unfinished: 0 });
+    this.#isClosed = true;
+    if (!closedInTime) this.#hub.emit({ level: "error", type: "shutdownTimedOut", unfinished: 0 });
     this.#hub.close();
-    if (inTime) await closing;
+    // `sleep` swallows a rejection, so await the promise again to pass its error to the caller.
+    if (closedInTime) await closingBoth;
   }
 }

@@ -1,5 +1,8 @@
 /**
- * Looking at queues, on a connection that is opened when needed.
+ * Implements `BabelQueue.peek` and `BabelQueue.size`, which read a queue without consuming it.
+ *
+ * Both connect on first use. If the client has a _companion_, a separate store that keeps delayed
+ * messages for the broker, the results include those messages.
  *
  * @module
  */
@@ -20,10 +23,10 @@ import type { CompanionSlot } from "./delivery/companion_link.ts";
 
 const PEEK_CHECKS = { max: integer(1), after: text };
 
-/** Maximum wait for each answer, in milliseconds. */
-const TIMEOUT_MS = 30_000;
+/** Maximum wait for each response from the transport. */
+const RESPONSE_TIMEOUT_MS = 30_000;
 
-/** The parts that `peek` and `size` work with. */
+/** The parts of a client that `peek` and `size` need. */
 export interface Inspection {
   readonly transport: Transport;
   readonly connection: Connection;
@@ -31,14 +34,14 @@ export interface Inspection {
   readonly companion: CompanionSlot | undefined;
 }
 
-/** The messages of a queue, as they are when each one is asked for. */
+/** Yields a queue's messages. They are read lazily, so the result is not a snapshot. */
 export async function* peekAt(
   on: Inspection,
   queue: string,
-  given: PeekOptions,
+  uncheckedOptions: PeekOptions,
 ): AsyncGenerator<Peeked, void, void> {
   plainName("queue", queue);
-  const options = checkOptions(given, PEEK_CHECKS);
+  const options = checkOptions(uncheckedOptions, PEEK_CHECKS);
   const fromBroker = (): AsyncIterable<Peeked> => peekOnBroker(on, queue, options);
   yield* on.companion ? (await on.companion.ready).peek(queue, options, fromBroker) : fromBroker();
 }
@@ -48,23 +51,23 @@ async function* peekOnBroker(
   queue: string,
   options: PeekOptions,
 ): AsyncGenerator<Peeked, void, void> {
-  const what = `peek at '${queue}'`;
-  if (on.transport.peek === undefined) throw unsupported(on, what);
+  const action = `peek at '${queue}'`;
+  if (on.transport.peek === undefined) throw unsupportedError(on, action);
   await on.connection.connect();
   const messages = on.transport.peek(queue, options)[Symbol.asyncIterator]();
   try {
     for (;;) {
-      const { done, value } = await answered(on, what, () => messages.next());
+      const { done, value } = await callTransport(on, action, () => messages.next());
       if (done) return;
       yield value;
     }
   } finally {
-    // One that hangs is not waited for.
+    // The iterator may be stuck in a call that has timed out, so do not wait for its cleanup.
     promiseOf(async () => await messages.return?.()).catch(() => {});
   }
 }
 
-/** Counts the messages of a queue, with its timers. */
+/** Counts a queue's messages, including the delayed messages in the companion. */
 export async function sizeOf(
   on: Inspection,
   queue: string,
@@ -74,40 +77,45 @@ export async function sizeOf(
   return on.companion ? await (await on.companion.ready).size(queue, size, options?.cheap) : size;
 }
 
-/** Counts the messages that the broker has. */
 async function sizeOnBroker(
   on: Inspection,
   queue: string,
   options?: SizeOptions,
 ): Promise<QueueSize> {
   plainName("queue", queue);
-  const what = `count '${queue}'`;
-  if (on.transport.size === undefined) throw unsupported(on, what);
+  const action = `count '${queue}'`;
+  if (on.transport.size === undefined) throw unsupportedError(on, action);
   await on.connection.connect();
-  return await answered(on, what, () => on.transport.size!(queue, options));
+  return await callTransport(on, action, () => on.transport.size!(queue, options));
 }
 
-/** Waits for an answer, at most 30 s and not beyond the end of the client. */
-async function answered<T>(
+/**
+ * Calls the transport, and rejects if the call times out or the client closes first.
+ *
+ * @param action Completes the error message "Cannot …".
+ */
+async function callTransport<T>(
   { connection, clock }: Inspection,
-  what: string,
+  action: string,
   call: () => Promise<T>,
 ): Promise<T> {
   return await withTimeout(
-    TIMEOUT_MS,
+    RESPONSE_TIMEOUT_MS,
     clock,
     connection.closing,
     call,
     () =>
       connection.closed
-        ? new BabelQueueError("closed", `Cannot ${what}: the client was closed`)
-        : new ConnectionError(`Cannot ${what}: no answer within ${TIMEOUT_MS} ms`),
+        ? new BabelQueueError("closed", `Cannot ${action}: the client was closed`)
+        : new ConnectionError(`Cannot ${action}: no answer within ${RESPONSE_TIMEOUT_MS} ms`),
   ).catch(async (error) => {
+    // A disconnected transport may reject without any I/O. A caller that retries in a loop would
+    // then starve the reconnect timer, so yield to the event loop from time to time.
     await connection.yieldAfterFailure.ifOverdue();
     throw error;
   });
 }
 
-function unsupported({ transport: { name } }: Inspection, verb: string): BabelQueueError {
-  return new BabelQueueError("unsupported", `Cannot ${verb}: '${name}' does not support it`);
+function unsupportedError({ transport: { name } }: Inspection, action: string): BabelQueueError {
+  return new BabelQueueError("unsupported", `Cannot ${action}: '${name}' does not support it`);
 }

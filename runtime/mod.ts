@@ -1,5 +1,5 @@
 /**
- * The runtime: the client, and the types of its options, events and results.
+ * The public exports of the runtime: the client, and the types of its options, events and results.
  *
  * @module
  */

@@ -1,5 +1,5 @@
 /**
- * The types of a batch handler.
+ * The types for `BabelQueue.handleBatch`, whose handler receives several messages in one call.
  *
  * @module
  */
@@ -9,23 +9,26 @@ import type { HandlerContext } from "./context.ts";
 
 /** One message of a batch. */
 export interface BatchItem<Data = JsonObject> {
-  /** Its payload. Inside a middleware of your own, do not change it: a single run reuses it. */
+  /**
+   * The payload. If a middleware of your own wraps the handler, do not modify the payload: it is
+   * reused if the batch fails and the handler is called again with only this item.
+   */
   readonly data: Data;
-  /** Its context, as a handler of `handle` gets it. */
+  /** The message's context, the same as a handler registered with `handle` receives. */
   readonly ctx: HandlerContext;
   /**
-   * Fails only this message when the handler ends, as if its own handler had thrown `error`.
+   * Fails only this message when the handler finishes, as if its own handler had thrown `error`.
    *
-   * @throws {BabelQueueError} `closed` when the handler has already ended.
+   * @throws {BabelQueueError} `closed` when the handler has already finished.
    */
   fail(error?: unknown): void;
 }
 
-/** The context of a whole batch. Each item also has its own. */
+/** The context of a whole batch. Each item also has a context of its own. */
 export interface BatchContext {
   /**
    * Aborted when the signals of all items are aborted: at the timeout, at the shutdown deadline,
-   * or when the last lease is lost. At an abort, throw, as with `signal.throwIfAborted()`.
+   * or when the last lease is lost. Throw when it aborts, as `signal.throwIfAborted()` does.
    */
   readonly signal: AbortSignal;
 }
@@ -40,7 +43,7 @@ export type BatchHandler<Data = JsonObject> = (
   batch: BatchContext,
 ) => unknown;
 
-/** A batch handler and its limits. */
+/** A registered batch handler, with its limits on a batch's size and on the wait to fill it. */
 export interface BatchRoute {
   readonly handler: BatchHandler<unknown>;
   readonly maxSize: number;

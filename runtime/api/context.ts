@@ -1,5 +1,13 @@
 /**
- * The context of a handler and of a plugin.
+ * The `ctx` object that handlers and plugins receive with each message.
+ *
+ * `HandlerContext` is the public interface. `MessageContext` implements it, and adds members for
+ * the worker and for _built-in_ plugins, such as idempotency, jobs and `gdpr`. Their terms are:
+ *
+ * - A _run_ is one pass of a delivery through its plugins and handler (`delivery/run.ts`).
+ * - A run occupies a _slot_, of which a worker has `concurrency`.
+ * - A _mark_ is the record in an idempotency store that says that a message was handled.
+ * - A _replay_ is a message that an operator has sent again, with its side effects turned off.
  *
  * @module
  */
@@ -20,30 +28,30 @@ import type { Delivery } from "../../transports/kit/transport.ts";
 /**
  * The context that a handler gets with each message: its metadata, an abort signal and `publish`.
  *
- * Its fields are getters, so a spread or a rest such as `{ ...ctx, log }` loses them. To add your
- * own, write `Object.assign(ctx, { log })`.
+ * Its fields are getters, so a spread or rest such as `{ ...ctx, log }` loses them. To add fields
+ * of your own, write `Object.assign(ctx, { log })`.
  */
 export interface HandlerContext {
   /** The URN of the message, which selects the handler. */
   readonly urn: string;
   /** The queue that the message was received from. */
   readonly queue: string;
-  /** `meta.id`. An idempotent handler deduplicates on it. It is empty when the message has none. */
+  /** The message's `meta.id`, or "" if it has none. An idempotent handler deduplicates on it. */
   readonly messageId: string;
-  /** The trace id; a new one when the message has none. */
+  /** The message's trace id, or a newly generated id if it has none. */
   readonly traceId: string;
-  /** True when the message has no trace id of its own, so that `traceId` is a new one. */
+  /** True when the message has no trace id of its own, so `traceId` was generated. */
   readonly traceIdIsNew: boolean;
   /**
    * The number of this attempt, starting at 1. A deferral does not increase it, except on SQS and
    * Service Bus, which count every delivery.
    */
-  // Contract: G41a.
+  // This count is 1-based, and separate from `envelope.attempts` in the body. Contract: G41a.
   readonly attempt: number;
   /**
-   * The limit of attempts for this message: that of its handler, or else that of the client. A
-   * worker always sets it. `attempt` can exceed it where the broker counts deferrals, so test for
-   * the last attempt with `ctx.attempt >= ctx.maxAttempts!`.
+   * The maximum number of attempts for this message: the handler's option, or else the client's. A
+   * worker always sets it. `attempt` can exceed it if the broker counts deferrals, so test for the
+   * last attempt with `ctx.attempt >= ctx.maxAttempts!`.
    */
   readonly maxAttempts?: number | undefined;
   /**
@@ -51,7 +59,10 @@ export interface HandlerContext {
    * count.
    */
   readonly envelope: Envelope;
-  /** The payload after the outer plugins and before the schema. `envelope.data` stays unchanged. */
+  /**
+   * The payload as the outer plugins have passed it on, before the schema is applied.
+   * `envelope.data` stays unchanged.
+   */
   readonly data: unknown;
   /**
    * The headers of the message, except the broker's copies of envelope fields. The object is frozen
@@ -78,14 +89,14 @@ export interface HandlerContext {
    * It comes from a header that any publisher can write, unless a `replayGuard` requires a
    * signature.
    */
-  // Contract: C199.
+  // Any non-empty value of the replay header counts, even "0" or "false". Contract: C199.
   readonly replay: boolean;
   /**
    * Aborted when the lease is lost, when the handler times out, and at the shutdown deadline. The
    * first request to stop does not abort it, so that the handler can finish.
    *
-   * At an abort, throw: call `signal.throwIfAborted()` between steps, and after catching errors.
-   * `idempotent` takes a return for a success, so the work that was skipped would not run again.
+   * Throw when it aborts: call `signal.throwIfAborted()` between steps, and after catching errors.
+   * `idempotent` treats a return as success, so the work that was skipped would not run again.
    */
   readonly signal: AbortSignal;
   /**
@@ -104,7 +115,7 @@ export interface HandlerContext {
    *
    * @returns The result of `run`, or undefined when it was skipped.
    */
-  // Contract: C200.
+  // A replay skips the function. Contract: C200.
   effect<T>(run: () => T | Promise<T>): Promise<T | undefined>;
 }
 
@@ -114,34 +125,36 @@ export interface HandlerContext {
  */
 export type Handler<Data = JsonObject> = (data: Data, ctx: HandlerContext) => unknown;
 
-/** Removes the personal data of one message from errors. */
+/** Redacts one message's personal data from errors. The `gdpr` plugin creates it. */
 export interface ErrorCleaner {
-  /** Returns the error without the values of its message, and without `more`. */
+  /** Returns the error with the message's personal values removed, as well as those in `more`. */
   (error: unknown, more?: readonly unknown[]): unknown;
-  /** Returns the personal values of its message. */
+  /** Returns the message's personal values. */
   values(): readonly unknown[];
 }
 
 /**
- * Stores what must come before an idempotency mark. `isLast` is true when no code of the user follows that mark. If it
- * gives `later`, the mark is put off until that resolves, and left out at false.
+ * A hook that stores whatever must be written before the idempotency mark, such as a job's result.
+ * `isLast` is true when no user code runs after the mark. If the hook resolves with `later`, the
+ * mark is postponed until `later` resolves, and skipped if it resolves to false.
  */
 export type BeforeMark = (isLast: boolean) => Promise<{ readonly later: Promise<boolean> } | void>;
 
-/** The handler slot of a run, as a middleware of this library sees it. */
+/** The controls that built-in middleware has over a run's slot. */
 export interface Slot extends Pick<MessageContext, "untimed" | "lastWrite" | "turn"> {
   readonly hasUserMiddleware: boolean;
+  /** Frees the slot before the run finishes. */
   leave(): void;
-  /** Returns true when no code of the user is around a middleware. */
+  /** Returns true if no user code wraps the given built-in middleware. */
   isOutermost(middleware: unknown): boolean;
 }
 
-/** The parts that a {@linkcode MessageContext} is made from. */
+/** The values from which the worker creates a {@linkcode MessageContext}. */
 export interface ContextParts {
   readonly message: Pick<HandlerContext, "urn" | "messageId" | "traceId">;
-  /** The delivery as the transport gave it. */
+  /** The delivery as the transport provided it. */
   readonly delivery: Delivery;
-  /** Has the key, where a function of the user has computed it. */
+  /** Set if a user's key function has computed the key, which then replaces the broker's key. */
   readonly computedKey: { readonly key?: string | undefined } | undefined;
   readonly traceIdIsNew: boolean;
   readonly attempt: number;
@@ -149,21 +162,23 @@ export interface ContextParts {
   readonly headers: Readonly<Record<string, string>>;
   /** Reads the envelope; called once, on first use. */
   readonly readEnvelope: () => Envelope;
-  /** The payload. */
   readonly data: unknown;
   /** The handler's option `bigint`. */
   readonly bigint: boolean;
   /** The client's option `limits`. */
   readonly limits: Required<BodyLimits>;
-  /** Warns if the decryption of its data changes one of its keys. */
+  /** Warns if a key function returns a different key for the decrypted payload. */
   readonly checkKeys?: ((encrypted: unknown, decrypted: unknown) => void) | undefined;
-  /** Emits an event of the client. */
+  /** Emits an event on the client. */
   readonly emit: (event: BabelQueueEvent) => void;
-  /** Functions that each error of the delivery passes. All its contexts share the list. */
+  /** Applied to every error of the delivery. All contexts derived from this one share the array. */
   readonly errorRedactors: ErrorCleaner[];
-  /** Runs a publish or an effect in the trace of this message, where its handler runs outside of it. */
+  /** Runs `publish` or `effect` in this message's trace, if the handler runs outside that trace. */
   readonly inTrace?: <T>(run: () => T) => T;
-  /** The state of this run. Its signal is made on first use, since most handlers never look. */
+  /**
+   * The run's state; the class `Run` documents the members. The signal is created on first use,
+   * because most handlers never read it.
+   */
   readonly run: {
     readonly reason: Error | undefined;
     signal(): AbortSignal;
@@ -180,13 +195,13 @@ export interface ContextParts {
     throwIfRerunRequested?(): void;
     saveProgress?: SaveProgress | undefined;
   };
-  /** The definition of the handler, and all plugins of the client. */
+  /** The message definition that the handler was registered with, and all the client's plugins. */
   readonly origin?: object | undefined;
-  /** True when `Jobs` of release 0.11.0 or older has the handler. */
+  /** True if the handler was registered through `Jobs` from release 0.11.0 or older. */
   readonly hasOlderJobs?: boolean;
-  /** The handler slot, for a run that has a middleware of this library. */
+  /** The run's slot. It is set if the run has built-in middleware. */
   readonly slot?: Slot | undefined;
-  /** The client's publish. */
+  /** The client's `publish`. */
   readonly publish: (
     message: string | MessageDefinition<unknown, unknown>,
     data: unknown,
@@ -194,9 +209,9 @@ export interface ContextParts {
   ) => Promise<string>;
 }
 
-/** The {@linkcode HandlerContext} of one delivery. */
+/** The {@linkcode HandlerContext} of one delivery, with extra members for built-in plugins. */
 export class MessageContext implements HandlerContext {
-  /** Not a getter, because programs keep a field of their own under this name. */
+  /** A field rather than a getter, because applications assign their own `ctx.maxAttempts`. */
   readonly maxAttempts: number;
   #parts: ContextParts;
   #envelope: Envelope | undefined;
@@ -226,7 +241,7 @@ export class MessageContext implements HandlerContext {
     return this.#parts.attempt;
   }
   get headers(): Readonly<Record<string, string>> {
-    // A retry takes the same headers along, so no handler may change them. Contract: C313.
+    // A retry reuses these headers, so they are read-only for handlers. Contract: C313.
     return Object.freeze(this.#parts.headers);
   }
   get key(): HandlerContext["key"] {
@@ -250,7 +265,7 @@ export class MessageContext implements HandlerContext {
     return this.#parts.data;
   }
 
-  /** The delivery as the transport gave it; a handler does not see it. */
+  /** The delivery as the transport provided it. It is not part of `HandlerContext`. */
   get delivery(): Delivery {
     return this.#parts.delivery;
   }
@@ -270,70 +285,74 @@ export class MessageContext implements HandlerContext {
     this.#parts.checkKeys?.(this.data, decrypted);
   }
 
-  /** Emits an event of the client, for a plugin. */
+  /** Lets a plugin emit an event on the client. */
   emit(event: BabelQueueEvent): void {
     this.#parts.emit(event);
   }
 
-  /** Waits for work, or rejects when `signal` is aborted, for a plugin. */
+  /** Waits for `work`, but rejects as soon as the run is aborted. */
   untilAborted<T>(work: Promise<T>): Promise<T> {
     return this.#parts.run.race(work);
   }
 
   /**
-   * Frees the handler slot of a message that only waits for a last write, for a plugin. The acknowledgement still
-   * follows that write. The slot stays in use where code of the user is around the caller.
+   * Frees the slot when the message is only waiting for a plugin's final write. The message is
+   * still acknowledged after that write. The slot stays occupied if user code wraps the caller.
    *
-   * @param from The middleware that calls.
+   * @param caller The middleware that is calling.
    */
-  leaveSlot(from: unknown): void {
-    if (this.#parts.slot?.isOutermost(from)) this.#parts.slot.leave();
+  leaveSlot(caller: unknown): void {
+    if (this.#parts.slot?.isOutermost(caller)) this.#parts.slot.leave();
   }
 
-  /** Returns the write that must come before the idempotency mark of a middleware, if there is one. */
-  beforeMark(from: unknown): ReturnType<BeforeMark> | undefined {
-    return this.#parts.run.beforeMark?.(this.#parts.slot?.isOutermost(from) === true);
+  /** Starts the write that must precede the idempotency mark of `caller`, if the run has one. */
+  beforeMark(caller: unknown): ReturnType<BeforeMark> | undefined {
+    return this.#parts.run.beforeMark?.(this.#parts.slot?.isOutermost(caller) === true);
   }
 
-  /** Returns the wait for a turn of the event loop, if handlers have computed for so long that one is due. */
+  /** Yields to the event loop if handlers have blocked it too long. Otherwise returns undefined. */
   turn(): Promise<void> | undefined {
     return this.#parts.slot?.turn();
   }
 
-  /** True when a middleware of the user is around the handler, for a plugin. */
+  /** True if a user's middleware wraps the handler. */
   get hasUserMiddleware(): boolean {
     return this.#parts.slot?.hasUserMiddleware === true;
   }
 
   /**
-   * Makes a write of an attempt that has succeeded, for a plugin. While it fails, the worker backs off and repeats it,
-   * because a requeue would repeat the handler. It rejects when the worker can keep the message no longer.
+   * Performs a plugin's write after the handler has succeeded. If the write fails, the worker backs
+   * off and retries it, because requeueing the message would run the handler again. It rejects
+   * when the worker can no longer keep the message.
    */
   lastWrite<T>(write: () => Promise<T>): Promise<T> {
     return this.#parts.slot?.lastWrite(write) ?? write();
   }
 
-  /** Waits for a store, and does not count that time towards the timeout of the handler. */
+  /** Waits for a call to a store, without counting that time towards the handler's timeout. */
   untimed<T>(work: Promise<T>): Promise<T> {
     return this.#parts.slot?.untimed(work) ?? work;
   }
 
-  /** The state of this run, for a plugin. Unlike `signal`, it costs nothing. */
+  /**
+   * The run's state, for plugins. Unlike `signal`, it allocates nothing. The tilde keeps the name
+   * apart from fields that users add; see `other_releases.ts`.
+   */
   get "~run"(): ContextParts["run"] {
     return this.#parts.run;
   }
 
-  /** For `gdpr`, as that of a published message. */
+  /** The message definition and the plugins, for `gdpr`. A published message has them too. */
   get "~origin"(): object | undefined {
     return this.#parts.origin;
   }
 
-  /** From now on, an error of a schema, the handler or a plugin passes `clean` before anything else sees it. */
-  cleanErrors(clean: ErrorCleaner): void {
-    this.#parts.errorRedactors.push(clean);
+  /** Applies `redact` to later errors from a schema, handler or plugin, before others see them. */
+  cleanErrors(redact: ErrorCleaner): void {
+    this.#parts.errorRedactors.push(redact);
   }
 
-  /** Runs a step of the delivery, and cleans its error. */
+  /** Runs one step of the delivery, and redacts any error that it throws. */
   withRedactedErrors<T>(step: () => T): T | Promise<T> {
     if (this.#parts.errorRedactors.length === 0) return step();
     return promiseOf(() => Promise.resolve(step())).catch((thrown) => {
@@ -343,23 +362,29 @@ export class MessageContext implements HandlerContext {
 
   /** Returns an error without the values that plugins have decrypted so far. */
   redactError(thrown: unknown): unknown {
-    return this.#parts.errorRedactors.reduce<unknown>((error, clean) => clean(error), thrown);
+    return this.#parts.errorRedactors.reduce<unknown>((error, redact) => redact(error), thrown);
   }
 
-  /** Returns the function that cleans an error which may quote any of several messages. */
+  /** Returns a redactor for the error of a batch, which may quote any of the batch's messages. */
   static cleanerOfAll(contexts: readonly MessageContext[]): (error: unknown) => unknown {
     const errorRedactors = contexts.flatMap((ctx) => ctx.#parts.errorRedactors);
     if (errorRedactors.length === 0) return (error) => error;
-    // One pass: after the removal of one value, the rest of a similar one would no longer be found.
-    const values = errorRedactors.flatMap((clean) => clean.values());
-    const redacted = new Map<unknown, unknown>();
+    // Redact the values of all messages in one pass. Otherwise, removing one value could break up a
+    // similar value, whose remainder would then no longer be found.
+    const values = errorRedactors.flatMap((redact) => redact.values());
+    const redactedByError = new Map<unknown, unknown>();
     return (error) => {
-      if (!redacted.has(error)) redacted.set(error, errorRedactors[0]!(error, values));
-      return redacted.get(error);
+      if (!redactedByError.has(error)) {
+        redactedByError.set(error, errorRedactors[0]!(error, values));
+      }
+      return redactedByError.get(error);
     };
   }
 
-  /** Replaces the data in place, because a handler may recognise an item by its context. */
+  /**
+   * Replaces the payload before a batch item runs again. It mutates the context rather than copying
+   * it, because a handler may recognise an item by its context's identity.
+   */
   static replaceData(ctx: MessageContext, data: unknown): void {
     if (ctx.envelope.data === ctx.data) {
       ctx.#envelope = { ...ctx.envelope, data: data as JsonObject };
@@ -367,7 +392,7 @@ export class MessageContext implements HandlerContext {
     ctx.#parts = { ...ctx.#parts, data };
   }
 
-  /** The same context, whose `publish` and `effect` keep the trace that is active now. */
+  /** Returns a context whose `publish` and `effect` run in the trace that is active now. */
   keepingTrace(): MessageContext {
     const trace = activeContext();
     if (trace === ROOT) return this;
@@ -375,17 +400,17 @@ export class MessageContext implements HandlerContext {
     return new MessageContext({ ...this.#parts, inTrace, readEnvelope: () => this.envelope });
   }
 
-  /** The same context with other data. */
+  /** Returns a copy of this context with a different payload. */
   with(data: unknown): MessageContext {
     return new MessageContext({ ...this.#parts, data, readEnvelope: () => this.envelope });
   }
 
-  /** The same context without the replay marker. */
+  /** Returns a copy of this context without the header that marks a replay. */
   withoutReplay(): MessageContext {
     return new MessageContext({ ...this.#parts, headers: recordHeaders(this.#parts.headers) });
   }
 
-  // Both may be taken off the context by destructuring.
+  // `publish` and `effect` are arrow functions, so that handlers can destructure them.
   readonly publish: HandlerContext["publish"] = (message, data, options = {}) =>
     this.#inTrace(() =>
       this.#parts.publish(message as MessageDefinition<unknown, unknown>, data, {
@@ -404,10 +429,11 @@ export class MessageContext implements HandlerContext {
 }
 
 /**
- * The delivery that a context is about.
+ * Returns the delivery that a context belongs to.
  *
- * @param ctx The context.
- * @returns The delivery, the same object as the subscription's; undefined for a context that is not ours.
+ * @param ctx A handler's context.
+ * @returns The same object that the subscription returned, or undefined if `ctx` is not a
+ *   `MessageContext`.
  */
 export function deliveryOf(ctx: HandlerContext): Delivery | undefined {
   return ctx instanceof MessageContext ? ctx.delivery : undefined;

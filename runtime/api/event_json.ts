@@ -1,5 +1,6 @@
 /**
- * Makes `JSON.stringify` show the error of an event; it writes an `Error` without its message.
+ * Converts the errors in events to plain values for logging. `JSON.stringify` alone would write an
+ * `Error` without its message.
  *
  * @module
  */
@@ -15,28 +16,29 @@ import {
   typeNameOf,
 } from "../../core/thrown.ts";
 
-/** A chain of causes may be a cycle. */
-const MAX_CAUSES = 4;
+/** Maximum number of `cause` links to follow. The chain may be cyclic. */
+const MAX_CAUSE_DEPTH = 4;
 
-/** Gives an event with an error a `toJSON` that is not enumerable. The error itself is not changed. */
+/** Adds a non-enumerable `toJSON` to an event that has an `error`. The error is not modified. */
 export function showErrorInJson(event: object): void {
   if (!("error" in event)) return;
-  const value = (): object => ({ ...event, error: jsonOf(event.error) });
-  Reflect.defineProperty(event, "toJSON", { value });
+  const toJSON = (): object => ({ ...event, error: errorToJson(event.error) });
+  Reflect.defineProperty(event, "toJSON", { value: toJSON });
 }
 
-/** An error as a plain value: name, message, code, stack and causes, each of a bounded length. */
+/** Summarises an error as a plain value: its name, message, code, stack and causes, truncated. */
 export function outlineOfError(error: unknown): unknown {
-  return outlineOf(error, MAX_CAUSES);
+  return summarise(error, MAX_CAUSE_DEPTH);
 }
 
-function jsonOf(error: unknown): unknown {
-  const written: unknown = orUndefined(() => JSON.parse(JSON.stringify(error, bounded)));
-  if (!isA(error, Error)) return written ?? outlineOfError(error);
-  return { ...Object(outlineOf(error, MAX_CAUSES)), ...Object(written) };
+/** Returns what `JSON.stringify` would write for the error, completed by the error's summary. */
+function errorToJson(error: unknown): unknown {
+  const serialized: unknown = orUndefined(() => JSON.parse(JSON.stringify(error, truncateStrings)));
+  if (!isA(error, Error)) return serialized ?? outlineOfError(error);
+  return { ...Object(summarise(error, MAX_CAUSE_DEPTH)), ...Object(serialized) };
 }
 
-function bounded(name: string, value: unknown): unknown {
+function truncateStrings(name: string, value: unknown): unknown {
   if (typeof value !== "string") return value;
   return shortened(
     value,
@@ -44,22 +46,25 @@ function bounded(name: string, value: unknown): unknown {
   );
 }
 
-/** Leaves out the other members: a client keeps the failed command there, with its password or its payload. */
-function outlineOf(error: unknown, causes: number): unknown {
+/**
+ * Summarises an error and up to `depth` levels of its causes. Other properties are left out,
+ * because a client library may attach the failed command, including its password or payload.
+ */
+function summarise(error: unknown, depth: number): unknown {
   if (error === undefined) return error;
-  const max = causes === MAX_CAUSES ? MAX_MESSAGE : MAX_CAUSE_LENGTH;
-  const message = shortened(messageOf(error), max);
+  const maxLength = depth === MAX_CAUSE_DEPTH ? MAX_MESSAGE : MAX_CAUSE_LENGTH;
+  const message = shortened(messageOf(error), maxLength);
   if (!isA(error, Error)) return message;
   return orUndefined(() => {
     const { code, cause } = error as Error & { code?: unknown };
-    const parts = causes > 1 ? partsOf(error) : undefined;
+    const aggregatedErrors = depth > 1 ? partsOf(error) : undefined;
     return {
       name: typeNameOf(error),
       message,
-      code: typeof code === "number" ? code : outlineOf(code, 0),
-      stack: stackOf(error, max),
-      cause: causes > 0 ? outlineOf(cause, causes - 1) : undefined,
-      ...(parts && { errors: parts.map((part) => outlineOf(part, 1)) }),
+      code: typeof code === "number" ? code : summarise(code, 0),
+      stack: stackOf(error, maxLength),
+      cause: depth > 0 ? summarise(cause, depth - 1) : undefined,
+      ...(aggregatedErrors && { errors: aggregatedErrors.map((inner) => summarise(inner, 1)) }),
     };
   });
 }

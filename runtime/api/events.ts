@@ -1,5 +1,8 @@
 /**
- * The events of the library: one typed union, one hub.
+ * Defines the events through which a client reports what it does, and delivers them to listeners.
+ *
+ * `BabelQueueEvent` is the union of all events. Every part of a client emits through one
+ * `EventHub`. The rest of the file formats events for logs, with control characters escaped.
  *
  * @module
  */
@@ -23,19 +26,19 @@ export interface EventSubject {
   readonly queue: string;
   /** The URN of the message, which selects the handler. */
   readonly urn: string;
-  /** `meta.id`. */
+  /** The message's `meta.id`. */
   readonly messageId: string;
-  /** Number of this attempt, from 1. */
+  /** The number of this attempt, starting at 1. */
   readonly attempt: number;
 }
 
-/** The row of an outbox that an event is about. */
+/** The outbox row that an event is about. */
 export interface OutboxSubject {
-  /** Table of the outbox. */
+  /** The outbox's table. */
   readonly table: string;
-  /** Id of the row, which is not `meta.id`. */
+  /** The row's id, which is not the message's `meta.id`. */
   readonly rowId: string;
-  /** Queue that it is to be published to. */
+  /** The queue that the row is to be published to. */
   readonly queue: string;
   /** The number of failed attempts to publish it. */
   readonly attempts: number;
@@ -44,7 +47,10 @@ export interface OutboxSubject {
 /** The reason why the worker acknowledged a message without handling it. */
 export type DropReason = DeadLetterReason;
 
-/** Reason why a replay marker does not verify. `badSignature`: forged, or moved from another message or queue. */
+/**
+ * The reason why a replay marker failed verification. `badSignature` means that the marker was
+ * forged, or copied from another message or queue.
+ */
 export type ReplayProblem = "unsigned" | "unknownKey" | "badSignature" | "expired";
 
 /**
@@ -64,9 +70,9 @@ export type StallReason =
   | "blocked"
   /** A rate limit is reached, or another process has paused it through the shared store. */
   | "rateLimit"
-  /** The store of a rate limit fails. */
+  /** The store of a shared rate limit is failing. */
   | "rateLimitStore"
-  /** A dependency of a plugin or a handler fails. */
+  /** A dependency of a plugin or a handler is failing. */
   | "dependency"
   /** A batch is still filling, for up to `maxWaitMs`. */
   | "batch"
@@ -91,7 +97,7 @@ export type BabelQueueEvent =
   & (
     /** The worker of some queues started or stopped. */
     | {
-      /** What happened. Check it to reach the other fields; `docs/reference/events.md` lists them. */
+      /** What happened. Narrow on it to use the other fields; see `docs/reference/events.md`. */
       readonly type: "started" | "stopped";
       readonly queues: readonly string[];
     }
@@ -127,7 +133,10 @@ export type BabelQueueEvent =
     | { readonly type: "disconnected"; readonly error?: Error }
     /** A handler returned; the message is acknowledged next. */
     | ({ readonly type: "handled"; readonly durationMs: number } & EventSubject)
-    /** A tick of a schedule with `overlap: "skip"` came due before the last run ended; it is acknowledged next. */
+    /**
+     * A tick of a schedule with `overlap: "skip"` came due before the previous run had finished.
+     * The tick is acknowledged next.
+     */
     | ({ readonly type: "tickSkipped" } & EventSubject)
     /** A handler threw, or timed out; another event reports the settlement. */
     | ({
@@ -139,14 +148,14 @@ export type BabelQueueEvent =
     /** A plugin or a handler threw a `DeferError`; another event reports the settlement. */
     | ({ readonly type: "deferred"; readonly error: unknown } & EventSubject)
     /**
-     * A plugin or a handler threw a `DependencyError`. The message runs again after `backOffMs`, as the same
-     * attempt. Other messages that fail during this backoff share it and have no event.
+     * A plugin or a handler threw a `DependencyError`. The message runs again after `backOffMs`, as
+     * the same attempt. Other messages that fail during this backoff share it and emit no event.
      */
     | (
       & { readonly type: "dependencyFailed"; readonly error: Error; readonly backOffMs: number }
       & EventSubject
     )
-    /** No handler for the URN; another event reports the settlement. */
+    /** The message's URN has no handler; another event reports the settlement. */
     | ({ readonly type: "unknown_urn" } & EventSubject)
     /** The body is invalid, so no handler can handle it. */
     | ({ readonly type: "poison"; readonly cause: string } & EventSubject)
@@ -155,14 +164,14 @@ export type BabelQueueEvent =
      * is truncated to 64 characters. `route` is the reserved name for messages of that version,
      * which is never sent to the broker.
      */
-    // Contract: C79.
+    // Such a message never reaches a handler, and is never retried. Contract: C79.
     | (
       & { readonly type: "gated"; readonly version: string; readonly route: string }
       & EventSubject
     )
     /** The message is redelivered after `delayMs`: the local delay plus the broker's delay. */
     | ({ readonly type: "retried"; readonly delayMs: number } & EventSubject)
-    /** The message was requeued unchanged, after a `DeferError` or because its URN has no handler. */
+    /** The message was requeued unchanged, after a `DeferError` or because it has no handler. */
     | ({ readonly type: "released"; readonly delayMs: number } & EventSubject)
     /**
      * The message was requeued unchanged. The reason `surplus` means that the worker had prefetched
@@ -193,13 +202,13 @@ export type BabelQueueEvent =
     | ({ readonly type: "writeFailed"; readonly error: Error } & EventSubject)
     /** The settlement failed, so the broker may redeliver the message. */
     | ({ readonly type: "settleFailed"; readonly error: Error } & EventSubject)
-    /** A handler finished after its message had been settled without waiting for it. */
+    /** A handler finished after the worker had stopped waiting and settled its message. */
     | ({ readonly type: "lateResult" } & EventSubject)
-    /** The replay guard verified the marker of a message; its effects are skipped. */
+    /** The replay guard verified a message's replay marker, so its side effects are skipped. */
     | ({ readonly type: "replayVerified"; readonly keyId: string } & EventSubject)
     /**
-     * The replay marker of a message failed verification. The replay guard's policy decides about
-     * `effects`.
+     * A message's replay marker failed verification. The replay guard's policy decides whether its
+     * side effects run, and `effects` reports that decision.
      */
     | ({
       readonly type: "replayUnverified";
@@ -215,9 +224,9 @@ export type BabelQueueEvent =
       & EventSubject
     )
     /**
-     * The publish of `count` messages has failed, or was not confirmed. `error` is that of the
-     * first. Invalid input and a publish that the caller cancels have no event. Beyond ten events
-     * in a second, the others of each queue come as one at the end of that second.
+     * Publishing `count` messages failed, or was not confirmed. `error` is the first message's
+     * error. Invalid input and a publish that the caller cancels emit no event. After ten events in
+     * one second, further failures are merged into one event per queue at the end of that second.
      */
     | {
       readonly type: "publishFailed";
@@ -232,7 +241,7 @@ export type BabelQueueEvent =
       readonly error: Error;
       readonly backOffMs: number;
     }
-    /** The relay of an outbox has published rows; `oldestMs` is how long the oldest of them waited. */
+    /** An outbox relay has published rows. `oldestMs` is how long the oldest of them waited. */
     | {
       readonly type: "outboxPublished";
       readonly table: string;
@@ -260,9 +269,9 @@ export type BabelQueueEvent =
       readonly oldestMs: number;
     }
     /**
-     * A call of an outbox relay to its database or to the broker failed or is slow. The relay
-     * retries after `backOffMs`, which is 0 while it still waits for a slow claim. If only a count
-     * or a purge failed, publishing continues.
+     * An outbox relay's call to its database or to the broker has failed or is slow. The relay
+     * retries after `backOffMs`, which is 0 while it is still waiting for a slow claim. If only a
+     * count or a purge failed, publishing continues.
      */
     | {
       readonly type: "outboxBlocked";
@@ -337,145 +346,165 @@ export type WarningCode =
   | "fairQueueFull"
   | TransportWarningCode;
 
-/** Hands events to the callback and to every open iterator, or to `console.warn` when there is neither. */
+/**
+ * Delivers a client's events to listeners and observers.
+ *
+ * - The _listeners_ are the `onEvent` callback and the open `events()` iterators. If there are
+ *   none, warnings and errors go to `console.warn`.
+ * - The _observers_ are the `event` hooks of plugins. They print nothing, so they do not count as
+ *   listeners.
+ *
+ * `publishFailed` events are throttled, because a listener may respond by publishing again.
+ */
 export class EventHub {
   readonly #callback: ((event: BabelQueueEvent) => void) | undefined;
   readonly #readers: Set<EventReader> = new Set();
-  /** Plugins; they do not count as listeners, since they print nothing. */
   readonly #observers: ((event: BabelQueueEvent) => void)[] = [];
-  /** The metrics. They publish nothing, so they get each failed publish at once. */
-  readonly #ownObservers: ((event: BabelQueueEvent) => void)[] = [];
-  readonly #failures: FailureThrottle<Extract<BabelQueueEvent, { type: "publishFailed" }>>;
-  #lost = 0;
-  #closed = false;
+  /** The built-in metrics. They never publish, so they get every `publishFailed` immediately. */
+  readonly #unthrottledObservers: ((event: BabelQueueEvent) => void)[] = [];
+  readonly #throttle: FailureThrottle<Extract<BabelQueueEvent, { type: "publishFailed" }>>;
+  #callbackErrorCount = 0;
+  #isClosed = false;
 
-  /** @param callback Called with every event; what it throws is ignored. */
+  /** @param callback Called with every event. Its first error is logged, and the rest ignored. */
   constructor(callback?: (event: BabelQueueEvent) => void, clock: Clock = systemClock) {
     this.#callback = callback;
-    this.#failures = new FailureThrottle(clock, (event) => this.#pass(event));
+    this.#throttle = new FailureThrottle(clock, (event) => this.#dispatch(event));
   }
 
-  /** True when an event reaches a listener or an observer. */
+  /** True if there is any listener or observer. If not, callers can skip `info` events. */
   get listening(): boolean {
-    return this.#heard || this.#observers.length + this.#ownObservers.length > 0;
+    return this.#hasListener || this.#observers.length + this.#unthrottledObservers.length > 0;
   }
 
-  get #heard(): boolean {
+  get #hasListener(): boolean {
     return this.#callback !== undefined || this.#readers.size > 0;
   }
 
-  /** @param observer Called with every event; what it throws is ignored. Warnings are still printed while there is no listener. */
-  observe(observer: (event: BabelQueueEvent) => void, isOwn: boolean = false): void {
-    (isOwn ? this.#ownObservers : this.#observers).push(observer);
+  /** Adds an observer. Errors that it throws are ignored. */
+  observe(observer: (event: BabelQueueEvent) => void, isUnthrottled: boolean = false): void {
+    (isUnthrottled ? this.#unthrottledObservers : this.#observers).push(observer);
   }
 
-  /** @param event What happened. */
+  /** Delivers an event synchronously, unless it is a `publishFailed` that has to be throttled. */
   emit(event: BabelQueueEvent): void {
-    for (const observer of this.#ownObservers) orUndefined(() => observer(event));
-    if (event.type === "publishFailed" && !this.#closed) this.#failures.add(event);
-    else this.#pass(event);
+    for (const observer of this.#unthrottledObservers) orUndefined(() => observer(event));
+    if (event.type === "publishFailed" && !this.#isClosed) this.#throttle.add(event);
+    else this.#dispatch(event);
   }
 
-  #pass(event: BabelQueueEvent): void {
+  #dispatch(event: BabelQueueEvent): void {
     showErrorInJson(event);
     for (const observer of this.#observers) orUndefined(() => observer(event));
-    if (!this.#heard) {
-      if (event.level !== "info") print(event);
+    if (!this.#hasListener) {
+      if (event.level !== "info") printToConsole(event);
       return;
     }
     for (const reader of this.#readers) reader.push(event);
     try {
       const result: unknown = this.#callback?.(event);
-      // An async function is a callback too, and its rejection would be lost.
-      if (result instanceof Promise) result.catch((error) => this.#broken(error));
+      // The callback may be async, in which case nothing else would handle its rejection.
+      if (result instanceof Promise) result.catch((error) => this.#reportCallbackError(error));
     } catch (error) {
-      this.#broken(error);
+      this.#reportCallbackError(error);
     }
   }
 
-  /** @returns An iterator over the events from now on; it ends on `close`, and at once after it. */
+  /** Returns an iterator over future events. It finishes once the hub is closed. */
   read(): AsyncIterableIterator<BabelQueueEvent> {
     const reader: EventReader = new EventReader(() => this.#readers.delete(reader));
-    if (this.#closed) reader.end();
+    if (this.#isClosed) reader.end();
     else this.#readers.add(reader);
     return reader;
   }
 
-  /** Reports the failed publishes that are left, and ends every iterator. */
+  /** Delivers the `publishFailed` events that are still throttled, and finishes every iterator. */
   close(): void {
-    this.#closed = true;
-    this.#failures.flush();
+    this.#isClosed = true;
+    this.#throttle.flush();
     for (const reader of [...this.#readers]) reader.end();
   }
 
-  /** A broken listener must not stop the worker; it is reported once, not once a message. */
-  #broken(error: unknown): void {
-    if (this.#lost++ === 0) console.warn("BabelQueue: the onEvent callback threw", error);
+  /** A callback that throws must not stop the worker. It is logged once, not once per message. */
+  #reportCallbackError(error: unknown): void {
+    if (this.#callbackErrorCount++ === 0) {
+      console.warn("BabelQueue: the onEvent callback threw", error);
+    }
   }
 }
 
-/** To the console; what a handler threw comes with its stack. */
-function print(event: BabelQueueEvent): void {
+/** Logs an event to the console. An error that a handler threw includes its stack trace. */
+function printToConsole(event: BabelQueueEvent): void {
   const error = "error" in event ? event.error : undefined;
   const stack = event.type === "failed" ? stackOf(error, MAX_MESSAGE) : undefined;
   console.warn(describeEvent(event) + linesOfError(error, stack));
 }
 
-/** Returns an error's stack trace and its causes for the console, each behind a line break. */
+/** Formats an error's stack trace and causes for the console. A line break precedes each line. */
 export function linesOfError(error: unknown, stack: unknown): string {
-  const causes = causesOf(error, printable);
+  const causes = causesOf(error, escapeControls);
   if (typeof stack !== "string" || stack === "") return causes;
   const message = messageOf(error);
-  const lines = stack.replace(message, () => printable(message)).split("\n").map(printable);
-  // A stack may hold other text than the message. Indented, none of it can pass for an event.
+  // Escape the message before splitting the stack, so that its line breaks do not start new lines.
+  const lines = stack.replace(message, () => escapeControls(message)).split("\n").map(
+    escapeControls,
+  );
+  // A stack may contain text other than the message. Indent every line after the first, so that
+  // such text cannot be mistaken for the log line of another event.
   return `\n${lines.join("\n").replace(/\n(?! )/g, "\n    ")}${causes}`;
 }
 
-/** What a terminal acts on: control characters, marks that turn the text, and the line breaks of Unicode. */
-const CONTROLS = /[\p{Cc}\p{Bidi_Control}\u2028\u2029]/gu;
+/** Characters that a terminal acts on: controls, text direction marks and Unicode line breaks. */
+const CONTROL_CHARACTERS = /[\p{Cc}\p{Bidi_Control}\u2028\u2029]/gu;
 
-function printable(text: string): string {
+function escapeControls(text: string): string {
   return text.replace(
-    CONTROLS,
-    (one) => one < " " ? JSON.stringify(one).slice(1, -1) : unicodeEscape(one),
+    CONTROL_CHARACTERS,
+    (char) => char < " " ? JSON.stringify(char).slice(1, -1) : unicodeEscape(char),
   );
 }
 
-/** Most events an iterator keeps for a reader that does not read; then the oldest go. */
-const MAX_BACKLOG = 10_000;
+/** Maximum number of unread events that an iterator keeps. Beyond that, the oldest are dropped. */
+const MAX_UNREAD_EVENTS = 10_000;
 
+/**
+ * The iterator that `events()` returns. It holds either unread events or pending `next()` calls,
+ * never both. After `end`, the unread events can still be read, whereas `return` discards them.
+ */
 class EventReader implements AsyncIterableIterator<BabelQueueEvent> {
-  readonly #events: BabelQueueEvent[] = [];
+  readonly #unread: BabelQueueEvent[] = [];
   readonly #onEnd: () => void;
-  #waiting: ((result: IteratorResult<BabelQueueEvent>) => void)[] = [];
-  #ended = false;
+  #pendingReads: ((result: IteratorResult<BabelQueueEvent>) => void)[] = [];
+  #hasEnded = false;
 
   constructor(onEnd: () => void) {
     this.#onEnd = onEnd;
   }
 
   push(event: BabelQueueEvent): void {
-    const waiting = this.#waiting.shift();
-    if (waiting) return waiting({ done: false, value: event });
-    this.#events.push(event);
-    if (this.#events.length > MAX_BACKLOG) this.#events.shift();
+    const resolveRead = this.#pendingReads.shift();
+    if (resolveRead) return resolveRead({ done: false, value: event });
+    this.#unread.push(event);
+    if (this.#unread.length > MAX_UNREAD_EVENTS) this.#unread.shift();
   }
 
   end(): void {
-    this.#ended = true;
+    this.#hasEnded = true;
     this.#onEnd();
-    for (const waiting of this.#waiting.splice(0)) waiting({ done: true, value: undefined });
+    for (const resolveRead of this.#pendingReads.splice(0)) {
+      resolveRead({ done: true, value: undefined });
+    }
   }
 
   next(): Promise<IteratorResult<BabelQueueEvent>> {
-    const event = this.#events.shift();
+    const event = this.#unread.shift();
     if (event) return Promise.resolve({ done: false, value: event });
-    if (this.#ended) return Promise.resolve({ done: true, value: undefined });
-    return new Promise((resolve) => this.#waiting.push(resolve));
+    if (this.#hasEnded) return Promise.resolve({ done: true, value: undefined });
+    return new Promise((resolve) => this.#pendingReads.push(resolve));
   }
 
   return(): Promise<IteratorResult<BabelQueueEvent>> {
-    this.#events.length = 0;
+    this.#unread.length = 0;
     this.end();
     return Promise.resolve({ done: true, value: undefined });
   }
@@ -486,20 +515,20 @@ class EventReader implements AsyncIterableIterator<BabelQueueEvent> {
 }
 
 /**
- * Formats an event as one line for a log. Line breaks and other control characters are escaped as in JSON.
- * A value is cut at 2,000 characters, and an error's name at 256.
+ * Formats an event as one log line. Line breaks and other control characters are escaped as in
+ * JSON. Each value is truncated to 2,000 characters, and an error's name to 256.
  *
- * @param event The event.
- * @returns The line.
+ * @param event The event to format.
+ * @returns The log line.
  */
 export function describeEvent(event: BabelQueueEvent): string {
-  const { level: _level, type, ...rest } = event;
-  const words = Object.entries(rest)
+  const { level: _level, type, ...fields } = event;
+  const words = Object.entries(fields)
     .filter(([, value]) => value !== undefined && value !== "")
     .map(([name, value]) => `${name}=${shortened(describeValue(value), MAX_MESSAGE)}`);
   const hint = logHintOf(event);
   if (hint !== "") words.push(`(${hint})`);
-  return `BabelQueue ${type}${words.length > 0 ? ": " : ""}${printable(words.join(" "))}`;
+  return `BabelQueue ${type}${words.length > 0 ? ": " : ""}${escapeControls(words.join(" "))}`;
 }
 
 function describeValue(value: unknown): string {

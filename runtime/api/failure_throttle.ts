@@ -1,6 +1,8 @@
 /**
- * Bounds the rate of `publishFailed`. A listener may publish each event that it gets, and while the broker refuses,
- * each failure would then cause the next one.
+ * Limits the rate of `publishFailed` events for `EventHub`.
+ *
+ * A listener may publish every event that it receives. While the broker is rejecting publishes,
+ * each failure would then cause the next one, in an endless loop.
  *
  * @module
  */
@@ -10,40 +12,49 @@ import { type Clock, sleepInBackground } from "../../core/clock.ts";
 const WINDOW_MS = 1_000;
 const MAX_PER_WINDOW = 10;
 
-/** Passes on the first failures of each second at once, and at its end the sum of the others for each queue. */
+/**
+ * Forwards the first `MAX_PER_WINDOW` failures of each window immediately. Later failures are
+ * merged into one per queue, which is forwarded when the window ends. A merged failure is the first
+ * of its failures, with the sum of their counts.
+ */
 export class FailureThrottle<Failure extends { readonly queue: string; readonly count: number }> {
   readonly #clock: Clock;
-  readonly #pass: (failure: Failure) => void;
-  readonly #sums: Map<string, Failure> = new Map();
+  readonly #forward: (failure: Failure) => void;
+  readonly #mergedByQueue: Map<string, Failure> = new Map();
   #windowEndMs = -Infinity;
-  #passed = 0;
-  #timer: AbortController | undefined;
+  /** Failures counted in this window, including the merged failures that it began with. */
+  #countInWindow = 0;
+  /** Cancels the flush at the end of the window. It is set while merged failures are waiting. */
+  #flushTimer: AbortController | undefined;
 
-  constructor(clock: Clock, pass: (failure: Failure) => void) {
+  constructor(clock: Clock, forward: (failure: Failure) => void) {
     this.#clock = clock;
-    this.#pass = pass;
+    this.#forward = forward;
   }
 
   add(failure: Failure): void {
     const nowMs = this.#clock.elapsed();
     if (nowMs >= this.#windowEndMs) this.flush();
-    if (this.#passed++ < MAX_PER_WINDOW) return this.#pass(failure);
-    const sum = this.#sums.get(failure.queue);
-    this.#sums.set(failure.queue, sum ? { ...sum, count: sum.count + failure.count } : failure);
-    if (this.#timer) return;
-    const { signal } = this.#timer = new AbortController();
+    if (this.#countInWindow++ < MAX_PER_WINDOW) return this.#forward(failure);
+    const merged = this.#mergedByQueue.get(failure.queue);
+    this.#mergedByQueue.set(
+      failure.queue,
+      merged ? { ...merged, count: merged.count + failure.count } : failure,
+    );
+    if (this.#flushTimer) return;
+    const { signal } = this.#flushTimer = new AbortController();
     void sleepInBackground(this.#clock, this.#windowEndMs - nowMs, signal)
       .then(() => signal.aborted || this.flush());
   }
 
-  /** Passes on the sums, and begins a new second. */
+  /** Forwards the merged failures, and starts a new window. */
   flush(): void {
-    const sums = [...this.#sums.values()];
-    this.#sums.clear();
-    this.#timer?.abort();
-    this.#timer = undefined;
+    const mergedFailures = [...this.#mergedByQueue.values()];
+    this.#mergedByQueue.clear();
+    this.#flushTimer?.abort();
+    this.#flushTimer = undefined;
     this.#windowEndMs = this.#clock.elapsed() + WINDOW_MS;
-    this.#passed = sums.length;
-    for (const sum of sums) this.#pass(sum);
+    this.#countInWindow = mergedFailures.length;
+    for (const failure of mergedFailures) this.#forward(failure);
   }
 }

@@ -1,5 +1,11 @@
 /**
- * The options that control the flow of a worker, and their checks.
+ * Defines and validates the _flow_ options, which control when a worker may start a handler:
+ * `concurrency`, `rateLimit` and `circuitBreaker`. The client sets them, and `run` or `consume` can
+ * override them.
+ *
+ * A _key_ groups messages, for example by tenant. A _fair_ queue serves its keys in rotation. To do
+ * so, the worker moves the backlog into the _companion_, a separate Redis or SQL store, and
+ * republishes the messages from there.
  *
  * @module
  */
@@ -27,7 +33,7 @@ export interface KeyedMessage {
   readonly data: JsonObject;
   /** The headers of the message, except the broker's copies of envelope fields. */
   readonly headers: Readonly<Record<string, string>>;
-  /** The key that it was published with, if the broker has keys. */
+  /** The key that the message was published with, if the broker has keys. */
   readonly key: string | Uint8Array | undefined;
 }
 
@@ -47,14 +53,15 @@ export interface ConcurrencyOptions {
    */
   readonly max?: number;
   /**
-   * Maximum number of concurrent handlers for one key. With 1, a key's messages run in the order of arrival.
+   * Maximum number of concurrent handlers for one key. With 1, a key's messages run in the order of
+   * their arrival.
    *
    * @default {no limit; required without fair}
    */
   readonly perKey?: number;
   /**
-   * Lets the keys take turns, so that the backlog of one holds up no other. The worker moves a
-   * backlog into the companion, which it needs. The messages of a key then keep no order.
+   * Serves the keys in rotation, so that one key's backlog does not delay the others. It requires a
+   * companion, into which the worker moves the backlog. A key's messages are then unordered.
    *
    * @default {false}
    */
@@ -69,8 +76,8 @@ export interface ConcurrencyOptions {
    * Maximum number of messages that wait for a busy key, while the worker keeps receiving messages
    * for its free handlers.
    *
-   * Messages that wait only for a free handler are the prefetch. The option `prefetch` sets that,
-   * and `maxLookAhead` of a transport's policy is about that too, not about this option.
+   * Messages that wait only for a free handler are limited by the option `prefetch` instead.
+   * Despite its name, `maxLookAhead` in a transport's policy also refers to the prefetch.
    *
    * @default {100}
    */
@@ -142,14 +149,15 @@ export interface CircuitBreakerOptions {
 export interface FlowOptions {
   /**
    * Maximum number of concurrent handlers for each queue, or an object that also sets a maximum for
-   * each key. Each client counts for itself. Above 1, messages can finish out of order.
+   * each key. The limit applies to each client separately. Above 1, messages can finish out of
+   * order.
    *
    * @default {1}
    */
   readonly concurrency?: number | ConcurrencyOptions;
   /**
    * Limits how many messages start in a period, as in `{ max: 10, perMs: 1_000 }`. In a list, every
-   * limit has to allow a message. Without a `store`, each client counts for itself.
+   * limit has to allow a message. Without a `store`, a limit applies to each client separately.
    *
    * @default {no limit}
    */
@@ -163,7 +171,7 @@ export interface FlowOptions {
   readonly circuitBreaker?: boolean | CircuitBreakerOptions;
 }
 
-/** The options of the flow, with every default filled in. */
+/** The normalised flow options. An undefined `byKey` or `breaker` turns that feature off. */
 export interface Flow {
   readonly concurrency: number;
   readonly byKey: Omit<ConcurrencyOptions, "max"> | undefined;
@@ -171,7 +179,7 @@ export interface Flow {
   readonly breaker: CircuitBreakerOptions | undefined;
 }
 
-/** The flow of a client without any of these options. */
+/** The default flow: one handler at a time, with no rate limit and no circuit breaker. */
 export const FREE_FLOW: Flow = {
   concurrency: 1,
   byKey: undefined,
@@ -179,7 +187,7 @@ export const FREE_FLOW: Flow = {
   breaker: undefined,
 };
 
-/** The checks that accept the three options. {@linkcode flowOf} looks at their values. */
+/** No-op checks, so that `checkOptions` accepts the names. {@linkcode flowOf} checks the values. */
 export const FLOW_CHECKS: Readonly<Record<keyof FlowOptions, OptionCheck>> = {
   concurrency(): void {},
   rateLimit(): void {},
@@ -187,10 +195,10 @@ export const FLOW_CHECKS: Readonly<Record<keyof FlowOptions, OptionCheck>> = {
 };
 
 /**
- * Checks the options of the flow.
+ * Validates and normalises the flow options.
  *
- * @param base Has those that are not given.
- * @throws {BabelQueueError} `invalid_option`, naming option, value and bound.
+ * @param base Supplies the options that are not set.
+ * @throws {BabelQueueError} `invalid_option`, naming the option, its value and the allowed range.
  */
 export function flowOf({ concurrency, rateLimit, circuitBreaker }: FlowOptions, base: Flow): Flow {
   return {
@@ -198,13 +206,13 @@ export function flowOf({ concurrency, rateLimit, circuitBreaker }: FlowOptions, 
     byKey: base.byKey,
     rateLimits: base.rateLimits,
     breaker: base.breaker,
-    ...(concurrency !== undefined && concurrencyOf(concurrency)),
-    ...(rateLimit !== undefined && { rateLimits: rateLimitsOf(rateLimit) }),
-    ...(circuitBreaker !== undefined && { breaker: breakerOf(circuitBreaker) }),
+    ...(concurrency !== undefined && parseConcurrency(concurrency)),
+    ...(rateLimit !== undefined && { rateLimits: parseRateLimits(rateLimit) }),
+    ...(circuitBreaker !== undefined && { breaker: parseCircuitBreaker(circuitBreaker) }),
   };
 }
 
-/** Refuses a limit by the broker's key on a transport that carries none. */
+/** Throws if concurrency is limited by key, but neither a key function nor the broker has keys. */
 export function assertKeys(
   { byKey }: Flow,
   transport: Pick<Transport, "name" | "capabilities">,
@@ -217,7 +225,11 @@ export function assertKeys(
   );
 }
 
-/** Refuses the option `fair` where it cannot work: for a client, or for these queues. */
+/**
+ * Throws if `concurrency.fair` is set but cannot work.
+ *
+ * @param queues The queues to check. By default, only the client as a whole is checked.
+ */
 export function assertFair(
   { byKey }: Flow,
   transport: Transport,
@@ -232,21 +244,22 @@ export function assertFair(
   if (!hasCompanion) refuseFair("a backlog waits in the companion, so set the option 'companion'");
 }
 
-/** Returns the reason why a broker cannot have a fair queue, if there is one. */
+/** Returns the reason why a queue cannot be fair on this transport, or undefined if it can. */
 export function obstacleToFairness(
   { name, capabilities, forCompanion }: Transport,
   queue: string | undefined,
 ): string | undefined {
-  const inPlace = queue !== undefined && forCompanion?.staysInPlace?.(queue);
-  if (inPlace && forCompanion?.sourceOf?.(queue) !== undefined) {
+  // A fair queue republishes messages, which rules out queues whose messages must keep their place.
+  const mustStayInPlace = queue !== undefined && forCompanion?.staysInPlace?.(queue);
+  if (mustStayInPlace && forCompanion?.sourceOf?.(queue) !== undefined) {
     return `'${queue}' is a subscription, and the other subscriptions of its topic would get each released message again`;
   }
-  if (capabilities.order !== "key" && !inPlace) return undefined;
-  const subject = inPlace ? `'${queue}'` : `'${name}' with these settings`;
+  if (capabilities.order !== "key" && !mustStayInPlace) return undefined;
+  const subject = mustStayInPlace ? `'${queue}'` : `'${name}' with these settings`;
   return `${subject} keeps the order of its messages, and a fair queue does not`;
 }
 
-/** Refuses the option `fair` for a webhook and for Lambda. */
+/** Throws if `concurrency.fair` is set. Called where messages are pushed: webhooks and Lambda. */
 export function assertPushable({ byKey }: Flow): void {
   if (!byKey?.fair) return;
   refuseFair(
@@ -258,10 +271,13 @@ function refuseFair(reason: string): never {
   throw new BabelQueueError("invalid_option", `Cannot set option 'concurrency.fair': ${reason}`);
 }
 
-function concurrencyOf(given: number | ConcurrencyOptions): Partial<Flow> {
-  if (typeof given !== "object" || Object.keys(given ?? {}).length === 0 || Array.isArray(given)) {
-    integer(1)("concurrency", given);
-    return { concurrency: given as number };
+function parseConcurrency(option: number | ConcurrencyOptions): Partial<Flow> {
+  // `null`, `{}` and arrays take this branch too, so that the integer check rejects them.
+  if (
+    typeof option !== "object" || Object.keys(option ?? {}).length === 0 || Array.isArray(option)
+  ) {
+    integer(1)("concurrency", option);
+    return { concurrency: option as number };
   }
   const checks = {
     max: integer(1),
@@ -270,8 +286,9 @@ function concurrencyOf(given: number | ConcurrencyOptions): Partial<Flow> {
     lookAhead: integer(0),
     fair: flag,
   };
-  const { max, ...byKey } = checkOptions(given, checks, "concurrency.");
+  const { max, ...byKey } = checkOptions(option, checks, "concurrency.");
   const { perKey = 1, fair } = byKey;
+  // `checkOptions` skips unset options, but `perKey` is required unless `fair` is given.
   if (fair === undefined) checks.perKey("concurrency.perKey", byKey.perKey);
   if (max !== undefined && perKey > max) {
     refuseOption("concurrency.perKey", perKey, `at most 'max', which is ${max}`);
@@ -282,39 +299,44 @@ function concurrencyOf(given: number | ConcurrencyOptions): Partial<Flow> {
   return { concurrency: max ?? 10 * perKey, byKey };
 }
 
-function rateLimitsOf(given: RateLimitOptions | readonly RateLimitOptions[]): RateLimitOptions[] {
+function parseRateLimits(
+  option: RateLimitOptions | readonly RateLimitOptions[],
+): RateLimitOptions[] {
   const store: OptionCheck = (name, value) => {
     if (typeof Object(value).take !== "function") {
       refuseOption(name, value, "a store of rate limits");
     }
   };
   const checks = { max: integer(1), perMs: integer(1), key: callable, store, name: plainName };
-  const many = Array.isArray(given);
-  const limits = Array.from<RateLimitOptions>(many ? given : [given]);
-  return limits.map((one, at) => {
-    const prefix = many ? `rateLimit[${at}].` : "rateLimit.";
-    const limit = checkOptions(one, checks, prefix);
+  const isList = Array.isArray(option);
+  const limits = Array.from<RateLimitOptions>(isList ? option : [option]);
+  return limits.map((unchecked, index) => {
+    const prefix = isList ? `rateLimit[${index}].` : "rateLimit.";
+    const limit = checkOptions(unchecked, checks, prefix);
+    // `checkOptions` skips unset options, but these two are required.
     checks.max(`${prefix}max`, limit.max);
     checks.perMs(`${prefix}perMs`, limit.perMs);
-    const sharesCount = (other: RateLimitOptions): boolean =>
+    const sharesCounter = (other: RateLimitOptions): boolean =>
       other.name === limit.name && other.perMs === limit.perMs && other.store === limit.store &&
       !other.key === !limit.key;
-    if (limits.slice(0, at).some(sharesCount)) {
+    if (limits.slice(0, index).some(sharesCounter)) {
       refuseOption(`${prefix}name`, limit.name, "a name that no other limit with this 'perMs' has");
     }
     return limit;
   });
 }
 
-function breakerOf(given: boolean | CircuitBreakerOptions): CircuitBreakerOptions | undefined {
-  if (typeof given === "boolean") return given ? {} : undefined;
+function parseCircuitBreaker(
+  option: boolean | CircuitBreakerOptions,
+): CircuitBreakerOptions | undefined {
+  if (typeof option === "boolean") return option ? {} : undefined;
   const failureRate: OptionCheck = (name, value) => {
     if (typeof value === "number" && value > 0 && value <= 1) return;
     refuseOption(name, value, "a number above 0 and at most 1");
   };
-  const times = { openMs: duration(1), maxOpenMs: duration(1) };
-  const checks = { window: integer(1), failureRate, ...times, when: callable };
-  const breaker = checkOptions(given, checks, "circuitBreaker.");
+  const durationChecks = { openMs: duration(1), maxOpenMs: duration(1) };
+  const checks = { window: integer(1), failureRate, ...durationChecks, when: callable };
+  const breaker = checkOptions(option, checks, "circuitBreaker.");
   const { openMs = 0, maxOpenMs = Infinity } = breaker;
   if (maxOpenMs < openMs) {
     refuseOption("circuitBreaker.maxOpenMs", maxOpenMs, `at least 'openMs', which is ${openMs}`);

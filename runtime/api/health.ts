@@ -1,5 +1,5 @@
 /**
- * The types of `health()`.
+ * The types that `BabelQueue.health()` returns.
  *
  * @module
  */
@@ -9,9 +9,12 @@ import type { PauseReason, Stall } from "./events.ts";
 
 /** The state of the worker on one queue. */
 export interface QueueHealth {
-  /** The queue. */
+  /** The queue's name. */
   readonly queue: string;
-  /** The state. `backingOff`: the broker or a dependency of a plugin fails; see `lastError`. */
+  /**
+   * What the worker is doing. `backingOff` means that the broker or a plugin's dependency is
+   * failing; see `lastError`.
+   */
   readonly state: "subscribing" | "working" | "backingOff" | "paused" | "stopping";
   /** The cause of the pause; absent if the queue is not paused. */
   readonly paused?: PauseReason;
@@ -24,19 +27,25 @@ export interface QueueHealth {
   readonly window?: number;
   /** The time at which a receive last returned, in Unix milliseconds. */
   readonly lastPollAtMs: number | null;
-  /** The last failure. */
+  /** The most recent error, or null. */
   readonly lastError: Error | null;
-  /** Messages whose handler runs, or that wait for a free handler, their key, their batch, a rate limit or a failed dependency. */
+  /**
+   * The number of messages whose handler is running, or that are waiting for a free handler, their
+   * key, their batch, a rate limit or a failed dependency.
+   */
   readonly inFlight: number;
-  /** Messages that the worker delays locally before a retry, or that wait for another delivery's claim. */
+  /**
+   * The number of messages that wait in the worker before a retry, or that wait because another
+   * delivery has claimed the same message.
+   */
   readonly delayedLocally: number;
-  /** Settlements that the broker has not confirmed yet. */
+  /** The number of settlements, such as acknowledgements, that the broker has yet to confirm. */
   readonly settling: number;
-  /** Handlers that finished after their message had been settled without waiting for them. */
+  /** The number of handlers that finished after the worker had already settled their message. */
   readonly lateResults: number;
 }
 
-/** State of a {@linkcode BabelQueue}. */
+/** The health of a {@linkcode BabelQueue}. */
 export interface Health {
   /** True when the client is healthy, which means that `reasons` is empty. */
   readonly ok: boolean;
@@ -49,20 +58,23 @@ export interface Health {
    * run.
    */
   readonly alive: boolean;
-  /** The state. */
+  /** The client's lifecycle state. */
   readonly state: "idle" | "working" | "stopping" | "closed";
   /** True when the connection is up. */
   readonly connected: boolean;
   /**
-   * The failure of the companion's store, or of a due timer; absent without a companion. It does
-   * not make `ok` false, because the worker keeps running.
+   * The error from the companion's store, or from a delayed message that is due. It is absent
+   * without a companion. An error here does not make `ok` false, because the worker keeps running.
    */
   readonly companion?: { readonly error: Error | null };
   /** One entry for each queue that has a worker. */
   readonly queues: readonly (QueueHealth & DeprecatedHealth)[];
 }
 
-/** The state of a queue as a worker reports it. Only a {@linkcode QueueHealth} that is built by hand may lack `window`. */
+/**
+ * A queue's health as a worker reports it, which always includes `window`. Only a
+ * {@linkcode QueueHealth} that is built by hand may omit that field.
+ */
 export interface ReportedQueueHealth extends QueueHealth {
   /** The number of messages that the worker holds or has requested. */
   readonly window: number;

@@ -1,5 +1,7 @@
 /**
- * The functions that other parts of this package, such as the outbox, need of a client beside its public methods.
+ * The type of `bq.internals`, through which features such as the outbox, jobs and webhooks use a
+ * client beyond its public methods. A feature may come from another release than the client, so
+ * these names must stay stable.
  *
  * @module
  */
@@ -15,25 +17,25 @@ import type { BabelQueueEvent } from "./events.ts";
 import type { MessageDefinition } from "./message.ts";
 import type { PublishOptions, SendOptions } from "./publish_options.ts";
 
-/** A message with its body encoded. */
+/** A message whose body is already encoded. */
 export interface EncodedMessage {
-  /** Queue to publish to. */
+  /** The queue to publish to. */
   readonly queue: string;
-  /** Its id in the result; `meta.id` of a message that was just made. */
+  /** The id that identifies it in the publish result. For a new message, this is `meta.id`. */
   readonly id: string;
-  /** The body. */
+  /** The encoded body. */
   readonly body: Uint8Array;
-  /** As for `publish`. */
+  /** The same as the `headers` option of `publish`. */
   readonly headers?: Readonly<Record<string, string>>;
-  /** As for `publish`. */
+  /** The same as the `key` option of `publish`. */
   readonly key?: string | Uint8Array | null;
-  /** As for `publish`. */
+  /** The same as the `delayMs` option of `publish`. */
   readonly delayMs?: number;
-  /** Marks the message as a dead letter, as the same fields of `Outgoing` do. */
+  /** Marks the message as a dead letter. The fields have the same meaning as in `Outgoing`. */
   readonly record?: Pick<Outgoing, "recordOf" | "verbatim" | "from">;
 }
 
-/** The functions of a client that tools such as the outbox use. Applications do not need them. */
+/** The parts of a client that features such as the outbox use. Applications do not need them. */
 export interface ClientInternals {
   /** The client's clock. */
   readonly clock: Clock;
@@ -43,15 +45,15 @@ export interface ClientInternals {
   readonly maxAttempts: number;
   /** The client's option `stallAfterMs`. */
   readonly stallAfterMs: number;
-  /** Throws `invalid_option` when the client has an option that pushed messages cannot follow. */
+  /** Throws `invalid_option` if a client option cannot work with pushed (webhook) messages. */
   assertPushable?(): void;
   /** The client's option `queue`. */
   readonly queue: string;
-  /** The client's link to its companion, for `@bq/core/companion`; undefined without one. */
+  /** The link to the client's companion store, for `@bq/core/companion`. Undefined without one. */
   readonly companion: Promise<object> | undefined;
-  /** Returns the same link, unless it is still being loaded. */
+  /** Returns the companion link synchronously, or undefined while it is still loading. */
   companionNow?(): object | undefined;
-  /** As `BabelQueue.handle`, inside a middleware of this library that is outside of all plugins. */
+  /** Like `BabelQueue.handle`, but runs the built-in middleware `around` outside all plugins. */
   handleInside?(
     around: Middleware,
     message: string | MessageDefinition<unknown, unknown>,
@@ -59,10 +61,12 @@ export interface ClientInternals {
     options: HandleOptions,
   ): void;
   /**
-   * Sets the function that hears of a dead letter or a drop before it is settled, unless a handler of `handleInside`
-   * has heard of it in its hook. The settle waits for the result, which must come soon and never reject.
-   * The id and the URN are empty where they were not read. `isDeleted` is true for an unknown URN that
-   * `onUnknownUrn: "delete"` drops.
+   * Sets the listener that is called before a message is dead-lettered or dropped. It is not called
+   * if the `onFinalFailure` hook of a handler from `handleInside` has already seen the failure.
+   *
+   * The worker awaits the listener before it settles the message, so the listener must finish
+   * quickly and never reject. The id and the URN are empty if they were not read from the body.
+   * `isDeleted` is true when `onUnknownUrn: "delete"` drops a message with an unknown URN.
    */
   beforeEnd?(
     listener: (
@@ -72,25 +76,25 @@ export interface ClientInternals {
       isDeleted?: boolean,
     ) => Promise<unknown> | undefined,
   ): void;
-  /** Returns the queues that the definitions of the handlers name. */
+  /** Returns the queues named by the message definitions that have handlers. */
   definedQueues?(): readonly string[];
   /** Returns a random number for jitter, at least 0 and below 1. */
   random(): number;
-  /** Returns true when the transport is open and has not reported a loss. */
+  /** Returns true if the transport is open and has not reported a lost connection. */
   connected(): boolean;
-  /** Waits after a failure: for `ms` milliseconds, until `signal` aborts, or until the connection comes up. */
+  /** Waits `ms` milliseconds after a failure, or until `signal` aborts or the client connects. */
   backOff(ms: number, signal: AbortSignal): Promise<void>;
-  /** Returns the name of a queue's dead-letter queue, also while dead-lettering is off. */
+  /** Returns the name of a queue's dead-letter queue, even if dead-lettering is off. */
   deadLetterQueueOf(queue: string): string;
-  /** Emits an event of the client. */
+  /** Emits an event on the client. */
   emit(event: BabelQueueEvent): void;
   /**
-   * Runs the handlers on messages that do not come from the client's transport. `stop` and `close`
-   * wait for it. A closed client receives nothing.
+   * Runs the handlers on messages from a source other than the client's transport, such as a
+   * webhook request. `stop` and `close` wait for the call. A closed client receives nothing.
    *
    * @param source Delivers and settles the messages.
-   * @param options The number of messages; queue and concurrency default to the client's.
-   * @returns The time for which a pause or a rate limit blocks that queue, in milliseconds.
+   * @param options The number of messages. The queue and concurrency default to the client's.
+   * @returns How long a pause or a rate limit still blocks the queue, in milliseconds.
    */
   consumeFrom(
     source: Pick<Transport, "policy" | "subscribe">,
@@ -101,29 +105,30 @@ export interface ClientInternals {
       /** Aborts running handlers immediately. The worker requeues their messages unchanged. */
       readonly forceSignal?: AbortSignal;
       /**
-       * Says that `forceSignal` ends the time of the call. A last attempt that has had half of that time then fails,
-       * and hooks get so many more milliseconds.
+       * Set this if `forceSignal` means that the call has run out of time. A message on its last
+       * attempt then fails instead of being requeued, if its handler has had at least half of that
+       * time. `onFinalFailure` hooks get this many more milliseconds to finish.
        */
       readonly hookMs?: number;
     },
   ): Promise<number>;
   /**
-   * Ends the `consume` of a queue if it is only waiting for a pause, a rate limit or a backoff to
-   * end.
+   * Makes a queue's `consume` return if it is only waiting for a pause, a rate limit or a backoff
+   * to end.
    */
   endIfWaiting(queue: string): void;
   /**
-   * Publishes to another target than the broker. Schema, plugins and codec apply, and `write`
-   * replaces the transport.
+   * Publishes to a target other than the broker, such as an outbox table. The schema, plugins and
+   * encoding apply as usual, and `write` takes the place of the transport.
    *
-   * @param write Called once, with the message after all plugins. It answers `unsent` if it has stored nothing,
-   *   and `send` to have the message published as usual.
-   * @param message The URN, or a definition.
+   * @param write Called once, with the message as it is after all plugins. It resolves to
+   *   `"unsent"` if it has stored nothing, or to `"send"` to have the message published as usual.
+   * @param message The URN, or a message definition.
    * @param data The payload.
-   * @param options As for `publish`.
-   * @param createdAtMs `meta.created_at`, if that is not the present time.
-   * @returns `meta.id`.
-   * @throws what `publish` throws before it sends, and what `write` throws.
+   * @param options The same options as for `publish`.
+   * @param createdAtMs The value of `meta.created_at`. It defaults to the current time.
+   * @returns The message's `meta.id`.
+   * @throws the errors that `publish` throws before it sends, and any error from `write`.
    */
   publishInto(
     write: (message: EncodedMessage) => Promise<void | "unsent" | "send">,
@@ -133,13 +138,13 @@ export interface ClientInternals {
     createdAtMs?: number,
   ): Promise<string>;
   /**
-   * Sends messages that were encoded before, byte for byte and without plugins, in the order given within a
-   * queue; connects on first use.
+   * Sends messages that are already encoded, byte for byte and without plugins. It keeps their
+   * order within each queue, and connects on first use.
    *
    * @param messages The messages.
    * @param options Timeout and signal for the whole call.
-   * @returns One result for each message, also for one that cannot be sent.
-   * @throws {BabelQueueError} `closed`, `invalid_option`: nothing was sent.
+   * @returns One result for each message, including messages that cannot be sent.
+   * @throws {BabelQueueError} `closed` or `invalid_option`, in which case nothing was sent.
    */
   sendEncoded(
     messages: readonly EncodedMessage[],
@@ -147,5 +152,5 @@ export interface ClientInternals {
   ): Promise<readonly PublishResult[]>;
 }
 
-/** Hears of a message that this library ends. */
+/** The listener that is called before the worker dead-letters or drops a message. */
 export type EndListener = Parameters<NonNullable<ClientInternals["beforeEnd"]>>[0];

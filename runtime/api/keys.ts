@@ -1,5 +1,6 @@
 /**
- * Takes the keys of a message.
+ * Normalises message keys, which group messages for ordering and for per-key limits. A key comes
+ * either from the broker or from a user's key function, such as `concurrency.key`.
  *
  * @module
  */
@@ -10,16 +11,16 @@ import { decodeUtf8 } from "../../core/text.ts";
 import type { Delivery } from "../../transports/kit/transport.ts";
 import type { KeyedMessage } from "./flow_options.ts";
 
-/** The key that a message was published with. Bytes become text where they are UTF-8. */
+/** Returns the key that a message was published with. Valid UTF-8 bytes become a string. */
 export function keyOfDelivery({ key }: Delivery): string | Uint8Array | undefined {
   return isBytes(key) ? decodeUtf8(key) ?? key : key ?? undefined;
 }
 
 /**
- * Returns the key that a function of the user has taken from a message, as text.
+ * Converts the result of a user's key function to a string, or to undefined if there is no key.
  *
- * @param option The name of the option, for the error.
- * @throws {BabelQueueError} `invalid_option` for a value that is not a key.
+ * @param option The option that holds the key function, for the error message.
+ * @throws {BabelQueueError} `invalid_option` if the result is not a valid key.
  */
 export function keyTakenBy(
   key: unknown,
@@ -29,6 +30,7 @@ export function keyTakenBy(
   if (key === undefined || key === null) return undefined;
   if (isBytes(key)) return decodeUtf8(key) ?? key.join();
   if (typeof key !== "object" && typeof key !== "function") return String(key);
+  // An async key function is a mistake, but must not also cause an unhandled rejection.
   if (key instanceof Promise) key.catch(() => {});
   throw new BabelQueueError(
     "invalid_option",

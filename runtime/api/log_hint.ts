@@ -1,18 +1,19 @@
 /**
- * Advice that ends the log line of an event, and is none of its fields.
+ * Attaches a hint to an event, such as the closest known URN when a message has no handler.
+ * `describeEvent` appends the hint to the log line, but it is not one of the event's fields.
  *
  * @module
  */
 
-/** Another copy of this library may write the line. */
-const LOG_HINT = "bq.logHint";
+/** A `Symbol.for` key, because another copy of this library may write the log line. */
+const LOG_HINT_KEY = "bq.logHint";
 
-/** Gives an event a hint, which is only worked out when the event is logged. */
+/** Attaches a hint to an event. The hint is computed only if the event is logged. */
 export function withLogHint<Event extends object>(event: Event, hint: () => string): Event {
-  return Object.defineProperty(event, Symbol.for(LOG_HINT), { value: hint });
+  return Object.defineProperty(event, Symbol.for(LOG_HINT_KEY), { value: hint });
 }
 
-/** Returns the hint of an event, or an empty string. */
+/** Returns an event's hint, or an empty string if it has none. */
 export function logHintOf(event: object): string {
-  return Reflect.get(event, Symbol.for(LOG_HINT))?.() ?? "";
+  return Reflect.get(event, Symbol.for(LOG_HINT_KEY))?.() ?? "";
 }

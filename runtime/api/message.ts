@@ -1,5 +1,7 @@
 /**
- * Typed messages: a URN and any Standard Schema.
+ * Typed messages. A _definition_ pairs a URN, the name of a message type, with a schema from any
+ * library that implements Standard Schema. The schema gives publishers and handlers the payload's
+ * type, and validates the payload at run time.
  *
  * @module
  */
@@ -13,18 +15,18 @@ import { checkOptions, plainName } from "../../internal/util/option_checks.ts";
 export interface StandardIssue {
   /** A description of the violation. */
   readonly message: string;
-  /** Path of the invalid value, from the root. */
+  /** The path from the root to the invalid value. */
   readonly path?: readonly (PropertyKey | { readonly key: PropertyKey })[] | undefined;
 }
 
-/** The result of a Standard Schema. */
+/** The result of validating with a Standard Schema: the output value, or the violations. */
 export type StandardResult<Output> =
   | { readonly value: Output; readonly issues?: undefined }
   | { readonly issues: readonly StandardIssue[] };
 
-/** The Standard Schema interface, version 1: implemented by zod, valibot, arktype and others. */
+/** Version 1 of the Standard Schema interface, which zod, valibot, arktype and others implement. */
 export interface StandardSchema<Input = unknown, Output = Input> {
-  /** The standard's own properties. */
+  /** The properties that the standard defines. */
   readonly "~standard": {
     readonly version: 1;
     readonly vendor: string;
@@ -35,13 +37,13 @@ export interface StandardSchema<Input = unknown, Output = Input> {
   };
 }
 
-/** A message: its URN, and the schema that gives its data a type for publishers and handlers. */
+/** A message type: its URN, and the schema that types its data for publishers and handlers. */
 export interface MessageDefinition<Input = JsonObject, Output = Input> {
-  /** The URN. */
+  /** The URN, which names the message type. */
   readonly urn: string;
-  /** The schema. */
+  /** The schema of the payload. */
   readonly schema: StandardSchema<Input, Output>;
-  /** The queue to which it is published, unless a call names another. */
+  /** The queue that the message is published to, unless the call names another. */
   readonly queue?: string | undefined;
 }
 
@@ -49,10 +51,10 @@ export interface MessageDefinition<Input = JsonObject, Output = Input> {
  * Defines a message. `publish` sends the schema's input unchanged. A handler gets the schema's
  * output, so transforms and defaults run in the worker.
  *
- * @param urn The URN; not blank, and without white space at its ends, which publishing would trim.
+ * @param urn The URN. It must not be blank or padded with whitespace, which publishing would trim.
  * @param schema Any Standard Schema.
- * @param options `queue`: where every publish sends it, unless the call names another queue. Its
- *   handler still runs on any queue.
+ * @param options `queue` is where the message is published, unless the call names another queue.
+ *   Its handler still runs on any queue.
  * @returns The definition, for `publish` and `handle`.
  * @throws {BabelQueueError} `invalid_option` when the URN is blank or padded, or the schema is not
  *   a Standard Schema.
@@ -102,7 +104,7 @@ export function defineMessage<Input, Output>(
   return Object.freeze({ urn, schema, ...checkOptions(options, { queue: plainName }) });
 }
 
-/** Returns the queue that a definition names. */
+/** Returns a definition's default queue, or undefined if it has none or is a plain URN. */
 export function queueOf(message: unknown): string | undefined {
   const queue = (message as Partial<MessageDefinition> | undefined)?.queue;
   return typeof queue === "string" ? queue : undefined;
@@ -113,18 +115,15 @@ function isSchema(schema: unknown): boolean {
     "function";
 }
 
-/** Returns true when something is a definition, made by hand or by `defineMessage`. */
+/** Returns true for a message definition, whether written by hand or created by `defineMessage`. */
 export function isDefinition(message: unknown): message is MessageDefinition<unknown, unknown> {
   const { urn, schema } = (message ?? {}) as Partial<MessageDefinition>;
   return typeof urn === "string" && isSchema(schema);
 }
 
 /**
- * Runs a message's schema.
+ * Validates a payload against a definition's schema, and returns the schema's output.
  *
- * @param definition The message.
- * @param value The data.
- * @returns The schema's output.
  * @throws {InvalidPayloadError} naming the first violation.
  */
 export async function validate<Input, Output>(
@@ -133,17 +132,17 @@ export async function validate<Input, Output>(
 ): Promise<Output> {
   const result = await definition.schema["~standard"].validate(value);
   if (result && result.issues === undefined) return result.value;
-  // A schema that answers something else has not agreed.
+  // A faulty schema may return no result at all, which counts as a rejection too.
   const issue = result?.issues?.[0];
   throw new InvalidPayloadError(
     definition.urn,
-    `${pathOf(issue)}: ${issue?.message ?? "invalid"}`,
+    `${formatPath(issue)}: ${issue?.message ?? "invalid"}`,
   );
 }
 
-function pathOf(issue: StandardIssue | undefined): string {
-  const parts = (issue?.path ?? []).map((part) =>
-    String(typeof part === "object" ? part?.key : part)
+function formatPath(issue: StandardIssue | undefined): string {
+  const segments = (issue?.path ?? []).map((segment) =>
+    String(typeof segment === "object" ? segment?.key : segment)
   );
-  return parts.length === 0 ? "<root>" : parts.join(".");
+  return segments.length === 0 ? "<root>" : segments.join(".");
 }

@@ -1,5 +1,11 @@
 /**
- * Tells a hook that leaves out `next()` by mistake from one that filters messages on purpose.
+ * Detects middleware and `publish` hooks that forget to call `next()`. That mistake would silently
+ * acknowledge messages without handling them, or report a publish without sending anything.
+ *
+ * A hook may also skip `next()` on purpose, to filter messages. So only these signs are reported:
+ *
+ * - A middleware returns `next` itself, or a plugin. That is a mistake, so the attempt fails.
+ * - A hook has no `next` parameter at all. That is probably a mistake, so it causes one warning.
  *
  * @module
  */
@@ -8,48 +14,56 @@ import { BabelQueueError } from "../../core/errors.ts";
 import type { BabelQueueEvent } from "./events.ts";
 import { isPlugin, type Middleware, type Plugin } from "./plugin.ts";
 
-/** The signs that a function takes more than its `length`: a rest or a default, `arguments`, or no source. */
-const MAY_TAKE_MORE =
+/**
+ * Matches the source of a function that may take more arguments than its `length` says: it has a
+ * rest or default parameter, uses `arguments`, or has no readable source.
+ */
+const MAY_TAKE_MORE_ARGUMENTS =
   /\.\.\.[\w$]+\s*\)\s*(=>|\{)|^[^)>]*,\s*[\w$]+\s*=|\barguments\b|\[native code\]/;
 
-/** Wraps a user's middleware. Without a call of `next`, a sure mistake fails the attempt, and a likely one warns. */
+/** Wraps a user's middleware, and checks for a mistake whenever it does not call `next`. */
 export function watchMiddleware(
   plugin: Plugin,
   handle: Middleware,
   emit: (event: BabelQueueEvent) => void,
 ): Middleware {
-  const who = plugin.name === "function" ? "a middleware" : `the middleware '${plugin.name}'`;
-  let shouldWarn = alwaysSkips(plugin, handle);
-  const checkSkip = (urn: string, result: unknown, next: unknown): void => {
-    const mistake = mistakeIn(result, next);
+  const subject = plugin.name === "function" ? "a middleware" : `the middleware '${plugin.name}'`;
+  let shouldWarn = isMissingNextParameter(plugin, handle);
+  const checkSkippedNext = (urn: string, result: unknown, next: unknown): void => {
+    const mistake = describeMistake(result, next);
     if (mistake) {
-      throw new BabelQueueError("invalid_option", `Cannot handle '${urn}': ${who} ${mistake}`);
+      throw new BabelQueueError("invalid_option", `Cannot handle '${urn}': ${subject} ${mistake}`);
     }
     if (!shouldWarn) return;
     shouldWarn = false;
-    const message = `${who} takes no 'next', so messages are acknowledged without their handler: ` +
+    const message =
+      `${subject} takes no 'next', so messages are acknowledged without their handler: ` +
       "take (ctx, next) and return next(), or pass an event listener as 'onEvent'";
     emit({ level: "warn", type: "warning", code: "handlerSkipped", message });
   };
   return (ctx, next) => {
-    let isCalled = false;
+    let hasCalledNext = false;
     const watchedNext: typeof next = (...data) => {
-      isCalled = true;
+      hasCalledNext = true;
       return next(...data);
     };
     const returned = handle.call(plugin, ctx, watchedNext);
-    if (isCalled) return returned;
+    if (hasCalledNext) return returned;
+    // An async middleware may still call `next` later, so wait for it to finish.
     return Promise.resolve(returned).then((result) => {
-      if (!isCalled) checkSkip(ctx.urn, result, watchedNext);
+      if (!hasCalledNext) checkSkippedNext(ctx.urn, result, watchedNext);
       return result;
     });
   };
 }
 
-/** Returns the plugin for the publisher. If its `publish` takes no `next`, that warns at its first success. */
+/**
+ * Returns the plugin that the publisher should use. If the `publish` hook has no `next` parameter,
+ * it is wrapped so that it warns the first time that it succeeds.
+ */
 export function watchPublish(plugin: Plugin, emit: (event: BabelQueueEvent) => void): Plugin {
   const { name, check, publish } = plugin;
-  if (publish === undefined || !alwaysSkips(plugin, publish)) return plugin;
+  if (publish === undefined || !isMissingNextParameter(plugin, publish)) return plugin;
   const message = `the 'publish' hook of '${name}' takes no 'next', so nothing is sent: ` +
     "take (message, next) and return next()";
   let shouldWarn = true;
@@ -57,9 +71,9 @@ export function watchPublish(plugin: Plugin, emit: (event: BabelQueueEvent) => v
     name,
     ...(check && { check: check.bind(plugin) }),
     async publish(published, next): Promise<string> {
-      const id = await publish.call(plugin, published, (...changed) => {
+      const id = await publish.call(plugin, published, (...changes) => {
         shouldWarn = false;
-        return next(...changed);
+        return next(...changes);
       });
       if (shouldWarn) {
         shouldWarn = false;
@@ -70,14 +84,18 @@ export function watchPublish(plugin: Plugin, emit: (event: BabelQueueEvent) => v
   };
 }
 
-/** A plugin with `active`, such as a dry run, skips on purpose. */
-function alwaysSkips({ active }: Plugin, hook: (...given: never[]) => unknown): boolean {
-  return active === undefined && hook.length < 2 && !MAY_TAKE_MORE.test(String(hook));
+/**
+ * Returns true if a hook cannot call `next` because it does not take that parameter. A plugin with
+ * `active`, such as a dry run, is exempt, because it skips `next` on purpose.
+ */
+function isMissingNextParameter({ active }: Plugin, hook: (...args: never[]) => unknown): boolean {
+  return active === undefined && hook.length < 2 && !MAY_TAKE_MORE_ARGUMENTS.test(String(hook));
 }
 
-/** Names the mistake and its cure, if the result of a middleware shows one. */
-function mistakeIn(result: unknown, next: unknown): string | undefined {
+/** Describes the mistake and its fix, if a middleware's return value reveals one. */
+function describeMistake(result: unknown, next: unknown): string | undefined {
   if (result === next) return "returned 'next' without calling it: write next()";
+  // `use(otel)` in place of `use(otel())` runs the factory as if it were the middleware.
   const isFromFactory = typeof result === "function" ? result.length === 2 : isPlugin(result);
   return isFromFactory ? "returned a plugin: call it first, as in use(otel())" : undefined;
 }

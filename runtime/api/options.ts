@@ -1,5 +1,7 @@
 /**
- * The options of a {@linkcode BabelQueue}, their defaults and their limits.
+ * Defines the options of a {@linkcode BabelQueue}. Its constructor calls `resolveOptions` to
+ * validate them and fill in the defaults. The options that control concurrency, rate limits and the
+ * circuit breaker are in `flow_options.ts`.
  *
  * @module
  */
@@ -29,15 +31,15 @@ import { unwrap } from "../../internal/util/typed_text.ts";
 import { type BodyLimits, DEFAULT_LIMITS } from "../../core/limits.ts";
 import { isObject } from "../../core/fold.ts";
 
-/** Minimum wait of a receive in `run()`, in milliseconds: with 0 an idle worker would never rest. */
+/** Minimum wait of one receive in `run()`. With 0, an idle worker would poll in a busy loop. */
 export const MIN_POLL_TIMEOUT_MS = 10;
 
 /** The strategy for a message whose URN has no handler. */
-// Contract: C144–C147.
+// The contract defines the behaviour of each of the four strategies. Contract: C144–C147.
 export type UnknownUrnStrategy = "fail" | "delete" | "release" | "dead_letter";
 
 /** The backoff between the attempts of a message. */
-// Contract: G46.
+// The backoff follows the contract's formula for retry delays. Contract: G46.
 export interface RetryOptions {
   /**
    * Wait after the first failure, in milliseconds. Each later wait is `multiplier` times the one
@@ -47,14 +49,14 @@ export interface RetryOptions {
    */
   readonly baseMs?: number;
   /**
-   * Factor from one wait to the next, 1 or more. 1 keeps the wait constant, and 2 doubles it, up to
-   * `maxMs`. It has no effect without `baseMs`.
+   * The factor between one wait and the next, at least 1. With 1 the wait stays constant, and with
+   * 2 it doubles, up to `maxMs`. It has no effect without `baseMs`.
    *
    * @default {1}
    */
   readonly multiplier?: number;
   /**
-   * Maximum wait, in milliseconds; 0 = no limit.
+   * Maximum wait, in milliseconds. 0 means no limit.
    *
    * @default {0}
    */
@@ -74,16 +76,18 @@ export interface RetryOptions {
   readonly maxLocalDelayMs?: number;
 }
 
-/** The name of the dead-letter queue: one name for all queues, or a suffix for each queue's name. */
+/** The dead-letter queue's name: one name for all queues, or a suffix for each queue's name. */
 export interface DeadLetterQueueOptions {
   /**
-   * Name of the one dead-letter queue. `null` means none, even with `onUnknownUrn: "dead_letter"`.
+   * The name of a dead-letter queue that all queues share. `null` means no dead-letter queue, even
+   * with `onUnknownUrn: "dead_letter"`.
    *
    * @default {undefined}
    */
   readonly queue?: string | null;
   /**
-   * The text that is appended to a queue's name. By default the broker's own: `.dlq`, on SQS `-dlq`.
+   * The text that is appended to a queue's name. The default depends on the broker: it is `.dlq`,
+   * or `-dlq` on SQS.
    *
    * @default {undefined}
    */
@@ -98,13 +102,13 @@ export interface DeadLetterQueueOptions {
 }
 
 /**
- * A store beside the broker for the data that the broker cannot keep: delayed messages, the list of
- * workers, and pauses. Create one with `redisCompanion` of `@bq/redis`, or with `sqlCompanion` or
- * `memoryCompanion` of `@bq/core/companion`.
+ * A separate store for the data that the broker cannot keep: delayed messages, the list of workers,
+ * and pauses. Create one with `redisCompanion` from `@bq/redis`, or with `sqlCompanion` or
+ * `memoryCompanion` from `@bq/core/companion`.
  */
 export interface Companion {
   /**
-   * Joins a client. Only the client calls it.
+   * Attaches the companion to a client, and returns the link between them. Only a client calls it.
    *
    * @internal
    */
@@ -112,7 +116,7 @@ export interface Companion {
 }
 
 /** Options of a {@linkcode BabelQueue}. */
-// Contract: C126.
+// These are the contract's settings, with camelCase names and in milliseconds. Contract: C126.
 export interface BabelQueueOptions extends FlowOptions, DeprecatedOptions {
   /**
    * The default queue of `publish` and `run`.
@@ -126,7 +130,7 @@ export interface BabelQueueOptions extends FlowOptions, DeprecatedOptions {
    * - `"fail"` treats it as a failed attempt, up to `maxAttempts`.
    * - `"release"` requeues it for another worker, after `unknownUrnReleaseDelayMs`. On most brokers
    *   that uses no attempt, so a misspelt URN is requeued forever.
-   * - `"dead_letter"` dead-letters it at once, and enables dead-lettering for every failure.
+   * - `"dead_letter"` dead-letters it immediately, and enables dead-lettering for every failure.
    * - `"delete"` drops it, even with `deadLetter`. It also drops messages with an unsupported
    *   schema version and, on most brokers, poison messages, whose body cannot be read.
    *
@@ -152,7 +156,7 @@ export interface BabelQueueOptions extends FlowOptions, DeprecatedOptions {
    *
    * @default {undefined}
    */
-  // Contract: G30, G34.
+  // The contract says when dead-lettering is on, and sets the default names. Contract: G30, G34.
   readonly deadLetter?: boolean | string | DeadLetterQueueOptions;
   /**
    * The backoff between attempts. `{ baseMs: 1_000, multiplier: 2 }` waits 1 s, then 2 s, and so
@@ -165,11 +169,11 @@ export interface BabelQueueOptions extends FlowOptions, DeprecatedOptions {
    */
   readonly retry?: RetryOptions & DeprecatedRetryOptions;
   /**
-   * A Redis or SQL store beside the broker. You need it for jobs, schedules, cancelable messages,
-   * fair queues, `bq workers`, `bq pause`, and delays that the broker cannot provide.
+   * A Redis or SQL store alongside the broker. You need it for jobs, schedules, cancelable
+   * messages, fair queues, `bq workers`, `bq pause`, and delays that the broker cannot provide.
    *
-   * `true` uses the transport's own server on Redis, and its store on `memory()`. On other brokers,
-   * pass `redisCompanion(url)` or `sqlCompanion(executor)`.
+   * On Redis, `true` uses the transport's own server, and on `memory()` its own store. On other
+   * brokers, pass `redisCompanion(url)` or `sqlCompanion(executor)`.
    *
    * Give publishers and workers the same companion, or no worker finds the delayed messages.
    *
@@ -201,12 +205,12 @@ export interface BabelQueueOptions extends FlowOptions, DeprecatedOptions {
    */
   readonly prefetch?: number;
   /**
-   * Treats a message as poison if it lacks a required field (`trace_id`, `data`, `meta`,
+   * Treats a message as poison if it is missing a required field (`trace_id`, `data`, `meta`,
    * `attempts`, `schema_version`). Otherwise the worker handles it and emits a warning.
    *
    * @default {false}
    */
-  // Contract: C48b.
+  // Only in strict mode is an incomplete envelope poison. Contract: C48b.
   readonly strict?: boolean;
   /**
    * Limits on a received body. A body that exceeds one is poison, and is not parsed.
@@ -235,8 +239,8 @@ export interface BabelQueueOptions extends FlowOptions, DeprecatedOptions {
    */
   readonly pollTimeoutMs?: number;
   /**
-   * Called with every event. Without it, and without a reader of `events()`, warnings and drops go to
-   * `console.warn`.
+   * Called with every event. If it is not set and nothing reads `events()`, warnings and drops go
+   * to `console.warn`.
    *
    * @default {undefined}
    */
@@ -255,7 +259,7 @@ export interface BabelQueueOptions extends FlowOptions, DeprecatedOptions {
   readonly random?: () => number;
 }
 
-/** Options with every default filled in. */
+/** The validated client options, with the defaults filled in. */
 export interface ResolvedOptions extends Flow {
   readonly queue: string;
   readonly onUnknownUrn: UnknownUrnStrategy | undefined;
@@ -273,7 +277,7 @@ export interface ResolvedOptions extends Flow {
   readonly limits: Required<BodyLimits>;
   readonly handlerTimeoutMs: number;
   readonly stallAfterMs: number;
-  /** True when that is not the default, but the choice of the program. */
+  /** True if the application has set `stallAfterMs` explicitly. */
   readonly hasStallLimit: boolean;
   readonly pollTimeoutMs: number;
   readonly onEvent: ((event: BabelQueueEvent) => void) | undefined;
@@ -287,35 +291,35 @@ const DEAD_LETTER_CHECKS: { readonly [K in keyof Required<DeadLetterQueueOptions
     suffix: plainName,
     stack: flag,
   };
-/** An environment variable that says one of these words names no queue. */
-const NO_NAME = /^(true|false|yes|no|on|off|0|1|none|null|undefined)$/i;
-const deadLetterOption: OptionCheck = (name, value) => {
+/** Strings that probably come from an environment variable and are not meant as a queue's name. */
+const BOOLEAN_LIKE_WORDS = /^(true|false|yes|no|on|off|0|1|none|null|undefined)$/i;
+const checkDeadLetter: OptionCheck = (name, value) => {
   if (typeof value === "boolean") return;
   if (isObject(value)) checkOptions(value, DEAD_LETTER_CHECKS, `${name}.`);
   else if (typeof value !== "string" || value === "") {
     refuseOption(name, value, "true, false, the name of a queue, or { queue, suffix }");
-  } else if (NO_NAME.test(unwrap(value))) {
-    const named = `{ queue: "${unwrap(value)}" }`;
-    refuseOption(name, value, `true or false, not a string; a queue of that name is ${named}`);
+  } else if (BOOLEAN_LIKE_WORDS.test(unwrap(value))) {
+    const objectForm = `{ queue: "${unwrap(value)}" }`;
+    refuseOption(name, value, `true or false, not a string; a queue of that name is ${objectForm}`);
   } else plainName(name, value);
 };
-const factor: OptionCheck = (name, value) => {
+const checkMultiplier: OptionCheck = (name, value) => {
   if (typeof value !== "number" || !(value >= 1) || value === Infinity) {
     refuseOption(name, value, "a finite number of at least 1");
   }
 };
-const clock: OptionCheck = (name, value) => {
+const checkClock: OptionCheck = (name, value) => {
   const candidate = value as Partial<Clock> | null;
   if (
-    ["now", "elapsed", "sleep"].some((name) =>
-      typeof candidate?.[name as keyof Clock] !== "function"
+    ["now", "elapsed", "sleep"].some((method) =>
+      typeof candidate?.[method as keyof Clock] !== "function"
     )
   ) {
     refuseOption(name, value, "an object with now(), elapsed() and sleep()");
   }
 };
 
-const companion: OptionCheck = (name, value) => {
+const checkCompanion: OptionCheck = (name, value) => {
   if (typeof value === "boolean" || typeof (value as Companion | null)?.attach === "function") {
     return;
   }
@@ -332,7 +336,10 @@ const LIMIT_CHECKS: Record<keyof BodyLimits, OptionCheck> = {
   },
 };
 
-/** Returns one check for each option. As a constant, they would stay in the bundle of a publisher. */
+/**
+ * Returns a check for each option. It is a function because, as a constant, the checks would stay
+ * in the bundle of an application that only publishes.
+ */
 function optionChecks(): Record<
   Exclude<keyof BabelQueueOptions, keyof DeprecatedOptions>,
   OptionCheck
@@ -341,9 +348,9 @@ function optionChecks(): Record<
     queue: plainName,
     onUnknownUrn: oneOf("fail", "delete", "release", "dead_letter"),
     maxAttempts: integer(1),
-    deadLetter: deadLetterOption,
+    deadLetter: checkDeadLetter,
     retry: (_, value) => void retryOf(value as RetryOptions),
-    companion,
+    companion: checkCompanion,
     unknownUrnReleaseDelayMs: duration(0),
     shutdownTimeoutMs: duration(0),
     ...FLOW_CHECKS,
@@ -354,20 +361,23 @@ function optionChecks(): Record<
     stallAfterMs: duration(1),
     pollTimeoutMs: duration(0),
     onEvent: callable,
-    clock,
+    clock: checkClock,
     random: callable,
   };
 }
 
-/** Keeps random numbers in range, even if the user's function misbehaves: no wait may become NaN. */
-function steady(random: () => number): () => number {
+/**
+ * Wraps the user's `random` so that it returns 0 if it throws or returns a value outside [0, 1).
+ * Otherwise a faulty function could turn a delay into NaN.
+ */
+function guardRandom(random: () => number): () => number {
   return () => {
     const drawn = orUndefined(random);
     return typeof drawn === "number" && drawn >= 0 && drawn < 1 ? drawn : 0;
   };
 }
 
-/** Defaults of every option that has one. Contract: C126. */
+/** The default options, including those that the contract prescribes. Contract: C126. */
 export const DEFAULTS: Omit<ResolvedOptions, "random" | "hasStallLimit"> = {
   queue: "default",
   onUnknownUrn: undefined,
@@ -391,62 +401,63 @@ export const DEFAULTS: Omit<ResolvedOptions, "random" | "hasStallLimit"> = {
 };
 
 /**
- * Checks the options and fills in the defaults.
+ * Validates the client options and fills in the defaults.
  *
- * @param options What was given.
- * @returns Every option, set.
- * @throws {BabelQueueError} `invalid_option`, naming option, value and bound.
+ * @throws {BabelQueueError} `invalid_option`, naming the option, its value and the allowed range.
  */
 export function resolveOptions(options: BabelQueueOptions = {}): ResolvedOptions {
   const [current, deprecated] = splitOptions(options);
-  const { deadLetter, concurrency, rateLimit, circuitBreaker, ...given } = checkOptions(
+  const { deadLetter, concurrency, rateLimit, circuitBreaker, ...checked } = checkOptions(
     current,
     optionChecks(),
   );
   return {
     ...DEFAULTS,
-    ...(given as Partial<ResolvedOptions>),
+    ...(checked as Partial<ResolvedOptions>),
     ...flowOf({ concurrency, rateLimit, circuitBreaker } as FlowOptions, FREE_FLOW),
     ...deadLetterOf(deadLetter),
     ...(typeof deadLetter === "object" && deadLetter.stack && { deadLetterStack: true }),
-    hasStallLimit: given.stallAfterMs !== undefined,
+    hasStallLimit: checked.stallAfterMs !== undefined,
     ...deprecated,
-    retry: { ...DEFAULTS.retry, ...retryOf(given.retry ?? {}) },
-    limits: limitsOf(given.limits, DEFAULT_LIMITS),
-    random: given.random ? steady(given.random) : systemRandom,
+    retry: { ...DEFAULTS.retry, ...retryOf(checked.retry ?? {}) },
+    limits: limitsOf(checked.limits, DEFAULT_LIMITS),
+    random: checked.random ? guardRandom(checked.random) : systemRandom,
   };
 }
 
 /**
- * Checks the option `retry` of a client or a handler, and returns the fields that are set.
+ * Validates the `retry` option of a client or a handler, and returns the fields that are set.
  *
- * @throws {BabelQueueError} `invalid_option`, naming option, value and bound.
+ * @throws {BabelQueueError} `invalid_option`, naming the option, its value and the allowed range.
  */
-export function retryOf(given: RetryOptions): RetryOptions {
+export function retryOf(retry: RetryOptions): RetryOptions {
   const checks: Record<keyof RetryOptions, OptionCheck> = {
     baseMs: duration(0),
-    multiplier: factor,
+    multiplier: checkMultiplier,
     maxMs: duration(0),
     jitter: oneOf("none", "full"),
     maxLocalDelayMs: duration(0),
   };
-  return checkOptions(currentRetry(given), checks, "retry.");
+  return checkOptions(currentRetry(retry), checks, "retry.");
 }
 
 /**
- * Checks the option `limits`, and takes those that it leaves out from `defaults`.
+ * Validates the `limits` option, and fills in the missing limits from `defaults`.
  *
- * @throws {BabelQueueError} `invalid_option`, naming option, value and bound.
+ * @throws {BabelQueueError} `invalid_option`, naming the option, its value and the allowed range.
  */
 export function limitsOf(
-  given: BodyLimits | undefined,
+  limits: BodyLimits | undefined,
   defaults: Required<BodyLimits>,
 ): Required<BodyLimits> {
-  if (given === undefined) return defaults;
-  return { ...defaults, ...checkOptions(given, LIMIT_CHECKS, "limits.") };
+  if (limits === undefined) return defaults;
+  return { ...defaults, ...checkOptions(limits, LIMIT_CHECKS, "limits.") };
 }
 
-/** The three settings that the one option `deadLetter` stands for. Contract: G30. */
+/**
+ * Expands the `deadLetter` option into three settings. A `deadLetterQueue` of null switches
+ * dead-lettering off, whatever the other options say. Contract: G30.
+ */
 export function deadLetterOf(
   option: BabelQueueOptions["deadLetter"],
 ): Pick<ResolvedOptions, "deadLetter" | "deadLetterQueue" | "deadLetterSuffix"> {

@@ -1,9 +1,11 @@
 /**
- * The internal members that cross between two releases in one process.
+ * Keeps internal members working when two releases of this library meet in one process.
  *
- * In a monorepo, `Jobs` or a plugin of one release can meet the client of another. They find the
- * run of a context and the origin of a message under names with a tilde, because users keep fields
- * of their own on both objects. Releases up to 0.11.0 use other names, which only this file knows:
+ * In a monorepo, `Jobs` or a plugin from one release can be used with a client from another. They
+ * need the context's _run_ (the state of one pass through the plugins and handler) and the
+ * message's _origin_ (its definition and the client's plugins). Those names start with a tilde,
+ * because users add fields of their own to both objects. Releases up to 0.11.0 use other names,
+ * which only this file knows:
  *
  * | Today                | 0.11.0             | Up to 0.10.0       |
  * | -------------------- | ------------------ | ------------------ |
@@ -14,52 +16,52 @@
  * @module
  */
 
-/** Stores the progress of a job whose run is ended from outside. */
+/** Saves a job's progress when the worker cuts its run short. */
 export type SaveProgress = (isRequeued: boolean) => Promise<unknown> | undefined;
 
-interface SavingRun {
+interface RunWithProgressHook {
   saveProgress?: SaveProgress | undefined;
   beforeCutOff?: SaveProgress | undefined;
 }
 
-/** Returns the run of a context of any release. */
+/** Returns the run of a context, whichever release created the context. */
 export function runOf<Run>(ctx: { readonly "~run": Run }): Run {
   return ctx["~run"] ?? readGetter(ctx, "runState") ?? readGetter(ctx, "runAbort");
 }
 
-/** Returns the origin of a message or a context of any release, if it has one. */
+/** Returns the origin of a message or context from any release, or undefined if it has none. */
 export function originOf<Origin>(message: object): Origin | undefined {
   return readGetter(message, "~origin") ?? readGetter(message, "origin");
 }
 
-/** Marks the middleware of this release's `Jobs`, which needs none of the older names. */
+/** Tags the middleware of this release's `Jobs`, so that `isOlderJobs` returns false for it. */
 export function markCurrentJobs<Middleware extends object>(middleware: Middleware): Middleware {
   return Object.assign(middleware, { "~run": true });
 }
 
-/** Returns true for the middleware of `Jobs` up to 0.11.0. */
+/** Returns true for the middleware of `Jobs` from 0.11.0 or older, which does not have the tag. */
 export function isOlderJobs(middleware: object | undefined): boolean {
   return middleware !== undefined && !("~run" in middleware);
 }
 
-/** Gives a context the older names of its run, for `Jobs` of an older release. */
+/** Exposes the run on a context under the old names, which an older `Jobs` reads. */
 export function showRunToOlderJobs(ctx: object, run: object): void {
-  const field = { value: run, writable: true, configurable: true };
-  Object.defineProperties(ctx, { runState: field, runAbort: field });
+  const descriptor = { value: run, writable: true, configurable: true };
+  Object.defineProperties(ctx, { runState: descriptor, runAbort: descriptor });
 }
 
-/** Sets or removes the hook on a run of any release. */
-export function setSaveProgress(run: SavingRun, save: SaveProgress | undefined): void {
+/** Sets or removes the progress hook under both names, so that any release's worker finds it. */
+export function setSaveProgress(run: RunWithProgressHook, save: SaveProgress | undefined): void {
   run.saveProgress = save;
   run.beforeCutOff = save;
 }
 
-/** Returns the hook that `Jobs` of any release has set. */
-export function saveProgressOf(run: SavingRun | undefined): SaveProgress | undefined {
+/** Returns the progress hook, whichever release of `Jobs` has set it. */
+export function saveProgressOf(run: RunWithProgressHook | undefined): SaveProgress | undefined {
   return run?.saveProgress ?? run?.beforeCutOff;
 }
 
-/** Calls a getter of the object's class, and so ignores a user's field of the same name. */
+/** Calls a getter on the object's prototype, bypassing any user field with the same name. */
 function readGetter<T>(object: object, key: string): T {
   return Reflect.get(Object.getPrototypeOf(object) ?? {}, key, object);
 }

@@ -12,13 +12,13 @@
  *   keeps the delivery for a _rerun_, which unlike a retry stays in the worker and uses no attempt.
  * - A timeout or a shutdown _abandons_ it. The handler may go on, but its result is ignored.
  *
- * Three other parts have a say:
+ * Three other parts are involved:
  *
  * - The _gate_ holds the queue's pauses, rate limits and circuit breaker. An open breaker lets one
  *   trial message run at a time: the _probe_.
  * - `Isolation` runs _suspects_, the messages that were in a worker when it crashed, apart from
  *   others, so that a further crash is blamed on the right one.
- * - The _companion_ is an optional store beside the broker, for timers, schedules and worker
+ * - The _companion_ is an optional store alongside the broker, for timers, schedules and worker
  *   status. Its `link` is this client's interface to it.
  *
  * @module
@@ -52,7 +52,7 @@ import type { DeliveryEnvironment } from "../delivery/environment.ts";
  */
 const MAX_FINISHING_PER_SLOT = 2;
 
-/** The slots of one worker. The caller of `start` makes sure that one is free. */
+/** The slots of one worker. The caller of `start` must make sure that a slot is free. */
 export class HandlerSlots implements BatchOwner, RunOwner {
   /** The slots in use. The deliveries of a batch share one. */
   busy = 0;
@@ -76,12 +76,12 @@ export class HandlerSlots implements BatchOwner, RunOwner {
   }
 
   /** Gives a handler slot to one delivery, or to the deliveries of a batch. */
-  start(one: ActiveDelivery | readonly ActiveDelivery[], batch: BatchRoute | undefined): void {
+  start(work: ActiveDelivery | readonly ActiveDelivery[], batch: BatchRoute | undefined): void {
     this.busy++;
-    if (one instanceof ActiveDelivery) return this.#run(one, this.#beginRun(one));
-    const call = new BatchCall(batch!, one, this.#env.deadlines, this);
-    for (const active of one) this.#beginRun(active).call = call;
-    for (const active of one) if (active.isAtWork) this.#run(active, active.run!);
+    if (work instanceof ActiveDelivery) return this.#run(work, this.#beginRun(work));
+    const call = new BatchCall(batch!, work, this.#env.deadlines, this);
+    for (const active of work) this.#beginRun(active).call = call;
+    for (const active of work) if (active.isAtWork) this.#run(active, active.run!);
   }
 
   #beginRun(active: ActiveDelivery): Run {
@@ -92,7 +92,7 @@ export class HandlerSlots implements BatchOwner, RunOwner {
   }
 
   #run(active: ActiveDelivery, run: Run): void {
-    // It waited for its slot so long that its lease (the broker's reservation) has expired.
+    // The delivery waited so long for a slot that its lease (the broker's reservation) has expired.
     if (active.lease?.over) return this.#parts.leaseLost(active);
     this.#parts.order.started(active);
     if (active.finalFailure) return this.#runHook(active, run, active.finalFailure);
@@ -116,14 +116,14 @@ export class HandlerSlots implements BatchOwner, RunOwner {
     this.#dispatch(active, run, next);
   }
 
-  /** Calls the companion, the plugins and the handler, one inside the other, and takes the result. */
+  /** Calls the companion, plugins and handler, nested in that order, and acts on the result. */
   #dispatch(active: ActiveDelivery, run: Run, dispatch: Dispatch): void {
     const { companion, runner } = this.#env;
     const { body, route } = dispatch;
     // The companion acts on extra fields in `meta`, for instance to skip the tick of a schedule.
     // A canonical body has only the standard fields, so it bypasses the companion.
     const companionLink = body.canonical ? undefined : companion?.link;
-    // Only this library's middleware may control the slot, and only with none of the user's around it.
+    // Only built-in middleware may control the slot, and only if no user middleware surrounds it.
     const builtInMiddleware = route.around ?? runner.layers[0]?.outerBuiltIn;
     const slot = builtInMiddleware && this.#slotControlsOf(active, run);
     // An error that comes before the companion calls `handle` is the companion's own.
@@ -161,7 +161,7 @@ export class HandlerSlots implements BatchOwner, RunOwner {
     this.abandon(active, run.isCancelled ? { kind: "handled" } : { kind: "failed", error }, error);
   }
 
-  /** Times out the rest of a batch. Their hooks must not inherit the async context of its handler. */
+  /** Times out the rest of a batch. Their hooks must not inherit the handler's async context. */
   async timeOutNow(members: readonly ActiveDelivery[]): Promise<void> {
     const runs = members.map(({ run }) => run!);
     await this.#env.inWorkerContext(() => runs.forEach((run) => run.timeOutNow()));
@@ -231,12 +231,12 @@ export class HandlerSlots implements BatchOwner, RunOwner {
   chargeRateLimits(active: ActiveDelivery, point: ChargePoint): Promise<void> | undefined {
     const duePoint = active.chargePoint;
     const run = active.run!;
-    // The backlog reads this and `reachedHandler` to choose when a rerun is charged.
+    // The backlog reads this flag and `reachedHandler` to choose when a rerun is charged.
     run.reachedUserCode = true;
     const isDueLater = duePoint === "atHandler" && point !== duePoint;
     if (isDueLater) return undefined;
     const { limits } = this.#parts.gate;
-    // "atStart" means that no charge is put off. `limits.ask` skips any other delivery, and a
+    // "atStart" means that no charge is postponed. `limits.ask` skips any other delivery, and a
     // second call of this method will find nothing owed to the shared limit.
     active.chargePoint = "atStart";
     const owesSharedLimit = duePoint !== "atStart" && limits?.asksStore;
@@ -264,15 +264,15 @@ export class HandlerSlots implements BatchOwner, RunOwner {
   }
 
   /**
-   * Called just before a handler, and notes that the run has got that far. If handlers have kept
-   * the event loop busy for too long, it returns a wait for the loop's next turn.
+   * Called just before a handler, and records that the run has got that far. If handlers have kept
+   * the event loop busy for too long, it returns a promise for the loop's next turn.
    */
   yieldBeforeHandler(active: ActiveDelivery, run: Run = active.run!): Promise<void> | undefined {
     run.reachedHandler = true;
     if (!run.hasEnded) this.reruns.backOff.noteHandlerStart(active);
     const turn = this.#env.slice.claim();
     if (turn === undefined) return undefined;
-    // The wait is not the handler's fault, so it gets its whole time afterwards.
+    // The wait is not the handler's fault, so the handler gets its full timeout afterwards.
     const startsOver = true;
     const restartTimeout = run.pauseTimeout(startsOver);
     void turn.then(restartTimeout);
@@ -306,8 +306,8 @@ export class HandlerSlots implements BatchOwner, RunOwner {
   }
 
   /**
-   * Decodes a delivery and finds its handler, or else its outcome. A result from its arrival is
-   * used only once, so that a rerun never sees data that a handler has changed.
+   * Decodes a delivery and finds its handler, or else its outcome. A body that was decoded on
+   * arrival is used only once, so that a rerun never sees data that a handler has changed.
    */
   #examine(active: ActiveDelivery, run: Run): Dispatch | Outcome {
     const { report, isolation } = this.#parts;
@@ -320,7 +320,7 @@ export class HandlerSlots implements BatchOwner, RunOwner {
       if (active.placement.suspect) report.suspect(active, isolation.ready);
       return next;
     } catch (error) {
-      // Nothing in there throws; if it does all the same the message must not be lost with it.
+      // Nothing above should throw. If it does anyway, the message must not be lost.
       return { kind: "failed", error };
     }
   }
@@ -347,8 +347,8 @@ export class HandlerSlots implements BatchOwner, RunOwner {
    * @param hasRun False if the message was skipped, or could not be given to a handler.
    */
   finish(active: ActiveDelivery, outcome: Outcome, hasRun: boolean = true): void {
-    // First, because a listener of the gate's events may stop the worker, which would abandon a
-    // delivery that still counted as running.
+    // Change the state first. A listener of the gate's events may stop the worker, which would
+    // abandon a delivery that still counted as running.
     active.moveTo("deciding");
     const { clock, companion, queue } = this.#env;
     const { gate, prefetch } = this.#parts;
@@ -363,11 +363,11 @@ export class HandlerSlots implements BatchOwner, RunOwner {
     if (hasPausedQueue) {
       this.reruns.takeAfterQueuePause(active, outcome);
     } else {
-      // A deferral is recorded only here, because one that pauses the queue is left out.
+      // Deferrals are recorded only in this branch, so that those that pause the queue are omitted.
       if (hasRun && kind === "deferred") companion?.link?.ran(active, queue, outcome, nowMs);
-      // The breaker answers true if this was its probe, and it counts the error as a failure.
+      // The breaker returns true if this run was its probe and the error counts as a failure.
       const isFailedProbe = hasRun && gate.reportToBreaker(active, outcome) && kind === "failed";
-      // A probe most likely fails because the outage goes on, so that normally uses no attempt.
+      // A probe most likely fails because the outage continues, so that normally uses no attempt.
       const isTakenForRerun = isFailedProbe && this.reruns.takeFailedProbe(active, outcome.error);
       if (!isTakenForRerun) this.#settleOrRunHook(active, outcome);
     }
@@ -388,9 +388,9 @@ export class HandlerSlots implements BatchOwner, RunOwner {
     const skipsHook = outcome.kind === "neverSettled" &&
       !mayRiskHook(delivery, crashCountSource, message.reconciled, maxAttempts);
     if (skipsHook) {
-      const why = "it was left out, because it may have crashed a worker too";
+      const reason = "it was left out, because it may have crashed a worker too";
       active.finalFailure = undefined;
-      this.#parts.report.hookFailed(active, why);
+      this.#parts.report.hookFailed(active, reason);
       return this.#parts.conclude(active, outcome);
     }
     // If the hook needs a rerun, the backlog must start it singly and not in a batch.

@@ -1,31 +1,38 @@
 /**
- * One subscription of a worker, and the window that its broker knows.
+ * Holds the state of one of a worker's subscriptions. `Receivers` creates and drives it.
+ *
+ * Brokers such as RabbitMQ and Pulsar push messages ahead of `receive`. They need to know the
+ * _window_: how many unsettled messages the worker wants. Each change has a cost, so the window
+ * grows immediately and with headroom, but shrinks only after demand has stayed low for a while.
  *
  * @module
  */
 
 import type { Subscription } from "../../transports/kit/transport.ts";
 
-/** The time for which less must be wanted before the broker is told, in milliseconds. Each change has a price. */
+/** How long demand must stay low before the broker is given a smaller window. */
 const SHRINK_AFTER_MS = 1_000;
 
-/** A pause ends the receiver of a worker, so that the broker takes back what it has pushed. The next one is new. */
+/**
+ * One subscription, with its counters. A pause stops the receiver, so that the broker takes back
+ * what it has pushed. A stopped receiver is never restarted: the worker creates a new one.
+ */
 export class Receiver {
-  /** The size of the window that the transport knows. */
+  /** The window that the transport was last given. */
   window: number;
-  /** The subscription inside the plugins, once it is made. */
+  /** The subscription as the plugins have wrapped it. Undefined until subscribing succeeds. */
   subscription: Subscription | undefined;
-  /** The subscription as the transport made it. A plugin around it need not pass `resize` on. */
+  /** The transport's own subscription, kept because a plugin need not forward `resize`. */
   source: Subscription | undefined;
-  /** True until the worker has a subscription, or has given up. */
+  /** True until subscribing has succeeded or been given up. */
   isSubscribing = true;
-  /** Number of open receives, and of the messages that they ask for. */
+  /** The number of `receive` calls in flight, and the total number of messages they ask for. */
   openReceiveCount = 0;
   requestedMessages = 0;
-  /** Backoffs under way; two open receives can fail one after the other. */
+  /** The number of backoffs in progress. Concurrent receives can each fail and start one. */
   backOffs = 0;
-  readonly #receiving: AbortController = new AbortController();
-  /** The largest size that was wanted since a time of `Clock.elapsed`. */
+  readonly #stopController: AbortController = new AbortController();
+  /** The largest window that the worker has wanted since `sinceMs`, a time of `Clock.elapsed`. */
   #peak = { size: 0, sinceMs: 0 };
 
   constructor(window: number, nowMs: number) {
@@ -33,22 +40,25 @@ export class Receiver {
     this.#peak.sinceMs = nowMs;
   }
 
-  /** True when the broker pushes, and so has to know the size of the window. */
+  /** True if the broker pushes messages, and so must be told when the window changes. */
   get resizes(): boolean {
     return this.source?.resize !== undefined;
   }
 
   /**
-   * Tells the transport of a larger window at once.
+   * Records that the worker wants a window of `size`, and enlarges the window if it is smaller.
    *
-   * @param spare What it may take beyond `size`, so that a window that grows is not set anew for each message.
+   * @param headroom Added to `size`, so that a growing window is not resized for every message.
    */
-  grow(size: number, spare: number): void {
+  grow(size: number, headroom: number): void {
     this.#peak.size = Math.max(this.#peak.size, size);
-    if (size > this.window) this.source?.resize?.(this.window = size + spare);
+    if (size > this.window) this.source?.resize?.(this.window = size + headroom);
   }
 
-  /** Tells the transport of a window that has been much smaller for a while. */
+  /**
+   * Reduces the window to the recent peak of demand, if that is below two thirds of the window.
+   * `size` is the current demand.
+   */
   shrink(size: number, nowMs: number): void {
     if (nowMs - this.#peak.sinceMs < SHRINK_AFTER_MS) return;
     const peak = Math.max(1, size, this.#peak.size);
@@ -56,13 +66,13 @@ export class Receiver {
     if (3 * peak < 2 * this.window) this.source?.resize?.(this.window = peak);
   }
 
-  /** Aborted when it receives no more. */
+  /** Aborted by `stop`. */
   get stopSignal(): AbortSignal {
-    return this.#receiving.signal;
+    return this.#stopController.signal;
   }
 
-  /** Ends receiving. Its deliveries can be settled until its subscription is closed. */
+  /** Stops receiving. Received messages can still be settled until the subscription is closed. */
   stop(): void {
-    this.#receiving.abort();
+    this.#stopController.abort();
   }
 }

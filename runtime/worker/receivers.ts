@@ -7,7 +7,7 @@
  *    the worker has room for. A receive is _open_ until it returns, and several may be open at
  *    once.
  * 2. `unsubscribe` _retires_ it, for a pause or a requeue. It receives no more, but its messages
- *    (_deliveries_) can only be settled through it. A new current receiver may work beside it.
+ *    (_deliveries_) can only be settled through it. A new current receiver may work alongside it.
  * 3. `closeRetired` closes it once its last delivery is settled.
  *
  * The worker decides when to take each of these steps. A receiver's _window_ is the number of
@@ -28,29 +28,28 @@ import type { DeliveryManager } from "./delivery_manager.ts";
 import { Receiver } from "./receiver.ts";
 import { subscribeOptionsOf } from "./subscribe_options.ts";
 
-/** Time that a receive may take beyond its own wait before it counts as hung, in milliseconds. */
+/** How long a receive may overrun its poll time before it counts as hung. */
 const RECEIVE_GRACE_MS = 30_000;
 
-/** Timeout of a subscribe, in milliseconds. */
 const SUBSCRIBE_TIMEOUT_MS = 30_000;
 
-/** Timeout of the close of a subscription while the worker goes on, in milliseconds. */
+/** The timeout for closing a retired subscription while the worker keeps running. */
 const CLOSE_TIMEOUT_MS = 30_000;
 
-/** The parts of its client that the receivers use. */
+/** The dependencies of `Receivers`. */
 export interface ReceiversEnvironment extends DeliveryEnvironment {
   readonly connection: Pick<Connection, "ready" | "backOff" | "connects">;
 }
 
-/** The worker, as its receivers see it. */
+/** The callbacks through which `Receivers` notifies its worker. */
 export interface ReceiversOwner {
-  /** A receive has answered after `ms` milliseconds, perhaps after it was counted as hung. */
-  received(receiver: Receiver, deliveries: readonly Delivery[], ms: number): void;
+  /** Called when a receive returns, even if it had already been counted as hung. */
+  received(receiver: Receiver, deliveries: readonly Delivery[], durationMs: number): void;
   /** The transport wants the waiting deliveries requeued, as before a Kafka rebalance. */
   recall(): void;
-  /** Something has changed, so that the worker may go on. */
+  /** Called after a receive, subscribe or close has finished, so that the worker can continue. */
   changed(): void;
-  /** Receiving cannot go on. */
+  /** Called when receiving has failed for good. `Receivers.fatal` holds the error. */
   fatal(): void;
 }
 
@@ -59,21 +58,21 @@ export class Receivers {
   /** Unset while the worker is unsubscribed, as in a manual pause. On Kafka a pause keeps it. */
   current: Receiver | undefined;
   lastError: Error | null = null;
-  /** The failure after which receiving cannot go on. */
+  /** The error that has stopped receiving for good, if any. */
   fatal: Error | undefined;
-  /** When a receive last answered, in Unix milliseconds. */
+  /** When a receive last succeeded, in Unix milliseconds. */
   lastPollAtMs: number | null = null;
   /** The last time at which a receive was seen open, by `Clock.elapsed`. */
   lastSeenReceivingAtMs = 0;
-  /** The worker aborts it when nothing is left to be done. That ends the wait for a subscribe. */
+  /** Aborted by the worker when its work is done, to end the wait for a pending subscribe. */
   readonly finished: AbortController = new AbortController();
-  /** The worker aborts it when the time for stopping is over. That ends the wait for a close. */
+  /** Aborted by the worker at the shutdown deadline, to end the wait for a pending close. */
   readonly shutdownTimedOut: AbortController = new AbortController();
   readonly #env: ReceiversEnvironment;
   readonly #manager: DeliveryManager;
   readonly #owner: ReceiversOwner;
   readonly #programErrors: ProgramErrors = new ProgramErrors();
-  /** Every receiver whose subscription is not closed yet, with its close once that has begun. */
+  /** Every receiver that is not closed yet, mapped to the promise of its close once that begins. */
   readonly #unclosed: Map<Receiver, Promise<void> | undefined> = new Map();
   #subscribing: Promise<void> | undefined;
   /** The failed receives and subscribes since the last success. The backoff grows with them. */
@@ -110,13 +109,15 @@ export class Receivers {
     const manager = this.#manager;
     let heldByRetired = 0;
     if (!this.hasRetired) return manager.window.ofSubscription(heldByRetired);
-    for (const one of this.#unclosed.keys()) {
-      if (one !== this.current) heldByRetired += manager.deliveriesOf(one.subscription).length;
+    for (const receiver of this.#unclosed.keys()) {
+      if (receiver !== this.current) {
+        heldByRetired += manager.deliveriesOf(receiver.subscription).length;
+      }
     }
     return manager.window.ofSubscription(heldByRetired);
   }
 
-  /** Makes a new current receiver, which tries to subscribe until it succeeds or is stopped. */
+  /** Creates a new current receiver, which tries to subscribe until it succeeds or is stopped. */
   subscribe(): void {
     this.lastSeenReceivingAtMs = this.#env.clock.elapsed();
     const receiver = new Receiver(Math.max(1, this.windowSize()), this.lastSeenReceivingAtMs);
@@ -162,8 +163,8 @@ export class Receivers {
     const { queue, clock, deadlines, choices } = this.#env;
     // On Kafka the worker cannot end a poll by unsubscribing. A message that must run alone after a
     // crash waits for the open polls, so they must return well within the broker's timeout.
-    const longestMs = choices.pause === "stopPolling" ? choices.maxWaitMs / 2 : Infinity;
-    const waitMs = Math.min(this.#env.waitMs, longestMs);
+    const maxPollMs = choices.pause === "stopPolling" ? choices.maxWaitMs / 2 : Infinity;
+    const waitMs = Math.min(this.#env.waitMs, maxPollMs);
     receiver.openReceiveCount++;
     receiver.requestedMessages += max;
     const epoch = this.#failureEpoch;
@@ -180,23 +181,23 @@ export class Receivers {
       markReturned();
       void this.#handleFailure(receiver, error, epoch).then(() => this.#owner.changed());
     };
-    const sinceMs = clock.elapsed();
-    const watchdog = deadlines.at(sinceMs + waitMs + RECEIVE_GRACE_MS, () => {
+    const startedAtMs = clock.elapsed();
+    const watchdog = deadlines.at(startedAtMs + waitMs + RECEIVE_GRACE_MS, () => {
       onError(new ConnectionError(`Cannot receive from '${queue}': no answer in time`));
     });
     let answer: Promise<readonly Delivery[]>;
     try {
       answer = receiver.subscription!.receive(max, waitMs);
     } catch (error) {
-      // Back off synchronously, or the caller's loop would open the next receive at once.
+      // Back off synchronously, or the caller's loop would open the next receive immediately.
       return onError(error);
     }
     answer.then((deliveries) => {
       this.#failuresInARow = 0;
       this.lastPollAtMs = clock.now();
       this.lastSeenReceivingAtMs = clock.elapsed();
-      // The receive stays open while its deliveries are taken, or a stop would not wait for them.
-      this.#owner.received(receiver, deliveries, this.lastSeenReceivingAtMs - sinceMs);
+      // Keep the receive open until its deliveries are admitted, or a stop would not wait for them.
+      this.#owner.received(receiver, deliveries, this.lastSeenReceivingAtMs - startedAtMs);
       markReturned();
       this.#owner.changed();
     }, onError);
@@ -213,8 +214,8 @@ export class Receivers {
   get maySubscribe(): boolean {
     return this.current === undefined && [...this.#unclosed.keys()].every(({ subscription }) => {
       const unsettled = this.#manager.deliveriesOf(subscription);
-      // Wait for one without deliveries, which closes soon, but not for handlers, which may be
-      // slow.
+      // Wait for a retired receiver that has no deliveries, because it will close soon. Do not wait
+      // for one that has some, because their handlers may be slow.
       const isAboutToClose = unsettled.length === 0;
       // The exception is a delivery of an ordering unit (a partition, group or session), because
       // the broker could give that unit's next message to the new subscription.
@@ -232,10 +233,12 @@ export class Receivers {
     }
   }
 
-  /** Closes every subscription, each within `ms` milliseconds. */
-  async closeAll(ms: number): Promise<void> {
+  /** Closes every subscription. Each close that begins here is limited to `timeoutMs`. */
+  async closeAll(timeoutMs: number): Promise<void> {
     await this.#subscribing;
-    await Promise.all([...this.#unclosed].map(([one, closing]) => closing ?? this.#close(one, ms)));
+    await Promise.all(
+      [...this.#unclosed].map(([receiver, closing]) => closing ?? this.#close(receiver, timeoutMs)),
+    );
   }
 
   async #subscribeWithRetries(receiver: Receiver): Promise<void> {
@@ -254,13 +257,13 @@ export class Receivers {
     this.#owner.changed();
   }
 
-  /** A subscribe that hangs counts as failed, and a late subscription is closed. */
+  /** Makes one try. A subscribe that hangs counts as failed, and is closed if it succeeds later. */
   async #subscribeOnce(receiver: Receiver): Promise<void> {
     const { queue, clock, transport, runner } = this.#env;
     const { window, stopSignal } = receiver;
     const manager = this.#manager;
     let isAwaited = true;
-    const work = async (): Promise<void> => {
+    const subscribe = async (): Promise<void> => {
       const runningAndBlockedLimit = manager.window.capacity + manager.backlog.lookAhead;
       const source = await transport.subscribe(queue, {
         ...subscribeOptionsOf(this.#env, runningAndBlockedLimit),
@@ -275,7 +278,7 @@ export class Receivers {
       receiver.subscription = insidePlugins(runner, source, queue);
       manager.subscribed(source, receiver.subscription);
     };
-    await withTimeout(SUBSCRIBE_TIMEOUT_MS, clock, this.finished.signal, work, () => {
+    await withTimeout(SUBSCRIBE_TIMEOUT_MS, clock, this.finished.signal, subscribe, () => {
       isAwaited = false;
       return new ConnectionError(`Cannot subscribe to '${queue}': no answer in time`);
     });
@@ -310,8 +313,9 @@ export class Receivers {
   }
 
   /**
-   * Some errors are fatal at once. One that looks like a bug, such as a `TypeError`, is fatal only
-   * if it keeps repeating, because a broker's client can throw one while it loses its connection.
+   * Returns the error to stop with, if `cause` is fatal. Some errors are fatal immediately. An
+   * error that looks like a bug, such as a `TypeError`, is fatal only if it keeps repeating,
+   * because a broker's client can throw one while it loses its connection.
    */
   #detectFatal(cause: Error): Error | undefined {
     const action = `receive from '${this.#env.queue}'`;
@@ -331,17 +335,17 @@ export class Receivers {
     }
   }
 
-  async #close(receiver: Receiver, ms: number): Promise<void> {
+  async #close(receiver: Receiver, timeoutMs: number): Promise<void> {
     const { queue, clock } = this.#env;
     const { subscription } = receiver;
     const close = (signal: AbortSignal): Promise<void> => subscription!.close({ signal });
     const timeoutError = (): Error =>
       new ConnectionError(`Cannot end '${queue}': no answer in time`);
     try {
-      // Await even without a subscription. `closeRetired` stores this call's promise in `#unclosed`,
-      // which must happen before the entry is deleted below.
+      // Await even without a subscription. `closeRetired` stores this call's promise in
+      // `#unclosed`, which must happen before the entry is deleted below.
       await (subscription &&
-        withTimeout(ms, clock, this.shutdownTimedOut.signal, close, timeoutError));
+        withTimeout(timeoutMs, clock, this.shutdownTimedOut.signal, close, timeoutError));
     } catch (error) {
       this.lastError = asError(error);
       const message = `the subscription of '${queue}' did not end: ${this.lastError.message}`;

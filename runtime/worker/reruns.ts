@@ -1,7 +1,20 @@
 /**
- * Chooses the wait of a delivery whose run has met a failed dependency, the claim of another delivery, a conflict,
- * a 429 or an open circuit. It stays unsettled, because some brokers count every requeue.
- * It uses no attempt, and runs again.
+ * Decides where a received message (a _delivery_) waits after its _run_, one pass through the
+ * plugins and the handler, has met an obstacle that is not the message's fault. `HandlerSlots`
+ * hands such deliveries over, and they later get a _rerun_. Unlike a retry, a rerun uses no
+ * attempt, and the delivery stays unsettled in the worker, because some brokers count each requeue.
+ *
+ * - A dependency, such as a database, is down. The delivery waits for `OutageBackOff`.
+ * - Another delivery holds a _claim_ that this one needs, such as the idempotency lock of a
+ *   duplicate. The delivery waits _aside_, which means without a handler slot, and tries again.
+ * - The handler's transaction had a conflict, a rate limit refused the run, or an HTTP 429 paused
+ *   the message's key. The delivery returns to the `Backlog`, which starts it when it may run.
+ * - A 429 paused the whole queue, or the delivery failed as the _probe_ (the trial message) of an
+ *   open circuit breaker. It waits until the queue's _gate_ opens, or goes back to the broker.
+ *
+ * A delivery that cannot wait here is usually _deferred_: postponed through the broker, without a
+ * failure. A _suspect_ is a message that may have crashed a worker. A _pushed_ message comes from a
+ * webhook or a serverless platform, whose sender is waiting for the answer.
  *
  * @module
  */
@@ -24,26 +37,29 @@ import { LivingClaims } from "../flow/living_claims.ts";
 import { OutageBackOff } from "../flow/outage_back_off.ts";
 import type { Slots, SlotsParts } from "./slots_parts.ts";
 
-/** So many deliveries may wait aside, beside one for each slot, which a dead worker may have left. */
-const MAX_ASIDE = 1_000;
-/** The longest wait for a claim where a deferral would use an attempt or break an order, in milliseconds. */
+/**
+ * How many deliveries may wait aside. One more is allowed per handler slot, because a crashed
+ * worker may have left that many claims behind.
+ */
+const MAX_WAITING_ASIDE = 1_000;
+/** The longest wait for a claim when a deferral would use an attempt or break an order. */
 const MAX_CLAIM_WAIT_MS = 3_600_000;
-/** After a wait for a claim, a delivery waits so many milliseconds for a slot. */
-const DISPLACED_MS = 10_000;
-/** Delay of a message that is released because its worker may not keep it through an outage, in milliseconds. */
-const OUTAGE_RELEASE_DELAY_MS = 10_000;
-/** A message without an order that has met so many 429 goes to the end of its queue, so that others get a turn. */
-const MAX_RETRY_AFTERS = 3;
+/** After waiting for a claim, a delivery that gets no slot within this time may be deferred. */
+const MAX_SLOT_WAIT_MS = 10_000;
+/** How long a message is deferred when the worker may not keep it through an outage. */
+const OUTAGE_DEFERRAL_MS = 10_000;
+/** After this many 429s, an unordered message goes to the back of its queue to let others run. */
+const MAX_429_RESPONSES = 3;
 
-/** The deliveries of one worker between two of their runs. */
+/** Tracks one worker's deliveries between a run and its rerun. */
 export class Reruns {
   readonly backOff: OutageBackOff;
   readonly #env: DeliveryEnvironment;
   readonly #parts: SlotsParts;
   readonly #slots: Slots;
-  /** The end of each wait for a claim. */
-  readonly #claims: Map<ActiveDelivery, Deadline> = new Map();
-  readonly #living: LivingClaims = new LivingClaims();
+  /** For each delivery that waits for a claim, the timer of its next try. */
+  readonly #claimTimers: Map<ActiveDelivery, Deadline> = new Map();
+  readonly #livingClaims: LivingClaims = new LivingClaims();
 
   constructor(env: DeliveryEnvironment, parts: SlotsParts, slots: Slots) {
     this.#env = env;
@@ -52,69 +68,88 @@ export class Reruns {
     this.backOff = new OutageBackOff(env, (deliveries) => parts.backlog.addAgain(deliveries));
   }
 
-  /** The number of deliveries that wait for the claim of another. */
+  /** The number of deliveries that are waiting for another delivery's claim. */
   get awaitingClaim(): number {
-    return this.#claims.size;
+    return this.#claimTimers.size;
   }
 
-  /** Lets a running delivery wait, if its error asks for that. Returns false when the error is its outcome. */
+  /**
+   * Takes over a running delivery if `error` calls for a rerun.
+   *
+   * @returns False if the caller must treat the error as the run's outcome.
+   */
   take(active: ActiveDelivery, error: unknown): boolean {
     if (codeOf(error) === "dependency") this.dependencyFailed(active, asError(error));
-    else if (isA(error, RerunError)) this.#runAgain(active, error);
-    else if (isA(error, ClaimedError) && this.#mayWait(active, error)) {
+    else if (isA(error, RerunError)) this.#rerunAfterConflict(active, error);
+    else if (isA(error, ClaimedError) && this.#mayWaitForClaim(active, error)) {
       this.#waitForClaim(active, error);
-    } else if (isA(error, LimitedError) || this.#pausesKey(active, error)) {
+    } else if (isA(error, LimitedError) || this.#tryPauseKey(active, error)) {
       this.#waitForLimit(active, error);
     } else return false;
     return true;
   }
 
-  /** Forgets a delivery that has another outcome, or is lost. */
+  /** Cancels the waits of a delivery that has been given an outcome, or was lost. */
   remove(active: ActiveDelivery): void {
-    if (this.#claims.size > 0) {
-      this.#env.deadlines.remove(this.#claims.get(active));
-      this.#claims.delete(active);
+    if (this.#claimTimers.size > 0) {
+      this.#env.deadlines.remove(this.#claimTimers.get(active));
+      this.#claimTimers.delete(active);
     }
     this.backOff.remove(active);
   }
 
   /**
-   * True when a delivery may wait aside. A worker that ends with its queue has no time for that. These waits have an
-   * alternative, so they leave half of the bytes to those that would stop the worker.
+   * Returns true if the delivery may wait without a slot. A worker that stops at an empty queue has
+   * no time for that.
+   *
+   * At `MAX_WAITING_BYTES` the worker stops receiving. These deliveries can instead be deferred or
+   * keep their slot, so they leave half of that limit to the waits that have no alternative.
    */
   #hasRoomAside({ delivery: { body } }: ActiveDelivery): boolean {
     const { flow, mode, tally } = this.#env;
     const bytes = tally.withoutSlot.count === 0 ? 0 : waitingBytes(tally) + body.length;
-    return !mode.endsWithQueue && tally.withoutSlot.count < MAX_ASIDE + flow.concurrency &&
+    return !mode.endsWithQueue && tally.withoutSlot.count < MAX_WAITING_ASIDE + flow.concurrency &&
       bytes <= MAX_WAITING_BYTES / 2;
   }
 
-  /** A claim that outlasts two leases has a living owner, so a deferral then hides no crash. */
-  #mayWait(active: ActiveDelivery, error: ClaimedError): boolean {
+  /**
+   * Returns true if the delivery should wait here for the claim, and false if it is to be deferred.
+   *
+   * The claim's owner may have crashed, and a deferred copy would lose the broker's evidence of
+   * that. A claim that outlasts two leases has a living owner, so the wait normally ends there.
+   */
+  #mayWaitForClaim(active: ActiveDelivery, error: ClaimedError): boolean {
     const { choices, clock } = this.#env;
     const { order } = this.#parts;
     if (!this.#hasRoomAside(active)) return false;
-    // On Kafka the wait would block a whole partition.
+    // On SQS and Service Bus a deferral counts against the message, and an ordered message may lose
+    // its position. Kafka (`ordersAll`) accepts that, because a wait would block a whole partition.
     const deferralHarms = choices.turnedAway === "keep" ||
       (order.retryReorders(active) && !choices.ordersAll);
-    if (!deferralHarms && order.isOrdered(active) && this.#ownerLives(active, error)) return false;
-    // The other suspects wait for this one.
-    const wantedMs = deferralHarms && !active.placement.suspect ? MAX_CLAIM_WAIT_MS : 0;
-    const maxMs = Math.min(choices.maxWaitMs, Math.max(wantedMs, 2 * error.leaseMs));
+    // An ordered delivery holds up later ones, so defer it once the owner is known to be alive.
+    if (!deferralHarms && order.isOrdered(active) && this.#isClaimOwnerAlive(active, error)) {
+      return false;
+    }
+    // A suspect never gets the long wait, because the other suspects are waiting for it.
+    const longWaitMs = deferralHarms && !active.placement.suspect ? MAX_CLAIM_WAIT_MS : 0;
+    const maxMs = Math.min(choices.maxWaitMs, Math.max(longWaitMs, 2 * error.leaseMs));
     return clock.elapsed() - active.arrivedAtMs < maxMs;
   }
 
-  /** A delivery that holds up others steps aside as soon as the owner of the claim is known to live. */
-  #ownerLives(
+  /**
+   * Returns true if the claim's owner is running in this worker, or has recently extended the
+   * claim. To detect an extension, it records the claim's expiry. It is always false for a suspect.
+   */
+  #isClaimOwnerAlive(
     { message: { messageId }, placement, run }: ActiveDelivery,
     error: ClaimedError,
   ): boolean {
     if (placement.suspect) return false;
     for (const other of this.#parts.deliveries()) {
-      const isOwner = other.isAtWork && other.run !== run && other.run!.reachedHandler;
-      if (isOwner && other.message.messageId === messageId) return true;
+      const isInHandler = other.isAtWork && other.run !== run && other.run!.reachedHandler;
+      if (isInHandler && other.message.messageId === messageId) return true;
     }
-    return this.#living.lives(messageId, error, this.#env.clock.elapsed());
+    return this.#livingClaims.lives(messageId, error, this.#env.clock.elapsed());
   }
 
   #waitForClaim(active: ActiveDelivery, error: ClaimedError): void {
@@ -124,38 +159,42 @@ export class Reruns {
     const outcome = { kind: "deferred", error } as const;
     this.#endRun(active, error);
     active.moveTo("awaitingClaim");
-    // A crash while it waits must not count against it.
+    // The suspect is no longer running, so a crash during the wait must not count against it.
     if (suspect) void this.#slots.recordRunsAlone(active, false);
     this.backOff.remove(active);
-    // When long jobs have taken all slots, another worker may have a free one.
-    const displaced = (): void => {
-      const mayGo = active.run === run && active.state === "ready" && !suspect;
-      if (mayGo && !order.isOrdered(active)) this.#parts.conclude(active, outcome);
+    // Long handlers may have taken every slot during the wait. Another worker may have a free one.
+    const deferIfStillWaiting = (): void => {
+      const mayDefer = active.run === run && active.state === "ready" && !suspect;
+      if (mayDefer && !order.isOrdered(active)) this.#parts.conclude(active, outcome);
     };
     const runAgain = (): void => {
-      this.#claims.delete(active);
+      this.#claimTimers.delete(active);
       backlog.addAgain([active]);
-      deadlines.add(DISPLACED_MS, displaced);
+      deadlines.add(MAX_SLOT_WAIT_MS, deferIfStillWaiting);
     };
-    // In step with a shared limit, it would take the claim without a start, each time that its duplicate has paid one.
-    const hasPaid = active.chargePoint !== "atHandler" && gate.limits?.asksStore;
-    const delayMs = hasPaid ? error.delayMs * (1 + options.random()) / 2 : error.delayMs;
-    this.#claims.set(active, deadlines.add(delayMs, runAgain));
+    // Under a shared rate limit, two duplicates can fall into step: whenever one has been granted a
+    // start, the other takes the claim but is refused a start. Jitter breaks that cycle.
+    const needsJitter = active.chargePoint !== "atHandler" && gate.limits?.asksStore;
+    const delayMs = needsJitter ? error.delayMs * (1 + options.random()) / 2 : error.delayMs;
+    this.#claimTimers.set(active, deadlines.add(delayMs, runAgain));
     report.outcome(active, outcome);
     this.#env.wake();
   }
 
-  /** Pauses the key of a message, if its error is a 429 for that key alone. Returns true then. */
-  #pausesKey(active: ActiveDelivery, error: unknown): boolean {
+  /**
+   * Pauses the message's key if `error` is a 429 for that key alone, and returns true. If there is
+   * no key to pause, it warns that the whole queue will be paused instead.
+   */
+  #tryPauseKey(active: ActiveDelivery, error: unknown): boolean {
     const pause = retryAfterOf(error);
     if (!pause?.keyOnly) return false;
     if (this.#parts.gate.pauseKeyOf(active, pause.forMs, this.#env.flow)) return true;
     this.#parts.report.pausesQueueForKey(active);
-    // A listener may have stopped the worker.
+    // A listener of that warning may have stopped the worker. The run then needs no outcome.
     return !active.isAtWork;
   }
 
-  /** The delivery meets its limit again, and so waits where any message of that key does. */
+  /** Returns the delivery to the backlog, where the limit holds it like any message of its key. */
   #waitForLimit(active: ActiveDelivery, error: unknown): void {
     if (!active.isAtWork) return;
     const outcome = { kind: "deferred", error } as const;
@@ -167,8 +206,11 @@ export class Reruns {
     this.#parts.report.outcome(active, outcome);
   }
 
-  /** The next run reads the message anew and passes the rate limits. A conflict is no fault, so it has no event. */
-  #runAgain(active: ActiveDelivery, error: unknown): void {
+  /**
+   * Schedules a rerun after a transaction conflict. The rerun decodes the message again and must
+   * pass the rate limits. A conflict is not a fault, so no event is emitted.
+   */
+  #rerunAfterConflict(active: ActiveDelivery, error: unknown): void {
     active.rerunCount++;
     this.#endRun(active, error);
     this.backOff.remove(active);
@@ -176,37 +218,47 @@ export class Reruns {
     this.#env.wake();
   }
 
-  /** Ends a run that has no outcome. */
+  /** Ends a run without an outcome, and frees its slot. */
   #endRun(active: ActiveDelivery, error: unknown): void {
+    // In a batch, the members that are ordered after this one must not overtake it.
     active.run!.call?.runsAgain(active, error);
     this.#slots.release(active);
     if (active.placement.suspect) this.#parts.isolation.provedNothing();
   }
 
-  /** The delivery waits in the worker, or is released where the broker limits that time. */
+  /**
+   * Keeps a delivery until the backoff of its failed dependency ends. Some brokers limit how long a
+   * message may stay unsettled, so the delivery is deferred once it has been failing for that long.
+   */
   dependencyFailed(active: ActiveDelivery, error: Error): void {
-    const forMs = this.backOff.failingForMs(active);
+    const outageMs = this.backOff.failingForMs(active);
     let backOffMs: number | undefined;
-    if (forMs >= this.#env.choices.maxDependencyWaitMs) {
-      backOffMs = OUTAGE_RELEASE_DELAY_MS;
+    if (outageMs >= this.#env.choices.maxDependencyWaitMs) {
+      backOffMs = OUTAGE_DEFERRAL_MS;
       active.run!.call?.runsAgain(active, error);
       const deferral = new DeferError(backOffMs, error.message, { cause: error });
       this.#slots.finish(active, { kind: "deferred", error: deferral });
     } else {
       this.#endRun(active, error);
       this.#parts.prefetch.suspendForRuns(1);
+      // A partial outage affects only some handlers, such as those of jobs.
       const isPartial = isA(error, PartialOutageError);
       if (!active.run!.reachedUserCode && !active.finalFailure) {
+        // The next runs may fail as early, and a shared limit gives no refund, so charge them late.
         this.#parts.gate.limits?.payLate(isPartial ? "jobs" : "all");
       }
       const waitsAside = isPartial && this.#hasRoomAside(active);
       active.moveTo(waitsAside ? "awaitingStore" : "awaitingDependency");
       backOffMs = this.backOff.add(active, error);
     }
-    this.#reportOutage(active, error, forMs, backOffMs);
+    this.#reportOutage(active, error, outageMs, backOffMs);
   }
 
-  /** As `MessageContext.lastWrite`. The delivery stays at work, so neither a pause nor excess prefetch requeues it. */
+  /**
+   * Implements `MessageContext.lastWrite`. The handler has already succeeded, so a failed `write`
+   * is repeated with backoff, until the run is aborted or the worker cannot keep the message.
+   * The delivery still counts as running, so neither a pause nor excess prefetch requeues it.
+   */
   async repeat<T>(active: ActiveDelivery, run: Run, write: () => Promise<T>): Promise<T> {
     const { choices, mode, inWorkerContext } = this.#env;
     const maxMs = Math.min(
@@ -215,51 +267,61 @@ export class Reruns {
     );
     for (let hasFailed = false;; hasFailed = true) {
       try {
-        const written = await write();
+        const result = await write();
         if (hasFailed && !run.hasEnded) void inWorkerContext(() => this.backOff.recovered());
-        return written;
+        return result;
       } catch (error) {
-        const forMs = this.backOff.failingForMs(active);
-        if (run.reason || forMs >= maxMs) throw error;
-        await run.race(inWorkerContext(() => this.#awaitRound(active, run, asError(error), forMs)));
+        const outageMs = this.backOff.failingForMs(active);
+        if (run.reason || outageMs >= maxMs) throw error;
+        await run.race(
+          inWorkerContext(() => this.#awaitBackOff(active, run, asError(error), outageMs)),
+        );
       }
     }
   }
 
-  #awaitRound(active: ActiveDelivery, run: Run, error: Error, forMs: number): Promise<void> {
+  #awaitBackOff(active: ActiveDelivery, run: Run, error: Error, outageMs: number): Promise<void> {
     return new Promise((resolve) => {
       if (run.hasEnded) return resolve();
       if (active.state === "finishing") active.moveTo("awaitingWrite");
       this.#parts.prefetch.suspendForRuns(1);
-      this.#reportOutage(active, error, forMs, this.backOff.add(active, error, resolve));
+      this.#reportOutage(active, error, outageMs, this.backOff.add(active, error, resolve));
     });
   }
 
-  #reportOutage(active: ActiveDelivery, error: Error, forMs: number, backOffMs?: number): void {
+  #reportOutage(active: ActiveDelivery, error: Error, outageMs: number, backOffMs?: number): void {
     if (backOffMs !== undefined) {
       const event = { level: "warn", type: "dependencyFailed", error, backOffMs } as const;
       this.#parts.report.emit(active, event);
     }
-    this.#parts.dependencyFailed(error, forMs);
+    this.#parts.dependencyFailed(error, outageMs);
   }
 
-  /** Takes a delivery whose handler has paused the queue. */
+  /** Takes over a delivery whose handler has paused the whole queue after a 429. */
   takeAfterQueuePause(
     active: ActiveDelivery,
     deferral: Extract<Outcome, { kind: "deferred" }>,
   ): void {
     const { mode, choices } = this.#env;
-    const keeps = this.#parts.order.requeueHarms(active) ||
-      active.turnedAway + 1 < MAX_RETRY_AFTERS;
-    const defers = !keeps && !mode.senderRetries && choices.turnedAway === "defer";
-    this.#turnAway(active, defers ? deferral : { kind: "paused", error: deferral.error }, keeps);
+    const shouldKeep = this.#parts.order.requeueHarms(active) ||
+      active.turnedAway + 1 < MAX_429_RESPONSES;
+    // Pulsar would not redeliver a requeued message until its consumer closes, so defer it there.
+    const shouldDefer = !shouldKeep && !mode.senderRetries && choices.turnedAway === "defer";
+    this.#awaitGateOrSettle(
+      active,
+      shouldDefer ? deferral : { kind: "paused", error: deferral.error },
+      shouldKeep,
+    );
   }
 
   /**
-   * Takes a probe that has failed. The head of an ordered queue may be broken itself, and would then keep the circuit
-   * open forever. It is the probe again only when no other message comes, and at last its failure counts.
+   * Takes over a delivery that has failed as a probe, so that the failure uses no attempt.
    *
-   * @returns False when the failure is its outcome.
+   * The first message of an ordered queue may itself be broken, and would keep the circuit open
+   * forever. So it is the probe again only when no other message arrives, and its failure counts
+   * eventually.
+   *
+   * @returns False if the failure counts, and the caller must treat it as the run's outcome.
    */
   takeFailedProbe(active: ActiveDelivery, cause: unknown): boolean {
     const { gate, order } = this.#parts;
@@ -267,18 +329,25 @@ export class Reruns {
     if (order.isOrdered(active) && active.turnedAway + 1 >= maxProbes && gate.givesUp(active)) {
       return false;
     }
-    const why = `the probe of an open circuit failed: ${messageOf(cause)}`;
-    const error = new DeferError(0, why, { cause });
-    this.#turnAway(active, { kind: "deferred", error }, order.requeueHarms(active));
+    const reason = `the probe of an open circuit failed: ${messageOf(cause)}`;
+    const error = new DeferError(0, reason, { cause });
+    this.#awaitGateOrSettle(active, { kind: "deferred", error }, order.requeueHarms(active));
     return true;
   }
 
-  /** Keeps a delivery until the gate opens, or else requeues it. */
-  #turnAway(active: ActiveDelivery, outcome: Outcome & { error: unknown }, keeps: boolean): void {
+  /**
+   * Keeps a delivery until the gate opens. It goes back to the broker instead if `shouldKeep` is
+   * false, or if it is pushed or lost.
+   */
+  #awaitGateOrSettle(
+    active: ActiveDelivery,
+    outcome: Outcome & { error: unknown },
+    shouldKeep: boolean,
+  ): void {
     active.run!.call?.runsAgain(active, outcome.error);
     active.turnedAway++;
     this.#slots.release(active);
-    if (!keeps || this.#env.mode.isPushed || active.lost) {
+    if (!shouldKeep || this.#env.mode.isPushed || active.lost) {
       return this.#parts.conclude(active, outcome);
     }
     this.backOff.remove(active);

@@ -1,50 +1,57 @@
 /**
- * The time for stopping: how it is split, and that there is only one of it.
+ * Computes the deadlines of a graceful shutdown.
+ *
+ * A _plan_ splits `shutdownTimeoutMs` between running handlers and the cleanup after them. A client
+ * may be told to stop several times, as by a signal and then `close()`. `WorkerPool` uses a
+ * `ShutdownBudget` so that those requests share one timeout instead of each starting a new one.
  *
  * @module
  */
 
 import { BabelQueueError } from "../../core/errors.ts";
 
-/** The most time kept back for requeuing messages and disconnecting, in milliseconds. */
-const RESERVE_MS = 1_000;
+/** The maximum time reserved for requeuing messages and disconnecting. */
+const MAX_RESERVE_MS = 1_000;
 
-/** The deadlines of a worker that stops, in milliseconds of `Clock.elapsed`. */
+/** The deadlines of a stopping worker, as times of the monotonic `Clock.elapsed`. */
 export interface ShutdownPlan {
-  /** Until when handlers may run. */
+  /** Handlers that are still running at this time are aborted. */
   readonly handlersUntilMs: number;
-  /** When everything ends, finished or not. */
+  /** The shutdown ends at this time, finished or not. */
   readonly endsAtMs: number;
 }
 
-/** The end of the time that a sender gives its messages, in milliseconds of `Clock.elapsed`. */
+/** The deadlines for a webhook or serverless call that has run out of time, by `Clock.elapsed`. */
 export interface TimeUp {
-  /** A last attempt that has started by then fails. A later one has had too little time, and is requeued. */
+  /**
+   * A message's last attempt fails if it had started by this time. One that started later has had
+   * too little time, and is requeued.
+   */
   readonly startedByMs: number;
-  /** Until when hooks may run. */
+  /** `onFinalFailure` hooks may run until this time. */
   readonly hooksUntilMs: number;
 }
 
 /**
- * Splits the shutdown time. The last tenth, at most a second, is reserved for returning unfinished
- * messages. With a timeout below a second, returning may take until that second ends. Contract: C164–C168.
+ * Splits a shutdown timeout into deadlines. The last tenth, but at most a second, is reserved for
+ * requeuing unfinished messages, and handlers get the rest. If the timeout is below a second, the
+ * requeue may still take until a second from now. Contract: C164–C168.
  *
- * @param nowMs Now, in milliseconds of `Clock.elapsed`.
- * @param timeoutMs `shutdownTimeoutMs`; 0 = handlers get no time.
- * @param earlier The plan of an earlier stop, which this one can only shorten.
- * @returns The plan.
+ * @param nowMs The current time of `Clock.elapsed`.
+ * @param timeoutMs The option `shutdownTimeoutMs`. With 0, handlers get no time.
+ * @param earlier The plan of an earlier request to stop, which this one can only shorten.
  */
 export function planShutdown(
   nowMs: number,
   timeoutMs: number,
   earlier?: ShutdownPlan,
 ): ShutdownPlan {
-  const handlersUntilMs = nowMs + timeoutMs - Math.min(RESERVE_MS, timeoutMs / 10);
-  const endsAtMs = nowMs + Math.max(timeoutMs, RESERVE_MS);
+  const handlersUntilMs = nowMs + timeoutMs - Math.min(MAX_RESERVE_MS, timeoutMs / 10);
+  const endsAtMs = nowMs + Math.max(timeoutMs, MAX_RESERVE_MS);
   return earlierOf({ handlersUntilMs, endsAtMs }, earlier);
 }
 
-/** The plan that keeps to both. */
+/** Combines two plans by taking the earlier of each deadline. */
 export function earlierOf(plan: ShutdownPlan, other: ShutdownPlan | undefined): ShutdownPlan {
   return {
     handlersUntilMs: Math.min(plan.handlersUntilMs, other?.handlersUntilMs ?? Infinity),
@@ -53,47 +60,42 @@ export function earlierOf(plan: ShutdownPlan, other: ShutdownPlan | undefined): 
 }
 
 /**
- * The time budget of a shutdown. It starts with the first request that stops all work: an aborted
- * signal, `stop`, `close` or a fatal error. Later requests share it. A new run resets it.
+ * The time budget of a client's shutdown. It starts with the first request that stops all workers:
+ * an aborted signal, `stop`, `close` or a fatal error. Later requests share it, and starting a
+ * worker resets it.
  *
- * `Worker` is whatever can be at work; each has at most one plan at a time.
+ * `Worker` is any value that identifies a worker. All times are those of `Clock.elapsed`.
  */
 export class ShutdownBudget<Worker> {
-  /** The workers that run, with the plan of those that stop. */
+  /** Each running worker's plan, or undefined if that worker has not been told to stop. */
   readonly #plans: Map<Worker, ShutdownPlan | undefined> = new Map();
-  /** The plan of all together, once every worker has been stopped. */
-  #whole: ShutdownPlan | undefined;
-  /** End of the budget as its first request set it; a forced stop shortens the plan, not this. */
+  /** The plan of the whole shutdown. Undefined until every worker has been told to stop. */
+  #sharedPlan: ShutdownPlan | undefined;
+  /** The end of the budget, as set by the first request. A forced stop does not shorten it. */
   #budgetEndsAtMs = -Infinity;
-  /** True when the work took all the time there was, so that nothing is left for what follows. */
-  #spent = false;
+  /** True if a worker ran until the final deadline, leaving no time for later requests. */
+  #isSpent = false;
 
-  /** Work begins, and with it the next budget. */
+  /** Registers a worker that is starting, and resets the budget. */
   begin(worker: Worker): void {
     this.#plans.set(worker, undefined);
-    this.#whole = undefined;
+    this.#sharedPlan = undefined;
     this.#budgetEndsAtMs = -Infinity;
-    this.#spent = false;
+    this.#isSpent = false;
   }
 
-  /**
-   * Work has ended.
-   *
-   * @param nowMs Now, in milliseconds of `Clock.elapsed`.
-   */
+  /** Unregisters a worker that has ended. */
   end(worker: Worker, nowMs: number): void {
     const plan = this.#plans.get(worker);
     this.#plans.delete(worker);
-    if (plan && this.#whole && nowMs >= this.#whole.endsAtMs) this.#spent = true;
+    if (plan && this.#sharedPlan && nowMs >= this.#sharedPlan.endsAtMs) this.#isSpent = true;
   }
 
   /**
-   * A request to stop some of the work.
+   * Records a request to stop `workers` within `timeoutMs`. `workers` may be empty, as when a
+   * client closes after its workers have ended. The plan then covers the work that remains.
    *
-   * @param workers Who is to stop; no workers at all is a request to stop what is left.
-   * @param timeoutMs The time it may take.
-   * @param nowMs Now, in milliseconds of `Clock.elapsed`.
-   * @returns The plan, that of an earlier request where it ends sooner.
+   * @returns The plan to follow. It keeps any earlier deadline of a shutdown that is in progress.
    */
   request(workers: Iterable<Worker>, timeoutMs: number, nowMs: number): ShutdownPlan {
     const plan = planShutdown(nowMs, timeoutMs, this.#current(nowMs));
@@ -103,34 +105,35 @@ export class ShutdownBudget<Worker> {
         this.#plans.set(worker, earlierOf(plan, this.#plans.get(worker)));
       }
     }
-    this.#whole = this.#wholeAfter(plan);
+    this.#sharedPlan = this.#sharedPlanAfter(plan);
     return plan;
   }
 
   /**
-   * Returns the shared plan, unless it was met and has expired: a later request is then a new
-   * shutdown.
+   * Returns the plan that limits a new request, or undefined if the request starts a new shutdown.
+   * The shared plan applies unless it has expired and all workers ended in time.
    */
   #current(nowMs: number): ShutdownPlan | undefined {
-    const over = this.#whole !== undefined && nowMs >= this.#whole.endsAtMs;
-    if (!over || this.#spent || this.#plans.size > 0) return this.#whole;
+    const hasExpired = this.#sharedPlan !== undefined && nowMs >= this.#sharedPlan.endsAtMs;
+    if (!hasExpired || this.#isSpent || this.#plans.size > 0) return this.#sharedPlan;
+    // A forced stop expires the plan early. A later `close` gets the rest of the original budget.
     const endsAtMs = this.#budgetEndsAtMs;
     return nowMs < endsAtMs ? { handlersUntilMs: endsAtMs, endsAtMs } : undefined;
   }
 
-  #wholeAfter(plan: ShutdownPlan): ShutdownPlan | undefined {
-    if (this.#plans.size === 0) return plan;
+  #sharedPlanAfter(requestedPlan: ShutdownPlan): ShutdownPlan | undefined {
+    if (this.#plans.size === 0) return requestedPlan;
     const plans = [...this.#plans.values()];
     if (plans.includes(undefined)) return undefined;
-    // Some may have been stopped earlier than others, or by force: the last of them ends the whole.
+    // Some workers may have been stopped earlier, or by force. The shutdown ends with the last one.
     return {
-      handlersUntilMs: Math.max(...plans.map((one) => one!.handlersUntilMs)),
-      endsAtMs: Math.max(...plans.map((one) => one!.endsAtMs)),
+      handlersUntilMs: Math.max(...plans.map((plan) => plan!.handlersUntilMs)),
+      endsAtMs: Math.max(...plans.map((plan) => plan!.endsAtMs)),
     };
   }
 }
 
-/** The reason with which a stop aborts a handler. */
+/** Creates the abort reason for a handler that a shutdown cuts off. */
 export function stopped(): Error {
   return new BabelQueueError("shutdown", "The worker stopped before the handler ended");
 }

@@ -1,5 +1,6 @@
 /**
- * What the handler slots and their reruns know of their worker, and of each other.
+ * The interfaces through which `HandlerSlots` and `Reruns` reach the rest of their worker, and
+ * `Reruns` calls back into `HandlerSlots`. They live here to avoid circular imports.
  *
  * @module
  */
@@ -13,7 +14,7 @@ import type { Prefetch } from "../flow/prefetch.ts";
 import type { Isolation } from "../isolation/isolation.ts";
 import type { Reporter } from "../settle/reporter.ts";
 
-/** The parts of its worker that the slots use. */
+/** The collaborators and callbacks that `DeliveryManager` gives to `HandlerSlots` and `Reruns`. */
 export interface SlotsParts {
   readonly gate: Gate;
   readonly report: Reporter;
@@ -21,14 +22,17 @@ export interface SlotsParts {
   readonly prefetch: Prefetch;
   readonly isolation: Isolation<ActiveDelivery>;
   readonly backlog: Backlog;
+  /** Returns all of the worker's unsettled messages, in the order of their arrival. */
   deliveries(): Iterable<ActiveDelivery>;
-  dependencyFailed(error: Error, forMs: number): void;
-  /** Takes a delivery with its outcome to the settler. */
+  /** Reports that a dependency has been failing a delivery for `outageMs`. The worker may stop. */
+  dependencyFailed(error: Error, outageMs: number): void;
+  /** Chooses the settlement for a delivery's outcome, and passes it to the settler. */
   conclude(active: ActiveDelivery, outcome: Outcome): void;
+  /** Drops a delivery that the broker no longer reserves for this worker. */
   leaseLost(active: ActiveDelivery): void;
 }
 
-/** The handler slots, as the reruns see them. */
+/** The methods of `HandlerSlots` that `Reruns` calls. They are documented on that class. */
 export interface Slots {
   recordRunsAlone(active: ActiveDelivery, isAlone: boolean): Promise<void>;
   finish(active: ActiveDelivery, outcome: Outcome): void;

@@ -1,5 +1,5 @@
 /**
- * The warnings of a worker that starts.
+ * Checks a client's configuration for likely mistakes when `WorkerPool` starts its workers.
  *
  * @module
  */
@@ -13,14 +13,16 @@ import type { SettlementPolicy } from "../../transports/kit/policy.ts";
 import type { DeliveryEnvironment } from "../delivery/environment.ts";
 
 /**
- * The warnings that a worker gives before its first message. Contract: K25, G56.
+ * Returns the code and text of each warning to emit before the first message. Users must be told
+ * when messages will be dropped, a delay is shortened, or Kafka has no retry topics.
+ * Contract: K25, G56.
  *
- * @param deadLetterSet True when the user has decided for or against dead letters.
+ * @param isDeadLetterSet True if the user has explicitly turned dead-lettering on or off.
  */
 export function startWarnings(
   env: Pick<DeliveryEnvironment, "router" | "options" | "transport">,
   queues: readonly string[],
-  deadLetterSet: boolean,
+  isDeadLetterSet: boolean,
 ): readonly (readonly [WarningCode, string])[] {
   const { router, options, transport: { policy } } = env;
   const choices = choicesOf(policy);
@@ -28,8 +30,8 @@ export function startWarnings(
   if (router.size === 0) {
     warnings.push(["noHandlers", "no handler is registered: every message has an unknown URN"]);
   }
-  // Service Bus keeps such messages in its own dead-letter sub-queue.
-  if (!deadLetterSet && !choices.keepsExhausted) {
+  // Service Bus (`keepsExhausted`) keeps failed messages in its own dead-letter sub-queue.
+  if (!isDeadLetterSet && !choices.keepsExhausted) {
     const text = "deadLetter is not set: messages that finally fail are dropped";
     warnings.push(["deadLetterNotSet", text]);
   }
@@ -39,10 +41,10 @@ export function startWarnings(
     warnings.push(["retryImpossible", text]);
   }
   const batchWaitMs = Math.max(...queues.map((queue) => router.maxWaitMs(queue)));
-  const longestMs = BATCH_WAIT_SHARE * choices.maxWaitMs;
-  if (batchWaitMs > longestMs) {
+  const maxBatchWaitMs = BATCH_WAIT_SHARE * choices.maxWaitMs;
+  if (batchWaitMs > maxBatchWaitMs) {
     const text =
-      `a batch waits ${longestMs} ms, not its maxWaitMs of ${batchWaitMs}: '${policy.broker}' would redeliver it`;
+      `a batch waits ${maxBatchWaitMs} ms, not its maxWaitMs of ${batchWaitMs}: '${policy.broker}' would redeliver it`;
     warnings.push(["delayCut", text]);
   }
   for (const queue of queues) {
@@ -56,12 +58,16 @@ export function startWarnings(
   return warnings;
 }
 
+/**
+ * Returns true if the queue's name ends with the dead-letter suffix. The default suffix depends on
+ * the broker, so it is read from the name that the policy gives to a sample queue, "q".
+ */
 function isDeadLetterQueue(
   queue: string,
   { deadLetterSuffix }: ResolvedOptions,
   policy: SettlementPolicy,
 ): boolean {
-  const name = orUndefined(() => policy.deadLetterQueue("q", deadLetterSuffix));
-  const [, suffix] = /^q(.+)$/.exec(name ?? "") ?? [];
+  const sampleName = orUndefined(() => policy.deadLetterQueue("q", deadLetterSuffix));
+  const [, suffix] = /^q(.+)$/.exec(sampleName ?? "") ?? [];
   return suffix !== undefined && queue.length > suffix.length && queue.endsWith(suffix);
 }

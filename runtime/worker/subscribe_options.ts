@@ -1,5 +1,6 @@
 /**
- * What a worker tells its transport about the work on a queue.
+ * Builds the options with which a worker subscribes, so that the transport knows how the queue's
+ * messages will be handled.
  *
  * @module
  */
@@ -9,14 +10,19 @@ import type { SubscribeOptions } from "../../transports/kit/transport.ts";
 import { deadLetterQueueOf, writesDeadLetters } from "../delivery/decide.ts";
 import type { DeliveryEnvironment } from "../delivery/environment.ts";
 
-/** Returns the options that all subscriptions of a worker share. */
+/**
+ * Returns the options that are the same for every subscription of a worker.
+ *
+ * @param concurrency The number of messages that fill all handlers and their batches, plus those
+ * that may wait for a busy key.
+ */
 export function subscribeOptionsOf(
   env: DeliveryEnvironment,
   concurrency: number,
 ): Omit<SubscribeOptions, "receiving" | "lost"> {
   const { router, options, transport, queue, flow: { byKey, rateLimits, breaker } } = env;
   const batchSize = router.batchSize(queue);
-  // A policy that throws is reported when a record is due.
+  // If the policy throws for this queue's name, the error is reported when a dead letter is due.
   const deadLetterQueue = writesDeadLetters(env) &&
     orUndefined(() => deadLetterQueueOf(queue, transport.policy, options));
   return {

@@ -1,47 +1,62 @@
 /**
- * The states of a worker, and the moves between them.
+ * Defines a worker's states, and the state that each _step_ leads to. `next_step.ts` chooses the
+ * steps, and `Worker` carries them out. A _waiting_ delivery is a received message whose handler
+ * has yet to start, or to start again.
  *
  * ```text
- * State      The worker                                                        Moves to
- * starting   has not subscribed yet                                            receiving, paused, resting, requeuing
- * receiving  has a subscription, or is making one                              paused, resting, requeuing
- * paused     has ended its subscription for a manual pause                     receiving, resting, requeuing
- * resting    has ended it, and subscribes again when it has room               receiving, requeuing
- * requeuing  requeues what waits, and takes nothing until its receives answer  the state in `next`
- * stopping   receives no more, and finishes what it has                        stopped
+ * State      The worker                                      Moves to
+ * starting   has not subscribed yet                          receiving, paused, resting, requeuing
+ * receiving  has a subscription, or is subscribing           paused, resting, requeuing
+ * paused     has unsubscribed for a manual pause             receiving, resting, requeuing
+ * resting    has unsubscribed until it has room again        receiving, requeuing
+ * requeuing  is returning waiting deliveries to the broker   the state in `next`
+ * stopping   has stopped receiving, and finishes its work    stopped
  * stopped    has ended, or has run out of time
  * ```
  *
- * Every state above `stopping` also moves to `stopping`. A wait for a rate limit, a 429 or a circuit is no state of
- * the worker: the gate holds its messages back, and the subscription stays. So does a pause on Kafka.
+ * Every state above `stopping` can also move to `stopping`.
+ *
+ * A wait for a rate limit, an HTTP 429 or an open circuit breaker has no state here, and neither
+ * does a pause on Kafka. The worker stays subscribed while the queue's `Gate` holds messages back.
  *
  * @module
  */
 
 import type { RequeueCause } from "../delivery/waits.ts";
 
-type Steady = "starting" | "receiving" | "paused" | "resting";
+/** The states that a requeue can interrupt, and return to. */
+type BaseState = "starting" | "receiving" | "paused" | "resting";
 
-/** The state of a worker. `requeue` is set from the decision to requeue until the open receives have answered. */
+/**
+ * A worker's state. `requeue` is the cause of a requeue in progress. It is set from the decision to
+ * requeue until all `receive` calls in flight have returned, and no new call is made meanwhile.
+ */
 export type WorkerState =
-  | { readonly is: Steady | "stopped"; readonly requeue?: undefined }
-  | { readonly is: "requeuing"; readonly requeue: RequeueCause; readonly next: Steady }
+  | { readonly is: BaseState | "stopped"; readonly requeue?: undefined }
+  | { readonly is: "requeuing"; readonly requeue: RequeueCause; readonly next: BaseState }
   | { readonly is: "stopping"; readonly requeue?: RequeueCause | undefined };
 
-/** What a worker does besides receiving and starting messages. */
+/** An action of a worker, other than receiving messages and starting handlers. */
 export type Step =
   | "subscribe"
-  /** It ends its subscription: for a manual pause, or until it has room. */
+  /** Unsubscribe: for a manual pause, or until the worker has room again. */
   | "pause"
   | "rest"
-  /** It closes the ended subscriptions that have no delivery left. */
+  /** Close the subscriptions that have stopped receiving and have no unsettled delivery left. */
   | "closeRetired"
-  /** It begins a requeue, which takes what waits in each round, and ends when the open receives have answered. */
+  /**
+   * A requeue begins with one of the `begin` steps. `requeueWaiting` then runs on each pass of the
+   * worker's loop, and `endRequeue` follows when the receives in flight have returned. A _surplus_
+   * requeue sheds excess prefetch, or clears the way for a message that may have crashed a worker.
+   */
   | "beginFullRequeue"
   | "beginSurplusRequeue"
   | "requeueWaiting"
   | "endRequeue"
-  /** It receives no more. What waits is requeued at once, runs first, or runs as far as the plan of a stop allows. */
+  /**
+   * Stop receiving for good. Waiting deliveries are requeued immediately (`stopNow`), are all run
+   * first (`drainAndStop`), or are run as far as the shutdown's deadlines allow (`stopByPlan`).
+   */
   | "stopNow"
   | "drainAndStop"
   | "stopByPlan"
@@ -74,15 +89,18 @@ export function stateAfter(state: WorkerState, step: Step): WorkerState {
   }
 }
 
-/** Returns the state after the worker has begun or ended a subscription. A pause does not end a rest. */
-export function moved(state: WorkerState, to: Exclude<Steady, "starting">): WorkerState {
+/**
+ * Returns the state after the worker has subscribed or unsubscribed. During a requeue, only `next`
+ * changes. A resting worker stays resting when it is paused.
+ */
+export function moved(state: WorkerState, to: Exclude<BaseState, "starting">): WorkerState {
   if (state.is === "stopping" || state.is === "stopped") return state;
   const from = state.is === "requeuing" ? state.next : state.is;
   const next = from === "resting" && to === "paused" ? from : to;
   return state.is === "requeuing" ? { ...state, next } : { is: next };
 }
 
-/** Returns the state while the worker requeues for a cause, and without a cause the state after that. */
+/** Returns the state after a requeue begins for a cause, or ends if `requeue` is undefined. */
 export function requeuing(state: WorkerState, requeue: RequeueCause | undefined): WorkerState {
   if (state.is === "stopped" || state.requeue === requeue) return state;
   if (state.is === "stopping") return { ...state, requeue };
@@ -90,12 +108,12 @@ export function requeuing(state: WorkerState, requeue: RequeueCause | undefined)
   return requeue === undefined ? { is: next } : { is: "requeuing", requeue, next };
 }
 
-/** Returns true when the worker receives no more. */
+/** Returns true if the worker has stopped receiving for good. */
 export function isEnding({ is }: WorkerState): boolean {
   return is === "stopping" || is === "stopped";
 }
 
-/** Returns true when the worker has no subscription on purpose, so that the broker pushes nothing that would only wait. */
+/** Returns true if the worker has unsubscribed so that the broker pushes nothing that must wait. */
 export function rests(state: WorkerState): boolean {
   return (state.is === "requeuing" ? state.next : state.is) === "resting";
 }

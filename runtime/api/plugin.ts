@@ -1,5 +1,7 @@
 /**
- * Plugins wrap publishes and handlers. The first plugin is the outermost.
+ * The plugin interface, and the code that runs plugins around a publish or a handler.
+ *
+ * Each plugin's hook is a _layer_ that wraps the next. The plugin added first is the outermost.
  *
  * @module
  */
@@ -12,11 +14,11 @@ import type { BabelQueueEvent } from "./events.ts";
 import type { MessageDefinition } from "./message.ts";
 import type { Subscription } from "../../transports/kit/transport.ts";
 
-/** A message that is being published. The schema has accepted it, and nothing is sent yet. */
+/** A message that is being published. It has passed its schema, and has not been sent yet. */
 export interface PublishContext {
   /** The URN. */
   readonly urn: string;
-  /** `meta.id` that the message will have. */
+  /** The `meta.id` that the message will have. */
   readonly messageId: string;
   /** Queue to publish to. */
   readonly queue: string;
@@ -26,19 +28,22 @@ export interface PublishContext {
   readonly traceId: string;
   /** Extension fields of `meta`. */
   readonly meta: Readonly<Record<string, unknown>>;
-  /** The headers of the message. */
+  /** The message's headers. */
   readonly headers: Readonly<Record<string, string>>;
   /** The key, as in the publish options; undefined when there is none. */
   readonly key: string | Uint8Array | null | undefined;
-  /** Wait before the first delivery, in milliseconds. */
+  /** Delay before the first delivery, in milliseconds. */
   readonly delayMs: number;
-  /** True after `next()` for the tick of a schedule that another instance has stored. It is neither a send nor an error. */
+  /**
+   * True after `next()` if the message is a schedule's tick that another instance has already
+   * stored. Such a publish has sent nothing, but has not failed.
+   */
   readonly unsent?: boolean;
-  /** Aborted when the publish has timed out or was cancelled, so that nothing more may be sent. */
+  /** Aborted when the publish times out or is cancelled. Nothing may be sent after that. */
   readonly signal: AbortSignal;
 }
 
-/** The definition that a message is published or handled with, and all plugins of its client. */
+/** The definition that a message is published or handled with, and all of its client's plugins. */
 export interface PublishOrigin {
   readonly definition: MessageDefinition<unknown, unknown>;
   readonly plugins: readonly Plugin[];
@@ -56,7 +61,7 @@ export type PublishChange = Partial<
  * order for a delivery: the codec, every `handle`, every `check`, the definition's schema, the
  * handler.
  */
-// Contract: C269.
+// Encryption comes after the schema on a publish, and decryption before it. Contract: C269.
 export interface Plugin {
   /** Name of the plugin in error messages. */
   readonly name: string;
@@ -72,9 +77,9 @@ export interface Plugin {
    * Wraps every publish, including `publishMany` and `ctx.publish`, but not `publishRaw`. An error
    * fails the publish.
    *
-   * @param message The message, after the outer plugins.
-   * @param next Continues with the given changes; resolves with `meta.id` when the broker has
-   *   confirmed.
+   * @param message The message, as the outer plugins have changed it.
+   * @param next Continues with the given changes, and resolves with `meta.id` when the broker has
+   *   confirmed the message.
    * @returns `meta.id`, as `next` returned it.
    */
   publish?(
@@ -85,17 +90,18 @@ export interface Plugin {
    * Wraps every handler and its schema. An error fails the delivery.
    *
    * @param ctx The context; its `data` comes from the outer plugins.
-   * @param next Continues, with other data if you pass some. It resolves when the handler returns,
-   *   and rejects with the handler's error.
+   * @param next Continues, with different data if you pass any. It resolves when the handler
+   *   returns, and rejects with the handler's error.
    */
   handle?(ctx: HandlerContext, next: (data?: unknown) => Promise<void>): unknown;
   /**
-   * Decides if the replay marker of a delivery is trusted. It runs before every `handle`, and only
-   * for a delivery with a marker. An error fails the delivery.
+   * Decides whether to trust a delivery's replay marker, the header by which an operator asks the
+   * handler to skip `ctx.effect`. It runs before every `handle`, and only for a delivery with a
+   * marker. An error fails the delivery.
    *
    * @param ctx The context, with the marker in its headers.
-   * @param client Clock and events of the client.
-   * @returns False hides the marker from plugins and handler, so that effects run.
+   * @param client The client's clock, and the function that emits an event on it.
+   * @returns False to hide the marker from the plugins and the handler, so that effects run.
    */
   replay?(
     ctx: HandlerContext,
@@ -107,44 +113,44 @@ export interface Plugin {
    *
    * @param subscription The transport's subscription, wrapped by the inner plugins.
    * @param queue The queue.
-   * @returns A subscription that calls that one, in the same tick and with the same deliveries.
-   *   Its `receive` must wait before it returns `[]`, because the worker calls it again at once.
+   * @returns A wrapper that calls `subscription` in the same tick and with the same deliveries. Its
+   *   `receive` must wait before it returns `[]`, because the worker calls it again immediately.
    */
   subscription?(subscription: Subscription, queue: string): Subscription;
   /**
-   * Receives every event of the client. Its errors are ignored.
+   * Receives every event of the client. Errors that it throws are ignored.
    *
    * @param event The event.
    */
   event?(event: BabelQueueEvent): void;
   /**
-   * Called before each publish and each handler. `false` skips the plugin's `publish` and `handle`.
+   * Called before each publish and each handler. Return false to skip `publish` and `handle`.
    */
   active?(): boolean;
   /**
-   * Called by `use`, once for each client that gets the plugin.
+   * Called by `use`, once for each client that the plugin is added to.
    *
-   * @param client The name of its transport, and the function that emits an event on it.
+   * @param client The name of the client's transport, and a function that emits its events.
    */
   attach?(client: { readonly transport: string; emit(event: BabelQueueEvent): void }): void;
 }
 
-/** The `check` of a plugin. */
+/** A plugin's `check` hook. */
 export type PayloadCheck = NonNullable<Plugin["check"]>;
 
 /** A function that wraps every handler: a plugin with only `handle`. */
 export type Middleware = NonNullable<Plugin["handle"]>;
 
 /**
- * Checks what is given to `use`. A function is a plugin with `handle` alone.
+ * Validates the argument of `use`. A function becomes a plugin with only `handle`.
  *
- * @param given A plugin or a function.
- * @returns The plugin.
- * @throws {BabelQueueError} `invalid_option` when it is neither.
+ * @throws {BabelQueueError} `invalid_option` when it is neither a plugin nor a function.
  */
-export function pluginOf(given: Plugin | Middleware): Plugin {
-  if (typeof given === "function") return { name: given.name || "function", handle: given };
-  if (isPlugin(given)) return given;
+export function pluginOf(candidate: Plugin | Middleware): Plugin {
+  if (typeof candidate === "function") {
+    return { name: candidate.name || "function", handle: candidate };
+  }
+  if (isPlugin(candidate)) return candidate;
   throw new BabelQueueError(
     "invalid_option",
     "Cannot use a plugin: it must be a function, or an object with a name and 'check', 'publish', 'handle', 'replay', 'subscription' or 'event'",
@@ -152,105 +158,110 @@ export function pluginOf(given: Plugin | Middleware): Plugin {
 }
 
 /** Returns true for an object with a name and at least one hook. */
-export function isPlugin(given: unknown): boolean {
+export function isPlugin(value: unknown): boolean {
   const { name, check, publish, handle, replay, subscription, event, active } =
-    (given ?? {}) as Partial<
+    (value ?? {}) as Partial<
       Plugin
     >;
-  const sides = [check, publish, handle, replay, subscription, event].filter((side) =>
-    side !== undefined
+  const hooks = [check, publish, handle, replay, subscription, event].filter((hook) =>
+    hook !== undefined
   );
-  const works = sides.length > 0 &&
-    [...sides, active ?? pluginOf].every(isFunction);
-  return typeof name === "string" && name !== "" && works;
+  // `active` is optional, so an arbitrary function (`pluginOf`) stands in when it is missing.
+  const hasValidHooks = hooks.length > 0 &&
+    [...hooks, active ?? pluginOf].every(isFunction);
+  return typeof name === "string" && name !== "" && hasValidHooks;
 }
 
 function isFunction(value: unknown): boolean {
   return typeof value === "function";
 }
 
-/**
- * Leaves out the plugins that say that they have nothing to do.
- *
- * @param plugins Plugins, or parts of them.
- * @returns The others.
- */
+/** Filters out the plugins whose `active` returns false. It copies the array only if any does. */
 export function activeOf<Part extends Pick<Plugin, "active">>(
   plugins: readonly Part[],
 ): readonly Part[] {
   if (plugins.length === 0) return plugins;
-  const idle = plugins.some((plugin) => plugin.active?.() === false);
-  return idle ? plugins.filter((plugin) => plugin.active?.() !== false) : plugins;
+  const hasInactive = plugins.some((plugin) => plugin.active?.() === false);
+  return hasInactive ? plugins.filter((plugin) => plugin.active?.() !== false) : plugins;
 }
 
-/** One layer. It gets the value of the outer layers and calls `next` once. */
+/** A wrapper around some work. It gets the context from the outer layers, and calls `next` once. */
 export type Layer<Context, Changed, Result> = (
   context: Context,
   next: (...changed: [changed?: Changed]) => Promise<Result>,
 ) => unknown;
 
 /**
- * Runs `last` inside layers, the first one outermost. A layer fails if it calls `next` twice or
- * after it has returned. The result waits for every layer that has started. An error from inside
- * counts unless the layer has awaited or chained the promise of `next`.
+ * Runs `innermost` inside `layers`, of which the first is the outermost. It guards against layers
+ * that misuse `next`:
  *
- * @param layers The layers.
- * @param context What the first one is given.
- * @param derive Makes the context of what is inside from what a layer hands on.
- * @param last The innermost work.
+ * - A layer fails if it calls `next` twice, or after it has returned.
+ * - If a layer returns early, the result still waits for the inner layers that have started.
+ * - If a layer neither awaits nor chains the promise of `next`, an inner error is still thrown.
+ *
+ * @param context The context for the first layer.
+ * @param derive Creates the inner context when a layer passes a change to `next`.
  * @param builtInCount The number of outer layers that are known to await `next`.
- * @returns What the first layer returned.
+ * @returns The first layer's result.
  */
 export function runLayers<Context, Changed, Result>(
   layers: readonly Layer<Context, Changed, Result>[],
   context: Context,
   derive: (context: Context, changed: Changed) => Context,
-  last: (context: Context) => Promise<Result>,
+  innermost: (context: Context) => Promise<Result>,
   builtInCount: number = 0,
 ): Promise<unknown> {
-  const step = async (index: number, outer: Context, changed: [Changed?]): Promise<unknown> => {
-    const at = changed.length === 0 ? outer : derive(outer, changed[0]!);
+  const runFrom = async (
+    index: number,
+    outerContext: Context,
+    changed: [Changed?],
+  ): Promise<unknown> => {
+    const layerContext = changed.length === 0 ? outerContext : derive(outerContext, changed[0]!);
     const layer = layers[index];
-    if (layer === undefined) return await last(at);
-    let inner: Promise<unknown> | undefined;
-    let open = false;
-    let ended = false;
-    let misused: Error | undefined;
+    if (layer === undefined) return await innermost(layerContext);
+    let innerWork: Promise<unknown> | undefined;
+    let isInnerPending = false;
+    let hasLayerReturned = false;
+    let misuseError: Error | undefined;
     let result: unknown;
     try {
-      result = await layer(at, (...handed) => {
-        if (inner || ended) {
-          const when = inner ? "twice by one plugin" : "after its plugin had ended";
-          misused = new Error(`next() was called ${when}`);
-          return quiet(Promise.reject(misused));
+      result = await layer(layerContext, (...nextArgs) => {
+        if (innerWork || hasLayerReturned) {
+          const when = innerWork ? "twice by one plugin" : "after its plugin had ended";
+          misuseError = new Error(`next() was called ${when}`);
+          return markHandled(Promise.reject(misuseError));
         }
-        open = true;
-        inner = step(index + 1, at, handed);
-        const close = (): boolean => open = false;
-        inner.then(close, close);
-        if (index >= builtInCount) WatchedPromise.watch(inner);
-        return inner as Promise<Result>;
+        isInnerPending = true;
+        innerWork = runFrom(index + 1, layerContext, nextArgs);
+        const markSettled = (): boolean => isInnerPending = false;
+        innerWork.then(markSettled, markSettled);
+        if (index >= builtInCount) WatchedPromise.watch(innerWork);
+        return innerWork as Promise<Result>;
       });
     } finally {
-      // From here on the message is on its way back, and nothing inside may see it any more.
-      ended = true;
-      // The message is not done with before all that was started for it has ended.
-      if (open) await inner;
+      // The result is now on its way out, so a late `next` must not start the inner layers.
+      hasLayerReturned = true;
+      // The message is not finished until all the work that was started for it has finished.
+      if (isInnerPending) await innerWork;
     }
-    if (misused) throw misused;
-    if (inner instanceof WatchedPromise && !inner.isSeen) await inner;
+    if (misuseError) throw misuseError;
+    // The layer ignored the promise of `next`, so it cannot have handled an error from inside.
+    if (innerWork instanceof WatchedPromise && !innerWork.isSeen) await innerWork;
     return result;
   };
-  return step(0, context, []);
+  return runFrom(0, context, []);
 }
 
-/** Notes whether anybody waits for it. `await` bypasses `then`, but both read `constructor`. */
+/**
+ * A promise that records whether anything awaits or chains it. Overriding `then` would not do,
+ * because `await` bypasses that method. But both `await` and `then` read `constructor`.
+ */
 class WatchedPromise extends Promise<unknown> {
   declare isSeen?: boolean;
 
-  /** Changes the promise in place, because a second one would settle a tick later. */
+  /** Changes the promise in place, because a wrapping promise would settle a tick later. */
   static watch(promise: Promise<unknown>): void {
-    // An application may have replaced the global class.
+    // An application may have replaced the global `Promise`, which async functions do not use.
     if (promise instanceof Promise) Object.setPrototypeOf(promise, WatchedPromise.prototype);
   }
 
@@ -260,59 +271,66 @@ class WatchedPromise extends Promise<unknown> {
   }
 }
 
-const OWN: unique symbol = /* @__PURE__ */ Symbol();
+const BUILT_IN: unique symbol = /* @__PURE__ */ Symbol();
 
-/** Marks a middleware of this library, which does not mind more than `concurrency` messages at a time. */
+/**
+ * Marks a middleware as part of this library. Unlike the user's code, it can cope with more than
+ * `concurrency` messages at a time.
+ */
 export function ownMiddleware(handle: Middleware): Middleware {
-  return Object.assign(handle, { [OWN]: true });
+  return Object.assign(handle, { [BUILT_IN]: true });
 }
 
-/** Returns true for a result of {@linkcode ownMiddleware}. A wrapper around one is the user's. */
+/** Returns true if {@linkcode ownMiddleware} marked `handle`. A wrapper counts as the user's. */
 export function isBuiltInMiddleware(handle: Middleware): boolean {
-  return OWN in handle;
+  return BUILT_IN in handle;
 }
 
-/** A rejection that has no listener must not end the process. */
-function quiet<T>(promise: Promise<T>): Promise<T> {
+/** Keeps a rejection that nobody handles from crashing the process. */
+function markHandled<T>(promise: Promise<T>): Promise<T> {
   promise.catch(() => {});
   return promise;
 }
 
 /**
- * Calls the hook `attach`. A plugin may use that name for a member of its own: a field, or a method that fails
- * because it asks its argument for something that a client does not have.
+ * Calls a plugin's `attach` hook. The plugin may use that name for something unrelated. A field is
+ * ignored. A method that throws a `TypeError` after reading a property that `client` does not have
+ * only causes a warning.
  */
 export function attachPlugin(
   plugin: Plugin,
   client: Parameters<NonNullable<Plugin["attach"]>>[0],
 ): void {
   if (typeof plugin.attach !== "function") return;
-  let missing: string | undefined;
-  const watched = new Proxy(client, {
+  let missingProperty: string | undefined;
+  const watchedClient = new Proxy(client, {
     get(target, name): unknown {
-      if (!(name in target)) missing = String(name);
+      if (!(name in target)) missingProperty = String(name);
       return Reflect.get(target, name);
     },
   });
-  const failed = (error: unknown): void => {
-    if (missing === undefined || !(error instanceof TypeError)) throw error;
+  const warnOrRethrow = (error: unknown): void => {
+    if (missingProperty === undefined || !(error instanceof TypeError)) throw error;
     const message = `use() calls 'attach' of the plugin '${plugin.name}' with a client, ` +
-      `which has no '${missing}': rename the method if it is not that hook`;
+      `which has no '${missingProperty}': rename the method if it is not that hook`;
     console.warn(`BabelQueue: ${message}`);
   };
   try {
-    Promise.resolve(plugin.attach(watched)).catch(failed);
+    Promise.resolve(plugin.attach(watchedClient)).catch(warnOrRethrow);
   } catch (error) {
-    failed(error);
+    warnOrRethrow(error);
   }
 }
 
-/** Marks the `event` of a plugin of this library that only counts, and so gets each failed publish at once. */
+/**
+ * Marks the `event` hook of a built-in plugin that only counts events. It receives each
+ * `publishFailed` immediately, whereas that event is throttled for other listeners.
+ */
 export function ownObserver(event: NonNullable<Plugin["event"]>): NonNullable<Plugin["event"]> {
-  return Object.assign(event, { [OWN]: true });
+  return Object.assign(event, { [BUILT_IN]: true });
 }
 
 /** Returns true for a function that {@linkcode ownObserver} has marked. */
 export function isOwnObserver(event: NonNullable<Plugin["event"]>): boolean {
-  return OWN in event;
+  return BUILT_IN in event;
 }

@@ -1,5 +1,5 @@
 /**
- * The options of a publish, and their checks.
+ * The options of `publish`, `publishMany`, `publishRaw` and `schedule`, and their validation.
  *
  * @module
  */
@@ -16,15 +16,15 @@ import {
   refuseOption,
 } from "../../internal/util/option_checks.ts";
 
-/** From this value on, a `delayMs` may be a Unix time. As a delay it is 31 years. */
+/** A `delayMs` this large may be a Unix time passed by mistake. As a delay, it is 31 years. */
 const MIN_TIMESTAMP_MS = 1e12;
 const TWO_YEARS_MS = 63_072_000_000;
 
 /** Options of a publish that are not about the message itself. */
 export interface SendOptions {
   /**
-   * Timeout of the publish, in milliseconds, schema and connecting included. In its last tenth, at
-   * most a second, the client starts no new send.
+   * Timeout of the publish in milliseconds, including schema validation and connecting. The client
+   * starts no new send during the last tenth of that time, or the last second if that is shorter.
    *
    * @default {30000}
    */
@@ -42,18 +42,18 @@ export interface MessageOptions {
   /**
    * Queue to publish to.
    *
-   * @default {the queue of the definition, or else the client's}
+   * @default {the definition's queue, or else the client's}
    */
   readonly queue?: string;
   /**
    * The Kafka record key, SQS message group, Service Bus session or Pulsar key. Other brokers have
-   * no keys, so the client drops it and warns once. Null and an empty key are different.
+   * no keys, so the client drops the key and warns once. Null is different from an empty key.
    *
    * @default {undefined}
    */
   readonly key?: string | Uint8Array | null;
   /**
-   * Wait before the first delivery, in milliseconds.
+   * Delay before the first delivery, in milliseconds.
    *
    * A delay that the broker cannot provide needs the same `companion` in the publisher and the
    * workers. Without a companion, such a publish rejects with `unsupported`.
@@ -76,12 +76,12 @@ export interface MessageOptions {
    */
   readonly cancelable?: boolean;
   /**
-   * The headers of the message. Entries with an empty name or value are dropped. All are dropped if
-   * the broker does not support headers.
+   * The message's headers. Entries with an empty name or value are dropped. All are dropped if the
+   * broker does not support headers.
    *
    * @default {undefined}
    */
-  // Contract: C303–C305.
+  // Headers are strings that travel outside the body. Contract: C303–C305.
   readonly headers?: Readonly<Record<string, string>>;
   /**
    * Sets `meta.id`, so that a repeated publish has the same id and an idempotent handler runs once.
@@ -102,7 +102,7 @@ export interface MessageOptions {
    *
    * @default {undefined}
    */
-  // Contract: C51.
+  // They are written after the five core fields of `meta`. Contract: C51.
   readonly meta?: Readonly<Record<string, unknown>>;
 }
 
@@ -111,40 +111,41 @@ export interface PublishOptions extends MessageOptions, SendOptions {}
 
 /** One message of a `publishMany`. */
 export interface PublishItem<Input = object> extends MessageOptions {
-  /** The URN, or the definition. */
+  /** The message's URN, or its definition. */
   readonly message: string | MessageDefinition<Input, unknown>;
-  /** The data. */
+  /** The payload. */
   readonly data: Input;
 }
 
 /** Options of `publishRaw`. */
 export interface PublishRawOptions extends SendOptions {
-  /** As for `publish`. */
+  /** The message's key, as for `publish`. */
   readonly key?: string | Uint8Array | null;
-  /** As for `publish`. */
+  /** Delay before the first delivery in milliseconds, as for `publish`. */
   readonly delayMs?: number;
-  /** As for `publish`. */
+  /** The time of the first delivery, as for `publish`. */
   readonly at?: Date;
-  /** As for `publish`. */
+  /** The message's headers, as for `publish`. */
   readonly headers?: Readonly<Record<string, string>>;
 }
 
 /**
- * The ticks of a schedule: each multiple of `everyMs` in Unix time, or the times of an object such as a `Cron` of the
- * library `croner`. `nextRun` returns the first tick after a time, or null when there is none.
+ * When a schedule publishes its messages, called _ticks_. Pass a fixed interval, or an object such
+ * as a `Cron` from the library `croner`. Its `nextRun` returns the first tick after the given time,
+ * or null if there is none.
  */
 export type ScheduleRule =
   | {
-    /** The interval in milliseconds. Ticks fall on its multiples in Unix time, whenever you start. */
+    /** The interval in milliseconds. Ticks are its multiples in Unix time, whenever you start. */
     readonly everyMs: number;
   }
   | { nextRun(after: Date): Date | null | undefined };
 
-/** Options of `schedule`. All but `overlap` are as for `publish`. */
+/** Options of `schedule`. All except `overlap` are the same as for `publish`. */
 export type ScheduleOptions = Pick<MessageOptions, "queue" | "key" | "headers" | "meta"> & {
   /**
-   * With `skip`, one tick runs at a time in all workers that have the companion, and a tick that came due before the
-   * last run ended is acknowledged without a run.
+   * With `skip`, only one tick runs at a time across all workers that have the companion. A tick
+   * that became due before the previous run finished is acknowledged without running.
    *
    * @default {"allow"}
    */
@@ -158,10 +159,13 @@ export const anything: OptionCheck = () => {};
 const anyObject: OptionCheck = (name, value) => {
   if (typeof value !== "object" || value === null) refuseOption(name, value, "an object");
 };
-const anyText: OptionCheck = (name, value) => {
+const anyString: OptionCheck = (name, value) => {
   if (typeof value !== "string") refuseOption(name, value, "a string");
 };
-/** SQS and Service Bus take ids of 128 characters, and that of a dead-letter record has a time behind it. */
+/**
+ * Checks a message id. SQS and Service Bus allow 128 characters, and a dead letter's id is the
+ * message id followed by a timestamp, so some room must remain.
+ */
 export const messageId: OptionCheck = (name, value) => {
   if (typeof value === "string" && /^[!-~]{1,100}$/.test(value)) return;
   refuseOption(
@@ -170,26 +174,26 @@ export const messageId: OptionCheck = (name, value) => {
     "1 to 100 visible characters of ASCII; uuidFor() of @bq/core/idempotency makes an id of any text",
   );
 };
-const date: OptionCheck = (name, value) => {
+const validDate: OptionCheck = (name, value) => {
   if (!(value instanceof Date) || Number.isNaN(value.getTime())) {
     refuseOption(name, value, "a valid Date");
   }
 };
-const key: OptionCheck = (name, value) => {
+const messageKey: OptionCheck = (name, value) => {
   if (value !== null && typeof value !== "string" && !isBytes(value)) {
     refuseOption(name, value, "a string, bytes or null");
   }
 };
-/** An object of another class may keep its entries where no serializer finds them. */
+/** Refuses class instances, such as a `Map`, because a serializer may not see their entries. */
 const plainObject: OptionCheck = (name, value) => {
-  if (isPlain(value)) return;
+  if (isPlainObject(value)) return;
   refuseOption(name, value, "a plain object; Object.fromEntries makes one of Headers or a Map");
 };
 
-function isPlain(value: unknown): boolean {
+function isPlainObject(value: unknown): boolean {
   if (typeof value !== "object" || value === null || Array.isArray(value)) return false;
   const prototype: unknown = Object.getPrototypeOf(value);
-  // Of another realm it has another `Object.prototype`.
+  // An object from another realm has a different `Object.prototype`, so test the chain's length.
   return prototype === null || Object.getPrototypeOf(prototype) === null;
 }
 
@@ -197,9 +201,9 @@ function isPlain(value: unknown): boolean {
 export const SEND_CHECKS: Checks<SendOptions> = { timeoutMs: duration(1), signal: abortSignal };
 /** One check for each option of `publishRaw`. */
 export const RAW_CHECKS: Checks<PublishRawOptions> = {
-  key,
+  key: messageKey,
   delayMs: duration(0),
-  at: date,
+  at: validDate,
   headers: plainObject,
   ...SEND_CHECKS,
 };
@@ -207,14 +211,14 @@ export const RAW_CHECKS: Checks<PublishRawOptions> = {
 export const PUBLISH_CHECKS: Checks<PublishOptions> = {
   ...RAW_CHECKS,
   queue: plainName,
-  traceId: anyText,
+  traceId: anyString,
   meta: anyObject,
   messageId,
   cancelable: flag,
 };
 
 /**
- * Returns the wait of a message, in milliseconds.
+ * Returns a message's delay in milliseconds, from either `at` or `delayMs`.
  *
  * @throws {BabelQueueError} `invalid_option` when it has both `at` and `delayMs`.
  */

@@ -1,5 +1,5 @@
 /**
- * The error with which a handler pauses its queue.
+ * The error that a handler throws to pause its queue, and the parsing of `Retry-After` headers.
  *
  * @module
  */
@@ -8,15 +8,15 @@ import { systemClock } from "../../core/clock.ts";
 import { DeferError } from "../../core/errors.ts";
 import { flag } from "../../internal/util/option_checks.ts";
 
-/** The pause after a 429 without a usable `Retry-After`, in milliseconds. */
+/** The pause after a 429 without a usable `Retry-After`. */
 const DEFAULT_PAUSE_MS = 1_000;
-/** The longest pause that the text of a header can ask for, in milliseconds. */
+/** The longest pause that a header can ask for: one day. */
 const MAX_PAUSE_MS = 86_400_000;
-/** From here on a number is no wait but a Unix time in seconds, as some partners send it. */
+/** Some services send a Unix time in seconds instead of a delay. A header this large is one. */
 const MIN_UNIX_SECONDS = 1e9;
 /** Matches the weekday of an HTTP date, or the date part of an ISO date. */
 const DATE_START = /^\s*([a-z]{3}|\d{4}-\d\d-\d\d)/i;
-/** `Date.parse` would read such a time in the worker's zone, which the partner cannot know. */
+/** `Date.parse` would read such a time in the worker's zone, so it is taken as UTC instead. */
 const ISO_TIME_WITHOUT_ZONE = /^\d{4}-\d\d-\d\d[T ][\d:.]+$/;
 
 /**
@@ -39,11 +39,11 @@ export class RateLimitError extends DeferError {
   static override readonly bqName: string = "RateLimitError";
 
   /**
-   * Distinguishes it from other errors with the code `deferred`, even across copies of this
+   * Distinguishes this error from others with the code `deferred`, even across copies of this
    * library.
    */
   readonly pausesQueue = true;
-  /** True when the pause concerns only the key of the message. */
+  /** True when the pause applies only to the message's key. */
   declare readonly keyOnly?: true;
 
   /**
@@ -57,7 +57,7 @@ export class RateLimitError extends DeferError {
    *   HTTP or ISO date, or a Unix time. A header pauses for at most a day, and for a second if it
    *   cannot be parsed. Two kinds of number are read like a header with a Unix time: one of 10^12
    *   or more, which would be 31 years, and one that is within a day of now as Unix seconds.
-   * @param message The reason for the pause. The options may take its place.
+   * @param message The reason for the pause. You may pass the options here instead.
    * @param options `cause`: the underlying error. `keyOnly`: true pauses only the key that the
    *   queue's `rateLimit` gives this message, or else its tenant on a fair queue.
    * @throws {BabelQueueError} `invalid_option` for a number that is negative or not finite.
@@ -78,13 +78,19 @@ export class RateLimitError extends DeferError {
       readonly keyOnly?: boolean;
     },
   ) {
-    const [text, given] = typeof message === "object" ? [undefined, message] : [message, options];
-    const isWait = typeof retryAfter === "number" && !isUnixMs(retryAfter) &&
+    const [reason, errorOptions] = typeof message === "object"
+      ? [undefined, message]
+      : [message, options];
+    const isDelayMs = typeof retryAfter === "number" && !isUnixMs(retryAfter) &&
       !isNearbyUnixSeconds(retryAfter);
-    super(isWait ? retryAfter : delayOf(`${retryAfter ?? ""}`), text ?? "too many requests", given);
+    super(
+      isDelayMs ? retryAfter : parseRetryAfterMs(`${retryAfter ?? ""}`),
+      reason ?? "too many requests",
+      errorOptions,
+    );
     this.name = "RateLimitError";
-    if (given?.keyOnly !== undefined) flag("keyOnly", given.keyOnly);
-    if (given?.keyOnly) this.keyOnly = true;
+    if (errorOptions?.keyOnly !== undefined) flag("keyOnly", errorOptions.keyOnly);
+    if (errorOptions?.keyOnly) this.keyOnly = true;
   }
 }
 
@@ -93,21 +99,22 @@ function isUnixMs(value: number): boolean {
 }
 
 /**
- * As milliseconds, today's Unix seconds are about three weeks, which can be a real pause for a
- * monthly quota. So only a number close to the current time is taken for a timestamp.
+ * Read as milliseconds, today's Unix time in seconds is about three weeks, which can be a real
+ * pause for a monthly quota. So only a number close to the current time counts as a timestamp.
  */
 function isNearbyUnixSeconds(value: number): boolean {
   return Math.abs(1_000 * value - systemClock.now()) <= MAX_PAUSE_MS;
 }
 
-function delayOf(header: string): number {
-  const ms = DATE_START.test(header)
+function parseRetryAfterMs(header: string): number {
+  const delayMs = DATE_START.test(header)
     ? Date.parse(header.trim().replace(ISO_TIME_WITHOUT_ZONE, "$&Z")) - systemClock.now()
-    : delayOfNumber(parseFloat(header));
-  return Number.isFinite(ms) ? Math.min(Math.max(0, ms), MAX_PAUSE_MS) : DEFAULT_PAUSE_MS;
+    : numericHeaderToMs(parseFloat(header));
+  return Number.isFinite(delayMs) ? Math.min(Math.max(0, delayMs), MAX_PAUSE_MS) : DEFAULT_PAUSE_MS;
 }
 
-function delayOfNumber(value: number): number {
+/** Converts a delay in seconds, or a Unix time in seconds or milliseconds, to a delay. */
+function numericHeaderToMs(value: number): number {
   if (!(value >= MIN_UNIX_SECONDS)) return 1_000 * value;
   return (isUnixMs(value) ? value : 1_000 * value) - systemClock.now();
 }

@@ -1,12 +1,13 @@
 /**
- * The interface of a store that shares rate limits between processes.
+ * The interface of a store that shares rate limits between processes. A worker asks the store for
+ * _starts_, each of which permits one message to begin.
  *
  * @module
  */
 
 /** A request for permission to start messages. */
 export interface RateLimitRequest {
-  /** The number of messages to start. With 0 the store only reports the current state. */
+  /** The number of messages to start. With 0, the store only reports the current state. */
   readonly count: number;
   /** Maximum number of messages that start in any period of `perMs`. */
   readonly max: number;
@@ -16,36 +17,37 @@ export interface RateLimitRequest {
   readonly signal?: AbortSignal;
 }
 
-/** The answer of a store. */
+/** A store's answer to a request. */
 export interface RateLimitGrant {
   /** The number of starts that the store has granted and counted, from 0 to `count`. */
   readonly taken: number;
-  /** Number of starts that could be granted after these. */
+  /** The number of further starts that could be granted. */
   readonly left: number;
-  /** When `left` is 0, the time until one more can be granted, in milliseconds. */
+  /** When `left` is 0, the time until another start can be granted, in milliseconds. */
   readonly waitMs: number;
 }
 
-/** The answer of a built-in store. During a pause it says how many starts are left for the time after it. */
+/** A built-in store's answer. */
 export interface PausedGrant extends RateLimitGrant {
+  /** During a pause, the number of starts that remain for when the pause is over. */
   readonly unused?: number | undefined;
 }
 
-/** Adds `unused` to the answer of a pause. It is no part of the public answer, and so is not enumerable. */
+/** Adds `unused` to a grant, in place. It is not public, so the property is not enumerable. */
 export function withUnused(grant: RateLimitGrant, unused: number): PausedGrant {
   return unused > 0 ? Object.defineProperty(grant, "unused", { value: unused }) : grant;
 }
 
 /**
- * Counts the starts of a rate limit for several processes. It uses its own clock, so their clocks
- * may differ.
+ * Counts the starts of a rate limit for several processes. The store uses its own clock, so the
+ * processes' clocks need not agree.
  */
 export interface RateLimitStore {
   /**
    * Atomically grants as many of the requested starts as possible, without exceeding `max` in any
    * period of `perMs`.
    *
-   * @param name The name of the limit. It may contain the key of a message, so it can be any text.
+   * @param name The limit's name. It may contain a message's key, so it can be any text.
    * @param request The limit, and the number of starts.
    */
   take(name: string, request: RateLimitRequest): Promise<RateLimitGrant>;
@@ -53,8 +55,8 @@ export interface RateLimitStore {
    * Pauses a limit, because a handler has thrown a `RateLimitError`. It never shortens an existing
    * pause.
    *
-   * @param name The name of the limit.
-   * @param forMs The time, in milliseconds.
+   * @param name The limit's name.
+   * @param forMs The length of the pause, in milliseconds.
    */
   pause?(name: string, forMs: number): Promise<void>;
 }

@@ -1,6 +1,9 @@
 /**
- * Warns when a plugin of this library does harm because a client has it twice. A pair may be
- * deliberate, so the second `use` only adds a watcher, which waits for the harm itself.
+ * Warns when a built-in plugin does harm because it was added to a client twice, as when two `gdpr`
+ * plugins encrypt the same field.
+ *
+ * Adding it twice may be deliberate, so the second `use` does not warn. It adds a _watcher_, an
+ * extra plugin that warns once if it sees the harm happen.
  *
  * @module
  */
@@ -8,55 +11,61 @@
 import type { BabelQueueEvent } from "./events.ts";
 import type { Plugin } from "./plugin.ts";
 
-/** Registered, because in Next.js the second plugin comes from another copy of this library. */
-const REPEAT: unique symbol = /* @__PURE__ */ Symbol.for("@bq/core/repeat");
+/** A global symbol, because in Next.js the second plugin comes from another copy of the library. */
+const REPEAT_CHECK: unique symbol = /* @__PURE__ */ Symbol.for("@bq/core/repeat");
 
-/** The hooks that run just outside a repeated plugin. They change nothing. */
+/** The hooks that run just outside a repeated plugin. They only observe. */
 export type Watcher = Pick<Plugin, "publish" | "handle">;
 
-/** Reports the harm, in words that follow "so". */
+/** Emits the warning. `harm` completes the sentence "… was added to this client twice, so …". */
 export type ReportHarm = (harm: string) => void;
 
-/** How a plugin finds out that it repeats the work of another one. */
+/** How a plugin detects that it repeats another plugin's work. */
 export interface RepeatCheck<Setup = unknown> {
-  /** The function that makes the plugin. */
+  /** The name of the function that creates the plugin, such as `gdpr`. */
   readonly factory: string;
-  /** What later plugins of that function compare themselves with. */
+  /** The plugin's configuration, which later plugins from that factory compare with their own. */
   readonly setup: Setup;
-  /** Makes the watcher, from its own setup and those that the client has already. */
+  /** Creates the watcher, given the setups of this plugin and of those that were added earlier. */
   watch(own: Setup, earlier: readonly Setup[], report: ReportHarm): Watcher;
 }
 
-/** What one client knows of its plugins, by their factory. */
+/** The plugins with a repeat check that one client has added, by factory name. */
 export type AddedPlugins = Map<
   string,
   { readonly plugins: Plugin[]; readonly setups: unknown[]; hasWarned: boolean }
 >;
 
-/** Notes a plugin. Unless it is the first of its kind, returns the watcher to add before it. */
+/**
+ * Records a plugin in `added`, if it has a repeat check. If the client already has a plugin from
+ * the same factory, returns the watcher to add in front of the new one.
+ */
 export function watcherFor(
   plugin: Plugin,
   added: AddedPlugins,
   emit: (event: BabelQueueEvent) => void,
 ): Plugin | undefined {
-  return (plugin as { [REPEAT]?: typeof watcherFor })[REPEAT]?.(plugin, added, emit);
+  return (plugin as { [REPEAT_CHECK]?: typeof watcherFor })[REPEAT_CHECK]?.(plugin, added, emit);
 }
 
-/** Returns the member to spread into a plugin. It carries the code, which other bundles then lack. */
+/**
+ * Returns a property to spread into a plugin, which gives it a repeat check. The property holds the
+ * logic of `watcherFor`, so that a bundle without such a plugin does not include that code.
+ */
 export function repeatCheck<Setup>({ factory, setup, watch }: RepeatCheck<Setup>): object {
-  const note: typeof watcherFor = (plugin, added, emit) => {
-    const known = added.get(factory);
-    if (known === undefined) {
+  const register: typeof watcherFor = (plugin, added, emit) => {
+    const sameFactory = added.get(factory);
+    if (sameFactory === undefined) {
       added.set(factory, { plugins: [plugin], setups: [setup], hasWarned: false });
       return undefined;
     }
-    const earlier = [...known.setups] as Setup[];
-    const others = [...known.plugins];
-    known.setups.push(setup);
-    known.plugins.push(plugin);
+    const earlierSetups = [...sameFactory.setups] as Setup[];
+    const earlierPlugins = [...sameFactory.plugins];
+    sameFactory.setups.push(setup);
+    sameFactory.plugins.push(plugin);
     const report: ReportHarm = (harm) => {
-      if (known.hasWarned) return;
-      known.hasWarned = true;
+      if (sameFactory.hasWarned) return;
+      sameFactory.hasWarned = true;
       const message = `${factory}() was added to this client twice, so ${harm}. ` +
         "Add it once, in the function that creates the client: " +
         "Next.js and hot reloading run a module more than once";
@@ -64,11 +73,11 @@ export function repeatCheck<Setup>({ factory, setup, watch }: RepeatCheck<Setup>
     };
     return {
       name: plugin.name,
-      active: () => !known.hasWarned && isActive(plugin) && others.some(isActive),
-      ...watch(setup, earlier, report),
+      active: () => !sameFactory.hasWarned && isActive(plugin) && earlierPlugins.some(isActive),
+      ...watch(setup, earlierSetups, report),
     };
   };
-  return { [REPEAT]: note };
+  return { [REPEAT_CHECK]: register };
 }
 
 function isActive(plugin: Plugin): boolean {

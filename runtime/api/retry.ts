@@ -1,5 +1,9 @@
 /**
- * The waits of a message before it is delivered again: pure arithmetic, in milliseconds.
+ * Computes how long a message waits before it is delivered again, and whether it waits at the
+ * broker or in the worker (a _local_ delay). All functions are pure, and times are milliseconds.
+ *
+ * A _release_ requeues a message unchanged, for example because its URN has no handler. Kafka has
+ * _tiers_, retry topics with fixed delays, so there a computed delay is not used.
  *
  * @module
  */
@@ -13,92 +17,85 @@ import type { RetryDelay } from "../../transports/kit/policy.ts";
  */
 const MAX_DELAY_MS = 3_155_760_000_000;
 
-/** Pause before a release without a delay where the broker would redeliver the message at once, in milliseconds. */
+/** Local delay of a release that asks for none, if the broker would redeliver immediately. */
 const RELEASE_PAUSE_MS = 1_000;
 
-/** When a message is requeued: the broker waits `delayMs`, the worker `localDelayMs` before that. */
+/** Where a delay is spent: the worker first waits `localDelayMs`, and then the broker `delayMs`. */
 export interface Pace {
-  /** Wait at the broker, in whole milliseconds. */
+  /** The delay at the broker, in whole milliseconds. */
   readonly delayMs: number;
-  /** Wait in the worker, in whole milliseconds. */
+  /** The delay in the worker, in whole milliseconds. */
   readonly localDelayMs: number;
-  /** The delay that was asked for, only set when it had to be cut. */
+  /** The requested delay. Set only if a limit has shortened it. */
   readonly requestedMs?: number;
 }
 
 /**
- * The wait after a failed delivery: `min(maxMs, baseMs * multiplier^(counted - 1))`, not rounded.
- * Contract: G46, C157–C159.
+ * Returns the backoff after a failed attempt: `min(maxMs, baseMs * multiplier^(attempt - 1))`. It
+ * is always finite, and is not rounded. Contract: G46, C157–C159.
  *
- * @param retry The resolved backoff options; `maxMs` 0 means no limit.
- * @param counted Ordinal of the failed delivery, 1 for the first.
- * @param random A number of at least 0 and below 1; with `full` jitter the wait is this part of it.
- * @returns The wait in milliseconds, always finite.
+ * @param retry The resolved backoff options. A `maxMs` of 0 means no limit.
+ * @param attempt The number of the failed attempt, from 1.
+ * @param random A number of at least 0 and below 1. With `full` jitter, it scales the backoff.
  */
 export function retryDelayMs(
   retry: Readonly<Pick<Required<RetryOptions>, "baseMs" | "multiplier" | "maxMs" | "jitter">>,
-  counted: number,
+  attempt: number,
   random: number,
 ): number {
-  if (retry.baseMs === 0) return 0; // 0 times an overflowed factor is not a number
-  const limit = retry.maxMs === 0 ? Number.MAX_VALUE : retry.maxMs;
-  const wait = Math.min(limit, retry.baseMs * retry.multiplier ** (counted - 1));
-  return retry.jitter === "full" ? wait * random : wait;
+  if (retry.baseMs === 0) return 0; // The factor may overflow, and 0 * Infinity is NaN.
+  const limitMs = retry.maxMs === 0 ? Number.MAX_VALUE : retry.maxMs;
+  const backoffMs = Math.min(limitMs, retry.baseMs * retry.multiplier ** (attempt - 1));
+  return retry.jitter === "full" ? backoffMs * random : backoffMs;
 }
 
 /**
- * Fits the delay of a retry into what the broker, or the worker in its place, can do.
- * Contract: G47, C161.
- *
- * @param requestedMs The delay asked for.
- * @param by How the broker delays.
- * @param maxLocalDelayMs Maximum local delay.
- * @returns The broker's delay and the local delay.
+ * Assigns a retry's delay to the broker, or to the worker if the broker cannot delay, and caps it
+ * at the corresponding limit. Contract: G47, C161.
  */
-export function retryPace(requestedMs: number, by: RetryDelay, maxLocalDelayMs: number): Pace {
-  if (by.kind === "tiers") return { delayMs: 0, localDelayMs: 0 };
-  const limit = by.kind === "local" ? maxLocalDelayMs : by.maxMs ?? MAX_DELAY_MS;
-  const waitMs = Math.min(Math.ceil(requestedMs), limit);
-  const pace = by.kind === "local"
+export function retryPace(
+  requestedMs: number,
+  delayMethod: RetryDelay,
+  maxLocalDelayMs: number,
+): Pace {
+  if (delayMethod.kind === "tiers") return { delayMs: 0, localDelayMs: 0 };
+  const limitMs = delayMethod.kind === "local"
+    ? maxLocalDelayMs
+    : delayMethod.maxMs ?? MAX_DELAY_MS;
+  const waitMs = Math.min(Math.ceil(requestedMs), limitMs);
+  const pace = delayMethod.kind === "local"
     ? { delayMs: 0, localDelayMs: waitMs }
     : { delayMs: waitMs, localDelayMs: 0 };
-  return requestedMs > limit ? { ...pace, requestedMs } : pace;
+  return requestedMs > limitMs ? { ...pace, requestedMs } : pace;
 }
 
 /**
- * The same for the release of an unknown URN. Where the broker cannot delay, a release without a
- * delay still waits a second in the worker, or the message would be delivered in a tight loop.
- *
- * @param requestedMs The delay asked for.
- * @param by How the broker delays.
- * @param maxLocalDelayMs Maximum local delay.
- * @returns The broker's delay and the local delay.
+ * Like `retryPace`, for a release. If the broker cannot delay, a release without a delay still
+ * waits a second in the worker, because the message would otherwise be redelivered in a tight loop.
  */
-export function releasePace(requestedMs: number, by: RetryDelay, maxLocalDelayMs: number): Pace {
-  if (by.kind === "local" && requestedMs === 0) {
+export function releasePace(
+  requestedMs: number,
+  delayMethod: RetryDelay,
+  maxLocalDelayMs: number,
+): Pace {
+  if (delayMethod.kind === "local" && requestedMs === 0) {
     return { delayMs: 0, localDelayMs: Math.min(RELEASE_PAUSE_MS, maxLocalDelayMs) };
   }
-  return retryPace(requestedMs, by, maxLocalDelayMs);
+  return retryPace(requestedMs, delayMethod, maxLocalDelayMs);
 }
 
-/**
- * The wait that the broker makes for a message that is released.
- *
- * @param settlement The settlement for the broker.
- * @param by How the broker delays.
- * @returns The wait in milliseconds.
- */
+/** Returns how long the broker will actually wait, which can differ from `settlement.delayMs`. */
 export function brokerWaitMs(
   settlement: {
     readonly kind: "retry" | "release";
     readonly delayMs: number;
     readonly attempts?: number;
   },
-  by: RetryDelay,
+  delayMethod: RetryDelay,
 ): number {
-  if (by.kind === "tiers") return by.waitsMs?.(settlement.attempts ?? 1) ?? 0;
+  if (delayMethod.kind === "tiers") return delayMethod.waitsMs?.(settlement.attempts ?? 1) ?? 0;
   if (settlement.delayMs <= 0) return 0;
-  // A broker that cannot delay a message gets a delay only for a copy.
-  if (by.kind === "local") return settlement.delayMs;
-  return by.waitsMs?.(settlement.delayMs) ?? settlement.delayMs;
+  // A broker that cannot delay a redelivery is given a delay only when a copy is published.
+  if (delayMethod.kind === "local") return settlement.delayMs;
+  return delayMethod.waitsMs?.(settlement.delayMs) ?? settlement.delayMs;
 }

@@ -1,5 +1,6 @@
 /**
- * Finds the handler of a URN.
+ * The registry of a client's handlers. `handle` and `handleBatch` add a _route_, which is a handler
+ * with its options, and workers look routes up by queue and URN (the message type).
  *
  * @module
  */
@@ -23,9 +24,9 @@ import {
   plainName,
 } from "../../internal/util/option_checks.ts";
 
-/** Any publisher chooses the unknown URNs, so both their number and their length need a bound. */
-const MAX_REMEMBERED_URNS = 2_000;
-const MAX_REMEMBERED_LENGTH = 512;
+/** Bounds on the cache of `nearestUrn`, because any publisher can send arbitrary unknown URNs. */
+const MAX_CACHED_URNS = 2_000;
+const MAX_CACHE_KEY_LENGTH = 512;
 
 /** Options of one handler. */
 export interface HandleOptions {
@@ -63,16 +64,16 @@ export interface HandleOptions {
   readonly bigint?: boolean;
   /**
    * Called before a message of this handler is dead-lettered or dropped, whatever the cause, and
-   * awaited for up to 30 s. It runs outside of the plugins, so `ctx.data` is the payload as it
+   * awaited for up to 30 s. It runs outside the plugins, so `ctx.data` is the payload as it
    * arrived: possibly invalid, and still encrypted. If it throws a `DependencyError`, it is called
-   * again. After any other error the worker warns, and ends the message all the same.
+   * again. After any other error the worker warns, and still dead-letters or drops the message.
    *
    * @default {undefined}
    */
   readonly onFinalFailure?: (error: unknown, ctx: HandlerContext) => unknown;
 }
 
-/** Options of a batch handler. `timeoutMs` is the time for the whole call. */
+/** Options of a batch handler. `timeoutMs` applies to the whole call. */
 export interface HandleBatchOptions extends HandleOptions {
   /**
    * Maximum number of messages in a batch.
@@ -88,25 +89,26 @@ export interface HandleBatchOptions extends HandleOptions {
   readonly maxWaitMs?: number;
 }
 
-/** A handler and how it was registered. */
+/** A handler with the options that it was registered with. */
 export interface HandlerRoute {
   readonly urn: string;
   readonly handler: Handler<unknown> | BatchHandler<unknown>;
   readonly definition: MessageDefinition<unknown, unknown> | undefined;
+  /** The queue that the handler is restricted to, or undefined for all queues. */
   readonly queue: string | undefined;
   readonly maxAttempts: number | undefined;
   readonly retry: RetryOptions | undefined;
   readonly timeoutMs: number | undefined;
   readonly bigint: boolean;
   readonly onFinalFailure: HandleOptions["onFinalFailure"];
-  /** A middleware of this library that is outside of all plugins. */
+  /** A built-in middleware that runs outside all plugins. Jobs use it. */
   readonly around: Middleware | undefined;
   /** Set for a batch handler. */
   readonly batch: BatchRoute | undefined;
 }
 
-/** Returns the checks of a handler's options. As a constant, they would stay in every bundle. */
-function checksOf(takesBatches: boolean): Record<string, OptionCheck> {
+/** Returns the checks of a handler's options. A constant would end up in every bundle. */
+function handlerOptionChecks(isBatchHandler: boolean): Record<string, OptionCheck> {
   return {
     queue: plainName,
     maxAttempts: integer(1),
@@ -114,104 +116,110 @@ function checksOf(takesBatches: boolean): Record<string, OptionCheck> {
     timeoutMs: duration(1),
     bigint: flag,
     onFinalFailure: callable,
-    ...(takesBatches && { maxSize: integer(1), maxWaitMs: duration(0) }),
+    ...(isBatchHandler && { maxSize: integer(1), maxWaitMs: duration(0) }),
   };
 }
 
-/** Finds the handler of a URN, by the exact string. Contract: C131. */
+/** Routes by exact URN. A URN has at most one handler on each queue. Contract: C131. */
 export class Router {
-  readonly #routes: Map<string, HandlerRoute[]> = new Map();
-  /** The largest `maxSize` of the batch handlers of each queue. Undefined stands for every queue. */
-  readonly #batchSizes: Map<string | undefined, number> = new Map();
-  /** The queues that have a handler for single messages. Undefined stands for every queue. */
-  readonly #plainQueues: Set<string | undefined> = new Set();
-  /** The answers of `nearestUrn` since the last handler was added. */
-  readonly #nearestUrns: Map<string, string | undefined> = new BoundedMap(MAX_REMEMBERED_URNS);
+  readonly #routesByUrn: Map<string, HandlerRoute[]> = new Map();
+  /** The largest `maxSize` of each queue's batch handlers. The key undefined means all queues. */
+  readonly #maxBatchSizes: Map<string | undefined, number> = new Map();
+  /** The queues that have a handler for single messages. Undefined means all queues. */
+  readonly #singleMessageQueues: Set<string | undefined> = new Set();
+  /** Caches the results of `nearestUrn` until a handler is added. */
+  readonly #nearestUrnCache: Map<string, string | undefined> = new BoundedMap(MAX_CACHED_URNS);
 
-  /** True when a handler of `queue` takes single messages. */
+  /** Returns true if `queue` has a handler that takes single messages, not batches. */
   hasPlain(queue: string): boolean {
-    return this.#plainQueues.has(undefined) || this.#plainQueues.has(queue);
+    return this.#singleMessageQueues.has(undefined) || this.#singleMessageQueues.has(queue);
   }
 
-  /** The longest `maxWaitMs` of the batch handlers of `queue`. */
+  /** Returns the longest `maxWaitMs` of the batch handlers on `queue`. */
   maxWaitMs(queue: string): number {
-    return Math.max(0, ...this.#routesOf(queue).map(({ batch }) => batch?.maxWaitMs ?? 0));
+    return Math.max(0, ...this.#routesOn(queue).map(({ batch }) => batch?.maxWaitMs ?? 0));
   }
 
   /**
-   * Returns the URN with a handler on `queue` that `urn` may be a misspelling of. On a shared
-   * topic most messages can be of unknown URNs, so the answer is remembered.
+   * Returns a URN that has a handler on `queue` and that `urn` may be a misspelling of. On a shared
+   * topic most messages can have unknown URNs, so the result is cached.
    */
   nearestUrn(urn: string, queue: string): string | undefined {
     const key = `${queue}\n${urn}`;
-    if (this.#nearestUrns.has(key)) return this.#nearestUrns.get(key);
-    const found = nearest(urn, this.#routesOf(queue).map((route) => route.urn));
-    if (key.length <= MAX_REMEMBERED_LENGTH) this.#nearestUrns.set(key, found);
-    return found;
+    if (this.#nearestUrnCache.has(key)) return this.#nearestUrnCache.get(key);
+    const suggestion = nearest(urn, this.#routesOn(queue).map((route) => route.urn));
+    if (key.length <= MAX_CACHE_KEY_LENGTH) this.#nearestUrnCache.set(key, suggestion);
+    return suggestion;
   }
 
-  #routesOf(queue: string): HandlerRoute[] {
-    return [...this.#routes.values()].flat().filter((route) => (route.queue ?? queue) === queue);
+  #routesOn(queue: string): HandlerRoute[] {
+    return [...this.#routesByUrn.values()].flat().filter((route) =>
+      (route.queue ?? queue) === queue
+    );
   }
 
-  /** The queues that a handler is bound to. */
+  /** The queues that handlers are restricted to by their option `queue`. */
   get boundQueues(): string[] {
-    return [...this.#plainQueues, ...this.#batchSizes.keys()].filter((queue) =>
+    return [...this.#singleMessageQueues, ...this.#maxBatchSizes.keys()].filter((queue) =>
       queue !== undefined
     );
   }
 
-  /** The handlers of all queues whose definition names one. */
-  get definedQueues(): { urn: string; queue: string }[] {
-    return [...this.#routes.values()].flat().flatMap(({ urn, definition, queue: bound }) => {
-      const queue = queueOf(definition);
-      return queue === undefined || bound !== undefined ? [] : { urn, queue };
-    });
-  }
-
-  /** The queues that a definition names, and on which its handler runs. */
-  get queuesOfDefinitions(): string[] {
-    return [...this.#routes.values()].flat().flatMap(({ definition, queue: bound }) => {
-      const queue = queueOf(definition);
-      return queue !== undefined && queue === (bound ?? queue) ? queue : [];
-    });
-  }
-
-  /** True when there is a batch handler. */
-  get hasBatches(): boolean {
-    return this.#batchSizes.size > 0;
-  }
-
-  /** The most messages of `queue` that one handler takes at a time. */
-  batchSize(queue: string): number {
-    if (!this.hasBatches) return 1;
-    return Math.max(this.#batchSizes.get(queue) ?? 1, this.#batchSizes.get(undefined) ?? 1);
-  }
-
-  /** URNs with a handler. */
-  get size(): number {
-    return this.#routes.size;
-  }
-
   /**
-   * The most deliveries that a message on `queue` gets.
-   *
-   * @param queue Name of the queue.
-   * @param otherwise The cap of routes without one of their own.
+   * The URN and queue of each definition that names a queue, if its handler is not restricted to
+   * one. `run` warns if it does not read such a queue.
    */
-  maxAttempts(queue: string, otherwise: number): number {
-    return this.#routesOf(queue).reduce(
-      (most, route) => Math.max(most, route.maxAttempts ?? 0),
-      otherwise,
+  get definedQueues(): { urn: string; queue: string }[] {
+    return [...this.#routesByUrn.values()].flat().flatMap(
+      ({ urn, definition, queue: boundQueue }) => {
+        const queue = queueOf(definition);
+        return queue === undefined || boundQueue !== undefined ? [] : { urn, queue };
+      },
     );
   }
 
-  /** @throws {BabelQueueError} `invalid_option`, or `duplicate_handler` when a message could reach two handlers. */
+  /** The queues that definitions name, except where the handler is restricted to another queue. */
+  get queuesOfDefinitions(): string[] {
+    return [...this.#routesByUrn.values()].flat().flatMap(({ definition, queue: boundQueue }) => {
+      const queue = queueOf(definition);
+      return queue !== undefined && queue === (boundQueue ?? queue) ? queue : [];
+    });
+  }
+
+  get hasBatches(): boolean {
+    return this.#maxBatchSizes.size > 0;
+  }
+
+  /** Returns the maximum number of messages that any handler on `queue` takes in one call. */
+  batchSize(queue: string): number {
+    if (!this.hasBatches) return 1;
+    return Math.max(this.#maxBatchSizes.get(queue) ?? 1, this.#maxBatchSizes.get(undefined) ?? 1);
+  }
+
+  /** The number of URNs that have a handler. */
+  get size(): number {
+    return this.#routesByUrn.size;
+  }
+
+  /** Returns the highest `maxAttempts` of the handlers on `queue`, and at least the client's. */
+  maxAttempts(queue: string, clientMaxAttempts: number): number {
+    return this.#routesOn(queue).reduce(
+      (highest, route) => Math.max(highest, route.maxAttempts ?? 0),
+      clientMaxAttempts,
+    );
+  }
+
+  /**
+   * Validates and registers a handler.
+   *
+   * @throws {BabelQueueError} `invalid_option`, or `duplicate_handler` if a message could reach two
+   *   handlers.
+   */
   add(
     message: string | MessageDefinition<unknown, unknown>,
     handler: Handler<unknown> | BatchHandler<unknown>,
-    given: HandleBatchOptions,
-    takesBatches: boolean,
+    uncheckedOptions: HandleBatchOptions,
+    isBatchHandler: boolean,
     around?: Middleware,
   ): HandlerRoute {
     const definition = typeof message === "string" ? undefined : message;
@@ -231,27 +239,28 @@ export class Router {
         `Cannot add a handler for '${urn}': it is not a function`,
       );
     }
-    const options = checkOptions(given, checksOf(takesBatches));
+    const options = checkOptions(uncheckedOptions, handlerOptionChecks(isBatchHandler));
     const { queue, maxAttempts, timeoutMs, bigint = false, maxSize = 100, maxWaitMs = 100 } =
       options;
     const retry = options.retry === undefined ? undefined : retryOf(options.retry);
-    const routes = this.#routes.get(urn) ?? [];
-    const rival = routes.find((route) =>
+    const routes = this.#routesByUrn.get(urn) ?? [];
+    const conflicting = routes.find((route) =>
       route.queue === undefined || queue === undefined || route.queue === queue
     );
-    if (rival) {
+    if (conflicting) {
       throw new BabelQueueError(
         "duplicate_handler",
         `Cannot add a handler for '${urn}': it has one already${
-          rival.queue === undefined ? "" : ` on queue '${rival.queue}'`
+          conflicting.queue === undefined ? "" : ` on queue '${conflicting.queue}'`
         }`,
       );
     }
-    const batch = takesBatches
+    const batch = isBatchHandler
       ? { handler: handler as BatchHandler<unknown>, maxSize, maxWaitMs }
       : undefined;
-    if (batch) this.#batchSizes.set(queue, Math.max(maxSize, this.#batchSizes.get(queue) ?? 1));
-    else this.#plainQueues.add(queue);
+    if (batch) {
+      this.#maxBatchSizes.set(queue, Math.max(maxSize, this.#maxBatchSizes.get(queue) ?? 1));
+    } else this.#singleMessageQueues.add(queue);
     routes.push({
       urn,
       handler,
@@ -265,14 +274,13 @@ export class Router {
       around,
       batch,
     });
-    this.#routes.set(urn, routes);
-    this.#nearestUrns.clear();
+    this.#routesByUrn.set(urn, routes);
+    this.#nearestUrnCache.clear();
     return routes.at(-1)!;
   }
 
-  /** The handler for `urn` on `queue`. */
   find(urn: string, queue: string): HandlerRoute | undefined {
-    const routes = this.#routes.get(urn);
+    const routes = this.#routesByUrn.get(urn);
     if (routes === undefined) return undefined;
     return routes.find((route) => route.queue === undefined || route.queue === queue);
   }

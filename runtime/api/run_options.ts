@@ -1,5 +1,6 @@
 /**
- * The options and results of `run` and `consume`.
+ * The options and results of `run` and `consume`, and their conversion to the options of a worker,
+ * which serves one queue.
  *
  * @module
  */
@@ -54,10 +55,10 @@ export interface RunOptions extends FlowOptions {
   readonly forceSignal?: AbortSignal;
 }
 
-/** Options of `consume`: the queues, and when to stop. */
+/** Options of `consume`: the queue, and when to stop. */
 export interface ConsumeOptions extends FlowOptions {
   /**
-   * The queue.
+   * The queue to consume.
    *
    * @default {the client's queue}
    */
@@ -69,7 +70,7 @@ export interface ConsumeOptions extends FlowOptions {
    */
   readonly maxMessages?: number;
   /**
-   * Wait for the first message of each receive, in milliseconds; 0 = do not wait.
+   * How long each receive waits for its first message, in milliseconds. With 0, it does not wait.
    *
    * @default {the client's pollTimeoutMs}
    */
@@ -86,7 +87,7 @@ export interface ConsumeOptions extends FlowOptions {
 export interface ConsumeResult {
   /** Handlers that returned. */
   readonly handled: number;
-  /** Deliveries whose handler failed; one message can count more than once. */
+  /** Deliveries whose handler failed. One message can count more than once. */
   readonly failed: number;
   /** Deliveries that were given another attempt. */
   readonly retried: number;
@@ -94,7 +95,7 @@ export interface ConsumeResult {
   readonly deadLettered: number;
   /** Messages acknowledged without being handled. */
   readonly dropped: number;
-  /** Messages that were requeued unchanged after a `DeferError`, or because their URN has no handler. */
+  /** Messages requeued unchanged after a `DeferError`, or because their URN has no handler. */
   readonly released: number;
   /**
    * Messages that were requeued unchanged for another reason, such as a stop, a pause or a failed
@@ -106,13 +107,18 @@ export interface ConsumeResult {
 /** Options of one worker. */
 export interface WorkerOptions {
   readonly queue: string;
+  /** The resolved options that decide when a message may start, such as concurrency and limits. */
   readonly flow: Flow;
+  /** How long a receive waits for its first message. */
   readonly waitMs: number;
-  /** Ends at the first empty receive. */
+  /** True if the worker stops at the first empty receive. */
   readonly untilEmpty?: boolean;
-  /** True when a caller waits for the result of pushed messages. A pause then ends the worker at once. */
+  /**
+   * True if the messages are pushed, as to a webhook. The sender is waiting for the result, so a
+   * pause stops the worker immediately.
+   */
   readonly pushed?: boolean;
-  /** Maximum number of messages to take. */
+  /** Maximum number of messages to receive. */
   readonly maxMessages?: number;
 }
 
@@ -138,7 +144,7 @@ const CONSUME_CHECKS: Readonly<Record<keyof ConsumeOptions, OptionCheck>> = {
 };
 
 /**
- * Checks the options of `run`, and returns them with a worker for each queue.
+ * Validates the options of `run`, and returns them together with the options of each worker.
  *
  * @throws {BabelQueueError} `invalid_option`.
  */
@@ -147,23 +153,23 @@ export function workersOfRun(
   client: ResolvedOptions,
   transport: Transport,
 ): [RunOptions, WorkerOptions[]] {
-  const given = checkOptions(options, RUN_CHECKS);
-  const flow = flowOf(given, client);
+  const checked = checkOptions(options, RUN_CHECKS);
+  const flow = flowOf(checked, client);
   assertKeys(flow, transport);
   const waitMs = Math.max(client.pollTimeoutMs, MIN_POLL_TIMEOUT_MS);
-  if (given.queue !== undefined && given.queues !== undefined) {
+  if (checked.queue !== undefined && checked.queues !== undefined) {
     throw new BabelQueueError("invalid_option", "Cannot run: give 'queue' or 'queues', not both");
   }
-  const queues = queuesOf(given.queues ?? [given.queue ?? client.queue], flow.concurrency);
+  const queues = resolveQueues(checked.queues ?? [checked.queue ?? client.queue], flow.concurrency);
   assertFair(flow, transport, Boolean(client.companion), queues.map(([queue]) => queue));
   return [
-    given,
+    checked,
     queues.map(([queue, concurrency]) => ({ queue, flow: { ...flow, concurrency }, waitMs })),
   ];
 }
 
 /**
- * Checks the options of `consume`, and returns them with its worker.
+ * Validates the options of `consume`, and returns them together with the options of its worker.
  *
  * @throws {BabelQueueError} `invalid_option`.
  */
@@ -172,33 +178,33 @@ export function workerOfConsume(
   client: ResolvedOptions,
   transport: Transport,
 ): [ConsumeOptions, WorkerOptions] {
-  const given = checkOptions(options, CONSUME_CHECKS);
-  const { queue = client.queue, waitMs = client.pollTimeoutMs, maxMessages = Infinity } = given;
-  const flow = flowOf(given, client);
+  const checked = checkOptions(options, CONSUME_CHECKS);
+  const { queue = client.queue, waitMs = client.pollTimeoutMs, maxMessages = Infinity } = checked;
+  const flow = flowOf(checked, client);
   assertKeys(flow, transport);
   assertFair(flow, transport, Boolean(client.companion), [queue]);
-  return [given, { queue, flow, waitMs, untilEmpty: true, maxMessages }];
+  return [checked, { queue, flow, waitMs, untilEmpty: true, maxMessages }];
 }
 
 /**
- * The queues of a `run` and the handlers at a time for each.
+ * Returns each queue of a `run` with its concurrency.
  *
- * @throws {BabelQueueError} `invalid_option` when there is none, or a name or number is out of bounds.
+ * @throws {BabelQueueError} `invalid_option` if there is no queue, or a name or number is invalid.
  */
-function queuesOf(
+function resolveQueues(
   queues: readonly string[] | Readonly<Record<string, number>>,
-  concurrency: number,
+  defaultConcurrency: number,
 ): readonly (readonly [string, number])[] {
   const entries = Array.isArray(queues)
-    // Unlike `map` it gives a hole too.
-    ? Array.from(queues as readonly string[], (queue) => [queue, concurrency] as const)
+    // Unlike `map`, `Array.from` also visits the holes of a sparse array.
+    ? Array.from(queues as readonly string[], (queue) => [queue, defaultConcurrency] as const)
     : Object.entries(queues as Readonly<Record<string, number>>);
   if (entries.length === 0) {
     throw new BabelQueueError("invalid_option", "Cannot run: option 'queues' is empty");
   }
-  for (const [queue, slots] of entries) {
+  for (const [queue, concurrency] of entries) {
     plainName("queues", queue);
-    integer(1)(`queues.${queue}`, slots);
+    integer(1)(`queues.${queue}`, concurrency);
   }
   return entries;
 }

@@ -1,13 +1,16 @@
 /**
- * Lets the maker of a stop signal learn which clients it stops.
+ * Lets `shutdownSignal` learn which clients its signal stops, so that it can report on them.
  *
  * @module
  */
 
-/** A method of the signal that `run` and `consume` call with their client. Each copy of this library has the same symbol. */
+/**
+ * The key of an optional method on a stop signal, which `run` and `consume` call with their client.
+ * It is a global symbol, so that all copies of this library share it.
+ */
 export const ON_RUN: unique symbol = Symbol.for("@bq/core/onRun");
 
-/** Tells a signal of a client that it will stop. An ordinary signal does not listen. */
+/** Notifies `signal` that it will stop `client`. Does nothing for an ordinary `AbortSignal`. */
 export function announceRun(signal: AbortSignal | undefined, client: object): void {
   (signal as { [ON_RUN]?(client: object): void } | undefined)?.[ON_RUN]?.(client);
 }

@@ -1,5 +1,9 @@
 /**
- * The connection of a client to its transport: opened once, with backoff while another try can help.
+ * Opens a client's transport on first use, and tracks whether it is connected.
+ *
+ * Concurrent callers share one attempt to open. A failed attempt is repeated with backoff, unless
+ * retrying cannot help (see `final_errors.ts`). Once the transport is open it reconnects by itself,
+ * and this class only follows its `connected` and `disconnected` events.
  *
  * @module
  */
@@ -20,26 +24,26 @@ import type { Transport, TransportEvent } from "../../transports/kit/transport.t
 import type { EventHub } from "../api/events.ts";
 import { finalError, programError } from "./final_errors.ts";
 
-/** Maximum wait for one attempt to open, in milliseconds. */
+/** Timeout of one attempt to open the transport. */
 const OPEN_TIMEOUT_MS = 30_000;
 
-/** With less time left a close waits for no open, in milliseconds: a late timer would outlast the close. */
-const MIN_TIME_TO_WAIT_MS = 100;
+/** With less time left, `close` waits for no pending open: a late timer would overrun the close. */
+const MIN_TIME_TO_AWAIT_OPEN_MS = 100;
 
-/** Timeout of `connect`, in milliseconds. */
+/** Timeout of `connect`, over all of its attempts. */
 const CONNECT_TIMEOUT_MS = 30_000;
 
-/** Opens a transport once, however many ask for it at a time, and tries again while that can help. */
+/** A client's connection. `opened` and `closed` never revert, while `up` changes with outages. */
 export class Connection {
-  /** True when the transport is open and has not reported a loss. */
+  /** True while the transport is open and has not reported a lost connection. */
   up = false;
-  /** How often the connection has come up. Failures on an earlier one say nothing about this one. */
+  /** Counts the connects, so that callers can disregard failures on an earlier connection. */
   connects = 0;
-  /** True when the transport was opened. */
+  /** True once an attempt to open the transport has succeeded. */
   opened = false;
   /**
-   * A disconnected transport may refuse a call without I/O. Without this yield, a caller that retries at
-   * once would block the timer of the reconnect forever.
+   * A disconnected transport may refuse a call without any I/O. Without this yield to the event
+   * loop, a caller that retries immediately would block the reconnect timer forever.
    */
   readonly yieldAfterFailure: EventLoopYield;
   readonly #transport: Transport;
@@ -47,17 +51,20 @@ export class Connection {
   readonly #random: () => number;
   readonly #hub: EventHub;
   readonly #closing: AbortController = new AbortController();
-  /** The end of each wait for the connection: adding the n-th listener to one signal takes Node n steps. */
-  readonly #waits: Set<AbortController> = new Set();
-  /** The end of each backoff; the next `connected` aborts them. */
+  /**
+   * One controller for each pending `ready`, which `close` aborts. They do not all listen to
+   * `#closing`, because Node takes O(n) time to add the n-th listener to a signal.
+   */
+  readonly #readyWaits: Set<AbortController> = new Set();
+  /** One controller for each pending `backOff`. The next `connected` event aborts them. */
   readonly #backOffs: Set<AbortController> = new Set();
-  /** Resolved at the next loss, or failed attempt to connect. */
+  /** Resolved at the next lost connection or failed attempt to connect. */
   #nextDown: PromiseWithResolvers<void> | undefined;
-  #opening: Promise<void> | null = null;
-  /** The error of the last attempt or loss; a wait that ends during the next attempt reports it. */
-  #lastRefusal: Error | undefined;
-  /** Every call of `open` without an answer, those that were given up included. */
-  readonly #unanswered: Set<Promise<void>> = new Set();
+  #currentAttempt: Promise<void> | null = null;
+  /** The last failed attempt or disconnect. A `ready` that gives up mid-attempt throws this. */
+  #lastError: Error | undefined;
+  /** Every pending call of `transport.open`, including calls that have timed out. */
+  readonly #pendingOpens: Set<Promise<void>> = new Set();
 
   constructor(
     transport: Transport,
@@ -72,19 +79,19 @@ export class Connection {
     this.yieldAfterFailure = new EventLoopYield(clock);
   }
 
-  /** The reason why it is down; undefined when it is up, closed, or has not been needed yet. */
+  /** Why the connection is down. Undefined if it is up, closed, or has not been needed yet. */
   get trouble(): string | undefined {
-    if (this.up || this.closed || !(this.opened || this.#lastRefusal)) return undefined;
-    const why = this.#lastRefusal === undefined ? "" : `: ${this.#lastRefusal.message}`;
-    return `the connection to '${this.#transport.name}' is down${why}`;
+    if (this.up || this.closed || !(this.opened || this.#lastError)) return undefined;
+    const detail = this.#lastError === undefined ? "" : `: ${this.#lastError.message}`;
+    return `the connection to '${this.#transport.name}' is down${detail}`;
   }
 
-  /** Resolves when the broker is known to be down. It is for the close of the client, and resolves once. */
+  /** Resolves when the broker is known to be down. Meant for closing, so it never resets. */
   get down(): Promise<void> {
     return this.trouble ? Promise.resolve() : (this.#nextDown ??= Promise.withResolvers()).promise;
   }
 
-  /** True when `close` was called. */
+  /** True once `close` has been called. */
   get closed(): boolean {
     return this.#closing.signal.aborted;
   }
@@ -95,139 +102,146 @@ export class Connection {
   }
 
   /**
-   * As `ready`, for at most 30 s.
+   * Like `ready`, with a timeout of 30 s.
    *
-   * @throws {ConnectionError} of the last attempt; at once when it is fatal.
+   * @throws {ConnectionError} The last attempt's error. A fatal error is thrown immediately.
    */
-  async connect(early?: AbortSignal): Promise<void> {
-    await withTimeout(CONNECT_TIMEOUT_MS, this.#clock, early, (signal) => this.ready(signal));
+  async connect(callerSignal?: AbortSignal): Promise<void> {
+    await withTimeout(
+      CONNECT_TIMEOUT_MS,
+      this.#clock,
+      callerSignal,
+      (signal) => this.ready(signal),
+    );
   }
 
   /**
-   * Resolves once the transport is open; tries again, with growing waits, until `signal` is aborted.
+   * Resolves once the transport is open. Retries with backoff until `signal` aborts.
    *
-   * @throws {ConnectionError} of the last attempt; at once when it is fatal.
+   * @throws {ConnectionError} The last attempt's error. A fatal error is thrown immediately.
    */
   async ready(signal: AbortSignal): Promise<void> {
     if (!this.opened) {
       const wait = new AbortController();
       const abort = (): void => wait.abort();
-      this.#waits.add(wait);
+      this.#readyWaits.add(wait);
       signal.addEventListener("abort", abort, { once: true });
       if (signal.aborted || this.closed) abort();
-      await this.#untilOpened(signal, wait.signal).finally(() => {
+      await this.#retryUntilOpened(signal, wait.signal).finally(() => {
         signal.removeEventListener("abort", abort);
-        this.#waits.delete(wait);
+        this.#readyWaits.delete(wait);
       });
     }
     this.throwIfClosed();
   }
 
-  /** Waits after a failure: for `ms`, until `signal` aborts, or until the connection comes up. */
+  /** Sleeps after a failure. It wakes early if `signal` aborts or the connection comes up. */
   async backOff(ms: number, signal: AbortSignal): Promise<void> {
     const connected = new AbortController();
     this.#backOffs.add(connected);
-    const over = firstOf([signal, connected.signal]);
-    await sleep(this.#clock, ms, over.signal);
-    over.end();
+    const wakeUp = firstOf([signal, connected.signal]);
+    await sleep(this.#clock, ms, wakeUp.signal);
+    wakeUp.end();
     this.#backOffs.delete(connected);
   }
 
-  async #untilOpened(signal: AbortSignal, waitEnds: AbortSignal): Promise<void> {
+  /** The retry loop of `ready`. `abortedOrClosed` aborts with `signal`, and also at `close`. */
+  async #retryUntilOpened(signal: AbortSignal, abortedOrClosed: AbortSignal): Promise<void> {
     for (let failures = 1; !this.opened; failures++) {
       this.throwIfClosed();
-      let last: Error;
+      let attemptError: Error;
       try {
-        await firstOf(this.#openOnce(), waitEnds, () => {
-          throw this.#lastRefusal ?? this.#unanswerable();
+        await firstOf(this.#joinOrStartAttempt(), abortedOrClosed, () => {
+          throw this.#lastError ?? this.#noAnswerError();
         });
         return;
       } catch (error) {
-        last = asError(error);
+        attemptError = asError(error);
       }
       this.throwIfClosed();
-      // An older attempt may have succeeded meanwhile, and this one was refused because of it.
+      // An earlier attempt may have succeeded late, and so caused this attempt to be refused.
       if (this.opened) return;
-      const doing = `connect to '${this.#transport.name}'`;
-      const final = finalError(last, doing) ?? programError(doing, last);
-      if (final !== undefined) throw final;
+      const action = `connect to '${this.#transport.name}'`;
+      const fatalError = finalError(attemptError, action) ?? programError(action, attemptError);
+      if (fatalError !== undefined) throw fatalError;
       if (!signal.aborted) {
         this.#nextDown?.resolve();
-        this.#hub.emit({ level: "warn", type: "disconnected", error: last });
-        await this.backOff(backOffMs(failures, this.#random()), waitEnds);
+        this.#hub.emit({ level: "warn", type: "disconnected", error: attemptError });
+        await this.backOff(backOffMs(failures, this.#random()), abortedOrClosed);
       }
-      if (signal.aborted) throw last;
+      if (signal.aborted) throw attemptError;
     }
   }
 
-  /** Ends every wait and disconnects within `leftMs`, at the end of which `signal` is aborted. */
-  async close(signal: AbortSignal, leftMs: number): Promise<void> {
+  /** Aborts every `ready`, and disconnects. The caller aborts `signal` after `remainingMs`. */
+  async close(signal: AbortSignal, remainingMs: number): Promise<void> {
     this.#closing.abort();
-    for (const wait of this.#waits) wait.abort();
+    for (const wait of this.#readyWaits) wait.abort();
     this.yieldAfterFailure.close();
-    // An open that is under way still owns a half-made connection: it ends first.
-    if (this.#unanswered.size > 0 && leftMs >= MIN_TIME_TO_WAIT_MS) {
-      await sleep(this.#clock, leftMs / 2, Promise.allSettled(this.#unanswered));
+    // A pending open still owns a half-made connection, so give it time to finish first.
+    if (this.#pendingOpens.size > 0 && remainingMs >= MIN_TIME_TO_AWAIT_OPEN_MS) {
+      await sleep(this.#clock, remainingMs / 2, Promise.allSettled(this.#pendingOpens));
     }
     this.up = false;
     await this.#transport.close({ signal });
   }
 
-  #openOnce(): Promise<void> {
-    // The sockets and timers of a transport, and so its reconnects, keep the context in which it opens.
-    this.#opening ??= outsideTrace(() => this.#open())
+  #joinOrStartAttempt(): Promise<void> {
+    // A transport's sockets and timers inherit the async context in which it opens. Open it outside
+    // the caller's trace, or later reconnects would become part of that trace.
+    this.#currentAttempt ??= outsideTrace(() => this.#openWithTimeout())
       .catch((error) => {
-        this.#lastRefusal = asError(error);
+        this.#lastError = asError(error);
         throw error;
       })
-      .finally(() => this.#opening = null);
-    return this.#opening;
+      .finally(() => this.#currentAttempt = null);
+    return this.#currentAttempt;
   }
 
-  #unanswerable(): Error {
+  #noAnswerError(): Error {
     const { name } = this.#transport;
     return new ConnectionError(`Cannot connect to '${name}': no answer before the wait ended`);
   }
 
-  async #open(): Promise<void> {
+  async #openWithTimeout(): Promise<void> {
     const context = {
       clock: this.#clock,
       random: this.#random,
       bytes: (length: number): Uint8Array => crypto.getRandomValues(new Uint8Array(length)),
-      emit: (event: TransportEvent): void => this.#report(event),
+      emit: (event: TransportEvent): void => this.#onTransportEvent(event),
     };
     await withTimeout(
       OPEN_TIMEOUT_MS,
       this.#clock,
       this.#closing.signal,
-      (signal) => this.#adopt(promiseOf(() => this.#transport.open(context, { signal }))),
+      (signal) => this.#trackOpen(promiseOf(() => this.#transport.open(context, { signal }))),
       () => new ConnectionError(`Cannot connect to '${this.#transport.name}': no answer in time`),
     );
   }
 
-  /** An attempt that succeeds after its wait was given up counts like the next one. */
-  #adopt(opening: Promise<void>): Promise<void> {
-    const answered = opening.then(() => {
+  /** Tracks a call of `transport.open`. Its success counts even after the attempt has timed out. */
+  #trackOpen(opening: Promise<void>): Promise<void> {
+    const tracked = opening.then(() => {
       if (this.closed) return;
       this.opened = true;
-      this.#report({ type: "connected" });
-    }).finally(() => this.#unanswered.delete(answered));
-    this.#unanswered.add(answered);
-    return answered;
+      this.#onTransportEvent({ type: "connected" });
+    }).finally(() => this.#pendingOpens.delete(tracked));
+    this.#pendingOpens.add(tracked);
+    return tracked;
   }
 
-  #report(event: TransportEvent): void {
+  #onTransportEvent(event: TransportEvent): void {
     if (event.type === "warning") {
       return this.#hub.emit({ level: "warn", ...event });
     }
-    const up = event.type === "connected";
-    if (up === this.up) return;
-    this.up = up;
-    if (up) {
+    const isUp = event.type === "connected";
+    if (isUp === this.up) return;
+    this.up = isUp;
+    if (isUp) {
       this.connects++;
       for (const backOff of this.#backOffs) backOff.abort();
     } else this.#nextDown?.resolve();
-    this.#lastRefusal = event.type === "connected" ? undefined : event.error;
+    this.#lastError = event.type === "connected" ? undefined : event.error;
     this.#hub.emit(
       event.type === "connected" ? { level: "info", type: "connected" } : {
         level: this.closed ? "info" : "warn",
@@ -237,9 +251,9 @@ export class Connection {
     );
   }
 
-  /** @throws {BabelQueueError} `closed` once `close` was called, or is about to be. */
-  throwIfClosed(isAboutTo: boolean = false): void {
-    if (this.closed || isAboutTo) {
+  /** @throws {BabelQueueError} `closed` if `close` has been called, or is about to be. */
+  throwIfClosed(isAboutToClose: boolean = false): void {
+    if (this.closed || isAboutToClose) {
       throw new BabelQueueError(
         "closed",
         `Cannot use the connection to '${this.#transport.name}': it is closed`,

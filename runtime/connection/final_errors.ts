@@ -1,5 +1,8 @@
 /**
- * Recognises errors that no further try can help, also a `TypeError` of the program that a transport has wrapped.
+ * Decides whether a failure to connect or to receive is worth retrying. Two kinds are not:
+ *
+ * - A _final error_: a fatal `ConnectionError`, a missing permission, or a misuse of this library.
+ * - A _program error_: a bug such as a `TypeError`, even if a transport has wrapped it.
  *
  * @module
  */
@@ -8,61 +11,60 @@ import { ConnectionError } from "../../core/errors.ts";
 import { codeOf, isA, messageOf, orUndefined, typeNameOf } from "../../core/thrown.ts";
 import { permissionError } from "../../internal/util/permission.ts";
 
-/** `SyntaxError` is absent: `JSON.parse` throws it for the error page of a proxy. */
-const NAMES: readonly string[] = ["TypeError", "ReferenceError", "RangeError"];
+/** `SyntaxError` is left out, because `JSON.parse` throws it for a proxy's error page. */
+const PROGRAM_ERROR_NAMES: readonly string[] = ["TypeError", "ReferenceError", "RangeError"];
 
-/** Texts of the `TypeError` with which `fetch` and `WebSocket` report a failure of the network. */
-const NETWORK =
+/** `fetch` and `WebSocket` report a network failure as a `TypeError` with one of these messages. */
+const NETWORK_FAILURE_MESSAGE =
   /^(fetch failed|failed to fetch|load failed|terminated|error (sending|reading)|network ?error)|\b(connection|socket) (was |is )?(closed|lost|reset|refused|error)|unable to connect/i;
 
-/** The platform's codes for a wrong call. Other codes, such as `ECONNRESET`, come from the network. */
-const WRONG_CALL = /^ERR_(INVALID_(ARG|URL|THIS)|MISSING_ARGS|OUT_OF_RANGE|SOCKET_BAD_PORT)/;
+/** The platform's codes for an invalid call. Others, such as `ECONNRESET`, mean the network. */
+const INVALID_CALL_CODE = /^ERR_(INVALID_(ARG|URL|THIS)|MISSING_ARGS|OUT_OF_RANGE|SOCKET_BAD_PORT)/;
 
-/** Errors that are looked at behind an error. */
+/** Maximum number of errors that are examined in a chain of `cause`s. */
 const MAX_CAUSES = 8;
 
-/** Errors of the program in a row that end a worker. */
-const MAX_IN_A_ROW = 3;
+/** A worker stops after this many program errors in a row. */
+const MAX_UNWRAPPED_IN_A_ROW = 3;
 
-/** The same where the transport reports them as trouble of the connection: up to 51 s of backoff. */
+/** The limit if the transport wraps them as connection errors. It allows up to 51 s of backoff. */
 const MAX_WRAPPED_IN_A_ROW = 10;
 
-/** The codes of programming errors, which a retry cannot cure. */
-const MISTAKES: readonly string[] = ["closed", "invalid_option", "unsupported"];
+/** This library's error codes for a caller's mistake, which a retry cannot fix. */
+const MISUSE_CODES: readonly string[] = ["closed", "invalid_option", "unsupported"];
 
 /**
- * The error to end with where trying again cannot help; undefined where it can.
+ * Returns the error to throw if `error` is final, or undefined if a retry may help.
  *
- * @param error What was met.
- * @param doing What could not be done, for instance `connect to 'redis'`.
+ * @param action What failed, for instance `connect to 'redis'`.
  */
-export function finalError(error: Error, doing: string): Error | undefined {
-  const refused = permissionError(doing, error);
-  const warned = orUndefined(() =>
+export function finalError(error: Error, action: string): Error | undefined {
+  const missingPermission = permissionError(action, error);
+  // Keep an error that is already fatal or already names the missing Deno flag.
+  const isAlreadyExplained = orUndefined(() =>
     isA(error, ConnectionError) && (error.fatal || error.message.includes("--allow-"))
   );
-  if (refused !== undefined && !warned) return refused;
+  if (missingPermission !== undefined && !isAlreadyExplained) return missingPermission;
   const code = codeOf(error);
-  const final = refused !== undefined ||
+  const isFinal = missingPermission !== undefined ||
     (code === "connection" && orUndefined(() => (error as ConnectionError).fatal) === true) ||
-    // A client's own errors may have such a code too.
-    (MISTAKES.includes(code as string) && orUndefined(() => error.name) === "BabelQueueError");
-  return final ? error : undefined;
+    // The errors of a broker's client library may have these codes too, so check the name.
+    (MISUSE_CODES.includes(code as string) && orUndefined(() => error.name) === "BabelQueueError");
+  return isFinal ? error : undefined;
 }
 
 /**
- * The fatal error for an error of the program; undefined for any other error.
+ * Returns a fatal error if `error` or one of its causes is a program error, or else undefined.
  *
- * @param doing What could not be done, for instance `connect to 'redis'`.
- * @param error What was thrown.
+ * @param action What failed, for instance `connect to 'redis'`.
  */
-export function programError(doing: string, error: unknown): ConnectionError | undefined {
+export function programError(action: string, error: unknown): ConnectionError | undefined {
   let cause = error;
-  for (let looked = 0; looked < MAX_CAUSES && cause !== undefined; looked++) {
+  for (let depth = 0; depth < MAX_CAUSES && cause !== undefined; depth++) {
     const name = typeNameOf(cause);
-    if (NAMES.includes(name)) {
-      if (isOfNetwork(cause)) return undefined;
-      const text = `Cannot ${doing}: the program has an error: ${name}: ${messageOf(cause)}`;
+    if (PROGRAM_ERROR_NAMES.includes(name)) {
+      if (isNetworkFailure(cause)) return undefined;
+      const text = `Cannot ${action}: the program has an error: ${name}: ${messageOf(cause)}`;
       return new ConnectionError(text, { fatal: true, cause });
     }
     cause = orUndefined(() => (cause as Error).cause);
@@ -71,29 +73,30 @@ export function programError(doing: string, error: unknown): ConnectionError | u
 }
 
 /**
- * Counts the errors of the program in the failures of a running worker. A broker's client can throw a
- * `TypeError` while it loses its connection, so only an error that repeats ends the worker.
+ * Counts consecutive program errors in a running worker. A broker's client library can throw a
+ * `TypeError` while it loses its connection, so only a repeated program error stops the worker.
  */
 export class ProgramErrors {
-  #inARow = 0;
+  #consecutiveCount = 0;
 
   /**
-   * The fatal error once it has repeated; undefined until then.
+   * Records a failure. Returns a fatal error once program errors have repeated often enough.
    *
-   * @param doing What could not be done.
-   * @param error What was thrown.
-   * @param failures The failures since the last success, without this one.
+   * @param earlierFailures The number of failures since the last success, excluding this one.
    */
-  lasting(doing: string, error: Error, failures: number): ConnectionError | undefined {
-    const found = programError(doing, error);
-    this.#inARow = found === undefined ? 0 : Math.min(this.#inARow, failures) + 1;
-    const limit = found?.cause === error ? MAX_IN_A_ROW : MAX_WRAPPED_IN_A_ROW;
-    return this.#inARow >= limit ? found : undefined;
+  lasting(action: string, error: Error, earlierFailures: number): ConnectionError | undefined {
+    const fatalError = programError(action, error);
+    // This class is not notified of successes, so `earlierFailures` is what resets the count.
+    this.#consecutiveCount = fatalError === undefined
+      ? 0
+      : Math.min(this.#consecutiveCount, earlierFailures) + 1;
+    const limit = fatalError?.cause === error ? MAX_UNWRAPPED_IN_A_ROW : MAX_WRAPPED_IN_A_ROW;
+    return this.#consecutiveCount >= limit ? fatalError : undefined;
   }
 }
 
-function isOfNetwork(error: unknown): boolean {
+function isNetworkFailure(error: unknown): boolean {
   const code = codeOf(error);
-  if (typeof code === "string") return !WRONG_CALL.test(code);
-  return NETWORK.test(messageOf(error));
+  if (typeof code === "string") return !INVALID_CALL_CODE.test(code);
+  return NETWORK_FAILURE_MESSAGE.test(messageOf(error));
 }

@@ -1,5 +1,5 @@
 /**
- * Checks the first argument of a client, and explains common mistakes.
+ * Checks that a client's first argument is a transport, and explains common mistakes.
  *
  * @module
  */
@@ -7,8 +7,8 @@
 import { BabelQueueError } from "../../core/errors.ts";
 import type { Transport } from "../../transports/kit/transport.ts";
 
-/** Which package and which call make a transport of a URL. */
-const FACTORIES: readonly (readonly [scheme: RegExp, name: string, make: string])[] = [
+/** For each URL scheme, the package and the function that create its transport. */
+const FACTORIES_BY_SCHEME: readonly (readonly [scheme: RegExp, name: string, make: string])[] = [
   [/^rediss?:/i, "@bq/redis", "redis"],
   [/^amqps?:/i, "@bq/rabbitmq", "rabbitmq"],
   [/^kafka(\+ssl)?:/i, "@bq/kafka", "kafka"],
@@ -19,28 +19,27 @@ const FACTORIES: readonly (readonly [scheme: RegExp, name: string, make: string]
 ];
 
 /**
- * Refuses a value that is not a transport, and says how one is made.
+ * Throws if `value` is not a transport, with a hint on how to create one.
  *
- * @param given The argument.
  * @throws {BabelQueueError} `invalid_option`.
  */
-export function assertTransport(given: unknown): asserts given is Transport {
-  const { open, policy, capabilities } = (given ?? {}) as Partial<Transport>;
+export function assertTransport(value: unknown): asserts value is Transport {
+  const { open, policy, capabilities } = (value ?? {}) as Partial<Transport>;
   if (typeof open === "function" && policy && capabilities) return;
   throw new BabelQueueError(
     "invalid_option",
-    `Cannot make a client: the first argument is not a transport${hintFor(given)}`,
+    `Cannot make a client: the first argument is not a transport${hintFor(value)}`,
   );
 }
 
-function hintFor(given: unknown): string {
-  if (typeof given === "function") return ": call it, for instance memory()";
-  const url = given instanceof URL ? given.href : given;
+function hintFor(value: unknown): string {
+  if (typeof value === "function") return ": call it, for instance memory()";
+  const url = value instanceof URL ? value.href : value;
   if (typeof url !== "string") return "";
   if (/^memory:/i.test(url)) return ' but a URL: new BabelQueue(memory()), from "@bq/core"';
-  const known = FACTORIES.find(([scheme]) => scheme.test(url));
-  if (known === undefined) return ' but a string: import one, for instance memory from "@bq/core"';
-  // The URL itself may hold a password.
-  const [, name, make] = known;
-  return ` but a URL: import { ${make} } from "${name}"; new BabelQueue(${make}(url))`;
+  const match = FACTORIES_BY_SCHEME.find(([scheme]) => scheme.test(url));
+  if (match === undefined) return ' but a string: import one, for instance memory from "@bq/core"';
+  // The hint does not quote the URL, which may contain a password.
+  const [, packageName, factory] = match;
+  return ` but a URL: import { ${factory} } from "${packageName}"; new BabelQueue(${factory}(url))`;
 }

@@ -1,5 +1,6 @@
 /**
- * A delivery with the worker's state around it, from receive until it is settled or lost.
+ * A _delivery_ (one arrival of a message) with the worker's state for it, from when it is received
+ * until it is settled with the broker or lost. These are its states and transitions:
  *
  * ```text
  * State               Moves to
@@ -21,9 +22,12 @@
  * gone
  * ```
  *
- * Every state above `deciding` also moves to `deciding`, and every state to `gone`.
- * A delivery is `running` in its plugins, handler or hook, `deciding` with its outcome, `settling` until the broker
- * answers, and `gone` when it is settled, lost or given up. The other states are waits, which `waits.ts` explains.
+ * Every state listed above `deciding` can also move to `deciding`, and every state to `gone`.
+ *
+ * A delivery is `running` during a _run_: one pass through its plugins and handler, or through its
+ * `onFinalFailure` _hook_. It is `deciding` once it has an outcome, `settling` until the broker
+ * answers, and `gone` when it is settled, lost or given up. Apart from `arrived`, the other states
+ * are _waits_, which `waits.ts` explains.
  *
  * @module
  */
@@ -39,7 +43,7 @@ import type { Run } from "./run.ts";
 import { type ChargePoint, type Tally, type Wait, WAITS, type WaitState } from "./waits.ts";
 import type { Delivery, Subscription } from "../../transports/kit/transport.ts";
 
-/** State of a delivery in the worker. The table at the top of this file explains each. */
+/** A delivery's state in the worker. The table at the top of this file lists the transitions. */
 export type ActiveDeliveryState =
   | "arrived"
   | WaitState
@@ -48,78 +52,82 @@ export type ActiveDeliveryState =
   | "settling"
   | "gone";
 
-/** What decides when a delivery may start. It is read from the message at its arrival. */
+/** The facts that decide when a delivery may start. They are read from the message on arrival. */
 export interface Placement {
-  /** Its key for the option `concurrency`. */
+  /** The message's key for the option `concurrency`. */
   readonly key?: string | undefined;
-  /** True when a function of the user has taken that key. */
+  /** True if the user's key function has computed `key`. */
   readonly hasComputedKey?: boolean;
-  /** Its key for each rate limit. Absent where no limit applies: none is set, or no handler will run. */
+  /** The message's key for each rate limit. Absent if no limit is set, or no handler will run. */
   readonly limitKeys?: readonly (string | undefined)[];
-  /** Warns if the decryption of its data changes one of its keys. */
+  /** Warns if decrypting the payload changes one of the message's keys. */
   readonly checkKeys?: ((encrypted: unknown, decrypted: unknown) => void) | undefined;
-  /** True for a job, whose run may end at once because it was cancelled. */
+  /** True for a job, whose run may finish immediately because the job was cancelled. */
   readonly mayBeCancelled?: boolean;
-  /** Its batch handler. */
+  /** Set if the message is to wait for a batch. */
   readonly batchRoute?: BatchRoute | undefined;
-  /** Set when it must run alone. It then joins no batch. */
+  /** Set if the message may have crashed a worker. It must then run alone, and joins no batch. */
   readonly suspect?: Suspicion | undefined;
 }
 
-/** A failure that ends its message, and the handler whose hook must hear of it. */
+/** A failure that is not retried, and the route whose `onFinalFailure` hook must be called. */
 export interface FinalFailure {
   readonly outcome: Extract<Outcome, { kind: "failed" | "neverSettled" }>;
   readonly route: HandlerRoute;
 }
 
-const UNPLACED: Placement = {};
+const EMPTY_PLACEMENT: Placement = {};
 
-/** A delivery that the worker is responsible for. The headings say which parts write its fields. */
+/** A delivery that the worker is responsible for. Fields are grouped by who writes them. */
 export class ActiveDelivery {
   readonly delivery: Delivery;
-  /** The subscription that delivered it and settles it. */
+  /** The subscription that received the delivery, and that settles it. */
   readonly subscription: Subscription;
-  /** Its number among the deliveries of its worker, in the order of arrival. */
+  /** The delivery's sequence number in its worker, in order of arrival. */
   readonly arrival: number;
-  /** The time of its arrival, in milliseconds of `Clock.elapsed`. */
+  /** The time of arrival, by `Clock.elapsed`. */
   readonly arrivedAtMs: number;
 
   // Written by the DeliveryManager and its HandlerSlots, with their Reruns.
-  /** Keeps the lease; absent without one, and for a delivery that comes after the end of its worker. */
+  /** Extends the lease. Undefined if there is none, or if the worker had already stopped. */
   lease: LeaseKeeper | undefined;
-  /** True when the lease was lost, even if too late to stop a settle. */
+  /** True if the lease was lost, even if that was too late to prevent the settlement. */
   lost = false;
-  /** The facts of the message, once it was examined. */
+  /** What `examine` has read from the message, or `UNREAD` before that. */
   message: MessageFacts = UNREAD;
-  /** The result of an examination at its arrival, until its handler starts. */
+  /** The result of examining the message on arrival. It is kept until the first run uses it. */
   examined: Examination | undefined;
-  placement: Placement = UNPLACED;
-  /** Set once the message has failed for good. Its further runs are calls of `onFinalFailure`. */
+  placement: Placement = EMPTY_PLACEMENT;
+  /** Set once the message has failed for good. Any further run calls `onFinalFailure`. */
   finalFailure: FinalFailure | undefined;
-  /** Its last outcome. */
+  /** The latest outcome. */
   outcome: Outcome | undefined;
-  /** Its present run, or else its last one. */
+  /** The current run, or else the latest one. */
   run: Run | undefined;
-  /** The number of runs that met a 429 or were a failed probe. */
+  /** The number of runs that hit a 429 or a rate limit, or failed as a circuit breaker's probe. */
   turnedAway = 0;
   /** The number of runs that ended with a `RerunError`. */
   rerunCount = 0;
 
   // Written by the Backlog. RateLimits may also postpone `chargePoint`, and HandlerSlots resets it.
-  /** When its next run is charged to the rate limits. It is `atStart` again after the charge. */
+  /** When the next run is charged to the rate limits. It returns to `atStart` after the charge. */
   chargePoint: ChargePoint = "atStart";
-  /** The batch in which it waits. */
+  /** The batch that the delivery is waiting in. */
   batch: object | undefined;
 
   // Written by the Settler.
-  /** True once the jobs of the client have heard of its end. */
+  /** True once the client's jobs know that the message is being dead-lettered or dropped. */
   isEndTold = false;
-  /** The local delay that has passed, in milliseconds. */
+  /** How long the delivery has waited in the worker for its local delay. */
   waitedMs = 0;
-  /** The count that a copy would have carried, if the broker had had room for it; else 0. */
+  /**
+   * If the queue is too full for a retry's copy, the worker keeps the delivery and retries it
+   * itself. This is the attempt count that the copy would have carried, or else 0.
+   */
   keptAttempts = 0;
 
   #state: ActiveDeliveryState = "arrived";
+  /** The worker's totals of waiting deliveries and their bytes, which `moveTo` keeps current. */
   readonly #tally: Tally;
 
   constructor(
@@ -140,22 +148,22 @@ export class ActiveDelivery {
     return this.#state;
   }
 
-  /** Makes a move of the table. The simulation checks each move against it. */
+  /** Changes the state. Only the simulation tests check the transition against the table above. */
   moveTo(state: ActiveDeliveryState): void {
-    this.#count(-1);
+    this.#adjustTally(-1);
     this.#state = state;
-    this.#count(1);
+    this.#adjustTally(1);
   }
 
-  #count(sign: 1 | -1): void {
+  #adjustTally(sign: 1 | -1): void {
     const { wait } = this;
     if (wait === undefined) return;
-    const taken = this.#tally[wait.takes];
-    taken.count += sign;
-    taken.bytes += sign * this.delivery.body.length;
+    const totals = this.#tally[wait.takes];
+    totals.count += sign;
+    totals.bytes += sign * this.delivery.body.length;
   }
 
-  /** Prepares the next attempt of a delivery that stays in the worker, after so many earlier ones. */
+  /** Resets the delivery for a retry within the worker, after `attempts` earlier attempts. */
   prepareLocalRetry(attempts: number): void {
     this.keptAttempts = attempts;
     this.turnedAway = 0;
@@ -163,13 +171,13 @@ export class ActiveDelivery {
     this.setMessage(this.message);
   }
 
-  /** Takes the facts of an examination, which knows only the count that came. */
+  /** Stores the facts from `examine`. Their count omits local retries, so it may be raised here. */
   setMessage(message: MessageFacts): void {
     const reconciled = this.keptAttempts;
     this.message = reconciled > message.reconciled ? { ...message, reconciled } : message;
   }
 
-  /** The row of its state in the table of waits, if it waits. */
+  /** The current state's row in `WAITS`, or undefined if the delivery is not waiting. */
   get wait(): Wait | undefined {
     return WAITS[this.#state];
   }
@@ -178,37 +186,39 @@ export class ActiveDelivery {
     return this.wait?.keeper === "backlog";
   }
 
-  /** True when a requeue would lose what only this worker knows: attempts without a copy, or a final failure. */
+  /** True if a requeue would lose what only this worker knows: local retries or a final failure. */
   get hasUnsaved(): boolean {
     return this.keptAttempts > 0 || this.finalFailure !== undefined;
   }
 
-  /** True from the start of a run until it has an outcome or must wait. */
+  /** True from the start of a run until the run has an outcome or the delivery must wait. */
   get isAtWork(): boolean {
     return this.#state === "running" || this.wait?.keeper === "slots";
   }
 
-  /** The start of its last handler, in milliseconds of `Clock.elapsed`. */
+  /** When the latest handler started, by `Clock.elapsed`. It is 0 before the first run. */
   get startedAtMs(): number {
     return this.run?.startedAtMs ?? 0;
   }
 
-  /** When its last handler started or last reported new progress. */
+  /** When the latest handler started or last reported new progress. */
   get lastActivityAtMs(): number {
     return Math.max(this.startedAtMs, this.run?.progressAtMs ?? 0);
   }
 
-  /** The part of an event that names this message. */
+  /** Returns the fields that identify this message in an event. */
   eventFields(): EventSubject {
     const { urn, messageId, reconciled, neverSettled } = this.message;
     return {
       queue: this.delivery.queue,
       urn,
       messageId,
+      // `reconciled` counts the earlier deliveries. A `neverSettled` message is blamed for crashes
+      // and runs no handler, so this delivery adds no attempt.
       attempt: Math.min(reconciled + (neverSettled ? 0 : 1), Number.MAX_SAFE_INTEGER),
     };
   }
 }
 
-/** The reason of a settlement. */
+/** Why a delivery is being settled. */
 export type SettleCause = Exclude<Outcome["kind"], "neverSettled">;

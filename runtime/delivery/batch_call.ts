@@ -1,5 +1,15 @@
 /**
- * Calls a batch handler. Each message passes the plugins and the schema alone, and the messages then meet in one call.
+ * Gathers the messages of a batch, its _members_, into one call of a batch handler.
+ *
+ * 1. Each member passes through the plugins and the schema on its own.
+ * 2. In place of a handler it then calls `join`, which makes it an _arrival_.
+ * 3. The batch handler is called once all members have arrived, or when the wait for _stragglers_
+ *    (members that are still in a plugin) times out. Stragglers get a later call.
+ * 4. Each `join` resolves or rejects with its member's result, so that the plugins and the worker
+ *    see an ordinary handler's outcome.
+ *
+ * An ordered message never overtakes an earlier member of its _ordering unit_, such as its FIFO
+ * group. `HandlerSlots` creates one `BatchCall` for each batch that it starts.
  *
  * @module
  */
@@ -14,65 +24,70 @@ import { forWorker } from "./outage.ts";
 import type { BatchItem, BatchRoute } from "../api/batch_handler.ts";
 import { MessageContext } from "../api/context.ts";
 
-/** Shortest wait of the first call for a message that is still in a plugin, in milliseconds. */
+/** Minimum time that the first call waits for stragglers. */
 const MIN_STRAGGLER_WAIT_MS = 1_000;
 
-/** An active delivery, as its batch sees it. */
+/** The part of an `ActiveDelivery` that a batch needs. */
 export interface BatchMember {
   readonly run:
     | { readonly reason?: Error | undefined; pauseTimeout(startsOver: true): () => void }
     | undefined;
 }
 
-/** The handler slots, as a batch sees them. */
+/** The part of `HandlerSlots` that a batch needs. */
 export interface BatchOwner {
-  /** Returns the wait for a turn of the event loop, if other handlers have used up the time. It suspends the timeout. */
+  /**
+   * If handlers have kept the event loop busy for too long, returns a wait for its next turn. The
+   * member's timeout is suspended meanwhile.
+   */
   yieldBeforeHandler(member: BatchMember, run?: BatchMember["run"]): Promise<void> | undefined;
-  /** Runs a call as the handler of several messages. */
+  /** Runs `work` so that its publishes are attributed to the handler of these messages. */
   runAsBatchHandler(contexts: readonly MessageContext[], work: () => Promise<void>): Promise<void>;
-  /** Ends the runs of these members as if their time were up. */
+  /** Times out the runs of these members immediately. */
   timeOutNow(members: readonly BatchMember[]): Promise<void>;
-  /** Returns true when a failure of this member is not retried. */
+  /** Returns true if a failure of this member would not be retried. */
   isLastAttempt(member: BatchMember): boolean;
-  /** Returns true when a member must not run before another one. */
+  /** Returns true if `member` must not run before `other`. */
   follows(member: BatchMember, other: BatchMember): boolean;
 }
 
-/** Runs one piece of work in the asynchronous context in which it was made. */
-type Context = (work: () => Promise<void>) => Promise<void>;
+/** Runs `work` in a captured async context. It can be used only once. */
+type RunInContext = (work: () => Promise<void>) => Promise<void>;
 
-/** Reads a payload anew. `payload` is for the context, and `data` is what the schema makes of it. */
+/** Decodes a message again. `payload` is for `ctx.data`, and `data` is the schema's output. */
 export type Reread = () => Promise<{ payload: unknown; data: unknown }>;
 
-/** A message that has passed its plugins. */
+/** A member that has passed its plugins and is waiting for the batch handler. */
 interface Arrival {
   readonly member: BatchMember;
   readonly data: unknown;
   readonly ctx: MessageContext;
-  /** Absent inside a middleware of the user, whose work on the data cannot be repeated. */
+  /** Undefined inside a user's middleware, whose changes to the data cannot be repeated. */
   readonly reread: Reread | undefined;
-  /** The context of its plugins, with its trace. */
-  readonly context: Context;
+  /** The async context of the member's plugins, which includes its trace. */
+  readonly context: RunInContext;
+  /** Settles the promise that `join` has returned. */
   readonly result: PromiseWithResolvers<void>;
 }
 
-/** The deliveries that share one handler slot. Usually they make one call; one that comes late makes another. */
+/** A batch whose members share one handler slot. At most one call is in progress at a time. */
 export class BatchCall {
   readonly #route: BatchRoute;
   readonly #deadlines: Deadlines;
   readonly #owner: BatchOwner;
-  /** The members that are at work, in the order of arrival. */
+  /** The members whose runs are in progress, in the order in which they were received. */
   readonly #members: Set<BatchMember>;
+  /** The members that have joined and have not yet been taken for a call. */
   readonly #arrivals: Map<BatchMember, Arrival> = new Map();
-  /** The members that run again, and their errors. The later ones of their units must wait for them. */
-  readonly #runningAgain: [BatchMember, unknown][] = [];
-  /** The context of the worker. A call for several messages must not run in that of the one which came last. */
-  #neutral: Context = presentContext();
-  #calling = false;
+  /** The members that will run again, with their errors. See `runsAgain`. */
+  readonly #reruns: [BatchMember, unknown][] = [];
+  /** The worker's async context. A shared call must not run in the last arrival's context. */
+  #inWorkerContext: RunInContext = captureContext();
+  #isCalling = false;
   #hasCalled = false;
-  /** True when all arrivals must follow a member that is still in a plugin, so that only that member can bring a call. */
-  #awaitsMember = false;
-  #stragglers: Deadline | undefined;
+  /** True if every arrival must follow a straggler. No call is tried until a `join` or `leave`. */
+  #isBlockedByStraggler = false;
+  #stragglerDeadline: Deadline | undefined;
   #starts: BatchStarts<BatchMember> | undefined;
 
   constructor(
@@ -87,12 +102,12 @@ export class BatchCall {
     this.#owner = owner;
   }
 
-  /** Returns the starts of the members under the rate limits. The first member that pays takes them for all. */
+  /** Returns the members' rate limit reservations. The first call takes them over for everyone. */
   reservations(hold: HoldReservation<BatchMember>): BatchStarts<BatchMember> {
     return this.#starts ??= new BatchStarts(this.#members, hold);
   }
 
-  /** Takes the place of a member's handler. It ends as the batch handler decides about that member. */
+  /** Stands in for a member's handler. Resolves or rejects with that member's result. */
   join(active: BatchMember, data: unknown, ctx: MessageContext, reread?: Reread): Promise<void> {
     const result = Promise.withResolvers<void>();
     this.#arrivals.set(active, {
@@ -100,53 +115,59 @@ export class BatchCall {
       data,
       ctx: ctx.keepingTrace(),
       reread,
-      context: presentContext(),
+      context: captureContext(),
       result,
     });
-    this.#awaitsMember = false;
-    this.#callWhenComplete();
+    this.#isBlockedByStraggler = false;
+    this.#callWhenReady();
     return result.promise;
   }
 
-  /** Notes that a member keeps its place and runs again. Those behind it that are not called yet get its error. */
+  /**
+   * Records that a member keeps its position and will run again. Later members of its ordering unit
+   * must wait for it, so those that have not reached the handler yet get the same error.
+   */
   runsAgain(active: BatchMember, error: unknown): void {
-    this.#runningAgain.push([active, error]);
+    this.#reruns.push([active, error]);
   }
 
-  /** Notes that a member is no longer at work, and returns true when it was the last one. */
+  /** Removes a member whose run is over. Returns true if it was the last one. */
   leave(active: BatchMember): boolean {
     this.#members.delete(active);
     this.#starts?.stopAwaiting(active);
     const arrival = this.#arrivals.get(active);
     this.#arrivals.delete(active);
-    // A stop cuts off all members in one tick, and the reason of an abort is set after this call.
+    // Wait a microtask. A shutdown removes all members in one tick, and no call should start
+    // between them. Also, an aborted run's `reason` is set only after this method returns.
     void Promise.resolve().then(() => {
       arrival?.result.reject(active.run!.reason);
-      this.#awaitsMember = false;
-      this.#callWhenComplete();
+      this.#isBlockedByStraggler = false;
+      this.#callWhenReady();
     });
-    if (this.#members.size === 0) this.#deadlines.remove(this.#stragglers);
+    if (this.#members.size === 0) this.#deadlines.remove(this.#stragglerDeadline);
     return this.#members.size === 0;
   }
 
-  #callWhenComplete(): void {
-    if (this.#calling || this.#awaitsMember || this.#arrivals.size === 0) return;
-    if (this.#arrivals.size === this.#members.size) return void this.#call();
-    // A plugin may keep a message until the others have ended, for instance for want of a connection.
-    // Once that has happened, a long wait before each further call would use up the timeout of the rest.
-    const leastMs = this.#hasCalled ? 0 : MIN_STRAGGLER_WAIT_MS;
-    const waitMs = Math.max(this.#route.maxWaitMs, leastMs);
-    this.#stragglers ??= this.#deadlines.add(waitMs, () => void this.#call());
+  #callWhenReady(): void {
+    if (this.#isCalling || this.#isBlockedByStraggler || this.#arrivals.size === 0) return;
+    if (this.#arrivals.size === this.#members.size) return void this.#callWithArrivals();
+    // A plugin may hold a member until the others have finished, for instance because it needs a
+    // connection that they occupy. So call without the stragglers after a while. Only the first
+    // wait has a minimum, because repeated long waits would use up the other members' timeouts.
+    const minWaitMs = this.#hasCalled ? 0 : MIN_STRAGGLER_WAIT_MS;
+    const waitMs = Math.max(this.#route.maxWaitMs, minWaitMs);
+    this.#stragglerDeadline ??= this.#deadlines.add(waitMs, () => void this.#callWithArrivals());
   }
 
-  async #call(): Promise<void> {
-    this.#deadlines.remove(this.#stragglers);
-    this.#stragglers = undefined;
-    this.#calling = true;
-    await this.#neutral(async () => {
-      this.#neutral = presentContext();
+  async #callWithArrivals(): Promise<void> {
+    this.#deadlines.remove(this.#stragglerDeadline);
+    this.#stragglerDeadline = undefined;
+    this.#isCalling = true;
+    await this.#inWorkerContext(async () => {
+      // A captured context can be used only once, so capture it again for the next call.
+      this.#inWorkerContext = captureContext();
       const arrivals = this.#takeInOrder();
-      this.#awaitsMember = arrivals.length === 0;
+      this.#isBlockedByStraggler = arrivals.length === 0;
       this.#hasCalled ||= arrivals.length > 0;
       if (arrivals.length === 1) await this.#runAlone(arrivals[0]!);
       else if (arrivals.length > 1) {
@@ -157,48 +178,58 @@ export class BatchCall {
         );
       }
     });
-    this.#calling = false;
-    this.#callWhenComplete();
+    this.#isCalling = false;
+    this.#callWhenReady();
   }
 
-  /** One bad row must not make records of all: after a throw, those that would get one run singly. */
+  /**
+   * Calls the handler with several items. One bad item must not dead-letter them all, so if the
+   * handler throws, each member that would fail for good runs again alone.
+   */
   async #runTogether(arrivals: readonly Arrival[]): Promise<void> {
-    const { errors, thrown } = await this.#run(arrivals);
-    // Each item's timeout ends a little after the one before. A handler that returns at the first
-    // has not done the rest.
+    const { errors, thrown } = await this.#invokeHandler(arrivals);
+    // The items' timeouts expire slightly apart. A handler that returns when the first expires has
+    // not processed the other items, so they time out too.
     if (thrown === undefined && arrivals.some(hasTimedOut)) {
-      const rest = arrivals.filter((one) => !errors.has(one) && this.#members.has(one.member));
-      await this.#owner.timeOutNow(rest.map(({ member }) => member));
+      const unfinished = arrivals.filter((arrival) =>
+        !errors.has(arrival) && this.#members.has(arrival.member)
+      );
+      await this.#owner.timeOutNow(unfinished.map(({ member }) => member));
     }
-    const failed = errors.size > 0 || thrown !== undefined;
-    // An error of the call may quote the personal data of any item.
-    const clean = failed ? MessageContext.cleanerOfAll(arrivals.map(({ ctx }) => ctx)) : undefined;
-    const singly: [Arrival, resumeTimeout: () => void][] = [];
+    const hasFailure = errors.size > 0 || thrown !== undefined;
+    // Any of these errors may quote personal data from any item, so redact the data of all items.
+    const redact = hasFailure
+      ? MessageContext.cleanerOfAll(arrivals.map(({ ctx }) => ctx))
+      : undefined;
+    const toRunAlone: [Arrival, resumeTimeout: () => void][] = [];
     for (const arrival of arrivals) {
-      if (errors.has(arrival)) arrival.result.reject(clean!(errors.get(arrival)));
+      if (errors.has(arrival)) arrival.result.reject(redact!(errors.get(arrival)));
       else if (thrown === undefined) arrival.result.resolve();
-      else if (!this.#endsForGood(arrival, thrown.error)) {
-        arrival.result.reject(clean!(thrown.error));
-      } else singly.push([arrival, arrival.member.run!.pauseTimeout(true)]);
+      else if (!this.#wouldFailForGood(arrival, thrown.error)) {
+        arrival.result.reject(redact!(thrown.error));
+      } else toRunAlone.push([arrival, arrival.member.run!.pauseTimeout(true)]);
     }
-    let wait: Failure | undefined;
-    for (const [arrival, resumeTimeout] of singly) {
+    let waitRequest: Failure | undefined;
+    for (const [arrival, resumeTimeout] of toRunAlone) {
       resumeTimeout();
-      if (wait !== undefined) arrival.result.reject(clean!(wait.error));
+      if (waitRequest !== undefined) arrival.result.reject(redact!(waitRequest.error));
       else {
         const failure = await this.#runAlone(arrival, arrival.reread);
-        // A partner that asks for a wait, or is down, would get a request for each of the others.
-        if (failure !== undefined && asksToWait(failure.error)) wait = failure;
+        // If a service is down or asks for a wait, spare it a request for each remaining member.
+        if (failure !== undefined && asksToWait(failure.error)) waitRequest = failure;
       }
     }
   }
 
-  #endsForGood({ member }: Arrival, error: unknown): boolean {
+  #wouldFailForGood({ member }: Arrival, error: unknown): boolean {
     if (asksToWait(error) || !this.#members.has(member)) return false;
     return codeOf(error) === "non_retriable" || this.#owner.isLastAttempt(member);
   }
 
-  /** Calls the handler with one item, in the context of its plugins. A handler that hangs is left at its abort. */
+  /**
+   * Calls the handler with one item, in the async context of its plugins. Stops waiting when the
+   * member's run is aborted, in case the handler hangs.
+   */
   async #runAlone(arrival: Arrival, reread?: Reread): Promise<Failure | undefined> {
     const { member, ctx, context, result } = arrival;
     let failure: Failure | undefined;
@@ -206,7 +237,7 @@ export class BatchCall {
       if (member.run!.reason) return result.reject(member.run!.reason);
       try {
         const item = reread ? await withFreshData(arrival, reread) : arrival;
-        const { errors, thrown } = await this.#run([item]);
+        const { errors, thrown } = await this.#invokeHandler([item]);
         failure = errors.has(item) ? { error: errors.get(item) } : thrown;
       } catch (error) {
         failure = { error };
@@ -218,66 +249,72 @@ export class BatchCall {
     return failure;
   }
 
-  /** Calls the handler, and returns the errors of the items that it has failed, and what it threw. */
-  async #run(
+  /** Calls the handler. Returns the errors that it passed to `fail`, and what it threw. */
+  async #invokeHandler(
     arrivals: readonly Arrival[],
   ): Promise<{ errors: Map<Arrival, unknown>; thrown?: Failure }> {
     const errors = new Map<Arrival, unknown>();
-    let ended = false;
+    let hasHandlerFinished = false;
     const items = arrivals.map((arrival): BatchItem<unknown> => ({
       data: arrival.data,
       ctx: arrival.ctx,
       fail(error = new Error("the batch handler failed this item")): void {
-        if (!ended) return void errors.set(arrival, error);
+        if (!hasHandlerFinished) return void errors.set(arrival, error);
         const why = "its batch handler has ended, so it is settled already";
         throw new BabelQueueError("closed", `Cannot fail '${arrival.ctx.messageId}': ${why}`);
       },
     }));
     let signal: AbortSignal | undefined;
     try {
-      let turn: Promise<void> | undefined;
-      for (const { member } of arrivals) turn = this.#owner.yieldBeforeHandler(member) ?? turn;
-      if (turn) await turn;
-      if (turn && arrivals.every(({ member }) => member.run!.reason)) {
+      let eventLoopTurn: Promise<void> | undefined;
+      for (const { member } of arrivals) {
+        eventLoopTurn = this.#owner.yieldBeforeHandler(member) ?? eventLoopTurn;
+      }
+      if (eventLoopTurn) await eventLoopTurn;
+      // Every member's run may have been aborted during that wait.
+      if (eventLoopTurn && arrivals.every(({ member }) => member.run!.reason)) {
         throw arrivals[0]!.member.run!.reason;
       }
       this.#starts?.called(arrivals.map(({ member }) => member));
       await this.#route.handler(items, {
         get signal(): AbortSignal {
-          return signal ??= lastOf(arrivals.map(({ ctx }) => ctx.signal));
+          return signal ??= whenAllAborted(arrivals.map(({ ctx }) => ctx.signal));
         },
       });
       return { errors };
     } catch (error) {
       return { errors, thrown: { error } };
     } finally {
-      ended = true;
+      hasHandlerFinished = true;
     }
   }
 
-  /** Takes the arrivals that pass no earlier member of their unit. */
+  /**
+   * Removes and returns the arrivals that may run now. An arrival that must follow a straggler
+   * stays, and one that must follow a member that will run again is rejected.
+   */
   #takeInOrder(): Arrival[] {
     const owner = this.#owner;
     const taken: Arrival[] = [];
-    const late: BatchMember[] = [];
+    const heldBack: BatchMember[] = [];
     for (const active of this.#members) {
       const arrival = this.#arrivals.get(active);
-      if (arrival === undefined || late.some((other) => owner.follows(active, other))) {
-        late.push(active);
+      if (arrival === undefined || heldBack.some((other) => owner.follows(active, other))) {
+        heldBack.push(active);
         continue;
       }
       this.#arrivals.delete(active);
-      const ahead = this.#runningAgain.find(([other]) => owner.follows(active, other));
-      if (ahead !== undefined) {
-        late.push(active);
-        arrival.result.reject(ahead[1]);
+      const rerunAhead = this.#reruns.find(([other]) => owner.follows(active, other));
+      if (rerunAhead !== undefined) {
+        heldBack.push(active);
+        arrival.result.reject(rerunAhead[1]);
       } else taken.push(arrival);
     }
     return taken;
   }
 }
 
-/** Anything can be thrown, also undefined. */
+/** Wraps an error, because even `undefined` can be thrown. */
 interface Failure {
   readonly error: unknown;
 }
@@ -287,7 +324,7 @@ function hasTimedOut({ ctx }: Arrival): boolean {
   return reason !== undefined && isA(reason, HandlerTimeoutError);
 }
 
-/** Replaces the data, which a failed call may have changed. */
+/** Decodes a member's data again, because the failed call may have changed it. */
 async function withFreshData(arrival: Arrival, reread: Reread): Promise<Arrival> {
   const { ctx } = arrival;
   const { payload, data } = await reread();
@@ -296,25 +333,32 @@ async function withFreshData(arrival: Arrival, reread: Reread): Promise<Arrival>
   return { ...arrival, data };
 }
 
+/** Returns true for a deferral, such as a 429, and for the outage of a dependency. */
 function asksToWait(error: unknown): boolean {
   const code = codeOf(forWorker(error));
   return code === "deferred" || code === "dependency";
 }
 
-/** A reaction to a promise runs in the context in which it was registered, whoever resolves the promise. */
-function presentContext(): Context {
+/**
+ * Captures the current async context. A promise's callback runs in the context that registered it,
+ * no matter who resolves the promise.
+ */
+function captureContext(): RunInContext {
   const { promise, resolve } = Promise.withResolvers<() => Promise<void>>();
-  const ran = promise.then((work) => work());
-  return (work) => (resolve(work), ran);
+  const result = promise.then((work) => work());
+  return (work) => (resolve(work), result);
 }
 
-/** Returns a signal that aborts with the last of several. They live no longer than their deliveries. */
-function lastOf(signals: readonly AbortSignal[]): AbortSignal {
-  const last = new AbortController();
-  const check = (): void => {
-    if (signals.every(({ aborted }) => aborted)) last.abort(signals.at(-1)!.reason);
+/**
+ * Returns a signal that aborts once all `signals` have aborted. The listeners need no cleanup,
+ * because those signals live no longer than their deliveries.
+ */
+function whenAllAborted(signals: readonly AbortSignal[]): AbortSignal {
+  const controller = new AbortController();
+  const abortIfAllAborted = (): void => {
+    if (signals.every(({ aborted }) => aborted)) controller.abort(signals.at(-1)!.reason);
   };
-  for (const signal of signals) signal.addEventListener("abort", check, { once: true });
-  check();
-  return last.signal;
+  for (const signal of signals) signal.addEventListener("abort", abortIfAllAborted, { once: true });
+  abortIfAllAborted();
+  return controller.signal;
 }

@@ -1,43 +1,45 @@
 /**
- * Counts the members of a batch under the rate limits without a store.
+ * Charges the messages of a batch, its _members_, to the local rate limits (those without a store).
+ *
+ * Each member has reserved a _start_. A limit regains that start one period after it is charged. If
+ * members were charged one by one, capacity would return in a trickle and later batches would be
+ * small. So they are charged at the same instant, including members that have left meanwhile.
  *
  * @module
  */
 
-/** Takes the start that a member has reserved. Its period begins when the result is called. */
+/** Takes over a member's reservation, and returns the function that charges it. */
 export type HoldReservation<Member> = (member: Member) => () => void;
 
-/**
- * The starts of a batch count at one instant, or they would come free one by one and make small batches. That includes
- * those of members that leave meanwhile. No start counts before the user's code has begun for its member.
- */
+/** The reservations of one batch. None is charged while its member awaits the user's code. */
 export class BatchStarts<Member> {
-  readonly #held: Map<Member, () => void>;
-  /** The members at work for which the user's code has not begun. */
-  readonly #waiting: Set<Member>;
+  /** The function that charges each member, until it has been called. */
+  readonly #pendingCharges: Map<Member, () => void>;
+  /** The members that are still in the batch and have not reached the user's code. */
+  readonly #awaitingUserCode: Set<Member>;
 
   constructor(members: ReadonlySet<Member>, hold: HoldReservation<Member>) {
-    this.#held = new Map([...members].map((member) => [member, hold(member)]));
-    this.#waiting = new Set(members);
+    this.#pendingCharges = new Map([...members].map((member) => [member, hold(member)]));
+    this.#awaitingUserCode = new Set(members);
   }
 
-  /** Notes that a member has entered a middleware of the user, or has left the batch. */
+  /** Records that a member has entered a user's middleware, or has left the batch. */
   stopAwaiting(member: Member): void {
-    this.#waiting.delete(member);
-    if (this.#waiting.size === 0) this.#count();
+    this.#awaitingUserCode.delete(member);
+    if (this.#awaitingUserCode.size === 0) this.#chargeReadyMembers();
   }
 
-  /** Notes a call of the handler. A member that is too late for it keeps its start. */
+  /** Records a call of the handler. A member that is too late for it keeps its reservation. */
   called(members: readonly Member[]): void {
-    for (const member of members) this.#waiting.delete(member);
-    this.#count();
+    for (const member of members) this.#awaitingUserCode.delete(member);
+    this.#chargeReadyMembers();
   }
 
-  #count(): void {
-    for (const [member, count] of this.#held) {
-      if (this.#waiting.has(member)) continue;
-      this.#held.delete(member);
-      count();
+  #chargeReadyMembers(): void {
+    for (const [member, charge] of this.#pendingCharges) {
+      if (this.#awaitingUserCode.has(member)) continue;
+      this.#pendingCharges.delete(member);
+      charge();
     }
   }
 }

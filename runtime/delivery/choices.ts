@@ -1,6 +1,10 @@
 /**
- * Turns the policy of a transport into the choices of a worker.
- * Besides this file, only the decision of a settlement and the warnings of a start read a policy.
+ * Translates a transport's _policy_, which describes its broker, into _choices_, which say how the
+ * worker behaves there. Most follow from what a requeue costs: on Redis a requeued message keeps
+ * its position, on SQS it uses up a delivery, and Pulsar takes it back only when the consumer
+ * closes.
+ *
+ * Elsewhere in the worker, only the settlement code and the startup warnings read the policy.
  *
  * @module
  */
@@ -8,73 +12,88 @@
 import type { SettlementPolicy } from "../../transports/kit/policy.ts";
 import type { CrashCount } from "../isolation/verdict.ts";
 
-/** How a worker behaves on one broker. Times are milliseconds. */
+/** How a worker behaves on one broker. */
 export interface Choices {
-  /** How a pause reaches the broker. Kafka only stops polling, because leaving its group would rebalance it. */
+  /** How to pause. Kafka only stops polling, because leaving the group would cause a rebalance. */
   readonly pause: "unsubscribe" | "stopPolling";
   /**
-   * When a new subscription may begin. Where requeued messages keep their place, they must be back first, or later
-   * ones would pass them. Pulsar takes them back only when the old consumer closes, which matters to a single handler.
+   * When the worker may subscribe again. If requeued messages keep their position, they must be
+   * back first, or later messages would overtake them. On Pulsar they are back only when the old
+   * consumer closes, and a worker with a single handler waits for that.
    */
   readonly resubscribe: "atOnce" | "afterRequeues" | "afterClose";
-  /** True when a requeue first waits for the open receives, whose messages belong behind the requeued ones. */
+  /** True if a requeue waits for pending receives, whose messages come after the requeued ones. */
   readonly requeueAwaitsReceives: boolean;
-  /** The most messages to prefetch, and the share of them for which a receive is worth its request. */
+  /** Maximum number of messages to prefetch. */
   readonly maxPrefetch: number;
+  /** A receive that only prefetches is worthwhile once this share of the prefetch is free. */
   readonly refillShare: number;
-  /** What becomes of prefetched messages when the handlers turn slow. */
+  /** What happens to prefetched messages when the handlers become slow. */
   readonly excessPrefetch: "requeue" | "run";
-  /** What becomes of waiting messages at a stop. SQS and Service Bus would count a requeue as a delivery. */
+  /** What happens to waiting messages at a stop. SQS and Service Bus count each requeue. */
   readonly atStop: "requeue" | "run";
-  /** The time for which a message may wait in the worker, and for which it may wait for a failed dependency. */
+  /** How long a message may wait in the worker. */
   readonly maxWaitMs: number;
+  /** How long a message may wait in the worker for a failed dependency. */
   readonly maxDependencyWaitMs: number;
   /**
-   * Where a message without an order waits after a 429 or a failed probe. Pulsar would not deliver a requeued one
-   * before its consumer closes, so there it is deferred.
+   * What happens to an unordered message after a 429, or after it failed as a circuit breaker's
+   * probe. Pulsar would not redeliver a requeued message until its consumer closes, so it defers.
    */
   readonly turnedAway: "keep" | "requeue" | "defer";
-  /** Where a message waits for a rate limit. Where each delivery counts, it goes to the broker at most once. */
+  /**
+   * Where a message waits for a rate limit: in the worker (`keep`), or at the broker with or
+   * without a delay. If the broker counts every delivery, it goes back at most once (`delayOnce`).
+   */
   readonly rateLimited: "keep" | "requeue" | "delay" | "delayOnce";
-  /** True when every message has a place to lose, as each record of Kafka has in its partition. */
+  /** True if every message is ordered, as each Kafka record is within its partition. */
   readonly ordersAll: boolean;
-  /** True when an ordered subscription waits for a retry, as an SQS FIFO group and a Service Bus session do. */
+  /** True if later messages wait for a retry, as in an SQS FIFO group or a Service Bus session. */
   readonly retryKeepsOrder: boolean;
-  /** What the worker requeues before it runs a suspect: all that waits behind it, or only the other suspects. */
+  /**
+   * What the worker requeues before it runs a _suspect_, a message that may have crashed a worker:
+   * everything that waits after the suspect, or only the other suspects.
+   */
   readonly isolation: "requeueAll" | "requeueSuspects";
-  /** True when the worker keeps its subscription before it runs a suspect, because SQS cannot withdraw an open long poll. */
+  /** True if the worker stays subscribed before a suspect runs. SQS cannot cancel a long poll. */
   readonly isolationAwaitsPolls: boolean;
+  /** Where the broker counts deliveries that were never settled, which are evidence of crashes. */
   readonly crashCountSource: CrashCount;
-  /** True when the broker keeps a message that has used its attempts, even without our dead-letter queue. */
+  /** True if the broker keeps a message that is out of attempts, even with dead-lettering off. */
   readonly keepsExhausted: boolean;
-  /** True when a body is poison without `attempts`, and with a bad number or surrogate outside `data`. */
+  /** True if a body without `attempts` is poison (not a valid envelope). */
   readonly needsAttempts: boolean;
+  /** True if a non-finite number or a lone surrogate makes a body poison, even outside `data`. */
   readonly validatesAll: boolean;
 }
 
-/** Returns the choices for a policy. */
 export function choicesOf(policy: SettlementPolicy): Choices {
-  const inPlace = policy.returnsInPlace === true;
-  const counts = policy.returnCounts === true;
-  const stays = policy.staysWhenPaused === true;
-  const leaves = policy.shutdown === "leave";
-  const delays = policy.retryDelay.kind === "native";
+  const requeuesInPlace = policy.returnsInPlace === true;
+  const countsRequeues = policy.returnCounts === true;
+  const staysSubscribed = policy.staysWhenPaused === true;
+  const requeuesOnClose = policy.shutdown === "leave";
+  const canDelay = policy.retryDelay.kind === "native";
   return {
-    pause: stays ? "stopPolling" : "unsubscribe",
-    resubscribe: !inPlace ? "atOnce" : leaves ? "afterClose" : "afterRequeues",
-    requeueAwaitsReceives: inPlace && !stays,
+    pause: staysSubscribed ? "stopPolling" : "unsubscribe",
+    resubscribe: !requeuesInPlace ? "atOnce" : requeuesOnClose ? "afterClose" : "afterRequeues",
+    requeueAwaitsReceives: requeuesInPlace && !staysSubscribed,
     maxPrefetch: policy.maxLookAhead ?? 0,
-    refillShare: counts ? 1 : 1 / 4,
-    excessPrefetch: inPlace && !stays ? "requeue" : "run",
-    atStop: counts ? "run" : "requeue",
-    // Pushed work has 0: it cannot wait for a dependency, and has other bounds for the rest.
+    refillShare: countsRequeues ? 1 : 1 / 4,
+    excessPrefetch: requeuesInPlace && !staysSubscribed ? "requeue" : "run",
+    atStop: countsRequeues ? "run" : "requeue",
+    // Pushed messages, as of a webhook, have a `maxHoldMs` of 0. They cannot wait for a dependency,
+    // but their other waits are bounded elsewhere. Hence `||` here and `??` below.
     maxWaitMs: policy.maxHoldMs || Infinity,
     maxDependencyWaitMs: policy.maxHoldMs ?? Infinity,
-    turnedAway: counts ? "keep" : leaves ? "defer" : "requeue",
-    rateLimited: counts ? (delays ? "delayOnce" : "keep") : delays ? "delay" : "requeue",
+    turnedAway: countsRequeues ? "keep" : requeuesOnClose ? "defer" : "requeue",
+    rateLimited: countsRequeues
+      ? (canDelay ? "delayOnce" : "keep")
+      : canDelay
+      ? "delay"
+      : "requeue",
     ordersAll: policy.retryDelay.kind === "tiers",
-    retryKeepsOrder: counts,
-    isolation: inPlace ? "requeueAll" : "requeueSuspects",
+    retryKeepsOrder: countsRequeues,
+    isolation: requeuesInPlace ? "requeueAll" : "requeueSuspects",
     isolationAwaitsPolls: policy.pollsOutlast === true,
     crashCountSource: policy.brokerCount,
     keepsExhausted: policy.exhaustedOff === "native",

@@ -1,5 +1,5 @@
 /**
- * The deferral of a delivery that must wait for another one.
+ * The error that postpones a delivery until another delivery has finished.
  *
  * @module
  */
@@ -7,16 +7,19 @@
 import { DeferError } from "../../core/errors.ts";
 
 /**
- * Another delivery has the idempotency claim of this message, or the lease of its schedule. Its worker may have died,
- * and a deferral would make a copy that knows of no crash. So where it can, the worker keeps the delivery unsettled.
+ * Thrown when another delivery holds a _claim_ that this one needs: the message's idempotency
+ * claim, or its schedule's lease.
+ *
+ * The claim's owner may have crashed, and an ordinary deferral would publish a copy that carries no
+ * evidence of the crash. So where possible, the worker keeps the delivery unsettled instead.
  */
 export class ClaimedError extends DeferError {
   /** @internal */
   static override readonly bqName: string = "ClaimedError";
 
-  /** The time for which the claim outlives a dead worker, in milliseconds. */
+  /** How long the claim can outlive a dead worker. */
   readonly leaseMs: number;
-  /** The time until it ends unless it is extended, in milliseconds. */
+  /** The time until the claim expires, unless its owner extends it. */
   readonly leftMs: number;
 
   constructor(delayMs: number, message: string, claim: { leaseMs: number; leftMs: number }) {

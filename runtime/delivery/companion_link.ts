@@ -1,6 +1,9 @@
 /**
- * What a client and its companion know of each other. The companion's code is in `features/companion/`, so that a
- * program without one does not carry it.
+ * The interfaces between a client and its _companion_, an optional store alongside the broker. The
+ * implementation is in `features/companion/`, so that a program without one does not bundle it.
+ *
+ * The companion keeps delayed messages as _timers_, and _releases_ each to the broker when it is
+ * due. It also keeps schedules, whose messages are called _ticks_, and each worker's status row.
  *
  * @module
  */
@@ -29,22 +32,22 @@ import type { ConsumeResult, WorkerOptions } from "../api/run_options.ts";
 import type { ActiveDelivery } from "./active_delivery.ts";
 import type { Decision, Outcome } from "./decide.ts";
 
-/** A client, as its companion sees it. */
+/** What a companion needs from its client. */
 export interface CompanionHost {
   readonly transport: Transport;
-  /** The transport's policy and `subscribe`, in the current form. */
+  /** The transport's policy and `subscribe`, with any deprecated form translated. */
   readonly consuming: Pick<Transport, "policy" | "subscribe">;
   readonly clock: Clock;
   /** Aborted when the client disconnects. */
   readonly closing: AbortSignal;
-  /** True with `deadLetter: { stack: true }`. A cause can hold a secret, so it is stored only then. */
+  /** True with `deadLetter: { stack: true }`. Error causes can hold secrets, so this is opt-in. */
   readonly storesCauses?: boolean | undefined;
   emit(event: BabelQueueEvent): void;
   /** Resolves when the transport is open. */
   connect(signal: AbortSignal): Promise<void>;
 }
 
-/** A worker, as the companion sees it. */
+/** What a companion needs from a worker. */
 export interface CompanionWorker {
   readonly options: WorkerOptions;
   readonly client: Pick<
@@ -56,23 +59,29 @@ export interface CompanionWorker {
     | "deadLetterStack"
   >;
   readonly counts: ConsumeResult;
-  /** The number of deliveries that may wait for their key without keeping a slot idle. */
+  /** How many deliveries may wait for a busy key without leaving a handler slot idle. */
   readonly lookAhead: number;
   health(): QueueHealth;
   deliveries(): Iterable<ActiveDelivery>;
-  /** Returns the key that a delivery would have. It is undefined for one that is at fault, or is a suspect. */
+  /**
+   * Returns the concurrency key that a delivery would have. Returns undefined instead of an object
+   * if the message is faulty, or is suspected of having crashed a worker.
+   */
   keyOf(delivery: Delivery): { readonly key: string | undefined } | undefined;
-  /** Returns true while a crash must find no other message in the worker. */
+  /** Returns true while such a suspect needs the worker to hold no other messages. */
   isIsolating(): boolean;
   /** Returns true while a rate limit keeps the next message from starting. */
   isLimited(): boolean;
-  /** Returns the time that is left of a pause after a 429, in milliseconds. Ask only during one. */
+  /** Returns the remaining time of a pause after a 429. Call it only during such a pause. */
   pauseLeftMs?(): number;
-  /** Sets or ends the pause of an operator. */
+  /** Applies or lifts an operator's pause. */
   hold(isHeld: boolean): void;
 }
 
-/** A message to publish. With `cancelId` it takes a timer of that name. `dueAtMs` is its option `at`. */
+/**
+ * A message to publish. With `cancelId`, it is always stored as a timer of that name. `dueAtMs` is
+ * the publish option `at`.
+ */
 export type Publishable = Outgoing & { readonly cancelId?: string; readonly dueAtMs?: number };
 
 /** The arguments of `BabelQueue.schedule`. */
@@ -84,92 +93,101 @@ export interface DeclaredSchedule {
   readonly options: ScheduleOptions;
 }
 
-/** The result of a tick that has not run. A plugin can return any other value. */
+/** The result of a tick whose handler was skipped. A plugin could return any ordinary value. */
 export const SKIPPED: unique symbol = /* @__PURE__ */ Symbol.for("bq.skipped");
 
-/** The companion of one client. */
+/** A client's interface to its companion. */
 export interface CompanionLink {
   readonly scheduler: {
     schedule(declared: DeclaredSchedule, client: ClientInternals): Promise<void>;
     unschedule(name: string): Promise<boolean>;
   };
-  /** The failure of its store or of a release, while that lasts. */
+  /** The current failure of the store or of a release, if there is one. */
   readonly error: Error | undefined;
-  /** Returns true while the broker refuses due timers of a queue. */
+  /** Returns true while the broker refuses a queue's due timers. */
   isStuck(queue: string): boolean;
-  /** Publishes to the broker what that can delay, and stores the rest. */
+  /** Sends the messages whose delay the broker supports, and stores the others as timers. */
   publish(
     queue: string,
     messages: readonly Publishable[],
     signal: AbortSignal,
   ): Promise<readonly PublishOutcome[]>;
-  /** Removes a timer, and says whether that came in time. */
+  /** Removes a timer. Returns true if that happened before the timer was released. */
   cancel(messageId: string, signal: AbortSignal | undefined): Promise<boolean>;
-  /** Runs the handler of the messages with these values of `meta`, so that its own publishes are known as such. */
+  /** Runs a handler so that its publishes are attributed to the messages with these `meta`s. */
   asHandlerOf<T>(metas: readonly unknown[], work: () => Promise<T>): Promise<T>;
-  /** The same for one message. The tick of a schedule may have to wait for another, or be skipped. */
+  /** Like `asHandlerOf`, for one message. A tick may have to wait for another, or be skipped. */
   run(
     active: ActiveDelivery,
     meta: unknown,
     handle: () => Promise<void>,
   ): Promise<void | typeof SKIPPED>;
-  /** Returns a short wait, if this client has released one of these messages and has yet to remove its timer. It never rejects. */
+  /**
+   * Returns a short wait if this client has released one of these messages and has not yet removed
+   * its timer. A crash before the removal would release the message again. It never rejects.
+   */
   removalOf(run: ActiveDelivery | readonly ActiveDelivery[]): Promise<unknown> | undefined;
-  /** Notes for the row of a worker how an attempt has ended, at a time of `Clock.elapsed`. */
+  /** Records an attempt's outcome for the worker's status row. `nowMs` is by `Clock.elapsed`. */
   ran(
     active: ActiveDelivery,
     queue: string,
     outcome: Extract<Outcome, { kind: "handled" | "failed" | "deferred" | "unknown_urn" }>,
     nowMs: number,
   ): void;
-  /** Decides by a policy that can delay, where the broker's own way does not keep the time. */
+  /**
+   * Chooses a settlement by calling `decideBy`. If the broker cannot provide the requested delay,
+   * it passes a policy that allows any delay, and plans a timer.
+   */
   decide(
     active: ActiveDelivery,
     outcome: Outcome,
     decideBy: (policy: SettlementPolicy) => Decision,
   ): Decision;
-  /** Returns the policy by which a delivery that a limit has refused can wait in a timer, if it can. */
+  /** Returns the policy under which a rate-limited delivery can wait in a timer, if it can. */
   waitingPolicyOf(delivery: Delivery): SettlementPolicy | undefined;
-  /** Subscribes for a worker that has joined. The subscription stores the timers that `decide` has planned. */
+  /** Subscribes for a joined worker. The subscription stores the timers that `decide` plans. */
   subscribe(queue: string, options: SubscribeOptions): Promise<Subscription>;
-  /** Releases timers for a worker, and reports it, until `leave`. */
+  /** Starts releasing the timers of a worker's queue, and reporting the worker's status. */
   join(worker: CompanionWorker): void;
-  /** Ends that, within about `leftMs` milliseconds. */
+  /** Stops what `join` has started, within about `leftMs`. */
   leave(worker: CompanionWorker, leftMs: number): Promise<void>;
-  /** Adds the timers of a queue to the broker's count. */
+  /** Adds a queue's timers to the broker's count. */
   size(queue: string, size: QueueSize, isCheap?: boolean): Promise<QueueSize>;
-  /** Returns the age of the oldest overdue timer of a queue, or 0. With `ofLine`, that of the first entries of its fair line. */
+  /**
+   * Returns the age of a queue's oldest overdue timer, or 0. With `ofLine`, returns the age of the
+   * first entries in the backlog of a fair queue instead.
+   */
   overdueMs(queue: string, ofLine?: boolean): Promise<number>;
-  /** Returns the late schedules of a queue and of its topic or address, or of all queues. The worst is first. */
+  /** Returns the late schedules of a queue and its topic or address, or of all. Worst first. */
   lateSchedules(queue?: string): Promise<readonly LateSchedule[]>;
-  /** Shows the timers of a queue behind the broker's messages. */
+  /** Yields the broker's messages, and then the queue's timers. */
   peek(
     queue: string,
     options: PeekOptions,
     fromBroker: () => AsyncIterable<Peeked>,
   ): AsyncIterable<Peeked>;
-  /** Leaves the store, at the latest when `signal` aborts. The last client closes it. */
+  /** Detaches from the store, at the latest when `signal` aborts. The last client closes it. */
   close(signal: AbortSignal): Promise<void>;
 }
 
-/** A schedule that has stopped. */
+/** A schedule that has stopped ticking. */
 export interface LateSchedule {
   readonly name: string;
   readonly queue: string;
-  /** The time from its last stored tick to the reading, in milliseconds. */
+  /** The time from its last stored tick until the schedule was read. */
   readonly lateMs: number;
 }
 
-/** Holds the link. That of `companion: true` is loaded when it is asked for, and so comes later. */
+/** Holds the link. With `companion: true` it loads asynchronously, so `link` is unset at first. */
 export interface CompanionSlot {
   link?: CompanionLink;
   readonly ready: Promise<CompanionLink>;
 }
 
 /**
- * Joins a client to the companion of its option.
+ * Attaches a client to the companion in its options. `true` selects the broker's own store.
  *
- * @throws {BabelQueueError} `invalid_option` for `true` on a broker that cannot be its own companion.
+ * @throws {BabelQueueError} `invalid_option` for `true` if the broker has no such store.
  */
 export function companionSlot(option: Companion | true, host: CompanionHost): CompanionSlot {
   if (option !== true) {
@@ -184,9 +202,11 @@ export function companionSlot(option: Companion | true, host: CompanionHost): Co
       `redisCompanion(url), redisHttpCompanion(server), sqlCompanion(executor) or memoryCompanion(): '${name}' has no store of its own`,
     );
   const slot: CompanionSlot = {
-    ready: loading.then((own) => slot.link = (own as Companion).attach(host) as CompanionLink),
+    ready: loading.then((companion) =>
+      slot.link = (companion as Companion).attach(host) as CompanionLink
+    ),
   };
-  // Each call that needs it reports the failure.
+  // Avoid an unhandled rejection. Each call that needs the link reports the failure itself.
   slot.ready.catch(() => {});
   return slot;
 }

@@ -50,14 +50,14 @@ export interface Subject {
   readonly body: Uint8Array;
   /** `meta.queue` of a readable body. */
   readonly metaQueue?: string | null | undefined;
-  /** The queue to which the broker's own routing delivered the message, if the transport knows it. */
+  /** The queue that the broker's own routing delivered the message to, if that is known. */
   readonly routedTo?: string | undefined;
   /**
    * True if the body is laid out exactly as this library writes it. A retry copy or a dead letter
    * then needs no second scan of `data`.
    */
   readonly canonical?: boolean | undefined;
-  /** Earlier deliveries, 0-based, body and broker counters combined. */
+  /** The number of earlier deliveries, from the body's `attempts` and the broker's own count. */
   readonly reconciled: number;
   /**
    * True if requeueing would use one of the last deliveries that the broker allows, and the message
@@ -79,7 +79,7 @@ export interface Subject {
 export type Outcome =
   /** The handler returned. */
   | { readonly kind: "handled" }
-  /** The handler threw, or ran past its timeout. `NonRetriableError` and `RetryAfterError` are obeyed. */
+  /** The handler threw or timed out. `NonRetriableError` and `RetryAfterError` are obeyed. */
   | { readonly kind: "failed"; readonly error: unknown }
   /**
    * The handler threw a `DeferError`: the message is requeued, without using an attempt if the
@@ -88,15 +88,15 @@ export type Outcome =
   | { readonly kind: "deferred"; readonly error: unknown }
   /** No handler ran, because the message crashed a worker while it was running alone. */
   | { readonly kind: "neverSettled"; readonly error: Error }
-  /** No handler for the URN of a readable body. */
+  /** The body is readable, but its URN has no handler. */
   | { readonly kind: "unknown_urn"; readonly error: Error }
-  /** The body cannot be read, has no identity or another version. */
+  /** The body cannot be read, has no identity, or has another version. */
   | { readonly kind: "poison"; readonly cause: string }
   /** The broker's metadata has another schema version, so the body was not read. */
   | { readonly kind: "gated"; readonly version: unknown }
-  /** The write of an earlier settlement failed; without `failed` it is not repeated. */
+  /** The write of an earlier settlement failed. Without `failed`, the write is not repeated. */
   | { readonly kind: "writeFailed"; readonly failed?: FailedWrite }
-  /** The worker stops, or the message came after the stop was requested. */
+  /** The worker is stopping, or the message arrived after the stop was requested. */
   | { readonly kind: "shutdown"; readonly unstarted?: true }
   /** The queue is paused. With an `error`, the handler of this message has asked for the pause. */
   | { readonly kind: "paused"; readonly unstarted?: true; readonly error?: unknown }
@@ -107,20 +107,20 @@ export type Outcome =
 export interface FailedWrite {
   /** The settlement whose write failed. */
   readonly settlement: Settlement;
-  /** Number of its failures, this one included. */
+  /** The number of times that the write has failed, including this time. */
   readonly failures: number;
   /** Time since the first failure, in milliseconds. */
   readonly forMs: number;
 }
 
 /**
- * The options that a decision reads, resolved; a handler's own `maxAttempts` and `retry` override the
- * client's.
+ * The resolved options that a decision reads. A handler's own `maxAttempts` and `retry` override
+ * the client's.
  */
 export interface DecideOptions {
-  /** Strategy for an unknown URN; undefined = not set = `fail`. */
+  /** The strategy for an unknown URN. Undefined means `fail`. */
   readonly onUnknownUrn?: UnknownUrnStrategy | undefined;
-  /** Maximum number of attempts, the first included; 1 or more. */
+  /** Maximum number of attempts, including the first. It is at least 1. */
   readonly maxAttempts: number;
   /** True when dead-lettering is on. */
   readonly deadLetter: boolean;
@@ -129,7 +129,7 @@ export interface DecideOptions {
    * queue.
    */
   readonly deadLetterQueue?: string | null | undefined;
-  /** Replaces the broker's own suffix of a derived name. */
+  /** Replaces the broker's default suffix when the name is derived. */
   readonly deadLetterSuffix?: string | undefined;
   /** Adds the stack trace of an error to its dead letter. */
   readonly deadLetterStack?: boolean | undefined;
@@ -139,34 +139,34 @@ export interface DecideOptions {
   readonly unknownUrnReleaseDelayMs: number;
 }
 
-/** The decision about a delivery. */
+/** How and when a delivery is settled. */
 export interface Decision {
   /** The settlement that the transport makes. */
   readonly settlement: Settlement;
-  /** Wait in the worker before the settlement, in milliseconds, with the lease extended; 0 = none. */
+  /** Milliseconds to wait in the worker before settling, with the lease extended. 0 for none. */
   readonly localDelayMs: number;
-  /** The delay that was asked for, only set when the broker's or the worker's limit cut it. */
+  /** The requested delay. Set only if the broker's or the worker's limit has shortened it. */
   readonly requestedMs?: number;
 }
 
-/** A retry or a release whose delay is kept by a timer in the companion. */
+/** A retry or a release that a timer in the companion delays. */
 export type TimedSettlement = Settlement & {
-  /** The decision that needs only the broker, for when the timer cannot be stored. */
+  /** The fallback if the timer cannot be stored: a decision that needs only the broker. */
   readonly instead?: Decision;
 };
 
-/** The decision about every message that was handled. */
+/** Acknowledges a message: the decision for every handled message, and for a drop. */
 export const ACK: Decision = /* @__PURE__ */ Object.freeze({
   settlement: /* @__PURE__ */ Object.freeze({ kind: "ack" }),
   localDelayMs: 0,
 });
 
 /**
- * Decides how a delivery is settled. Pure: the same input gives the same answer, nothing is
- * changed, and the body is only read to make a dead letter or a retry copy.
+ * Decides how a delivery is settled. It is pure: the same input gives the same answer, and nothing
+ * is changed. The body is read only to create a dead letter or a retry copy.
  *
- * An `ack` for anything but `handled` is a drop. The `body` of a retry is made when it is read, so
- * a broker that counts natively pays nothing for it.
+ * An `ack` for any outcome but `handled` drops the message. A retry's `body` is created lazily, so
+ * it costs nothing on a broker that counts attempts itself.
  *
  * @param outcome How the work ended.
  * @param subject The delivery.
@@ -174,8 +174,8 @@ export const ACK: Decision = /* @__PURE__ */ Object.freeze({
  * @param options The resolved options.
  * @returns The settlement, and the local delay before it.
  * @throws {BabelQueueError} `invalid_envelope` when a `failed` or `unknown_urn` delivery has a
- *   body that is not a JSON object, so that no dead letter can be made; reading the `body` of its
- *   retry throws the same.
+ *   body that is not a JSON object, so that no dead letter can be created. Reading the `body` of
+ *   its retry throws the same error.
  *
  * @example Settle a message that cannot be read
  * ```ts
@@ -235,16 +235,16 @@ export function decide(
 }
 
 /**
- * The outcome of work that threw.
+ * Classifies an error from a handler: `deferred` for a `DeferError`, and otherwise `failed`.
  *
- * @param error What it threw.
+ * @param error What was thrown.
  * @returns The outcome.
  */
 export function thrownOutcome(error: unknown): Outcome {
   return { kind: codeOf(error) === "deferred" ? "deferred" : "failed", error };
 }
 
-/** Gives back a message that this worker will not finish. An `unstarted` one has only waited. */
+/** Requeues a message that this worker will not finish. `unstarted` means that it only waited. */
 function decideRequeue(
   { shutdown: kind }: SettlementPolicy,
   unstarted: true | undefined,
@@ -367,7 +367,7 @@ export function cutByTier(
 
 /**
  * Returns the delay that a handler's error asks for. The value is validated here, because the error
- * may have been changed since it was made, or come from another copy of this library.
+ * may have been changed since it was created, or come from another copy of this library.
  */
 export function delayOf(error: unknown, code: "retry_after" | "deferred"): number | undefined {
   if (codeOf(error) !== code) return undefined;
@@ -385,17 +385,17 @@ function decideFinalFailure(
   error: unknown,
   attempt: number,
 ): Decision {
-  const plain = deadLetterBlock({
+  const blockWithoutStack = deadLetterBlock({
     reason,
     error,
     originalQueue: originalQueue(input),
     attempts: attempt,
     failedAtMs: input.subject.nowMs,
   });
-  const withStack = input.options.deadLetterStack && plain.error !== null;
-  const block = withStack
-    ? { ...plain, error: plain.error + framesOf(error) + causesOf(error) }
-    : plain;
+  const includesStack = input.options.deadLetterStack && blockWithoutStack.error !== null;
+  const block = includesStack
+    ? { ...blockWithoutStack, error: blockWithoutStack.error + framesOf(error) + causesOf(error) }
+    : blockWithoutStack;
   if (writesDeadLetters(input)) {
     return toDeadLetterQueue(
       input,
@@ -404,8 +404,10 @@ function decideFinalFailure(
     );
   }
   if (input.policy.exhaustedOff === "drop") return ACK;
-  const why = attempt >= input.options.maxAttempts ? "max attempts exhausted" : "not retriable";
-  return toNativeDeadLetterQueue(why, block.error);
+  const nativeReason = attempt >= input.options.maxAttempts
+    ? "max attempts exhausted"
+    : "not retriable";
+  return toNativeDeadLetterQueue(nativeReason, block.error);
 }
 
 /** Applies the option `onUnknownUrn` to a message that has no handler. Contract: C144–C148, G33. */
@@ -504,9 +506,7 @@ function decideUnsupportedVersion(input: DecisionInput, version: unknown): Decis
   }
 }
 
-/**
- * Gives the original back, or first repeats the write with a backoff if the policy says "again".
- */
+/** Requeues the original, or first repeats the write with backoff if the policy says "again". */
 function decideFailedWrite(
   { writeFailed: rule }: SettlementPolicy,
   failed?: FailedWrite,
@@ -526,7 +526,7 @@ function decideRetry(
   input: DecisionInput,
   attempts: number,
   pace: Pace,
-  body: () => Uint8Array,
+  createBody: () => Uint8Array,
 ): Decision {
   // Kafka without tiers has nowhere to publish a retry, so treat it as a failed write. Contract:
   // K25.
@@ -537,7 +537,7 @@ function decideRetry(
     attempts,
     delayMs: pace.delayMs,
     get body(): Uint8Array {
-      return cachedBody ??= body();
+      return cachedBody ??= createBody();
     },
   };
   return decisionWithPace(settlement, pace);
@@ -549,20 +549,20 @@ function decisionWithPace(settlement: Settlement, { localDelayMs, requestedMs }:
     : { settlement, localDelayMs, requestedMs };
 }
 
-/** Maximum description that goes with a native dead-lettering, in UTF-16 units. Contract: A15. */
-const MAX_DESCRIPTION = 4096;
+/** Maximum length of a native dead letter's description, in UTF-16 units. Contract: A15. */
+const MAX_DESCRIPTION_LENGTH = 4096;
 
 /** Everything that a decision is made from. */
 export interface DecisionInput {
   /** The delivery. */
   readonly subject: Subject;
-  /** The rules of the broker. */
+  /** The broker's rules. */
   readonly policy: SettlementPolicy;
-  /** The rules of the user. */
+  /** The user's options. */
   readonly options: DecideOptions;
 }
 
-/** Returns true when dead letters are written at all. Contract: G30. */
+/** Returns true if any option turns dead-lettering on, and none turns it off. Contract: G30. */
 export function writesDeadLetters(
   { options }: {
     readonly options: Pick<DecideOptions, "deadLetter" | "deadLetterQueue" | "onUnknownUrn">;
@@ -573,12 +573,15 @@ export function writesDeadLetters(
     options.onUnknownUrn === "dead_letter";
 }
 
-/** The body of a readable message with another count and, for a dead letter, the block. Contract: C56. */
+/**
+ * Returns a readable body with a new `attempts` and, for a dead letter, `dead_letter`. The rest of
+ * the message keeps its content. Contract: C56.
+ */
 export function editedBody({ subject }: DecisionInput, edit: Omit<Edit, "canonical">): Uint8Array {
   return reemit(subject.body, { ...edit, canonical: subject.canonical === true });
 }
 
-/** A message for the dead-letter queue. */
+/** Returns the decision to publish `bytes` to our dead-letter queue. */
 export function toDeadLetterQueue(
   input: DecisionInput,
   reason: DeadLetterReason,
@@ -588,7 +591,7 @@ export function toDeadLetterQueue(
   return { settlement: { kind: "deadLetter", record: bytes, queue, reason }, localDelayMs: 0 };
 }
 
-/** The dead-letter queue of a queue: the configured name, else the derived one. Contract: G34. */
+/** Returns the configured dead-letter queue, or else derives one from `queue`. Contract: G34. */
 export function deadLetterQueueOf(
   queue: string,
   policy: SettlementPolicy,
@@ -597,17 +600,20 @@ export function deadLetterQueueOf(
   return options.deadLetterQueue ?? policy.deadLetterQueue(queue, options.deadLetterSuffix);
 }
 
-/** Dead-letters natively, with a reason for the operator. Contract: A14, A15. */
+/** Has the broker dead-letter a message, with a reason for the operator. Contract: A14, A15. */
 export function toNativeDeadLetterQueue(reason: string, description: string | null): Decision {
   if (description === null) {
     return { settlement: { kind: "deadLetterNatively", reason }, localDelayMs: 0 };
   }
-  // The cut may fall inside a surrogate pair.
-  const cut = description.slice(0, MAX_DESCRIPTION).toWellFormed();
-  return { settlement: { kind: "deadLetterNatively", reason, description: cut }, localDelayMs: 0 };
+  // Truncating may split a surrogate pair.
+  const truncated = description.slice(0, MAX_DESCRIPTION_LENGTH).toWellFormed();
+  return {
+    settlement: { kind: "deadLetterNatively", reason, description: truncated },
+    localDelayMs: 0,
+  };
 }
 
-/** The queue for `original_queue` of a readable message. Contract: C109, G35. */
+/** Chooses `original_queue` for the dead letter of a readable message. Contract: C109, G35. */
 export function originalQueue({ subject, policy }: DecisionInput): string {
   const { metaQueue, routedTo } = subject;
   // After a fan-out, `meta.queue` may name another service's queue.

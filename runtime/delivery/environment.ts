@@ -1,5 +1,5 @@
 /**
- * What the parts of one worker share.
+ * The dependencies that all parts of one worker share.
  *
  * @module
  */
@@ -20,10 +20,10 @@ import type { ClientIsolation } from "../isolation/client_isolation.ts";
 import type { TimeSlice } from "./time_slice.ts";
 import type { Tally } from "./waits.ts";
 
-/** The parts of its client that a worker uses for a delivery. */
+/** What a client provides to each of its workers. */
 export interface ClientEnvironment {
   readonly transport: Pick<Transport, "policy" | "subscribe">;
-  /** Returns true for a queue on which no copy may replace a message. */
+  /** Returns true if a queue's messages must keep their position, so no copy may replace one. */
   staysInPlace(queue: string): boolean;
   /** Returns the topic or address that feeds a queue, if it has one. */
   sourceOf?(queue: string): string | undefined;
@@ -32,20 +32,26 @@ export interface ClientEnvironment {
   readonly hub: EventHub;
   readonly router: Router;
   readonly runner: HandlerRunner;
+  /** Yields to the event loop when handlers have kept it busy for too long. */
   readonly slice: TimeSlice;
+  /** Lets one queue at a time isolate messages that may have crashed a worker. */
   readonly isolation: ClientIsolation;
   readonly companion?: CompanionSlot | undefined;
-  /** Warnings that were emitted and are emitted once only. */
+  /** The once-only warnings that have already been emitted. */
   readonly warned: Set<string>;
 }
 
-/** The same with the options, choices and deadlines of one worker. */
+/** The client's dependencies, together with the options and state of one worker. */
 export interface DeliveryEnvironment extends ClientEnvironment, WorkerOptions {
+  /** How the worker behaves on this broker. */
   readonly choices: Choices;
+  /** How the worker behaves for its caller: `run`, `consume`, or a sender that pushes messages. */
   readonly mode: Mode;
   readonly deadlines: Deadlines;
+  /** The number and size of the waiting deliveries. */
   readonly tally: Tally;
+  /** Runs work in the worker's async context, instead of the current message's. */
   readonly inWorkerContext: KeptContext;
-  /** Lets the worker settle, start and receive at the end of this tick. */
+  /** Schedules the worker to settle, start and receive messages at the end of this tick. */
   wake(): void;
 }

@@ -1,5 +1,10 @@
 /**
- * Counts the starts of a rate limit in one process.
+ * Enforces rate limits within one process, by recording when messages start. Each start counts
+ * against its limit for the next `perMs`. Starts are grouped by _name_, which identifies a limit
+ * and, if the limit is per key, the key.
+ *
+ * A start is first _reserved_. The reservation is then counted, or cancelled if the run ends before
+ * the user's code. A batch _holds_ its members' reservations in order to count them together.
  *
  * @module
  */
@@ -7,130 +12,135 @@
 import { BoundedMap } from "../../internal/util/bounded_map.ts";
 import type { RateLimitGrant, RateLimitRequest } from "../api/rate_limit_store.ts";
 
-/** A window has at most about this many entries. A larger limit counts each start a thousandth of its span longer. */
+/**
+ * Approximate maximum number of entries in a window. For a limit with a larger `max`, times are
+ * rounded up so that starts share entries, and a start counts up to a thousandth of `perMs` longer.
+ */
 const MAX_ENTRIES = 1_000;
 
-/** The most keys that are paused at a time. A forgotten one meets its next 429 sooner. */
+/** Maximum number of paused names. A key whose pause is evicted gets its next 429 sooner. */
 const MAX_PAUSES = 10_000;
 
-/** The starts that still count under one name, the oldest first. */
+/** The starts that still count under one name, oldest first. `used` is the sum of their counts. */
 interface Window {
   readonly entries: { readonly endsAtMs: number; count: number }[];
   used: number;
 }
 
-/** A name, and the limit that counts under it. */
-export interface Counted extends Pick<RateLimitRequest, "max" | "perMs"> {
+export interface NamedLimit extends Pick<RateLimitRequest, "max" | "perMs"> {
   readonly name: string;
 }
 
-/** The starts of one name that are neither counted nor given back yet. */
-interface Reserved {
+/** The reservations under one name that are neither counted nor cancelled yet. */
+interface PendingReservations {
   count: number;
-  /** Resolved when one is given back, or the last one is counted. */
+  /** Set by a caller that waits for room. Resolves on a cancellation, or when none is left. */
   decided?: PromiseWithResolvers<void> | undefined;
 }
 
-/** The sliding windows of a client, by name. No span of `perMs` ever has more than `max` starts. */
+/** A client's sliding windows, by name. No period of `perMs` ever has more than `max` starts. */
 export class SlidingWindows {
   readonly #windows: Map<string, Window> = new Map();
-  /** The end of the pause of each name. */
-  readonly #pauses: Map<string, number> = new BoundedMap(MAX_PAUSES);
-  readonly #reserved: Map<string, Reserved> = new Map();
-  readonly #reservations: Map<object, readonly Counted[]> = new Map();
-  /** The number of starts of each name that are taken, and whose span has not begun. */
-  readonly #held: Map<string, number> = new Map();
+  readonly #pausedUntilMs: Map<string, number> = new BoundedMap(MAX_PAUSES);
+  readonly #reservedByName: Map<string, PendingReservations> = new Map();
+  readonly #reservedByOwner: Map<object, readonly NamedLimit[]> = new Map();
+  /** The number of starts under each name that use up room, but whose period has not begun. */
+  readonly #heldByName: Map<string, number> = new Map();
   #sweepAtSize = MAX_ENTRIES;
 
-  /** Reserves one start under each of some names, until {@linkcode SlidingWindows.endReservation}. */
-  reserve(owner: object, names: readonly Counted[]): void {
-    this.#reservations.set(owner, names);
-    for (const { name } of names) {
-      const reserved = this.#reserved.get(name) ?? { count: 0 };
-      this.#reserved.set(name, reserved);
+  /** Reserves one start under each limit, until {@linkcode SlidingWindows.endReservation}. */
+  reserve(owner: object, limits: readonly NamedLimit[]): void {
+    this.#reservedByOwner.set(owner, limits);
+    for (const { name } of limits) {
+      const reserved = this.#reservedByName.get(name) ?? { count: 0 };
+      this.#reservedByName.set(name, reserved);
       reserved.count++;
     }
   }
 
-  /** Counts the reserved starts of an owner at a time, or without a time gives them back. */
+  /** Counts the owner's reserved starts at `atMs`, or cancels them if no time is given. */
   endReservation(owner: object, atMs?: number): void {
-    if (this.#reservations.size === 0) return;
-    const names = this.#unreserve(owner, atMs !== undefined);
-    if (atMs !== undefined) this.#count(names, atMs);
+    if (this.#reservedByOwner.size === 0) return;
+    const limits = this.#unreserve(owner, atMs !== undefined);
+    if (atMs !== undefined) this.#countStarts(limits, atMs);
   }
 
-  /** Takes the reserved starts of an owner for good. They stay in use until a span after the time that the result gets. */
+  /**
+   * Makes the owner's reserved starts final, and returns a function that counts them at a later
+   * time. They use up room from now until `perMs` after that time.
+   */
   hold(owner: object): (atMs: number) => void {
-    const names = this.#unreserve(owner, true);
-    this.#addHeld(names, 1);
+    const limits = this.#unreserve(owner, true);
+    this.#adjustHeld(limits, 1);
     return (atMs) => {
-      this.#addHeld(names, -1);
-      this.#count(names, atMs);
+      this.#adjustHeld(limits, -1);
+      this.#countStarts(limits, atMs);
     };
   }
 
-  #unreserve(owner: object, isUsed: boolean): readonly Counted[] {
-    const names = this.#reservations.get(owner) ?? [];
-    this.#reservations.delete(owner);
-    for (const { name } of names) {
-      const reserved = this.#reserved.get(name)!;
-      if (--reserved.count === 0) this.#reserved.delete(name);
+  #unreserve(owner: object, isUsed: boolean): readonly NamedLimit[] {
+    const limits = this.#reservedByOwner.get(owner) ?? [];
+    this.#reservedByOwner.delete(owner);
+    for (const { name } of limits) {
+      const reserved = this.#reservedByName.get(name)!;
+      // Wake the waiters if a start has become free, or if no reservation is left.
+      if (--reserved.count === 0) this.#reservedByName.delete(name);
       else if (isUsed) continue;
       reserved.decided?.resolve();
       reserved.decided = undefined;
     }
-    return names;
+    return limits;
   }
 
-  /** It asks for no room, because a larger limit of the same name may have used that meanwhile. */
-  #count(names: readonly Counted[], atMs: number): void {
-    for (const one of names) this.#add(this.#windowAt(one.name, atMs), one, 1, atMs);
+  /** Does not check for room, because a larger limit with the same name may have used it up. */
+  #countStarts(limits: readonly NamedLimit[], atMs: number): void {
+    for (const limit of limits) this.#record(this.#prunedWindow(limit.name, atMs), limit, 1, atMs);
   }
 
-  #addHeld(names: readonly Counted[], change: 1 | -1): void {
-    for (const { name } of names) {
-      const count = (this.#held.get(name) ?? 0) + change;
-      if (count === 0) this.#held.delete(name);
-      else this.#held.set(name, count);
+  #adjustHeld(limits: readonly NamedLimit[], change: 1 | -1): void {
+    for (const { name } of limits) {
+      const count = (this.#heldByName.get(name) ?? 0) + change;
+      if (count === 0) this.#heldByName.delete(name);
+      else this.#heldByName.set(name, count);
     }
   }
 
-  /** Returns the open reservations of a name. */
-  reservedOf(name: string): Reserved | undefined {
-    return this.#reserved.size > 0 ? this.#reserved.get(name) : undefined;
+  /** Returns the pending reservations under a name. `take` does not subtract them from its room. */
+  reservedOf(name: string): PendingReservations | undefined {
+    return this.#reservedByName.size > 0 ? this.#reservedByName.get(name) : undefined;
   }
 
-  /** Pauses a name until a time. It never shortens a pause. */
+  /** Pauses a name until `untilMs`. An existing pause is never shortened. */
   pause(name: string, untilMs: number): void {
-    this.#pauses.set(name, Math.max(untilMs, this.#pauses.get(name) ?? untilMs));
+    this.#pausedUntilMs.set(name, Math.max(untilMs, this.#pausedUntilMs.get(name) ?? untilMs));
   }
 
-  /** Returns the time for which a name is still paused, or 0. */
+  /** Returns the remaining time of a name's pause, or 0. Removes a pause that has expired. */
   pausedMs(name: string, nowMs: number): number {
-    const leftMs = (this.#pauses.get(name) ?? nowMs) - nowMs;
-    if (leftMs < 0) this.#pauses.delete(name);
-    return Math.max(0, leftMs);
+    const remainingMs = (this.#pausedUntilMs.get(name) ?? nowMs) - nowMs;
+    if (remainingMs < 0) this.#pausedUntilMs.delete(name);
+    return Math.max(0, remainingMs);
   }
 
-  /** True while a name may be paused. */
+  /** True if any name may be paused. An expired pause counts until `pausedMs` removes it. */
   get hasPauses(): boolean {
-    return this.#pauses.size > 0;
+    return this.#pausedUntilMs.size > 0;
   }
 
-  /** As a store's `take`, at the time `nowMs`. */
+  /** Grants and counts up to `count` starts, as `RateLimitStore.take` does. */
   take(name: string, { count, max, perMs }: RateLimitRequest, nowMs: number): RateLimitGrant {
-    const window = this.#windowAt(name, nowMs);
+    const window = this.#prunedWindow(name, nowMs);
     const { entries } = window;
-    const room = Math.max(0, max - window.used - (this.#held.get(name) ?? 0));
+    const room = Math.max(0, max - window.used - (this.#heldByName.get(name) ?? 0));
     const taken = Math.max(0, Math.min(count, room));
-    if (taken > 0) this.#add(window, { name, max, perMs }, taken, nowMs);
+    if (taken > 0) this.#record(window, { name, max, perMs }, taken, nowMs);
     const left = room - taken;
     const waitMs = entries[0] ? entries[0].endsAtMs - nowMs : perMs;
     return { taken, left, waitMs: left > 0 ? 0 : waitMs };
   }
 
-  /** Returns the window of a name, without the starts that have ended. */
-  #windowAt(name: string, nowMs: number): Window {
+  /** Drops a name's expired starts and returns its window. A new window is not stored yet. */
+  #prunedWindow(name: string, nowMs: number): Window {
     const window = this.#windows.get(name) ?? { entries: [], used: 0 };
     const { entries } = window;
     while (entries.length > 0 && entries[0]!.endsAtMs <= nowMs) {
@@ -139,19 +149,20 @@ export class SlidingWindows {
     return window;
   }
 
-  #add(window: Window, { name, max, perMs }: Counted, count: number, nowMs: number): void {
+  #record(window: Window, { name, max, perMs }: NamedLimit, count: number, nowMs: number): void {
     const { entries } = window;
-    const grainMs = perMs / MAX_ENTRIES;
-    const endsAtMs = perMs + (max > MAX_ENTRIES ? Math.ceil(nowMs / grainMs) * grainMs : nowMs);
+    const resolutionMs = perMs / MAX_ENTRIES;
+    const endsAtMs = perMs +
+      (max > MAX_ENTRIES ? Math.ceil(nowMs / resolutionMs) * resolutionMs : nowMs);
     if (entries.at(-1)?.endsAtMs === endsAtMs) entries.at(-1)!.count += count;
     else entries.push({ endsAtMs, count });
     window.used += count;
     this.#windows.set(name, window);
-    if (this.#windows.size > this.#sweepAtSize) this.#sweep(nowMs);
+    if (this.#windows.size > this.#sweepAtSize) this.#removeIdleWindows(nowMs);
   }
 
-  /** Forgets the keys that have not come for a whole span. */
-  #sweep(nowMs: number): void {
+  /** Removes the windows that have had no start for a whole period. */
+  #removeIdleWindows(nowMs: number): void {
     for (const [name, { entries }] of this.#windows) {
       if ((entries.at(-1)?.endsAtMs ?? nowMs) <= nowMs) this.#windows.delete(name);
     }

@@ -1,63 +1,67 @@
 /**
- * The part of crash isolation that the workers of one client share, because a crash ends them all.
+ * Coordinates crash isolation among the queues of one client, because a crash kills all of them.
+ *
+ * A _suspect_ is a message that may have crashed a worker. Each queue's `Isolation` runs its
+ * suspects apart from other messages, during a _turn_. A crash _convicts_ a suspect if it causes
+ * the suspect to be dead-lettered.
  *
  * @module
  */
 
 import type { Candidate } from "./urgency.ts";
 
-/** A release that dies by itself mostly does so within this many milliseconds. */
-const YOUNG_MS = 5_000;
+/** A faulty release that crashes regardless of its messages usually does so within this time. */
+const STARTUP_PERIOD_MS = 5_000;
 
-/** The isolation of one queue, as the others see it. */
+/** One queue's `Isolation`, as the client's other queues see it. */
 export interface Member {
-  /** True while it has a turn for a run whose crash would convict a message, and no long job. */
+  /** True if a crash in this queue's turn could convict a suspect, and no long job holds it up. */
   readonly haltsOthers: boolean;
-  /** Returns the deliveries whose handlers run. */
+  /** Returns the deliveries whose handlers are running. */
   running(): readonly Candidate[];
-  /** Returns true when it has a suspect that must run before this one, or may be about to receive one. */
+  /** Returns true if this queue has, or may soon receive, a suspect that precedes `suspect`. */
   goesBefore(suspect: Candidate, nowMs: number): boolean;
   wake(): void;
 }
 
-/** Knows the age of a client, and the isolation of each queue. */
+/** The isolation state that all queues of a client share. */
 export class ClientIsolation {
   readonly members: Set<Member> = new Set();
-  /** The members that have a turn. It is usually empty, so that a healthy message pays nothing. */
+  /** The members that are in a turn. Usually empty, which keeps `holds` cheap on the hot path. */
   readonly turns: Set<Member> = new Set();
-  /** The end of the client's first seconds, by `Clock.elapsed`. */
+  /** Until this time (by `Clock.elapsed`), a crash may well be due to a faulty release. */
   readonly youngUntilMs: number;
 
   constructor(nowMs: number) {
-    this.youngUntilMs = nowMs + YOUNG_MS;
+    this.youngUntilMs = nowMs + STARTUP_PERIOD_MS;
   }
 
-  /** Returns true when a queue may start nothing, because a crash would convict the suspect of another. */
+  /** Returns true if `member` must start nothing, as a crash could convict a suspect elsewhere. */
   holds(member: Member): boolean {
     return this.turns.size > 0 && !this.turns.has(member) &&
-      [...this.turns].some((one) => one.haltsOthers);
+      [...this.turns].some((other) => other.haltsOthers);
   }
 
   othersThan(member: Member): Member[] {
-    return [...this.members].filter((one) => one !== member);
+    return [...this.members].filter((other) => other !== member);
   }
 
   /** Returns the running deliveries of the other queues. */
   runningBeside(member: Member): Candidate[] {
-    return this.othersThan(member).flatMap((one) => one.running());
+    return this.othersThan(member).flatMap((other) => other.running());
   }
 
-  /** Returns true while another queue runs a suspect. */
+  /** Returns true while another queue is running a suspect. */
   runsSuspectBeside(member: Member): boolean {
     return this.runningBeside(member).some(({ placement }) => placement.suspect);
   }
 
-  /** Lets the other queues go on after a turn. */
+  /** Removes a member's turn, if it has one, and wakes the other queues. */
   turnEnded(member: Member): void {
     if (this.turns.delete(member)) this.wakeOthers(member);
   }
 
   wakeOthers(member: Member): void {
-    for (const one of this.othersThan(member)) one.wake();
+    for (const other of this.othersThan(member)) other.wake();
   }
 }

@@ -1,5 +1,7 @@
 /**
- * Says how near a suspect is to the dead-letter queue, and which one runs first.
+ * Tells `Isolation` how close a _suspect_ (a message that may have crashed a worker) is to being
+ * dead-lettered, and which suspect to run first. Brokers such as SQS dead-letter a message at a
+ * delivery limit, and a crash uses up one delivery of every message in the worker.
  *
  * @module
  */
@@ -7,10 +9,10 @@
 import type { Delivery } from "../../transports/kit/transport.ts";
 import type { Suspicion } from "./verdict.ts";
 
-/** A suspect with fewer deliveries left does not wait in the worker, where each crash would use one. */
-const SAFE_DELIVERIES = 5;
+/** A suspect with fewer deliveries left must not wait in the worker, where each crash uses one. */
+const MIN_SAFE_DELIVERIES = 5;
 
-/** The fields of an active delivery that isolation reads. */
+/** The fields of `ActiveDelivery` that isolation reads. */
 export interface Candidate {
   readonly delivery: Delivery;
   readonly arrival: number;
@@ -22,29 +24,32 @@ export interface Candidate {
   readonly placement: { readonly suspect?: Suspicion | undefined };
 }
 
-/** Returns true when the crash of any message in its worker could dead-letter it. */
+/** Returns true if one crash, caused by any message, could dead-letter the suspect. */
 export function isUrgent({ placement }: Candidate): boolean {
   return placement.suspect === "urgent";
 }
 
-/** Returns true when a few such crashes could. */
+/** Returns true if a few crashes, caused by any messages, could dead-letter the suspect. */
 export function isExposed(suspect: Candidate): boolean {
-  return isUrgent(suspect) || (suspect.delivery.deliveriesLeft ?? Infinity) < SAFE_DELIVERIES;
+  return isUrgent(suspect) || (suspect.delivery.deliveriesLeft ?? Infinity) < MIN_SAFE_DELIVERIES;
 }
 
-/** Returns true when a crash during the run of this group could dead-letter a message. */
+/** Returns true if a crash while this group runs could dead-letter its only member. */
 export function convicts(group: readonly Candidate[]): boolean {
   return group.length === 1 && group[0]!.placement.suspect !== "suspect";
 }
 
 /**
- * Suspects that cannot be requeued run by ascending id at their last delivery but one. A crash then leaves only higher
- * ids beside its cause. At the last delivery they run by descending id, so the cause comes after all of them.
+ * Orders suspects that cannot be requeued, so that the cause of the crashes takes no healthy
+ * message with it. Those with fewer deliveries left run first; two or more count as equal.
+ *
+ * With one delivery left, suspects run by ascending id, so after a crash only the cause and higher
+ * ids remain. With none left, they run by descending id, so the cause runs after all the others.
  */
 export function byUrgency(a: Candidate, b: Candidate): number {
-  const [left, other] = [a, b].map(({ delivery }) => Math.min(2, delivery.deliveriesLeft ?? 2));
-  if (left !== other || left === 2 || a.message.messageId === b.message.messageId) {
-    return left! - other!;
+  const [left, otherLeft] = [a, b].map(({ delivery }) => Math.min(2, delivery.deliveriesLeft ?? 2));
+  if (left !== otherLeft || left === 2 || a.message.messageId === b.message.messageId) {
+    return left! - otherLeft!;
   }
   return (a.message.messageId < b.message.messageId) === (left === 1) ? -1 : 1;
 }

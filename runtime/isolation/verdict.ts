@@ -1,6 +1,10 @@
 /**
- * Finds the messages that kill their worker. A crash marks all that were in that worker, so a marked message is only
- * a suspect. It is the cause when workers die while it runs alone.
+ * Decides from a delivery's counters whether the message has been crashing workers.
+ *
+ * A crash leaves the same evidence on every message that the worker held, so such a message is only
+ * a _suspect_. It is found to be the _cause_ when workers keep dying while it runs alone. In
+ * `Delivery.crashes`, the first unit stands for all shared crashes, and each further one for a
+ * crash while the message ran alone. `counting.floor` is the broker's count of earlier deliveries.
  *
  * @module
  */
@@ -11,70 +15,77 @@ import type { SettlementPolicy } from "../../transports/kit/policy.ts";
 import type { Delivery } from "../../transports/kit/transport.ts";
 
 /**
- * The `crashes` that convict a message with fewer attempts. So the first run of a suspect is never its last chance,
- * for which each worker of a fleet would have to wait for its long jobs.
+ * The `crashes` needed to blame a message when `maxAttempts` is lower. This keeps a suspect's first
+ * run from being its last chance, before which each worker in a fleet must wait for its long jobs.
  */
-const MIN_CRASHES = 3;
+const MIN_CRASHES_TO_BLAME = 3;
 
-/** Where the broker counts the deliveries that were never settled. */
+/** Where the broker counts unsettled deliveries: in the `body`, `beside` it, or nowhere. */
 export type CrashCount = SettlementPolicy["brokerCount"];
 
 /**
- * How near a suspect is to the dead-letter queue. One more crash of its own takes a `lastChance` there, and the crash
- * of any message in its worker may take an `urgent` one.
+ * How close a suspect is to being dead-lettered. For `lastChance`, one more crash of its own is
+ * enough. For `urgent`, a crash caused by any message in the worker may be enough.
  */
 export type Suspicion = "suspect" | "lastChance" | "urgent";
 
-/** The verdict on a delivery. The `cause` of the crashes meets no handler. */
+/** The verdict on a delivery. A `cause` is not passed to its handler again. */
 export type CrashVerdict = "clear" | Suspicion | "cause";
 
-/** Returns false for a delivery that is `clear` whatever its body says. */
+/** A check that needs no decoding. False means that the verdict is `clear`, whatever the body. */
 export function mayBeSuspect(delivery: Delivery, crashCountSource: CrashCount): boolean {
   return crashCountSource === "body" || (delivery.counting.floor ?? 0) > 0 ||
     (delivery.crashes ?? 0) > 0;
 }
 
 /**
- * Judges a delivery by the transport's evidence of crashes, and by the broker's own count.
+ * Judges a delivery by the transport's evidence of crashes, and by the broker's delivery count.
  *
- * That count also rises with each retry, so it says nothing until it reaches `maxAttempts`, which no retry does. A
- * count that only the body carries, on a broker that does not keep it, is a producer's or another SDK's word: the
- * handler runs once more. Contract: C138, R17.
+ * The broker's count also rises with each retry, so it is no evidence until it reaches
+ * `maxAttempts`, which retries alone never do. A count in the body that the broker does not
+ * maintain was set by a producer or another SDK, so the handler still runs once more.
+ * Contract: C138, R17.
  *
- * @param reconciled Earlier deliveries, both counts combined.
- * @param keepsRecords False when a message that fails for good is dropped. Evidence alone then drops none.
+ * @param reconciled The number of earlier deliveries, from the body's and the broker's counts.
+ * @param keepsFailedMessages False if a message that fails for good is dropped. `crashes` alone
+ *   then never makes a message the `cause`.
  */
 export function crashVerdict(
   { counting, crashes = 0, deliveriesLeft = Infinity }: Delivery,
   crashCountSource: CrashCount,
   reconciled: number,
   maxAttempts: number,
-  keepsRecords: boolean,
+  keepsFailedMessages: boolean,
 ): CrashVerdict {
-  const earlier = saturate(counting.floor ?? 0);
-  const counted = crashCountSource === "body"
+  const earlierDeliveries = saturate(counting.floor ?? 0);
+  const unsettledCount = crashCountSource === "body"
     ? reconciled
     : crashCountSource === "beside"
-    ? earlier
+    ? earlierDeliveries
     : 0;
-  // The first of `crashes` stands for the shared ones. Each later one came while the message ran alone.
-  const crashesLeft = keepsRecords ? Math.max(MIN_CRASHES, maxAttempts) - crashes : Infinity;
-  // Redis records each crash alone, so there a count that shared crashes have raised convicts no message.
-  const isShared = crashCountSource === "body" && crashes === 1;
-  if ((counted > maxAttempts && !isShared) || crashesLeft <= 0) return "cause";
-  // SQS and Service Bus count a retry as they count a crash. The last two deliveries suffice to find the cause.
+  const crashesLeft = keepsFailedMessages
+    ? Math.max(MIN_CRASHES_TO_BLAME, maxAttempts) - crashes
+    : Infinity;
+  // Redis records every crash of a message that runs alone. If there was none, only shared crashes
+  // have raised the count, and those must not get the message dead-lettered.
+  const hasOnlySharedCrashes = crashCountSource === "body" && crashes === 1;
+  if ((unsettledCount > maxAttempts && !hasOnlySharedCrashes) || crashesLeft <= 0) return "cause";
+  // SQS and Service Bus count retries and crashes alike. The last two deliveries are enough to find
+  // the cause.
   const mayBeRetry = crashCountSource === "none" && crashes === 0;
-  // A quorum queue's count is not in `counting`, so there the mark of a suspect shows the earlier deliveries.
+  // The count of a RabbitMQ quorum queue is not in `counting`, so there `crashes` is the sign of
+  // earlier deliveries.
   const isNearLimit = deliveriesLeft <= 1 &&
-    (earlier >= (mayBeRetry ? maxAttempts : 1) || (crashes > 0 && crashCountSource === "beside"));
-  if (isNearLimit || (counted === maxAttempts && !isShared)) return "urgent";
+    (earlierDeliveries >= (mayBeRetry ? maxAttempts : 1) ||
+      (crashes > 0 && crashCountSource === "beside"));
+  if (isNearLimit || (unsettledCount === maxAttempts && !hasOnlySharedCrashes)) return "urgent";
   if (crashes === 0) return "clear";
-  return crashesLeft === 1 || counted >= maxAttempts ? "lastChance" : "suspect";
+  return crashesLeft === 1 || unsettledCount >= maxAttempts ? "lastChance" : "suspect";
 }
 
 /**
- * Returns true when `onFinalFailure` may run for the `cause` of crashes. The hook may crash too, so it runs only at the
- * first delivery with that verdict, and not at the last one that the broker allows.
+ * Returns true if `onFinalFailure` may run for the `cause` of crashes. The hook may crash too, so
+ * it runs only on the first delivery with that verdict, and never on the broker's last delivery.
  */
 export function mayRiskHook(
   delivery: Delivery,
@@ -84,13 +95,14 @@ export function mayRiskHook(
 ): boolean {
   const { counting: { floor = 0 }, crashes = 0, deliveriesLeft } = delivery;
   if (deliveriesLeft === 0) return false;
-  // A quorum queue convicts at a count of its own, and leaves one delivery at the first verdict.
+  // For a quorum queue, the transport finds the cause by its own threshold, and reports a delivery
+  // left only the first time.
   if (crashCountSource === "beside" && crashes > 1 && deliveriesLeft !== undefined) return true;
-  const before = { ...delivery, counting: { floor: floor - 1 }, crashes: crashes - 1 };
-  return crashVerdict(before, crashCountSource, reconciled - 1, maxAttempts, true) !== "cause";
+  const previous = { ...delivery, counting: { floor: floor - 1 }, crashes: crashes - 1 };
+  return crashVerdict(previous, crashCountSource, reconciled - 1, maxAttempts, true) !== "cause";
 }
 
-/** The error of the message that caused the crashes. */
+/** Creates the error with which the `cause` of crashes fails. */
 export function neverSettledError(
   messageId: string,
   queue: string,

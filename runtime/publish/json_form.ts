@@ -1,5 +1,6 @@
 /**
- * Refuses at a publish the data that a definition accepts, but not after JSON has carried it.
+ * Catches data that satisfies its schema when published, but not once a worker reads it from JSON.
+ * A `Date`, for example, arrives as a string. The publisher rejects such data.
  *
  * @module
  */
@@ -10,15 +11,15 @@ import { validateBody } from "../../core/reading.ts";
 import { orUndefined } from "../../core/thrown.ts";
 import { type MessageDefinition, validate } from "../api/message.ts";
 
-/** Deeper data, and so a cycle, counts as changed. */
+/** Data nested more deeply, which includes any cycle, is assumed not to survive JSON. */
 const MAX_DEPTH = 64;
 
-/** Returns true when a worker reads the value as it was given; false is not certain. */
+/** Returns true if a worker would read the value unchanged. False means only that it may not. */
 export function survivesJson(value: unknown): boolean {
-  return orUndefined(() => isJson(value, 0)) ?? false;
+  return orUndefined(() => isPlainJson(value, 0)) ?? false;
 }
 
-function isJson(value: unknown, depth: number): boolean {
+function isPlainJson(value: unknown, depth: number): boolean {
   if (typeof value !== "object") {
     return typeof value === "string" || typeof value === "number" || typeof value === "boolean";
   }
@@ -26,11 +27,12 @@ function isJson(value: unknown, depth: number): boolean {
   const prototype: unknown = Object.getPrototypeOf(value);
   const isPlain = prototype === Object.prototype || prototype === Array.prototype;
   return isPlain && depth < MAX_DEPTH &&
-    Object.values(value).every((member) => isJson(member, depth + 1));
+    Object.values(value).every((member) => isPlainJson(member, depth + 1));
 }
 
 /**
- * Validates the data of an encoded message as a worker will, with or without the handler option `bigint`.
+ * Validates an encoded message's data as a worker will read it. The handler's `bigint` option is
+ * unknown here, so it is enough that the data passes with either setting.
  *
  * @throws {InvalidPayloadError} with the first violation.
  */
@@ -38,27 +40,27 @@ export async function validateJsonForm(
   definition: MessageDefinition<unknown, unknown>,
   body: Uint8Array,
 ): Promise<void> {
-  const asRead = async (bigint: boolean): Promise<unknown> =>
+  const validateAsRead = async (bigint: boolean): Promise<unknown> =>
     await validate(definition, validateBody(body, { bigint }).data);
   try {
-    await asRead(true).catch((error) =>
-      mayHoldLongInteger(body) ? asRead(false) : Promise.reject(error)
+    await validateAsRead(true).catch((error) =>
+      mayHoldLongInteger(body) ? validateAsRead(false) : Promise.reject(error)
     );
   } catch (error) {
     if (!(error instanceof InvalidPayloadError)) throw error;
-    const cure = cureFor(definition.schema["~standard"].vendor);
+    const hint = hintForVendor(definition.schema["~standard"].vendor);
     throw new InvalidPayloadError(
       error.urn,
       error.violation,
-      `${error.message}; a worker gets the data as JSON, which has no Date, bigint, undefined or class${cure}`,
+      `${error.message}; a worker gets the data as JSON, which has no Date, bigint, undefined or class${hint}`,
     );
   }
 }
 
-function cureFor(vendor: string): string {
+function hintForVendor(vendor: string): string {
   if (vendor === "zod") {
     return "; write z.coerce.date() for a date, and z.coerce.bigint() for a bigint";
   }
-  const pipe = vendor === "valibot" ? ", as with v.pipe(v.string(), v.toDate())" : "";
-  return `; publish a string, and let the schema convert it${pipe}`;
+  const example = vendor === "valibot" ? ", as with v.pipe(v.string(), v.toDate())" : "";
+  return `; publish a string, and let the schema convert it${example}`;
 }

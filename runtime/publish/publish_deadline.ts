@@ -1,5 +1,11 @@
 /**
- * The deadline of a publish.
+ * Enforces the timeout and the abort signal of one publish call, in two steps:
+ *
+ * 1. Shortly before the timeout, or when the caller aborts, the publish is _called off_. Nothing
+ *    more is sent, but the transport gets a grace period to report whether a message went out.
+ * 2. When the grace period is over, the publish _gives up_. Unanswered sends reject as uncertain.
+ *
+ * Closing the client takes both steps immediately.
  *
  * @module
  */
@@ -10,36 +16,29 @@ import type { Deadline, Deadlines } from "../../internal/util/deadlines.ts";
 import { promiseOf } from "../../internal/util/time_outs.ts";
 import { isCancelled } from "./publish_errors.ts";
 
-/**
- * The part of the timeout in which the transport may report the result of an aborted publish; at
- * most a second.
- */
-const ANSWER_SHARE = 0.1;
-const MAX_ANSWER_MS = 1_000;
+/** The grace period takes this share of the timeout, up to `MAX_GRACE_MS`. */
+const GRACE_SHARE = 0.1;
+const MAX_GRACE_MS = 1_000;
 
-/**
- * The time a publish may take. It is aborted a tenth of the timeout, at most a second, before that
- * ends, so that the transport can still report whether it was sent; at the end no caller waits any
- * more.
- */
+/** The deadline of one publish call, from its start until `end`. */
 export class PublishWait {
-  /** True once a message has come to the sending, which then reports its failure. */
+  /** True once a message has reached the send stage, which reports its own failures. */
   hasReachedSending = false;
-  /** When the publish began, in milliseconds of `Clock.elapsed`. */
-  readonly #sinceMs: number;
+  /** By `Clock.elapsed`. */
+  readonly #startedAtMs: number;
   readonly #clock: Clock;
   readonly #deadlines: Deadlines;
   readonly #timeoutMs: number;
-  readonly #signal: AbortSignal | undefined;
-  readonly #calledOff: AbortController = new AbortController();
-  /** Called at the abort. A listener on the signal would cost each publish far more. */
-  readonly #onAbort: (() => void)[] = [];
-  /** The end of the waits for an answer. */
-  readonly #answers: (() => void)[] = [];
-  /** One at a time, since nearly every publish ends before the first. */
-  #next: Deadline;
-  #closed = false;
-  #givenUp = false;
+  readonly #callerSignal: AbortSignal | undefined;
+  readonly #controller: AbortController = new AbortController();
+  /** Plain callbacks, because a listener on the signal would cost each publish far more. */
+  readonly #onCallOff: (() => void)[] = [];
+  /** For each send, a function that rejects it as uncertain. */
+  readonly #onGiveUp: (() => void)[] = [];
+  /** Only the next step is scheduled, because nearly every publish finishes before the first. */
+  #nextDeadline: Deadline;
+  #isClientClosed = false;
+  #hasGivenUp = false;
 
   constructor(
     clock: Clock,
@@ -47,97 +46,102 @@ export class PublishWait {
     timeoutMs: number,
     signal: AbortSignal | undefined,
   ) {
-    this.#sinceMs = clock.elapsed();
+    this.#startedAtMs = clock.elapsed();
     this.#clock = clock;
     this.#deadlines = deadlines;
     this.#timeoutMs = timeoutMs;
-    this.#signal = signal;
-    const answerMs = Math.min(MAX_ANSWER_MS, timeoutMs * ANSWER_SHARE);
-    this.#next = deadlines.at(this.#sinceMs + timeoutMs - answerMs, this.#callOff);
+    this.#callerSignal = signal;
+    const graceMs = Math.min(MAX_GRACE_MS, timeoutMs * GRACE_SHARE);
+    this.#nextDeadline = deadlines.at(this.#startedAtMs + timeoutMs - graceMs, this.#callOff);
     signal?.addEventListener("abort", this.#callOff, { once: true });
     if (signal?.aborted) this.#callOff();
   }
 
-  /** Aborted when nothing more is to be sent. */
+  /** Aborts when nothing more may be sent. */
   get calledOff(): AbortSignal {
-    return this.#calledOff.signal;
+    return this.#controller.signal;
   }
 
   /** True when the caller has cancelled the publish. */
   get isCancelled(): boolean {
-    return isCancelled(this.#signal);
+    return isCancelled(this.#callerSignal);
   }
 
-  /** Calls back when the publish is aborted, or at once if it is already. */
-  whenCalledOff(call: () => void): void {
-    if (this.calledOff.aborted) call();
-    else this.#onAbort.push(call);
+  /** Calls back when the publish is called off, or immediately if it already is. */
+  whenCalledOff(callback: () => void): void {
+    if (this.calledOff.aborted) callback();
+    else this.#onCallOff.push(callback);
   }
 
-  /** Runs the work before the sending, at most until the publish is aborted. */
-  before<T>(call: () => Promise<T>, queue: string): Promise<T> {
+  /** Runs work that precedes the send. Rejects if the publish is called off first. */
+  before<T>(work: () => Promise<T>, queue: string): Promise<T> {
     return new Promise((resolve, reject) => {
-      promiseOf(call).then(resolve, reject);
-      // An abort wins over a result that is ready too, so that nothing is sent after it.
+      promiseOf(work).then(resolve, reject);
+      // An abort wins even over a result that is ready, so that nothing is sent afterwards.
       this.whenCalledOff(() => reject(this.notSent(queue)));
     });
   }
 
-  /** Runs the sending, at most until the end of the timeout. */
-  sending<T>(call: () => Promise<T>, queue: string): Promise<T> {
-    const unconfirmed = (): Error =>
-      new PublishUncertainError(`Cannot confirm a publish to '${queue}': ${this.#why()}`);
+  /** Runs the send. Rejects with a `PublishUncertainError` if the publish gives up first. */
+  sending<T>(send: () => Promise<T>, queue: string): Promise<T> {
+    const uncertainError = (): Error =>
+      new PublishUncertainError(`Cannot confirm a publish to '${queue}': ${this.#describeCause()}`);
     return new Promise((resolve, reject) => {
-      const end = (): void => reject(unconfirmed());
-      promiseOf(call).then(resolve, reject);
-      if (this.#givenUp) end();
-      else this.#answers.push(end);
+      const rejectAsUncertain = (): void => reject(uncertainError());
+      promiseOf(send).then(resolve, reject);
+      if (this.#hasGivenUp) rejectAsUncertain();
+      else this.#onGiveUp.push(rejectAsUncertain);
     });
   }
 
-  /** The error of a publish that was aborted before it was sent. */
+  /** Creates the error for a publish that was called off before it was sent. */
   notSent(queue: string): Error {
-    const { aborted, reason } = this.#signal ?? {};
+    const { aborted, reason } = this.#callerSignal ?? {};
     const cause = aborted ? { cause: reason as unknown } : undefined;
-    const message = `Cannot publish to '${queue}': ${this.#why()}`;
+    const message = `Cannot publish to '${queue}': ${this.#describeCause()}`;
     return new BabelQueueError("publish_failed", message, cause);
   }
 
-  /** Ends the wait because the client closes. */
+  /** Calls off the publish with no grace period, because the client is closing. */
   close(): void {
-    this.#closed = true;
+    this.#isClientClosed = true;
     this.#abort();
     this.#giveUp();
   }
 
-  /** Takes the deadline and the listener back. */
+  /** Removes the timer and the abort listener once the publish has finished. */
   end(): void {
-    this.#deadlines.remove(this.#next);
-    this.#signal?.removeEventListener("abort", this.#callOff);
+    this.#deadlines.remove(this.#nextDeadline);
+    this.#callerSignal?.removeEventListener("abort", this.#callOff);
   }
 
   #abort(): void {
-    for (const call of this.#onAbort.splice(0)) call();
-    this.#calledOff.abort();
+    for (const callback of this.#onCallOff.splice(0)) callback();
+    this.#controller.abort();
   }
 
   #giveUp(): void {
-    this.#givenUp = true;
-    for (const end of this.#answers.splice(0)) end();
+    this.#hasGivenUp = true;
+    for (const callback of this.#onGiveUp.splice(0)) callback();
   }
 
-  #why(): string {
-    if (this.#signal?.aborted) return "the publish was cancelled";
-    if (this.#closed) return "the client was closed meanwhile, since the publish was not awaited";
+  #describeCause(): string {
+    if (this.#callerSignal?.aborted) return "the publish was cancelled";
+    if (this.#isClientClosed) {
+      return "the client was closed meanwhile, since the publish was not awaited";
+    }
     return `no confirmation within ${this.#timeoutMs} ms`;
   }
 
-  /** The transport has a second at most, and no longer than the publish, to report the result. */
+  /** Aborts the publish and starts the grace period, which never outlasts the timeout. */
   #callOff = (): void => {
     this.#abort();
-    this.#deadlines.remove(this.#next);
-    const answerByMs = this.#clock.elapsed() + MAX_ANSWER_MS;
-    const endsAtMs = this.#sinceMs + this.#timeoutMs;
-    this.#next = this.#deadlines.at(Math.min(answerByMs, endsAtMs), () => this.#giveUp());
+    this.#deadlines.remove(this.#nextDeadline);
+    const graceEndsAtMs = this.#clock.elapsed() + MAX_GRACE_MS;
+    const timeoutAtMs = this.#startedAtMs + this.#timeoutMs;
+    this.#nextDeadline = this.#deadlines.at(
+      Math.min(graceEndsAtMs, timeoutAtMs),
+      () => this.#giveUp(),
+    );
   };
 }

@@ -1,5 +1,5 @@
 /**
- * The errors that a publish throws, and the event that reports them.
+ * Creates the errors that a publish throws, and emits the `publishFailed` event for them.
  *
  * @module
  */
@@ -10,8 +10,8 @@ import { permissionError } from "../../internal/util/permission.ts";
 import type { PublishOutcome } from "../../transports/kit/transport.ts";
 import type { BabelQueueEvent } from "../api/events.ts";
 
-/** The codes that blame one message, and not the whole call. */
-const ITEM_REFUSALS: readonly ErrorCode[] = [
+/** Error codes that concern a single message rather than the whole call. */
+const PER_MESSAGE_CODES: readonly ErrorCode[] = [
   "envelope_key",
   "invalid_data",
   "invalid_envelope",
@@ -19,43 +19,45 @@ const ITEM_REFUSALS: readonly ErrorCode[] = [
   "unsupported",
 ];
 
-/** The codes of a failure that is not the caller's mistake. */
-const FAILURES: readonly unknown[] = [
+/** Error codes of failures that are not the caller's mistake. Only these emit an event. */
+const REPORTED_CODES: readonly unknown[] = [
   "connection",
   "dependency",
   "publish_failed",
   "publish_uncertain",
 ];
 
-/** Adds the index of the item to the message of its refusal. Class, code and fields stay. */
-export function namingItem(index: number, list: string = "items"): (error: unknown) => never {
+/**
+ * Returns a `catch` handler that rethrows its error. If the error concerns a single message, its
+ * text gains that message's position, such as "(items[2])". Its class, code and fields stay.
+ */
+export function namingItem(index: number, listName: string = "items"): (error: unknown) => never {
   return (error) => {
-    if (isA(error, BabelQueueError) && ITEM_REFUSALS.includes(error.code)) {
+    if (isA(error, BabelQueueError) && PER_MESSAGE_CODES.includes(error.code)) {
       const { message, stack = "" } = error;
-      error.message = `${message} (${list}[${index}])`;
+      error.message = `${message} (${listName}[${index}])`;
       error.stack = stack.replace(message, () => error.message);
     }
     throw error;
   };
 }
 
-/** Wraps a foreign error as `publish_failed`; an error of this library stays. */
+/** Wraps an error as `publish_failed` or a permission error, unless it is from this library. */
 export function asPublishError(error: unknown, queue: string): Error {
   if (isA(error, BabelQueueError)) return error;
-  const refused = permissionError(`publish to '${queue}'`, error);
-  if (refused !== undefined) return refused;
+  const denied = permissionError(`publish to '${queue}'`, error);
+  if (denied !== undefined) return denied;
   const { message } = asError(error);
   return new BabelQueueError("publish_failed", `Cannot publish to '${queue}': ${message}`, {
     cause: error,
   });
 }
 
-/** Throws the error of an outcome that is not confirmed. */
 export function throwUnlessConfirmed(outcome: PublishOutcome, queue: string): void {
   if (outcome.status !== "confirmed") throw unconfirmedError(outcome, queue);
 }
 
-/** Returns the error of a failed or uncertain outcome. */
+/** Returns the error that the caller sees for a failed or uncertain outcome. */
 export function unconfirmedError(
   { status, error }: Exclude<PublishOutcome, { status: "confirmed" }>,
   queue: string,
@@ -67,12 +69,12 @@ export function unconfirmedError(
   });
 }
 
-/** Returns true when the caller has cancelled a publish. A signal that is a timeout does not count. */
+/** Returns true if the caller has cancelled a publish. An abort by a timeout does not count. */
 export function isCancelled(signal: AbortSignal | undefined): boolean {
   return signal?.aborted === true && !typeNameOf(signal.reason).endsWith("TimeoutError");
 }
 
-/** Emits `publishFailed` for the outcomes that are not confirmed, except for the caller's mistakes. */
+/** Emits one `publishFailed` for all unconfirmed outcomes, except for the caller's mistakes. */
 export function reportFailures(
   client: { emit(event: BabelQueueEvent): void },
   queue: string,
@@ -82,16 +84,20 @@ export function reportFailures(
   let count = 0;
   for (const outcome of outcomes) {
     if (outcome.status === "confirmed") continue;
-    const one = unconfirmedError(outcome, queue);
-    if (!FAILURES.includes(codeOf(one))) continue;
-    error ??= one;
+    const outcomeError = unconfirmedError(outcome, queue);
+    if (!REPORTED_CODES.includes(codeOf(outcomeError))) continue;
+    error ??= outcomeError;
     count++;
   }
-  // The caller has the error, and a timer has its warning, so the console stays quiet.
+  // The level `info` keeps this off the console. The caller already gets the error, and a delayed
+  // message that fails to publish has its own warning.
   if (error) client.emit({ level: "info", type: "publishFailed", queue, count, error });
 }
 
-/** As {@linkcode reportFailures}, for what a plugin or a store threw. A foreign error may refuse the message, so it has no event. */
+/**
+ * Like {@linkcode reportFailures}, for an error that a plugin or a store threw. An error that is
+ * not from this library may be a deliberate rejection of the message, so it emits no event.
+ */
 export function reportThrown(
   client: Parameters<typeof reportFailures>[0],
   queue: string,

@@ -1,6 +1,8 @@
 /**
- * The way of messages through the plugins to the broker: each message passes on its own, and nothing is
- * sent before every message of the call has passed.
+ * Runs the messages of one publish call through the plugins, for `Publisher`.
+ *
+ * Each message goes through the plugin chain separately, and then waits at a `Barrier`. When all
+ * have arrived, they are sent together. If a plugin rejects one before that, none is sent.
  *
  * @module
  */
@@ -26,7 +28,7 @@ import type { NotPortable } from "../../core/portable.ts";
 import type { Publishable } from "../delivery/companion_link.ts";
 import type { Outgoing } from "../../transports/kit/transport.ts";
 
-/** One check for each member that a plugin may change. */
+/** Validates each field that a plugin may change. */
 const CHANGE_CHECKS = {
   queue: PUBLISH_CHECKS.queue,
   traceId: PUBLISH_CHECKS.traceId,
@@ -37,7 +39,7 @@ const CHANGE_CHECKS = {
   data: anything,
 };
 
-/** A plugin that stands around publishes. */
+/** A plugin that has a `publish` middleware. */
 export type PublishPlugin = Plugin & Required<Pick<Plugin, "publish">>;
 
 /** A message that is ready to be sent. */
@@ -47,40 +49,40 @@ export interface Prepared {
   readonly id: string;
 }
 
-/** A message as it was encoded in the call that publishes it. */
+/** A newly encoded message, with the inputs needed to encode it again. */
 export interface Encoded extends Prepared {
   readonly urn: string;
   readonly traceId: string;
   /** `meta.created_at`. */
   readonly createdAtMs: number;
   readonly options: MessageOptions;
-  /** As {@linkcode PublishContext.unsent}. */
+  /** See {@linkcode PublishContext.unsent}. */
   isUnsent?: boolean;
-  /** Absent for a message that is published by its URN. */
+  /** Absent if the message is published by its URN rather than by a definition. */
   origin?: PublishOrigin;
 }
 
 const NO_HEADERS: Readonly<Record<string, string>> = Object.freeze(Object.create(null));
 const NO_META: Readonly<Record<string, unknown>> = Object.freeze({});
 
-/** The {@linkcode PublishContext} of one message. */
+/** The {@linkcode PublishContext} that a plugin sees: a message plus the changes made so far. */
 export class PublishMessage implements PublishContext {
   readonly signal: AbortSignal;
   readonly #encoded: Encoded;
-  readonly #changed: PublishChange;
-  /** Shared by all contexts of the message, since a plugin may have changed it in place. */
-  readonly #own: { data?: JsonObject };
+  readonly #changes: PublishChange;
+  /** Decoded on first use. All contexts of a message share it, as a plugin may mutate it. */
+  readonly #decoded: { data?: JsonObject };
 
   constructor(
     encoded: Encoded,
     signal: AbortSignal,
-    changed: PublishChange = {},
-    own: { data?: JsonObject } = {},
+    changes: PublishChange = {},
+    decoded: { data?: JsonObject } = {},
   ) {
     this.#encoded = encoded;
     this.signal = signal;
-    this.#changed = changed;
-    this.#own = own;
+    this.#changes = changes;
+    this.#decoded = decoded;
   }
 
   get urn(): string {
@@ -90,22 +92,22 @@ export class PublishMessage implements PublishContext {
     return this.#encoded.id;
   }
   get queue(): string {
-    return this.#changed.queue ?? this.#encoded.queue;
+    return this.#changes.queue ?? this.#encoded.queue;
   }
   get traceId(): string {
-    return this.#changed.traceId ?? this.#encoded.traceId;
+    return this.#changes.traceId ?? this.#encoded.traceId;
   }
   get meta(): Readonly<Record<string, unknown>> {
-    return this.#changed.meta ?? this.#encoded.options.meta ?? NO_META;
+    return this.#changes.meta ?? this.#encoded.options.meta ?? NO_META;
   }
   get headers(): Readonly<Record<string, string>> {
-    return this.#changed.headers ?? this.#encoded.outgoing.headers ?? NO_HEADERS;
+    return this.#changes.headers ?? this.#encoded.outgoing.headers ?? NO_HEADERS;
   }
   get key(): string | Uint8Array | null | undefined {
-    return "key" in this.#changed ? this.#changed.key : this.#encoded.outgoing.key;
+    return "key" in this.#changes ? this.#changes.key : this.#encoded.outgoing.key;
   }
   get delayMs(): number {
-    return this.#changed.delayMs ?? this.#encoded.outgoing.delayMs ?? 0;
+    return this.#changes.delayMs ?? this.#encoded.outgoing.delayMs ?? 0;
   }
   get unsent(): boolean {
     return this.#encoded.isUnsent === true;
@@ -115,33 +117,33 @@ export class PublishMessage implements PublishContext {
     return this.#encoded.origin;
   }
   get data(): JsonObject {
-    return this.#changed.data ?? (this.#own.data ??= payloadOf(this.#encoded));
+    return this.#changes.data ?? (this.#decoded.data ??= decodePayload(this.#encoded));
   }
 
-  /** The same message with changes. */
-  with(changed: PublishChange = {}): PublishMessage {
-    const checked = checkOptions(changed, CHANGE_CHECKS);
-    const all = { ...this.#changed, ...checked };
-    return new PublishMessage(this.#encoded, this.signal, all, this.#own);
+  /** Returns a new context for the same message, with further changes applied. */
+  with(changes: PublishChange = {}): PublishMessage {
+    const checked = checkOptions(changes, CHANGE_CHECKS);
+    const merged = { ...this.#changes, ...checked };
+    return new PublishMessage(this.#encoded, this.signal, merged, this.#decoded);
   }
 
   /**
-   * The message as the plugins left it. It is encoded again, with the same ids and time, when one of them
-   * changed the body, or has looked at the data and may have changed it in place.
+   * Returns the message as the plugins left it. It is encoded again, with the same ids and time, if
+   * a plugin changed the body, or read `data` and so may have mutated it.
    *
-   * @param outgoing Makes what a transport is given.
+   * @param createOutgoing Builds the object that is passed to the transport.
    */
   toPrepared(
-    outgoing: (queue: string, body: Uint8Array, options: MessageOptions) => Outgoing,
+    createOutgoing: (queue: string, body: Uint8Array, options: MessageOptions) => Outgoing,
     notPortable: NotPortable,
   ): Prepared {
     const { key, delayMs, headers, meta, queue, traceId } = this;
-    const { id, urn, createdAtMs, outgoing: first } = this.#encoded;
-    const { data } = this.#own;
-    const changed = data !== undefined ||
-      BODY.some((name) => (this.#changed as Record<string, unknown>)[name] !== undefined);
-    const kept = changed ? undefined : withTraceId(this.#encoded, traceId);
-    const body = kept ?? encodeNew(urn, this.data, {
+    const { id, urn, createdAtMs, outgoing: original } = this.#encoded;
+    const { data } = this.#decoded;
+    const mustReencode = data !== undefined ||
+      BODY_FIELDS.some((name) => (this.#changes as Record<string, unknown>)[name] !== undefined);
+    const reusedBody = mustReencode ? undefined : withTraceId(this.#encoded, traceId);
+    const body = reusedBody ?? encodeNew(urn, this.data, {
       queue,
       nowMs: createdAtMs,
       traceId,
@@ -154,60 +156,64 @@ export class PublishMessage implements PublishContext {
       ...(headers === NO_HEADERS ? {} : { headers }),
       ...(key === undefined ? {} : { key }),
     };
-    const { cancelId, dueAtMs } = first;
-    const timed = {
+    const { cancelId, dueAtMs } = original;
+    // Keep the absolute due time only if no plugin has changed the delay.
+    const timerFields = {
       ...(cancelId !== undefined && { cancelId }),
-      ...(dueAtMs !== undefined && this.#changed.delayMs === undefined && { dueAtMs }),
+      ...(dueAtMs !== undefined && this.#changes.delayMs === undefined && { dueAtMs }),
     };
     return {
       queue,
       id,
-      outgoing: { ...outgoing(queue, body, options), canonical: true, ...timed },
+      outgoing: { ...createOutgoing(queue, body, options), canonical: true, ...timerFields },
     };
   }
 }
 
-/** A copy of the payload, from the bytes: whatever the caller changes meanwhile stays outside. */
-function payloadOf({ outgoing }: Encoded): JsonObject {
+/** Decodes a copy of the payload, so that the caller's later changes to its object are not seen. */
+function decodePayload({ outgoing }: Encoded): JsonObject {
   return validateBody(outgoing.body, { bigint: true }).data as JsonObject;
 }
 
-/** A trace id that JSON writes as it is, with the length of a UUID. */
-const PLAIN_ID = /^[0-9a-f-]{36}$/;
+/** Matches a trace id that has the length of a UUID and needs no escaping in JSON. */
+const UUID_LIKE = /^[0-9a-f-]{36}$/;
 
 /**
- * The body with a trace id; undefined when it must be encoded again. Tracing replaces the UUID of nearly every
- * message, which needs no look at the data.
+ * Returns the body with a new trace id, or undefined if it must be encoded again. Tracing replaces
+ * the UUID of nearly every message, so this overwrites the id's bytes without decoding the data.
  */
-function withTraceId({ outgoing, urn, traceId }: Encoded, next: string): Uint8Array | undefined {
-  if (next === traceId) return outgoing.body;
-  if (!PLAIN_ID.test(traceId) || !PLAIN_ID.test(next)) return undefined;
+function withTraceId(
+  { outgoing, urn, traceId }: Encoded,
+  newTraceId: string,
+): Uint8Array | undefined {
+  if (newTraceId === traceId) return outgoing.body;
+  if (!UUID_LIKE.test(traceId) || !UUID_LIKE.test(newTraceId)) return undefined;
   const body = outgoing.body.slice();
-  body.set(encodeUtf8(headOf(urn) + next));
+  body.set(encodeUtf8(headOf(urn) + newTraceId));
   return body;
 }
 
-/** Shows a payload to every check, as it was encoded. */
+/** Runs the plugins' checks on the payload, as decoded from the body. */
 export async function checkPayload(
   checks: readonly PayloadCheck[],
   encoded: Encoded,
 ): Promise<void> {
-  const data = payloadOf(encoded);
+  const data = decodePayload(encoded);
   for (const check of checks) await check(trimAscii(encoded.urn), data);
 }
 
-/** The members of a change that stand in the body, beside the trace id. */
-const BODY: readonly (keyof PublishChange)[] = ["data", "meta", "queue"];
+/** The changeable fields that are part of the body, other than the trace id. */
+const BODY_FIELDS: readonly (keyof PublishChange)[] = ["data", "meta", "queue"];
 
 /**
  * Publishes messages through plugins.
  *
- * @param plugins The plugins, the first one outermost.
- * @param messages The messages.
- * @param prepare Makes of a message what is sent; throws when it cannot be sent.
- * @param send Sends all that arrived, in their order, and says what became of each. Called once, or never.
- * @returns What became of each message, by the plugins' word.
- * @throws what the first plugin threw before its message could be sent; nothing was sent then.
+ * @param plugins The plugins, outermost first.
+ * @param prepare Converts a message for sending. Throws if it cannot be sent.
+ * @param send Sends the messages that passed the plugins, in their original order, and returns a
+ *   result for each. Called at most once.
+ * @returns Each message's result, as the plugins reported it.
+ * @throws the first error thrown before a message reached the barrier. Nothing is sent then.
  */
 export async function publishAll(
   plugins: readonly PublishPlugin[],
@@ -217,14 +223,15 @@ export async function publishAll(
 ): Promise<readonly PublishResult[]> {
   const layers = plugins.map((plugin) => plugin.publish.bind(plugin));
   const barrier = new Barrier(messages.length, send);
-  const ways = messages.map(async (message, index): Promise<PublishResult> => {
+  const pendingResults = messages.map(async (message, index): Promise<PublishResult> => {
     try {
       const id = await runLayers(
         layers,
         message,
-        (at, changed: PublishChange) => at.with(changed),
-        (last) => barrier.pass(index, prepare(last)),
+        (context, changed: PublishChange) => context.with(changed),
+        (context) => barrier.pass(index, prepare(context)),
       );
+      // A returned function most likely means that a plugin wrote `next` instead of `next()`.
       if (typeof id === "function" && barrier.awaits(index)) {
         const text = `Cannot publish '${message.urn}': a plugin returned 'next' without calling it`;
         throw new BabelQueueError("invalid_option", text);
@@ -237,55 +244,60 @@ export async function publishAll(
       return { id: message.messageId, status, error: asError(error) };
     }
   });
-  const results = await Promise.all(ways);
+  const results = await Promise.all(pendingResults);
   barrier.throwRefusal();
   return results;
 }
 
-/** Lets messages through when all have come, or none when one is refused. */
+/**
+ * Holds messages back until every one has arrived or been skipped, and then sends the arrivals. If
+ * one is refused first, nothing is sent. A message is identified by its index in the call.
+ */
 class Barrier {
   readonly #send: (prepared: readonly Prepared[]) => Promise<readonly PublishResult[]>;
   readonly #arrived: Map<number, Prepared> = new Map();
-  readonly #open: Set<number>;
-  readonly #sent: PromiseWithResolvers<ReadonlyMap<number, PublishResult>> = Promise
+  /** The messages that have neither arrived nor been skipped. */
+  readonly #awaited: Set<number>;
+  readonly #results: PromiseWithResolvers<ReadonlyMap<number, PublishResult>> = Promise
     .withResolvers();
-  #refused = false;
+  #isRefused = false;
   #refusal: unknown;
 
   constructor(
     count: number,
     send: (prepared: readonly Prepared[]) => Promise<readonly PublishResult[]>,
   ) {
-    this.#open = new Set(Array(count).keys());
+    this.#awaited = new Set(Array(count).keys());
     this.#send = send;
-    this.#sent.promise.catch(() => {});
+    // A refusal rejects this promise even if no message is waiting on it.
+    this.#results.promise.catch(() => {});
   }
 
-  /** Waits for the others and for the broker. */
+  /** Waits for the other messages and then for the send. Returns the id, or throws the failure. */
   async pass(index: number, prepared: Prepared): Promise<string> {
     this.#arrived.set(index, prepared);
-    this.#close(index);
-    const result = (await this.#sent.promise).get(index)!;
+    this.#checkOff(index);
+    const result = (await this.#results.promise).get(index)!;
     if (result.status === "confirmed") return result.id;
     throw result.error;
   }
 
   /** Returns true until a message has arrived or was skipped. */
   awaits(index: number): boolean {
-    return this.#open.has(index);
+    return this.#awaited.has(index);
   }
 
-  /** A plugin ended without going on: its message is not sent. */
+  /** Stops waiting for a message whose plugins have returned. No effect if it has arrived. */
   skip(index: number): void {
-    this.#close(index);
+    this.#checkOff(index);
   }
 
-  /** A message failed. When nothing is sent yet, nothing will be. */
+  /** Fails the whole call if this message had not arrived yet. Only the first error is kept. */
   refuse(index: number, error: unknown): void {
-    if (!this.#open.has(index) || this.#refused) return;
-    this.#refused = true;
+    if (!this.#awaited.has(index) || this.#isRefused) return;
+    this.#isRefused = true;
     this.#refusal = error;
-    this.#sent.reject(
+    this.#results.reject(
       new BabelQueueError(
         "publish_failed",
         `Cannot publish: another message of the same call was refused: ${messageOf(error)}`,
@@ -295,16 +307,17 @@ class Barrier {
   }
 
   throwRefusal(): void {
-    if (this.#refused) throw this.#refusal;
+    if (this.#isRefused) throw this.#refusal;
   }
 
-  #close(index: number): void {
-    if (!this.#open.delete(index) || this.#open.size > 0 || this.#refused) return;
+  /** Stops waiting for one message, and sends the arrivals if it was the last. */
+  #checkOff(index: number): void {
+    if (!this.#awaited.delete(index) || this.#awaited.size > 0 || this.#isRefused) return;
     const indexes = [...this.#arrived.keys()].sort((a, b) => a - b);
-    const all = indexes.map((at) => this.#arrived.get(at)!);
-    const sending = all.length === 0 ? Promise.resolve([]) : this.#send(all);
-    this.#sent.resolve(
-      sending.then((results) => new Map(indexes.map((at, place) => [at, results[place]!]))),
+    const batch = indexes.map((i) => this.#arrived.get(i)!);
+    const sending = batch.length === 0 ? Promise.resolve([]) : this.#send(batch);
+    this.#results.resolve(
+      sending.then((results) => new Map(indexes.map((i, position) => [i, results[position]!]))),
     );
   }
 }

@@ -2,14 +2,14 @@
  * Publishes the messages of one client. A publish has three stages:
  *
  * 1. _Prepare_: encode the envelope, and validate the data against its schema.
- * 2. Pass the plugins, which may change the message.
+ * 2. Run the plugins, which may change the message.
  * 3. _Send_: connect if necessary, call the transport, and await the broker's confirmation. If the
  *    client has a _companion_, a store for delayed and cancelable messages, the call goes through
  *    it.
  *
- * Three types hold a message on that way. A `Publishable` is what is sent: the body, key, headers
- * and delay. `Prepared` adds the queue and the id. `Encoded` further adds what is needed to encode
- * it again after a plugin's change.
+ * Three types represent a message. A `Publishable` is what is sent: the body, key, headers and
+ * delay. `Prepared` adds the queue and the id. `Encoded` further adds what is needed to encode the
+ * message again after a plugin's change.
  *
  * Each call has one `PublishWait`, its deadline for all stages. The publish is _called off_ when
  * time is nearly up, when the client closes, or when the caller _cancels_ it with a signal. Nothing
@@ -73,11 +73,11 @@ const ITEM_CHECKS = { ...PUBLISH_CHECKS, message: anything, data: anything };
 
 const DEFAULT_TIMEOUT_MS = 30_000;
 
-/** The longest wait of a close for the publishes under way, in milliseconds. */
-const MAX_FINISH_MS = 5_000;
+/** How long a closing client waits, at most, for the publishes in progress. */
+const MAX_CLOSE_WAIT_MS = 5_000;
 
 /**
- * Takes a message in place of the transport, as an outbox does. It answers with:
+ * Stores a message instead of sending it, as an outbox does. It resolves to:
  *
  * - nothing, when it has stored the message;
  * - "send", to have the message sent to the broker as usual;
@@ -97,63 +97,64 @@ export interface PublisherEnvironment {
   readonly companion: CompanionSlot | undefined;
 }
 
-/** Publishes, within a deadline, on a connection that it opens when needed. */
+/** Publishes a client's messages, and opens the connection when it is first needed. */
 export class Publisher {
   readonly #env: PublisherEnvironment;
-  readonly #urnAndQueueJson: EncodeMemo = new EncodeMemo();
+  readonly #encodeMemo: EncodeMemo = new EncodeMemo();
   /** The deadline of each publish in progress. */
-  readonly #underWay: Set<PublishWait> = new Set();
+  readonly #inProgress: Set<PublishWait> = new Set();
   /**
-   * Set during a close: the publishes that `finish` awaits. Later ones are not added, or a busy
-   * publisher would never let it end.
+   * Set once the client is closing: the publishes that `finish` awaits. Later ones are not added,
+   * or a busy publisher would never finish.
    */
   #finishing: { readonly awaited: Set<PublishWait>; resolve(): void } | undefined;
-  /** Replaced as a whole when one is added, so that a publish in progress keeps its list. */
-  #plugins: readonly PublishPlugin[] = [];
-  /** The plugins' checks of a payload, replaced in the same way. */
-  #checks: readonly PayloadCheck[] = [];
-  /** Includes those that take no part in a publish. */
+  /** Replaced rather than mutated, so that a publish in progress keeps its list. */
+  #publishPlugins: readonly PublishPlugin[] = [];
+  /** The plugins' payload checks, replaced in the same way. */
+  #payloadChecks: readonly PayloadCheck[] = [];
+  /** Includes the plugins that take no part in a publish. */
   readonly #allPlugins: Plugin[] = [];
   /** Warns of valid JSON that the .NET SDK cannot read, and of bytes in the data. */
   readonly #warnNotPortable: NotPortable = warnOnceEach((message) =>
     this.#env.hub.emit({ level: "warn", type: "warning", code: "notPortable", message })
   );
-  #warnedOfKey = false;
-  #warnedOfItem = false;
-  #warnedOfDelay = false;
+  #hasWarnedOfKey = false;
+  #hasWarnedOfItem = false;
+  #hasWarnedOfDelay = false;
 
   constructor(env: PublisherEnvironment) {
     this.#env = env;
   }
 
-  /** Adds a plugin, inside of those that are there. */
+  /** Adds a plugin as the innermost layer. */
   use(plugin: Plugin): void {
     const { check, publish } = plugin;
     this.#allPlugins.push(plugin);
-    if (publish) this.#plugins = [...this.#plugins, plugin as PublishPlugin];
-    if (check) this.#checks = [...this.#checks, check.bind(plugin)];
+    if (publish) this.#publishPlugins = [...this.#publishPlugins, plugin as PublishPlugin];
+    if (check) this.#payloadChecks = [...this.#payloadChecks, check.bind(plugin)];
   }
 
   /**
    * Publishes one message, and returns its `meta.id`.
    *
-   * @param write Takes the place of the transport.
+   * @param write If set, gets the message instead of the transport.
+   * @param createdAtMs Overrides `meta.created_at`.
    */
   async publish(
     message: string | MessageDefinition<unknown, unknown>,
     data: unknown,
-    given: PublishOptions = {},
+    rawOptions: PublishOptions = {},
     write?: StoreWrite,
     createdAtMs?: number,
   ): Promise<string> {
-    const checked = checkOptions(given, PUBLISH_CHECKS);
+    const checked = checkOptions(rawOptions, PUBLISH_CHECKS);
     const options = createdAtMs === undefined ? checked : { ...checked, createdAtMs };
     if (write && options.cancelable) {
       refuseOption("cancelable", true, "false for a message that is stored first, as in an outbox");
     }
-    const wait = this.#begin(options);
+    const wait = this.#beginPublish(options);
     try {
-      const plugins = activeOf(this.#plugins);
+      const plugins = activeOf(this.#publishPlugins);
       const prepared = this.#prepare(message, data, options, wait);
       // Await only if necessary: a caller's synchronous transaction would end before `write` runs.
       const encoded = prepared instanceof Promise ? await prepared : prepared;
@@ -170,7 +171,7 @@ export class Publisher {
       this.#reportFailureBeforeSend([{ ...options, message }], error, wait);
       throw error;
     } finally {
-      this.#end(wait);
+      this.#endPublish(wait);
     }
   }
 
@@ -178,40 +179,42 @@ export class Publisher {
   async publishRaw(
     queue: string,
     body: Uint8Array,
-    given: PublishRawOptions = {},
+    rawOptions: PublishRawOptions = {},
   ): Promise<void> {
-    const options = checkOptions(given, RAW_CHECKS);
+    const options = checkOptions(rawOptions, RAW_CHECKS);
     plainName("queue", queue);
     if (!isBytes(body)) refuseOption("body", body, "a Uint8Array");
-    const outgoing = this.#outgoing(queue, copied(body), options);
+    const outgoing = this.#outgoing(queue, copyBytes(body), options);
     this.#warnOfTimestamp(queue, options);
-    const wait = this.#begin(options);
+    const wait = this.#beginPublish(options);
     try {
       const outcomes = await this.#send(queue, [outgoing], wait);
       throwUnlessConfirmed(outcomes[0]!, queue);
     } finally {
-      this.#end(wait);
+      this.#endPublish(wait);
     }
   }
 
   /** Publishes messages, in order within each queue. Nothing is sent unless every one is valid. */
   async publishMany(
-    given: readonly PublishItem<unknown>[],
-    givenOptions: SendOptions = {},
+    rawItems: readonly PublishItem<unknown>[],
+    rawOptions: SendOptions = {},
   ): Promise<string[]> {
-    const options = checkOptions(givenOptions, SEND_CHECKS);
-    if (!Array.isArray(given)) refuseOption("items", given, "an array");
+    const options = checkOptions(rawOptions, SEND_CHECKS);
+    if (!Array.isArray(rawItems)) refuseOption("items", rawItems, "an array");
     const items = Array.from(
-      given as readonly PublishItem<unknown>[],
+      rawItems as readonly PublishItem<unknown>[],
       (item, index) => checkOptions(item, ITEM_CHECKS, `items[${index}].`),
     );
     this.#warnOfIgnoredItemOptions(items, options);
-    const wait = this.#begin(options);
+    const wait = this.#beginPublish(options);
     try {
-      const plugins = activeOf(this.#plugins);
+      const plugins = activeOf(this.#publishPlugins);
       const prepared: Encoded[] = [];
-      for (const one of this.#prepareAll(items, wait)) {
-        prepared.push(one instanceof Promise ? await one.catch(namingItem(prepared.length)) : one);
+      for (const item of this.#prepareAll(items, wait)) {
+        prepared.push(
+          item instanceof Promise ? await item.catch(namingItem(prepared.length)) : item,
+        );
       }
       const results = plugins.length > 0
         ? await this.#sendThroughPlugins(plugins, prepared, wait)
@@ -224,23 +227,24 @@ export class Publisher {
       this.#reportFailureBeforeSend(items, error, wait);
       throw error;
     } finally {
-      this.#end(wait);
+      this.#endPublish(wait);
     }
   }
 
-  /** Publishes encoded messages and returns the outcome of each, also of one that cannot be sent. */
+  /** Sends messages that are already encoded. One that cannot be sent fails without the others. */
   async sendEncoded(
     messages: readonly EncodedMessage[],
-    given: SendOptions = {},
+    rawOptions: SendOptions = {},
   ): Promise<readonly PublishResult[]> {
-    const wait = this.#begin(checkOptions(given, SEND_CHECKS));
+    const wait = this.#beginPublish(checkOptions(rawOptions, SEND_CHECKS));
     try {
       const prepared = messages.map((message) => this.#prepareStored(message));
-      const sendable = prepared.filter((one) => "outgoing" in one);
+      // Send the valid messages, then merge their results back among the failures, in order.
+      const sendable = prepared.filter((item) => "outgoing" in item);
       const sent = (await this.#sendWithPublicErrors(sendable, wait)).values();
-      return prepared.map((one) => "outgoing" in one ? sent.next().value! : one);
+      return prepared.map((item) => "outgoing" in item ? sent.next().value! : item);
     } finally {
-      this.#end(wait);
+      this.#endPublish(wait);
     }
   }
 
@@ -249,8 +253,8 @@ export class Publisher {
     { queue, id, body, record: deadLetterFields, ...options }: EncodedMessage,
   ): Prepared | PublishResult {
     try {
-      // The message is stored already, so only assert that its queue is text. New names are checked
-      // more strictly.
+      // The message is already stored, so only check that its queue name is a string. The names of
+      // new messages' queues are checked more strictly.
       text("queue", queue);
       const outgoing = this.#outgoing(queue, body, checkOptions(options, RAW_CHECKS));
       return {
@@ -277,10 +281,11 @@ export class Publisher {
     let sending: Promise<readonly PublishResult[]> | undefined;
     const pipeline = publishAll(
       plugins,
-      encoded.map((one) => new PublishMessage(one, wait.calledOff)),
+      encoded.map((message) => new PublishMessage(message, wait.calledOff)),
       (message) => message.toPrepared(this.#outgoing.bind(this), this.#warnNotPortable),
       (ready) => {
-        // The caller has its error already, and may have rolled back the transaction of `write`.
+        // If `sending` is set, the publish was called off while a plugin held it up. The caller
+        // already has its error, and may have rolled back the transaction that `write` uses.
         if (write && sending) return sending;
         sending = write
           ? this.#writeToStore(ready[0]!, encoded[0]!, write, wait)
@@ -309,10 +314,7 @@ export class Publisher {
     return [{ id, status: "confirmed" }];
   }
 
-  /**
-   * Sends messages, and turns each of the transport's errors into the one that `publish` would
-   * throw.
-   */
+  /** Sends messages, and converts each failure to the error that `publish` would throw. */
   async #sendWithPublicErrors(
     prepared: readonly Prepared[],
     wait: PublishWait,
@@ -329,42 +331,43 @@ export class Publisher {
     prepared: readonly Prepared[],
     wait: PublishWait,
   ): Promise<readonly PublishResult[]> {
-    const queues = Map.groupBy(prepared.keys(), (index) => prepared[index]!.queue);
+    const indexesByQueue = Map.groupBy(prepared.keys(), (index) => prepared[index]!.queue);
     const results: PublishResult[] = new Array(prepared.length);
-    await Promise.all([...queues].map(async ([queue, indexes]) => {
+    await Promise.all([...indexesByQueue].map(async ([queue, indexes]) => {
       const outcomes = await this.#send(queue, indexes.map((i) => prepared[i]!.outgoing), wait);
-      indexes.forEach((index, at) => {
-        results[index] = { id: prepared[index]!.id, ...outcomes[at]! };
+      indexes.forEach((index, position) => {
+        results[index] = { id: prepared[index]!.id, ...outcomes[position]! };
       });
     }));
     return results;
   }
 
   /**
-   * Waits for the publishes under way, unless the broker is known to be down. Their plugins may still publish.
+   * Waits for the publishes in progress when the client closes, unless the broker is known to be
+   * down. Their plugins may start further publishes meanwhile.
    *
-   * @param leftMs The time left for closing the client. Half of it is kept for disconnecting.
-   * @param force Ends the wait.
+   * @param remainingMs The time left for closing the client. Half is reserved for disconnecting.
+   * @param force Ends the wait early.
    * @returns Undefined when there is nothing to wait for.
    */
-  finish(leftMs: number, force?: AbortSignal): Promise<unknown> | undefined {
+  finish(remainingMs: number, force?: AbortSignal): Promise<unknown> | undefined {
     const { clock, connection } = this.#env;
     const { promise, resolve } = Promise.withResolvers<void>();
-    this.#finishing = { awaited: new Set(this.#underWay), resolve };
-    if (this.#underWay.size === 0 || leftMs <= 0) return undefined;
+    this.#finishing = { awaited: new Set(this.#inProgress), resolve };
+    if (this.#inProgress.size === 0 || remainingMs <= 0) return undefined;
     const ignoreAbort = (): void => {};
     const wakeEarly = firstOf(Promise.race([promise, connection.down]), force, ignoreAbort);
-    return sleep(clock, Math.min(MAX_FINISH_MS, leftMs / 2), wakeEarly);
+    return sleep(clock, Math.min(MAX_CLOSE_WAIT_MS, remainingMs / 2), wakeEarly);
   }
 
-  /** Ends every publish under way; what was sent and is not confirmed stays uncertain. */
+  /** Aborts every publish in progress. Messages sent but not yet confirmed become uncertain. */
   close(): void {
-    for (const wait of this.#underWay) wait.close();
+    for (const wait of this.#inProgress) wait.close();
   }
 
   /**
-   * Encodes the items synchronously, so that later changes by the caller cannot reach them. It
-   * stops at the first that throws.
+   * Encodes the items synchronously, so that later changes by the caller cannot affect them. Stops
+   * at the first item that throws.
    */
   #prepareAll(
     items: readonly PublishItem<unknown>[],
@@ -375,13 +378,13 @@ export class Publisher {
       try {
         prepared.push(this.#prepare(item.message, item.data, item, wait));
       } catch (error) {
-        // An earlier one may still be refused by its schema, and that error comes first.
+        // Do not throw yet: an earlier item may still fail its schema, and that error has priority.
         prepared.push(Promise.reject(error));
         break;
       }
     }
     // The caller stops at the first rejection, so later ones would be unhandled.
-    for (const one of prepared) if (one instanceof Promise) one.catch(() => {});
+    for (const item of prepared) if (item instanceof Promise) item.catch(() => {});
     return prepared;
   }
 
@@ -392,7 +395,7 @@ export class Publisher {
     wait: PublishWait,
   ): Encoded | Promise<Encoded> {
     const queue = options.queue ?? queueOf(message) ?? this.#env.queue;
-    if (typeof message === "string" && this.#checks.length === 0) {
+    if (typeof message === "string" && this.#payloadChecks.length === 0) {
       return this.#encode(message, data, queue, options);
     }
     if (typeof message === "string" || isDefinition(message)) {
@@ -404,10 +407,7 @@ export class Publisher {
     );
   }
 
-  /**
-   * Waits for the schema and the checks of the plugins. A schema's error has priority over the
-   * codec's.
-   */
+  /** Encodes, then awaits the schema and the plugins' checks. A schema's error has priority. */
   async #encodeAndValidate(
     message: string | MessageDefinition<unknown, unknown>,
     data: unknown,
@@ -415,15 +415,13 @@ export class Publisher {
     options: MessageOptions,
     wait: PublishWait,
   ): Promise<Encoded> {
-    const checks = this.#checks;
+    const checks = this.#payloadChecks;
     const urn = typeof message === "string" ? message : message.urn;
     const encoded = promiseOf(() => Promise.resolve(this.#encode(urn, data, queue, options)));
-    // `before` runs work that precedes the send, and rejects if the publish is called off
-    // meanwhile.
+    // `wait.before` rejects if the publish is called off during the validation.
     const validated = wait.before(async () => {
       if (typeof message !== "string") {
-        // JSON changes some values, such as a Date. The form that a consumer gets is then validated
-        // too.
+        // JSON changes some values, such as a Date. If so, also validate what a consumer will read.
         const isUnchangedByJson = survivesJson(data);
         await validate(message, data);
         if (!isUnchangedByJson) await validateJsonForm(message, (await encoded).outgoing.body);
@@ -433,13 +431,13 @@ export class Publisher {
     // Both may reject. Observe both first, then await them in the order of their errors' priority.
     await Promise.allSettled([validated, encoded]);
     await validated;
-    const ready = await encoded;
+    const result = await encoded;
     if (typeof message !== "string") {
-      // `gdpr` warns of a definition that it should encrypt but does not know, unless the client
-      // has a second `gdpr` plugin that may know it.
-      ready.origin = { definition: message, plugins: this.#allPlugins };
+      // The `gdpr` plugin reads this. It warns of a definition that it should encrypt but does not
+      // know, unless the client has a second `gdpr` plugin that may know it.
+      result.origin = { definition: message, plugins: this.#allPlugins };
     }
-    return ready;
+    return result;
   }
 
   #encode(
@@ -452,7 +450,7 @@ export class Publisher {
     const { body, id, traceId } = encodeNew(urn, data as object, {
       queue,
       nowMs: createdAtMs,
-      memo: this.#urnAndQueueJson,
+      memo: this.#encodeMemo,
       notPortable: this.#warnNotPortable,
       messageId: options.messageId,
       traceId: options.traceId,
@@ -471,6 +469,7 @@ export class Publisher {
     return { queue, outgoing, id, urn, traceId, createdAtMs, options };
   }
 
+  /** Builds what is passed to the transport. Throws if the requested delay is not supported. */
   #outgoing(queue: string, body: Uint8Array, options: PublishRawOptions): Publishable {
     const { key, headers, at } = options;
     const delayMs = delayOf(options, this.#env.clock);
@@ -479,14 +478,14 @@ export class Publisher {
     }
     return {
       body,
-      ...(key === undefined ? {} : { key: isBytes(key) ? copied(key) : key }),
+      ...(key === undefined ? {} : { key: isBytes(key) ? copyBytes(key) : key }),
       ...(delayMs > 0 ? { delayMs } : {}),
       ...(at && this.#env.companion && { dueAtMs: at.getTime() }),
       ...(headers === undefined ? {} : { headers: sanitizeHeaders(headers) }),
     };
   }
 
-  /** Sends messages to one queue. It reports a failure in their outcomes, and does not reject. */
+  /** Sends messages to one queue. Never rejects: failures are returned as outcomes. */
   async #send(
     queue: string,
     messages: readonly Publishable[],
@@ -520,15 +519,15 @@ export class Publisher {
       outcomes = messages.map(() => outcome);
     }
     // The caller's own cancellation needs no event. Nor does a publish that ended while a plugin
-    // held it up: that was reported then.
-    if (!wait.isCancelled && this.#underWay.has(wait)) reportFailures(hub, queue, outcomes);
+    // held it up, because that failure has already been reported.
+    if (!wait.isCancelled && this.#inProgress.has(wait)) reportFailures(hub, queue, outcomes);
     // A disconnected transport may fail without any I/O. A caller that retries in a loop would then
-    // starve the timer of the reconnect, so yield to the event loop now and then.
+    // starve the reconnect timer, so yield to the event loop now and then.
     if (outcomes[0]?.status === "failed") await connection.yieldAfterFailure.ifOverdue();
     return outcomes;
   }
 
-  /** Reports a failure before the sending: in a plugin, or in the store that takes the place of the transport. */
+  /** Reports a failure that came before the send stage, as from a plugin or a `StoreWrite`. */
   #reportFailureBeforeSend(
     items: readonly Pick<PublishItem<unknown>, "message" | "queue">[],
     error: unknown,
@@ -536,11 +535,11 @@ export class Publisher {
   ): void {
     if (wait.hasReachedSending || wait.isCancelled) return;
     const { hub, queue: defaultQueue } = this.#env;
-    const queues = Map.groupBy(
+    const itemsByQueue = Map.groupBy(
       items,
       (item) => item.queue ?? queueOf(item.message) ?? defaultQueue,
     );
-    for (const [queue, { length }] of queues) reportThrown(hub, queue, error, length);
+    for (const [queue, { length }] of itemsByQueue) reportThrown(hub, queue, error, length);
   }
 
   /**
@@ -548,12 +547,12 @@ export class Publisher {
    * spread shared options into their items.
    */
   #warnOfIgnoredItemOptions(items: readonly PublishOptions[], callOptions: SendOptions): void {
-    const name = !this.#warnedOfItem &&
+    const name = !this.#hasWarnedOfItem &&
       (["signal", "timeoutMs"] as const).find((name) =>
         items.some((item) => item[name] !== undefined && item[name] !== callOptions[name])
       );
     if (!name) return;
-    this.#warnedOfItem = true;
+    this.#hasWarnedOfItem = true;
     const message = `'${name}' of an item of publishMany has no effect, because the items are ` +
       "sent together; pass it in the second argument";
     this.#env.hub.emit({ level: "warn", type: "warning", code: "optionIgnored", message });
@@ -564,8 +563,8 @@ export class Publisher {
    * key of an outbox row has already served to order the rows.
    */
   #warnOfDroppedKey(queue: string, messages: readonly Outgoing[]): void {
-    if (this.#warnedOfKey || !messages.some(({ key, canonical }) => key && canonical)) return;
-    this.#warnedOfKey = true;
+    if (this.#hasWarnedOfKey || !messages.some(({ key, canonical }) => key && canonical)) return;
+    this.#hasWarnedOfKey = true;
     const message =
       `the key of a message to '${queue}' was dropped: '${this.#env.transport.name}' ` +
       "has no keys; a worker can take one from the data with `concurrency.key`";
@@ -573,8 +572,8 @@ export class Publisher {
   }
 
   #warnOfTimestamp(queue: string, { delayMs = 0 }: MessageOptions): void {
-    if (this.#warnedOfDelay || !looksLikeTimestamp(delayMs, this.#env.clock)) return;
-    this.#warnedOfDelay = true;
+    if (this.#hasWarnedOfDelay || !looksLikeTimestamp(delayMs, this.#env.clock)) return;
+    this.#hasWarnedOfDelay = true;
     const message =
       `a message to '${queue}' will wait for decades, because its 'delayMs' is ${delayMs}; ` +
       "for a timestamp, write `at: new Date(timestamp)`";
@@ -582,18 +581,18 @@ export class Publisher {
   }
 
   /** Registers a publish and starts its deadline. */
-  #begin({ timeoutMs = DEFAULT_TIMEOUT_MS, signal }: SendOptions): PublishWait {
-    // While a close waits for publishes, their plugins may start new ones. Afterwards the
-    // connection counts as closed already.
+  #beginPublish({ timeoutMs = DEFAULT_TIMEOUT_MS, signal }: SendOptions): PublishWait {
+    // While a close waits for publishes, their plugins may start new ones. Once the last awaited
+    // publish has ended, treat the connection as closed.
     const isAboutToClose = this.#finishing?.awaited.size === 0;
     this.#env.connection.throwIfClosed(isAboutToClose);
     const wait = new PublishWait(this.#env.clock, this.#env.deadlines, timeoutMs, signal);
-    this.#underWay.add(wait);
+    this.#inProgress.add(wait);
     return wait;
   }
 
-  #end(wait: PublishWait): void {
-    this.#underWay.delete(wait);
+  #endPublish(wait: PublishWait): void {
+    this.#inProgress.delete(wait);
     wait.end();
     const finishing = this.#finishing;
     if (finishing?.awaited.delete(wait) && finishing.awaited.size === 0) finishing.resolve();
@@ -601,6 +600,6 @@ export class Publisher {
 }
 
 /** Copies bytes. `slice` would not do, because on Node's `Buffer` it shares the memory. */
-function copied(bytes: Uint8Array): Uint8Array {
+function copyBytes(bytes: Uint8Array): Uint8Array {
   return new Uint8Array(bytes);
 }

@@ -1,5 +1,6 @@
 /**
- * Gives `decide` the facts of an active delivery.
+ * Connects the worker to the pure function `decide`: gathers its inputs from a delivery, and lets
+ * the _companion_ (an optional store that delays messages for the broker) override the decision.
  *
  * @module
  */
@@ -12,9 +13,10 @@ import type { DeliveryEnvironment } from "../delivery/environment.ts";
 import { optionsFor } from "../delivery/examine.ts";
 
 /**
- * Decides how an active delivery is settled. A handler's own `maxAttempts` and `retry` override the client's.
+ * Decides how to settle a delivery. A handler's `maxAttempts` and `retry` override the client's.
  *
- * @param mayCopy True when it may wait in the worker, and then lose its place.
+ * @param mayCopy True if the message may wait in the worker and then be replaced by a newly
+ *   published copy, which loses its position in the queue.
  */
 export function decideDelivery(
   active: ActiveDelivery,
@@ -26,6 +28,8 @@ export function decideDelivery(
   if (outcome.kind === "handled") return ACK;
   const { options, transport, clock } = env;
   const { delivery, message: { metaQueue, reconciled, canonical } } = active;
+  // SQS and Service Bus count every delivery. Near their limit, the transport requeues a message
+  // as a copy, whose count starts again.
   const isCopied = mayCopy && transport.policy.returnCounts === true &&
     markOfCopy(delivery, true) !== undefined;
   const subject = {
@@ -40,21 +44,23 @@ export function decideDelivery(
     nowMs: clock.now(),
     random: options.random(),
   };
-  const own = optionsFor(active.message, options);
-  // A release would copy the count that came, without the attempts that the worker has kept.
-  const carriesCount = outcome.kind === "deferred" && active.keptAttempts > 0;
-  const decideBy = (policy: SettlementPolicy): Decision =>
+  const decideOptions = optionsFor(active.message, options);
+  // A release would requeue the count as received, and lose the attempts since made in this worker.
+  // Under the policy "counted", `decide` chooses a retry, which carries the current count.
+  const mustCarryCount = outcome.kind === "deferred" && active.keptAttempts > 0;
+  const decideWithPolicy = (policy: SettlementPolicy): Decision =>
     decide(
       outcome,
       policy.returnCounts ? subject : { ...subject, isNearLimit: false, isCopy: false },
-      carriesCount ? { ...policy, release: "counted" } : policy,
-      own,
+      mustCarryCount ? { ...policy, release: "counted" } : policy,
+      decideOptions,
     );
-  const decision = env.companion?.link?.decide(active, outcome, decideBy) ??
-    decideBy(transport.policy);
+  const decision = env.companion?.link?.decide(active, outcome, decideWithPolicy) ??
+    decideWithPolicy(transport.policy);
   const { settlement } = decision;
   if (settlement.kind !== "return" || !settlement.unstarted) return decision;
-  // Service Bus counts only a delivery that has run. Without that count, a deferral could repeat forever.
+  // Service Bus counts a requeued delivery only if `hasRun` is set. Without that count, a deferral
+  // could repeat forever.
   const { run } = active;
   const hasRun = outcome.kind === "deferred" || run?.reachedHandler || run?.reachedHandlerBefore;
   return hasRun ? { ...decision, settlement: { ...settlement, hasRun } } : decision;

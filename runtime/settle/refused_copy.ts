@@ -1,6 +1,7 @@
 /**
- * The wait of a delivery whose copy the broker refuses for lack of room. Only an acknowledgement makes room, so the
- * worker keeps the delivery and makes the next attempt itself.
+ * Plans what the `Settler` does when a full queue rejects the _copy_ of a message that is published
+ * for a retry or a release. Only acknowledgements make room in the queue, so the worker keeps the
+ * delivery, waits out its delay, and runs the next attempt itself.
  *
  * @module
  */
@@ -11,48 +12,52 @@ import type { SettleCause } from "../delivery/active_delivery.ts";
 import type { DeliveryEnvironment } from "../delivery/environment.ts";
 import type { PendingSettlement } from "./settle_batch.ts";
 
-/** During a long wait the copy is tried at this interval, in milliseconds. A try takes no longer, so it delays no attempt. */
-const COPY_INTERVAL_MS = 30_000;
+/**
+ * During a long delay, the copy is tried again at this interval. A try times out within the same
+ * time, so it never delays the next attempt.
+ */
+const COPY_RETRY_INTERVAL_MS = 30_000;
 
-/** Nothing counts deferrals, so one without a delay waits so many milliseconds. */
-const DEFERRAL_PAUSE_MS = 1_000;
+/** The shortest wait after a deferral. Deferrals use no attempt, so they could otherwise spin. */
+const MIN_DEFERRAL_WAIT_MS = 1_000;
 
-/** A wait in the worker, and what follows it. */
+/** How long a delivery waits in the worker, and what happens then. Times are by `Clock.elapsed`. */
 export interface QueueFullPlan {
-  /** Its end, in milliseconds of `Clock.elapsed`. */
   readonly wakeAtMs: number;
-  /** The next run, another try of the copy, or a requeue, because the broker allows no longer wait. */
+  /** Run the handler, try the copy again, or requeue because the broker allows no longer wait. */
   readonly next: "run" | "copy" | "requeue";
-  /** The time of the next run, in milliseconds of `Clock.elapsed`. */
+  /** When the next attempt is due. */
   readonly dueAtMs: number;
 }
 
-/** Returns the wait after a failed write, or undefined when the rule for other failed writes applies. */
+/** Returns the plan after a failed write, or undefined if the usual rule for those applies. */
 export function planForFullQueue(
-  { active, settlement, cause, dueAtMs: plannedMs }: PendingSettlement,
+  { active, settlement, cause, dueAtMs: plannedAtMs }: PendingSettlement,
   error: unknown,
   { clock, choices, mode }: DeliveryEnvironment,
 ): QueueFullPlan | undefined {
-  if (plannedMs === undefined || !isFullError(error) || mode.isPushed) return undefined;
+  if (plannedAtMs === undefined || !isFullError(error) || mode.isPushed) return undefined;
   if (isForAnotherWorker(settlement, cause)) return undefined;
   const nowMs = clock.elapsed();
-  const dueAtMs = Math.max(plannedMs, nowMs + (cause === "deferred" ? DEFERRAL_PAUSE_MS : 0));
-  // Where the worker delays in place of the broker, a copy would run at once.
-  const triesCopy = "delayMs" in settlement && settlement.delayMs > 0 &&
-    dueAtMs - nowMs >= 2 * COPY_INTERVAL_MS;
-  const wakeAtMs = triesCopy ? nowMs + COPY_INTERVAL_MS : dueAtMs;
-  const limitMs = active.arrivedAtMs + choices.maxWaitMs;
-  if (wakeAtMs >= limitMs) return { wakeAtMs: Math.max(nowMs, limitMs), next: "requeue", dueAtMs };
-  return { wakeAtMs, next: triesCopy ? "copy" : "run", dueAtMs };
+  const dueAtMs = Math.max(plannedAtMs, nowMs + (cause === "deferred" ? MIN_DEFERRAL_WAIT_MS : 0));
+  // A copy without `delayMs` would run immediately: there the worker delays instead of the broker.
+  const shouldRetryCopy = "delayMs" in settlement && settlement.delayMs > 0 &&
+    dueAtMs - nowMs >= 2 * COPY_RETRY_INTERVAL_MS;
+  const wakeAtMs = shouldRetryCopy ? nowMs + COPY_RETRY_INTERVAL_MS : dueAtMs;
+  const requeueAtMs = active.arrivedAtMs + choices.maxWaitMs;
+  if (wakeAtMs >= requeueAtMs) {
+    return { wakeAtMs: Math.max(nowMs, requeueAtMs), next: "requeue", dueAtMs };
+  }
+  return { wakeAtMs, next: shouldRetryCopy ? "copy" : "run", dueAtMs };
 }
 
-/** This worker has no handler for the message, and no count would end its runs. */
+/** True for the release of a message with no handler here. Rerunning it here would never end. */
 function isForAnotherWorker({ kind }: Settlement, cause: SettleCause): boolean {
   return kind === "release" && cause === "unknown_urn";
 }
 
-/** Returns a copy that waits `leftMs` milliseconds at the broker, the rest of its delay. */
-export function withRestOfDelay(settlement: Settlement, leftMs: number): Settlement {
+/** Sets a delayed copy's delay to the part that remains. Other settlements are unchanged. */
+export function withRestOfDelay(settlement: Settlement, remainingMs: number): Settlement {
   if (!("delayMs" in settlement) || settlement.delayMs <= 0) return settlement;
-  return { ...settlement, delayMs: Math.max(1, Math.ceil(leftMs)) };
+  return { ...settlement, delayMs: Math.max(1, Math.ceil(remainingMs)) };
 }

@@ -1,5 +1,7 @@
 /**
- * Makes the events of a client.
+ * Turns what happens to a worker's deliveries into events, warnings and counts. A delivery is
+ * usually reported twice: by `outcome` when its handling ends, and by `answered` when the broker
+ * has confirmed its settlement, such as a retry or a dead letter.
  *
  * @module
  */
@@ -19,21 +21,22 @@ import { brokerWaitMs } from "../api/retry.ts";
 import type { Settlement } from "../../transports/kit/transport.ts";
 import type { DeliveryEnvironment } from "../delivery/environment.ts";
 
-/** Names the case of a `promiseLimited`. */
-type Case = Pick<Extract<BabelQueueEvent, { type: "warning" }>, "exception">;
+/** For a `promiseLimited` warning, says which exception to the library's guarantees applies. */
+type WarningDetails = Pick<Extract<BabelQueueEvent, { type: "warning" }>, "exception">;
 
-/** Most URNs whose once-only warnings are remembered. */
-const MAX_MEMORY = 10_000;
+/** Maximum number of once-only warnings that are remembered. Further ones may repeat. */
+const MAX_REMEMBERED_WARNINGS = 10_000;
 
-/** Ends the warning of a delay that was cut. */
-const HINT = "; the option 'companion' allows any delay, unless the message must stay in order";
+/** Appended to the warnings about a delay that was shortened or skipped. */
+const COMPANION_HINT =
+  "; the option 'companion' allows any delay, unless the message must stay in order";
 
 type WithoutSubject<Event> = Event extends EventSubject ? Omit<Event, keyof EventSubject> : never;
 
-/** Counts of outcomes, while they rise. */
+/** A mutable `ConsumeResult`. */
 export type Counts = { -readonly [Name in keyof ConsumeResult]: ConsumeResult[Name] };
 
-/** Turns what happens to a delivery into events and counts. */
+/** Reports on the deliveries of one worker. */
 export class Reporter {
   readonly counts: Counts = {
     handled: 0,
@@ -50,9 +53,11 @@ export class Reporter {
     this.#env = env;
   }
 
+  /** Reports how a delivery's handling ended. A requeue is reported only once it is settled. */
   outcome(active: ActiveDelivery, outcome: Outcome): void {
     switch (outcome.kind) {
       case "handled": {
+        // A schedule's message (a tick) can end without running its handler.
         if (active.run?.isSkipped) return this.emit(active, { level: "info", type: "tickSkipped" });
         this.counts.handled++;
         if (!this.#env.hub.listening) return;
@@ -82,7 +87,7 @@ export class Reporter {
         if (!("error" in outcome)) return;
         return this.emit(active, { level: "info", type: "deferred", error: outcome.error });
       case "unknown_urn":
-        return this.#unknownUrn(active.eventFields());
+        return this.#reportUnknownUrn(active.eventFields());
       case "poison":
         return this.emit(active, { level: "warn", type: "poison", cause: outcome.cause });
       case "gated": {
@@ -101,11 +106,11 @@ export class Reporter {
     }
   }
 
-  #unknownUrn(subject: EventSubject): void {
+  #reportUnknownUrn(subject: EventSubject): void {
     const { hub, router } = this.#env;
     const hint = (): string => {
-      const near = router.nearestUrn(subject.urn, subject.queue);
-      return near === undefined ? "" : `the nearest URN with a handler is '${near}'`;
+      const nearest = router.nearestUrn(subject.urn, subject.queue);
+      return nearest === undefined ? "" : `the nearest URN with a handler is '${nearest}'`;
     };
     hub.emit(withLogHint({ level: "warn", type: "unknown_urn", ...subject }, hint));
   }
@@ -114,7 +119,7 @@ export class Reporter {
     return this.#env.clock.elapsed() - active.startedAtMs;
   }
 
-  /** The answer to a settle. */
+  /** Reports the broker's answer to a settlement. */
   answered(
     active: ActiveDelivery,
     settlement: Settlement,
@@ -141,6 +146,7 @@ export class Reporter {
         return this.emit(active, { level: "info", type, delayMs });
       }
       case "return":
+        // Near a broker's delivery limit, a deferral is settled as a `return`. Report it as usual.
         if (cause === "deferred" && settlement.unstarted) {
           return this.#settled(active, { kind: "release", delayMs: 0 }, cause);
         }
@@ -153,7 +159,7 @@ export class Reporter {
         }
         return this.emit(active, { level: "warn", type: "returned", cause: "retryImpossible" });
       case "leave":
-        // The broker takes it back when the subscription closes.
+        // The broker takes the message back when the subscription closes, so this is a requeue.
         if (cause === "paused" || cause === "surplus") {
           return this.#settled(active, { kind: "return" }, cause);
         }
@@ -183,10 +189,10 @@ export class Reporter {
     const text = `a message of '${active.delivery.queue}' will wait for decades, because its ` +
       `delay is ${delayMs} ms; DeferError and RetryAfterError take a duration, so for a ` +
       "timestamp, pass `Math.max(0, timestamp - Date.now())`";
-    this.#once("longDelay", text, active);
+    this.#warnOnce("longDelay", text, active);
   }
 
-  /** Warns once for each queue that it takes jobs away from Laravel's workers. */
+  /** Warns once per queue that this worker is removing jobs meant for Laravel's workers. */
   #warnOfLaravelJob(active: ActiveDelivery, fate: string): void {
     const { queue, body } = active.delivery;
     if (active.message.messageId !== "" || this.#env.warned.has(`laravelJob ${queue}`)) return;
@@ -196,17 +202,20 @@ export class Reporter {
       `give this worker a queue of its own, or set onUnknownUrn: "release"; ` +
       "but a BabelQueue message that Laravel has delayed on Redis, with ->delay() or later(), is " +
       "such a job too, and no worker can run it: see the guide 'Other languages'";
-    this.#once("laravelJob", text, active);
+    this.#warnOnce("laravelJob", text, active);
   }
 
   leaseLost(active: ActiveDelivery, error?: Error): void {
     this.emit(active, { level: "warn", type: "leaseLost", ...(error && { error }) });
   }
 
-  /** Warns once for each queue that a suspect runs, and of the messages that its crash could dead-letter too. */
+  /**
+   * Warns once per queue that a _suspect_, a message that may have crashed a worker, is running.
+   * Also warns if its crash would dead-letter any of the `waiting` suspects.
+   */
   suspect(active: ActiveDelivery, waiting: readonly ActiveDelivery[]): void {
     const { queue } = active.delivery;
-    if (this.#isFirst(`suspect ${queue}`)) {
+    if (this.#claimWarning(`suspect ${queue}`)) {
       this.warn(
         "suspect",
         "this message may have crashed a worker, so it runs alone or with other suspects",
@@ -216,34 +225,34 @@ export class Reporter {
     if (!waiting.some(({ delivery }) => delivery.deliveriesLeft === 0)) return;
     const risk = `messages of '${queue}' wait at their last delivery and cannot be copied, so ` +
       "a crash now dead-letters them all; set the broker's delivery limit to maxAttempts + 2 or more";
-    this.#once("promiseLimited", risk, active, { exception: "lastDelivery" });
+    this.#warnOnce("promiseLimited", risk, active, { exception: "lastDelivery" });
   }
 
-  /** Warns once for each queue that its suspect cannot have the process to itself. */
+  /** Warns once per queue that a suspect cannot have the process to itself. */
   warnOfSharedProcess(active: ActiveDelivery): void {
     const risk = "a crash in another queue can dead-letter this message; " +
       "use one process for each queue";
-    this.#once("promiseLimited", risk, active, { exception: "sharedProcess" });
+    this.#warnOnce("promiseLimited", risk, active, { exception: "sharedProcess" });
   }
 
-  /** Warns once for each queue that a retry has left the order of its key. */
+  /** Warns once per queue that a retry lets later messages with the same key overtake it. */
   retryReorders(active: ActiveDelivery): void {
     const { queue } = active.delivery;
     const text =
       `a message of '${queue}' is retried, so later ones of its key can run before it; ` +
       "only SQS FIFO and Service Bus sessions keep the order";
-    this.#once("promiseLimited", text, active, { exception: "retryOrder" });
+    this.#warnOnce("promiseLimited", text, active, { exception: "retryOrder" });
   }
 
-  /** Warns once for each queue that a 429 for one key has paused all of it. */
+  /** Warns once per queue that a 429 meant for one key has paused the whole queue. */
   pausesQueueForKey(active: ActiveDelivery): void {
     const text = `a RateLimitError with 'keyOnly' pauses all of '${active.delivery.queue}', ` +
       "because no 'rateLimit' has a key for this message";
-    this.#once("keyMissing", text, active);
+    this.#warnOnce("keyMissing", text, active);
   }
 
-  hookFailed(active: ActiveDelivery, why: string): void {
-    this.warn("hookFailed", `the message ends without its onFinalFailure: ${why}`, active);
+  hookFailed(active: ActiveDelivery, reason: string): void {
+    this.warn("hookFailed", `the message ends without its onFinalFailure: ${reason}`, active);
   }
 
   writeFailed(active: ActiveDelivery, error: unknown): void {
@@ -256,32 +265,35 @@ export class Reporter {
 
   delayCutByLimit(requestedMs: number, active: ActiveDelivery): void {
     const text =
-      `a delay of ${requestedMs} ms was cut to the limit of the broker or retry.maxLocalDelayMs${HINT}`;
-    this.#once("delayCut", text, active);
+      `a delay of ${requestedMs} ms was cut to the limit of the broker or retry.maxLocalDelayMs${COMPANION_HINT}`;
+    this.#warnOnce("delayCut", text, active);
   }
 
-  /** A wait in the worker that did not last, because nothing more is received. */
+  /** Warns that a shutdown has cut short a delay that the worker was waiting out. */
   delayCutByStop(delayMs: number, { kind }: Settlement, active: ActiveDelivery): void {
     if (kind !== "retry" && kind !== "release") return;
-    const text = `a delay of ${delayMs} ms was cut, because the worker stops receiving${HINT}`;
-    this.#once("delayCut", text, active);
+    const text =
+      `a delay of ${delayMs} ms was cut, because the worker stops receiving${COMPANION_HINT}`;
+    this.#warnOnce("delayCut", text, active);
   }
 
-  /** The whole wait of a message, in the worker and at the broker, before it can be delivered again. */
+  /** Returns the total delay before the next delivery, in the worker and at the broker. */
   #waitOf(
     settlement: Extract<Settlement, { kind: "retry" | "release" }>,
     { waitedMs }: ActiveDelivery,
   ): number {
+    // `instead` marks a delay that the companion store keeps, so the broker's rules do not apply.
     if ("instead" in settlement) return waitedMs + settlement.delayMs;
     return waitedMs + brokerWaitMs(settlement, this.#env.transport.policy.retryDelay);
   }
 
   localDelayLimit(limit: number, active: ActiveDelivery): void {
-    const text = `${limit} messages are already delayed locally, so a delay was skipped${HINT}`;
-    this.#once("localDelayLimit", text, active);
+    const text =
+      `${limit} messages are already delayed locally, so a delay was skipped${COMPANION_HINT}`;
+    this.#warnOnce("localDelayLimit", text, active);
   }
 
-  /** Reports a retry or a release that the worker has made itself, after a wait of `delayMs` milliseconds. */
+  /** Reports a retry or release that the worker ran itself, because the queue was full. */
   runsAgain(subject: EventSubject, { kind }: Settlement, delayMs: number): void {
     const type = kind === "retry" ? "retried" : "released";
     this.counts[type]++;
@@ -290,7 +302,7 @@ export class Reporter {
 
   keepsTooMany(active: ActiveDelivery): void {
     const { queue } = active.delivery;
-    if (!this.#isFirst(`full ${queue}`)) return;
+    if (!this.#claimWarning(`full ${queue}`)) return;
     const text = `'${queue}' has no room for retries, and the worker can keep no more of them, ` +
       "so other messages run late; raise the limit of the queue";
     this.warn("localDelayLimit", text, active);
@@ -298,44 +310,52 @@ export class Reporter {
 
   retryFoundNoRoom(active: ActiveDelivery): void {
     const { queue } = active.delivery;
-    if (!this.#isFirst(`kept ${queue}`)) return;
+    if (!this.#claimWarning(`kept ${queue}`)) return;
     const text = `'${queue}' has no room for a retry, and the worker can keep it ` +
       "no longer, so the message is requeued as it came; raise the limit of the queue";
     this.warn("delayCut", text, active);
   }
 
-  warn(code: WarningCode, message: string, active: ActiveDelivery, more?: Case): void {
+  warn(code: WarningCode, message: string, active: ActiveDelivery, details?: WarningDetails): void {
     this.#env.hub.emit({
       level: "warn",
       type: "warning",
       code,
       message,
-      ...more,
+      ...details,
       subject: active.eventFields(),
     });
   }
 
-  /** Emits the warnings of an examination. Some come once for each URN. */
+  /** Emits the warnings found while decoding and routing a message, some only once per URN. */
   examined(active: ActiveDelivery, warnings: readonly ExaminationWarning[]): void {
     for (const { code, message, once } of warnings) {
-      if (!once || this.#isFirst(`${code} ${active.message.urn}`)) this.warn(code, message, active);
+      if (!once || this.#claimWarning(`${code} ${active.message.urn}`)) {
+        this.warn(code, message, active);
+      }
     }
   }
 
-  /** Warns once for each queue, and for each exception to a promise. */
-  #once(code: WarningCode, message: string, active: ActiveDelivery, more?: Case): void {
-    const key = `${more?.exception ?? code} ${active.delivery.queue}`;
-    if (this.#isFirst(key)) this.warn(code, message, active, more);
+  /** Warns once per queue for each code, or for each `exception` if one is given. */
+  #warnOnce(
+    code: WarningCode,
+    message: string,
+    active: ActiveDelivery,
+    details?: WarningDetails,
+  ): void {
+    const key = `${details?.exception ?? code} ${active.delivery.queue}`;
+    if (this.#claimWarning(key)) this.warn(code, message, active, details);
   }
 
-  #isFirst(key: string): boolean {
+  /** Returns true if the client has not yet given this warning, and records it as given. */
+  #claimWarning(key: string): boolean {
     const { warned } = this.#env;
     if (warned.has(key)) return false;
-    if (warned.size < MAX_MEMORY) warned.add(key);
+    if (warned.size < MAX_REMEMBERED_WARNINGS) warned.add(key);
     return true;
   }
 
-  /** Emits an event about a delivery. One of the level `info` is not even made while there is no listener. */
+  /** Emits an event about a delivery. An `info` event is skipped while nobody is listening. */
   emit(active: ActiveDelivery, event: WithoutSubject<BabelQueueEvent>): void {
     if (event.level === "info" && !this.#env.hub.listening) return;
     this.#env.hub.emit({ ...event, ...active.eventFields() } as BabelQueueEvent);

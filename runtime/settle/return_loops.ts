@@ -1,5 +1,7 @@
 /**
- * The messages that fail and are returned uncounted, and so come again without an end.
+ * Detects _return loops_: a failing message that is requeued without using an attempt, and so may
+ * be redelivered forever. On an ordered queue it blocks its partition or group, so the worker's
+ * stall detection needs to know since when.
  *
  * @module
  */
@@ -8,22 +10,22 @@ import type { Clock } from "../../core/clock.ts";
 import type { Settlement } from "../../transports/kit/transport.ts";
 import type { SettleCause } from "../delivery/active_delivery.ts";
 
-/** Most messages that are remembered. */
+/** Maximum number of messages tracked. Further ones are ignored. */
 const MAX_LOOPS = 1_000;
-/** A message that has stayed away so long has gone to another worker, in milliseconds. */
+/** A message that has not come back for this long is assumed to have gone to another worker. */
 const FORGET_AFTER_MS = 120_000;
 
-/** On an ordered queue, each of these messages blocks its partition or group. */
+/** The return loops of one worker. Times are by `Clock.elapsed`. */
 export class ReturnLoops {
   readonly #clock: Clock;
-  /** The first and the last return of each message, by `Clock.elapsed`; the oldest loop first. */
+  /** The first and latest requeue of each message, by message id, oldest loop first. */
   readonly #loops: Map<string, { readonly firstMs: number; lastMs: number }> = new Map();
 
   constructor(clock: Clock) {
     this.#clock = clock;
   }
 
-  /** The start of the oldest loop, by `Clock.elapsed`; Infinity without one. */
+  /** When the oldest loop of two or more requeues began, or Infinity. Also drops stale entries. */
   get sinceMs(): number {
     const nowMs = this.#clock.elapsed();
     for (const [messageId, { firstMs, lastMs }] of this.#loops) {
@@ -33,7 +35,10 @@ export class ReturnLoops {
     return Infinity;
   }
 
-  /** Notes a settle that the broker has answered. */
+  /**
+   * Records an answered settlement. A `return` after a failure starts or extends a loop, and any
+   * other kind of settlement ends the loop.
+   */
   settled(messageId: string, { kind }: Settlement, cause: SettleCause): void {
     if (kind !== "return") {
       if (this.#loops.size > 0) this.#loops.delete(messageId);

@@ -1,5 +1,6 @@
 /**
- * Sends the settlements of one tick to the transport, and waits for each answer under one timeout.
+ * Sends a batch of the `Settler`'s settlements to the transport. Each gets its own answer, but all
+ * share one timeout.
  *
  * @module
  */
@@ -8,65 +9,62 @@ import type { Deadlines } from "../../internal/util/deadlines.ts";
 import type { SettleEntry, SettleResult } from "../../transports/kit/transport.ts";
 import type { ActiveDelivery, SettleCause } from "../delivery/active_delivery.ts";
 
-/** Timeout of the answer to a settle, in milliseconds; a later answer changes nothing. */
+/** How long to wait for the answers. Later ones are ignored. */
 const SETTLE_TIMEOUT_MS = 30_000;
 
 /** A settlement on its way to the transport. */
 export interface PendingSettlement extends SettleEntry {
   readonly active: ActiveDelivery;
   readonly cause: SettleCause;
-  /** For a retry or a release: the time of the next run, in milliseconds of `Clock.elapsed`. */
+  /** For a retry or a release, when the next run is due, by `Clock.elapsed`. */
   readonly dueAtMs?: number | undefined;
 }
 
-/** Gets the answers to settles, each one once. */
+/** Receives exactly one call for each settlement. */
 export interface SettleListener {
   settleAnswered(settling: PendingSettlement, result: SettleResult): void;
   settleFailed(settling: PendingSettlement, error: unknown): void;
 }
 
-/**
- * Settles a batch.
- *
- * @param batch At least one settlement, all of one subscription.
- * @param deadlines Keep the timeout.
- * @param listener Gets the answers.
- */
+/** Settles a batch, which must be non-empty and belong to a single subscription. */
 export function settleBatch(
   batch: readonly PendingSettlement[],
   deadlines: Deadlines,
   listener: SettleListener,
 ): void {
   const answered = batch.map(() => false);
-  let open = batch.length;
-  /** True for the first answer alone. */
-  const first = (at: number): boolean => {
-    if (answered[at]) return false;
-    answered[at] = true;
-    if (--open === 0) deadlines.remove(timeout);
+  let unansweredCount = batch.length;
+  /** Marks an entry as answered. Returns false if it already was. */
+  const markAnswered = (index: number): boolean => {
+    if (answered[index]) return false;
+    answered[index] = true;
+    if (--unansweredCount === 0) deadlines.remove(timeout);
     return true;
   };
-  const failed = (at: number, error: unknown): void => {
-    if (first(at)) listener.settleFailed(batch[at]!, error);
+  const reportFailure = (index: number, error: unknown): void => {
+    if (markAnswered(index)) listener.settleFailed(batch[index]!, error);
   };
   const timeout = deadlines.add(SETTLE_TIMEOUT_MS, () => {
-    for (const at of batch.keys()) failed(at, new Error(NO_ANSWER));
+    for (const index of batch.keys()) reportFailure(index, new Error(TIMEOUT_MESSAGE));
   });
   const { subscription } = batch[0]!.active;
   let answers: readonly Promise<SettleResult>[];
   try {
     answers = subscription.settle(batch);
   } catch (error) {
-    // As if each promise had rejected: in a later promise job.
+    // Treat a synchronous throw as a rejection of every entry, so it is reported asynchronously.
     answers = batch.map(() => Promise.reject(error));
   }
   batch.forEach((settling, at) => {
-    // A user's plugin may stand around the subscription.
-    Promise.resolve(answers?.[at] ?? Promise.reject(new Error(NO_PROMISE))).then((result) => {
-      if (first(at)) listener.settleAnswered(settling, result);
-    }, (error) => failed(at, error));
+    // A user's plugin may wrap the subscription, so do not trust the shape of `answers`.
+    Promise.resolve(answers?.[at] ?? Promise.reject(new Error(NO_PROMISE_MESSAGE))).then(
+      (result) => {
+        if (markAnswered(at)) listener.settleAnswered(settling, result);
+      },
+      (error) => reportFailure(at, error),
+    );
   });
 }
 
-const NO_PROMISE = "settle() must return an array with one promise for each entry";
-const NO_ANSWER = `no answer within ${SETTLE_TIMEOUT_MS} ms`;
+const NO_PROMISE_MESSAGE = "settle() must return an array with one promise for each entry";
+const TIMEOUT_MESSAGE = `no answer within ${SETTLE_TIMEOUT_MS} ms`;

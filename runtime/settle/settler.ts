@@ -4,18 +4,18 @@
  *
  * 1. `schedule` takes the decision. Where the broker cannot delay a retry, the delivery first waits
  *    in the worker: a _local delay_.
- * 2. The settlement joins a list, until the worker calls `send` to pass that to the transport.
+ * 2. The settlement is queued until the worker calls `send`, which passes it to the transport.
  * 3. Each answer arrives at `settleAnswered` or `settleFailed`.
  *
  * Some settlements need a _write_: the transport publishes a dead letter, or a _copy_ of the
  * message for its next run, before it acknowledges the original. If the write fails, the worker
- * still has the original, and the first of these that applies follows:
+ * still has the original, and handles the first of these cases that applies:
  *
  * - The write went to the _companion_, an optional store that delays messages for the broker. The
  *   broker's own retry replaces it.
- * - It was too large. A smaller dead letter replaces it.
- * - The queue is full. The worker keeps the delivery, and makes the next attempt itself.
- * - The broker's policy decides: repeat the write, or give the original back.
+ * - The write was too large. A smaller dead letter replaces it.
+ * - The queue is full. The worker keeps the delivery, and runs the next attempt itself.
+ * - Otherwise the broker's policy decides: repeat the write, or requeue the original.
  *
  * The settlements `release` and `return` both requeue a message unchanged; the broker can delay
  * only a release. A _lease_ is the time for which the broker reserves a message for this worker.
@@ -47,7 +47,7 @@ const MAX_LOCALLY_DELAYED = 1_000;
 
 /** The delivery manager, as its settler sees it. */
 export interface SettlerOwner {
-  /** The number of messages that the worker may receive. */
+  /** `free` is the number of messages that the worker may receive now. */
   readonly window: { readonly free: number };
   /** True when each answer to a settle must wake the worker. */
   readonly watchesSettles: boolean;
@@ -62,7 +62,7 @@ interface LocalDelay {
   readonly settlement: Settlement;
   readonly cause: SettleCause;
   readonly delayMs: number;
-  /** Its start, in milliseconds of `Clock.elapsed`. */
+  /** When the delay began, by `Clock.elapsed`. */
   readonly sinceMs: number;
   readonly timer: Deadline;
   /** Set when a full queue has rejected the copy: how long to wait, and what to do then. */
@@ -71,37 +71,33 @@ interface LocalDelay {
 
 /** Settles the deliveries of one worker. */
 export class Settler implements SettleListener {
-  /**
-   * The number of settlements, sent or not, that are past their local delay and have no answer yet.
-   */
+  /** The number of settlements, sent or not, that are past their local delay and unanswered. */
   pendingCount = 0;
   /** True once the worker is shutting down, and so has no time for local delays. */
   isShuttingDown = false;
   readonly #env: DeliveryEnvironment;
-  readonly #report: Reporter;
+  readonly #reporter: Reporter;
   readonly #owner: SettlerOwner;
   readonly #delayedLocally: Map<ActiveDelivery, LocalDelay> = new Map();
-  /** For each delivery whose write failed: the number of failures, and the time of the first by `Clock.elapsed`. */
+  /** Each delivery's number of failed writes, and the time of the first, by `Clock.elapsed`. */
   readonly #writeFailureHistory: Map<ActiveDelivery, { failures: number; sinceMs: number }> =
     new Map();
   #lastWriteError: Error | undefined;
-  /**
-   * Tracks failing messages that are returned without using an attempt, and so may loop forever.
-   */
+  /** Tracks failing messages that are requeued without using an attempt, and may loop forever. */
   readonly loops: ReturnLoops;
   /** The deliveries whose write is overdue or has failed. */
   readonly blockedWrites: BlockedWrites;
   /** The settlements for the next `send`, in the order in which they became ready. */
   #unsent: PendingSettlement[] = [];
   /**
-   * Dead letters and drops that wait for the _failure listener_ (`ClientInternals.beforeEnd`). With
-   * it, the jobs feature stores the status "failed" for a tracked message before that message is gone.
+   * Dead letters and drops that wait for the _failure listener_ (`ClientInternals.beforeEnd`). The
+   * jobs feature uses it to store a job's status as "failed" before the job's message is gone.
    */
   readonly #awaitingFailureListener: Set<PendingSettlement> = new Set();
 
-  constructor(env: DeliveryEnvironment, report: Reporter, owner: SettlerOwner) {
+  constructor(env: DeliveryEnvironment, reporter: Reporter, owner: SettlerOwner) {
     this.#env = env;
-    this.#report = report;
+    this.#reporter = reporter;
     this.#owner = owner;
     this.blockedWrites = new BlockedWrites(env);
     this.loops = new ReturnLoops(env.clock);
@@ -112,7 +108,7 @@ export class Settler implements SettleListener {
     return this.#unsent.length;
   }
 
-  /** The last failure of a write, while a delivery waits because of one. */
+  /** The latest write error, as long as any delivery is still held up by a failed write. */
   get writeError(): Error | undefined {
     return this.#writeFailureHistory.size > 0 ? this.#lastWriteError : undefined;
   }
@@ -122,26 +118,26 @@ export class Settler implements SettleListener {
     return this.blockedWrites.full;
   }
 
-  /** Cuts every local delay short, and allows no further one. */
+  /** Begins the shutdown: cuts every local delay short, and allows no new ones. */
   endLocalDelays(): void {
     this.isShuttingDown = true;
     for (const active of [...this.#delayedLocally.keys()]) this.#endLocalDelay(active, true);
   }
 
-  /** Requeues a delivery that came after the end of its worker, unless it is `lost` or its lease is over. */
-  requeueLate(active: ActiveDelivery, lost: Error | undefined): void {
+  /** Requeues a delivery that arrived after its worker stopped, unless its lease has ended. */
+  requeueLate(active: ActiveDelivery, lostError: Error | undefined): void {
     const { delivery, subscription } = active;
-    if (lost || (delivery.leaseUntilMs ?? Infinity) <= this.#env.clock.now()) {
-      return this.#report.leaseLost(active, lost);
+    if (lostError || (delivery.leaseUntilMs ?? Infinity) <= this.#env.clock.now()) {
+      return this.#reporter.leaseLost(active, lostError);
     }
     const { settlement } = decideDelivery(active, { kind: "shutdown", unstarted: true }, this.#env);
     promiseOf(() => subscription.settle([{ delivery, settlement }])[0]!).then(
-      (answer) => this.#report.answered(active, settlement, "shutdown", answer),
-      (error) => this.#report.settleFailed(active, error),
+      (answer) => this.#reporter.answered(active, settlement, "shutdown", answer),
+      (error) => this.#reporter.settleFailed(active, error),
     );
   }
 
-  /** Forgets a delivery that is about to be gone. */
+  /** Forgets a delivery that is leaving the worker. */
   forget(active: ActiveDelivery): void {
     if (this.#writeFailureHistory.size > 0) this.#writeFailureHistory.delete(active);
     this.blockedWrites.forget(active);
@@ -151,20 +147,20 @@ export class Settler implements SettleListener {
     this.#delayedLocally.delete(active);
   }
 
-  /** Settles a delivery as it was decided: with the next `send`, or after its local delay. */
+  /** Carries out a decision with the next `send`, or after the decision's local delay. */
   schedule(active: ActiveDelivery, decision: Decision, cause: SettleCause): void {
     const { settlement, localDelayMs } = decision;
-    if (localDelayMs <= 0) return this.#settle(active, settlement, cause);
+    if (localDelayMs <= 0) return this.#beginSettling(active, settlement, cause);
     if (this.isShuttingDown) {
-      this.#report.delayCutByStop(localDelayMs, settlement, active);
-      return this.#settle(active, settlement, cause);
+      this.#reporter.delayCutByStop(localDelayMs, settlement, active);
+      return this.#beginSettling(active, settlement, cause);
     }
     // With too many local delays, further ones are skipped. But a failed write and a return use no
     // attempt, so without their delay they would repeat in a busy loop.
     const mustWait = this.#writeFailureHistory.has(active) || settlement.kind === "return";
     if (this.#delayedLocally.size >= MAX_LOCALLY_DELAYED && !mustWait) {
-      this.#report.localDelayLimit(MAX_LOCALLY_DELAYED, active);
-      return this.#settle(active, settlement, cause, localDelayMs);
+      this.#reporter.localDelayLimit(MAX_LOCALLY_DELAYED, active);
+      return this.#beginSettling(active, settlement, cause, localDelayMs);
     }
     this.#startLocalDelay(active, { settlement, cause, delayMs: localDelayMs });
   }
@@ -188,8 +184,8 @@ export class Settler implements SettleListener {
       return this.#endQueueFullWait(active, delay, delay.queueFullPlan, isCutShort);
     }
     active.waitedMs = isCutShort ? this.#env.clock.elapsed() - sinceMs : delayMs;
-    if (isCutShort) this.#report.delayCutByStop(delayMs, settlement, active);
-    this.#settle(active, settlement, cause);
+    if (isCutShort) this.#reporter.delayCutByStop(delayMs, settlement, active);
+    this.#beginSettling(active, settlement, cause);
   }
 
   /**
@@ -203,7 +199,7 @@ export class Settler implements SettleListener {
     this.#writeFailureHistory.delete(active);
     this.blockedWrites.add(active);
     this.#startLocalDelay(active, { settlement, cause, delayMs: 0, queueFullPlan });
-    if (this.blockedWrites.full) this.#report.keepsTooMany(active);
+    if (this.blockedWrites.full) this.#reporter.keepsTooMany(active);
   }
 
   /** Tries the copy again, requeues the original, or runs the handler, as `plan.next` says. */
@@ -216,34 +212,34 @@ export class Settler implements SettleListener {
     const { settlement, cause, sinceMs } = delay;
     const nowMs = this.#env.clock.elapsed();
     active.waitedMs += nowMs - sinceMs;
-    // At a shutdown the copy gets one more try, because requeueing the original would lose the
-    // raised attempt count and the rest of the delay.
+    // At shutdown the copy gets one more try, because requeueing the original would lose the raised
+    // attempt count and the rest of the delay.
     if (isCutShort || plan.next === "copy") {
-      return this.#settle(active, withRestOfDelay(settlement, plan.dueAtMs - nowMs), cause);
+      return this.#beginSettling(active, withRestOfDelay(settlement, plan.dueAtMs - nowMs), cause);
     }
     // The broker limits how long a message may stay unacknowledged, and that time is nearly over.
     if (plan.next === "requeue") {
-      this.#settle(active, { kind: "return" }, "writeFailed");
-      return this.#report.retryFoundNoRoom(active);
+      this.#beginSettling(active, { kind: "return" }, "writeFailed");
+      return this.#reporter.retryFoundNoRoom(active);
     }
-    // The next attempt is due, and runs in this worker. The event describes the attempt that failed,
-    // so read its details before the count changes.
+    // The next attempt is due, and runs in this worker. The event describes the failed attempt, so
+    // read its details before the count changes.
     const subject = active.eventFields();
     const { waitedMs } = active;
     if (settlement.kind === "retry") active.prepareLocalRetry(settlement.attempts);
     active.waitedMs = 0;
     this.#owner.runAgain(active);
-    this.#report.runsAgain(subject, settlement, waitedMs);
+    this.#reporter.runsAgain(subject, settlement, waitedMs);
   }
 
   /**
-   * Adds a settlement to the next batch, after the failure listener if that must hear of it.
+   * Adds a settlement to the next batch, after notifying the failure listener if necessary.
    *
    * @param skippedMs A local delay that was skipped. If a full queue rejects the copy, the next
    *   attempt waits this long after all.
    * @param tooLargeError The error of the write that this settlement replaces.
    */
-  #settle(
+  #beginSettling(
     active: ActiveDelivery,
     settlement: Settlement,
     cause: SettleCause,
@@ -282,7 +278,9 @@ export class Settler implements SettleListener {
     const unsent = this.#unsent;
     this.#unsent = [];
     const expired = unsent.filter(({ active }) => active.lost || active.lease?.over);
-    const batch = expired.length === 0 ? unsent : unsent.filter((one) => !expired.includes(one));
+    const batch = expired.length === 0
+      ? unsent
+      : unsent.filter((pending) => !expired.includes(pending));
     for (const { active } of batch) active.lease?.stop();
     // After a pause, an earlier subscription may still have deliveries. Redis requeues each batch
     // at the head of the queue, so the oldest are sent last in order to be redelivered first.
@@ -292,14 +290,17 @@ export class Settler implements SettleListener {
       : [...Map.groupBy(batch, ({ active }) => active.subscription).values()]
         .sort((a, b) => b[0]!.active.arrival - a[0]!.active.arrival);
     if (first) {
-      for (const part of bySubscription) settleBatch(part, this.#env.deadlines, this);
+      for (const subscriptionBatch of bySubscription) {
+        settleBatch(subscriptionBatch, this.#env.deadlines, this);
+      }
     }
-    // After the end of its lease another worker may have the message: a settle could hit that delivery.
+    // Once a lease has ended, another worker may have the message, and settling could affect that
+    // worker's delivery. So these are only reported.
     for (const { active } of expired) {
       this.pendingCount--;
       this.blockedWrites.settleFinished(active);
       this.#owner.leave(active);
-      this.#report.leaseLost(active);
+      this.#reporter.leaseLost(active);
     }
   }
 
@@ -309,7 +310,7 @@ export class Settler implements SettleListener {
     this.pendingCount--;
     this.blockedWrites.settleFinished(active);
     this.loops.settled(active.message.messageId, settlement, cause);
-    this.#report.answered(active, settlement, cause, result);
+    this.#reporter.answered(active, settlement, cause, result);
     this.#owner.leave(active);
     if (this.#owner.watchesSettles || this.#owner.window.free > freeBefore) this.#env.wake();
   }
@@ -329,35 +330,35 @@ export class Settler implements SettleListener {
       if (!isReplaced) this.#recoverFromFailedWrite(pending, error, fallback);
       return;
     }
-    this.#report.settleFailed(active, error);
+    this.#reporter.settleFailed(active, error);
     this.#owner.leave(active);
     this.#env.wake();
   }
 
-  /** After a write that is too large, settles with one that can fit. Returns false when there is none. */
+  /** Replaces a write that was too large with a smaller one. Returns true if it did. */
   #trySmallerWrite({ active, settlement, cause }: PendingSettlement, error: unknown): boolean {
     if (!isTooLargeError(error) || active.lost || active.state === "gone") return false;
     const { transport, options } = this.#env;
     const smaller = smallerSettlement(settlement, active.delivery, transport.policy, options);
-    this.#report.warn("tooLarge", tooLargeText(error, smaller), active);
-    if (smaller !== undefined) this.#settle(active, smaller, cause, 0, error);
+    this.#reporter.warn("tooLarge", tooLargeText(error, smaller), active);
+    if (smaller !== undefined) this.#beginSettling(active, smaller, cause, 0, error);
     return smaller !== undefined;
   }
 
   /**
    * Chooses what follows a failed write. The original is still unacknowledged. Contract: G36.
    *
-   * @param fallback Set if the write went to the companion, which reports its own failures: the
-   *   decision that needs only the broker.
+   * @param fallback Set if the write went to the companion, which reports its own failures. It is
+   *   the alternative decision, which needs only the broker.
    */
   #recoverFromFailedWrite(pending: PendingSettlement, error: unknown, fallback?: Decision): void {
     const { active, settlement, cause } = pending;
     // A transport may decline a write as a precaution, when it expects the queue to fill up.
     const wasAttempted = !isPrecaution(error);
-    if (fallback === undefined && wasAttempted) this.#report.writeFailed(active, error);
+    if (fallback === undefined && wasAttempted) this.#reporter.writeFailed(active, error);
     if (active.lost || active.state === "gone") {
       this.#owner.leave(active);
-      this.#report.leaseLost(active);
+      this.#reporter.leaseLost(active);
       return this.#env.wake();
     }
     // `send` stopped renewing the lease, but now the delivery stays in the worker.
@@ -365,7 +366,7 @@ export class Settler implements SettleListener {
     active.moveTo("deciding");
     if (fallback !== undefined) {
       if (fallback.requestedMs !== undefined) {
-        this.#report.delayCutByLimit(fallback.requestedMs, active);
+        this.#reporter.delayCutByLimit(fallback.requestedMs, active);
       }
       this.schedule(active, fallback, cause);
       return this.#env.wake();
@@ -376,9 +377,9 @@ export class Settler implements SettleListener {
       return this.#env.wake();
     }
     // A worker that is shutting down cannot keep the retry until there is room. Warn that the
-    // original goes back without its new count and delay.
+    // original is requeued without its new count and delay.
     if (this.isShuttingDown && isFullError(error) && settlement.kind === "retry") {
-      this.#report.retryFoundNoRoom(active);
+      this.#reporter.retryFoundNoRoom(active);
     }
     const nowMs = this.#env.clock.elapsed();
     const history = this.#writeFailureHistory.get(active) ?? { failures: 0, sinceMs: nowMs };

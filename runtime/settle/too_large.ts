@@ -1,5 +1,5 @@
 /**
- * The ending of a message whose retry copy or record is larger than the broker allows.
+ * Chooses what the `Settler` does when a retry copy or a dead letter is too large for the broker.
  *
  * @module
  */
@@ -10,11 +10,13 @@ import type { Delivery, Settlement } from "../../transports/kit/transport.ts";
 import { deadLetterQueueOf, type DecideOptions } from "../delivery/decide.ts";
 
 /**
- * The settlement that replaces one whose write is too large. The broker took the body once, so its unchanged bytes
- * go to the dead-letter queue. That also happens with dead-lettering off, because the message has attempts left
- * that it cannot use. Where the bytes do not fit either, the broker's own dead-letter queue takes the message.
+ * Returns the settlement that replaces one whose write was too large.
  *
- * @returns Undefined when nothing else can be tried: the message stays on its queue.
+ * The broker accepted the body once, so the unchanged bytes go to the dead-letter queue. This
+ * applies even with dead-lettering off, because the message has attempts left that it cannot use.
+ * If those bytes do not fit either, the broker's own dead-letter queue takes the message.
+ *
+ * @returns Undefined if nothing else can be tried, in which case the message stays on its queue.
  */
 export function smallerSettlement(
   refused: Settlement,
@@ -26,19 +28,19 @@ export function smallerSettlement(
     if (refused.record !== body) return { ...refused, record: body };
   } else if (refused.kind !== "retry" && refused.kind !== "release") return undefined;
   else if (options.deadLetterQueue !== null && policy.exhaustedOff !== "native") {
-    const to = deadLetterQueueOf(queue, policy, options);
-    return { kind: "deadLetter", record: body, queue: to, reason: "failed" };
+    const deadLetterQueue = deadLetterQueueOf(queue, policy, options);
+    return { kind: "deadLetter", record: body, queue: deadLetterQueue, reason: "failed" };
   }
   if (policy.exhaustedOff !== "native") return undefined;
   return { kind: "deadLetterNatively", reason: "too large for a copy or a record" };
 }
 
-/** The text of the warning `tooLarge`: what was refused, and where the message goes. */
+/** Returns the text of the `tooLarge` warning: what was rejected, and where the message goes. */
 export function tooLargeText(error: unknown, smaller: Settlement | undefined): string {
-  const ending = smaller === undefined
+  const consequence = smaller === undefined
     ? "the message stays on its queue until that limit is raised"
     : smaller.kind === "deadLetter"
     ? `its unchanged bytes go to '${smaller.queue}'`
     : "it goes to the broker's own dead-letter queue";
-  return `${messageOf(error)}; ${ending}`;
+  return `${messageOf(error)}; ${consequence}`;
 }

@@ -3,16 +3,16 @@
  * the delivery its outcome:
  *
  * 1. `gated`: the broker's metadata names an unsupported schema version, so the body is not read.
- * 2. `poison`: the body exceeds the client's limits, or is no usable envelope.
+ * 2. `poison`: the body exceeds the client's limits, or is not a usable envelope.
  * 3. `unknown_urn`: no handler is registered for its _URN_, the name of the message's type.
- * 4. `neverSettled`: it was delivered repeatedly and never acknowledged or retried, so it is taken
- *    to crash its workers.
+ * 4. `neverSettled`: the message was delivered repeatedly and never acknowledged or retried, so it
+ *    is assumed to crash its workers.
  *
- * There are two kinds of evidence for 4: the broker's count of deliveries (`crashCountSource` says
- * where it is kept), and `delivery.crashes`, which some transports record themselves.
+ * There are two kinds of evidence for 4: the broker's delivery count (`crashCountSource` says where
+ * it is kept), and `delivery.crashes`, which some transports record themselves.
  *
- * A message that passes them all is _dispatched_ to its handler. Nothing here has an effect on the
- * broker: `decide.ts` says what to do about an outcome.
+ * A message that passes every check is _dispatched_ to its handler. Nothing here has an effect on
+ * the broker: `decide.ts` chooses what to do about an outcome.
  *
  * "Contract:" cites the numbered rules in `docs/contract/`.
  *
@@ -36,26 +36,26 @@ import { excessOf } from "../../core/limits.ts";
 import { frameOfBytes } from "../../core/routing_fields.ts";
 import type { ResolvedOptions, RetryOptions } from "../api/options.ts";
 
-/** The facts that a worker knows of a message: what was read of its body, and its count. */
+/** What a worker knows about a message, from its body, its delivery count and its handler. */
 export interface MessageFacts {
-  /** The URN it is routed on; empty while nothing was read. */
+  /** The URN that the message is routed on; empty if none was read. */
   readonly urn: string;
   /** `meta.id`; empty when the message has none. */
   readonly messageId: string;
-  /** Its trace id, or a fresh one. */
+  /** The message's trace id, or a new one if it has none. */
   readonly traceId: string;
-  /** `meta.queue`, where it is a string. */
+  /** `meta.queue`, or null if that is not a string. */
   readonly metaQueue: string | null;
   /** The number of earlier deliveries, from the body's `attempts` and the broker's own count. */
   readonly reconciled: number;
   /**
-   * True when its earlier deliveries were never settled, so that it is blamed for crashing workers.
+   * True if earlier deliveries were never settled, so the message is blamed for crashing workers.
    * No handler runs, so this delivery is not an attempt.
    */
   readonly neverSettled: boolean;
-  /** The handler's own cap of attempts. */
+  /** The handler's override of the client's `maxAttempts`. */
   readonly maxAttempts: number | undefined;
-  /** The handler's own waits before a retry. */
+  /** The handler's override of the client's retry delays. */
   readonly retry: RetryOptions | undefined;
   /**
    * True when the body is laid out exactly as this library writes it. A retry or a dead letter can
@@ -64,7 +64,7 @@ export interface MessageFacts {
   readonly canonical: boolean;
 }
 
-/** The facts of a message that was not read. */
+/** The placeholder for a message whose body has not been read. */
 export const UNREAD: MessageFacts = {
   urn: "",
   messageId: "",
@@ -77,16 +77,16 @@ export const UNREAD: MessageFacts = {
   canonical: false,
 };
 
-/** Returns the client's options, with those that the handler of a message has set for itself. */
+/** Returns the client's options, with the overrides of the message's handler applied. */
 export function optionsFor(
   { maxAttempts, retry }: MessageFacts,
-  client: ResolvedOptions,
+  clientOptions: ResolvedOptions,
 ): ResolvedOptions {
-  if (maxAttempts === undefined && retry === undefined) return client;
+  if (maxAttempts === undefined && retry === undefined) return clientOptions;
   return {
-    ...client,
-    maxAttempts: maxAttempts ?? client.maxAttempts,
-    retry: { ...client.retry, ...retry },
+    ...clientOptions,
+    maxAttempts: maxAttempts ?? clientOptions.maxAttempts,
+    retry: { ...clientOptions.retry, ...retry },
   };
 }
 
@@ -95,11 +95,11 @@ export interface Dispatch {
   readonly kind: "dispatch";
   readonly route: HandlerRoute;
   readonly body: Validation;
-  /** Set when it may have caused a crash, and so must run alone. */
+  /** Set if the message may have caused a crash, and so must run apart from other messages. */
   readonly suspect: Suspicion | undefined;
 }
 
-/** The rules that a delivery is examined by. */
+/** The handlers and settings that `examine` consults. */
 export interface ExaminationRules {
   readonly router: Router;
   /** The behaviour that differs between brokers. */
@@ -107,18 +107,18 @@ export interface ExaminationRules {
   readonly options: ResolvedOptions;
 }
 
-/** A warning about a message. */
+/** A problem with a message that is reported as a `warning` event. */
 export interface ExaminationWarning {
   readonly code: WarningCode;
   readonly message: string;
-  /** True when it is emitted only the first time for a URN. */
+  /** True if the warning is emitted only once for each URN. */
   readonly once?: true;
 }
 
-/** Result of an examination. */
+/** The result of {@linkcode examine}. */
 export interface Examination {
   readonly message: MessageFacts;
-  /** The handler to run, or the outcome without one. */
+  /** The handler to run, or the delivery's outcome if no handler may run. */
   readonly next: Dispatch | Outcome;
   readonly warnings: readonly ExaminationWarning[];
 }
@@ -126,8 +126,8 @@ export interface Examination {
 const NO_WARNINGS: readonly ExaminationWarning[] = [];
 
 /**
- * Returns what is known of a message, and either its handler or the outcome that it gets without
- * one. Contract: C135, G40.
+ * Decodes a delivery, and finds its handler or else its outcome. The checks must run in the order
+ * listed at the top of this file. Contract: C135, G40.
  */
 export function examine(delivery: Delivery, rules: ExaminationRules): Examination {
   const { body: bytes, counting: brokerCounters, queue } = delivery;
@@ -154,16 +154,17 @@ export function examine(delivery: Delivery, rules: ExaminationRules): Examinatio
     : poisonCause(body, rules);
   if (poisonReason !== null) {
     const { urn, messageId } = envelopeFields;
-    // The count in a body that is refused is not read. Contract: P10, Q11, M4.
+    // The `attempts` of a poison body is ignored, so only the broker's counters apply.
+    // Contract: P10, Q11, M4.
     const message = { ...UNREAD, urn, messageId, reconciled: reconcile(null, brokerCounters) };
-    const causeWithHint = poisonReason + snsHintOf(bytes);
+    const causeWithHint = poisonReason + snsWrapperHint(bytes);
     return { message, next: { kind: "poison", cause: causeWithHint }, warnings: NO_WARNINGS };
   }
   // The URN is in the key `job`. If the JSON has that key twice, the last one counts, so take it
   // from the validated body and not from the frame.
   const bodyUrn = envelopeFields.urn;
   const brokerUrn = delivery.route;
-  const urn = routingUrnOf(brokerUrn, bodyUrn);
+  const urn = chooseRoutingUrn(brokerUrn, bodyUrn);
   const handlerRoute = rules.router.find(urn, queue);
   // The first parse rounded large integers, and this handler wants them exact.
   if (handlerRoute?.bigint && body.inexactIntegers) {
@@ -172,8 +173,8 @@ export function examine(delivery: Delivery, rules: ExaminationRules): Examinatio
   const reconciled = reconcile(envelopeFields.attempts, brokerCounters);
   const maxAttempts = handlerRoute?.maxAttempts ?? rules.options.maxAttempts;
   // A crash casts suspicion on every message in the worker. `crashVerdict` clears this one, keeps
-  // it a suspect, or names it the "cause". It is slower to blame a message that would then be lost,
-  // because neither our dead-letter queue nor the broker's own (`keepsExhausted`) would keep it.
+  // it a suspect, or names it the "cause". It needs more evidence if a blamed message would be
+  // lost, because neither our dead-letter queue nor the broker's (`keepsExhausted`) would keep it.
   const keepsFailedMessages = writesDeadLetters(rules) || rules.choices.keepsExhausted;
   const verdict = handlerRoute &&
     crashVerdict(
@@ -196,7 +197,7 @@ export function examine(delivery: Delivery, rules: ExaminationRules): Examinatio
     retry: handlerRoute?.retry,
     canonical: body.canonical,
   };
-  const warnings = warningsOf(body, urn, bodyUrn, handlerRoute);
+  const warnings = collectWarnings(body, urn, bodyUrn, handlerRoute);
   if (handlerRoute === undefined) {
     return {
       message,
@@ -214,7 +215,7 @@ export function examine(delivery: Delivery, rules: ExaminationRules): Examinatio
 }
 
 /** A URN in the broker's metadata takes precedence over the one in the body. Contract: P12a. */
-function routingUrnOf(brokerUrn: string | undefined, bodyUrn: string): string {
+function chooseRoutingUrn(brokerUrn: string | undefined, bodyUrn: string): string {
   return brokerUrn === undefined || isBlank(brokerUrn) ? bodyUrn : trimAscii(brokerUrn);
 }
 
@@ -222,7 +223,7 @@ function routingUrnOf(brokerUrn: string | undefined, bodyUrn: string): string {
  * Without raw delivery, Amazon SNS wraps the envelope in a notification, whose first key is `Type`.
  * Returns advice for such a body, and an empty string for any other.
  */
-function snsHintOf(body: Uint8Array): string {
+function snsWrapperHint(body: Uint8Array): string {
   const head = String.fromCharCode(...body.subarray(0, 512));
   return /^\s*\{\s*"Type"\s*:\s*"Notification".*"TopicArn"/s.test(head)
     ? "; it is a notification of Amazon SNS: turn on raw message delivery for the subscription"
@@ -242,15 +243,17 @@ function poisonCause(body: Validation, rules: ExaminationRules): string | null {
   return null;
 }
 
-function warningsOf(
+function collectWarnings(
   body: Validation,
   urn: string,
   bodyUrn: string,
   handlerRoute: HandlerRoute | undefined,
 ): readonly ExaminationWarning[] {
-  const incomplete = body.missing.length > 0 && handlerRoute !== undefined;
-  const inexact = handlerRoute?.bigint === false && body.inexactIntegers;
-  if (urn === bodyUrn && body.warnings.length === 0 && !incomplete && !inexact) return NO_WARNINGS;
+  const isIncomplete = body.missing.length > 0 && handlerRoute !== undefined;
+  const hasRoundedIntegers = handlerRoute?.bigint === false && body.inexactIntegers;
+  if (urn === bodyUrn && body.warnings.length === 0 && !isIncomplete && !hasRoundedIntegers) {
+    return NO_WARNINGS;
+  }
   const warnings: ExaminationWarning[] = [];
   if (urn !== bodyUrn) {
     warnings.push({
@@ -259,12 +262,13 @@ function warningsOf(
     });
   }
   warnings.push(...body.warnings);
-  // One event whatever is missing, and none for a message that this worker does not handle. Contract: G11.
-  if (incomplete) {
+  // Warn once however many fields are missing, and not at all if this worker has no handler for the
+  // message. Contract: G11.
+  if (isIncomplete) {
     const message = `the message lacks ${body.missing.join(", ")}`;
     warnings.push({ code: "incompleteEnvelope", message });
   }
-  if (inexact) {
+  if (hasRoundedIntegers) {
     const message =
       "data has integers beyond 2^53, which are rounded; the handler option 'bigint' " +
       "keeps them exact";

@@ -1,6 +1,10 @@
 /**
- * The hook `onFinalFailure`. It runs in a handler slot, as one more run of the delivery, before the dead letter is made.
- * A message can also end without it, which the jobs of a client must hear of.
+ * Reports a message that has failed for good, before it is dead-lettered or dropped.
+ *
+ * - A handler may have an `onFinalFailure` _hook_. `HandlerSlots` calls it in a handler slot, as
+ *   one more run of the delivery, before the dead letter is built.
+ * - A message can also end without a hook, for example if it cannot be decoded. `Jobs` must still
+ *   record that failure, so the settler notifies the listener set by `ClientInternals.beforeEnd`.
  *
  * @module
  */
@@ -14,10 +18,10 @@ import type { DeliveryEnvironment } from "./environment.ts";
 import { contextOf } from "./handler.ts";
 import type { Run } from "./run.ts";
 
-/** Timeout of one call of the hook, in milliseconds. */
+/** The timeout of one call of `onFinalFailure`. */
 export const HOOK_TIMEOUT_MS = 30_000;
 
-/** Returns undefined unless an outcome ends a message whose handler has the hook. */
+/** Returns the failure for the hook, or undefined if it is not final or the handler has no hook. */
 export function finalFailureOf(
   { message, delivery }: ActiveDelivery,
   outcome: Outcome,
@@ -33,34 +37,36 @@ export function finalFailureOf(
 }
 
 /**
- * Tells the listener of `ClientInternals.beforeEnd`, if a settlement ends a message that has not succeeded.
+ * Calls the `beforeEnd` listener if this settlement removes a message that has not succeeded. The
+ * listener is called at most once for each delivery.
  *
- * @param refusal The error of a copy that was too large.
- * @returns The wait before the settle, if there is one.
+ * @param tooLargeError Set if the message ends because its republished copy was too large.
+ * @returns A promise that the settlement must wait for, if any.
  */
 export function notifyFailureListener(
   active: ActiveDelivery,
   { kind }: Settlement,
   { runner, options }: DeliveryEnvironment,
-  refusal?: unknown,
+  tooLargeError?: unknown,
 ): Promise<unknown> | undefined {
   if (runner.beforeEnd === undefined) return undefined;
   const { delivery: { queue, body }, message, outcome, finalFailure } = active;
   if (outcome === undefined || outcome.kind === "handled") return undefined;
   if (kind !== "ack" && kind !== "deadLetter" && kind !== "deadLetterNatively") return undefined;
-  // The hook of a job has stored the failure, and may have given the id to a new job since.
+  // Only a job's handler has `around`. Its hook has already stored the failure, and may since have
+  // reused the id for a new job.
   if (active.isEndTold || finalFailure?.route.around) return undefined;
   active.isEndTold = true;
-  const why = outcome.kind === "poison" ? outcome.cause : "unsupported schema version";
-  const error = refusal ??
+  const unreadableReason = outcome.kind === "poison" ? outcome.cause : "unsupported schema version";
+  const error = tooLargeError ??
     ("error" in outcome
       ? outcome.error
-      : new BabelQueueError("invalid_envelope", `Cannot read the message: ${why}`));
+      : new BabelQueueError("invalid_envelope", `Cannot read the message: ${unreadableReason}`));
   const isDeleted = outcome.kind === "unknown_urn" && options.onUnknownUrn === "delete";
   return runner.beforeEnd({ queue, id: message.messageId, body }, message.urn, error, isDeleted);
 }
 
-/** Calls the hook. The payload is read again, because a plugin or the handler may have changed it. */
+/** Calls the hook with a freshly decoded payload: a plugin or the handler may have changed it. */
 export async function callHook(
   active: ActiveDelivery,
   run: Run,

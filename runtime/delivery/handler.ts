@@ -8,12 +8,12 @@
  * A middleware is either _built in_ (part of this library) or the user's. That matters in three
  * ways:
  *
- * - A built-in one may free the slot early, unless code of the user is still running around it.
- * - A built-in one may end the run, as for a duplicate. So a rate limit can put off charging the
- *   run until it reaches code of the user.
+ * - Built-in middleware may free the slot early, unless user code is still running around it.
+ * - Built-in middleware may end the run, as for a duplicate. So a rate limit can put off charging
+ *   the run until it reaches user code.
  * - When a handler's transaction is rolled back after a conflict, an error asks the worker for a
- *   _rerun_, which uses no attempt. Code of the user may swallow that error, so it is thrown
- *   again afterwards.
+ *   _rerun_, which uses no attempt. User code may swallow that error, so it is thrown again
+ *   afterwards.
  *
  * @module
  */
@@ -39,28 +39,32 @@ import type { Run } from "./run.ts";
 import type { ChargePoint } from "./waits.ts";
 import type { Subscription } from "../../transports/kit/transport.ts";
 
-/** A plugin around the handlers. */
+/** One plugin's middleware, which wraps every handler. */
 interface HandlerLayer extends Pick<Plugin, "active"> {
   readonly handle: Middleware;
   /**
-   * Set for a built-in middleware with none of the user's around it. It is the unbound `handle`,
-   * which that middleware passes to `isOutermost` to ask whether it may free the slot.
+   * Set for a built-in middleware with no user middleware around it. It is the unbound `handle`,
+   * which that middleware passes to `isOutermost` to find out whether it may free the slot.
    */
   readonly outerBuiltIn: Middleware | undefined;
 }
 
-/** The settings that every handler of a client runs with. */
+/**
+ * The plugins and settings that every handler of a client runs with. `addPlugin` replaces each
+ * array except `plugins` instead of changing it, so that a run in progress is not affected.
+ */
 export interface HandlerRunner {
-  /** All plugins, as they were added. */
+  /** All plugins, in the order in which they were added. */
   readonly plugins: Plugin[];
-  /** The plugins around every handler. Replaced as a whole when one is added. */
+  /** The middleware around every handler, outermost first. */
   layers: readonly HandlerLayer[];
-  /** The plugins that check each payload after the layers. Replaced as a whole when one is added. */
+  /** The plugins' payload checks, which run after the layers. */
   checks: readonly PayloadCheck[];
-  /** The plugins around every subscription, the first one outermost. Replaced as a whole when one is added. */
+  /** The plugins' wrappers for every subscription, outermost first. */
   subscriptions: readonly NonNullable<Plugin["subscription"]>[];
   /**
    * A header marks a message as a _replay_, one that an operator has sent again. The handler sees
+   * `ctx.replay` only if all these checks accept it.
    * `ctx.replay` only if all these checks accept it. Replaced as a whole when one is added.
    */
   replayChecks: readonly ((ctx: MessageContext) => boolean | Promise<boolean>)[];
@@ -68,18 +72,12 @@ export interface HandlerRunner {
   beforeEnd?: EndListener;
   readonly publish: ContextParts["publish"];
   readonly emit: ContextParts["emit"];
-  /** The option of the client. */
+  /** The client's `maxAttempts`, which a handler may override. */
   readonly maxAttempts: number;
   readonly limits: ContextParts["limits"];
 }
 
-/**
- * Adds a plugin. Running handlers and open subscriptions keep their earlier plugins.
- *
- * @param runner Changed in place.
- * @param plugin The plugin.
- * @param client The client that uses it.
- */
+/** Adds a plugin to `runner`. Running handlers and open subscriptions keep their old plugins. */
 export function addPlugin(runner: HandlerRunner, plugin: Plugin, client: ClientInternals): void {
   const { active, check, handle, replay, subscription } = plugin;
   runner.plugins.push(plugin);
@@ -112,34 +110,27 @@ function guardUserMiddleware(handle: Middleware): Middleware {
     try {
       return await handle(ctx, next);
     } catch (error) {
-      // Errors must not quote values that the `gdpr` plugin has decrypted, as that of a failed
-      // commit may. Redacting copies the error, so it waits until no middleware of the user can
-      // catch it.
+      // Errors, such as a failed commit's, must not quote values that the `gdpr` plugin has
+      // decrypted. Redacting copies the error, so it is done only in the outermost user middleware,
+      // where no user code can catch the error any more.
       throw run.outermostMiddleware === handle ? (ctx as MessageContext).redactError(error) : error;
     } finally {
-      // It may have swallowed a request for a rerun. Those around it must not take that for a success.
+      // The middleware may have swallowed a rerun request. Outer layers must not see a success.
       run.throwIfRerunRequested?.();
     }
   };
 }
 
-/**
- * Puts the plugins around a subscription.
- *
- * @param runner The plugins.
- * @param subscription The transport's own.
- * @param queue Its queue.
- * @returns What the worker uses.
- */
+/** Wraps a transport's subscription in the plugins, and returns the one that the worker uses. */
 export function insidePlugins(
   { subscriptions }: HandlerRunner,
   subscription: Subscription,
   queue: string,
 ): Subscription {
-  return subscriptions.reduceRight((inner, around) => around(inner, queue), subscription);
+  return subscriptions.reduceRight((inner, wrap) => wrap(inner, queue), subscription);
 }
 
-/** Makes the context of a run. */
+/** Creates the `ctx` that a run's middleware and its handler or hook receive. */
 export function contextOf(
   runner: HandlerRunner,
   active: ActiveDelivery,
@@ -151,8 +142,8 @@ export function contextOf(
   return new MessageContext({
     message,
     delivery: active.delivery,
-    // `placement` has the keys found on arrival. `ctx.key` is the broker's key, unless a key
-    // function of the user has computed another.
+    // `placement` has the keys found on arrival. `ctx.key` is the broker's key, unless the user's
+    // key function has computed another.
     computedKey: active.placement.hasComputedKey ? active.placement : undefined,
     // Warns if such a function has read a field that was still encrypted.
     checkKeys: active.placement.checkKeys,
@@ -179,14 +170,14 @@ export function contextOf(
  * The controls that the worker gives to built-in middleware:
  *
  * - `leave` frees the slot before the run ends.
- * - `untimed` awaits a store while the handler's timeout stands still.
+ * - `untimed` awaits a store while the handler's timeout is paused.
  * - `lastWrite` repeats a failing write that follows a successful handler, such as an idempotency
  *   mark.
  * - `turn` yields to the event loop if handlers have blocked it for too long.
  */
 export type SlotControls = Omit<Slot, "isOutermost" | "hasUserMiddleware">;
 
-/** The handler slots, as one run sees them. */
+/** What a run needs from the worker's `HandlerSlots`. */
 export interface RunOwner extends Pick<BatchOwner, "yieldBeforeHandler"> {
   /** Charges a run to the rate limits, if that is due at `point`. Rejects if a limit refuses. */
   chargeRateLimits(active: ActiveDelivery, point: ChargePoint): Promise<void> | undefined;
@@ -224,7 +215,7 @@ export function runHandler(
   }
   const hasUserMiddleware = layers.length > 0 && layers.at(-1)!.outerBuiltIn === undefined;
   const reread = batchCall && !hasUserMiddleware
-    ? rereadOf(active, run, dispatch, checks)
+    ? createRereader(active, run, dispatch, checks)
     : undefined;
   const ctx = contextOf(
     runner,
@@ -237,7 +228,7 @@ export function runHandler(
       lastWrite: slot.lastWrite,
       turn: slot.turn,
       hasUserMiddleware,
-      // "Outermost" disregards built-in layers: it means that no code of the user is around it.
+      // "Outermost" disregards built-in layers: it means that no user code is around it.
       isOutermost: (middleware) => layers.some(({ outerBuiltIn }) => outerBuiltIn === middleware),
     },
   );
@@ -246,12 +237,13 @@ export function runHandler(
     const data: unknown = definition === undefined
       ? innerCtx.data
       : await validate(definition, innerCtx.data);
-    const charging = isRateLimited && !run.hasEnded && owner.chargeRateLimits(active, "atHandler");
-    if (charging) await charging;
+    const pendingCharge = isRateLimited && !run.hasEnded &&
+      owner.chargeRateLimits(active, "atHandler");
+    if (pendingCharge) await pendingCharge;
     // A plugin, a schema or a rate limit may resume many messages at once. Their handlers would
     // run back to back and starve timers and I/O, so yield to the event loop when that is due.
-    const yielding = batchCall ? undefined : owner.yieldBeforeHandler(active, run);
-    if (yielding) await yielding;
+    const pendingYield = batchCall ? undefined : owner.yieldBeforeHandler(active, run);
+    if (pendingYield) await pendingYield;
     // If a timeout or the like has aborted the run, the message is already settled or lost.
     if (run.reason) throw run.reason;
     try {
@@ -265,13 +257,16 @@ export function runHandler(
   if (replayChecks.length === 0 || !ctx.replay) {
     return runThroughLayers(layers, ctx, validateAndHandle);
   }
-  return Promise.all(replayChecks.map(async (check) => await check(ctx))).then((answers) =>
-    runThroughLayers(layers, answers.every(Boolean) ? ctx : ctx.withoutReplay(), validateAndHandle)
+  return Promise.all(replayChecks.map(async (check) => await check(ctx))).then((verdicts) =>
+    runThroughLayers(layers, verdicts.every(Boolean) ? ctx : ctx.withoutReplay(), validateAndHandle)
   );
 }
 
-/** Decodes, checks and validates again on demand, because a snapshot would slow down every batch. */
-function rereadOf(
+/**
+ * Returns a function that decodes, checks and validates the payload again. A batch handler may
+ * change its data and throw, and taking a snapshot in advance would slow down every batch.
+ */
+function createRereader(
   { delivery, message }: ActiveDelivery,
   run: Run,
   { route: { bigint, definition } }: Dispatch,
@@ -284,22 +279,22 @@ function rereadOf(
   };
 }
 
-/** Returns the layers with a step in front of the first middleware of the user, if there is one. */
+/** Returns the layers with `step` in front of the first user middleware, if there is one. */
 function withStepBeforeUserCode(
   layers: HandlerRunner["layers"],
   step: () => Promise<void> | undefined,
 ): HandlerRunner["layers"] {
   const firstUserIndex = layers.findIndex(({ outerBuiltIn }) => !outerBuiltIn);
   if (firstUserIndex < 0) return layers;
-  const inner = layers[firstUserIndex]!.handle;
+  const userMiddleware = layers[firstUserIndex]!.handle;
   const handle: Middleware = (ctx, next) =>
-    step()?.then(() => inner(ctx, next)) ?? inner(ctx, next);
+    step()?.then(() => userMiddleware(ctx, next)) ?? userMiddleware(ctx, next);
   return layers.with(firstUserIndex, { handle, outerBuiltIn: undefined });
 }
 
 /**
- * Calls the layers in order, with `handler` innermost. A layer may pass new data inwards, which makes a
- * new context.
+ * Calls the layers in order, with `handler` innermost. A layer may pass new data inwards, which
+ * creates a new context.
  */
 function runThroughLayers(
   layers: HandlerRunner["layers"],

@@ -1,29 +1,34 @@
 /**
- * Keeps the async context of a worker. What a plugin asks of the worker may start other messages, and those must not
- * run in the context of its tenant or its trace.
+ * Captures a worker's async context (`AsyncLocalStorage`), so that work can return to it later.
+ *
+ * A plugin's call into the worker may start other messages. Their handlers must not inherit the
+ * tenant or the trace of the message that the plugin is processing.
  *
  * @module
  */
 
-/** Runs work in the kept context, one promise job later. */
+/** Runs `work` in the captured context, in a later microtask. */
 export type KeptContext = <T>(work: () => T | Promise<T>) => Promise<T>;
 
-/** Keeps the present context. A reaction to a promise runs in the context in which it was registered. */
+/**
+ * Captures the current context. A promise callback runs in the context that registered it, so one
+ * callback is always kept pending. When triggered, it registers its successor and starts the work.
+ */
 export function captureAsyncContext(): KeptContext {
-  const waiting: (() => void)[] = [];
-  let begin: () => void;
-  const arm = (): void => {
+  const queuedWork: (() => void)[] = [];
+  let trigger: () => void;
+  const registerCallback = (): void => {
     const { promise, resolve } = Promise.withResolvers<void>();
-    begin = resolve;
+    trigger = resolve;
     void promise.then(() => {
-      arm();
-      for (const work of waiting.splice(0)) work();
+      registerCallback();
+      for (const work of queuedWork.splice(0)) work();
     });
   };
-  arm();
+  registerCallback();
   return (work) =>
     new Promise((resolve) => {
-      waiting.push(() => resolve(Promise.resolve().then(work)));
-      begin();
+      queuedWork.push(() => resolve(Promise.resolve().then(work)));
+      trigger();
     });
 }

@@ -1,5 +1,6 @@
 /**
- * Keeps the lease of one delivery: extends it in time, and reports its loss.
+ * Renews the _lease_ of one delivery, and reports its loss. A lease is the time for which the
+ * broker reserves a message for this worker, like the visibility timeout of SQS.
  *
  * @module
  */
@@ -10,31 +11,35 @@ import type { Deadline, Deadlines } from "../../internal/util/deadlines.ts";
 import { promiseOf } from "../../internal/util/time_outs.ts";
 import type { Delivery, Subscription } from "../../transports/kit/transport.ts";
 
-/** Minimum wait between two tries to extend one lease, in milliseconds. */
-const MIN_WAIT_MS = 20;
+/** Minimum wait between two tries to extend a lease, unless the lease expires sooner. */
+const MIN_EXTEND_INTERVAL_MS = 20;
 
 /** A delivery, and the subscription that can extend its lease. */
-interface Leased {
+interface LeasedDelivery {
   readonly delivery: Delivery;
   readonly subscription: Subscription;
   readonly arrivedAtMs: number;
 }
 
-/** Extends one delivery's lease at half of what is left. A lease that cannot be extended is only watched. */
+/**
+ * Extends a lease whenever half of its remaining time has passed, and tries again after a failure.
+ * If the transport cannot extend leases, it only reports the expiry.
+ */
 export class LeaseKeeper {
-  readonly #leased: Leased;
+  readonly #leased: LeasedDelivery;
   readonly #clock: Clock;
   readonly #deadlines: Deadlines;
   readonly #onLost: (error?: Error) => void;
-  /** End of the lease, in milliseconds of `Clock.elapsed`. */
-  #overAtMs: number;
-  #next: Deadline | undefined;
-  #turn = 0;
-  /** The last failure to extend; goes with the report of the loss. */
-  #failure: Error | undefined;
+  /** When the lease expires, by `Clock.elapsed`; Infinity if it never does. */
+  #expiresAtMs: number;
+  #timer: Deadline | undefined;
+  /** Raised by `start` and `stop`. Timers and answers of an earlier generation are ignored. */
+  #generation = 0;
+  /** The error of the last extension, if that failed. It is passed to `onLost`. */
+  #extendError: Error | undefined;
 
   constructor(
-    leased: Leased,
+    leased: LeasedDelivery,
     { clock, deadlines }: { readonly clock: Clock; readonly deadlines: Deadlines },
     onLost: (error?: Error) => void,
   ) {
@@ -42,70 +47,70 @@ export class LeaseKeeper {
     this.#clock = clock;
     this.#deadlines = deadlines;
     this.#onLost = onLost;
-    this.#overAtMs = overAtMs(leased.delivery.leaseUntilMs ?? Infinity, clock);
+    this.#expiresAtMs = overAtMs(leased.delivery.leaseUntilMs ?? Infinity, clock);
     this.start(leased.arrivedAtMs);
   }
 
-  /** True when the lease is over by the worker's clock. */
+  /** True if the lease has expired by the worker's clock. */
   get over(): boolean {
-    return this.#clock.elapsed() >= this.#overAtMs;
+    return this.#clock.elapsed() >= this.#expiresAtMs;
   }
 
-  /** Plans the next extension. */
-  start(atMs: number = this.#clock.elapsed()): void {
-    if (this.#overAtMs === Infinity) return;
-    const turn = ++this.#turn;
-    const left = this.#overAtMs - atMs;
+  /** Schedules the next extension. It may also be called after `stop`, to resume renewing. */
+  start(nowMs: number = this.#clock.elapsed()): void {
+    if (this.#expiresAtMs === Infinity) return;
+    const generation = ++this.#generation;
+    const remainingMs = this.#expiresAtMs - nowMs;
     const nextAtMs = this.#leased.subscription.extend === undefined
-      ? this.#overAtMs
-      : atMs + Math.max(left / 2, Math.min(left, MIN_WAIT_MS));
-    this.#wait(nextAtMs, () => {
-      if (turn !== this.#turn) return;
-      if (this.over) return this.#lose();
-      this.#extend(turn);
+      ? this.#expiresAtMs
+      : nowMs + Math.max(remainingMs / 2, Math.min(remainingMs, MIN_EXTEND_INTERVAL_MS));
+    this.#setTimer(nextAtMs, () => {
+      if (generation !== this.#generation) return;
+      if (this.over) return this.#reportLoss();
+      this.#extend(generation);
     });
   }
 
-  /** Ends; an answer still to come is ignored. */
+  /** Stops renewing. The result of an extension in flight is ignored. */
   stop(): void {
-    this.#turn++;
-    this.#deadlines.remove(this.#next);
-    this.#next = undefined;
+    this.#generation++;
+    this.#deadlines.remove(this.#timer);
+    this.#timer = undefined;
   }
 
-  #wait(untilMs: number, run: () => void): void {
-    this.#deadlines.remove(this.#next);
-    this.#next = this.#deadlines.at(untilMs, run);
+  #setTimer(atMs: number, callback: () => void): void {
+    this.#deadlines.remove(this.#timer);
+    this.#timer = this.#deadlines.at(atMs, callback);
   }
 
-  #extend(turn: number): void {
-    // Without an answer the lease ends when it ends.
-    this.#wait(this.#overAtMs, () => {
-      if (turn === this.#turn) this.#lose();
+  #extend(generation: number): void {
+    // The broker may never answer. The lease is then lost when it expires.
+    this.#setTimer(this.#expiresAtMs, () => {
+      if (generation === this.#generation) this.#reportLoss();
     });
-    const failed = (error: unknown): void => {
-      if (turn !== this.#turn) return;
-      this.#failure = asError(error);
-      if (this.over) this.#lose();
+    const onFailure = (error: unknown): void => {
+      if (generation !== this.#generation) return;
+      this.#extendError = asError(error);
+      if (this.over) this.#reportLoss();
       else this.start();
     };
     const { delivery, subscription } = this.#leased;
     promiseOf(() => subscription.extend!(delivery)).then((untilMs) => {
-      if (turn !== this.#turn) return;
-      if (untilMs === null) return this.#lose();
-      this.#failure = undefined;
-      this.#overAtMs = overAtMs(untilMs, this.#clock);
+      if (generation !== this.#generation) return;
+      if (untilMs === null) return this.#reportLoss();
+      this.#extendError = undefined;
+      this.#expiresAtMs = overAtMs(untilMs, this.#clock);
       this.start();
-    }, failed);
+    }, onFailure);
   }
 
-  #lose(): void {
+  #reportLoss(): void {
     this.stop();
-    this.#onLost(this.#failure);
+    this.#onLost(this.#extendError);
   }
 }
 
-/** A lease names its end in wall time; from here on only elapsed time counts. */
+/** Converts a lease's expiry from Unix time to `Clock.elapsed`, which clock changes do not move. */
 function overAtMs(untilMs: number, clock: Clock): number {
   return untilMs - clock.now() + clock.elapsed();
 }

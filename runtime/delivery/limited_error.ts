@@ -1,12 +1,12 @@
 /**
- * The deferral of a delivery that a rate limit has refused.
+ * The error that defers a delivery when a rate limit refuses it.
  *
  * @module
  */
 
 import { DeferError } from "../../core/errors.ts";
 
-/** The message has only waited for a limit, which must use neither an attempt nor one of the broker's deliveries. */
+/** Waiting for a rate limit must use neither an attempt nor one of the broker's deliveries. */
 export class LimitedError extends DeferError {
   /** @internal */
   static override readonly bqName: string = "LimitedError";

@@ -1,20 +1,24 @@
 /**
- * Says once how `run`, `consume` and pushed messages differ for a worker.
+ * Lists how a worker behaves differently for its three callers: `run`, `consume`, and a webhook or
+ * serverless function, whose messages are _pushed_ to it by a sender.
  *
  * @module
  */
 
 import type { WorkerOptions } from "../api/run_options.ts";
 
-/** How a worker behaves for the call that it serves. */
+/** The behaviour that depends on how a worker was started. */
 export interface Mode {
-  /** True when it ends at an empty queue, at a manual pause, and after a long outage of a dependency. */
+  /** True if the worker stops at an empty queue, a manual pause or a long dependency outage. */
   readonly endsWithQueue: boolean;
-  /** True for a webhook or a serverless call. Its sender waits for the answer, so no message may wait in the worker. */
+  /** True if a sender is waiting for the response, so that no message may wait in the worker. */
   readonly isPushed: boolean;
-  /** True when it keeps to the limits of the queue's other workers, and counts an outage that began before it. */
+  /**
+   * True if the worker uses the limits of the queue's other workers, and measures an outage from
+   * its real beginning, even if that was before the worker started.
+   */
   readonly adoptsGateState: boolean;
-  /** True when the sender makes each retry, so that the later messages of a key go back with a failed one. */
+  /** True if the sender retries, so a failed message goes back with the later ones of its key. */
   readonly senderRetries: boolean;
 }
 
@@ -37,10 +41,9 @@ const PUSHED: Mode = {
   senderRetries: true,
 };
 
-/** Returns the mode of a worker. */
 export function modeOf({ pushed, untilEmpty }: WorkerOptions): Mode {
   return pushed ? PUSHED : untilEmpty ? CONSUME : RUN;
 }
 
-/** Time for which a worker that must end with its queue waits for a failed dependency, in milliseconds. */
+/** How long a worker with `endsWithQueue` waits for a failed dependency before it stops. */
 export const MAX_DEPENDENCY_WAIT_MS = 30_000;

@@ -1,6 +1,10 @@
 /**
- * Remembers which errors came from a schema provider, a key service or a store. A caller gets such an error as
- * it is; a delivery that ends with one uses no attempt.
+ * Tells the outage of a dependency (a schema provider, a key service or a store) from a failure of
+ * the message, so that an outage uses no attempt.
+ *
+ * Code that calls a dependency tags its error with `outage`. The tag is kept in a `WeakMap`, so
+ * callers still get the original error. If that error ends a handler's run, the worker converts it
+ * to a `DependencyError` with `forWorker`.
  *
  * @module
  */
@@ -8,41 +12,40 @@
 import { DependencyError } from "../../core/errors.ts";
 import { asError, codeOf, messageOf } from "../../core/thrown.ts";
 
-const outages: WeakMap<object, string> = new WeakMap();
+/** Maps each tagged error to the action that failed. */
+const failedActions: WeakMap<object, string> = new WeakMap();
 
-/** The failure of a dependency that only some handlers have. Their messages wait without a slot, so that the others go on. */
+/** An outage that affects only some handlers. Their messages wait without a handler slot. */
 export class PartialOutageError extends DependencyError {}
 
-/** As {@linkcode forWorker}, for an error of the companion, which only some messages need. */
+/** Like {@linkcode forWorker}, for the companion store, which only some messages need. */
 export function asPartial(thrown: unknown): unknown {
   const error = forWorker(thrown);
   if (codeOf(error) !== "dependency") return error;
   return new PartialOutageError(messageOf(error), { cause: asError(error).cause });
 }
 
-/** Returns true for an error whose code tells the worker what to do with the message. */
+/** Returns true if the error's code already instructs the worker what to do with the message. */
 export function isInstruction(error: unknown): boolean {
   const codes: unknown[] = ["dependency", "deferred", "non_retriable", "retry_after"];
   return codes.includes(codeOf(error));
 }
 
 /**
- * Notes the error of a dependency.
+ * Tags what a dependency threw as an outage, and returns the error to throw.
  *
- * @param thrown What it threw.
- * @param doing What could not be done, for instance `get the schema of 'urn:a'`.
- * @returns The error to throw.
+ * @param action What could not be done, for instance `get the schema of 'urn:a'`.
  */
-export function outage(thrown: unknown, doing: string): unknown {
+export function outage(thrown: unknown, action: string): unknown {
   if (isInstruction(thrown)) return thrown;
   const error = typeof thrown === "object" && thrown !== null ? thrown : asError(thrown);
-  outages.set(error, doing);
+  failedActions.set(error, action);
   return error;
 }
 
-/** The error that a delivery ends with: a `DependencyError` for one that was noted, any other unchanged. */
+/** Wraps an error tagged by `outage` in a `DependencyError`. Returns any other error unchanged. */
 export function forWorker(error: unknown): unknown {
-  const doing = outages.get(error as object);
-  if (doing === undefined) return error;
-  return new DependencyError(`Cannot ${doing}: ${messageOf(error)}`, { cause: error });
+  const action = failedActions.get(error as object);
+  if (action === undefined) return error;
+  return new DependencyError(`Cannot ${action}: ${messageOf(error)}`, { cause: error });
 }

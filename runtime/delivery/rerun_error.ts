@@ -1,12 +1,13 @@
 /**
- * The end of a run whose work was undone.
+ * The error that asks the worker to run a handler again, after its transaction met a conflict and
+ * was rolled back.
  *
  * @module
  */
 
 import { DeferError } from "../../core/errors.ts";
 
-/** The transaction of a handler has met a conflict. Its delivery runs again with fresh data, and uses no attempt. */
+/** The delivery runs again with freshly decoded data, and uses no attempt. */
 export class RerunError extends DeferError {
   /** @internal */
   static override readonly bqName: string = "RerunError";

@@ -1,5 +1,9 @@
 /**
- * One run of a delivery, from the start of its plugins or its hook until it has an outcome or must wait.
+ * The state of a _run_: one pass of a delivery through its plugins and handler, or through its
+ * `onFinalFailure` hook. A run lasts until the delivery has an outcome or must wait.
+ *
+ * `HandlerSlots` creates a `Run` each time, so a delivery can have several in a row. Built-in
+ * middleware reaches the current one through `ctx["~run"]`.
  *
  * @module
  */
@@ -10,68 +14,72 @@ import type { BeforeMark } from "../api/context.ts";
 import type { SaveProgress } from "../api/other_releases.ts";
 import type { BatchCall } from "./batch_call.ts";
 
-/** The time of a worker. */
 interface Timers {
   readonly clock: Clock;
   readonly deadlines: Deadlines;
 }
 
-/** The abort, the timeout and the slot of a run. A result that comes after its end is stale. */
+/** A run's abort signal, timeout and progress. Times are of `Clock.elapsed`. */
 export class Run {
-  /** True for the first run of its delivery. */
   readonly isFirst: boolean;
-  /** The start of the handler, in milliseconds of `Clock.elapsed`. A hook keeps that of the failed run. */
+  /** When the handler started. A hook's run keeps the start of the run that failed. */
   startedAtMs: number;
-  /** When its handler last reported new progress, by the same clock. */
+  /** When the handler last reported new progress. */
   progressAtMs: number = -Infinity;
-  /** The call of a batch handler whose slot it shares. */
+  /** The batch handler call whose handler slot this run shares. */
   call: BatchCall | undefined;
-  /** In a batch, the payload as `gdpr` has decrypted it, kept unchanged for a single run. */
+  /** In a batch, the unchanged payload as `gdpr` decrypted it, in case the item must run alone. */
   plaintext: object | undefined;
-  /** False once it has left its slot. */
+  /** False once the run has freed its handler slot early. */
   hasSlot = true;
-  /** True when it has got to a middleware of the user or to the handler. Only a run under a rate limit notes that. */
+  /** True once it has reached user middleware or the handler. Only set under a rate limit. */
   reachedUserCode = false;
-  /** True when it has passed the plugins and the schema. */
+  /** True once it has passed the plugins and the schema. */
   reachedHandler = false;
-  /** True when an earlier run of its delivery has got that far. */
+  /** True if an earlier run of the same delivery reached the handler. */
   readonly reachedHandlerBefore: boolean;
-  /** True for the tick of a schedule that is acknowledged without its handler. */
+  /** True if the message is a schedule's tick that is acknowledged without calling its handler. */
   isSkipped = false;
-  /** True when its message is no longer wanted, and so is acknowledged even at the timeout. */
+  /** True if the message is no longer wanted. It is then acknowledged even if the run times out. */
   isCancelled = false;
+  /** Once this is true, the worker ignores whatever the handler returns or throws. */
   hasEnded = false;
+  /** Set for a job. It stores what must be written before the message's idempotency mark. */
   beforeMark: BeforeMark | undefined;
-  /** The first middleware of the user that this run has entered. */
+  /** The first user middleware that this run has entered. */
   outermostMiddleware: object | undefined;
-  /** Called when it is ended from outside. Its settlement waits a moment for the result, so that the next run finds it. */
+  /**
+   * Saves a job's progress if the run is ended from outside. The settlement waits briefly for the
+   * save, so that the next run finds the progress.
+   */
   saveProgress: SaveProgress | undefined;
-  /** True when the transaction of its handler has written an idempotency mark. */
+  /** True once the handler's transaction has written an idempotency mark. */
   hasMark = false;
-  /** True when its start counts under a rate limit. */
+  /** True if this run counts towards a rate limit. */
   hasRateLimit = false;
-  /** The number of earlier runs of this attempt that asked for a rerun. Undefined for a hook, which cannot ask. */
+  /** How often this attempt has asked for a rerun so far. Undefined for a hook, which cannot. */
   rerunCount: number | undefined;
-  /** Set when its work was undone. It then ends with this error, whatever the user's code makes of it. */
+  /** Set after a rollback. The run then ends with this error, even if user code catches it. */
   rerun: Error | undefined;
-  /** The reason of the first abort. */
+  /** The reason for the first abort; undefined if the run has not been aborted. */
   reason: Error | undefined;
   readonly #timers: Timers;
   #controller: AbortController | undefined;
-  #races: ((reason: Error) => void)[] | undefined;
+  #raceRejecters: ((reason: Error) => void)[] | undefined;
+  /** Stays set while the timeout is paused, though it is then removed from `deadlines`. */
   #timeout: Deadline | undefined;
   #timeoutMs = 0;
-  #pauses = 0;
+  #timeoutPauseCount = 0;
 
-  constructor(timers: Timers, before: Run | undefined) {
+  constructor(timers: Timers, previousRun: Run | undefined) {
     this.#timers = timers;
-    this.isFirst = before === undefined;
-    this.reachedHandlerBefore = before !== undefined &&
-      (before.reachedHandler || before.reachedHandlerBefore);
-    this.startedAtMs = before?.startedAtMs ?? 0;
+    this.isFirst = previousRun === undefined;
+    this.reachedHandlerBefore = previousRun !== undefined &&
+      (previousRun.reachedHandler || previousRun.reachedHandlerBefore);
+    this.startedAtMs = previousRun?.startedAtMs ?? 0;
   }
 
-  /** Returns the handler's signal. It is made on first use, because most handlers never ask and a signal is costly. */
+  /** Returns the handler's signal. It is created lazily, since it is costly and rarely used. */
   signal(): AbortSignal {
     if (this.#controller === undefined) {
       this.#controller = new AbortController();
@@ -80,78 +88,78 @@ export class Run {
     return this.#controller.signal;
   }
 
-  /** Waits for work, or rejects at the abort. It spares the cost of a signal and its listener. */
+  /** Waits for `work`, but rejects if the run is aborted. Cheaper than listening to `signal()`. */
   race<T>(work: Promise<T>): Promise<T> {
     return new Promise((resolve, reject) => {
       work.then(resolve, reject);
       if (this.reason) reject(this.reason);
-      else (this.#races ??= []).push(reject);
+      else (this.#raceRejecters ??= []).push(reject);
     });
   }
 
   abort(reason: Error): void {
     this.reason ??= reason;
-    for (const end of this.#races ?? []) end(this.reason);
+    for (const reject of this.#raceRejecters ?? []) reject(this.reason);
     this.#controller?.abort(this.reason);
   }
 
-  /** Aborts a run whose message is no longer wanted. */
+  /** Aborts the run because its message is no longer wanted. An earlier abort takes precedence. */
   cancel(reason: Error): void {
     this.isCancelled ||= this.reason === undefined;
     this.abort(reason);
   }
 
-  /** Called after code of the user, which may have caught or wrapped the request for a rerun. */
+  /** Called after user code, which may have caught or wrapped the error that requests a rerun. */
   throwIfRerunRequested(): void {
     if (this.rerun) throw this.rerun;
   }
 
-  /** Notes that its handler has got further, so that it does not count as stalled. */
+  /** Records that the handler has made progress, so that it does not count as stalled. */
   progressed(): void {
     this.progressAtMs = this.#timers.clock.elapsed();
   }
 
-  /** The time until its timeout, in milliseconds. */
+  /** The time until the run times out; Infinity without a timeout. */
   get leftMs(): number {
     return (this.#timeout?.atMs ?? Infinity) - this.#timers.clock.elapsed();
   }
 
-  /** True while its time counts towards the timeout. */
+  /** True if a timeout is set and not paused. */
   get isTimeoutRunning(): boolean {
-    return this.#timeout !== undefined && this.#pauses === 0;
+    return this.#timeout !== undefined && this.#timeoutPauseCount === 0;
   }
 
-  /** Calls `timedOut` when `timeoutMs` milliseconds have passed since a time of `Clock.elapsed`. */
-  beginTimeout(fromMs: number, timeoutMs: number, timedOut: () => void): void {
+  /** Calls `onTimeout` once `timeoutMs` have passed since `fromMs`. */
+  beginTimeout(fromMs: number, timeoutMs: number, onTimeout: () => void): void {
     this.#timeoutMs = timeoutMs;
-    this.#timeout = this.#timers.deadlines.at(fromMs + timeoutMs, timedOut);
+    this.#timeout = this.#timers.deadlines.at(fromMs + timeoutMs, onTimeout);
   }
 
-  /** Brings the timeout forward, unless the run has ended. */
+  /** Fires the timeout immediately, unless the run has ended. */
   timeOutNow(): void {
     this.#timeout?.run();
   }
 
   /**
-   * Stops the timeout, and returns the function that lets it go on.
+   * Pauses the timeout, and returns the function that resumes it.
    *
-   * @param startsOver True when the handler only starts then, and so gets the whole time.
+   * @param startsOver True if the handler only starts after the pause, and so gets its full time.
    */
   pauseTimeout(startsOver: boolean = false): () => void {
     const { clock, deadlines } = this.#timers;
     const timeout = this.#timeout;
-    const leftMs = startsOver ? this.#timeoutMs : this.leftMs;
+    const remainingMs = startsOver ? this.#timeoutMs : this.leftMs;
     deadlines.remove(timeout);
-    this.#pauses++;
+    this.#timeoutPauseCount++;
     return () => {
-      this.#pauses--;
+      this.#timeoutPauseCount--;
       if (timeout === undefined || this.#timeout !== timeout) return;
       if (startsOver) this.startedAtMs = clock.elapsed();
-      this.#timeout = deadlines.add(leftMs, timeout.run);
+      this.#timeout = deadlines.add(remainingMs, timeout.run);
     };
   }
 
-  /** Waits for a store, and does not count that time towards the timeout. */
+  /** Waits for `work`, such as a store call, without counting that time towards the timeout. */
   untimed<T>(work: Promise<T>): Promise<T> {
     return this.hasEnded ? work : work.finally(this.pauseTimeout());
   }
@@ -159,7 +167,7 @@ export class Run {
   end(): void {
     this.hasEnded = true;
     this.#timers.deadlines.remove(this.#timeout);
-    // Its closure would keep the parsed data in memory until the settle is answered.
+    // The timeout's closure would keep the parsed payload in memory until the message is settled.
     this.#timeout = undefined;
   }
 }

@@ -1,93 +1,101 @@
 /**
- * Gives sockets, timers and signals a turn while handlers compute. Without it, heartbeats and lease extensions would
+ * Makes CPU-bound handlers yield to the event loop. Otherwise heartbeats and lease extensions would
  * starve, and the broker would deliver the same messages again.
+ *
+ * 1. A _probe_, a timer with no delay, measures by its lateness how long the loop has been blocked.
+ * 2. Once that time reaches `SLICE_MS`, `claim` makes the next handlers wait.
+ * 3. They start after a _turn_ of the loop, in which sockets, timers and signals are served.
  *
  * @module
  */
 
 import { type Clock, ioTurn, systemClock } from "../../core/clock.ts";
 
-/** After this much work no handler starts until the event loop has had a turn. All times are milliseconds. */
+/** After this much work, no handler starts until the event loop has had a turn. */
 const SLICE_MS = 100;
-/** The interval of the probe. One that fires within this time shows an event loop that turns by itself. */
-const PROBE_MS = 20;
-/** A clock of the user that follows the real time differs from it by less than this. */
+/** Minimum time between probes. A probe that fires sooner shows that the loop turns by itself. */
+const PROBE_INTERVAL_MS = 20;
+/** A user's clock counts as following real time while it drifts by less than this. */
 const MAX_DRIFT_MS = 5;
 
-/** All workers of a client share one, because they share the event loop. A timer of 0 measures the work. */
+/** All workers of a client share one `TimeSlice`, because they share the event loop. */
 export class TimeSlice {
   readonly #clock: Clock;
-  /** Those that wait for a turn, in the order of their arrival, so that a busy queue starves no other. */
-  readonly #waiting: (() => void)[] = [];
+  /** The callers that wait for a turn, in arrival order, so that a busy queue starves no other. */
+  readonly #waiters: (() => void)[] = [];
+  /** Set while a probe is pending. */
   #probe: AbortController | undefined;
-  #workers = 0;
+  #workerCount = 0;
   #probedAtMs = -Infinity;
-  /** The distance of the clock from the real time, when the probe was set. */
-  #offsetMs = 0;
-  /** The lateness of the last probes in a row. On Deno an overdue timer can fire while sockets stay unread. */
-  #spentMs = 0;
-  #turning: Promise<void> | undefined;
+  /** The difference between `#clock` and real time when the probe was set. */
+  #clockOffsetMs = 0;
+  /**
+   * The total lateness of consecutive late probes. A late probe does not reset it, because on Deno
+   * an overdue timer can fire while sockets stay unread.
+   */
+  #blockedMs = 0;
+  #pendingYield: Promise<void> | undefined;
 
   constructor(clock: Clock) {
     this.#clock = clock;
   }
 
-  /** Called before each start. Returns the wait for a turn, or undefined when the handler may start at once. */
+  /** Call before starting a handler. Returns a promise to wait for if the slice is used up. */
   claim(): Promise<void> | undefined {
-    if (this.#measure() < SLICE_MS) return undefined;
-    this.#turning ??= this.#turn();
-    return new Promise((resolve) => this.#waiting.push(resolve));
+    if (this.#measureBlockedMs() < SLICE_MS) return undefined;
+    this.#pendingYield ??= this.#yieldAndReleaseWaiters();
+    return new Promise((resolve) => this.#waiters.push(resolve));
   }
 
-  /** Notes a worker. */
   join(): void {
-    this.#workers++;
+    this.#workerCount++;
   }
 
-  /** Notes the end of a worker. The last one leaves no timer behind. */
+  /** Undoes a worker's `join`. The last worker to leave cancels the probe, so no timer remains. */
   async leave(): Promise<void> {
-    if (--this.#workers > 0) return;
-    if (this.#turning) await this.#turning;
+    if (--this.#workerCount > 0) return;
+    if (this.#pendingYield) await this.#pendingYield;
     this.#probe?.abort(null);
   }
 
-  /** Returns the work since the last turn, and sets a probe when one is due. */
-  #measure(): number {
+  /** Returns how long the loop has gone without a turn. Also sets a new probe if one is due. */
+  #measureBlockedMs(): number {
     const nowMs = this.#clock.elapsed();
     if (this.#probe === undefined) {
-      if (nowMs - this.#probedAtMs < PROBE_MS) return this.#spentMs;
+      if (nowMs - this.#probedAtMs < PROBE_INTERVAL_MS) return this.#blockedMs;
       const probe = this.#probe = new AbortController();
       this.#probedAtMs = nowMs;
-      this.#offsetMs = nowMs - systemClock.elapsed();
+      this.#clockOffsetMs = nowMs - systemClock.elapsed();
       void this.#clock.sleep(0, probe.signal).then(() => {
         if (this.#probe !== probe) return;
-        const lateMs = this.#lateMs(this.#clock.elapsed());
-        const hasTurned = lateMs < PROBE_MS && !probe.signal.aborted && !this.#turning;
-        this.#spentMs = hasTurned ? 0 : this.#spentMs + lateMs;
+        const lateMs = this.#probeAgeMs(this.#clock.elapsed());
+        const hasTurned = lateMs < PROBE_INTERVAL_MS && !probe.signal.aborted &&
+          !this.#pendingYield;
+        this.#blockedMs = hasTurned ? 0 : this.#blockedMs + lateMs;
         this.#probe = undefined;
       });
     }
-    return this.#spentMs + this.#lateMs(nowMs);
+    return this.#blockedMs + this.#probeAgeMs(nowMs);
   }
 
-  /** Returns the age of the probe. The jump of a fake clock is no work. */
-  #lateMs(nowMs: number): number {
-    const isReal = this.#clock === systemClock ||
-      Math.abs(nowMs - systemClock.elapsed() - this.#offsetMs) < MAX_DRIFT_MS;
-    return isReal ? nowMs - this.#probedAtMs : 0;
+  /** Returns the probe's age, or 0 if a fake clock has jumped, since that is not work. */
+  #probeAgeMs(nowMs: number): number {
+    const followsRealTime = this.#clock === systemClock ||
+      Math.abs(nowMs - systemClock.elapsed() - this.#clockOffsetMs) < MAX_DRIFT_MS;
+    return followsRealTime ? nowMs - this.#probedAtMs : 0;
   }
 
-  async #turn(): Promise<void> {
+  async #yieldAndReleaseWaiters(): Promise<void> {
     do {
       await ioTurn();
       this.#probe?.abort(null);
-      [this.#probe, this.#probedAtMs, this.#spentMs] = [undefined, -Infinity, 0];
-      while (this.#waiting.length > 0 && this.#measure() < SLICE_MS) {
-        this.#waiting.shift()!();
-        // It does its work in this promise job.
+      [this.#probe, this.#probedAtMs, this.#blockedMs] = [undefined, -Infinity, 0];
+      while (this.#waiters.length > 0 && this.#measureBlockedMs() < SLICE_MS) {
+        this.#waiters.shift()!();
+        // Let the released caller run now, so that the next measurement includes its work.
         await undefined;
       }
-    } while (this.#waiting.length > 0);
-    this.#turning = undefined;
+    } while (this.#waiters.length > 0);
+    this.#pendingYield = undefined;
   }
 }

@@ -1,49 +1,55 @@
 /**
- * The table of waits: a row for each state in which a delivery waits in its worker.
+ * Describes every state in which a received message (a _delivery_) waits inside its worker.
+ *
+ * `WAITS` has one row for each state. The worker reads it to decide how many more messages it may
+ * receive (its _window_), which deliveries to requeue, and what `health()` reports.
  *
  * @module
  */
 
 import type { StallReason } from "../api/events.ts";
 
-/** Why the worker requeues messages that wait. */
+/** Why the worker requeues waiting messages. `surplus` means that it holds more than it should. */
 export type RequeueCause = "shutdown" | "paused" | "surplus";
 
 /**
- * What a waiting delivery takes up, and so what bounds such waits.
+ * The capacity that a waiting delivery occupies, which bounds how many may wait like it.
  *
- * - `ready`: the place of a handler's next message, or of the prefetch.
- * - `blocked`: one of the places for messages that others may overtake, and beyond those a place in the window.
- * - `withSlot`: a handler slot.
- * - `withoutSlot`, `delay`: nothing that another message needs. Each has a bound in number.
- * - `finishing`: what its run holds.
+ * - `ready`: a place in the window, as a handler's next message or as prefetch.
+ * - `blocked`: a look-ahead place, for messages that others may overtake. Once those places are
+ *   taken, a place in the window.
+ * - `withSlot`: one of the worker's `concurrency` handler slots.
+ * - `withoutSlot`, `delay`: nothing that another message needs. Each has its own maximum count.
+ * - `finishing`: whatever its run still holds.
  */
 export type Room = "ready" | "blocked" | "withSlot" | "withoutSlot" | "delay" | "finishing";
 
 /**
- * When a run is charged to a rate limit: before its plugins, after those of this library, or after all of them.
- * A limit without a store reserves the start until then, and gives it back if the run ends first.
+ * When a run is charged to a rate limit: before any plugin, after the built-in plugins, or after
+ * all plugins. A limit without a store reserves the start until then, and releases the reservation
+ * if the run ends first.
  */
 export type ChargePoint = "atStart" | "atUserCode" | "atHandler";
 
-/** The answers of one wait. */
+/** How the worker treats a delivery in one waiting state. */
 export interface Wait {
-  /** The part of the worker that keeps the delivery, and ends its wait. */
+  /** The part of the worker that holds the delivery and ends its wait. */
   readonly keeper: "backlog" | "reruns" | "slots" | "settler";
   readonly takes: Room;
   /**
-   * The causes for which it is requeued, each with the cause that its event names. `surplusWithClose` is a requeue of excess
-   * prefetch after which the subscription must close, which it cannot while it has a delivery.
+   * Maps each cause for which the delivery is requeued to the cause that its event reports.
+   * `surplusWithClose` is for Pulsar, where requeueing excess prefetch requires closing the
+   * subscription, and any delivery that stayed would prevent the close.
    */
   readonly requeue: { readonly [Cause in RequeueCause | "surplusWithClose"]?: RequeueCause };
-  /** When its next run is charged, unless the last one got as far as that. */
+  /** When the next run is charged. If the last run got that far, it is `atStart` instead. */
   readonly chargePoint: ChargePoint;
-  /** The count of `health()` that shows it, and the reason of a stall behind it. */
+  /** The counter of `health()` that includes the delivery. */
   readonly countsAs: "inFlight" | "delayedLocally";
+  /** The reason to report if the queue stalls on this wait. */
   readonly stall: StallReason | undefined;
 }
 
-/** The states in which a delivery waits. */
 export type WaitState =
   | "ready"
   | "queued"
@@ -57,35 +63,50 @@ export type WaitState =
   | "delayedLocally"
   | "awaitingRoom";
 
+// The values of `Wait.requeue`.
 const ALWAYS: Wait["requeue"] = { surplus: "surplus", paused: "paused", shutdown: "shutdown" };
-const NO_SURPLUS: Wait["requeue"] = { paused: "paused", shutdown: "shutdown" };
-const AT_CLOSE: Wait["requeue"] = { ...NO_SURPLUS, surplusWithClose: "surplus" };
-/** A wait for a claim is no fault, and on Pulsar the event of a stop would be a warning. */
-const QUIETLY: Wait["requeue"] = { ...AT_CLOSE, shutdown: "surplus" };
+const UNLESS_SURPLUS: Wait["requeue"] = { paused: "paused", shutdown: "shutdown" };
+const ALSO_AT_CLOSE: Wait["requeue"] = { ...UNLESS_SURPLUS, surplusWithClose: "surplus" };
+/** Waiting for a claim is normal, but on Pulsar the cause `shutdown` would emit a warning. */
+const WITHOUT_WARNING: Wait["requeue"] = { ...ALSO_AT_CLOSE, shutdown: "surplus" };
 
-/** A state without a row is no wait. */
+/** What a delivery waits for in each state. Looking up any other state gives undefined. */
 export const WAITS: Readonly<Record<WaitState, Wait> & Partial<Record<string, Wait>>> = {
-  /** For a slot, its batch, the store of a rate limit, or as a suspect for its turn. */
+  /** A slot, its batch, a rate limit's store or, if it may have caused a crash, its isolation. */
   ready: row("backlog", "ready", ALWAYS, "atStart", "inFlight"),
-  /** Behind others of its ordering unit or key. */
+  /** Earlier deliveries of its partition, group, session or key. */
   queued: row("backlog", "blocked", ALWAYS, "atStart", "inFlight", "blocked"),
-  /** For its turn under a rate limit, or for the end of its key's pause. */
+  /** Capacity under a rate limit, or the end of its key's pause. */
   rateLimited: row("backlog", "blocked", ALWAYS, "atStart", "inFlight", "rateLimit"),
-  /** For the end of the queue's pause, after a 429 or a failed probe. */
+  /** The end of the queue's pause, after an HTTP 429 or a failed circuit breaker probe. */
   awaitingGate: row("backlog", "blocked", ALWAYS, "atStart", "inFlight", "blocked"),
-  /** For a dependency that the next message would need too. */
-  awaitingDependency: row("reruns", "withSlot", NO_SURPLUS, "atUserCode", "inFlight", "dependency"),
-  /** For a store that only some handlers need, such as that of jobs. */
-  awaitingStore: row("reruns", "withoutSlot", AT_CLOSE, "atUserCode", "inFlight", "dependency"),
-  /** For the idempotency claim or the tick lease of another delivery. */
-  awaitingClaim: row("reruns", "withoutSlot", QUIETLY, "atHandler", "delayedLocally"),
-  /** For a last write, such as its mark or its result. A stop waits for it as for a handler. */
+  /** A failed dependency that the next message would need too. */
+  awaitingDependency: row(
+    "reruns",
+    "withSlot",
+    UNLESS_SURPLUS,
+    "atUserCode",
+    "inFlight",
+    "dependency",
+  ),
+  /** A failed store that only some handlers need, such as the job store. */
+  awaitingStore: row(
+    "reruns",
+    "withoutSlot",
+    ALSO_AT_CLOSE,
+    "atUserCode",
+    "inFlight",
+    "dependency",
+  ),
+  /** A _claim_ that another delivery holds: an idempotency lock, or a schedule's lease. */
+  awaitingClaim: row("reruns", "withoutSlot", WITHOUT_WARNING, "atHandler", "delayedLocally"),
+  /** A last write, such as an idempotency mark or a result. Shutdown awaits it like a handler. */
   finishing: row("slots", "finishing", {}, "atStart", "inFlight"),
-  /** For the next try of such a write. It makes room in the window, so that other kinds of messages go on. */
+  /** The next try of a last write. It makes room in the window for other kinds of messages. */
   awaitingWrite: row("slots", "withoutSlot", {}, "atStart", "inFlight"),
-  /** For the delay of a retry that the broker cannot keep, or the next try of a failed write. A stop cuts it short. */
+  /** A retry delay that the broker cannot keep, or a failed write's backoff. Shutdown ends it. */
   delayedLocally: row("settler", "delay", {}, "atStart", "delayedLocally"),
-  /** For its next attempt, because the queue had no room for its copy. A stop tries the copy once more. */
+  /** Its next attempt, as the queue was too full for a retry copy. Shutdown tries a copy again. */
   awaitingRoom: row("settler", "delay", {}, "atStart", "delayedLocally"),
 };
 
@@ -100,19 +121,18 @@ function row(
   return { keeper, takes, requeue, chargePoint, countsAs, stall };
 }
 
-/** For each room of one worker: the deliveries in it, and the bytes of their bodies. Each move keeps it current. */
+/** A worker's delivery count and body bytes in each room. `ActiveDelivery.moveTo` updates it. */
 export type Tally = Readonly<Record<Room, { count: number; bytes: number }>>;
 
-/** Returns the tally of a worker without deliveries. */
 export function emptyTally(): Tally {
   const rooms = Object.values(WAITS).map((wait) => [wait!.takes, { count: 0, bytes: 0 }]);
   return Object.fromEntries(rooms);
 }
 
-/** The bound of the bodies of all deliveries that wait without a slot, in bytes. At it, the worker receives no more. */
+/** The worker stops receiving when the bodies that wait without a slot reach this total size. */
 export const MAX_WAITING_BYTES: number = 64 * 2 ** 20;
 
-/** Returns the bytes that count towards {@linkcode MAX_WAITING_BYTES}. The window has a bound of its own. */
+/** Returns the bytes that count towards `MAX_WAITING_BYTES`. Prefetch has its own limit. */
 export function waitingBytes({ blocked, withoutSlot, delay }: Tally): number {
   return blocked.bytes + withoutSlot.bytes + delay.bytes;
 }

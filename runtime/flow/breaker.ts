@@ -1,5 +1,10 @@
 /**
- * The circuit breaker of one queue: a state machine over results and times.
+ * The circuit breaker of one queue. It has no timer: the queue's `Gate` reports each result to it,
+ * and pauses the queue while the circuit is open.
+ *
+ * The circuit opens when the share of failures among the last `window` results reaches
+ * `failureRate`. After `openMs`, one trial message runs: the _probe_. If the probe succeeds, the
+ * circuit closes. If it fails, the pause doubles, up to `maxOpenMs`.
  *
  * @module
  */
@@ -7,76 +12,82 @@
 import { codeOf, orUndefined } from "../../core/thrown.ts";
 import type { CircuitBreakerOptions } from "../api/flow_options.ts";
 
-/** The wait before a second message is given up while the circuit stays open, in milliseconds. It doubles each time. */
-const GIVE_UP_WAIT_MS = 600_000;
+/** The wait before `givesUp` accepts a second message in one outage. It doubles for each one. */
+const INITIAL_GIVE_UP_WAIT_MS = 600_000;
 
-/** Opens after a share of failures, and closes when a probe succeeds. Times are those of `Clock.elapsed`. */
+/** A circuit's state and recent results. Times are of `Clock.elapsed`. */
 export class Breaker {
   options: CircuitBreakerOptions;
-  /** While it is open: since when, the time of the next probe, the pause before it, and the last failure. */
+  /** Set while the circuit is open. `forMs` is the current pause, and `error` the last failure. */
   open: { sinceMs: number; probeAtMs: number; forMs: number; error: unknown } | undefined;
-  /** The recent results, in a ring. True is a failure. */
+  /** A ring buffer of the recent results, in which true is a failure. */
   #results: boolean[] = [];
-  #next = 0;
-  #failures = 0;
-  /** The last message that was given up while it is open, and the wait before the next one. */
-  #givenUp: { messageId: string; atMs: number; waitMs: number } | undefined;
+  #nextIndex = 0;
+  #failureCount = 0;
+  /** The last message given up since the circuit opened, and the wait before another may be. */
+  #lastGivenUp: { messageId: string; atMs: number; waitMs: number } | undefined;
 
   constructor(options: CircuitBreakerOptions) {
     this.options = options;
   }
 
-  /** Returns true for an error that counts as a failure. So does one at which `when` throws. */
+  /** Returns true if the error counts as a failure. It also counts if the option `when` throws. */
   counts(error: unknown): boolean {
-    const { when = isNotOfTheMessage } = this.options;
+    const { when = mayBeOutage } = this.options;
     return orUndefined(() => Boolean(when(error))) ?? true;
   }
 
-  /** Records a success while it is closed. */
+  /** Records a success while the circuit is closed. */
   succeeded(): void {
     this.#record(false);
   }
 
-  /** Records a failure while it is closed, or that of a probe. */
+  /** Records a failure. It may open a closed circuit; a failed probe doubles the pause. */
   failed(error: unknown, nowMs: number): void {
     const { window = 20, failureRate = 0.5, openMs = 1_000 } = this.options;
     const { maxOpenMs = Math.max(openMs, 30_000) } = this.options;
     if (this.open === undefined) {
       this.#record(true);
-      if (this.#failures / window < failureRate) return;
+      if (this.#failureCount / window < failureRate) return;
     }
     const forMs = Math.min(this.open ? 2 * this.open.forMs : openMs, maxOpenMs);
     this.open = { sinceMs: this.open?.sinceMs ?? nowMs, probeAtMs: nowMs + forMs, forMs, error };
   }
 
   /**
-   * Returns true when the head of an ordering unit may use an attempt for its failed probes. One message may use all
-   * of its attempts. When the next one fails too, the cause is probably the dependency.
+   * Decides whether a message that keeps failing as the probe may use up an attempt, and records a
+   * yes. In an ordered queue every probe is the same message, so a broken one would otherwise keep
+   * the circuit open forever. One message may use all its attempts. If the next fails too, the
+   * cause is probably the dependency, so that message is only given up after a long wait.
    */
   givesUp(messageId: string, nowMs: number): boolean {
-    const last = this.#givenUp;
-    const isSame = messageId !== "" && messageId === last?.messageId;
-    if (last !== undefined && !isSame && nowMs < last.atMs + last.waitMs) return false;
-    const waitMs = last === undefined ? GIVE_UP_WAIT_MS : isSame ? last.waitMs : 2 * last.waitMs;
-    this.#givenUp = { messageId, atMs: nowMs, waitMs };
+    const last = this.#lastGivenUp;
+    const isSameMessage = messageId !== "" && messageId === last?.messageId;
+    if (last !== undefined && !isSameMessage && nowMs < last.atMs + last.waitMs) return false;
+    const waitMs = last === undefined
+      ? INITIAL_GIVE_UP_WAIT_MS
+      : isSameMessage
+      ? last.waitMs
+      : 2 * last.waitMs;
+    this.#lastGivenUp = { messageId, atMs: nowMs, waitMs };
     return true;
   }
 
-  /** Closes it, and forgets the earlier results. */
+  /** Closes the circuit, and forgets the earlier results. */
   close(): void {
-    this.open = this.#givenUp = undefined;
+    this.open = this.#lastGivenUp = undefined;
     this.#results = [];
-    this.#next = this.#failures = 0;
+    this.#nextIndex = this.#failureCount = 0;
   }
 
-  #record(failed: boolean): void {
-    this.#failures += Number(failed) - Number(this.#results[this.#next] ?? false);
-    this.#results[this.#next] = failed;
-    this.#next = (this.#next + 1) % (this.options.window ?? 20);
+  #record(isFailure: boolean): void {
+    this.#failureCount += Number(isFailure) - Number(this.#results[this.#nextIndex] ?? false);
+    this.#results[this.#nextIndex] = isFailure;
+    this.#nextIndex = (this.#nextIndex + 1) % (this.options.window ?? 20);
   }
 }
 
-function isNotOfTheMessage(error: unknown): boolean {
+function mayBeOutage(error: unknown): boolean {
   const code = codeOf(error);
   return code !== "non_retriable" && code !== "invalid_payload";
 }

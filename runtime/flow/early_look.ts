@@ -1,5 +1,9 @@
 /**
- * Examines a delivery at its arrival, where its handler, its keys or the mark of a crash decide when it runs.
+ * Decodes a delivery as soon as it arrives, instead of when its handler starts.
+ *
+ * The worker does so when the backlog needs the delivery's _placement_ to schedule it: its keys for
+ * `concurrency` and the rate limits, its batch handler, and whether it is a _suspect_, a message
+ * that may have crashed a worker.
  *
  * @module
  */
@@ -12,17 +16,16 @@ import { keyOfDelivery } from "../api/keys.ts";
 import type { KeyWatch } from "./key_watch.ts";
 import type { Flow, KeyedMessage } from "../api/flow_options.ts";
 
-/** The result of {@linkcode lookEarly}. */
 export interface EarlyLook {
   readonly examined: Examination;
   readonly placement: Placement;
 }
 
-/** Returns the examination, the batch route and the keys of a delivery. An error of a key function becomes its outcome. */
+/** Examines a delivery and finds its placement. If a key function throws, the delivery fails. */
 export function lookEarly(
   delivery: Delivery,
   rules: ExaminationRules & { readonly flow: Flow },
-  keys: KeyWatch,
+  keyWatch: KeyWatch,
   rateLimits: Flow["rateLimits"] = [],
 ): EarlyLook {
   const { byKey } = rules.flow;
@@ -37,20 +40,22 @@ export function lookEarly(
     if (byKey === undefined && rateLimits.length === 0) {
       return { examined, placement: { batchRoute, suspect } };
     }
-    const keyed: KeyedMessage = {
+    const keyedMessage: KeyedMessage = {
       urn: message.urn,
       data: next.body.data as JsonObject,
       headers: Object.freeze(delivery.headers),
       key: keyOfDelivery(delivery),
     };
-    const limitKeys = rateLimits.map(({ key }) => key && keys.take(key, keyed, "rateLimit.key"));
-    const key = byKey && keys.take(byKey.key ?? ownKey, keyed, "concurrency.key");
+    const limitKeys = rateLimits.map(({ key }) =>
+      key && keyWatch.take(key, keyedMessage, "rateLimit.key")
+    );
+    const key = byKey && keyWatch.take(byKey.key ?? publishedKey, keyedMessage, "concurrency.key");
     const hasComputedKey = byKey?.key !== undefined;
     const mayBeCancelled = next.route.around !== undefined;
     const checkKeys: Placement["checkKeys"] = (data, decrypted) =>
-      keys.compare(
+      keyWatch.compare(
         { byKey, rateLimits },
-        { ...keyed, data: data as JsonObject },
+        { ...keyedMessage, data: data as JsonObject },
         decrypted as JsonObject,
       );
     const placement = {
@@ -68,6 +73,7 @@ export function lookEarly(
   }
 }
 
-function ownKey({ key }: KeyedMessage): unknown {
+function publishedKey({ key }: KeyedMessage): unknown {
+  // Null means "no key" on purpose, whereas undefined would make `KeyWatch` warn.
   return key ?? null;
 }

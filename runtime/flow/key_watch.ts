@@ -1,6 +1,7 @@
 /**
- * Notices a key function that never finds a key, or reads an encrypted field. Both compile, and silently turn its
- * limit off.
+ * Calls the user's key functions (`concurrency.key` and `rateLimit.key`), and warns of two mistakes
+ * that compile but silently disable the limit: a function that never finds a key, and a function
+ * that reads an encrypted field.
  *
  * @module
  */
@@ -11,21 +12,21 @@ import { orUndefined } from "../../core/thrown.ts";
 import type { Flow, KeyedMessage, KeyOf } from "../api/flow_options.ts";
 import { keyTakenBy } from "../api/keys.ts";
 
-/** The worker warns when a function has returned `undefined` for its first so many messages. */
+/** The worker warns if a key function returns `undefined` for this many messages from the start. */
 const MAX_MISSES = 100;
 
-/** Takes the keys of one queue's messages. */
+/** Computes and checks the keys of one queue's messages. */
 export class KeyWatch {
   readonly #warn: (message: string) => void;
-  /** The misses of each function so far; Infinity once it has returned something else. */
+  /** How often each function has returned `undefined`; Infinity once it returns anything else. */
   readonly #misses: WeakMap<KeyOf, number> = new WeakMap();
-  readonly #decryptedUrns: Once = new Once();
+  readonly #comparedUrns: Once = new Once();
 
   constructor(warn: (message: string) => void) {
     this.#warn = warn;
   }
 
-  /** Calls a key function, and returns its key as {@linkcode keyTakenBy} does. */
+  /** Calls a key function, and returns the key as text. `option` names the function in messages. */
   take(keyOf: KeyOf, message: KeyedMessage, option: string): string | undefined {
     const key = keyOf(message);
     const misses = key === undefined ? (this.#misses.get(keyOf) ?? 0) + 1 : Infinity;
@@ -39,16 +40,19 @@ export class KeyWatch {
     return keyTakenBy(key, message, option);
   }
 
-  /** Warns when the first decrypted message of a URN has another key than it had encrypted. It prints neither. */
+  /**
+   * Warns if decrypting a message changes one of its keys. It checks only the first decrypted
+   * message of each URN, and prints neither key.
+   */
   compare(
     { byKey, rateLimits }: Pick<Flow, "byKey" | "rateLimits">,
     encrypted: KeyedMessage,
-    data: JsonObject,
+    decryptedData: JsonObject,
   ): void {
-    if (!this.#decryptedUrns.first(encrypted.urn)) return;
-    const options = { "rateLimit.key": rateLimits, "concurrency.key": byKey ? [byKey] : [] };
-    for (const [option, all] of Object.entries(options)) {
-      if (!all.some(({ key }) => key && changesWith(data, key, encrypted))) continue;
+    if (!this.#comparedUrns.first(encrypted.urn)) return;
+    const limitsByOption = { "rateLimit.key": rateLimits, "concurrency.key": byKey ? [byKey] : [] };
+    for (const [option, limits] of Object.entries(limitsByOption)) {
+      if (!limits.some(({ key }) => key && keyChangesWith(decryptedData, key, encrypted))) continue;
       this.#warn(
         `'${option}' reads an encrypted field of '${encrypted.urn}', and sees only its ciphertext; ` +
           "take the key from a field that is not encrypted, such as an id",
@@ -57,10 +61,10 @@ export class KeyWatch {
   }
 }
 
-function changesWith(data: JsonObject, keyOf: KeyOf, message: KeyedMessage): boolean {
-  const take = (one: KeyedMessage): string | undefined =>
-    orUndefined(() => keyTakenBy(keyOf(one), one, "key"));
-  const key = take(message);
-  // A function that draws its keys by chance or in turn gives another one for the same data too.
-  return take(message) === key && take({ ...message, data }) !== key;
+function keyChangesWith(data: JsonObject, keyOf: KeyOf, message: KeyedMessage): boolean {
+  const computeKey = (candidate: KeyedMessage): string | undefined =>
+    orUndefined(() => keyTakenBy(keyOf(candidate), candidate, "key"));
+  const key = computeKey(message);
+  // A random or round-robin key function also gives different keys for the same data. Rule it out.
+  return computeKey(message) === key && computeKey({ ...message, data }) !== key;
 }

@@ -1,5 +1,11 @@
 /**
- * The deliveries of one worker that a rate limit has refused.
+ * Decides where a delivery waits after a rate limit has refused it, and keeps those that wait in
+ * the worker.
+ *
+ * `Backlog` first calls `delayOf`. A short wait happens here: `add` groups the deliveries by the
+ * _name_ of the counter that refused them (a limit and a key), and each group is tried again
+ * together. A long wait happens outside the worker, where that is possible: as a delay on the
+ * broker, or as a _timer_, a delayed copy in the optional companion store.
  *
  * @module
  */
@@ -13,102 +19,110 @@ import { choicesOf } from "../delivery/choices.ts";
 import type { Refusal } from "./rate_limits.ts";
 import type { DeliveryEnvironment } from "../delivery/environment.ts";
 
-/** Most names whose next turn is remembered; the oldest are forgotten. */
-const MAX_TURNS = 10_000;
+/** Maximum number of names whose `ReturnSchedule` is remembered. The oldest are forgotten. */
+const MAX_RETURN_SCHEDULES = 10_000;
 
-/** Most deliveries that wait here only to keep the broker's count. Further ones take a timer, and so block no key. */
-const MAX_KEPT = 100;
+/** Maximum of `keptAsEvidence`. Further deliveries may wait in timers, so they block no key. */
+const MAX_KEPT_AS_EVIDENCE = 100;
 
-/** The deliveries that wait under one name. */
-interface Lot {
+/** The deliveries that wait in the worker under one name. */
+interface WaitGroup {
   readonly name: string;
   readonly deliveries: Set<ActiveDelivery>;
   readonly waitMs: number;
   readonly deadline: Deadline | undefined;
 }
 
-/** The messages of one name that wait elsewhere. Times are those of `Clock.elapsed`. */
-interface Turns {
-  /** The turn of the last one at the pace of the limit. It is earlier than their return while starts are unused. */
+/** When the last message that was sent away under a name is due. Times are of `Clock.elapsed`. */
+interface ReturnSchedule {
+  /** Its time at the limit's steady pace. Earlier than `returnMs` while starts are unused. */
   readonly pacedMs: number;
   readonly returnMs: number;
 }
 
-/** Keeps refused deliveries for a local delay, and says which ones should wait on the broker instead. */
+/** The rate-limited deliveries of one worker. */
 export class LimitWaits {
   readonly #env: DeliveryEnvironment;
   readonly #tryAgain: (deliveries: ActiveDelivery[]) => void;
-  readonly #lots: Map<string, Lot> = new Map();
-  readonly #lotOf: Map<ActiveDelivery, Lot> = new Map();
-  readonly #kept: Set<ActiveDelivery> = new Set();
-  readonly #sinceMs: WeakMap<ActiveDelivery, number> = new WeakMap();
-  readonly #turns: Map<string, Turns> = new BoundedMap(MAX_TURNS);
+  readonly #groups: Map<string, WaitGroup> = new Map();
+  readonly #groupByDelivery: Map<ActiveDelivery, WaitGroup> = new Map();
+  readonly #keptAsEvidence: Set<ActiveDelivery> = new Set();
+  readonly #waitingSinceMs: WeakMap<ActiveDelivery, number> = new WeakMap();
+  readonly #returnSchedules: Map<string, ReturnSchedule> = new BoundedMap(MAX_RETURN_SCHEDULES);
 
-  /** @param tryAgain Takes the deliveries of a name at the end of their wait. */
+  /** @param tryAgain Gets a group's deliveries when their wait is over, and must `remove` them. */
   constructor(env: DeliveryEnvironment, tryAgain: (deliveries: ActiveDelivery[]) => void) {
     this.#env = env;
     this.#tryAgain = tryAgain;
   }
 
-  /** The number of deliveries that wait. */
   get size(): number {
-    return this.#lotOf.size;
+    return this.#groupByDelivery.size;
   }
 
-  /** The number of those that stay to keep the broker's count. They take no room from other keys. */
+  /** How many deliveries stay to preserve the broker's count. They take no room from other keys. */
   get keptAsEvidence(): number {
-    return this.#kept.size;
+    return this.#keptAsEvidence.size;
   }
 
-  /** The longest time that a limit has told a delivery here to wait, in milliseconds. */
+  /** The longest wait that a limit has given a delivery here; Infinity if a key is paused. */
   get longestWaitMs(): number {
-    return [...this.#lots.values()].reduce((most, { waitMs }) => Math.max(most, waitMs), 0);
+    return [...this.#groups.values()].reduce(
+      (longestMs, { waitMs }) => Math.max(longestMs, waitMs),
+      0,
+    );
   }
 
   /**
-   * Returns the delay with which a delivery goes back to the broker, or undefined when it should wait here.
+   * Returns the delay with which a delivery should leave the worker, or undefined if it should wait
+   * here. The caller must act on the answer, because this also books the delivery's return time.
    *
-   * @param isFull True when the worker has no room for one more that waits.
+   * @param isFull True if the worker has no room for another waiting delivery.
    */
   delayOf(active: ActiveDelivery, refusal: Refusal, isFull: boolean): number | undefined {
     const { clock, choices, companion, options: { retry: { maxLocalDelayMs } } } = this.#env;
     const { name, waitMs, unused = 0, undecided, limit: { max, perMs, key } } = refusal;
     if (undecided) return undefined;
-    const inTimer = key && companion?.link?.waitingPolicyOf(active.delivery);
-    const hidesCrash = inTimer && this.#mayHaveCrashed(active);
-    if (hidesCrash && this.keptAsEvidence < MAX_KEPT && !this.#env.mode.endsWithQueue) {
-      this.#kept.add(active);
+    const timerPolicy = key && companion?.link?.waitingPolicyOf(active.delivery);
+    const timerWouldHideCrash = timerPolicy && this.#mayHaveCrashed(active);
+    if (
+      timerWouldHideCrash && this.keptAsEvidence < MAX_KEPT_AS_EVIDENCE &&
+      !this.#env.mode.endsWithQueue
+    ) {
+      this.#keptAsEvidence.add(active);
       return undefined;
     }
-    const { rateLimited } = inTimer ? choicesOf(inTimer) : choices;
+    const { rateLimited } = timerPolicy ? choicesOf(timerPolicy) : choices;
     const nowMs = clock.elapsed();
-    const waitedMs = nowMs - (this.#sinceMs.get(active) ?? nowMs);
+    const waitedMs = nowMs - (this.#waitingSinceMs.get(active) ?? nowMs);
     if (rateLimited === "keep") return undefined;
     if (rateLimited === "delayOnce" && !mayUseDelivery(active.delivery)) return undefined;
-    // A broker without delays would deliver it again at once, so it first waits here for as long as it may.
+    // A broker without delays would redeliver immediately, so first wait here as long as allowed.
     if (rateLimited === "requeue") return waitedMs >= maxLocalDelayMs ? 0 : undefined;
-    const ahead = this.#lots.get(name)?.deliveries.size ?? 0;
-    const untilTurnMs = waitMs + Math.floor(ahead / max) * perMs;
-    if (waitedMs + untilTurnMs <= maxLocalDelayMs && !(isFull && key)) return undefined;
-    if (hidesCrash) this.#warnOfRestart();
-    // The messages of a name come back at the pace of its limit, so that each goes back about once. After a pause,
-    // as many as the limit has starts left come together.
+    const waitingAhead = this.#groups.get(name)?.deliveries.size ?? 0;
+    const untilStartMs = waitMs + Math.floor(waitingAhead / max) * perMs;
+    if (waitedMs + untilStartMs <= maxLocalDelayMs && !(isFull && key)) return undefined;
+    if (timerWouldHideCrash) this.#warnOfCountReset();
+    // Space a name's messages at the pace of its limit, so that each is sent away only about once.
+    // After a pause, the limit may have `unused` starts. Backdating the schedule by that many steps
+    // lets as many messages return together.
     const stepMs = perMs / max;
-    const firstMs = nowMs + untilTurnMs - Math.max(0, unused - ahead - 1) * stepMs;
-    const last = this.#turns.get(name);
+    const earliestPacedMs = nowMs + untilStartMs - Math.max(0, unused - waitingAhead - 1) * stepMs;
+    const previous = this.#returnSchedules.get(name);
     const pacedMs = Math.max(
-      firstMs,
-      last && last.returnMs > nowMs ? last.pacedMs + stepMs : firstMs,
+      earliestPacedMs,
+      previous && previous.returnMs > nowMs ? previous.pacedMs + stepMs : earliestPacedMs,
     );
-    const returnMs = Math.max(pacedMs, nowMs + untilTurnMs);
-    this.#turns.set(name, { pacedMs, returnMs });
+    const returnMs = Math.max(pacedMs, nowMs + untilStartMs);
+    this.#returnSchedules.set(name, { pacedMs, returnMs });
     return returnMs - nowMs;
   }
 
   /**
-   * On SQS and Service Bus, only the broker's count ends a crash loop, and a copy in a timer restarts that count. So a
-   * message stays here if retries do not explain its redelivery. They cannot once it is past its attempts, or once its
-   * body has a count, because from then on each retry is a copy too.
+   * On SQS and Service Bus, only the broker's delivery count ends a crash loop, and a copy in a
+   * timer resets that count. So a message stays here if retries cannot explain its redelivery. That
+   * is so once it is past its attempts, or once its body has a count, because from then on every
+   * retry is a copy too.
    */
   #mayHaveCrashed({ delivery: { body, counting: { floor } }, message }: ActiveDelivery): boolean {
     const { choices, options } = this.#env;
@@ -117,7 +131,7 @@ export class LimitWaits {
     return isPastAttempts || (projectionOf(body)?.attempts ?? 0) > 0;
   }
 
-  #warnOfRestart(): void {
+  #warnOfCountReset(): void {
     const { queue, warned, hub } = this.#env;
     const message = `a redelivered message of '${queue}' waits for its key in a timer, ` +
       "which restarts the broker's count; if it crashes its worker, it may never be dead-lettered";
@@ -127,18 +141,20 @@ export class LimitWaits {
     queueMicrotask(() => hub.emit({ level: "warn", type: "warning", code: "suspect", message }));
   }
 
-  /** Keeps a delivery until its limit may have room. */
+  /** Keeps a delivery until its limit may have capacity again. */
   add(active: ActiveDelivery, refusal: Refusal): void {
-    if (!this.#sinceMs.has(active)) this.#sinceMs.set(active, this.#env.clock.elapsed());
-    // No name of a limit begins with a line break.
+    if (!this.#waitingSinceMs.has(active)) {
+      this.#waitingSinceMs.set(active, this.#env.clock.elapsed());
+    }
+    // Waits of unknown length get their own group. No limit's name begins with a line break.
     const name = refusal.undecided ? `\n${refusal.name}` : refusal.name;
-    const lot = this.#lots.get(name) ?? this.#newLot(name, refusal);
-    lot.deliveries.add(active);
-    this.#lots.set(name, lot);
-    this.#lotOf.set(active, lot);
+    const group = this.#groups.get(name) ?? this.#createGroup(name, refusal);
+    group.deliveries.add(active);
+    this.#groups.set(name, group);
+    this.#groupByDelivery.set(active, group);
   }
 
-  #newLot(name: string, { waitMs, isPause, undecided }: Refusal): Lot {
+  #createGroup(name: string, { waitMs, isPause, undecided }: Refusal): WaitGroup {
     const { deadlines, options: { retry: { maxLocalDelayMs } } } = this.#env;
     const deliveries = new Set<ActiveDelivery>();
     const tryAgain = (): void => this.#tryAgain([...deliveries]);
@@ -146,32 +162,33 @@ export class LimitWaits {
     const deadline = undecided
       ? undefined
       : deadlines.add(Math.min(waitMs, Math.max(maxLocalDelayMs, 1_000)), tryAgain);
-    // A stop does not wait for the end of a pause.
+    // A pause counts as endless, so that a shutdown does not wait for it.
     return { name, deliveries, deadline, waitMs: isPause ? Infinity : waitMs };
   }
 
-  /** Forgets how long a delivery has waited, because it has had its turn and could not use it. */
+  /** Resets a delivery's waiting time, because the limit admitted it but it could not run. */
   forget(active: ActiveDelivery): void {
-    this.#sinceMs.delete(active);
+    this.#waitingSinceMs.delete(active);
   }
 
-  /** Takes a delivery out. */
+  /** Removes a delivery, which must be waiting here. */
   remove(active: ActiveDelivery): void {
-    const lot = this.#lotOf.get(active)!;
-    this.#lotOf.delete(active);
-    this.#kept.delete(active);
-    lot.deliveries.delete(active);
-    if (lot.deliveries.size > 0) return;
-    this.#lots.delete(lot.name);
-    this.#env.deadlines.remove(lot.deadline);
+    const group = this.#groupByDelivery.get(active)!;
+    this.#groupByDelivery.delete(active);
+    this.#keptAsEvidence.delete(active);
+    group.deliveries.delete(active);
+    if (group.deliveries.size > 0) return;
+    this.#groups.delete(group.name);
+    this.#env.deadlines.remove(group.deadline);
   }
 }
 
 /**
- * Where each delivery counts, a message goes back once, and only with a delay. Nobody knows its turn among the
- * messages of other workers, so it may come too early. It then waits in the worker.
+ * SQS and Service Bus count every delivery, so a message goes back to them only once, and only with
+ * a delay. Its position among other workers' messages is unknown, so it may return too early. It
+ * then waits in the worker.
  */
 function mayUseDelivery({ counting, deliveriesLeft = Infinity, isCopy }: Delivery): boolean {
-  // The last two deliveries are those of a suspect.
+  // The last two deliveries are reserved for a message that is suspected of a crash.
   return !counting.floor && !isCopy && deliveriesLeft > 2;
 }

@@ -1,5 +1,9 @@
 /**
- * Tells the claim of a worker that lives from that of one which may have died. Only a living owner extends its claim.
+ * Detects whether the owner of a _claim_, such as the idempotency lock on a message, is alive.
+ *
+ * `Reruns` needs to know this when a duplicate waits for the claim and holds up other messages. A
+ * dead worker's claim also lasts until its lease expires, but only a living owner extends it. So an
+ * expiry that moves between two observations is a sign of life.
  *
  * @module
  */
@@ -7,29 +11,31 @@
 import { BoundedMap } from "../../internal/util/bounded_map.ts";
 import type { ClaimedError } from "../delivery/claimed_error.ts";
 
-/** The most claims that are remembered. */
-const MAX_CLAIMS = 1_000;
+const MAX_REMEMBERED_CLAIMS = 1_000;
 
-/** The end of a claim when it was last seen to move, and the time until which that counts as a sign of life. */
-interface Seen {
+/** What was last observed of a claim. Times are of `Clock.elapsed`. */
+interface Observation {
+  /** The claim's expiry, when it was first seen or last seen to move. */
   readonly endsAtMs: number;
+  /** Until when the last extension counts as a sign of life; -Infinity if none was seen. */
   readonly livesUntilMs: number;
 }
 
-/** Claims are remembered by the id of their message, because a deferred duplicate comes back as a new delivery. */
+/** Remembers claims by message id, because a deferred duplicate comes back as a new delivery. */
 export class LivingClaims {
-  readonly #seen: Map<string, Seen> = new BoundedMap(MAX_CLAIMS);
+  readonly #observations: Map<string, Observation> = new BoundedMap(MAX_REMEMBERED_CLAIMS);
 
-  /** Notes a claim that a message has met at a time of `Clock.elapsed`. Returns true if it was extended lately. */
+  /** Records an observation of a claim, and returns true if its owner has extended it recently. */
   lives(messageId: string, { leaseMs, leftMs }: ClaimedError, nowMs: number): boolean {
-    const [seen, endsAtMs] = [this.#seen.get(messageId), nowMs + leftMs];
-    if (seen === undefined || seen.endsAtMs <= nowMs) {
-      this.#seen.set(messageId, { endsAtMs, livesUntilMs: -Infinity });
+    const [previous, endsAtMs] = [this.#observations.get(messageId), nowMs + leftMs];
+    if (previous === undefined || previous.endsAtMs <= nowMs) {
+      this.#observations.set(messageId, { endsAtMs, livesUntilMs: -Infinity });
       return false;
     }
-    // An owner extends after a third of the lease. A slow answer of the store moves the end too, but by less.
-    if (endsAtMs - seen.endsAtMs <= leaseMs / 6) return nowMs < seen.livesUntilMs;
-    this.#seen.set(messageId, { endsAtMs, livesUntilMs: nowMs + leaseMs / 2 });
+    // An owner extends its claim after a third of the lease. A slow response from the store also
+    // appears to move the expiry, but by less.
+    if (endsAtMs - previous.endsAtMs <= leaseMs / 6) return nowMs < previous.livesUntilMs;
+    this.#observations.set(messageId, { endsAtMs, livesUntilMs: nowMs + leaseMs / 2 });
     return true;
   }
 }

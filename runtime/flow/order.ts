@@ -1,5 +1,8 @@
 /**
- * Says which deliveries of a worker keep an order, and what would break it.
+ * Determines which of a worker's deliveries must stay in order, and what would break that order.
+ *
+ * An order comes from the broker's _ordering unit_ (a partition, FIFO group or session), or from a
+ * key under the option `perKey: 1`. `Backlog` enforces it.
  *
  * @module
  */
@@ -8,11 +11,14 @@ import type { Subscription } from "../../transports/kit/transport.ts";
 import type { ActiveDelivery } from "../delivery/active_delivery.ts";
 import type { DeliveryEnvironment } from "../delivery/environment.ts";
 
-/** The order of one worker's queue. */
+/** The ordering rules of one worker's queue. */
 export class Order {
-  /** The subscription of the transport. A plugin around it need not pass these members on. */
+  /** The transport's own subscription, because a plugin's wrapper need not pass these fields on. */
   source: Pick<Subscription, "lookAhead" | "cumulative" | "ordered" | "fixedWindow"> = {};
-  /** On a `cumulative` subscription: the latest arrival that has started. A stop runs those before it. */
+  /**
+   * The highest `arrival` number that has started, if the broker keeps one offset (`cumulative`),
+   * and otherwise 0. A requeue would redeliver all later messages, so a stop runs the earlier ones.
+   */
   latestStarted = 0;
   readonly #env: DeliveryEnvironment;
 
@@ -24,13 +30,13 @@ export class Order {
     if (this.source.cumulative) this.latestStarted = Math.max(this.latestStarted, arrival);
   }
 
-  /** True for a message of a partition, a group, a session or a key with `perKey: 1`. */
+  /** True for a message of a partition, a FIFO group, a session, or a key with `perKey: 1`. */
   isOrdered({ delivery, placement }: ActiveDelivery): boolean {
     return delivery.orderingUnit !== undefined || this.source.ordered === true ||
       (placement.key !== undefined && this.#env.flow.byKey?.perKey === 1);
   }
 
-  /** True when a message must not run before another one, which has its ordering unit or its key with `perKey: 1`. */
+  /** True if `other` arrived earlier, in the same ordering unit or `perKey: 1` key. */
   follows({ arrival, delivery, placement }: ActiveDelivery, other: ActiveDelivery): boolean {
     const key = this.#env.flow.byKey?.perKey === 1 ? placement.key : undefined;
     const unit = delivery.orderingUnit;
@@ -38,16 +44,16 @@ export class Order {
       unit !== undefined && unit === other.delivery.orderingUnit);
   }
 
-  /** True when a message that has run would lose its place or an attempt on the broker. */
+  /** True if requeueing a message that has run would cost it its position or an attempt. */
   requeueHarms(active: ActiveDelivery): boolean {
     return this.isOrdered(active) || this.#env.choices.turnedAway === "keep";
   }
 
-  /** True when a retry would leave the order of its key. A FIFO group and a session wait for theirs. */
+  /** True if later messages of its key could overtake a retry. FIFO groups and sessions wait. */
   retryReorders(active: ActiveDelivery): boolean {
     const { delivery, placement } = active;
-    const keepsPlace = this.#env.mode.senderRetries ||
+    const retryKeepsPosition = this.#env.mode.senderRetries ||
       (this.#env.choices.retryKeepsOrder && this.source.ordered);
-    return !keepsPlace && (placement.key ?? delivery.key) != null && this.isOrdered(active);
+    return !retryKeepsPosition && (placement.key ?? delivery.key) != null && this.isOrdered(active);
   }
 }

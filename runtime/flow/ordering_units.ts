@@ -1,5 +1,8 @@
 /**
- * Keeps the order within each ordering unit: a few deliveries at a time, in the order of arrival.
+ * Limits how many deliveries of one _unit_ run concurrently, and admits them in arrival order.
+ *
+ * `Backlog` has one instance for the broker's ordering units (partitions, FIFO groups or sessions),
+ * with a limit of 1, and another for message keys if the option `perKey` is set.
  *
  * @module
  */
@@ -7,16 +10,16 @@
 import type { ActiveDelivery } from "../delivery/active_delivery.ts";
 
 /**
- * The lines of one kind of unit: the broker's ordering units, or the keys of the option `concurrency`. A delivery
- * stays in its line until its settle is answered.
+ * Keeps a _line_ of deliveries for each unit. The first `limit` of a line may run. A delivery stays
+ * in its line until the broker has answered its settlement.
  */
 export class OrderingUnits {
   readonly #limit: number;
   readonly #unitOf: (active: ActiveDelivery) => string | undefined;
-  /** The deliveries of each unit, the oldest first. */
+  /** The deliveries of each unit, oldest first. An empty line is deleted. */
   readonly #lines: Map<string | undefined, ActiveDelivery[]> = new Map();
 
-  /** @param limit Number of deliveries at the front of a line that may run. */
+  /** @param unitOf Returns undefined for a delivery that belongs to no unit. */
   constructor(limit: number, unitOf: (active: ActiveDelivery) => string | undefined) {
     this.#limit = limit;
     this.#unitOf = unitOf;
@@ -31,33 +34,33 @@ export class OrderingUnits {
     else line.push(active);
   }
 
-  /** The same for a delivery that may still be in its line. */
+  /** Like `enter`, but does nothing if the delivery is still in its line. */
   enterAgain(active: ActiveDelivery): void {
     if (!this.#lineOf(active)?.includes(active)) this.enter(active);
   }
 
-  /** Returns the delivery directly in front of one that has to wait, and undefined for one that may run. */
+  /** Returns the delivery directly ahead of `active`, or undefined if `active` may run. */
   blocker(active: ActiveDelivery): ActiveDelivery | undefined {
     const line = this.#lineOf(active);
     if (line === undefined || line[0] === active) return undefined;
-    const at = line.lastIndexOf(active);
-    return at < this.#limit ? undefined : line[at - 1];
+    const position = line.lastIndexOf(active);
+    return position < this.#limit ? undefined : line[position - 1];
   }
 
-  /** Returns the delivery directly behind one. */
+  /** Returns the next delivery after `active` in its line. */
   follower(active: ActiveDelivery): ActiveDelivery | undefined {
     const line = this.#lineOf(active);
     return line?.[line.indexOf(active) + 1];
   }
 
-  /** Removes a delivery from its line, and returns the one that this line lets run now. */
+  /** Removes a delivery from its line, and returns the delivery that this unblocks, if any. */
   leave(active: ActiveDelivery): ActiveDelivery | undefined {
     const line = this.#lineOf(active);
-    const at = line?.indexOf(active) ?? -1;
-    if (line === undefined || at < 0) return undefined;
-    line.splice(at, 1);
+    const position = line?.indexOf(active) ?? -1;
+    if (line === undefined || position < 0) return undefined;
+    line.splice(position, 1);
     if (line.length === 0) this.#lines.delete(this.#unitOf(active));
-    return at < this.#limit ? line[this.#limit - 1] : undefined;
+    return position < this.#limit ? line[this.#limit - 1] : undefined;
   }
 
   #lineOf(active: ActiveDelivery): ActiveDelivery[] | undefined {

@@ -1,5 +1,12 @@
 /**
- * The backoff of one worker while a dependency of a plugin or a handler fails.
+ * Paces a worker's deliveries while a dependency of a plugin or handler, such as a database, fails.
+ *
+ * `Reruns` adds each delivery that has met the outage. They share one backoff timer, so that each
+ * _round_ emits a single event. When the timer fires, they all try again: most run again, but a
+ * delivery whose handler has succeeded only repeats its _last write_, such as an idempotency mark.
+ *
+ * A handler may run for long, so recovery is assumed before it returns: once a new run has reached
+ * the handler and outlasted the _proof time_, which grows with the time that the failed runs took.
  *
  * @module
  */
@@ -10,102 +17,107 @@ import { backOffMs } from "../../internal/util/time_outs.ts";
 import type { ActiveDelivery } from "../delivery/active_delivery.ts";
 import type { DeliveryEnvironment } from "../delivery/environment.ts";
 
-/** The bounds of the time that a handler must run again before its dependency counts as back, in milliseconds. */
+/** The usual bounds of the proof time. */
 const MIN_PROOF_MS = 2_000;
 const MAX_PROOF_MS = 30_000;
 
-/** The longest backoff while a last write waits, in milliseconds. It must come before the deadline of a stop. */
+/** Maximum backoff while a last write waits. Its next try must precede a shutdown's deadline. */
 const MAX_WRITE_BACK_OFF_MS = 5_000;
 
-/** The deliveries of an outage share one backoff, so that it makes one event for each round. */
+/** The backoff of one worker. Times are of `Clock.elapsed`. */
 export class OutageBackOff {
   readonly #env: DeliveryEnvironment;
   readonly #runAgain: (deliveries: ActiveDelivery[]) => void;
-  /** The first failure of each delivery that has no other outcome yet, by `Clock.elapsed`. */
-  readonly #sinceMs: Map<ActiveDelivery, number> = new Map();
-  /** Those that wait. One that is still at work has the function that repeats its last write. */
+  /** When each delivery first failed. It stays here, also while it runs again, until `remove`. */
+  readonly #failingSinceMs: Map<ActiveDelivery, number> = new Map();
+  /** The deliveries that wait for the timer, each with the function that repeats its last write. */
   readonly #waiting: Map<ActiveDelivery, (() => void) | undefined> = new Map();
-  /** The time that a handler must outlast. It is 0 while only plugins have failed. */
+  /** The proof time. It is 0 while only plugins have failed, so reaching a handler is enough. */
   #proofMs = 0;
+  /** When the dependency counts as recovered; Infinity until a new run reaches its handler. */
   #recoversAtMs = Infinity;
-  #rounds = 0;
+  #roundCount = 0;
   #timer: Deadline | undefined;
 
-  /** @param runAgain Takes the deliveries that waited, at the end of each backoff. */
+  /** @param runAgain Gets the deliveries that must run again, at the end of each round. */
   constructor(env: DeliveryEnvironment, runAgain: (deliveries: ActiveDelivery[]) => void) {
     this.#env = env;
     this.#runAgain = runAgain;
   }
 
-  /** True from a failure until a new run has got further than the failed ones, or the last of them has ended. */
+  /** True from a failure until recovery is assumed, or the last failed delivery is removed. */
   get active(): boolean {
-    return this.#sinceMs.size > 0 &&
+    return this.#failingSinceMs.size > 0 &&
       (this.#waiting.size > 0 || this.#env.clock.elapsed() < this.#recoversAtMs);
   }
 
-  /** Notes that the handler of a delivery is called. */
+  /** Starts the proof time, if the delivery whose handler is being called has failed before. */
   noteHandlerStart(active: ActiveDelivery): void {
-    if (this.#sinceMs.size === 0 || !this.#sinceMs.has(active)) return;
+    if (this.#failingSinceMs.size === 0 || !this.#failingSinceMs.has(active)) return;
     this.#recoversAtMs = Math.min(this.#recoversAtMs, this.#env.clock.elapsed() + this.#proofMs);
   }
 
-  /** Time since the first failure of a delivery, in milliseconds; 0 at the first. */
+  /** Returns the time since a delivery's first failure, or 0 if it has not been added. */
   failingForMs(active: ActiveDelivery): number {
-    const sinceMs = this.#sinceMs.get(active);
+    const sinceMs = this.#failingSinceMs.get(active);
     return sinceMs === undefined ? 0 : this.#env.clock.elapsed() - sinceMs;
   }
 
   /**
-   * Keeps a delivery until the end of the backoff.
+   * Keeps a delivery until the end of the round.
    *
-   * @param repeat Called then in place of another run.
-   * @returns The backoff in milliseconds if this call starts it.
+   * @param repeatWrite Called at that time, instead of running the delivery again.
+   * @returns The backoff in milliseconds, or undefined if the delivery joins a round in progress.
    */
-  add(active: ActiveDelivery, error: Error, repeat?: () => void): number | undefined {
+  add(active: ActiveDelivery, error: Error, repeatWrite?: () => void): number | undefined {
     const { clock, deadlines, options } = this.#env;
-    if (!this.#sinceMs.has(active)) this.#sinceMs.set(active, clock.elapsed());
-    this.#waiting.set(active, repeat);
-    if (active.run!.reachedHandler && !repeat) {
+    if (!this.#failingSinceMs.has(active)) this.#failingSinceMs.set(active, clock.elapsed());
+    this.#waiting.set(active, repeatWrite);
+    if (active.run!.reachedHandler && !repeatWrite) {
       const proofMs = MIN_PROOF_MS + 2 * (clock.elapsed() - active.startedAtMs);
-      // A recovery that has proved false lifts the bound, so that readiness does not flap.
-      const boundMs = clock.elapsed() >= this.#recoversAtMs ? Infinity : MAX_PROOF_MS;
-      this.#proofMs = Math.max(this.#proofMs, Math.min(boundMs, proofMs));
+      // If recovery was assumed too early, lift the maximum, so that readiness does not flap.
+      const maxProofMs = clock.elapsed() >= this.#recoversAtMs ? Infinity : MAX_PROOF_MS;
+      this.#proofMs = Math.max(this.#proofMs, Math.min(maxProofMs, proofMs));
     }
     this.#recoversAtMs = Infinity;
-    const maxMs = isReadOnly(error.cause) ? MAX_READ_ONLY_WAIT_MS : repeat && MAX_WRITE_BACK_OFF_MS;
-    if (this.#timer && this.#timer.atMs <= clock.elapsed() + (maxMs ?? Infinity)) return undefined;
-    const waitMs = backOffMs(++this.#rounds, options.random(), maxMs);
+    const maxBackOffMs = isReadOnly(error.cause)
+      ? MAX_READ_ONLY_WAIT_MS
+      : repeatWrite && MAX_WRITE_BACK_OFF_MS;
+    if (this.#timer && this.#timer.atMs <= clock.elapsed() + (maxBackOffMs ?? Infinity)) {
+      return undefined;
+    }
+    const waitMs = backOffMs(++this.#roundCount, options.random(), maxBackOffMs);
     deadlines.remove(this.#timer);
     this.#timer = deadlines.add(waitMs, () => this.#endRound());
     return waitMs;
   }
 
-  /** Notes a write that has succeeded after a failure. The others try again at once, and then after a short backoff. */
+  /** Called when a repeated write succeeds. Resets the backoff, and lets the others try now. */
   recovered(): void {
-    this.#rounds = 0;
+    this.#roundCount = 0;
     this.#endRound();
   }
 
   #endRound(): void {
     const waiting = [...this.#waiting];
-    this.#clear();
-    for (const [, repeat] of waiting) repeat?.();
-    this.#runAgain(waiting.flatMap(([active, repeat]) => repeat ? [] : active));
+    this.#clearRound();
+    for (const [, repeatWrite] of waiting) repeatWrite?.();
+    this.#runAgain(waiting.flatMap(([active, repeatWrite]) => repeatWrite ? [] : active));
   }
 
-  #clear(): void {
+  #clearRound(): void {
     this.#env.deadlines.remove(this.#timer);
     this.#timer = undefined;
     this.#waiting.clear();
   }
 
-  /** Forgets a delivery that has another outcome, or is lost. After the last one the backoff starts short again. */
+  /** Forgets a delivery that has another outcome or is lost. The last one resets the backoff. */
   remove(active: ActiveDelivery): void {
-    if (this.#sinceMs.size === 0 || !this.#sinceMs.delete(active)) return;
+    if (this.#failingSinceMs.size === 0 || !this.#failingSinceMs.delete(active)) return;
     this.#waiting.delete(active);
-    if (this.#sinceMs.size > 0) return;
-    this.#clear();
-    this.#rounds = this.#proofMs = 0;
+    if (this.#failingSinceMs.size > 0) return;
+    this.#clearRound();
+    this.#roundCount = this.#proofMs = 0;
     this.#recoversAtMs = Infinity;
   }
 }

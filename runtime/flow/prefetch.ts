@@ -1,147 +1,172 @@
 /**
- * Sizes the prefetch of a worker: beside what can start now, it takes what will start within a few round trips.
+ * Sizes a worker's _prefetch_: the messages that it receives before a handler slot is free.
+ *
+ * Without prefetch, a quick handler waits a round trip for each message. With too much, one worker
+ * holds messages that another could run. So `Prefetch` keeps moving averages of the handler time
+ * and the receive time, and allows as many messages as the handlers finish in a few round trips.
  *
  * @module
  */
 
-/** Bounds of the work that waits for a handler: its time in milliseconds, and its bytes. */
-const MAX_AHEAD_MS = 50;
-const MAX_AHEAD_BYTES = 8 * 2 ** 20;
-/** The prefetch lasts for this many round trips, and for a margin in milliseconds. */
+/** Limits on the prefetched messages: the time needed to handle them, and their total size. */
+const MAX_PREFETCH_MS = 50;
+const MAX_PREFETCH_BYTES = 8 * 2 ** 20;
+/** The prefetch should keep the handlers busy for this many round trips, plus the margin. */
 const ROUND_TRIPS = 3;
 const MARGIN_MS = 10;
-/** The weight of a new measurement in a mean. */
-const WEIGHT = 1 / 8;
+/** The weight of a new sample in a moving average. */
+const SAMPLE_WEIGHT = 1 / 8;
 
-/** A timer that is this late shows a blocked event loop, in milliseconds. */
+/** A timer that is this late shows that the event loop was blocked. */
 const BLOCKED_AFTER_MS = 500;
-/** The bounds of the number of runs for which the prefetch then stays closed. */
-const MIN_BLOCKED_RUNS = 1_000;
-const MAX_BLOCKED_RUNS = 50_000;
+/** The bounds of the number of handler runs for which prefetch is then suspended. */
+const MIN_SUSPENDED_RUNS = 1_000;
+const MAX_SUSPENDED_RUNS = 50_000;
 
-/** The number of messages in the batches that still gather, and the number that these lack. */
+/** How many messages the batches that are still filling have, and how many more they can take. */
 export interface Gathering {
   readonly gathered: number;
   readonly lacking: number;
 }
 
-/** Pure: it gets measurements, and has neither a clock nor a timer. */
+/** The prefetch of one worker. It is given its measurements, and has no clock or timer. */
 export class Prefetch {
-  /** The longest recent run of a handler, in milliseconds. */
+  /** The longest recent handler run. It decays by 1 % with each run. */
   slowestMs = 0;
   /** The number of messages that may wait for a handler slot. */
   count: number;
   readonly #concurrency: number;
-  /** The bound of the measured number; 0 where nothing is measured. */
+  /** The maximum of an adaptive `count`; 0 if `count` does not adapt. */
   readonly #max: number;
-  #runMs: number | undefined;
+  #meanRunMs: number | undefined;
   #wasUsed = false;
-  #receiveMs = 0;
-  #bytes = 0;
-  /** The number of runs for which the prefetch stays closed. */
-  #closedFor = 0;
-  /** The number of messages for batch handlers that have come in a row. */
+  #meanReceiveMs = 0;
+  #estimatedBodyBytes = 0;
+  /** The number of further runs for which prefetch is suspended. */
+  #suspendedRuns = 0;
+  /** The number of consecutive messages that were for batch handlers. */
   #batchedInARow = 0;
   #staleReceives = 0;
-  /** The number of runs so far, and at the last block of the event loop. */
-  #runs = 0;
+  #runCount = 0;
+  /** The value of `#runCount` when the event loop was last blocked. */
   #blockedAtRun: number | undefined;
 
   /**
-   * @param max The broker's bound of the prefetch; 0 where there is none to be had.
-   * @param fixed The option `prefetch`. It takes the place of the measured number.
+   * @param max The transport's limit on prefetch; 0 if it allows none.
+   * @param fixedWindow The option `prefetch`, which includes the running messages. If it is set,
+   * `count` does not adapt.
    */
-  constructor(concurrency: number, max: number, fixed: number | undefined) {
+  constructor(concurrency: number, max: number, fixedWindow: number | undefined) {
     this.#concurrency = concurrency;
-    this.#max = fixed === undefined ? max : 0;
-    this.count = max > 0 ? Math.max(0, (fixed ?? 0) - concurrency) : 0;
+    this.#max = fixedWindow === undefined ? max : 0;
+    this.count = max > 0 ? Math.max(0, (fixedWindow ?? 0) - concurrency) : 0;
   }
 
-  /** True when the worker has prefetched since the last review that found nothing waiting. */
+  /** True if prefetched messages may be waiting. The worker then checks often for an excess. */
   get wasUsed(): boolean {
     return this.#wasUsed;
   }
 
-  /** Notes that the worker asks for messages. */
+  /** Called before the worker receives. */
   markUsedIfEnabled(): void {
     this.#wasUsed ||= this.count > 0;
   }
 
-  /** Notes a review that has found no prefetch waiting, or has found it to be excess. */
+  /** Called when the worker's check finds no prefetched message waiting, or finds an excess. */
   resetWasUsed(): void {
     this.#wasUsed = false;
   }
 
-  /** Returns the number of single messages that may come. The gate may allow fewer. */
+  /** Returns how many messages the worker may receive. A pause or rate limit may allow fewer. */
   room(freeSlots: number, waitingBytes: number): number {
-    return freeSlots + (waitingBytes < MAX_AHEAD_BYTES ? this.count : 0);
+    return freeSlots + (waitingBytes < MAX_PREFETCH_BYTES ? this.count : 0);
   }
 
   /**
-   * The same with batch handlers. Nothing is prefetched, because a batch pays for its round trip by its size.
-   * Nobody knows the kind of the next message. So beside plain handlers, the room grows with the run of batch kinds.
+   * Like `room`, for a queue with batch handlers. Nothing is prefetched, because a batch already
+   * spreads one round trip over many messages. If the queue has plain handlers too, the next
+   * message may be for either kind, so the room grows only while batch messages keep arriving.
    */
-  roomWithBatches(freeSlots: number, size: number, hasPlain: boolean, open: Gathering): number {
+  roomWithBatches(
+    freeSlots: number,
+    batchSize: number,
+    hasPlainHandlers: boolean,
+    gathering: Gathering,
+  ): number {
     if (freeSlots <= 0) return freeSlots;
-    const fills = Math.max(freeSlots * size - open.gathered, open.lacking);
-    return Math.max(freeSlots, hasPlain ? Math.min(fills, freeSlots + this.#batchedInARow) : fills);
+    const toFillBatches = Math.max(freeSlots * batchSize - gathering.gathered, gathering.lacking);
+    return Math.max(
+      freeSlots,
+      hasPlainHandlers ? Math.min(toFillBatches, freeSlots + this.#batchedInARow) : toFillBatches,
+    );
   }
 
-  /** Notes a receive that has brought messages after `ms` milliseconds. */
-  received(ms: number): void {
-    this.#receiveMs += (Math.min(ms, MAX_AHEAD_MS) - this.#receiveMs) * WEIGHT;
+  /** Records the duration of a receive that returned messages. */
+  received(durationMs: number): void {
+    this.#meanReceiveMs += (Math.min(durationMs, MAX_PREFETCH_MS) - this.#meanReceiveMs) *
+      SAMPLE_WEIGHT;
   }
 
-  /** Notes a message that has come. One large message closes the prefetch, and many small ones open it again. */
+  /** Records a message's size. One large message raises the estimate, which then falls slowly. */
   arrived(bytes: number, isBatched: boolean): void {
-    this.#bytes = Math.max(bytes, this.#bytes + (bytes - this.#bytes) * WEIGHT);
+    this.#estimatedBodyBytes = Math.max(
+      bytes,
+      this.#estimatedBodyBytes + (bytes - this.#estimatedBodyBytes) * SAMPLE_WEIGHT,
+    );
     this.#batchedInARow = isBatched ? this.#batchedInARow + 1 : 0;
   }
 
-  /** Notes a run of `ms` milliseconds. Each adds one message, so the prefetch doubles as it is used up. */
-  ran(ms: number): void {
-    this.slowestMs = Math.max(ms, this.slowestMs * 0.99);
+  /** Records a run's duration. Each run adds at most 1, so the prefetch doubles as it is used. */
+  ran(durationMs: number): void {
+    this.slowestMs = Math.max(durationMs, this.slowestMs * 0.99);
     if (this.#max === 0) return;
-    this.#runs++;
-    const runMs = this.#runMs = this.#runMs === undefined
-      ? ms
-      : this.#runMs + (ms - this.#runMs) * WEIGHT;
-    if (this.#closedFor > 0) return void this.#closedFor--;
-    const aheadMs = Math.min(MAX_AHEAD_MS, ROUND_TRIPS * this.#receiveMs + MARGIN_MS);
-    const fitting = Math.min(this.#concurrency * aheadMs / runMs, MAX_AHEAD_BYTES / this.#bytes);
+    this.#runCount++;
+    const meanRunMs = this.#meanRunMs = this.#meanRunMs === undefined
+      ? durationMs
+      : this.#meanRunMs + (durationMs - this.#meanRunMs) * SAMPLE_WEIGHT;
+    if (this.#suspendedRuns > 0) return void this.#suspendedRuns--;
+    const targetMs = Math.min(MAX_PREFETCH_MS, ROUND_TRIPS * this.#meanReceiveMs + MARGIN_MS);
+    const fitting = Math.min(
+      this.#concurrency * targetMs / meanRunMs,
+      MAX_PREFETCH_BYTES / this.#estimatedBodyBytes,
+    );
     this.count = Math.min(this.count + 1, Math.floor(fitting), this.#max);
   }
 
   /**
-   * Notes how late a timer has fired. While a handler computes, the worker cannot requeue what it has prefetched.
-   * So it prefetches nothing for twice the distance between such handlers, which covers the next one.
+   * Records how late a timer fired. While a handler blocks the event loop, the worker cannot
+   * requeue what it has prefetched. So prefetch is suspended for twice the number of runs between
+   * the last two such handlers, which should cover the next one.
    */
   timerFired(lateMs: number): void {
-    if (lateMs < BLOCKED_AFTER_MS || this.#runs === 0) return;
-    const distance = this.#runs - (this.#blockedAtRun ?? this.#runs);
-    this.#blockedAtRun = this.#runs;
-    this.suspendForRuns(Math.min(MAX_BLOCKED_RUNS, Math.max(MIN_BLOCKED_RUNS, 2 * distance)));
+    if (lateMs < BLOCKED_AFTER_MS || this.#runCount === 0) return;
+    const runsSinceLastBlock = this.#runCount - (this.#blockedAtRun ?? this.#runCount);
+    this.#blockedAtRun = this.#runCount;
+    this.suspendForRuns(
+      Math.min(MAX_SUSPENDED_RUNS, Math.max(MIN_SUSPENDED_RUNS, 2 * runsSinceLastBlock)),
+    );
   }
 
-  /** Closes the prefetch for a number of runs, so that a message which goes back is not taken ahead again. */
+  /** Suspends prefetch for some runs, for example so that requeued messages are not taken again. */
   suspendForRuns(forRuns: number): void {
     this.count = this.#batchedInARow = 0;
-    this.#closedFor = Math.max(this.#closedFor, forRuns);
+    this.#suspendedRuns = Math.max(this.#suspendedRuns, forRuns);
   }
 
   /**
-   * Notes an empty receive of a worker that ends with its queue, and prefetches no more.
+   * Turns prefetch off for good. Called at an empty receive, if the worker stops with its queue.
    *
-   * @returns False when it asked ahead: running handlers may still retry or publish something.
+   * @returns False if prefetch was on. The empty receive then proves nothing, because running
+   * handlers may still retry or publish. The receives in flight are _stale_ for the same reason.
    */
   suspendAtEmptyQueue(openReceives: number): boolean {
-    const askedAhead = this.count > 0;
+    const wasPrefetching = this.count > 0;
     this.suspendForRuns(Infinity);
-    if (askedAhead) this.#staleReceives = openReceives;
-    return !askedAhead;
+    if (wasPrefetching) this.#staleReceives = openReceives;
+    return !wasPrefetching;
   }
 
-  /** Notes that a receive has answered. Returns true when it was open at such an empty one, and so is as old. */
+  /** Called for each receive that returns. Returns true if it counts as one of the stale ones. */
   countOffStaleReceive(): boolean {
     if (this.#staleReceives === 0) return false;
     this.#staleReceives--;

@@ -1,5 +1,15 @@
 /**
- * The rate limits of one queue: how many messages may be received, and which of them may start.
+ * Applies a queue's rate limits: how many messages may be received, and which of them may start.
+ *
+ * A limit counts handler _starts_ under a _name_: `<limit or queue name>/<perMs>`, followed by
+ * `/<key>` if it has a key function. There are two kinds:
+ *
+ * - A _local_ limit counts in this process. `fit` checks it and `reserve` sets a start aside. The
+ *   start is counted in the tick in which user code begins, so the limit is exact.
+ * - A _shared_ limit counts in a store such as Redis, which `ask` queries. A store never refunds a
+ *   start. So when runs keep ending before user code, `payLate` postpones the charge for the next.
+ *
+ * This class also enforces the pause of a single key or tenant after an HTTP 429.
  *
  * @module
  */
@@ -13,46 +23,53 @@ import type { RateLimitGrant } from "../api/rate_limit_store.ts";
 /** Why a delivery may not start now. */
 export interface Refusal {
   readonly limit: RateLimitOptions;
-  /** The name under which the delivery counts. */
+  /** The name of the counter, or of the pause, that has refused the delivery. */
   readonly name: string;
-  /** The time until the limit grants a start again, in milliseconds. */
+  /** The time until the limit grants a start again. */
   readonly waitMs: number;
-  /** True when a 429 has paused its key. */
+  /** True if the delivery's key is paused after an HTTP 429. */
   readonly isPause?: true;
-  /** The number of starts that the limit has for it at the end of a pause. */
+  /** The number of starts that the limit has available when the pause ends. */
   readonly unused?: number | undefined;
-  /** Set while the last starts are only reserved, so that no wait is known. It resolves when that changes. */
+  /**
+   * Set if the remaining starts are reserved but not yet counted, so that the wait is unknown. It
+   * resolves when one of them is released, or the last is counted.
+   */
   readonly undecided?: Promise<void> | undefined;
 }
 
-/** After a run that has paid and not started, so many others ask a store only when they have passed our plugins. */
-const LATE_RUNS = 100;
+/**
+ * How many runs `payLate` affects. Charging late is not the default, because each refused run then
+ * has to take its idempotency claim or read its job record a second time.
+ */
+const LATE_CHARGED_RUNS = 100;
 
-/** Stands for the limit of a paused tenant that has none. It sets no pace for the return of the messages. */
-const NO_PACE: RateLimitOptions = { max: 1, perMs: 0, key: () => null };
+/** The `limit` in a paused tenant's refusal. With `perMs: 0`, its messages return all together. */
+const UNPACED_LIMIT: RateLimitOptions = { max: 1, perMs: 0, key: () => null };
 
-/** Gets each delivery that may not start now. */
+/** Called for each delivery that may not start now. */
 export type Refuse = (active: ActiveDelivery, refusal: Refusal) => void;
 
-/** A limit, its place in `Placement.limitKeys`, and its name without a key. */
+/** A limit, its index in `Placement.limitKeys`, and its name without a key. */
 interface Counter {
   readonly limit: RateLimitOptions;
   readonly index: number;
   readonly name: string;
 }
 
-/** The limits of one queue. Those without a store are exact, because they count in the tick in which the user's code starts. */
+/** The rate limits of one queue. Its `Gate` owns them. */
 export class RateLimits {
   readonly options: readonly RateLimitOptions[];
   readonly #queue: string;
   readonly #windows: SlidingWindows;
   readonly #env: SharedLimitEnvironment;
-  readonly #local: Counter[] = [];
-  readonly #shared: (Counter & { readonly store: SharedLimit })[] = [];
-  /** A store takes no start back. But to ask it late costs each refused run a second claim, or read of its record. */
-  #lateRuns = 0;
+  readonly #localCounters: Counter[] = [];
+  readonly #sharedCounters: (Counter & { readonly store: SharedLimit })[] = [];
+  /** How many more runs are charged only after the built-in plugins, and which kind of runs. */
+  #lateRunsRemaining = 0;
   #lateKind: "jobs" | "all" = "jobs";
-  readonly #awaited: WeakSet<Promise<void>> = new WeakSet();
+  /** The `undecided` promises that already have a callback to wake the workers. */
+  readonly #watchedReservations: WeakSet<Promise<void>> = new WeakSet();
 
   constructor(
     options: readonly RateLimitOptions[],
@@ -66,64 +83,69 @@ export class RateLimits {
     this.#env = env;
     options.forEach((limit, index) => {
       const counter = { limit, index, name: `${limit.name ?? queue}/${limit.perMs}` };
-      if (limit.store === undefined) this.#local.push(counter);
-      else this.#shared.push({ ...counter, store: new SharedLimit(limit, limit.store, env) });
+      if (limit.store === undefined) this.#localCounters.push(counter);
+      else {this.#sharedCounters.push({
+          ...counter,
+          store: new SharedLimit(limit, limit.store, env),
+        });}
     });
-    // A key refuses more often than the queue, and a start that an earlier limit has granted is then wasted.
-    this.#shared.sort((a, b) => Number(!a.limit.key) - Number(!b.limit.key));
+    // Ask keyed limits first. They refuse more often, and a refusal wastes any earlier grant.
+    this.#sharedCounters.sort((a, b) => Number(!a.limit.key) - Number(!b.limit.key));
   }
 
-  /** True when a start needs the answer of a store. */
+  /** True if any limit is shared, so that a start needs a store's answer. */
   get asksStore(): boolean {
-    return this.#shared.length > 0;
+    return this.#sharedCounters.length > 0;
   }
 
-  /** The failure of a store, while it lasts. */
+  /** The current failure of a shared limit's store, if any. */
   get failure(): SharedLimit["failure"] {
-    return this.#shared.find(({ store }) => store.failure)?.store.failure;
+    return this.#sharedCounters.find(({ store }) => store.failure)?.store.failure;
   }
 
-  /** Returns true when a start of this delivery counts under one of the limits. */
+  /** Returns true if any of the limits counts this delivery. */
   appliesTo(active: ActiveDelivery): boolean {
-    const counts = (counter: Counter): boolean => nameOf(counter, active) !== undefined;
-    return this.#local.some(counts) || this.#shared.some(counts);
+    const applies = (counter: Counter): boolean => counterNameFor(counter, active) !== undefined;
+    return this.#localCounters.some(applies) || this.#sharedCounters.some(applies);
   }
 
   /** Returns how many messages may start now, and if none may, the time until that can change. */
   allowance(): Pick<RateLimitGrant, "left" | "waitMs"> {
     let [left, waitMs] = [Infinity, 0];
-    const consider = (grant: Pick<RateLimitGrant, "left" | "waitMs">): void => {
+    const restrictTo = (grant: Pick<RateLimitGrant, "left" | "waitMs">): void => {
       left = Math.min(left, grant.left);
       waitMs = Math.max(waitMs, grant.waitMs);
     };
-    for (const { limit, name } of this.#local) {
+    for (const { limit, name } of this.#localCounters) {
       if (limit.key) continue;
-      const { left, waitMs, undecided } = this.#roomOf(limit, name);
-      if (undecided && !this.#awaited.has(undecided)) {
-        this.#awaited.add(undecided);
+      const { left, waitMs, undecided } = this.#localCapacity(limit, name);
+      if (undecided && !this.#watchedReservations.has(undecided)) {
+        this.#watchedReservations.add(undecided);
         void undecided.then(this.#env.changed);
       }
-      consider({ left, waitMs: undecided ? Infinity : waitMs });
+      restrictTo({ left, waitMs: undecided ? Infinity : waitMs });
     }
-    for (const { limit, name, store } of this.#shared) {
-      // A limit by key says nothing of the next message, unless its store fails.
+    for (const { limit, name, store } of this.#sharedCounters) {
+      // The next message's key is unknown, so a keyed limit only matters if its store is failing or
+      // has yet to answer. The empty key serves to check that.
       const grant = store.peek(limit.key ? `${name}/` : name);
-      if (!limit.key || store.failure || grant.waitMs === Infinity) consider(grant);
+      if (!limit.key || store.failure || grant.waitMs === Infinity) restrictTo(grant);
     }
     return { left, waitMs };
   }
 
-  /** Returns the deliveries for which the limits of this process have room. It counts nothing. */
+  /** Returns the deliveries that the local limits and the key pauses allow. It counts nothing. */
   fit(deliveries: readonly ActiveDelivery[], refuse: Refuse): readonly ActiveDelivery[] {
     const refused = new Set<ActiveDelivery>();
     if (this.#windows.hasPauses) this.#refusePaused(deliveries, refused, refuse);
-    for (const counter of this.#local) {
+    for (const counter of this.#localCounters) {
       const { limit } = counter;
-      for (const [name, group] of byName(counter, deliveries, refused)) {
-        const { left, waitMs, undecided } = this.#roomOf(limit, name);
+      for (const [name, group] of groupByCounterName(counter, deliveries, refused)) {
+        const { left, waitMs, undecided } = this.#localCapacity(limit, name);
         for (const active of group.slice(left)) {
           refused.add(active);
-          // While there is room, the others of the group take it. The next try then finds the real wait.
+          // If the rest of the group takes the last starts, `waitMs` is still 0. The next try then
+          // finds the real wait.
           refuse(active, { limit, name, waitMs, undecided });
         }
       }
@@ -131,27 +153,28 @@ export class RateLimits {
     return refused.size === 0 ? deliveries : deliveries.filter((active) => !refused.has(active));
   }
 
-  /** Returns the deliveries that the stores grant a start, and those that pay later. It never rejects. */
+  /** Returns the deliveries that the stores admit, and those charged later. It never rejects. */
   async ask(
     deliveries: readonly ActiveDelivery[],
     refuse: Refuse,
   ): Promise<readonly ActiveDelivery[]> {
-    for (const active of this.#lateRuns > 0 ? deliveries : []) {
+    for (const active of this.#lateRunsRemaining > 0 ? deliveries : []) {
       if (active.run || (this.#lateKind === "jobs" && !active.placement.mayBeCancelled)) continue;
       active.chargePoint = "atUserCode";
-      this.#lateRuns--;
+      this.#lateRunsRemaining--;
     }
-    const paying = deliveries.filter(({ chargePoint }) => chargePoint === "atStart");
+    const chargedNow = deliveries.filter(({ chargePoint }) => chargePoint === "atStart");
     const refused = new Set<ActiveDelivery>();
-    for (const counter of this.#shared) {
+    for (const counter of this.#sharedCounters) {
       const { limit, store } = counter;
-      const groups = [...byName(counter, paying, refused)];
+      const groups = [...groupByCounterName(counter, chargedNow, refused)];
       const grants = await Promise.all(
         groups.map(([name, { length }]) => store.take(name, length)),
       );
-      for (const [at, [name, group]] of groups.entries()) {
-        const { taken, waitMs, unused } = grants[at]!;
-        // A grant that has waited for the timeout of another key's request belongs to an earlier span.
+      for (const [groupIndex, [name, group]] of groups.entries()) {
+        const { taken, waitMs, unused } = grants[groupIndex]!;
+        // If another key's request has failed, this grant may have waited for that timeout. It
+        // would then belong to an earlier period, so discard it.
         for (const active of group.slice(store.failure ? 0 : taken)) {
           refused.add(active);
           refuse(active, { limit, name, waitMs, unused });
@@ -161,11 +184,11 @@ export class RateLimits {
     return deliveries.filter((active) => !refused.has(active));
   }
 
-  /** Reserves the starts of deliveries that `fit` has returned in this tick. */
+  /** Reserves starts in the local limits. `fit` must have returned the deliveries in this tick. */
   reserve(deliveries: readonly ActiveDelivery[]): void {
-    for (const active of this.#local.length > 0 ? deliveries : []) {
-      const names = this.#local.flatMap((counter) => {
-        const name = nameOf(counter, active);
+    for (const active of this.#localCounters.length > 0 ? deliveries : []) {
+      const names = this.#localCounters.flatMap((counter) => {
+        const name = counterNameFor(counter, active);
         return name === undefined
           ? []
           : { name, max: counter.limit.max, perMs: counter.limit.perMs };
@@ -174,45 +197,50 @@ export class RateLimits {
     }
   }
 
-  /** Notes a run that has ended before the user's code, as the next ones of a kind may: it was cancelled, or a store is down. */
+  /**
+   * Called when a run has ended before user code, because its job was cancelled or a store is down.
+   * The next runs of that `kind` may do the same, so they are charged only when they reach it.
+   */
   payLate(kind: "jobs" | "all"): void {
-    if (this.#lateRuns <= 0 || kind === "all") this.#lateKind = kind;
-    this.#lateRuns = LATE_RUNS;
+    if (this.#lateRunsRemaining <= 0 || kind === "all") this.#lateKind = kind;
+    this.#lateRunsRemaining = LATE_CHARGED_RUNS;
   }
 
-  /** Pauses the other processes that share a limit of the whole queue. */
+  /** Pauses each shared limit that has no key, so that other processes pause too. */
   pause(forMs: number): void {
-    for (const { limit, name, store } of this.#shared) if (!limit.key) store.pause(name, forMs);
+    for (const { limit, name, store } of this.#sharedCounters) {
+      if (!limit.key) store.pause(name, forMs);
+    }
   }
 
   /**
-   * Pauses the key of a delivery, here and in the processes that share its limit. Only the first limit that has a key
-   * for it counts, because a second key, such as an endpoint, may be that of all tenants.
+   * Pauses a delivery's key, here and in the processes that share its limit. Only the first limit
+   * with a key for it is used, because a second key, such as an endpoint, may cover all tenants.
    *
-   * @returns False when no limit has a key for it.
+   * @returns False if no limit has a key for the delivery.
    */
   pauseKeyOf({ placement: { limitKeys = [] } }: ActiveDelivery, forMs: number): boolean {
-    const first = limitKeys.findIndex((key) => key !== undefined);
-    const counter = this.#keyed.find(({ index }) => index === first);
+    const firstKeyIndex = limitKeys.findIndex((key) => key !== undefined);
+    const counter = this.#keyedCounters.find(({ index }) => index === firstKeyIndex);
     if (counter === undefined) return false;
-    const name = `${counter.name}/${limitKeys[first]}`;
+    const name = `${counter.name}/${limitKeys[firstKeyIndex]}`;
     this.#windows.pause(name, this.#env.clock.elapsed() + forMs);
     counter.store?.pause(name, Math.ceil(forMs));
     return true;
   }
 
-  /** Pauses a key of `concurrency.key`, in this process. */
+  /** Pauses a fair queue's tenant (a value of `concurrency.key`), in this process only. */
   pauseTenant(key: string, forMs: number): void {
-    this.#windows.pause(this.#nameOfTenant(key), this.#env.clock.elapsed() + forMs);
+    this.#windows.pause(this.#tenantPauseName(key), this.#env.clock.elapsed() + forMs);
   }
 
-  /** The name of a limit has a number in the middle, so the two cannot be the same. */
-  #nameOfTenant(key: string): string {
+  /** It cannot collide with a limit's name, which has a number in the middle. */
+  #tenantPauseName(key: string): string {
     return `${this.#queue}/tenant/${key}`;
   }
 
-  get #keyed(): (Counter & { readonly store?: SharedLimit })[] {
-    return [...this.#local, ...this.#shared].filter(({ limit }) => limit.key);
+  get #keyedCounters(): (Counter & { readonly store?: SharedLimit })[] {
+    return [...this.#localCounters, ...this.#sharedCounters].filter(({ limit }) => limit.key);
   }
 
   #refusePaused(
@@ -223,18 +251,18 @@ export class RateLimits {
     for (const active of deliveries) {
       const { placement: { key }, finalFailure } = active;
       if (key === undefined || finalFailure) continue;
-      const name = this.#nameOfTenant(key);
+      const name = this.#tenantPauseName(key);
       const waitMs = this.#windows.pausedMs(name, this.#env.clock.elapsed());
       if (waitMs <= 0) continue;
       refused.add(active);
-      refuse(active, { limit: NO_PACE, name, waitMs, isPause: true });
+      refuse(active, { limit: UNPACED_LIMIT, name, waitMs, isPause: true });
     }
-    for (const counter of this.#keyed) {
-      for (const [name, group] of byName(counter, deliveries, refused)) {
+    for (const counter of this.#keyedCounters) {
+      for (const [name, group] of groupByCounterName(counter, deliveries, refused)) {
         const waitMs = this.#windows.pausedMs(name, this.#env.clock.elapsed());
         if (waitMs <= 0) continue;
         const { limit, store } = counter;
-        const unused = store ? store.unusedOf(name) : this.#roomOf(limit, name).left;
+        const unused = store ? store.unusedOf(name) : this.#localCapacity(limit, name).left;
         for (const active of group) {
           refused.add(active);
           refuse(active, { limit, name, waitMs, isPause: true, unused });
@@ -243,14 +271,15 @@ export class RateLimits {
     }
   }
 
-  #roomOf(
+  /** Returns how many starts a local limit has left under `name`, less the reserved ones. */
+  #localCapacity(
     { max, perMs }: RateLimitOptions,
     name: string,
   ): Pick<RateLimitGrant, "left"> & Pick<Refusal, "waitMs" | "undecided"> {
-    const room = this.#windows.take(name, { count: 0, max, perMs }, this.#env.clock.elapsed());
+    const capacity = this.#windows.take(name, { count: 0, max, perMs }, this.#env.clock.elapsed());
     const reserved = this.#windows.reservedOf(name);
-    if (reserved === undefined) return room;
-    if (room.left > reserved.count) return { left: room.left - reserved.count, waitMs: 0 };
+    if (reserved === undefined) return capacity;
+    if (capacity.left > reserved.count) return { left: capacity.left - reserved.count, waitMs: 0 };
     return {
       left: 0,
       waitMs: 0,
@@ -259,8 +288,11 @@ export class RateLimits {
   }
 }
 
-/** Returns the name under which a delivery counts. It has none without the limit's key, and when only its hook is left. */
-function nameOf(
+/**
+ * Returns the name under which a delivery is counted. Returns undefined if it is exempt: it has no
+ * key for this limit, no handler will run, or only its `onFinalFailure` hook is left to run.
+ */
+function counterNameFor(
   { limit, index, name }: Counter,
   { placement: { limitKeys }, finalFailure }: ActiveDelivery,
 ): string | undefined {
@@ -269,15 +301,15 @@ function nameOf(
   return limitKeys[index] === undefined ? undefined : `${name}/${limitKeys[index]}`;
 }
 
-/** Groups the deliveries that count by their name. */
-function byName(
+/** Groups deliveries by the name under which they count, omitting refused and exempt ones. */
+function groupByCounterName(
   counter: Counter,
   deliveries: readonly ActiveDelivery[],
   refused: ReadonlySet<ActiveDelivery>,
 ): Map<string, ActiveDelivery[]> {
   const groups = Map.groupBy(
     deliveries,
-    (active) => refused.has(active) ? undefined : nameOf(counter, active),
+    (active) => refused.has(active) ? undefined : counterNameFor(counter, active),
   );
   groups.delete(undefined);
   return groups as Map<string, ActiveDelivery[]>;

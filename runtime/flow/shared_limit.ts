@@ -1,5 +1,9 @@
 /**
- * Asks a store for the starts of one rate limit, and remembers its last answers.
+ * The client side of a rate limit that several processes share through a store, such as Redis.
+ *
+ * `RateLimits` asks it for handler _starts_ under a _name_, which identifies the limit and a key.
+ * To spare the store, it merges concurrent requests for a name, and does not ask while the last
+ * answer shows that the name is exhausted. While the store fails, it grants nothing and backs off.
  *
  * @module
  */
@@ -13,55 +17,56 @@ import { backOffMs, promiseOf, withoutStalls, withTimeout } from "../../internal
 import type { RateLimitOptions } from "../api/flow_options.ts";
 import type { PausedGrant, RateLimitGrant, RateLimitStore } from "../api/rate_limit_store.ts";
 
-/** Timeout of a call of the store, in milliseconds. */
 const STORE_TIMEOUT_MS = 5_000;
-/** Longest backoff while the store fails, in milliseconds. */
 const MAX_BACK_OFF_MS = 5_000;
 /**
- * One request asks for at most this share of the limit. A process that stalls after the store's answer starts its
- * messages late, so the share bounds by how much each process can pass the limit.
+ * Requests are merged only up to this share of the limit. A process that stalls after the store's
+ * answer starts its messages late, so this bounds by how much each process can exceed the limit.
  */
-const SHARE_OF_A_REQUEST = 0.02;
-/** Most names whose last answer is remembered; the oldest are forgotten. */
-const MAX_REMEMBERED = 10_000;
+const MAX_MERGED_SHARE = 0.02;
+/** Maximum number of names whose last answer is remembered. The oldest are forgotten. */
+const MAX_REMEMBERED_NAMES = 10_000;
 
-/** The parts of its gate that a shared limit uses. */
+/** What a shared limit needs from its queue's `Gate`. */
 export interface SharedLimitEnvironment {
   readonly clock: Clock;
   random(): number;
-  /** Aborted when no worker waits for an answer any more. */
+  /** Returns a signal that is aborted when no worker waits for an answer any more. */
   ended(): AbortSignal;
-  /** The store has failed, and is asked again after `backOffMs`. */
+  /** Reports that the store has failed, and will be asked again after `backOffMs`. */
   failed(error: Error, backOffMs: number): void;
-  /** An answer has come. */
+  /** Makes the workers check the limits again. */
   changed(): void;
-  /** A pause is on its way to the store. The promise never rejects. */
+  /** Reports that a pause is being written to the store. `write` never rejects. */
   pausing(write: Promise<void>): void;
 }
 
-interface Request {
+interface PendingRequest {
   readonly count: number;
   resolve(grant: PausedGrant): void;
 }
 
-/** The last answer for a name. */
-interface Known extends Pick<PausedGrant, "left" | "unused"> {
+/** The store's last answer for a name. Times are of `Clock.elapsed`. */
+interface LastAnswer extends Pick<PausedGrant, "left" | "unused"> {
+  /** When the name may have a start available again. */
   readonly freeAtMs: number;
-  /** The end of a pause that this process has asked for. */
+  /** The end of a pause that this process has requested. */
   pausedUntilMs?: number | undefined;
 }
 
-/** One rate limit with a store. Each name has one request at a time, which serves several callers. */
+/** One shared rate limit. At most one call of the store's `take` is in flight for each name. */
 export class SharedLimit {
-  /** The last error of the store and the time of the first, until it answers again. */
+  /** Set while the store fails: its latest error, and the time of the first. */
   failure: { readonly error: Error; readonly sinceMs: number } | undefined;
   readonly #limit: RateLimitOptions;
   readonly #store: RateLimitStore;
   readonly #env: SharedLimitEnvironment;
-  readonly #requests: Map<string, Request[]> = new Map();
-  readonly #known: Map<string, Known> = new BoundedMap(MAX_REMEMBERED);
-  #answered = false;
-  #failures = 0;
+  /** The queued requests. A name has an entry exactly while `#serveRequests` runs for it. */
+  readonly #requests: Map<string, PendingRequest[]> = new Map();
+  readonly #lastAnswers: Map<string, LastAnswer> = new BoundedMap(MAX_REMEMBERED_NAMES);
+  /** False before the store's first answer, and again from each failure until the next answer. */
+  #isStoreAnswering = false;
+  #consecutiveFailures = 0;
   /** True when the last failure was a write that a read-only server refused. */
   #wasReadOnly = false;
   #retryAtMs = -Infinity;
@@ -72,114 +77,129 @@ export class SharedLimit {
     this.#env = env;
   }
 
-  /** How things stand by the last answer. It asks the store when that has not answered yet, or has failed. */
+  /**
+   * Estimates the available starts from the last answer. If the store has yet to answer, or has
+   * failed and its backoff is over, this also queries it, and `waitMs` is Infinity meanwhile.
+   */
   peek(name: string): RateLimitGrant {
-    const waitMs = this.#waitMs(name);
+    const waitMs = this.#remainingWaitMs(name);
     if (waitMs > 0) return { taken: 0, left: 0, waitMs };
-    if (this.#answered) {
-      return { taken: 0, left: Math.max(1, this.#known.get(name)?.left ?? 1), waitMs: 0 };
+    if (this.#isStoreAnswering) {
+      return { taken: 0, left: Math.max(1, this.#lastAnswers.get(name)?.left ?? 1), waitMs: 0 };
     }
     if (this.#requests.size === 0) void this.take(name, 0);
     return { taken: 0, left: 0, waitMs: Infinity };
   }
 
-  /** Returns the number of starts that a name had left at the last answer, even if it was paused. */
+  /** Returns how many starts a name had left at the last answer, even if it was paused. */
   unusedOf(name: string): number | undefined {
-    const known = this.#known.get(name);
-    return known?.unused ?? known?.left;
+    const lastAnswer = this.#lastAnswers.get(name);
+    return lastAnswer?.unused ?? lastAnswer?.left;
   }
 
-  /** Asks for starts. It never rejects: while the store fails, it grants none. */
+  /** Requests `count` starts. It never rejects: while the store fails, it grants none. */
   take(name: string, count: number): Promise<PausedGrant> {
     return new Promise((resolve) => {
       const requests = this.#requests.get(name);
       if (requests !== undefined) return void requests.push({ count, resolve });
       this.#requests.set(name, [{ count, resolve }]);
-      void this.#serve(name);
+      void this.#serveRequests(name);
     });
   }
 
-  /** Tells the other processes of a pause. A failure is reported like any other. */
+  /** Writes a pause to the store, for the other processes. A failure is reported like any other. */
   pause(name: string, forMs: number): void {
-    const known = this.#known.get(name);
-    if (known) known.pausedUntilMs = this.#env.clock.elapsed() + forMs;
+    const lastAnswer = this.#lastAnswers.get(name);
+    if (lastAnswer) lastAnswer.pausedUntilMs = this.#env.clock.elapsed() + forMs;
     const write = promiseOf(async () => await this.#store.pause?.(name, forMs));
-    this.#env.pausing(write.catch((error) => this.#failed(error)));
+    this.#env.pausing(write.catch((error) => this.#recordFailure(error)));
   }
 
-  async #serve(name: string): Promise<void> {
+  async #serveRequests(name: string): Promise<void> {
     const requests = this.#requests.get(name)!;
-    const most = this.#limit.max * SHARE_OF_A_REQUEST;
+    const maxMergedCount = this.#limit.max * MAX_MERGED_SHARE;
     while (requests.length > 0) {
-      const round = [requests.shift()!];
-      let count = round[0]!.count;
-      while (requests.length > 0 && count + requests[0]!.count <= most) {
+      const merged = [requests.shift()!];
+      let count = merged[0]!.count;
+      while (requests.length > 0 && count + requests[0]!.count <= maxMergedCount) {
         count += requests[0]!.count;
-        round.push(requests.shift()!);
+        merged.push(requests.shift()!);
       }
-      let granted = this.#waitMs(name) > 0 ? 0 : await this.#ask(name, count);
-      const waitMs = Math.max(1, this.#waitMs(name));
-      for (const request of round) {
+      let granted = this.#remainingWaitMs(name) > 0 ? 0 : await this.#takeFromStore(name, count);
+      const waitMs = Math.max(1, this.#remainingWaitMs(name));
+      for (const request of merged) {
         const taken = Math.min(granted, request.count);
         granted -= taken;
-        request.resolve({ taken, left: granted, waitMs, unused: this.#known.get(name)?.unused });
+        request.resolve({
+          taken,
+          left: granted,
+          waitMs,
+          unused: this.#lastAnswers.get(name)?.unused,
+        });
       }
     }
     this.#requests.delete(name);
     this.#env.changed();
   }
 
-  /** Returns the number of starts that the store grants. */
-  async #ask(name: string, count: number): Promise<number> {
+  /** Calls the store, remembers its answer, and returns the number of starts that it granted. */
+  async #takeFromStore(name: string, count: number): Promise<number> {
     const { max, perMs } = this.#limit;
     const { clock } = this.#env;
-    const ended = this.#env.ended();
-    if (ended.aborted) return 0;
+    const noWorkersSignal = this.#env.ended();
+    if (noWorkersSignal.aborted) return 0;
     try {
       const { taken, left, waitMs, unused }: PausedGrant = await withTimeout(
         STORE_TIMEOUT_MS,
         withoutStalls(clock),
-        ended,
+        noWorkersSignal,
         (signal) => promiseOf(() => this.#store.take(name, { count, max, perMs, signal })),
         () => new ConnectionError(`no answer within ${STORE_TIMEOUT_MS} ms`),
       );
       if (![taken, left, waitMs].every((value) => Number.isFinite(value) && value >= 0)) {
         throw new TypeError("take() must answer with the numbers 'taken', 'left' and 'waitMs'");
       }
-      this.#answered = true;
-      // A read-only server still answers a request that takes nothing.
-      if (taken > 0 || !this.#wasReadOnly) this.#failures = 0;
+      this.#isStoreAnswering = true;
+      // A read-only server still answers a request that takes nothing, so that proves no recovery.
+      if (taken > 0 || !this.#wasReadOnly) this.#consecutiveFailures = 0;
       this.failure = undefined;
-      const [nowMs, pausedUntilMs] = [clock.elapsed(), this.#known.get(name)?.pausedUntilMs];
-      // The user's own store answers during a pause as if the limit were used up.
-      const earlier = left === 0 && nowMs < (pausedUntilMs ?? nowMs)
+      const [nowMs, pausedUntilMs] = [clock.elapsed(), this.#lastAnswers.get(name)?.pausedUntilMs];
+      // During a pause, a custom store answers as if the limit were used up, and has no `unused`.
+      // Keep the count from before the pause then.
+      const unusedBeforePause = left === 0 && nowMs < (pausedUntilMs ?? nowMs)
         ? this.unusedOf(name)
         : undefined;
       const freeAtMs = nowMs + (left > 0 ? 0 : waitMs);
-      this.#known.set(name, { left, unused: unused ?? earlier, freeAtMs, pausedUntilMs });
+      this.#lastAnswers.set(name, {
+        left,
+        unused: unused ?? unusedBeforePause,
+        freeAtMs,
+        pausedUntilMs,
+      });
       return taken;
     } catch (error) {
-      if (!ended.aborted) this.#failed(error);
+      if (!noWorkersSignal.aborted) this.#recordFailure(error);
       return 0;
     }
   }
 
-  /** The failures of one backoff share it, and have one event. */
-  #failed(thrown: unknown): void {
+  /** Starts a backoff and reports it. Further failures during that backoff are not reported. */
+  #recordFailure(thrown: unknown): void {
     const nowMs = this.#env.clock.elapsed();
-    this.#answered = false;
+    this.#isStoreAnswering = false;
     this.failure = { error: asError(thrown), sinceMs: this.failure?.sinceMs ?? nowMs };
     if (nowMs < this.#retryAtMs) return;
     this.#wasReadOnly = isReadOnly(thrown);
     const maxMs = this.#wasReadOnly ? MAX_READ_ONLY_WAIT_MS : MAX_BACK_OFF_MS;
-    const waitMs = backOffMs(++this.#failures, this.#env.random(), maxMs);
+    const waitMs = backOffMs(++this.#consecutiveFailures, this.#env.random(), maxMs);
     this.#retryAtMs = nowMs + waitMs;
     this.#env.failed(this.failure.error, waitMs);
     this.#env.changed();
   }
 
-  #waitMs(name: string): number {
-    const freeAtMs = this.#known.get(name)?.freeAtMs ?? -Infinity;
+  /** Returns how long `name` stays exhausted or the store in backoff; 0 or less if neither. */
+  #remainingWaitMs(name: string): number {
+    const freeAtMs = this.#lastAnswers.get(name)?.freeAtMs ?? -Infinity;
     return Math.max(freeAtMs, this.#retryAtMs) - this.#env.clock.elapsed();
   }
 }

@@ -534,7 +534,7 @@ export class BabelQueue implements AsyncDisposable {
       this.#hub.emit({ level: "warn", type: "warning", code: "delayCut", message });
     }
     // `route` is `[message, handler, options, …]`. If the options or the definition name a queue, a
-    // `run` that is already in progress may not be consuming that queue.
+    // `run` that is already in progress might not be consuming that queue.
     if ((route[2].queue ?? queueOf(route[0])) !== undefined) this.#pool.warnOfUnread();
   }
 
@@ -575,7 +575,7 @@ export class BabelQueue implements AsyncDisposable {
       );
     }
     attachPlugin(normalized, { transport: this.transport.name, emit });
-    // Some built-in plugins can do harm if added twice. A watcher plugin then warns if they do.
+    // Adding certain built-in plugins twice can do harm. A watcher plugin warns if it does.
     const duplicateWatcher = watcherFor(normalized, this.#addedPlugins, emit);
     if (duplicateWatcher !== undefined) this.use(duplicateWatcher);
     // A message that is already running keeps the plugins that it started with.

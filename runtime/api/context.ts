@@ -5,7 +5,7 @@
  * the worker and for _built-in_ plugins, such as idempotency, jobs and `gdpr`. Their terms are:
  *
  * - A _run_ is one pass of a delivery through its plugins and handler (`delivery/run.ts`).
- * - A run occupies a _slot_, of which a worker has `concurrency`.
+ * - A run occupies a _slot_. A worker has `concurrency` slots.
  * - A _mark_ is the record in an idempotency store that says that a message was handled.
  * - A _replay_ is a message that an operator has sent again, with its side effects turned off.
  *
@@ -199,7 +199,7 @@ export interface ContextParts {
   readonly origin?: object | undefined;
   /** True if the handler was registered through `Jobs` from release 0.11.0 or older. */
   readonly hasOlderJobs?: boolean;
-  /** The run's slot. It is set if the run has built-in middleware. */
+  /** The run's slot controls. Set if the outermost middleware is built in. */
   readonly slot?: Slot | undefined;
   /** The client's `publish`. */
   readonly publish: (
@@ -211,7 +211,7 @@ export interface ContextParts {
 
 /** The {@linkcode HandlerContext} of one delivery, with extra members for built-in plugins. */
 export class MessageContext implements HandlerContext {
-  /** A field rather than a getter, because applications assign their own `ctx.maxAttempts`. */
+  /** A field rather than a getter, because some applications assign to `ctx.maxAttempts`. */
   readonly maxAttempts: number;
   #parts: ContextParts;
   #envelope: Envelope | undefined;

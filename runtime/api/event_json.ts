@@ -31,7 +31,7 @@ export function outlineOfError(error: unknown): unknown {
   return summarise(error, MAX_CAUSE_DEPTH);
 }
 
-/** Returns what `JSON.stringify` would write for the error, completed by the error's summary. */
+/** Returns what `JSON.stringify` would write for the error. Its summary fills in the gaps. */
 function errorToJson(error: unknown): unknown {
   const serialized: unknown = orUndefined(() => JSON.parse(JSON.stringify(error, truncateStrings)));
   if (!isA(error, Error)) return serialized ?? outlineOfError(error);

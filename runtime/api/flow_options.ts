@@ -212,7 +212,7 @@ export function flowOf({ concurrency, rateLimit, circuitBreaker }: FlowOptions, 
   };
 }
 
-/** Throws if concurrency is limited by key, but neither a key function nor the broker has keys. */
+/** Throws if `concurrency` needs keys, but there is no key function and the broker has no keys. */
 export function assertKeys(
   { byKey }: Flow,
   transport: Pick<Transport, "name" | "capabilities">,

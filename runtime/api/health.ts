@@ -35,8 +35,8 @@ export interface QueueHealth {
    */
   readonly inFlight: number;
   /**
-   * The number of messages that wait in the worker before a retry, or that wait because another
-   * delivery has claimed the same message.
+   * The number of messages that wait in the worker before a retry, or that wait for a claim that
+   * another delivery holds: an idempotency lock or a schedule's lease.
    */
   readonly delayedLocally: number;
   /** The number of settlements, such as acknowledgements, that the broker has yet to confirm. */
@@ -63,8 +63,9 @@ export interface Health {
   /** True when the connection is up. */
   readonly connected: boolean;
   /**
-   * The error from the companion's store, or from a delayed message that is due. It is absent
-   * without a companion. An error here does not make `ok` false, because the worker keeps running.
+   * The error from the companion's store, or from publishing a delayed message that is due. It is
+   * absent without a companion. An error here does not make `ok` false, because the worker keeps
+   * running.
    */
   readonly companion?: { readonly error: Error | null };
   /** One entry for each queue that has a worker. */

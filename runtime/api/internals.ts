@@ -45,7 +45,7 @@ export interface ClientInternals {
   readonly maxAttempts: number;
   /** The client's option `stallAfterMs`. */
   readonly stallAfterMs: number;
-  /** Throws `invalid_option` if a client option cannot work with pushed (webhook) messages. */
+  /** Throws `invalid_option` if a client option cannot work in a webhook or on Lambda. */
   assertPushable?(): void;
   /** The client's option `queue`. */
   readonly queue: string;

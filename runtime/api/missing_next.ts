@@ -59,7 +59,7 @@ export function watchMiddleware(
 
 /**
  * Returns the plugin that the publisher should use. If the `publish` hook has no `next` parameter,
- * it is wrapped so that it warns the first time that it succeeds.
+ * it is wrapped so that it warns at its first success.
  */
 export function watchPublish(plugin: Plugin, emit: (event: BabelQueueEvent) => void): Plugin {
   const { name, check, publish } = plugin;
@@ -85,8 +85,8 @@ export function watchPublish(plugin: Plugin, emit: (event: BabelQueueEvent) => v
 }
 
 /**
- * Returns true if a hook cannot call `next` because it does not take that parameter. A plugin with
- * `active`, such as a dry run, is exempt, because it skips `next` on purpose.
+ * Returns true if a hook appears to have no `next` parameter. A plugin with `active`, such as a dry
+ * run, is exempt, because it skips `next` on purpose.
  */
 function isMissingNextParameter({ active }: Plugin, hook: (...args: never[]) => unknown): boolean {
   return active === undefined && hook.length < 2 && !MAY_TAKE_MORE_ARGUMENTS.test(String(hook));

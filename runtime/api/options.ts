@@ -116,7 +116,7 @@ export interface Companion {
 }
 
 /** Options of a {@linkcode BabelQueue}. */
-// These are the contract's settings, with camelCase names and in milliseconds. Contract: C126.
+// The contract's settings have camelCase names here, and use milliseconds. Contract: C126.
 export interface BabelQueueOptions extends FlowOptions, DeprecatedOptions {
   /**
    * The default queue of `publish` and `run`.
@@ -210,7 +210,7 @@ export interface BabelQueueOptions extends FlowOptions, DeprecatedOptions {
    *
    * @default {false}
    */
-  // Only in strict mode is an incomplete envelope poison. Contract: C48b.
+  // Strict mode is this library's own option, and is off by default. Contract: C48b.
   readonly strict?: boolean;
   /**
    * Limits on a received body. A body that exceeds one is poison, and is not parsed.

@@ -3,9 +3,9 @@
  *
  * In a monorepo, `Jobs` or a plugin from one release can be used with a client from another. They
  * need the context's _run_ (the state of one pass through the plugins and handler) and the
- * message's _origin_ (its definition and the client's plugins). Those names start with a tilde,
- * because users add fields of their own to both objects. Releases up to 0.11.0 use other names,
- * which only this file knows:
+ * message's _origin_ (its definition and the client's plugins). These properties have names that
+ * start with a tilde, because users add fields of their own to both objects. Releases up to 0.11.0
+ * use other names, which only this file knows:
  *
  * | Today                | 0.11.0             | Up to 0.10.0       |
  * | -------------------- | ------------------ | ------------------ |

@@ -40,8 +40,9 @@ export function convicts(group: readonly Candidate[]): boolean {
 }
 
 /**
- * Orders suspects that cannot be requeued, so that the cause of the crashes takes no healthy
- * message with it. Those with fewer deliveries left run first; two or more count as equal.
+ * Orders urgent suspects. Where they cannot be requeued, this order keeps healthy messages from
+ * being dead-lettered along with the cause of the crashes. Suspects with fewer `deliveriesLeft` run
+ * first, and all values of two or more count as equal.
  *
  * With one delivery left, suspects run by ascending id, so after a crash only the cause and higher
  * ids remain. With none left, they run by descending id, so the cause runs after all the others.

@@ -2,9 +2,11 @@
  * Decides from a delivery's counters whether the message has been crashing workers.
  *
  * A crash leaves the same evidence on every message that the worker held, so such a message is only
- * a _suspect_. It is found to be the _cause_ when workers keep dying while it runs alone. In
- * `Delivery.crashes`, the first unit stands for all shared crashes, and each further one for a
- * crash while the message ran alone. `counting.floor` is the broker's count of earlier deliveries.
+ * a _suspect_. It is found to be the _cause_ when workers keep dying while it runs alone.
+ *
+ * A suspect's `Delivery.crashes` is 1 for all the crashes that it shared with other messages, plus
+ * 1 for each crash while it ran alone. `counting.floor` is the broker's count of earlier
+ * deliveries.
  *
  * @module
  */
@@ -16,11 +18,12 @@ import type { Delivery } from "../../transports/kit/transport.ts";
 
 /**
  * The `crashes` needed to blame a message when `maxAttempts` is lower. This keeps a suspect's first
- * run from being its last chance, before which each worker in a fleet must wait for its long jobs.
+ * run from being its last chance, for which each worker in a fleet would have to wait for its long
+ * jobs.
  */
 const MIN_CRASHES_TO_BLAME = 3;
 
-/** Where the broker counts unsettled deliveries: in the `body`, `beside` it, or nowhere. */
+/** Where the broker counts never-settled deliveries: in the `body`, `beside` it, or nowhere. */
 export type CrashCount = SettlementPolicy["brokerCount"];
 
 /**
@@ -58,7 +61,7 @@ export function crashVerdict(
   keepsFailedMessages: boolean,
 ): CrashVerdict {
   const earlierDeliveries = saturate(counting.floor ?? 0);
-  const unsettledCount = crashCountSource === "body"
+  const brokerCount = crashCountSource === "body"
     ? reconciled
     : crashCountSource === "beside"
     ? earlierDeliveries
@@ -69,7 +72,7 @@ export function crashVerdict(
   // Redis records every crash of a message that runs alone. If there was none, only shared crashes
   // have raised the count, and those must not get the message dead-lettered.
   const hasOnlySharedCrashes = crashCountSource === "body" && crashes === 1;
-  if ((unsettledCount > maxAttempts && !hasOnlySharedCrashes) || crashesLeft <= 0) return "cause";
+  if ((brokerCount > maxAttempts && !hasOnlySharedCrashes) || crashesLeft <= 0) return "cause";
   // SQS and Service Bus count retries and crashes alike. The last two deliveries are enough to find
   // the cause.
   const mayBeRetry = crashCountSource === "none" && crashes === 0;
@@ -78,9 +81,9 @@ export function crashVerdict(
   const isNearLimit = deliveriesLeft <= 1 &&
     (earlierDeliveries >= (mayBeRetry ? maxAttempts : 1) ||
       (crashes > 0 && crashCountSource === "beside"));
-  if (isNearLimit || (unsettledCount === maxAttempts && !hasOnlySharedCrashes)) return "urgent";
+  if (isNearLimit || (brokerCount === maxAttempts && !hasOnlySharedCrashes)) return "urgent";
   if (crashes === 0) return "clear";
-  return crashesLeft === 1 || unsettledCount >= maxAttempts ? "lastChance" : "suspect";
+  return crashesLeft === 1 || brokerCount >= maxAttempts ? "lastChance" : "suspect";
 }
 
 /**

@@ -16,7 +16,7 @@ import type { Deadline, Deadlines } from "../../internal/util/deadlines.ts";
 import { promiseOf } from "../../internal/util/time_outs.ts";
 import { isCancelled } from "./publish_errors.ts";
 
-/** The grace period takes this share of the timeout, up to `MAX_GRACE_MS`. */
+/** The share of the timeout that is reserved for the grace period, up to `MAX_GRACE_MS`. */
 const GRACE_SHARE = 0.1;
 const MAX_GRACE_MS = 1_000;
 

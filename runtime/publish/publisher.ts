@@ -231,7 +231,10 @@ export class Publisher {
     }
   }
 
-  /** Sends messages that are already encoded. One that cannot be sent fails without the others. */
+  /**
+   * Sends messages that are already encoded, and returns a result for each. A message that cannot
+   * be sent does not stop the others.
+   */
   async sendEncoded(
     messages: readonly EncodedMessage[],
     rawOptions: SendOptions = {},
@@ -253,8 +256,8 @@ export class Publisher {
     { queue, id, body, record: deadLetterFields, ...options }: EncodedMessage,
   ): Prepared | PublishResult {
     try {
-      // The message is already stored, so only check that its queue name is a string. The names of
-      // new messages' queues are checked more strictly.
+      // The message is already stored, so only check that its queue name is a non-empty string.
+      // The queue name of a new message is checked more strictly.
       text("queue", queue);
       const outgoing = this.#outgoing(queue, body, checkOptions(options, RAW_CHECKS));
       return {
@@ -407,7 +410,10 @@ export class Publisher {
     );
   }
 
-  /** Encodes, then awaits the schema and the plugins' checks. A schema's error has priority. */
+  /**
+   * Encodes a message, then awaits the schema and the plugins' checks. A schema error has priority
+   * over an encoding error.
+   */
   async #encodeAndValidate(
     message: string | MessageDefinition<unknown, unknown>,
     data: unknown,
@@ -421,7 +427,7 @@ export class Publisher {
     // `wait.before` rejects if the publish is called off during the validation.
     const validated = wait.before(async () => {
       if (typeof message !== "string") {
-        // JSON changes some values, such as a Date. If so, also validate what a consumer will read.
+        // If JSON may change the data, as it does a Date, also validate what a consumer will read.
         const isUnchangedByJson = survivesJson(data);
         await validate(message, data);
         if (!isUnchangedByJson) await validateJsonForm(message, (await encoded).outgoing.body);

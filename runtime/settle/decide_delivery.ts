@@ -59,8 +59,8 @@ export function decideDelivery(
     decideWithPolicy(transport.policy);
   const { settlement } = decision;
   if (settlement.kind !== "return" || !settlement.unstarted) return decision;
-  // Service Bus counts a requeued delivery only if `hasRun` is set. Without that count, a deferral
-  // could repeat forever.
+  // Service Bus counts an `unstarted` return as a delivery only if `hasRun` is set. Without that
+  // count, a deferral could repeat forever.
   const { run } = active;
   const hasRun = outcome.kind === "deferred" || run?.reachedHandler || run?.reachedHandlerBefore;
   return hasRun ? { ...decision, settlement: { ...settlement, hasRun } } : decision;

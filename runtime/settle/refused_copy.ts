@@ -30,7 +30,7 @@ export interface QueueFullPlan {
   readonly dueAtMs: number;
 }
 
-/** Returns the plan after a failed write, or undefined if the usual rule for those applies. */
+/** Returns the plan after a failed write, or undefined to handle it like other failed writes. */
 export function planForFullQueue(
   { active, settlement, cause, dueAtMs: plannedAtMs }: PendingSettlement,
   error: unknown,
@@ -40,7 +40,8 @@ export function planForFullQueue(
   if (isForAnotherWorker(settlement, cause)) return undefined;
   const nowMs = clock.elapsed();
   const dueAtMs = Math.max(plannedAtMs, nowMs + (cause === "deferred" ? MIN_DEFERRAL_WAIT_MS : 0));
-  // A copy without `delayMs` would run immediately: there the worker delays instead of the broker.
+  // Where the worker waits out the delay instead of the broker, the copy has no delay and would run
+  // immediately. Such a copy is not tried again during the wait.
   const shouldRetryCopy = "delayMs" in settlement && settlement.delayMs > 0 &&
     dueAtMs - nowMs >= 2 * COPY_RETRY_INTERVAL_MS;
   const wakeAtMs = shouldRetryCopy ? nowMs + COPY_RETRY_INTERVAL_MS : dueAtMs;

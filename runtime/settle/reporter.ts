@@ -1,7 +1,7 @@
 /**
- * Turns what happens to a worker's deliveries into events, warnings and counts. A delivery is
- * usually reported twice: by `outcome` when its handling ends, and by `answered` when the broker
- * has confirmed its settlement, such as a retry or a dead letter.
+ * Turns what happens to a worker's deliveries into events, warnings and counts. The worker calls
+ * `outcome` when a delivery's handling ends, and `answered` when the broker has answered its
+ * settlement, such as a retry or a dead letter.
  *
  * @module
  */
@@ -146,7 +146,7 @@ export class Reporter {
         return this.emit(active, { level: "info", type, delayMs });
       }
       case "return":
-        // Near a broker's delivery limit, a deferral is settled as a `return`. Report it as usual.
+        // Near a broker's delivery limit, a deferral is settled as a `return`. Report a release.
         if (cause === "deferred" && settlement.unstarted) {
           return this.#settled(active, { kind: "release", delayMs: 0 }, cause);
         }
@@ -269,7 +269,7 @@ export class Reporter {
     this.#warnOnce("delayCut", text, active);
   }
 
-  /** Warns that a shutdown has cut short a delay that the worker was waiting out. */
+  /** Warns that a local delay was cut short or skipped, because the worker stopped receiving. */
   delayCutByStop(delayMs: number, { kind }: Settlement, active: ActiveDelivery): void {
     if (kind !== "retry" && kind !== "release") return;
     const text =
@@ -293,7 +293,11 @@ export class Reporter {
     this.#warnOnce("localDelayLimit", text, active);
   }
 
-  /** Reports a retry or release that the worker ran itself, because the queue was full. */
+  /**
+   * Reports a retry or release that the worker runs itself, because the queue was full.
+   *
+   * @param delayMs How long the message has waited in the worker.
+   */
   runsAgain(subject: EventSubject, { kind }: Settlement, delayMs: number): void {
     const type = kind === "retry" ? "retried" : "released";
     this.counts[type]++;

@@ -91,7 +91,7 @@ export class Settler implements SettleListener {
   #unsent: PendingSettlement[] = [];
   /**
    * Dead letters and drops that wait for the _failure listener_ (`ClientInternals.beforeEnd`). The
-   * jobs feature uses it to store a job's status as "failed" before the job's message is gone.
+   * jobs feature uses it to store the status "failed" for a tracked message before it is gone.
    */
   readonly #awaitingFailureListener: Set<PendingSettlement> = new Set();
 
@@ -124,7 +124,10 @@ export class Settler implements SettleListener {
     for (const active of [...this.#delayedLocally.keys()]) this.#endLocalDelay(active, true);
   }
 
-  /** Requeues a delivery that arrived after its worker stopped, unless its lease has ended. */
+  /**
+   * Requeues a delivery that arrived after its worker stopped, unless the transport has reported it
+   * as lost (`lostError`) or its lease has ended.
+   */
   requeueLate(active: ActiveDelivery, lostError: Error | undefined): void {
     const { delivery, subscription } = active;
     if (lostError || (delivery.leaseUntilMs ?? Infinity) <= this.#env.clock.now()) {

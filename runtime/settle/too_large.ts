@@ -14,7 +14,7 @@ import { deadLetterQueueOf, type DecideOptions } from "../delivery/decide.ts";
  *
  * The broker accepted the body once, so the unchanged bytes go to the dead-letter queue. This
  * applies even with dead-lettering off, because the message has attempts left that it cannot use.
- * If those bytes do not fit either, the broker's own dead-letter queue takes the message.
+ * If those bytes do not fit either, the message goes to the broker's own dead-letter queue, if any.
  *
  * @returns Undefined if nothing else can be tried, in which case the message stays on its queue.
  */

@@ -65,7 +65,6 @@ export interface HandlerRunner {
   /**
    * A header marks a message as a _replay_, one that an operator has sent again. The handler sees
    * `ctx.replay` only if all these checks accept it.
-   * `ctx.replay` only if all these checks accept it. Replaced as a whole when one is added.
    */
   replayChecks: readonly ((ctx: MessageContext) => boolean | Promise<boolean>)[];
   /** Called before a message is dead-lettered or dropped, to store its failure first. */

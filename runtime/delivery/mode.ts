@@ -18,7 +18,10 @@ export interface Mode {
    * its real beginning, even if that was before the worker started.
    */
   readonly adoptsGateState: boolean;
-  /** True if the sender retries, so a failed message goes back with the later ones of its key. */
+  /**
+   * True if retrying is up to the sender. When a message fails, the later messages with the same
+   * key then go back to the sender with it.
+   */
   readonly senderRetries: boolean;
 }
 

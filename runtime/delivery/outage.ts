@@ -1,6 +1,6 @@
 /**
- * Tells the outage of a dependency (a schema provider, a key service or a store) from a failure of
- * the message, so that an outage uses no attempt.
+ * Distinguishes the outage of a dependency (a schema provider, a key service or a store) from a
+ * failure of the message, so that an outage uses no attempt.
  *
  * Code that calls a dependency tags its error with `outage`. The tag is kept in a `WeakMap`, so
  * callers still get the original error. If that error ends a handler's run, the worker converts it
@@ -15,7 +15,10 @@ import { asError, codeOf, messageOf } from "../../core/thrown.ts";
 /** Maps each tagged error to the action that failed. */
 const failedActions: WeakMap<object, string> = new WeakMap();
 
-/** An outage that affects only some handlers. Their messages wait without a handler slot. */
+/**
+ * An outage that affects only some handlers. Where possible, their messages wait without a handler
+ * slot, so that other messages can still run.
+ */
 export class PartialOutageError extends DependencyError {}
 
 /** Like {@linkcode forWorker}, for the companion store, which only some messages need. */

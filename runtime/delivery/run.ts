@@ -19,7 +19,7 @@ interface Timers {
   readonly deadlines: Deadlines;
 }
 
-/** A run's abort signal, timeout and progress. Times are of `Clock.elapsed`. */
+/** A run's abort signal, timeout and progress. Times come from `Clock.elapsed`. */
 export class Run {
   readonly isFirst: boolean;
   /** When the handler started. A hook's run keeps the start of the run that failed. */

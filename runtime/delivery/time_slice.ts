@@ -1,6 +1,6 @@
 /**
- * Makes CPU-bound handlers yield to the event loop. Otherwise heartbeats and lease extensions would
- * starve, and the broker would deliver the same messages again.
+ * Yields to the event loop between CPU-bound handlers. Otherwise heartbeats and lease extensions
+ * would starve, and the broker would deliver the same messages again.
  *
  * 1. A _probe_, a timer with no delay, measures by its lateness how long the loop has been blocked.
  * 2. Once that time reaches `SLICE_MS`, `claim` makes the next handlers wait.
@@ -13,7 +13,7 @@ import { type Clock, ioTurn, systemClock } from "../../core/clock.ts";
 
 /** After this much work, no handler starts until the event loop has had a turn. */
 const SLICE_MS = 100;
-/** Minimum time between probes. A probe that fires sooner shows that the loop turns by itself. */
+/** Minimum time between probes. If a probe is less late than this, the loop is not blocked. */
 const PROBE_INTERVAL_MS = 20;
 /** A user's clock counts as following real time while it drifts by less than this. */
 const MAX_DRIFT_MS = 5;

@@ -70,17 +70,20 @@ const ALSO_AT_CLOSE: Wait["requeue"] = { ...UNLESS_SURPLUS, surplusWithClose: "s
 /** Waiting for a claim is normal, but on Pulsar the cause `shutdown` would emit a warning. */
 const WITHOUT_WARNING: Wait["requeue"] = { ...ALSO_AT_CLOSE, shutdown: "surplus" };
 
-/** What a delivery waits for in each state. Looking up any other state gives undefined. */
+/** The rules for each waiting state. Looking up any other state gives undefined. */
 export const WAITS: Readonly<Record<WaitState, Wait> & Partial<Record<string, Wait>>> = {
-  /** A slot, its batch, a rate limit's store or, if it may have caused a crash, its isolation. */
+  /**
+   * Waits for a handler slot, for its batch to fill, or for a rate limit's store to answer. If the
+   * message may have caused a crash, it waits to run in isolation.
+   */
   ready: row("backlog", "ready", ALWAYS, "atStart", "inFlight"),
-  /** Earlier deliveries of its partition, group, session or key. */
+  /** Waits for earlier deliveries of its partition, group, session or key. */
   queued: row("backlog", "blocked", ALWAYS, "atStart", "inFlight", "blocked"),
-  /** Capacity under a rate limit, or the end of its key's pause. */
+  /** Waits for capacity under a rate limit, or for its key's pause to end. */
   rateLimited: row("backlog", "blocked", ALWAYS, "atStart", "inFlight", "rateLimit"),
-  /** The end of the queue's pause, after an HTTP 429 or a failed circuit breaker probe. */
+  /** Waits for the queue's pause to end, after an HTTP 429 or a failed circuit breaker probe. */
   awaitingGate: row("backlog", "blocked", ALWAYS, "atStart", "inFlight", "blocked"),
-  /** A failed dependency that the next message would need too. */
+  /** Waits for a failed dependency that the next message would need too. */
   awaitingDependency: row(
     "reruns",
     "withSlot",
@@ -89,7 +92,7 @@ export const WAITS: Readonly<Record<WaitState, Wait> & Partial<Record<string, Wa
     "inFlight",
     "dependency",
   ),
-  /** A failed store that only some handlers need, such as the job store. */
+  /** Waits for a failed store that only some handlers need, such as the job store. */
   awaitingStore: row(
     "reruns",
     "withoutSlot",
@@ -98,15 +101,24 @@ export const WAITS: Readonly<Record<WaitState, Wait> & Partial<Record<string, Wa
     "inFlight",
     "dependency",
   ),
-  /** A _claim_ that another delivery holds: an idempotency lock, or a schedule's lease. */
+  /** Waits for another delivery's _claim_: an idempotency lock, or a schedule's lease. */
   awaitingClaim: row("reruns", "withoutSlot", WITHOUT_WARNING, "atHandler", "delayedLocally"),
-  /** A last write, such as an idempotency mark or a result. Shutdown awaits it like a handler. */
+  /**
+   * Waits for the _last write_ that follows its handler, such as an idempotency mark or a result. A
+   * shutdown waits for that write as it does for a handler.
+   */
   finishing: row("slots", "finishing", {}, "atStart", "inFlight"),
-  /** The next try of a last write. It makes room in the window for other kinds of messages. */
+  /** Waits to repeat a failed last write. It makes room in the window for other messages. */
   awaitingWrite: row("slots", "withoutSlot", {}, "atStart", "inFlight"),
-  /** A retry delay that the broker cannot keep, or a failed write's backoff. Shutdown ends it. */
+  /**
+   * Waits out a retry delay that the broker cannot provide, or the backoff after a failed write. A
+   * shutdown cuts the wait short.
+   */
   delayedLocally: row("settler", "delay", {}, "atStart", "delayedLocally"),
-  /** Its next attempt, as the queue was too full for a retry copy. Shutdown tries a copy again. */
+  /**
+   * Waits in the worker for its next attempt, because the queue was too full for a retry copy. A
+   * shutdown tries once more to publish the copy.
+   */
   awaitingRoom: row("settler", "delay", {}, "atStart", "delayedLocally"),
 };
 

@@ -15,7 +15,7 @@ import type { CircuitBreakerOptions } from "../api/flow_options.ts";
 /** The wait before `givesUp` accepts a second message in one outage. It doubles for each one. */
 const INITIAL_GIVE_UP_WAIT_MS = 600_000;
 
-/** A circuit's state and recent results. Times are of `Clock.elapsed`. */
+/** A circuit's state and recent results. Times come from `Clock.elapsed`. */
 export class Breaker {
   options: CircuitBreakerOptions;
   /** Set while the circuit is open. `forMs` is the current pause, and `error` the last failure. */
@@ -55,10 +55,12 @@ export class Breaker {
   }
 
   /**
-   * Decides whether a message that keeps failing as the probe may use up an attempt, and records a
-   * yes. In an ordered queue every probe is the same message, so a broken one would otherwise keep
-   * the circuit open forever. One message may use all its attempts. If the next fails too, the
-   * cause is probably the dependency, so that message is only given up after a long wait.
+   * Returns true if an ordered message that keeps failing as the probe should use up an attempt,
+   * and records that it did. Such a message blocks those after it, so it may be the only possible
+   * probe. If it is broken, it would otherwise keep the circuit open forever.
+   *
+   * One message may use all its attempts. If the next message fails too, the cause is probably the
+   * dependency, so that message is given up only after a long wait.
    */
   givesUp(messageId: string, nowMs: number): boolean {
     const last = this.#lastGivenUp;

@@ -12,7 +12,7 @@ import { orUndefined } from "../../core/thrown.ts";
 import type { Flow, KeyedMessage, KeyOf } from "../api/flow_options.ts";
 import { keyTakenBy } from "../api/keys.ts";
 
-/** The worker warns if a key function returns `undefined` for this many messages from the start. */
+/** The worker warns if this many calls of a key function have all returned `undefined`. */
 const MAX_MISSES = 100;
 
 /** Computes and checks the keys of one queue's messages. */

@@ -2,10 +2,12 @@
  * Decides where a delivery waits after a rate limit has refused it, and keeps those that wait in
  * the worker.
  *
- * `Backlog` first calls `delayOf`. A short wait happens here: `add` groups the deliveries by the
- * _name_ of the counter that refused them (a limit and a key), and each group is tried again
- * together. A long wait happens outside the worker, where that is possible: as a delay on the
- * broker, or as a _timer_, a delayed copy in the optional companion store.
+ * An ordered delivery normally waits here. For any other, `Backlog` asks `delayOf`:
+ *
+ * - A short wait usually happens here. `add` groups the deliveries by the _name_ of the counter
+ *   that refused them (a limit and a key), and each group is tried again together.
+ * - A long wait happens outside the worker, where that is possible: as a delay on the broker, or as
+ *   a _timer_, a delayed copy in the optional companion store.
  *
  * @module
  */
@@ -33,9 +35,9 @@ interface WaitGroup {
   readonly deadline: Deadline | undefined;
 }
 
-/** When the last message that was sent away under a name is due. Times are of `Clock.elapsed`. */
+/** When the last message that left the worker under a name is due back, by `Clock.elapsed`. */
 interface ReturnSchedule {
-  /** Its time at the limit's steady pace. Earlier than `returnMs` while starts are unused. */
+  /** When it would be due at the limit's steady pace. Before `returnMs` if starts are unused. */
   readonly pacedMs: number;
   readonly returnMs: number;
 }

@@ -13,7 +13,7 @@ import type { ClaimedError } from "../delivery/claimed_error.ts";
 
 const MAX_REMEMBERED_CLAIMS = 1_000;
 
-/** What was last observed of a claim. Times are of `Clock.elapsed`. */
+/** What was last observed of a claim. Times come from `Clock.elapsed`. */
 interface Observation {
   /** The claim's expiry, when it was first seen or last seen to move. */
   readonly endsAtMs: number;

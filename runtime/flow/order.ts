@@ -49,7 +49,10 @@ export class Order {
     return this.isOrdered(active) || this.#env.choices.turnedAway === "keep";
   }
 
-  /** True if later messages of its key could overtake a retry. FIFO groups and sessions wait. */
+  /**
+   * True if later messages with the same key could overtake this one's retry. In a FIFO group or a
+   * session they cannot, because they wait for the retry.
+   */
   retryReorders(active: ActiveDelivery): boolean {
     const { delivery, placement } = active;
     const retryKeepsPosition = this.#env.mode.senderRetries ||

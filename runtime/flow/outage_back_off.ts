@@ -24,13 +24,13 @@ const MAX_PROOF_MS = 30_000;
 /** Maximum backoff while a last write waits. Its next try must precede a shutdown's deadline. */
 const MAX_WRITE_BACK_OFF_MS = 5_000;
 
-/** The backoff of one worker. Times are of `Clock.elapsed`. */
+/** The backoff of one worker. Times come from `Clock.elapsed`. */
 export class OutageBackOff {
   readonly #env: DeliveryEnvironment;
   readonly #runAgain: (deliveries: ActiveDelivery[]) => void;
   /** When each delivery first failed. It stays here, also while it runs again, until `remove`. */
   readonly #failingSinceMs: Map<ActiveDelivery, number> = new Map();
-  /** The deliveries that wait for the timer, each with the function that repeats its last write. */
+  /** The deliveries that wait for the timer. The value, if set, repeats a failed last write. */
   readonly #waiting: Map<ActiveDelivery, (() => void) | undefined> = new Map();
   /** The proof time. It is 0 while only plugins have failed, so reaching a handler is enough. */
   #proofMs = 0;

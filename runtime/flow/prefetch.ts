@@ -53,13 +53,13 @@ export class Prefetch {
 
   /**
    * @param max The transport's limit on prefetch; 0 if it allows none.
-   * @param fixedWindow The option `prefetch`, which includes the running messages. If it is set,
+   * @param prefetchOption The option `prefetch`, which includes the running messages. If it is set,
    * `count` does not adapt.
    */
-  constructor(concurrency: number, max: number, fixedWindow: number | undefined) {
+  constructor(concurrency: number, max: number, prefetchOption: number | undefined) {
     this.#concurrency = concurrency;
-    this.#max = fixedWindow === undefined ? max : 0;
-    this.count = max > 0 ? Math.max(0, (fixedWindow ?? 0) - concurrency) : 0;
+    this.#max = prefetchOption === undefined ? max : 0;
+    this.count = max > 0 ? Math.max(0, (prefetchOption ?? 0) - concurrency) : 0;
   }
 
   /** True if prefetched messages may be waiting. The worker then checks often for an excess. */
@@ -107,7 +107,10 @@ export class Prefetch {
       SAMPLE_WEIGHT;
   }
 
-  /** Records a message's size. One large message raises the estimate, which then falls slowly. */
+  /**
+   * Records a message's size. One large message raises the estimate immediately, which can turn
+   * prefetch off. It takes many small messages to lower the estimate again.
+   */
   arrived(bytes: number, isBatched: boolean): void {
     this.#estimatedBodyBytes = Math.max(
       bytes,
@@ -116,7 +119,10 @@ export class Prefetch {
     this.#batchedInARow = isBatched ? this.#batchedInARow + 1 : 0;
   }
 
-  /** Records a run's duration. Each run adds at most 1, so the prefetch doubles as it is used. */
+  /**
+   * Records a run's duration, and adapts `count`. Each run raises `count` by at most 1, so it can
+   * double each time that the prefetched messages are used up.
+   */
   ran(durationMs: number): void {
     this.slowestMs = Math.max(durationMs, this.slowestMs * 0.99);
     if (this.#max === 0) return;
@@ -154,7 +160,7 @@ export class Prefetch {
   }
 
   /**
-   * Turns prefetch off for good. Called at an empty receive, if the worker stops with its queue.
+   * Turns prefetch off for good. Called after an empty receive, if `mode.endsWithQueue` is set.
    *
    * @returns False if prefetch was on. The empty receive then proves nothing, because running
    * handlers may still retry or publish. The receives in flight are _stale_ for the same reason.

@@ -4,10 +4,11 @@
  * A limit counts handler _starts_ under a _name_: `<limit or queue name>/<perMs>`, followed by
  * `/<key>` if it has a key function. There are two kinds:
  *
- * - A _local_ limit counts in this process. `fit` checks it and `reserve` sets a start aside. The
+ * - A _local_ limit counts in this client. `fit` checks it and `reserve` sets a start aside. The
  *   start is counted in the tick in which user code begins, so the limit is exact.
  * - A _shared_ limit counts in a store such as Redis, which `ask` queries. A store never refunds a
- *   start. So when runs keep ending before user code, `payLate` postpones the charge for the next.
+ *   start. So after a run that was cancelled or met an outage before user code, `payLate`
+ *   postpones the charge for the next runs.
  *
  * This class also enforces the pause of a single key or tenant after an HTTP 429.
  *
@@ -83,11 +84,11 @@ export class RateLimits {
     this.#env = env;
     options.forEach((limit, index) => {
       const counter = { limit, index, name: `${limit.name ?? queue}/${limit.perMs}` };
-      if (limit.store === undefined) this.#localCounters.push(counter);
-      else {this.#sharedCounters.push({
-          ...counter,
-          store: new SharedLimit(limit, limit.store, env),
-        });}
+      if (limit.store === undefined) {
+        this.#localCounters.push(counter);
+      } else {
+        this.#sharedCounters.push({ ...counter, store: new SharedLimit(limit, limit.store, env) });
+      }
     });
     // Ask keyed limits first. They refuse more often, and a refusal wastes any earlier grant.
     this.#sharedCounters.sort((a, b) => Number(!a.limit.key) - Number(!b.limit.key));
@@ -199,7 +200,7 @@ export class RateLimits {
 
   /**
    * Called when a run has ended before user code, because its job was cancelled or a store is down.
-   * The next runs of that `kind` may do the same, so they are charged only when they reach it.
+   * The next runs of that `kind` may end as early, so they are charged only at user code.
    */
   payLate(kind: "jobs" | "all"): void {
     if (this.#lateRunsRemaining <= 0 || kind === "all") this.#lateKind = kind;
@@ -229,7 +230,7 @@ export class RateLimits {
     return true;
   }
 
-  /** Pauses a fair queue's tenant (a value of `concurrency.key`), in this process only. */
+  /** Pauses a fair queue's tenant (a value of `concurrency.key`), in this client only. */
   pauseTenant(key: string, forMs: number): void {
     this.#windows.pause(this.#tenantPauseName(key), this.#env.clock.elapsed() + forMs);
   }

@@ -46,7 +46,7 @@ interface PendingRequest {
   resolve(grant: PausedGrant): void;
 }
 
-/** The store's last answer for a name. Times are of `Clock.elapsed`. */
+/** The store's last answer for a name. Times come from `Clock.elapsed`. */
 interface LastAnswer extends Pick<PausedGrant, "left" | "unused"> {
   /** When the name may have a start available again. */
   readonly freeAtMs: number;

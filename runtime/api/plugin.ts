@@ -221,12 +221,12 @@ export function runLayers<Context, Changed, Result>(
     if (layer === undefined) return await innermost(layerContext);
     let innerWork: Promise<unknown> | undefined;
     let isInnerPending = false;
-    let hasLayerReturned = false;
+    let hasLayerFinished = false;
     let misuseError: Error | undefined;
     let result: unknown;
     try {
       result = await layer(layerContext, (...nextArgs) => {
-        if (innerWork || hasLayerReturned) {
+        if (innerWork || hasLayerFinished) {
           const when = innerWork ? "twice by one plugin" : "after its plugin had ended";
           misuseError = new Error(`next() was called ${when}`);
           return markHandled(Promise.reject(misuseError));
@@ -240,7 +240,7 @@ export function runLayers<Context, Changed, Result>(
       });
     } finally {
       // The result is now on its way out, so a late `next` must not start the inner layers.
-      hasLayerReturned = true;
+      hasLayerFinished = true;
       // The message is not finished until all the work that was started for it has finished.
       if (isInnerPending) await innerWork;
     }

@@ -12,11 +12,14 @@ import { flag } from "../../internal/util/option_checks.ts";
 const DEFAULT_PAUSE_MS = 1_000;
 /** The longest pause that a header can ask for: one day. */
 const MAX_PAUSE_MS = 86_400_000;
-/** Some services send a Unix time in seconds instead of a delay. A header this large is one. */
+/** Some services send a Unix time in seconds, so a value this large is not read as a delay. */
 const MIN_UNIX_SECONDS = 1e9;
 /** Matches the weekday of an HTTP date, or the date part of an ISO date. */
 const DATE_START = /^\s*([a-z]{3}|\d{4}-\d\d-\d\d)/i;
-/** `Date.parse` would read such a time in the worker's zone, so it is taken as UTC instead. */
+/**
+ * `Date.parse` would read such a time in the worker's time zone, which the external service cannot
+ * know. So it is read as UTC.
+ */
 const ISO_TIME_WITHOUT_ZONE = /^\d{4}-\d\d-\d\d[T ][\d:.]+$/;
 
 /**

@@ -1,6 +1,6 @@
 /**
  * Warns when a built-in plugin does harm because it was added to a client twice, as when two `gdpr`
- * plugins encrypt the same field.
+ * plugins encrypt the same field with the same key.
  *
  * Adding it twice may be deliberate, so the second `use` does not warn. It adds a _watcher_, an
  * extra plugin that warns once if it sees the harm happen.

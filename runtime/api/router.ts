@@ -107,7 +107,7 @@ export interface HandlerRoute {
   readonly batch: BatchRoute | undefined;
 }
 
-/** Returns the checks of a handler's options. A constant would end up in every bundle. */
+/** Returns the checks of a handler's options. As a constant, they would end up in every bundle. */
 function handlerOptionChecks(isBatchHandler: boolean): Record<string, OptionCheck> {
   return {
     queue: plainName,

@@ -27,7 +27,10 @@ import { finalError, programError } from "./final_errors.ts";
 /** Timeout of one attempt to open the transport. */
 const OPEN_TIMEOUT_MS = 30_000;
 
-/** With less time left, `close` waits for no pending open: a late timer would overrun the close. */
+/**
+ * `close` waits for a pending open only if it has at least this much time left. With less, a timer
+ * that fires late would make it miss its deadline.
+ */
 const MIN_TIME_TO_AWAIT_OPEN_MS = 100;
 
 /** Timeout of `connect`, over all of its attempts. */
@@ -61,7 +64,10 @@ export class Connection {
   /** Resolved at the next lost connection or failed attempt to connect. */
   #nextDown: PromiseWithResolvers<void> | undefined;
   #currentAttempt: Promise<void> | null = null;
-  /** The last failed attempt or disconnect. A `ready` that gives up mid-attempt throws this. */
+  /**
+   * The error of the last failed attempt or disconnect. `ready` throws it if it is aborted during
+   * the next attempt.
+   */
   #lastError: Error | undefined;
   /** Every pending call of `transport.open`, including calls that have timed out. */
   readonly #pendingOpens: Set<Promise<void>> = new Set();
@@ -86,7 +92,10 @@ export class Connection {
     return `the connection to '${this.#transport.name}' is down${detail}`;
   }
 
-  /** Resolves when the broker is known to be down. Meant for closing, so it never resets. */
+  /**
+   * Resolves when the broker is known to be down. It is meant for use while the client closes, and
+   * is not reset after a reconnect.
+   */
   get down(): Promise<void> {
     return this.trouble ? Promise.resolve() : (this.#nextDown ??= Promise.withResolvers()).promise;
   }

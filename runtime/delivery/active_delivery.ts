@@ -58,7 +58,7 @@ export interface Placement {
   readonly key?: string | undefined;
   /** True if the user's key function has computed `key`. */
   readonly hasComputedKey?: boolean;
-  /** The message's key for each rate limit. Absent if no limit is set, or no handler will run. */
+  /** The key for each rate limit. Absent or empty if no limit is set, or no handler will run. */
   readonly limitKeys?: readonly (string | undefined)[];
   /** Warns if decrypting the payload changes one of the message's keys. */
   readonly checkKeys?: ((encrypted: unknown, decrypted: unknown) => void) | undefined;
@@ -171,7 +171,7 @@ export class ActiveDelivery {
     this.setMessage(this.message);
   }
 
-  /** Stores the facts from `examine`. Their count omits local retries, so it may be raised here. */
+  /** Stores the facts from `examine`, and raises their attempt count to include local retries. */
   setMessage(message: MessageFacts): void {
     const reconciled = this.keptAttempts;
     this.message = reconciled > message.reconciled ? { ...message, reconciled } : message;

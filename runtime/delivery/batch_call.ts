@@ -70,7 +70,7 @@ interface Arrival {
   readonly result: PromiseWithResolvers<void>;
 }
 
-/** A batch whose members share one handler slot. At most one call is in progress at a time. */
+/** A batch whose members share one handler slot. They usually need only one call of the handler. */
 export class BatchCall {
   readonly #route: BatchRoute;
   readonly #deadlines: Deadlines;
@@ -85,8 +85,11 @@ export class BatchCall {
   #inWorkerContext: RunInContext = captureContext();
   #isCalling = false;
   #hasCalled = false;
-  /** True if every arrival must follow a straggler. No call is tried until a `join` or `leave`. */
-  #isBlockedByStraggler = false;
+  /**
+   * True if no arrival could be taken for a call, as when all must follow a straggler. No call is
+   * tried until the next `join` or `leave`.
+   */
+  #awaitsJoinOrLeave = false;
   #stragglerDeadline: Deadline | undefined;
   #starts: BatchStarts<BatchMember> | undefined;
 
@@ -102,7 +105,7 @@ export class BatchCall {
     this.#owner = owner;
   }
 
-  /** Returns the members' rate limit reservations. The first call takes them over for everyone. */
+  /** Returns the rate limit reservations. The first member to ask takes them over for the batch. */
   reservations(hold: HoldReservation<BatchMember>): BatchStarts<BatchMember> {
     return this.#starts ??= new BatchStarts(this.#members, hold);
   }
@@ -118,7 +121,7 @@ export class BatchCall {
       context: captureContext(),
       result,
     });
-    this.#isBlockedByStraggler = false;
+    this.#awaitsJoinOrLeave = false;
     this.#callWhenReady();
     return result.promise;
   }
@@ -141,7 +144,7 @@ export class BatchCall {
     // between them. Also, an aborted run's `reason` is set only after this method returns.
     void Promise.resolve().then(() => {
       arrival?.result.reject(active.run!.reason);
-      this.#isBlockedByStraggler = false;
+      this.#awaitsJoinOrLeave = false;
       this.#callWhenReady();
     });
     if (this.#members.size === 0) this.#deadlines.remove(this.#stragglerDeadline);
@@ -149,7 +152,7 @@ export class BatchCall {
   }
 
   #callWhenReady(): void {
-    if (this.#isCalling || this.#isBlockedByStraggler || this.#arrivals.size === 0) return;
+    if (this.#isCalling || this.#awaitsJoinOrLeave || this.#arrivals.size === 0) return;
     if (this.#arrivals.size === this.#members.size) return void this.#callWithArrivals();
     // A plugin may hold a member until the others have finished, for instance because it needs a
     // connection that they occupy. So call without the stragglers after a while. Only the first
@@ -167,7 +170,7 @@ export class BatchCall {
       // A captured context can be used only once, so capture it again for the next call.
       this.#inWorkerContext = captureContext();
       const arrivals = this.#takeInOrder();
-      this.#isBlockedByStraggler = arrivals.length === 0;
+      this.#awaitsJoinOrLeave = arrivals.length === 0;
       this.#hasCalled ||= arrivals.length > 0;
       if (arrivals.length === 1) await this.#runAlone(arrivals[0]!);
       else if (arrivals.length > 1) {

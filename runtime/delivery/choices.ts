@@ -4,7 +4,8 @@
  * its position, on SQS it uses up a delivery, and Pulsar takes it back only when the consumer
  * closes.
  *
- * Elsewhere in the worker, only the settlement code and the startup warnings read the policy.
+ * Elsewhere in the worker, the policy is read only for settlements (including the dead-letter
+ * queue's name) and for warnings.
  *
  * @module
  */
@@ -30,7 +31,10 @@ export interface Choices {
   readonly refillShare: number;
   /** What happens to prefetched messages when the handlers become slow. */
   readonly excessPrefetch: "requeue" | "run";
-  /** What happens to waiting messages at a stop. SQS and Service Bus count each requeue. */
+  /**
+   * What happens to waiting messages when the worker stops. SQS and Service Bus would count a
+   * requeue as a delivery.
+   */
   readonly atStop: "requeue" | "run";
   /** How long a message may wait in the worker. */
   readonly maxWaitMs: number;
@@ -38,7 +42,8 @@ export interface Choices {
   readonly maxDependencyWaitMs: number;
   /**
    * What happens to an unordered message after a 429, or after it failed as a circuit breaker's
-   * probe. Pulsar would not redeliver a requeued message until its consumer closes, so it defers.
+   * probe. Pulsar would not redeliver a requeued message until its consumer closes, so there the
+   * message is deferred.
    */
   readonly turnedAway: "keep" | "requeue" | "defer";
   /**
@@ -48,7 +53,10 @@ export interface Choices {
   readonly rateLimited: "keep" | "requeue" | "delay" | "delayOnce";
   /** True if every message is ordered, as each Kafka record is within its partition. */
   readonly ordersAll: boolean;
-  /** True if later messages wait for a retry, as in an SQS FIFO group or a Service Bus session. */
+  /**
+   * True if, on an ordered subscription, later messages wait for a retry, as in an SQS FIFO group
+   * or a Service Bus session.
+   */
   readonly retryKeepsOrder: boolean;
   /**
    * What the worker requeues before it runs a _suspect_, a message that may have crashed a worker:

@@ -93,7 +93,7 @@ export interface DeclaredSchedule {
   readonly options: ScheduleOptions;
 }
 
-/** The result of a tick whose handler was skipped. A plugin could return any ordinary value. */
+/** The result of a skipped tick. It is a symbol, because a plugin can return any other value. */
 export const SKIPPED: unique symbol = /* @__PURE__ */ Symbol.for("bq.skipped");
 
 /** A client's interface to its companion. */
@@ -158,9 +158,12 @@ export interface CompanionLink {
    * first entries in the backlog of a fair queue instead.
    */
   overdueMs(queue: string, ofLine?: boolean): Promise<number>;
-  /** Returns the late schedules of a queue and its topic or address, or of all. Worst first. */
+  /**
+   * Returns the late schedules, worst first. With `queue`, it returns only the schedules of that
+   * queue and of its topic or address.
+   */
   lateSchedules(queue?: string): Promise<readonly LateSchedule[]>;
-  /** Yields the broker's messages, and then the queue's timers. */
+  /** Yields the broker's messages, then the queue's fair backlog, and then its timers. */
   peek(
     queue: string,
     options: PeekOptions,

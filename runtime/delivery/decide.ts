@@ -506,7 +506,10 @@ function decideUnsupportedVersion(input: DecisionInput, version: unknown): Decis
   }
 }
 
-/** Requeues the original, or first repeats the write with backoff if the policy says "again". */
+/**
+ * Requeues the original message or leaves it to the broker. If the policy says "again", it first
+ * repeats the write with backoff.
+ */
 function decideFailedWrite(
   { writeFailed: rule }: SettlementPolicy,
   failed?: FailedWrite,
@@ -562,7 +565,10 @@ export interface DecisionInput {
   readonly options: DecideOptions;
 }
 
-/** Returns true if any option turns dead-lettering on, and none turns it off. Contract: G30. */
+/**
+ * Returns true if dead-lettering is on. A named `deadLetterQueue`, `deadLetter` or `onUnknownUrn:
+ * "dead_letter"` turns it on, but `deadLetterQueue: null` overrides them. Contract: G30.
+ */
 export function writesDeadLetters(
   { options }: {
     readonly options: Pick<DecideOptions, "deadLetter" | "deadLetterQueue" | "onUnknownUrn">;
@@ -574,8 +580,8 @@ export function writesDeadLetters(
 }
 
 /**
- * Returns a readable body with a new `attempts` and, for a dead letter, `dead_letter`. The rest of
- * the message keeps its content. Contract: C56.
+ * Returns a readable body with a new `attempts` and, for a dead letter, `dead_letter`. It also
+ * renames the alias `urn` to `job` and drops forbidden fields, but keeps the rest. Contract: C56.
  */
 export function editedBody({ subject }: DecisionInput, edit: Omit<Edit, "canonical">): Uint8Array {
   return reemit(subject.body, { ...edit, canonical: subject.canonical === true });

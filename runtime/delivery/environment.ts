@@ -34,7 +34,7 @@ export interface ClientEnvironment {
   readonly runner: HandlerRunner;
   /** Yields to the event loop when handlers have kept it busy for too long. */
   readonly slice: TimeSlice;
-  /** Lets one queue at a time isolate messages that may have crashed a worker. */
+  /** Coordinates how the client's queues isolate messages that may have crashed a worker. */
   readonly isolation: ClientIsolation;
   readonly companion?: CompanionSlot | undefined;
   /** The once-only warnings that have already been emitted. */

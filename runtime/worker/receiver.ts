@@ -14,8 +14,8 @@ import type { Subscription } from "../../transports/kit/transport.ts";
 const SHRINK_AFTER_MS = 1_000;
 
 /**
- * One subscription, with its counters. A pause stops the receiver, so that the broker takes back
- * what it has pushed. A stopped receiver is never restarted: the worker creates a new one.
+ * One subscription, with its counters. Except on Kafka, a manual pause stops the receiver, so that
+ * the broker takes back what it has pushed. To resume, the worker creates a new receiver.
  */
 export class Receiver {
   /** The window that the transport was last given. */

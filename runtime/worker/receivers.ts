@@ -4,8 +4,8 @@
  * A `Receiver` is one subscription with its counters. It goes through three stages:
  *
  * 1. `subscribe` makes it the _current_ one. `openReceives` then asks it for as many messages as
- *    the worker has room for. A receive is _open_ until it returns, and several may be open at
- *    once.
+ *    the worker has room for. A receive is _open_ until it returns, and several may be open
+ *    concurrently.
  * 2. `unsubscribe` _retires_ it, for a pause or a requeue. It receives no more, but its messages
  *    (_deliveries_) can only be settled through it. A new current receiver may work alongside it.
  * 3. `closeRetired` closes it once its last delivery is settled.

@@ -122,8 +122,8 @@ export class Reruns {
     const { choices, clock } = this.#env;
     const { order } = this.#parts;
     if (!this.#hasRoomAside(active)) return false;
-    // On SQS and Service Bus a deferral counts against the message, and an ordered message may lose
-    // its position. Kafka (`ordersAll`) accepts that, because a wait would block a whole partition.
+    // A deferral does harm if the broker counts it (SQS and Service Bus), or if it breaks an order.
+    // On Kafka (`ordersAll`) the order is given up, because a wait would block a whole partition.
     const deferralHarms = choices.turnedAway === "keep" ||
       (order.retryReorders(active) && !choices.ordersAll);
     // An ordered delivery holds up later ones, so defer it once the owner is known to be alive.
@@ -194,7 +194,10 @@ export class Reruns {
     return !active.isAtWork;
   }
 
-  /** Returns the delivery to the backlog, where the limit holds it like any message of its key. */
+  /**
+   * Returns the delivery to the backlog, where it waits for the limit like any message of its key.
+   * A pushed message is deferred instead.
+   */
   #waitForLimit(active: ActiveDelivery, error: unknown): void {
     if (!active.isAtWork) return;
     const outcome = { kind: "deferred", error } as const;
@@ -218,7 +221,7 @@ export class Reruns {
     this.#env.wake();
   }
 
-  /** Ends a run without an outcome, and frees its slot. */
+  /** Ends a run without giving its delivery an outcome. */
   #endRun(active: ActiveDelivery, error: unknown): void {
     // In a batch, the members that are ordered after this one must not overtake it.
     active.run!.call?.runsAgain(active, error);
@@ -244,7 +247,7 @@ export class Reruns {
       // A partial outage affects only some handlers, such as those of jobs.
       const isPartial = isA(error, PartialOutageError);
       if (!active.run!.reachedUserCode && !active.finalFailure) {
-        // The next runs may fail as early, and a shared limit gives no refund, so charge them late.
+        // A shared limit gives no refund. Later runs may also fail this early, so charge them late.
         this.#parts.gate.limits?.payLate(isPartial ? "jobs" : "all");
       }
       const waitsAside = isPartial && this.#hasRoomAside(active);

@@ -17,7 +17,8 @@
  * Every state above `stopping` can also move to `stopping`.
  *
  * A wait for a rate limit, an HTTP 429 or an open circuit breaker has no state here, and neither
- * does a pause on Kafka. The worker stays subscribed while the queue's `Gate` holds messages back.
+ * does a pause on Kafka. The worker stays subscribed while the queue's `Gate` holds messages back,
+ * unless the wait is longer than the broker lets a message go unsettled.
  *
  * @module
  */
@@ -113,7 +114,10 @@ export function isEnding({ is }: WorkerState): boolean {
   return is === "stopping" || is === "stopped";
 }
 
-/** Returns true if the worker has unsubscribed so that the broker pushes nothing that must wait. */
+/**
+ * Returns true if the worker has unsubscribed on purpose, so that the broker does not push messages
+ * that would only wait.
+ */
 export function rests(state: WorkerState): boolean {
   return (state.is === "requeuing" ? state.next : state.is) === "resting";
 }

@@ -1,7 +1,8 @@
 /**
  * Works out how many times a message has been delivered before. The body has one count,
  * `attempts`, and many brokers keep another. A transport reports the broker's count as a
- * `Counting`, and the worker uses the larger of the two. Contract: C136, C137, C139a.
+ * `Counting`, and the worker uses the larger of the two. On Kafka and Pulsar, a count in a header
+ * or a property first replaces the body's count. Contract: C136, C137, C139a.
  *
  * @module
  */
@@ -40,8 +41,8 @@ export function saturate(count: number): number {
  * @internal Exported for the packages of this library.
  */
 export function reconcile(bodyAttempts: number | null, counting: Counting): number {
-  const messageCount = saturate(counting.replaces ?? bodyAttempts ?? counting.beside ?? 0);
-  return Math.max(messageCount, saturate(counting.floor ?? 0));
+  const storedCount = saturate(counting.replaces ?? bodyAttempts ?? counting.beside ?? 0);
+  return Math.max(storedCount, saturate(counting.floor ?? 0));
 }
 
 /**

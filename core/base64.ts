@@ -11,7 +11,7 @@ import { encodeUtf8 } from "./text.ts";
  */
 const CHUNK_BYTES = 8_190;
 
-/** Encodes padded base64 as ASCII bytes, without ever holding a large body in one string. */
+/** Encodes to padded base64 and returns ASCII bytes. A large body is never held in one string. */
 export function toBase64(bytes: Uint8Array): Uint8Array<ArrayBuffer> {
   const encoded = new Uint8Array(4 * Math.ceil(bytes.length / 3));
   for (let offset = 0; offset < bytes.length; offset += CHUNK_BYTES) {

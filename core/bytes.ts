@@ -5,8 +5,8 @@
  */
 
 /**
- * Returns true for a `Uint8Array`. `instanceof` is unreliable, because a test environment such as
- * jsdom replaces the global class. It then rejects a `Buffer` and the output of a `TextEncoder`.
+ * Returns true for a `Uint8Array`. A test environment such as jsdom replaces that global class, so
+ * `instanceof` would be false for a `Buffer` and for the output of a `TextEncoder`.
  *
  * @internal Exported for the packages of this library.
  */

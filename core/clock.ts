@@ -1,9 +1,9 @@
 /**
- * The only module that reads the system time. Other code takes a `Clock`, so that tests and the
- * simulation can control time.
+ * The library's source of time. Apart from the CLI, other code reads the time through a `Clock`, so
+ * that tests and the simulation can control it.
  *
- * It also has the helpers that yield to the event loop. These must not hang when a test runner has
- * installed fake timers, so they detect that case and yield through a `MessageChannel` instead.
+ * This module also has the helpers that yield to the event loop. They must not hang when a test
+ * runner has installed fake timers, so they detect that case and yield through a `MessageChannel`.
  *
  * @module
  */
@@ -132,8 +132,8 @@ export function turn(): Promise<void> {
 }
 
 /**
- * Deno's event loop reads its sockets only while it waits for a timer that is not yet due, so
- * `setImmediate` is not enough.
+ * On Deno, yielding with `setImmediate` does not let the event loop read its sockets. That takes a
+ * timer that is not yet due.
  */
 const IO_TURN_MS = 3;
 

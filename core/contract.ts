@@ -22,7 +22,10 @@ export const DEFAULT_QUEUE = "default";
 /** Maximum nesting depth of objects and arrays, with the envelope as level 1. Contract: C68. */
 export const MAX_NESTING = 1000;
 
-/** Keys that must never be written to `meta`, in the order of reporting. Contract: C20, C22. */
+/**
+ * Keys that must never be written to `meta`, in the order in which they are reported.
+ * Contract: C20, C22.
+ */
 export const FORBIDDEN_META: readonly string[] = ["max_retries", "attempts", "source", "ts"];
 
 /** Keys of `meta` that only the codec writes, so an extension cannot use them. Contract: C52. */

@@ -32,7 +32,10 @@ const MAX_LENGTH_OUTSIDE_DATA = 16_384;
 
 const QUOTE = 0x22;
 
-/** Guesses the cut by matching braces, even those inside strings. Returns null if it finds none. */
+/**
+ * Guesses the cut by matching braces, even those inside strings. Returns null if it finds no `data`
+ * object, or if too much text lies outside it.
+ */
 export function cutOf(text: string): Cut | null {
   DATA_KEY_PATTERN.lastIndex = 0;
   if (!DATA_KEY_PATTERN.test(text)) return null;

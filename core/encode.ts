@@ -101,7 +101,7 @@ export function encodeNewText(
   data: object | null | undefined,
   options: EncodeNewOptions,
 ): Omit<EncodedMessage, "body"> {
-  const { traceId: parentTraceId, messageId, meta, newId = uuid, memo, notPortable } = options;
+  const { traceId: givenTraceId, messageId, meta, newId = uuid, memo, notPortable } = options;
   const head = memo ? memo.head.of(urn) : headOf(urn);
   const middle = memo ? memo.middle.of(options.queue) : middleOf(options.queue);
   const onFault = notPortable && ((fault: Fault) => notPortable(fault, urn));
@@ -109,10 +109,10 @@ export function encodeNewText(
   const payload = toJson(checkedData(data), "/data", onFault);
   // If `data` itself is a `Buffer`, `toJson` did not see it: `checkedData` applied its `toJSON`.
   if (ArrayBuffer.isView(data)) onFault?.("bytes");
-  const traceId = traceIdOf(parentTraceId, newId);
+  const traceId = traceIdOf(givenTraceId, newId);
   const id = messageId ?? newId();
   // Skip escaping for an id that `uuid` generated, because a UUID has nothing to escape.
-  const traceIdText = parentTraceId || newId !== uuid ? escapeString(traceId) : traceId;
+  const traceIdText = givenTraceId || newId !== uuid ? escapeString(traceId) : traceId;
   const idText = messageId || newId !== uuid ? escapeString(id) : id;
   const createdAt = Math.trunc(options.nowMs);
   const text =

@@ -55,7 +55,7 @@ export type ErrorCode =
  */
 export class BabelQueueError extends Error {
   /**
-   * Identifies the class to other copies of this library. Unlike `name`, it survives bundling.
+   * Identifies the class to other copies of this library, even if a bundler renames the class.
    *
    * @internal
    */
@@ -351,7 +351,7 @@ export class PublishUncertainError extends BabelQueueError {
   /**
    * Reports a message that was sent but not confirmed, so publishing it again can duplicate it.
    *
-   * @param message What was being published to where, and why no confirmation arrived.
+   * @param message What was being published, its target, and why no confirmation arrived.
    * @param options `cause`: the underlying error.
    */
   constructor(message: string, options?: ErrorOptions) {

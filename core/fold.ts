@@ -1,7 +1,7 @@
 /**
  * _Folds_ (normalizes) a received envelope after it has been parsed: renames the alias `urn` to
- * `job` and removes the fields that the wire contract forbids. Each field that is dropped or
- * ignored produces one warning. Contract: C25–C28, C32.
+ * `job` and removes the fields that the wire contract forbids. It warns once about each forbidden
+ * field, a `urn` alongside a valid `job`, and a `job` that is not a string. Contract: C25–C28, C32.
  *
  * It also has the helpers that the codec uses to inspect parsed values.
  *

@@ -5,8 +5,8 @@
  * Checking every value of every message would be slow, so `toJson` works in three stages:
  *
  * 1. It calls `JSON.stringify`, and looks for signs of loss, such as `null` or `{}` in the text.
- * 2. If there are any, `isWritable` makes a cheap walk that clears ordinary data.
- * 3. If doubt remains, `checkEveryValue` makes a full walk, and throws with the bad value's path.
+ * 2. If there are any, `isWritable` does a cheap walk, which is enough to accept ordinary data.
+ * 3. If doubt remains, `checkEveryValue` does a full walk, and throws with the bad value's path.
  *
  * @module
  */
@@ -43,7 +43,7 @@ export function toJson(
   try {
     text = JSON.stringify(value);
   } catch (cause) {
-    // `JSON.stringify` throws for a `bigint`. A replacer is used only once that has happened.
+    // `JSON.stringify` throws for a `bigint`. If that was the cause, retry with a replacer.
     if (!failsOnlyForBigint(value, pointer)) throw unwritable(pointer, cause);
     try {
       text = JSON.stringify(value, bigintReplacer);
@@ -133,7 +133,8 @@ function isOmitted(value: unknown): boolean {
 
 /**
  * Returns `text`, or throws if it would make the envelope nest deeper than the wire contract
- * allows. It also reports bytes, and nesting that only .NET rejects, to `onFault`. Contract: C68.
+ * allows. It calls `onFault` if the value contains bytes, or if its nesting is allowed but too deep
+ * for the .NET SDK. Contract: C68.
  */
 function checkNesting(
   text: string | undefined,
@@ -266,7 +267,7 @@ interface StackFrame {
 
 /**
  * Walks depth-first through every value that would be written, and throws at the first that JSON
- * would lose. Returns true if any of the values is a `bigint`.
+ * cannot represent. Returns true if any of the values is a `bigint`.
  */
 function checkEveryValue(root: unknown, pointer: string): boolean {
   const stack: StackFrame[] = [];

@@ -2,9 +2,9 @@
  * Finds the _layout_ of a body, that is, the positions of the known envelope fields in its JSON
  * text, and checks the fields' types. The codec uses it to validate and edit bodies of any shape.
  *
- * The check works on the text because `JSON.parse` hides two things that the wire contract forbids:
- * an integer that is written as `1.0`, and a duplicate key whose earlier value has the wrong type.
- * Contract: C46, C65, C68.
+ * The check works on the text because `JSON.parse` hides two things that the wire contract forbids
+ * in these fields: an integer that is written as `1.0`, and a duplicate key whose earlier value has
+ * the wrong type. Contract: C46, C65, C68.
  *
  * @module
  */

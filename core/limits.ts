@@ -89,7 +89,7 @@ export function measure(
 }
 
 /**
- * Returns true when a body has more values than a worker parses by default, or than `maxValues`.
+ * Returns true if a body has more values than `limits.maxValues`, or a worker's default if unset.
  *
  * @internal Exported for the packages of this library.
  */

@@ -62,11 +62,11 @@ function mayOverflow(text: string): boolean {
     if (isDelimited && isInfinite(text.slice(start, end))) return true;
     LONG_EXPONENT.lastIndex = end;
   }
-  return hasOverflowingDigitRun(text);
+  return hasLongDigitRun(text);
 }
 
-/** Returns true when a text has enough digits in a row to overflow without a long exponent. */
-function hasOverflowingDigitRun(text: string): boolean {
+/** Returns true if a text has a run of digits that may overflow even without a long exponent. */
+function hasLongDigitRun(text: string): boolean {
   // Sample one character in every `MIN_OVERFLOW_DIGITS`. A run that long must include a sample.
   for (let index = MIN_OVERFLOW_DIGITS - 1; index < text.length; index += MIN_OVERFLOW_DIGITS) {
     if (!isDigit(text.charCodeAt(index))) continue;

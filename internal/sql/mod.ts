@@ -1,6 +1,7 @@
 /**
- * The executors that put the outbox, the idempotency marks and the rate limits into your database, on the client that you
- * have: postgres.js, Bun.sql, node-postgres, mysql2, SQLite, Drizzle or Kysely.
+ * Executors connect the outbox, idempotency and rate limit stores to your database, through the
+ * client that you already use: postgres.js, Bun.sql, node-postgres, mysql2, SQLite, Drizzle or
+ * Kysely.
  *
  * @example One executor for every store
  * ```ts

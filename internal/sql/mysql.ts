@@ -1,5 +1,6 @@
 /**
- * An executor over the client of MySQL and MariaDB: `mysql2`.
+ * Adapts `mysql2`, the client for MySQL and MariaDB, to the `SqlExecutor` interface that the SQL
+ * stores use.
  *
  * @module
  */
@@ -18,12 +19,9 @@ import {
 import { mustDrop, renewIfReadOnly } from "./failover.ts";
 import { TransactionScope } from "./transaction_scope.ts";
 
-const POOL: ClientKind = { methods: ["query", "execute"], signs: ["releaseConnection"] };
+const MYSQL_POOL: ClientKind = { methods: ["query", "execute"], signs: ["releaseConnection"] };
 
-/**
- * The required methods of a connection of `mysql2/promise`; structural, so that no version of it is
- * a dependency.
- */
+/** The required methods of a `mysql2/promise` connection. Structural, to avoid a dependency. */
 export interface MysqlConnection {
   /** Runs a statement without values. */
   query(sql: string): Promise<readonly [unknown, unknown]>;
@@ -31,7 +29,7 @@ export interface MysqlConnection {
   execute(sql: string, values: never[]): Promise<readonly [unknown, unknown]>;
 }
 
-/** A connection from a pool of `mysql2/promise`. */
+/** A connection from a `mysql2/promise` pool. */
 export interface MysqlPooled extends MysqlConnection {
   /** Returns the connection to the pool. */
   release(): void;
@@ -39,19 +37,19 @@ export interface MysqlPooled extends MysqlConnection {
   destroy(): void;
 }
 
-/** The required methods of a pool of `mysql2/promise`. */
+/** The required methods of a `mysql2/promise` pool. */
 export interface MysqlPool<Connection extends MysqlPooled = MysqlPooled> extends MysqlConnection {
   /** Takes a connection from the pool. */
   getConnection(): Promise<Connection>;
 }
 
 /**
- * Creates an executor from a pool of `mysql2/promise`.
+ * Creates an executor from a `mysql2/promise` pool.
  *
- * @param pool The result of `createPool` of `mysql2/promise`. A single connection cannot serve
+ * @param pool The result of `createPool` from `mysql2/promise`. A single connection cannot serve
  *   several transactions.
  * @returns The executor. Its transactions expose the pool's connection as `client`.
- * @throws {BabelQueueError} `invalid_option` for something else.
+ * @throws {BabelQueueError} `invalid_option` if `pool` is not such a pool.
  *
  * @example A store over `mysql2`
  * ```ts ignore
@@ -65,39 +63,40 @@ export interface MysqlPool<Connection extends MysqlPooled = MysqlPooled> extends
 export function mysqlExecutor<Connection extends MysqlPooled>(
   pool: MysqlPool<Connection>,
 ): SqlExecutor<Connection> {
-  if (takesCallbacks(pool) || typeof pool?.getConnection !== "function") {
+  if (usesCallbackApi(pool) || typeof pool?.getConnection !== "function") {
     refuseClient("pool of 'mysql2/promise'", "pass the result of createPool()");
   }
-  const isPlain = (): boolean => isPlainClient(pool, POOL) && !routesOnAcquire(pool);
+  const isPlain = (): boolean => isPlainClient(pool, MYSQL_POOL) && !routesOnAcquire(pool);
   return builtIn(isPlain, {
     ...mysqlRunner(pool),
     async transaction(work, { signal, idleTimeoutMs = 0 } = {}) {
       const client = await pool.getConnection();
-      // After a deadlock the server commits each further statement by itself.
+      // A deadlock rolls the transaction back, so the server would autocommit later statements.
       const scope = new TransactionScope(signal, (error) => codeOf(error) === "ER_LOCK_DEADLOCK");
-      let [broken, isLimited] = [false, false];
+      let [mustClose, hasIdleTimeout] = [false, false];
       try {
         if (idleTimeoutMs > 0) {
-          const limit = `CAST(LEAST(@@wait_timeout, ${
+          const timeoutSql = `CAST(LEAST(@@wait_timeout, ${
             Math.ceil(idleTimeoutMs / 1_000)
           }) AS SIGNED)`;
-          await client.query(`SET @bq_wait_timeout = @@wait_timeout, wait_timeout = ${limit}`);
-          isLimited = true;
+          await client.query(`SET @bq_wait_timeout = @@wait_timeout, wait_timeout = ${timeoutSql}`);
+          hasIdleTimeout = true;
         }
         await client.query("START TRANSACTION");
         const result = await scope.run(mysqlRunner(client), scope.view(client), work);
         await client.query("COMMIT");
         return result;
       } catch (error) {
-        broken = !await scope.rollBack(error, () => client.query("ROLLBACK"));
-        broken ||= mustDrop(pool, error, () => closeIdle(pool));
+        mustClose = !await scope.rollBack(error, () => client.query("ROLLBACK"));
+        mustClose ||= mustDrop(pool, error, () => closeIdleConnections(pool));
         throw error;
       } finally {
-        // MySQL has no limit for one transaction. The next user of the connection queues behind this statement.
-        if (isLimited && !broken) {
+        // MySQL has no per-transaction idle timeout, so restore the session's setting. There is no
+        // need to wait: the connection's next user queues behind this statement.
+        if (hasIdleTimeout && !mustClose) {
           client.query("SET wait_timeout = @bq_wait_timeout").catch(() => client.destroy());
         }
-        if (broken) client.destroy();
+        if (mustClose) client.destroy();
         else client.release();
       }
     },
@@ -105,28 +104,28 @@ export function mysqlExecutor<Connection extends MysqlPooled>(
 }
 
 /**
- * Creates a runner from a connection of `mysql2/promise` on which your own code has begun a
- * transaction.
+ * Creates a runner from a `mysql2/promise` connection on which you have begun a transaction.
  *
  * @param client The connection.
  * @returns The runner.
- * @throws {BabelQueueError} `invalid_option` for a connection of `mysql2` that takes callbacks.
+ * @throws {BabelQueueError} `invalid_option` for a connection of the callback API of `mysql2`.
  */
 export function mysqlRunner(client: MysqlConnection): SqlRunner {
-  if (takesCallbacks(client)) {
+  if (usesCallbackApi(client)) {
     refuseClient("connection of 'mysql2/promise'", "pass the result of its promise()");
   }
-  // Prepared wherever values come from outside: what the client escapes itself depends on the SQL mode.
+  // Values always go in a prepared statement, because the safety of client-side escaping depends
+  // on the server's SQL mode.
   const run = async (
     sql: string,
     values: readonly SqlValue[],
   ): Promise<readonly [unknown, unknown]> => {
     try {
       if (values.length === 0) return await client.query(sql);
-      return await client.execute(sql, values.map(written) as never[]);
+      return await client.execute(sql, values.map(toMysqlValue) as never[]);
     } catch (error) {
       if ("getConnection" in client) {
-        renewIfReadOnly(client, error, () => closeIdle(client as MysqlPool));
+        renewIfReadOnly(client, error, () => closeIdleConnections(client as MysqlPool));
       }
       throw error;
     }
@@ -141,34 +140,38 @@ export function mysqlRunner(client: MysqlConnection): SqlRunner {
   };
 }
 
-/** Returns the number of connections that are in use. The pool has no public counts. */
-function closeIdle(pool: MysqlPool): number {
+/**
+ * Closes the pool's idle connections, and returns how many are in use (at least 1). It reads
+ * private fields, because the pool has no public counts.
+ */
+function closeIdleConnections(pool: MysqlPool): number {
   const { _freeConnections: idle = [], _allConnections: all = [] } = Object(Object(pool).pool);
   const inUse = all.length - idle.length;
-  for (let left = idle.length; left > 0; left--) {
+  for (let remaining = idle.length; remaining > 0; remaining--) {
     pool.getConnection().then((client) => client.destroy()).catch(() => {});
   }
   return Math.max(1, inUse);
 }
 
-/** True for a pool or connection of `mysql2` itself, which would end the process for lack of a callback. */
-function takesCallbacks(client: unknown): boolean {
+/** Detects the callback API of `mysql2`, which would crash the process if given no callback. */
+function usesCallbackApi(client: unknown): boolean {
   return typeof Object(client).promise === "function";
 }
 
-/** The rows of a result of `mysql2` by column name, also with its option `rowsAsArray`. */
+/** Returns a result's rows keyed by column name, even if the client has `rowsAsArray` set. */
 export function mysqlRows([rows, fields]: readonly [unknown, unknown]): SqlRow[] {
   if (!Array.isArray(rows)) return [];
-  // A procedure gives several results, each with its own list of fields.
+  // A stored procedure returns several result sets, each with its own `fields`. Leave those as is.
   if (!Array.isArray(rows[0]) || !Array.isArray(fields) || Array.isArray(fields[0])) return rows;
   return rows.map((row) => Object.fromEntries(fields.map(({ name }, index) => [name, row[index]])));
 }
 
 /**
- * The client takes bytes as a `Buffer` only, which every platform has that it runs on, and sends each
- * number as a `DOUBLE`, which `LIMIT` refuses and which a large integer does not fit.
+ * Converts a value for `mysql2`. Integers become strings, because the client sends every number as
+ * a `DOUBLE`, which `LIMIT` rejects and which cannot hold a large integer. Bytes become a `Buffer`,
+ * the only form that the client accepts; every platform that runs `mysql2` has that class.
  */
-function written(value: SqlValue): unknown {
+function toMysqlValue(value: SqlValue): unknown {
   if (typeof value === "bigint" || Number.isSafeInteger(value)) return String(value);
   if (!isBytes(value)) return value;
   const { Buffer } = globalThis as unknown as {

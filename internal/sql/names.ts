@@ -1,5 +1,6 @@
 /**
- * Names of tables and columns: as a statement writes them, and as a client gives them back.
+ * Handles identifiers for the SQL stores: quotes table names in statements, and restores the column
+ * names that a client has changed in results.
  *
  * @module
  */
@@ -13,10 +14,9 @@ import {
 } from "./executor.ts";
 
 /**
- * The name that the catalogue of a database has for a table, a schema or an index. PostgreSQL folds a name
- * without quotes to lower case, so `Orders` means the table that `CREATE TABLE Orders` makes.
+ * Returns a table, schema or index name as the database's catalogue stores it. PostgreSQL folds
+ * unquoted names to lower case, so `Orders` must match the table from `CREATE TABLE Orders`.
  *
- * @param dialect The database's.
  * @param name A name that `checkTableName` accepts.
  */
 export function storedName(dialect: SqlDialect, name: string): string {
@@ -24,12 +24,10 @@ export function storedName(dialect: SqlDialect, name: string): string {
 }
 
 /**
- * Quotes a name for a statement, so that a reserved word such as `order` works. It names the same object as
- * the name without quotes.
+ * Quotes a name for use in a statement, so that a reserved word such as `order` works. The result
+ * refers to the same object as the unquoted name.
  *
- * @param dialect The database's.
  * @param name A name that `checkTableName` accepts.
- * @param schema Its schema, if it has one.
  */
 export function quotedName(dialect: SqlDialect, name: string, schema?: string): string {
   const quote = dialect === "mysql" ? "`" : '"';
@@ -38,13 +36,11 @@ export function quotedName(dialect: SqlDialect, name: string, schema?: string): 
 }
 
 /**
- * Runs a query of a store. The columns have their names in snake_case, also where the client turns them into
- * camelCase, PascalCase or kebab-case. The user's own queries keep the client's names.
+ * Runs a store's query and returns rows with snake_case keys, even if the client converts column
+ * names to camelCase, PascalCase or kebab-case. The user's own queries are not affected.
  *
- * @param runner The database or a transaction.
- * @param sql The statement. Its columns are in snake_case, without digits.
- * @param values The values, in order.
- * @throws {BabelQueueError} `invalid_option` when the client returns no list of rows.
+ * @param sql The statement. Its column names must be in snake_case, without digits.
+ * @throws {BabelQueueError} `invalid_option` if the client returns no list of rows.
  */
 export async function storeRows(
   runner: Pick<SqlRunner, "query">,
@@ -59,11 +55,11 @@ export async function storeRows(
         "statement, which only a rollback undoes",
     );
   }
-  const given = Object.keys(rows[0] ?? {});
-  const names = given.map(snakeCase);
-  if (names.every((name, index) => name === given[index])) return rows;
+  const clientNames = Object.keys(rows[0] ?? {});
+  const snakeNames = clientNames.map(snakeCase);
+  if (snakeNames.every((name, index) => name === clientNames[index])) return rows;
   return rows.map((row) =>
-    Object.fromEntries(names.map((name, index) => [name, row[given[index]!]]))
+    Object.fromEntries(snakeNames.map((name, index) => [name, row[clientNames[index]!]]))
   );
 }
 

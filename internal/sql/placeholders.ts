@@ -1,33 +1,30 @@
 /**
- * Placeholders: `?` as it is written here, `$1` as PostgreSQL wants it.
+ * Converts the `?` placeholders in this library's statements to PostgreSQL's `$1`, `$2`, …
  *
  * @module
  */
 
-/** The pieces between placeholders: quoted texts, comments, and everything else one by one. */
-const PARTS = /'(?:[^']|'')*'|"(?:[^"]|"")*"|--[^\n]*|\/\*[^]*?\*\/|\?/g;
+/** Matches a `?`. It also matches quoted text and comments, so that a `?` in those is skipped. */
+const TOKENS = /'(?:[^']|'')*'|"(?:[^"]|"")*"|--[^\n]*|\/\*[^]*?\*\/|\?/g;
 
-/** Most statements kept; a program has few, and one that makes them up must not fill the memory. */
-const MAX_KEPT = 500;
-const kept: Map<string, string> = new Map();
+/** Most programs have few statements, but one that generates them must not exhaust memory. */
+const MAX_CACHED_STATEMENTS = 500;
+const cache: Map<string, string> = new Map();
 
-/**
- * Numbers the placeholders of a statement.
- *
- * @param sql The statement, with `?` for each value.
- * @returns The same with `$1`, `$2`, …
- */
+/** Replaces the `?` placeholders of a statement with `$1`, `$2`, … The result is cached. */
 export function numbered(sql: string): string {
-  const known = kept.get(sql);
-  if (known !== undefined) return known;
-  const made = splitAtPlaceholders(sql).reduce((text, part, index) => `${text}$${index}${part}`);
-  if (kept.size >= MAX_KEPT) kept.clear();
-  kept.set(sql, made);
-  return made;
+  const cached = cache.get(sql);
+  if (cached !== undefined) return cached;
+  const result = splitAtPlaceholders(sql).reduce((text, part, index) => `${text}$${index}${part}`);
+  if (cache.size >= MAX_CACHED_STATEMENTS) cache.clear();
+  cache.set(sql, result);
+  return result;
 }
 
-/** Returns the texts before, between and after the placeholders of a statement. */
+/** Splits a statement at its placeholders. For n placeholders it returns n + 1 parts. */
 export function splitAtPlaceholders(sql: string): string[] {
-  const marks = [...sql.matchAll(PARTS)].filter(([part]) => part === "?").map(({ index }) => index);
-  return [-1, ...marks].map((mark, index) => sql.slice(mark + 1, marks[index]));
+  const offsets = [...sql.matchAll(TOKENS)].filter(([token]) => token === "?").map(({ index }) =>
+    index
+  );
+  return [-1, ...offsets].map((offset, index) => sql.slice(offset + 1, offsets[index]));
 }

@@ -1,5 +1,7 @@
 /**
- * Executors over the clients of PostgreSQL: `postgres`, `Bun.sql` and `pg`.
+ * Adapts the PostgreSQL clients to the `SqlExecutor` interface that the SQL stores use.
+ * `postgresExecutor` serves the `postgres` package (postgres.js) and `Bun.sql`, which share an API.
+ * `pgExecutor` serves the `pg` package (node-postgres).
  *
  * @module
  */
@@ -21,7 +23,7 @@ import { isPostgres4, mayHavePooler, unpipelined, warnOfShortPipeline } from "./
 import { inPostgresTransaction } from "./postgres_transaction.ts";
 import { TransactionScope } from "./transaction_scope.ts";
 
-const POSTGRES: ClientKind = { methods: ["unsafe"], signs: ["file"] };
+const POSTGRES_CLIENT: ClientKind = { methods: ["unsafe"], signs: ["file"] };
 const PG_POOL: ClientKind = { methods: ["query", "connect"], signs: ["_pulseQueue"] };
 
 /** The rows that `postgres` returns, with the number of affected rows. */
@@ -30,7 +32,7 @@ export interface PostgresRows extends ArrayLike<unknown> {
   readonly count: number | null;
 }
 
-/** The part of `postgres` that runs a statement; structural, so that no version of it is a dependency. */
+/** The part of `postgres` that runs a statement. Structural, to avoid a dependency. */
 export interface PostgresConnection {
   /** Runs a statement. */
   unsafe(sql: string, values?: never[], options?: { prepare: boolean }): PromiseLike<PostgresRows>;
@@ -42,17 +44,17 @@ export interface PostgresClient extends PostgresConnection {
   begin(work: (tx: PostgresConnection) => Promise<unknown>): Promise<unknown>;
 }
 
-/** The transaction that `begin` of a client gives to its callback, the last argument of each overload. */
+/** The type of the transaction that a client's `begin` passes to its callback (last argument). */
 export type PostgresTransaction<Client> = Client extends { begin(...args: infer Args): unknown }
   ? Args extends [...unknown[], (tx: infer Tx) => unknown] ? Tx : PostgresConnection
   : PostgresConnection;
 
 /**
- * Creates an executor from a client of the package `postgres`, or of `Bun.sql` on PostgreSQL.
+ * Creates an executor from a `postgres` client, or from `Bun.sql` connected to PostgreSQL.
  *
  * @param client The result of `postgres(url)` or `new Bun.SQL(url)`.
- * @returns The executor. Its transactions expose the client's own as `client`.
- * @throws {BabelQueueError} `invalid_option` for something else.
+ * @returns The executor. Its transactions expose the client's own transaction as `client`.
+ * @throws {BabelQueueError} `invalid_option` if `client` is not such a client.
  *
  * @example A store over `postgres`
  * ```ts ignore
@@ -73,7 +75,7 @@ export function postgresExecutor<Client extends PostgresClient>(
   if (adapter !== "postgres") {
     refuseClient("client of PostgreSQL", `this Bun.SQL is for ${adapter}`);
   }
-  return builtIn(() => isPlainClient(client, POSTGRES), {
+  return builtIn(() => isPlainClient(client, POSTGRES_CLIENT), {
     ...postgresRunner(client),
     transaction(work, { signal, idleTimeoutMs } = {}) {
       const scope = new TransactionScope(signal);
@@ -83,20 +85,25 @@ export function postgresExecutor<Client extends PostgresClient>(
           hasUnsafeBegin(client) ? beginOnHeld(client, callback) : client.begin(callback),
         (tx) =>
           scope.run(postgresRunner(tx), tx as PostgresTransaction<Client>, async (scoped) => {
-            // Where it can, it travels with the first statement of the work, which fails too if this one does.
-            const limited = idleTimeoutMs &&
-              scoped.execute(idleLimit(idleTimeoutMs)).catch(() => {});
-            if (mayHavePooler(client)) await limited;
+            // Unless a pooler is likely, pipeline this with the work's first statement. Its error
+            // can be ignored, because that statement then fails too.
+            const settingTimeout = idleTimeoutMs &&
+              scoped.execute(idleTimeoutSql(idleTimeoutMs)).catch(() => {});
+            if (mayHavePooler(client)) await settingTimeout;
             return await work(scoped);
           }),
         Boolean(idleTimeoutMs),
-      ).catch(passingOn((error) => leaveIfReadOnly(client, error)));
+      ).catch(passingOn((error) => reconnectIfReadOnly(client, error)));
     },
   });
 }
 
-/** Only version 4 can renew its connections: its `close` lets each one finish its work, and the pool stays usable. */
-function leaveIfReadOnly(client: object, error: unknown): void {
+/**
+ * Handles a write that was refused because a failover left the pool on a read-only server. Only
+ * `postgres` 4 can reconnect: its `close` lets each connection finish its work, and the pool stays
+ * usable. With other clients, this only logs a warning.
+ */
+function reconnectIfReadOnly(client: object, error: unknown): void {
   if (!isPostgres4(client)) return warnIfReadOnly(client, error);
   renewIfReadOnly(client, error, () => {
     (client as { close(): Promise<unknown> }).close().catch(() => {});
@@ -105,25 +112,27 @@ function leaveIfReadOnly(client: object, error: unknown): void {
 }
 
 /**
- * Creates a runner from a transaction of the package `postgres` that your own code has begun.
+ * Creates a runner from a `postgres` transaction that you have begun.
  *
  * @param tx The transaction that `sql.begin` passes to its callback, or a client.
  * @returns The runner.
  */
 export function postgresRunner(tx: PostgresConnection): SqlRunner {
   warnOfShortPipeline(tx);
-  const failed = passingOn((error) => {
-    if ("begin" in tx && !("savepoint" in tx)) leaveIfReadOnly(tx, error);
+  const handleFailure = passingOn((error) => {
+    // Only for a whole client. A transaction has `savepoint`, and cannot reconnect.
+    if ("begin" in tx && !("savepoint" in tx)) reconnectIfReadOnly(tx, error);
   });
-  // Preparing saves a round trip and a plan (bench/outbox/outbox.bench.ts). `prepare: false` of the client wins.
+  // Preparing saves a round trip and a query plan (bench/outbox/outbox.bench.ts). If the client has
+  // `prepare: false`, that setting takes precedence.
   const run = (sql: string, values: readonly unknown[]): Promise<PostgresRows> =>
     unpipelined(
       tx,
-      async (on) =>
-        checkHasRun(
-          await on.unsafe(numbered(sql), values as never[], { prepare: values.length > 0 }),
+      async (connection) =>
+        checkExecuted(
+          await connection.unsafe(numbered(sql), values as never[], { prepare: values.length > 0 }),
         ),
-    ).catch(failed);
+    ).catch(handleFailure);
   return {
     dialect: "postgres",
     query: async (sql, values = []) => Array.from(await run(sql, values)) as SqlRow[],
@@ -131,8 +140,11 @@ export function postgresRunner(tx: PostgresConnection): SqlRunner {
   };
 }
 
-/** The `unsafe` of Neon's HTTP client runs nothing: it returns `{ sql }`, which would count as a result without rows. */
-function checkHasRun(result: PostgresRows): PostgresRows {
+/**
+ * Throws if the statement did not run. In Neon's HTTP client, `unsafe` only returns the fragment
+ * `{ sql }`, which would otherwise pass for a result with no rows.
+ */
+function checkExecuted(result: PostgresRows): PostgresRows {
   const isFragment = typeof Object(result).sql === "string" && result.length === undefined &&
     Object.keys(result).length === 1;
   if (!isFragment) return result;
@@ -143,7 +155,7 @@ function checkHasRun(result: PostgresRows): PostgresRows {
   );
 }
 
-/** The part of a client of `pg` that runs a statement; structural, so that no version of it is a dependency. */
+/** The part of a `pg` client that runs a statement. Structural, to avoid a dependency. */
 export interface PgConnection {
   /** Runs a statement. */
   query(
@@ -156,11 +168,11 @@ export interface PgConnection {
   }>;
 }
 
-/** A connection from a pool of `pg`. */
+/** A connection from a `pg` pool. */
 export interface PgPooled extends PgConnection {
-  /** Returns the connection to the pool; `true` closes it. */
+  /** Returns the connection to the pool, or closes it if `destroy` is true. */
   release(destroy?: boolean): void;
-  /** Listens for a connection that is lost between two statements. */
+  /** Listens for the loss of the connection between statements. */
   on(event: "error", listener: () => void): unknown;
   /** Removes that listener. */
   removeListener(event: "error", listener: () => void): unknown;
@@ -175,11 +187,11 @@ export interface PgPool<Connection extends PgPooled = PgPooled> extends PgConnec
 }
 
 /**
- * Creates an executor from a pool of the package `pg`.
+ * Creates an executor from a `pg` pool.
  *
  * @param pool The result of `new pg.Pool()`. A single client cannot serve several transactions.
  * @returns The executor. Its transactions expose the pool's connection as `client`.
- * @throws {BabelQueueError} `invalid_option` for something else.
+ * @throws {BabelQueueError} `invalid_option` if `pool` is not a `pg` pool.
  *
  * @example A store over `pg`
  * ```ts ignore
@@ -193,20 +205,21 @@ export interface PgPool<Connection extends PgPooled = PgPooled> extends PgConnec
 export function pgExecutor<Connection extends PgPooled>(
   pool: PgPool<Connection>,
 ): SqlExecutor<Connection> {
-  const pooled = typeof pool?.connect === "function" && typeof pool.totalCount === "number";
-  if (!pooled) refuseClient("pool of 'pg'", "pass the result of new pg.Pool()");
+  const isPool = typeof pool?.connect === "function" && typeof pool.totalCount === "number";
+  if (!isPool) refuseClient("pool of 'pg'", "pass the result of new pg.Pool()");
   const isPlain = (): boolean => isPlainClient(pool, PG_POOL) && !routesOnAcquire(pool);
   return builtIn(isPlain, {
     ...pgRunner(pool),
     async transaction(work, { signal, idleTimeoutMs } = {}) {
       const client = await pool.connect();
       const scope = new TransactionScope(signal);
-      // The pool listens to the connections that it has not lent; an error without a listener ends the process.
-      const lost = (error?: unknown): void => scope.lose(error);
-      client.on("error", lost);
-      let broken = false;
+      // The pool handles errors only on idle connections, and an `error` event without a listener
+      // crashes the process.
+      const onConnectionLost = (error?: unknown): void => scope.lose(error);
+      client.on("error", onConnectionLost);
+      let mustClose = false;
       try {
-        await client.query(idleTimeoutMs ? `BEGIN; ${idleLimit(idleTimeoutMs)}` : "BEGIN", []);
+        await client.query(idleTimeoutMs ? `BEGIN; ${idleTimeoutSql(idleTimeoutMs)}` : "BEGIN", []);
         const result = await scope.run(pgRunner(client), scope.view(client), work);
         const { command } = await client.query("COMMIT", []);
         if (command === "ROLLBACK") {
@@ -214,34 +227,38 @@ export function pgExecutor<Connection extends PgPooled>(
         }
         return result;
       } catch (error) {
-        broken = !await scope.rollBack(error, () => client.query("ROLLBACK", []));
-        if (broken && !scope.lost) cancelStatement(pool, client);
-        broken ||= mustDrop(pool, error, () => closeIdle(pool));
+        mustClose = !await scope.rollBack(error, () => client.query("ROLLBACK", []));
+        if (mustClose && !scope.lost) cancelStatement(pool, client);
+        mustClose ||= mustDrop(pool, error, () => closeIdleConnections(pool));
         throw error;
       } finally {
-        client.release(broken);
-        // One that is closed may still say that it was lost.
-        if (!broken) client.removeListener("error", lost);
+        client.release(mustClose);
+        // A connection that is being closed may still emit `error`, so it keeps the listener.
+        if (!mustClose) client.removeListener("error", onConnectionLost);
       }
     },
   });
 }
 
-/** A pool of `pg` emits `error` when the server closes an idle connection. Other clients are left as they are. */
+/**
+ * Keeps the `error` events of a `pg` pool from crashing the process. The pool emits one when the
+ * server closes an idle connection. Does nothing for other clients, or if already applied.
+ */
 export function guardPgPool(client: unknown): void {
   const pool = Object(client);
   if (typeof pool.totalCount !== "number") return;
   surviveErrors(pool);
   if (pool.listeners?.("connect").includes(surviveErrors) !== false) return;
-  // A busy pool lends a connection while it still reads the server's last answer. If the server's shutdown notice
-  // follows in the same packet, the connection emits `error` before the caller of `connect()` can listen.
-  // A listener of `acquire` would count as routing, and end batching.
+  // A busy pool hands out a connection while it is still reading the server's last response. If a
+  // shutdown notice follows in the same packet, the connection emits `error` before the caller of
+  // `connect()` can listen. Avoid the `acquire` event here: `routesOnAcquire` would take the
+  // listener for one that routes statements, which turns batching off.
   pool.on?.("connect", surviveErrors);
   pool.on?.("release", (_error: unknown, connection: unknown) => surviveErrors(connection));
 }
 
-/** Returns the number of connections that are in use. */
-function closeIdle(pool: PgPool): number {
+/** Closes the pool's idle connections, and returns how many are in use (at least 1). */
+function closeIdleConnections(pool: PgPool): number {
   const { idleCount = 0, totalCount } = pool as PgPool & { readonly idleCount?: number };
   for (let count = 0; count < idleCount; count++) {
     pool.connect().then((client) => {
@@ -252,22 +269,24 @@ function closeIdle(pool: PgPool): number {
   return Math.max(1, totalCount - idleCount);
 }
 
-function idleLimit(ms: number): string {
+function idleTimeoutSql(ms: number): string {
   return `SET LOCAL idle_in_transaction_session_timeout = ${Math.min(Math.ceil(ms), 2 ** 31 - 1)}`;
 }
 
-/** The server notices a closed connection only at the end of its statement, and keeps the locks until then. */
+/**
+ * Cancels the statement that is running on `client`. Closing the connection is not enough: the
+ * server notices that only when the statement finishes, and holds its locks until then.
+ */
 function cancelStatement(pool: PgConnection, client: PgPooled): void {
-  const cancel = "SELECT pg_cancel_backend(pid) FROM pg_stat_activity " +
+  const cancelSql = "SELECT pg_cancel_backend(pid) FROM pg_stat_activity " +
     "WHERE pid = $1 AND usename = session_user AND datname = current_database()";
-  pool.query(cancel, [(client as { processID?: unknown }).processID ?? null]).catch(() => {});
+  pool.query(cancelSql, [(client as { processID?: unknown }).processID ?? null]).catch(() => {});
 }
 
 /**
- * Creates a runner from a connection of the package `pg` on which your own code has begun a
- * transaction.
+ * Creates a runner from a `pg` connection on which you have begun a transaction.
  *
- * @param client A client, or a connection of a pool.
+ * @param client A `pg.Client`, or a connection from a pool.
  * @returns The runner.
  */
 export function pgRunner(client: PgConnection): SqlRunner {
@@ -279,8 +298,10 @@ export function pgRunner(client: PgConnection): SqlRunner {
     try {
       return await client.query(numbered(sql), [...values]);
     } catch (error) {
-      // The pool itself closes the connection of a failed statement.
-      if ("totalCount" in client) renewIfReadOnly(client, error, () => closeIdle(client as PgPool));
+      // The pool has already dropped the connection that failed, which leaves the idle ones.
+      if ("totalCount" in client) {
+        renewIfReadOnly(client, error, () => closeIdleConnections(client as PgPool));
+      }
       throw error;
     }
   };

@@ -1,5 +1,7 @@
 /**
- * `begin` of `postgres` 3, on a connection that has left the pool first. The transaction has the same members.
+ * Replaces `begin` for `postgres` 3, whose own version can leave a transaction open on a connection
+ * that is still in the pool (see `postgres3_connection.ts`). This version takes the connection out
+ * of the pool first. Its transaction object has the same members as the client's.
  *
  * @module
  */
@@ -12,20 +14,21 @@ import { isPostgres3 } from "./postgres_pooler.ts";
 type Work = (tx: never) => unknown;
 
 /**
- * True for a client of version 3 whose `begin` has the hook that this file relies on. A wrapper of `begin` must be
- * called, because it may set a tenant's role or schema.
+ * Returns true for a version 3 client whose `begin` has the `onexecute` hook that this file relies
+ * on. A wrapped `begin` must not be bypassed, because it may set a tenant's role or schema.
  */
 export function hasUnsafeBegin(client: object): boolean {
   const { begin, unsafe } = Object(client);
   if (!isPostgres3(client) || !String(begin).includes("onexecute")) return false;
   const query = unsafe.call(client, ";");
   if (typeof query.handler === "function") return true;
-  // A wrapper of `unsafe` has sent the query, and would send those of the transaction to the pool too.
+  // `unsafe` is wrapped and has already sent the query to the pool. It would do the same with the
+  // transaction's queries.
   Promise.resolve(query).catch(() => {});
   return false;
 }
 
-/** Runs work in a transaction. It rejects at once when the connection is lost. */
+/** Runs `work` in a transaction. Rejects immediately if the connection is lost. */
 export async function beginOnHeld(client: object, work: Work): Promise<void> {
   const connection = await HeldConnection.from(client as Pool);
   await Promise.race([new Transaction(client as Pool, connection).run(work), connection.closed]);
@@ -34,8 +37,8 @@ export async function beginOnHeld(client: object, work: Work): Promise<void> {
 class Transaction {
   readonly #pool: Pool;
   readonly #connection: HeldConnection;
-  #savepoints = 0;
-  #end = "commit";
+  #savepointCount = 0;
+  #commitSql = "commit";
 
   constructor(pool: Pool, connection: HeldConnection) {
     this.#pool = pool;
@@ -43,73 +46,78 @@ class Transaction {
   }
 
   async run(work: Work): Promise<void> {
-    await this.#scope("begin", "rollback", work);
-    await this.#control(this.#end);
+    await this.#runBlock("begin", "rollback", work);
+    await this.#sendControlStatement(this.#commitSql);
   }
 
-  /** As in the client, a failed statement fails its scope even if the work has caught the error. */
-  async #scope(start: string, undo: string, work: Work): Promise<unknown> {
-    let failure: unknown;
-    const tx = this.#clientOf((query) => {
-      query.catch((error) => failure ??= error);
+  /**
+   * Runs `work` in a transaction or a savepoint. As in the client's `begin`, a failed statement
+   * rolls it back even if `work` caught the error.
+   */
+  async #runBlock(startSql: string, rollbackSql: string, work: Work): Promise<unknown> {
+    let firstFailure: unknown;
+    const tx = this.#createTx((query) => {
+      query.catch((error) => firstFailure ??= error);
       this.#connection.send(query);
     });
-    await this.#control(start);
+    await this.#sendControlStatement(startSql);
     try {
       const result = await work(tx as never);
-      if (failure !== undefined) throw failure;
+      if (firstFailure !== undefined) throw firstFailure;
       return result;
     } catch (error) {
-      await this.#control(undo);
-      throw codeOf(error) === IN_FAILED_TRANSACTION ? failure ?? error : error;
+      await this.#sendControlStatement(rollbackSql);
+      throw codeOf(error) === IN_FAILED_TRANSACTION ? firstFailure ?? error : error;
     }
   }
 
+  /** Implements `tx.savepoint`, which takes `(work)`, `(name, work)` or a tagged template. */
   #savepoint(...args: unknown[]): Promise<unknown> {
     const isTemplate = Array.isArray(args[0]);
     const work = isTemplate ? (tx: Pool) => tx(...args) : args.at(-1) as Work;
     const label = typeof args[0] === "string" ? `_${args[0].replaceAll('"', '""')}` : "";
-    const name = `"s${this.#savepoints++}${label}"`;
-    return this.#scope(`savepoint ${name}`, `rollback to ${name}`, work);
+    const name = `"s${this.#savepointCount++}${label}"`;
+    return this.#runBlock(`savepoint ${name}`, `rollback to ${name}`, work);
   }
 
-  #control(sql: string): Query {
-    return sentBy(this.#pool.unsafe(sql), (query) => this.#connection.send(query));
+  #sendControlStatement(sql: string): Query {
+    return redirect(this.#pool.unsafe(sql), (query) => this.#connection.send(query));
   }
 
-  #clientOf(send: (query: Query) => void): object {
+  /** Builds the `tx` object that the work receives. All of its queries go through `send`. */
+  #createTx(send: (query: Query) => void): object {
     const pool = this.#pool;
     const { types, typed, notify, array, json } = Object(pool);
-    return Object.assign((...args: unknown[]) => sentBy(pool(...args), send), {
+    return Object.assign((...args: unknown[]) => redirect(pool(...args), send), {
       types,
       typed,
       notify,
       array,
       json,
-      unsafe: (...args: unknown[]) => sentBy(pool.unsafe(...args), send),
+      unsafe: (...args: unknown[]) => redirect(pool.unsafe(...args), send),
       file: (...args: unknown[]) =>
-        sentBy(pool.file(...args), (query) =>
-          void readInto(query, args[0]).then(
+        redirect(pool.file(...args), (query) =>
+          void loadSqlFile(query, args[0]).then(
             () => send(query),
             (error) => query.reject(error),
           )),
       savepoint: (...args: unknown[]) => this.#savepoint(...args),
       prepare: (name: string): void => {
-        this.#end = `prepare transaction '${name.replaceAll("'", "''")}'`;
+        this.#commitSql = `prepare transaction '${name.replaceAll("'", "''")}'`;
       },
     });
   }
 }
 
-/** Leads a query away from the pool. Identifiers and other helpers stay as they are. */
-function sentBy<Made>(made: Made, send: (query: Query) => void): Made {
-  const query = made as Partial<Query>;
-  // The query reads the option `debug` from its handler.
+/** Makes a lazy query use `send` instead of the pool. Helpers such as identifiers pass through. */
+function redirect<Value>(value: Value, send: (query: Query) => void): Value {
+  const query = value as Partial<Query>;
+  // Copy the old handler's properties, because the query reads the `debug` option from there.
   if (query.handler !== undefined) query.handler = Object.assign(send, query.handler);
-  return made;
+  return value;
 }
 
-async function readInto(query: Query, path: unknown): Promise<void> {
-  const files = Object(globalThis).process.getBuiltinModule("node:fs/promises");
-  query.strings = [await files.readFile(path, "utf8")];
+async function loadSqlFile(query: Query, path: unknown): Promise<void> {
+  const fs = Object(globalThis).process.getBuiltinModule("node:fs/promises");
+  query.strings = [await fs.readFile(path, "utf8")];
 }

@@ -1,12 +1,13 @@
 /**
- * Takes a connection out of the pool of `postgres` 3, before a BEGIN is sent on it.
+ * Takes a connection out of a `postgres` 3 pool before `postgres3_begin.ts` sends a BEGIN on it.
  *
- * The client's `begin` takes its connection in the hook `onexecute` of the BEGIN, and skips that hook when the pipeline
- * is full. The connection then stays in the pool inside a transaction that nobody commits. Here an empty statement
- * carries the hook, so a miss does no harm.
+ * The client's `begin` reserves its connection in the BEGIN's `onexecute` hook, but the client
+ * skips that hook when the connection's pipeline is full. The connection then stays in the pool,
+ * inside a transaction that nobody commits. Here the hook is on an empty statement instead, which
+ * can safely be repeated until the hook runs.
  *
- * The client's `reserve` would not do. It never resolves with `fetch_types: false` or when a connection closes while
- * it waits, and it does not tell when the connection is lost.
+ * The client's `reserve` is no alternative. It never resolves with `fetch_types: false` or if a
+ * connection closes while it waits, and it does not report the loss of the connection.
  *
  * @module
  */
@@ -14,7 +15,7 @@
 import { BabelQueueError } from "../../core/errors.ts";
 import { endsConnection } from "./postgres_transaction.ts";
 
-/** A query of the client. It is lazy: `handler` sends it when it is awaited. */
+/** A `postgres` query. It is lazy: awaiting it calls `handler`, which sends it. */
 export interface Query extends Promise<unknown> {
   handler: (query: Query) => void;
   strings: readonly string[];
@@ -32,24 +33,30 @@ export interface Pool {
 }
 
 interface Connection {
-  /** Returns true if a further query may follow at once. */
+  /** Sends a query. Returns a truthy value if the pipeline has room for another. */
   execute(query: Query): unknown;
-  /** Called when all queries are answered. Outside a transaction the pool clears it instead, unless it has `release`. */
+  /**
+   * Called when all queries have been answered. If no transaction is open then, the client clears
+   * this callback and pools the connection instead, unless the callback has a `release` property.
+   */
   reserved: (() => void) | null;
   onclose: ((error: unknown) => void) | null;
 }
 
-/** A connection for one transaction. The pool takes it back when the server reports the end of that transaction. */
+/**
+ * A connection reserved for one transaction. There is no release method: the pool takes the
+ * connection back when the server reports that the transaction is over.
+ */
 export class HeldConnection {
   readonly #closed: PromiseWithResolvers<never> = Promise.withResolvers();
   readonly #idle: PromiseWithResolvers<void> = Promise.withResolvers();
   readonly #connection: Connection;
-  readonly #toPool: (query: Query) => void;
-  readonly #waiting: Query[] = [];
-  #isFull = false;
-  #lostBy: unknown;
+  readonly #sendToPool: (query: Query) => void;
+  readonly #queued: Query[] = [];
+  #isPipelineFull = false;
+  #closeError: unknown;
 
-  /** Waits for an idle connection. The first query on it must be the BEGIN. */
+  /** Reserves a connection and waits until it is idle. Its first query must then be the BEGIN. */
   static async from(pool: Pool): Promise<HeldConnection> {
     if (!(pool.options.max_pipeline > 0)) {
       throw new BabelQueueError(
@@ -59,34 +66,35 @@ export class HeldConnection {
     }
     let held: HeldConnection | undefined;
     while (held === undefined) {
-      const empty = pool.unsafe(";");
-      empty.options.onexecute = (connection) => {
-        held = new HeldConnection(connection, empty.handler);
+      const emptyQuery = pool.unsafe(";");
+      emptyQuery.options.onexecute = (connection) => {
+        held = new HeldConnection(connection, emptyQuery.handler);
       };
-      await empty.catch((error) => {
+      await emptyQuery.catch((error) => {
         if (held === undefined || endsConnection(error)) throw error;
       });
     }
-    // After a change of the schema, the client repeats an earlier prepared query behind the empty statement. Until
-    // that is answered too, `send` would pass the BEGIN to the pool.
+    // After a schema change, the client may retry an earlier prepared query after the empty
+    // statement. Until that retry is answered too, `send` would pass the BEGIN to the pool.
     await Promise.race([held.#idle.promise, held.closed]);
     return held;
   }
 
-  private constructor(connection: Connection, toPool: (query: Query) => void) {
+  private constructor(connection: Connection, sendToPool: (query: Query) => void) {
     this.#connection = connection;
-    this.#toPool = toPool;
+    this.#sendToPool = sendToPool;
     this.closed.catch(() => {});
-    // The empty statement is answered outside a transaction, and the connection must stay here then.
-    const keep = (): void => {
-      connection.reserved = this.#sendWaiting;
+    // The empty statement finishes outside a transaction, so `release` is needed to keep the
+    // connection out of the pool. `#sendQueued` has no such flag, so the COMMIT returns it.
+    const onFirstIdle = (): void => {
+      connection.reserved = this.#sendQueued;
       this.#idle.resolve();
     };
-    connection.reserved = Object.assign(keep, { release: true });
+    connection.reserved = Object.assign(onFirstIdle, { release: true });
     connection.onclose = (error) => {
-      this.#lostBy = error;
+      this.#closeError = error;
       this.#closed.reject(error);
-      this.#sendWaiting();
+      this.#sendQueued();
     };
   }
 
@@ -98,15 +106,15 @@ export class HeldConnection {
   /** Sends a query as soon as the pipeline has room. */
   send(query: Query): void {
     if (query.cancelled) return;
-    if (this.#lostBy !== undefined) return query.reject(this.#lostBy);
-    // After a COMMIT of the user's own, the connection may belong to another transaction.
-    if (this.#connection.reserved !== this.#sendWaiting) return this.#toPool(query);
-    if (this.#isFull) this.#waiting.push(query);
-    else this.#isFull = !this.#connection.execute(query);
+    if (this.#closeError !== undefined) return query.reject(this.#closeError);
+    // If the user has sent their own COMMIT, the connection may now belong to another transaction.
+    if (this.#connection.reserved !== this.#sendQueued) return this.#sendToPool(query);
+    if (this.#isPipelineFull) this.#queued.push(query);
+    else this.#isPipelineFull = !this.#connection.execute(query);
   }
 
-  readonly #sendWaiting = (): void => {
-    this.#isFull = false;
-    while (!this.#isFull && this.#waiting.length > 0) this.send(this.#waiting.shift()!);
+  readonly #sendQueued = (): void => {
+    this.#isPipelineFull = false;
+    while (!this.#isPipelineFull && this.#queued.length > 0) this.send(this.#queued.shift()!);
   };
 }

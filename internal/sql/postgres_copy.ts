@@ -1,34 +1,36 @@
 /**
- * Follows the COPY streams of the package `postgres`, where a statement during a COPY fails the whole transaction.
+ * Tracks the COPY streams of a `postgres` transaction. Any other statement during a COPY fails the
+ * whole transaction, so the idempotency store checks `isCopying` before it sends a heartbeat.
  *
  * @module
  */
 
-/** The part of a Node stream that shows if its COPY is over. */
+/** The parts of a Node stream that show whether its COPY has finished. */
 interface CopyStream {
   readonly destroyed?: boolean;
   readonly writableFinished?: boolean;
-  /** `ended` is true once the last row has arrived. The public `readableEnded` waits until it is read. */
+  /** `ended` is true once the last row arrives. The public `readableEnded` waits for its reader. */
   readonly _readableState?: { readonly ended: boolean };
 }
 
 /** The COPY statements of one transaction. */
 export interface Copies {
-  /** The stream of each query; an empty object until the server has answered. */
+  /** The stream of each COPY query, or an empty placeholder until the server responds. */
   readonly streams: Map<object, CopyStream>;
-  /** True if the transaction has set its own idle limit. */
+  /** True if the transaction has set its own idle timeout. */
   readonly isLimited: boolean;
 }
 
-/** The copies of each transaction, by its `client`. */
+/** The COPY state of each transaction, keyed by the transaction's `client`. */
 export const copiesOf: WeakMap<object, Copies> = new WeakMap();
 
-/** Notes a query that is being sent, if it is a COPY. */
+/** Starts tracking a query that is about to be sent, if it is a COPY. */
 export function followCopy(
   { streams }: Copies,
   query: Promise<unknown> & { readonly streaming?: boolean },
 ): void {
   if (query.streaming) streams.set(query, {});
+  // The query is lazy, and its own `then` would send it.
   Promise.prototype.then.call(
     query,
     (result) =>
@@ -38,8 +40,9 @@ export function followCopy(
 }
 
 /**
- * Makes `readable()` of a query lift the idle limit first. The server is idle as soon as the rows are in the
- * socket's buffers, and no heartbeat can be sent until a slow reader has taken them.
+ * Patches a query's `readable()` to lift the transaction's idle timeout first. The server counts as
+ * idle once the rows are in the socket buffers, yet no heartbeat can be sent until a slow reader
+ * has consumed them.
  */
 export function liftLimitForReading(query: object, tx: object): void {
   const { readable } = query as { readable(): Promise<unknown> };
@@ -51,7 +54,7 @@ export function liftLimitForReading(query: object, tx: object): void {
   });
 }
 
-/** Returns true while the `client` of a transaction is in a COPY. */
+/** Returns true while a transaction's `client` is in a COPY. Also forgets finished streams. */
 export function isCopying(client: unknown): boolean {
   const streams = copiesOf.get(client as object)?.streams;
   if (streams === undefined) return false;

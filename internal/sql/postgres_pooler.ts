@@ -1,9 +1,10 @@
 /**
- * Keeps the statements of the package `postgres` from stalling behind PgBouncer in transaction mode.
+ * Keeps the `postgres` package from hanging behind a pooler such as PgBouncer in transaction mode.
  *
- * With `prepare: false`, version 4 describes a statement on a connection that still waits for an earlier answer.
- * PgBouncer 1.18 unlinks the server at that answer and drops the description ("got packet '1' from server when not
- * linked"), so the connection waits forever.
+ * With `prepare: false`, version 4 pipelines a statement's Describe message on a connection that is
+ * still waiting for an earlier response. On that response, PgBouncer 1.18 unlinks the server and
+ * drops the description ("got packet '1' from server when not linked"), so the connection waits
+ * forever. `unpipelined` avoids this by not sharing the connection.
  *
  * @module
  */
@@ -16,23 +17,23 @@ interface Pool<Connection> {
   reserve(): Promise<Connection & { release(): void }>;
 }
 
-const warned: WeakSet<object> = new WeakSet();
+const warnedClients: WeakSet<object> = new WeakSet();
 
-/** True for a client of version 4, which alone has `stats`. */
+/** Returns true for a `postgres` 4 client. Only that version has `stats`. */
 export function isPostgres4(client: object): boolean {
   return "stats" in client && "largeObject" in client;
 }
 
-/** True for a client of version 3, from 3.4 on. `Bun.sql` has no `largeObject`. */
+/** Returns true for a `postgres` 3 client, 3.4 or later. `Bun.sql` has no `largeObject`. */
 export function isPostgres3(client: object): boolean {
   return "largeObject" in client && "reserve" in client && !("stats" in client);
 }
 
-/** Warns once of a client whose own `begin` fails whenever the pool is busy. */
+/** Warns once per client about `max_pipeline: 1`, which breaks version 3's `begin` under load. */
 export function warnOfShortPipeline(client: object): void {
-  const length = (client as Pool<unknown>).options?.max_pipeline;
-  if (length !== 1 || isPostgres4(client) || warned.has(client)) return;
-  warned.add(client);
+  const maxPipeline = (client as Pool<unknown>).options?.max_pipeline;
+  if (maxPipeline !== 1 || isPostgres4(client) || warnedClients.has(client)) return;
+  warnedClients.add(client);
   console.warn(
     "BabelQueue: with 'max_pipeline: 1', your own transactions on 'postgres' 3 are at risk: sql.begin() can " +
       "leave one open in the pool, and later writes on that connection are lost. Remove the option; behind a " +
@@ -40,13 +41,13 @@ export function warnOfShortPipeline(client: object): void {
   );
 }
 
-/** Returns true for a client that prepares no statements, which is how one is set up for a pooler. */
+/** Returns true if the client has `prepare: false`, the usual setting behind a pooler. */
 export function mayHavePooler(client: object): boolean {
   return (client as Pool<unknown>).options?.prepare === false;
 }
 
 /**
- * Runs a statement. Where a pooler is likely, it is alone on its connection.
+ * Runs a statement, on a connection of its own if pipelining could hang as described above.
  *
  * @param client A client or a transaction.
  * @param run Runs the statement on the connection that it is given.
@@ -60,7 +61,8 @@ export async function unpipelined<Connection extends object, T>(
   if (!mayHavePooler(client) || options?.max_pipeline === 1 || !isPostgres4(client)) {
     return await run(client);
   }
-  // A client with one connection can be inside a transaction of the user, which a reservation would end.
+  // A single-connection client may be inside the user's transaction, which `reserve` would end.
+  // Run the statements one at a time instead.
   if (options?.max === 1) return await alone(client, () => run(client));
   const reserved = await pool.reserve();
   try {

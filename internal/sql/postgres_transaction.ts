@@ -1,7 +1,12 @@
 /**
- * A transaction of the package `postgres`. Its version 3 reconnects under an open transaction: later statements, and
- * the COMMIT or ROLLBACK of the client itself, then run in another session. This file keeps all of them back.
- * `Bun.sql` has the same interface.
+ * Guards a transaction of the `postgres` package, or of `Bun.sql`, which has the same API.
+ *
+ * If `postgres` 3 loses its connection during a transaction, it reconnects. Later statements, and
+ * the client's own COMMIT or ROLLBACK, would then run in another session. To prevent that:
+ *
+ * - The work receives a proxy of the transaction, which rejects queries once the scope has ended.
+ * - After a lost connection, the callback of `begin` never settles, so the client sends neither
+ *   COMMIT nor ROLLBACK.
  *
  * @module
  */
@@ -10,124 +15,136 @@ import { codeOf, orUndefined } from "../../core/thrown.ts";
 import { type Copies, copiesOf, followCopy, liftLimitForReading } from "./postgres_copy.ts";
 import type { TransactionScope } from "./transaction_scope.ts";
 
-/** A query of the client. It is lazy: `handler` sends it when it is awaited. One of `Bun.sql` has none. */
+/** A lazy query: awaiting it calls `handler`, which sends it. `Bun.sql` queries have no handler. */
 interface Query extends Promise<unknown> {
   handler?: (query: Query) => void;
   readonly active: boolean;
   reject(error: unknown): void;
   cancel(): unknown;
-  /** Only version 3 has it. Its `cancel` drops this promise, whose rejection would end the process. */
+  /**
+   * Version 3 only. Its `cancel` calls this and discards the promise, whose rejection would then
+   * crash the process.
+   */
   readonly canceller?: ((query: Query) => unknown) | null;
 }
 
 type Callable = (...args: unknown[]) => unknown;
 
-/** The codes with which a statement fails when its connection ends. */
-const LOST =
+const CONNECTION_LOST_CODE =
   /^((ERR_POSTGRES_)?CONNECTION_(CLOSED|DESTROYED|ENDED)|ECONN(RESET|ABORTED)|EPIPE|ETIMEDOUT)$/;
 
 /**
- * Runs work in a transaction of the client.
+ * Runs `work` in a guarded transaction.
  *
- * @param scope The scope of the transaction.
- * @param begin `begin` of the client.
- * @param work Gets the guarded transaction of the client, and runs in the scope.
- * @param isLimited True if the work sets an idle limit.
+ * @param scope Tracks whether the transaction is still open.
+ * @param begin The client's `begin`, or its replacement.
+ * @param work Receives the guarded transaction, and must run inside `scope.run`.
+ * @param setsIdleTimeout True if `work` sets an idle timeout for the transaction.
  */
 export async function inPostgresTransaction<Tx extends object, T>(
   scope: TransactionScope,
   begin: (callback: (tx: Tx) => Promise<void>) => Promise<unknown>,
   work: (tx: Tx) => Promise<T>,
-  isLimited: boolean,
+  setsIdleTimeout: boolean,
 ): Promise<T> {
-  const running = new Set<Query>();
-  let working: Promise<T> | undefined;
-  let failed = false;
+  const pendingQueries = new Set<Query>();
+  let workResult: Promise<T> | undefined;
+  let hasWorkFailed = false;
   try {
     await begin(async (tx) => {
       try {
-        await (working = work(guarded(tx, scope, running, { streams: new Map(), isLimited })));
+        await (workResult = work(
+          guardTransaction(tx, scope, pendingQueries, {
+            streams: new Map(),
+            isLimited: setsIdleTimeout,
+          }),
+        ));
       } catch (error) {
-        if (scope.lost) return await never();
-        failed = true;
-        // The ROLLBACK waits behind a statement that still runs.
-        for (const query of running) if (query.active) void cancel(query);
+        if (scope.lost) return await waitForever();
+        hasWorkFailed = true;
+        // Cancel the running statement, because the ROLLBACK would have to wait for it.
+        for (const query of pendingQueries) if (query.active) void cancel(query);
         throw error;
       }
     });
   } catch (error) {
-    // While the work runs, only the end of the connection makes `begin` reject.
-    if (scope.refusal === undefined || (!failed && endsConnection(error))) scope.lose(error);
-    await working?.catch(() => {});
+    // If the scope is still open, the work has not finished, and then only a lost connection makes
+    // `begin` reject. If the work succeeded, the connection may have been lost during the COMMIT.
+    if (scope.refusal === undefined || (!hasWorkFailed && endsConnection(error))) scope.lose(error);
+    await workResult?.catch(() => {});
     throw error;
   }
-  return await working!;
+  return await workResult!;
 }
 
-/** The same transaction, whose queries are refused after the end of the scope. */
-function guarded<Tx extends object>(
+/** Returns a proxy of `tx` that rejects queries once `scope` has ended. */
+function guardTransaction<Tx extends object>(
   tx: Tx,
   scope: TransactionScope,
-  running: Set<Query>,
+  pendingQueries: Set<Query>,
   copies: Copies,
 ): Tx {
   const track = (query: Query): void => {
-    running.add(query);
-    // The query's own `then` would send it, and it may be only a fragment of another.
+    pendingQueries.add(query);
+    // Bypass the query's own `then`, which would send it: it may be only a fragment of another.
     Promise.prototype.then.call(
       query,
       undefined,
       (error) => endsConnection(error) && scope.lose(error),
     )
-      .finally(() => running.delete(query));
+      .finally(() => pendingQueries.delete(query));
   };
-  const send = (handler: (query: Query) => void, _this: unknown, [query]: [Query]): void => {
+  const sendIfOpen = (handler: (query: Query) => void, _this: unknown, [query]: [Query]): void => {
     const { refusal } = scope;
     if (refusal !== undefined) return query.reject(refusal);
     track(query);
     followCopy(copies, query);
     handler(query);
   };
-  const watched = (made: unknown): unknown => {
-    const query = made as Query | undefined;
+  const guardQuery = (value: unknown): unknown => {
+    const query = value as Query | undefined;
     if (typeof query?.handler === "function") {
-      query.handler = new Proxy(query.handler, { apply: send });
+      query.handler = new Proxy(query.handler, { apply: sendIfOpen });
       if (copies.isLimited) liftLimitForReading(query, client);
-    } else if (made instanceof Promise) {
+    } else if (value instanceof Promise) {
+      // A `Bun.sql` query has no handler to intercept, so check when it is created.
       scope.check();
       track(query!);
     }
-    return made;
+    return value;
   };
-  /** After the end, the callback of a savepoint never ends, so the client sends no ROLLBACK TO. */
-  const savepoint = (open: Callable, args: unknown[]): Promise<unknown> =>
+  // Once the scope has ended, a savepoint's callback never settles, so that the client sends no
+  // ROLLBACK TO. The caller gets a rejection instead.
+  const runSavepoint = (openSavepoint: Callable, args: unknown[]): Promise<unknown> =>
     new Promise((resolve, reject) => {
       scope.check();
-      const inside = (work: Callable) => async (inner: object): Promise<unknown> => {
+      const guardCallback = (work: Callable) => async (innerTx: object): Promise<unknown> => {
         try {
-          const result = work(guarded(inner, scope, running, copies));
+          const result = work(guardTransaction(innerTx, scope, pendingQueries, copies));
           return await (Array.isArray(result) ? Promise.all(result) : result);
         } finally {
           if (scope.refusal !== undefined) {
             reject(scope.refusal);
-            await never();
+            await waitForever();
           }
         }
       };
-      const given = args.map((arg) => typeof arg === "function" ? inside(arg as Callable) : arg);
-      (open(...given) as Promise<unknown>).then(resolve, reject);
+      const guardedArgs = args.map((arg) =>
+        typeof arg === "function" ? guardCallback(arg as Callable) : arg
+      );
+      (openSavepoint(...guardedArgs) as Promise<unknown>).then(resolve, reject);
     });
   const client: Tx = new Proxy(tx, {
-    apply: (target, _this, args) => watched((target as Callable)(...args)),
+    apply: (target, _this, args) => guardQuery((target as Callable)(...args)),
     get(target, name): unknown {
       const member = Reflect.get(target, name) as Callable;
       if (typeof member !== "function") return member;
       switch (name) {
         case "unsafe":
         case "file":
-          return (...args: unknown[]) => watched(member.apply(target, args));
+          return (...args: unknown[]) => guardQuery(member.apply(target, args));
         case "savepoint":
-          return (...args: unknown[]) => savepoint(member, args);
+          return (...args: unknown[]) => runSavepoint(member, args);
         case "notify":
           return async (...args: unknown[]) => (scope.check(), await member(...args));
         default:
@@ -139,20 +156,20 @@ function guarded<Tx extends object>(
   return client;
 }
 
-/** True when a statement has failed because its connection ends. */
+/** Returns true if a statement's error means that its connection is lost. */
 export function endsConnection(error: unknown): boolean {
   const severity = orUndefined(() => (error as { severity?: unknown }).severity);
-  return severity === "FATAL" || LOST.test(String(codeOf(error)));
+  return severity === "FATAL" || CONNECTION_LOST_CODE.test(String(codeOf(error)));
 }
 
 async function cancel(query: Query): Promise<void> {
   try {
     await (query.canceller ? query.canceller(query) : query.cancel());
   } catch {
-    // The statement then runs to its end.
+    // If the cancellation fails, the statement simply runs to completion.
   }
 }
 
-function never(): Promise<never> {
+function waitForever(): Promise<never> {
   return new Promise(() => {});
 }

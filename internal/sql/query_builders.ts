@@ -1,5 +1,6 @@
 /**
- * Runners over the query builders Kysely and Drizzle. Their types are structural, so neither is a dependency.
+ * Adapts the query builders Kysely and Drizzle to `SqlRunner`, so that stores can write in their
+ * transactions. The types are structural, so neither package is a dependency.
  *
  * @module
  */
@@ -15,15 +16,15 @@ import { mysqlRows } from "./mysql.ts";
 import { splitAtPlaceholders } from "./placeholders.ts";
 import { guardPgPool } from "./postgres.ts";
 
-/** The template tag `sql` of a query builder. */
+/** A query builder's `sql` template tag. */
 export type SqlTag<Query> = (parts: TemplateStringsArray, ...values: SqlValue[]) => Query;
 
 /**
  * Creates a runner from a Kysely database or transaction.
  *
  * @param db The database or the transaction.
- * @param sql The tag `sql` of `kysely`.
- * @param dialect The database behind it; `postgres` by default.
+ * @param sql The `sql` tag exported by `kysely`.
+ * @param dialect The database's SQL dialect; `postgres` by default.
  * @returns The runner.
  *
  * @example Write to the outbox
@@ -46,9 +47,10 @@ export function kyselyRunner<Database>(
 ): SqlRunner {
   return {
     dialect,
-    query: async (text, values) => (await build(sql, text, values).execute(db)).rows as SqlRow[],
+    query: async (text, values) =>
+      (await buildQuery(sql, text, values).execute(db)).rows as SqlRow[],
     execute: async (text, values) =>
-      Number((await build(sql, text, values).execute(db)).numAffectedRows ?? 0),
+      Number((await buildQuery(sql, text, values).execute(db)).numAffectedRows ?? 0),
   };
 }
 
@@ -56,8 +58,8 @@ export function kyselyRunner<Database>(
  * Creates a runner from a Drizzle database or transaction, over `postgres`, `pg` or `mysql2`.
  *
  * @param db The database or the transaction.
- * @param sql The tag `sql` of `drizzle-orm`.
- * @param dialect The database behind it; `postgres` by default.
+ * @param sql The `sql` tag exported by `drizzle-orm`.
+ * @param dialect The database's SQL dialect; `postgres` by default.
  * @returns The runner.
  * @throws {BabelQueueError} `invalid_option` for a database without `execute`.
  *
@@ -86,19 +88,19 @@ export function drizzleRunner<Query>(
   return {
     dialect,
     query: async (text, values) => {
-      const result = await db.execute(build(sql, text, values));
+      const result = await db.execute(buildQuery(sql, text, values));
       if (dialect === "mysql") return mysqlRows(result as [unknown, unknown]);
       return (result as DriverResult).rows ?? Array.from(result as DriverResult);
     },
     execute: async (text, values) => {
-      const result = await db.execute(build(sql, text, values));
+      const result = await db.execute(buildQuery(sql, text, values));
       const counts = (dialect === "mysql" ? (result as unknown[])[0] : result) as DriverResult;
       return counts.rowCount ?? counts.count ?? counts.affectedRows ?? 0;
     },
   };
 }
 
-/** Drizzle returns the result of its driver unchanged. */
+/** The result fields of `postgres`, `pg` and `mysql2`. Drizzle passes results through unchanged. */
 interface DriverResult extends ArrayLike<SqlRow> {
   readonly rows?: readonly SqlRow[];
   readonly rowCount?: number | null;
@@ -106,7 +108,12 @@ interface DriverResult extends ArrayLike<SqlRow> {
   readonly affectedRows?: number;
 }
 
-function build<Query>(sql: SqlTag<Query>, text: string, values: readonly SqlValue[] = []): Query {
+/** Calls the `sql` tag as if `text` were a template literal with a value at each `?`. */
+function buildQuery<Query>(
+  sql: SqlTag<Query>,
+  text: string,
+  values: readonly SqlValue[] = [],
+): Query {
   const parts = splitAtPlaceholders(text);
   return sql(Object.assign([...parts], { raw: parts }), ...values);
 }

@@ -1,5 +1,5 @@
 /**
- * An executor over the databases of `node:sqlite` and `bun:sqlite`.
+ * Adapts `node:sqlite` and `bun:sqlite` to the `SqlExecutor` interface that the SQL stores use.
  *
  * @module
  */
@@ -19,9 +19,9 @@ import { alone } from "./alone.ts";
 import { inTransaction, whenUnlocked } from "./sqlite_busy.ts";
 import { TransactionScope } from "./transaction_scope.ts";
 
-const DATABASE: ClientKind = { methods: ["prepare"], signs: ["loadExtension"] };
+const SQLITE_DATABASE: ClientKind = { methods: ["prepare"], signs: ["loadExtension"] };
 
-/** The values for SQLite; it has no booleans. */
+/** A value that SQLite can bind. SQLite has no booleans. */
 export type SqliteValue = string | number | bigint | null | Uint8Array;
 
 /** A prepared statement. */
@@ -32,21 +32,21 @@ export interface SqliteStatement {
   run(...values: SqliteValue[]): { readonly changes: number | bigint };
 }
 
-/** The common part of `DatabaseSync` of `node:sqlite` and `Database` of `bun:sqlite`. */
+/** What `DatabaseSync` from `node:sqlite` and `Database` from `bun:sqlite` have in common. */
 export interface SqliteDatabase {
   /** Prepares a statement. */
   prepare(sql: string): SqliteStatement;
 }
 
 /**
- * Creates an executor from a database of `node:sqlite` or `bun:sqlite`. A database has one
- * connection: while a transaction is open, every other statement of the executors of this database
- * waits for its end, so work inside a transaction must use only that transaction.
+ * Creates an executor from a `node:sqlite` or `bun:sqlite` database. A database has one connection,
+ * so while a transaction is open, all other statements from its executors wait. Work inside a
+ * transaction must therefore use only that transaction.
  *
  * @param database The database. Set `PRAGMA busy_timeout` when several processes write to one
  *   file: the executor waits that long for the lock, without blocking the event loop.
  * @returns The executor. Its transactions expose the database as `client`.
- * @throws {BabelQueueError} `invalid_option` for something else.
+ * @throws {BabelQueueError} `invalid_option` if `database` is not such a database.
  *
  * @example A store in a file
  * ```ts ignore
@@ -66,23 +66,24 @@ export function sqliteExecutor<Database extends SqliteDatabase>(
       "pass a DatabaseSync or a Database",
     );
   }
-  const inside = sqliteRunner(database);
-  return builtIn(() => isPlainClient(database, DATABASE), {
+  const runner = sqliteRunner(database);
+  return builtIn(() => isPlainClient(database, SQLITE_DATABASE), {
     dialect: "sqlite",
-    query: (sql, values) => alone(database, () => inside.query(sql, values)),
-    execute: (sql, values) => alone(database, () => inside.execute(sql, values)),
+    query: (sql, values) => alone(database, () => runner.query(sql, values)),
+    execute: (sql, values) => alone(database, () => runner.execute(sql, values)),
     transaction: (work, { signal } = {}) =>
       alone(database, async () => {
-        // After some errors, such as a full disk, SQLite rolls back and commits each further statement by itself.
+        // After some errors, such as a full disk, SQLite rolls back on its own and would autocommit
+        // later statements.
         const scope = new TransactionScope(signal, () => !inTransaction(database));
-        // At once for writing: a transaction that first read could not become one that writes.
-        await inside.execute("BEGIN IMMEDIATE");
+        // Take the write lock now. A transaction that reads first may be unable to get it later.
+        await runner.execute("BEGIN IMMEDIATE");
         try {
-          const result = await scope.run(inside, scope.view(database), work);
+          const result = await scope.run(runner, scope.view(database), work);
           await whenUnlocked(database, () => database.prepare("COMMIT").run(), true);
           return result;
         } catch (error) {
-          await rollBackQuietly(() => inside.execute("ROLLBACK"));
+          await rollBackQuietly(() => runner.execute("ROLLBACK"));
           throw error;
         }
       }),
@@ -90,27 +91,28 @@ export function sqliteExecutor<Database extends SqliteDatabase>(
 }
 
 /**
- * Creates a runner from a database on which your own code has begun a transaction.
+ * Creates a runner from a database on which you have begun a transaction.
  *
  * @param database The database.
  * @returns The runner.
  */
 export function sqliteRunner(database: SqliteDatabase): SqlRunner {
-  const run = async <T>(sql: string, step: (statement: SqliteStatement) => T): Promise<T> => {
-    const now = (): T => step(database.prepare(sql));
-    // The wait changes this setting around each statement.
-    return /^\s*PRAGMA\s+busy_timeout/i.test(sql) ? now() : await whenUnlocked(database, now);
+  const run = async <T>(sql: string, execute: (statement: SqliteStatement) => T): Promise<T> => {
+    const runNow = (): T => execute(database.prepare(sql));
+    // `whenUnlocked` overrides `busy_timeout` around each statement, so that pragma must bypass it.
+    return /^\s*PRAGMA\s+busy_timeout/i.test(sql) ? runNow() : await whenUnlocked(database, runNow);
   };
   return {
     dialect: "sqlite",
-    query: (sql, values = []) => run(sql, (one) => one.all(...values.map(written)) as SqlRow[]),
+    query: (sql, values = []) =>
+      run(sql, (statement) => statement.all(...values.map(toSqliteValue)) as SqlRow[]),
     execute: (sql, values = []) =>
-      run(sql, (one) => Number(one.run(...values.map(written)).changes)),
+      run(sql, (statement) => Number(statement.run(...values.map(toSqliteValue)).changes)),
   };
 }
 
-function written(value: SqlValue): SqliteValue {
-  // Node binds bytes that have no memory as NULL.
+function toSqliteValue(value: SqlValue): SqliteValue {
+  // Node binds an empty array without backing memory as NULL, so pass an empty view of one byte.
   if (isBytes(value) && value.length === 0) return new Uint8Array(1).subarray(0, 0);
   return typeof value === "boolean" ? Number(value) : value;
 }

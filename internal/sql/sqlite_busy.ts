@@ -1,6 +1,7 @@
 /**
- * Waits for the lock of an SQLite file without blocking the event loop. SQLite itself sleeps in the calling thread,
- * so a transaction of the same process that holds the lock could not end before `busy_timeout` is over.
+ * Waits for the lock on an SQLite file without blocking the event loop. SQLite's own wait sleeps in
+ * the calling thread, so if this process held the lock on another connection, that transaction
+ * could not finish until `busy_timeout` expired.
  *
  * @module
  */
@@ -9,52 +10,53 @@ import { systemClock } from "../../core/clock.ts";
 import { messageOf, orUndefined } from "../../core/thrown.ts";
 import { refuseClient } from "./executor.ts";
 
-/** The used part of a database. */
+/** The part of a database that is used here. */
 interface Connection {
   prepare(sql: string): { all(): unknown[]; run(): unknown };
 }
 
-/** Maximum pause between two tries, in milliseconds. */
-const MAX_PAUSE_MS = 20;
+const MAX_RETRY_PAUSE_MS = 20;
 
 /**
- * Runs a statement, and tries again for the connection's `busy_timeout` while another connection has the lock.
- * The first try is synchronous.
+ * Runs a statement, retrying for up to the connection's `busy_timeout` while another connection
+ * holds the lock. The first attempt is synchronous.
  *
- * @param database The connection.
- * @param run Runs the statement.
- * @param commits True for a COMMIT, the one statement of a transaction that can be repeated later.
+ * @param isCommit True for a COMMIT, the only statement in a transaction that is safe to retry
+ *   after a pause.
  */
 export async function whenUnlocked<T>(
   database: Connection,
   run: () => T,
-  commits: boolean = false,
+  isCommit: boolean = false,
 ): Promise<T> {
-  const settings = database.prepare("PRAGMA busy_timeout")?.all?.();
-  if (!Array.isArray(settings)) {
+  const pragmaRows = database.prepare("PRAGMA busy_timeout")?.all?.();
+  if (!Array.isArray(pragmaRows)) {
     refuseClient("synchronous database of SQLite", "pass a DatabaseSync or a Database");
   }
-  const timeoutMs = Number(Object.values(settings[0] ?? {})[0]);
+  const timeoutMs = Number(Object.values(pragmaRows[0] ?? {})[0]);
   if (!(timeoutMs > 0)) return run();
-  const untilMs = systemClock.elapsed() + timeoutMs;
-  for (let pauseMs = 1;; pauseMs = Math.min(2 * pauseMs, MAX_PAUSE_MS)) {
+  const deadlineMs = systemClock.elapsed() + timeoutMs;
+  for (let pauseMs = 1;; pauseMs = Math.min(2 * pauseMs, MAX_RETRY_PAUSE_MS)) {
     try {
-      return withoutWaiting(database, timeoutMs, run);
+      return runWithoutBusyTimeout(database, timeoutMs, run);
     } catch (error) {
-      if (!isLocked(error) || systemClock.elapsed() >= untilMs) throw error;
+      if (!isLockError(error) || systemClock.elapsed() >= deadlineMs) throw error;
     }
-    // The caller's transaction may have ended after a pause.
-    if (!commits && inTransaction(database)) return withAdvice(run);
+    // The caller's transaction might end during a pause, so let SQLite do the waiting instead.
+    if (!isCommit && inTransaction(database)) return runWithLockAdvice(run);
     await systemClock.sleep(pauseMs);
   }
 }
 
-/** SQLite does not wait in a transaction that has read. The error stays the driver's own, as callers test its code. */
-function withAdvice<T>(run: () => T): T {
+/**
+ * Runs a statement, and adds advice to a lock error: SQLite does not wait in a transaction that has
+ * already read. The driver's own error is rethrown, because callers test its code.
+ */
+function runWithLockAdvice<T>(run: () => T): T {
   try {
     return run();
   } catch (error) {
-    if (error instanceof Error && isLocked(error)) {
+    if (error instanceof Error && isLockError(error)) {
       error.message +=
         "; another connection writes too, so start the transaction with BEGIN IMMEDIATE";
     }
@@ -62,11 +64,11 @@ function withAdvice<T>(run: () => T): T {
   }
 }
 
-function isLocked(error: unknown): boolean {
+function isLockError(error: unknown): boolean {
   return /database is locked/.test(messageOf(error));
 }
 
-function withoutWaiting<T>(database: Connection, timeoutMs: number, run: () => T): T {
+function runWithoutBusyTimeout<T>(database: Connection, timeoutMs: number, run: () => T): T {
   database.prepare("PRAGMA busy_timeout = 0").all();
   try {
     return run();
@@ -75,7 +77,10 @@ function withoutWaiting<T>(database: Connection, timeoutMs: number, run: () => T
   }
 }
 
-/** True when a transaction is open. Not every client has a property for it, but a BEGIN inside one fails. */
+/**
+ * Returns true if a transaction is open. Not every client exposes that, so this tries a BEGIN,
+ * which fails inside a transaction, and commits it if it succeeds.
+ */
 export function inTransaction(database: Connection): boolean {
   if (orUndefined(() => database.prepare("BEGIN").run()) === undefined) return true;
   database.prepare("COMMIT").run();

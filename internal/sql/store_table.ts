@@ -1,5 +1,6 @@
 /**
- * The table of a store whose rows expire: its name and its parts.
+ * Helpers for the SQL stores whose rows expire, such as the idempotency and rate limit stores. They
+ * validate a table's name, and find out what a migration still has to create.
  *
  * @module
  */
@@ -9,20 +10,20 @@ import { checkOptions } from "../util/option_checks.ts";
 import { checkTableName, type SqlExecutor, type SqlRunner } from "./executor.ts";
 import { quotedName, storedName, storeRows } from "./names.ts";
 
-/** A table, with checked names. */
+/** The validated name and schema of a table. */
 export interface TableName {
   readonly table: string;
   readonly schema: string | undefined;
 }
 
-/** Maximum index name that every database takes. */
-const MAX_NAME = 63;
+/** The longest index name that every supported database accepts. */
+const MAX_INDEX_NAME_LENGTH = 63;
 const INDEX_SUFFIX = "_expires_at_idx";
 
 /**
- * Checks the arguments of a store, and returns its table.
+ * Validates the arguments of a store's factory, and returns the table's name.
  *
- * @throws {BabelQueueError} `invalid_option` for something that is no executor, or a wrong option.
+ * @throws {BabelQueueError} `invalid_option` if the executor or an option is invalid.
  */
 export function tableOf(
   executor: SqlExecutor,
@@ -45,37 +46,43 @@ export function tableOf(
 
 /** The name of a table's index on `expires_at`. */
 export function expiryIndexOf({ table }: TableName): string {
-  return table.slice(0, MAX_NAME - INDEX_SUFFIX.length) + INDEX_SUFFIX;
+  return table.slice(0, MAX_INDEX_NAME_LENGTH - INDEX_SUFFIX.length) + INDEX_SUFFIX;
 }
 
-/** True when MySQL has the table. The server decides if the case of a name counts, so a read tells best. */
+/**
+ * Returns true if the table can be read in MySQL. This tries a SELECT, because the server's
+ * settings decide whether table names are case-sensitive.
+ */
 export function mysqlHas(db: SqlRunner, { table, schema }: TableName): Promise<boolean> {
-  const read = `SELECT 1 FROM ${quotedName("mysql", table, schema)} LIMIT 0`;
-  return db.query(read).then(() => true, () => false);
+  const probeSql = `SELECT 1 FROM ${quotedName("mysql", table, schema)} LIMIT 0`;
+  return db.query(probeSql).then(() => true, () => false);
 }
 
-/** The parts that exist, of `table`, `column` and `index`, in the schema in which CREATE would make them. */
+/**
+ * Returns which of `"table"`, `"column"` and `"index"` (the expiry index) exist in PostgreSQL. It
+ * searches only the schema in which CREATE would put them.
+ */
 export async function postgresParts(
   db: SqlRunner,
   name: TableName,
   column: string,
 ): Promise<ReadonlySet<unknown>> {
   const { table, schema } = name;
-  const stored = (name: string): string => `'${storedName("postgres", name)}'`;
-  const named = (name: string): string =>
-    `relname = ${stored(name)} AND relnamespace = (SELECT oid FROM pg_catalog.pg_namespace ` +
-    `WHERE nspname = ${schema === undefined ? "current_schema()" : stored(schema)})`;
+  const nameLiteral = (name: string): string => `'${storedName("postgres", name)}'`;
+  const hasName = (name: string): string =>
+    `relname = ${nameLiteral(name)} AND relnamespace = (SELECT oid FROM pg_catalog.pg_namespace ` +
+    `WHERE nspname = ${schema === undefined ? "current_schema()" : nameLiteral(schema)})`;
   const rows = await storeRows(
     db,
-    `SELECT 'table' AS part FROM pg_catalog.pg_class WHERE ${named(table)} ` +
-      `UNION ALL SELECT 'index' FROM pg_catalog.pg_class WHERE ${named(expiryIndexOf(name))} ` +
+    `SELECT 'table' AS part FROM pg_catalog.pg_class WHERE ${hasName(table)} ` +
+      `UNION ALL SELECT 'index' FROM pg_catalog.pg_class WHERE ${hasName(expiryIndexOf(name))} ` +
       "UNION ALL SELECT 'column' FROM pg_catalog.pg_class c JOIN pg_catalog.pg_attribute ON attrelid = c.oid " +
-      `WHERE ${named(table)} AND attname = ${stored(column)}`,
+      `WHERE ${hasName(table)} AND attname = ${nameLiteral(column)}`,
   );
   return new Set(rows.map((row) => row["part"]));
 }
 
-/** The error for a row that lacks a column of its query. */
+/** Returns the error for a row that is missing a column that the query selected. */
 export function unreadable(row: object): BabelQueueError {
   return new BabelQueueError(
     "invalid_option",

@@ -1,5 +1,6 @@
 /**
- * The life of one transaction, the same over every client: after its end no statement of it reaches the database.
+ * Tracks whether a transaction is still open, in the same way for every database client. Each
+ * executor creates one scope per transaction.
  *
  * @module
  */
@@ -8,56 +9,60 @@ import { BabelQueueError, ConnectionError } from "../../core/errors.ts";
 import { asError, messageOf } from "../../core/thrown.ts";
 import { rollBackQuietly, type SqlRunner, type SqlTransaction } from "./executor.ts";
 
-/** The methods that run a statement, of the connections of `pg`, `mysql2` and SQLite and of SQLite's statements. */
+/** The methods that run SQL, on `pg`, `mysql2` and SQLite connections and on SQLite statements. */
 const STATEMENT_METHODS: ReadonlySet<unknown> = new Set(
   ["query", "execute", "exec", "prepare", "run", "all", "get", "iterate", "values"],
 );
 
 /**
- * Refuses the statements of a transaction that has ended. They would be committed one by one, or become part of
- * the next transaction on that connection.
+ * Rejects statements once their transaction has ended. Such a statement would otherwise be
+ * autocommitted, or become part of the next transaction on the connection.
+ *
+ * The scope ends when the work settles, the signal aborts, the connection is lost, or the database
+ * rolls back on its own. The first cause is kept, and the scope never reopens.
  */
 export class TransactionScope {
   readonly #signal: AbortSignal | undefined;
-  readonly #rollsBack: ((error: unknown) => boolean) | undefined;
-  readonly #running: Set<Promise<unknown>> = new Set();
-  #ended: Error | true | undefined;
-  #lost = false;
+  readonly #wasRolledBack: ((error: unknown) => boolean) | undefined;
+  readonly #pendingStatements: Set<Promise<unknown>> = new Set();
+  /** `undefined` while open, `true` if the work has settled, or the error that ended the scope. */
+  #endReason: Error | true | undefined;
+  #isConnectionLost = false;
 
-  /** @param rollsBack Tells if the database has rolled the transaction back with this error of a statement. */
-  constructor(signal: AbortSignal | undefined, rollsBack?: (error: unknown) => boolean) {
+  /** @param wasRolledBack Given a statement's error, tests whether the database has rolled back. */
+  constructor(signal: AbortSignal | undefined, wasRolledBack?: (error: unknown) => boolean) {
     this.#signal = signal;
-    this.#rollsBack = rollsBack;
+    this.#wasRolledBack = wasRolledBack;
   }
 
-  /** True when the connection was lost. */
+  /** True if the connection has been lost. */
   get lost(): boolean {
-    return this.#lost;
+    return this.#isConnectionLost;
   }
 
-  /** The error for a statement that comes now; undefined while the transaction is open. */
+  /** The error to reject a new statement with, or `undefined` while the transaction is open. */
   get refusal(): Error | undefined {
-    if (this.#ended !== true) return this.#ended;
+    if (this.#endReason !== true) return this.#endReason;
     return new BabelQueueError("closed", "Cannot run a statement: its transaction has ended");
   }
 
   /** Ends the transaction because its connection was lost. */
   lose(cause: unknown): void {
-    this.#lost = true;
-    this.#ended ??= new ConnectionError(
+    this.#isConnectionLost = true;
+    this.#endReason ??= new ConnectionError(
       `Cannot continue a transaction: its connection was lost: ${messageOf(cause)}`,
       { cause },
     );
   }
 
-  /** Throws when the transaction has ended. */
+  /** Throws if the transaction has ended. */
   check(): void {
-    if (this.#ended !== undefined) throw this.refusal;
+    if (this.#endReason !== undefined) throw this.refusal;
   }
 
   /**
-   * Runs the work of the transaction. It resolves only if the transaction may be committed, and rejects at once
-   * when the signal is aborted.
+   * Runs the transaction's work, then ends the scope. Resolves only if the transaction may be
+   * committed. If the signal aborts, it rejects immediately, without waiting for the work.
    */
   async run<T, Client>(
     runner: SqlRunner,
@@ -66,54 +71,54 @@ export class TransactionScope {
   ): Promise<T> {
     const signal = this.#signal;
     const aborted = Promise.withResolvers<never>();
-    const abort = (): void => {
-      this.#ended ??= asError(signal?.reason);
+    const onAbort = (): void => {
+      this.#endReason ??= asError(signal?.reason);
       aborted.reject(signal?.reason);
     };
-    const lost = (): boolean => this.#lost;
+    const isConnectionLost = (): boolean => this.#isConnectionLost;
     const tx: SqlTransaction<Client> = {
       dialect: runner.dialect,
-      query: async (sql, values) => await this.#statement(() => runner.query(sql, values)),
-      execute: async (sql, values) => await this.#statement(() => runner.execute(sql, values)),
+      query: async (sql, values) => await this.#runStatement(() => runner.query(sql, values)),
+      execute: async (sql, values) => await this.#runStatement(() => runner.execute(sql, values)),
       client,
       get lost(): boolean {
-        return lost();
+        return isConnectionLost();
       },
     };
-    const whole = async (): Promise<T> => {
+    const runWorkAndDrain = async (): Promise<T> => {
       const result = await work(tx);
       // A statement that the work did not await still belongs to the transaction.
-      await Promise.allSettled(this.#running);
+      await Promise.allSettled(this.#pendingStatements);
       return result;
     };
-    signal?.addEventListener("abort", abort, { once: true });
+    signal?.addEventListener("abort", onAbort, { once: true });
     try {
       signal?.throwIfAborted();
-      const result = await Promise.race([aborted.promise, whole()]);
+      const result = await Promise.race([aborted.promise, runWorkAndDrain()]);
       this.check();
       return result;
     } finally {
-      this.#ended ??= true;
-      signal?.removeEventListener("abort", abort);
+      this.#endReason ??= true;
+      signal?.removeEventListener("abort", onAbort);
     }
   }
 
   /**
-   * Rolls back on a connection of a pool, after the failure `cause`.
+   * Rolls back on a pooled connection, after the transaction failed with `cause`.
    *
-   * @returns False when the connection must be closed instead: it is lost, or aborted work still has a statement
-   * running, behind which a ROLLBACK would wait.
+   * @returns False if the caller must close the connection instead. Either it is lost, or aborted
+   *   work still has a statement running, which a ROLLBACK would have to wait for.
    */
   async rollBack(cause: unknown, rollback: () => unknown): Promise<boolean> {
-    if (this.#signal?.aborted && this.#running.size > 0) return false;
+    if (this.#signal?.aborted && this.#pendingStatements.size > 0) return false;
     if (await rollBackQuietly(rollback)) return true;
     this.lose(cause);
     return false;
   }
 
   /**
-   * The client for work that a signal can cut off, and that may then go on: a view whose statements are refused
-   * after the end. Without a signal it is the client itself.
+   * Returns a proxy of `client` that rejects statements once the scope has ended, because work may
+   * keep running after the signal aborts. Without a signal, it returns the client itself.
    */
   view<Client extends object>(client: Client): Client {
     if (this.#signal === undefined) return client;
@@ -121,10 +126,11 @@ export class TransactionScope {
       get: (target, name) => {
         const member: unknown = Reflect.get(target, name);
         if (typeof member !== "function" || name === "constructor") return member;
-        // The methods of SQLite are native, and refuse a proxy as `this`.
+        // SQLite's methods are native, and throw if `this` is a proxy.
         if (!STATEMENT_METHODS.has(name)) return member.bind(target);
         return (...args: unknown[]): unknown => {
-          const result = this.#statement(() => member.apply(target, args));
+          const result = this.#runStatement(() => member.apply(target, args));
+          // SQLite's `prepare` returns a statement that can run later, so guard that too.
           return typeof result?.run === "function" ? this.view(result) : result;
         };
       },
@@ -132,22 +138,26 @@ export class TransactionScope {
     });
   }
 
-  #statement<T>(run: () => T): T {
+  #runStatement<T>(run: () => T): T {
     this.check();
     try {
       const result = run();
       if (result instanceof Promise) {
-        this.#running.add(result);
-        result.catch((error) => this.#failed(error)).finally(() => this.#running.delete(result));
+        this.#pendingStatements.add(result);
+        result.catch((error) => this.#endIfRolledBack(error)).finally(() =>
+          this.#pendingStatements.delete(result)
+        );
       }
       return result;
     } catch (error) {
-      this.#failed(error);
+      this.#endIfRolledBack(error);
       throw error;
     }
   }
 
-  #failed(error: unknown): void {
-    if (this.#ended === undefined && this.#rollsBack?.(error)) this.#ended = asError(error);
+  #endIfRolledBack(error: unknown): void {
+    if (this.#endReason === undefined && this.#wasRolledBack?.(error)) {
+      this.#endReason = asError(error);
+    }
   }
 }

@@ -5,14 +5,14 @@
  */
 
 /**
- * A map that, when it is full, forgets the entry that was set longest ago.
+ * A map that evicts the least recently set entry when it is full. Reads do not affect the order.
  *
  * @internal
  */
 export class BoundedMap<K, V> extends Map<K, V> {
   readonly #maxSize: number;
 
-  /** Makes an empty map for at most `maxSize` entries. */
+  /** Creates an empty map that holds at most `maxSize` entries. */
   constructor(maxSize: number) {
     super();
     this.#maxSize = maxSize;

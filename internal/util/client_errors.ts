@@ -1,5 +1,6 @@
 /**
- * Keeps the `error` event of a user's client from ending the process.
+ * Keeps an unhandled `error` event on the user's database or Redis client from crashing the
+ * process.
  *
  * @module
  */
@@ -12,8 +13,8 @@ interface Emitter {
 function ignore(): void {}
 
 /**
- * Adds one listener to a client that reconnects by itself, however many stores share it. A call that fails still
- * rejects, and other listeners still get the event.
+ * Adds a no-op `error` listener to a client that reconnects by itself: only one, however many
+ * stores share the client. Failed calls still reject, and other listeners still get the event.
  */
 export function surviveErrors(client: unknown): void {
   const emitter = client as Emitter;

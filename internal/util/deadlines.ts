@@ -1,5 +1,5 @@
 /**
- * Many deadlines on one timer, for the paths that every message takes.
+ * Schedules many deadlines on one timer, for code that runs for every message.
  *
  * @module
  */
@@ -9,27 +9,26 @@ import { sleep } from "./time_outs.ts";
 import { isWorkerd } from "./workerd.ts";
 
 /**
- * Maximum sleep at a time, in milliseconds. A sleep is not cut when the last deadline is removed,
- * since the next message adds one at once; so it must be short enough not to keep a finished
- * process alive.
+ * The longest single sleep. Removing the last deadline does not cancel the timer, because the next
+ * message is about to add another. So the sleep must be too short to keep a finished process alive.
  */
 const MAX_SLEEP_MS = 1_000;
 
-/** Something that is due at a point in time. */
+/** A callback that is scheduled for a point in time. */
 export interface Deadline {
   /** Due time, in milliseconds of `Clock.elapsed`. */
   readonly atMs: number;
-  /** Action at that time. */
+  /** Called when the deadline is due. */
   readonly run: () => void;
 }
 
-/** A deadline in a ring. Outside of a ring it is its own neighbour. */
+/** A deadline in a circular doubly linked list. An unlinked entry points to itself. */
 class Entry implements Deadline {
   readonly atMs: number;
   readonly run: () => void;
   previous: Entry = this;
   next: Entry = this;
-  /** Ends its own sleep, where it has one. */
+  /** Cancels the entry's own timer. Set only on workerd. */
   sleep: AbortController | undefined;
 
   constructor(atMs: number, run: () => void) {
@@ -39,55 +38,58 @@ class Entry implements Deadline {
 }
 
 /**
- * Many deadlines on one sleep of the clock, measured in elapsed time, so that a wall clock that is set
- * back or forward changes none of them. A message adds two or three (timeout, lease, settle) and
- * nearly always removes them again before they are due; a timer each would cost more than the rest of
- * the worker.
+ * A set of deadlines that share one timer. Each message adds two or three (timeout, lease, settle)
+ * and nearly always removes them before they are due, so a timer for each would cost more than the
+ * rest of the worker. Deadlines use monotonic time, so changes to the wall clock do not move them.
  *
- * On workerd a timer ends with its request, so each deadline has its own there. It stays outside of the ring, which
- * would keep the deadlines of cancelled requests forever.
+ * On workerd (Cloudflare Workers) a timer dies with its request, so each deadline gets its own
+ * timer. It also stays out of the list, which would retain a cancelled request's deadlines forever.
  */
 export class Deadlines {
   readonly #clock: Clock;
-  /** A `Set` would hash each entry twice. Bench line: `zset, 1 handler`, which gains 11 % on Bun. */
-  readonly #ring: Entry = new Entry(Infinity, () => {});
+  /**
+   * The sentinel of the list, which is in insertion order. A `Set` would hash each entry twice: the
+   * list is 11 % faster on Bun in the benchmark `zset, 1 handler`.
+   */
+  readonly #head: Entry = new Entry(Infinity, () => {});
   readonly #sharesTimer: boolean = !isWorkerd();
+  /** When `#timer` fires, never after the earliest deadline. `Infinity` if there is no timer. */
   #wakeAtMs = Infinity;
-  #closed = false;
-  #sleep: AbortController | null = null;
+  #isClosed = false;
+  #timer: AbortController | null = null;
 
   constructor(clock: Clock) {
     this.#clock = clock;
   }
 
-  /** Number of waiting entries. */
+  /** The number of pending deadlines in the list. */
   get size(): number {
     return this.#entries().length;
   }
 
-  /** Adds a deadline `delayMs` milliseconds from now; otherwise as `at`. */
+  /** Like `at`, but takes a delay from now. */
   add(delayMs: number, run: () => void): Deadline {
     return this.at(this.#clock.elapsed() + delayMs, run);
   }
 
   /**
-   * Adds a deadline, at once for what is no number; pass the result to `remove`.
+   * Schedules `run`, and returns a handle for `remove`.
    *
-   * @param atMs When, in milliseconds of `Clock.elapsed`.
+   * @param atMs The due time, by `Clock.elapsed`. `NaN` means now.
    */
   at(atMs: number, run: () => void): Deadline {
-    // A single NaN would make the least of all deadlines NaN, and nothing would come due any more.
+    // One NaN would make the minimum of all due times NaN, and no deadline would ever fire again.
     const entry = new Entry(Number.isNaN(atMs) ? this.#clock.elapsed() : atMs, run);
-    if (this.#closed) return entry;
-    if (!this.#sharesTimer) return this.#armAlone(entry);
-    entry.next = this.#ring;
-    entry.previous = this.#ring.previous;
+    if (this.#isClosed) return entry;
+    if (!this.#sharesTimer) return this.#armOwnTimer(entry);
+    entry.next = this.#head;
+    entry.previous = this.#head.previous;
     entry.previous.next = entry.next.previous = entry;
     if (entry.atMs < this.#wakeAtMs) this.#arm(entry.atMs);
     return entry;
   }
 
-  /** Removes a deadline; one that is gone already is no error. */
+  /** Cancels a deadline. Does nothing if it has already fired or been removed. */
   remove(entry: Deadline | undefined): void {
     if (!(entry instanceof Entry)) return;
     entry.sleep?.abort();
@@ -96,58 +98,59 @@ export class Deadlines {
     entry.previous = entry.next = entry;
   }
 
-  /** Forgets every deadline and the timer; what is added afterwards never comes due. */
+  /** Cancels every deadline and the timer. Deadlines that are added later never fire. */
   close(): void {
-    this.#closed = true;
+    this.#isClosed = true;
     for (const entry of this.#entries()) this.remove(entry);
     this.#disarm();
   }
 
-  /** The waiting entries, in the order in which they were added. */
+  /** Returns a snapshot of the list, so that the caller may change the list while iterating. */
   #entries(): Entry[] {
     const entries: Entry[] = [];
-    for (let entry = this.#ring.next; entry !== this.#ring; entry = entry.next) entries.push(entry);
+    for (let entry = this.#head.next; entry !== this.#head; entry = entry.next) entries.push(entry);
     return entries;
   }
 
-  #armAlone(entry: Entry): Entry {
+  #armOwnTimer(entry: Entry): Entry {
     const { signal } = entry.sleep = new AbortController();
     const ms = Math.max(0, Math.ceil(entry.atMs - this.#clock.elapsed()));
     sleep(this.#clock, ms, signal).then(() => {
-      if (!signal.aborted && !this.#closed) entry.run();
+      if (!signal.aborted && !this.#isClosed) entry.run();
     });
     return entry;
   }
 
   #disarm(): void {
     this.#wakeAtMs = Infinity;
-    this.#sleep?.abort();
-    this.#sleep = null;
+    this.#timer?.abort();
+    this.#timer = null;
   }
 
   #arm(atMs: number): void {
     this.#disarm();
     const now = this.#clock.elapsed();
-    const timer = this.#sleep = new AbortController();
+    const timer = this.#timer = new AbortController();
     this.#wakeAtMs = Math.min(atMs, now + MAX_SLEEP_MS);
-    // Whole milliseconds, as timers have them: a fraction could be lost in adding it to a large number.
+    // Round up to whole milliseconds, as timers use. A fraction could vanish when it is added to a
+    // large clock value.
     sleep(this.#clock, Math.ceil(this.#wakeAtMs - now), timer.signal).then(() => {
-      if (this.#sleep === timer) this.#wake();
+      if (this.#timer === timer) this.#runDueEntries();
     });
   }
 
-  #wake(): void {
-    this.#sleep = null;
+  #runDueEntries(): void {
+    this.#timer = null;
     this.#wakeAtMs = Infinity;
     const now = this.#clock.elapsed();
     for (const entry of this.#entries()) {
-      // An earlier one of this round may have removed it.
+      // An unlinked entry was removed by an earlier callback in this loop.
       if (entry.atMs > now || entry.next === entry) continue;
       this.remove(entry);
       entry.run();
     }
-    let next = Infinity;
-    for (const entry of this.#entries()) next = Math.min(next, entry.atMs);
-    if (next < this.#wakeAtMs) this.#arm(next);
+    let earliestAtMs = Infinity;
+    for (const entry of this.#entries()) earliestAtMs = Math.min(earliestAtMs, entry.atMs);
+    if (earliestAtMs < this.#wakeAtMs) this.#arm(earliestAtMs);
   }
 }

@@ -1,47 +1,50 @@
 /**
- * Yields to the event loop, so that timers and signals still run beside a loop of calls without I/O.
+ * Keeps a loop of async calls that do no real I/O from starving timers and process signals.
  *
  * @module
  */
 
 import type { Clock } from "../../core/clock.ts";
 
-/** Interval of the probe, in milliseconds. A timer or a signal waits at most twice as long. */
+/** The time between probes. A timer or a process signal is delayed by at most twice this. */
 const YIELD_INTERVAL_MS = 15;
 
 /**
- * Yields to the event loop, so that calls without I/O do not block timers and signals. A timer of 0
- * probes the event loop, and a call waits only when that timer is overdue.
+ * Yields to the event loop, so that calls without I/O do not block timers and signals. It
+ * periodically sets a zero-delay timer as a _probe_, and callers wait only if that is overdue.
  *
  * @internal Exported for the packages of this library.
  */
 export class EventLoopYield {
   readonly #clock: Clock;
   readonly #closing: AbortController = new AbortController();
-  /** Start of the running probe, or end of the last one. */
+  /** When the pending probe started or, if there is none, when the last probe fired. */
   #sinceMs: number;
   #probe: Promise<void> | undefined;
 
-  /** Makes a yield whose timer is not yet set. */
+  /** Creates an instance. It sets no timer until `ifOverdue` needs one. */
   constructor(clock: Clock) {
     this.#clock = clock;
     this.#sinceMs = clock.elapsed();
   }
 
-  /** Returns the wait for the next turn of the event loop; undefined while the loop turns by itself. */
+  /**
+   * Returns a promise for the next event-loop turn if the probe is overdue, or `undefined` if the
+   * caller need not wait. Starts a new probe when one is due.
+   */
   ifOverdue(nowMs: number = this.#clock.elapsed()): Promise<void> | undefined {
     if (nowMs - this.#sinceMs < YIELD_INTERVAL_MS) return undefined;
     if (this.#probe !== undefined) return this.#probe;
     this.#sinceMs = nowMs;
-    const ended = (): void => {
+    const onProbeFired = (): void => {
       this.#probe = undefined;
       this.#sinceMs = this.#clock.elapsed();
     };
-    this.#probe = this.#clock.sleep(0, this.#closing.signal).then(ended, ended);
+    this.#probe = this.#clock.sleep(0, this.#closing.signal).then(onProbeFired, onProbeFired);
     return undefined;
   }
 
-  /** Clears the timer; waiting calls continue. */
+  /** Clears the timer, and lets waiting callers continue. */
   close(): void {
     this.#closing.abort();
   }

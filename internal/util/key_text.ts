@@ -1,5 +1,5 @@
 /**
- * Reads a key or a secret that is given as text.
+ * Decodes an encryption key or a signing secret that the user supplies as text.
  *
  * @module
  */
@@ -8,31 +8,31 @@ import { fromBase64 } from "../../core/base64.ts";
 import { slipOf, unwrapLines } from "./typed_text.ts";
 
 /**
- * Decodes base64 or base64url, with or without padding, or hex after the prefix `hex:`. The prefix
- * `base64:` may be written too. Line breaks, and white space and quotes around the key, are no part
- * of it.
+ * Decodes base64 or base64url, with or without padding and an optional `base64:` prefix, or hex
+ * with the prefix `hex:`. Ignores line breaks, and any whitespace and quotes around the key.
  *
- * @param text The key.
- * @param refuse Throws the caller's error. Its argument shows no character of the key.
- * @returns The bytes.
+ * @param refuse Throws the caller's error. Its argument reveals no character of the key.
  */
 export function readKey(text: string, refuse: (why: string) => never): Uint8Array<ArrayBuffer> {
   const [, encoding, digits = ""] = /^(?:(hex|base64):)?(.*)$/s.exec(unwrapLines(text))!;
   if (digits === "") refuse("it is empty");
-  const slip = slipOf(digits);
-  if (slip !== undefined) refuse(`it ${slip}`);
+  const strayCharacter = slipOf(digits);
+  if (strayCharacter !== undefined) refuse(`it ${strayCharacter}`);
   if (encoding === "hex") {
     if (/[^0-9a-f]/i.test(digits) || digits.length % 2 === 1) {
       refuse("it is not hex: each byte has two digits of 0-9 and a-f");
     }
     return Uint8Array.from(digits.match(/../g)!, (pair) => Number.parseInt(pair, 16));
   }
-  const bare = digits.replace(/==?$/, "");
-  const standard = /[+/]/.test(bare) ? bare : bare.replaceAll("-", "+").replaceAll("_", "/");
-  const at = standard.search(/[^A-Za-z0-9+/]/);
-  if (at >= 0) {
-    const what = standard[at] === " " ? "is a space" : "is not of that alphabet";
-    refuse(`it is not base64: character ${at + 1} ${what}`);
+  const unpadded = digits.replace(/==?$/, "");
+  // Translate base64url, unless `+` or `/` is present. A mix of both alphabets is rejected below.
+  const standard = /[+/]/.test(unpadded)
+    ? unpadded
+    : unpadded.replaceAll("-", "+").replaceAll("_", "/");
+  const invalidIndex = standard.search(/[^A-Za-z0-9+/]/);
+  if (invalidIndex >= 0) {
+    const problem = standard[invalidIndex] === " " ? "is a space" : "is not of that alphabet";
+    refuse(`it is not base64: character ${invalidIndex + 1} ${problem}`);
   }
   return fromBase64(standard.padEnd(Math.ceil(standard.length / 4) * 4, "=")) ??
     refuse("it is not base64: a character is missing, or there is one too many");

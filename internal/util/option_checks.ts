@@ -1,5 +1,6 @@
 /**
- * Checks options, here and in transports: by name, once, with exact messages.
+ * Validates options objects, for the core and for transports. A caller gives `checkOptions` one
+ * `OptionCheck` per option name. Errors name the option, its value and what is allowed.
  *
  * @module
  */
@@ -9,11 +10,11 @@ import { withoutSecrets } from "./secrets.ts";
 import { slipOf, visible } from "./typed_text.ts";
 import { isObject } from "../../core/fold.ts";
 
-/** Checks one option's value; throws `invalid_option`. */
+/** Validates one option's value, and throws `invalid_option` if it is invalid. */
 export type OptionCheck = (name: string, value: unknown) => void;
 
-/** What takes the place of the options that users of BullMQ write from habit. */
-const OF_BULLMQ: Readonly<Record<string, string>> = {
+/** What to use instead of each option that BullMQ users may write out of habit. */
+const BULLMQ_EQUIVALENTS: Readonly<Record<string, string>> = {
   delay: "'delayMs' of a publish",
   attempts: "'maxAttempts' of the handler or the client",
   backoff: "'retry' of the handler or the client",
@@ -28,15 +29,15 @@ const OF_BULLMQ: Readonly<Record<string, string>> = {
   removeOnFail: "'deadLetter' of the client, or 'keepFailedMs' of Jobs",
 };
 
-/** Any string for these options may be a password, whatever it looks like. */
+/** Any string given for these options may be a password, so errors never show it. */
 const SECRET_OPTION = /(credentials|password|secrets?|token|cipher|sasl|bypass)$/i;
 
 const MAX = Number.MAX_SAFE_INTEGER;
 
 /**
- * Refuses an option's value.
+ * Throws the error for an invalid option value, with any secrets in the value hidden.
  *
- * @param name The option.
+ * @param name The option's name.
  * @param value The invalid value.
  * @param bound A description of the valid values.
  * @throws {BabelQueueError} `invalid_option`, naming option, value and bound.
@@ -44,11 +45,11 @@ const MAX = Number.MAX_SAFE_INTEGER;
 export function refuseOption(name: string, value: unknown, bound: string): never {
   throw new BabelQueueError(
     "invalid_option",
-    `Cannot set option '${name}' to ${describe(name, value)}: it must be ${bound}`,
+    `Cannot set option '${name}' to ${describeValue(name, value)}: it must be ${bound}`,
   );
 }
 
-function describe(name: string, value: unknown): string {
+function describeValue(name: string, value: unknown): string {
   if (typeof value === "string") {
     const isSecret = value !== "" && SECRET_OPTION.test(name);
     return isSecret ? "a string" : `'${visible(withoutSecrets(value))}'`;
@@ -60,13 +61,13 @@ function describe(name: string, value: unknown): string {
   return String(value);
 }
 
-/** An environment variable is a string, also when it looks like a number or a boolean. */
-function notText(value: unknown): string {
+/** Hints at the real problem when a value such as `"5"` comes from an environment variable. */
+function typeHint(value: unknown): string {
   return typeof value === "string" ? ", not a string" : "";
 }
 
 /**
- * An integer of at least `min`.
+ * Creates a check for an integer of at least `min`.
  *
  * @param min The minimum.
  * @returns The check.
@@ -74,13 +75,13 @@ function notText(value: unknown): string {
 export function integer(min: number): OptionCheck {
   return (name, value) => {
     if (!Number.isSafeInteger(value) || (value as number) < min) {
-      refuseOption(name, value, `an integer from ${min} to ${MAX}${notText(value)}`);
+      refuseOption(name, value, `an integer from ${min} to ${MAX}${typeHint(value)}`);
     }
   };
 }
 
 /**
- * Milliseconds, fractions allowed, of at least `min`.
+ * Creates a check for a duration of at least `min` milliseconds. Fractions are allowed.
  *
  * @param min The minimum.
  * @returns The check.
@@ -88,15 +89,15 @@ export function integer(min: number): OptionCheck {
 export function duration(min: number): OptionCheck {
   return (name, value) => {
     if (typeof value !== "number" || !(value >= min) || value > MAX) {
-      refuseOption(name, value, `a number of milliseconds from ${min} to ${MAX}${notText(value)}`);
+      refuseOption(name, value, `a number of milliseconds from ${min} to ${MAX}${typeHint(value)}`);
     }
   };
 }
 
 /**
- * One of some strings.
+ * Creates a check for one of the given strings.
  *
- * @param values The strings.
+ * @param values The allowed strings.
  * @returns The check.
  */
 export function oneOf(...values: readonly string[]): OptionCheck {
@@ -105,11 +106,11 @@ export function oneOf(...values: readonly string[]): OptionCheck {
   };
 }
 
-/** True or false. */
+/** Checks for a boolean. */
 export const flag: OptionCheck = (name, value) => {
-  if (typeof value !== "boolean") refuseOption(name, value, `true or false${notText(value)}`);
+  if (typeof value !== "boolean") refuseOption(name, value, `true or false${typeHint(value)}`);
 };
-/** A string that is not empty. */
+/** Checks for a non-empty string. */
 export const text: OptionCheck = (name, value) => {
   if (typeof value !== "string" || value === "") {
     refuseOption(name, value, "a string that is not empty");
@@ -121,8 +122,10 @@ export const text: OptionCheck = (name, value) => {
  */
 export const namePart: OptionCheck = (name, value) => {
   if (typeof value !== "string") refuseOption(name, value, "a string");
-  const slip = slipOf(value);
-  if (slip !== undefined) refuseOption(name, value, `the name alone, but it ${slip}`);
+  const strayCharacter = slipOf(value);
+  if (strayCharacter !== undefined) {
+    refuseOption(name, value, `the name alone, but it ${strayCharacter}`);
+  }
 };
 /**
  * Checks the name of a queue, a group or a table. It rejects stray characters instead of removing
@@ -132,11 +135,11 @@ export const plainName: OptionCheck = (name, value) => {
   text(name, value);
   namePart(name, value);
 };
-/** A function. */
+/** Checks for a function. */
 export const callable: OptionCheck = (name, value) => {
   if (typeof value !== "function") refuseOption(name, value, "a function");
 };
-/** Checks an option that is an `AbortSignal`, of this realm or another. */
+/** Checks for an `AbortSignal`, which may come from another realm. */
 export const abortSignal: OptionCheck = (name, value) => {
   const candidate = value as Partial<AbortSignal> | null;
   if (
@@ -147,13 +150,14 @@ export const abortSignal: OptionCheck = (name, value) => {
 };
 
 /**
- * Checks an options object: every name known, every value in bounds. `undefined` means not set.
+ * Checks that every option in an object is known and valid. `undefined` means not set.
  *
- * It reads each option once, own or inherited, so the caller uses the checked value.
+ * Each option, own or inherited, is read only once. Use the returned copy, so that you get the
+ * values that were checked.
  *
  * @param options The user's options.
  * @param checks One check for each known option.
- * @param prefix Put before a name in messages.
+ * @param prefix Prepended to option names in error messages, such as `"retry."`.
  * @returns A plain object of the options that are set.
  * @throws {BabelQueueError} `invalid_option`, naming option, value and bound.
  */
@@ -167,23 +171,23 @@ export function checkOptions<Options>(
   }
   for (const name of Object.keys(options)) {
     if (!Object.hasOwn(checks, name)) {
-      const ours = Object.hasOwn(OF_BULLMQ, name)
-        ? `; for BullMQ's '${name}', use ${OF_BULLMQ[name]}`
+      const bullmqHint = Object.hasOwn(BULLMQ_EQUIVALENTS, name)
+        ? `; for BullMQ's '${name}', use ${BULLMQ_EQUIVALENTS[name]}`
         : "";
       throw new BabelQueueError(
         "invalid_option",
         `Cannot set option '${prefix}${name}': the options here are ${
           Object.keys(checks).join(", ")
-        }${ours}`,
+        }${bullmqHint}`,
       );
     }
   }
-  const read: Record<string, unknown> = {};
+  const checked: Record<string, unknown> = {};
   for (const name of Object.keys(checks)) {
     const value = (options as Record<string, unknown>)[name];
     if (value === undefined) continue;
     checks[name]!(prefix + name, value);
-    read[name] = value;
+    checked[name] = value;
   }
-  return read as Options;
+  return checked as Options;
 }

@@ -1,18 +1,20 @@
 /**
- * Tells the client of a library from a wrapper, which may choose a server by the async context of each call.
+ * Distinguishes a _plain_ database or Redis client, exactly as its library created it, from a
+ * wrapper. A wrapper may pick a server from each call's async context, so stores combine the calls
+ * of different callers only on a plain client.
  *
  * @module
  */
 
 /**
- * How to recognise the clients of some libraries.
+ * Describes how to recognise the clients of one or more libraries.
  *
  * @internal Exported for the packages of this library.
  */
 export interface ClientKind {
-  /** The methods that a call passes on its way to the server. */
+  /** The methods that a call goes through on its way to the server. */
   readonly methods: readonly string[];
-  /** For each library, a member that it defines beside those methods, and that a wrapper has no use for. */
+  /** For each library, a member defined alongside `methods` that a wrapper would not need. */
   readonly signs: readonly string[];
 }
 
@@ -23,38 +25,40 @@ interface Platform {
 }
 
 /**
- * Returns true if all calls of a client are known to go to the same place. That is not known of a proxy, of an
- * object with the same methods, or of a client on which a subclass or an assignment has replaced one of them.
+ * Returns true if all of a client's calls are known to go to the same server. That is unknown for a
+ * proxy, a lookalike object, or a client with a method replaced by a subclass or an assignment.
  *
  * @internal Exported for the packages of this library.
  */
 export function isPlainClient(client: object, { methods, signs }: ClientKind): boolean {
   const types = (globalThis as Platform).process?.getBuiltinModule?.("node:util")?.types;
-  // Where the platform cannot tell, every client may be a proxy.
+  // If the platform cannot detect proxies, assume that any client may be one.
   if (types === undefined) return false;
-  // Names of classes would not do, because a bundler changes them.
-  for (let at: object | null = client; at !== null; at = Object.getPrototypeOf(at)) {
-    if (types.isProxy(at)) return false;
-    if (ownsOne(at, methods)) return ownsOne(at, signs) && !hasGetter(at, methods);
+  // The first object in the prototype chain that defines one of `methods` must be the library's
+  // own, as shown by `signs`. Class names are no help, because bundlers change them.
+  for (let owner: object | null = client; owner !== null; owner = Object.getPrototypeOf(owner)) {
+    if (types.isProxy(owner)) return false;
+    if (hasAnyOwn(owner, methods)) return hasAnyOwn(owner, signs) && !hasGetter(owner, methods);
   }
   return false;
 }
 
-/** The start of a function, an arrow function or a method with an empty list of parameters. */
+/** Matches the source of a function, arrow function or method that declares no parameters. */
 const NO_PARAMETERS = /^[\w$#\s]*\(\s*\)/;
-/** The ways to an argument without a parameter. A bound function and a proxy show only `[native code]`. */
+/** Ways to read an undeclared argument. Bound functions and proxies show only `[native code]`. */
 const HIDDEN_PARAMETERS = /\b(arguments|eval)\b|\[native code\]/;
 
 /**
- * Returns true if a listener of a pool's `acquire` can reach the connection, and so choose a database, schema or role
- * for each statement. One that takes no argument only observes, as that of OpenTelemetry does.
+ * Returns true if a listener for the pool's `acquire` event can access the connection, and so could
+ * choose a database, schema or role for each statement. A listener that takes no argument, such as
+ * OpenTelemetry's, only observes.
  */
 export function routesOnAcquire(pool: object): boolean {
   const listeners: unknown[] | undefined = Object(pool).listeners?.("acquire");
   return listeners?.some(takesArgument) ?? true;
 }
 
-/** `length` would not do, because it is also 0 with a rest or default parameter. */
+/** Inspects the source, because `length` is also 0 with a rest or default parameter. */
 function takesArgument(listener: unknown): boolean {
   const source = Function.prototype.toString.call(listener);
   return !NO_PARAMETERS.test(source) || HIDDEN_PARAMETERS.test(source);
@@ -64,6 +68,6 @@ function hasGetter(object: object, names: readonly string[]): boolean {
   return names.some((name) => Object.getOwnPropertyDescriptor(object, name)?.get !== undefined);
 }
 
-function ownsOne(object: object, names: readonly string[]): boolean {
+function hasAnyOwn(object: object, names: readonly string[]): boolean {
   return names.some((name) => Object.hasOwn(object, name));
 }

@@ -1,21 +1,25 @@
 /**
- * The fields of `meta` that mark the tick of a schedule. They travel there because some brokers have no headers.
- * Contract: C31.
+ * Writes and reads the `meta` fields that mark a _tick_: the message that a schedule publishes each
+ * time it is due. They travel in the envelope's `meta` because some brokers have no headers.
+ * Unknown members of `meta` survive retries and dead letters. Contract: C31.
  *
  * @module
  */
 
-/** What a tick says of itself. */
+/** The information in a tick's `meta`. */
 export interface Tick {
   /** The name of its schedule. */
   readonly name: string;
-  /** Its time, in Unix milliseconds. */
+  /** The tick's time, in Unix milliseconds. */
   readonly atMs: number;
-  /** What it does while another tick runs. An operator's extra tick waits. Without a value it runs. */
+  /**
+   * What to do while another tick is running; `undefined` means run anyway. A tick that an operator
+   * triggers manually waits instead of being skipped.
+   */
   readonly overlap: "skip" | "wait" | undefined;
 }
 
-/** Returns the fields for the tick that has this `meta.id`. */
+/** Returns the `meta` fields for a tick. `id` must be the message's `meta.id`. */
 export function tickMeta(
   name: string,
   id: string,
@@ -24,16 +28,19 @@ export function tickMeta(
   return { bq_schedule: name, bq_tick: id, ...(overlap && { bq_overlap: overlap }) };
 }
 
-/** Reads them. A message that a handler has published with the `meta` of its tick has another id, and is no tick. */
+/**
+ * Returns the tick that `meta` describes, if any. A handler may copy a tick's `meta` to a new
+ * message. That message is not a tick, because its id differs from `bq_tick`.
+ */
 export function tickIn(meta: unknown): Tick | undefined {
-  const { id, created_at: atMs, bq_schedule: name, bq_tick: ownId, bq_overlap: overlap } = Object(
+  const { id, created_at: atMs, bq_schedule: name, bq_tick: tickId, bq_overlap: overlap } = Object(
     meta,
   );
-  if (!isScheduleName(name) || ownId !== id || typeof atMs !== "number") return undefined;
+  if (!isScheduleName(name) || tickId !== id || typeof atMs !== "number") return undefined;
   return { name, atMs, overlap: overlap === "skip" || overlap === "wait" ? overlap : undefined };
 }
 
-/** Returns true for 1 to 100 printable characters. */
+/** Returns true for a string of 1 to 100 printable characters. */
 export function isScheduleName(name: unknown): name is string {
   return typeof name === "string" && /^\P{C}{1,100}$/u.test(name);
 }

@@ -1,35 +1,36 @@
 /**
- * The three ways to wait: `sleep`, `withTimeout` and `firstOf`. Time is that of the client's clock.
+ * Helpers for waiting: `sleep`, `withTimeout`, `firstOf` and the backoff formula. They measure time
+ * on the `Clock` that they are given.
  *
  * @module
  */
 
 import type { Clock } from "../../core/clock.ts";
 
-const INITIAL_BACK_OFF_MS = 100;
-const MAX_BACK_OFF_MS = 30_000;
+const INITIAL_BACKOFF_MS = 100;
+const MAX_BACKOFF_MS = 30_000;
 
 /**
- * The wait after a failure, in milliseconds: doubled from 100, less up to 50 % random jitter, so that
- * workers do not reconnect in lockstep.
+ * Returns the delay after a failure. It starts at 100 ms and doubles with each failure. Random
+ * jitter takes off up to 50 %, so that workers do not reconnect in lockstep.
  *
- * @param failures Failures in a row, from 1.
+ * @param failures The number of consecutive failures, starting at 1.
  * @param random A number of at least 0 and below 1.
  * @param maxMs The longest wait; 30,000 by default.
  */
 export function backOffMs(
   failures: number,
   random: number,
-  maxMs: number = MAX_BACK_OFF_MS,
+  maxMs: number = MAX_BACKOFF_MS,
 ): number {
-  const full = Math.min(maxMs, INITIAL_BACK_OFF_MS * 2 ** Math.min(failures - 1, 20));
-  return full * (1 - random / 2);
+  const withoutJitterMs = Math.min(maxMs, INITIAL_BACKOFF_MS * 2 ** Math.min(failures - 1, 20));
+  return withoutJitterMs * (1 - random / 2);
 }
 
-/** Makes a call at once and returns a promise of its result: of its promise, its value or its synchronous error. */
+/** Runs `call` immediately and returns a promise. A synchronous throw becomes a rejection. */
 export function promiseOf<T>(call: () => Promise<T>): Promise<T> {
   try {
-    // A promise stays the one it is, and costs nothing more.
+    // Unlike an `async` wrapper, this returns the same promise, at no extra cost.
     return Promise.resolve(call());
   } catch (error) {
     return Promise.reject(error);
@@ -37,20 +38,20 @@ export function promiseOf<T>(call: () => Promise<T>): Promise<T> {
 }
 
 /**
- * Sleeps, at most until a signal aborts. It never rejects, also on a clock that rejects at an abort.
+ * Sleeps for `ms`, or until a signal aborts. Never rejects, even if the clock rejects on abort.
  *
- * @param clock Reads the time.
- * @param ms The time, in milliseconds.
+ * @param clock The source of time.
+ * @param ms The duration, in milliseconds.
  * @param until Ends the sleep early.
  */
 export function sleep(clock: Clock, ms: number, until?: AbortSignal): Promise<void>;
 /**
- * Sleeps, at most until a promise resolves or rejects. It never rejects.
+ * Sleeps for `ms`, or until a promise resolves or rejects. Never rejects.
  *
- * @param clock Reads the time.
- * @param ms The time, in milliseconds.
+ * @param clock The source of time.
+ * @param ms The duration, in milliseconds.
  * @param until Ends the sleep early.
- * @returns True when the promise came first.
+ * @returns True if the promise settled first.
  */
 export function sleep(clock: Clock, ms: number, until: Promise<unknown>): Promise<boolean>;
 export function sleep(
@@ -60,30 +61,31 @@ export function sleep(
 ): Promise<boolean | void> {
   if (!until || "aborted" in until) return promiseOf(() => clock.sleep(ms, until)).catch(() => {});
   const settled = until.then(() => true, () => true);
-  return withTimeout(ms, clock, undefined, (over) => firstOf(settled, over, () => false));
+  return withTimeout(ms, clock, undefined, (timeout) => firstOf(settled, timeout, () => false));
 }
 
-/** The timeout of a store is counted in steps of so many milliseconds. */
+/** A store's timeout is measured in steps of this length. See `withoutStalls`. */
 export const STEP_MS = 500;
 
-/** Returns how much of a step that took `tookMs` counts against a store. */
+/** Returns how much of a store's timeout is used up by a step that really took `tookMs`. */
 export function countedMs(tookMs: number): number {
   return Math.min(Math.max(tookMs, STEP_MS), 2 * STEP_MS);
 }
 
 /**
- * Returns a clock for the timeout of a store. While the process stands still, for instance to load a client in a
- * small container, it can read no answer. So in a sleep of this clock, each stall counts as two steps at most.
+ * Returns a clock for a store's timeout. A stalled process, such as one that is loading a client in
+ * a small container, cannot read the store's response, which is not the store's fault. So this
+ * clock sleeps in steps, and counts each stall as at most two steps.
  */
 export function withoutStalls(clock: Clock): Clock {
   return {
     now: () => clock.now(),
     elapsed: () => clock.elapsed(),
     async sleep(ms: number, signal?: AbortSignal): Promise<void> {
-      for (let leftMs = ms; leftMs > 0 && !signal?.aborted;) {
+      for (let remainingMs = ms; remainingMs > 0 && !signal?.aborted;) {
         const startMs = clock.elapsed();
-        await clock.sleep(Math.min(leftMs, STEP_MS), signal);
-        leftMs -= countedMs(clock.elapsed() - startMs);
+        await clock.sleep(Math.min(remainingMs, STEP_MS), signal);
+        remainingMs -= countedMs(clock.elapsed() - startMs);
       }
     },
   };
@@ -91,29 +93,29 @@ export function withoutStalls(clock: Clock): Clock {
 
 /** A signal that follows other signals until you call `end`. */
 export interface EndedSignal {
-  /** The signal. */
+  /** The combined signal. */
   readonly signal: AbortSignal;
   /** Removes the listeners, without aborting the signal. */
   end(): void;
 }
 
 /**
- * Combines signals: the result aborts when the first of them does, with its reason. Unlike
+ * Combines signals: the result aborts when the first of them does, with the same reason. Unlike
  * `AbortSignal.any`, which retains memory on each source for as long as the source lives (on Node
- * 22, for every call), it removes its listeners at `end`.
+ * 22, for every call), it removes its listeners when you call `end`.
  *
- * @param signals The signals. An undefined one never aborts.
- * @returns The signal, and its end.
+ * @param signals The signals to follow. `undefined` entries are ignored.
+ * @returns The combined signal, and its `end` function.
  */
 export function firstOf(signals: readonly (AbortSignal | undefined)[]): EndedSignal;
 /**
- * Waits for the first of a promise and a signal. When both are ready, the promise wins. A later rejection of the
- * promise is swallowed.
+ * Waits until a promise settles or a signal aborts. If both have already happened, the promise
+ * wins. If the signal wins, a later rejection of the promise is ignored.
  *
- * @param promise The promise.
- * @param signal Ends the wait. An undefined one never aborts.
- * @param otherwise Gives the result after an abort, or throws its error. The default throws the signal's reason.
- * @returns The result of the promise, or that of `otherwise`.
+ * @param promise The promise to wait for.
+ * @param signal Ends the wait, if given.
+ * @param otherwise Returns the result, or throws, after an abort. By default it throws the reason.
+ * @returns The result of the promise or of `otherwise`.
  */
 export function firstOf<T, U = never>(
   promise: Promise<T>,
@@ -126,23 +128,26 @@ export function firstOf(
   otherwise: (reason: unknown) => unknown = raise,
 ): EndedSignal | Promise<unknown> {
   if (Array.isArray(first)) {
-    const any = new AbortController();
-    return { signal: any.signal, end: listen(first, (reason) => any.abort(reason)) };
+    const combined = new AbortController();
+    return {
+      signal: combined.signal,
+      end: listenForAbort(first, (reason) => combined.abort(reason)),
+    };
   }
   const { promise: aborted, resolve } = Promise.withResolvers<unknown>();
-  const end = listen([signal], resolve);
-  return Promise.race([first, aborted.then(otherwise)]).finally(end);
+  const stopListening = listenForAbort([signal], resolve);
+  return Promise.race([first, aborted.then(otherwise)]).finally(stopListening);
 }
 
 /**
  * Runs work with a signal that aborts at the timeout, or when another signal aborts.
  *
- * @param ms The time, in milliseconds. It may be `Infinity`.
- * @param clock Reads the time.
- * @param ended Ends the time early. An undefined one never aborts.
- * @param work The work.
- * @param late Makes the error with which the wait ends at the abort. Without it, only the work
- *   ends the wait.
+ * @param ms The timeout, in milliseconds. It may be `Infinity`.
+ * @param clock The source of time.
+ * @param ended Aborts the work's signal early, if given.
+ * @param work Receives the signal.
+ * @param late Creates the error to reject with as soon as the work's signal aborts. Without it, the
+ *   call waits until the work settles.
  * @returns The result of the work.
  */
 export async function withTimeout<T>(
@@ -152,28 +157,29 @@ export async function withTimeout<T>(
   work: (over: AbortSignal) => Promise<T>,
   late?: () => unknown,
 ): Promise<T> {
-  const over = new AbortController();
-  const done = new AbortController();
-  const abort = (): unknown => done.signal.aborted || over.abort();
-  const end = listen([ended], abort);
-  if (ms < Infinity) void sleep(clock, ms, done.signal).then(abort);
+  const timeout = new AbortController();
+  const finished = new AbortController();
+  // Finishing also resolves the sleep below, which must not abort the work's signal.
+  const abortUnlessFinished = (): unknown => finished.signal.aborted || timeout.abort();
+  const stopListening = listenForAbort([ended], abortUnlessFinished);
+  if (ms < Infinity) void sleep(clock, ms, finished.signal).then(abortUnlessFinished);
   try {
-    const result = work(over.signal);
-    return await (late ? firstOf(result, over.signal, () => raise(late())) : result);
+    const result = work(timeout.signal);
+    return await (late ? firstOf(result, timeout.signal, () => raise(late())) : result);
   } finally {
-    done.abort();
-    end();
+    finished.abort();
+    stopListening();
   }
 }
 
-/** Listens to signals, also to those that are aborted already. The result takes the listeners back. */
-function listen(
+/** Calls `onAbort` for each signal that aborts or already has. Returns a cleanup function. */
+function listenForAbort(
   signals: readonly (AbortSignal | undefined)[],
-  aborted: (reason: unknown) => void,
+  onAbort: (reason: unknown) => void,
 ): () => void {
-  const listener = (event: Event): void => aborted((event.target as AbortSignal).reason);
+  const listener = (event: Event): void => onAbort((event.target as AbortSignal).reason);
   for (const signal of signals) {
-    if (signal?.aborted) aborted(signal.reason);
+    if (signal?.aborted) onAbort(signal.reason);
     else signal?.addEventListener("abort", listener, { once: true });
   }
   return () => {

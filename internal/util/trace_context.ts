@@ -1,6 +1,7 @@
 /**
- * The context API of OpenTelemetry, by shape: the core has no dependency. The user loads the API and
- * registers a context manager and propagators; this file finds them where the API keeps them.
+ * Accesses OpenTelemetry's context API without depending on it. The user loads the API and
+ * registers a context manager and propagators. This file finds them on the global object, where the
+ * API stores them, and describes them with structural types.
  *
  * @module
  */
@@ -9,11 +10,11 @@ import { orUndefined } from "../../core/thrown.ts";
 
 /** Immutable values that travel with a call. */
 export interface Context {
-  /** Reads one. */
+  /** Returns the value for `key`. */
   getValue(key: symbol): unknown;
-  /** The same values and another one. */
+  /** Returns a copy of the context with `key` set. */
   setValue(key: symbol, value: unknown): Context;
-  /** The same values without one. */
+  /** Returns a copy of the context without `key`. */
   deleteValue(key: symbol): Context;
 }
 
@@ -40,7 +41,7 @@ export interface ContextRegistry {
   };
 }
 
-const REGISTRY = /* @__PURE__ */ Symbol.for("opentelemetry.js.api.1");
+const REGISTRY_KEY = /* @__PURE__ */ Symbol.for("opentelemetry.js.api.1");
 
 const setter: Setter = {
   set: (carrier, name, value) => void (carrier[name] = value),
@@ -48,7 +49,8 @@ const setter: Setter = {
 const getter: Getter = {
   get(carrier, name) {
     const value = Object.hasOwn(carrier, name) ? carrier[name] : undefined;
-    // A propagator may copy the text into an HTTP request, where any other character throws.
+    // Accept only tabs and printable ASCII. A propagator may copy the value into an HTTP request,
+    // where any other character would throw.
     return typeof value === "string" && !/[^\t -~]/.test(value) ? value : undefined;
   },
   keys: (carrier) => Object.keys(carrier),
@@ -56,10 +58,10 @@ const getter: Getter = {
 
 /** Returns everything that is registered with the API. */
 export function registry(): ContextRegistry {
-  return (globalThis as { [REGISTRY]?: ContextRegistry })[REGISTRY] ?? {};
+  return (globalThis as { [REGISTRY_KEY]?: ContextRegistry })[REGISTRY_KEY] ?? {};
 }
 
-/** A context of our own, since the API's empty one cannot be reached. */
+/** A minimal `Context`, needed because the API's own empty context is not in the registry. */
 class Values implements Context {
   readonly #values: ReadonlyMap<symbol, unknown>;
 
@@ -82,23 +84,23 @@ class Values implements Context {
   }
 }
 
-/** The context without values. */
+/** The empty context. */
 export const ROOT: Context = /* @__PURE__ */ new Values(/* @__PURE__ */ new Map());
 
-/** The context of the call under way. */
+/** Returns the context of the current call. */
 export function activeContext(): Context {
   return registry().context?.active() ?? ROOT;
 }
 
-/** Runs a call in a context; without a registered context manager it just runs. */
+/** Calls `run` with `context` active. If no context manager is registered, it just calls `run`. */
 export function within<T>(context: Context, run: () => T): T {
   const manager = registry().context;
   return manager === undefined ? run() : manager.with(context, run);
 }
 
 /**
- * Starts work that outlives the call under way, without the span and baggage of that call. Other values stay, such as
- * the one that suppresses tracing.
+ * Starts work that outlives the current call, without that call's span and baggage. Other context
+ * values are kept, such as the flag that suppresses tracing.
  */
 export function outsideTrace<T>(run: () => T): T {
   const context = activeContext()
@@ -111,20 +113,21 @@ export function outsideTrace<T>(run: () => T): T {
 export function inject(context: Context, carrier: Record<string, string>): void {
   const { context: manager, propagation } = registry();
   if (propagation === undefined) return;
-  // Sentry's propagator serves only the active context, and its manager activates a copy of ours.
+  // Sentry's propagator works only on the active context, and its manager activates a copy of the
+  // context that it is given. So activate ours, then inject whichever is active.
   within(context, () => propagation.inject(manager?.active() ?? context, carrier, setter));
 }
 
-/** The context that the registered propagators read. A header that makes one throw counts as absent. */
+/** Adds what the propagators read from `carrier` to `context`. If one throws, nothing is added. */
 export function extract(context: Context, carrier: Carrier): Context {
   return orUndefined(() => registry().propagation?.extract(context, carrier, getter)) ?? context;
 }
 
 /**
- * Runs the send of one message in the trace of that message.
+ * Sends one message with that message's trace active.
  *
  * @param headers The message's headers.
- * @param isCopy True for a retry or a dead letter: without a `traceparent` it has no trace.
+ * @param isCopy True for a retry or a dead letter, which has a trace only if it has `traceparent`.
  * @param send Calls the broker's client.
  */
 export type TraceScope = (
@@ -134,15 +137,16 @@ export type TraceScope = (
 ) => void;
 
 /**
- * Keeps the trace of a publish for a transport that sends later, in the call of another message. An
- * instrumented client overwrites `traceparent` with the trace that is active when it is called.
+ * Captures the trace of a publish, for a transport that sends the message later, during the call
+ * for another message. An instrumented client would otherwise overwrite `traceparent` with
+ * whichever trace is active at that time.
  *
- * @returns The scope; undefined when OpenTelemetry has no context manager.
+ * @returns The scope, or `undefined` if OpenTelemetry has no context manager.
  * @internal Exported for the packages of this library.
  */
 export function traceScope(): TraceScope | undefined {
-  const caller = registry().context?.active();
-  if (caller === undefined) return undefined;
+  const callerContext = registry().context?.active();
+  if (callerContext === undefined) return undefined;
   return (headers, isCopy, send) =>
-    within(isCopy || "traceparent" in headers ? extract(ROOT, headers) : caller, send);
+    within(isCopy || "traceparent" in headers ? extract(ROOT, headers) : callerContext, send);
 }

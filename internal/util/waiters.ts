@@ -1,22 +1,22 @@
 /**
- * The queue of the receives that wait for messages.
+ * Lets a transport suspend `receive` calls until messages arrive or their wait times out.
  *
  * @module
  */
 
 import type { Clock } from "../../core/clock.ts";
 
-/** A receive that waits. */
+/** A pending `receive` call. */
 interface Waiter<T> {
   readonly max: number;
-  /** When its time is over, by `Clock.elapsed`. */
+  /** When the wait times out, by `Clock.elapsed`. */
   readonly untilMs: number;
   readonly answer: PromiseWithResolvers<readonly T[]>;
 }
 
 /**
- * The receives that wait, the oldest first. One timer serves them all: with a timer for each, timers
- * would be most of the work on a busy queue.
+ * A FIFO queue of pending `receive` calls. They share one timer, because on a busy queue a timer
+ * for each call would account for most of the work.
  *
  * @internal
  */
@@ -24,34 +24,35 @@ export class Waiters<T = never> {
   readonly #clock: Clock;
   readonly #take: (max: number) => readonly T[];
   readonly #waiters: Waiter<T>[] = [];
+  /** Fires no later than the earliest timeout. It may outlive the waiter that it was set for. */
   #timer: { readonly atMs: number; readonly stop: AbortController } | undefined;
 
   /**
-   * Makes an empty queue.
+   * Creates an empty queue.
    *
-   * @param clock The clock.
-   * @param take Takes up to `max` of the messages that have arrived.
+   * @param clock The source of time.
+   * @param take Removes and returns up to `max` of the messages that have arrived.
    */
   constructor(clock: Clock, take: (max: number) => readonly T[] = () => []) {
     this.#clock = clock;
     this.#take = take;
   }
 
-  /** Number of messages that the receives wait for. */
+  /** The total number of messages that the pending calls have asked for. */
   get wanted(): number {
     return this.#waiters.reduce((sum, { max }) => sum + max, 0);
   }
 
-  /** Waits for up to `max` messages, at most `ms` milliseconds, which may be `Infinity`. */
+  /** Waits for up to `max` messages. Resolves with none after `ms`, which may be `Infinity`. */
   wait(ms: number, max: number = 1): Promise<readonly T[]> {
     const answer = Promise.withResolvers<readonly T[]>();
     const untilMs = this.#clock.elapsed() + ms;
     this.#waiters.push({ max, untilMs, answer });
-    this.#expireAt(untilMs);
+    this.#armTimer(untilMs);
     return answer.promise;
   }
 
-  /** Hands the messages that have arrived to the receives. */
+  /** Distributes the messages that have arrived to the pending calls, oldest call first. */
   dispatch(): void {
     while (this.#waiters.length > 0) {
       const taken = this.#take(this.#waiters[0]!.max);
@@ -60,18 +61,18 @@ export class Waiters<T = never> {
     }
   }
 
-  /** Ends one wait with nothing, unless it has its answer. */
+  /** Resolves one promise from `wait` with no messages, unless it has already settled. */
   withdraw(wait: Promise<readonly T[]>): void {
-    const at = this.#waiters.findIndex(({ answer }) => answer.promise === wait);
-    if (at >= 0) this.#waiters.splice(at, 1)[0]!.answer.resolve([]);
+    const index = this.#waiters.findIndex(({ answer }) => answer.promise === wait);
+    if (index >= 0) this.#waiters.splice(index, 1)[0]!.answer.resolve([]);
   }
 
-  /** Ends every wait with nothing. The timer stays for the next ones. */
+  /** Resolves every pending call with no messages. The timer keeps running for later calls. */
   wake(): void {
     for (const { answer } of this.#waiters.splice(0)) answer.resolve([]);
   }
 
-  /** Ends the timer and every wait: with nothing, or with an error. */
+  /** Stops the timer, and resolves every pending call with no messages or rejects with `error`. */
   clear(error?: Error): void {
     this.#timer?.stop.abort();
     this.#timer = undefined;
@@ -79,7 +80,8 @@ export class Waiters<T = never> {
     for (const { answer } of this.#waiters.splice(0)) answer.reject(error);
   }
 
-  #expireAt(atMs: number): void {
+  /** Makes sure that the timer fires by `atMs`. It then expires the waits that are due. */
+  #armTimer(atMs: number): void {
     if (atMs >= (this.#timer?.atMs ?? Infinity)) return;
     this.#timer?.stop.abort();
     const timer = this.#timer = { atMs, stop: new AbortController() };
@@ -93,7 +95,7 @@ export class Waiters<T = never> {
         if (waiter.untilMs <= nowMs) waiter.answer.resolve([]);
         else this.#waiters.push(waiter);
       }
-      for (const { untilMs } of this.#waiters) this.#expireAt(untilMs);
+      for (const { untilMs } of this.#waiters) this.#armTimer(untilMs);
     });
   }
 }

@@ -1,14 +1,14 @@
 /**
- * Recognises workerd, the platform of Cloudflare Workers.
+ * Detects workerd, the runtime of Cloudflare Workers.
  *
  * @module
  */
 
 /**
- * Returns true on workerd. Its timers and I/O end with the request that started them, so the work of several
- * requests must not share them.
+ * Returns true on workerd. There, timers and I/O are cancelled when the request that started them
+ * finishes, so different requests must not share them.
  */
 export function isWorkerd(): boolean {
-  // `navigator.userAgent` depends on the compatibility date, and the code of tests may fake it.
+  // Not `navigator.userAgent`, which depends on the compatibility date and may be faked in tests.
   return "WebSocketPair" in globalThis;
 }

@@ -5,13 +5,14 @@
  * Most programs need no more than these twenty names:
  *
  * - The client: {@linkcode BabelQueue} and {@linkcode BabelQueueOptions}.
- * - A transport for tests: {@linkcode memory}. Each broker has an entry point of its own.
+ * - A transport for tests: {@linkcode memory}. Each broker has its own entry point.
  * - Publishing: {@linkcode defineMessage}, {@linkcode PublishOptions} and {@linkcode Envelope}.
  * - Handling: {@linkcode Handler}, {@linkcode HandlerContext}, {@linkcode HandleOptions} and
  *   {@linkcode Middleware}.
  * - Errors that a handler throws: {@linkcode NonRetriableError}, {@linkcode RetryAfterError},
  *   {@linkcode DeferError}, {@linkcode RateLimitError} and {@linkcode DependencyError}.
- * - Errors that a program catches: {@linkcode BabelQueueError} and {@linkcode PublishUncertainError}.
+ * - Errors that a program catches: {@linkcode BabelQueueError} and
+ *   {@linkcode PublishUncertainError}.
  * - Watching a worker: {@linkcode BabelQueueEvent}, {@linkcode logEvents} and {@linkcode monitor}.
  *
  * @example Publish and handle

@@ -1,6 +1,6 @@
 /**
- * The types inside the client's options, events and results. An application seldom needs them,
- * because the common types are exported by `@bq/core`.
+ * The less common types that appear in the client's options, events and results. Most applications
+ * need only the types that `@bq/core` exports.
  *
  * @example Share a retry setting between clients
  * ```ts

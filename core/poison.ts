@@ -1,6 +1,7 @@
 /**
- * The record of a body that cannot be handled: the body with a `dead_letter` member spliced in, or a
- * wrapper around it. Contract: C112–C119, G13, G14.
+ * Builds the dead letter for a _poison message_, a body that is not a valid envelope. The dead
+ * letter preserves the body: either the `dead_letter` field is spliced into the body's JSON object,
+ * or the body is wrapped in a new object. Contract: C112–C119, G13, G14.
  *
  * @module
  */
@@ -23,20 +24,20 @@ const CLOSE_OBJECT = 0x7d;
  * @internal Exported for the packages of this library.
  */
 export interface PoisonOptions {
-  /** The reason why the body cannot be handled. It must not quote the body. */
+  /** Why the body cannot be handled. It must not quote the body. */
   readonly cause: string;
-  /** Queue that the message was received from. */
+  /** The queue that the message was received from. */
   readonly originalQueue: string;
-  /** Earlier deliveries as far as they are known; 0 otherwise. */
+  /** The number of earlier deliveries, or 0 if it is unknown. */
   readonly attempts: number;
   /** The current time, in Unix milliseconds. */
   readonly failedAtMs: number;
 }
 
 /**
- * Makes the `dead_letter` block for a poison message.
+ * Creates the `dead_letter` block for a poison message.
  *
- * @param options What happened to the message.
+ * @param options Why, where and when the message failed.
  * @returns The block.
  * @internal Exported for the packages of this library.
  */
@@ -51,11 +52,13 @@ export function poisonBlock(options: PoisonOptions): DeadLetter {
 }
 
 /**
- * Makes the dead letter for a poison message. A strict JSON object without a `dead_letter` keeps
- * every byte and gains the block. Any other text goes into `raw`, as base64 if it is not UTF-8. A
- * large body is never parsed as a whole.
+ * Creates the dead letter for a poison message.
  *
- * @param body The body, byte for byte.
+ * If the body is a strict JSON object without a `dead_letter` field, its contents are kept byte for
+ * byte and the block is appended. Any other body is stored in the `raw` field of a new object, as
+ * base64 if it is not valid UTF-8. A large body is never parsed as a whole.
+ *
+ * @param body The body, exactly as it was received.
  * @param block The block, from {@linkcode poisonBlock}.
  * @returns The dead letter.
  *
@@ -73,20 +76,28 @@ export function poisonBlock(options: PoisonOptions): DeadLetter {
  * ```
  */
 export function poisonRecord(body: Uint8Array, block: DeadLetter): Uint8Array<ArrayBuffer> {
-  const member = `"dead_letter":${JSON.stringify(block)}}`;
+  const deadLetterTail = `"dead_letter":${JSON.stringify(block)}}`;
   if (everyPiece(body, isSpliceable)) {
-    const object = body.subarray(body.indexOf(OPEN_OBJECT), body.lastIndexOf(CLOSE_OBJECT));
-    return joinParts(object.includes(QUOTE) ? [object, `,${member}`] : [`{${member}`]);
+    const unclosedObject = body.subarray(body.indexOf(OPEN_OBJECT), body.lastIndexOf(CLOSE_OBJECT));
+    // An object without any quote has no keys, so the new field needs no comma before it.
+    return joinParts(
+      unclosedObject.includes(QUOTE)
+        ? [unclosedObject, `,${deadLetterTail}`]
+        : [`{${deadLetterTail}`],
+    );
   }
   const escaped = escapedParts(body);
   return joinParts(
     escaped === null
-      ? ['{"raw":"', toBase64(body), `","raw_encoding":"base64",${member}`]
-      : ['{"raw":"', ...escaped, `",${member}`],
+      ? ['{"raw":"', toBase64(body), `","raw_encoding":"base64",${deadLetterTail}`]
+      : ['{"raw":"', ...escaped, `",${deadLetterTail}`],
   );
 }
 
-/** Returns true for an object that a record may be made of by a splice. Contract: C112, C116. */
+/**
+ * Returns true for a strict JSON object that has no `dead_letter` field yet, so that the field can
+ * be spliced in. Contract: C112, C116.
+ */
 function isSpliceable(text: string): boolean {
   const root = layoutOf(text);
   return typeof root !== "string" && lastMember(root, "dead_letter") === undefined &&

@@ -1,20 +1,21 @@
 /**
- * The interfaces of a message object that knows its own URN and payload.
+ * Interfaces for publishing a message as an object that supplies its own URN and payload.
+ *
  * @module
  */
 
 /** A message that can continue an existing trace. */
 // Contract: C95.
 export interface HasTraceId {
-  /** Returns the trace id to continue; null, undefined or blank starts a new trace. */
+  /** Returns the trace id to continue. Null, undefined or a blank string starts a new trace. */
   getBabelTraceId?(): string | null | undefined;
 }
 
-/** A message object that provides its own URN and payload. Any object of this shape can be used. */
+/** A message that supplies its own URN and payload. Any object with these methods will do. */
 // Contract: C95.
 export interface PolyglotMessage extends HasTraceId {
-  /** The URN of the message. */
+  /** Returns the message's URN. */
   getBabelUrn(): string;
-  /** The payload: a JSON object. */
+  /** Returns the payload, which must be a JSON object. */
   toPayload(): object;
 }

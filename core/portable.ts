@@ -1,61 +1,69 @@
 /**
- * Warns of valid JSON that the .NET SDK refuses to read, and of bytes, which arrive changed. Contract: C68a.
+ * Supports the warnings about messages that can be published but may not arrive intact. The .NET
+ * SDK rejects deep nesting and lone surrogates although they are valid JSON, and JSON turns binary
+ * data into an object of numbers. The encoder checks for all three. Contract: C68a.
  *
  * @module
  */
 
 import { Once } from "./once.ts";
 
-/** The nesting that the .NET SDK reads, the envelope counted as 1. */
+/** The deepest nesting that the .NET SDK can read, with the envelope as level 1. */
 export const PORTABLE_NESTING = 64;
 
-/** A reason for the warning. */
+/** A reason why a message is not portable. */
 export type Fault = "nesting" | "surrogate" | "bytes";
 
-const FAULTS: Readonly<Record<Fault, string>> = {
+const FAULT_DESCRIPTIONS: Readonly<Record<Fault, string>> = {
   nesting: `nests deeper than ${PORTABLE_NESTING} levels; the .NET SDK cannot read it`,
   surrogate: "has a lone surrogate, as from slice() through an emoji; the .NET SDK cannot read it",
   bytes:
     "has a Buffer or a typed array, which arrives as an object of numbers; send it as a Base64 string",
 };
 
-/** Takes a fault of a new message. */
+/** The callback that the encoder calls when a new message has a fault. */
 export type NotPortable = (fault: Fault, urn: string) => void;
 
-/** Returns a function that warns of the first message with each fault. */
+/** Creates a callback that warns once per kind of fault, naming the first message that has it. */
 export function warnOnceEach(warn: (message: string) => void): NotPortable {
   const warned = new Once();
   return (fault, urn) => {
     if (!warned.first(fault)) return;
-    warn(`a message '${urn}' ${FAULTS[fault]}`);
+    warn(`a message '${urn}' ${FAULT_DESCRIPTIONS[fault]}`);
   };
 }
 
 /**
- * Returns true when the JSON of an object nests at most `room` levels, and has no bytes; false is not certain. On a list of 100 objects
- * this walk takes a tenth of the time of a scan of their text.
+ * Returns true if an object's JSON certainly nests at most `maxDepth` levels and contains no binary
+ * data. False is inconclusive, for example because the object has its own `toJSON`.
+ *
+ * On a list of 100 objects, this walk is ten times faster than a scan of their JSON text.
  */
-export function isShallow(value: object, room: number): boolean {
-  if (room === 0) return false;
+export function isShallow(value: object, maxDepth: number): boolean {
+  if (maxDepth === 0) return false;
   if ((value as { toJSON?: unknown }).toJSON !== undefined) return value instanceof Date;
   if (Array.isArray(value)) {
     for (let index = 0; index < value.length; index++) {
       const item: unknown = value[index];
-      if (typeof item === "object" && item !== null && !isShallow(item, room - 1)) return false;
+      if (typeof item === "object" && item !== null && !isShallow(item, maxDepth - 1)) return false;
     }
     return true;
   }
   if (ArrayBuffer.isView(value)) return false;
   for (const key in value) {
     const field = (value as Record<string, unknown>)[key];
-    if (typeof field === "object" && field !== null && !isShallow(field, room - 1)) return false;
+    if (typeof field === "object" && field !== null && !isShallow(field, maxDepth - 1)) {
+      return false;
+    }
   }
   return true;
 }
 
-/** Returns true when JSON writes a `Buffer` or a typed array within `room` levels of a value. */
-export function hasBytes(value: unknown, room: number): boolean {
+/** Returns true if a value's JSON includes a `Buffer` or a typed array within `maxDepth` levels. */
+export function hasBytes(value: unknown, maxDepth: number): boolean {
   if (ArrayBuffer.isView(value)) return true;
-  if (room === 0 || typeof value !== "object" || value === null || "toJSON" in value) return false;
-  return Object.values(value).some((one) => hasBytes(one, room - 1));
+  if (maxDepth === 0 || typeof value !== "object" || value === null || "toJSON" in value) {
+    return false;
+  }
+  return Object.values(value).some((child) => hasBytes(child, maxDepth - 1));
 }

@@ -1,5 +1,6 @@
 /**
- * The fields of a body that brokers also carry in slots of their own beside it. Contract: G1, G4, G5.
+ * Reads a body's _projection_: the envelope fields that a transport copies into the broker's native
+ * metadata, such as headers or properties, when it publishes. Contract: G1, G4, G5.
  *
  * @module
  */
@@ -11,7 +12,7 @@ import { validateBody } from "./reading.ts";
 import { DEFAULT_LIMITS, excessOf } from "./limits.ts";
 
 /**
- * The fields of an envelope that transports copy into native metadata. An absent one is not copied.
+ * The envelope fields that transports copy into native metadata. Absent fields are not copied.
  */
 export interface Projection {
   /** The URN. */
@@ -28,23 +29,25 @@ export interface Projection {
   readonly schemaVersion: number | null;
   /** `meta.created_at` in Unix milliseconds; null when it is absent. */
   readonly createdAtMs: number | null;
-  /** Earlier deliveries, 0 to 2^53-1; 0 when the body has no count. */
+  /** The number of earlier deliveries, from 0 to 2^53-1; 0 when the body has no count. */
   readonly attempts: number;
 }
 
 /**
  * Reads the fields that a transport copies into native metadata.
  *
- * @param body The body, byte for byte.
- * @param canonical True if this library encoded the body (`Outgoing.canonical`): then `data` is
- *   skipped, so its size costs nothing.
- * @returns The fields; null for a body that does not decode, which is sent without them. A body
- *   that exceeds the default limits is read only if it has the canonical shape.
+ * @param body The body, exactly as it will be sent.
+ * @param canonical True if this library encoded the body (`Outgoing.canonical`). `data` is then
+ *   skipped, so the cost does not depend on its size.
+ * @returns The fields, or null if the body cannot be decoded and must be sent without them. A body
+ *   that exceeds the default limits is read only if it is laid out as this library's encoder writes
+ *   it.
  */
 export function projectionOf(body: Uint8Array, canonical: boolean = false): Projection | null {
-  // The record of a body past a limit comes here too, and must not be parsed after all.
-  const isHuge = !canonical && excessOf(body, DEFAULT_LIMITS) !== null;
-  const frame = canonical || isHuge ? frameOfBytes(body) : null;
+  // A body that was rejected as too costly to parse comes through here when its dead letter is
+  // published. It must not be parsed now either, so read only its frame (the text around `data`).
+  const exceedsLimits = !canonical && excessOf(body, DEFAULT_LIMITS) !== null;
+  const frame = canonical || exceedsLimits ? frameOfBytes(body) : null;
   if (frame !== null) {
     const { urn, traceId, messageId, metaQueue, lang, createdAt, attempts } = frame;
     return {
@@ -58,7 +61,7 @@ export function projectionOf(body: Uint8Array, canonical: boolean = false): Proj
       attempts,
     };
   }
-  if (isHuge) return null;
+  if (exceedsLimits) return null;
   const { status, meta, route } = validateBody(body);
   if (status !== "ok") return null;
   const lang = own(meta, "lang");
@@ -68,12 +71,12 @@ export function projectionOf(body: Uint8Array, canonical: boolean = false): Proj
     messageId: route.messageId,
     queue: route.metaQueue,
     lang: typeof lang === "string" ? lang : "",
-    schemaVersion: numberOf(own(meta, "schema_version")),
-    createdAtMs: numberOf(own(meta, "created_at")),
+    schemaVersion: toNumberOrNull(own(meta, "schema_version")),
+    createdAtMs: toNumberOrNull(own(meta, "created_at")),
     attempts: route.attempts ?? 0,
   };
 }
 
-function numberOf(value: unknown): number | null {
+function toNumberOrNull(value: unknown): number | null {
   return typeof value === "number" || typeof value === "bigint" ? Number(value) : null;
 }

@@ -1,5 +1,14 @@
 /**
- * Reading a body: the routing fields without parsing `data`, and the validation on the whole of it.
+ * Reads and validates received bodies, for the worker and for the public codec.
+ *
+ * Validation takes the cheapest path that fits the body:
+ *
+ * 1. A _canonical_ body is laid out exactly as the encoder writes it. Its _frame_, the text around
+ *    `data`, is matched by patterns (`routing_fields.ts`), so only `data` is parsed.
+ * 2. For other bodies, `cut.ts` guesses where `data` lies. The rest of the envelope is matched by
+ *    patterns (`plain_members.ts`) or parsed separately.
+ * 3. If neither fast path is conclusive, the _exact path_ scans the whole text (`layout.ts`) and
+ *    names the problem, if there is one.
  *
  * @module
  */
@@ -34,18 +43,18 @@ import {
 
 export type { Validation };
 
-/** Options of reading a body. */
+/** Options for reading a body. */
 export interface ReadOptions {
   /**
-   * Parses integers beyond 2^53 inside `data` as `bigint`. Without it they are rounded, as by
-   * `JSON.parse`.
+   * Parses integers beyond 2^53 inside `data` as `bigint`. Otherwise they are rounded, as
+   * `JSON.parse` does.
    *
    * @default {false}
    */
   readonly bigint?: boolean;
   /**
-   * Rejects a body that contains a number that is not a finite double, or an escaped lone
-   * surrogate. A broker that decodes bodies rejects them too.
+   * Rejects a body that contains, anywhere, a number that is not a finite double or an escaped lone
+   * surrogate. A broker that decodes bodies rejects these too.
    *
    * @default {false}
    */
@@ -54,28 +63,28 @@ export interface ReadOptions {
 }
 
 /**
- * A lazy reader of a body. It keeps the bytes and parses only on demand. If the body has the
- * canonical shape, reading the routing fields takes the same time for every size.
+ * A lazy reader that keeps a body and parses it only on demand. If the body is laid out as this
+ * library's encoder writes it, the routing fields are read in constant time, whatever its size.
  *
- * The routing fields are read without parsing `data`, so they do not show that the body is valid.
- * They are final only after {@linkcode EnvelopeReading.validate}, which finds a field that is
- * repeated after `data`.
+ * The routing fields (`urn`, `traceId`, `messageId`, `metaQueue` and `attempts`) are read without
+ * parsing `data`, so they do not prove that the body is valid. They are final only after
+ * {@linkcode EnvelopeReading.validate}, which also sees a field that is repeated after `data`.
  */
 export class EnvelopeReading {
   /** The body as it was received. */
   readonly body: Uint8Array | string;
   readonly #options: ReadOptions;
-  #route: RoutingFields | undefined;
+  #routingFields: RoutingFields | undefined;
   #validation: Validation | undefined;
 
   /**
-   * Creates a reader; nothing is parsed yet.
+   * Creates a reader without parsing anything.
    *
-   * @param body The body, bytes or text.
-   * @param options How it is read.
+   * @param body The body, as bytes or text.
+   * @param options How to parse and validate the body.
    */
   constructor(body: Uint8Array | string, options?: ReadOptions) {
-    // What is neither has no bytes at all.
+    // Treat an argument of any other type as an empty body.
     this.body = typeof body === "string" || ArrayBuffer.isView(body) ? body : "";
     this.#options = { bigint: options?.bigint === true, wide: options?.wide === true };
   }
@@ -83,35 +92,35 @@ export class EnvelopeReading {
   /** The URN to route on; empty if the body has none. */
   // Contract: C99.
   get urn(): string {
-    return this.#routed().urn;
+    return this.#getRoutingFields().urn;
   }
 
   /** The trace id; null when it is absent or blank. */
   get traceId(): string | null {
-    return this.#routed().traceId;
+    return this.#getRoutingFields().traceId;
   }
 
   /** `meta.id`; empty when it is absent. */
   get messageId(): string {
-    return this.#routed().messageId;
+    return this.#getRoutingFields().messageId;
   }
 
   /** `meta.queue`; null when it is absent or blank. */
   get metaQueue(): string | null {
-    return this.#routed().metaQueue;
+    return this.#getRoutingFields().metaQueue;
   }
 
-  /** Earlier deliveries as the body counts them, 0 to 2^53-1; null when it has no count. */
+  /** The body's count of earlier deliveries, from 0 to 2^53-1; null when it has no count. */
   // Contract: C139a.
   get attempts(): number | null {
-    return this.#routed().attempts;
+    return this.#getRoutingFields().attempts;
   }
 
-  /** Parses the whole body on the first call and returns its validation. It never throws. */
+  /** Validates the whole body, which is parsed only on the first call. Never throws. */
   validate(): Validation {
     if (this.#validation === undefined) {
       const validation = validateBody(this.body, this.#options);
-      this.#route = validation.route;
+      this.#routingFields = validation.route;
       this.#validation = validation;
     }
     return this.#validation;
@@ -127,16 +136,16 @@ export class EnvelopeReading {
     return Object.assign(validation, { verdict: validation.status });
   }
 
-  #routed(): RoutingFields {
-    return this.#route ??= routingFieldsOf(this.body);
+  #getRoutingFields(): RoutingFields {
+    return this.#routingFields ??= routingFieldsOf(this.body);
   }
 }
 
 /**
- * Creates a lazy reader of a body. It never throws, even for invalid bytes.
+ * Creates a lazy reader for a body. Never throws, even for invalid bytes.
  *
- * @param body The body, bytes or text.
- * @param options How it is read.
+ * @param body The body, as bytes or text.
+ * @param options How to parse and validate the body.
  * @returns The reader.
  *
  * @example Route without parsing the payload
@@ -157,23 +166,26 @@ export function readEnvelope(
   return new EnvelopeReading(body, options);
 }
 
-/** Deepest nesting of `data`, itself counted as 1. */
-const DATA_NESTING = MAX_NESTING - 1;
+/** Maximum nesting depth of `data`, with `data` itself as level 1. */
+const MAX_DATA_NESTING = MAX_NESTING - 1;
 
-const NOT_FINITE = "data holds a number that is no finite double";
+const NOT_FINITE_IN_DATA = "data holds a number that is no finite double";
 const NOT_FINITE_ANYWHERE = "the body holds a number that is no finite double";
-const HALF_PAIR = "the body escapes half a surrogate pair";
+const LONE_SURROGATE = "the body escapes half a surrogate pair";
 const NOT_JSON = "the body is no valid JSON";
 const NO_IDENTITY = "neither job nor urn is a string that is not blank";
 
-/** Below this length a canonical envelope is decoded faster through its frame than as a whole. */
-const MAX_FRAMED_DECODE = 1_024;
+/** Below this length, decoding a canonical body through its frame is faster than a full parse. */
+const FRAMED_DECODE_LENGTH_LIMIT = 1_024;
 
-/** Parses and folds a body; null when it is not a JSON object. The envelope of poison is decoded too, so nothing is validated. */
+/**
+ * Parses a body and normalizes it with `fold`. Returns null if it is not a JSON object. An object
+ * that is not a valid envelope is decoded too, so any validation status is ignored here.
+ */
 export function decodeBody(body: Uint8Array | string, bigint: boolean): Folded | null {
   const text = textOf(body);
   if (text === null) return null;
-  const frame = text.length < MAX_FRAMED_DECODE ? frameOfText(text) : null;
+  const frame = text.length < FRAMED_DECODE_LENGTH_LIMIT ? frameOfText(text) : null;
   if (frame !== null || (bigint && mayHoldLongInteger(text))) {
     const validation = validateQuickly(body, text, frame, { bigint }) ??
       validateExactly(text, { bigint });
@@ -187,21 +199,21 @@ export function decodeBody(body: Uint8Array | string, bigint: boolean): Folded |
   return isObject(parsed) ? fold(parsed) : null;
 }
 
-/** Validates a body, for a caller that needs no lazy reading. It never throws. */
+/** Validates a body immediately, for callers that do not need a lazy reader. Never throws. */
 export function validateBody(
   body: Uint8Array | string,
   options: ReadOptions = {},
 ): DetailedValidation {
   const text = textOf(body);
-  if (text === null) return unreadable("poison", "the body is not valid UTF-8");
+  if (text === null) return buildUnreadableResult("poison", "the body is not valid UTF-8");
   return validateQuickly(body, text, frameOfText(text), options) ?? validateExactly(text, options);
 }
 
 /**
- * The fast path: it parses `data` apart from the rest, without a scan of its members.
+ * The fast paths: parses `data` separately from the rest of the envelope, without scanning it.
  *
- * @param frame The frame of the text. With one, the rest needs no parse.
- * @returns Null to leave the body to the exact path.
+ * @param frame The text's frame, if it has one. The rest of the envelope then needs no parsing.
+ * @returns The validation, or null if the body needs the exact path.
  */
 export function validateQuickly(
   body: Uint8Array | string,
@@ -211,55 +223,58 @@ export function validateQuickly(
 ): DetailedValidation | null {
   const cut = frame ?? cutOf(text);
   if (cut === null) return null;
-  const slice = text.slice(cut.dataStart, text.length - cut.dataTail);
-  if (nestsTooDeep(slice, DATA_NESTING) || overflows(slice)) return null;
-  // Outside of its data a canonical envelope has neither escapes nor numbers of any length.
-  if (wide && (frame ? splitsPair(slice) : beyondCjson(text) !== null)) return null;
+  const dataText = text.slice(cut.dataStart, text.length - cut.dataTail);
+  if (nestsTooDeep(dataText, MAX_DATA_NESTING) || overflows(dataText)) return null;
+  // A frame cannot contain escapes or very long numbers, so only its `data` needs checking.
+  if (wide && (frame ? splitsPair(dataText) : findWideViolation(text) !== null)) return null;
   const parse = bigint && mayHoldLongInteger(body) ? parseExactly : JSON.parse;
   try {
-    if (frame) return new CanonicalValidation(body, frame, parse(slice) as JsonObject);
+    if (frame) return new CanonicalValidation(body, frame, parse(dataText) as JsonObject);
     const members = plainMembersOf(text, cut);
-    if (members) return new PlainValidation(members, parse(slice) as JsonObject, slice);
+    if (members) return new PlainValidation(members, parse(dataText) as JsonObject, dataText);
     const parsed = parseAround(text, cut);
     if (parsed === null) return null;
-    parsed["data"] = parse(slice);
-    return readable(parsed, slice, routingFieldsOfEnvelope(parsed), null);
+    parsed["data"] = parse(dataText);
+    return buildReadableResult(parsed, dataText, routingFieldsOfEnvelope(parsed), null);
   } catch {
-    // A frame does not see members between `data` and `meta`.
+    // Any fields between `data` and `meta` end up in `dataText`, which then fails to parse. The
+    // body may still be valid, so try again without the frame.
     return frame && validateQuickly(body, text, null, { bigint, wide });
   }
 }
 
-/** The exact path: it validates a body of any shape, and names the cause. */
+/** The exact path: validates a body of any shape, and reports why an invalid one is invalid. */
 export function validateExactly(
   text: string,
   { bigint = false, wide = false }: ReadOptions,
 ): DetailedValidation {
   const root = layoutOf(text);
   if (typeof root === "string") {
-    return isNull(text) ? unreadable("no_identity", NO_IDENTITY) : unreadable("poison", root);
+    return isJsonNull(text)
+      ? buildUnreadableResult("no_identity", NO_IDENTITY)
+      : buildUnreadableResult("poison", root);
   }
   let parsed: Record<string, unknown>;
   try {
     parsed = JSON.parse(text) as Record<string, unknown>;
   } catch {
-    return unreadable("poison", NOT_JSON);
+    return buildUnreadableResult("poison", NOT_JSON);
   }
-  const cause = illTyped(text, root) ?? (dataOverflows(text, root) ? NOT_FINITE : null) ??
-    (wide ? beyondCjson(text) : null);
+  const cause = illTyped(text, root) ?? (dataOverflows(text, root) ? NOT_FINITE_IN_DATA : null) ??
+    (wide ? findWideViolation(text) : null);
   const route = cause === null
     ? routingFieldsOfEnvelope(parsed)
     : routingFieldsOfLayout(text, root);
-  const data = lastMember(root, "data");
-  const slice = data ? text.slice(data.valueStart, data.valueEnd) : "";
-  if (bigint && mayHoldLongInteger(text) && holdsLongInteger(slice)) {
-    parsed["data"] = parseExactly(slice);
+  const dataMember = lastMember(root, "data");
+  const dataText = dataMember ? text.slice(dataMember.valueStart, dataMember.valueEnd) : "";
+  if (bigint && mayHoldLongInteger(text) && holdsLongInteger(dataText)) {
+    parsed["data"] = parseExactly(dataText);
   }
-  return readable(parsed, slice, route, cause);
+  return buildReadableResult(parsed, dataText, route, cause);
 }
 
-/** The validation of a JSON object; `cause` is the rule that it breaks. */
-function readable(
+/** Builds the result for a JSON object. `cause` describes the rule that it breaks, if any. */
+function buildReadableResult(
   parsed: Record<string, unknown>,
   dataText: string,
   route: RoutingFields,
@@ -282,18 +297,25 @@ function dataOverflows(text: string, root: ObjectSpan): boolean {
   );
 }
 
-/** Numbers and lone surrogates that strict decoders reject although `JSON.parse` accepts them. */
-function beyondCjson(text: string): string | null {
+/**
+ * The check behind the `wide` option. Describes a number or a lone surrogate that `JSON.parse`
+ * accepts but strict decoders such as Redis's cjson reject, or returns null.
+ */
+function findWideViolation(text: string): string | null {
   if (overflows(text)) return NOT_FINITE_ANYWHERE;
-  return splitsPair(text) ? HALF_PAIR : null;
+  return splitsPair(text) ? LONE_SURROGATE : null;
 }
 
-function isNull(text: string): boolean {
-  const at = skipSpace(text, 0);
-  return text.startsWith("null", at) && skipSpace(text, at + 4) === text.length;
+function isJsonNull(text: string): boolean {
+  const start = skipSpace(text, 0);
+  return text.startsWith("null", start) && skipSpace(text, start + 4) === text.length;
 }
 
-function unreadable(status: "poison" | "no_identity", cause: string): DetailedValidation {
+/** Builds the result for a body that is not a JSON object. */
+function buildUnreadableResult(
+  status: "poison" | "no_identity",
+  cause: string,
+): DetailedValidation {
   return new FullValidation({
     status,
     cause,

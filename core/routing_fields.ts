@@ -1,7 +1,16 @@
 /**
- * The anchored reader: finds the routing fields of a canonical envelope at its head and its tail,
- * without looking at `data`. On a valid body the frame is exact but for members hidden between `data`
- * and `meta`; only parsing shows that. Every other shape has no frame. Contract: C2, C3.
+ * Reads a body's _routing fields_ (URN, trace id, message id, queue and attempts) without parsing
+ * its payload.
+ *
+ * A _canonical_ envelope is laid out exactly as the encoder writes it, with the keys in the wire
+ * contract's order (Contract: C2, C3). Two regular expressions match its _frame_:
+ *
+ * - the _head_, `{"job":"…","trace_id":"…","data":`
+ * - the _tail_, `,"meta":{…},"attempts":0}`
+ *
+ * Everything in between is assumed to be `data`. In a valid body that is wrong only if other fields
+ * lie between `data` and `meta`, which only parsing reveals. A body of any other shape has no
+ * frame, and is scanned with `layout.ts` instead.
  *
  * @module
  */
@@ -14,15 +23,16 @@ import { integerOf, lastMember, layoutOf, metaSpan, stringOf } from "./layout.ts
 import type { ObjectSpan } from "./scan.ts";
 import { decodeWindow, textOf } from "./text.ts";
 
-// A string's characters that stand for themselves: neither quote, backslash nor control character.
-// An identity and a trace id that may be blank are left to the long way.
-const HEAD =
+// `[ !#-[\]-\uffff]` is any character that needs no escape: not a quote, a backslash or a control
+// character. The URN and the trace id must begin with a non-space, so that they cannot be blank.
+const HEAD_PATTERN =
   /\{"job":"[!#-[\]-\uffff][ !#-[\]-\uffff]*","trace_id":"[!#-[\]-\uffff][ !#-[\]-\uffff]*","data":\{/y;
-const TAIL_MARK = ',"meta":{"id":"';
-// Fifteen digits are within the safe range.
-const TAIL =
+const TAIL_PREFIX = ',"meta":{"id":"';
+// Numbers are limited to 15 digits, so they are always safe integers.
+const TAIL_PATTERN =
   /,"meta":\{"id":"[ !#-[\]-\uffff]*","queue":"[ !#-[\]-\uffff]*","lang":"[ !#-[\]-\uffff]*","schema_version":1,"created_at":(?:0|[1-9][0-9]{0,14})\},"attempts":(?:0|-?[1-9][0-9]{0,14})\}$/y;
 
+// The lengths of the fixed text that separates the values in a frame.
 const JOB_START = '{"job":"'.length;
 const JOB_TO_TRACE = '","trace_id":"'.length;
 const TRACE_TO_DATA = '","data":'.length;
@@ -31,43 +41,39 @@ const QUEUE_TO_LANG = '","lang":"'.length;
 const COLON = 0x3a;
 const LANG_TO_CREATED = '","schema_version":1,"created_at":'.length;
 
-/** A tail with a UUID and a queue of up to 64 characters is no longer. */
-const USUAL_TAIL = 240;
+/** Long enough for a tail that has a UUID as its id and a queue name of up to 64 characters. */
+const TYPICAL_TAIL_LENGTH = 240;
 
-/** A body up to this length is kept whole; a longer one is cut to its head and tail. */
-const MAX_SHORT_BODY = 4096;
+/** A body up to this length is used whole. A longer body is reduced to its head and tail. */
+const MAX_SHORT_BODY_LENGTH = 4096;
 
-/** Number of bytes of a longer body that are scanned, at its head and at its tail. */
-const HEAD_WINDOW = 512;
-const TAIL_WINDOW = 768;
+/** The number of bytes that are decoded at each end of a long body. */
+const HEAD_WINDOW_BYTES = 512;
+const TAIL_WINDOW_BYTES = 768;
 
 /**
- * The text around the `data` of a canonical envelope. It keeps the head and the tail, and cuts a
- * field out when it is read.
+ * The text around the `data` of a canonical envelope. Fields are sliced out only when they are
+ * read. The patterns allow no escapes, so the next quote always ends a string.
  */
 export class Frame implements RoutingFields {
-  /** Position where `data` begins, counted from the start of the text. */
+  /** The index of the opening brace of `data`. */
   readonly dataStart: number;
-  /** Position where `data` ends, counted back from the end of the text. */
+  /** The number of characters after `data`, which is the length of the tail. */
   readonly dataTail: number;
-  /** `attempts` as in the body. */
+  /** `attempts` as written in the body. Unlike the `attempts` getter, it may be negative. */
   readonly envelopeAttempts: number;
   readonly #text: string;
 
-  /**
-   * @param text A text that begins with the head and ends with the tail.
-   * @param dataStart Where `data` begins.
-   * @param dataTail Where `data` ends, counted back from the end.
-   */
+  /** @param text Begins with the head and ends with the tail. `data` may have been left out. */
   constructor(text: string, dataStart: number, dataTail: number) {
     this.#text = text;
     this.dataStart = dataStart;
     this.dataTail = dataTail;
-    // Looking at the characters also makes a copy of a text put together from two parts of a body,
-    // which would be kept whole by them.
-    let start = text.length - 1;
-    while (text.charCodeAt(start - 1) !== COLON) start--;
-    this.envelopeAttempts = Number(text.slice(start, -1));
+    // For a long body, `text` is two slices joined together, which keep the whole body in memory.
+    // Reading its characters makes the engine copy them into one string, so the body can be freed.
+    let attemptsStart = text.length - 1;
+    while (text.charCodeAt(attemptsStart - 1) !== COLON) attemptsStart--;
+    this.envelopeAttempts = Number(text.slice(attemptsStart, -1));
   }
 
   get urn(): string {
@@ -80,11 +86,11 @@ export class Frame implements RoutingFields {
   }
 
   get messageId(): string {
-    return this.#until('"', this.#idStart());
+    return this.#sliceUntil('"', this.#idStart());
   }
 
   get queue(): string {
-    return this.#until('"', this.#queueStart());
+    return this.#sliceUntil('"', this.#queueStart());
   }
 
   get metaQueue(): string | null {
@@ -93,12 +99,12 @@ export class Frame implements RoutingFields {
   }
 
   get lang(): string {
-    return this.#until('"', this.#langStart());
+    return this.#sliceUntil('"', this.#langStart());
   }
 
   get createdAt(): number {
     const langEnd = this.#text.indexOf('"', this.#langStart());
-    return Number(this.#until("}", langEnd + LANG_TO_CREATED));
+    return Number(this.#sliceUntil("}", langEnd + LANG_TO_CREATED));
   }
 
   get attempts(): number {
@@ -106,12 +112,12 @@ export class Frame implements RoutingFields {
     return envelopeAttempts > 0 ? envelopeAttempts : 0;
   }
 
-  #until(mark: string, start: number): string {
-    return this.#text.slice(start, this.#text.indexOf(mark, start));
+  #sliceUntil(terminator: string, start: number): string {
+    return this.#text.slice(start, this.#text.indexOf(terminator, start));
   }
 
   #idStart(): number {
-    return this.#text.length - this.dataTail + TAIL_MARK.length;
+    return this.#text.length - this.dataTail + TAIL_PREFIX.length;
   }
 
   #queueStart(): number {
@@ -123,61 +129,67 @@ export class Frame implements RoutingFields {
   }
 }
 
-/** The frame of a text, or null. */
+/** Returns the frame of a text, or null if its head or tail is not canonical. */
 export function frameOfText(text: string): Frame | null {
-  const dataStart = endOfHead(text);
+  const dataStart = findDataStart(text);
   if (dataStart < 0) return null;
-  const tailStart = startOfTail(text, dataStart);
+  const tailStart = findTailStart(text, dataStart);
   if (tailStart < 0) return null;
-  const around = text.length <= MAX_SHORT_BODY
+  const frameText = text.length <= MAX_SHORT_BODY_LENGTH
     ? text
     : text.slice(0, dataStart) + text.slice(tailStart);
-  return new Frame(around, dataStart, text.length - tailStart);
+  return new Frame(frameText, dataStart, text.length - tailStart);
 }
 
 /**
- * The frame of bytes that may not be valid UTF-8, or null. Its offsets count characters. Only the head and
- * the tail of a long body are decoded (bench line: `readEnvelope, no data`, 64 KB, 5 to 20 times as fast).
+ * Returns the frame of a body that may not be valid UTF-8, or null. The frame's offsets count
+ * characters, not bytes.
+ *
+ * Only the two ends of a long body are decoded. At 64 KB that is 5 to 20 times faster (see the
+ * benchmark `readEnvelope, no data`).
  */
 export function frameOfBytes(bytes: Uint8Array): Frame | null {
-  // Neither pattern matches a line feed, so neither reads across the cut.
-  const text = bytes.length <= MAX_SHORT_BODY
+  // Neither pattern matches a line feed, so no match can span the gap between the two ends.
+  const text = bytes.length <= MAX_SHORT_BODY_LENGTH
     ? decodeWindow(bytes)
-    : `${decodeWindow(bytes.subarray(0, HEAD_WINDOW))}\n${
-      decodeWindow(bytes.subarray(-TAIL_WINDOW))
+    : `${decodeWindow(bytes.subarray(0, HEAD_WINDOW_BYTES))}\n${
+      decodeWindow(bytes.subarray(-TAIL_WINDOW_BYTES))
     }`;
   const frame = frameOfText(text);
   if (frame === null) return null;
-  // The replacement character may stand for a byte that is not UTF-8.
-  const replaced = text.slice(0, frame.dataStart).includes("\uFFFD") ||
+  // The decoder turns invalid UTF-8 into U+FFFD, so a frame that contains it cannot be trusted.
+  const hasReplacementChar = text.slice(0, frame.dataStart).includes("\uFFFD") ||
     text.includes("\uFFFD", text.length - frame.dataTail);
-  return replaced ? null : frame;
+  return hasReplacementChar ? null : frame;
 }
 
-/** Position where `data` begins in a text with a canonical head, or -1. */
-function endOfHead(text: string): number {
-  HEAD.lastIndex = 0;
-  return HEAD.test(text) ? HEAD.lastIndex - 1 : -1;
+/** Returns the index at which `data` begins, or -1 if the head is not canonical. */
+function findDataStart(text: string): number {
+  HEAD_PATTERN.lastIndex = 0;
+  return HEAD_PATTERN.test(text) ? HEAD_PATTERN.lastIndex - 1 : -1;
 }
 
-/** Position where the members after `data` begin, with the comma, in a text with a canonical tail; or -1. */
-function startOfTail(text: string, from: number): number {
-  // A canonical body ends with a count, and a record with two braces.
+/** Returns the index of the comma that begins the tail, or -1 if the tail is not canonical. */
+function findTailStart(text: string, dataStart: number): number {
+  // A canonical body ends with a number and a brace. Two braces mean another shape: a dead letter.
   if (text[text.length - 2] === "}") return -1;
-  // Where the tail is of usual length, looking forwards is the faster way.
-  const near = text.indexOf(TAIL_MARK, Math.max(from, text.length - USUAL_TAIL));
-  if (near >= 0 && isTail(text, near)) return near;
-  if (near >= 0 && !text.includes(TAIL_MARK, near + 1)) return -1;
-  const last = text.lastIndexOf(TAIL_MARK);
-  return last >= 0 && isTail(text, last) ? last : -1;
+  // For a tail of typical length, searching forwards from near the end is faster than backwards.
+  const candidate = text.indexOf(
+    TAIL_PREFIX,
+    Math.max(dataStart, text.length - TYPICAL_TAIL_LENGTH),
+  );
+  if (candidate >= 0 && isTailAt(text, candidate)) return candidate;
+  if (candidate >= 0 && !text.includes(TAIL_PREFIX, candidate + 1)) return -1;
+  const lastCandidate = text.lastIndexOf(TAIL_PREFIX);
+  return lastCandidate >= 0 && isTailAt(text, lastCandidate) ? lastCandidate : -1;
 }
 
-function isTail(text: string, at: number): boolean {
-  TAIL.lastIndex = at;
-  return TAIL.test(text);
+function isTailAt(text: string, index: number): boolean {
+  TAIL_PATTERN.lastIndex = index;
+  return TAIL_PATTERN.test(text);
 }
 
-/** The routing fields of a body. */
+/** The envelope fields that are needed to route a message. */
 export interface RoutingFields {
   readonly urn: string;
   readonly traceId: string | null;
@@ -186,7 +198,7 @@ export interface RoutingFields {
   readonly attempts: number | null;
 }
 
-/** The route of a body that cannot be read. */
+/** The routing fields of a body that cannot be read. */
 export const NO_ROUTING_FIELDS: RoutingFields = Object.freeze({
   urn: "",
   traceId: null,
@@ -195,7 +207,7 @@ export const NO_ROUTING_FIELDS: RoutingFields = Object.freeze({
   attempts: null,
 });
 
-/** The routing fields of a body, found without parsing `data`. */
+/** Reads the routing fields of any body, without parsing `data`. */
 export function routingFieldsOf(body: Uint8Array | string): RoutingFields {
   const frame = typeof body === "string" ? frameOfText(body) : frameOfBytes(body);
   if (frame !== null) return frame;
@@ -205,36 +217,36 @@ export function routingFieldsOf(body: Uint8Array | string): RoutingFields {
   return typeof root === "string" ? NO_ROUTING_FIELDS : routingFieldsOfLayout(text, root);
 }
 
-/** The routing fields of any other envelope. */
+/** Reads the routing fields of a scanned body. `root` has the positions of its top-level fields. */
 export function routingFieldsOfLayout(text: string, root: ObjectSpan): RoutingFields {
   const meta = lastMember(root, "meta");
-  const inner = meta === undefined ? null : metaSpan(text, meta);
+  const metaObject = meta === undefined ? null : metaSpan(text, meta);
   const attempts = integerOf(text, lastMember(root, "attempts"));
   return {
-    urn: content(stringOf(text, lastMember(root, "job"))) ??
-      content(stringOf(text, lastMember(root, "urn"))) ?? "",
-    traceId: content(stringOf(text, lastMember(root, "trace_id"))),
-    messageId: (inner && stringOf(text, lastMember(inner, "id"))) ?? "",
-    metaQueue: content(inner && stringOf(text, lastMember(inner, "queue"))),
+    urn: nonBlankOrNull(stringOf(text, lastMember(root, "job"))) ??
+      nonBlankOrNull(stringOf(text, lastMember(root, "urn"))) ?? "",
+    traceId: nonBlankOrNull(stringOf(text, lastMember(root, "trace_id"))),
+    messageId: (metaObject && stringOf(text, lastMember(metaObject, "id"))) ?? "",
+    metaQueue: nonBlankOrNull(metaObject && stringOf(text, lastMember(metaObject, "queue"))),
     attempts: attempts === null ? null : saturate(attempts),
   };
 }
 
-/** The routing fields of a parsed envelope whose members are well typed. */
+/** Reads the routing fields of a parsed envelope whose fields have the required types. */
 export function routingFieldsOfEnvelope(envelope: IncomingEnvelope): RoutingFields {
   const meta = own(envelope, "meta");
   const id = own(meta, "id");
   const attempts = own(envelope, "attempts");
   return {
     urn: urnOrEmpty(envelope),
-    traceId: content(own(envelope, "trace_id")),
+    traceId: nonBlankOrNull(own(envelope, "trace_id")),
     messageId: typeof id === "string" ? id : "",
-    metaQueue: content(own(meta, "queue")),
+    metaQueue: nonBlankOrNull(own(meta, "queue")),
     attempts: typeof attempts === "number" ? saturate(attempts) : null,
   };
 }
 
-/** On receive, a blank trace id or queue name counts as missing. */
-function content(value: unknown): string | null {
+/** In a received message, a blank URN, trace id or queue name counts as missing. */
+function nonBlankOrNull(value: unknown): string | null {
   return isIdentity(value) ? value : null;
 }

@@ -1,7 +1,11 @@
 /**
- * Finds the members of a JSON object in its text without parsing a value. On a text that is valid
- * JSON the spans are exact; on any other text the scan ends all the same, in linear time and
- * without recursion, and only `JSON.parse` proves that the text is valid.
+ * Locates the members (key-value pairs) of a JSON object in its text, without parsing their values.
+ * The codec uses the positions to check and edit a body while leaving the rest of it untouched.
+ *
+ * For valid JSON the positions are exact. For any other text the scan still finishes, in linear
+ * time and without recursion, but it may not notice the error. Only `JSON.parse` proves validity.
+ *
+ * Positions are indexes into the text, and every end position is exclusive.
  *
  * @module
  */
@@ -15,191 +19,198 @@ const CLOSE_ARRAY = 0x5d;
 const OPEN_OBJECT = 0x7b;
 const CLOSE_OBJECT = 0x7d;
 
-/** The text is not JSON. */
+/** Returned instead of a position when the text is not JSON. */
 export const MALFORMED = -1;
 
-/** Containers nest deeper than allowed. */
+/** Returned instead of a position when arrays and objects nest deeper than allowed. */
 export const TOO_DEEP = -2;
 
 /**
- * Maximum spelling of a name that is worth unescaping: fourteen characters as six each, and quotes.
+ * The longest key that is worth unescaping. A wanted name has at most 14 characters, each of which
+ * may be a six-character `\uXXXX` escape, plus two quotes.
  */
-const MAX_ESCAPED_NAME = 86;
+const MAX_ESCAPED_KEY_LENGTH = 86;
 
-/** The names that are of interest, by their length. */
+/** The member names that a scan should record, indexed by their length. */
 export type Names = readonly (readonly string[] | undefined)[];
 
-/** Sorts names by their length. */
+/** Groups names by length, for use with {@linkcode scanObject}. */
 export function namesOf(names: readonly string[]): Names {
   const byLength: string[][] = [];
   for (const name of names) (byLength[name.length] ??= []).push(name);
   return byLength;
 }
 
-/** A member whose name was asked for. */
+/** The location of a member that a scan has recorded. */
 export interface Member {
-  /** Its name, unescaped. */
+  /** The member's key, unescaped. */
   readonly name: string;
-  /** Number of members before it. */
+  /** The number of members before this one, whether recorded or not. */
   readonly index: number;
-  /** Position where the member before it ends; the place after the brace for the first. */
+  /** The end of the previous member. For the first member, the position after the opening brace. */
   readonly previousEnd: number;
-  /** Position where its name begins, at the quote. */
+  /** The position of the key's opening quote. */
   readonly start: number;
-  /** Position where its value begins. */
   readonly valueStart: number;
-  /** Position where its value ends. */
   readonly valueEnd: number;
-  /** Position where the next member begins, or -1. */
+  /** The start of the next member, whether recorded or not, or -1 if this is the last. */
   nextStart: number;
 }
 
-/** An object as it stands in a text. */
+/** The location of an object and its recorded members. */
 export interface ObjectSpan {
-  /** The members that were asked for, every occurrence, in the order of the text. */
+  /** Every occurrence of the wanted names, including duplicates, in the order of the text. */
   readonly members: readonly Member[];
-  /** Number of members. */
+  /** The number of all members, whether recorded or not. */
   readonly count: number;
-  /** Position where the opening brace stands. */
+  /** The position of the opening brace. */
   readonly start: number;
-  /** Position where the last member ends; the place after the brace in an empty object. */
+  /** The end of the last member. For an empty object, the position after the opening brace. */
   readonly membersEnd: number;
-  /** The place after the closing brace. */
+  /** The position after the closing brace. */
   readonly end: number;
 }
 
-/** The place of the first character at or after `at` that is not JSON white space. */
-export function skipSpace(text: string, at: number): number {
-  while (isSpace(text.charCodeAt(at))) at++;
-  return at;
+/** Returns the first position at or after `index` that is not JSON whitespace. */
+export function skipSpace(text: string, index: number): number {
+  while (isSpace(text.charCodeAt(index))) index++;
+  return index;
 }
 
 function isSpace(code: number): boolean {
   return code === 0x20 || code === 0x0a || code === 0x0d || code === 0x09;
 }
 
-/** The place after the string whose opening quote is at `at`, or MALFORMED. */
-export function endOfString(text: string, at: number): number {
-  let quote = at;
+/** Returns the end of the string whose opening quote is at `start`, or `MALFORMED`. */
+export function endOfString(text: string, start: number): number {
+  let quote = start;
   for (;;) {
     quote = text.indexOf('"', quote + 1);
     if (quote < 0) return MALFORMED;
-    let first = quote;
-    while (text.charCodeAt(first - 1) === BACKSLASH) first--;
-    if (((quote - first) & 1) === 0) return quote + 1;
+    let backslashStart = quote;
+    while (text.charCodeAt(backslashStart - 1) === BACKSLASH) backslashStart--;
+    // A quote is escaped if an odd number of backslashes precedes it.
+    if (((quote - backslashStart) & 1) === 0) return quote + 1;
   }
 }
 
 /**
- * The place after the array or object that begins at `at`; MALFORMED, or TOO_DEEP when more than
- * `room` containers nest, this one included.
+ * Returns the end of the array or object that begins at `start`, or `MALFORMED`. Returns `TOO_DEEP`
+ * if it nests more than `maxDepth` levels, counting itself.
  */
-export function endOfContainer(text: string, at: number, room: number): number {
+export function endOfContainer(text: string, start: number, maxDepth: number): number {
   let depth = 0;
-  for (let next = at; next < text.length; next++) {
-    switch (text.charCodeAt(next)) {
+  for (let index = start; index < text.length; index++) {
+    switch (text.charCodeAt(index)) {
       case QUOTE:
-        next = endOfString(text, next) - 1;
-        if (next < 0) return MALFORMED;
+        index = endOfString(text, index) - 1;
+        if (index < 0) return MALFORMED;
         break;
       case OPEN_ARRAY:
       case OPEN_OBJECT:
-        if (++depth > room) return TOO_DEEP;
+        if (++depth > maxDepth) return TOO_DEEP;
         break;
       case CLOSE_ARRAY:
       case CLOSE_OBJECT:
-        if (--depth === 0) return next + 1;
+        if (--depth === 0) return index + 1;
     }
   }
   return MALFORMED;
 }
 
-/** The place after the value that begins at `at`, MALFORMED or TOO_DEEP. */
-function endOfValue(text: string, at: number, room: number): number {
-  switch (text.charCodeAt(at)) {
+/** Returns the end of the value that begins at `start`, or `MALFORMED` or `TOO_DEEP`. */
+function endOfValue(text: string, start: number, maxDepth: number): number {
+  switch (text.charCodeAt(start)) {
     case QUOTE:
-      return endOfString(text, at);
+      return endOfString(text, start);
     case OPEN_ARRAY:
     case OPEN_OBJECT:
-      return endOfContainer(text, at, room);
+      return endOfContainer(text, start, maxDepth);
   }
-  let end = at;
+  // Anything else is taken to be a number, `true`, `false` or `null`, and is not checked.
+  let end = start;
   for (; end < text.length; end++) {
     const code = text.charCodeAt(end);
     if (code === COMMA || code === CLOSE_OBJECT || isSpace(code)) break;
   }
-  return end > at ? end : MALFORMED;
+  return end > start ? end : MALFORMED;
 }
 
 /**
- * Finds the members of the object at `at`.
+ * Scans an object, and records the positions of the members that are listed in `names`.
  *
- * @param text The text.
- * @param at Where the opening brace is expected.
- * @param names The names that are of interest.
- * @param room How many containers may nest, this one included.
- * @returns The object, MALFORMED or TOO_DEEP.
+ * @param objectStart The position at which the opening brace is expected.
+ * @param maxDepth The maximum nesting depth, with this object as level 1.
  */
 export function scanObject(
   text: string,
-  at: number,
+  objectStart: number,
   names: Names,
-  room: number,
+  maxDepth: number,
 ): ObjectSpan | typeof MALFORMED | typeof TOO_DEEP {
-  if (text.charCodeAt(at) !== OPEN_OBJECT) return MALFORMED;
+  if (text.charCodeAt(objectStart) !== OPEN_OBJECT) return MALFORMED;
   const members: Member[] = [];
-  let pending: Member | undefined;
-  let previousEnd = at + 1;
+  let awaitingNextStart: Member | undefined;
+  let previousEnd = objectStart + 1;
   let count = 0;
-  let next = skipSpace(text, previousEnd);
-  if (text.charCodeAt(next) === CLOSE_OBJECT) {
-    return { members, count, start: at, membersEnd: previousEnd, end: next + 1 };
+  let pos = skipSpace(text, previousEnd);
+  if (text.charCodeAt(pos) === CLOSE_OBJECT) {
+    return { members, count, start: objectStart, membersEnd: previousEnd, end: pos + 1 };
   }
   for (;;) {
-    const start = next;
+    const start = pos;
     if (text.charCodeAt(start) !== QUOTE) return MALFORMED;
     const nameEnd = endOfString(text, start);
     if (nameEnd < 0) return MALFORMED;
-    next = skipSpace(text, nameEnd);
-    if (text.charCodeAt(next) !== COLON) return MALFORMED;
-    const valueStart = skipSpace(text, next + 1);
-    const valueEnd = endOfValue(text, valueStart, room - 1);
+    pos = skipSpace(text, nameEnd);
+    if (text.charCodeAt(pos) !== COLON) return MALFORMED;
+    const valueStart = skipSpace(text, pos + 1);
+    const valueEnd = endOfValue(text, valueStart, maxDepth - 1);
     if (valueEnd < 0) return valueEnd === TOO_DEEP ? TOO_DEEP : MALFORMED;
-    if (pending !== undefined) {
-      pending.nextStart = start;
-      pending = undefined;
+    if (awaitingNextStart !== undefined) {
+      awaitingNextStart.nextStart = start;
+      awaitingNextStart = undefined;
     }
-    const name = memberName(text, start, nameEnd, names);
+    const name = matchName(text, start, nameEnd, names);
     if (name !== undefined) {
-      pending = { name, index: count, previousEnd, start, valueStart, valueEnd, nextStart: -1 };
-      members.push(pending);
+      awaitingNextStart = {
+        name,
+        index: count,
+        previousEnd,
+        start,
+        valueStart,
+        valueEnd,
+        nextStart: -1,
+      };
+      members.push(awaitingNextStart);
     }
     count++;
     previousEnd = valueEnd;
-    next = skipSpace(text, valueEnd);
-    const code = text.charCodeAt(next);
+    pos = skipSpace(text, valueEnd);
+    const code = text.charCodeAt(pos);
     if (code === CLOSE_OBJECT) {
-      return { members, count, start: at, membersEnd: valueEnd, end: next + 1 };
+      return { members, count, start: objectStart, membersEnd: valueEnd, end: pos + 1 };
     }
     if (code !== COMMA) return MALFORMED;
-    next = skipSpace(text, next + 1);
+    pos = skipSpace(text, pos + 1);
   }
 }
 
-/** Returns the name that a member has, if any; its spelling may contain escapes. */
-function memberName(text: string, start: number, end: number, names: Names): string | undefined {
-  const found = names[end - start - 2]?.find((name) => text.startsWith(name, start + 1));
-  if (found !== undefined || end - start > MAX_ESCAPED_NAME) return found;
-  // Names are short, so looking for a backslash by hand is faster than cutting them out.
-  for (let at = start + 1; at < end - 1; at++) {
-    if (text.charCodeAt(at) !== BACKSLASH) continue;
+/** Returns the wanted name that the quoted key from `start` to `end` spells, if any. */
+function matchName(text: string, start: number, end: number, names: Names): string | undefined {
+  const literalMatch = names[end - start - 2]?.find((name) => text.startsWith(name, start + 1));
+  if (literalMatch !== undefined || end - start > MAX_ESCAPED_KEY_LENGTH) return literalMatch;
+  // The key may still match once it is unescaped. Keys are short, so searching for a backslash in
+  // place is faster than slicing the key out.
+  for (let index = start + 1; index < end - 1; index++) {
+    if (text.charCodeAt(index) !== BACKSLASH) continue;
     const name = stringAt(text, start, end);
     return name === undefined || !names[name.length]?.includes(name) ? undefined : name;
   }
   return undefined;
 }
 
-/** The text of a value as a string; undefined when it is not a string or badly escaped. */
+/** Parses the string from `start` to `end`. Returns undefined if it is not a valid JSON string. */
 export function stringAt(text: string, start: number, end: number): string | undefined {
   if (text.charCodeAt(start) !== QUOTE) return undefined;
   try {
@@ -210,34 +221,37 @@ export function stringAt(text: string, start: number, end: number): string | und
 }
 
 /**
- * Returns true if the arrays and objects of a JSON text nest deeper than `room`. For text that is
- * not JSON, the result may be either.
+ * Returns true if the arrays and objects of a JSON text nest deeper than `maxDepth`. For text that
+ * is not JSON, the result is unspecified.
  *
  * An exact scan is slow, so this first counts the opening brackets that could add a level, and
- * scans only if there are more than `room`. Brackets inside strings can only raise that count.
+ * scans only if there are more than `maxDepth`. Brackets inside strings can only raise that count.
  */
-export function nestsTooDeep(text: string, room: number): boolean {
+export function nestsTooDeep(text: string, maxDepth: number): boolean {
   // Each level takes two characters.
-  if (text.length < 2 * room) return false;
-  let brace = text.indexOf("{");
-  let bracket = text.indexOf("[");
-  for (let remaining = room; remaining >= 0;) {
-    const at = bracket < 0 || (brace >= 0 && brace < bracket) ? brace : bracket;
-    // The rest of the text must hold the brackets that are left to open, and all that close.
-    if (at < 0 || text.length - at < remaining + room) return false;
-    if (!followsSibling(text, at)) remaining--;
-    if (at === brace) brace = text.indexOf("{", at + 1);
-    else bracket = text.indexOf("[", at + 1);
+  if (text.length < 2 * maxDepth) return false;
+  let nextBrace = text.indexOf("{");
+  let nextBracket = text.indexOf("[");
+  for (let remaining = maxDepth; remaining >= 0;) {
+    const index = nextBracket < 0 || (nextBrace >= 0 && nextBrace < nextBracket)
+      ? nextBrace
+      : nextBracket;
+    // To nest too deeply, the rest of the text needs space for the remaining opening brackets and
+    // for all the closing ones.
+    if (index < 0 || text.length - index < remaining + maxDepth) return false;
+    if (!followsSibling(text, index)) remaining--;
+    if (index === nextBrace) nextBrace = text.indexOf("{", index + 1);
+    else nextBracket = text.indexOf("[", index + 1);
   }
-  return endOfContainer(text, 0, room) === TOO_DEEP;
+  return endOfContainer(text, 0, maxDepth) === TOO_DEEP;
 }
 
 /**
- * Returns true if the opening bracket at `at` directly follows `},` or `],`. Such a bracket reopens
- * the level that was just closed, so a flat list counts as two levels however long it is.
+ * Returns true if the opening bracket at `index` directly follows `},` or `],`. Such a bracket
+ * reopens the level that was just closed, so a flat list counts as two levels however long it is.
  */
-function followsSibling(text: string, at: number): boolean {
-  if (at < 2 || text.charCodeAt(at - 1) !== COMMA) return false;
-  const code = text.charCodeAt(at - 2);
+function followsSibling(text: string, index: number): boolean {
+  if (index < 2 || text.charCodeAt(index - 1) !== COMMA) return false;
+  const code = text.charCodeAt(index - 2);
   return code === CLOSE_OBJECT || code === CLOSE_ARRAY;
 }

@@ -1,25 +1,34 @@
 /**
- * Bounds foreign text, such as an error or a field of a message, for a log, a label or a record.
+ * Truncates text that the library does not control, such as an error message or a field of a
+ * message, before it goes into a log, a label or a stored record.
  *
  * @module
  */
 
-/** The most characters of a name or an id, and of an error's message in a log or a span. */
+/** Maximum length of a name or an id. */
 export const MAX_NAME = 256;
+/** Maximum length of an error message in a log or a span. */
 export const MAX_MESSAGE = 2_000;
 
 /**
- * Returns a text of at most `max` characters, which ends with `…` if it was cut. The cut never splits a surrogate pair.
- * A reader cannot redact half a secret, so the cut falls between words, unless a word is very long and has no login.
- * A double quote ends a word too, or JSON with an e-mail address would be one login.
+ * Truncates text to at most `max` characters, including a final `…` if anything was removed. Never
+ * splits a surrogate pair.
+ *
+ * Secrets may be redacted from the result later, and half a secret would not be recognized. So a
+ * word that does not fit is dropped entirely. The exception is a word so long that it starts in the
+ * first half of the limit, unless the cut would fall inside a login (`user:password@`).
+ *
+ * A double quote also ends a word. Otherwise compact JSON that contains an email address would look
+ * like one long login.
  */
 export function shortened(text: string, max: number): string {
   if (text.length <= max) return text;
-  const end = max - 1;
-  let start = end;
-  while (start > 0 && text[start - 1]! > " " && text[start - 1] !== '"') start--;
-  const rest = /^[^\s"@]*@/.exec(text.slice(end, end + 8_192))?.[0];
-  const isLogin = rest !== undefined && (text.slice(start, end) + rest).includes(":");
-  const kept = text.slice(0, isLogin || start > max / 2 ? start : end);
+  const cutIndex = max - 1;
+  let wordStart = cutIndex;
+  while (wordStart > 0 && text[wordStart - 1]! > " " && text[wordStart - 1] !== '"') wordStart--;
+  const restUpToAtSign = /^[^\s"@]*@/.exec(text.slice(cutIndex, cutIndex + 8_192))?.[0];
+  const cutsLogin = restUpToAtSign !== undefined &&
+    (text.slice(wordStart, cutIndex) + restUpToAtSign).includes(":");
+  const kept = text.slice(0, cutsLogin || wordStart > max / 2 ? wordStart : cutIndex);
   return `${kept.replace(/[\ud800-\udbff]$/, "")}…`;
 }

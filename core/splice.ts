@@ -1,6 +1,11 @@
 /**
- * Re-emits a body by editing its text: what the contract lets change is changed, every other byte
- * stays as it came. Contract: C55–C63.
+ * Rewrites a received body so that it can be published again, as a retry, a dead letter or a
+ * redrive. The wire contract allows only a few fields to change, and parsing and reserializing the
+ * JSON could alter others. So this module edits the text, and copies the remaining fields verbatim.
+ *
+ * A _canonical_ body is laid out exactly as the encoder writes it, and ends with `"attempts":N}`.
+ * Only its _tail_, from `N` onwards, is replaced. Any other body is scanned, and then reassembled
+ * from its edited and untouched members. Contract: C55–C63.
  *
  * @module
  */
@@ -22,20 +27,20 @@ import { decodeUtf8, encodeUtf8, textOf } from "./text.ts";
  */
 export interface Edit {
   /**
-   * The new count of deliveries; without it the count stays.
+   * The new value of `attempts`. If omitted, the count is unchanged.
    *
    * @default {undefined}
    */
   readonly attempts?: number;
   /**
-   * The new `dead_letter` block; null removes the block. Without this option an existing block stays.
+   * The new `dead_letter` block, or null to remove it. If omitted, an existing block is kept.
    *
    * @default {undefined}
    */
   readonly deadLetter?: DeadLetter | null;
   /**
-   * The `canonical` of this body's validation. True skips a second scan of `data`; a wrong true
-   * leaves forbidden fields in the body.
+   * The value of `canonical` from this body's validation. True avoids a second scan of `data`. If
+   * it is true by mistake, forbidden fields are left in the body.
    *
    * @default {false}
    */
@@ -43,14 +48,14 @@ export interface Edit {
 }
 
 /**
- * Rewrites some fields of a body. The alias `urn` is renamed to `job` and forbidden fields are
- * dropped; where a field is repeated, its last occurrence is edited. White space around the object
- * is removed.
+ * Applies an edit to a body, and preserves its other fields byte for byte. It also renames the
+ * alias `urn` to `job`, removes forbidden fields, and trims the whitespace around the object. If a
+ * field is repeated, its last occurrence is edited.
  *
  * @param body The body.
- * @param edit What changes.
+ * @param edit The changes to make.
  * @returns The new body.
- * @throws {BabelQueueError} `invalid_envelope` when the body is not one JSON object.
+ * @throws {BabelQueueError} `invalid_envelope` if the body is not a single JSON object.
  *
  * @internal Exported for the packages of this library.
  *
@@ -66,34 +71,34 @@ export interface Edit {
  */
 // Contract: C56, C60, C61, C65.
 export function reemit(body: Uint8Array, edit: Edit): Uint8Array<ArrayBuffer> {
-  const start = edit.canonical === true ? countStart(body) : 0;
-  if (start > 0) return withTail(body, start, edit);
+  const countStart = edit.canonical === true ? findCountInBytes(body) : 0;
+  if (countStart > 0) return replaceTail(body, countStart, edit);
   return encodeUtf8(editText(textOf(body), edit));
 }
 
 /**
- * Rewrites some fields of a body that is a string, and preserves the rest of its text. The alias
- * `urn` is renamed to `job`, and forbidden fields are removed.
+ * Like {@linkcode reemit}, for a body that is a string: applies an edit, renames the alias `urn` to
+ * `job`, removes forbidden fields, and preserves the rest of the text.
  *
  * @param body The body.
- * @param edit What changes.
+ * @param edit The changes to make.
  * @returns The new body.
- * @throws {BabelQueueError} `invalid_envelope` when the body is not one JSON object.
+ * @throws {BabelQueueError} `invalid_envelope` if the body is not a single JSON object.
  * @internal
  */
 export function reemitText(body: string, edit: Edit): string {
-  const start = edit.canonical === true ? countStartOfText(body) : 0;
-  if (start === 0) return editText(textOf(body), edit);
-  return body.slice(0, start) + tailOf(edit, () => body.slice(start, -1));
+  const countStart = edit.canonical === true ? findCountInText(body) : 0;
+  if (countStart === 0) return editText(textOf(body), edit);
+  return body.slice(0, countStart) + buildTail(edit, () => body.slice(countStart, -1));
 }
 
 /**
- * Prepares a dead letter to be published again: removes `dead_letter` and sets `attempts` to 0. In
- * bytes and text, only those fields are rewritten. An object is copied.
+ * Prepares a dead letter to be published again: removes `dead_letter` and sets `attempts` to 0.
+ * Bytes and strings are edited as text, without reserializing the payload. An object is copied.
  *
  * @param record The dead letter.
- * @returns The reset message, of the same kind.
- * @throws {BabelQueueError} `invalid_envelope` when it is not one JSON object.
+ * @returns The reset message, as the same type as `record`.
+ * @throws {BabelQueueError} `invalid_envelope` if `record` is not a single JSON object.
  *
  * @example Reset a record
  * ```ts
@@ -126,74 +131,87 @@ export function resetForRedrive(
   return { ...rest, attempts: 0 };
 }
 
-const COUNT_MARK = '},"attempts":';
+const ATTEMPTS_PREFIX = '},"attempts":';
 const MINUS = 0x2d;
 const CLOSE_OBJECT = 0x7d;
 
-/** Position where the digits of `attempts` begin in a canonical body, or 0. */
-function countStart(body: Uint8Array): number {
+/** Returns the index at which the value of a final `attempts` field begins, or 0 without one. */
+function findCountInBytes(body: Uint8Array): number {
   let start = body.length - 1;
   if (body[start] !== CLOSE_OBJECT) return 0;
-  while (isCount(body[start - 1])) start--;
-  const mark = start - COUNT_MARK.length;
-  for (let at = COUNT_MARK.length - 1; at >= 0; at--) {
-    if (body[mark + at] !== COUNT_MARK.charCodeAt(at)) return 0;
+  while (isDigitOrMinus(body[start - 1])) start--;
+  const prefixStart = start - ATTEMPTS_PREFIX.length;
+  for (let offset = ATTEMPTS_PREFIX.length - 1; offset >= 0; offset--) {
+    if (body[prefixStart + offset] !== ATTEMPTS_PREFIX.charCodeAt(offset)) return 0;
   }
   return start;
 }
 
-function countStartOfText(body: string): number {
+function findCountInText(body: string): number {
   let start = body.length - 1;
   if (body.charCodeAt(start) !== CLOSE_OBJECT) return 0;
-  while (isCount(body.charCodeAt(start - 1))) start--;
-  return body.startsWith(COUNT_MARK, start - COUNT_MARK.length) ? start : 0;
+  while (isDigitOrMinus(body.charCodeAt(start - 1))) start--;
+  return body.startsWith(ATTEMPTS_PREFIX, start - ATTEMPTS_PREFIX.length) ? start : 0;
 }
 
-function isCount(code: number | undefined): boolean {
+function isDigitOrMinus(code: number | undefined): boolean {
   return code !== undefined && (code === MINUS || (code >= 0x30 && code <= 0x39));
 }
 
-/** The body up to `start`, and an edited tail. */
-function withTail(body: Uint8Array, start: number, edit: Edit): Uint8Array<ArrayBuffer> {
-  const tail = tailOf(edit, () => decodeUtf8(body.subarray(start, -1)) ?? "");
+/** Copies a canonical body, replacing everything from `start` onwards with the edited tail. */
+function replaceTail(body: Uint8Array, start: number, edit: Edit): Uint8Array<ArrayBuffer> {
+  const tail = buildTail(edit, () => decodeUtf8(body.subarray(start, -1)) ?? "");
   if (edit.deadLetter) {
-    const bytes = encodeUtf8(tail);
-    const copy = new Uint8Array(start + bytes.length);
+    const tailBytes = encodeUtf8(tail);
+    const copy = new Uint8Array(start + tailBytes.length);
     copy.set(body.subarray(0, start));
-    copy.set(bytes, start);
+    copy.set(tailBytes, start);
     return copy;
   }
-  // Digits and a brace; a copy of the whole body is the fastest there is.
+  // The tail is only ASCII here, so it needs no encoder. If the length is unchanged, cloning the
+  // whole body and overwriting its tail is fastest.
   const length = start + tail.length;
   const copy = length === body.length ? new Uint8Array(body) : new Uint8Array(length);
   if (length !== body.length) copy.set(body.subarray(0, start));
-  for (let at = 0; at < tail.length; at++) copy[start + at] = tail.charCodeAt(at);
+  for (let offset = 0; offset < tail.length; offset++) {
+    copy[start + offset] = tail.charCodeAt(offset);
+  }
   return copy;
 }
 
-/** Text that follows the mark after an edit. */
-function tailOf({ attempts, deadLetter }: Edit, old: () => string): string {
-  const count = attempts === undefined ? old() : String(saturate(attempts));
+/** Builds a canonical body's new tail: the count, any `dead_letter` field and the closing brace. */
+function buildTail({ attempts, deadLetter }: Edit, readOldCount: () => string): string {
+  const count = attempts === undefined ? readOldCount() : String(saturate(attempts));
   return deadLetter ? `${count},"dead_letter":${JSON.stringify(deadLetter)}}` : `${count}}`;
 }
 
-/** Edits the text of a body of any shape; null stands for a body that is no text. Contract: C61, C65. */
+/**
+ * Edits a body of any shape. A null `text` means that the body was not valid UTF-8.
+ *
+ * Fields keep their positions. If a field is repeated, its last occurrence is edited. A new
+ * `dead_letter` goes last, and a new `attempts` goes before `dead_letter`. Contract: C61, C65.
+ */
 export function editText(text: string | null, edit: Edit): string {
-  if (text === null) throw refused("the body is not valid UTF-8");
-  const root = objectOf(text);
+  if (text === null) throw invalidEnvelopeError("the body is not valid UTF-8");
+  const root = scanValidObject(text);
   const job = lastMember(root, "job");
   const urn = lastMember(root, "urn");
   const attempts = lastMember(root, "attempts");
   const deadLetter = lastMember(root, "dead_letter");
   const hasJob = isIdentity(stringOf(text, job));
   const hasIdentity = hasJob || isIdentity(stringOf(text, urn));
-  const folded = !hasJob && hasIdentity && urn !== undefined ? valueOf(text, urn) : undefined;
-  const block = edit.deadLetter ? JSON.stringify(edit.deadLetter) : undefined;
-  const count = edit.attempts === undefined ? undefined : String(saturate(edit.attempts));
-  const missing = count !== undefined && attempts === undefined ? `"attempts":${count}` : undefined;
+  // If only the alias `urn` holds a valid URN, its value moves to `job`.
+  const jobFromAlias = !hasJob && hasIdentity && urn !== undefined
+    ? sliceValue(text, urn)
+    : undefined;
+  const newBlock = edit.deadLetter ? JSON.stringify(edit.deadLetter) : undefined;
+  const newCount = edit.attempts === undefined ? undefined : String(saturate(edit.attempts));
+  const addedAttempts = newCount !== undefined && attempts === undefined
+    ? `"attempts":${newCount}`
+    : undefined;
 
   return rebuild(text, root, {
-    first: folded !== undefined && job === undefined ? `"job":${folded}` : undefined,
+    first: jobFromAlias !== undefined && job === undefined ? `"job":${jobFromAlias}` : undefined,
     change(member) {
       switch (member.name) {
         case "urn":
@@ -201,90 +219,95 @@ export function editText(text: string | null, edit: Edit): string {
         case "timestamp":
           return null;
         case "job":
-          return member === job && folded !== undefined ? renew(text, member, folded) : undefined;
+          return member === job && jobFromAlias !== undefined
+            ? replaceValue(text, member, jobFromAlias)
+            : undefined;
         case "attempts":
-          return member === attempts && count !== undefined
-            ? renew(text, member, count)
+          return member === attempts && newCount !== undefined
+            ? replaceValue(text, member, newCount)
             : undefined;
         case "meta":
           return withoutForbidden(text, member);
         case "dead_letter": {
           if (edit.deadLetter === null) return null;
           if (member !== deadLetter) return undefined;
-          const own = renew(text, member, block ?? valueOf(text, member));
-          return missing === undefined ? own : `${missing},${own}`;
+          const blockMember = replaceValue(text, member, newBlock ?? sliceValue(text, member));
+          return addedAttempts === undefined ? blockMember : `${addedAttempts},${blockMember}`;
         }
       }
     },
     last: [
-      deadLetter === undefined || edit.deadLetter === null ? missing : undefined,
-      deadLetter === undefined && block !== undefined ? `"dead_letter":${block}` : undefined,
+      deadLetter === undefined || edit.deadLetter === null ? addedAttempts : undefined,
+      deadLetter === undefined && newBlock !== undefined ? `"dead_letter":${newBlock}` : undefined,
     ],
   });
 }
 
-/** Plan for rebuilding an object: the text at its start, the edit of each known member, the text at its end. */
+/** How to edit an object. `first` and `last` are the text of new members for its two ends. */
 interface Changes {
   readonly first?: string | undefined;
-  /** The new text of a member; null drops it, undefined leaves it. */
+  /** Returns a member's new text, null to remove the member, or undefined to leave it unchanged. */
   change(member: Member): string | null | undefined;
   readonly last?: readonly (string | undefined)[];
 }
 
-/** Puts an object together from runs of untouched members and from changed ones. */
+/** Reassembles an object. Each run of consecutive unchanged members is copied as one slice. */
 function rebuild(text: string, span: ObjectSpan, changes: Changes): string {
-  const units: string[] = [];
-  if (changes.first !== undefined) units.push(changes.first);
-  let done = 0;
-  let from = firstStart(text, span);
+  const parts: string[] = [];
+  if (changes.first !== undefined) parts.push(changes.first);
+  let runStartIndex = 0;
+  let runStart = findFirstMemberStart(text, span);
   for (const member of span.members) {
-    const changed = changes.change(member);
-    if (changed === undefined) continue;
-    if (member.index > done) units.push(text.slice(from, member.previousEnd));
-    if (changed !== null) units.push(changed);
-    done = member.index + 1;
-    from = member.nextStart;
+    const replacement = changes.change(member);
+    if (replacement === undefined) continue;
+    if (member.index > runStartIndex) parts.push(text.slice(runStart, member.previousEnd));
+    if (replacement !== null) parts.push(replacement);
+    runStartIndex = member.index + 1;
+    runStart = member.nextStart;
   }
-  if (done < span.count) units.push(text.slice(from, span.membersEnd));
-  for (const unit of changes.last ?? []) {
-    if (unit !== undefined) units.push(unit);
+  if (runStartIndex < span.count) parts.push(text.slice(runStart, span.membersEnd));
+  for (const addedMember of changes.last ?? []) {
+    if (addedMember !== undefined) parts.push(addedMember);
   }
-  return `{${units.join(",")}}`;
+  return `{${parts.join(",")}}`;
 }
 
-function firstStart(text: string, span: ObjectSpan): number {
+function findFirstMemberStart(text: string, span: ObjectSpan): number {
   return span.count === 0 ? span.membersEnd : text.indexOf('"', span.start);
 }
 
+/** Returns the `meta` member without its forbidden fields, or undefined if it has none. */
 function withoutForbidden(text: string, meta: Member): string | undefined {
   const span = metaSpan(text, meta);
   if (!span?.members.some((member) => FORBIDDEN_META.includes(member.name))) return undefined;
   const change = (member: Member): null | undefined =>
     FORBIDDEN_META.includes(member.name) ? null : undefined;
-  return renew(text, meta, rebuild(text, span, { change }));
+  return replaceValue(text, meta, rebuild(text, span, { change }));
 }
 
-function renew(text: string, member: Member, value: string): string {
+/** Returns a member's text, including its key, with a new value. */
+function replaceValue(text: string, member: Member, value: string): string {
   return text.slice(member.start, member.valueStart) + value;
 }
 
-function valueOf(text: string, member: Member): string {
+function sliceValue(text: string, member: Member): string {
   return text.slice(member.valueStart, member.valueEnd);
 }
 
-function objectOf(text: string): ObjectSpan {
-  let cause: string | ObjectSpan = layoutOf(text);
-  if (typeof cause !== "string") {
+/** Locates a body's fields, and throws unless the body is a single valid JSON object. */
+function scanValidObject(text: string): ObjectSpan {
+  let rootOrCause: string | ObjectSpan = layoutOf(text);
+  if (typeof rootOrCause !== "string") {
     try {
       JSON.parse(text);
-      return cause;
+      return rootOrCause;
     } catch {
-      cause = "the body is no valid JSON";
+      rootOrCause = "the body is no valid JSON";
     }
   }
-  throw refused(cause);
+  throw invalidEnvelopeError(rootOrCause);
 }
 
-function refused(cause: string): BabelQueueError {
+function invalidEnvelopeError(cause: string): BabelQueueError {
   return new BabelQueueError("invalid_envelope", `Cannot re-emit a body: ${cause}`);
 }

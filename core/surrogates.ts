@@ -1,24 +1,29 @@
 /**
- * Finds escapes of unpaired surrogates in the text of a JSON string.
+ * Detects escaped lone surrogates, such as `"\ud83d"`, in JSON text. `JSON.parse` accepts them, but
+ * stricter decoders do not.
+ *
  * @module
  */
 
 const SURROGATE_ESCAPE = /\\u[dD][89a-fA-F]/;
-const HIGH = /^\\u[dD][89abAB]/;
-const LOW = /^\\u[dD][c-fC-F]/;
+const HIGH_SURROGATE = /^\\u[dD][89abAB]/;
+const LOW_SURROGATE = /^\\u[dD][c-fC-F]/;
 
 /**
- * Returns true when a JSON text escapes half a surrogate pair. It steps from escape to escape: a pattern
- * for whole strings overflows the stack on a long one, and takes quadratic time on an unterminated one.
+ * Returns true if a JSON text contains an escaped surrogate that is not part of a pair.
+ *
+ * It steps from one backslash to the next. A regular expression that matched whole strings would
+ * overflow the stack on a long string, and take quadratic time on an unterminated one.
  */
 export function splitsPair(text: string): boolean {
   if (!text.includes("\\") || !SURROGATE_ESCAPE.test(text)) return false;
-  for (let at = text.indexOf("\\"); at >= 0; at = text.indexOf("\\", at)) {
-    const escape = text.slice(at, at + 12);
-    if (LOW.test(escape)) return true;
-    const isHigh = HIGH.test(escape);
-    if (isHigh && !LOW.test(escape.slice(6))) return true;
-    at += isHigh ? 12 : 2;
+  for (let index = text.indexOf("\\"); index >= 0; index = text.indexOf("\\", index)) {
+    const escape = text.slice(index, index + 12);
+    if (LOW_SURROGATE.test(escape)) return true;
+    const isHigh = HIGH_SURROGATE.test(escape);
+    if (isHigh && !LOW_SURROGATE.test(escape.slice(6))) return true;
+    // Skip the whole pair, or else the escaped character, which may itself be a backslash.
+    index += isHigh ? 12 : 2;
   }
   return false;
 }

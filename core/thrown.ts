@@ -1,5 +1,6 @@
 /**
- * Describes a thrown value. Any value may be thrown, and nothing here throws because of it.
+ * Describes thrown values for logs, events and dead letters. JavaScript code can throw anything,
+ * including a proxy or an object whose getters throw. No such value makes these functions throw.
  *
  * @module
  */
@@ -7,7 +8,7 @@
 import { MAX_NAME, shortened } from "./shorten.ts";
 
 /**
- * An error as it is, and an error that describes anything else that was thrown.
+ * Returns an `Error` unchanged, and wraps any other thrown value in an `Error` as its `cause`.
  *
  * @internal Exported for the packages of this library.
  */
@@ -15,54 +16,61 @@ export function asError(thrown: unknown): Error {
   return isA(thrown, Error) ? thrown : new Error(messageOf(thrown), { cause: thrown });
 }
 
-/** `instanceof`, which a proxy can make throw. */
+/** Like `instanceof`, but returns false if the test throws, as it can for a proxy. */
 export function isA<T>(thrown: unknown, type: abstract new (...args: never[]) => T): thrown is T {
   return orUndefined(() => thrown instanceof type) ?? false;
 }
 
-/** The `code` of an error; undefined without one. Another copy of this library makes errors of other classes, with the same codes. */
+/**
+ * Returns an error's `code`, if it has one. Unlike a class test, the code also identifies errors
+ * from another copy of this library in the same process.
+ */
 export function codeOf(thrown: unknown): unknown {
   return orUndefined(() => (thrown as { code?: unknown }).code);
 }
 
 /**
- * The message of an error, or the text of anything else that was thrown.
+ * Returns an error's message, or any other thrown value as a string.
  *
  * @internal Exported for the packages of this library.
  */
 export function messageOf(thrown: unknown): string {
-  return ownMessageOf(thrown) || failedConnectsOf(thrown);
+  return directMessageOf(thrown) || describeConnectErrors(thrown);
 }
 
-/** A connect to a name with several addresses fails with an empty `AggregateError`. Parts of another kind may hold secrets. */
-function failedConnectsOf(thrown: unknown): string {
-  const isConnect = (part: unknown): boolean =>
-    orUndefined(() => (part as { syscall?: unknown }).syscall) === "connect";
-  return (partsOf(thrown) ?? []).filter(isConnect).map(ownMessageOf).join("; ");
+/**
+ * When a host name has several addresses and none accepts the connection, the result is an
+ * `AggregateError` with an empty message. This joins the messages of its `connect` errors. Other
+ * inner errors are left out, because they may contain secrets.
+ */
+function describeConnectErrors(thrown: unknown): string {
+  const isConnectError = (inner: unknown): boolean =>
+    orUndefined(() => (inner as { syscall?: unknown }).syscall) === "connect";
+  return (partsOf(thrown) ?? []).filter(isConnectError).map(directMessageOf).join("; ");
 }
 
-function ownMessageOf(thrown: unknown): string {
+function directMessageOf(thrown: unknown): string {
   const message = orUndefined(() => (thrown as { message?: unknown }).message);
-  if (isObject(thrown) && typeof message === "string") return message;
+  if (isObjectOrFunction(thrown) && typeof message === "string") return message;
   return orUndefined(() => String(thrown)) ??
     orUndefined(() => Object.prototype.toString.call(thrown)) ??
     "unknown error";
 }
 
-/** The name of an error's type, or of the type of anything else that was thrown. A long one is cut. */
+/** Returns an error's `name`, or the class or type of any other value. Long names are truncated. */
 export function typeNameOf(thrown: unknown): string {
-  if (!isObject(thrown)) return typeof thrown;
+  if (!isObjectOrFunction(thrown)) return typeof thrown;
   const name = orUndefined(() => (thrown as { name?: unknown }).name);
   if (typeof name === "string" && name !== "") return shortened(name, MAX_NAME);
-  const constructed = orUndefined(() => (thrown.constructor as { name?: unknown }).name);
-  return (typeof constructed === "string" && shortened(constructed, MAX_NAME)) || "Object";
+  const className = orUndefined(() => (thrown.constructor as { name?: unknown }).name);
+  return (typeof className === "string" && shortened(className, MAX_NAME)) || "Object";
 }
 
-function isObject(value: unknown): value is object {
+function isObjectOrFunction(value: unknown): value is object {
   return (typeof value === "object" && value !== null) || typeof value === "function";
 }
 
-/** Runs foreign code, such as a getter, `toString` or a proxy. Returns undefined if it throws. */
+/** Runs untrusted code, such as a getter, `toString` or a proxy. Returns undefined if it throws. */
 export function orUndefined<T>(read: () => T): T | undefined {
   try {
     return read();
@@ -71,61 +79,82 @@ export function orUndefined<T>(read: () => T): T | undefined {
   }
 }
 
-/** Most characters of the frames of a stack trace. */
-const MAX_FRAMES = 4_000;
+/** Maximum total length of the frames of a stack trace, in characters. */
+const MAX_FRAMES_LENGTH = 4_000;
 
-/** Returns the frames of an error's stack trace, each behind a line break. Its first lines repeat the message. */
+/**
+ * Returns the `at …` lines of an error's stack trace, each preceded by a line break. The start of
+ * the trace is left out, because it repeats the message.
+ */
 export function framesOf(error: unknown): string {
-  const stack = orUndefined(() => (error as Error).stack!.replace(ownMessageOf(error), "")) ?? "";
-  return shortened((stack.match(/\n[ \t]+at .*/g) ?? []).join(""), MAX_FRAMES).toWellFormed();
+  const stack = orUndefined(() => (error as Error).stack!.replace(directMessageOf(error), "")) ??
+    "";
+  return shortened((stack.match(/\n[ \t]+at .*/g) ?? []).join(""), MAX_FRAMES_LENGTH)
+    .toWellFormed();
 }
 
-/** Returns an error's stack trace. In a long one, the message is cut to `max` characters, so that the frames stay. */
-export function stackOf(error: unknown, max: number): string | undefined {
+/**
+ * Returns an error's stack trace. If the trace is too long, its message is truncated to
+ * `maxMessageLength` separately from the frames, so that a long message does not displace them.
+ */
+export function stackOf(error: unknown, maxMessageLength: number): string | undefined {
   const stack = orUndefined(() => (error as Error).stack);
   if (typeof stack !== "string") return undefined;
-  if (stack.length <= max + MAX_FRAMES) return stack;
-  return `${typeNameOf(error)}: ${shortened(messageOf(error), max)}${framesOf(error)}`;
+  if (stack.length <= maxMessageLength + MAX_FRAMES_LENGTH) return stack;
+  return `${typeNameOf(error)}: ${shortened(messageOf(error), maxMessageLength)}${framesOf(error)}`;
 }
 
-/** The most causes and parts that are shown of one error, and the most characters of each. */
+/** Maximum number of causes and inner errors that are shown for one error. */
 const MAX_CAUSES = 8;
+/** Maximum length of the description of each cause, in characters. */
 export const MAX_CAUSE_LENGTH = 500;
 
-/** Returns the first parts of an `AggregateError`, and undefined for anything else. */
+/** Returns the first inner errors of an `AggregateError`, or undefined for any other value. */
 export function partsOf(error: unknown): unknown[] | undefined {
   return orUndefined(() =>
     error instanceof AggregateError ? Array.from(error.errors.slice(0, MAX_CAUSES)) : undefined
   );
 }
 
-/** Returns the chain of an error's causes and the parts of an `AggregateError`, each behind a line break. `show` converts the text of each. */
-export function causesOf(error: unknown, show: (text: string) => string = String): string {
-  const found = new Set([error]);
+/**
+ * Describes an error's chain of causes, including the inner errors of any `AggregateError`. Each
+ * gets a "Caused by" line, preceded by a line break. `format` is applied to each description.
+ */
+export function causesOf(error: unknown, format: (text: string) => string = String): string {
+  const visited = new Set([error]);
   let text = "";
-  for (const one of found) {
-    for (const cause of [orUndefined(() => (one as Error).cause), ...partsOf(one) ?? []]) {
-      if (cause === undefined || cause === null || found.has(cause)) continue;
-      if (found.size > MAX_CAUSES) return `${text}\n    Caused by: more errors`;
-      found.add(cause);
+  // Iterating a `Set` also visits entries that are added meanwhile, so this walks breadth first.
+  for (const parent of visited) {
+    for (const cause of [orUndefined(() => (parent as Error).cause), ...partsOf(parent) ?? []]) {
+      if (cause === undefined || cause === null || visited.has(cause)) continue;
+      if (visited.size > MAX_CAUSES) return `${text}\n    Caused by: more errors`;
+      visited.add(cause);
       const line = isA(cause, Error)
-        ? `${typeNameOf(cause)}: ${ownMessageOf(cause)}`
-        : textOf(cause);
-      text += `\n    Caused by: ${show(shortened(line, MAX_CAUSE_LENGTH).toWellFormed())}`;
+        ? `${typeNameOf(cause)}: ${directMessageOf(cause)}`
+        : describeNonError(cause);
+      text += `\n    Caused by: ${format(shortened(line, MAX_CAUSE_LENGTH).toWellFormed())}`;
     }
   }
   return text;
 }
 
-/** Of an object such as a `Response` only these fields are shown, because the others may hold secrets. */
-function textOf(cause: unknown): string {
-  const json = isObject(cause) &&
-    orUndefined(() => JSON.stringify(cause, ["message", "code", "status"]));
-  return json && json !== "{}" ? json : messageOf(cause);
+/**
+ * Describes a thrown value that is not an `Error`. For an object, such as a `Response`, only three
+ * fields are shown, because the others may contain secrets.
+ */
+function describeNonError(value: unknown): string {
+  const json = isObjectOrFunction(value) &&
+    orUndefined(() => JSON.stringify(value, ["message", "code", "status"]));
+  return json && json !== "{}" ? json : messageOf(value);
 }
 
-/** Returns the `error` of a dead letter. A plain object without a message shows its code and status instead. */
+/**
+ * Returns the text for a dead letter's `error` field. A plain object without a message would appear
+ * as `[object Object]`, so its `code` and `status` are shown instead.
+ */
 export function failureTextOf(thrown: unknown): string {
-  const message = ownMessageOf(thrown);
-  return /^\[object \w+\]$/.test(message) && !isA(thrown, Error) ? textOf(thrown) : message;
+  const message = directMessageOf(thrown);
+  return /^\[object \w+\]$/.test(message) && !isA(thrown, Error)
+    ? describeNonError(thrown)
+    : message;
 }

@@ -1,13 +1,10 @@
 /**
- * Makes UUIDs of version 4.
+ * Generates random ids.
+ *
  * @module
  */
 
-/**
- * Makes a random UUID v4, lowercase with dashes. Contract: C10.
- *
- * @returns The UUID.
- */
+/** Generates a random version 4 UUID, in lowercase with dashes. Contract: C10. */
 export function uuid(): string {
   return crypto.randomUUID();
 }

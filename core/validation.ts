@@ -1,5 +1,10 @@
 /**
- * The result of validating a body: for an envelope of the canonical shape, and for any other.
+ * The result of validating a body. Each path of `reading.ts` has its own implementation, so that
+ * the fast paths can compute fields on demand:
+ *
+ * - `CanonicalValidation`, for an envelope that is laid out exactly as the encoder writes it.
+ * - `PlainValidation`, for a compact envelope that the patterns of `plain_members.ts` match.
+ * - `FullValidation`, for every other body, including invalid ones.
  *
  * @module
  */
@@ -12,37 +17,37 @@ import type { PlainMembers } from "./plain_members.ts";
 import type { Frame, RoutingFields } from "./routing_fields.ts";
 import { textOf } from "./text.ts";
 
-/** Validation of a whole body, decided once, before a handler runs. */
+/** The result of validating a whole body. A worker validates a body before any handler runs. */
 // Contract: C44–C48.
 export interface Validation {
   /**
-   * `ok`; `no_identity` when neither `job` nor `urn` is a non-blank string; `poison` when the body
-   * breaks a rule. The last two are settled in the same way.
+   * `no_identity` if neither `job` nor `urn` is a non-blank string, `poison` if the body breaks
+   * another rule of the envelope format, and otherwise `ok`. A worker treats both failures alike.
    */
   readonly status: "ok" | "no_identity" | "poison";
-  /** The reason why it is not `ok`; empty otherwise. It never quotes the body. */
+  /** Why the status is not `ok`; empty if it is. It never quotes the body. */
   readonly cause: string;
   /** The payload; null when it is missing or null. */
   readonly data: JsonObject | null;
   /** The `meta` field without forbidden fields; empty when it is missing. */
   readonly meta: JsonObject;
-  /** `attempts` as in the bytes, 0 when it is missing or null. */
+  /** `attempts` as written in the body; 0 when it is missing or null. */
   readonly envelopeAttempts: number;
   /**
-   * The required fields that are missing, null or blank, of these: `trace_id`, `data`, `meta`,
-   * `attempts`, `meta.schema_version`.
+   * The names of the required fields that are missing, null or blank. The required fields are
+   * `trace_id`, `data`, `meta`, `attempts` and `meta.schema_version`.
    */
   readonly missing: readonly string[];
-  /** False when `meta.schema_version` is there and not 1. */
+  /** False when `meta.schema_version` is present and is not 1. */
   // Contract: C47.
   readonly versionSupported: boolean;
   /** True when `data` contains integers beyond 2^53. */
   readonly inexactIntegers: boolean;
-  /** The fields that were removed or ignored. */
+  /** One warning for each field that was removed or ignored. */
   readonly warnings: readonly EnvelopeWarning[];
   /**
-   * True when the whole body has the canonical shape, so that it can be edited without another
-   * scan.
+   * True when the whole body is laid out as this library's encoder writes it, so that it can be
+   * edited without another scan.
    */
   readonly canonical: boolean;
   /**
@@ -52,17 +57,16 @@ export interface Validation {
   envelope(): IncomingEnvelope;
 }
 
-const NONE: readonly never[] = /* @__PURE__ */ Object.freeze([]);
+const EMPTY_LIST: readonly never[] = /* @__PURE__ */ Object.freeze([]);
 
-/** A status, and what only the codec asks. */
+/** A validation with the extra fields that only the library itself uses. */
 export interface DetailedValidation extends Validation {
-  /** The routing fields. */
   readonly route: RoutingFields;
-  /** True when the body is a JSON object at all. */
+  /** True when the body is a JSON object, even if it is not a valid envelope. */
   readonly readable: boolean;
 }
 
-/** The validation on an envelope that patterns have shown to be `ok` and complete. */
+/** The constant results for an envelope that pattern matching has proved valid and complete. */
 abstract class CompleteValidation {
   get status(): "ok" {
     return "ok";
@@ -73,7 +77,7 @@ abstract class CompleteValidation {
   }
 
   get missing(): readonly string[] {
-    return NONE;
+    return EMPTY_LIST;
   }
 
   get versionSupported(): boolean {
@@ -81,7 +85,7 @@ abstract class CompleteValidation {
   }
 
   get warnings(): readonly EnvelopeWarning[] {
-    return NONE;
+    return EMPTY_LIST;
   }
 
   get readable(): boolean {
@@ -89,7 +93,7 @@ abstract class CompleteValidation {
   }
 }
 
-/** The validation on a canonical envelope. */
+/** The result for a canonical envelope. Every field but `data` is read from its `Frame`. */
 export class CanonicalValidation extends CompleteValidation implements DetailedValidation {
   readonly data: JsonObject;
   readonly route: Frame;
@@ -125,7 +129,7 @@ export class CanonicalValidation extends CompleteValidation implements DetailedV
 
   get inexactIntegers(): boolean {
     return this.#inexactIntegers ??= mayHoldLongInteger(this.#body) &&
-      holdsLongInteger(this.#dataText());
+      holdsLongInteger(this.#sliceDataText());
   }
 
   envelope(): IncomingEnvelope {
@@ -139,13 +143,13 @@ export class CanonicalValidation extends CompleteValidation implements DetailedV
     };
   }
 
-  #dataText(): string {
+  #sliceDataText(): string {
     const text = textOf(this.#body) ?? "";
     return text.slice(this.route.dataStart, text.length - this.route.dataTail);
   }
 }
 
-/** The validation on an envelope of {@linkcode PlainMembers}. It parses them when they are asked for. */
+/** The result for a plain envelope. The text around `data` is parsed only on demand. */
 export class PlainValidation extends CompleteValidation implements DetailedValidation {
   readonly data: JsonObject;
   readonly route: PlainMembers;
@@ -177,18 +181,18 @@ export class PlainValidation extends CompleteValidation implements DetailedValid
   }
 }
 
-/** Input of a {@linkcode FullValidation}. */
-export interface Findings {
+/** The input from which a {@linkcode FullValidation} is built. */
+export interface FullValidationInput {
   readonly status: "ok" | "no_identity" | "poison";
   readonly cause: string;
   readonly parsed: IncomingEnvelope;
   readonly route: RoutingFields;
-  /** The text of `data`. */
+  /** The JSON text of `data`; empty if there is none. */
   readonly dataText: string;
   readonly readable: boolean;
 }
 
-/** The validation on a body of any other shape. */
+/** The result for a body of any other shape, valid or not. */
 export class FullValidation implements DetailedValidation {
   readonly status: "ok" | "no_identity" | "poison";
   readonly cause: string;
@@ -204,28 +208,29 @@ export class FullValidation implements DetailedValidation {
   readonly #envelope: IncomingEnvelope;
   readonly #dataText: string;
 
-  constructor(findings: Findings) {
-    const { envelope, warnings } = fold(findings.parsed);
+  constructor(input: FullValidationInput) {
+    const { envelope, warnings } = fold(input.parsed);
     const data = own(envelope, "data");
     const meta = own(envelope, "meta");
     const attempts = own(envelope, "attempts");
     const version = own(meta, "schema_version") ?? null;
-    this.status = findings.status;
-    this.cause = findings.cause;
+    this.status = input.status;
+    this.cause = input.cause;
     this.data = isObject(data) ? data as JsonObject : null;
     this.meta = isObject(meta) ? meta as JsonObject : {};
     this.envelopeAttempts = typeof attempts === "number" ? attempts : 0;
-    this.missing = missingOf(envelope);
+    this.missing = listMissingFields(envelope);
     this.versionSupported = version === null || version === SCHEMA_VERSION;
-    this.#dataText = findings.dataText;
+    this.#dataText = input.dataText;
     this.warnings = warnings;
-    this.route = findings.route;
-    this.readable = findings.readable;
+    this.route = input.route;
+    this.readable = input.readable;
     this.#envelope = envelope;
   }
 
   get inexactIntegers(): boolean {
-    // A `data` that is itself a number has no boundary, so the quick test would miss it.
+    // The quick test, `mayHoldLongInteger`, needs a delimiter on both sides of a number. It would
+    // miss a `data` that is itself a bare number, so skip it unless `data` is an object.
     const text = this.#dataText;
     return (this.data === null || mayHoldLongInteger(text)) && holdsLongInteger(text);
   }
@@ -235,8 +240,8 @@ export class FullValidation implements DetailedValidation {
   }
 }
 
-/** Members of a complete envelope that this one lacks. Contract: C48. */
-function missingOf(envelope: IncomingEnvelope): readonly string[] {
+/** Lists the required fields that an envelope does not have. Contract: C48. */
+function listMissingFields(envelope: IncomingEnvelope): readonly string[] {
   const missing: string[] = [];
   if (!isIdentity(own(envelope, "trace_id"))) missing.push("trace_id");
   for (const name of ["data", "meta", "attempts"]) {
@@ -246,5 +251,5 @@ function missingOf(envelope: IncomingEnvelope): readonly string[] {
   if (isObject(meta) && (own(meta, "schema_version") ?? null) === null) {
     missing.push("meta.schema_version");
   }
-  return missing.length === 0 ? NONE : missing;
+  return missing.length === 0 ? EMPTY_LIST : missing;
 }

@@ -1,21 +1,23 @@
 /**
- * The version gate: checks the native schema version before the body is read. Contract: C75–C79,
- * G20–G27.
+ * The _version gate_ keeps a worker from reading an envelope format that it does not know. On some
+ * brokers, a message carries its schema version in a native header or property, called its _slot_.
+ * The worker checks the slot before it reads the body. A message with an unsupported version is
+ * _gated_, and never reaches a handler. Contract: C75–C79, G20–G27.
  *
  * @module
  */
 
 import { isBlank } from "./blank.ts";
 
-/** Maximum part of a version that goes into a message. Contract: C79. */
-const MAX_VERSION = 64;
+/** Maximum number of characters of a version that a warning quotes. Contract: C79. */
+const MAX_VERSION_LENGTH = 64;
 
 /**
- * Validates the schema version in the broker's metadata of a delivery. Nothing is trimmed: absent,
- * null or blank passes, and so does exactly `1` (text, number or bigint); anything else is gated.
+ * Checks the schema version in a delivery's broker metadata. A version passes if it is absent, null
+ * or blank, or exactly `1` as a string, number or bigint. Whitespace is not trimmed.
  *
  * @param slot The version as it was received.
- * @returns The result, which decides if the body may be decoded.
+ * @returns `pass` if the body may be decoded, otherwise `gated`.
  */
 // Contract: C76–C78.
 export function versionGate(slot: unknown): "pass" | "gated" {
@@ -34,32 +36,30 @@ export function versionGate(slot: unknown): "pass" | "gated" {
 }
 
 /**
- * Names the reserved route of a gated message. It is never written to the wire. Contract: C79, C80.
- *
- * @param slot The slot as it was received.
- * @returns `babelqueue:unsupported-schema-version:` and the percent-escaped version.
+ * Returns the reserved route under which a gated message is reported. The route ends with the
+ * percent-encoded version, and is never sent to a broker. Contract: C79, C80.
  */
 export function gatedRoute(slot: unknown): string {
-  const version = encodeURIComponent(versionText(slot).toWellFormed());
+  const version = encodeURIComponent(stringifySafely(slot).toWellFormed());
   return `babelqueue:unsupported-schema-version:${version}`;
 }
 
 /**
- * Describes a version for a message: its first 64 characters, and `...` when there are more.
+ * Formats a version for a warning or an error.
  *
- * @param slot The slot as it was received. Any value; the function never throws.
- * @returns The text.
+ * @param slot The version as it was received. No value makes this function throw.
+ * @returns The version's first 64 characters, followed by `...` if there are more.
  * @internal Exported for the packages of this library.
  */
 export function describeVersion(slot: unknown): string {
-  const text = versionText(slot);
-  // A character is one or two UTF-16 units; none is cut in half.
-  const characters = [...text.slice(0, 2 * MAX_VERSION + 2)];
-  if (characters.length <= MAX_VERSION) return text;
-  return `${characters.slice(0, MAX_VERSION).join("")}...`;
+  const text = stringifySafely(slot);
+  // Count code points, so as not to split a surrogate pair. Each takes at most two UTF-16 units.
+  const characters = [...text.slice(0, 2 * MAX_VERSION_LENGTH + 2)];
+  if (characters.length <= MAX_VERSION_LENGTH) return text;
+  return `${characters.slice(0, MAX_VERSION_LENGTH).join("")}...`;
 }
 
-function versionText(slot: unknown): string {
+function stringifySafely(slot: unknown): string {
   try {
     return String(slot);
   } catch {

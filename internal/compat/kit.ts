@@ -1,5 +1,5 @@
 /**
- * The deprecated names of `@bq/core/transport`.
+ * The deprecated exports of `@bq/core/transport`. Most are thin wrappers around their replacements.
  *
  * @module
  */
@@ -33,7 +33,7 @@ export {
 } from "../util/time_outs.ts";
 
 /**
- * Waits for a promise, at most until the signal aborts.
+ * Waits until a promise settles or the signal aborts, whichever comes first.
  *
  * @deprecated Use `firstOf(promise, signal, otherwise)`.
  */
@@ -46,7 +46,7 @@ export function unlessAborted<T, U = never>(
 }
 
 /**
- * Waits for a promise at most `ms` milliseconds, and returns true when it ended in time.
+ * Waits up to `ms` milliseconds for a promise, and returns true if it settled in time.
  *
  * @deprecated Use `sleep(clock, ms, promise)`.
  */
@@ -59,26 +59,26 @@ export function settledWithin(
 }
 
 /**
- * Values that belong to objects.
+ * Associates values with objects, without keeping the objects alive.
  *
  * @deprecated Use a `WeakMap`.
  */
 export class Attached<K extends object, V> {
   readonly #values: WeakMap<K, V> = new WeakMap();
 
-  /** Returns the value of an object; undefined when it has none. */
+  /** Returns the value that is associated with `owner`, if any. */
   get(owner: K): V | undefined {
     return this.#values.get(owner);
   }
 
-  /** Sets the value of an object. */
+  /** Associates a value with `owner`. */
   set(owner: K, value: V): void {
     this.#values.set(owner, value);
   }
 }
 
 /**
- * Reads the `delivery-count` of an AMQP 1.0 message as a floor.
+ * Reads the `delivery-count` of an AMQP 1.0 message as a lower bound on its earlier deliveries.
  *
  * @deprecated Use `nativeCounting(deliveryCount, 0)`.
  */
@@ -86,50 +86,50 @@ export function artemisCounting(deliveryCount: unknown): Counting {
   return nativeCounting(deliveryCount, 0);
 }
 
-/** A longer header is no count. */
+/** A header that is longer than this is not treated as a count. */
 const MAX_HEADER_BYTES = 64;
 
 /**
- * Reads the `bq-attempts` header of a Kafka record, as bytes or text.
+ * Reads the `bq-attempts` header of a Kafka record. The header may be bytes or text.
  *
  * @deprecated Use `{ replaces: readCount(text) }`, or `{}` where the count is null.
  */
 export function kafkaCounting(header: unknown): Counting {
-  const short = isBytes(header) && header.length <= MAX_HEADER_BYTES;
-  const replaces = readCount(short ? String.fromCharCode(...header) : header);
+  const isShortBytes = isBytes(header) && header.length <= MAX_HEADER_BYTES;
+  const replaces = readCount(isShortBytes ? String.fromCharCode(...header) : header);
   return replaces === null ? {} : { replaces };
 }
 
 /**
- * The outcome of the work on a delivery.
+ * The outcome of processing a delivery.
  *
  * @deprecated Use `Outcome` of `@bq/core/testing`, where `unknownUrn` is `unknown_urn`.
  */
 export type Outcome = CurrentOutcome | { readonly kind: "unknownUrn"; readonly error: Error };
 
 /**
- * The options that a decision reads.
+ * The client options that affect how a delivery is settled.
  *
  * @deprecated Use `DecideOptions` of `@bq/core/testing`.
  */
 export interface DecideOptions extends Omit<CurrentDecideOptions, "retry"> {
-  /** The backoff, and the maximum local delay. */
+  /** The backoff settings, with the maximum local delay as `maxHoldMs`. */
   readonly retry: Omit<CurrentDecideOptions["retry"], "maxLocalDelayMs"> & {
     readonly maxHoldMs: number;
   };
 }
 
 /**
- * The decision about a delivery.
+ * How and when to settle a delivery.
  *
  * @deprecated Use `Decision` of `@bq/core/testing`, with `settlement` and `localDelayMs`.
  */
 export interface Decision {
-  /** The settlement that the transport makes. */
+  /** The settlement that the transport should perform. */
   readonly verdict: Settlement;
-  /** Wait in the worker before the settlement, in milliseconds. */
+  /** How long the worker waits before it settles the delivery. */
   readonly holdMs: number;
-  /** The delay that was asked for, only set when a limit cut it. */
+  /** The requested delay. Set only if a limit shortened it. */
   readonly requestedMs?: number;
 }
 
@@ -144,12 +144,12 @@ export function decide(
   policy: SettlementPolicy,
   options: DecideOptions,
 ): Decision {
-  const { maxHoldMs, ...backOff } = options.retry;
+  const { maxHoldMs, ...backoff } = options.retry;
   const { settlement, localDelayMs, ...rest } = currentDecide(
     outcome.kind === "unknownUrn" ? { ...outcome, kind: "unknown_urn" } : outcome,
     subject,
     currentPolicy(policy),
-    { ...options, retry: { ...backOff, maxLocalDelayMs: maxHoldMs } },
+    { ...options, retry: { ...backoff, maxLocalDelayMs: maxHoldMs } },
   );
   return { verdict: settlement, holdMs: localDelayMs, ...rest };
 }

@@ -1,5 +1,6 @@
 /**
- * Warns of a middleware that may have been written for a `next` that ignores its argument.
+ * Warns when a middleware may be replacing the handler's data by accident. A value passed to `next`
+ * becomes that data, but older middleware may assume that `next` ignores its argument.
  *
  * @module
  */
@@ -8,29 +9,28 @@ import type { BabelQueueEvent } from "../../runtime/api/events.ts";
 import type { Middleware } from "../../runtime/api/plugin.ts";
 
 /**
- * Wraps a plain function, so that its first call of `next` with a value emits a warning.
- * `.then(next)` passes a value by accident, even when that is `undefined`.
+ * Wraps a middleware that was registered as a plain function. The wrapper behaves the same, but
+ * emits a warning the first time that the middleware passes an argument to `next`.
  *
- * @param middleware The function.
- * @param name Its name, which may be empty.
- * @param emit Emits the warning.
- * @returns A middleware that behaves in the same way.
+ * An explicit `undefined` counts as an argument, because `.then(next)` passes one by accident.
+ *
+ * @param name The middleware's name for the warning. It may be empty.
  */
 export function warningOfData(
   middleware: Middleware,
   name: string,
   emit: (event: BabelQueueEvent) => void,
 ): Middleware {
-  let warned = false;
-  const who = name ? `the middleware '${name}'` : "a middleware";
-  const message = `${who} passes a value to next(), which replaces the handler's data: write ` +
+  let hasWarned = false;
+  const subject = name ? `the middleware '${name}'` : "a middleware";
+  const message = `${subject} passes a value to next(), which replaces the handler's data: write ` +
     ".then(() => next()) if that is an accident, or use({ name, handle }) if it is not";
   return (ctx, next) =>
-    middleware(ctx, (...data) => {
-      if (data.length > 0 && !warned) {
-        warned = true;
+    middleware(ctx, (...args) => {
+      if (args.length > 0 && !hasWarned) {
+        hasWarned = true;
         emit({ level: "warn", type: "warning", code: "dataReplaced", message });
       }
-      return next(...data);
+      return next(...args);
     });
 }

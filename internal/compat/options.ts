@@ -1,5 +1,5 @@
 /**
- * The deprecated options of a client.
+ * Declares the client's deprecated options, and translates them before the options are validated.
  *
  * @module
  */
@@ -14,14 +14,14 @@ import { refuseTogether, respellOptions } from "./respell.ts";
  */
 export interface DeprecatedOptions {
   /**
-   * Name of the one dead-letter queue. A name turns dead-lettering on, even beside
-   * `deadLetter: false`; `null` turns it off.
+   * The name of a single dead-letter queue for all queues. A name turns dead-lettering on, even
+   * with `deadLetter: false`, and `null` turns it off.
    *
    * @deprecated Use `deadLetter: { queue }`.
    */
   readonly deadLetterQueue?: string | null;
   /**
-   * The text that is appended to a queue's name. It does not turn dead-lettering on.
+   * The suffix that forms a queue's dead-letter queue name. It does not turn dead-lettering on.
    *
    * @deprecated Use `deadLetter: { suffix }`, which turns dead-lettering on.
    */
@@ -29,20 +29,20 @@ export interface DeprecatedOptions {
 }
 
 /**
- * The deprecated options of retries.
+ * The deprecated retry options.
  *
  * @internal
  */
 export interface DeprecatedRetryOptions {
   /**
-   * Maximum local delay, in milliseconds.
+   * Maximum local delay, which is a wait inside the worker instead of in the broker.
    *
    * @deprecated Use `maxLocalDelayMs`.
    */
   readonly maxHoldMs?: number;
 }
 
-/** Returns the options of retries in their current spelling. */
+/** Translates `maxHoldMs` in the retry options to `maxLocalDelayMs`. */
 export function currentRetry<Options>(retry: Options): Options {
   return respellOptions(retry, {
     maxHoldMs(name, maxLocalDelayMs) {
@@ -53,22 +53,27 @@ export function currentRetry<Options>(retry: Options): Options {
 }
 
 /**
- * Takes the deprecated dead-letter options out. They name a queue without turning dead-lettering
- * on, which `deadLetter` cannot say, so they apply to the resolved options.
+ * Separates the deprecated dead-letter options from the user's other options.
  *
- * @param options The user's options.
- * @returns The other options, and the resolved settings that the deprecated ones give.
- * @throws {BabelQueueError} `invalid_option`.
+ * They cannot be translated to `deadLetter`, which has no way to name a queue without also turning
+ * dead-lettering on. So the caller applies them directly to the resolved options.
+ *
+ * @returns The other options, and the validated deprecated options.
+ * @throws {BabelQueueError} `invalid_option` if a deprecated option is invalid, or is combined with
+ *   a `deadLetter` that is not a boolean.
  */
 export function splitOptions<Options extends { readonly deadLetter?: unknown }>(
   options: Options,
 ): [current: Options, resolved: DeprecatedOptions] {
-  const resolved: Record<string, unknown> = {};
-  const take = (name: string, value: unknown): object => {
+  const deprecated: Record<string, unknown> = {};
+  const extract = (name: string, value: unknown): object => {
     if (value !== null || name !== "deadLetterQueue") plainName(name, value);
     if (typeof (options.deadLetter ?? false) !== "boolean") refuseTogether(name, "deadLetter");
-    resolved[name] = value;
+    deprecated[name] = value;
     return {};
   };
-  return [respellOptions(options, { deadLetterQueue: take, deadLetterSuffix: take }), resolved];
+  return [
+    respellOptions(options, { deadLetterQueue: extract, deadLetterSuffix: extract }),
+    deprecated,
+  ];
 }

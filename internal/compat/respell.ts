@@ -1,5 +1,6 @@
 /**
- * Translates deprecated options to their current spelling, before the options are checked.
+ * Translates deprecated options to their current names, so that validation and all later code see
+ * only the current names.
  *
  * @module
  */
@@ -8,14 +9,14 @@ import { BabelQueueError } from "../../core/errors.ts";
 import { isObject } from "../../core/fold.ts";
 
 /**
- * Replaces the deprecated options of a client or a transport. Two deprecated options may fill
- * parts of the same current object.
+ * Replaces the deprecated options of a client or a transport with their current equivalents. If two
+ * deprecated options each set part of the same object-valued option, the parts are merged.
  *
- * @param options The user's options; they stay unchanged.
- * @param spellings For each deprecated option, a function that checks its value and returns the
- * current options for it.
- * @returns The options without the deprecated ones; the same object when it has none.
- * @throws {BabelQueueError} `invalid_option` when two options set the same thing.
+ * @param options The user's options, which are not modified.
+ * @param spellings For each deprecated option, a function that validates its value and returns the
+ *   equivalent current options.
+ * @returns A translated copy, or `options` itself if it has no deprecated options.
+ * @throws {BabelQueueError} `invalid_option` if two options set the same thing.
  * @internal Exported for the packages of this library.
  */
 export function respellOptions<Options>(
@@ -23,25 +24,26 @@ export function respellOptions<Options>(
   spellings: { readonly [name: string]: (name: string, value: unknown) => object },
 ): Options {
   if (!isObject(options) || !Object.keys(spellings).some((name) => name in options)) return options;
-  const current: Record<string, unknown> = { ...options };
+  const translated: Record<string, unknown> = { ...options };
+  // Maps each current option to the deprecated option that has set it.
   const setBy = new Map<string, string>();
   for (const [name, respell] of Object.entries(spellings)) {
-    delete current[name];
+    delete translated[name];
     if (options[name] === undefined) continue;
     for (const [target, value] of Object.entries(respell(name, options[name]))) {
-      const earlier = setBy.has(target) ? current[target] : options[target];
-      if (earlier === undefined) current[target] = value;
-      else if (setBy.has(target) && isObject(earlier) && isObject(value)) {
-        current[target] = { ...earlier, ...value };
+      const existing = setBy.has(target) ? translated[target] : options[target];
+      if (existing === undefined) translated[target] = value;
+      else if (setBy.has(target) && isObject(existing) && isObject(value)) {
+        translated[target] = { ...existing, ...value };
       } else refuseTogether(name, setBy.get(target) ?? target);
       setBy.set(target, name);
     }
   }
-  // Inherited options count too.
-  return Object.setPrototypeOf(current, Object.getPrototypeOf(options));
+  // The user's options may be inherited, and the spread above copied only own properties.
+  return Object.setPrototypeOf(translated, Object.getPrototypeOf(options));
 }
 
-/** Refuses a deprecated option beside another option that sets the same thing. */
+/** Throws because a deprecated option is combined with another option that sets the same thing. */
 export function refuseTogether(name: string, other: string): never {
   throw new BabelQueueError(
     "invalid_option",

@@ -1,6 +1,6 @@
 /**
- * The deprecated names of `@bq/core`, which the generated docs leave out. Re-exports have the tag
- * `ignore`, because `deno doc` reads `internal` only on a declaration.
+ * The deprecated exports of `@bq/core`, which are hidden from the generated docs. Re-exports use
+ * the `ignore` tag for that, because `deno doc` honors the `internal` tag only on a declaration.
  *
  * @module
  */
@@ -159,7 +159,7 @@ export interface RetryOptions extends CurrentRetryOptions, DeprecatedRetryOption
 export interface QueueHealth extends CurrentQueueHealth, DeprecatedHealth {}
 
 /**
- * Validation of a whole body.
+ * The result of validating a whole body.
  *
  * @deprecated Use `Validation`.
  * @internal

@@ -1,6 +1,10 @@
 /**
- * Adapts the two forms of the transport interfaces to each other: a user's transport of the
- * deprecated form to the runtime, and a transport of this library to a caller of that form.
+ * Adapts between the current transport interfaces and the deprecated ones in `transport_types.ts`.
+ * The deprecated form has `intake` for `receiving` and `lanes` for `maxConcurrentReceives`, settles
+ * one delivery per call instead of a batch, and differs in three fields of the policy.
+ *
+ * - `consumingSide` lets the runtime use a custom transport that has the deprecated form.
+ * - `withDeprecatedCalls` lets code written for that form use this library's transports.
  *
  * @module
  */
@@ -18,10 +22,8 @@ import type {
 import type * as old from "./transport_types.ts";
 
 /**
- * Returns the consuming side of a transport in the current form. The rest is the same in both forms.
- *
- * @param transport A transport of either form.
- * @returns Its policy and its `subscribe`.
+ * Takes a transport of either form, and returns its `policy` and `subscribe` in the current form.
+ * A transport's other members need no adapter.
  */
 export function consumingSide(transport: old.Transport): Pick<Transport, "policy" | "subscribe"> {
   return {
@@ -29,13 +31,16 @@ export function consumingSide(transport: old.Transport): Pick<Transport, "policy
       return currentPolicy(transport.policy);
     },
     async subscribe(queue, options): Promise<Subscription> {
-      const given = await transport.subscribe(queue, { ...options, intake: options.receiving });
-      return isDeprecated(given) ? currentSubscription(given) : given;
+      const subscription = await transport.subscribe(queue, {
+        ...options,
+        intake: options.receiving,
+      });
+      return hasDeprecatedForm(subscription) ? adaptSubscription(subscription) : subscription;
     },
   };
 }
 
-/** Returns a policy in the current form; the same object when it has that form. */
+/** Converts a policy to the current form. A policy that is already current is returned as is. */
 export function currentPolicy(policy: old.SettlementPolicy): SettlementPolicy {
   const { retryDelay, writeFailed, brokerCount } = policy;
   if (brokerCount !== undefined && retryDelay.kind !== "held" && !("holdMs" in writeFailed)) {
@@ -43,7 +48,7 @@ export function currentPolicy(policy: old.SettlementPolicy): SettlementPolicy {
   }
   return {
     ...policy,
-    // The policy may be an instance of a class.
+    // The policy may be a class instance, whose methods the spread does not copy.
     deadLetterQueue: (queue, suffix) => policy.deadLetterQueue(queue, suffix),
     retryDelay: retryDelay.kind === "held" ? { kind: "local" } : retryDelay,
     writeFailed: "holdMs" in writeFailed
@@ -53,53 +58,63 @@ export function currentPolicy(policy: old.SettlementPolicy): SettlementPolicy {
   };
 }
 
-/** A proxy around a subscription of this library has the members of both forms; its `settle` decides. */
-function isDeprecated(given: old.Subscription | Subscription): given is old.Subscription {
-  const { lanes, maxConcurrentReceives } = Object(given) as Partial<Subscription>;
-  return lanes !== undefined && (maxConcurrentReceives === undefined || given.settle.length === 2);
+/**
+ * Returns true if a subscription has the deprecated form. A user's proxy around one of this
+ * library's subscriptions has the properties of both forms, so its `settle` decides: the deprecated
+ * method takes two parameters.
+ */
+function hasDeprecatedForm(
+  subscription: old.Subscription | Subscription,
+): subscription is old.Subscription {
+  const { lanes, maxConcurrentReceives } = Object(subscription) as Partial<Subscription>;
+  return lanes !== undefined &&
+    (maxConcurrentReceives === undefined || subscription.settle.length === 2);
 }
 
-function currentSubscription(given: old.Subscription): Subscription {
+function adaptSubscription(deprecated: old.Subscription): Subscription {
   return {
     get maxConcurrentReceives(): number {
-      return given.lanes;
+      return deprecated.lanes;
     },
-    receive: (max, waitMs) => given.receive(max, waitMs),
-    settle: (batch) => settleEach(batch, (delivery, verdict) => given.settle(delivery, verdict)),
-    ...(given.extend && { extend: (delivery: Delivery) => given.extend!(delivery) }),
-    close: (options) => given.close(options),
+    receive: (max, waitMs) => deprecated.receive(max, waitMs),
+    settle: (batch) =>
+      settleEach(batch, (delivery, verdict) => deprecated.settle(delivery, verdict)),
+    ...(deprecated.extend && { extend: (delivery: Delivery) => deprecated.extend!(delivery) }),
+    close: (options) => deprecated.close(options),
   };
 }
 
 /**
- * Lets a transport of this library answer the deprecated calls too: `subscribe` with `intake`, and
- * `lanes` and `settle(delivery, verdict)` of a subscription. A user's wrapper may make them.
+ * Makes a transport also support the deprecated API, which a user's wrapper may still call:
+ * `subscribe` with `intake`, and a subscription's `lanes` and `settle(delivery, verdict)`.
  *
- * @param transport Changed in place.
- * @returns The transport.
+ * @param transport The transport, which is modified in place.
+ * @returns The same transport.
  * @internal Exported for the packages of this library.
  */
 export function withDeprecatedCalls<T extends Transport>(transport: T): T {
   const subscribe = transport.subscribe.bind(transport);
   transport.subscribe = async (queue, options) => {
-    // A wrapper replaces the one signal that it knows, and passes the other one on.
+    // `intake` and `receiving` are normally the same signal. A wrapper may replace the one that it
+    // knows and pass the other through, so stop receiving when either aborts.
     const { intake, receiving = intake! } = options;
-    const ended = (intake ?? receiving) === receiving
+    const stopSignal = (intake ?? receiving) === receiving
       ? receiving
       : firstOf([intake, receiving]).signal;
-    return answeringBoth(await subscribe(queue, { ...options, receiving: ended }));
+    return addDeprecatedMembers(await subscribe(queue, { ...options, receiving: stopSignal }));
   };
   return transport;
 }
 
-function answeringBoth(subscription: Subscription): Subscription {
-  const settle = subscription.settle.bind(subscription);
-  const settleEither = (...given: [readonly SettleEntry[]] | [Delivery, Settlement]): unknown =>
-    Array.isArray(given[0])
-      ? settle(given[0])
-      : settle([{ delivery: given[0] as Delivery, settlement: given[1]! }])[0];
+/** Adds `lanes` to a subscription, and lets its `settle` take a batch or a single delivery. */
+function addDeprecatedMembers(subscription: Subscription): Subscription {
+  const settleBatch = subscription.settle.bind(subscription);
+  const settleBatchOrOne = (...args: [readonly SettleEntry[]] | [Delivery, Settlement]): unknown =>
+    Array.isArray(args[0])
+      ? settleBatch(args[0])
+      : settleBatch([{ delivery: args[0] as Delivery, settlement: args[1]! }])[0];
   return Object.defineProperties(subscription, {
     lanes: { get: () => subscription.maxConcurrentReceives, configurable: true },
-    settle: { value: settleEither, configurable: true, writable: true },
+    settle: { value: settleBatchOrOne, configurable: true, writable: true },
   });
 }

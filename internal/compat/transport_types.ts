@@ -1,6 +1,6 @@
 /**
- * The transport interfaces in their deprecated form, as the root exports them. A current transport
- * fits `Transport` too.
+ * The deprecated form of the transport interfaces, which `@bq/core` exports. A transport of the
+ * current form also satisfies this `Transport`. `transport.ts` adapts between the two forms.
  *
  * @module
  */
@@ -23,7 +23,7 @@ import type {
 } from "../../transports/kit/transport.ts";
 
 /**
- * Action of a transport on a delivery.
+ * What a transport should do with a delivery, such as acknowledge or retry it.
  *
  * @deprecated Use `Settlement` of `@bq/core/transport`.
  * @internal
@@ -31,7 +31,7 @@ import type {
 export type Verdict = Settlement;
 
 /**
- * The method that delays a retry.
+ * How a transport delays a retry.
  *
  * @deprecated Use `RetryDelay` of `@bq/core/transport`, where `held` is `local`.
  * @internal
@@ -46,14 +46,18 @@ export type RetryDelay = CurrentRetryDelay | { readonly kind: "held" };
  */
 export interface SettlementPolicy
   extends Omit<CurrentSettlementPolicy, "retryDelay" | "writeFailed" | "brokerCount"> {
-  /** The method that delays a retry or a release. */
+  /** How the transport delays a retry or a release. */
   readonly retryDelay: RetryDelay;
-  /** Action after a failed write; `holdMs` is the deprecated name of `localDelayMs`. */
+  /**
+   * What to do if a write that must precede the acknowledgement fails. `holdMs` is the deprecated
+   * name of `localDelayMs`.
+   */
   readonly writeFailed:
     | WriteFailedRule
     | { readonly kind: "return" | "leave"; readonly holdMs: number };
   /**
-   * The place where the broker counts deliveries that are never settled.
+   * Where the broker counts deliveries that are never settled: nowhere, in metadata beside the
+   * body, or in the body itself.
    *
    * @default {"none"}
    */
@@ -61,7 +65,7 @@ export interface SettlementPolicy
 }
 
 /**
- * Events that a transport reports; a warning may have any code.
+ * An event that a transport reports. In this form, a warning may have any code.
  *
  * @deprecated Use `TransportEvent` of `@bq/core/transport`.
  * @internal
@@ -71,18 +75,18 @@ export type TransportEvent =
   | { readonly type: "warning"; readonly code: string; readonly message: string };
 
 /**
- * Services that the runtime gives a transport.
+ * The services that the runtime provides to a transport.
  *
  * @deprecated Use `TransportContext` of `@bq/core/transport`.
  * @internal
  */
 export interface TransportContext extends CurrentTransportContext {
-  /** Reports what happened to the connection. */
+  /** Reports an event, such as a change in the connection's state. */
   emit(event: TransportEvent): void;
 }
 
 /**
- * The options that `subscribe` gets.
+ * The options that the runtime passes to `subscribe`.
  *
  * @deprecated Use `SubscribeOptions` of `@bq/core/transport`.
  * @internal
@@ -93,7 +97,7 @@ export interface SubscribeOptions extends CurrentSubscribeOptions {
 }
 
 /**
- * A stream of deliveries from one queue that settles one delivery in each call.
+ * A stream of deliveries from one queue, which are settled one per call.
  *
  * @deprecated Use `Subscription` of `@bq/core/transport`.
  * @internal
@@ -104,22 +108,22 @@ export interface Subscription extends Pick<CurrentSubscription, "receive" | "ext
   /**
    * Settles a delivery.
    *
-   * @throws {SettleWriteError} when the write before the acknowledgement failed.
+   * @throws {SettleWriteError} if a write that must precede the acknowledgement failed.
    */
   settle(delivery: Delivery, verdict: Verdict): Promise<SettleResult>;
 }
 
 /**
- * A transport of either form.
+ * A transport that implements either the deprecated or the current interface.
  *
  * @deprecated Use `Transport` of `@bq/core/transport`.
  * @internal
  */
 export interface Transport extends Omit<CurrentTransport, "policy" | "open" | "subscribe"> {
-  /** Its settlement policy. */
+  /** The transport's settlement policy. */
   readonly policy: SettlementPolicy;
-  /** Connects and probes the connection. */
+  /** Connects to the broker, and checks that the connection works. */
   open(context: TransportContext, options?: SignalOptions): Promise<void>;
-  /** Resolves when deliveries can flow. */
+  /** Subscribes to a queue, and resolves once messages can be received. */
   subscribe(queue: string, options: SubscribeOptions): Promise<Subscription | CurrentSubscription>;
 }

@@ -1,15 +1,15 @@
 /**
- * Runs the work on a client with one connection in turn.
+ * Serializes the work on a database client that has a single connection, such as SQLite.
  *
  * @module
  */
 
-/** The last work on each client; what comes next waits for it. */
-const last: WeakMap<object, Promise<unknown>> = new WeakMap();
+/** For each client, a promise that resolves when its most recently queued work has settled. */
+const lastWorkByClient: WeakMap<object, Promise<unknown>> = new WeakMap();
 
-/** Runs work when the earlier work on the same client has ended. */
+/** Runs `work` once all earlier work on the same client has succeeded or failed. */
 export function alone<T>(client: object, work: () => Promise<T>): Promise<T> {
-  const result = (last.get(client) ?? Promise.resolve()).then(work);
-  last.set(client, result.catch(() => {}));
+  const result = (lastWorkByClient.get(client) ?? Promise.resolve()).then(work);
+  lastWorkByClient.set(client, result.catch(() => {}));
   return result;
 }

@@ -1,6 +1,6 @@
 /**
- * Conflicts between statements: serialization failures and deadlocks. The database is healthy, and has undone the
- * loser's work, so that work runs again.
+ * Retries the SQL stores' work after a _conflict_: a serialization failure or a deadlock. The
+ * database is healthy in that case and has rolled back the losing side, so it is safe to retry.
  *
  * @module
  */
@@ -13,7 +13,7 @@ import { sqlCodeOf } from "../util/sql_errors.ts";
 import type { SqlRunner } from "./executor.ts";
 import { passingOn, warnIfReadOnly } from "./failover.ts";
 
-const CONFLICTS: ReadonlySet<unknown> = new Set([
+const CONFLICT_CODES: ReadonlySet<unknown> = new Set([
   "40001",
   "40P01",
   "ER_LOCK_DEADLOCK",
@@ -21,23 +21,24 @@ const CONFLICTS: ReadonlySet<unknown> = new Set([
   "P2034", // Prisma's code for a write conflict or a deadlock
 ]);
 
-/** PostgreSQL's refusal of a statement in a transaction that has failed. */
+/** The SQLSTATE with which PostgreSQL rejects statements in a transaction that has failed. */
 export const IN_FAILED_TRANSACTION = "25P02";
 
-/** Most tries of one statement or transaction. */
+/** Maximum number of tries for one statement or transaction. */
 const MAX_TRIES = 50;
-/** Longest pause between two tries, in milliseconds. Its length is random, so that the rivals do not meet again. */
+/** Maximum pause between tries. Pauses are random, so that the same work does not collide again. */
 const MAX_PAUSE_MS = 50;
 
-/** True when a statement failed because it met another one. It has then changed nothing. */
+/** Returns true if a statement failed because of a conflict, in which case it changed nothing. */
 export function isConflict(error: unknown): boolean {
-  // An error of this library says by itself what to do, whatever its cause.
+  // This library's own errors already determine how they are handled, whatever their cause was.
   if (error instanceof BabelQueueError) return false;
-  return codesOf(error).some((code) => CONFLICTS.has(code));
+  return candidateCodesOf(error).some((code) => CONFLICT_CODES.has(code));
 }
 
-function codesOf(error: unknown): unknown[] {
-  // Drizzle keeps the error of the database in `cause`, and Sequelize in `original`.
+/** Returns the candidates for the database's error code, which clients keep in different places. */
+function candidateCodesOf(error: unknown): unknown[] {
+  // Drizzle keeps the database's error in `cause`, and Sequelize in `original`.
   const inner = orUndefined(() => Object(error).cause ?? Object(error).original);
   return [sqlCodeOf(error), sqlCodeOf(inner), orUndefined(() => sqlStateOfPrismaError(error))];
 }
@@ -54,7 +55,10 @@ function sqlStateOfPrismaError(error: unknown): unknown {
   return meta?.driverAdapterError?.cause?.originalCode ?? meta?.code;
 }
 
-/** Runs a statement or a whole transaction again when the database says that it met another one. */
+/**
+ * Runs a statement or a whole transaction, and retries it after a conflict. The first retry is
+ * immediate, and later retries back off.
+ */
 export async function againAfterConflict<T>(run: () => Promise<T>): Promise<T> {
   for (let tries = 1;; tries++) {
     try {
@@ -66,27 +70,39 @@ export async function againAfterConflict<T>(run: () => Promise<T>): Promise<T> {
   }
 }
 
-/** In the caller's open transaction a repeat is refused. The caller then needs the conflict, to repeat the whole. */
-async function repeatStatement<T>(run: () => Promise<T>): Promise<T> {
-  let conflict: unknown;
-  const once = (): Promise<T> =>
+/**
+ * Retries a single statement after a conflict.
+ *
+ * If the statement is part of the caller's transaction, the conflict has aborted that transaction,
+ * and PostgreSQL rejects the retry. This then throws the conflict instead of the rejection, so that
+ * the caller knows to retry the whole transaction.
+ */
+async function retryStatement<T>(run: () => Promise<T>): Promise<T> {
+  let lastConflict: unknown;
+  const tryOnce = (): Promise<T> =>
     promiseOf(run).catch((error) => {
-      if (isConflict(error)) conflict = error;
+      if (isConflict(error)) lastConflict = error;
       throw error;
     });
   try {
-    return await againAfterConflict(once);
+    return await againAfterConflict(tryOnce);
   } catch (error) {
-    throw codesOf(error).includes(IN_FAILED_TRANSACTION) ? conflict ?? error : error;
+    throw candidateCodesOf(error).includes(IN_FAILED_TRANSACTION) ? lastConflict ?? error : error;
   }
 }
 
-/** Returns a runner that repeats each statement after a conflict. On MySQL, `db` must commit each one by itself. */
+/**
+ * Wraps a runner so that it retries each statement after a conflict, and warns if the database is
+ * read-only.
+ *
+ * On MySQL, `db` must be in autocommit mode. A deadlock there ends the transaction, so the retried
+ * statement would be committed on its own.
+ */
 export function retryingConflicts(db: SqlRunner): SqlRunner {
-  const failed = passingOn((error) => warnIfReadOnly(db, error));
+  const warnAndRethrow = passingOn((error) => warnIfReadOnly(db, error));
   return {
     dialect: db.dialect,
-    query: (sql, values) => repeatStatement(() => db.query(sql, values)).catch(failed),
-    execute: (sql, values) => repeatStatement(() => db.execute(sql, values)).catch(failed),
+    query: (sql, values) => retryStatement(() => db.query(sql, values)).catch(warnAndRethrow),
+    execute: (sql, values) => retryStatement(() => db.execute(sql, values)).catch(warnAndRethrow),
   };
 }

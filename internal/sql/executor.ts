@@ -1,5 +1,7 @@
 /**
- * The one thing that stores need of a database: three methods, the same over every client.
+ * Defines the _executor_, the interface through which the SQL stores reach a database: `query`,
+ * `execute` and `transaction`, the same for every client library. A _runner_ has only the first
+ * two. The file also has the checks and helpers that executors and stores share.
  *
  * @module
  */
@@ -9,21 +11,21 @@ import { messageOf } from "../../core/thrown.ts";
 import { withoutSecrets } from "../util/secrets.ts";
 import { slipOf, visible } from "../util/typed_text.ts";
 
-/** The SQL that a database speaks. MariaDB counts as `mysql`. */
+/** A database's SQL dialect. MariaDB counts as `mysql`. */
 export type SqlDialect = "postgres" | "mysql" | "sqlite";
 
 /** A parameter of a statement. */
 export type SqlValue = string | number | bigint | boolean | null | Uint8Array;
 
 /**
- * One row by column name. Values are the client's own: a `BIGINT` is a string with `postgres` and `pg`
- * and a number with `mysql2`, bytes are a `Uint8Array` everywhere.
+ * A result row, keyed by column name. Values are as the client returns them: a `BIGINT` is a string
+ * with `postgres` and `pg`, and a number with `mysql2`. Binary data is always a `Uint8Array`.
  */
 export type SqlRow = Readonly<Record<string, unknown>>;
 
-/** Runs statements, inside a transaction or outside of one. */
+/** Runs statements, either inside or outside a transaction. */
 export interface SqlRunner {
-  /** The SQL that the database speaks. */
+  /** The database's SQL dialect. */
   readonly dialect: SqlDialect;
   /**
    * Runs a statement that returns rows.
@@ -39,14 +41,14 @@ export interface SqlRunner {
    *
    * @param sql The statement, with `?` for each value.
    * @param values The values, in order.
-   * @returns How many rows it changed. On MySQL an upsert counts in the server's own way.
+   * @returns The number of changed rows. For an upsert on MySQL, the server's own counting applies.
    */
   execute(sql: string, values?: readonly SqlValue[]): Promise<number>;
 }
 
-/** An open transaction. It rejects statements after it has ended. */
+/** An open transaction. After a commit or a rollback, it rejects further statements. */
 export interface SqlTransaction<Client = unknown> extends SqlRunner {
-  /** The client's own transaction, for statements of your own and for query builders. */
+  /** The client's own transaction object, for your own statements and for query builders. */
   readonly client: Client;
   /** True once the executor has noticed that the connection was lost. */
   readonly lost?: boolean;
@@ -55,16 +57,17 @@ export interface SqlTransaction<Client = unknown> extends SqlRunner {
 /** Options of {@linkcode SqlExecutor.transaction}. */
 export interface SqlTransactionOptions {
   /**
-   * Rolls the transaction back without waiting for its work, and rejects with the signal's reason.
-   * From then on `client` refuses statements too. A commit that has begun continues.
+   * When this signal aborts, the transaction rolls back without waiting for `work`, and rejects
+   * with the signal's reason. From then on, the transaction's `client` rejects statements too. A
+   * commit that has already begun is not interrupted.
    *
    * @default {not set}
    */
   readonly signal?: AbortSignal;
   /**
-   * Lets the server end the session when no statement has arrived for this many milliseconds, so
-   * that a client which has crashed holds no locks. MySQL rounds it up to seconds. SQLite needs
-   * none, because its locks end with the process.
+   * Makes the server close the session if no statement arrives for this long, so that a crashed
+   * client does not keep its locks. MySQL rounds it up to whole seconds. SQLite needs no timeout,
+   * because its locks are released when the process exits.
    *
    * @default {the server's setting}
    */
@@ -77,11 +80,10 @@ export interface SqlTransactionOptions {
  */
 export interface SqlExecutor<Client = unknown> extends SqlRunner {
   /**
-   * Runs work inside one transaction: it is committed when `work` resolves, and rolled back when it
-   * rejects.
+   * Runs `work` in a transaction, which commits if `work` resolves and rolls back if it rejects.
    *
-   * @param work Runs the statements of the transaction through its argument.
-   * @param options A signal that ends it early.
+   * @param work Receives the transaction, and runs its statements on it.
+   * @param options An abort signal and an idle timeout.
    * @returns The result of `work`, after the commit.
    */
   transaction<T>(
@@ -90,81 +92,81 @@ export interface SqlExecutor<Client = unknown> extends SqlRunner {
   ): Promise<T>;
 }
 
-const builtIns: WeakMap<SqlRunner, () => boolean> = new WeakMap();
+const plainClientChecks: WeakMap<SqlRunner, () => boolean> = new WeakMap();
 
 /**
- * Notes an executor as one of this library, and returns it.
+ * Registers an executor that this library created, for {@linkcode hasOneDatabase}, and returns it.
  *
- * @param isPlain Returns true while its client is as the client's library made it.
- * @param executor The executor.
+ * @param isClientPlain Returns true as long as the executor's client is not wrapped or modified.
  */
 export function builtIn<Client>(
-  isPlain: () => boolean,
+  isClientPlain: () => boolean,
   executor: SqlExecutor<Client>,
 ): SqlExecutor<Client> {
-  builtIns.set(executor, isPlain);
+  plainClientChecks.set(executor, isClientPlain);
   return executor;
 }
 
-/** Returns false if the user wrote or wrapped an executor or its client: each call may then go to another database. */
+/**
+ * Returns true if all of an executor's calls are known to reach the same database. If the user
+ * wrote or wrapped the executor or its client, each call may be routed to a different database.
+ */
 export function hasOneDatabase(executor: SqlRunner): boolean {
-  return builtIns.get(executor)?.() ?? false;
+  return plainClientChecks.get(executor)?.() ?? false;
 }
 
 /**
- * Refuses a client that is not of the kind that was meant.
+ * Rejects a client of the wrong kind.
  *
- * @param what What it must be.
- * @param hint What to give instead.
+ * @param expected The kind of client that is required, such as `pool of 'pg'`.
+ * @param hint What the user should pass instead.
  * @throws {BabelQueueError} `invalid_option`, always.
  */
-export function refuseClient(what: string, hint: string): never {
+export function refuseClient(expected: string, hint: string): never {
   throw new BabelQueueError(
     "invalid_option",
-    `Cannot make an executor: the client is not a ${what}; ${hint}`,
+    `Cannot make an executor: the client is not a ${expected}; ${hint}`,
   );
 }
 
 /**
- * Refuses what was given as a transaction, and lists the runners for ORMs.
+ * Rejects a value that was passed as a transaction, and points the user to the runners for ORMs.
  *
- * @param action What cannot be done.
- * @param why The reason.
+ * @param action Completes the phrase "Cannot …" in the error message.
  * @throws {BabelQueueError} `invalid_option`, always.
  */
-export function refuseTransaction(action: string, why: string): never {
+export function refuseTransaction(action: string, reason: string): never {
   throw new BabelQueueError(
     "invalid_option",
-    `Cannot ${action}: ${why}; wrap the transaction of an ORM in kyselyRunner or drizzleRunner of ` +
+    `Cannot ${action}: ${reason}; wrap the transaction of an ORM in kyselyRunner or drizzleRunner of ` +
       "'@bq/core/sql', or in the recipe typeormRunner, knexRunner, sequelizeRunner or prismaRunner " +
       "(docs/guides/outbox.md, 'With an ORM')",
   );
 }
 
 /**
- * Checks the name of a table, which goes into statements as it is. Contract: C218.
+ * Validates a table name, because it is inserted into statements unescaped. Contract: C218.
  *
- * @param name The name.
- * @throws {BabelQueueError} `invalid_option` when it has characters beyond `A-Z`, `a-z`, `0-9` and `_`,
- * begins with a digit, or has more than 63 characters.
+ * @throws {BabelQueueError} `invalid_option` unless the name has 1 to 63 ASCII letters, digits or
+ *   underscores, and does not begin with a digit.
  */
 export function checkTableName(name: unknown): asserts name is string {
   if (typeof name === "string" && /^[A-Za-z_][A-Za-z0-9_]{0,62}$/.test(name)) return;
-  const slip = typeof name === "string" ? slipOf(name) : undefined;
-  const shown = withoutSecrets(String(name));
+  const mistake = typeof name === "string" ? slipOf(name) : undefined;
+  const redactedName = withoutSecrets(String(name));
   throw new BabelQueueError(
     "invalid_option",
-    `Cannot use table ${typeof name === "string" ? `'${visible(shown)}'` : shown}: ` +
-      (slip === undefined ? "" : `it ${slip}; `) +
+    `Cannot use table ${typeof name === "string" ? `'${visible(redactedName)}'` : redactedName}: ` +
+      (mistake === undefined ? "" : `it ${mistake}; `) +
       "the name must be 1 to 63 letters, digits or '_' and not begin with a digit",
   );
 }
 
 /**
- * Rolls back after a failure; what the rollback itself throws must not take the failure's place.
+ * Rolls back after a failure. An error from the rollback is swallowed, so that it does not hide the
+ * original failure.
  *
- * @param rollback Rolls back.
- * @returns False when it failed: the connection is gone, and with it the transaction.
+ * @returns False if the rollback failed. The connection is then gone, and so is its transaction.
  */
 export async function rollBackQuietly(rollback: () => unknown): Promise<boolean> {
   try {
@@ -175,24 +177,24 @@ export async function rollBackQuietly(rollback: () => unknown): Promise<boolean>
   }
 }
 
-/** More than any migration has statements: each try can lose the race for one of them. */
+/** Higher than any migration's number of statements, because each try can lose one race. */
 const MAX_MIGRATION_TRIES = 20;
 
 /**
- * Runs a migration, and repeats it when another process created the same table, column or index at the
- * same time. On PostgreSQL, `IF NOT EXISTS` does not prevent that error.
+ * Runs a migration, and retries it if another process created the same table, column or index
+ * concurrently. On PostgreSQL, `IF NOT EXISTS` does not prevent that error.
  *
- * @param migrate Creates the parts that are missing.
+ * @param migrate Creates whatever is still missing, so it must be safe to repeat.
  */
 export async function runMigration(migrate: () => Promise<void>): Promise<void> {
   for (let tries = 1;; tries++) {
     try {
       return await migrate();
     } catch (error) {
-      // Drizzle wraps the error of the database.
-      const text = messageOf(Object(error).cause ?? error);
-      const raced = /already exists|duplicate|concurrently|deadlock/i.test(text);
-      if (!raced || tries === MAX_MIGRATION_TRIES) throw error;
+      // Drizzle keeps the database's error in `cause`.
+      const message = messageOf(Object(error).cause ?? error);
+      const lostRace = /already exists|duplicate|concurrently|deadlock/i.test(message);
+      if (!lostRace || tries === MAX_MIGRATION_TRIES) throw error;
     }
   }
 }

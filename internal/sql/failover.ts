@@ -1,6 +1,10 @@
 /**
- * Gets a pool away from a server that a failover has made read-only. Its address leads to the new primary by then, but
- * open connections stay where they are.
+ * Moves a connection pool to the new primary after a database failover.
+ *
+ * The database's address leads to the new primary by then, but open connections stay on the old
+ * server, which is now read-only. So when a write is rejected for that reason, the executor
+ * _renews_ the pool: it closes connections, and the pool opens new ones. If a client cannot be
+ * renewed, the user gets a warning instead.
  *
  * @module
  */
@@ -8,51 +12,56 @@
 import { systemClock } from "../../core/clock.ts";
 import { isReadOnly } from "../util/sql_errors.ts";
 
-/** The cause and the cure, for a warning. */
+/** Explains the likely cause of a read-only error, and how to fix it. */
 export const FAILOVER_ADVICE: string =
   "the database is read-only, as the old primary is after a failover. Pools of 'pg', 'mysql2' and " +
   "'postgres' 4 reconnect by themselves; with another client, restart the process or close its connections";
 
-/** While a server stays read-only, a pool is renewed once in this time, in milliseconds. */
+/** Minimum time between two renewals of a pool, in case the server stays read-only. */
 const RENEWAL_INTERVAL_MS = 1_000;
 
-/** Closes the idle connections of a pool, and returns the number of those in use that it has left open. */
-export type Renew = () => number;
+/** Closes a pool's idle connections, and returns the number of busy ones that it left open. */
+export type RenewPool = () => number;
 
-/** The last renewal of each pool, and how many more connections it may close. */
-const renewals: WeakMap<object, { readonly atMs: number; left: number }> = new WeakMap();
-/** The errors that have led to a renewal or a warning, and the clients that have had their warning. */
-const answered: WeakSet<object> = new WeakSet();
+/** Each pool's last renewal. `left` is how many more times `mustDrop` may return true. */
+const lastRenewals: WeakMap<object, { readonly atMs: number; left: number }> = new WeakMap();
+/** The errors that need no further warning, and the clients that have already had their warning. */
+const alreadyHandled: WeakSet<object> = new WeakSet();
 
 /**
- * Renews a pool if the error is a refused write. Otherwise each idle connection would cost a further failure and its
- * backoff.
+ * Renews a pool if `error` says that the server is read-only. Otherwise each idle connection would
+ * cause one more failure, and one more backoff.
  */
-export function renewIfReadOnly(pool: object, error: unknown, renew: Renew): void {
+export function renewIfReadOnly(pool: object, error: unknown, renew: RenewPool): void {
   if (!isReadOnly(error)) return;
-  answered.add(error as object);
+  alreadyHandled.add(error as object);
   const atMs = systemClock.elapsed();
-  if (atMs - (renewals.get(pool)?.atMs ?? -Infinity) < RENEWAL_INTERVAL_MS) return;
-  renewals.set(pool, { atMs, left: renew() });
+  if (atMs - (lastRenewals.get(pool)?.atMs ?? -Infinity) < RENEWAL_INTERVAL_MS) return;
+  lastRenewals.set(pool, { atMs, left: renew() });
 }
 
-/** Does the same after a failed transaction, and returns true if the caller must close its connection. */
-export function mustDrop(pool: object, error: unknown, renew: Renew): boolean {
+/**
+ * Renews the pool like {@linkcode renewIfReadOnly}, after a failed transaction. Returns true if the
+ * caller must also close the transaction's connection, which then counts against `left`.
+ */
+export function mustDrop(pool: object, error: unknown, renew: RenewPool): boolean {
   renewIfReadOnly(pool, error, renew);
-  return isReadOnly(error) && renewals.get(pool)!.left-- > 0;
+  return isReadOnly(error) && lastRenewals.get(pool)!.left-- > 0;
 }
 
-/** Warns, once for a client, of a refused write after which nothing has renewed the connections. */
+/** Warns, once per client, about a read-only error that `renewIfReadOnly` has not handled. */
 export function warnIfReadOnly(client: object, error: unknown): void {
-  if (!isReadOnly(error) || answered.has(error as object)) return;
-  if (!answered.has(client)) console.warn(`BabelQueue: a write was refused: ${FAILOVER_ADVICE}`);
-  answered.add(client).add(error as object);
+  if (!isReadOnly(error) || alreadyHandled.has(error as object)) return;
+  if (!alreadyHandled.has(client)) {
+    console.warn(`BabelQueue: a write was refused: ${FAILOVER_ADVICE}`);
+  }
+  alreadyHandled.add(client).add(error as object);
 }
 
-/** Returns a handler for `catch` that shows the error to `look` and passes it on. */
-export function passingOn(look: (error: unknown) => void): (error: unknown) => never {
+/** Creates a `catch` handler that passes the error to `observe` and then rethrows it. */
+export function passingOn(observe: (error: unknown) => void): (error: unknown) => never {
   return (error) => {
-    look(error);
+    observe(error);
     throw error;
   };
 }

@@ -1,5 +1,6 @@
 /**
- * Warns of settings that may be meant as they are, and so cannot be refused or cleaned.
+ * Warns about connection settings that look like mistakes. They may be intentional, so a transport
+ * neither rejects nor corrects them.
  *
  * @module
  */
@@ -9,10 +10,10 @@ import type { TransportContext } from "./transport.ts";
 import { slipOf } from "../../internal/util/typed_text.ts";
 
 /**
- * Emits the warning `setting` for the keys of a URL that have no effect on this transport.
+ * Emits a `setting` warning for URL query keys that have no effect on this transport.
  *
- * @param keys The keys; no warning is emitted without one.
- * @param context Gets the warning.
+ * @param keys The unused keys. If the list is empty, nothing is emitted.
+ * @param context Receives the warning.
  * @internal Exported for the packages of this library.
  */
 export function warnOfUnusedKeys(
@@ -25,11 +26,12 @@ export function warnOfUnusedKeys(
 }
 
 /**
- * Emits the warning `setting` when the URL has a login and `credentials` is set too. On every broker the option wins.
+ * Emits a `setting` warning if the URL contains a login and the `credentials` option is also set.
+ * The option takes precedence on every broker.
  *
- * @param option The option `credentials`.
- * @param inUrl The user and the password of the URL, where it has them.
- * @param context Gets the warning.
+ * @param option The value of the `credentials` option.
+ * @param inUrl The username and password from the URL, if any.
+ * @param context Receives the warning.
  * @internal Exported for the packages of this library.
  */
 export function warnOfTwoLogins(
@@ -43,30 +45,30 @@ export function warnOfTwoLogins(
 }
 
 /**
- * Emits the warning `setting`, once, when a user or a password has a stray character such as a line
- * break at its end. The broker may expect that character, so the value stays as it is.
+ * Emits a `setting` warning, at most once, if the username or password has a stray character such
+ * as a trailing line break. The broker may expect that character, so the value is not changed.
  *
- * @param option The option `credentials`.
- * @param context Gets the warning.
- * @returns The option to use. For a function it is one that also checks each result.
+ * @param option The value of the `credentials` option.
+ * @param context Receives the warning.
+ * @returns The option to use. A function is wrapped, so that each of its results is checked.
  * @internal Exported for the packages of this library.
  */
 export function watchCredentials<Option extends CredentialsOption | object | undefined>(
   option: Option,
   context: Pick<TransportContext, "emit">,
 ): Option {
-  let warned = false;
-  const watched = <Login>(login: Login): Login => {
-    for (const name of ["username", "password"]) {
-      const value: unknown = Object(login)[name];
-      const slip = typeof value === "string" && !warned ? slipOf(value) : undefined;
-      if (slip === undefined) continue;
-      warned = true;
-      const message = `'${name}' of the credentials ${slip}, and is sent unchanged`;
+  let hasWarned = false;
+  const checkLogin = <Login>(login: Login): Login => {
+    for (const field of ["username", "password"]) {
+      const value: unknown = Object(login)[field];
+      const problem = typeof value === "string" && !hasWarned ? slipOf(value) : undefined;
+      if (problem === undefined) continue;
+      hasWarned = true;
+      const message = `'${field}' of the credentials ${problem}, and is sent unchanged`;
       context.emit({ type: "warning", code: "setting", message });
     }
     return login;
   };
-  if (typeof option !== "function") return watched(option);
-  return (async (signal: AbortSignal) => watched(await option(signal))) as Option;
+  if (typeof option !== "function") return checkLogin(option);
+  return (async (signal: AbortSignal) => checkLogin(await option(signal))) as Option;
 }

@@ -1,6 +1,6 @@
 /**
- * Settles the entries of a batch one by one, for a transport that has no call for several, or that joins
- * the calls itself.
+ * Implements the batch method `Subscription.settle` with one call per delivery, for a transport
+ * whose client has no batch call, or that combines the calls itself.
  *
  * @module
  */
@@ -11,8 +11,8 @@ import type { Delivery, SettleEntry, Settlement, SettleResult } from "./transpor
 /**
  * Calls `settle` for each entry, in order and in the same tick.
  *
- * @param batch The entries.
- * @param settle Settles one delivery; an error affects only this delivery.
+ * @param batch The deliveries and their settlements.
+ * @param settle Settles one delivery. If it throws or rejects, only that delivery is affected.
  * @returns One promise for each entry, in the same order.
  */
 export function settleEach(

@@ -6,16 +6,17 @@
 
 import type { Clock } from "../../core/clock.ts";
 
-/** Silence is counted in steps, so that a blocked event loop counts as one step however long it lasts. */
-const STEPS = 20;
+/** Silence is counted in checks, so that a blocked event loop counts only once, however long. */
+const CHECKS_PER_LIMIT = 20;
 
 /**
- * Waits until nothing has arrived on a connection for a time. Part of a large message counts too.
+ * Waits until a connection has received no bytes for `limitMs`. Any traffic restarts the wait, even
+ * part of a large message.
  *
- * @param limitMs The time. Silence is noticed up to a twentieth later.
+ * @param limitMs How long the silence must last. Detection can take up to 5% longer.
  * @param received Returns a number that changes whenever bytes arrive.
- * @param signal Ends the wait.
- * @returns False when the signal has ended the wait.
+ * @param signal Cancels the wait.
+ * @returns True if the connection went silent, or false if the signal aborted.
  * @internal Exported for the packages of this library.
  */
 export async function untilSilent(
@@ -24,10 +25,10 @@ export async function untilSilent(
   received: () => number,
   signal: AbortSignal,
 ): Promise<boolean> {
-  for (let quiet = 0; quiet < STEPS && !signal.aborted;) {
-    const before = received();
-    await clock.sleep(limitMs / STEPS, signal);
-    quiet = received() === before ? quiet + 1 : 0;
+  for (let silentChecks = 0; silentChecks < CHECKS_PER_LIMIT && !signal.aborted;) {
+    const receivedBefore = received();
+    await clock.sleep(limitMs / CHECKS_PER_LIMIT, signal);
+    silentChecks = received() === receivedBefore ? silentChecks + 1 : 0;
   }
   return !signal.aborted;
 }

@@ -1,5 +1,11 @@
 /**
- * The subscription of the shell: it joins the source of a driver with its book of deliveries.
+ * The `Subscription` of every transport that `defineTransport` creates. It joins two parts:
+ *
+ * - The _source_ is the broker-specific code that receives and settles messages.
+ * - The _book_ records which deliveries are unsettled, and tracks the calls that are in flight.
+ *
+ * On top of them it enforces the rules that all brokers share: only unsettled deliveries reach the
+ * source, a snapshot has a fixed size, and closing requeues whatever is still unsettled.
  *
  * @module
  */
@@ -20,45 +26,53 @@ import type {
   Subscription,
 } from "./transport.ts";
 
-/** Interval of the search for expired deliveries, which a worker never settles. */
+/** A worker never settles an expired delivery, so the book is swept for them at most this often. */
 const SWEEP_INTERVAL_MS = 1_000;
 
-/** A worker abandons a settle after 30 s. One takes so long when the process was asleep. */
-const ABANDONED_MS = 28_000;
+/**
+ * After this long, a settle is assumed to be abandoned: the worker gives up on it after 30 s. A
+ * settle takes this long if the process was suspended.
+ */
+const ABANDONED_AFTER_MS = 28_000;
 
-/** The parts of a subscription. */
+/** The dependencies of a {@linkcode ShellSubscription}. */
 export interface SubscriptionSetup<Handle> {
   readonly source: Source<Handle>;
   readonly book: DeliveryBook<Handle>;
   readonly clock: Clock;
-  /** The name of the transport in a sentence. */
+  /** The transport's name as it appears in error messages, such as `Service Bus`. */
   readonly title: string;
   /** Called when the subscription has closed. */
   onClose(): void;
 }
 
-/** A subscription on any broker. */
+/** Adapts a broker's {@linkcode Source} to the {@linkcode Subscription} interface. */
 export class ShellSubscription<Handle> implements Subscription {
+  // These two exist only if the source has them. `declare` avoids creating undefined properties.
   declare readonly extend?: (delivery: Delivery) => Promise<number | null>;
   declare readonly resize?: (window: number) => void;
   readonly #setup: SubscriptionSetup<Handle>;
   readonly #source: Source<Handle>;
   readonly #book: DeliveryBook<Handle>;
-  /** Deliveries of a snapshot that are neither made nor asked for by an open receive. */
-  #left: number;
-  #sweepAtMs = -Infinity;
-  #closed = false;
+  /**
+   * How many more deliveries may be requested from a snapshot, not counting those that pending
+   * receives have already asked for. `Infinity` if the source has no `maxDeliveries`.
+   */
+  #snapshotRemaining: number;
+  #nextSweepAtMs = -Infinity;
+  /** True from the moment that closing begins. */
+  #isClosed = false;
   #closing: Promise<void> | undefined;
 
   constructor(setup: SubscriptionSetup<Handle>) {
     const { source, book } = this.#setup = setup;
     this.#source = source;
     this.#book = book;
-    this.#left = source.maxDeliveries ?? Infinity;
+    this.#snapshotRemaining = source.maxDeliveries ?? Infinity;
     if (source.extend) this.extend = (delivery) => book.track(this.#extend(delivery));
     if (source.resize) this.resize = (window) => book.stopped.aborted || source.resize!(window);
     if (source.stop) {
-      const stop = (): void => this.#beginStep(() => source.stop!());
+      const stop = (): void => this.#startCleanup(() => source.stop!());
       if (book.stopped.aborted) stop();
       else book.stopped.addEventListener("abort", stop, { once: true });
     }
@@ -93,24 +107,25 @@ export class ShellSubscription<Handle> implements Subscription {
   }
 
   async runsAlone(delivery: Delivery, isAlone: boolean = true): Promise<void> {
-    const entry = this.#entryOf(delivery);
+    const entry = this.#findLiveEntry(delivery);
     if (entry !== undefined) await this.#source.runsAlone?.(entry, isAlone);
   }
 
   async receive(max: number, waitMs: number): Promise<readonly Delivery[]> {
     this.#assertOpen("receive from");
-    const wanted = Math.min(max, this.#left);
-    if (wanted <= 0 || this.#book.stopped.aborted) return [];
-    this.#sweep();
-    const reserved = this.#left < Infinity ? wanted : 0;
-    this.#left -= reserved;
+    const requested = Math.min(max, this.#snapshotRemaining);
+    if (requested <= 0 || this.#book.stopped.aborted) return [];
+    this.#sweepExpired();
+    // Reserve this call's share up front, so that concurrent receives cannot exceed the snapshot.
+    const reserved = this.#snapshotRemaining < Infinity ? requested : 0;
+    this.#snapshotRemaining -= reserved;
     try {
-      const deliveries = await this.#book.track(this.#source.receive(wanted, waitMs));
-      this.#left -= deliveries.length;
-      // They are in the book, so the close that is under way requeues them.
-      return this.#closed ? [] : deliveries;
+      const deliveries = await this.#book.track(this.#source.receive(requested, waitMs));
+      this.#snapshotRemaining -= deliveries.length;
+      // If closing began meanwhile, it finds these deliveries in the book and requeues them.
+      return this.#isClosed ? [] : deliveries;
     } finally {
-      this.#left += reserved;
+      this.#snapshotRemaining += reserved;
     }
   }
 
@@ -119,7 +134,7 @@ export class ShellSubscription<Handle> implements Subscription {
       const result = this.#settle(delivery, settlement);
       if (typeof result === "string") return Promise.resolve(result);
       this.#book.settling++;
-      result.then(this.#answered, this.#answered);
+      result.then(this.#onSettleFinished, this.#onSettleFinished);
       return this.#book.track(result);
     });
     this.#source.flush?.();
@@ -128,17 +143,17 @@ export class ShellSubscription<Handle> implements Subscription {
 
   async close({ signal }: SignalOptions = {}): Promise<void> {
     this.#closing ??= this.#close();
-    // The signal of a later call also ends the wait of the first one.
+    // Concurrent calls share one close, so the signal of any call cuts it short for all of them.
     await firstOf(this.#closing, signal, () => this.#book.end());
     await this.#closing;
   }
 
-  readonly #answered = (): void => void this.#book.settling--;
+  readonly #onSettleFinished = (): void => void this.#book.settling--;
 
   #settle(delivery: Delivery, settlement: Settlement): SettleResult | Promise<SettleResult> {
     this.#assertOpen("settle a message of");
     const source = this.#source;
-    const entry = this.#entryOf(delivery);
+    const entry = this.#findLiveEntry(delivery);
     if (entry === undefined) return "expired";
     if (settlement.kind === "deadLetterNatively" && !source.deadLetterNatively) {
       throw new BabelQueueError(
@@ -158,17 +173,22 @@ export class ShellSubscription<Handle> implements Subscription {
       case "return":
         return source.settle(entry, settlement);
       default:
-        return this.#replace(entry, settlement);
+        return this.#settleWithWrite(entry, settlement);
     }
   }
 
-  /** A worker does not settle again what it has abandoned, so a write that fails so late returns its message. */
-  #replace(
+  /**
+   * Applies a retry, release or dead-letter settlement, which may write a new message in place of
+   * the original. A failed write leaves the delivery unsettled, for the worker to settle again. If
+   * the worker has already abandoned the settle, it will not do so, and this method requeues the
+   * message and reports it as lost.
+   */
+  #settleWithWrite(
     entry: BookEntry<Handle>,
     settlement: SourceSettlement,
   ): SettleResult | Promise<SettleResult> {
     const { source, book, clock } = this.#setup;
-    const abandonedAtMs = clock.elapsed() + ABANDONED_MS;
+    const abandonedAtMs = clock.elapsed() + ABANDONED_AFTER_MS;
     const result = source.settle(entry, settlement);
     return typeof result === "string" ? result : result.catch(async (error) => {
       if (clock.elapsed() < abandonedAtMs || !book.unsettled.delete(entry.delivery)) throw error;
@@ -180,64 +200,73 @@ export class ShellSubscription<Handle> implements Subscription {
 
   async #extend(delivery: Delivery): Promise<number | null> {
     this.#assertOpen("extend a lease on");
-    const entry = this.#entryOf(delivery);
+    const entry = this.#findLiveEntry(delivery);
     if (entry === undefined) return null;
     const untilMs = await this.#source.extend!(entry.handle);
-    if (untilMs === null) this.#drop(entry);
+    if (untilMs === null) this.#forget(entry);
     return untilMs;
   }
 
-  /** Returns the entry of a delivery that is neither settled, lost nor expired. */
-  #entryOf(delivery: Delivery): BookEntry<Handle> | undefined {
+  /**
+   * Returns a delivery's entry, or undefined if the delivery is settled, lost or expired. As a side
+   * effect, an expired delivery is removed from the book.
+   */
+  #findLiveEntry(delivery: Delivery): BookEntry<Handle> | undefined {
     const entry = this.#book.unsettled.get(delivery);
     if (entry === undefined || !this.#source.isExpired?.(entry)) return entry;
-    this.#drop(entry);
+    this.#forget(entry);
     return undefined;
   }
 
-  #drop({ delivery, handle }: BookEntry<Handle>): void {
+  #forget({ delivery, handle }: BookEntry<Handle>): void {
     if (this.#book.unsettled.delete(delivery)) this.#source.forget?.(handle);
   }
 
-  #sweep(): void {
+  #sweepExpired(): void {
     if (!this.#source.isExpired || this.#book.unsettled.size === 0) return;
     const nowMs = this.#setup.clock.elapsed();
-    if (nowMs < this.#sweepAtMs) return;
-    this.#sweepAtMs = nowMs + SWEEP_INTERVAL_MS;
-    for (const delivery of this.#book.unsettled.keys()) this.#entryOf(delivery);
+    if (nowMs < this.#nextSweepAtMs) return;
+    this.#nextSweepAtMs = nowMs + SWEEP_INTERVAL_MS;
+    for (const delivery of this.#book.unsettled.keys()) this.#findLiveEntry(delivery);
   }
 
-  /** It waits only for open work, so a source without I/O is closed when the call returns. */
+  /**
+   * Stops receiving, requeues the unsettled deliveries oldest first, and closes the source. It
+   * awaits only when work is in flight, so that a source without I/O closes synchronously.
+   */
   async #close(): Promise<void> {
     const [source, book] = [this.#source, this.#book];
-    this.#closed = true;
+    this.#isClosed = true;
     book.stop();
-    // An open receive may still add deliveries, and a failed write makes its delivery unsettled again.
+    // A pending receive may still add deliveries, and a failed write leaves its delivery unsettled.
     if (book.working) await book.idle();
     for (const { delivery } of byArrival(book.unsettled.values())) {
-      const entry = this.#entryOf(delivery);
+      const entry = this.#findLiveEntry(delivery);
       book.unsettled.delete(delivery);
-      if (entry !== undefined) this.#beginStep(() => source.giveBack(entry.handle));
+      if (entry !== undefined) this.#startCleanup(() => source.giveBack(entry.handle));
     }
     if (book.working) await book.idle();
-    this.#beginStep(() => source.close?.());
+    this.#startCleanup(() => source.close?.());
     if (book.working) await book.idle();
     book.end();
     this.#setup.onClose();
   }
 
-  /** Begins a step of the end. A failure loses nothing, because the broker redelivers what it does not get back. */
-  #beginStep(step: () => unknown): void {
+  /**
+   * Starts a cleanup step, and makes `close` wait for it. Errors are ignored: no message is lost,
+   * because the broker redelivers any message that was not requeued.
+   */
+  #startCleanup(step: () => unknown): void {
     try {
       const result = step();
       if (result !== undefined) this.#book.track(Promise.resolve(result));
     } catch {
-      // The next steps must still run.
+      // The remaining steps must still run.
     }
   }
 
-  #assertOpen(doing: string): void {
-    if (!this.#closed) return;
-    throw closedError(`${doing} '${this.#book.queue}'`, "the subscription is closed");
+  #assertOpen(action: string): void {
+    if (!this.#isClosed) return;
+    throw closedError(`${action} '${this.#book.queue}'`, "the subscription is closed");
   }
 }

@@ -1,6 +1,10 @@
 /**
- * A supervised connection: dial and probe under one timeout, up; lost, backoff with jitter, dial again.
- * It knows no broker: the transport provides the dial, and the dial includes the first answer.
+ * Keeps a transport's connection to its broker alive, whichever broker that is.
+ *
+ * 1. The transport supplies a _dial_: a function that connects and waits for the broker's first
+ *    reply. One timeout covers both.
+ * 2. Once the dial succeeds, the connection is _up_ until the transport reports it _lost_.
+ * 3. A lost connection is destroyed and dialled again, with exponential backoff and jitter.
  *
  * @module
  */
@@ -9,59 +13,60 @@ import type { Clock } from "../../core/clock.ts";
 import { asError } from "../../core/thrown.ts";
 import { backOffMs, firstOf } from "../../internal/util/time_outs.ts";
 
-/** Longest backoff between two dials, in milliseconds. */
+/** The longest default backoff between two dials. */
 const MAX_RECONNECT_DELAY_MS = 2_000;
 
-/** A change of state of a supervised connection. */
+/** A state change of a supervised connection. */
 export type ConnectionStateEvent =
   | { readonly code: "up" }
   | { readonly code: "lost"; readonly error: Error }
   | { readonly code: "dialFailed"; readonly error: Error; readonly failures: number };
 
-/** Listens to a supervised connection. A change that only the transport knows comes without an event. */
+/** Listens to a supervised connection. `event` is absent when the transport calls `notify`. */
 export type ConnectionWatcher = (event?: ConnectionStateEvent) => void;
 
 /** Options of a {@linkcode SupervisedConnection}. */
 export interface SupervisedConnectionOptions<Connection> {
-  /** Reads the time and waits. */
+  /** The clock for timeouts and backoff. */
   readonly clock: Clock;
-  /** Jitter: a number of at least 0 and below 1. */
+  /** Returns a random number for jitter, at least 0 and below 1. */
   random(): number;
-  /** Timeout of one dial, the first answer included, in milliseconds. */
+  /** The timeout for one dial, including the wait for the broker's first reply. */
   readonly dialTimeoutMs: number;
   /**
-   * Host and port, for the text of a timeout.
+   * The broker's host and port, for the message of a timeout error.
    *
    * @default {"none: the text names no peer"}
    */
   readonly peer?: string;
   /**
-   * The backoff before the next dial, in milliseconds, where the contract of a broker sets its own.
+   * Returns the backoff before the next dial, for a broker whose contract specifies its own.
    *
-   * @param failures Dials that failed since the connection was lost.
-   * @param random A number of at least 0 and below 1.
+   * @param failures The number of failed dials since the connection was lost.
+   * @param random A random number, at least 0 and below 1.
    * @default {"reconnectDelayMs"}
    */
   reconnectDelayMs?(failures: number, random: number): number;
   /**
-   * Connects and waits for the first answer. When it fails, or when the signal is aborted, it destroys
-   * what it made.
+   * Connects and waits for the broker's first reply. If it fails or the signal aborts, it must
+   * destroy everything that it created.
    *
-   * @param lost Called by the transport when the connection is lost, at any later time.
+   * @param lost The function to call if this connection is lost, at any later time.
    */
   dial(signal: AbortSignal, lost: (cause: Error) => void): Promise<Connection>;
-  /** Destroys a connection at once, whatever its peer does. */
+  /** Destroys a connection immediately, without waiting for the peer. */
   destroy(connection: Connection): void;
-  /** Gets every change of state, before the watchers. */
+  /** Receives every state change, before the watchers do. */
   emit(event: ConnectionStateEvent): void;
 }
 
 /**
- * The backoff before the next dial: 50 ms, doubled after each failure, with up to 50 % random jitter, so
- * that workers do not reconnect in lockstep.
+ * Returns the default backoff before the next dial. It starts at 50 ms and doubles with each
+ * failure, up to 2 s. Jitter shortens it by up to 50%, so that workers do not reconnect in
+ * lockstep.
  *
- * @param failures Dials that failed since the connection was lost.
- * @param random A number of at least 0 and below 1.
+ * @param failures The number of failed dials since the connection was lost.
+ * @param random A random number, at least 0 and below 1.
  */
 export function reconnectDelayMs(failures: number, random: number): number {
   return backOffMs(failures, 1 - random, MAX_RECONNECT_DELAY_MS);
@@ -71,16 +76,20 @@ export function reconnectDelayMs(failures: number, random: number): number {
 export class SupervisedConnection<Connection> {
   readonly #options: SupervisedConnectionOptions<Connection>;
   readonly #watchers: Set<ConnectionWatcher> = new Set();
+  /** Aborted by `close`, which cancels dials and backoffs. `suspend` then installs a new one. */
   #closing: AbortController = new AbortController();
   #current: Connection | undefined;
+  /** True once `adopt` was called. The user then owns the connection, and must reconnect it. */
   #isAdopted = false;
-  #dialling: Promise<Connection> | undefined;
-  #losses = 0;
+  /** The dial in progress, which concurrent calls of `open` share. */
+  #pendingDial: Promise<Connection> | undefined;
+  /** The number of the newest reconnect loop. Older loops exit when they see it change. */
+  #latestLoopId = 0;
 
   /**
-   * Makes a connection that is not yet dialled.
+   * Creates the supervisor. It does not connect until `open` or `start` is called.
    *
-   * @param options How to dial, and what to emit.
+   * @param options How to connect, and where to report state changes.
    */
   constructor(options: SupervisedConnectionOptions<Connection>) {
     this.#options = options;
@@ -98,17 +107,17 @@ export class SupervisedConnection<Connection> {
    */
   async open(): Promise<Connection> {
     if (this.#current !== undefined) return this.#current;
-    this.#dialling ??= this.#dial().finally(() => this.#dialling = undefined);
-    return await this.#dialling;
+    this.#pendingDial ??= this.#dial().finally(() => this.#pendingDial = undefined);
+    return await this.#pendingDial;
   }
 
-  /** Dials in the background until the connection is up. Failures are events, also the first one. */
+  /** Dials in the background until connected. Every failure, even the first, becomes an event. */
   start(): void {
     const { signal } = this.#closing;
     this.open().catch((error) => {
       if (signal.aborted) return;
       this.#emit({ code: "dialFailed", error: asError(error), failures: 1 });
-      void this.#keep();
+      void this.#reconnectLoop();
     });
   }
 
@@ -123,24 +132,24 @@ export class SupervisedConnection<Connection> {
     this.#emit({ code: "up" });
   }
 
-  /** Destroys the connection and dials again. */
+  /** Emits `lost`, destroys the connection and reconnects. For an adopted one, it only emits. */
   drop(cause: Error): void {
     const connection = this.#current;
     if (connection === undefined) return;
     this.#current = undefined;
     if (!this.#isAdopted) this.#options.destroy(connection);
     this.#emit({ code: "lost", error: cause });
-    if (!this.#isAdopted) void this.#keep();
+    if (!this.#isAdopted) void this.#reconnectLoop();
   }
 
-  /** As `close`, but `open` and `start` may dial again. */
+  /** Disconnects like `close`, but lets a later `open` or `start` connect again. */
   suspend(): void {
     if (this.#closing.signal.aborted) return;
     this.close();
     this.#closing = new AbortController();
   }
 
-  /** Destroys the connection, and a dial in progress. */
+  /** Destroys the connection, cancels any dial in progress, and stops reconnecting. */
   close(): void {
     const connection = this.#current;
     this.#current = undefined;
@@ -148,18 +157,18 @@ export class SupervisedConnection<Connection> {
     if (connection !== undefined && !this.#isAdopted) this.#options.destroy(connection);
   }
 
-  /** Calls the watcher after every change, until the returned function is called. */
+  /** Calls `watcher` after every change. Returns a function that unregisters it. */
   watch(watcher: ConnectionWatcher): () => void {
     this.#watchers.add(watcher);
     return () => void this.#watchers.delete(watcher);
   }
 
-  /** Calls the watchers after a change that only the transport knows, such as a blocked broker. */
+  /** Calls the watchers after a change that only the transport sees, such as a blocked broker. */
   notify(): void {
     for (const watcher of [...this.#watchers]) watcher();
   }
 
-  /** Resolves when the condition is true after a change, or when the signal is aborted. */
+  /** Resolves when `condition` is true or `signal` aborts. It checks now and after each change. */
   async until(condition: () => boolean, signal: AbortSignal): Promise<void> {
     if (condition()) return;
     const { promise, resolve } = Promise.withResolvers<void>();
@@ -173,16 +182,17 @@ export class SupervisedConnection<Connection> {
     for (const watcher of [...this.#watchers]) watcher(event);
   }
 
-  async #keep(): Promise<void> {
+  async #reconnectLoop(): Promise<void> {
     const { clock, random, reconnectDelayMs: delayMs = reconnectDelayMs } = this.#options;
     const { signal } = this.#closing;
-    const loss = ++this.#losses;
-    // A call of open() may have dialled meanwhile; after the next loss, that one keeps the connection.
-    const isOver = (): boolean =>
-      this.#current !== undefined || loss !== this.#losses || signal.aborted;
-    for (let failures = 0; !isOver();) {
+    const loopId = ++this.#latestLoopId;
+    // During a backoff, `open` may connect and that connection may be lost too. A newer loop has
+    // then taken over.
+    const shouldStop = (): boolean =>
+      this.#current !== undefined || loopId !== this.#latestLoopId || signal.aborted;
+    for (let failures = 0; !shouldStop();) {
       await clock.sleep(delayMs(failures, random()), signal);
-      if (isOver()) return;
+      if (shouldStop()) return;
       try {
         await this.open();
       } catch (error) {
@@ -192,46 +202,47 @@ export class SupervisedConnection<Connection> {
     }
   }
 
+  /** Makes one connection attempt, which the timeout or `close` can cut short. */
   async #dial(): Promise<Connection> {
     const { clock, dialTimeoutMs, peer, dial, destroy } = this.#options;
     const { signal: closing } = this.#closing;
     closing.throwIfAborted();
-    const over = new AbortController();
-    const timer = new AbortController();
-    const { promise: ended, reject } = Promise.withResolvers<never>();
-    over.signal.addEventListener("abort", () => reject(over.signal.reason), { once: true });
-    const close = (): void => over.abort(closing.reason);
-    closing.addEventListener("abort", close, { once: true });
-    void clock.sleep(dialTimeoutMs, timer.signal).then(() => {
-      if (timer.signal.aborted) return;
-      const silent = peer === undefined ? "no answer" : `no answer from ${peer}`;
-      over.abort(new Error(`${silent} within ${dialTimeoutMs} ms`));
+    const attempt = new AbortController();
+    const timeout = new AbortController();
+    const { promise: attemptAborted, reject } = Promise.withResolvers<never>();
+    attempt.signal.addEventListener("abort", () => reject(attempt.signal.reason), { once: true });
+    const abortAttempt = (): void => attempt.abort(closing.reason);
+    closing.addEventListener("abort", abortAttempt, { once: true });
+    void clock.sleep(dialTimeoutMs, timeout.signal).then(() => {
+      if (timeout.signal.aborted) return;
+      const reason = peer === undefined ? "no answer" : `no answer from ${peer}`;
+      attempt.abort(new Error(`${reason} within ${dialTimeoutMs} ms`));
     });
     let connection: Connection | undefined;
-    let gone: Error | undefined;
-    const lost = (cause: Error): void => {
-      gone = cause;
+    let lossCause: Error | undefined;
+    const onLost = (cause: Error): void => {
+      lossCause = cause;
       if (connection !== undefined && connection === this.#current) this.drop(cause);
     };
     try {
-      const dialled = dial(over.signal, lost);
-      // A connection that arrives too late is destroyed as well.
-      dialled.then((late) => {
-        if (over.signal.aborted) destroy(late);
+      const connecting = dial(attempt.signal, onLost);
+      // The dial may still succeed after it was aborted. Nobody would use that connection.
+      connecting.then((lateConnection) => {
+        if (attempt.signal.aborted) destroy(lateConnection);
       }, () => {});
-      connection = await Promise.race([dialled, ended]);
-      // It was lost, or close() was called, between its answer and here.
-      const ends = gone ?? (closing.aborted ? asError(closing.reason) : undefined);
-      if (ends !== undefined) {
+      connection = await Promise.race([connecting, attemptAborted]);
+      // The connection may have been lost, or `close` called, since the broker replied.
+      const failure = lossCause ?? (closing.aborted ? asError(closing.reason) : undefined);
+      if (failure !== undefined) {
         destroy(connection);
-        throw ends;
+        throw failure;
       }
       this.#current = connection;
       this.#emit({ code: "up" });
       return connection;
     } finally {
-      timer.abort();
-      closing.removeEventListener("abort", close);
+      timeout.abort();
+      closing.removeEventListener("abort", abortAttempt);
     }
   }
 }

@@ -1,58 +1,59 @@
 /**
- * The options of a TLS socket, and the failures of a handshake as Deno, Bun and Node report them.
+ * Declares the TLS options that transports accept, and classifies handshake errors, which Deno, Bun
+ * and Node report in different ways.
  *
  * @module
  */
 
 /**
- * Options of `connect` of `node:tls`. They are declared here, because the types of Node and of every client
- * would make `@types/node` a dependency. Other options of `node:tls` are passed on as well.
+ * Options for `connect` from `node:tls`. Any that are not listed here are passed through as well.
+ * They are redeclared because using Node's types, or a client's, would require `@types/node`.
  */
 export interface TlsOptions {
-  /** Trusted certificate authorities, in PEM. They replace those of the system. */
+  /** Trusted certificate authorities, in PEM format. They replace the system's defaults. */
   readonly ca?: string | Uint8Array | readonly (string | Uint8Array)[] | undefined;
-  /** Certificate chain of the client, in PEM. */
+  /** The client's certificate chain, in PEM format. */
   readonly cert?: string | Uint8Array | readonly (string | Uint8Array)[] | undefined;
-  /** Private key of the client, in PEM. */
+  /** The client's private key, in PEM format. */
   readonly key?: string | Uint8Array | readonly (string | object)[] | undefined;
-  /** Key and certificate chain of the client, in PKCS #12. */
+  /** The client's private key and certificate chain, in PKCS #12 format. */
   readonly pfx?: string | Uint8Array | readonly (string | object)[] | undefined;
-  /** Passphrase of `key` or `pfx`. */
+  /** The passphrase for `key` or `pfx`. */
   readonly passphrase?: string | undefined;
-  /** Name that the certificate of the server must have, where it is not the host. */
+  /** The name that the server's certificate must match, if it differs from the host. */
   readonly servername?: string | undefined;
-  /** False accepts every certificate, also that of an attacker. */
+  /** If false, any certificate is accepted, including an attacker's. */
   readonly rejectUnauthorized?: boolean | undefined;
-  /** Replaces the check of the server's name; returns an error to refuse the certificate. */
+  /** Replaces the check of the server's name. Return an error to reject the certificate. */
   readonly checkServerIdentity?:
     | { check(host: string, certificate: object): Error | undefined }["check"]
     | undefined;
-  /** Oldest version of the protocol. */
+  /** The oldest protocol version to allow. */
   readonly minVersion?: "TLSv1" | "TLSv1.1" | "TLSv1.2" | "TLSv1.3" | undefined;
-  /** Cipher suites, in the notation of OpenSSL. */
+  /** The cipher suites, in OpenSSL notation. */
   readonly ciphers?: string | undefined;
 }
 
 const CERTIFICATE_CODE =
   /^(CERT_|UNABLE_TO_|ERR_TLS_CERT_|ERR_SSL_\w*CERTIFICATE|(DEPTH_ZERO_)?SELF_SIGNED_CERT|HOSTNAME_MISMATCH$|INVALID_CA$)/;
 const NO_TLS_CODE = /^ERR_SSL_(WRONG_VERSION_NUMBER|PACKET_LENGTH_TOO_LONG|HTTP_REQUEST)$/;
-// Each text contains a space, so that no host name matches.
-const CERTIFICATE_TEXT =
+// Every alternative contains a space, so that a host name in the error message cannot match.
+const CERTIFICATE_MESSAGE =
   /invalid peer certificate|self[- ]signed certificate|certificate (has expired|verify|is not|not |unknown)|unable to (get|verify) [a-z ]*(certificate|signature)|does not match certificate|fatal alert: (\w*Certificate|UnknownCA)/i;
-const NO_TLS_TEXT = /wrong version number|packet length too long|received corrupt message/i;
+const NO_TLS_MESSAGE = /wrong version number|packet length too long|received corrupt message/i;
 
 /**
- * Classifies the error of a TLS handshake that a retry cannot fix.
+ * Recognises TLS handshake errors that a retry cannot fix.
  *
- * @param error Text and code of a socket's error.
- * @returns `certificate` when one side refuses the other's certificate, `noTls` when the peer answers
- * without TLS, and undefined for every other error.
+ * @param error A socket error.
+ * @returns `certificate` if either side rejects the other's certificate, `noTls` if the peer
+ * replies without TLS, and undefined for any other error.
  * @internal Exported for the packages of this library.
  */
 export function tlsFailure(
   error: { readonly message: string; readonly code?: unknown },
 ): "certificate" | "noTls" | undefined {
   const code = String(error.code);
-  if (CERTIFICATE_CODE.test(code) || CERTIFICATE_TEXT.test(error.message)) return "certificate";
-  return NO_TLS_CODE.test(code) || NO_TLS_TEXT.test(error.message) ? "noTls" : undefined;
+  if (CERTIFICATE_CODE.test(code) || CERTIFICATE_MESSAGE.test(error.message)) return "certificate";
+  return NO_TLS_CODE.test(code) || NO_TLS_MESSAGE.test(error.message) ? "noTls" : undefined;
 }

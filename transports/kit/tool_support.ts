@@ -1,12 +1,13 @@
 /**
- * What a tool must know of a broker, to say where it acts and whom that reaches.
+ * Describes a transport's broker to operator tools such as the CLI, so that they can show which
+ * broker a command acts on and which consumers it affects.
  *
  * @module
  */
 
 /** The address and the settings of a transport's broker. It contains no secrets. */
 export interface BrokerLocation {
-  /** Host and port, several with commas between them; null when only the client knows them. */
+  /** Comma-separated `host:port` pairs, or null if only the broker's client knows them. */
   readonly host: string | null;
   /**
    * Other settings that decide which messages are visible, such as `layout`, `prefix` and `group`.
@@ -14,7 +15,7 @@ export interface BrokerLocation {
   readonly settings: Readonly<Record<string, string>>;
 }
 
-/** The use of a queue at this moment. */
+/** Whether a queue exists, and how many consumers it has now. */
 export interface QueueUse {
   /** False when the broker has no such queue. */
   readonly exists: boolean;
@@ -22,38 +23,44 @@ export interface QueueUse {
   readonly consumers: number | null;
 }
 
-/** The consumer groups of a broker on which each group reads every message of a queue. */
+/** Describes consumer groups, for a broker on which each group reads every message of a queue. */
 export interface ReaderGroups {
-  /** The broker's word for a group. It is also the key of the URL that selects one. */
+  /** The broker's term for a group. It is also the URL query key that selects the group. */
   readonly noun: string;
-  /** The group of this transport. */
+  /** The group that this transport reads as. */
   readonly own: string;
-  /** True if no option sets `own`, so that it is the default. */
+  /** True if `own` is the default group, because no option names one. */
   readonly isAssumed: boolean;
-  /** Returns the start of each `copyFor` mark of a queue. The name of a group follows it. */
+  /**
+   * Returns the prefix of a queue's `copyFor` marks. Such a mark restricts a republished message to
+   * one group, and consists of this prefix followed by the group's name.
+   */
   markStartOf(queue: string): string;
-  /** Returns a test for the `id` of a peeked message: true when that group has read past it. */
+  /** Returns a predicate: has `group` already read past the peeked message with this `id`? */
   passedBy?(group: string, queue: string): Promise<(id: string) => boolean>;
 }
 
 /** Read-only information about a transport, for tools. */
 export interface ToolSupport {
-  /** Set where several groups can read one queue. */
+  /** Present if several consumer groups can read one queue. */
   readonly groups?: ReaderGroups;
-  /** Returns the location. It needs no connection. */
+  /** Returns the broker's address and settings. It works without a connection. */
   location(): BrokerLocation;
   /**
-   * Asks the broker where a queue is, if the settings do not decide that. Afterwards `location`
-   * includes the result.
+   * Queries the broker for a queue's address, if the settings do not determine it. Later calls of
+   * `location` include the result.
    */
   locate?(queue: string): Promise<void>;
-  /** Asks for the use of a queue, by a group where the broker has groups. */
+  /** Checks that a queue exists and counts its consumers, within `group` if there are groups. */
   useOf?(queue: string, group?: string): Promise<QueueUse>;
   /**
-   * Returns a sentence for each place in which other settings would find messages: in these queues,
-   * or in any queue if the list is empty.
+   * Searches for messages that only other settings would reveal, such as another prefix or group.
+   * Returns one sentence for the user per finding. An empty `queues` list means any queue.
    */
   elsewhere?(queues: readonly string[], signal: AbortSignal): Promise<readonly string[]>;
-  /** Returns the settings that a queue belongs to, when `name` is its name with a prefix that this transport lacks. */
+  /**
+   * Checks whether `name` is really `queue` under a prefix that this transport does not use. If so,
+   * returns the settings under which it is called `queue`, as a URL query.
+   */
   settingsBehind?(name: string, queue: string): Promise<string | undefined>;
 }

@@ -1,6 +1,15 @@
 /**
- * The interfaces between the runtime and a broker: all that a transport implements. A
- * transport projects, receives, settles and extends. The runtime chooses each settlement.
+ * The interfaces that a transport implements to connect the runtime to a broker. Start reading at
+ * `Transport`, at the end of the file, and then `Subscription`.
+ *
+ * A transport publishes messages, receives them, extends their leases and _settles_ them: it
+ * acknowledges, retries, requeues or dead-letters each one, as the runtime decides. Other terms:
+ *
+ * - The _envelope_ is the JSON object in a message's body. A transport _projects_ some of its
+ *   fields, which means that it copies them into the broker's native metadata.
+ * - A _copy_ is a message that is republished to retry or requeue the original.
+ * - The _companion_ is an optional store alongside the broker. A _timer_ is a delayed message in it.
+ * - A _suspect_ is a message that may have crashed a worker.
  *
  * @module
  */
@@ -14,29 +23,32 @@ import type { ToolSupport } from "./tool_support.ts";
 
 export type { Counting, PublishDelay };
 
-/** Carries an `AbortSignal` that ends a wait. */
+/** Options for a call that can be cancelled. */
 export interface SignalOptions {
-  /** Ends the wait when aborted. */
+  /** Cancels the wait when it aborts. */
   readonly signal?: AbortSignal;
 }
 
-/** Capabilities of a transport; the client and the transport suite read them. */
+/** The features that a transport supports. The client and the transport test suite read them. */
 export interface Capabilities {
   /** True if the broker carries the user's headers. */
   readonly headers: boolean;
-  /** The support for delayed publishes. */
+  /** How delayed publishes are supported, if at all. */
   readonly publishDelay: PublishDelay;
   /** The scope in which messages keep their publish order. */
   readonly order: "queue" | "key" | "none";
-  /** True when a message's `key` has a meaning. */
+  /** True if the broker makes use of a message's `key`. */
   readonly keys: boolean;
-  /** True when the broker counts deliveries itself. */
+  /** True if the broker counts deliveries itself. */
   readonly nativeCount: boolean;
-  /** True when the broker carries a schema version beside the body, so that the gate applies. */
+  /**
+   * True if the broker carries a schema version outside the body. The _version gate_ then rejects a
+   * message with an unsupported version before its body is read.
+   */
   readonly versionGate: boolean;
-  /** True when a delivery has a lease that ends by itself. */
+  /** True if a delivery has a lease that expires unless it is extended. */
   readonly leases: boolean;
-  /** True when waiting messages can be read without removing them. */
+  /** True if waiting messages can be read without removing them. */
   readonly peek: boolean;
   /**
    * True if messages can be browsed only by receiving and requeueing them. Workers do not see them
@@ -44,13 +56,13 @@ export interface Capabilities {
    * queue only when its user asks for it.
    */
   readonly peekReceives?: boolean;
-  /** True when a queue can be counted. */
+  /** True if the messages in a queue can be counted. */
   readonly size: boolean;
 }
 
 /**
- * Services that the runtime gives a transport: the only source of time and random numbers, and the
- * only place to report to.
+ * The services that the runtime provides to a transport. A transport must use them for all time,
+ * randomness and event reporting.
  */
 export interface TransportContext {
   /** The source of time. */
@@ -59,11 +71,11 @@ export interface TransportContext {
   random(): number;
   /** Returns cryptographically secure random bytes. */
   bytes(length: number): Uint8Array;
-  /** Reports what happened to the connection. */
+  /** Reports a connection change or a warning. */
   emit(event: TransportEvent): void;
 }
 
-/** Events that a transport reports beside its results. */
+/** An event that a transport reports through {@linkcode TransportContext.emit}. */
 export type TransportEvent =
   | { readonly type: "connected" }
   | { readonly type: "disconnected"; readonly error?: Error }
@@ -71,11 +83,11 @@ export type TransportEvent =
     readonly type: "warning";
     readonly code: TransportWarningCode;
     readonly message: string;
-    /** The case of a `promiseLimited`. */
+    /** For a `promiseLimited` warning, the case that applies. */
     readonly exception?: PromiseException;
   };
 
-/** A case in which a delivery guarantee does not hold. `docs/reference/promises.md` explains each. */
+/** A case in which a delivery guarantee does not hold. See `docs/reference/promises.md`. */
 export type PromiseException =
   | "retryOrder"
   | "sharedProcess"
@@ -106,25 +118,22 @@ export type PromiseException =
   | "pulsarSharedOrder"
   | "pulsarStuckKeys";
 
-/**
- * The code of a warning that a transport reports; `transport` is for warnings without their own
- * code.
- */
+/** Identifies a transport's warning. `transport` is the fallback if no specific code applies. */
 export type TransportWarningCode =
   | "transport"
-  /** A key of the URL has no effect, or a user or a password seems to have a stray character. */
+  /** A URL setting has no effect, or the username or password seems to have a stray character. */
   | "setting"
-  /** Pulsar: another publisher sends batches, so the consumer keeps a queue of one. */
+  /** Pulsar: another publisher sends batches, so the consumer's receiver queue size is set to 1. */
   | "batches"
   /** RabbitMQ: the broker blocks publishes. */
   | "blocked"
-  /** RabbitMQ: the consumer's channel ended; the broker redelivers its messages. */
+  /** RabbitMQ: the consumer's channel closed, so the broker redelivers its messages. */
   | "channelLost"
   /** Kafka: a commit failed, or the offsets of settled records were never committed. */
   | "commitFailed"
-  /** SQS: a message is redelivered sooner than was asked for. */
+  /** SQS, Pulsar: a message is delivered sooner than its delay requested. */
   | "delayCut"
-  /** RabbitMQ: a delay waits in a queue that may lose it or hold it up, or in the worker. */
+  /** RabbitMQ: a delayed message waits in the worker, or in a queue that may lose or stall it. */
   | "delayFallback"
   /** RabbitMQ: a message is near the delivery limit of its queue, and dead-lettering is off. */
   | "deliveryLimit"
@@ -137,7 +146,7 @@ export type TransportWarningCode =
    * headers of a message do not fit.
    */
   | "headersDropped"
-  /** Redis: a body on the `zset` layout has no `attempts` that Laravel's script can raise. */
+  /** Redis: a body on the `zset` layout has no `attempts` that Laravel's script can increment. */
   | "uncountable"
   /** RabbitMQ: headers that the client cannot write were left out. */
   | "headersLost"
@@ -147,22 +156,19 @@ export type TransportWarningCode =
   | "noDeadLetterQueue"
   /** Kafka: partitions have no leader. */
   | "noLeader"
-  /** Service Bus: the entity can move a message before the worker has used its attempts. */
+  /** Service Bus: the entity can dead-letter a message before the worker's last attempt. */
   | "maxDeliveryCount"
-  /** SQS: messages come without a count of their deliveries. */
+  /** SQS: messages arrive without a receive count. */
   | "noReceiveCount"
-  /** Kafka: a worker has retry tiers, and no re-injector is seen on them. */
+  /** Kafka: a worker uses retry tiers, but sees no re-injector that moves their records back. */
   | "noReinjector"
   /** Artemis: the broker has no scheduler, so nothing can be delayed. */
   | "noScheduler"
-  /** Pulsar: a topic that is published to has no subscription, so the broker may discard its messages. */
+  /** Pulsar: the target topic has no subscription, so the broker may discard its messages. */
   | "noSubscription"
   /** Pulsar: the WebSocket service cannot deliver a message with a null value. */
   | "nullValue"
-  /**
-   * SQS: a message could not be requeued, so it is redelivered only when its visibility timeout
-   * ends.
-   */
+  /** SQS: a requeue failed, so the message returns only when its visibility timeout expires. */
   | "notGivenBack"
   /** With these settings, the broker cannot keep one of the six delivery guarantees. */
   | "promiseLimited"
@@ -170,7 +176,7 @@ export type TransportWarningCode =
   | "redrivePolicy"
   /** Redis: the open connections could not log in with the new result of `credentials`. */
   | "renewalFailed"
-  /** Kafka: the re-injector has a problem. */
+  /** Kafka: the re-injector, which moves due records out of the retry tiers, has a problem. */
   | "reinject"
   /** Pulsar: the settings of the topic or its subscription can lose or delay messages. */
   | "retention"
@@ -178,51 +184,52 @@ export type TransportWarningCode =
    * RabbitMQ, SQS, Service Bus: the copy that requeues an unhandled message could not be published.
    */
   | "returnRefused"
-  /** Kafka: a topic is missing or not set up as its queue needs it. */
+  /** Kafka, Pulsar: a topic is missing, or is not configured as its queue requires. */
   | "topic"
   /** Kafka: a batch of records cannot be read. */
   | "undecodableBatch"
   /** Redis: the connection for blocking waits cannot be opened. */
   | "wakeConnectionFailed";
 
-/** A message on its way to the broker. */
+/** A message to publish. */
 export interface Outgoing {
-  /** The encoded envelope, or any bytes on a raw write. */
+  /** The encoded envelope, or arbitrary bytes for a raw publish. */
   readonly body: Uint8Array;
   /**
    * The user's headers, already sanitised. With `from`, an empty value removes the inherited
    * header.
    */
   readonly headers?: Readonly<Record<string, string>>;
-  /** Kafka record key, FIFO group, session, Pulsar key. Null and empty are different. */
+  /** The Kafka record key, FIFO group, session or Pulsar key. Null differs from an empty key. */
   readonly key?: string | Uint8Array | null;
-  /** Wait before the first delivery, in milliseconds. */
+  /** How long the message waits before its first delivery. */
   readonly delayMs?: number;
   /**
-   * The delivery that this message continues: the transport copies its key and the user's headers,
-   * and computes the projection again.
+   * The delivery that this message is derived from, as in a redrive. The transport copies its key
+   * and the user's headers, and projects the envelope's fields again.
    */
   readonly from?: Delivery;
   /**
-   * Marks the message as a dead letter, and is the queue on which it failed. A broker that detects
-   * duplicates must not mistake the dead letter for an earlier publish of the same message.
+   * Marks the message as a dead letter, and names the queue on which it failed. A broker that
+   * detects duplicates must not mistake the dead letter for an earlier publish of the same message.
    */
   readonly recordOf?: string;
-  /**
-   * True lets every group read the redrive of `from`, and not only the group in which it failed.
-   */
+  /** If true, every group may read this redrive of `from`, not only the group that failed. */
   readonly everyGroup?: true;
-  /** True copies the native metadata of `from` unchanged. */
+  /** If true, the native metadata of `from` is copied unchanged. */
   readonly verbatim?: true;
-  /** For a verbatim copy of a message from an export: what {@linkcode Original.native} gave on this kind of transport. */
+  /**
+   * For a verbatim copy of an exported message, the value that {@linkcode Original.native} returned
+   * on the same kind of transport.
+   */
   readonly native?: unknown;
-  /** The publisher encoded the body itself, so the fields before and after `data` are canonical. */
+  /** True if this library encoded the body, so the fields around `data` have the canonical form. */
   readonly canonical?: true;
-  /** Set for a message that a companion has kept. It arrives now, however old its body says it is. */
+  /** Set if the message was a timer. It counts as arriving now, however old its envelope is. */
   readonly timer?: {
     /** Replaces `meta.id` for a broker that detects duplicates. */
     readonly writeId?: string;
-    /** The mark of {@linkcode CompanionSupport.copyFor}. */
+    /** Restricts the message to one consumer group. See {@linkcode CompanionSupport.copyFor}. */
     readonly copyFor?: string;
     /**
      * The result of `CompanionSupport.propertiesOf`.
@@ -233,14 +240,14 @@ export interface Outgoing {
   };
 }
 
-/** Result of one outgoing message. `uncertain`: sent, not confirmed. */
+/** The result of publishing one message. `uncertain` means that it was sent but not confirmed. */
 export type PublishOutcome =
   | { readonly status: "confirmed" }
   | { readonly status: "failed" | "uncertain"; readonly error: Error };
 
-/** A message as it was received, until it is settled. Pass the same object to `settle`. */
+/** A received message. To settle it, pass this same object to `settle`. */
 export interface Delivery {
-  /** Logical queue it was received from. */
+  /** The logical name of the queue that the message was received from. */
   readonly queue: string;
   /** The body, byte for byte. */
   readonly body: Uint8Array;
@@ -249,13 +256,13 @@ export interface Delivery {
    * prototype.
    */
   readonly headers: Readonly<Record<string, string>>;
-  /** The message's own key, group or session, as {@linkcode Outgoing.key} takes it. */
+  /** The message's key, group or session, in the form that {@linkcode Outgoing.key} accepts. */
   readonly key?: string | Uint8Array | null;
-  /** The native schema version, as it was received; absent where the broker has no such field. */
+  /** The schema version in the native metadata, as received. Absent if the broker has none. */
   readonly schemaVersion?: unknown;
-  /** As in a {@linkcode Peeked}, where a transport can browse only by receiving. */
+  /** Like {@linkcode Peeked.copyFor}, for a transport that can browse only by receiving. */
   readonly copyFor?: string;
-  /** The native route; only set by a transport that routes on it. */
+  /** The URN in the native metadata. Set only by a transport that routes to handlers by it. */
   readonly route?: string;
   /**
    * The queue to which the broker's own routing, such as a RabbitMQ exchange, delivered the
@@ -263,47 +270,47 @@ export interface Delivery {
    */
   readonly routedTo?: string;
   /**
-   * The ordering unit of the message, if the subscriber sets
-   * {@linkcode SubscribeOptions.keepsOrder}. Several deliveries of one unit may then be unsettled.
-   * When one of them is requeued in its position, the transport immediately reports the later ones
-   * as `lost`, and redelivers all of them in order.
+   * The partition, FIFO group, session or key within which the message is ordered, if the
+   * subscriber sets {@linkcode SubscribeOptions.keepsOrder}. Several deliveries of one unit may
+   * then be unsettled. When one of them is requeued in its position, the transport immediately
+   * reports the later ones as `lost`, and redelivers all of them in order.
    */
   readonly orderingUnit?: string;
   /** The broker's count of deliveries. */
   readonly counting: Counting;
   /**
-   * Marks a suspect, which the worker runs alone: 1, plus the number of workers that died while it
-   * ran alone. Set it from the second crash on, because one crash is not enough evidence. A retry,
-   * a requeue and a lost connection do not count as crashes.
+   * Marks a suspect, which the worker runs alone. The value is 1 plus the number of workers that
+   * died while it ran alone. Set it from the second crash on, because one crash is not enough
+   * evidence. A retry, a requeue and a lost connection do not count as crashes.
    */
   readonly crashes?: number;
   /**
-   * True when it was delivered before, and the broker cannot tell a crash from a requeue. A
-   * companion then counts its crashes.
+   * True if the message was delivered before, and the broker cannot distinguish a crash from a
+   * requeue. A companion then counts the message's crashes.
    */
   readonly redelivered?: true;
-  /** The number of further deliveries before the broker itself dead-letters or deletes the message, where that is known. */
+  /** How many more deliveries the broker allows before it dead-letters or deletes, if known. */
   readonly deliveriesLeft?: number;
   /**
-   * True for a copy that has replaced a message near the broker's limit. The transport releases it
-   * as another copy, which the broker delays by up to 15 minutes.
+   * True for a copy that replaced a message near the broker's delivery limit. On `release`, the
+   * transport publishes another copy, which the broker delays by up to 15 minutes.
    */
   readonly isCopy?: true;
-  /** End of the lease, in Unix milliseconds; absent when the lease never ends by itself. */
+  /** When the lease expires, in Unix milliseconds. Absent if it never expires. */
   readonly leaseUntilMs?: number;
-  /** The transport found that the body cannot be read. */
+  /** True if the transport found the body unreadable. */
   readonly undecodable?: boolean;
-  /** In a snapshot: the other data that the broker stores with the message. */
+  /** In a snapshot subscription, the other data that the broker stores with the message. */
   readonly original?: Original | undefined;
 }
 
 /**
- * The reason why a message was dead-lettered. `gated` writes the raw body without a `dead_letter`
- * field.
+ * Why a message was dead-lettered. `gated` means that its schema version is unsupported. Its body
+ * is then written unchanged, without a `dead_letter` field.
  */
 export type DeadLetterReason = "failed" | "unknown_urn" | "poison" | "gated";
 
-/** Action of a transport on a delivery. */
+/** The action that the runtime asks a transport to take on a delivery. */
 export type Settlement =
   /** Acknowledge: the message was handled, or dropped on purpose. */
   | { readonly kind: "ack" }
@@ -320,14 +327,14 @@ export type Settlement =
   | {
     readonly kind: "return";
     /**
-     * True for a message that has only waited in the worker. It should keep its place and its count. Those of one
-     * batch come in the order of their arrival.
+     * True if the message was only waiting in the worker. It should keep its position and its
+     * delivery count. Within a batch, such messages are listed in the order in which they arrived.
      */
     readonly unstarted?: true;
-    /** True when a handler may have seen an `unstarted` message before it waited, as with a deferral. */
+    /** True if a handler may have run before this `unstarted` message waited, as in a deferral. */
     readonly hasRun?: true;
   }
-  /** Leave it to the broker, without a call. */
+  /** Forget the delivery without contacting the broker, which decides what happens next. */
   | { readonly kind: "leave" }
   /** Publish the dead letter, wait for its confirmation, then acknowledge the original. */
   | {
@@ -339,30 +346,31 @@ export type Settlement =
   /** Move the message to the broker's native dead-letter queue. */
   | { readonly kind: "deadLetterNatively"; readonly reason: string; readonly description?: string };
 
-/** A delivery, and what happens to it. */
+/** A delivery and the settlement to apply to it. */
 export interface SettleEntry {
   /** The same object that `receive` returned. */
   readonly delivery: Delivery;
-  /** The settlement that the broker gets. */
+  /** The action to take. */
   readonly settlement: Settlement;
 }
 
-/** `"expired"`: the delivery was already lost or settled, so settling had no effect. */
+/** `"expired"` means that the delivery was already lost or settled, so the call had no effect. */
 export type SettleResult = "settled" | "expired";
 
-/** Options of `subscribe`. */
+/** Options for {@linkcode Transport.subscribe}. They describe the subscriber's behaviour. */
 export interface SubscribeOptions {
-  /** Maximum number of unsettled messages that the broker may push, for a subscription without `resize`. */
+  /** Maximum number of unsettled messages that the broker may push, if there is no `resize`. */
   readonly prefetch: number;
-  /** The number of unsettled messages that the worker wants at first. {@linkcode Subscription.resize} changes it. */
+  /** How many unsettled messages the worker wants, until {@linkcode Subscription.resize}. */
   readonly window?: number;
   /**
-   * The number of messages that fill all handlers and their batches, plus those that may wait for their key.
+   * The number of messages needed to fill every handler slot and its batch, plus the number that
+   * may wait for a busy key.
    */
   readonly concurrency?: number;
   /**
-   * The worker's maximum number of deliveries on this queue. It matters for brokers that move
-   * messages by their own count.
+   * The worker's maximum number of attempts on this queue. It matters for brokers that dead-letter
+   * messages based on their own delivery count.
    */
   readonly maxAttempts?: number;
   /**
@@ -371,11 +379,11 @@ export interface SubscribeOptions {
    * can have several messages of one unit.
    */
   readonly batchSize?: number;
-  /** The queue that gets the worker's dead letters; absent when dead-lettering is off. */
+  /** The queue that receives the worker's dead letters. Absent if dead-lettering is off. */
   readonly deadLetterQueue?: string;
   /**
-   * Aborted once when the worker stops receiving: receives resolve, and the transport requeues the
-   * messages that it has not delivered. `settle` and `extend` work until `close`.
+   * Aborts when the worker stops receiving. Pending receives then resolve, and the transport
+   * requeues the messages that it has not delivered. `settle` and `extend` work until `close`.
    */
   readonly receiving: AbortSignal;
   /**
@@ -396,25 +404,28 @@ export interface SubscribeOptions {
    */
   recall?(): void;
   /**
-   * True when the subscriber runs the deliveries of an {@linkcode Delivery.orderingUnit} one after the other, as a
-   * worker does. Otherwise the transport has at most one unsettled delivery in each unit.
+   * True if the subscriber runs the deliveries of each {@linkcode Delivery.orderingUnit} one at a
+   * time. Otherwise the transport allows at most one unsettled delivery per unit.
    *
-   * It asks for no order, and every worker sets it. `ordersKeys` says that the user wants an order, and `ordered` of
-   * a subscription says that the broker has one.
+   * Every worker sets this, and it does not request ordering. `ordersKeys` means that the user
+   * wants ordering, and {@linkcode Subscription.ordered} means that the broker provides it.
    */
   readonly keepsOrder?: boolean;
-  /** True when the worker promises the order of a key. A transport that cannot keep it warns with `promiseLimited`. */
+  /**
+   * True if the worker guarantees that messages with the same key run in order. A transport that
+   * cannot preserve that order emits a `promiseLimited` warning.
+   */
   readonly ordersKeys?: boolean;
   /**
-   * True for a fair queue, whose worker publishes waiting messages again. A transport rejects with `invalid_option`
-   * when it finds that other consumers would get them too.
+   * True for a fair queue, whose worker republishes waiting messages. `subscribe` rejects with
+   * `invalid_option` if the transport finds that other consumers would receive those copies too.
    */
   readonly fair?: boolean;
-  /** True when a rate limit, a key, a batch or a circuit breaker can make messages wait in the worker. */
+  /** True if a rate limit, key, batch or circuit breaker can make messages wait in the worker. */
   readonly mayWait?: boolean;
-  /** True when the subscriber itself counts the crashes of a delivery that is marked as `redelivered`. */
+  /** True if the subscriber itself counts the crashes of deliveries marked as `redelivered`. */
   readonly countsCrashes?: boolean;
-  /** Delivers only the messages that were on the queue when the subscription began. */
+  /** If true, only messages that were in the queue when the subscription began are delivered. */
   readonly snapshot?: boolean;
 }
 
@@ -423,22 +434,23 @@ export interface Subscription {
   /** Maximum number of concurrent `receive` calls. */
   readonly maxConcurrentReceives: number;
   /**
-   * The same number, in a subscription whose `settle` takes one delivery and its settlement.
+   * The same as `maxConcurrentReceives`, for a subscription whose `settle` takes a single delivery.
    *
    * @deprecated Use `maxConcurrentReceives`, and let `settle` take a batch.
    */
   readonly lanes?: number;
   /**
-   * The number of messages that fills one `receive`. The worker then fills one receive before it opens the
-   * next. Without it, the worker shares its free handler slots evenly among the receives.
+   * The number of messages in a full `receive`. If set, the worker fills one receive before it
+   * starts the next. Otherwise it divides its free handler slots evenly among the receives.
    */
   readonly receiveBatchSize?: number | undefined;
   /**
-   * The number of deliveries that may wait in the worker behind busy ordering units, while it receives for its free
-   * handlers. Without it, each of them uses a handler slot. It may change at any time. The worker reads it, and
-   * `cumulative`, from the transport, so a plugin need not pass them on.
+   * How many deliveries may wait in the worker for a busy ordering unit while the worker keeps
+   * receiving for its free handlers. If absent, each waiting delivery occupies a handler slot. The
+   * value may change at any time. The worker reads this field and `cumulative` directly from the
+   * transport, so a plugin does not need to forward them.
    *
-   * It is not the policy's `maxLookAhead`, which limits the prefetch: messages that wait only for a free handler.
+   * The policy's `maxLookAhead` is different: it limits messages that wait only for a free handler.
    */
   readonly lookAhead?: number | undefined;
   /**
@@ -447,48 +459,48 @@ export interface Subscription {
    * its shutdown time allows.
    */
   readonly cumulative?: boolean | undefined;
-  /** True when the broker delivers nothing more of a partition, group, session or key until its head is settled. */
+  /** True if the broker blocks a partition, group, session or key until its head is settled. */
   readonly ordered?: boolean | undefined;
   /**
-   * True if excess prefetch could not be requeued without harm, so that the worker does not
-   * prefetch from this queue. If it is false at first, it may change with each receive.
+   * True disables prefetch on this queue, because requeueing excess messages would do harm. If the
+   * value is initially false, it may change with each receive.
    */
   readonly fixedWindow?: boolean | undefined;
   /**
-   * Returns the time that a handler gets when its limit is `timeoutMs`. It is a little less where
-   * the broker would take the message back at that same moment, before the failure is settled.
+   * Returns the effective handler timeout for a configured `timeoutMs`. It is slightly shorter if
+   * the broker would reclaim the message at that same moment, before the failure could be settled.
    * It must not throw.
    */
   handlerTimeoutOf?(timeoutMs: number): number;
   /**
-   * Sets the number of unsettled messages that the worker wants from now on, at least 1. A
-   * transport whose broker pushes applies it as its prefetch, and requeues the excess messages that
-   * it has not passed to the worker. Others need only the `max` of `receive`. It must not throw.
+   * Sets how many unsettled messages the worker wants from now on, at least 1. If the broker pushes
+   * messages, the transport uses this as its prefetch limit, and requeues any excess that it has
+   * not passed to the worker. Other transports need only the `max` of `receive`. It must not throw.
    */
   resize?(window: number): void;
   /**
-   * Called before a suspect runs alone; its handler starts when this has ended. A transport that
-   * has no other evidence of a crash records here which message is running. A call with
-   * `isAlone` false takes that back, because the suspect has to wait instead.
+   * Called and awaited before a suspect runs alone. A transport that has no other evidence of a
+   * crash records here which message is running. A call with `isAlone` set to false withdraws that
+   * record, because the suspect has to wait after all.
    */
   runsAlone?(delivery: Delivery, isAlone?: boolean): Promise<void>;
   /**
-   * Takes up to `max` messages, waiting up to `waitMs` milliseconds for the first; 0 = do not wait.
-   * Resolves with `[]` on timeout and, when receiving stops, with what it has already taken.
-   * Rejects while the connection is failing. The worker calls it again at once after `[]`, so it
-   * must really wait. Each delivery is a new object, also when a message is redelivered.
+   * Receives up to `max` messages, waiting up to `waitMs` for the first one (0 means no wait). It
+   * resolves with `[]` on timeout, or with the messages taken so far if receiving stops. It rejects
+   * while the connection is failing. After `[]` the worker calls again immediately, so the method
+   * must really wait. Every delivery is a new object, even for a redelivered message.
    */
   receive(max: number, waitMs: number): Promise<readonly Delivery[]>;
   /**
-   * Settles the deliveries that ended in one tick. The worker calls `receive` in the same tick, so
-   * both can be sent together. It returns one promise for each entry, in the same order; a failure
-   * does not affect the others. A promise rejects with a `SettleWriteError` when the write before
-   * the acknowledgement failed; its delivery is unsettled then.
+   * Settles the deliveries that finished in one tick. The worker calls `receive` in the same tick,
+   * so that both can be sent together. Returns one independent promise per entry, in the same
+   * order. A promise rejects with a `SettleWriteError` if the copy or dead letter that precedes the
+   * acknowledgement could not be written. That delivery then remains unsettled.
    */
   settle(batch: readonly SettleEntry[]): readonly Promise<SettleResult>[];
-  /** Extends the lease. Returns its new end in Unix milliseconds, or null if it is lost. */
+  /** Extends a lease. Returns the new expiry in Unix milliseconds, or null if the lease is lost. */
   extend?(delivery: Delivery): Promise<number | null>;
-  /** Ends the subscription. */
+  /** Closes the subscription. */
   close(options?: SignalOptions): Promise<void>;
 }
 
@@ -500,30 +512,28 @@ export interface Peeked {
   readonly headers: Readonly<Record<string, string>>;
   /** The native schema version, as in a {@linkcode Delivery}. */
   readonly schemaVersion?: unknown;
-  /** Its state. */
+  /** Whether the message is waiting, delayed, or received and unsettled. */
   readonly state: "ready" | "delayed" | "inFlight";
-  /** Its key, as in a {@linkcode Delivery}. */
+  /** The message's key, as in a {@linkcode Delivery}. */
   readonly key?: string | Uint8Array | null;
   /** The broker's own id of this message, if it has one. It is not `meta.id`. */
   readonly id?: string;
   /**
-   * The mark of {@linkcode CompanionSupport.copyFor}. On a dead letter it identifies the group that
-   * failed.
+   * The mark that restricts a copy to one consumer group: see {@linkcode CompanionSupport.copyFor}.
+   * On a dead letter it identifies the group that failed.
    */
   readonly copyFor?: string;
-  /**
-   * Pass it as `after` to continue after this message. It is a position, not an id of the message.
-   */
+  /** Pass this as `after` to continue after this message. It is a position, not a message id. */
   readonly cursor?: string;
-  /** The time at which the broker stored it, in Unix milliseconds, if the broker reports it. */
+  /** When the broker stored the message, in Unix milliseconds, if the broker reports that. */
   readonly enqueuedAtMs?: number;
-  /** For a timer of the companion: the time at which it goes to the broker, in Unix milliseconds. */
+  /** For a timer, when the companion will send it to the broker, in Unix milliseconds. */
   readonly dueAtMs?: number;
   /** The other data that the broker stores with the message. */
   readonly original?: Original | undefined;
 }
 
-/** Options of `peek`. */
+/** Options for {@linkcode Transport.peek}. */
 export interface PeekOptions {
   /**
    * Maximum number of messages to read.
@@ -532,20 +542,20 @@ export interface PeekOptions {
    */
   readonly max?: number;
   /**
-   * The `cursor` of a message; reading continues after it. A transport without cursors rejects it.
+   * The `cursor` of the message after which to continue. A transport without cursors rejects it.
    *
    * @default {the start of the queue}
    */
   readonly after?: string;
 }
 
-/** Something in the setup of a broker that an operator should know. */
+/** The result of one check of the broker's setup, for an operator to read. */
 export interface Finding {
-  /** `error` loses or stalls messages, `warning` can, and `ok` is a check that has passed. */
+  /** An `error` loses or stalls messages, a `warning` may do so, and `ok` is a passed check. */
   readonly level: "ok" | "warning" | "error";
   /** The name of the check, for instance `eviction`. */
   readonly check: string;
-  /** The queue that it is about. */
+  /** The affected queue, if any. */
   readonly queue?: string;
   /** The finding, as a sentence. */
   readonly message: string;
@@ -558,7 +568,7 @@ export interface Finding {
   readonly unchecked?: true;
 }
 
-/** The queues that `diagnose` checks, and how their workers are set. */
+/** The queues that `diagnose` checks, and how their workers are configured. */
 export interface DiagnoseOptions extends SignalOptions {
   /** Each queue, with the name of its dead-letter queue. */
   readonly queues: readonly { readonly queue: string; readonly deadLetterQueue: string }[];
@@ -566,41 +576,42 @@ export interface DiagnoseOptions extends SignalOptions {
   readonly maxAttempts: number;
 }
 
-/** Number of messages in a queue. */
+/** The number of messages in a queue, by state. */
 export interface QueueSize {
   /** Waiting to be received. */
   readonly ready: number;
-  /** Waiting for the end of their delay. */
+  /** Waiting for their delay to elapse. */
   readonly delayed: number;
   /** Received and unsettled. */
   readonly inFlight: number;
   /**
-   * The part of `delayed` that waits in the companion. It is null while the companion is
-   * unreachable, and absent without one.
+   * How many of the `delayed` messages are stored in the companion. It is null while the companion
+   * is unreachable, and absent if there is no companion.
    */
   readonly timers?: number | null;
   /**
-   * With `gaps`: the counts that the broker cannot provide. Each of them includes only the messages
-   * that this client sees.
+   * With the `gaps` option, lists the counts that the broker cannot provide. Those counts include
+   * only the messages that this client sees.
    */
   readonly unknown?: readonly ("ready" | "delayed" | "inFlight")[];
-  /** With `gaps`: true when the broker says that it has no such queue. */
+  /** With the `gaps` option, true if the broker reports that the queue does not exist. */
   readonly missing?: true;
-  /** With `cheap`: explains which count is left out or only a lower bound, and why. */
+  /** With the `cheap` option, explains which count is omitted or only a lower bound, and why. */
   readonly limitation?: string;
 }
 
-/** Options of `size`. */
+/** Options for {@linkcode Transport.size}. */
 export interface SizeOptions {
   /**
-   * True adds `unknown` and `missing` to the result where they apply, which can take a further
+   * If true, the result includes `unknown` and `missing` where they apply. This may cost an extra
    * request.
    *
    * @default {false}
    */
   readonly gaps?: boolean;
   /**
-   * True uses a small, fixed number of requests, whatever the backlog, as a metrics scrape must. It implies `gaps`.
+   * If true, uses a small, fixed number of requests regardless of the backlog, as a metrics scrape
+   * requires. Implies `gaps`.
    *
    * @default {false}
    */
@@ -609,62 +620,60 @@ export interface SizeOptions {
 
 /** Connects a client to a broker, or to queues in memory. */
 export interface Transport extends AsyncDisposable {
-  /** Name for messages and metrics, for instance `memory`. */
+  /** The name used in error messages and metrics, such as `memory`. */
   readonly name: string;
-  /** Its capabilities. */
+  /** The features that this transport supports. */
   readonly capabilities: Capabilities;
-  /** Its settlement policy. */
+  /** The broker-specific rules that the runtime follows when it chooses a settlement. */
   readonly policy: SettlementPolicy;
-  /** Information for the companion. */
+  /** Describes the broker's queue names and delays to the companion. */
   readonly forCompanion?: CompanionSupport;
-  /** Describes how its queues are browsed. */
+  /** Describes the limits and side effects of browsing this broker's queues. */
   readonly forLooks?: LookSupport;
-  /** Information for tools. */
+  /** Describes the broker's address and consumers to operator tools. */
   readonly forTools?: ToolSupport;
   /**
-   * Connects and probes the connection. A second call after success throws; after a failure it may be
-   * called again.
+   * Connects to the broker and checks the connection. It may be called again after a failure, but
+   * throws if it has already succeeded.
    *
    * @throws {ConnectionError} with `fatal: true` when trying again cannot help.
    */
   open(context: TransportContext, options?: SignalOptions): Promise<void>;
   /**
-   * Publishes in order; one outcome for each message, in the same order. It rejects only when
-   * nothing was sent.
+   * Publishes messages in order, and returns one outcome per message in the same order. It rejects
+   * only if nothing was sent.
    */
   publish(
     queue: string,
     messages: readonly Outgoing[],
     options?: SignalOptions,
   ): Promise<readonly PublishOutcome[]>;
-  /** Resolves when deliveries can flow. */
+  /** Subscribes to a queue. Resolves once messages can be received. */
   subscribe(queue: string, options: SubscribeOptions): Promise<Subscription>;
   /** Reads waiting messages without removing any. */
   peek?(queue: string, options?: PeekOptions): AsyncIterable<Peeked>;
   /** Counts the messages of a queue. */
   size?(queue: string, options?: SizeOptions): Promise<QueueSize>;
-  /** Lists the queues, dead-letter queues included, without those that the transport keeps for itself. */
+  /** Lists the queues, including dead-letter queues but not the transport's internal ones. */
   queues?(
     options?: SignalOptions & {
-      /** True accepts a list that is up to a minute old, for a caller that polls. */
+      /** If true, the list may be up to a minute old. Intended for callers that poll. */
       readonly cheap?: boolean;
     },
   ): AsyncIterable<string>;
   /**
-   * Removes ready messages, and leaves the others untouched and in order. A running `peek` of that
-   * queue on this transport misses no message because of it.
+   * Removes the given ready messages, and leaves the others untouched and in order. The removal
+   * never makes a running `peek` of that queue on this transport skip a message.
    *
    * @param messages The objects that `peek` returned.
-   * @returns For each message, false when it was not there any more.
+   * @returns For each message, true if it was removed, or false if it was no longer there.
    */
   remove?(queue: string, messages: readonly Peeked[]): Promise<readonly boolean[]>;
-  /**
-   * Checks the broker's setup for settings that can lose or stall messages. It changes nothing.
-   */
+  /** Checks the broker's setup for settings that can lose or stall messages. It is read-only. */
   diagnose?(options: DiagnoseOptions): Promise<readonly Finding[]>;
   /**
-   * Disconnects. `signal` aborts at the shutdown deadline, which may have passed already. Then
-   * every pending settle rejects, and nothing may keep the process alive.
+   * Disconnects. `signal` aborts at the shutdown deadline, which may already have passed. From then
+   * on, every pending settle must reject, and nothing may keep the process alive.
    */
   close(options?: SignalOptions): Promise<void>;
 }

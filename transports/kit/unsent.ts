@@ -1,26 +1,30 @@
 /**
- * Recognises the errors with which an HTTP request ends before it has left this process.
+ * Recognises HTTP errors that prove that a request never left this process, so that a transport can
+ * report a definite failure instead of an uncertain outcome.
  *
  * @module
  */
 
-/** Codes of Node and Bun for a failed name lookup, connect or certificate check. */
-const CODES =
+/** The error codes of Node and Bun for a failed DNS lookup, connect or certificate check. */
+const CONNECT_CODES =
   /^(ECONNREFUSED|ENOTFOUND|EAI_AGAIN|UND_ERR_CONNECT_TIMEOUT|ConnectionRefused|FailedToOpenSocket)$|CERT/;
-/** Deno names the phase only in the text. */
-const TEXT = "client error (Connect)";
-const MAX_CAUSES = 5;
+/** Deno reports the phase that failed only in the error message. */
+const DENO_CONNECT_TEXT = "client error (Connect)";
+const MAX_CAUSE_DEPTH = 5;
 
 /**
- * Returns true when a request failed before a connection existed, so that the server cannot have it.
+ * Returns true if a request failed before it had a connection, so the server cannot have seen it.
  *
- * @param error What `fetch` or `node:http` threw.
+ * @param error The error from `fetch` or `node:http`. Its `cause` chain is searched too.
  * @internal Exported for the packages of this library.
  */
 export function neverConnected(error: unknown): boolean {
-  for (let depth = 0; depth < MAX_CAUSES && error !== undefined; depth++) {
+  for (let depth = 0; depth < MAX_CAUSE_DEPTH && error !== undefined; depth++) {
     const { code, syscall, message, cause } = Object(error);
-    if (CODES.test(code) || syscall === "connect" || String(message).includes(TEXT)) return true;
+    if (
+      CONNECT_CODES.test(code) || syscall === "connect" ||
+      String(message).includes(DENO_CONNECT_TEXT)
+    ) return true;
     error = cause;
   }
   return false;

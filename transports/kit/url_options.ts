@@ -1,5 +1,6 @@
 /**
- * Takes options out of the query of a URL. A factory and the tool read it with the same table of keys.
+ * Reads transport options from the query of a broker URL, as in `redis://host?prefix=shop:`. Each
+ * transport has one table of query keys, which serves both its factory function and the CLI.
  *
  * @module
  */
@@ -8,53 +9,60 @@ import { BabelQueueError } from "../../core/errors.ts";
 import { cleanUrl } from "./broker_url.ts";
 import { readSwitch } from "../../internal/util/typed_text.ts";
 
-/** For each key of a query, a function that turns its value into options. */
+/** Maps each query key to a function that converts the key's value to options. */
 export type UrlKeys<Options> = Readonly<Record<string, (value: string) => Options>>;
 
 /**
- * Splits a URL into the options that its query names, and the URL without them.
+ * Extracts options from a URL's query, and removes their keys from the URL.
  *
  * @param text The URL.
- * @param keys The keys to take out.
- * @param others The keys that stay in the URL. Without this list all others stay, for the transport to check.
+ * @param keys The query keys to convert to options.
+ * @param others The keys that may remain in the URL. If omitted, all other keys remain, for the
+ *   transport to validate.
  * @returns The options, with the rest of the URL as `url`.
- * @throws {BabelQueueError} `invalid_option` for an unknown key. No error shows its value.
+ * @throws {BabelQueueError} `invalid_option` for an unknown key. Errors never show a key's value.
  */
 export function optionsOfUrl<Options extends object>(
   text: string,
   keys: UrlKeys<Options>,
   others?: readonly string[],
 ): Options & { url: string } {
-  if (typeof text !== "string") refuse("it must be a string");
+  if (typeof text !== "string") refuseUrl("it must be a string");
   const [, base = "", query = ""] = /^([^?]*)(?:\?(.*))?$/s.exec(cleanUrl("url", text))!;
-  // Such a query is the end of a password, and errors name the keys of a query.
+  // This may be a password with an unescaped `?`. Reject it now, because the errors below quote
+  // query keys and would leak the end of the password.
   if (query.includes("@") && !base.includes("@")) {
-    refuse("'?' ends the host; in a password it is written %3F, and '@' in a query %40");
+    refuseUrl("'?' ends the host; in a password it is written %3F, and '@' in a query %40");
   }
-  if (query.includes("#")) refuse("'#' ends the query; it is written %23");
+  if (query.includes("#")) refuseUrl("'#' ends the query; it is written %23");
   const options = {} as Options;
-  const taken = new Set<string>();
-  const rest = query.split("&").filter((pair) => {
+  const seenKeys = new Set<string>();
+  const remainingPairs = query.split("&").filter((pair) => {
     const [, key = "", value = ""] = /^([^=]*)=?(.*)$/s.exec(pair)!;
-    if (key === "credentials") refuse("its query cannot hold 'credentials'");
+    if (key === "credentials") refuseUrl("its query cannot hold 'credentials'");
     if (Object.hasOwn(keys, key)) {
-      if (taken.has(key)) refuse(`its query has the key '${key}' twice`);
-      taken.add(key);
-      Object.assign(options, keys[key]!(decoded(value)));
+      if (seenKeys.has(key)) refuseUrl(`its query has the key '${key}' twice`);
+      seenKeys.add(key);
+      Object.assign(options, keys[key]!(decodeQueryValue(value)));
       return false;
     }
+    // Keep the pairs that may remain in the URL, and drop empty ones, as in `a=1&&b=2`.
     if (pair === "" || others === undefined || others.includes(key)) return pair !== "";
-    const known = [...others, ...Object.keys(keys)].join(", ");
-    return refuse(`its query has the unknown key '${key}'; the keys are ${known}`);
+    const knownKeys = [...others, ...Object.keys(keys)].join(", ");
+    return refuseUrl(`its query has the unknown key '${key}'; the keys are ${knownKeys}`);
   });
-  return { ...options, url: rest.length === 0 ? base : `${base}?${rest.join("&")}` };
+  return {
+    ...options,
+    url: remainingPairs.length === 0 ? base : `${base}?${remainingPairs.join("&")}`,
+  };
 }
 
 /**
- * Joins the arguments of a factory: a URL, options, or a URL and options.
+ * Merges the arguments of a transport factory, which accepts a URL, options, or both.
  *
  * @param first A URL, or the options.
- * @param more Options beside a URL. A number is ignored, because `urls.map(factory)` passes the index.
+ * @param more The options that follow a URL. A number is ignored, because `urls.map(factory)`
+ *   passes the index here.
  * @returns The options, with the URL as `url`.
  * @throws {BabelQueueError} `invalid_option` for a second argument that would have no effect.
  * @internal Exported for the packages of this library.
@@ -67,7 +75,7 @@ export function urlAndOptions<Options extends object>(
   if (more === undefined || typeof more === "number") {
     return (isUrl ? { url: first } : first) as Options;
   }
-  if (!isUrl || !isPlain(more) || (more as { url?: unknown }).url !== undefined) {
+  if (!isUrl || !isNonArrayObject(more) || (more as { url?: unknown }).url !== undefined) {
     const message =
       "Cannot use the second argument: give a URL and an object of options without 'url', or options alone" +
       (isUrl ? "" : "; the URL is missing, perhaps because its variable is not set");
@@ -77,13 +85,14 @@ export function urlAndOptions<Options extends object>(
 }
 
 /**
- * Adds the options from the query of `url`. An option that is passed directly wins.
+ * Merges the options from the query of `given.url` into `given`. Explicit options take precedence.
+ * If both values of an option are objects, they are merged one level deep.
  *
- * @param given The options. A value that is not an object, or has no URL with a query, is left
- *   for the transport to check.
- * @param keys The table of the transport.
- * @param others As for {@linkcode optionsOfUrl}.
- * @returns The options, with a `url` that lacks those keys.
+ * @param given The options. If this is not an object, or has no URL with a query, it is returned
+ *   unchanged for the transport to validate.
+ * @param keys The transport's table of query keys.
+ * @param others See {@linkcode optionsOfUrl}.
+ * @returns The merged options, with the extracted keys removed from `url`.
  * @throws {BabelQueueError} `invalid_option` for an unknown key.
  * @internal Exported for the packages of this library.
  */
@@ -96,38 +105,41 @@ export function withUrlKeys<Options extends object>(
   if (typeof url !== "string" || !url.includes("?")) return given;
   const options: Record<string, unknown> = optionsOfUrl(url, keys, others);
   for (const [name, value] of Object.entries(explicit)) {
-    const inUrl = options[name];
+    const fromUrl = options[name];
     if (value !== undefined) {
-      options[name] = isPlain(value) && isPlain(inUrl) ? { ...inUrl, ...value } : value;
+      options[name] = isNonArrayObject(value) && isNonArrayObject(fromUrl)
+        ? { ...fromUrl, ...value }
+        : value;
     }
   }
   return options as Options;
 }
 
-function isPlain(value: unknown): value is object {
+function isNonArrayObject(value: unknown): value is object {
   return typeof value === "object" && value !== null && !Array.isArray(value);
 }
 
 /**
- * Reads a switch in the query of a URL.
+ * Parses a boolean query value, such as `true`, `1` or `off`.
  *
- * @param key Its key, for the message.
- * @param value Its value.
+ * @param key The query key, for the error message.
+ * @param value The text to parse.
  * @throws {BabelQueueError} `invalid_option` for a value that is neither on nor off.
  * @internal Exported for the packages of this library.
  */
 export function urlSwitch(key: string, value: string): boolean {
-  return readSwitch(value) ?? refuse(`'${key}' must be one of 1, true, yes, on, 0, false, no, off`);
+  return readSwitch(value) ??
+    refuseUrl(`'${key}' must be one of 1, true, yes, on, 0, false, no, off`);
 }
 
-function decoded(value: string): string {
+function decodeQueryValue(value: string): string {
   try {
     return decodeURIComponent(value.replaceAll("+", " "));
   } catch {
-    return refuse("its query is not percent-encoded UTF-8; '%' itself is written %25");
+    return refuseUrl("its query is not percent-encoded UTF-8; '%' itself is written %25");
   }
 }
 
-function refuse(why: string): never {
-  throw new BabelQueueError("invalid_option", `Cannot use option 'url': ${why}`);
+function refuseUrl(reason: string): never {
+  throw new BabelQueueError("invalid_option", `Cannot use option 'url': ${reason}`);
 }

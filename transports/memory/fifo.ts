@@ -1,32 +1,33 @@
 /**
- * A first-in-first-out list.
+ * The FIFO list in which a memory queue keeps its ready messages.
  * @module
  */
 
-/** Slots given up at the front before the array is cut; a cut moves what is left. */
-const MIN_CUT = 1_024;
+/** The array is compacted once at least this many slots, and half of all slots, are empty. */
+const MIN_SLOTS_TO_COMPACT = 1_024;
 
-/** First in, first out, in amortised O(1) at any length; `Array.shift` moves a long array each time. */
+/**
+ * A FIFO list with amortised O(1) `push` and `shift`. It advances a head index, because
+ * `Array.shift` moves every element of a long array. Items must not be `undefined`.
+ */
 export class Fifo<T> {
   #items: (T | undefined)[] = [];
   #head = 0;
 
-  /** Number of items. */
   get size(): number {
     return this.#items.length - this.#head;
   }
 
-  /** The first item, or undefined. */
+  /** Returns the first item without removing it. */
   peek(): T | undefined {
     return this.#items[this.#head];
   }
 
-  /** @param item Goes to the end. */
   push(item: T): void {
     this.#items.push(item);
   }
 
-  /** Takes the first item out. */
+  /** Removes and returns the first item. */
   shift(): T | undefined {
     const item = this.#items[this.#head];
     if (item === undefined) return undefined;
@@ -34,32 +35,35 @@ export class Fifo<T> {
     if (this.#head === this.#items.length) {
       this.#items = [];
       this.#head = 0;
-    } else if (this.#head >= MIN_CUT && 2 * this.#head >= this.#items.length) {
+    } else if (this.#head >= MIN_SLOTS_TO_COMPACT && 2 * this.#head >= this.#items.length) {
       this.#items = this.#items.slice(this.#head);
       this.#head = 0;
     }
     return item;
   }
 
-  /** The item at an index, counted from the first; undefined behind the last. */
+  /** Returns the item `index` places from the front, or undefined past the end. */
   at(index: number): T | undefined {
     return this.#items[this.#head + index];
   }
 
-  /** The index of the first item that passes a test, or the size. All later items must pass it too. */
-  firstIndex(passes: (item: T) => boolean): number {
+  /**
+   * Returns the index of the first matching item, or `size` if there is none. This is a binary
+   * search, so every item after a match must match too.
+   */
+  firstIndex(matches: (item: T) => boolean): number {
     let low = 0;
     for (let high = this.size; low < high;) {
       const middle = (low + high) >>> 1;
-      if (passes(this.at(middle)!)) high = middle;
+      if (matches(this.at(middle)!)) high = middle;
       else low = middle + 1;
     }
     return low;
   }
 
-  /** Keeps only the items that pass a test. */
-  keep(passes: (item: T) => boolean): void {
-    this.#items = (this.#items.slice(this.#head) as T[]).filter(passes);
+  /** Removes every item that does not match. */
+  keep(matches: (item: T) => boolean): void {
+    this.#items = (this.#items.slice(this.#head) as T[]).filter(matches);
     this.#head = 0;
   }
 }

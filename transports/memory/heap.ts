@@ -1,81 +1,81 @@
 /**
- * A binary heap from which any item can be removed.
+ * The min-heap in which a memory queue orders its delayed, leased and requeued messages.
  * @module
  */
 
-/** Item of a {@linkcode Heap}, which orders the smallest `rank` first, then the smallest `order`. */
+/** An item of a {@linkcode Heap}. Items are sorted by ascending `rank`, then by `order`. */
 export interface HeapItem {
   /** Sort key. */
   rank: number;
   /** Tie-breaker; unique within a heap. */
   order: number;
-  /** Index of the item in its heap, written by the heap; -1 outside of one. */
+  /** The item's index in the heap's array, or -1 if it is in no heap. The heap maintains it. */
   heapIndex: number;
 }
 
-/** A binary heap whose items know their place, so that any of them leaves in O(log n). */
+/** A binary min-heap. Each item stores its own index, so any item can be removed in O(log n). */
 export class Heap<T extends HeapItem> {
   readonly #items: T[] = [];
 
-  /** Number of items. */
   get size(): number {
     return this.#items.length;
   }
 
-  /** The first item, or undefined. */
+  /** Returns the smallest item without removing it. */
   peek(): T | undefined {
     return this.#items[0];
   }
 
-  /** Every item, in no particular order. */
+  /** Returns all items, in no particular order. */
   values(): readonly T[] {
     return this.#items;
   }
 
-  /** @param item An item of no heap. */
+  /** Adds an item, which must not be in any heap. */
   push(item: T): void {
     this.#items.push(item);
-    this.#up(item, this.#items.length - 1);
+    this.#siftUp(item, this.#items.length - 1);
   }
 
-  /** Takes the first item out. */
+  /** Removes and returns the smallest item. */
   pop(): T | undefined {
     const first = this.#items[0];
     if (first !== undefined) this.remove(first);
     return first;
   }
 
-  /** @param item An item of this heap. */
+  /** Removes an item, which must be in this heap. */
   remove(item: T): void {
     const index = item.heapIndex;
     item.heapIndex = -1;
     const last = this.#items.pop();
     if (last === undefined || last === item) return;
-    this.#up(last, index);
-    this.#down(last, last.heapIndex);
+    // The last item fills the gap, and may belong either above or below it.
+    this.#siftUp(last, index);
+    this.#siftDown(last, last.heapIndex);
   }
 
-  #up(item: T, from: number): void {
-    let index = from;
+  #siftUp(item: T, startIndex: number): void {
+    let index = startIndex;
     while (index > 0) {
       const parent = this.#items[(index - 1) >> 1]!;
-      if (before(parent, item)) break;
+      if (sortsBefore(parent, item)) break;
       this.#place(parent, index);
       index = (index - 1) >> 1;
     }
     this.#place(item, index);
   }
 
-  #down(item: T, from: number): void {
-    let index = from;
+  #siftDown(item: T, startIndex: number): void {
+    let index = startIndex;
     for (;;) {
       let child = this.#items[2 * index + 1];
       const right = this.#items[2 * index + 2];
-      if (child !== undefined && right !== undefined && before(right, child)) child = right;
-      if (child === undefined || before(item, child)) break;
-      const next = child.heapIndex;
+      if (child !== undefined && right !== undefined && sortsBefore(right, child)) child = right;
+      if (child === undefined || sortsBefore(item, child)) break;
+      const childIndex = child.heapIndex;
       this.#place(child, index);
-      index = next;
+      index = childIndex;
     }
     this.#place(item, index);
   }
@@ -86,6 +86,6 @@ export class Heap<T extends HeapItem> {
   }
 }
 
-function before(left: HeapItem, right: HeapItem): boolean {
+function sortsBefore(left: HeapItem, right: HeapItem): boolean {
   return left.rank < right.rank || (left.rank === right.rank && left.order < right.order);
 }

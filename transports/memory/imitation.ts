@@ -1,19 +1,21 @@
 /**
- * Lets the memory transport take on the limits of another one, so that a test meets them.
+ * Implements `memory({ like })`: the memory transport adopts the limits of another transport, so
+ * that a test runs into them without a real broker.
  *
  * @module
  */
 
 import { type Driver, type Outgoing, refuseDelays, type Transport } from "../kit/mod.ts";
 
-/** Returns a driver that delays, retries and carries headers as another transport does. */
+/** Wraps `driver` so that it supports delays, retries and headers as the given transport does. */
 export function imitating<Connection, Handle>(
   driver: Driver<Connection, Handle>,
   { capabilities: { publishDelay, headers }, policy, forCompanion = {} }: Transport,
 ): Driver<Connection, Handle> {
   const { broker, retry, retryHint, retryDelay, release, writeFailed } = policy;
   const { delayStepMs = 0, publishDelayOf, staysInPlace, ownCompanion } = forCompanion;
-  const carried = ({ headers: _, from: _from, ...message }: Outgoing): Outgoing => message;
+  // `from` is dropped too, because the message would inherit that delivery's headers.
+  const withoutHeaders = ({ headers: _, from: _from, ...message }: Outgoing): Outgoing => message;
   return {
     ...driver,
     capabilities: Object.freeze({ ...driver.capabilities, publishDelay, headers }),
@@ -23,12 +25,12 @@ export function imitating<Connection, Handle>(
       retry,
       retryDelay,
       release,
-      // A message that cannot be retried comes again after the wait of a failed write.
+      // Without retries, a failed message is redelivered after the delay that `writeFailed` sets.
       ...(retry === "impossible" && { writeFailed }),
       ...(retryHint && { retryHint }),
     }),
     forCompanion: {
-      // `companion: true` is refused where the other transport refuses it.
+      // Offer `companion: true` only if the imitated transport offers it.
       ...(ownCompanion && driver.forCompanion),
       delayStepMs,
       ...(publishDelayOf && { publishDelayOf }),
@@ -36,7 +38,12 @@ export function imitating<Connection, Handle>(
     },
     publish(connection, queue, messages, signal) {
       refuseDelays(queue, messages, publishDelayOf?.(queue) ?? publishDelay);
-      return driver.publish(connection, queue, headers ? messages : messages.map(carried), signal);
+      return driver.publish(
+        connection,
+        queue,
+        headers ? messages : messages.map(withoutHeaders),
+        signal,
+      );
     },
   };
 }

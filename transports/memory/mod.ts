@@ -1,5 +1,5 @@
 /**
- * The embedded transport: queues in this process.
+ * The memory transport, which keeps its queues in this process and needs no broker.
  *
  * @module
  */

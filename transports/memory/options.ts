@@ -1,5 +1,5 @@
 /**
- * The options of the memory transport, with their checks and defaults.
+ * The memory transport's options, with their validation and defaults.
  *
  * @module
  */
@@ -13,32 +13,32 @@ import {
 } from "../kit/mod.ts";
 import { MemoryStore } from "./store.ts";
 
-/** Options of {@linkcode memory}. */
+/** Options for {@linkcode memory}. */
 export interface MemoryOptions {
   /**
-   * Lease of a delivery, in milliseconds: after it another worker gets the message. A worker extends it
-   * while its handler runs.
+   * How long a worker owns a delivered message before another worker can receive it. The worker
+   * extends the lease while its handler runs.
    *
    * @default {30000}
    */
   readonly leaseMs?: number;
   /**
-   * The store of the queues. Pass the same one to several transports so that they share their
-   * queues. They must use the same clock.
+   * The store that holds the queues. Pass the same store to several transports to share queues
+   * between them. They must all use the same clock.
    *
    * @default {new MemoryStore()}
    */
   readonly store?: MemoryStore;
   /**
-   * A transport to imitate: the delays that it rejects, shortens or rounds, and its support for
-   * retries and headers. That transport is never opened.
+   * A transport whose limits to imitate: which delays it rejects, shortens or rounds, and whether
+   * it supports retries and headers. That transport is never opened.
    *
    * @default {undefined}
    */
   readonly like?: Transport;
 }
 
-/** Checks the options and fills in the defaults. */
+/** Validates the options and fills in the defaults. */
 export function resolveOptions(
   options: MemoryOptions,
 ): Required<Omit<MemoryOptions, "like">> & { readonly like: Transport | undefined } {

@@ -1,55 +1,71 @@
 /**
- * Reads a queue in memory page by page, and removes nothing.
+ * Implements `peek` for the memory transport: lists a queue's messages without removing them.
+ *
+ * Ready messages come first, sorted by `order`, which is their sequence number in the queue.
+ * Delayed and then in-flight messages follow, sorted by `rank`, which is when their delay or lease
+ * expires. A cursor encodes a position in this listing.
  *
  * @module
  */
 
 import { type Peeked, type PeekOptions, readCursor } from "../kit/mod.ts";
-import type { MemoryQueue, Seen } from "./queue.ts";
+import type { MemoryQueue, MessageView } from "./queue.ts";
 
-/** Number of ready messages that are read at one moment. */
-const PAGE = 1_000;
+/** Ready messages are read in pages, and the queue may change between two pages. */
+const PAGE_SIZE = 1_000;
 const STATES = ["ready", "delayed", "inFlight"] as const;
-/** The index of the state, the rank and the order. */
-const CURSOR = /^([012])_([-+.e\d]+)_(\d+)$/;
+/** `<index in STATES>_<rank>_<order>`. The rank of a ready message is written as 0. */
+const CURSOR_PATTERN = /^([012])_([-+.e\d]+)_(\d+)$/;
 
-/** Yields copies of the messages that are there at the start: ready, then delayed, then in flight. */
+/** Yields copies of the messages that are in the queue when iteration starts. */
 export function* peekAt(
-  name: string,
+  queueName: string,
   queue: MemoryQueue | undefined,
   nowMs: number,
   { max = 100, after }: PeekOptions,
 ): Generator<Peeked, void> {
-  const [from = 0, rank = 0, order = -1] = after === undefined
+  const [startState = 0, afterRank = 0, afterOrder = -1] = after === undefined
     ? []
-    : readCursor(name, after, CURSOR).map(Number);
+    : readCursor(queueName, after, CURSOR_PATTERN).map(Number);
   if (queue === undefined) return;
-  const filled = queue.size(nowMs).ready >= max && after === undefined;
-  const [delayed = [], leased = []] = filled
+  // If ready messages alone fill the result, skip copying and sorting the other states.
+  const hasEnoughReady = queue.size(nowMs).ready >= max && after === undefined;
+  const [delayed = [], leased = []] = hasEnoughReady
     ? []
     : [queue.notReady("delayed"), queue.notReady("inFlight")];
-  let left = max;
-  for (const [state, messages] of [readyOf(queue, order, max), delayed, leased].entries()) {
-    if (state < from) continue;
-    for (const seen of messages) {
-      if (state > 0 && state === from && (seen.rank - rank || seen.order - order) <= 0) continue;
-      if (left-- <= 0) return;
+  let remaining = max;
+  for (const [state, messages] of [readReady(queue, afterOrder, max), delayed, leased].entries()) {
+    if (state < startState) continue;
+    for (const message of messages) {
+      // Skip messages up to the cursor. For ready messages, `readReady` has done so already.
+      if (
+        state > 0 && state === startState &&
+        (message.rank - afterRank || message.order - afterOrder) <= 0
+      ) continue;
+      if (remaining-- <= 0) return;
       yield {
-        body: new Uint8Array(seen.body),
-        headers: seen.headers,
+        body: new Uint8Array(message.body),
+        headers: message.headers,
         state: STATES[state]!,
-        id: String(seen.order),
-        cursor: `${state}_${state === 0 ? 0 : seen.rank}_${seen.order}`,
-        enqueuedAtMs: seen.enqueuedAtMs,
+        id: String(message.order),
+        cursor: `${state}_${state === 0 ? 0 : message.rank}_${message.order}`,
+        enqueuedAtMs: message.enqueuedAtMs,
       };
     }
   }
 }
 
-function* readyOf(queue: MemoryQueue, afterOrder: number, max: number): Generator<Seen, void> {
+/** Yields the ready messages after `afterOrder`, except those enqueued since iteration began. */
+function* readReady(
+  queue: MemoryQueue,
+  afterOrder: number,
+  max: number,
+): Generator<MessageView, void> {
   const { nextOrder } = queue;
   for (let last = afterOrder;;) {
-    const page = queue.ready(last, Math.min(PAGE, max)).filter(({ order }) => order < nextOrder);
+    const page = queue.ready(last, Math.min(PAGE_SIZE, max)).filter(({ order }) =>
+      order < nextOrder
+    );
     if (page.length === 0) return;
     yield* page;
     last = page.at(-1)!.order;

@@ -8,13 +8,13 @@ import type { SettlementPolicy } from "../kit/mod.ts";
 
 /**
  * Returns the settlement policy of the memory transport. The queue itself requeues and retries
- * messages. A poison message that is not dead-lettered is redelivered up to the limit, with its
- * count kept outside the body.
+ * messages. A poison message that is not dead-lettered is redelivered up to `maxAttempts`, and its
+ * attempts are counted outside the unreadable body.
  *
  * @returns The frozen policy.
  * @internal Applications use `memory().policy`.
  */
-// Contract: the table in docs/contract/memory.md, M1–M4.
+// These values implement the decision table in docs/contract/memory.md. Contract: M1–M4.
 export function memoryPolicy(): SettlementPolicy {
   return Object.freeze({
     broker: "memory",

@@ -1,5 +1,16 @@
 /**
- * One queue in memory: waiting, delayed and leased messages.
+ * One queue of the memory transport. Each message is in exactly one of four collections:
+ *
+ * | Collection  | Messages                                | Sorted by (`rank`, in a heap) |
+ * | ----------- | --------------------------------------- | ----------------------------- |
+ * | `#ready`    | waiting to be received                  | `order`                       |
+ * | `#requeued` | requeued, and delivered before `#ready` | `order`                       |
+ * | `#delayed`  | waiting for their delay to elapse       | due time                      |
+ * | `#leased`   | received and not yet settled            | lease expiry                  |
+ *
+ * `order` is a sequence number. A message gets a new one whenever it enters `#ready` or `#delayed`,
+ * and keeps it when requeued. So ready and requeued messages are always delivered by `order`.
+ *
  * @module
  */
 
@@ -7,82 +18,74 @@ import type { Delivery, QueueSize } from "../kit/mod.ts";
 import { Fifo } from "./fifo.ts";
 import { Heap, type HeapItem } from "./heap.ts";
 
-/** One message of a queue. It stands in exactly one of the queue's collections. */
+/** A message as the queue stores it. */
 export interface StoredMessage extends HeapItem {
-  /** The body. */
   body: Uint8Array;
-  /** Foreign headers. */
+  /** The user's headers. */
   readonly headers: Readonly<Record<string, string>>;
-  /** Time of its publish, in Unix milliseconds. */
+  /** When the message was published, in Unix milliseconds. */
   readonly enqueuedAtMs: number;
-  /** Deliveries counted so far, for a body that cannot be read. Contract: M4. */
+  /** The attempt count, kept outside the body in case the body is unreadable. Contract: M4. */
   beside: number | undefined;
-  /** The delivery that has the lease. */
+  /** The delivery that holds the lease, or undefined if the message is not leased. */
   leasedTo: Delivery | undefined;
 }
 
-/** A message as it was at one moment. */
-export type Seen = Readonly<
+/** A shallow copy of a stored message, which later changes to the queue do not affect. */
+export type MessageView = Readonly<
   Pick<StoredMessage, "body" | "headers" | "enqueuedAtMs" | "rank" | "order">
 >;
 
-/** The body of a dropped message. The message keeps its slot for a while, so that a drop moves no others. */
-const DROPPED: Uint8Array = /* @__PURE__ */ new Uint8Array(0);
+/** Replaces the body of a message dropped from `#ready`, so that no other message has to move. */
+const TOMBSTONE: Uint8Array = /* @__PURE__ */ new Uint8Array(0);
 
-/** A receive that waits. */
+/** A `receive` call that is waiting for a message. */
 export interface Waiter {
-  /** Time of its next look without a wake. */
+  /** When the receive will check the queue again if it is not woken. */
   readonly untilMs: number;
-  /** Makes it look now. */
+  /** Makes the receive check the queue now. */
   wake(): void;
 }
 
 /**
- * One queue: waiting, delayed and leased messages. It has no clock: every call passes the time, in
- * elapsed milliseconds, which nothing sets back.
+ * A queue with delays and leases. It has no clock and sets no timers. Callers pass the monotonic
+ * time of `Clock.elapsed`, and delays and leases expire lazily during those calls.
  */
 export class MemoryQueue {
   readonly #ready: Fifo<StoredMessage> = new Fifo();
-  /** Requeued: ahead of everything that waits, in the order of publishing. */
-  readonly #returned: Heap<StoredMessage> = new Heap();
+  readonly #requeued: Heap<StoredMessage> = new Heap();
   readonly #delayed: Heap<StoredMessage> = new Heap();
   readonly #leased: Heap<StoredMessage> = new Heap();
   readonly #waiters: Set<Waiter> = new Set();
-  /** Number of subscriptions. */
+  /** The number of open subscriptions, which `MemorySource` maintains. */
   subscribers = 0;
   #nextOrder: number;
-  /** Number of dropped messages in `#ready`. Its first one is never dropped. */
-  #dropped = 0;
+  /** The number of tombstones in `#ready`. The first item of `#ready` is never a tombstone. */
+  #tombstoneCount = 0;
 
-  /** @param firstOrder The order of its first message. */
   constructor(firstOrder: number = 0) {
     this.#nextOrder = firstOrder;
   }
 
-  /** True when there is neither a message nor a subscription. */
+  /** True if the queue has no messages and no subscriptions. */
   get unused(): boolean {
-    const messages = this.#returned.size + this.#ready.size + this.#delayed.size +
+    const messages = this.#requeued.size + this.#ready.size + this.#delayed.size +
       this.#leased.size;
     return this.subscribers === 0 && messages === 0;
   }
 
-  /** The order that the next message gets; everything that waits now has a smaller one. */
+  /** The `order` that the next message will get. Every current message has a smaller one. */
   get nextOrder(): number {
     return this.#nextOrder;
   }
 
-  /**
-   * Puts a new message at the tail, or aside until its time.
-   *
-   * @param content The body, its headers, and a count of deliveries.
-   * @param delayMs Wait before it can be received.
-   */
+  /** Adds a new message at the tail of the queue, either now or after `delayMs`. */
   put(
     content: Pick<StoredMessage, "body" | "headers" | "beside" | "enqueuedAtMs">,
     nowMs: number,
     delayMs: number,
   ): void {
-    this.#advance(nowMs);
+    this.#advanceTo(nowMs);
     const { body, headers, beside, enqueuedAtMs } = content;
     this.#append(
       {
@@ -101,56 +104,56 @@ export class MemoryQueue {
   }
 
   /**
-   * Takes the first waiting message under a lease; its `leasedTo` has yet to be set.
+   * Leases the next message until `untilMs`, and returns it. The caller must set its `leasedTo`.
    *
-   * @param before Only a message with a smaller order.
+   * @param orderLimit Only a message whose `order` is below this limit is taken.
    */
-  reserve(nowMs: number, untilMs: number, before: number): StoredMessage | undefined {
-    this.#advance(nowMs);
-    const from = this.#returned.size > 0 ? this.#returned : this.#ready;
-    const first = from.peek();
-    if (first === undefined || first.order >= before) return undefined;
-    const message = from === this.#ready ? this.#ready.shift()! : this.#returned.pop()!;
-    if (this.#dropped > 0) this.#sweep();
+  reserve(nowMs: number, untilMs: number, orderLimit: number): StoredMessage | undefined {
+    this.#advanceTo(nowMs);
+    const collection = this.#requeued.size > 0 ? this.#requeued : this.#ready;
+    const first = collection.peek();
+    if (first === undefined || first.order >= orderLimit) return undefined;
+    const message = collection === this.#ready ? this.#ready.shift()! : this.#requeued.pop()!;
+    if (this.#tombstoneCount > 0) this.#purgeTombstones();
     message.rank = untilMs;
     this.#leased.push(message);
     return message;
   }
 
-  /** Returns true while the delivery has the lease of the message. */
+  /** Returns true if `delivery` still holds the lease. Expired leases are requeued first. */
   isLeasedTo(message: StoredMessage, delivery: Delivery, nowMs: number): boolean {
-    this.#advance(nowMs);
+    this.#advanceTo(nowMs);
     return message.leasedTo === delivery;
   }
 
-  /** Moves the lease of an active message. */
+  /** Sets a new expiry for a leased message. */
   extend(message: StoredMessage, untilMs: number): void {
     this.#leased.remove(message);
     message.rank = untilMs;
     this.#leased.push(message);
   }
 
-  /** Ends an active message. */
+  /** Removes a leased message from the queue. */
   remove(message: StoredMessage): void {
     this.#leased.remove(message);
     message.leasedTo = undefined;
   }
 
-  /** Requeues an active message at the head, unchanged. */
+  /** Returns a leased message, unchanged, to its original position at the head of the queue. */
   requeue(message: StoredMessage): void {
     this.remove(message);
     message.rank = message.order;
-    this.#returned.push(message);
-    this.#changed(-Infinity);
+    this.#requeued.push(message);
+    this.#wakeWaiters(-Infinity);
   }
 
-  /** Puts an active message at the tail again, or aside until its time. Contract: M2. */
+  /** Moves a leased message to the tail, now or after `delayMs`, as for a retry. Contract: M2. */
   putAgain(message: StoredMessage, nowMs: number, delayMs: number): void {
     this.remove(message);
     this.#append(message, nowMs, delayMs);
   }
 
-  /** Time at which the next delay or lease ends; Infinity when there is none. */
+  /** When the next delay or lease expires, or `Infinity` if there is none. */
   get nextChangeMs(): number {
     return Math.min(
       this.#delayed.peek()?.rank ?? Infinity,
@@ -158,64 +161,62 @@ export class MemoryQueue {
     );
   }
 
-  /** Wakes the waiter once, as soon as there may be a message before its own time. */
+  /** Registers a waiter. It is woken once, if a message may become ready before its `untilMs`. */
   addWaiter(waiter: Waiter): void {
     this.#waiters.add(waiter);
   }
 
-  /** Forgets the waiter. */
   deleteWaiter(waiter: Waiter): void {
     this.#waiters.delete(waiter);
   }
 
-  /** Counts the queue. */
   size(nowMs: number): QueueSize {
-    this.#advance(nowMs);
+    this.#advanceTo(nowMs);
     return {
-      ready: this.#returned.size + this.#ready.size - this.#dropped,
+      ready: this.#requeued.size + this.#ready.size - this.#tombstoneCount,
       delayed: this.#delayed.size,
       inFlight: this.#leased.size,
     };
   }
 
-  /** Up to `max` ready messages behind an order. Their order of delivery is that of `order`. */
-  ready(afterOrder: number, max: number): Seen[] {
-    const isLater = ({ order }: Seen): boolean => order > afterOrder;
-    const page = sorted(this.#returned.values().filter(isLater)).slice(0, max);
-    for (let at = this.#ready.firstIndex(isLater); page.length < max; at++) {
-      const message = this.#ready.at(at);
+  /** Returns up to `max` ready or requeued messages after `afterOrder`, in delivery order. */
+  ready(afterOrder: number, max: number): MessageView[] {
+    const isLater = ({ order }: MessageView): boolean => order > afterOrder;
+    const page = sortedCopies(this.#requeued.values().filter(isLater)).slice(0, max);
+    for (let index = this.#ready.firstIndex(isLater); page.length < max; index++) {
+      const message = this.#ready.at(index);
       if (message === undefined) break;
-      if (message.body !== DROPPED) page.push({ ...message });
+      if (message.body !== TOMBSTONE) page.push({ ...message });
     }
     return page;
   }
 
-  /** The delayed or the leased messages, the next to end first. */
-  notReady(state: "delayed" | "inFlight"): Seen[] {
-    return sorted((state === "delayed" ? this.#delayed : this.#leased).values());
+  /** Returns the delayed or the leased messages, earliest expiry first. */
+  notReady(state: "delayed" | "inFlight"): MessageView[] {
+    return sortedCopies((state === "delayed" ? this.#delayed : this.#leased).values());
   }
 
-  /** Removes the ready message with an order; false when there is none. */
+  /** Removes the ready or requeued message with this `order`. Returns false if there is none. */
   drop(order: number, nowMs: number): boolean {
-    this.#advance(nowMs);
-    const waiting = this.#ready.at(this.#ready.firstIndex((message) => message.order >= order));
-    if (waiting?.order === order && waiting.body !== DROPPED) {
-      waiting.body = DROPPED;
-      this.#dropped++;
-      this.#sweep();
+    this.#advanceTo(nowMs);
+    const candidate = this.#ready.at(this.#ready.firstIndex((message) => message.order >= order));
+    if (candidate?.order === order && candidate.body !== TOMBSTONE) {
+      candidate.body = TOMBSTONE;
+      this.#tombstoneCount++;
+      this.#purgeTombstones();
       return true;
     }
-    const returned = this.#returned.values().find((message) => message.order === order);
-    if (returned !== undefined) this.#returned.remove(returned);
-    return returned !== undefined;
+    const requeued = this.#requeued.values().find((message) => message.order === order);
+    if (requeued !== undefined) this.#requeued.remove(requeued);
+    return requeued !== undefined;
   }
 
-  /** Frees the slots of dropped messages: those at the head, and all when they are the majority. */
-  #sweep(): void {
-    for (; this.#ready.peek()?.body === DROPPED; this.#dropped--) this.#ready.shift();
-    if (2 * this.#dropped <= this.#ready.size) return;
-    this.#ready.keep(({ body }) => body !== DROPPED);
-    this.#dropped = 0;
+  /** Removes the tombstones at the head of `#ready`, and all others if they are the majority. */
+  #purgeTombstones(): void {
+    for (; this.#ready.peek()?.body === TOMBSTONE; this.#tombstoneCount--) this.#ready.shift();
+    if (2 * this.#tombstoneCount <= this.#ready.size) return;
+    this.#ready.keep(({ body }) => body !== TOMBSTONE);
+    this.#tombstoneCount = 0;
   }
 
   #append(message: StoredMessage, nowMs: number, delayMs: number): void {
@@ -223,15 +224,15 @@ export class MemoryQueue {
     if (delayMs > 0) {
       message.rank = nowMs + delayMs;
       this.#delayed.push(message);
-      this.#changed(message.rank);
+      this.#wakeWaiters(message.rank);
     } else {
       this.#ready.push(message);
-      this.#changed(-Infinity);
+      this.#wakeWaiters(-Infinity);
     }
   }
 
-  /** Lets leases end and delays pass. */
-  #advance(nowMs: number): void {
+  /** Requeues messages whose lease has expired, and makes due delayed messages ready. */
+  #advanceTo(nowMs: number): void {
     for (let due = this.#leased.peek(); due && due.rank <= nowMs; due = this.#leased.peek()) {
       this.requeue(due);
     }
@@ -242,19 +243,20 @@ export class MemoryQueue {
   }
 
   /**
-   * Wakes each receive that would wait beyond a message's due time. A new lease needs no wake: its
-   * message has woken all receives, and they check the leases before they wait again.
+   * Wakes every waiter that would sleep past `readyAtMs`, where `-Infinity` means that a message is
+   * ready now. Taking a lease needs no call: the message woke all waiters when it became ready, and
+   * they check the lease expiries before they sleep again.
    */
-  #changed(atMs: number): void {
+  #wakeWaiters(readyAtMs: number): void {
     for (const waiter of this.#waiters) {
-      if (atMs >= waiter.untilMs) continue;
+      if (readyAtMs >= waiter.untilMs) continue;
       this.#waiters.delete(waiter);
       waiter.wake();
     }
   }
 }
 
-function sorted(messages: readonly StoredMessage[]): Seen[] {
+function sortedCopies(messages: readonly StoredMessage[]): MessageView[] {
   return messages.map((message) => ({ ...message })).sort((left, right) =>
     left.rank - right.rank || left.order - right.order
   );

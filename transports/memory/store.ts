@@ -1,13 +1,13 @@
 /**
- * The set of queues that transports in memory share.
+ * Holds the memory transport's queues by name, so that several transports can share them.
  * @module
  */
 
 import { MemoryQueue } from "./queue.ts";
 
 /**
- * The queues behind one or more memory transports. A transport without one creates its own;
- * transports that share one are producers and workers of the same queues.
+ * Holds the queues of one or more memory transports. By default each transport creates its own
+ * store. Transports that share a store publish to and consume from the same queues.
  *
  * @example A producer and a worker in one process
  * ```ts
@@ -31,17 +31,20 @@ import { MemoryQueue } from "./queue.ts";
  */
 export class MemoryStore {
   readonly #queues: Map<string, MemoryQueue> = new Map();
-  /** A queue that is made again must not reuse an order, because that is the id of a message. */
+  /**
+   * The first `order` (sequence number) for a new queue. It doubles as a message's id in `peek` and
+   * `remove`, so a queue that is deleted and created again must not reuse earlier values.
+   */
   #firstOrder = 0;
   /**
-   * The companion of all clients on these queues that have the option `companion: true`.
+   * The companion shared by all clients of this store that set `companion: true`.
    *
    * @internal
    */
   companion: object | undefined;
 
   /**
-   * The names of the queues that have a message or a subscription.
+   * Returns the names of the queues that have a message or a subscription.
    *
    * @internal
    */
@@ -50,7 +53,7 @@ export class MemoryStore {
   }
 
   /**
-   * Returns the queue of that name if it exists, without creating it.
+   * Returns the named queue if it exists, without creating it.
    *
    * @internal
    */
@@ -59,7 +62,7 @@ export class MemoryStore {
   }
 
   /**
-   * The queue of that name, made on first use.
+   * Returns the named queue, creating it on first use.
    *
    * @internal
    */
@@ -70,7 +73,8 @@ export class MemoryStore {
   }
 
   /**
-   * Forgets the queue of that name when it is empty and has no subscription: names may be used once.
+   * Deletes the named queue if it is empty and has no subscription, so that queues with single-use
+   * names do not accumulate.
    *
    * @internal
    */

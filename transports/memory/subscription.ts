@@ -1,5 +1,8 @@
 /**
- * Receives from one queue in memory and settles its deliveries.
+ * The consuming side of the memory transport: receives from one queue and settles its deliveries.
+ * `defineTransport` wraps this _source_ in a `Subscription`, and gives it a _book_, which tracks
+ * the unsettled deliveries and signals when receiving stops.
+ *
  * @module
  */
 
@@ -19,27 +22,29 @@ import {
 import type { MemoryQueue, StoredMessage, Waiter } from "./queue.ts";
 import type { MemoryStore } from "./store.ts";
 
-/** The parts of an open memory transport. */
+/** The state of an open memory transport, which takes the place of a broker connection. */
 export interface MemoryConnection {
   readonly store: MemoryStore;
-  /** Lease of a delivery, in milliseconds. */
   readonly leaseMs: number;
-  /** The delays of the transport that is imitated. */
+  /** How the transport named by the `like` option delays retries. Undefined without that option. */
   readonly retryDelay: RetryDelay | undefined;
   readonly clock: Clock;
-  /** Shared by all calls of the transport. */
+  /** Keeps the transport's calls, which do no I/O, from starving timers. All calls share it. */
   readonly eventLoop: EventLoopYield;
 }
 
-/** Receives from and settles with one queue of a store. */
+/** The source for one subscription to one queue of a store. */
 export class MemorySource implements Source<StoredMessage> {
-  /** A message that is requeued must not make a snapshot endless. */
+  /**
+   * A snapshot subscription delivers only the messages that were ready when it began, and this is
+   * their number. Without the limit, requeued messages could make the snapshot endless.
+   */
   readonly maxDeliveries: number | undefined;
   readonly #connection: MemoryConnection;
   readonly #book: Book<StoredMessage>;
   readonly #queue: MemoryQueue;
-  /** Orders below this are in the snapshot. */
-  readonly #before: number;
+  /** Only messages whose `order` is below this are in the snapshot. `Infinity` if there is none. */
+  readonly #orderLimit: number;
 
   constructor(connection: MemoryConnection, book: Book<StoredMessage>) {
     const { snapshot } = book.options;
@@ -48,62 +53,77 @@ export class MemorySource implements Source<StoredMessage> {
     this.#queue = connection.store.queue(book.queue);
     this.#queue.subscribers++;
     this.maxDeliveries = snapshot ? this.#queue.size(connection.clock.elapsed()).ready : undefined;
-    this.#before = snapshot ? this.#queue.nextOrder : Infinity;
+    this.#orderLimit = snapshot ? this.#queue.nextOrder : Infinity;
   }
 
   async receive(max: number, waitMs: number): Promise<readonly Delivery[]> {
     const { clock, eventLoop } = this.#connection;
     let nowMs = clock.elapsed();
-    const endMs = nowMs + waitMs;
-    const turn = eventLoop.ifOverdue(nowMs);
-    if (turn !== undefined) {
-      await firstOf(turn, this.#book.stopped, () => {});
+    const deadlineMs = nowMs + waitMs;
+    const nextTurn = eventLoop.ifOverdue(nowMs);
+    if (nextTurn !== undefined) {
+      await firstOf(nextTurn, this.#book.stopped, () => {});
       nowMs = clock.elapsed();
     }
     while (!this.#book.stopped.aborted) {
-      const taken = this.#take(max, nowMs);
-      if (taken.length > 0 || nowMs >= endMs || this.#before < Infinity) return taken;
-      await this.#wait(Math.min(endMs, this.#queue.nextChangeMs), nowMs);
+      const deliveries = this.#leaseMessages(max, nowMs);
+      // A snapshot never waits, because new messages cannot be part of it.
+      if (deliveries.length > 0 || nowMs >= deadlineMs || this.#orderLimit < Infinity) {
+        return deliveries;
+      }
+      await this.#waitForMessage(Math.min(deadlineMs, this.#queue.nextChangeMs), nowMs);
       nowMs = clock.elapsed();
     }
     return [];
   }
 
-  /** A record or a retry copy and the end of the delivery are one step. A receive in the same tick sees it. */
-  settle({ handle: message }: BookEntry<StoredMessage>, how: SourceSettlement): SettleResult {
+  /**
+   * Settles synchronously. Writing a retry or a dead letter is therefore atomic with removing the
+   * original, and a receive in the same tick sees the result.
+   */
+  settle(
+    { handle: message }: BookEntry<StoredMessage>,
+    settlement: SourceSettlement,
+  ): SettleResult {
     const { store, clock } = this.#connection;
     const queue = this.#queue;
-    switch (how.kind) {
+    switch (settlement.kind) {
       case "ack":
         queue.remove(message);
         break;
       case "retry":
-        message.body = how.body;
-        message.beside = how.attempts;
-        queue.putAgain(message, clock.elapsed(), this.#waitOf(how));
+        message.body = settlement.body;
+        message.beside = settlement.attempts;
+        queue.putAgain(message, clock.elapsed(), this.#effectiveDelayMs(settlement));
         break;
       case "release":
-        queue.putAgain(message, clock.elapsed(), this.#waitOf(how));
+        queue.putAgain(message, clock.elapsed(), this.#effectiveDelayMs(settlement));
         break;
       case "return":
         queue.requeue(message);
         break;
       case "deadLetter": {
         const headers = recordHeaders(message.headers);
-        const record = { body: how.record, headers, beside: undefined, enqueuedAtMs: clock.now() };
-        store.queue(how.queue).put(record, clock.elapsed(), 0);
+        const deadLetter = {
+          body: settlement.record,
+          headers,
+          beside: undefined,
+          enqueuedAtMs: clock.now(),
+        };
+        store.queue(settlement.queue).put(deadLetter, clock.elapsed(), 0);
         queue.remove(message);
       }
     }
     return "settled";
   }
 
-  #waitOf(
+  /** Returns the delay that the imitated broker would apply, or else the requested delay. */
+  #effectiveDelayMs(
     { delayMs, attempts = 1 }: { readonly delayMs: number; readonly attempts?: number },
   ): number {
-    const by = this.#connection.retryDelay;
-    if (by === undefined || by.kind === "local") return delayMs;
-    return by.waitsMs?.(by.kind === "tiers" ? attempts : delayMs) ?? delayMs;
+    const rule = this.#connection.retryDelay;
+    if (rule === undefined || rule.kind === "local") return delayMs;
+    return rule.waitsMs?.(rule.kind === "tiers" ? attempts : delayMs) ?? delayMs;
   }
 
   giveBack(message: StoredMessage): void {
@@ -125,23 +145,23 @@ export class MemorySource implements Source<StoredMessage> {
     this.#connection.store.tidy(this.#book.queue);
   }
 
-  #take(max: number, nowMs: number): Delivery[] {
-    const taken: Delivery[] = [];
+  #leaseMessages(max: number, nowMs: number): Delivery[] {
+    const deliveries: Delivery[] = [];
     const { clock, leaseMs } = this.#connection;
     const leaseUntilMs = clock.now() + leaseMs;
-    while (taken.length < max) {
-      const message = this.#queue.reserve(nowMs, nowMs + leaseMs, this.#before);
+    while (deliveries.length < max) {
+      const message = this.#queue.reserve(nowMs, nowMs + leaseMs, this.#orderLimit);
       if (message === undefined) break;
       const { body, headers, beside } = message;
       const counting = beside === undefined ? {} : { beside };
       message.leasedTo = { queue: this.#book.queue, body, headers, counting, leaseUntilMs };
-      taken.push(this.#book.enter(message.leasedTo, message));
+      deliveries.push(this.#book.enter(message.leasedTo, message));
     }
-    return taken;
+    return deliveries;
   }
 
-  /** Waits until then, or until there may be a message, or until receiving ends. */
-  async #wait(untilMs: number, nowMs: number): Promise<void> {
+  /** Sleeps until `untilMs`, until a message may be available, or until receiving stops. */
+  async #waitForMessage(untilMs: number, nowMs: number): Promise<void> {
     const { stopped } = this.#book;
     const woken = new AbortController();
     const wake = (): void => woken.abort();

@@ -1,5 +1,9 @@
 /**
- * The driver of the transport in memory: it publishes, counts and shows its queues.
+ * The `memory()` factory, with the code that publishes to, counts and browses in-memory queues.
+ * `subscription.ts` receives and settles.
+ *
+ * No call does I/O, so a loop of awaited calls would starve timers and signals. The calls therefore
+ * await `eventLoop.ifOverdue()`, which yields if the event loop has not turned for a while.
  *
  * @module
  */
@@ -31,7 +35,7 @@ import { type MemoryConnection, MemorySource } from "./subscription.ts";
 
 /** The transport that {@linkcode memory} returns. It always supports `peek` and `size`. */
 export interface MemoryTransport extends Transport {
-  /** Browses waiting, delayed and leased messages without removing any; the bodies are copies. */
+  /** Browses ready, delayed and leased messages without removing any. The bodies are copies. */
   peek(queue: string, options?: PeekOptions): AsyncIterable<Peeked>;
   /** Counts the messages of a queue. */
   size(queue: string): Promise<QueueSize>;
@@ -53,8 +57,8 @@ const CAPABILITIES: Capabilities = /* @__PURE__ */ Object.freeze({
  * Creates a transport that keeps its queues in memory: for tests, local development, and messaging
  * within one process. All messages are lost when the process exits.
  *
- * @param options The lease, the store, and a transport to imitate.
- * @returns The transport, for one {@linkcode BabelQueue}.
+ * @param options The lease duration, the store, and a transport to imitate.
+ * @returns A transport for use by a single {@linkcode BabelQueue}.
  * @throws {BabelQueueError} `invalid_option` for an invalid option.
  *
  * @example Publish and handle without a broker
@@ -94,12 +98,15 @@ export function memory(options: MemoryOptions = {}): MemoryTransport {
   };
   const transport = defineTransport(like ? imitating(driver, like) : driver) as MemoryTransport;
   const { open } = transport;
-  transport.open = (context, options) => open(context, options).catch(nameTheStore);
+  transport.open = (context, options) => open(context, options).catch(rethrowWithStoreHint);
   return transport;
 }
 
-/** Two clients cannot share a transport, and on memory a second transport alone does not help. */
-function nameTheStore(error: Error): never {
+/**
+ * Adds a hint to the error for two clients that share one transport. A second `memory()` alone
+ * would not fix that, because it would have separate queues.
+ */
+function rethrowWithStoreHint(error: Error): never {
   if (isOpenAlready(error)) error.message += "; share its queues through a MemoryStore";
   throw error;
 }
@@ -109,17 +116,18 @@ async function publish(
   queue: string,
   messages: readonly Outgoing[],
 ): Promise<readonly PublishOutcome[]> {
-  const target = store.queue(queue);
+  const targetQueue = store.queue(queue);
   const nowMs = clock.elapsed();
   const enqueuedAtMs = clock.now();
   for (const message of messages) {
     const { body, delayMs, from, verbatim } = message;
-    target.put(
+    targetQueue.put(
       {
-        // A copy: what the caller does with its bytes later must not reach a consumer.
+        // Copy the body, so that consumers are unaffected if the caller changes its bytes later.
         body: new Uint8Array(body),
         headers: frozenCopy(outgoingHeaders(message)),
         enqueuedAtMs,
+        // A verbatim copy keeps the attempt count that is stored outside the body.
         beside: verbatim ? from?.counting.beside : undefined,
       },
       nowMs,
@@ -148,9 +156,9 @@ const ADMIN: DriverAdmin<MemoryConnection> = {
   queues: ({ store }) => store.names(),
 
   async remove({ store, clock, eventLoop }, queue, messages) {
-    const stored = store.find(queue);
+    const targetQueue = store.find(queue);
     const nowMs = clock.elapsed();
-    const removed = messages.map(({ id }) => stored?.drop(Number(id), nowMs) ?? false);
+    const removed = messages.map(({ id }) => targetQueue?.drop(Number(id), nowMs) ?? false);
     store.tidy(queue);
     await eventLoop.ifOverdue();
     return removed;

@@ -1,5 +1,6 @@
 /**
- * Keeps the order of deliveries among receives that are open at the same time.
+ * Keeps deliveries in order when a subscription has several `receive` calls in progress. The
+ * Artemis and Pulsar transports use it.
  *
  * @module
  */
@@ -7,22 +8,28 @@
 import type { Delivery } from "./transport.ts";
 
 /**
- * Keeps messages in order across concurrent receives: the receive that resolves first gets the
- * oldest deliveries. Otherwise a receive that finds a message at once could overtake one that has
- * waited, because that one resolves through more promises.
+ * Gives the oldest deliveries to whichever `receive` resolves first. A receive that had to wait
+ * resolves through more promises than a receive that finds a message immediately, so it could
+ * otherwise be overtaken with newer messages.
+ *
+ * Pass each new delivery to `made`, and return the result of `answer` from `receive`.
  *
  * @internal Exported for the packages of this library.
  */
 export class AnswerOrder {
+  /** Deliveries that have been created but not yet returned by a receive, oldest first. */
   readonly #unreturned: Delivery[] = [];
 
-  /** Notes a delivery that a receive is about to return, and returns it. */
+  /** Records a delivery that a receive is about to return, and returns that delivery. */
   made(delivery: Delivery): Delivery {
     this.#unreturned.push(delivery);
     return delivery;
   }
 
-  /** Returns as many deliveries as a receive has got, the oldest first. It has to be the last step of `receive`. */
+  /**
+   * Waits for `received`, then returns the same number of deliveries, taken from the oldest that
+   * are recorded. This must be the last step of `receive`.
+   */
   async answer(received: Promise<readonly Delivery[]>): Promise<readonly Delivery[]> {
     const { length } = await received;
     return this.#unreturned.splice(0, length);

@@ -1,10 +1,11 @@
 /**
- * Joins the items of one tick into batches, and bounds the batches that are open at a time.
+ * Collects items that are added in the same tick into batches, and limits how many batches are in
+ * flight. `PublishWindow` uses it for publishes, and the Kafka transport also for commits.
  *
  * @module
  */
 
-/** The limits of the batches to one queue. */
+/** Limits on the batches for one queue. A batch is _open_ while it is in flight. */
 export interface BatchLimits {
   /** Maximum number of items in a batch. */
   readonly maxItems: number;
@@ -12,7 +13,7 @@ export interface BatchLimits {
   readonly maxOpen: number;
   /** Maximum size of a batch, in bytes. A larger item is sent in its own batch. */
   readonly maxBytes?: number;
-  /** No further batch opens while the open ones have this many bytes. */
+  /** No further batch is sent while the batches in flight total at least this many bytes. */
   readonly maxOpenBytes?: number;
 }
 
@@ -22,11 +23,11 @@ export interface BatchLimits {
  * @internal Exported for the packages of this library.
  */
 export interface BatcherOptions<Item> extends BatchLimits {
-  /** Returns the size of an item. */
+  /** Returns an item's size in bytes. */
   bytesOf?(item: Item): number;
-  /** Sends one batch, which is open until the promise resolves. It must not reject. */
+  /** Sends one batch, which counts as in flight until the promise resolves. It must not reject. */
   send(batch: Item[]): Promise<void>;
-  /** Called when the last batch has ended and no item waits. */
+  /** Called when no batch is in flight and no item is waiting. */
   onIdle(): void;
 }
 
@@ -37,31 +38,29 @@ export interface BatcherOptions<Item> extends BatchLimits {
  */
 export class Batcher<Item> {
   readonly #options: BatcherOptions<Item>;
-  /** A `Set` keeps the order, and lets an item leave from any place. */
+  /** Unsent items. A `Set` keeps their order, and lets `withdraw` remove any of them cheaply. */
   readonly #waiting: Set<Item> = new Set();
-  #scheduled = false;
-  #open = 0;
-  #openBytes = 0;
+  #isFlushScheduled = false;
+  #batchesInFlight = 0;
+  #bytesInFlight = 0;
 
-  /** Makes a batcher without items. */
+  /** Creates an empty batcher. */
   constructor(options: BatcherOptions<Item>) {
     this.#options = options;
   }
 
-  /**
-   * Adds an item. It is sent after the caller's synchronous code, or as soon as the limits allow.
-   */
+  /** Adds an item. It is sent in a microtask, or later if the limits do not allow that yet. */
   add(item: Item): void {
     this.#waiting.add(item);
-    if (this.#scheduled) return;
-    this.#scheduled = true;
+    if (this.#isFlushScheduled) return;
+    this.#isFlushScheduled = true;
     void Promise.resolve().then(() => {
-      this.#scheduled = false;
+      this.#isFlushScheduled = false;
       this.flush();
     });
   }
 
-  /** Removes an item if it has not been sent. */
+  /** Removes an item, unless it has already been sent. */
   withdraw(item: Item): void {
     this.#waiting.delete(item);
   }
@@ -70,24 +69,27 @@ export class Batcher<Item> {
   flush(): void {
     const { maxItems, maxOpen, maxBytes = Infinity, maxOpenBytes = Infinity } = this.#options;
     const { bytesOf, send, onIdle } = this.#options;
-    while (this.#waiting.size > 0 && this.#open < maxOpen && this.#openBytes < maxOpenBytes) {
+    while (
+      this.#waiting.size > 0 && this.#batchesInFlight < maxOpen &&
+      this.#bytesInFlight < maxOpenBytes
+    ) {
       const batch: Item[] = [];
-      let bytes = 0;
+      let batchBytes = 0;
       for (const item of this.#waiting) {
-        const size = bytesOf?.(item) ?? 0;
-        if (batch.length > 0 && bytes + size > maxBytes) break;
-        bytes += size;
+        const itemBytes = bytesOf?.(item) ?? 0;
+        if (batch.length > 0 && batchBytes + itemBytes > maxBytes) break;
+        batchBytes += itemBytes;
         this.#waiting.delete(item);
         if (batch.push(item) === maxItems) break;
       }
-      this.#open++;
-      this.#openBytes += bytes;
+      this.#batchesInFlight++;
+      this.#bytesInFlight += batchBytes;
       void send(batch).then(() => {
-        this.#open--;
-        this.#openBytes -= bytes;
+        this.#batchesInFlight--;
+        this.#bytesInFlight -= batchBytes;
         this.flush();
       });
     }
-    if (this.#open === 0 && !this.#scheduled) onIdle();
+    if (this.#batchesInFlight === 0 && !this.#isFlushScheduled) onIdle();
   }
 }

@@ -1,5 +1,7 @@
 /**
- * The book of deliveries: which ones are unsettled, and which work a close waits for.
+ * Implements the _book_: the record of one subscription's unsettled deliveries, and of the work
+ * that its `close` must wait for. `defineTransport` creates a book for each subscription. The
+ * broker's driver uses it through the `Book` interface, which documents most of the members.
  *
  * @module
  */
@@ -8,89 +10,102 @@ import type { Clock } from "../../core/clock.ts";
 import { SettleWriteError } from "../../core/errors.ts";
 import { messageOf } from "../../core/thrown.ts";
 import type { Book, BookEntry } from "./driver.ts";
-import { noteCopy } from "./room_checks.ts";
+import { markCopyDeadline } from "./room_checks.ts";
 import { closedError, isTooLargeError } from "./rules.ts";
 import { firstOf, withTimeout } from "../../internal/util/time_outs.ts";
 import type { Delivery, PublishOutcome, SubscribeOptions } from "./transport.ts";
 
-/** The worker abandons a settle after 30 s, and the acknowledgement needs some of that time. */
+/**
+ * Time limit for publishing a copy or a dead letter. The worker abandons a settlement after 30 s,
+ * and the acknowledgement that follows the publish needs some of that time.
+ */
 const WRITE_TIMEOUT_MS = 20_000;
 
-/** An empty book gets a new Map after this many deliveries. */
-const RENEWAL = 32;
+/** An empty `unsettled` map is replaced once it has held this many deliveries. See `enter`. */
+const MIN_DELIVERIES_PER_MAP = 32;
 
-/** An entry with its place in the order of arrival. A write moves it within the book, so the book's order does not tell. */
 interface Entry<Handle> extends BookEntry<Handle> {
+  /** Order of arrival. The map's order can differ, because a failed write reinserts its entry. */
   readonly serial: number;
 }
 
-/** Sorts entries of a book, the oldest first. */
+/** Returns a book's entries in the order of their arrival, oldest first. */
 export function byArrival<Handle>(entries: Iterable<BookEntry<Handle>>): BookEntry<Handle>[] {
   return ([...entries] as Entry<Handle>[]).sort((a, b) => a.serial - b.serial);
 }
 
-/** A {@linkcode Book}, with the members that only the shell uses. */
+/**
+ * A {@linkcode Book}, plus the members that only `defineTransport` and its subscriptions use.
+ *
+ * `enter` adds a delivery to `unsettled`, and the subscription removes it when its settlement
+ * begins. If the settlement publishes a copy or a dead letter, the delivery is in `#writing` until
+ * the broker confirms. A failed write moves it back to `unsettled`. `lose` removes it from both.
+ */
 export class DeliveryBook<Handle> implements Book<Handle> {
   readonly queue: string;
   readonly options: SubscribeOptions;
   unsettled: Map<Delivery, BookEntry<Handle>> = new Map();
-  /** Number of settles without an answer. */
+  /** Number of settlements that the broker has not answered yet. */
   settling = 0;
   readonly #clock: Clock;
-  /** Deliveries whose copy or record waits for its confirmation. */
+  /** Deliveries whose copy or dead letter is waiting for the broker's confirmation. */
   readonly #writing: Set<BookEntry<Handle>> = new Set();
-  readonly #stopping: AbortController = new AbortController();
-  readonly #ending: AbortController = new AbortController();
-  #entered = 0;
-  #renewedAt = 0;
-  #tracked = 0;
+  readonly #stopController: AbortController = new AbortController();
+  readonly #endController: AbortController = new AbortController();
+  #nextSerial = 0;
+  #firstSerialOfMap = 0;
+  #pendingWorkCount = 0;
   #onIdle: (() => void) | undefined;
 
   constructor(queue: string, options: SubscribeOptions, clock: Clock) {
     this.queue = queue;
     this.options = options;
     this.#clock = clock;
-    if (options.receiving.aborted) this.#stopping.abort();
+    if (options.receiving.aborted) this.#stopController.abort();
     else options.receiving.addEventListener("abort", this.stop);
   }
 
   get stopped(): AbortSignal {
-    return this.#stopping.signal;
+    return this.#stopController.signal;
   }
 
   get ended(): AbortSignal {
-    return this.#ending.signal;
+    return this.#endController.signal;
   }
 
   get busy(): boolean {
     return this.unsettled.size + this.settling > 0;
   }
 
-  /** True while tracked work is open and may still be waited for. */
+  /** True while work passed to `track` is pending, unless `end` has been called. */
   get working(): boolean {
-    return this.#tracked > 0 && !this.ended.aborted;
+    return this.#pendingWorkCount > 0 && !this.ended.aborted;
   }
 
-  /** Ends receiving. */
+  /** Stops receiving, by aborting `stopped`. */
   readonly stop = (): void => {
     if (this.stopped.aborted) return;
     this.options.receiving.removeEventListener("abort", this.stop);
-    this.#stopping.abort();
+    this.#stopController.abort();
   };
 
-  /** Ends receiving and every wait. */
+  /** Stops receiving, and aborts `ended` so that nothing waits for the broker any longer. */
   end(): void {
     this.stop();
-    this.#ending.abort(closedError(`use '${this.queue}'`, "the subscription is closed"));
+    this.#endController.abort(closedError(`use '${this.queue}'`, "the subscription is closed"));
   }
 
   enter(delivery: Delivery, handle: Handle): Delivery {
-    // V8 keeps what an old Map has held until a full collection. Bench: the redrive's peak is 20 MB lower.
-    if (this.unsettled.size === 0 && this.#entered - this.#renewedAt >= RENEWAL) {
+    // V8 retains the former entries of a long-lived Map until a full garbage collection. Replacing
+    // the map lowers the peak memory of the redrive benchmark by 20 MB.
+    if (
+      this.unsettled.size === 0 &&
+      this.#nextSerial - this.#firstSerialOfMap >= MIN_DELIVERIES_PER_MAP
+    ) {
       this.unsettled = new Map();
-      this.#renewedAt = this.#entered;
+      this.#firstSerialOfMap = this.#nextSerial;
     }
-    const entry: Entry<Handle> = { delivery, handle, serial: this.#entered++ };
+    const entry: Entry<Handle> = { delivery, handle, serial: this.#nextSerial++ };
     this.unsettled.set(delivery, entry);
     return delivery;
   }
@@ -103,31 +118,32 @@ export class DeliveryBook<Handle> implements Book<Handle> {
     return [...this.unsettled.values(), ...this.#writing].map(({ handle }) => handle);
   }
 
-  lose(cause: Error, which: (handle: Handle) => boolean = () => true): void {
+  lose(cause: Error, isLost: (handle: Handle) => boolean = () => true): void {
     const lost = [...this.#writing, ...this.unsettled.values()].filter(({ handle }) =>
-      which(handle)
+      isLost(handle)
     );
     for (const entry of lost) {
       this.unsettled.delete(entry.delivery);
       this.#writing.delete(entry);
     }
-    // After the end the subscriber has gone, and nobody works on a delivery.
+    // After `end`, the subscriber is gone and no delivery is being handled.
     if (this.ended.aborted) return;
-    // The newest goes first, so that none of them becomes the first of its ordering unit and starts.
+    // Report the newest first. Otherwise, losing the oldest delivery of an ordering unit (such as a
+    // partition) would let the worker start the next one, which is lost too.
     for (const { delivery } of byArrival(lost).reverse()) this.options.lost(delivery, cause);
   }
 
   track<T>(work: Promise<T>): Promise<T> {
-    this.#tracked++;
-    work.then(this.#untrack, this.#untrack);
+    this.#pendingWorkCount++;
+    work.then(this.#onWorkFinished, this.#onWorkFinished);
     return work;
   }
 
-  readonly #untrack = (): void => {
-    if (--this.#tracked === 0) this.#onIdle?.();
+  readonly #onWorkFinished = (): void => {
+    if (--this.#pendingWorkCount === 0) this.#onIdle?.();
   };
 
-  /** Waits while the book is `working`. Only `close` calls it, so there is one waiter at most. */
+  /** Waits until `working` is false. Supports only one waiter, the subscription's `close`. */
   async idle(): Promise<void> {
     while (this.working) {
       const idle = new Promise<void>((resolve) => this.#onIdle = resolve);
@@ -142,16 +158,18 @@ export class DeliveryBook<Handle> implements Book<Handle> {
   ): Promise<boolean> {
     this.#writing.add(entry);
     try {
-      const [outcome] = await withTimeout(WRITE_TIMEOUT_MS, this.#clock, this.ended, (over) => {
-        if (queue === this.queue) noteCopy(over, this.#clock);
-        return publish(over);
+      const [outcome] = await withTimeout(WRITE_TIMEOUT_MS, this.#clock, this.ended, (deadline) => {
+        // A write to the same queue is a copy, which must not wait for room if that queue is full.
+        if (queue === this.queue) markCopyDeadline(deadline, this.#clock);
+        return publish(deadline);
       });
       if (outcome!.status !== "confirmed") throw outcome!.error;
+      // False if `lose` has removed the entry in the meantime.
       return this.#writing.delete(entry);
     } catch (cause) {
       if (this.#writing.delete(entry)) this.unsettled.set(entry.delivery, entry);
-      const what = queue === this.queue ? "the copy of a message" : "a dead letter";
-      throw new SettleWriteError(`Cannot write ${what} to '${queue}': ${messageOf(cause)}`, {
+      const description = queue === this.queue ? "the copy of a message" : "a dead letter";
+      throw new SettleWriteError(`Cannot write ${description} to '${queue}': ${messageOf(cause)}`, {
         cause,
         tooLarge: isTooLargeError(cause),
       });

@@ -1,5 +1,6 @@
 /**
- * Reads the URL of a broker: every part percent-decoded as UTF-8, the same on every platform.
+ * Parses the URL of a broker for the transports. Every part is percent-decoded as UTF-8, and the
+ * result is the same on every platform.
  *
  * @module
  */
@@ -7,102 +8,107 @@
 import { BabelQueueError } from "../../core/errors.ts";
 import { slipOf, unwrapLines } from "../../internal/util/typed_text.ts";
 
-/** The URLs that a transport takes. */
+/** Describes the URLs that a transport accepts. */
 export interface BrokerUrlForm {
   /**
-   * The option that holds the URL, for messages.
+   * The name of the option that holds the URL, for error messages.
    *
    * @default {"url"}
    */
   readonly option?: string;
-  /** Form of such a URL, for messages; for instance `redis://host:port/db`. */
+  /** The expected format, for error messages, such as `redis://host:port/db`. */
   readonly form: string;
-  /** The schemes, without the colon. */
+  /** The accepted schemes, without the colon. */
   readonly schemes: readonly string[];
   /**
-   * True when it may name several hosts, with commas between them.
+   * True if the URL may list several hosts, separated by commas.
    *
    * @default {false}
    */
   readonly manyHosts?: boolean;
 }
 
-/** A host of a URL. */
+/** One host in a broker's URL. */
 export interface BrokerHost {
-  /** Name or address, without brackets; empty where the URL names none. */
+  /** The host name or address, without brackets. Empty if the URL has no host. */
   readonly host: string;
-  /** The port, where the URL names one. */
+  /** The port, or undefined if the URL has none. */
   readonly port: number | undefined;
 }
 
-/** The parts of a URL, decoded. */
+/** The decoded parts of a broker's URL. */
 export interface BrokerUrl {
   /** The scheme, without the colon, in lower case. */
   readonly scheme: string;
-  /** The user; undefined if the URL has none. */
+  /** The user name, or undefined if the URL has none. */
   readonly username: string | undefined;
-  /** The password; undefined where no colon follows the user. */
+  /** The password, or undefined if no colon follows the user name. */
   readonly password: string | undefined;
   /** The hosts, at least one. */
   readonly hosts: readonly [BrokerHost, ...BrokerHost[]];
-  /** Text after the slash that follows the host; undefined where there is no slash. */
+  /** The text after the slash that follows the host, or undefined if there is no slash. */
   readonly path: string | undefined;
-  /** The query. For a repeated name it has the first value. */
+  /** The query parameters. If a name is repeated, its first value is used. */
   readonly query: ReadonlyMap<string, string>;
 }
 
-/** Scheme, user and password, hosts, path, query. What is left over is a fragment. */
-const SHAPE =
+/** Captures, in order: scheme, login (`user:password`), hosts, path, query and fragment. */
+const URL_PATTERN =
   /^([a-z][a-z0-9+.-]*):\/\/(?:([^/?#]*)@)?([^/?#]*)(?:\/([^?#]*))?(?:\?([^#]*))?(#.*)?$/is;
-const HOST = /^(\[[^\]]*\]|[^:[\]]*)(?::([0-9]*))?$/;
-const LAST_PORT = 65_535;
+const HOST_AND_PORT_PATTERN = /^(\[[^\]]*\]|[^:[\]]*)(?::([0-9]*))?$/;
+const MAX_PORT = 65_535;
 
 /**
- * Removes line breaks from a URL or a connection string, and the white space and quotes around it.
+ * Removes the line breaks in a URL or connection string, and any whitespace and quotes around it.
  *
- * @param option The option that holds it, for messages.
+ * @param option The name of the option that holds the URL, for error messages.
  * @param url The URL.
- * @returns The rest.
- * @throws {BabelQueueError} `invalid_option` for a stray character that remains, such as a single
+ * @returns The cleaned URL.
+ * @throws {BabelQueueError} `invalid_option` if a stray character remains, such as an unmatched
  *   quote.
  */
 export function cleanUrl(option: string, url: string): string {
-  const clean = unwrapLines(url);
-  const slip = slipOf(clean);
-  if (slip === undefined) return clean;
-  throw new BabelQueueError("invalid_option", `Cannot use option '${option}': it ${slip}`);
+  const cleaned = unwrapLines(url);
+  const strayCharacter = slipOf(cleaned);
+  if (strayCharacter === undefined) return cleaned;
+  throw new BabelQueueError(
+    "invalid_option",
+    `Cannot use option '${option}': it ${strayCharacter}`,
+  );
 }
 
 /**
- * Reads the URL of a broker, after {@linkcode cleanUrl}. No error quotes the URL, because it may
- * contain a password.
+ * Cleans a broker's URL with {@linkcode cleanUrl}, and parses it. Errors never quote the URL,
+ * because it may contain a password.
  *
  * @param url The URL.
- * @param form The required form.
- * @returns Its parts.
- * @throws {BabelQueueError} `invalid_option` for another form, and for an invalid percent escape.
+ * @param form The URLs that the transport accepts.
+ * @returns The decoded parts.
+ * @throws {BabelQueueError} `invalid_option` if the URL does not match `form`, or has an invalid
+ *   percent escape.
  */
 export function readBrokerUrl(url: string, form: BrokerUrlForm): BrokerUrl {
-  const refuse = (why: string): never => {
+  const refuse = (reason: string): never => {
     throw new BabelQueueError(
       "invalid_option",
-      `Cannot use option '${form.option ?? "url"}': ${why}`,
+      `Cannot use option '${form.option ?? "url"}': ${reason}`,
     );
   };
-  const shaped = SHAPE.exec(cleanUrl(form.option ?? "url", url));
-  const scheme = shaped?.[1]?.toLowerCase() ?? "";
-  if (shaped === null || !form.schemes.includes(scheme)) {
+  const match = URL_PATTERN.exec(cleanUrl(form.option ?? "url", url));
+  const scheme = match?.[1]?.toLowerCase() ?? "";
+  if (match === null || !form.schemes.includes(scheme)) {
     return refuse(`it must be a URL of the form ${form.form}`);
   }
-  const [, , login, authority = "", path, query, fragment] = shaped;
-  const decode = (part: string, what: string): string => {
+  const [, , login, authority = "", path, query, fragment] = match;
+  const decode = (part: string, partName: string): string => {
     try {
       return decodeURIComponent(part);
     } catch {
-      return refuse(`its ${what} is not percent-encoded UTF-8; '%' itself is written %25`);
+      return refuse(`its ${partName} is not percent-encoded UTF-8; '%' itself is written %25`);
     }
   };
-  // An '@' behind the first slash, and what follows '#', are most likely parts of a password.
+  // A fragment, or an '@' in the path, most likely comes from a password with an unescaped '#' or
+  // '/', which has cut the host short.
   if (fragment !== undefined || (login === undefined && path?.includes("@"))) {
     refuse(
       `'${
@@ -111,63 +117,63 @@ export function readBrokerUrl(url: string, form: BrokerUrlForm): BrokerUrl {
         "query it is written percent-encoded, '/' as %2F, '#' as %23, '?' as %3F, '@' as %40",
     );
   }
-  const colon = login?.indexOf(":") ?? -1;
-  const user = colon < 0 ? login : login!.slice(0, colon);
-  const names = form.manyHosts ? authority.split(",") : [authority];
-  const hosts = names.map((name) => hostOf(name, decode, refuse));
+  const colonIndex = login?.indexOf(":") ?? -1;
+  const user = colonIndex < 0 ? login : login!.slice(0, colonIndex);
+  const addresses = form.manyHosts ? authority.split(",") : [authority];
+  const hosts = addresses.map((address) => parseHostAndPort(address, decode, refuse));
   return {
     scheme,
     username: user === undefined ? undefined : decode(user, "user"),
-    password: colon < 0 ? undefined : decode(login!.slice(colon + 1), "password"),
+    password: colonIndex < 0 ? undefined : decode(login!.slice(colonIndex + 1), "password"),
     hosts: hosts as [BrokerHost, ...BrokerHost[]],
     path: path === undefined ? undefined : decode(path, "path"),
-    query: queryOf(query ?? "", decode),
+    query: parseQuery(query ?? "", decode),
   };
 }
 
-function hostOf(
-  name: string,
-  decode: (part: string, what: string) => string,
-  refuse: (why: string) => never,
+function parseHostAndPort(
+  address: string,
+  decode: (part: string, partName: string) => string,
+  refuse: (reason: string) => never,
 ): BrokerHost {
-  const [, host, port] = HOST.exec(name) ?? [];
+  const [, host, port] = HOST_AND_PORT_PATTERN.exec(address) ?? [];
   if (host === undefined) {
     return refuse(
       "its host must be host, host:port or [IPv6]:port; in a user and a password ':' is written %3A, " +
         "'/' %2F, '?' %3F, '#' %23 and '@' %40",
     );
   }
-  const number = port ? Number(port) : undefined;
-  if (number !== undefined && !(number >= 1 && number <= LAST_PORT)) {
-    return refuse(`its port is ${number}, and must be from 1 to ${LAST_PORT}`);
+  const portNumber = port ? Number(port) : undefined;
+  if (portNumber !== undefined && !(portNumber >= 1 && portNumber <= MAX_PORT)) {
+    return refuse(`its port is ${portNumber}, and must be from 1 to ${MAX_PORT}`);
   }
-  return { host: host === "" ? "" : plainHost(decode(host, "host"), refuse), port: number };
+  return { host: host === "" ? "" : normalizeHost(decode(host, "host"), refuse), port: portNumber };
 }
 
-/** A host as the network knows it: other scripts as Punycode, an address without brackets. */
-function plainHost(host: string, refuse: (why: string) => never): string {
-  // Of a scheme that every platform knows, since only of such a one the host is parsed.
-  const standIn = `http://${host}/`;
-  if (!URL.canParse(standIn) || new URL(standIn).pathname !== "/") {
+/** Validates a host, converts an international name to Punycode, and removes IPv6 brackets. */
+function normalizeHost(host: string, refuse: (reason: string) => never): string {
+  // `URL` fully parses the host only for schemes that it knows, and every platform knows `http`.
+  const httpUrl = `http://${host}/`;
+  if (!URL.canParse(httpUrl) || new URL(httpUrl).pathname !== "/") {
     return refuse("its host is not a host name or an address");
   }
-  return new URL(standIn).hostname.replace(/^\[|\]$/g, "");
+  return new URL(httpUrl).hostname.replace(/^\[|\]$/g, "");
 }
 
-/** `+` stands for a space there, as in every query. */
-function queryOf(
+/** Parses a query string, in which `+` stands for a space as usual. */
+function parseQuery(
   query: string,
-  decode: (part: string, what: string) => string,
+  decode: (part: string, partName: string) => string,
 ): ReadonlyMap<string, string> {
-  const found = new Map<string, string>();
+  const parameters = new Map<string, string>();
   for (const pair of query.split("&")) {
     if (pair === "") continue;
-    const equals = pair.indexOf("=");
-    const [name, value] = (equals < 0 ? [pair, ""] : [
-      pair.slice(0, equals),
-      pair.slice(equals + 1),
+    const equalsIndex = pair.indexOf("=");
+    const [name, value] = (equalsIndex < 0 ? [pair, ""] : [
+      pair.slice(0, equalsIndex),
+      pair.slice(equalsIndex + 1),
     ]).map((part) => decode(part.replaceAll("+", " "), "query"));
-    if (!found.has(name!)) found.set(name!, value!);
+    if (!parameters.has(name!)) parameters.set(name!, value!);
   }
-  return found;
+  return parameters;
 }

@@ -1,5 +1,6 @@
 /**
- * Loads the package of a broker's client when it is first needed.
+ * Imports a broker's client library, such as ioredis, when a transport first needs it. If that
+ * fails, the error tells the user how to install or bundle the package.
  *
  * @module
  */
@@ -7,22 +8,23 @@
 import { ConnectionError } from "../../core/errors.ts";
 import { messageOf, orUndefined } from "../../core/thrown.ts";
 
-/** Texts of Deno, Bun and Node about a module that they do not find. */
-const NOT_FOUND = /(cannot|could not|can't) (find|resolve)|not found|not a dependency/i;
+/** Matches the errors of Deno, Bun and Node for a module that cannot be found. */
+const MODULE_NOT_FOUND_PATTERN =
+  /(cannot|could not|can't) (find|resolve)|not found|not a dependency/i;
 
-/** The text of an ESM bundle of esbuild in which a CommonJS client calls `require`. */
-const NO_REQUIRE = /^Dynamic require of /;
+/** Matches the error of an esbuild ESM bundle in which a CommonJS client calls `require`. */
+const DYNAMIC_REQUIRE_PATTERN = /^Dynamic require of /;
 
 /**
- * Loads a client's package. A platform remembers a module that failed, so trying again cannot help.
- * The exports of a CommonJS package are fields of the result, also in a bundle.
+ * Imports a client library. A failure is fatal, because the platform caches failed imports and a
+ * retry cannot help. The exports of a CommonJS package are fields of the result, even in a bundle.
  *
- * @param name The package.
- * @param load Imports it; the import is in the caller's code, so that bundlers see it.
- * @param version The version that the install command names, for instance `6.0`.
+ * @param name The package's name.
+ * @param load Imports the package. The `import()` is in the caller's code so that bundlers see it.
+ * @param version The version to suggest in the install command, such as `6.0`.
  * @returns The module.
- * @throws {ConnectionError} `fatal`, with the commands that install the package where it is
- *   missing.
+ * @throws {ConnectionError} with `fatal` set. If the package is missing, the message has the
+ *   commands that install it.
  * @internal Exported for the packages of this library.
  */
 export async function importClient<Module>(
@@ -31,10 +33,10 @@ export async function importClient<Module>(
   version?: string,
 ): Promise<Module> {
   try {
-    return withMembers(await load());
+    return exposeCommonJsExports(await load());
   } catch (cause) {
-    const why = reasonOf(cause, name, version === undefined ? name : `${name}@${version}`);
-    const error = new ConnectionError(`Cannot load the client '${name}': ${why}`, {
+    const reason = explainFailure(cause, name, version === undefined ? name : `${name}@${version}`);
+    const error = new ConnectionError(`Cannot load the client '${name}': ${reason}`, {
       fatal: true,
       cause,
     });
@@ -43,39 +45,46 @@ export async function importClient<Module>(
 }
 
 /**
- * Throws its argument. With `import("client").catch(rethrow)`, a bundler accepts that the client is not installed.
+ * Throws its argument. Writing `import("client").catch(rethrow)` lets a bundler accept that the
+ * client is not installed.
  *
- * @param error What the import has rejected with.
+ * @param error The error with which the import rejected.
  * @internal Exported for the packages of this library.
  */
 export function rethrow(error: unknown): never {
   throw error;
 }
 
-/** A bundle with code splitting gives a CommonJS package one export, `default`, which has the members. */
-function withMembers<Module>(module: Module): Module {
-  const { default: exported } = Object(module) as { readonly default?: unknown };
-  if (Object(exported) !== exported || Object.keys(module as object).length > 1) return module;
-  return Object.create(exported as object, { default: { value: exported } });
-}
-
-function reasonOf(error: unknown, name: string, wanted: string): string {
-  if (isMissing(error, name)) {
-    return `the package is not installed; add it with 'deno add npm:${wanted}', ` +
-      `'bun add ${wanted}' or 'npm install ${wanted}'`;
+/**
+ * A bundle with code splitting gives a CommonJS package a single export, `default`, which holds the
+ * real exports. For such a module, this returns an object that inherits those exports.
+ */
+function exposeCommonJsExports<Module>(module: Module): Module {
+  const { default: defaultExport } = Object(module) as { readonly default?: unknown };
+  if (Object(defaultExport) !== defaultExport || Object.keys(module as object).length > 1) {
+    return module;
   }
-  const text = messageOf(error);
-  return NO_REQUIRE.test(text)
-    ? `${text}; define 'require' in the bundle with createRequire of node:module, or mark ` +
-      `'${name}' as external`
-    : text;
+  return Object.create(defaultExport as object, { default: { value: defaultExport } });
 }
 
-/** Returns true when the package itself is missing, and not something that it imports. */
-function isMissing(error: unknown, name: string): boolean {
-  const text = messageOf(error);
+function explainFailure(error: unknown, name: string, specifier: string): string {
+  if (isPackageMissing(error, name)) {
+    return `the package is not installed; add it with 'deno add npm:${specifier}', ` +
+      `'bun add ${specifier}' or 'npm install ${specifier}'`;
+  }
+  const message = messageOf(error);
+  return DYNAMIC_REQUIRE_PATTERN.test(message)
+    ? `${message}; define 'require' in the bundle with createRequire of node:module, or mark ` +
+      `'${name}' as external`
+    : message;
+}
+
+/** Returns true if the package itself is missing, as opposed to one of its dependencies. */
+function isPackageMissing(error: unknown, name: string): boolean {
+  const message = messageOf(error);
   const code = orUndefined(() => (error as { code?: unknown }).code);
-  const forms = [`'${name}'`, `"${name}"`, `'${name}/`, `"${name}/`, `npm:${name}`];
-  const named = forms.some((form) => text.includes(form));
-  return named && (code === "ERR_MODULE_NOT_FOUND" || NOT_FOUND.test(text));
+  const spellings = [`'${name}'`, `"${name}"`, `'${name}/`, `"${name}/`, `npm:${name}`];
+  const mentionsPackage = spellings.some((spelling) => message.includes(spelling));
+  return mentionsPackage &&
+    (code === "ERR_MODULE_NOT_FOUND" || MODULE_NOT_FOUND_PATTERN.test(message));
 }

@@ -1,5 +1,6 @@
 /**
- * What a companion must know of a broker, to keep the time of its messages.
+ * What a transport tells the _companion_ about its broker. The companion is a store next to the
+ * broker that keeps delayed messages (_timers_), and publishes them when they are due.
  *
  * @module
  */
@@ -7,50 +8,54 @@
 import type { PublishDelay } from "./policy.ts";
 
 /**
- * The header in which a copy carries `Delivery.routedTo`, in the broker and in a companion's store.
+ * The header that carries `Delivery.routedTo` on a republished copy of a message, both in the
+ * broker and in the companion's store.
  *
  * @internal Exported for the packages of this library.
  */
-// Contract: C312a.
+// Retries, timers, dead letters and redrives carry it; handlers do not see it. Contract: C312a.
 export const HEADER_ROUTED_TO = "bq-routed-to";
 
 /**
- * Describes how a broker differs from the companion's default: queues with plain names that accept
- * any copy. Every field is optional.
+ * Describes how a broker differs from what the companion assumes by default: that queues have plain
+ * names, and accept a _copy_ (a message republished for a retry or a requeue) of any message.
  */
 export interface CompanionSupport {
-  /** The text that the transport puts before the name of each queue. Timers of different prefixes stay apart. */
+  /** The transport's prefix for queue names. Timers with different prefixes are kept apart. */
   readonly prefix?: string;
   /**
-   * The unit in which the broker delays, in milliseconds. A shorter delay uses a timer of the
-   * companion.
+   * The granularity of the broker's own delays, in milliseconds. A shorter delay uses a timer in
+   * the companion.
    */
   readonly delayStepMs?: number;
-  /** Throws for a queue to which nothing can be published, or for a message that is known to be too large for it. `defineTransport` takes the driver's check. */
+  /**
+   * Throws if nothing can be published to the queue, or if `message` is known to be too large for
+   * it. `defineTransport` defaults this to the driver's `checkName`.
+   */
   checkName?(
     queue: string,
     message?: { readonly body: Uint8Array; readonly headers?: Readonly<Record<string, string>> },
   ): void;
-  /** Returns the one name that all spellings of a queue share, with the prefix. */
+  /** Returns a queue's canonical name, including the prefix, however `queue` is spelled. */
   fullNameOf?(queue: string): string;
-  /** Returns the topic or address to which the messages of a queue are published, where that has another name. */
+  /** Returns the topic or address that feeds a queue, if its name differs from the queue's. */
   sourceOf?(queue: string): string | undefined;
-  /** Returns the delay that a publish to this queue can have, where it differs from the capability. */
+  /** Returns a queue's support for delays, which may differ from `capabilities.publishDelay`. */
   publishDelayOf?(queue: string): PublishDelay;
   /**
    * Returns true if a failed message must keep its position in the queue, and so must not be
    * replaced by a copy.
    */
   staysInPlace?(queue: string): boolean;
-  /** Returns the mark that keeps a copy within this transport's group or subscription. */
+  /** Returns the tag that restricts a copy to this transport's consumer group or subscription. */
   copyFor?(queue: string): string;
   /**
-   * Returns what a copy needs, beside body, headers and key, to reach the queue of this delivery. The companion stores
-   * the text, and passes it to `publish` as `timer.properties`.
+   * Serializes what a copy needs, besides body, headers and key, to reach this delivery's queue.
+   * The companion stores the string, and later passes it to `publish` as `timer.properties`.
    *
    * @internal
    */
   propertiesOf?(delivery: object): string | undefined;
-  /** Makes a companion on the broker's own server, for the option `companion: true`. */
+  /** Creates a companion on the broker's own server, for the option `companion: true`. */
   ownCompanion?(): Promise<object>;
 }

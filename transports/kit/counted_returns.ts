@@ -1,9 +1,13 @@
 /**
- * Supports brokers that count every delivery, and move a message to their own dead-letter queue at a limit.
+ * Keeps a message that is only waiting from being dead-lettered by SQS or Service Bus. These
+ * brokers count every delivery, even after a plain requeue, and dead-letter a message at a limit.
  *
- * A message that waits near that limit is requeued as a copy, whose count starts again. The count cannot distinguish
- * a wait from a crash. So a copy on its first delivery is requeued only as another copy, and a copy that the broker
- * redelivers shows that a handler started and never finished.
+ * Near that limit, the transport requeues the message by publishing a _copy_, whose count starts
+ * from zero. But the count is also the evidence of crashes, and cannot distinguish them from waits.
+ * So a copy on its first delivery is only ever requeued as another copy. If the broker redelivers a
+ * copy, that shows that a handler started and never finished.
+ *
+ * A message that may have crashed a worker is a _suspect_, and the worker runs it alone.
  *
  * @module
  */
@@ -11,23 +15,24 @@
 import type { Delivery } from "./transport.ts";
 
 /**
- * The native property of a copy. It holds the `crashes` of the message, so a suspect still runs alone.
+ * The name of the native property that marks a message as a copy. Its value is the message's
+ * `crashes`, so that a suspect still runs alone after it has been copied.
  *
  * @internal Exported for the packages of this library.
  */
 export const SUSPECT_MARK = "bq-suspect";
 
-/** The last deliveries, in which a message runs alone. Waiting must not lead there. */
-const SUSPECT_DELIVERIES = 2;
+/** A message runs alone in this many of its last deliveries. Waiting must not use them up. */
+const RESERVED_DELIVERIES = 2;
 
-/** What a delivery knows of the earlier ones. */
-type Counts = Pick<Delivery, "counting" | "crashes" | "deliveriesLeft" | "isCopy">;
+/** The fields of a delivery that describe the message's earlier deliveries. */
+type DeliveryCounts = Pick<Delivery, "counting" | "crashes" | "deliveriesLeft" | "isCopy">;
 
 /**
  * Reads the {@linkcode SUSPECT_MARK} of a message.
  *
- * @param mark Its value; undefined where the message has none.
- * @returns The fields of its delivery.
+ * @param mark The property's value, or undefined if the message does not have it.
+ * @returns The fields to add to the message's delivery.
  * @internal Exported for the packages of this library.
  */
 export function readMark(mark: unknown): Pick<Delivery, "crashes" | "isCopy"> {
@@ -39,29 +44,30 @@ export function readMark(mark: unknown): Pick<Delivery, "crashes" | "isCopy"> {
 }
 
 /**
- * Decides how to requeue a message that has only waited.
+ * Decides whether a message that has not failed is requeued as itself or as a copy.
  *
- * @param delivery Its counts.
- * @param isDeferred True when it has started. Otherwise it may have only been prefetched during
- *   the last crash.
- * @param maxAttempts Up to this many deliveries may be ordinary retries, so a copy made in one of
- *   them is not a suspect.
- * @returns The {@linkcode SUSPECT_MARK} of the copy that takes its place; undefined if the
- *   original is requeued.
+ * @param delivery The delivery's counts. `floor` is the broker's count of earlier deliveries.
+ * @param isDeferred True if its handler has started and deferred it. Otherwise the message may
+ *   merely have been prefetched at the time of the last crash.
+ * @param maxAttempts Up to this many deliveries may be ordinary retries, so they do not make the
+ *   copy a suspect.
+ * @returns The value of the copy's {@linkcode SUSPECT_MARK}, which is 0 if it is not a suspect.
+ *   Undefined means that the original is requeued.
  * @internal Exported for the packages of this library.
  */
 export function markOfCopy(
-  { counting: { floor = 0 }, crashes = 0, deliveriesLeft, isCopy }: Counts,
+  { counting: { floor = 0 }, crashes = 0, deliveriesLeft, isCopy }: DeliveryCounts,
   isDeferred: boolean,
   maxAttempts: number = 1,
 ): number | undefined {
   if (deliveriesLeft === undefined) return undefined;
-  const limit = floor + 1 + deliveriesLeft;
-  // Its crashes have used the deliveries that the broker allows, so the broker may move it.
-  if (crashes >= limit) return undefined;
+  const deliveryLimit = floor + 1 + deliveriesLeft;
+  // Crashes have used up the deliveries that the broker allows, so let it dead-letter the message.
+  if (crashes >= deliveryLimit) return undefined;
   if (isCopy && floor === 0) return crashes;
+  // The broker has redelivered this copy, which counts as one more crash.
   if (isCopy && isDeferred) return crashes + 1;
-  if (deliveriesLeft > SUSPECT_DELIVERIES) return undefined;
-  const isSuspect = deliveriesLeft < SUSPECT_DELIVERIES && floor >= maxAttempts;
+  if (deliveriesLeft > RESERVED_DELIVERIES) return undefined;
+  const isSuspect = deliveriesLeft < RESERVED_DELIVERIES && floor >= maxAttempts;
   return isSuspect ? Math.max(1, crashes) : crashes;
 }

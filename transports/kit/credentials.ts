@@ -1,5 +1,6 @@
 /**
- * User name and password of a connection: fixed, or asked for on every dial.
+ * Validates and resolves a transport's `credentials` option: a fixed user name and password, or a
+ * function that supplies them for each connection attempt.
  *
  * @module
  */
@@ -10,12 +11,12 @@ import { asError, messageOf } from "../../core/thrown.ts";
 /** User name and password for one connection attempt. */
 export interface Credentials {
   /**
-   * The user.
+   * The user name.
    *
    * @default {"none: the broker's own default user"}
    */
   readonly username?: string;
-  /** The password, or the token of a cloud's identity service where the broker takes one. */
+  /** The password, or a token from a cloud identity service if the broker accepts one. */
   readonly password: string;
 }
 
@@ -30,24 +31,24 @@ export type CredentialsOption =
   | ((signal: AbortSignal) => Credentials | Promise<Credentials>);
 
 /**
- * Checks the option `credentials`.
+ * Validates the `credentials` option.
  *
- * @param option The option.
- * @returns The option.
- * @throws {BabelQueueError} `invalid_option` when it is neither a function nor credentials.
+ * @param option The option's value.
+ * @returns The same value.
+ * @throws {BabelQueueError} `invalid_option` if it is neither a function nor valid credentials.
  */
 export function checkCredentials(option: CredentialsOption): CredentialsOption {
-  if (typeof option === "function" || faultOf(option) === undefined) return option;
-  throw new BabelQueueError("invalid_option", `Cannot use 'credentials': ${faultOf(option)}`);
+  if (typeof option === "function" || findProblem(option) === undefined) return option;
+  throw new BabelQueueError("invalid_option", `Cannot use 'credentials': ${findProblem(option)}`);
 }
 
 /**
- * Gets the credentials for a connection attempt. No error contains their values.
+ * Resolves the credentials for a connection attempt. Error messages never include their values.
  *
- * @param option The option, checked.
+ * @param option The option's value, already validated by {@linkcode checkCredentials}.
  * @param signal Aborted when the connection attempt times out.
  * @returns The credentials.
- * @throws {ConnectionError} when the function fails, or returns something else.
+ * @throws {ConnectionError} if the function fails, or does not return valid credentials.
  */
 export async function askCredentials(
   option: CredentialsOption,
@@ -61,12 +62,12 @@ export async function askCredentials(
     const reason = `Cannot connect: 'credentials' failed: ${messageOf(error)}`;
     throw new ConnectionError(reason, { cause: asError(error) });
   }
-  const fault = faultOf(credentials);
-  if (fault === undefined) return credentials;
-  throw new ConnectionError(`Cannot connect: the result of 'credentials' is invalid: ${fault}`);
+  const problem = findProblem(credentials);
+  if (problem === undefined) return credentials;
+  throw new ConnectionError(`Cannot connect: the result of 'credentials' is invalid: ${problem}`);
 }
 
-function faultOf(credentials: unknown): string | undefined {
+function findProblem(credentials: unknown): string | undefined {
   if (typeof credentials !== "object" || credentials === null) {
     return "{ username?, password } is needed";
   }
@@ -75,8 +76,11 @@ function faultOf(credentials: unknown): string | undefined {
   if (username !== undefined && typeof username !== "string") {
     return "'username' has to be a string";
   }
-  // Other members may stay: a secret store often adds host and port.
-  const misspelt = Object.keys(credentials).find((name) => /^user(_?name)?$/i.test(name));
-  if (!("username" in credentials) && misspelt) return `'${misspelt}' has to be named 'username'`;
+  // Unknown members are allowed, because a secret store often adds a host and a port. But a
+  // misspelt `username` is rejected, since it would silently be ignored.
+  const misspeltKey = Object.keys(credentials).find((name) => /^user(_?name)?$/i.test(name));
+  if (!("username" in credentials) && misspeltKey) {
+    return `'${misspeltKey}' has to be named 'username'`;
+  }
   return undefined;
 }

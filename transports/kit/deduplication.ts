@@ -1,5 +1,7 @@
 /**
- * Supports brokers that drop a message whose id they have seen.
+ * Chooses deduplication ids for Service Bus and SQS FIFO queues, which drop a message whose id they
+ * have already seen. A repeated publish should be dropped, but a dead letter, redrive or copy of
+ * the same message must get through, so these cannot all use `meta.id`.
  *
  * @module
  */
@@ -8,33 +10,36 @@ import { DEFAULT_LIMITS, excessOf } from "../../core/limits.ts";
 import type { Outgoing } from "./transport.ts";
 
 /**
- * Returns the id by which a broker detects a repeat of this write. Only the first publish of a
- * message has `meta.id`; a dead letter and its redrive have `<meta.id>:<failed_at>`.
+ * Returns the id by which a broker detects a duplicate of this publish. Only a message's first
+ * publish uses `meta.id`. A dead letter and its redrive use `<meta.id>:<failed_at>`.
  *
- * @param outgoing The write.
- * @param messageId `meta.id` of its body; empty for none.
- * @returns The id; undefined when the write needs a random one.
+ * @param outgoing The message to publish.
+ * @param messageId The `meta.id` in its body, or an empty string if there is none.
+ * @returns The id, or undefined if the publish needs a random id.
  * @internal Exported for the packages of this library.
  */
-// Contract: A4, S25.
+// Any other copy, and a body without a usable id, gets a random id. Contract: A4, S25.
 export function writeIdOf(outgoing: Outgoing, messageId: string): string | undefined {
   const { body, from, recordOf, verbatim, canonical } = outgoing;
   if (outgoing.timer?.writeId !== undefined) return outgoing.timer.writeId;
   if (messageId === "" || verbatim) return undefined;
-  const first = from === undefined && recordOf === undefined;
-  // A redrive takes the time from its record. A first write can be a record that a program moves.
-  const failedAt = canonical ? undefined : failedAtOf(first || recordOf ? body : from?.body);
+  const isFirstPublish = from === undefined && recordOf === undefined;
+  // A redrive reads the time from the dead letter that it came from. A first publish may itself be
+  // a dead letter that a program is moving, unless this library has just encoded it (`canonical`).
+  const failedAt = canonical
+    ? undefined
+    : failedAtOf(isFirstPublish || recordOf ? body : from?.body);
   if (failedAt !== undefined) return `${messageId}:${failedAt}`;
-  return first ? messageId : undefined;
+  return isFirstPublish ? messageId : undefined;
 }
 
 /**
- * Reads `failed_at` of a dead letter. A dead letter and its redrive have the id
- * `<meta.id>:<failed_at>`.
+ * Reads `dead_letter.failed_at` from a body, for the id `<meta.id>:<failed_at>` that a dead letter
+ * and its redrive use.
  *
- * @param body The dead letter.
- * @returns Unix milliseconds; undefined for a poison message, a body that is not a dead letter,
- *   and one that exceeds the default limits.
+ * @param body The dead letter's body.
+ * @returns The time in Unix milliseconds. Undefined if the body is not a dead letter, is the dead
+ *   letter of a poison message, or exceeds the default limits.
  * @internal Exported for the packages of this library.
  */
 export function failedAtOf(body: Uint8Array | undefined): number | undefined {
@@ -42,11 +47,11 @@ export function failedAtOf(body: Uint8Array | undefined): number | undefined {
   const text = new TextDecoder().decode(body);
   if (!text.includes('"dead_letter"')) return undefined;
   try {
-    const { dead_letter: record } = JSON.parse(text) as {
+    const { dead_letter: deadLetter } = JSON.parse(text) as {
       readonly dead_letter?: { readonly failed_at?: unknown; readonly reason?: unknown };
     };
-    const failedAt = record?.failed_at;
-    return Number.isSafeInteger(failedAt) && record?.reason !== "poison"
+    const failedAt = deadLetter?.failed_at;
+    return Number.isSafeInteger(failedAt) && deadLetter?.reason !== "poison"
       ? failedAt as number
       : undefined;
   } catch {

@@ -1,5 +1,7 @@
 /**
- * The shell of a transport: the life cycle and the refusals that are the same on every broker.
+ * Builds a `Transport` from a _driver_, which implements only what is specific to its broker. This
+ * file adds what every broker shares: opening and closing, checks of queue names and delays, and a
+ * _book_ for each subscription, which tracks its unsettled deliveries.
  *
  * @module
  */
@@ -20,10 +22,10 @@ import type {
 } from "./transport.ts";
 
 /**
- * Returns the connection of a transport that is open, and throws `closed` otherwise.
+ * Returns the transport's connection, or throws `closed` if the transport is not open.
  *
- * @param doing The action that needs it, for instance `count 'orders'`.
- * @param queue A name to check.
+ * @param doing The action, for error messages, such as `count 'orders'`.
+ * @param queue A queue name to validate.
  */
 export type UseConnection<Connection> = (doing: string, queue?: string) => Connection;
 
@@ -41,14 +43,14 @@ export function defineTransport<Connection, Handle, More extends object = object
   more?: (use: UseConnection<Connection>) => More,
 ): Transport & More {
   const { name, capabilities, policy, admin = {} } = driver;
-  const life = new LifeCycle(driver);
-  const use: UseConnection<Connection> = (doing, queue) => life.use(doing, queue);
+  const lifeCycle = new LifeCycle(driver);
+  const use: UseConnection<Connection> = (doing, queue) => lifeCycle.use(doing, queue);
   const transport: Transport = {
     name,
     capabilities,
     policy,
     forCompanion: { checkName: (queue) => driver.checkName?.(queue), ...driver.forCompanion },
-    open: (context, options) => life.open(context, options),
+    open: (context, options) => lifeCycle.open(context, options),
     publish(queue, messages, options) {
       try {
         const connection = use(`publish to '${queue}'`, queue);
@@ -59,9 +61,9 @@ export function defineTransport<Connection, Handle, More extends object = object
         return Promise.reject(error);
       }
     },
-    subscribe: (queue, options) => life.subscribe(queue, options),
-    ...adminMembers(admin, use),
-    close: (options) => life.close(options),
+    subscribe: (queue, options) => lifeCycle.subscribe(queue, options),
+    ...wrapAdminMethods(admin, use),
+    close: (options) => lifeCycle.close(options),
     [Symbol.asyncDispose](): Promise<void> {
       return this.close();
     },
@@ -69,13 +71,14 @@ export function defineTransport<Connection, Handle, More extends object = object
   return Object.assign(withDeprecatedCalls(transport), more?.(use));
 }
 
-function adminMembers<Connection>(
+/** Wraps each admin method that the driver has, so that it runs only on an open transport. */
+function wrapAdminMethods<Connection>(
   admin: DriverAdmin<Connection>,
   use: UseConnection<Connection>,
 ): Pick<Transport, keyof DriverAdmin<Connection>> {
-  const members: Pick<Transport, keyof DriverAdmin<Connection>> = {};
+  const methods: Pick<Transport, keyof DriverAdmin<Connection>> = {};
   if (admin.size) {
-    members.size = async (queue, options) =>
+    methods.size = async (queue, options) =>
       await admin.size!(
         use(`count '${queue}'`, queue),
         queue,
@@ -84,42 +87,49 @@ function adminMembers<Connection>(
       );
   }
   if (admin.peek) {
-    members.peek = async function* (queue, options = {}) {
+    methods.peek = async function* (queue, options = {}) {
       yield* admin.peek!(use(`peek at '${queue}'`, queue), queue, options);
     };
   }
   if (admin.queues) {
-    members.queues = async function* ({ signal, cheap } = {}) {
+    methods.queues = async function* ({ signal, cheap } = {}) {
       const connection = use("list the queues");
       signal?.throwIfAborted();
       yield* admin.queues!(connection, signal, cheap);
     };
   }
   if (admin.remove) {
-    members.remove = async (queue, messages) =>
+    methods.remove = async (queue, messages) =>
       await admin.remove!(use(`remove from '${queue}'`, queue), queue, messages);
   }
   if (admin.diagnose) {
-    members.diagnose = async (options) => await admin.diagnose!(use("check the queues"), options);
+    methods.diagnose = async (options) => await admin.diagnose!(use("check the queues"), options);
   }
-  return members;
+  return methods;
 }
 
-/** The state of one transport, from its first `open` to the end of its `close`. */
+/**
+ * The state of one transport, which moves from `new` through `opening` to `open`. A failed open
+ * returns it to `new`. `close` moves it from any state to `closed` immediately, and that is final.
+ *
+ * `close` does not wait for an `open` or a `subscribe` in progress. Those calls check the state
+ * again after the driver returns, and release what they have created.
+ */
 class LifeCycle<Connection, Handle> {
   readonly #driver: Driver<Connection, Handle>;
   readonly #title: string;
   readonly #subscriptions: Set<Subscription> = new Set();
   readonly #books: Set<Book<Handle>> = new Set();
-  /** The books whose source is being made. */
-  readonly #subscribing: Set<DeliveryBook<Handle>> = new Set();
-  /** Aborted when the subscriptions have closed. */
-  readonly #closed: AbortController = new AbortController();
-  /** Aborted by the signal of any call of `close`. */
-  readonly #deadline: AbortController = new AbortController();
-  readonly #warned: Once = new Once();
+  /** Books for which the driver's `listen` has not returned yet. */
+  readonly #booksAwaitingSource: Set<DeliveryBook<Handle>> = new Set();
+  /** Aborted during `close`, after the subscriptions have closed and before the driver does. */
+  readonly #closedController: AbortController = new AbortController();
+  /** Aborted when the signal of any `close` call aborts. */
+  readonly #closeDeadline: AbortController = new AbortController();
+  readonly #settingWarnings: Once = new Once();
   #state: "new" | "opening" | "open" | "closed" = "new";
-  #open: { readonly connection: Connection; readonly context: TransportContext } | undefined;
+  /** Set by a successful `open`. */
+  #session: { readonly connection: Connection; readonly context: TransportContext } | undefined;
   #closing: Promise<void> | undefined;
 
   constructor(driver: Driver<Connection, Handle>) {
@@ -137,21 +147,22 @@ class LifeCycle<Connection, Handle> {
       assertQueueName(queue);
       this.#driver.checkName?.(queue);
     }
-    return this.#open!.connection;
+    return this.#session!.connection;
   }
 
   async open(context: TransportContext, options?: SignalOptions): Promise<void> {
     if (this.#state !== "new") throw cannotOpen(this.#title, this.#isClosed);
     options?.signal?.throwIfAborted();
     this.#state = "opening";
-    const closed = this.#closed.signal;
-    const { signal, end } = firstOf([options?.signal, closed]);
-    // While the broker is down, each attempt to open finds the same settings.
+    const closed = this.#closedController.signal;
+    const { signal, end: removeListeners } = firstOf([options?.signal, closed]);
+    // While the broker is down, `open` is retried, and each attempt would repeat the same warnings
+    // about settings. Emit each of them only once.
     const emit: TransportContext["emit"] = (event) => {
-      const isOfSetting = event.type === "warning" && event.code === "setting";
-      if (!isOfSetting || this.#warned.first(event.message)) context.emit(event);
+      const isSettingWarning = event.type === "warning" && event.code === "setting";
+      if (!isSettingWarning || this.#settingWarnings.first(event.message)) context.emit(event);
     };
-    const forDriver: TransportContext = {
+    const driverContext: TransportContext = {
       ...context,
       clock: context.clock,
       random: () => context.random(),
@@ -160,26 +171,26 @@ class LifeCycle<Connection, Handle> {
     };
     let connection: Connection;
     try {
-      connection = await this.#driver.open(forDriver, { signal, closed, books: this.#books });
+      connection = await this.#driver.open(driverContext, { signal, closed, books: this.#books });
     } catch (error) {
       if (this.#isClosed) throw cannotOpen(this.#title, true);
       this.#state = "new";
       throw error;
     } finally {
-      end();
+      removeListeners();
     }
     if (this.#isClosed) {
       await this.#driver.close(connection, closed);
       throw cannotOpen(this.#title, true);
     }
-    this.#open = { connection, context };
+    this.#session = { connection, context };
     this.#state = "open";
   }
 
   async subscribe(queue: string, options: SubscribeOptions): Promise<Subscription> {
     const doing = `subscribe to '${queue}'`;
     const connection = this.use(doing, queue);
-    const { clock } = this.#open!.context;
+    const { clock } = this.#session!.context;
     const book = new DeliveryBook<Handle>(queue, options, clock);
     let subscription: Subscription | undefined;
     const onClose = (): void => {
@@ -187,7 +198,7 @@ class LifeCycle<Connection, Handle> {
       if (subscription !== undefined) this.#subscriptions.delete(subscription);
     };
     this.#books.add(book);
-    this.#subscribing.add(book);
+    this.#booksAwaitingSource.add(book);
     try {
       const source = await this.#driver.listen(connection, book);
       subscription = new ShellSubscription({ source, book, clock, title: this.#title, onClose });
@@ -196,7 +207,7 @@ class LifeCycle<Connection, Handle> {
       onClose();
       throw this.#isClosed ? notOpen(doing, this.#title, true) : error;
     } finally {
-      this.#subscribing.delete(book);
+      this.#booksAwaitingSource.delete(book);
     }
     if (this.#isClosed) {
       await subscription.close({ signal: AbortSignal.abort() });
@@ -207,29 +218,30 @@ class LifeCycle<Connection, Handle> {
   }
 
   async close({ signal }: SignalOptions = {}): Promise<void> {
-    if (signal?.aborted) this.#deadline.abort();
-    this.#closing ??= this.#close();
-    // The signal of a later call also ends the wait of the first one.
-    await firstOf(this.#closing, signal, () => this.#deadline.abort());
+    if (signal?.aborted) this.#closeDeadline.abort();
+    this.#closing ??= this.#shutDown();
+    // All calls share one shutdown, so a later call's signal also cuts the first call's wait short.
+    await firstOf(this.#closing, signal, () => this.#closeDeadline.abort());
     await this.#closing;
   }
 
-  async #close(): Promise<void> {
-    const { signal } = this.#deadline;
+  async #shutDown(): Promise<void> {
+    const { signal } = this.#closeDeadline;
     this.#state = "closed";
-    for (const book of this.#subscribing) book.end();
-    // The subscriptions close first, because their last settles and writes need the connection.
-    const closing = [...this.#subscriptions].map((one) => one.close());
+    for (const book of this.#booksAwaitingSource) book.end();
+    // Close the subscriptions first, because their last settlements and writes need the connection.
+    // At the deadline, pass the aborted signal to the remaining ones, so that they stop waiting.
+    const closing = [...this.#subscriptions].map((subscription) => subscription.close());
     if (closing.length > 0) {
       await firstOf(
         Promise.all(closing),
         signal,
-        () => Promise.all([...this.#subscriptions].map((one) => one.close({ signal }))),
+        () => Promise.all([...this.#subscriptions].map((pending) => pending.close({ signal }))),
       );
     }
-    this.#closed.abort(new Error("the transport is closed"));
-    if (this.#open === undefined) return;
-    const disconnected = Promise.resolve(this.#driver.close(this.#open.connection, signal));
+    this.#closedController.abort(new Error("the transport is closed"));
+    if (this.#session === undefined) return;
+    const disconnected = Promise.resolve(this.#driver.close(this.#session.connection, signal));
     await firstOf(disconnected, signal, () => {});
   }
 }

@@ -1,6 +1,9 @@
 /**
- * The interfaces between the shell and a driver. A driver holds only what its broker does, and
- * `defineTransport` makes a transport of it.
+ * The interfaces that you implement to support a broker with `defineTransport`.
+ *
+ * - A `Driver` connects, publishes and disconnects. It contains only what is broker-specific.
+ * - A `Source` receives and settles messages. The driver creates one for each subscription.
+ * - A `Book` tracks a subscription's unsettled deliveries. `defineTransport` provides it.
  *
  * @module
  */
@@ -23,16 +26,16 @@ import type {
 
 /**
  * The operations of one broker. `defineTransport` calls them only while the transport is open, and
- * only with names and delays that it has checked.
+ * only with queue names and delays that it has validated.
  *
- * @typeParam Connection The result of `open`, which every other method gets.
+ * @typeParam Connection The result of `open`, which is passed to the other methods.
  * @typeParam Handle The value that the driver needs to settle one delivery, such as a tag or a
  *   receipt.
  */
 export interface Driver<Connection, Handle>
   extends Pick<Transport, "name" | "capabilities" | "policy" | "forCompanion"> {
   /**
-   * The name as it is written in a sentence, for instance `Service Bus`.
+   * The broker's name as it appears in error messages, such as `Service Bus`.
    *
    * @default {name}
    */
@@ -43,13 +46,13 @@ export interface Driver<Connection, Handle>
    */
   checkName?(queue: string): void;
   /**
-   * Connects and checks the connection. On failure it must release everything that it created,
-   * because it may be called again.
+   * Connects, and verifies that the connection works. On failure it must release everything that
+   * it created, because it may be called again.
    */
   open(context: TransportContext, options: OpenOptions<Handle>): Connection | Promise<Connection>;
   /**
-   * Publishes as {@linkcode Transport.publish} does, usually through a `PublishWindow`. The driver applies the
-   * `delayMs` of each message. It copies a body that it keeps after the call, because the bytes belong to the caller.
+   * Implements {@linkcode Transport.publish}, usually with a `PublishWindow`. The driver must apply
+   * each message's `delayMs`. The caller owns the bodies, so copy any that outlive the call.
    */
   publish(
     connection: Connection,
@@ -58,36 +61,39 @@ export interface Driver<Connection, Handle>
     signal: AbortSignal | undefined,
   ): Promise<readonly PublishOutcome[]>;
   /**
-   * Creates the source of one subscription. On failure it must release everything that it created.
-   * Its waits must end when `book.ended` aborts.
+   * Creates the source for one subscription. On failure it must release everything that it created.
+   * It must stop waiting when `book.ended` aborts.
    */
   listen(connection: Connection, book: Book<Handle>): Source<Handle> | Promise<Source<Handle>>;
-  /** The methods for tools. The transport has only those that you provide here. */
+  /** Optional methods for operators' tools. The transport has only the methods provided here. */
   readonly admin?: DriverAdmin<Connection>;
-  /** Disconnects, once, after the subscriptions have closed. When `signal` aborts, it destroys what is left. */
+  /**
+   * Disconnects. It is called once, after the subscriptions have closed. When `signal` aborts, it
+   * must destroy any remaining resources.
+   */
   close(connection: Connection, signal: AbortSignal): void | Promise<void>;
 }
 
-/** The options that {@linkcode Driver.open} gets. */
+/** The options passed to {@linkcode Driver.open}. */
 export interface OpenOptions<Handle> {
-  /** Ends this attempt: the caller has given up, or the transport closes. */
+  /** Aborts this attempt, because the caller has given up or the transport is closing. */
   readonly signal: AbortSignal;
-  /** Aborted when the transport closes, after its subscriptions and before {@linkcode Driver.close}. */
+  /** Aborted during close, after the subscriptions and before {@linkcode Driver.close}. */
   readonly closed: AbortSignal;
-  /** The books of the subscriptions, always current. */
+  /** A live view of the books of all current subscriptions. */
   readonly books: ReadonlySet<Book<Handle>>;
 }
 
-/** The optional methods of a {@linkcode Transport}, as a driver writes them. */
+/** A driver's side of the optional {@linkcode Transport} methods that inspect or edit queues. */
 export interface DriverAdmin<Connection> {
   /**
-   * Counts the messages of a queue. The result has `unknown` and `missing` only with `gaps`. For
-   * `cheap`, see `SizeOptions`.
+   * Counts a queue's messages. The result includes `unknown` and `missing` only if `gaps` is true.
+   * `SizeOptions` describes `cheap`.
    */
   size?(connection: Connection, queue: string, gaps?: boolean, cheap?: boolean): Promise<QueueSize>;
   /** Reads waiting messages without removing any. */
   peek?(connection: Connection, queue: string, options: PeekOptions): AsyncIterable<Peeked>;
-  /** Lists the queues. With `cheap`, the list may be a minute old. */
+  /** Lists the queues. If `cheap` is true, the list may be up to a minute old. */
   queues?(
     connection: Connection,
     signal: AbortSignal | undefined,
@@ -105,52 +111,52 @@ export interface DriverAdmin<Connection> {
 
 /** A delivery in a {@linkcode Book}. */
 export interface BookEntry<Handle> {
-  /** The delivery that the worker has. */
+  /** The delivery that was passed to the worker. */
   readonly delivery: Delivery;
-  /** The value that the driver needs to settle it. */
+  /** The value that the driver needs to settle the delivery. */
   readonly handle: Handle;
 }
 
 /** Tracks the unsettled deliveries and the lifecycle of one subscription. */
 export interface Book<Handle> {
-  /** The queue. */
+  /** The subscription's queue. */
   readonly queue: string;
-  /** The options of `subscribe`. Use `stopped` and `lose` of the book, not `receiving` and `lost`. */
+  /** The `subscribe` options. Use the book's `stopped` and `lose`, not `receiving` and `lost`. */
   readonly options: SubscribeOptions;
-  /** Aborted when receiving ends, at the latest when `close` begins. It ends the wait of a receive. */
+  /** Aborted when receiving stops, at the latest when `close` begins. Receives must then return. */
   readonly stopped: AbortSignal;
-  /** Aborted when the subscription must stop waiting for the broker. It cancels every request. */
+  /** Aborted when the subscription must stop waiting for the broker. Use it to cancel requests. */
   readonly ended: AbortSignal;
-  /** True while a delivery is unsettled, or its settlement is not confirmed yet. */
+  /** True while any delivery is unsettled, or any settlement is still unconfirmed. */
   readonly busy: boolean;
   /**
-   * Registers a delivery that `receive` is about to return, and returns it. With leases, the
-   * delivery needs its `leaseUntilMs`, or the worker never extends it.
+   * Registers a delivery that `receive` is about to return, and returns it. If the broker has
+   * leases, set the delivery's `leaseUntilMs`, or else the worker never extends the lease.
    */
   enter(delivery: Delivery, handle: Handle): Delivery;
-  /** Returns the handle of a delivery while it is unsettled. */
+  /** Returns a delivery's handle, or undefined if the delivery is no longer unsettled. */
   handleOf(delivery: Delivery): Handle | undefined;
-  /** Returns the handles of all unsettled deliveries, and of those in a `write`. */
+  /** Returns the handles of all deliveries that are unsettled or have a `write` in progress. */
   handles(): Handle[];
-  /** Reports unsettled deliveries as lost: all of them, or those for which `which` returns true. */
+  /** Removes unsettled deliveries and reports them as lost. By default it selects them all. */
   lose(cause: Error, which?: (handle: Handle) => boolean): void;
-  /** Makes `close` wait for work that outlasts the call that began it, and returns that work. */
+  /** Makes `close` wait for background work, and returns the same promise. */
   track<T>(work: Promise<T>): Promise<T>;
   /**
-   * Writes the copy or the dead letter that replaces a delivery. `settle` calls it before it
-   * acknowledges the original.
+   * Publishes the retry or requeue copy, or the dead letter, that replaces a delivery. Call it from
+   * `settle`, before you acknowledge the original.
    *
-   * A broker that does both in one step needs no `write`. When that step is refused, the driver
-   * registers the delivery again and throws a `SettleWriteError`.
+   * A broker that does both in one step does not need `write`. If that step is refused, the driver
+   * must `enter` the delivery again and throw a `SettleWriteError`.
    *
    * @param queue The target queue.
-   * @param publish Publishes the one message. It must end when its signal aborts: after 20
-   *   seconds, or with `ended`.
-   * @returns False when the delivery was lost meanwhile, so that it must not be acknowledged.
-   * @throws {SettleWriteError} when the write is not confirmed. The delivery is unsettled again,
+   * @param publish Publishes the single message. It must return when its signal aborts, which
+   *   happens after 20 seconds or when `ended` aborts.
+   * @returns False if the delivery was lost in the meantime. It must then not be acknowledged.
+   * @throws {SettleWriteError} if the write is not confirmed. The delivery is then unsettled again,
    *   unless it was lost.
    */
-  // Contract: G36.
+  // The write is confirmed before the original is settled. Contract: G36.
   write(
     entry: BookEntry<Handle>,
     queue: string,
@@ -158,7 +164,7 @@ export interface Book<Handle> {
   ): Promise<boolean>;
 }
 
-/** The settlements that every {@linkcode Source} carries out. */
+/** The settlements that every {@linkcode Source} must support. */
 export type SourceSettlement = Exclude<Settlement, { kind: "leave" | "deadLetterNatively" }>;
 
 /**
@@ -167,28 +173,31 @@ export type SourceSettlement = Exclude<Settlement, { kind: "leave" | "deadLetter
  */
 export interface Source<Handle> {
   /**
-   * As in a `Subscription`; it may change at any time.
+   * Maximum number of concurrent `receive` calls. It may change at any time.
    *
    * @default {1}
    */
   readonly maxConcurrentReceives?: number;
-  /** As in a `Subscription`. */
+  /** The number of messages that fills one `receive`. See `Subscription.receiveBatchSize`. */
   readonly receiveBatchSize?: number;
-  /** As in a `Subscription`; it may change at any time. */
+  /** How many deliveries may wait for a busy key. It may change. See `Subscription.lookAhead`. */
   readonly lookAhead?: number | undefined;
-  /** As in a `Subscription`. */
+  /** True if a requeue also redelivers all later messages. See `Subscription.cumulative`. */
   readonly cumulative?: boolean | undefined;
-  /** As in a `Subscription`. */
+  /** True if an unsettled message holds back its partition or key. See `Subscription.ordered`. */
   readonly ordered?: boolean | undefined;
-  /** As in a `Subscription`. */
+  /** True if the worker must not prefetch from this queue. See `Subscription.fixedWindow`. */
   readonly fixedWindow?: boolean | undefined;
-  /** As in a `Subscription`. */
+  /** Shortens a handler's timeout to fit the broker's. See `Subscription.handlerTimeoutOf`. */
   handlerTimeoutOf?(timeoutMs: number): number;
-  /** As in a `Subscription`. The first size is `book.options.window`. */
+  /**
+   * Sets how many unsettled messages the worker wants, initially `book.options.window`. See
+   * `Subscription.resize`.
+   */
   resize?(window: number): void;
-  /** As in a `Subscription`. */
+  /** Called before a message suspected of a crash runs alone. See `Subscription.runsAlone`. */
   runsAlone?(entry: BookEntry<Handle>, isAlone?: boolean): Promise<void>;
-  /** The size of a snapshot. The transport asks for no more deliveries than these. */
+  /** The size of a `snapshot`. The transport requests no more deliveries than this in total. */
   readonly maxDeliveries?: number | undefined;
   /**
    * Receives 1 to `max` messages and registers them with `book.enter`. Returns `[]` after `waitMs`
@@ -196,17 +205,17 @@ export interface Source<Handle> {
    */
   receive(max: number, waitMs: number): Promise<readonly Delivery[]>;
   /**
-   * Settles a delivery. It is already removed from the book. Where `policy.retryDelay` is `native`,
-   * the driver applies the `delayMs` of a retry or a release. Returns `"expired"` when the broker
-   * has already requeued the message.
+   * Settles a delivery, which has already been removed from the book. If `policy.retryDelay` is
+   * `native`, the driver must apply the `delayMs` of a retry or a release. Returns `"expired"` if
+   * the broker has already requeued the message.
    */
   settle(
     entry: BookEntry<Handle>,
     settlement: SourceSettlement,
   ): SettleResult | Promise<SettleResult>;
   /**
-   * Called after all settlements of a batch, in the same tick, so that they can be sent together.
-   * It must not throw.
+   * Called after `settle` has been called for each delivery of a batch, in the same tick, so that
+   * the settlements can be sent together. It must not throw.
    */
   flush?(): void;
   /**
@@ -218,32 +227,32 @@ export interface Source<Handle> {
     settlement: Extract<Settlement, { kind: "deadLetterNatively" }>,
   ): SettleResult | Promise<SettleResult>;
   /**
-   * Requeues a message that is unsettled at `close`, the oldest first. If that fails, the broker
-   * redelivers it by itself.
+   * Requeues a message that is still unsettled at `close`. It is called for the oldest message
+   * first. A failure is ignored, because the broker then redelivers the message by itself.
    */
   giveBack(handle: Handle): unknown;
   /**
-   * Extends a lease, by a length that the driver chooses. It returns the new end in Unix
-   * milliseconds, or null when the lease is lost. The delivery's `leaseUntilMs` stays as it was, so
-   * keep the new end in the handle.
+   * Extends a lease by a duration that the driver chooses. Returns the new expiry in Unix
+   * milliseconds, or null if the lease is lost. The delivery's `leaseUntilMs` is not updated, so
+   * store the new expiry in the handle.
    */
   extend?(handle: Handle): number | null | Promise<number | null>;
   /**
-   * Returns true when a lease has ended, extensions included. The transport then forgets the
-   * delivery. A worker never settles such a delivery, so without this method it stays in the book
-   * until `close`.
+   * Returns true if a lease has expired, taking extensions into account. The transport then forgets
+   * the delivery. A worker never settles an expired delivery, so without this method it would stay
+   * in the book until `close`.
    */
   isExpired?(entry: BookEntry<Handle>): boolean;
   /**
-   * Frees the resources of a delivery that ends without a call to the broker, because it is left or
-   * has expired.
+   * Frees the resources of a delivery that is dropped without a call to the broker, because its
+   * settlement is `leave` or its lease has expired.
    */
   forget?(handle: Handle): void;
   /**
-   * Called once when receiving stops. It requeues the messages that have arrived but were not
+   * Called once when receiving stops. It must requeue the messages that have arrived but were not
    * passed to the worker.
    */
   stop?(): void | Promise<void>;
-  /** Called once at the end, after the unsettled messages were requeued. */
+  /** Called once as the last step of closing, after the unsettled messages have been requeued. */
   close?(): void | Promise<void>;
 }

@@ -1,5 +1,6 @@
 /**
- * The parts of `peek` and `diagnose` that are the same on every broker.
+ * Helpers for two optional methods of a transport: `peek`, which reads messages without removing
+ * them, and `diagnose`, which checks the broker's setup.
  *
  * @module
  */
@@ -9,16 +10,16 @@ import { messageOf } from "../../core/thrown.ts";
 import type { Finding } from "./transport.ts";
 
 /**
- * Splits a cursor into the groups of its form.
+ * Parses the cursor of a `peek`, and returns the groups that `form` captures.
  *
- * @param queue The queue, for the message.
- * @param cursor The option `after`.
- * @param form The form of this transport's cursors.
- * @throws {BabelQueueError} `invalid_option` when it has another form.
+ * @param queue The queue's name, for the error message.
+ * @param cursor The value of the option `after`.
+ * @param form The pattern of this transport's cursors.
+ * @throws {BabelQueueError} `invalid_option` if the cursor does not match.
  */
 export function readCursor(queue: string, cursor: string, form: RegExp): string[] {
-  const parts = form.exec(cursor);
-  if (parts !== null) return parts.slice(1);
+  const match = form.exec(cursor);
+  if (match !== null) return match.slice(1);
   throw new BabelQueueError(
     "invalid_option",
     `Cannot peek at '${queue}': 'after' is not the cursor of a message on this broker`,
@@ -26,11 +27,11 @@ export function readCursor(queue: string, cursor: string, form: RegExp): string[
 }
 
 /**
- * Refuses the option `after` on a broker without cursors.
+ * Rejects the `after` option of `peek`, for a broker that has no cursors.
  *
- * @param queue The queue, for the message.
- * @param after The option.
- * @throws {BabelQueueError} `unsupported` when it is set.
+ * @param queue The queue's name, for the error message.
+ * @param after The option's value.
+ * @throws {BabelQueueError} `unsupported` if the option is set.
  */
 export function refuseCursor(queue: string, after: string | undefined): void {
   if (after === undefined) return;
@@ -41,44 +42,44 @@ export function refuseCursor(queue: string, after: string | undefined): void {
 }
 
 /**
- * One check of `diagnose`.
+ * Describes one check that `diagnose` runs.
  *
  * @internal Exported for the packages of this library.
  */
 export interface Check {
-  /** Its name. */
+  /** The check's name. */
   readonly check: string;
-  /** The queue that it is about. */
+  /** The queue that is checked. */
   readonly queue?: string;
-  /** The sentence for a check that finds nothing. */
+  /** The message to report if the check finds no fault. */
   readonly ok: string;
-  /** The suggested fix if the check itself fails, usually a missing permission. */
+  /** The fix to suggest if the check itself fails, usually a permission to grant. */
   readonly needs: string;
-  /** The level of that failure; a warning without it. */
+  /** The level to report if the check itself fails. The default is `warning`. */
   readonly failure?: "warning" | "error";
 }
 
 /**
- * Something that a check has found.
+ * A problem that a check has found.
  *
  * @internal Exported for the packages of this library.
  */
 export interface Fault {
-  /** `error` loses or stalls messages, and `warning` can. */
+  /** `error` if the problem loses or stalls messages, and `warning` if it might. */
   readonly level: "warning" | "error";
-  /** The fault, as a sentence. */
+  /** A sentence that describes the problem. */
   readonly message: string;
   /** The suggested fix. */
   readonly cure: string;
-  /** True if it only reports that a setting could not be read. */
+  /** True if the fault only reports that a setting could not be read. */
   readonly unchecked?: true;
 }
 
 /**
- * Reports a setting that was not read, so that its check is not called passed.
+ * Creates the warning for a setting that could not be read, so that its check does not pass.
  *
  * @param what The setting, and why it was not read.
- * @param cure How to have it read, or to look at it by hand.
+ * @param cure How to make the setting readable, or how to check it manually.
  * @internal Exported for the packages of this library.
  */
 export function notChecked(what: string, cure: string): Fault {
@@ -86,10 +87,10 @@ export function notChecked(what: string, cure: string): Fault {
 }
 
 /**
- * Runs one check. A check that fails becomes a finding too, so the others still run.
+ * Runs one check. If the check throws, the error becomes a finding, so that other checks still run.
  *
- * @param check Its name and its sentences.
- * @param find Returns the faults, or a sentence that takes the place of `ok`.
+ * @param check The check's name and messages.
+ * @param find Returns the faults. If all is well, it may return a message to use instead of `ok`.
  * @returns At least one finding.
  * @internal Exported for the packages of this library.
  */
@@ -97,20 +98,20 @@ export async function runCheck(
   { check, queue, ok, needs, failure = "warning" }: Check,
   find: () => readonly Fault[] | string | Promise<readonly Fault[] | string>,
 ): Promise<Finding[]> {
-  const about = { check, ...(queue === undefined ? {} : { queue }) };
+  const subject = { check, ...(queue === undefined ? {} : { queue }) };
   try {
     const faults = await find();
-    if (typeof faults === "string") return [{ ...about, level: "ok", message: faults }];
-    if (faults.length === 0) return [{ ...about, level: "ok", message: ok }];
-    return faults.map((fault) => ({ ...about, ...fault }));
+    if (typeof faults === "string") return [{ ...subject, level: "ok", message: faults }];
+    if (faults.length === 0) return [{ ...subject, level: "ok", message: ok }];
+    return faults.map((fault) => ({ ...subject, ...fault }));
   } catch (error) {
     const message = `the check has failed: ${messageOf(error)}`;
-    // A refused setting names its own cure.
+    // An `invalid_option` error already says what to change.
     const cure = Object(error).code === "invalid_option"
       ? "change the name or the option as the message says"
       : needs;
     return [{
-      ...about,
+      ...subject,
       level: failure,
       message,
       cure,
@@ -119,26 +120,29 @@ export async function runCheck(
   }
 }
 
-/** A smaller difference of two clocks harms nothing, and an HTTP date cannot show it. In milliseconds. */
+/** A smaller clock skew is harmless, and an HTTP date is too coarse to show it. */
 const MAX_SKEW_MS = 2_000;
 
 /**
- * Compares the time of a broker with the local clock.
+ * Checks the local clock against the broker's.
  *
  * @param brokerMs The broker's time, in Unix milliseconds.
- * @param askedMs The local time of the question.
- * @param answeredMs The local time of the answer.
- * @returns A fault when the clocks differ by more than 2 seconds.
+ * @param askedMs The local time at which the request was sent.
+ * @param answeredMs The local time at which the response arrived.
+ * @returns One fault if the clocks differ by more than 2 seconds, and otherwise none.
  * @internal Exported for the packages of this library.
  */
 export function skewFaults(brokerMs: number, askedMs: number, answeredMs: number): Fault[] {
   if (Number.isNaN(brokerMs)) throw new Error("the broker does not report its time");
+  // The broker read its clock at some point during the request, so only the distance from that
+  // interval is certain to be skew.
   const skewMs = Math.max(brokerMs - answeredMs, askedMs - brokerMs);
   if (skewMs <= MAX_SKEW_MS) return [];
-  const side = brokerMs > answeredMs ? "behind" : "ahead of";
+  const direction = brokerMs > answeredMs ? "behind" : "ahead of";
   return [{
     level: "warning",
-    message: `the clock of this machine is ${Math.round(skewMs / 1_000)} s ${side} the broker's, ` +
+    message:
+      `the clock of this machine is ${Math.round(skewMs / 1_000)} s ${direction} the broker's, ` +
       "so delays and leases can end at the wrong time",
     cure: "synchronise the clocks of the broker and of all workers, for instance with NTP",
   }];

@@ -1,5 +1,6 @@
 /**
- * What the tools of an operator must know of a transport, so that they keep every message whole.
+ * What a transport tells the operator's tools about browsing (a _look_) and republishing messages
+ * on its broker, so that the tools can keep every message intact.
  *
  * @module
  */
@@ -7,28 +8,27 @@
 /** Describes how queues are browsed on one broker. */
 export interface LookSupport {
   /**
-   * Sentences for the user that describe what a message loses when it is received and published
-   * again.
+   * Tells the user, in full sentences, what a message loses when it is received and republished.
    */
   readonly rewriteChanges?: string;
-  /** Other cautions for an operator who browses or changes a queue, as sentences. */
+  /** Other warnings, in full sentences, for an operator who browses or changes a queue. */
   readonly caution?: string;
-  /** True when `peek` skips the messages that a consumer holds. */
+  /** True if `peek` skips messages that are in flight at a consumer. */
   readonly peekHidesInFlight?: true;
-  /** True when `peek` skips the messages whose delay has not ended. */
+  /** True if `peek` skips messages that are still delayed. */
   readonly peekHidesDelayed?: true;
-  /** True when neither browsing nor a count shows the messages that a consumer holds. */
+  /** True if neither browsing nor counting shows messages that are in flight at a consumer. */
   readonly countHidesInFlight?: true;
   /**
-   * True when `peek` reads the states one after the other, and so can miss a message that changes
-   * its state meanwhile.
+   * True if `peek` reads ready, delayed and in-flight messages in separate steps, and so can miss a
+   * message that changes state in between.
    */
   readonly peekReadsInTurn?: true;
   /**
-   * Takes an exclusive lock on a queue, waiting until no other connection has it. A broker needs
-   * this if its counts cannot show that two tools have received each other's messages.
+   * Acquires an exclusive lock on a queue, waiting while another connection holds it. A broker
+   * needs this if its counts cannot reveal that two tools have received each other's messages.
    *
-   * @returns The function that releases the lock. It never rejects.
+   * @returns A function that releases the lock and never rejects.
    */
   takeTurn?(queue: string, signal: AbortSignal): Promise<() => Promise<void>>;
 }
@@ -38,33 +38,33 @@ export interface LookSupport {
  * provide it.
  */
 export interface BrokerCause {
-  /** The broker's word, such as `rejected` or `expired`. */
+  /** The broker's term for the reason, such as `rejected` or `expired`. */
   readonly reason: string;
   /** A description of the failure, as a sentence. */
   readonly error: string;
   /** The queue that the message came from. */
   readonly queue: string;
-  /** The time, in Unix milliseconds. */
+  /** When the message was dead-lettered, in Unix milliseconds. */
   readonly atMs?: number | undefined;
 }
 
-/** The data that the broker stores in addition to body, headers and key. */
+/** The data that the broker stores with a message, in addition to its body, headers and key. */
 export interface Original {
   /** Set when the broker itself has dead-lettered the message. */
   readonly cause?: BrokerCause | undefined;
   /**
-   * Returns the properties and typed headers, in the form that `Outgoing.native` takes: the values of JSON, bytes,
-   * dates and `bigint`. A verbatim copy has the same.
+   * Returns the native properties and typed headers, in the form that `Outgoing.native` accepts:
+   * JSON values, bytes, dates and `bigint`. A verbatim copy of the message has the same data.
    */
   native(): unknown;
 }
 
 /**
- * Adds the field `original` to a message. It is not enumerable, so a log of the message does not
- * show it.
+ * Adds the field `original` to a message. The field is not enumerable, so that it does not appear
+ * when the message is logged.
  *
- * @param message A delivery of a snapshot, or a peeked message.
- * @param original The value.
+ * @param message A delivery from a `snapshot` subscription, or a peeked message.
+ * @param original The field's value.
  * @returns The same message.
  * @internal Exported for the packages of this library.
  */

@@ -1,10 +1,10 @@
 /**
- * The transport kit: the interfaces of a transport, `defineTransport`, the settlement policy, the
- * option checks, and the rules that are the same on every broker. Only authors of transports and
- * tools need it.
+ * The toolkit for writing a transport, the adapter for one broker. Start with `defineTransport`.
+ * The kit also has a transport's interfaces, the settlement policy, option validation, and the
+ * behavior that all brokers share. Only authors of transports and tools need it.
  *
- * A name that is marked `@internal` serves the packages of this library. A transport of your own
- * does not need it.
+ * Names marked `@internal` are exported for this library's own packages. You do not need them to
+ * write a transport.
  *
  * @module
  */

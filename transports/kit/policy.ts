@@ -1,24 +1,29 @@
 /**
- * The settlement policy: the differences between brokers when a message is settled, as data. The runtime reads it, and never
- * branches on a broker's name.
+ * The _settlement policy_ describes, as data, how a broker can acknowledge, retry, requeue and
+ * dead-letter messages. Each transport has one. The runtime reads the policy, and never branches on
+ * a broker's name.
+ *
+ * A _poison_ message has a body that is not a valid envelope. A _gated_ message has an unsupported
+ * schema version in the broker's metadata. A _write_ is the publish of a copy or a dead letter,
+ * which must succeed before the original is acknowledged.
  *
  * @module
  */
 
-/** Action on a message that must not be written to a dead-letter queue. */
+/** What happens to a message that would be dead-lettered, when dead-lettering is off. */
 export type OffRoute =
-  /** Write the dead letter anyway, to the default name (Redis). */
+  /** Write the dead letter anyway, to the default dead-letter queue (Redis). */
   | "deadLetter"
-  /** Leave it to the broker, without a call (SQS). */
+  /** Make no call, and leave the message to the broker (SQS). */
   | "leave"
-  /** The broker's own dead-letter queue (Service Bus). */
+  /** Move the message to the broker's own dead-letter queue (Service Bus). */
   | "native"
-  /** Acknowledge and report. */
+  /** Acknowledge the message, and report the drop. */
   | "drop"
-  /** Redeliver until `maxAttempts`, then acknowledge and report. */
+  /** Retry the message until `maxAttempts`, then acknowledge it and report the drop. */
   | "retry";
 
-/** The support of a transport for delayed publishes. */
+/** Whether and how a transport can delay a publish. */
 export type PublishDelay =
   | {
     readonly kind: "none";
@@ -33,39 +38,39 @@ export type PublishDelay =
   }
   | { readonly kind: "tiers"; readonly tiersMs: readonly number[] };
 
-/** The method that delays a retry. */
+/** How a retry is delayed. */
 export type RetryDelay =
   /** The broker delays the message. A delay longer than `maxMs` is shortened. */
   | {
     readonly kind: "native";
     readonly maxMs?: number;
     /**
-     * Returns the delay that the broker applies to a requested delay, in milliseconds; absent where
-     * it is that time.
+     * Returns the delay that the broker actually applies, in milliseconds. Absent if the broker
+     * applies exactly the requested delay.
      *
      * @param delayMs The requested delay, limited to `maxMs`.
      */
     waitsMs?(delayMs: number): number;
   }
-  /** The broker cannot delay: the worker itself waits before it settles. */
+  /** The broker cannot delay, so the worker waits before it settles the delivery. */
   | { readonly kind: "local" }
-  /** The broker's tiers decide; the computed delay is not used. */
+  /** Retries go through _tiers_, topics with fixed delays (Kafka). The backoff is not used. */
   | {
     readonly kind: "tiers";
     /**
-     * Delay of the tier, in milliseconds; absent where it is not known.
+     * Returns the delay of a retry's tier, in milliseconds. Absent if the delays are not known.
      *
-     * @param attempts The count that the retry is written with.
+     * @param attempts The attempt count that is written into the retry.
      */
     waitsMs?(attempts: number): number;
   };
 
 /**
- * Action after a failed write before the acknowledgement; `localDelayMs` prevents a tight loop
- * while the fault lasts.
+ * What the worker does when it cannot publish the copy or the dead letter that replaces a message.
+ * It first waits for `localDelayMs`, which prevents a tight loop while the fault lasts.
  */
 export type WriteFailedRule =
-  /** Requeue the message, or leave it to the broker. */
+  /** Requeue the message (`return`), or make no call and leave it to the broker (`leave`). */
   | { readonly kind: "return" | "leave"; readonly localDelayMs: number }
   /**
    * The worker keeps the delivery and repeats the write after `localDelayMs`. The wait doubles each
@@ -79,66 +84,70 @@ export type WriteFailedRule =
     readonly forMs: number;
   };
 
-/** The settlement rules of one transport instance, frozen. */
-// Contract: the decision table of each broker.
+/** The settlement rules of one transport instance. The object is frozen. */
+// The values come from each broker's decision table in `docs/contract/`.
 export interface SettlementPolicy {
-  /** Name of the broker and, where that changes the rules, of its mode; for messages only. */
+  /** The broker's name, plus its mode if that changes the rules. Used only in messages. */
   readonly broker: string;
   /**
-   * Name of the dead-letter queue of `queue`: a logical name, to which the transport adds its own
-   * prefix.
+   * Returns the name of a queue's dead-letter queue. The name is logical: the transport still adds
+   * its own prefix.
    *
    * @param queue The queue that the message was received from.
-   * @param suffix Replaces the broker's own suffix.
+   * @param suffix Replaces the broker's default suffix.
    * @returns The logical name.
    */
-  // Contract: G34.
+  // The default name is fixed for each broker. Contract: G34.
   deadLetterQueue(queue: string, suffix?: string): string;
   /**
-   * Source of `original_queue` in a `failed` or `unknown_urn` dead letter: `meta.queue` when it is
-   * not blank, or always the queue received from.
+   * Chooses `original_queue` for a `failed` or `unknown_urn` dead letter. `meta` uses `meta.queue`
+   * unless that is blank. `received` always uses the queue that the message was received from.
    */
-  // Contract: G35, C109.
+  // After a fan-out, `meta.queue` may name another service's queue. Contract: G35, C109.
   readonly originalQueue: "meta" | "received";
-  /** Takes the place of `originalQueue` for the queues for which it returns a value. */
+  /** Overrides `originalQueue` for one queue, unless it returns undefined. */
   originalQueueOf?(queue: string): "meta" | "received" | undefined;
   /**
    * `impossible` if the transport cannot retry a message at all, such as Kafka without retry tiers.
    */
-  // Contract: K25.
+  // Kafka without tiers refuses a retry, and writes nothing. Contract: K25.
   readonly retry: "possible" | "impossible";
   /** A hint for warnings on how to enable retries, such as `set 'retryTiersMs'`. */
   readonly retryHint?: string;
-  /** The method that delays a retry or a release. */
-  // Contract: G47.
+  /** How a retry or a release (a requeue for any consumer) is delayed. */
+  // Every broker must honor a delay above 0. Contract: G47.
   readonly retryDelay: RetryDelay;
   /**
-   * The release of an unknown URN: without a limit, or counted like a failure.
+   * How often a message whose URN has no handler may be released for another consumer. `unbounded`
+   * sets no limit, and `counted` makes each release use an attempt, as a failure does.
    */
-  // Contract: C146, P18, K23.
+  // Releases are unbounded, except on Pulsar and Kafka. Contract: C146, P18, K23.
   readonly release: "unbounded" | "counted";
-  /** Rules for poison. */
-  // Contract: C152–C154, G31, G33.
+  /** What happens to a poison message. */
+  // `delete` comes first, then dead-lettering, then these routes. Contract: C152–C154, G31, G33.
   readonly poison: {
-    /** True when `onUnknownUrn: "delete"` drops it. */
+    /** True if `onUnknownUrn: "delete"` also drops poison messages. */
     readonly deletable: boolean;
-    /** With dead-lettering off. */
+    /** The action when dead-lettering is off. */
     readonly off: OffRoute;
-    /** The action when the strategy asks for a dead letter, but the queue has opted out. */
+    /** The action when `onUnknownUrn` is `"dead_letter"`, but `deadLetterQueue` is null. */
     readonly optedOut: OffRoute;
   };
-  /** A version-gated message with dead-lettering off; absent where there is no gate. */
-  // Contract: C81.
+  /**
+   * What happens to a message with an unsupported schema version when dead-lettering is off. Absent
+   * if the broker carries no version outside the body.
+   */
+  // Such a message is never retried. Contract: C81.
   readonly gatedOff?: "leave" | "native" | "drop";
-  /** Action on a message at `maxAttempts` with dead-lettering off. */
-  // Contract: G41, A14.
+  /** What happens to a message that reaches `maxAttempts` when dead-lettering is off. */
+  // It is dropped, except on Service Bus. Contract: G41, A14.
   readonly exhaustedOff: "drop" | "native";
-  /** Action after a failed write before the acknowledgement. */
-  // Contract: G36, Q12, K14, X15.
+  /** What happens when a copy or a dead letter cannot be published. */
+  // The original is never acknowledged after a failed write. Contract: G36, Q12, K14, X15.
   readonly writeFailed: WriteFailedRule;
   /**
    * Maximum time that a delivery may wait in the worker before it is requeued, in milliseconds.
-   * Leave a margin to the broker's own timeout. Absent if the broker has no limit.
+   * Set it safely below the broker's own timeout. Absent if the broker has no limit.
    */
   readonly maxHoldMs?: number;
   /**
@@ -146,8 +155,8 @@ export interface SettlementPolicy {
    */
   readonly returnCounts?: boolean;
   /**
-   * True if a pending receive cannot be cancelled. The worker then waits for all of them before it
-   * runs a suspect.
+   * True if a pending receive cannot be cancelled. The worker then waits for all pending receives
+   * before it runs a suspect, a message that may have crashed a worker.
    */
   readonly pollsOutlast?: boolean;
   /**
@@ -157,8 +166,8 @@ export interface SettlementPolicy {
   readonly returnsInPlace?: boolean;
   /**
    * Maximum number of messages that the worker may prefetch, so that handlers do not wait for a
-   * round trip. Absent means no prefetch. If a requeue uses an attempt, it is at most the size of
-   * one receive.
+   * round trip. Absent means no prefetch. If a requeue uses an attempt, keep this within the size
+   * of one receive.
    *
    * Despite its name, it does not limit `lookAhead` of a subscription or of the option
    * `concurrency`. Those count messages that wait for a busy key, not for a free handler.
@@ -166,28 +175,28 @@ export interface SettlementPolicy {
   readonly maxLookAhead?: number;
   /**
    * True if a paused worker keeps its subscription and only stops calling `receive`, because
-   * leaving would disturb the other workers. Otherwise it closes the subscription, so that the
-   * broker requeues the messages that it has pushed. It requires `shutdown: "return"`, because a
-   * message that is left would not be redelivered until the subscription ends.
+   * unsubscribing would disturb the other workers. Otherwise it closes the subscription, so that
+   * the broker requeues the messages that it has pushed. This requires `shutdown: "return"`,
+   * because with `leave` a message would not be redelivered until the subscription closes.
    */
   readonly staysWhenPaused?: boolean;
-  /** Action on a message that shutdown finds unfinished. */
-  // Contract: G49.
+  /** Whether a message that is unfinished at shutdown is requeued, or left to the broker. */
+  // Either way, the message goes back unchanged. Contract: G49.
   readonly shutdown: "return" | "leave";
   /**
-   * The place where the broker counts deliveries that are never settled: `beside` the body, as
-   * `Counting.floor`, in the `body` itself, or nowhere. When this count reaches `maxAttempts` the
-   * message runs alone, and beyond that no handler runs. So requeueing an unhandled message must
-   * not increase it.
+   * Where the broker counts deliveries that were never settled: `beside` the body (reported as
+   * `Counting.floor`), in the `body` itself, or nowhere. When this count reaches `maxAttempts`, the
+   * message runs alone, and above that no handler runs. So requeueing an unhandled message must not
+   * increase the count.
    */
   readonly brokerCount: "none" | "beside" | "body";
-  /** `poison` if a body without `attempts` is poison, and `dispatch` if it is handled. */
-  // Contract: C48c.
+  /** Whether a body without `attempts` is passed to its handler (`dispatch`) or is `poison`. */
+  // It is poison on the Redis zset layout. Contract: C48c.
   readonly missingAttempts: "dispatch" | "poison";
   /**
-   * True when a number that is not a finite double, or an escaped lone surrogate, is poison
-   * anywhere in the body. Otherwise only such a number in `data` is poison.
+   * True if a body is poison when it has, anywhere, an escaped lone surrogate or a number that is
+   * not a finite double. Otherwise only such a number, and only in `data`, makes it poison.
    */
-  // Contract: R33, R35.
+  // The Redis zset layout cannot decode and re-encode such a body. Contract: R33, R35.
   readonly poisonBeyondData?: boolean;
 }

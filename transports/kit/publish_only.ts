@@ -1,5 +1,6 @@
 /**
- * The life cycle of a transport that only publishes.
+ * Builds a transport that can publish but not subscribe. The edge transports, which reach their
+ * brokers over HTTP, use it instead of `defineTransport`.
  *
  * @module
  */
@@ -8,7 +9,7 @@ import { BabelQueueError } from "../../core/errors.ts";
 import { cannotOpen, notOpen } from "./rules.ts";
 import type { Outgoing, PublishOutcome, Transport, TransportContext } from "./transport.ts";
 
-/** Publishes as `Transport.publish` does. */
+/** Publishes messages, with the same guarantees as `Transport.publish`. */
 export type PublishFunction = (
   queue: string,
   messages: readonly Outgoing[],
@@ -16,10 +17,11 @@ export type PublishFunction = (
 ) => Promise<readonly PublishOutcome[]>;
 
 /**
- * Makes a transport that only publishes. Its `subscribe` rejects with `unsupported`.
+ * Creates a transport that only publishes. Its `subscribe` rejects with `unsupported`.
  *
- * @param facts The properties of the broker's full transport, and the import path for error messages.
- * @param open Prepares the publish function and sends nothing. `close` aborts its signal.
+ * @param facts The properties of the broker's full transport, plus `subpath`, this transport's
+ *   import path, for error messages.
+ * @param open Creates the publish function without sending anything. Its signal aborts on `close`.
  * @returns The transport.
  */
 export function publishOnlyTransport(
@@ -29,8 +31,9 @@ export function publishOnlyTransport(
   open: (context: TransportContext, closing: AbortSignal) => PublishFunction,
 ): Transport {
   const { name, subpath, capabilities, policy } = facts;
-  const closing = new AbortController();
-  const close = (): Promise<void> => Promise.resolve(closing.abort());
+  const closeController = new AbortController();
+  const close = (): Promise<void> => Promise.resolve(closeController.abort());
+  // Undefined until the transport is opened.
   let publish: PublishFunction | undefined;
   return {
     name,
@@ -38,20 +41,22 @@ export function publishOnlyTransport(
     forCompanion: facts.forCompanion ?? {},
     capabilities: Object.freeze({ ...capabilities, peek: false, size: false }),
     open(context) {
-      const { aborted } = closing.signal;
+      const { aborted } = closeController.signal;
       if (aborted || publish) return Promise.reject(cannotOpen(subpath, aborted));
-      publish = open(context, closing.signal);
+      publish = open(context, closeController.signal);
       return Promise.resolve();
     },
     async publish(queue, messages, { signal } = {}) {
-      const { aborted } = closing.signal;
+      const { aborted } = closeController.signal;
       if (aborted || !publish) throw notOpen(`publish to '${queue}'`, subpath, aborted);
       return await publish(queue, messages, signal);
     },
     subscribe(queue) {
-      const why = `'${subpath}' only publishes; a worker needs '${subpath.replace(/\/\w+$/, "")}'`;
+      const reason = `'${subpath}' only publishes; a worker needs '${
+        subpath.replace(/\/\w+$/, "")
+      }'`;
       return Promise.reject(
-        new BabelQueueError("unsupported", `Cannot subscribe to '${queue}': ${why}`),
+        new BabelQueueError("unsupported", `Cannot subscribe to '${queue}': ${reason}`),
       );
     },
     close,

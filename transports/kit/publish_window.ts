@@ -1,62 +1,76 @@
 /**
- * The publish window: it keeps the order of the calls, joins those of one tick into batches, and gives
- * each message one outcome, at the latest at its deadline.
+ * The _publish window_ holds a transport's messages from the call of `publish` until each has an
+ * outcome: confirmed, failed or uncertain. The broker's driver supplies only the `send` function.
+ *
+ * 1. Each message joins a _lane_, which by default is its queue. A lane keeps the order of the
+ *    calls, and sends the messages of one tick together, in batches.
+ * 2. The driver sends a batch, and _ends_ each message by setting its outcome.
+ * 3. If a message is not confirmed, later unsent messages of the same call and _ordering unit_
+ *    (such as a key) fail too, so that they do not overtake it.
+ * 4. At the call's deadline, or when the transport closes, the window ends the remaining messages.
  *
  * @module
  */
 
 import { Batcher, type BatchLimits } from "./batcher.ts";
-import { checkRoom } from "./room_checks.ts";
+import { pollIfCopy } from "./room_checks.ts";
 import { failedOutcome, isFullError, isTooLargeError, uncertainOutcome } from "./rules.ts";
 import type { PublishOutcome } from "./transport.ts";
 
-const OVERTAKES = "an earlier message of the same call was not confirmed";
+const OVERTAKING_REASON = "an earlier message of the same call was not confirmed";
 
-/** A message in the window. The driver keeps `sent` and `error` current, because a deadline may end it at any time. */
+/**
+ * A message that is waiting for its outcome. The driver must keep `sent` and `error` up to date,
+ * because a deadline may end the message at any time, and its outcome then depends on them.
+ */
 export interface PendingPublish<Message> {
   /** The message in the driver's form. */
   readonly message: Message;
-  /** True when it has its outcome. It must not be sent then. */
+  /** True once the message has its outcome. It must not be sent after that. */
   readonly ended: boolean;
-  /** True while the broker may have it. Set it before the send, and reset it after a refusal. */
+  /** True while the broker may have the message. Set it before sending; clear it on a refusal. */
   sent: boolean;
-  /** The error of the last try. */
+  /** The error from the latest attempt to send the message. */
   error?: unknown;
-  /** Set it in `send` when the driver ends the message later. It then stays open, and the next batch may leave. */
+  /**
+   * Set this in `send` if the driver will end the message after `send` has returned. The message
+   * then stays pending, and does not hold up the next batch.
+   */
   deferred?: boolean;
   /**
    * Sets the outcome. Only the first call counts.
    *
-   * @param alone True when the message can never be sent, so that the messages behind it do not fail.
+   * @param alone True if the message can never be sent, so that later messages need not fail too.
    */
   end(outcome: PublishOutcome, alone?: boolean): void;
 }
 
 /** Options of a {@linkcode PublishWindow}. */
 export interface PublishWindowOptions<Message> {
-  /** Ends every publish: the transport closes. */
+  /** Aborted when the transport closes, which ends every pending publish. */
   readonly closed: AbortSignal;
-  /** The limits of the batches to each queue. */
+  /** The limits on the batches for each queue. */
   readonly limits: BatchLimits;
   /**
-   * Returns the destination (lane) of a message, for a broker on which the messages of a queue go
-   * to several places. Each lane has its own batches, and `send` gets its name.
+   * Returns a message's lane, for a broker on which one queue's messages go to several
+   * destinations. Each lane has its own batches, and `send` receives the lane's name as `queue`.
    *
    * @default {"the queue"}
    */
   laneOf?(message: Message): string;
-  /** Returns the size of a message, for the limits in bytes. */
+  /** Returns a message's size in bytes, for the byte limits. */
   bytesOf?(message: Message): number;
   /**
-   * Returns the ordering unit of a message; undefined when it has none. After a message that was
-   * not confirmed, the unsent messages behind it in the same call and unit fail, because they would
-   * overtake it.
+   * Returns a message's ordering unit, or undefined if it has none. If a message is not confirmed,
+   * later unsent messages of the same call and unit fail, because they would overtake it.
    */
   unitOf?(message: Message): string | undefined;
   /**
-   * Sends a batch and ends its messages. Those that it leaves open end by `outcomeOf`.
+   * Sends a batch, and calls `end` on its messages. Any message that is neither ended nor
+   * `deferred` afterwards gets its outcome from `outcomeOf`.
    *
-   * @param ended Resolves when every message of the batch has its outcome, for a client that answers with events.
+   * @param ended Resolves when every message of the batch has its outcome. Await it if the broker's
+   *   client reports results through events.
    */
   send(
     queue: string,
@@ -64,8 +78,8 @@ export interface PublishWindowOptions<Message> {
     ended: Promise<void>,
   ): Promise<void>;
   /**
-   * Returns the reason why nothing can be sent to a queue at the moment. It is used in the error of
-   * a timeout.
+   * Returns the reason, if any, why nothing can be sent to a queue right now. It becomes the cause
+   * of the error when an unsent message times out.
    */
   obstacleOf?(queue: string): unknown;
   /**
@@ -80,41 +94,47 @@ export interface PublishWindowOptions<Message> {
 interface Call<Message> {
   readonly queue: string;
   readonly pending: Pending<Message>[];
-  /** Its messages by ordering unit, made at the first failure. */
+  /**
+   * The call's messages by ordering unit, built at the first failure. `#failLaterMessages` removes
+   * the messages that it has visited.
+   */
   units?: Map<string | undefined, Pending<Message>[]>;
 }
 
 interface Pending<Message> extends PendingPublish<Message> {
   readonly call: Call<Message>;
-  /** Its place in the call. */
+  /** The message's position in its call. */
   readonly index: number;
-  /** Tells its batch that it has ended. */
+  /** Notifies the message's batch that the message has ended. Set when the batch is sent. */
   onEnd?: () => void;
   ended: boolean;
 }
 
-/** The publishes of one transport. Each queue has its own batches, so a slow queue delays no other. */
+/**
+ * Batches the publishes of one transport, and gives each message exactly one outcome. Each queue
+ * has its own batches, so a slow queue does not delay the others.
+ */
 export class PublishWindow<Message> {
   readonly #options: PublishWindowOptions<Message>;
   readonly #batchers: Map<string, Batcher<Pending<Message>>> = new Map();
-  readonly #calls: Set<Call<Message>> = new Set();
+  readonly #pendingCalls: Set<Call<Message>> = new Set();
   #drained: PromiseWithResolvers<void> | undefined;
 
-  /** Makes a window without messages. */
+  /** Creates an empty window. */
   constructor(options: PublishWindowOptions<Message>) {
     this.#options = options;
     options.closed.addEventListener("abort", () => {
-      for (const call of this.#calls) this.#cancel(call);
+      for (const call of this.#pendingCalls) this.#cancel(call);
     }, { once: true });
   }
 
   /**
-   * Publishes in order. It never rejects.
+   * Publishes messages in order. It never rejects.
    *
-   * @param messages An error in the place of a message is its outcome, and concerns no other
-   *   message.
-   * @param signal The deadline. When it aborts, sent messages are uncertain, and the others fail
-   *   and are never sent.
+   * @param messages An `Error` in place of a message becomes that message's failed outcome, and
+   *   does not affect the others.
+   * @param signal The deadline. When it aborts, messages that were sent become uncertain, and the
+   *   others fail and are never sent.
    * @returns One outcome for each message, in the same order.
    */
   publish(
@@ -127,120 +147,127 @@ export class PublishWindow<Message> {
     const outcomes = new Array<PublishOutcome>(messages.length);
     const call: Call<Message> = { queue, pending: [] };
     const cancel = (): void => this.#cancel(call);
-    let open = messages.length;
-    const conclude = (index: number, outcome: PublishOutcome): void => {
+    let remaining = messages.length;
+    const recordOutcome = (index: number, outcome: PublishOutcome): void => {
       outcomes[index] = outcome;
-      if (--open > 0) return;
-      this.#calls.delete(call);
+      if (--remaining > 0) return;
+      this.#pendingCalls.delete(call);
       signal?.removeEventListener("abort", cancel);
       resolve(outcomes);
-      if (this.#calls.size === 0) this.#drained?.resolve();
+      if (this.#pendingCalls.size === 0) this.#drained?.resolve();
     };
-    this.#calls.add(call);
+    this.#pendingCalls.add(call);
     signal?.addEventListener("abort", cancel, { once: true });
     messages.forEach((message, index) => {
-      if (message instanceof Error) return conclude(index, { status: "failed", error: message });
+      if (message instanceof Error) {
+        return recordOutcome(index, { status: "failed", error: message });
+      }
       const lane = this.#options.laneOf?.(message) ?? queue;
       const end = (outcome: PublishOutcome, alone = false): void => {
         if (pending.ended) return;
         pending.ended = true;
         this.#batchers.get(lane)?.withdraw(pending);
         pending.onEnd?.();
-        conclude(index, outcome);
-        if (outcome.status !== "confirmed" && !alone) this.#failBehind(pending, outcome);
+        recordOutcome(index, outcome);
+        if (outcome.status !== "confirmed" && !alone) this.#failLaterMessages(pending, outcome);
       };
       const pending: Pending<Message> = { message, call, index, sent: false, ended: false, end };
       call.pending.push(pending);
-      this.#batcherOf(lane).add(pending);
+      this.#ensureBatcher(lane).add(pending);
     });
     if (signal?.aborted || this.#options.closed.aborted) cancel();
-    else if (signal) checkRoom(signal, promise, () => this.#isHeldBack(call) && cancel());
+    else if (signal) {
+      // A worker's copy of a message gives up early if the queue is full. See `room_checks.ts`.
+      pollIfCopy(signal, promise, () => this.#isBlockedByFullQueue(call) && cancel());
+    }
     return promise;
   }
 
-  /** True when nothing of a call is sent, because its queue is full. */
-  #isHeldBack({ queue, pending }: Call<Message>): boolean {
+  /** Returns true if none of a call's messages has been sent, and its queue is full. */
+  #isBlockedByFullQueue({ queue, pending }: Call<Message>): boolean {
     return pending.every(({ sent }) => !sent) && isFullError(this.#options.obstacleOf?.(queue));
   }
 
   /** Waits until every message has its outcome. */
   async drained(): Promise<void> {
-    if (this.#calls.size > 0) await (this.#drained ??= Promise.withResolvers()).promise;
+    if (this.#pendingCalls.size > 0) await (this.#drained ??= Promise.withResolvers()).promise;
     this.#drained = undefined;
   }
 
-  #batcherOf(queue: string): Batcher<Pending<Message>> {
-    let batcher = this.#batchers.get(queue);
+  #ensureBatcher(lane: string): Batcher<Pending<Message>> {
+    let batcher = this.#batchers.get(lane);
     if (batcher === undefined) {
       batcher = new Batcher({
         ...this.#options.limits,
         bytesOf: ({ message }) => this.#options.bytesOf?.(message) ?? 0,
-        send: (batch) => this.#send(queue, batch),
-        // A client that answers to ever new queues must not gather batchers without end.
-        onIdle: () => this.#batchers.delete(queue),
+        send: (batch) => this.#sendBatch(lane, batch),
+        // Otherwise a client that keeps replying to new queues would accumulate batchers forever.
+        onIdle: () => this.#batchers.delete(lane),
       });
-      this.#batchers.set(queue, batcher);
+      this.#batchers.set(lane, batcher);
     }
     return batcher;
   }
 
-  async #send(queue: string, batch: readonly Pending<Message>[]): Promise<void> {
-    const { promise: ended, resolve } = Promise.withResolvers<void>();
-    let open = batch.length;
-    const onEnd = (): void => void (--open === 0 && resolve());
+  async #sendBatch(lane: string, batch: readonly Pending<Message>[]): Promise<void> {
+    const { promise: allEnded, resolve } = Promise.withResolvers<void>();
+    let remaining = batch.length;
+    const onEnd = (): void => void (--remaining === 0 && resolve());
     for (const pending of batch) pending.onEnd = onEnd;
-    let thrown: unknown;
+    let sendError: unknown;
     try {
-      await this.#options.send(queue, batch, ended);
+      await this.#options.send(lane, batch, allEnded);
     } catch (error) {
-      thrown = error;
+      sendError = error;
     }
     for (const pending of batch) {
       if (pending.ended || pending.deferred) continue;
-      this.#fail(pending, thrown ?? pending.error ?? new Error("no answer"));
+      this.#endUnconfirmed(pending, sendError ?? pending.error ?? new Error("no answer"));
     }
   }
 
-  /** Ends a call at its deadline, or when the transport closes. */
+  /** Ends all of a call's messages that have no outcome yet. */
   #cancel(call: Call<Message>): void {
     const { closed, obstacleOf } = this.#options;
-    const closing = closed.aborted ? new Error("the transport is closed") : undefined;
-    const unanswered = closing ?? new Error("no answer in time");
-    const unsent = obstacleOf?.(call.queue) ?? closing ?? new Error("its time is over");
-    // Each message has a cause of its own here, so none fails as the follower of another.
+    const closedCause = closed.aborted ? new Error("the transport is closed") : undefined;
+    const causeIfSent = closedCause ?? new Error("no answer in time");
+    const causeIfUnsent = obstacleOf?.(call.queue) ?? closedCause ?? new Error("its time is over");
+    // Each message gets its own cause below. An empty map disables `#failLaterMessages`, which
+    // would give it the error of an earlier message instead.
     call.units = new Map();
     for (const pending of call.pending) {
       if (pending.ended) continue;
-      this.#fail(pending, pending.error ?? (pending.sent ? unanswered : unsent));
+      this.#endUnconfirmed(pending, pending.error ?? (pending.sent ? causeIfSent : causeIfUnsent));
     }
   }
 
-  #fail(pending: Pending<Message>, cause: unknown): void {
-    const { outcomeOf = outcomeBySent } = this.#options;
+  #endUnconfirmed(pending: Pending<Message>, cause: unknown): void {
+    const { outcomeOf = defaultOutcome } = this.#options;
     pending.end(outcomeOf(`publish to '${pending.call.queue}'`, cause, pending.sent));
   }
 
-  /** Fails the unsent messages that would overtake one that was not confirmed. */
-  #failBehind(
+  /** Fails the unsent messages that would overtake a message that was not confirmed. */
+  #failLaterMessages(
     { call, message, index }: Pending<Message>,
     { status, error }: Exclude<PublishOutcome, { status: "confirmed" }>,
   ): void {
     const { unitOf } = this.#options;
     const unit = unitOf?.(message);
-    // A message that is too large can never follow, so nothing overtakes it.
+    // A message that is too large can never be published, so there is nothing to overtake.
     if (unit === undefined || isTooLargeError(error)) return;
     call.units ??= Map.groupBy(call.pending, (pending) => unitOf!(pending.message));
     const members = call.units.get(unit) ?? [];
-    const behind = members.splice(members.findLastIndex((member) => member.index <= index) + 1);
-    for (const later of behind) {
+    // Ending a follower calls this method again, so remove the followers to visit each only once.
+    const followers = members.splice(members.findLastIndex((member) => member.index <= index) + 1);
+    for (const later of followers) {
       if (later.ended || later.sent) continue;
-      if (later.error !== undefined) this.#fail(later, later.error);
+      if (later.error !== undefined) this.#endUnconfirmed(later, later.error);
       else if (status === "failed") later.end({ status, error });
-      else later.end(failedOutcome(`publish to '${call.queue}'`, error, OVERTAKES));
+      else later.end(failedOutcome(`publish to '${call.queue}'`, error, OVERTAKING_REASON));
     }
   }
 }
 
-function outcomeBySent(doing: string, cause: unknown, sent: boolean): PublishOutcome {
+function defaultOutcome(doing: string, cause: unknown, sent: boolean): PublishOutcome {
   return sent ? uncertainOutcome(doing, cause) : failedOutcome(doing, cause);
 }

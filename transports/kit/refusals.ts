@@ -1,6 +1,6 @@
 /**
- * Decides when a broker's refusal is fatal. A starting broker refuses valid requests, so only a refusal
- * that lasts is fatal.
+ * Decides when a transport should treat a broker's refusal as fatal. A broker that is still
+ * starting up refuses valid requests, so a single refusal proves nothing.
  *
  * @module
  */
@@ -8,44 +8,44 @@
 import { BoundedMap } from "../../internal/util/bounded_map.ts";
 import type { Clock } from "../../core/clock.ts";
 
-/** A refusal that does not repeat within this time is forgotten, in milliseconds. */
+/** A refusal that does not recur within this time is forgotten. */
 const MAX_AGE_MS = 60_000;
-/** Most actions that are remembered; the oldest are forgotten. */
+/** Maximum number of actions to remember. The least recently refused are forgotten first. */
 const MAX_ACTIONS = 1_000;
 
 /**
- * Tracks how long the broker has been refusing each action. A starting broker refuses valid
- * requests, so only a lasting refusal is fatal.
+ * Tracks how long the broker has been refusing each action. A broker that is starting up refuses
+ * valid requests, so a refusal is fatal only if it persists.
  */
 export class Refusals {
   readonly #clock: Clock;
   readonly #timeoutMs: number;
-  readonly #refused: Map<string, { readonly firstMs: number; readonly lastMs: number }> =
+  readonly #refusalsByAction: Map<string, { readonly firstMs: number; readonly lastMs: number }> =
     new BoundedMap(MAX_ACTIONS);
 
   /**
-   * Starts without a refusal.
+   * Creates a tracker with no refusals recorded.
    *
-   * @param clock Reads the time.
-   * @param timeoutMs Time from the first refusal of an action until it is fatal, in milliseconds.
+   * @param clock The source of time.
+   * @param timeoutMs How long after an action's first refusal a further refusal is fatal.
    */
   constructor(clock: Clock, timeoutMs: number) {
     this.#clock = clock;
     this.#timeoutMs = timeoutMs;
   }
 
-  /** Records a refusal of the action, and returns true when it is fatal. */
+  /** Records that the broker refused an action, and returns true if that is now fatal. */
   record(action: string): boolean {
     const nowMs = this.#clock.elapsed();
-    const before = this.#refused.get(action);
-    const lasts = before !== undefined && nowMs - before.lastMs <= MAX_AGE_MS;
-    const firstMs = lasts ? before.firstMs : nowMs;
-    this.#refused.set(action, { firstMs, lastMs: nowMs });
+    const previous = this.#refusalsByAction.get(action);
+    const isOngoing = previous !== undefined && nowMs - previous.lastMs <= MAX_AGE_MS;
+    const firstMs = isOngoing ? previous.firstMs : nowMs;
+    this.#refusalsByAction.set(action, { firstMs, lastMs: nowMs });
     return nowMs - firstMs >= this.#timeoutMs;
   }
 
-  /** Forgets the refusals of an action that has worked. */
+  /** Clears an action's refusals. Call it when the action succeeds. */
   forget(action: string): void {
-    this.#refused.delete(action);
+    this.#refusalsByAction.delete(action);
   }
 }

@@ -1,6 +1,10 @@
 /**
- * Ends the wait of a copy that a full queue holds back. A publish may wait for room, but a copy would wait for the room
- * that its own original takes.
+ * Keeps a _copy_, a message that a worker republishes to retry or requeue it, from waiting on a
+ * full queue. An ordinary publish may wait for room. But a copy would be waiting for the room that
+ * its own original occupies, and the original is acknowledged only after the copy is confirmed.
+ *
+ * `DeliveryBook.write` marks the deadline signal of a copy. The driver passes that signal on
+ * unchanged to its `PublishWindow`, which then polls, and cancels the copy if the queue is full.
  *
  * @module
  */
@@ -8,32 +12,32 @@
 import type { Clock } from "../../core/clock.ts";
 import { sleep } from "../../internal/util/time_outs.ts";
 
-/** The interval of the checks, in milliseconds. A broker that is only busy is ready again sooner. */
+/** Long enough for a broker that is merely busy, and not full, to become ready again. */
 const CHECK_INTERVAL_MS = 1_000;
 
-/** The deadlines of the copies. A driver passes one unchanged from the book to its publish window. */
-const clocks: WeakMap<AbortSignal, Clock> = /* @__PURE__ */ new WeakMap();
+/** The deadline signals that belong to copies, each with the clock that times its checks. */
+const clocksByCopyDeadline: WeakMap<AbortSignal, Clock> = /* @__PURE__ */ new WeakMap();
 
-/** Notes that a deadline is that of a copy. */
-export function noteCopy(deadline: AbortSignal, clock: Clock): void {
-  clocks.set(deadline, clock);
+/** Marks a publish's deadline signal as belonging to a copy. */
+export function markCopyDeadline(deadline: AbortSignal, clock: Clock): void {
+  clocksByCopyDeadline.set(deadline, clock);
 }
 
-/** Calls `check` at an interval until a publish is `answered`, if its deadline is that of a copy. */
-export function checkRoom(
+/** If `deadline` belongs to a copy, calls `check` periodically until `published` resolves. */
+export function pollIfCopy(
   deadline: AbortSignal,
-  answered: Promise<unknown>,
+  published: Promise<unknown>,
   check: () => void,
 ): void {
-  const clock = clocks.get(deadline);
+  const clock = clocksByCopyDeadline.get(deadline);
   if (clock === undefined) return;
-  const ending = new AbortController();
-  void answered.then(() => ending.abort(null));
-  const wait = (): Promise<void> =>
-    sleep(clock, CHECK_INTERVAL_MS, ending.signal).then(() => {
-      if (ending.signal.aborted) return;
+  const polling = new AbortController();
+  void published.then(() => polling.abort(null));
+  const scheduleCheck = (): Promise<void> =>
+    sleep(clock, CHECK_INTERVAL_MS, polling.signal).then(() => {
+      if (polling.signal.aborted) return;
       check();
-      void wait();
+      void scheduleCheck();
     });
-  void wait();
+  void scheduleCheck();
 }

@@ -1,6 +1,7 @@
 /**
- * The rules that every transport shares: it opens once, refuses what cannot be done, and
- * reports the result of a publish.
+ * Helpers that make all transports behave alike: the errors for a transport that is not open, the
+ * validation of queue names and delays, the outcomes of a publish, and the headers and metadata
+ * that a republished message keeps.
  *
  * @module
  */
@@ -17,14 +18,14 @@ import type {
   Transport,
 } from "./transport.ts";
 
-/** The headers of a message that has none, frozen and without a prototype. */
+/** An empty set of headers, frozen and without a prototype, for a message that has none. */
 export const NO_HEADERS: HeaderCarrier = /* @__PURE__ */ Object.freeze(Object.create(null));
 
 /**
  * Returns the error for `open` on a transport that is closed or already open.
  *
- * @param transport Its name, as it is written in a sentence.
- * @param closed True if it is closed; else it is open already.
+ * @param transport The transport's name, as it should appear in the message.
+ * @param closed True if the transport is closed, and false if it is already open.
  */
 export function cannotOpen(transport: string, closed: boolean): BabelQueueError {
   const error = new BabelQueueError(
@@ -34,37 +35,37 @@ export function cannotOpen(transport: string, closed: boolean): BabelQueueError 
   return Object.defineProperty(error, "isOpenAlready", { value: !closed });
 }
 
-/** Returns true for the error of {@linkcode cannotOpen} about a transport that is open. */
+/** Recognizes the {@linkcode cannotOpen} error for a transport that is already open. */
 export function isOpenAlready(error: unknown): boolean {
   return Object(error).isOpenAlready === true;
 }
 
 /**
- * The error of a transport that is used while it is not open.
+ * Returns the error for using a transport that is not open.
  *
  * @param doing The action that failed, for instance `publish to 'orders'`.
- * @param transport Its name, as it is written in a sentence.
- * @param closed True if it is closed; else it is not open yet.
+ * @param transport The transport's name, as it should appear in the message.
+ * @param closed True if the transport is closed, and false if it is not open yet.
  */
 export function notOpen(doing: string, transport: string, closed: boolean): BabelQueueError {
   return closedError(doing, `the ${transport} transport is ${closed ? "closed" : "not open yet"}`);
 }
 
 /**
- * Returns the error for a call on a transport that is closed or not yet open.
+ * Returns a `closed` error, for a call on a transport or a subscription that is not open.
  *
  * @param doing The action that failed, for instance `receive from 'orders'`.
- * @param why What is closed, as a sentence.
+ * @param why A clause that says what is closed, such as `the subscription is closed`.
  */
 export function closedError(doing: string, why: string): BabelQueueError {
   return new BabelQueueError("closed", `Cannot ${doing}: ${why}`);
 }
 
 /**
- * Refuses a queue without a name.
+ * Throws if a queue's name is empty.
  *
- * @param queue The name.
- * @throws {BabelQueueError} `invalid_option` when it is empty.
+ * @param queue The queue's name.
+ * @throws {BabelQueueError} `invalid_option` if the name is empty.
  */
 export function assertQueueName(queue: string): void {
   if (queue !== "") return;
@@ -72,12 +73,12 @@ export function assertQueueName(queue: string): void {
 }
 
 /**
- * Refuses messages whose delay is above the broker's maximum.
+ * Throws if any message has a longer delay than the broker supports.
  *
- * @param queue Where they are published to.
+ * @param queue The target queue.
  * @param messages The messages.
- * @param delay How a publish can be delayed.
- * @param explain Says why no delay is possible. Deprecated: use `why` of `delay`.
+ * @param delay The transport's support for delayed publishes.
+ * @param explain Returns the reason why no delay is possible. Deprecated: use `delay.why`.
  * @throws {BabelQueueError} `unsupported`, naming the first such delay.
  */
 export function refuseDelays(
@@ -89,18 +90,21 @@ export function refuseDelays(
   const longestMs = longestDelayMs(delay);
   const delayMs = messages.find(({ delayMs = 0 }) => delayMs > longestMs)?.delayMs;
   if (delayMs === undefined) return;
-  const own = longestMs === 0 ? explain?.(delayMs) : undefined;
-  throw delayRefusal(queue, own ?? delayAdvice(delayMs, delay));
+  const customReason = longestMs === 0 ? explain?.(delayMs) : undefined;
+  throw delayRefusal(queue, customReason ?? delayAdvice(delayMs, delay));
 }
 
-/** Refuses a delay that needs a companion, and advises the one that fits the transport. */
+/**
+ * Throws if the broker cannot apply a delay. The error suggests a _companion_, a store that can
+ * delay messages in place of the broker, of a kind that suits the transport.
+ */
 export function assertCanDelay(queue: string, delayMs: number, transport: Transport): void {
   const delay = transport.capabilities.publishDelay;
   if (delayMs <= longestDelayMs(delay)) return;
   throw delayRefusal(queue, delayAdvice(delayMs, delay, transport));
 }
 
-/** The error of a cancelable message without a companion. */
+/** Returns the error for publishing a cancelable message from a client that has no companion. */
 export function cancelableRefusal(queue: string, transport: Transport): BabelQueueError {
   return delayRefusal(queue, `the message is cancelable; ${companionAdvice(transport)}`);
 }
@@ -120,29 +124,25 @@ function delayAdvice(delayMs: number, delay: PublishDelay, transport?: Transport
 function companionAdvice(transport: Transport | undefined): string {
   const advice = "use a BabelQueue with the option 'companion', here and in the workers: ";
   if (transport?.forCompanion?.ownCompanion) return advice + "`companion: true`";
-  // Only over HTTP does Redis have no companion of its own.
+  // The only Redis transport without `ownCompanion` is the HTTP one.
   if (transport?.name === "redis") {
     return advice + "`companion: redisHttpCompanion(server)` here, `companion: true` there";
   }
   return advice + "`companion: redisCompanion(url)` or `companion: sqlCompanion(executor)`";
 }
 
-/** The error of a publish that needs a companion. */
+/** Returns the error for a publish that needs a companion. */
 function delayRefusal(queue: string, reason: string): BabelQueueError {
   const error = new BabelQueueError("unsupported", `Cannot publish to '${queue}': ${reason}`);
   return Object.defineProperty(error, "refusesDelay", { value: true });
 }
 
-/** Returns true for an error of {@linkcode delayRefusal}, also one of another copy of this library. */
+/** Recognizes a {@linkcode delayRefusal} error, even from another copy of this library. */
 export function isDelayRefusal(error: unknown): boolean {
   return codeOf(error) === "unsupported" && "refusesDelay" in Object(error);
 }
 
-/**
- * The longest delay of a publish, in milliseconds; 0 when there can be none.
- *
- * @param delay How a publish can be delayed.
- */
+/** Returns the longest delay that a publish can have, or 0 if delays are not supported. */
 export function longestDelayMs(delay: PublishDelay): number {
   switch (delay.kind) {
     case "none":
@@ -155,11 +155,11 @@ export function longestDelayMs(delay: PublishDelay): number {
 }
 
 /**
- * The outcome of a message that the broker does not have.
+ * Returns the outcome for a message that certainly was not published.
  *
  * @param doing The action that failed, for instance `publish to 'orders'`.
- * @param cause What was thrown.
- * @param why The reason in words; by default the cause's.
+ * @param cause The underlying error.
+ * @param why The reason to put in the error message. Defaults to the message of `cause`.
  */
 export function failedOutcome(
   doing: string,
@@ -171,11 +171,11 @@ export function failedOutcome(
 }
 
 /**
- * The outcome of a message that the broker can never take because of its size.
+ * Returns the outcome for a message that is too large for the broker ever to accept.
  *
  * @param doing The action that failed, for instance `publish to 'orders'`.
- * @param why The size and the limit in words.
- * @param cause The refusal of the broker, if it was asked.
+ * @param why A clause that states the message's size and the limit.
+ * @param cause The broker's error, if the message was sent.
  */
 export function tooLargeOutcome(doing: string, why: string, cause?: unknown): PublishOutcome {
   const error = new BabelQueueError("publish_failed", `Cannot ${doing}: ${why}`, { cause });
@@ -183,7 +183,7 @@ export function tooLargeOutcome(doing: string, why: string, cause?: unknown): Pu
 }
 
 /**
- * Returns true for the error of a {@linkcode tooLargeOutcome}.
+ * Returns true if an error comes from {@linkcode tooLargeOutcome}.
  *
  * @param error The error of a publish.
  */
@@ -192,12 +192,13 @@ export function isTooLargeError(error: unknown): boolean {
 }
 
 /**
- * Marks an error as the broker's refusal of a write for lack of room. When it is the cause of a failed retry, the
- * worker keeps the message and makes the next attempt itself.
+ * Marks an error to say that the broker refused a write because it is full. If a retry cannot be
+ * published for that reason, the worker keeps the message and runs the next attempt itself.
  *
  * @param error The refusal.
- * @param isPrecaution True when the transport has not tried the write, because room may be short later. The worker then
- *   reports no `writeFailed`. If it cannot keep the message, it sends the same settlement again.
+ * @param isPrecaution True if the transport did not try the write, because the queue may be full
+ *   later. The worker then does not report `writeFailed`. If the worker cannot keep the message, it
+ *   sends the same settlement again.
  * @returns The same error.
  */
 export function markFull<Refusal extends Error>(
@@ -208,33 +209,33 @@ export function markFull<Refusal extends Error>(
   return Object.defineProperty(error, "lacksRoom", { value: true });
 }
 
-/** A chain of causes may be a circle, so no more of them are read. */
-const MAX_CAUSES = 8;
+/** Maximum number of errors to follow through `cause`, because the chain may be circular. */
+const MAX_CAUSE_DEPTH = 8;
 
-/** Returns true when an error, or one of its causes, has the mark of {@linkcode markFull}. */
+/** Returns true if {@linkcode markFull} has marked an error or one of its causes. */
 export function isFullError(error: unknown): boolean {
-  return hasMark(error, "lacksRoom");
+  return hasFlagInCauseChain(error, "lacksRoom");
 }
 
-/** Returns true when an error, or one of its causes, is a precaution by {@linkcode markFull}. */
+/** Like {@linkcode isFullError}, but only for an error that was marked as a precaution. */
 export function isPrecaution(error: unknown): boolean {
-  return hasMark(error, "isPrecaution");
+  return hasFlagInCauseChain(error, "isPrecaution");
 }
 
-function hasMark(error: unknown, mark: string): boolean {
-  for (let depth = 0; error !== undefined && depth < MAX_CAUSES; depth++) {
-    if (Object(error)[mark] === true) return true;
+function hasFlagInCauseChain(error: unknown, flag: string): boolean {
+  for (let depth = 0; error !== undefined && depth < MAX_CAUSE_DEPTH; depth++) {
+    if (Object(error)[flag] === true) return true;
     error = Object(error).cause;
   }
   return false;
 }
 
 /**
- * The outcome of a message that was sent but not confirmed.
+ * Returns the outcome for a message that was sent but not confirmed, so the broker may have it.
  *
- * @param doing What cannot be confirmed, for instance `publish to 'orders'`.
- * @param cause What ended the wait.
- * @param why The reason in words; by default the cause's.
+ * @param doing The action that was not confirmed, for instance `publish to 'orders'`.
+ * @param cause The error that ended the wait for the confirmation.
+ * @param why The reason to put in the error message. Defaults to the message of `cause`.
  */
 export function uncertainOutcome(
   doing: string,
@@ -246,13 +247,14 @@ export function uncertainOutcome(
 }
 
 /**
- * Returns the user's headers to send. The message's own headers override those of the delivery that
- * it continues. A verbatim message keeps the received headers unchanged.
+ * Returns the user headers to publish with a message. A message that is republished `from` a
+ * delivery inherits that delivery's headers, and its own headers override them. A `verbatim`
+ * message keeps the delivery's headers unchanged.
  *
  * @param message The message.
- * @returns The headers; undefined when it has none and continues nothing.
+ * @returns The headers, or undefined if the message has neither `headers` nor `from`.
  */
-// Contract: G9, G9a.
+// A retry or a dead letter carries the user's headers along. Contract: G9, G9a.
 export function outgoingHeaders(message: Outgoing): HeaderCarrier | undefined {
   const { from, headers, verbatim } = message;
   if (from === undefined) return headers;
@@ -261,13 +263,14 @@ export function outgoingHeaders(message: Outgoing): HeaderCarrier | undefined {
 }
 
 /**
- * Returns the message to publish for a dead letter. An unchanged body keeps its native metadata: a
- * gated message keeps its version, and a large one its size.
+ * Returns the message to publish for a dead letter. If the body is unchanged, the native metadata
+ * is copied verbatim too. A message with an unsupported schema version (`gated`) thus keeps that
+ * version, and a large message does not grow.
  *
- * @param delivery The message that the dead letter replaces.
- * @param settlement Its settlement.
+ * @param delivery The delivery that the dead letter replaces.
+ * @param settlement The delivery's `deadLetter` settlement.
  */
-// Contract: G25.
+// The dead letter of a gated message must be gated for every reader too. Contract: G25.
 export function outgoingRecord(
   delivery: Delivery,
   { record, reason }: Extract<Settlement, { kind: "deadLetter" }>,

@@ -85,8 +85,8 @@ export function postgresExecutor<Client extends PostgresClient>(
           hasUnsafeBegin(client) ? beginOnHeld(client, callback) : client.begin(callback),
         (tx) =>
           scope.run(postgresRunner(tx), tx as PostgresTransaction<Client>, async (scoped) => {
-            // Unless a pooler is likely, pipeline this with the work's first statement. Its error
-            // can be ignored, because that statement then fails too.
+            // Unless a pooler is likely, pipeline the SET with the work's first statement. An error
+            // from the SET can be ignored, because the work's statement then fails too.
             const settingTimeout = idleTimeoutMs &&
               scoped.execute(idleTimeoutSql(idleTimeoutMs)).catch(() => {});
             if (mayHavePooler(client)) await settingTimeout;
@@ -298,7 +298,7 @@ export function pgRunner(client: PgConnection): SqlRunner {
     try {
       return await client.query(numbered(sql), [...values]);
     } catch (error) {
-      // The pool has already dropped the connection that failed, which leaves the idle ones.
+      // The pool itself closes the connection that failed, so close only the idle connections.
       if ("totalCount" in client) {
         renewIfReadOnly(client, error, () => closeIdleConnections(client as PgPool));
       }

@@ -33,7 +33,7 @@ export interface Pool {
 }
 
 interface Connection {
-  /** Sends a query. Returns a truthy value if the pipeline has room for another. */
+  /** Sends a query. Returns a truthy value if another query may follow immediately. */
   execute(query: Query): unknown;
   /**
    * Called when all queries have been answered. If no transaction is open then, the client clears
@@ -85,7 +85,8 @@ export class HeldConnection {
     this.#sendToPool = sendToPool;
     this.closed.catch(() => {});
     // The empty statement finishes outside a transaction, so `release` is needed to keep the
-    // connection out of the pool. `#sendQueued` has no such flag, so the COMMIT returns it.
+    // connection out of the pool. `#sendQueued` has no such flag, so the pool takes the connection
+    // back after the transaction.
     const onFirstIdle = (): void => {
       connection.reserved = this.#sendQueued;
       this.#idle.resolve();

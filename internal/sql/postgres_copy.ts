@@ -30,7 +30,6 @@ export function followCopy(
   query: Promise<unknown> & { readonly streaming?: boolean },
 ): void {
   if (query.streaming) streams.set(query, {});
-  // The query is lazy, and its own `then` would send it.
   Promise.prototype.then.call(
     query,
     (result) =>

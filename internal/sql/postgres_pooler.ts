@@ -47,7 +47,7 @@ export function mayHavePooler(client: object): boolean {
 }
 
 /**
- * Runs a statement, on a connection of its own if pipelining could hang as described above.
+ * Runs a statement, on a connection of its own if pipelining could hang behind a pooler.
  *
  * @param client A client or a transaction.
  * @param run Runs the statement on the connection that it is given.

@@ -68,8 +68,8 @@ export async function inPostgresTransaction<Tx extends object, T>(
       }
     });
   } catch (error) {
-    // If the scope is still open, the work has not finished, and then only a lost connection makes
-    // `begin` reject. If the work succeeded, the connection may have been lost during the COMMIT.
+    // While the work runs, the scope is open and only a lost connection makes `begin` reject. If
+    // the work has succeeded, the connection may have been lost during the COMMIT.
     if (scope.refusal === undefined || (!hasWorkFailed && endsConnection(error))) scope.lose(error);
     await workResult?.catch(() => {});
     throw error;

@@ -112,7 +112,7 @@ export function sqliteRunner(database: SqliteDatabase): SqlRunner {
 }
 
 function toSqliteValue(value: SqlValue): SqliteValue {
-  // Node binds an empty array without backing memory as NULL, so pass an empty view of one byte.
+  // Node binds an array without backing memory as NULL, so pass an empty view of a 1-byte buffer.
   if (isBytes(value) && value.length === 0) return new Uint8Array(1).subarray(0, 0);
   return typeof value === "boolean" ? Number(value) : value;
 }

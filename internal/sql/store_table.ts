@@ -69,15 +69,15 @@ export async function postgresParts(
 ): Promise<ReadonlySet<unknown>> {
   const { table, schema } = name;
   const nameLiteral = (name: string): string => `'${storedName("postgres", name)}'`;
-  const hasName = (name: string): string =>
+  const byName = (name: string): string =>
     `relname = ${nameLiteral(name)} AND relnamespace = (SELECT oid FROM pg_catalog.pg_namespace ` +
     `WHERE nspname = ${schema === undefined ? "current_schema()" : nameLiteral(schema)})`;
   const rows = await storeRows(
     db,
-    `SELECT 'table' AS part FROM pg_catalog.pg_class WHERE ${hasName(table)} ` +
-      `UNION ALL SELECT 'index' FROM pg_catalog.pg_class WHERE ${hasName(expiryIndexOf(name))} ` +
+    `SELECT 'table' AS part FROM pg_catalog.pg_class WHERE ${byName(table)} ` +
+      `UNION ALL SELECT 'index' FROM pg_catalog.pg_class WHERE ${byName(expiryIndexOf(name))} ` +
       "UNION ALL SELECT 'column' FROM pg_catalog.pg_class c JOIN pg_catalog.pg_attribute ON attrelid = c.oid " +
-      `WHERE ${hasName(table)} AND attname = ${nameLiteral(column)}`,
+      `WHERE ${byName(table)} AND attname = ${nameLiteral(column)}`,
   );
   return new Set(rows.map((row) => row["part"]));
 }

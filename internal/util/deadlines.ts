@@ -10,7 +10,8 @@ import { isWorkerd } from "./workerd.ts";
 
 /**
  * The longest single sleep. Removing the last deadline does not cancel the timer, because the next
- * message is about to add another. So the sleep must be too short to keep a finished process alive.
+ * message soon adds another. The sleep must therefore be short, or it would keep a finished process
+ * alive.
  */
 const MAX_SLEEP_MS = 1_000;
 
@@ -49,7 +50,7 @@ export class Deadlines {
   readonly #clock: Clock;
   /**
    * The sentinel of the list, which is in insertion order. A `Set` would hash each entry twice: the
-   * list is 11 % faster on Bun in the benchmark `zset, 1 handler`.
+   * list makes the benchmark `zset, 1 handler` 11 % faster on Bun.
    */
   readonly #head: Entry = new Entry(Infinity, () => {});
   readonly #sharesTimer: boolean = !isWorkerd();

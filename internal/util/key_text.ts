@@ -8,16 +8,16 @@ import { fromBase64 } from "../../core/base64.ts";
 import { slipOf, unwrapLines } from "./typed_text.ts";
 
 /**
- * Decodes base64 or base64url, with or without padding and an optional `base64:` prefix, or hex
- * with the prefix `hex:`. Ignores line breaks, and any whitespace and quotes around the key.
+ * Decodes base64, base64url or hex. Hex needs the prefix `hex:`. For base64, padding and the prefix
+ * `base64:` are optional. Ignores line breaks, and whitespace and quotes around the key.
  *
  * @param refuse Throws the caller's error. Its argument reveals no character of the key.
  */
 export function readKey(text: string, refuse: (why: string) => never): Uint8Array<ArrayBuffer> {
   const [, encoding, digits = ""] = /^(?:(hex|base64):)?(.*)$/s.exec(unwrapLines(text))!;
   if (digits === "") refuse("it is empty");
-  const strayCharacter = slipOf(digits);
-  if (strayCharacter !== undefined) refuse(`it ${strayCharacter}`);
+  const slipDescription = slipOf(digits);
+  if (slipDescription !== undefined) refuse(`it ${slipDescription}`);
   if (encoding === "hex") {
     if (/[^0-9a-f]/i.test(digits) || digits.length % 2 === 1) {
       refuse("it is not hex: each byte has two digits of 0-9 and a-f");

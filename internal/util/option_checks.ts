@@ -35,7 +35,7 @@ const SECRET_OPTION = /(credentials|password|secrets?|token|cipher|sasl|bypass)$
 const MAX = Number.MAX_SAFE_INTEGER;
 
 /**
- * Throws the error for an invalid option value, with any secrets in the value hidden.
+ * Throws the error for an invalid option value. Text that looks like a secret is redacted.
  *
  * @param name The option's name.
  * @param value The invalid value.
@@ -122,9 +122,9 @@ export const text: OptionCheck = (name, value) => {
  */
 export const namePart: OptionCheck = (name, value) => {
   if (typeof value !== "string") refuseOption(name, value, "a string");
-  const strayCharacter = slipOf(value);
-  if (strayCharacter !== undefined) {
-    refuseOption(name, value, `the name alone, but it ${strayCharacter}`);
+  const slipDescription = slipOf(value);
+  if (slipDescription !== undefined) {
+    refuseOption(name, value, `the name alone, but it ${slipDescription}`);
   }
 };
 /**

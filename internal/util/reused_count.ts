@@ -1,6 +1,6 @@
 /**
- * The note that the companion (the store for delayed messages) adds to a queue's size when it has
- * reused an earlier count of timers. The metrics scrape recognises the note and does not warn.
+ * The note that the companion adds to a queue's size when it has reused an earlier count of timers
+ * (delayed messages). The metrics scrape recognises the note and does not warn about it.
  *
  * @module
  */

@@ -16,7 +16,10 @@ const READ_ONLY_CODES: ReadonlySet<unknown> = new Set([
 /** Caps the backoff after a read-only error, because the next attempt may reach the new primary. */
 export const MAX_READ_ONLY_WAIT_MS = 2_000;
 
-/** Returns an error's code. `Bun.sql` has one `code` for all, and puts the SQLSTATE in `errno`. */
+/**
+ * Returns a database error's code. `Bun.sql` gives all server errors the same `code`, and puts the
+ * SQLSTATE in `errno`.
+ */
 export function sqlCodeOf(error: unknown): unknown {
   const code = codeOf(error);
   return code === "ERR_POSTGRES_SERVER_ERROR" ? Object(error).errno : code;

@@ -1,6 +1,6 @@
 /**
- * Helpers for waiting: `sleep`, `withTimeout`, `firstOf` and the backoff formula. They measure time
- * on the `Clock` that they are given.
+ * Helpers for waiting: `sleep`, `withTimeout`, `firstOf` and the backoff formula. `sleep` and
+ * `withTimeout` measure time on the `Clock` that they are given.
  *
  * @module
  */

@@ -118,7 +118,7 @@ export function inject(context: Context, carrier: Record<string, string>): void 
   within(context, () => propagation.inject(manager?.active() ?? context, carrier, setter));
 }
 
-/** Adds what the propagators read from `carrier` to `context`. If one throws, nothing is added. */
+/** Returns `context` plus what the propagators read from `carrier`, or as is if that throws. */
 export function extract(context: Context, carrier: Carrier): Context {
   return orUndefined(() => registry().propagation?.extract(context, carrier, getter)) ?? context;
 }

@@ -1,7 +1,8 @@
 /**
- * Builds the dead letter for a _poison message_, a body that is not a valid envelope. The dead
- * letter preserves the body: either the `dead_letter` field is spliced into the body's JSON object,
- * or the body is wrapped in a new object. Contract: C112–C119, G13, G14.
+ * Builds the dead letter for a _poison message_, a body that is not a valid envelope or exceeds the
+ * worker's limits. The dead letter preserves the body: either the `dead_letter` field is spliced
+ * into the body's JSON object, or the body is wrapped in a new object.
+ * Contract: C112–C119, G13, G14.
  *
  * @module
  */
@@ -95,8 +96,8 @@ export function poisonRecord(body: Uint8Array, block: DeadLetter): Uint8Array<Ar
 }
 
 /**
- * Returns true for a strict JSON object that has no `dead_letter` field yet, so that the field can
- * be spliced in. Contract: C112, C116.
+ * Returns true if `dead_letter` can be spliced in: the text is a valid JSON object that has neither
+ * that field nor an escaped lone surrogate. Contract: C112, C116.
  */
 function isSpliceable(text: string): boolean {
   const root = layoutOf(text);

@@ -1,7 +1,7 @@
 /**
  * Supports the warnings about messages that can be published but may not arrive intact. The .NET
- * SDK rejects deep nesting and lone surrogates although they are valid JSON, and JSON turns binary
- * data into an object of numbers. The encoder checks for all three. Contract: C68a.
+ * SDK rejects deep nesting and lone surrogates although they are valid JSON, and a `Buffer` or a
+ * typed array arrives as an object of numbers. The encoder checks for all three. Contract: C68a.
  *
  * @module
  */
@@ -34,8 +34,8 @@ export function warnOnceEach(warn: (message: string) => void): NotPortable {
 }
 
 /**
- * Returns true if an object's JSON certainly nests at most `maxDepth` levels and contains no binary
- * data. False is inconclusive, for example because the object has its own `toJSON`.
+ * Returns true if an object's JSON certainly nests at most `maxDepth` levels and contains no
+ * `Buffer` or typed array. False is inconclusive: the object may just have a custom `toJSON`.
  *
  * On a list of 100 objects, this walk is ten times faster than a scan of their JSON text.
  */

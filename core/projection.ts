@@ -46,8 +46,8 @@ export interface Projection {
 export function projectionOf(body: Uint8Array, canonical: boolean = false): Projection | null {
   // A body that was rejected as too costly to parse comes through here when its dead letter is
   // published. It must not be parsed now either, so read only its frame (the text around `data`).
-  const exceedsLimits = !canonical && excessOf(body, DEFAULT_LIMITS) !== null;
-  const frame = canonical || exceedsLimits ? frameOfBytes(body) : null;
+  const mustNotParse = !canonical && excessOf(body, DEFAULT_LIMITS) !== null;
+  const frame = canonical || mustNotParse ? frameOfBytes(body) : null;
   if (frame !== null) {
     const { urn, traceId, messageId, metaQueue, lang, createdAt, attempts } = frame;
     return {
@@ -61,7 +61,7 @@ export function projectionOf(body: Uint8Array, canonical: boolean = false): Proj
       attempts,
     };
   }
-  if (exceedsLimits) return null;
+  if (mustNotParse) return null;
   const { status, meta, route } = validateBody(body);
   if (status !== "ok") return null;
   const lang = own(meta, "lang");

@@ -210,7 +210,7 @@ export function validateBody(
 }
 
 /**
- * The fast paths: parses `data` separately from the rest of the envelope, without scanning it.
+ * The fast paths: parses `data` separately from the rest of the envelope, without a layout scan.
  *
  * @param frame The text's frame, if it has one. The rest of the envelope then needs no parsing.
  * @returns The validation, or null if the body needs the exact path.

@@ -171,7 +171,7 @@ function findDataStart(text: string): number {
 
 /** Returns the index of the comma that begins the tail, or -1 if the tail is not canonical. */
 function findTailStart(text: string, dataStart: number): number {
-  // A canonical body ends with a number and a brace. Two braces mean another shape: a dead letter.
+  // A canonical body ends with a number and a brace, never with two braces as a dead letter does.
   if (text[text.length - 2] === "}") return -1;
   // For a tail of typical length, searching forwards from near the end is faster than backwards.
   const candidate = text.indexOf(

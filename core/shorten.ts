@@ -15,8 +15,8 @@ export const MAX_MESSAGE = 2_000;
  * splits a surrogate pair.
  *
  * Secrets may be redacted from the result later, and half a secret would not be recognized. So a
- * word that does not fit is dropped entirely. The exception is a word so long that it starts in the
- * first half of the limit, unless the cut would fall inside a login (`user:password@`).
+ * word that does not fit is dropped entirely. It is split only if it starts within the first
+ * `max / 2` characters and the cut does not fall inside a login (`user:password@`).
  *
  * A double quote also ends a word. Otherwise compact JSON that contains an email address would look
  * like one long login.

@@ -135,7 +135,7 @@ const ATTEMPTS_PREFIX = '},"attempts":';
 const MINUS = 0x2d;
 const CLOSE_OBJECT = 0x7d;
 
-/** Returns the index at which the value of a final `attempts` field begins, or 0 without one. */
+/** Returns the index of `N` if the body ends with `},"attempts":N}`, and otherwise 0. */
 function findCountInBytes(body: Uint8Array): number {
   let start = body.length - 1;
   if (body[start] !== CLOSE_OBJECT) return 0;
@@ -188,8 +188,9 @@ function buildTail({ attempts, deadLetter }: Edit, readOldCount: () => string): 
 /**
  * Edits a body of any shape. A null `text` means that the body was not valid UTF-8.
  *
- * Fields keep their positions. If a field is repeated, its last occurrence is edited. A new
- * `dead_letter` goes last, and a new `attempts` goes before `dead_letter`. Contract: C61, C65.
+ * Fields are edited in place. If a field is repeated, its last occurrence is edited. A new `job`
+ * (renamed from `urn`) goes first, a new `dead_letter` goes last, and a new `attempts` goes before
+ * `dead_letter`, or last if there is none. Contract: C61, C65.
  */
 export function editText(text: string | null, edit: Edit): string {
   if (text === null) throw invalidEnvelopeError("the body is not valid UTF-8");
@@ -255,6 +256,7 @@ interface Changes {
 function rebuild(text: string, span: ObjectSpan, changes: Changes): string {
   const parts: string[] = [];
   if (changes.first !== undefined) parts.push(changes.first);
+  // Where the current run begins: as an index among the members, and as a position in `text`.
   let runStartIndex = 0;
   let runStart = findFirstMemberStart(text, span);
   for (const member of span.members) {

@@ -1,6 +1,6 @@
 /**
- * The result of validating a body. Each path of `reading.ts` has its own implementation, so that
- * the fast paths can compute fields on demand:
+ * The result of validating a body in `reading.ts`. It has three implementations, of which the first
+ * two compute their fields on demand:
  *
  * - `CanonicalValidation`, for an envelope that is laid out exactly as the encoder writes it.
  * - `PlainValidation`, for a compact envelope that the patterns of `plain_members.ts` match.
@@ -21,8 +21,8 @@ import { textOf } from "./text.ts";
 // Contract: C44–C48.
 export interface Validation {
   /**
-   * `no_identity` if neither `job` nor `urn` is a non-blank string, `poison` if the body breaks
-   * another rule of the envelope format, and otherwise `ok`. A worker treats both failures alike.
+   * `ok` for a valid envelope. `no_identity` if its only fault is that neither `job` nor `urn` is a
+   * non-blank string. `poison` if it breaks any other rule. A worker treats both failures alike.
    */
   readonly status: "ok" | "no_identity" | "poison";
   /** Why the status is not `ok`; empty if it is. It never quotes the body. */
@@ -43,7 +43,7 @@ export interface Validation {
   readonly versionSupported: boolean;
   /** True when `data` contains integers beyond 2^53. */
   readonly inexactIntegers: boolean;
-  /** One warning for each field that was removed or ignored. */
+  /** Warnings about fields that were removed or ignored. */
   readonly warnings: readonly EnvelopeWarning[];
   /**
    * True when the whole body is laid out as this library's encoder writes it, so that it can be

@@ -21,7 +21,8 @@ export interface DeprecatedOptions {
    */
   readonly deadLetterQueue?: string | null;
   /**
-   * The suffix that forms a queue's dead-letter queue name. It does not turn dead-lettering on.
+   * The suffix that is appended to a queue's name to name its dead-letter queue. It does not turn
+   * dead-lettering on.
    *
    * @deprecated Use `deadLetter: { suffix }`, which turns dead-lettering on.
    */

@@ -1,6 +1,5 @@
 /**
- * Translates deprecated options to their current names, so that validation and all later code see
- * only the current names.
+ * Translates deprecated options to their current names, before the options are validated.
  *
  * @module
  */

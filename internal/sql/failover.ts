@@ -29,8 +29,8 @@ const lastRenewals: WeakMap<object, { readonly atMs: number; left: number }> = n
 const alreadyHandled: WeakSet<object> = new WeakSet();
 
 /**
- * Renews a pool if `error` says that the server is read-only. Otherwise each idle connection would
- * cause one more failure, and one more backoff.
+ * Renews a pool if `error` shows that the server is read-only. Without the renewal, each idle
+ * connection would cause one more failure and one more backoff.
  */
 export function renewIfReadOnly(pool: object, error: unknown, renew: RenewPool): void {
   if (!isReadOnly(error)) return;

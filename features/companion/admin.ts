@@ -1,5 +1,7 @@
 /**
- * The companion for tools: workers, counts, pauses and timers.
+ * The API through which tools, such as the `bq` command, read and change the _companion_, a store
+ * alongside the broker. It holds the workers' status rows, message counts, pauses, and _timers_:
+ * delayed messages that are _released_ (sent to the broker) when they are due.
  *
  * @module
  */
@@ -33,20 +35,20 @@ export type { WaitingTimer };
 
 /** A pause that an operator has set. */
 export interface Pause {
-  /** The queue, as the operator has named it; null for all queues. */
+  /** The queue's name as the operator gave it, or null for all queues. */
   readonly queue: string | null;
-  /** Its start, in Unix milliseconds. */
+  /** When the pause began, in Unix milliseconds. */
   readonly sinceMs: number;
   /** The operator's reason. */
   readonly reason?: string;
-  /** The operator or tool that has set it. */
+  /** The operator or tool that set the pause. */
   readonly by?: string;
 }
 
 /** Options of {@linkcode CompanionAdmin.runTimers}. */
 export interface RunTimersOptions {
   /**
-   * The queues.
+   * The queues whose timers to release.
    *
    * @default {all that have timers}
    */
@@ -70,30 +72,36 @@ export interface RunTimersOptions {
  * a `ConnectionError` while the store is down.
  */
 export interface CompanionAdmin {
-  /** Returns the processes that have written their row in the last ten seconds, by name. */
+  /** Returns the workers that have reported their status in the last ten seconds, by name. */
   workers(): Promise<readonly WorkerRow[]>;
-  /** Returns the last rows of processes that have stopped reporting in the last five minutes, without a clean stop. */
+  /** Returns the last rows of workers that vanished (no clean stop) in the last five minutes. */
   silentWorkers(): Promise<readonly WorkerRow[]>;
-  /** Returns the name of a queue in the store, as the rows of workers have it. */
+  /** Returns the queue's name in the store, which is also how it appears in a `WorkerRow`. */
   fullNameOf(queue: string): string;
-  /** Returns the minutes of the last day, or of its `lastMinutes`, in which a handler of the queue has ended, the oldest first. */
+  /**
+   * Returns the queue's message counts per minute, oldest first, for the last day or only its
+   * `lastMinutes`. Minutes in which no handler finished are omitted.
+   */
   minutes(queue: string, lastMinutes?: number): Promise<readonly MinuteCount[]>;
   /**
-   * Pauses a queue in every worker, or with null all queues, until `resume`. Returns false when it
-   * was paused already; only a new reason is then stored.
+   * Pauses a queue in every worker until `resume`. Pass null to pause all queues. Returns false if
+   * that pause already exists, in which case a new reason replaces the old one.
    */
   pause(queue: string | null, options?: Pick<Pause, "reason" | "by">): Promise<boolean>;
-  /** Ends the pause that `pause` has set with the same argument. Returns false when there was none. */
+  /** Lifts the pause that `pause` set with the same argument. Returns false if there was none. */
   resume(queue: string | null): Promise<boolean>;
-  /** Returns the pauses. */
+  /** Returns the pauses that are in effect. */
   pauses(): Promise<readonly Pause[]>;
-  /** Returns the queues that have timers, or the backlog of a fair queue. */
+  /** Returns the queues that have timers or a fair-queue backlog in the store. */
   queues(): Promise<readonly string[]>;
-  /** Counts the timers of a queue, and of its topic or address. When all are parked, there is no next time. */
+  /**
+   * Counts the timers of a queue, including those of its topic or address. If all are parked,
+   * `nextDueAtMs` is absent.
+   */
   countTimers(queue: string): Promise<TimerCount>;
-  /** Reads these timers, the earliest first. */
+  /** Yields the timers that `countTimers` counts, earliest first. */
   timers(queue: string, options?: PeekOptions): AsyncIterable<WaitingTimer>;
-  /** Returns the recurring schedules, by name. `details` adds `rule`, `lastAtMs` and `overlap`. */
+  /** Returns the schedules, sorted by name. `details` adds `rule`, `lastAtMs` and `overlap`. */
   schedules(options?: { readonly details?: boolean }): Promise<readonly Schedule[]>;
   /**
    * Checks for store settings that can lose timers, for clock skew, and for two brokers that share
@@ -101,14 +109,15 @@ export interface CompanionAdmin {
    */
   diagnose(): Promise<readonly Finding[]>;
   /**
-   * Releases due timers until it is stopped, for queues whose consumers are other SDKs. It also sends the backlog
-   * of a fair queue back to the broker, while no worker of that queue reports. Returns the number of both.
+   * Releases due timers until it is stopped. Use it for queues that only other SDKs consume. It
+   * also sends a fair queue's backlog back to the broker while no worker of that queue is
+   * reporting. Returns the total number of messages released.
    */
   runTimers(options?: RunTimersOptions): Promise<number>;
 }
 
-/** `runTimers` looks for new queues so often, in milliseconds. */
-const DISCOVERY_MS = 1_000;
+/** How often `runTimers` checks for new queues and for fair backlogs without a worker. */
+const DISCOVERY_INTERVAL_MS = 1_000;
 
 /**
  * Opens the companion of a client for administration.
@@ -121,7 +130,7 @@ export async function companionAdmin(bq: BabelQueue): Promise<CompanionAdmin> {
   return new Admin(await linkOf(bq));
 }
 
-/** Returns the companion of a client, or throws as {@linkcode companionAdmin} does. */
+/** Returns a client's link to its companion, or throws as {@linkcode companionAdmin} does. */
 export async function linkOf(bq: BabelQueue): Promise<Link> {
   const link = await bq.internals.companion as Link | undefined;
   if (link !== undefined) return link;
@@ -133,11 +142,11 @@ export async function linkOf(bq: BabelQueue): Promise<Link> {
 
 class Admin implements CompanionAdmin {
   readonly #link: Link;
-  readonly #stored: StoredQueues;
+  readonly #storedQueues: StoredQueues;
 
   constructor(link: Link) {
     this.#link = link;
-    this.#stored = new StoredQueues(link);
+    this.#storedQueues = new StoredQueues(link);
   }
 
   workers(): Promise<readonly WorkerRow[]> {
@@ -169,10 +178,10 @@ class Admin implements CompanionAdmin {
   async minutes(
     queue: string,
     lastMinutes: number = Infinity,
-    mapped?: unknown,
+    mapArray?: unknown,
   ): Promise<readonly MinuteCount[]> {
-    // `queues.map(admin.minutes, admin)` passes an index and the array.
-    if (Array.isArray(mapped)) lastMinutes = Infinity;
+    // When called as `queues.map(admin.minutes, admin)`, the second argument is only an index.
+    if (Array.isArray(mapArray)) lastMinutes = Infinity;
     const name = this.fullNameOf(queue);
     const sinceMs = this.#nowMs - Math.min(KEPT_MS, lastMinutes * 60_000);
     return await this.#link.calls.call(
@@ -183,13 +192,13 @@ class Admin implements CompanionAdmin {
 
   async pause(queue: string | null, options: Pick<Pause, "reason" | "by"> = {}): Promise<boolean> {
     const { reason, by } = checkOptions(options, { reason: text, by: text });
-    const name = this.#pauseName(queue);
-    const earlier = (await this.pauses()).find((one) => this.#pauseName(one.queue) === name);
+    const name = this.#pauseKey(queue);
+    const existing = (await this.pauses()).find((other) => this.#pauseKey(other.queue) === name);
     const pause: Pause = {
       queue,
       sinceMs: this.#nowMs,
       ...(by !== undefined && { by }),
-      ...earlier,
+      ...existing,
       ...(reason !== undefined && { reason }),
     };
     return !await this.#setPause(queue, JSON.stringify(pause));
@@ -204,14 +213,15 @@ class Admin implements CompanionAdmin {
       "read the pauses",
       (store, signal) => store.pauses(signal),
     );
+    // The store may be shared, so skip pauses that belong to another broker or prefix.
     return stored.flatMap(({ queue, note }) => {
       const pause = orUndefined(() => JSON.parse(note) as Pause);
-      return pause && orUndefined(() => this.#pauseName(pause.queue)) === queue ? [pause] : [];
+      return pause && orUndefined(() => this.#pauseKey(pause.queue)) === queue ? [pause] : [];
     });
   }
 
   async queues(): Promise<readonly string[]> {
-    return [...(await this.#queuesByName()).values()].sort();
+    return [...(await this.#listQueuesByFullName()).values()].sort();
   }
 
   async countTimers(queue: string): Promise<TimerCount> {
@@ -240,27 +250,29 @@ class Admin implements CompanionAdmin {
 
   async runTimers(options: RunTimersOptions = {}): Promise<number> {
     const { calls, host, names } = this.#link;
-    const { queues, signal: given, onProgress } = checkOptions(options, {
+    const { queues, signal: callerSignal, onProgress } = checkOptions(options, {
       queues: (name, value) =>
         void (Array.isArray(value) && value.length > 0 ||
           refuseOption(name, value, "an array of names")),
       signal: abortSignal,
       onProgress: callable,
     });
-    const named = queues?.flatMap((queue) => names.servedBy(queue));
+    const requestedQueues = queues?.flatMap((queue) => names.servedBy(queue));
     let served: ReadonlyMap<string, string> = new Map(
-      named?.map((queue) => [this.fullNameOf(queue), queue]),
+      requestedQueues?.map((queue) => [this.fullNameOf(queue), queue]),
     );
-    const { signal, end } = firstOf([given, host.closing]);
+    const { signal, end } = firstOf([callerSignal, host.closing]);
     const releaser = new Releaser(calls, host, () => signal.aborted ? new Map() : served);
     try {
       await host.connect(signal).catch((error) => signal.aborted || Promise.reject(error));
       while (!signal.aborted) {
-        // The first failure of an outage is a warning.
-        if (named === undefined) served = await this.#queuesByName().catch(() => served);
+        // Keep the last list during an outage. `calls` has already warned of its first failure.
+        if (requestedQueues === undefined) {
+          served = await this.#listQueuesByFullName().catch(() => served);
+        }
         releaser.start();
         await this.#handOverLines(served, signal).catch(() => {});
-        await sleep(host.clock, DISCOVERY_MS, signal);
+        await sleep(host.clock, DISCOVERY_INTERVAL_MS, signal);
         onProgress?.(releaser.released);
       }
     } finally {
@@ -275,39 +287,44 @@ class Admin implements CompanionAdmin {
     return Math.floor(this.#link.host.clock.now());
   }
 
-  #pauseName(queue: string | null): string {
+  #pauseKey(queue: string | null): string {
     return queue === null ? this.#link.names.all : this.fullNameOf(queue);
   }
 
   async #setPause(queue: string | null, note: string | null): Promise<boolean> {
-    const name = this.#pauseName(queue);
+    const name = this.#pauseKey(queue);
     return await this.#link.calls.call(
       "change a pause",
       (store, signal) => store.setPause(name, note, signal),
     );
   }
 
-  async #queuesByName(): Promise<ReadonlyMap<string, string>> {
-    const found = await this.#stored.list();
-    return new Map(found.map(({ queue }) => [this.#link.names.of(queue), queue]));
+  async #listQueuesByFullName(): Promise<ReadonlyMap<string, string>> {
+    const stored = await this.#storedQueues.list();
+    return new Map(stored.map(({ queue }) => [this.#link.names.of(queue), queue]));
   }
 
-  /** Makes due timers of the lines that have no worker. It ends after a round's time, so that a new worker is seen. */
+  /**
+   * Converts the backlog (the _line_) of each fair queue that has no worker into due timers. It
+   * returns after about one discovery interval, so that the next call notices a new worker.
+   */
   async #handOverLines(served: ReadonlyMap<string, string>, stop: AbortSignal): Promise<void> {
     const { calls, names, host: { clock } } = this.#link;
     if (served.size === 0) return;
-    // A claim before the first round takes nothing, and asks for all lines in one call.
+    // Nothing is due at time 0, so this claims nothing, but checks all lines in one call.
     const queues = [...served.values()].map((queue) => names.lineOf(queue));
-    const look = { queues, nowMs: 0, untilMs: 0, max: 1, maxBytes: 1 };
+    const emptyClaim = { queues, nowMs: 0, untilMs: 0, max: 1, maxBytes: 1 };
     const { nextDueAtMs } = await calls.call(
       "claim from a fair queue",
-      (store, signal) => store.claim(look, signal),
+      (store, signal) => store.claim(emptyClaim, signal),
     );
     if (nextDueAtMs === undefined) return;
-    const worked = (await this.workers()).flatMap((row) => row.queues.map((one) => one.fullName));
-    const untilMs = clock.elapsed() + DISCOVERY_MS;
+    const withWorker = (await this.workers()).flatMap((row) =>
+      row.queues.map((workerQueue) => workerQueue.fullName)
+    );
+    const untilMs = clock.elapsed() + DISCOVERY_INTERVAL_MS;
     for (const [fullName, queue] of served) {
-      if (worked.includes(fullName)) continue;
+      if (withWorker.includes(fullName)) continue;
       const line = new Line(this.#link, queue);
       do {
         const entries = await line.claim(BATCH);

@@ -1,5 +1,6 @@
 /**
- * Makes a companion of a store.
+ * Wraps a `CompanionStore` in the value that a client takes as its option `companion`. Each client
+ * that attaches gets its own `Link` to the shared store.
  *
  * @module
  */
@@ -11,7 +12,7 @@ import { Link } from "./link.ts";
 import { MemoryCompanionStore } from "./store/memory_store.ts";
 import type { CompanionStore } from "./store/store.ts";
 
-/** Options of every companion. */
+/** Options that every companion accepts. */
 export interface CompanionOptions {
   /**
    * The name under which `bq workers` lists this process.
@@ -25,7 +26,7 @@ export interface CompanionOptions {
  * Creates a companion from a store. Several clients may share it; the last one that closes also
  * closes the store.
  *
- * @param store Keeps timers, rows and pauses.
+ * @param store Keeps the timers, the workers' status rows and the pauses.
  * @param options The name of this process.
  * @returns The value for the option `companion`.
  * @throws {BabelQueueError} `invalid_option`, with the option, its value and the limit.
@@ -33,28 +34,28 @@ export interface CompanionOptions {
 export function defineCompanion(store: CompanionStore, options: CompanionOptions = {}): Companion {
   if (typeof store?.claim !== "function") refuseOption("store", store, "a CompanionStore");
   const { name = store.processName } = checkOptions(options, { name: text });
-  let clients = 0;
+  let attachedClients = 0;
   const jobListeners: Link["jobListeners"] = new Map();
   return {
     attach(client: object): object {
-      clients++;
+      attachedClients++;
       const host = client as CompanionHost;
       const stopListening = store.onWarning?.((warning) =>
         host.emit({ level: "warn", type: "warning", ...warning })
       );
       return new Link(host, store, name, async () => {
         stopListening?.();
-        if (--clients === 0) await store.close?.();
+        if (--attachedClients === 0) await store.close?.();
       }, jobListeners);
     },
   };
 }
 
 /**
- * Creates a companion in the memory of this process, for tests. Its timers end with the process.
+ * Creates an in-memory companion, for tests. Its timers are lost when the process exits.
  *
  * @param options The name of this process.
- * @returns The value for the option `companion`. Give the same one to all clients of a test.
+ * @returns The value for the option `companion`. Pass the same value to all clients of a test.
  */
 export function memoryCompanion(options: CompanionOptions = {}): Companion {
   return defineCompanion(new MemoryCompanionStore(), options);

@@ -1,5 +1,14 @@
 /**
- * The companion of one client. It joins the parts that publish, retry, release and report.
+ * Connects one client to its _companion_, a store alongside the broker. The runtime calls `Link`
+ * through `CompanionLink`, which documents the methods. Jobs and tools also use its public fields.
+ *
+ * `Link` mostly creates the companion's parts and delegates to them:
+ *
+ * - `TimerWriter` and `Retries` store delayed messages as _timers_. `Releaser` _releases_ each
+ *   timer when it is due, by publishing its message to the broker.
+ * - `Scheduler` runs recurring schedules, whose messages are called _ticks_.
+ * - `Presence` reports the workers' status, and applies operators' pauses.
+ * - `Lines` and `Intake` serve fair queues, whose stored backlog is called a _line_.
  *
  * @module
  */
@@ -51,11 +60,11 @@ import { TimerWriter } from "./timers/timer_writer.ts";
 import { outdating, spareIdOf } from "./timers/versions.ts";
 import { isTimerCursor, overdueMsOf, waitingTimers } from "./timers/waiting_timers.ts";
 
-/** The least time that a worker which ends gives its last release, in milliseconds. */
+/** The minimum time that `leave` allows for a stopping worker's last release. */
 const MIN_LEAVE_MS = 500;
 
-/** What is known of a worker that has joined. */
-interface Joined {
+/** The companion's state for one worker, from `join` until `leave`. */
+interface JoinedWorker {
   readonly worker: CompanionWorker;
   readonly runs: RecentRuns;
   readonly durations: Durations | undefined;
@@ -64,7 +73,7 @@ interface Joined {
   readonly knowsPause: Promise<void>;
 }
 
-/** Implements the link that the runtime calls. */
+/** One client's link to its companion. */
 export class Link implements CompanionLink {
   readonly host: CompanionHost;
   readonly names: Names;
@@ -77,11 +86,11 @@ export class Link implements CompanionLink {
   readonly environment: Environment;
   readonly scheduler: Scheduler;
   readonly shared: SharedCalls;
-  /** The listeners to the record of each job, by its id in the store. All clients of one companion share them. */
+  /** Listeners for changes of job records, by id in the store. Shared by a companion's clients. */
   readonly jobListeners: Map<string, Set<() => void>>;
-  /** Set by `Jobs`: the removals of spare timers, which must end before the store is closed. */
+  /** Set by `Jobs`. Its removals of fallback timers must finish before the store closes. */
   jobSpares: { close(signal: AbortSignal): Promise<void> } | undefined;
-  /** As in the store. A client that runs messages does the upkeep all the same. */
+  /** See `CompanionStore.isAtEdge`. A client with workers still does the periodic maintenance. */
   readonly isAtEdge: boolean;
   readonly #lastRuns: LastRuns;
   readonly writer: TimerWriter;
@@ -90,8 +99,8 @@ export class Link implements CompanionLink {
   readonly #presence: Presence;
   readonly #lines: Lines = new Lines(this);
   readonly #detach: () => Promise<void>;
-  /** By queue. */
-  readonly #workers: Map<string, Joined> = new Map();
+  /** The joined workers, by queue name. */
+  readonly #workers: Map<string, JoinedWorker> = new Map();
 
   /**
    * @param name Names this process for operators.
@@ -114,13 +123,18 @@ export class Link implements CompanionLink {
       if (!this.isAtEdge || this.#workers.size > 0) this.environment.used();
     });
     this.counts = new TimerCounts(calls, names, host.clock);
-    this.releaser = new Releaser(calls, host, () => this.#served(), () => this.#workers.size > 0);
+    this.releaser = new Releaser(
+      calls,
+      host,
+      () => this.#servedQueues(),
+      () => this.#workers.size > 0,
+    );
     this.writer = new TimerWriter(calls, names, host, this.releaser);
     const retries = this.#retries = new Retries(host, calls, this.writer);
     const shared = this.shared = new SharedCalls(calls, host.clock);
     this.scheduler = new Scheduler({ calls, shared, host, names, writer: this.writer });
-    const late = new LateSchedules(calls, names, host.clock);
-    this.lateSchedules = (queue) => late.of(queue);
+    const lateSchedules = new LateSchedules(calls, names, host.clock);
+    this.lateSchedules = (queue) => lateSchedules.of(queue);
     this.#lastRuns = new LastRuns(shared, host, names, () => this.writer.nextId());
     this.#presence = new Presence(calls, host, names, name);
     this.decide = retries.decide.bind(retries);
@@ -134,7 +148,7 @@ export class Link implements CompanionLink {
   isStuck(queue: string): boolean {
     const { refusals } = this.releaser;
     return refusals.size > 0 &&
-      this.names.servedBy(queue).some((one) => refusals.has(this.names.of(one)));
+      this.names.servedBy(queue).some((target) => refusals.has(this.names.of(target)));
   }
 
   publish(
@@ -142,28 +156,30 @@ export class Link implements CompanionLink {
     messages: readonly Publishable[],
     signal: AbortSignal,
   ): Promise<readonly PublishOutcome[]> {
-    const timed = messages.map((message) => this.#needsTimer(queue, message));
-    return timed.includes(true)
-      ? this.#publishBoth(queue, messages, timed, signal)
+    const needsTimer = messages.map((message) => this.#needsTimer(queue, message));
+    return needsTimer.includes(true)
+      ? this.#publishWithTimers(queue, messages, needsTimer, signal)
       : this.host.transport.publish(queue, messages, { signal });
   }
 
   async cancel(id: string, signal: AbortSignal | undefined): Promise<boolean> {
     messageId("messageId", id);
-    // The publish of this message may not have been awaited.
+    // The caller may not have awaited the publish of this message, so let its write finish first.
     await firstOf(this.writer.written(id), signal, () => {});
     const [timerId, version] = [this.names.timerOf(id), this.writer.nextVersion()];
-    return await this.calls.call("cancel a timer", async (store, over) => {
+    return await this.calls.call("cancel a timer", async (store, callSignal) => {
       signal?.throwIfAborted();
+      // A retry waits under a spare id if another timer has the message's id, so cancel both.
       const [hadMain, hadSpare] = await Promise.all(
-        [timerId, spareIdOf(timerId)].map((one) => store.cancel(one, over)),
+        [timerId, spareIdOf(timerId)].map((candidateId) => store.cancel(candidateId, callSignal)),
       );
       if (!hadMain && !hadSpare) return false;
-      // An earlier version may be running, and fail. A store that refuses this has cancelled all the same.
-      await store.change(outdating(timerId, version), Math.floor(this.host.clock.now()), over)
+      // An earlier version of the message may be running, and may yet fail. Mark it as outdated, so
+      // that its retry is dropped. The cancel has succeeded even if the store refuses this write.
+      await store.change(outdating(timerId, version), Math.floor(this.host.clock.now()), callSignal)
         .catch(() => {});
-      // A timer that is still there is on its way to the broker.
-      return hadMain || (await store.find?.([timerId], over))?.[0] === undefined;
+      // If only the retry was cancelled, a main timer that remains is on its way to the broker.
+      return hadMain || (await store.find?.([timerId], callSignal))?.[0] === undefined;
     }, signal);
   }
 
@@ -192,7 +208,7 @@ export class Link implements CompanionLink {
 
   join(worker: CompanionWorker): void {
     const { queue } = worker.options;
-    // The subscription reports a name that the transport refuses.
+    // Ignore a queue name that the transport refuses, because `subscribe` will report it.
     if (orUndefined(() => this.names.of(queue)) === undefined) return;
     const runs = new RecentRuns(worker.client);
     const isFair = worker.options.flow.byKey?.fair === true;
@@ -209,9 +225,9 @@ export class Link implements CompanionLink {
   async leave(worker: CompanionWorker, leftMs: number): Promise<void> {
     if (!this.#workers.delete(worker.options.queue)) return;
     this.#lines.leave(worker.options.queue);
-    const left = Promise.all([this.releaser.left(), this.#presence.leave(worker)]);
-    const mostMs = this.calls.isDown ? 0 : 2 * CALL_TIMEOUT_MS;
-    await sleep(this.host.clock, Math.max(MIN_LEAVE_MS, Math.min(leftMs, mostMs)), left);
+    const leaving = Promise.all([this.releaser.left(), this.#presence.leave(worker)]);
+    const maxWaitMs = this.calls.isDown ? 0 : 2 * CALL_TIMEOUT_MS;
+    await sleep(this.host.clock, Math.max(MIN_LEAVE_MS, Math.min(leftMs, maxWaitMs)), leaving);
   }
 
   async subscribe(queue: string, options: SubscribeOptions): Promise<Subscription> {
@@ -234,11 +250,12 @@ export class Link implements CompanionLink {
     if (joined) {
       intake = new Intake(this, { ...joined, lines: this.#lines, receiving }, source, window);
     }
+    // A worker that stops at an empty queue must first get the timers that are already due.
     const served = joined?.worker.options.untilEmpty ? this.names.servedBy(queue) : [];
-    const due = served.length > 0 && {
+    const dueTimers = served.length > 0 && {
       release: (): Promise<void> => this.releaser.releaseDue(),
       wereReleased: (): boolean =>
-        served.filter((one) => this.releaser.fed.delete(this.names.of(one))).length > 0,
+        served.filter((target) => this.releaser.fed.delete(this.names.of(target))).length > 0,
       removalOf: (deliveries: readonly Delivery[]): Promise<unknown> | undefined =>
         this.releaser.unremoved.waitOf(deliveries.map((delivery) => ({ delivery }))),
     };
@@ -247,15 +264,15 @@ export class Link implements CompanionLink {
       crashes,
       intake,
       receiving,
-      due: due || undefined,
+      due: dueTimers || undefined,
     });
   }
 
   async size(queue: string, size: QueueSize, isCheap?: boolean): Promise<QueueSize> {
     try {
       const { timers, line, isLowerBound, isReused } = await this.counts.of(queue, isCheap);
-      const bound = `it counts at most ${MAX_CHEAP_COUNT} timers of a queue in a SQL companion`;
-      const limitation = [size.limitation, isLowerBound && bound, isReused && REUSED_COUNT]
+      const boundNote = `it counts at most ${MAX_CHEAP_COUNT} timers of a queue in a SQL companion`;
+      const limitation = [size.limitation, isLowerBound && boundNote, isReused && REUSED_COUNT]
         .filter(Boolean).join("; ");
       return {
         ...size,
@@ -267,7 +284,8 @@ export class Link implements CompanionLink {
       };
     } catch {
       const joined = this.#workers.get(queue);
-      // Only a worker knows whether its queue is fair. Any other client doubts just an empty one.
+      // The store has failed, so `ready` omits the backlog of a fair queue. Only a worker knows
+      // whether its queue is fair. Other clients distrust the broker's count only if it is 0.
       const mayHaveLine = joined
         ? joined.worker.options.flow.byKey?.fair || joined.line.isActive
         : size.ready === 0;
@@ -282,26 +300,30 @@ export class Link implements CompanionLink {
     options: PeekOptions,
     fromBroker: () => AsyncIterable<Peeked>,
   ): AsyncIterable<Peeked> {
+    // The form of the cursor shows where the previous page ended: broker, line or timers.
     const { max = 100, after } = options;
-    const inTimers = after !== undefined && isTimerCursor(after);
-    const inLine = isLineCursor(after);
-    let left = max;
-    for await (const message of inTimers || inLine ? [] : fromBroker()) {
-      left--;
+    const startsInTimers = after !== undefined && isTimerCursor(after);
+    const startsInLine = isLineCursor(after);
+    let remaining = max;
+    for await (const message of startsInTimers || startsInLine ? [] : fromBroker()) {
+      remaining--;
       yield message;
     }
-    const range = { max: left, after: inLine ? after : undefined };
-    for await (const page of inTimers ? [] : linePages(this, queue, range)) {
-      left -= page.length;
+    const range = { max: remaining, after: startsInLine ? after : undefined };
+    for await (const page of startsInTimers ? [] : linePages(this, queue, range)) {
+      remaining -= page.length;
       yield* page.map(({ message }) => message);
     }
-    yield* waitingTimers(this, queue, { max: left, after: inTimers ? after : undefined });
+    yield* waitingTimers(this, queue, {
+      max: remaining,
+      after: startsInTimers ? after : undefined,
+    });
   }
 
   async close(signal: AbortSignal): Promise<void> {
     this.scheduler.close();
     if (this.jobSpares) await this.jobSpares.close(signal);
-    // As a transport does, it ends the publishes that nobody has awaited.
+    // Like a transport, finish any publishes that the caller has not awaited.
     await firstOf(Promise.all([this.writer.idle(), this.releaser.idle()]), signal, () => {});
     if (!this.calls.isDown) await firstOf(this.environment.checking, signal, () => {});
     this.environment.close();
@@ -309,27 +331,29 @@ export class Link implements CompanionLink {
     await this.#detach();
   }
 
+  /** Returns true if a message is cancelable, or has a delay that the broker cannot provide. */
   #needsTimer(queue: string, { delayMs = 0, cancelId }: Publishable): boolean {
     if (cancelId !== undefined || delayMs === 0) return cancelId !== undefined;
     const { capabilities, forCompanion } = this.host.transport;
-    const by = forCompanion?.publishDelayOf?.(queue) ?? capabilities.publishDelay;
-    return !keepsPublishDelay(delayMs, by, forCompanion?.delayStepMs ?? 0);
+    const brokerDelay = forCompanion?.publishDelayOf?.(queue) ?? capabilities.publishDelay;
+    return !keepsPublishDelay(delayMs, brokerDelay, forCompanion?.delayStepMs ?? 0);
   }
 
-  async #publishBoth(
+  /** Stores some messages as timers and publishes the rest. Outcomes keep the messages' order. */
+  async #publishWithTimers(
     queue: string,
     messages: readonly Publishable[],
-    timed: readonly boolean[],
+    needsTimer: readonly boolean[],
     signal: AbortSignal,
   ): Promise<readonly PublishOutcome[]> {
     // A timer for a name that the transport refuses could never be released.
     this.host.transport.forCompanion?.checkName?.(queue);
     const nowMs = this.host.clock.now();
-    const stored = messages.map((
+    const timerWrites = messages.map((
       { delayMs = 0, dueAtMs = nowMs + delayMs, cancelId, ...message },
-      at,
+      index,
     ) =>
-      timed[at]
+      needsTimer[index]
         ? this.writer.write(queue, message, dueAtMs, {
           cancelId,
           isNew: message.canonical,
@@ -337,19 +361,20 @@ export class Link implements CompanionLink {
           signal,
         }).then(
           asPublishOutcome,
-          asRefusal,
+          asFailedOutcome,
         )
         : undefined
     );
-    const sent = (await this.#publishPlain(queue, messages.filter((_, at) => !timed[at]), signal))
-      .values();
+    const brokerOutcomes =
+      (await this.#publishToBroker(queue, messages.filter((_, i) => !needsTimer[i]), signal))
+        .values();
     return await Promise.all(
-      stored.map((outcome) => outcome ?? sent.next().value!),
+      timerWrites.map((outcome) => outcome ?? brokerOutcomes.next().value!),
     );
   }
 
-  /** It never rejects, since the timers of the same call may be stored. */
-  async #publishPlain(
+  /** Never rejects, because timers of the same publish may be stored and need their outcomes. */
+  async #publishToBroker(
     queue: string,
     messages: readonly Publishable[],
     signal: AbortSignal,
@@ -364,8 +389,8 @@ export class Link implements CompanionLink {
     }
   }
 
-  /** A worker that stops claims no further timers. */
-  #served(): ReadonlyMap<string, string> {
+  /** Returns the queues whose timers to release, by full name. A stopping worker serves none. */
+  #servedQueues(): ReadonlyMap<string, string> {
     const working = [...this.#workers].filter(([, { worker }]) =>
       worker.health().state !== "stopping"
     );
@@ -374,11 +399,11 @@ export class Link implements CompanionLink {
   }
 }
 
-function asRefusal(error: unknown): PublishOutcome {
+function asFailedOutcome(error: unknown): PublishOutcome {
   return { status: "failed", error: asError(error) };
 }
 
-/** The code `connection` would blame the broker. */
+/** Reports a store failure as `publish_failed`, because `connection` would blame the broker. */
 function asPublishOutcome(outcome: PublishOutcome): PublishOutcome {
   if (outcome.status !== "failed") return outcome;
   const { error } = outcome;

@@ -1,6 +1,6 @@
 /**
- * The companion: a store beside the broker that keeps delays of any length, the workers' reports,
- * and pauses.
+ * The companion: a store alongside the broker. It keeps messages that are delayed for any length of
+ * time, the workers' status reports, and the pauses that operators set.
  *
  * @example A reminder that can be cancelled
  * ```ts

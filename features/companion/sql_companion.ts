@@ -1,5 +1,5 @@
 /**
- * A companion in a database, and its options.
+ * The public functions that create a companion in a SQL database, and the DDL for its tables.
  *
  * @module
  */
@@ -22,7 +22,7 @@ import { creationsOf, makeTables, MAX_TABLE_LENGTH } from "./sql/sql_tables.ts";
 /** The location of a companion's tables. */
 export interface SqlCompanionTables {
   /**
-   * The prefix of the names of the five tables, at most 50 characters. The timers are in
+   * The name prefix of the five tables, at most 50 characters. For example, the timers are in
    * `<table>_timers`.
    *
    * @default {"babelqueue_companion"}
@@ -39,21 +39,21 @@ export interface SqlCompanionTables {
 /** Options of {@linkcode sqlCompanion}. */
 export interface SqlCompanionOptions extends CompanionOptions, SqlCompanionTables {
   /**
-   * True creates missing tables on first use. With false, create them yourself with `migrate()` or
-   * {@linkcode sqlCompanionDdl}.
+   * Whether to create missing tables on first use. If false, create them yourself with `migrate()`
+   * or {@linkcode sqlCompanionDdl}.
    *
    * @default {true}
    */
   readonly migrate?: boolean;
 }
 
-/** A companion in a database. */
+/** A companion that keeps its data in a SQL database. */
 export interface SqlCompanion extends Companion {
-  /** Creates the tables and indexes that are missing. Several processes may run it at once. */
+  /** Creates any missing tables and indexes. Several processes may run it concurrently. */
   migrate(): Promise<void>;
 }
 
-const TABLE = "babelqueue_companion";
+const DEFAULT_TABLE_PREFIX = "babelqueue_companion";
 
 const TABLE_CHECKS: Record<keyof SqlCompanionTables, OptionCheck> = {
   table: (name, value) => {
@@ -66,14 +66,14 @@ const TABLE_CHECKS: Record<keyof SqlCompanionTables, OptionCheck> = {
 };
 
 /**
- * Creates a companion in PostgreSQL, MySQL, MariaDB or SQLite. It writes in transactions of its
- * own, and leaves the client open.
+ * Creates a companion in PostgreSQL, MySQL, MariaDB or SQLite. It writes in its own transactions,
+ * and never closes the database client.
  *
- * @param executor The database.
- * @param options The tables, and the name of this process.
+ * @param executor Runs statements on the database.
+ * @param options The location of the tables, and the name of this process.
  * @returns The value for the option `companion`.
- * @throws {BabelQueueError} `invalid_option` for something that is not an executor, or a wrong
- *   option.
+ * @throws {BabelQueueError} `invalid_option` if `executor` is not an executor, or an option is
+ *   invalid.
  *
  * @example Timers in SQLite
  * ```ts
@@ -94,11 +94,11 @@ export function sqlCompanion(
 ): SqlCompanion {
   const checks = { ...TABLE_CHECKS, name: text, migrate: flag };
   const { name, migrate = true, ...tables } = checkOptions(options, checks);
-  const base = tableOf(executor, tables, TABLE);
-  const store = new SqlCompanionStore(executor, base, migrate);
+  const baseName = tableOf(executor, tables, DEFAULT_TABLE_PREFIX);
+  const store = new SqlCompanionStore(executor, baseName, migrate);
   return {
     ...defineCompanion(store, name === undefined ? {} : { name }),
-    migrate: () => makeTables(executor, base),
+    migrate: () => makeTables(executor, baseName),
   };
 }
 
@@ -106,13 +106,13 @@ export function sqlCompanion(
  * Returns the statements that create the tables of {@linkcode sqlCompanion}, for a migration tool.
  *
  * @param dialect The SQL dialect.
- * @param options The tables.
+ * @param options The location of the tables.
  * @returns The statements in order, without semicolons.
- * @throws {BabelQueueError} `invalid_option` for an unknown dialect, or a wrong option.
+ * @throws {BabelQueueError} `invalid_option` for an unknown dialect or an invalid option.
  */
 export function sqlCompanionDdl(dialect: SqlDialect, options: SqlCompanionTables = {}): string[] {
   oneOf("postgres", "mysql", "sqlite")("dialect", dialect);
-  const { table = TABLE, schema } = checkOptions(options, TABLE_CHECKS);
-  const base: TableName = { table, schema };
-  return creationsOf(dialect, base).map(({ sql }) => sql);
+  const { table = DEFAULT_TABLE_PREFIX, schema } = checkOptions(options, TABLE_CHECKS);
+  const baseName: TableName = { table, schema };
+  return creationsOf(dialect, baseName).map(({ sql }) => sql);
 }

@@ -1,5 +1,12 @@
 /**
- * A worker's subscription, with the companion around it.
+ * Wraps a worker's subscription to the broker, so that the companion can take part in receiving and
+ * settling without the worker's knowledge. `Link.subscribe` creates the wrapper, which:
+ *
+ * - receives through the `Intake`, which serves fair queues;
+ * - stores a retry as a _timer_ (a delayed message in the companion) if `Retries` has planned that,
+ *   and only then acknowledges the original;
+ * - keeps the `CrashCounts` of redelivered messages;
+ * - sends due timers to the broker before an `untilEmpty` worker concludes that its queue is empty.
  *
  * @module
  */
@@ -15,28 +22,28 @@ import type { CrashCounts } from "./workers/crash_counts.ts";
 import type { Intake } from "./fair/intake.ts";
 import type { Retries } from "./timers/retries.ts";
 
-/** The time in which a broker delivers what was just released, in milliseconds. */
-const ARRIVAL_MS = 1_000;
+/** The time to allow for the broker to deliver a timer that was just released to it. */
+const ARRIVAL_TIMEOUT_MS = 1_000;
 
 /** The parts of the companion that a subscription uses. */
 export interface SubscriptionParts {
   readonly retries: Retries;
-  /** Absent where the worker keeps no records, so that no count could end a crash loop. */
+  /** Absent if the worker writes no dead letters, because a count could not stop a crash loop. */
   readonly crashes: CrashCounts | undefined;
-  /** Absent for a subscriber that is no worker. */
+  /** Absent if the subscriber is not a worker. */
   readonly intake?: Intake | undefined;
   readonly receiving: AbortSignal;
-  /** The due timers of a worker that ends at an empty queue. */
+  /** Access to the queue's due timers. Present only if the worker stops at an empty queue. */
   readonly due: {
     release(): Promise<void>;
-    /** Returns true when the queue has got timers since the last call. */
+    /** Returns true if timers were released to the queue since the last call, and resets that. */
     wereReleased(): boolean;
-    /** Returns the wait for the end of a release that is under way and has brought one of these. */
+    /** If a release in progress has sent one of these deliveries, returns a wait for its end. */
     removalOf(deliveries: readonly Delivery[]): Promise<unknown> | undefined;
   } | undefined;
 }
 
-/** Returns a subscription that stores a planned timer before it acknowledges the original. */
+/** Returns `source` with the companion's behaviour added. */
 export function withCompanion(
   source: Subscription,
   { retries, crashes, intake, receiving, due }: SubscriptionParts,
@@ -46,10 +53,11 @@ export function withCompanion(
     if (due && deliveries.length === 0 && !receiving.aborted) {
       await due.release();
       if (due.wereReleased() && !receiving.aborted) {
-        deliveries = await (intake ?? source).receive(max, Math.max(waitMs, ARRIVAL_MS));
+        deliveries = await (intake ?? source).receive(max, Math.max(waitMs, ARRIVAL_TIMEOUT_MS));
       }
     } else due?.wereReleased();
-    // A message can arrive before its release is confirmed. The next receive must not wait for it again.
+    // A message can arrive before its release is confirmed, which sets the flag of `wereReleased`.
+    // Reset the flag afterwards, or the next empty receive would wait for the same message again.
     void due?.removalOf(deliveries)?.then(due.wereReleased);
     if (crashes && deliveries.some(({ redelivered }) => redelivered)) {
       await crashes.arrived(deliveries);
@@ -58,42 +66,47 @@ export function withCompanion(
   }
 
   function settle(batch: readonly SettleEntry[]): readonly Promise<SettleResult>[] {
-    const alone = crashes && batch.find(({ delivery }) => crashes.isAlone(delivery));
-    if (alone) {
-      // The next worker may get the message at once, and would take a counter that is still raised for a crash.
-      const answers = crashes.ended(alone.delivery, alone.settlement)!.then(() => settle(batch));
-      return batch.map(async (_, at) => await (await answers)[at]!);
+    const isolated = crashes && batch.find(({ delivery }) => crashes.isAlone(delivery));
+    if (isolated) {
+      // This message ran alone as a crash suspect. Lower its counter before the settle, because the
+      // next worker may get the message immediately, and would read a raised counter as a crash.
+      const results = crashes.ended(isolated.delivery, isolated.settlement)!.then(() =>
+        settle(batch)
+      );
+      return batch.map(async (_, index) => await (await results)[index]!);
     }
     intake?.onSettle(batch);
-    const writes = batch.map(({ delivery, settlement }) => retries.write(delivery, settlement));
-    const plain = batch.filter((_, at) => writes[at] === undefined);
-    const answers = (plain.length > 0 ? source.settle(plain) : []).values();
-    return batch.map(({ delivery, settlement }, at) => {
-      const answer = writes[at]?.then(() => acknowledge(delivery)) ?? answers.next().value!;
-      const counted = crashes?.ended(delivery, settlement);
-      // A suspect starts when all settles are answered. Its crash must find the counters of the others lowered.
-      return counted === undefined ? answer : answer.finally(() => counted);
+    const copyWrites = batch.map(({ delivery, settlement }) => retries.write(delivery, settlement));
+    const withoutCopy = batch.filter((_, index) => copyWrites[index] === undefined);
+    const brokerResults = (withoutCopy.length > 0 ? source.settle(withoutCopy) : []).values();
+    return batch.map(({ delivery, settlement }, index) => {
+      const result = copyWrites[index]?.then(() => acknowledge(delivery)) ??
+        brokerResults.next().value!;
+      const counterUpdate = crashes?.ended(delivery, settlement);
+      // A suspect starts once all settles have finished. Include the counter update in the settle,
+      // so that a crash of the suspect does not count against this message.
+      return counterUpdate === undefined ? result : result.finally(() => counterUpdate);
     });
   }
 
-  /** The originals whose timers were stored together share one call. */
-  let unsent: {
+  /** Acknowledgements collected for one microtask, so that retries stored together share a call. */
+  let pendingAcks: {
     readonly batch: SettleEntry[];
     readonly answers: Promise<readonly Promise<SettleResult>[]>;
   } | undefined;
   async function acknowledge(delivery: Delivery): Promise<SettleResult> {
-    unsent ??= { batch: [], answers: Promise.resolve().then(send) };
-    const { batch, answers } = unsent;
-    const at = batch.push({ delivery, settlement: { kind: "ack" } }) - 1;
-    return await (await answers)[at]!;
+    pendingAcks ??= { batch: [], answers: Promise.resolve().then(flushAcks) };
+    const { batch, answers } = pendingAcks;
+    const index = batch.push({ delivery, settlement: { kind: "ack" } }) - 1;
+    return await (await answers)[index]!;
   }
-  function send(): readonly Promise<SettleResult>[] {
-    const { batch } = unsent!;
-    unsent = undefined;
+  function flushAcks(): readonly Promise<SettleResult>[] {
+    const { batch } = pendingAcks!;
+    pendingAcks = undefined;
     return source.settle(batch);
   }
 
-  const own: Partial<Subscription> = {
+  const overrides: Partial<Subscription> = {
     receive,
     settle,
     async runsAlone(delivery, isAlone = true): Promise<void> {
@@ -107,11 +120,12 @@ export function withCompanion(
       await promiseOf(() => source.close(options)).finally(() => crashes?.close());
     },
   };
-  // The other members may change at any time, and may need their own `this`.
+  // Use a proxy, because the source's other members may change at any time, and may need their own
+  // `this`.
   return new Proxy({} as Subscription, {
     get(_, name: keyof Subscription): unknown {
-      const member = Object.hasOwn(own, name) ? own[name] : source[name];
-      return typeof member === "function" && !Object.hasOwn(own, name)
+      const member = Object.hasOwn(overrides, name) ? overrides[name] : source[name];
+      return typeof member === "function" && !Object.hasOwn(overrides, name)
         ? member.bind(source)
         : member;
     },

@@ -1,5 +1,7 @@
 /**
- * An operator's changes of timers. Each names a version, so it never touches a timer that was replaced meanwhile.
+ * Lists, drops, sends and restores _timers_ (delayed messages in the companion) for the operator
+ * tools in `features/operations/`. Each change names the version of the timer that was read, so it
+ * never affects a timer that has been replaced in the meantime.
  *
  * @module
  */
@@ -16,63 +18,69 @@ import { decodeTimer, encodeTimer, PARKED_AT_MS, type Timer } from "./timers/tim
 import { hasMessageId, identityOf, outdatedAmong, outdating } from "./timers/versions.ts";
 import { PAGE_BYTES, type WaitingTimer } from "./timers/waiting_timers.ts";
 
-/** A timer with its record in the store. */
+/** A decoded timer, together with its record in the store. */
 export interface ListedTimer extends Omit<WaitingTimer, "cursor"> {
-  /** The queue, topic or address that it goes to. */
+  /** The queue, topic or address to which the message will be sent. */
   readonly target: string;
   readonly record: StoredTimer;
-  /** True for the next tick of a schedule. */
+  /** True if the timer is a schedule's next message, its _tick_. */
   readonly isTick: boolean;
 }
 
 /** Publishes to the broker. It never rejects. */
 type Publish = (queue: string, messages: readonly Outgoing[]) => Promise<readonly PublishOutcome[]>;
 
-/** The most timers of one call. */
-const PAGE = 100;
-/** The time after which workers take over the timers of an operator who has vanished, in milliseconds. */
+/** Maximum number of timers fetched per store call. */
+const MAX_TIMERS_PER_PAGE = 100;
+/** If the operator's process dies during a send, workers take over its timers after this time. */
 const LEASE_MS = 30_000;
 
 /**
- * Yields the timers of a queue, and then those of its topic or address, in one batch for each read.
+ * Yields a queue's timers, and then those of its topic or address, as one batch per store read.
  *
- * @param takes Chooses the timers of a batch, which can be empty.
- * @param max The most timers of a batch.
+ * @param shouldInclude Filters the timers, so a batch may be empty.
+ * @param max Maximum number of timers per batch.
  */
 export async function* timerPages(
   { calls, names, host }: Link,
   queue: string,
-  takes: (timer: ListedTimer) => boolean,
-  max: number = PAGE,
+  shouldInclude: (timer: ListedTimer) => boolean,
+  max: number = MAX_TIMERS_PER_PAGE,
 ): AsyncGenerator<readonly ListedTimer[]> {
-  // SQLite answers at once, so a long read would block signals and timeouts.
-  const turns = new EventLoopYield(host.clock);
+  // SQLite answers synchronously, so a long read would block signals and timeouts unless it yields.
+  const eventLoop = new EventLoopYield(host.clock);
   try {
     for (const target of names.servedBy(queue)) {
       for (let after: StoredTimer | undefined;;) {
-        await turns.ifOverdue();
+        await eventLoop.ifOverdue();
         const page = await calls.call(
           "read timers",
           (store, signal) =>
-            store.list(names.of(target), { max: PAGE, maxBytes: PAGE_BYTES, after }, signal),
+            store.list(
+              names.of(target),
+              { max: MAX_TIMERS_PER_PAGE, maxBytes: PAGE_BYTES, after },
+              signal,
+            ),
         );
         if (page.length === 0) break;
         const batch: ListedTimer[] = [];
+        // The loop variable is the cursor, so the next read continues where a full batch stopped.
         for (after of page) {
-          const timer = listedOf(after, target);
-          if (takes(timer) && batch.push(timer) === max) break;
+          const timer = toListedTimer(after, target);
+          if (shouldInclude(timer) && batch.push(timer) === max) break;
         }
         yield batch;
       }
     }
   } finally {
-    turns.close();
+    eventLoop.close();
   }
 }
 
-function listedOf(record: StoredTimer, target: string): ListedTimer {
+/** Decodes a stored timer. If it is unreadable, its raw bytes become the body. */
+function toListedTimer(record: StoredTimer, target: string): ListedTimer {
   const timer = orUndefined(() => decodeTimer(record.data));
-  const { body = record.data, headers = {}, key = null, timer: marks } = timer?.message ?? {};
+  const { body = record.data, headers = {}, key = null, timer: metadata } = timer?.message ?? {};
   const isParked = record.dueAtMs === PARKED_AT_MS && timer?.dueAtMs !== PARKED_AT_MS;
   return {
     body,
@@ -81,8 +89,8 @@ function listedOf(record: StoredTimer, target: string): ListedTimer {
     target,
     record,
     isTick: isTick(record),
-    ...(marks?.copyFor && { copyFor: marks.copyFor }),
-    ...(marks?.properties && { properties: marks.properties }),
+    ...(metadata?.copyFor && { copyFor: metadata.copyFor }),
+    ...(metadata?.properties && { properties: metadata.properties }),
     state: "delayed",
     dueAtMs: timer?.dueAtMs ?? record.dueAtMs,
     cancelable: hasMessageId(record),
@@ -90,45 +98,49 @@ function listedOf(record: StoredTimer, target: string): ListedTimer {
   };
 }
 
-/** Reads the tick of a schedule that waits, or throws `invalid_option`. */
+/** Returns the timer of a schedule's next tick, or throws `invalid_option` if there is none. */
 export async function waitingTick(link: Link, name: string): Promise<ListedTimer> {
-  const refusal = (cause: string): Error =>
+  const cannotRun = (cause: string): Error =>
     new BabelQueueError("invalid_option", `Cannot run '${name}': ${cause}`);
   const { record } = await readRecord(link.shared, link.names, name) ?? {};
-  if (!record || record.ended) throw refusal("there is no such schedule");
+  if (!record || record.ended) throw cannotRun("there is no such schedule");
   const { queue, timer, nextAtMs } = record;
-  const found = await link.shared.read(timer.queue, timer.id);
-  if (found) return listedOf({ ...found, dueAtMs: nextAtMs ?? 0 }, queue);
-  // The store has no `find`, or the following tick has taken the place of this one.
-  const head = timer.id.replace(/\d+$/, "");
-  for await (const [tick] of timerPages(link, queue, ({ record }) => record.id.startsWith(head))) {
+  const storedTick = await link.shared.read(timer.queue, timer.id);
+  if (storedTick) return toListedTimer({ ...storedTick, dueAtMs: nextAtMs ?? 0 }, queue);
+  // The store has no `find`, or the following tick has replaced this one. The ids of a schedule's
+  // ticks differ only in their trailing number, so search by prefix.
+  const prefix = timer.id.replace(/\d+$/, "");
+  for await (
+    const [tick] of timerPages(link, queue, ({ record }) => record.id.startsWith(prefix))
+  ) {
     if (tick) return tick;
   }
-  throw refusal("no tick of it waits to be copied; check that a running instance declares it");
+  throw cannotRun("no tick of it waits to be copied; check that a running instance declares it");
 }
 
-/** Returns the name of each schedule, by the id of the timer of its next tick. */
+/** Returns a map from the timer id of each schedule's next tick to the schedule's name. */
 export async function scheduleNames({ calls, names }: Link): Promise<ReadonlyMap<string, string>> {
   const stored = await readRecords(calls, names);
   return new Map(stored.map(({ record: { timer, name } }) => [timer.id, name]));
 }
 
-/** Returns true when a timer holds a message that can be sent. */
+/** Returns true if the timer could be decoded, so that its message can be sent. */
 export function isReadable({ record, body }: ListedTimer): boolean {
   return body !== record.data;
 }
 
-/** Removes timers, also those that a worker has claimed. */
+/** Removes timers, even if a worker has claimed them. */
 export function dropTimers({ calls, counts }: Link, timers: readonly StoredTimer[]): Promise<void> {
   return calls.call("drop timers", (store, signal) => store.remove(timers, signal))
     .finally(() => counts.forget());
 }
 
 /**
- * Sends readable timers of one target to the broker, and returns an error for each that stays.
+ * Sends timers to the broker now, and returns an error for each that stays in the store. All must
+ * be readable and have the same target.
  *
- * It moves them to the time 0 and claims what is due then. So `cancel` tells the truth, no other timer leaves, and
- * after a crash the workers send them.
+ * It first sets their due time to 0, and claims what is due at that time. That way `cancel` cannot
+ * wrongly report success, no other timer is sent, and workers finish the job after a crash.
  */
 export async function sendTimers(
   link: Link,
@@ -137,31 +149,40 @@ export async function sendTimers(
 ): Promise<Error[]> {
   const { calls, host: { clock } } = link;
   const records = timers.map(({ record }) => record);
-  const read = new Map(records.map((record) => [record, decodeTimer(record.data)]));
+  const decoded = new Map(records.map((record) => [record, decodeTimer(record.data)]));
   const nowMs = Math.floor(clock.now());
-  const own = await calls.call("claim timers", async (store, signal) => {
-    // As in a worker, a retry is dropped when its message was cancelled or sent in a newer version.
-    const retries = [...read.values()].filter(({ retryOf }) => retryOf);
+  const ours = await calls.call("claim timers", async (store, signal) => {
+    // Like a worker, drop a retry whose message was cancelled or sent in a newer version.
+    const retries = [...decoded.values()].filter(({ retryOf }) => retryOf);
     if (retries.length > 0) {
       const outdated = await outdatedAmong(store, retries, nowMs, signal);
       if (outdated.size > 0) {
-        await store.remove(records.filter((one) => outdated.has(read.get(one)!)), signal);
+        await store.remove(records.filter((record) => outdated.has(decoded.get(record)!)), signal);
       }
     }
     await store.postpone(records, 0, signal);
-    const claim = { queues: [records[0]!.queue], nowMs: 0, max: 2 * PAGE, maxBytes: 2 ** 30 };
+    const claim = {
+      queues: [records[0]!.queue],
+      nowMs: 0,
+      max: 2 * MAX_TIMERS_PER_PAGE,
+      maxBytes: 2 ** 30,
+    };
     const claimed = await store.claim({ ...claim, untilMs: nowMs + LEASE_MS }, signal);
-    // A worker that was faster sends the others.
+    // A worker may have claimed some of the timers first, and will send those itself.
     const versions = new Map(claimed.timers.map(({ id, version }) => [id, version]));
     return records.filter(({ id, version }) => versions.get(id) === version);
   });
-  if (own.length === 0) return [];
-  const outcomes = await publish(timers[0]!.target, own.map((one) => read.get(one)!.message));
-  const { confirmed, failed } = Object.groupBy(own, (_, at) => outcomes[at]!.status);
+  if (ours.length === 0) return [];
+  const outcomes = await publish(
+    timers[0]!.target,
+    ours.map((record) => decoded.get(record)!.message),
+  );
+  const { confirmed, failed } = Object.groupBy(ours, (_, index) => outcomes[index]!.status);
   if (confirmed) {
-    const changes = confirmed.flatMap((one) => {
-      const { messageVersion, retryOf } = read.get(one)!;
-      return messageVersion && !retryOf ? outdating(one.id, messageVersion) : [];
+    // Record the sent version of each cancelable message, which outdates retries of older versions.
+    const changes = confirmed.flatMap((record) => {
+      const { messageVersion, retryOf } = decoded.get(record)!;
+      return messageVersion && !retryOf ? outdating(record.id, messageVersion) : [];
     });
     await calls.call("remove released timers", async (store, signal) => {
       if (changes.length > 0) await store.change(changes, nowMs, signal).catch(() => {});
@@ -170,7 +191,8 @@ export async function sendTimers(
     link.counts.forget();
   }
   if (failed) {
-    // They get their time back, and can be cancelled again. Without `swap` they are due after the lease.
+    // Restore the due times and clear the claims, so that these timers can be cancelled again. If
+    // the store has no `swap`, they become due when the lease expires.
     const swaps = failed.map((record) => ({ expected: record, timers: [record] }));
     await calls.call(
       "store a timer",
@@ -180,7 +202,7 @@ export async function sendTimers(
   return outcomes.flatMap((outcome) => "error" in outcome ? [outcome.error] : []);
 }
 
-/** Stores the timers of an export, byte for byte. One that has the same id by now is newer, and stays. */
+/** Stores exported timers, byte for byte. A stored timer with the same id is newer, so it stays. */
 export async function restoreTimers(
   { calls, counts, names, host }: Link,
   timers: readonly (Timer & {
@@ -189,13 +211,13 @@ export async function restoreTimers(
     readonly isRetry: boolean;
   })[],
 ): Promise<void> {
-  const [records, unique] = [new Map<string, StoredTimer>(), uuid().replaceAll("-", "")];
+  const [records, versionPrefix] = [new Map<string, StoredTimer>(), uuid().replaceAll("-", "")];
   for (
-    const [at, { queue, dueAtMs, message, messageId, cancelable, isRetry }] of timers.entries()
+    const [index, { queue, dueAtMs, message, messageId, cancelable, isRetry }] of timers.entries()
   ) {
     host.transport.forCompanion?.checkName?.(queue);
-    // Timers of one time leave in the order of their ids.
-    const version = unique + `${at}`.padStart(4, "0");
+    // Timers with the same due time are released in id order, so the padded index keeps the order.
+    const version = versionPrefix + `${index}`.padStart(4, "0");
     const id = cancelable && messageId ? names.timerOf(messageId) : version;
     const data = encodeTimer({
       queue,

@@ -1,5 +1,7 @@
 /**
- * What a worker asks for: its open receives, its pace, and the room of its keys.
+ * Measures how many messages a worker needs, and of which keys (such as tenants). `Intake` reports
+ * each receive and settle here. From the result, `Feeder` decides how much of a fair queue's stored
+ * backlog (its _line_) to _release_ to the broker, and `Mover` how many messages to keep buffered.
  *
  * @module
  */
@@ -12,32 +14,33 @@ import { KeyRoom } from "./key_room.ts";
 import { Shares } from "./shares.ts";
 import type { Key } from "./turns.ts";
 
-/** The most work that is released ahead of a fair worker, in milliseconds. */
+/** The maximum amount of work, in time, that is released before a fair worker asks for it. */
 export const AHEAD_MS = 200;
 
-/** The time constant of the pace, in milliseconds. */
-const PACE_MS = 500;
+/** The time constant of the exponential moving average behind `pace`. */
+const PACE_DECAY_MS = 500;
 
 /**
- * A message that waits for its key takes the next slot of that key, whoever else waits by then. So in a backlog, a
- * key buffers only the work of so many milliseconds.
+ * During a backlog, a key at its cap may have only this much work waiting in the worker. A waiting
+ * message takes its key's next free slot, regardless of which other keys are waiting by then.
  */
-const BUFFER_MS = 30_000;
+const KEY_BUFFER_MS = 30_000;
 
-/** The demand of one worker on its subscription. */
+/** One worker's demand for messages from its subscription. */
 export class Demand {
-  /** The number of messages that open receives ask for. */
+  /** The total number of messages that pending receives have requested. */
   wanted = 0;
-  /** True when the last receive has got all that it asked for. */
+  /** True if the last receive got as many messages as it requested. */
   wasFilled = false;
   readonly shares: Shares;
-  /** The keys of what a receive has just taken. A concurrent receive does not find these in the worker yet. */
+  /** The keys of just-taken deliveries, which a concurrent receive cannot see in the worker. */
   readonly taken: Map<Delivery, Key> = new Map();
   readonly #clock: Clock;
   readonly #worker: CompanionWorker;
   readonly #durations: Durations | undefined;
   readonly #hasBacklog: () => boolean;
-  #settled = { count: 0, atMs: 0 };
+  /** A count of settled messages that decays exponentially, as of `atMs`. */
+  #recentSettles = { count: 0, atMs: 0 };
   #unservedSinceMs = 0;
 
   constructor(
@@ -53,43 +56,49 @@ export class Demand {
     this.#hasBacklog = hasBacklog;
   }
 
-  /** The time for which an open receive has got nothing, in milliseconds. */
+  /** How long the worker has been receiving without getting a message. 0 if it is not receiving. */
   get unservedMs(): number {
     return this.wanted > 0 ? this.#clock.elapsed() - this.#unservedSinceMs : 0;
   }
 
-  /** The number of messages that the worker ends in a millisecond. It stays 0 without the option `fair`. */
+  /** The number of messages that the worker settles per millisecond. Always 0 without `fair`. */
   get pace(): number {
-    const { count, atMs } = this.#settled;
-    return count && count * Math.exp((atMs - this.#clock.elapsed()) / PACE_MS) / PACE_MS;
+    const { count, atMs } = this.#recentSettles;
+    return count &&
+      count * Math.exp((atMs - this.#clock.elapsed()) / PACE_DECAY_MS) / PACE_DECAY_MS;
   }
 
-  /** The number of messages that should be ready beyond `wanted`. */
+  /** The number of messages that should be ready for the worker in addition to `wanted`. */
   get ahead(): number {
     return Math.floor(this.pace * AHEAD_MS);
   }
 
-  /** True when a key can have too many messages in the worker. A `consume` would take a refusal for an empty queue. */
+  /**
+   * True if messages are withheld from the worker once their key is at its _cap_, `perKey`. That
+   * never applies to `consume`, which would mistake the empty receive for an empty queue.
+   */
   get hasCap(): boolean {
     const { flow: { byKey }, untilEmpty } = this.#worker.options;
     return byKey?.perKey !== undefined && !untilEmpty;
   }
 
-  /** True when the key of an entry decides whether it is released. */
+  /** True if the key of an entry in the line decides whether the entry is released. */
   get countsKeys(): boolean {
     return this.hasCap || this.shares.mayDiffer;
   }
 
-  /** True when the key of a message from the broker decides whether the worker gets it. */
+  /** True if the key of a message from the broker decides whether the worker gets the message. */
   get refusesKeys(): boolean {
     return this.hasCap || (this.shares.hasSlowKeys && !this.#worker.options.untilEmpty);
   }
 
+  /** Records the start of a receive. After a short receive, `unservedMs` keeps running. */
   asked(max: number): void {
     if (this.wanted === 0 && this.wasFilled) this.#unservedSinceMs = this.#clock.elapsed();
     this.wanted += max;
   }
 
+  /** Records that a receive for `max` messages has returned `count`. */
   answered(max: number, count: number): void {
     this.wanted -= max;
     this.wasFilled = count >= max;
@@ -97,18 +106,21 @@ export class Demand {
   }
 
   settled(batch: readonly SettleEntry[]): void {
-    this.#settled = { count: this.pace * PACE_MS + batch.length, atMs: this.#clock.elapsed() };
+    this.#recentSettles = {
+      count: this.pace * PACE_DECAY_MS + batch.length,
+      atMs: this.#clock.elapsed(),
+    };
     for (const { delivery } of batch) this.taken.delete(delivery);
   }
 
-  /** As {@linkcode Durations.quickestMsOf}. It is 0 without the option `fair`. */
+  /** See {@linkcode Durations.quickestMsOf}. Returns 0 without the option `fair`. */
   quickestMsOf(keys: readonly Key[]): number {
     return this.#durations?.quickestMsOf(keys, this.#worker.deliveries(), this.#clock.elapsed()) ??
       0;
   }
 
-  /** Returns the room of the keys at this moment, if messages with the keys `coming` arrive too. */
-  keyRoom(coming: readonly Key[] = []): KeyRoom {
+  /** Returns a snapshot of each key's capacity, counting one more message per `incoming` key. */
+  keyRoom(incoming: readonly Key[] = []): KeyRoom {
     const perKey = this.hasCap ? this.#worker.options.flow.byKey!.perKey! : Infinity;
     const durations = this.#hasBacklog() ? this.#durations : undefined;
     const room = new KeyRoom({
@@ -116,18 +128,18 @@ export class Demand {
       lookAhead: this.#worker.lookAhead,
       startsSoon: (key) =>
         durations
-          ? Math.ceil(perKey * BUFFER_MS / (durations.meanMsOf(key) ?? BUFFER_MS))
+          ? Math.ceil(perKey * KEY_BUFFER_MS / (durations.meanMsOf(key) ?? KEY_BUFFER_MS))
           : Infinity,
       mustYield: (key, count) => this.refusesKeys && this.shares.mustYield(key, count),
     });
     if (!this.countsKeys) return room;
     for (const { delivery, placement, state, wait } of this.#worker.deliveries()) {
       this.taken.delete(delivery);
-      // A retry that waits in the worker has no slot, but keeps its place under a cap.
-      const isOver = state === "settling" || (wait?.takes === "delay" && !this.hasCap);
-      if (!isOver) room.add(placement.key);
+      // A retry that waits out its delay in the worker uses no slot, but counts towards a cap.
+      const isExempt = state === "settling" || (wait?.takes === "delay" && !this.hasCap);
+      if (!isExempt) room.add(placement.key);
     }
-    for (const key of [...this.taken.values(), ...coming]) room.add(key);
+    for (const key of [...this.taken.values(), ...incoming]) room.add(key);
     return room;
   }
 }

@@ -1,5 +1,7 @@
 /**
- * How long the messages of each key hold a handler slot, and which keys are slow beside others.
+ * Tracks how long the messages of each key (such as a tenant) occupy a handler slot, and finds the
+ * keys that are _slow_ compared with others. `Shares` uses this to keep long jobs from taking every
+ * slot of a fair worker. A _run_ is one execution of a handler.
  *
  * @module
  */
@@ -10,66 +12,70 @@ import { type Key, MAX_KEYS } from "./turns.ts";
 
 type ActiveDelivery = Parameters<CompanionLink["ran"]>[0];
 
-/** A key is slow when its runs take so many milliseconds, and so many times as long as those of another key. */
+/** A slow key's mean run takes at least `SLOW_MS`, and `SLOW_FACTOR` times that of a quick key. */
 const SLOW_MS = 1_000;
 const SLOW_FACTOR = 4;
 
-/** A key is judged over at least and about at most so many runs. */
+/** A key needs this many runs before it can count as slow. */
 export const MIN_RUNS = 3;
+/** The statistics cover roughly this many recent runs, because older runs fade out. */
 const MAX_RUNS = 48;
 
-/** The recent runs of one key. */
+/** Statistics of one key's recent runs. */
 export interface Runs {
   readonly count: number;
   readonly meanMs: number;
   readonly variance: number;
-  /** The number of its last runs that have all taken a second. */
+  /** How many of the latest runs in a row took at least `SLOW_MS`. */
   readonly slowInARow: number;
-  /** The part of a slot that its last message has taken. */
+  /** The fraction of a slot that the latest message occupied. It is below 1 in a batch. */
   readonly slots: number;
-  /** The end of its last run, as a time of `Clock.elapsed`. */
+  /** When the latest run finished, by `Clock.elapsed`. */
   readonly endedAtMs: number;
 }
 
 const NO_RUNS: Runs = { count: 0, meanMs: 0, variance: 0, slowInARow: 0, slots: 1, endedAtMs: 0 };
 
-/** The runs of one fair worker, failed ones included. */
+/** The run statistics of one fair worker, by key. Failed runs count too. */
 export class Durations {
-  /** False until a run has taken a second. No key can be slow before that. */
+  /** False until some run has taken `SLOW_MS`. No key can be slow before that. */
   hasLongRuns = false;
-  readonly #runs: Map<Key, Runs> = new BoundedMap(MAX_KEYS);
+  readonly #runsByKey: Map<Key, Runs> = new BoundedMap(MAX_KEYS);
 
-  /** Notes a run that ends at a time of `Clock.elapsed`. */
+  /** Records a run that has just finished. `nowMs` is by `Clock.elapsed`. */
   add(active: ActiveDelivery, nowMs: number): void {
     const { key } = active.placement;
-    const runs = withRun(this.#runs.get(key) ?? NO_RUNS, active, nowMs);
-    this.#runs.set(key, runs);
+    const runs = withRun(this.#runsByKey.get(key) ?? NO_RUNS, active, nowMs);
+    this.#runsByKey.set(key, runs);
     this.hasLongRuns ||= runs.slowInARow > 0;
   }
 
   meanMsOf(key: Key): number | undefined {
-    return this.#runs.get(key)?.meanMs;
+    return this.#runsByKey.get(key)?.meanMs;
   }
 
-  /** Returns the runs of some keys. A handler that still runs counts once it is late, because it may hang for long. */
+  /**
+   * Returns the statistics of these keys. A handler may hang for a long time, so a run in progress
+   * is included once it has lasted both `SLOW_MS` and its key's mean.
+   */
   of(keys: readonly Key[], deliveries: Iterable<ActiveDelivery>, nowMs: number): Map<Key, Runs> {
-    const all = new Map(keys.map((key) => [key, this.#runs.get(key) ?? NO_RUNS]));
+    const runsByKey = new Map(keys.map((key) => [key, this.#runsByKey.get(key) ?? NO_RUNS]));
     for (const active of deliveries) {
       const { key } = active.placement;
-      const runs = all.get(key);
+      const runs = runsByKey.get(key);
       if (runs === undefined || active.state !== "running") continue;
-      if (slotMsOf(active, nowMs) < Math.max(SLOW_MS, runs.meanMs)) continue;
-      all.set(key, withRun(runs, active, nowMs));
+      if (slotTimeMs(active, nowMs) < Math.max(SLOW_MS, runs.meanMs)) continue;
+      runsByKey.set(key, withRun(runs, active, nowMs));
     }
-    return all;
+    return runsByKey;
   }
 
-  /** Returns the lowest mean of some keys, or 0 if one may be quick: it is unknown, or its last run was short. */
+  /** Returns the lowest mean among the keys, or 0 if any is unknown or its last run was short. */
   quickestMsOf(keys: readonly Key[], deliveries: Iterable<ActiveDelivery>, nowMs: number): number {
     let quickestMs = Infinity;
     for (const [key, withRunning] of this.of(keys, deliveries, nowMs)) {
-      // One call that hangs does not make a quick key slow.
-      const { meanMs, slowInARow } = this.#runs.get(key) ?? withRunning;
+      // Prefer the finished runs, so that one hanging handler does not make a quick key look slow.
+      const { meanMs, slowInARow } = this.#runsByKey.get(key) ?? withRunning;
       if (slowInARow === 0) return 0;
       quickestMs = Math.min(quickestMs, meanMs);
     }
@@ -78,39 +84,43 @@ export class Durations {
 }
 
 /**
- * Returns the keys that are slow beside `quick`. Tenants with the same mix of short and long jobs have different
- * means by chance, and the more so the more tenants there are. So the difference must be several standard errors.
+ * Returns the keys that are slow compared with `quick`. Tenants with the same mix of short and long
+ * jobs have different means by chance, and more tenants produce larger outliers. So the difference
+ * must also be several standard errors, and that threshold grows with the number of keys.
  */
-export function slowAmong(all: ReadonlyMap<Key, Runs>, quick: Runs): Map<Key, Runs> {
-  const known = [...all].filter(([, { count }]) => count >= MIN_RUNS);
-  const usualVariance = known.reduce((sum, [, { variance }]) => sum + variance, 0) / known.length;
-  const errors = 2 + Math.log10(all.size);
+export function slowAmong(runsByKey: ReadonlyMap<Key, Runs>, quick: Runs): Map<Key, Runs> {
+  const known = [...runsByKey].filter(([, { count }]) => count >= MIN_RUNS);
+  const meanVariance = known.reduce((sum, [, { variance }]) => sum + variance, 0) / known.length;
+  const minStandardErrors = 2 + Math.log10(runsByKey.size);
   return new Map(known.filter(([, { count, meanMs, variance }]) => {
     if (meanMs < Math.max(SLOW_MS, SLOW_FACTOR * quick.meanMs)) return false;
-    const errorMs = Math.sqrt(Math.max(variance, usualVariance) * (1 / count + 1 / quick.count));
-    return meanMs - quick.meanMs >= errors * errorMs;
+    const standardErrorMs = Math.sqrt(
+      Math.max(variance, meanVariance) * (1 / count + 1 / quick.count),
+    );
+    return meanMs - quick.meanMs >= minStandardErrors * standardErrorMs;
   }));
 }
 
+/** Adds a run by Welford's method. Capping `count` turns the results into moving averages. */
 function withRun(runs: Runs, active: ActiveDelivery, nowMs: number): Runs {
-  const ms = slotMsOf(active, nowMs);
+  const runMs = slotTimeMs(active, nowMs);
   const count = Math.min(MAX_RUNS, runs.count + 1);
-  const meanMs = runs.meanMs + (ms - runs.meanMs) / count;
+  const meanMs = runs.meanMs + (runMs - runs.meanMs) / count;
   return {
     count,
     meanMs,
-    variance: runs.variance + ((ms - runs.meanMs) * (ms - meanMs) - runs.variance) / count,
-    slowInARow: ms >= SLOW_MS ? runs.slowInARow + 1 : 0,
-    slots: slotsOf(active),
+    variance: runs.variance + ((runMs - runs.meanMs) * (runMs - meanMs) - runs.variance) / count,
+    slowInARow: runMs >= SLOW_MS ? runs.slowInARow + 1 : 0,
+    slots: slotFraction(active),
     endedAtMs: nowMs,
   };
 }
 
-function slotMsOf(active: ActiveDelivery, nowMs: number): number {
-  return (nowMs - active.startedAtMs) * slotsOf(active);
+function slotTimeMs(active: ActiveDelivery, nowMs: number): number {
+  return (nowMs - active.startedAtMs) * slotFraction(active);
 }
 
-/** The messages of a batch share one slot, and a backlog fills its batches. */
-function slotsOf({ placement }: ActiveDelivery): number {
+/** The messages of a batch share one slot. Assume a full batch, as is usual during a backlog. */
+function slotFraction({ placement }: ActiveDelivery): number {
   return 1 / (placement.batchRoute?.maxSize ?? 1);
 }

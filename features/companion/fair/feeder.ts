@@ -1,5 +1,15 @@
 /**
- * Releases the first entries of a line to the broker, as fast as a worker takes messages.
+ * Sends a fair queue's stored backlog (its _line_) back to the broker, as fast as the worker takes
+ * messages. `Intake` calls `feed` whenever the demand may have changed. A _release_ has four steps:
+ *
+ * 1. `Picker` claims entries at the head of the line, and decides which of them may run now.
+ * 2. Those are published to the broker, and then removed from the line.
+ * 3. Entries that are unreadable or unconfirmed become ordinary timers, for `Releaser` to handle.
+ * 4. The remaining entries go back into the line.
+ *
+ * The feeder stays a little _ahead_ of the worker, so that handlers do not wait for a release.
+ * It backs off after a failure, at an empty line, and while it finds only _full_ keys: those that
+ * have reached their cap (`perKey`) and filled their buffer in the worker.
  *
  * @module
  */
@@ -14,75 +24,73 @@ import { BATCH, LEASE_MS, type Line, type LineParts } from "./line.ts";
 import { Picker } from "./picker.ts";
 import type { Key } from "./turns.ts";
 
-/** A receive that gets nothing for so long shows that other consumers have what was released, in milliseconds. */
-const GONE_MS = 100;
+/** If receives get nothing for this long, other consumers must have taken the released messages. */
+const TAKEN_BY_OTHERS_AFTER_MS = 100;
 
-/** The wait after a claim that has found nothing, and after a failure, in milliseconds. */
-const EMPTY_MS = 250;
-const BACK_OFF_MS = 1_000;
+const EMPTY_LINE_BACKOFF_MS = 250;
+const FAILURE_BACKOFF_MS = 1_000;
 
-/** The end of the lease that is kept for removing what was published, in milliseconds. */
-const REMOVAL_MS = 4_000;
+/** The last part of a claim's lease, which is reserved for removing the published entries. */
+const REMOVAL_RESERVE_MS = 4_000;
 
-/** The time between two searches for ended leases, in milliseconds. After an outage their owners get so long. */
-const RECOVERY_MS = 5_000;
+/** How often to recover expired leases. After an outage, their owners get this long to finish. */
+const RECOVERY_INTERVAL_MS = 5_000;
 
-/** The time between two exchanges of the totals, in milliseconds. */
-const TOTALS_MS = 500;
+/** How often to sync the line's size and release counters with the store. */
+const TOTALS_INTERVAL_MS = 500;
 
-/** The longest wait between two claims because of keys at their caps, in milliseconds. */
-const MAX_SKIP_REST_MS = 2_000;
+/** The longest wait between two claims that full keys can cause. */
+const MAX_FULL_KEY_BACKOFF_MS = 2_000;
 
 /**
- * A newcomer waits behind what is released ahead. So that lasts only for so many releases, and for at least so many
- * milliseconds.
+ * A new key's message has to wait behind everything that was released ahead. So stay ahead only by
+ * the time that this many releases take, but by at least `MIN_AHEAD_MS`.
  */
 const RELEASES_AHEAD = 8;
 const MIN_AHEAD_MS = 50;
-/** It is not cut below so many messages. With none ahead, the line gets less beside steady traffic. */
-const MIN_AHEAD = 4;
+/** The floor of that limit. With nothing ahead, steady new traffic would crowd out the line. */
+const MIN_AHEAD_MESSAGES = 4;
 
-/** Feeds one subscription. */
+/** Releases entries for one subscription, with at most one release in progress. */
 export class Feeder {
   readonly #parts: LineParts;
   readonly #line: Line;
   readonly #demand: Demand;
   readonly #worker: CompanionWorker;
   readonly #picker: Picker;
-  readonly #changed: () => void;
-  /** The fingerprints of the last bodies that were released, the newest last. */
-  readonly #released: Set<number> = new Set();
+  readonly #onReleaseFinished: () => void;
+  /** Fingerprints of the most recently released bodies, oldest first. */
+  readonly #releasedFingerprints: Set<number> = new Set();
   #releasing: Promise<void> | undefined;
-  /** The published entries whose removal has no answer yet. */
+  /** The published entries whose removal from the line is in flight. */
   #removing: readonly StoredTimer[] = [];
-  #upkeep: Promise<unknown> | undefined;
+  #maintenance: Promise<unknown> | undefined;
   #ahead = 0;
-  /** The length of the present rest, if keys at their caps are its cause, in milliseconds. */
-  #skipRestMs = 0;
-  /** The mean time of a release, in milliseconds. */
-  #releaseMs = 0;
-  // Times of `Clock.elapsed`.
+  /** The length of the current backoff if full keys caused it, and otherwise 0. */
+  #fullKeyBackoffMs = 0;
+  /** A moving average of the duration of a release. */
+  #meanReleaseMs = 0;
+  // These times are by `Clock.elapsed`.
   #releasedAtMs = -Infinity;
-  #restsUntilMs = -Infinity;
-  #recoversAtMs: number;
-  #exchangesAtMs = -Infinity;
+  #backoffUntilMs = -Infinity;
+  #nextRecoveryAtMs: number;
+  #nextTotalsAtMs = -Infinity;
 
-  /** @param changed Called when a release has ended. */
   constructor(
     parts: LineParts,
     { line, demand, worker }: { line: Line; demand: Demand; worker: CompanionWorker },
-    changed: () => void,
+    onReleaseFinished: () => void,
   ) {
     this.#parts = parts;
     this.#line = line;
     this.#demand = demand;
     this.#worker = worker;
     this.#picker = new Picker({ line, demand, worker });
-    this.#changed = changed;
-    this.#recoversAtMs = parts.host.clock.elapsed() + RECOVERY_MS;
+    this.#onReleaseFinished = onReleaseFinished;
+    this.#nextRecoveryAtMs = parts.host.clock.elapsed() + RECOVERY_INTERVAL_MS;
   }
 
-  /** The number of released messages that the worker has not made up for by taking as many. */
+  /** The number of released messages minus those that have arrived since, but at least 0. */
   get ahead(): number {
     return this.#ahead;
   }
@@ -92,154 +100,176 @@ export class Feeder {
     this.#picker.expectOnly(count);
   }
 
-  /** Returns true for a body that this worker has released a moment ago. */
+  /** Returns true if this worker has just released this body, and then forgets the body. */
   hasReleased(body: Uint8Array): boolean {
-    return this.#released.size > 0 && this.#released.delete(fingerprintOf(body));
+    return this.#releasedFingerprints.size > 0 &&
+      this.#releasedFingerprints.delete(fingerprintOf(body));
   }
 
-  /** Notes messages that have come from the broker. Whose they are does not matter, so no backlog starves the line. */
+  /**
+   * Records messages from the broker. They count even if they did not come from the line, so that a
+   * backlog on the broker cannot starve the line.
+   */
   arrived(count: number): void {
     this.ahead = Math.max(0, this.ahead - count);
   }
 
-  /** Begins a release, if the worker needs one beside the messages that are `held` for it. */
+  /** Starts a release if the worker needs more than the `held` messages buffered for it. */
   feed(held: number): void {
     const { calls, host: { clock }, names, releaser: { refusals } } = this.#parts;
     if (!this.#line.isActive || this.#releasing || calls.isDown) return;
     const { wanted, ahead, pace, unservedMs } = this.#demand;
-    const aheadMs = Math.max(MIN_AHEAD_MS, RELEASES_AHEAD * this.#releaseMs);
-    const target = Math.min(ahead, Math.max(MIN_AHEAD, Math.floor(pace * aheadMs)));
+    const aheadMs = Math.max(MIN_AHEAD_MS, RELEASES_AHEAD * this.#meanReleaseMs);
+    const targetAhead = Math.min(ahead, Math.max(MIN_AHEAD_MESSAGES, Math.floor(pace * aheadMs)));
     const nowMs = clock.elapsed();
-    if (this.ahead > 0 && Math.min(unservedMs, nowMs - this.#releasedAtMs) >= GONE_MS) {
+    if (
+      this.ahead > 0 && Math.min(unservedMs, nowMs - this.#releasedAtMs) >= TAKEN_BY_OTHERS_AFTER_MS
+    ) {
       this.ahead = 0;
       this.#picker.missed();
     }
-    const lacking = wanted + target - this.ahead - held;
-    if (lacking <= target / 2 || this.#restsAt(nowMs)) return;
+    const shortfall = wanted + targetAhead - this.ahead - held;
+    if (shortfall <= targetAhead / 2 || this.#isBackingOff(nowMs)) return;
+    // Wait while the broker refuses this queue's timers.
     if (refusals.size > 0 && refusals.has(names.of(this.#line.queue))) return;
-    this.#releasing = this.#release(Math.min(lacking, BATCH))
-      .catch(() => this.#rest(BACK_OFF_MS))
+    this.#releasing = this.#release(Math.min(shortfall, BATCH))
+      .catch(() => this.#setBackoff(FAILURE_BACKOFF_MS))
       .then(() => {
-        this.#releaseMs += (clock.elapsed() - nowMs - this.#releaseMs) / 4;
+        this.#meanReleaseMs += (clock.elapsed() - nowMs - this.#meanReleaseMs) / 4;
         this.#releasing = undefined;
-        this.#changed();
+        this.#onReleaseFinished();
       });
   }
 
-  /** Notes the keys of a move. More entries of keys at their caps are no reason for a claim. */
+  /** Records the keys of newly stored entries. A backoff that full keys caused continues. */
   joined(keys: readonly Key[]): void {
     if (this.#demand.countsKeys) this.#picker.turns.joined(keys);
-    if (this.#skipRestMs === 0) this.wake();
+    if (this.#fullKeyBackoffMs === 0) this.wake();
   }
 
-  /** Ends a rest, because the line has new entries. */
+  /** Cancels the backoff, because the line has new entries. */
   wake(): void {
-    this.#restsUntilMs = -Infinity;
+    this.#backoffUntilMs = -Infinity;
   }
 
-  /** Exchanges the totals, and recovers the claims of dead workers, when that is due. */
+  /** Does periodic work when it is due: recovers dead workers' claims, or syncs the totals. */
   tick(): void {
     const { calls, host: { clock } } = this.#parts;
     const [line, nowMs] = [this.#line, clock.elapsed()];
-    if (calls.isDown) this.#recoversAtMs = nowMs + RECOVERY_MS;
-    if (calls.isDown || this.#upkeep) return;
-    if (line.isActive && nowMs >= this.#recoversAtMs) {
-      this.#recoversAtMs = nowMs + RECOVERY_MS;
-      this.#keepUp(line.recover());
-    } else if (line.totals.hasUnsent && nowMs >= this.#exchangesAtMs) {
-      this.#exchangesAtMs = nowMs + TOTALS_MS;
-      this.#keepUp(line.totals.exchange());
+    if (calls.isDown) this.#nextRecoveryAtMs = nowMs + RECOVERY_INTERVAL_MS;
+    if (calls.isDown || this.#maintenance) return;
+    if (line.isActive && nowMs >= this.#nextRecoveryAtMs) {
+      this.#nextRecoveryAtMs = nowMs + RECOVERY_INTERVAL_MS;
+      this.#trackMaintenance(line.recover());
+    } else if (line.totals.hasUnsent && nowMs >= this.#nextTotalsAtMs) {
+      this.#nextTotalsAtMs = nowMs + TOTALS_INTERVAL_MS;
+      this.#trackMaintenance(line.totals.exchange());
     }
   }
 
-  /** Resolves when the release under way has ended. It never rejects. */
+  /** Resolves when the release in progress has finished. It never rejects. */
   async idle(): Promise<void> {
     await this.#releasing;
   }
 
-  /** The same for all its calls. It sends the last totals. */
+  /** Waits for all calls in progress, and then stores the final totals. It never rejects. */
   async close(): Promise<void> {
-    await Promise.all([this.#releasing, this.#upkeep, this.#repeatLateRemoval()]);
+    await Promise.all([this.#releasing, this.#maintenance, this.#resendSlowRemoval()]);
     const { totals } = this.#line;
     if (totals.hasUnsent && !this.#parts.calls.isDown) await totals.exchange().catch(() => {});
   }
 
-  /** A stop may end before a call that hangs has timed out, and its entries would be released again. */
-  async #repeatLateRemoval(): Promise<void> {
+  /**
+   * Sends a slow removal a second time. The shutdown may finish before a hanging call times out,
+   * and the entries would then be released again.
+   */
+  async #resendSlowRemoval(): Promise<void> {
     const releasing = this.#releasing;
     if (releasing === undefined) return;
     const { clock } = this.#parts.host;
-    await withTimeout(BACK_OFF_MS, clock, undefined, (late) => firstOf(releasing, late, () => {}));
+    await withTimeout(
+      FAILURE_BACKOFF_MS,
+      clock,
+      undefined,
+      (signal) => firstOf(releasing, signal, () => {}),
+    );
     if (this.#removing.length > 0) await this.#line.remove(this.#removing).catch(() => {});
   }
 
-  #keepUp(work: Promise<void>): void {
-    this.#upkeep = work.catch(() => {}).then(() => this.#upkeep = undefined);
+  #trackMaintenance(work: Promise<void>): void {
+    this.#maintenance = work.catch(() => {}).then(() => this.#maintenance = undefined);
   }
 
   async #release(max: number): Promise<void> {
     const { host, releaser } = this.#parts;
     const line = this.#line;
-    const untilMs = host.clock.elapsed() + LEASE_MS - REMOVAL_MS;
+    const publishUntilMs = host.clock.elapsed() + LEASE_MS - REMOVAL_RESERVE_MS;
     const picked = await this.#picker.claim(max);
-    if (picked === undefined) return this.#rest(EMPTY_MS);
+    if (picked === undefined) return this.#setBackoff(EMPTY_LINE_BACKOFF_MS);
     const { due, skipped, spare, unreadable } = picked;
-    if (this.#picker.isFutile) this.#restForRoom();
-    else this.#rest(0);
+    if (this.#picker.isFutile) this.#backOffForFullKeys();
+    else this.#setBackoff(0);
     const messages = due.map(({ message }) => message);
-    this.#remember(messages);
+    this.#rememberReleased(messages);
     this.ahead += messages.length;
-    const removed = releaser.unremoved.add(messages);
-    const { outcomes } = await publishDue(host, line.queue, messages, untilMs);
+    // Handlers wait for the removal, because a crash before it would release the entries again.
+    const unblockHandlers = releaser.unremoved.add(messages);
+    const { outcomes } = await publishDue(host, line.queue, messages, publishUntilMs);
     this.#releasedAtMs = host.clock.elapsed();
     const { sent = [], unsent = [] } = Object.groupBy(
       due.map(({ entry }) => entry),
-      (_, at) => outcomes[at]!.status === "confirmed" ? "sent" : "unsent",
+      (_, index) => outcomes[index]!.status === "confirmed" ? "sent" : "unsent",
     );
     line.totals.released([...sent, ...unsent, ...unreadable]);
-    if (unsent.length > 0) this.#rest(BACK_OFF_MS);
+    if (unsent.length > 0) this.#setBackoff(FAILURE_BACKOFF_MS);
     this.#removing = sent;
     await line.remove(sent).finally(() => {
       this.#removing = [];
-      removed();
+      unblockHandlers();
     });
     await line.handOver([...unsent, ...unreadable]);
     await line.putBack([
       ...spare.map(({ entry }) => [entry, line.rounds.head] as const),
-      // At the end of its key's rounds it leaves no gap, so every key is still in the round at the head.
+      // A skipped entry goes after its key's last entry. That leaves no gap in the key's rounds, so
+      // the round at the head of the line still contains every key.
       ...skipped.map(({ entry, key }) => [entry, line.rounds.next(key)] as const),
     ]);
   }
 
-  #remember(messages: readonly Timer["message"][]): void {
+  #rememberReleased(messages: readonly Timer["message"][]): void {
     if (!this.#worker.options.flow.byKey?.fair) return;
-    for (const { body } of messages) this.#released.add(fingerprintOf(body));
-    for (const oldest of this.#released) {
-      if (this.#released.size <= 2 * BATCH) break;
-      this.#released.delete(oldest);
+    for (const { body } of messages) this.#releasedFingerprints.add(fingerprintOf(body));
+    for (const oldest of this.#releasedFingerprints) {
+      if (this.#releasedFingerprints.size <= 2 * BATCH) break;
+      this.#releasedFingerprints.delete(oldest);
     }
   }
 
-  #restsAt(nowMs: number): boolean {
-    const gapMs = Math.min(MAX_SKIP_REST_MS, this.#picker.gapMs());
+  /** A backoff that full keys caused is over early once a waiting key runs low on messages. */
+  #isBackingOff(nowMs: number): boolean {
+    const gapMs = Math.min(MAX_FULL_KEY_BACKOFF_MS, this.#picker.gapMs());
     if (nowMs < this.#releasedAtMs + gapMs) return true;
-    return nowMs < this.#restsUntilMs && !(this.#skipRestMs > 0 && this.#picker.anyKeyRunsLow());
+    return nowMs < this.#backoffUntilMs &&
+      !(this.#fullKeyBackoffMs > 0 && this.#picker.anyKeyRunsLow());
   }
 
-  /** While only keys without room come, it claims ever more rarely. */
-  #restForRoom(): void {
-    const ms = Math.min(MAX_SKIP_REST_MS, 2 * this.#skipRestMs || EMPTY_MS);
-    this.#rest(ms);
-    this.#skipRestMs = ms;
+  /** Doubles the backoff, up to a limit, for as long as claims find only full keys. */
+  #backOffForFullKeys(): void {
+    const ms = Math.min(
+      MAX_FULL_KEY_BACKOFF_MS,
+      2 * this.#fullKeyBackoffMs || EMPTY_LINE_BACKOFF_MS,
+    );
+    this.#setBackoff(ms);
+    this.#fullKeyBackoffMs = ms;
   }
 
-  #rest(ms: number): void {
-    this.#skipRestMs = 0;
-    this.#restsUntilMs = this.#parts.host.clock.elapsed() + ms;
+  #setBackoff(ms: number): void {
+    this.#fullKeyBackoffMs = 0;
+    this.#backoffUntilMs = this.#parts.host.clock.elapsed() + ms;
   }
 }
 
-/** Hashes the ends of a body, which have its ids. Two that are mistaken for each other only swap their turns. */
+/** Hashes both ends of a body, where its ids are. A collision only swaps two messages' turns. */
 function fingerprintOf(body: Uint8Array): number {
   const mix = (hash: number, byte: number): number => Math.imul(hash ^ byte, 16_777_619);
   return body.subarray(-256).reduce(mix, body.subarray(0, 256).reduce(mix, body.length));

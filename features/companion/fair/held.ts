@@ -1,5 +1,7 @@
 /**
- * The messages that a fair worker's subscription has received, and has neither passed on nor moved yet.
+ * The buffer between a fair worker and the broker. `Intake` adds received messages, which are still
+ * unacknowledged. Each stays until the worker takes it, or `Mover` requeues it or _moves_ it to the
+ * _line_: the queue's stored backlog, in which keys (such as tenants) take turns.
  *
  * @module
  */
@@ -12,26 +14,29 @@ import type { KeyRoom } from "./key_room.ts";
 import type { Joining } from "./line.ts";
 import type { Rounds } from "./rounds.ts";
 
-/** A message that is held. */
+/** A message in the buffer. */
 export interface HeldMessage extends Joining {
-  /** False where a copy would lose something, such as the count of its crashes. */
+  /** False if a copy in the line would lose information, such as the message's crash count. */
   readonly isMovable: boolean;
-  /** Its arrival, by `Clock.elapsed`. */
+  /** When the message arrived, by `Clock.elapsed`. */
   readonly sinceMs: number;
-  /** True once the broker has taken it back. */
+  /** True once the broker has taken the message back. */
   isLost: boolean;
 }
 
-/** Keeps messages in the order of their turns, and extends their leases. */
+/**
+ * Keeps messages in round-robin order by key, and extends their leases. A message is either
+ * _waiting_, or _reserved_ while it is being moved. `size` and `bytes` count both kinds.
+ */
 export class Held {
-  /** The size of their bodies. */
+  /** The total size of the bodies. */
   bytes = 0;
   readonly #clock: Clock;
   readonly #rounds: Rounds;
   readonly #deadlines: Deadlines;
-  readonly #leasing: Subscription;
-  /** All of them, those that are being moved included. */
-  readonly #all: Map<Delivery, { message: HeldMessage; lease: LeaseKeeper | undefined }> =
+  /** A stand-in for the subscription, with only the `extend` that `LeaseKeeper` needs. */
+  readonly #leaseExtender: Subscription;
+  readonly #byDelivery: Map<Delivery, { message: HeldMessage; lease: LeaseKeeper | undefined }> =
     new Map();
   #waiting: readonly HeldMessage[] = [];
 
@@ -39,42 +44,40 @@ export class Held {
     this.#clock = clock;
     this.#rounds = rounds;
     this.#deadlines = new Deadlines(clock);
-    // The worker reads the end of a lease from its delivery.
+    // Write each extension into the delivery, because the worker later reads the expiry from there.
     const extend = async (delivery: Delivery): Promise<number | null> => {
       const leaseUntilMs = await source.extend!(delivery);
       if (leaseUntilMs !== null) Object.assign(delivery, { leaseUntilMs });
       return leaseUntilMs;
     };
-    this.#leasing = (source.extend ? { extend } : {}) as Subscription;
+    this.#leaseExtender = (source.extend ? { extend } : {}) as Subscription;
   }
 
-  /** Their number, with those that are being moved. */
   get size(): number {
-    return this.#all.size;
+    return this.#byDelivery.size;
   }
 
-  /** Those that can be passed on, the next one first. */
+  /** The messages that the worker may take, next first. */
   get waiting(): readonly HeldMessage[] {
     return this.#waiting;
   }
 
-  /** Adds messages that have arrived. */
   add(messages: readonly HeldMessage[]): void {
     const timing = { clock: this.#clock, deadlines: this.#deadlines };
     for (const message of messages) {
       const { delivery, sinceMs: arrivedAtMs } = message;
       const lease = delivery.leaseUntilMs === undefined ? undefined : new LeaseKeeper(
-        { delivery, subscription: this.#leasing, arrivedAtMs },
+        { delivery, subscription: this.#leaseExtender, arrivedAtMs },
         timing,
         () => this.lost(delivery),
       );
-      this.#all.set(delivery, { message, lease });
+      this.#byDelivery.set(delivery, { message, lease });
       this.bytes += delivery.body.length;
     }
     this.unreserve(messages);
   }
 
-  /** Takes out up to `max` messages for the worker. Without `room`, a key may bring any number. */
+  /** Removes up to `max` messages for the worker. With `room`, it skips keys that have no room. */
   take(max: number, room: KeyRoom | undefined): HeldMessage[] {
     const taken: HeldMessage[] = [];
     for (const message of this.#waiting) {
@@ -85,18 +88,21 @@ export class Held {
     return taken;
   }
 
-  /** Keeps messages from the worker, while they are being moved. */
+  /** Hides messages from the worker while they are being moved. */
   reserve(messages: readonly HeldMessage[]): void {
     const reserved = new Set(messages);
-    this.#waiting = this.#waiting.filter((one) => !reserved.has(one));
+    this.#waiting = this.#waiting.filter((message) => !reserved.has(message));
   }
 
-  /** Lets messages wait. Each key's first comes before any second, and a key in the line behind its entries there. */
+  /**
+   * Adds messages to the waiting list, and sorts it so that every key's first message precedes any
+   * key's second. Unless a message `isDue`, it also ranks after its key's entries in the line.
+   */
   unreserve(messages: readonly HeldMessage[]): void {
-    const counts = new Map<string | undefined, number>();
+    const countByKey = new Map<string | undefined, number>();
     const ranked = [...this.#waiting, ...messages.filter(({ isLost }) => !isLost)].map((one) => {
-      const count = counts.get(one.key) ?? 0;
-      counts.set(one.key, count + 1);
+      const count = countByKey.get(one.key) ?? 0;
+      countByKey.set(one.key, count + 1);
       return { one, rank: count + (one.isDue ? 0 : this.#rounds.takenBy(one.key)) };
     });
     this.#waiting = ranked.sort((a, b) => a.rank - b.rank).map(({ one }) => one);
@@ -105,14 +111,14 @@ export class Held {
   remove(messages: readonly HeldMessage[]): void {
     if (messages.length > 0) this.reserve(messages);
     for (const { delivery } of messages) {
-      this.#all.get(delivery)?.lease?.stop();
-      if (this.#all.delete(delivery)) this.bytes -= delivery.body.length;
+      this.#byDelivery.get(delivery)?.lease?.stop();
+      if (this.#byDelivery.delete(delivery)) this.bytes -= delivery.body.length;
     }
   }
 
-  /** Forgets a delivery that the broker has taken back. Returns false when it is not held. */
+  /** Forgets a delivery that the broker has taken back. Returns false if it is not buffered. */
   lost(delivery: Delivery): boolean {
-    const message = this.#all.get(delivery)?.message;
+    const message = this.#byDelivery.get(delivery)?.message;
     if (message === undefined) return false;
     message.isLost = true;
     this.remove([message]);
@@ -124,7 +130,10 @@ export class Held {
   }
 }
 
-/** Returns true when a message may go to the worker, as far as its key is concerned, and counts it then. */
+/**
+ * Returns true if the message's key has room in the worker, and then counts the message in `room`.
+ * A message that cannot be moved is always admitted.
+ */
 export function fits({ key, isDue, isMovable }: HeldMessage, room: KeyRoom): boolean {
   if (isMovable && !room.admits(key, isDue)) return false;
   room.add(key);

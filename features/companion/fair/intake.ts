@@ -3,7 +3,7 @@
  *
  * A broker delivers in order, so one key's backlog delays all others. A worker with the option
  * `fair` therefore moves the backlog into the queue's _line_: a list in a shared database, ordered
- * round-robin by key. Messages travel in a circle:
+ * round-robin by key. Messages go through a cycle:
  *
  * 1. A periodic _probe_ asks the broker whether it has a backlog.
  * 2. If so, a _sweep_ receives that backlog into `Held`, a buffer of unacknowledged messages. The
@@ -39,10 +39,10 @@ import { Mover } from "./mover.ts";
 /** The interval of the periodic work in `#tickWhileNeeded`. */
 const TICK_MS = 100;
 
-/** The least time between two probes for a backlog, in milliseconds. */
+/** The minimum time between two probes for a backlog. */
 const PROBE_INTERVAL_MS = 500;
 
-/** The broker counts as empty when a receive has got nothing for this time. */
+/** The broker counts as empty when a receive has returned nothing for this long. */
 const EMPTY_AFTER_MS = 100;
 
 /**
@@ -63,21 +63,21 @@ const INITIAL_BLIND_BATCH = 8;
 const RESIZE_ROUND_TRIPS = 4;
 
 /**
- * An empty receive of a sweep has paused the releases for nothing. The next probe waits for this
- * multiple of the wasted time.
+ * An empty receive in a sweep has paused the releases needlessly. The next probe then waits for
+ * this multiple of the wasted time.
  */
-const PROBE_BACK_OFF_FACTOR = 4;
+const PROBE_BACKOFF_FACTOR = 4;
 
 /** The time to allow for the broker to deliver a message that was just released. */
 const ARRIVAL_TIMEOUT_MS = 1_000;
 /** The number of empty receives after which `#drainLine` gives up. */
 const MAX_DRAIN_RECEIVES = 10;
 
-/** A sweep receives no more while it holds so many messages or bytes. */
+/** A sweep stops receiving while the buffer holds this many messages or bytes. */
 const MAX_HELD = 2 * BATCH;
 const MAX_HELD_BYTES = 4 * BATCH_BYTES;
 
-/** The worker, and the line of its queue. */
+/** The worker that an intake serves, and the line of its queue. */
 export interface IntakeSetup {
   readonly worker: CompanionWorker;
   readonly lines: Lines;
@@ -100,11 +100,11 @@ export class Intake {
   readonly #mover: Mover;
   readonly #probe: BacklogProbe;
   readonly #closed: AbortController = new AbortController();
-  /** The number of open receives at the source. */
-  #openReceives = 0;
+  /** The number of receives in flight at the source. */
+  #pendingReceives = 0;
   /** The prefetch limit that the worker has asked for. */
   #workerPrefetch: number;
-  /** The addition to that limit for held messages. */
+  /** The amount by which that limit is raised to allow for buffered messages. */
   #extraPrefetch = 0;
   /** The size of the largest recent body. */
   #peakBodyBytes = 1;
@@ -147,8 +147,8 @@ export class Intake {
   }
 
   /**
-   * False while the worker stops, or isolates a message that is suspected of crashing it. A crash
-   * would count against the held messages too.
+   * False while the worker is stopping, or is isolating a message that is suspected of crashing it.
+   * A crash during isolation would count against the buffered messages too.
    */
   get #mayHold(): boolean {
     return !this.#setup.receiving.aborted && !this.#setup.worker.isIsolating();
@@ -157,19 +157,19 @@ export class Intake {
   /**
    * True while messages of restricted keys go back into the line. The feeder then replaces only
    * messages that the worker has taken. If it replaced all that arrive, two workers would pass
-   * restricted ones back and forth without a pause.
+   * restricted messages back and forth without a pause.
    */
   get #restrictsKeys(): boolean {
     return this.#isFair && this.#demand.refusesKeys;
   }
 
-  /** As {@linkcode Subscription.receive}. */
+  /** Implements {@linkcode Subscription.receive}. */
   async receive(max: number, waitMs: number): Promise<readonly Delivery[]> {
     const { lines, line, worker } = this.#setup;
     let deliveries: readonly Delivery[] = [];
     this.#demand.asked(max);
     try {
-      // Other processes may have filled a line that seemed empty. `look` checks that now and then.
+      // Other processes may have filled a line that seemed empty. `look` polls for that when due.
       const lineCheck = lines.look(line)?.then(() => this.#releaseIfNeeded());
       this.#releaseIfNeeded();
       deliveries = await (this.#isFair
@@ -197,15 +197,13 @@ export class Intake {
     if (this.#demand.hasCap && this.#demand.wanted > 0) outsideTrace(() => this.#releaseIfNeeded());
   }
 
-  /** As {@linkcode Subscription.resize}. */
+  /** Implements {@linkcode Subscription.resize}. */
   resize(window: number): void {
     this.#workerPrefetch = window;
     this.#source.resize!(window + this.#extraPrefetch);
   }
 
-  /**
-   * Forgets a delivery that the broker has taken back. Returns false if it is not in the buffer.
-   */
+  /** Forgets a delivery that the broker has taken back. Returns false if it is not buffered. */
   forgetIfHeld(delivery: Delivery): boolean {
     return this.#held.lost(delivery);
   }
@@ -221,8 +219,8 @@ export class Intake {
   }
 
   /**
-   * Waits for the moves and releases under way, until `signal` aborts. Each writes a copy before it
-   * removes the original, so an interrupted one duplicates messages.
+   * Waits for the moves and releases in progress, until `signal` aborts. Each writes a copy before
+   * it removes the original, so interrupting either duplicates messages.
    */
   async close(signal: AbortSignal | undefined): Promise<void> {
     this.#closed.abort();
@@ -242,9 +240,8 @@ export class Intake {
     for (;;) {
       const taken = held.size > 0 && !this.#setup.receiving.aborted ? this.#takeHeld(max) : [];
       if (taken.length > 0 || this.#setup.receiving.aborted) return taken;
-      // Wait for a running sweep, which fills the buffer. Held messages of restricted keys are no
-      // reason to wait until the buffer is full, because other keys could use the idle handler
-      // slots.
+      // Wait for a running sweep, which fills the buffer. If the buffer has only messages of
+      // restricted keys, keep receiving until it is full, because other keys could use idle slots.
       const mayReceive = !this.#sweeping && (!demand.refusesKeys || !this.#isBufferFull);
       if (mayReceive) break;
       if (clock.elapsed() >= untilMs && !this.#setup.worker.options.untilEmpty) return [];
@@ -273,7 +270,7 @@ export class Intake {
   }
 
   async #receiveFromBroker(max: number, waitMs: number): Promise<readonly Delivery[]> {
-    this.#openReceives++;
+    this.#pendingReceives++;
     try {
       const deliveries = await this.#source.receive(max, waitMs);
       if (!this.#restrictsKeys) this.#feeder.arrived(deliveries.length);
@@ -285,7 +282,7 @@ export class Intake {
       }
       return deliveries;
     } finally {
-      this.#openReceives--;
+      this.#pendingReceives--;
     }
   }
 
@@ -295,7 +292,7 @@ export class Intake {
    */
   async #drainLine(max: number): Promise<readonly Delivery[]> {
     const { line, receiving } = this.#setup;
-    for (let turn = 0; turn < MAX_DRAIN_RECEIVES && !receiving.aborted; turn++) {
+    for (let attempt = 0; attempt < MAX_DRAIN_RECEIVES && !receiving.aborted; attempt++) {
       await this.#mover.idle();
       await this.#feeder.idle();
       if (line.hasWaiting) this.#feeder.wake();
@@ -313,14 +310,14 @@ export class Intake {
     return this.#held.size >= MAX_HELD || this.#held.bytes >= MAX_HELD_BYTES;
   }
 
-  /** Starts the periodic work, and lets the feeder release as many messages as the worker lacks. */
+  /** Starts the periodic work, and lets the feeder release as many messages as the worker needs. */
   #releaseIfNeeded(): void {
     const { line, receiving } = this.#setup;
     if (!(line.isActive || this.#isFair) || receiving.aborted || this.#closed.signal.aborted) {
       return;
     }
     if (!this.#isTicking) void outsideTrace(() => this.#tickWhileNeeded());
-    // During a sweep, a released message would only land behind the backlog.
+    // During a sweep, a released message would only queue up behind the backlog.
     if (!this.#sweeping) this.#feeder.feed(this.#restrictsKeys ? 0 : this.#held.waiting.length);
   }
 
@@ -336,7 +333,7 @@ export class Intake {
       await sleep(this.#services.host.clock, TICK_MS, signal);
       if (signal.aborted) return end();
       this.#feeder.tick();
-      // These entries only bridge the hand-over to the worker, so any that remain are stale.
+      // `taken` only covers the handover to the worker, so any keys that remain are stale.
       this.#demand.taken.clear();
       // A receive may be a long poll, and other workers may fill the line meanwhile.
       if (this.#isFair && this.#demand.wanted > 0) void this.#setup.lines.look(line);
@@ -347,9 +344,7 @@ export class Intake {
     end();
   }
 
-  /**
-   * Starts any move or release that has become possible, and wakes the callers of `#nextAdvance`.
-   */
+  /** Starts any move or release that has become possible, and resolves `#nextAdvance`. */
   #advance(): void {
     this.#mover.move();
     this.#releaseIfNeeded();
@@ -433,7 +428,9 @@ export class Intake {
    * receive, the worker's next receive tries again.
    */
   #startPendingSweep(): void {
-    if (this.#pendingSweepSize === 0 || this.#openReceives >= this.#source.maxConcurrentReceives) {
+    if (
+      this.#pendingSweepSize === 0 || this.#pendingReceives >= this.#source.maxConcurrentReceives
+    ) {
       return;
     }
     const backlog = this.#pendingSweepSize;
@@ -463,46 +460,47 @@ export class Intake {
     }
   }
 
-  /**
-   * Receives `left` messages, while the mover stores the earlier ones. Returns true if it got all.
-   */
-  async #sweep(left: number, untilMs: number): Promise<boolean> {
+  /** Receives `remaining` messages while the mover stores them. Returns true if all arrived. */
+  async #sweep(remaining: number, untilMs: number): Promise<boolean> {
     const { clock } = this.#services.host;
-    while (left > 0 && this.#mayHold && this.#mover.mayMove && clock.elapsed() < untilMs) {
+    while (remaining > 0 && this.#mayHold && this.#mover.mayMove && clock.elapsed() < untilMs) {
       if (this.#isBufferFull) {
         if (!this.#mover.isMoving) break;
         await this.#nextAdvance();
         continue;
       }
       const maxByBytes = Math.ceil(BATCH_BYTES / this.#peakBodyBytes);
-      const sinceMs = clock.elapsed();
+      const startedAtMs = clock.elapsed();
       const count = await this.#receiveIntoBuffer(
-        Math.min(left, maxByBytes, BATCH, MAX_HELD - this.#held.size),
+        Math.min(remaining, maxByBytes, BATCH, MAX_HELD - this.#held.size),
       );
       if (count === 0) {
-        const backOffMs = PROBE_BACK_OFF_FACTOR *
-          Math.min(clock.elapsed() - sinceMs, ARRIVAL_TIMEOUT_MS);
-        this.#nextProbeAtMs = Math.max(this.#nextProbeAtMs, clock.elapsed() + backOffMs);
+        const backoffMs = PROBE_BACKOFF_FACTOR *
+          Math.min(clock.elapsed() - startedAtMs, ARRIVAL_TIMEOUT_MS);
+        this.#nextProbeAtMs = Math.max(this.#nextProbeAtMs, clock.elapsed() + backoffMs);
         break;
       }
-      left -= count;
+      remaining -= count;
     }
-    return left <= 0;
+    return remaining <= 0;
   }
 
-  /** Receives up to `max` messages, in as many receives as the broker needs and allows. Returns their number. */
+  /** Receives up to `max` messages, in concurrent receives if needed. Returns how many arrived. */
   async #receiveIntoBuffer(max: number): Promise<number> {
     const { maxConcurrentReceives, receiveBatchSize: size = max } = this.#source;
-    const length = Math.min(Math.ceil(max / size), maxConcurrentReceives - this.#openReceives);
+    const length = Math.min(Math.ceil(max / size), maxConcurrentReceives - this.#pendingReceives);
     const resizeMs = Math.ceil(RESIZE_ROUND_TRIPS * this.#probe.roundTripMs);
     const waitMs = Math.max(EMPTY_AFTER_MS, Math.min(resizeMs, ARRIVAL_TIMEOUT_MS));
-    const counts = await Promise.allSettled(Array.from({ length }, async (_, at) => {
-      const deliveries = await this.#receiveFromBroker(Math.min(size, max - at * size), waitMs);
+    const results = await Promise.allSettled(Array.from({ length }, async (_, i) => {
+      const deliveries = await this.#receiveFromBroker(Math.min(size, max - i * size), waitMs);
       this.#hold(deliveries);
       this.#advance();
       return deliveries.length;
     }));
-    return counts.reduce((sum, one) => sum + (one.status === "fulfilled" ? one.value : 0), 0);
+    return results.reduce(
+      (total, result) => total + (result.status === "fulfilled" ? result.value : 0),
+      0,
+    );
   }
 
   #hold(deliveries: readonly Delivery[]): void {

@@ -1,30 +1,34 @@
 /**
- * Counts the messages that each key may still bring into a worker.
+ * Decides how many more messages of each key (such as a tenant) a fair worker can accept.
+ *
+ * A key may run up to its _cap_, `perKey`. Further messages wait in the worker's _look-ahead_,
+ * which all keys share. Each key gets only a part of that, its _buffer_, so that a few busy keys
+ * cannot fill the look-ahead and block the others.
  *
  * @module
  */
 
 import type { Key } from "./turns.ts";
 
-/** With `perKey`, a key may fill this part of the look-ahead that the others leave free, up to so many messages. */
+/** A key's buffer is this fraction of the look-ahead that other keys leave free, up to a limit. */
 const BUFFER_SHARE = 1 / 4;
-const MAX_BUFFER = 20;
+const MAX_BUFFER_SIZE = 20;
 
-/** What bounds the messages of a key. */
+/** The limits on the number of messages that one key may have in the worker. */
 export interface KeyBounds {
   readonly perKey: number;
   readonly lookAhead: number;
-  /** Returns the number of messages that a key would start soon, if it ran at its cap. */
+  /** Returns the number of messages that the key would start soon if it ran at its cap. */
   startsSoon(key: Key): number;
-  /** Returns true when a slow key with so many messages in the worker must leave the next slot to others. */
+  /** Returns true if the key is slow, and with `count` messages must leave the next slot free. */
   mustYield(key: Key, count: number): boolean;
 }
 
-/** The room of the keys at one moment. A message without a key has no cap. */
+/** A snapshot of the worker's message count for each key. Messages without a key have no cap. */
 export class KeyRoom {
   readonly #bounds: KeyBounds;
   readonly #counts: Map<Key, number> = new Map();
-  /** The number of messages beyond the caps of their keys. They wait in the look-ahead. */
+  /** The total number of messages above their keys' caps. They wait in the look-ahead. */
   #buffered = 0;
 
   constructor(bounds: KeyBounds) {
@@ -37,39 +41,42 @@ export class KeyRoom {
 
   /** Counts a message that is in the worker, or on its way there. */
   add(key: Key): void {
-    if (this.#beyondCap(key) >= 0) this.#buffered++;
+    if (this.#countAboveCap(key) >= 0) this.#buffered++;
     this.#counts.set(key, this.countOf(key) + 1);
   }
 
-  /** Returns true when the cap of a key or its buffer has room for a message. */
+  /** Returns true if the key has room for another message, under its cap or in its buffer. */
   has(key: Key): boolean {
-    return this.#beyondCap(key) < this.#bufferOf(key);
+    return this.#countAboveCap(key) < this.#bufferSize(key);
   }
 
-  /** Returns the number of messages that a key has room for. */
+  /** Returns how many more messages the key has room for. */
   leftFor(key: Key): number {
-    return Math.max(0, this.#bufferOf(key) - this.#beyondCap(key));
+    return Math.max(0, this.#bufferSize(key) - this.#countAboveCap(key));
   }
 
-  /** Returns true when a key has room, and has used up half of its buffer. */
+  /** Returns true if the key has room, and its buffer is at most half full. */
   runsLow(key: Key): boolean {
-    return this.has(key) && this.#beyondCap(key) <= this.#bufferOf(key) / 2;
+    return this.has(key) && this.#countAboveCap(key) <= this.#bufferSize(key) / 2;
   }
 
-  /** Returns true when a message from the broker may go to the worker. One that has had its turn needs only a place. */
+  /**
+   * Returns true if a message from the broker may go to the worker. A message that has already
+   * waited for its turn (`isDue`) needs only room under the cap or anywhere in the look-ahead.
+   */
   admits(key: Key, isDue: boolean): boolean {
-    if (isDue) return this.#beyondCap(key) < 0 || this.#buffered < this.#bounds.lookAhead;
+    if (isDue) return this.#countAboveCap(key) < 0 || this.#buffered < this.#bounds.lookAhead;
     return this.has(key) && !this.#bounds.mustYield(key, this.countOf(key));
   }
 
-  /** It is negative while the key could start a message. */
-  #beyondCap(key: Key): number {
+  /** Returns the key's count minus its cap, which is negative while it could start a message. */
+  #countAboveCap(key: Key): number {
     return key === undefined ? -Infinity : this.countOf(key) - this.#bounds.perKey;
   }
 
-  #bufferOf(key: Key): number {
-    const ofOthers = this.#buffered - Math.max(0, this.#beyondCap(key));
-    const free = Math.max(0, this.#bounds.lookAhead - ofOthers);
-    return Math.min(MAX_BUFFER, Math.floor(free * BUFFER_SHARE), this.#bounds.startsSoon(key));
+  #bufferSize(key: Key): number {
+    const bufferedByOthers = this.#buffered - Math.max(0, this.#countAboveCap(key));
+    const free = Math.max(0, this.#bounds.lookAhead - bufferedByOthers);
+    return Math.min(MAX_BUFFER_SIZE, Math.floor(free * BUFFER_SHARE), this.#bounds.startsSoon(key));
   }
 }

@@ -1,5 +1,15 @@
 /**
- * The line of a fair queue: timers under a second name, whose time in the store is a round.
+ * Reads and writes the _line_ of a fair queue: its backlog in the companion's store, ordered so
+ * that keys (such as tenants) take turns. `Mover` _moves_ messages from the broker into the line,
+ * and `Feeder` _releases_ them to the broker again.
+ *
+ * An entry is stored as a timer (a delayed message) under a separate queue name. The store sorts
+ * timers by `dueAtMs`, so the line uses that field for the entry's position:
+ *
+ * - Below `CLAIMED`, it is a _round_. Each message of a key gets the next round (see `Rounds`), so
+ *   reading the store in order yields the keys round-robin. The lowest round is the _head_.
+ * - Above `CLAIMED`, a worker has claimed the entry. The worker then removes the entry or puts it
+ *   back. If the worker dies, `recover` puts the entry back after its lease has expired.
  *
  * @module
  */
@@ -16,14 +26,14 @@ import type { TimerWriter } from "../timers/timer_writer.ts";
 import { Rounds } from "./rounds.ts";
 import { MAX_LINE_BYTES, MAX_LINE_MESSAGES, Totals } from "./totals.ts";
 
-/** Every round is below this number. A claimed entry has it plus the end of its lease, in Unix milliseconds. */
+/** Exceeds every round. A claimed entry has this plus its lease's expiry in Unix milliseconds. */
 export const CLAIMED = 1e13;
 
-/** The messages and bytes of one move or release, which a crash repeats. */
+/** The maximum messages and bytes of one move or release. A crash can duplicate a whole batch. */
 export const BATCH = 250;
 export const BATCH_BYTES = 4_194_304;
 
-/** The lease of a claim, in milliseconds. */
+/** How long a claim reserves its entries. */
 export const LEASE_MS = 15_000;
 
 /** The parts of the companion that a line uses. */
@@ -35,40 +45,41 @@ export interface LineParts {
   readonly releaser: Pick<Releaser, "withdraw" | "stored" | "unremoved" | "refusals">;
 }
 
-/** A message on its way into the line. */
+/** A message that is about to be stored in the line. */
 export interface Joining {
   readonly delivery: Delivery;
   readonly key: string | undefined;
-  /** True for one that has had its turn already. It goes to the front. */
+  /** True if the message has already waited for its turn, so that it goes to the front. */
   readonly isDue: boolean;
-  /** Set by the line when another timer has the id of this cancelable message. */
+  /** Set by `add` if this cancelable message's id is in use, so the next write avoids that id. */
   isIdTaken?: true;
 }
 
 /** The result of {@linkcode Line.add}. */
 export interface Added {
-  /** The entry of each message that is stored. */
+  /** The entry for each message, or undefined if the message was not stored. */
   readonly entries: readonly (StoredTimer | undefined)[];
-  /** True when the store has not answered, so that either all of these or none are stored. */
+  /** True if the store did not answer, so it has either all of these entries or none. */
   readonly isUncertain: boolean;
 }
 
-/** One client's way to the line of a queue. Its calls reject as those of {@linkcode StoreCalls} do. */
+/** One client's access to a queue's line. Methods reject like {@linkcode StoreCalls.call}. */
 export class Line {
   readonly queue: string;
+  /** The queue name under which the store keeps the entries. */
   readonly name: string;
   readonly rounds: Rounds = new Rounds();
   readonly totals: Totals;
-  /** True while the line may have entries, claimed ones included. */
+  /** True while the line may have entries, including claimed entries. */
   isActive = false;
-  /** True while it may have entries that nobody has claimed. */
+  /** True while the line may have unclaimed entries. */
   hasWaiting = false;
   readonly #parts: LineParts;
-  /** Entries that must not be released again, and that the store has not removed yet. */
-  #unremoved: readonly StoredTimer[] = [];
-  /** The lease of the last claim whose answer was lost. Nobody releases the entries that it has taken. */
+  /** Entries that must not be released again, but that the store has not removed yet. */
+  #pendingRemovals: readonly StoredTimer[] = [];
+  /** The lease of the last claim whose reply was lost. It identifies the entries left stranded. */
   #lostLease: number | undefined;
-  #warnedOfBound = false;
+  #hasWarnedFull = false;
 
   constructor(parts: LineParts, queue: string) {
     this.#parts = parts;
@@ -77,7 +88,7 @@ export class Line {
     this.totals = new Totals(parts.calls, parts.host.clock, this.name);
   }
 
-  /** Reads the head and the size. Returns false when the line is at its bound. */
+  /** Refreshes the head and the size. If the line is full, warns once and returns false. */
   async hasRoom(): Promise<boolean> {
     const { calls, host } = this.#parts;
     const { nextDueAtMs } = await calls.call(
@@ -87,8 +98,8 @@ export class Line {
     this.observe(nextDueAtMs);
     await this.totals.exchange(!this.isActive);
     if (!this.totals.isFull) return true;
-    if (this.#warnedOfBound) return false;
-    this.#warnedOfBound = true;
+    if (this.#hasWarnedFull) return false;
+    this.#hasWarnedFull = true;
     const message = `the fair queue '${this.queue}' has reached its bound in the companion, ` +
       `${MAX_LINE_MESSAGES} messages or ${MAX_LINE_BYTES / 2 ** 20} MiB; ` +
       "further messages run in the broker's order, until there is room";
@@ -96,67 +107,74 @@ export class Line {
     return false;
   }
 
-  /** Notes the lowest time of the line in the store. */
-  observe(lowest: number | undefined): void {
-    this.isActive = lowest !== undefined;
-    this.hasWaiting = lowest !== undefined && lowest < CLAIMED;
-    this.rounds.observe(this.hasWaiting ? lowest : undefined);
-    this.#warnedOfBound &&= this.isActive;
+  /** Updates the state from the line's lowest `dueAtMs`. Undefined means that it is empty. */
+  observe(lowestDueAt: number | undefined): void {
+    this.isActive = lowestDueAt !== undefined;
+    this.hasWaiting = lowestDueAt !== undefined && lowestDueAt < CLAIMED;
+    this.rounds.observe(this.hasWaiting ? lowestDueAt : undefined);
+    this.#hasWarnedFull &&= this.isActive;
   }
 
-  /** Stores messages in one atomic write. Call `hasRoom` before it, and `confirm` for what is stored. */
+  /** Stores messages in one atomic write. Call `hasRoom` before it, and `confirm` after it. */
   async add(messages: readonly Joining[]): Promise<Added> {
-    const ids = new Set<string>();
-    const entries = messages.map((one) => this.#entryOf(one, ids));
-    let made: readonly boolean[] | void = [];
+    const cancelableIds = new Set<string>();
+    const entries = messages.map((message) => this.#createEntry(message, cancelableIds));
+    // One flag per entry after `swap`, undefined after `put` (all stored), empty after an error.
+    let applied: readonly boolean[] | void = [];
     try {
-      made = await this.#parts.calls.call<readonly boolean[] | void>(
+      applied = await this.#parts.calls.call<readonly boolean[] | void>(
         "store a fair queue",
         (store, signal) =>
-          ids.size === 0
+          cancelableIds.size === 0
             ? store.put(entries, signal)
-            : store.swap!(entries.map((one) => ({ expected: null, timers: [one] })), signal),
+            : store.swap!(entries.map((entry) => ({ expected: null, timers: [entry] })), signal),
       );
     } catch (error) {
       if (isUncertain(asError(error))) return { entries, isUncertain: true };
       throw error;
     } finally {
-      for (const [at, { key, isDue }] of messages.entries()) {
-        if (made && !made[at] && !isDue) this.rounds.undo(key);
+      for (const [index, { key, isDue }] of messages.entries()) {
+        if (applied && !applied[index] && !isDue) this.rounds.undo(key);
       }
     }
-    for (const [at, one] of messages.entries()) if (made && !made[at]) one.isIdTaken = true;
-    const stored = entries.map((entry, at) => !made || made[at] ? entry : undefined);
+    for (const [index, message] of messages.entries()) {
+      if (applied && !applied[index]) message.isIdTaken = true;
+    }
+    const stored = entries.map((entry, index) => !applied || applied[index] ? entry : undefined);
     return { entries: stored, isUncertain: false };
   }
 
-  /** Finds out what an uncertain write has stored. Entries that were released meanwhile count, if any other is there. */
+  /**
+   * Finds out what an uncertain `add` has stored. The write was atomic, so if any entry is found,
+   * the missing entries count as stored too: they have been released in the meantime.
+   */
   async verify(entries: readonly StoredTimer[]): Promise<Added> {
-    const found = await this.#parts.calls.call(
+    const current = await this.#parts.calls.call(
       "read a fair queue",
       async (store, signal) => await store.find?.(entries.map(({ id }) => id), signal) ?? [],
     );
-    const isThere = ({ version }: StoredTimer, at: number): boolean =>
-      found[at]?.version === version;
-    const wasMade = entries.some(isThere);
-    // The swap of a cancelable message may have failed alone.
-    const stored = entries.map((entry, at) =>
-      isThere(entry, at) || (wasMade && entry.id === entry.version) ? entry : undefined
+    const isInStore = ({ version }: StoredTimer, index: number): boolean =>
+      current[index]?.version === version;
+    const wasWritten = entries.some(isInStore);
+    // The exception is a cancelable message (`id !== version`), whose swap may have failed alone.
+    const stored = entries.map((entry, index) =>
+      isInStore(entry, index) || (wasWritten && entry.id === entry.version) ? entry : undefined
     );
-    // The write may still be on its way.
-    if (!wasMade) this.withdraw(entries);
+    // The write may still reach the store, so schedule the removal of its entries.
+    if (!wasWritten) this.withdraw(entries);
     return { entries: stored, isUncertain: false };
   }
 
-  /** Notes entries that have taken the place of their messages. */
+  /** Counts stored entries that have replaced their original messages. */
   confirm(entries: readonly StoredTimer[]): void {
     this.totals.added(entries);
     if (entries.length > 0) this.isActive = this.hasWaiting = true;
   }
 
-  /** Claims the first entries. */
+  /** Claims up to `max` entries from the head of the line. */
   async claim(max: number): Promise<readonly StoredTimer[]> {
     const { calls, host } = this.#parts;
+    // Retry the pending removals first, so that this claim cannot return those entries.
     await this.remove([]);
     const untilMs = CLAIMED + Math.floor(host.clock.now()) + LEASE_MS;
     const claim = { queues: [this.name], nowMs: CLAIMED - 1, untilMs, max, maxBytes: BATCH_BYTES };
@@ -173,74 +191,81 @@ export class Line {
     }
   }
 
-  /** Removes entries, with those of earlier calls that have failed. */
+  /** Removes these entries, and any whose removal is still pending from an earlier call. */
   async remove(entries: readonly StoredTimer[]): Promise<void> {
-    const all = [...this.#unremoved, ...entries];
-    if (all.length === 0) return;
+    const toRemove = [...this.#pendingRemovals, ...entries];
+    if (toRemove.length === 0) return;
     try {
       await this.#parts.calls.call(
         "remove from a fair queue",
-        (store, signal) => store.remove(all, signal),
+        (store, signal) => store.remove(toRemove, signal),
       );
-      this.#unremoved = this.#unremoved.filter((one) => !all.includes(one));
+      this.#pendingRemovals = this.#pendingRemovals.filter((entry) => !toRemove.includes(entry));
     } catch (error) {
       this.withdraw(entries);
       throw error;
     }
   }
 
-  /** Removes entries before the next claim. The releaser tries too, because it goes on while a worker is paused. */
+  /**
+   * Schedules entries for removal before the next claim. The `Releaser` also tries to remove them,
+   * because it keeps running while the worker is paused.
+   */
   withdraw(entries: readonly StoredTimer[]): void {
-    this.#unremoved = [...this.#unremoved, ...entries];
+    this.#pendingRemovals = [...this.#pendingRemovals, ...entries];
     for (const entry of entries) this.#parts.releaser.withdraw(entry);
   }
 
-  /** Puts claimed entries back, each into a round. With `asNew` they get a new version. */
+  /** Returns claimed entries to the line, each in the given round. */
   async putBack(
-    placed: readonly (readonly [entry: StoredTimer, round: number])[],
-    asNew: boolean = false,
+    placements: readonly (readonly [entry: StoredTimer, round: number])[],
+    withNewVersion: boolean = false,
   ): Promise<void> {
-    if (placed.length === 0) return;
+    if (placements.length === 0) return;
     const { calls, writer } = this.#parts;
-    const [entries, last] = [placed.map(([entry]) => entry), placed.at(-1)![1]];
-    // A swap writes the data again. It also clears the mark of the claim, so that `cancel` works.
-    const swaps = placed.map(([expected, dueAtMs]) => {
-      const version = asNew ? writer.nextId() : expected.version;
+    const [entries, lastRound] = [placements.map(([entry]) => entry), placements.at(-1)![1]];
+    // `swap` rewrites the data, but it also clears the claim, so that `cancel` works again.
+    const swaps = placements.map(([expected, dueAtMs]) => {
+      const version = withNewVersion ? writer.nextId() : expected.version;
       return { expected, timers: [{ ...expected, version, dueAtMs }] };
     });
     await calls.call<unknown>(
       "postpone timers",
-      (store, signal) => store.swap?.(swaps, signal, true) ?? store.postpone(entries, last, signal),
+      (store, signal) =>
+        store.swap?.(swaps, signal, true) ?? store.postpone(entries, lastRound, signal),
     );
     this.isActive = this.hasWaiting = true;
   }
 
-  /** Puts the entries whose lease has ended or was lost at the front. A claim would only reach them behind all others. */
+  /**
+   * Moves entries whose lease has expired, or whose claim's reply was lost, to the front of the
+   * line. Left alone, they would sort after all other entries.
+   */
   async recover(): Promise<void> {
     const { calls, host } = this.#parts;
     await this.remove([]);
     const range = { max: BATCH, maxBytes: BATCH_BYTES, after: { dueAtMs: CLAIMED, id: "" } };
-    const endedAt = CLAIMED + host.clock.now();
+    const expiredUpTo = CLAIMED + host.clock.now();
     const claimed = await calls.call(
       "read a fair queue",
       (store, signal) => store.list(this.name, range, signal),
     );
-    const ended = claimed.filter(({ dueAtMs }) =>
-      dueAtMs <= endedAt || dueAtMs === this.#lostLease
+    const abandoned = claimed.filter(({ dueAtMs }) =>
+      dueAtMs <= expiredUpTo || dueAtMs === this.#lostLease
     );
-    // Each gets a round of its own, because a new key waits for the whole round at the head.
-    const first = this.rounds.head - ended.length;
-    // With a new version, a slower worker cannot put it back again once it is claimed anew.
-    await this.putBack(ended.map((entry, at) => [entry, first + at]), true);
+    // Give each entry its own round, because a new key has to wait for the whole round at the head.
+    const firstRound = this.rounds.head - abandoned.length;
+    // The new version stops a slower worker from recovering an entry that is already claimed again.
+    await this.putBack(abandoned.map((entry, i) => [entry, firstRound + i]), true);
   }
 
-  /** Makes due timers of claimed entries. The releaser then tries them again or parks them, and reports that. */
+  /** Turns claimed entries into due timers, which the `Releaser` sends, or parks and reports. */
   async handOver(entries: readonly StoredTimer[]): Promise<void> {
     if (entries.length === 0) return;
     const { calls, host, names, releaser } = this.#parts;
     const due = { queue: names.of(this.queue), dueAtMs: Math.floor(host.clock.now()) };
     const timers = entries.map((entry) => ({ ...entry, ...due }));
-    const swaps = entries.map((expected, at) => ({ expected, timers: [timers[at]!] }));
+    const swaps = entries.map((expected, index) => ({ expected, timers: [timers[index]!] }));
     await calls.call<unknown>(
       "store a timer",
       (store, signal) => store.swap?.(swaps, signal, true) ?? store.put(timers, signal, true),
@@ -248,12 +273,15 @@ export class Line {
     releaser.stored(timers[0]!);
   }
 
-  /** @param ids The ids of the cancelable messages of this write. Such a message keeps its id, so that `cancel` finds it. */
-  #entryOf({ delivery, key, isDue, isIdTaken }: Joining, ids: Set<string>): StoredTimer {
+  /**
+   * Builds a message's entry and assigns its round. A cancelable message keeps its timer id where
+   * possible, so that `cancel` finds it. `ids` collects the ids that this write has kept.
+   */
+  #createEntry({ delivery, key, isDue, isIdTaken }: Joining, ids: Set<string>): StoredTimer {
     const { calls, host: { clock, transport }, names, writer } = this.#parts;
     const message = copyOfDelivery(delivery, this.queue, transport.forCompanion);
     const timer = writer.timerOf(this.queue, message, clock.now(), { isCopy: true });
-    // Where an address feeds several queues, a cancel would reach only the copy of one.
+    // If an address feeds several queues, a cancel by id would reach only one queue's copy.
     const keepsId = timer.id !== timer.version && !isIdTaken && !ids.has(timer.id) &&
       calls.swaps && names.servedBy(this.queue).length === 1;
     if (keepsId) ids.add(timer.id);

@@ -1,32 +1,33 @@
 /**
- * The lines of one client's workers, and the look for entries that other clients have stored.
+ * Keeps one client's `Line` objects, each of which accesses the stored backlog of a fair queue. It
+ * also polls the lines that seem empty, because other processes may have added entries.
  *
  * @module
  */
 
 import { Line, type LineParts } from "./line.ts";
 
-/** The time between two looks at the empty lines of workers with the option `fair`, and of the others, in milliseconds. */
-const FAIR_LOOK_MS = 1_000;
-const PLAIN_LOOK_MS = 60_000;
+/** How often an empty line is polled, for a worker with and without the option `fair`. */
+const FAIR_POLL_INTERVAL_MS = 1_000;
+const PLAIN_POLL_INTERVAL_MS = 60_000;
 
-/** Multiples of this share fall evenly between two whole numbers, and never repeat. */
-const GOLDEN_SHARE = (Math.sqrt(5) - 1) / 2;
+/** The fractional parts of this number's multiples spread evenly over 0 to 1, and never repeat. */
+const GOLDEN_RATIO_FRACTION = (Math.sqrt(5) - 1) / 2;
 
-interface Watched {
+interface WatchedLine {
   readonly line: Line;
-  /** Undefined while the queue has no worker. */
+  /** The poll interval, or undefined while the queue has no worker. */
   everyMs: number | undefined;
   lookedAtMs: number;
   looking: Promise<void> | undefined;
 }
 
-/** Keeps a line for each queue that has had a worker, so that a `consume` in a loop does not look each time. */
+/** A line outlives its worker here, so that calling `consume` in a loop does not poll each time. */
 export class Lines {
   readonly #parts: LineParts;
-  readonly #watched: Map<string, Watched> = new Map();
-  /** The number of looks that have found entries. */
-  #finds = 0;
+  readonly #watched: Map<string, WatchedLine> = new Map();
+  /** How many times a poll has found entries in a line. */
+  #hitCount = 0;
 
   constructor(parts: LineParts) {
     this.#parts = parts;
@@ -35,7 +36,7 @@ export class Lines {
   join(queue: string, isFair: boolean): Line {
     const watched = this.#watched.get(queue) ??
       { line: new Line(this.#parts, queue), everyMs: 0, lookedAtMs: -Infinity, looking: undefined };
-    watched.everyMs = isFair ? FAIR_LOOK_MS : PLAIN_LOOK_MS;
+    watched.everyMs = isFair ? FAIR_POLL_INTERVAL_MS : PLAIN_POLL_INTERVAL_MS;
     this.#watched.set(queue, watched);
     return watched.line;
   }
@@ -45,42 +46,44 @@ export class Lines {
   }
 
   /**
-   * Looks at an empty line when that is due. One call serves all lines of its kind.
+   * Polls an empty line if that is due, together with all empty lines that have the same interval.
    *
-   * @returns The look under way, which never rejects.
+   * @returns The poll in progress, if any. It never rejects.
    */
   look({ queue }: Line): Promise<void> | undefined {
     const { line, everyMs, lookedAtMs, looking } = this.#watched.get(queue)!;
     const nowMs = this.#parts.host.clock.elapsed();
     if (line.isActive || looking || nowMs - lookedAtMs < (everyMs ?? Infinity)) return looking;
     if (this.#parts.calls.isDown) return undefined;
-    const alike = [...this.#watched.values()].filter((one) =>
-      one.everyMs === everyMs && !one.line.isActive && !one.looking
+    const group = [...this.#watched.values()].filter((other) =>
+      other.everyMs === everyMs && !other.line.isActive && !other.looking
     );
-    const look = this.#haveEntries(alike.map(({ line }) => line.name)).then((have) => {
-      for (const [at, one] of alike.entries()) {
-        one.looking = undefined;
-        if (have[at]) this.#found(one);
+    const poll = this.#checkForEntries(group.map(({ line }) => line.name)).then((hasEntries) => {
+      for (const [index, watched] of group.entries()) {
+        watched.looking = undefined;
+        if (hasEntries[index]) this.#activate(watched);
       }
     });
-    for (const one of alike) Object.assign(one, { lookedAtMs: nowMs, looking: look });
-    return look;
+    for (const watched of group) Object.assign(watched, { lookedAtMs: nowMs, looking: poll });
+    return poll;
   }
 
   /**
-   * The broker may give a released message to a worker whose key is full, which moves it back for the next look. If
-   * looks kept step with the polls, the broker would choose that worker every time. So the next look is out of step.
+   * Activates a line, and shifts the time of its next poll. The broker may give a released message
+   * to a worker that has no room for its key, and that worker stores it in the line again. If these
+   * polls stayed in step with the receives, the broker would choose that worker every time.
    */
-  #found(watched: Watched): void {
+  #activate(watched: WatchedLine): void {
     watched.line.isActive = watched.line.hasWaiting = true;
-    watched.lookedAtMs -= (++this.#finds * GOLDEN_SHARE % 1) * FAIR_LOOK_MS;
+    watched.lookedAtMs -= (++this.#hitCount * GOLDEN_RATIO_FRACTION % 1) * FAIR_POLL_INTERVAL_MS;
   }
 
-  #haveEntries(queues: readonly string[]): Promise<readonly boolean[]> {
+  #checkForEntries(queues: readonly string[]): Promise<readonly boolean[]> {
     return this.#parts.calls.call("claim from a fair queue", async (store, signal) => {
       const counts = await store.countEach?.(queues, signal, 1);
       if (counts) return counts.map(({ count }) => count > 0);
-      // A claim before the first round takes nothing. The first claim of each line finds out whose entries they are.
+      // Without `countEach`, claim at time 0, when nothing is due. That shows only whether any line
+      // has entries, so report all. Each line's first real claim corrects this.
       const claim = { queues, nowMs: 0, untilMs: 0, max: 1, maxBytes: 1 };
       const { nextDueAtMs } = await store.claim(claim, signal);
       return queues.map(() => nextDueAtMs !== undefined);

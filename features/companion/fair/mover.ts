@@ -1,5 +1,9 @@
 /**
- * Moves the held messages that a worker does not need soon into the line. It stores before it acknowledges.
+ * _Moves_ messages that a fair worker does not need soon from its buffer (`Held`) to the _line_,
+ * the queue's stored backlog in which keys take turns. `Intake` calls `move` after every change.
+ *
+ * A move stores copies before it acknowledges the originals, so a crash can duplicate messages but
+ * cannot lose them. Messages that cannot be moved may be requeued instead.
  *
  * @module
  */
@@ -11,144 +15,155 @@ import type { Demand } from "./demand.ts";
 import { fits, type Held, type HeldMessage } from "./held.ts";
 import { type Added, BATCH, BATCH_BYTES, type Line, type LineParts } from "./line.ts";
 
-/** A message is held so long for a free slot, in milliseconds. Then other workers must be able to get it. */
-const HOLD_MS = 2_000;
+/** How long a message may wait for a free slot before other workers must be able to get it. */
+const MAX_HOLD_MS = 2_000;
 
-/** Nothing is moved for so long after a failure of the store, or at the bound of the line, in milliseconds. */
-const BACK_OFF_MS = 1_000;
+/** How long moves are suspended after the store has failed or the line was found full. */
+const BACKOFF_MS = 1_000;
 
-/** The subscription, as its mover sees it. */
+/** The parts of the subscription that a mover uses. */
 export interface MoverSetup {
   readonly source: Subscription;
   readonly line: Line;
   readonly held: Held;
   readonly demand: Demand;
   readonly receiving: AbortSignal;
-  /** False while the worker must have no message beyond its own: it stops, or runs a suspect. */
+  /** False while the buffer must be empty: the worker is stopping, or isolating a crash suspect. */
   mayHold(): boolean;
-  /** Called with the messages that the line has taken. */
+  /** Called with the messages that were stored in the line. */
   joined(messages: readonly HeldMessage[]): void;
-  /** Called when a move has ended. */
+  /** Called when a move has finished, even if it failed. */
   moved(): void;
 }
 
-/** Makes one move at a time for a subscription. */
+/** Moves messages for one subscription, with at most one move in progress. */
 export class Mover {
-  /** The number of messages that went back to the broker, less those that have come since. */
+  /** The number of messages requeued here. `Intake` subtracts those that it receives afterwards. */
   returned = 0;
   readonly #parts: LineParts;
   readonly #setup: MoverSetup;
   #moving: Promise<void> | undefined;
-  #restsUntilMs = -Infinity;
+  #backoffUntilMs = -Infinity;
 
   constructor(parts: LineParts, setup: MoverSetup) {
     this.#parts = parts;
     this.#setup = setup;
   }
 
-  /** False while the store is down, or has just had no room. */
+  /** False while the store is down, and during the backoff after a failure or a full line. */
   get mayMove(): boolean {
-    return !this.#parts.calls.isDown && this.#parts.host.clock.elapsed() >= this.#restsUntilMs;
+    return !this.#parts.calls.isDown && this.#parts.host.clock.elapsed() >= this.#backoffUntilMs;
   }
 
   get isMoving(): boolean {
     return this.#moving !== undefined;
   }
 
-  /** The number of messages that are held for the worker. */
+  /** The number of messages to keep in the buffer for the worker. */
   get kept(): number {
     const { wanted, ahead } = this.#setup.demand;
     return Math.max(1, wanted + ahead);
   }
 
-  /** Returns false when the line has no room, or its store fails. */
+  /** Returns false, and starts a backoff, if the line is full or the store fails. */
   async hasRoom(): Promise<boolean> {
     const hasRoom = await this.#setup.line.hasRoom().catch(() => false);
-    if (!hasRoom) this.#rest();
+    if (!hasRoom) this.#backOff();
     return hasRoom;
   }
 
-  /** Begins a move, if any message is in excess. What cannot be moved may go back to the broker. */
+  /** Starts a move if the buffer has excess messages. Otherwise it may requeue stuck messages. */
   move(): void {
     if (this.#moving || this.#setup.held.size === 0) return;
-    if (!this.mayMove || this.#excess().length === 0) return this.#returnStuck();
-    this.#moving = this.#move().catch(() => this.#rest()).then(() => {
+    if (!this.mayMove || this.#selectExcess().length === 0) return this.#requeueStuck();
+    this.#moving = this.#moveBatch().catch(() => this.#backOff()).then(() => {
       this.#moving = undefined;
       this.#setup.moved();
     });
   }
 
-  /** Resolves when no move is under way. It never rejects. */
+  /** Resolves when no move is in progress. It never rejects. */
   async idle(): Promise<void> {
     while (this.#moving) await this.#moving;
   }
 
-  #excess(): HeldMessage[] {
+  /**
+   * Returns one batch of movable messages that have waited too long, whose key has no room in the
+   * worker, or that exceed the number to keep. The last message may cross the byte limit.
+   */
+  #selectExcess(): HeldMessage[] {
     const { held, demand, mayHold } = this.#setup;
-    const [room, sinceMs] = [demand.keyRoom(), this.#parts.host.clock.elapsed() - HOLD_MS];
-    let left = mayHold() ? this.kept : 0;
+    const [room, cutoffMs] = [demand.keyRoom(), this.#parts.host.clock.elapsed() - MAX_HOLD_MS];
+    let toKeep = mayHold() ? this.kept : 0;
     let bytes = 0;
     return held.waiting
-      .filter((one) => (one.sinceMs <= sinceMs || !fits(one, room) || left-- <= 0) && one.isMovable)
+      .filter((message) =>
+        (message.sinceMs <= cutoffMs || !fits(message, room) || toKeep-- <= 0) && message.isMovable
+      )
       .slice(0, BATCH)
       .filter(({ delivery: { body } }) => (bytes += body.length) - body.length < BATCH_BYTES);
   }
 
-  async #move(): Promise<void> {
+  async #moveBatch(): Promise<void> {
     const { held, line } = this.#setup;
     if (!await this.hasRoom()) return;
-    const messages = this.#excess();
+    const messages = this.#selectExcess();
     if (messages.length === 0) return;
     held.reserve(messages);
     let entries: Added["entries"] = [];
     try {
       const added = await line.add(messages);
-      entries = added.isUncertain ? await this.#verify(added.entries) : added.entries;
+      entries = added.isUncertain ? await this.#verifyWrite(added.entries) : added.entries;
     } finally {
-      held.unreserve(messages.filter((_, at) => entries[at] === undefined));
+      held.unreserve(messages.filter((_, i) => entries[i] === undefined));
     }
-    // The broker delivers a lost message again.
-    line.withdraw(entries.filter((entry, at) => entry && messages[at]!.isLost) as StoredTimer[]);
-    const moved = messages.filter(({ isLost }, at) => entries[at] && !isLost);
-    line.confirm(entries.filter((entry, at) => entry && !messages[at]!.isLost) as StoredTimer[]);
+    // The broker will redeliver any message that it took back during the write, so drop its entry.
+    line.withdraw(entries.filter((entry, i) => entry && messages[i]!.isLost) as StoredTimer[]);
+    const moved = messages.filter(({ isLost }, i) => entries[i] && !isLost);
+    line.confirm(entries.filter((entry, i) => entry && !messages[i]!.isLost) as StoredTimer[]);
     this.#setup.joined(moved);
     await this.#settle(moved, { kind: "ack" });
   }
 
-  /** The messages wait until the store can tell whether it has them. Otherwise they might run twice. */
-  async #verify(entries: Added["entries"]): Promise<Added["entries"]> {
+  /**
+   * Finds out which entries an unanswered write has stored, retrying until the worker stops. The
+   * messages stay reserved meanwhile, because they might otherwise run twice.
+   */
+  async #verifyWrite(entries: Added["entries"]): Promise<Added["entries"]> {
     const { line, receiving } = this.#setup;
     const written = entries as readonly StoredTimer[];
     for (;;) {
       const verified = await line.verify(written).catch(() => undefined);
-      if (verified?.entries.includes(undefined)) this.#rest();
+      if (verified?.entries.includes(undefined)) this.#backOff();
       if (verified) return verified.entries;
       if (receiving.aborted) break;
-      await sleep(this.#parts.host.clock, BACK_OFF_MS, receiving);
+      await sleep(this.#parts.host.clock, BACKOFF_MS, receiving);
     }
     line.withdraw(written);
     return [];
   }
 
   /**
-   * A message that cannot be moved stays while the line has work for other workers: a requeue would only bring it
-   * back with the next sweep, and some brokers count that.
+   * Requeues messages that have waited too long and were not moved. While the line has work for
+   * other workers, they stay as long as the broker allows: a requeue would only bring them back in
+   * the next sweep of the broker's backlog, and some brokers count that as a delivery.
    */
-  #returnStuck(): void {
+  #requeueStuck(): void {
     const { held, line, mayHold } = this.#setup;
     const { calls, host: { clock, consuming: { policy } } } = this.#parts;
     const othersMayIdle = !line.hasWaiting || calls.isDown;
-    const isHarmless = policy.returnsInPlace && policy.shutdown === "return";
-    const holdMs = othersMayIdle && isHarmless ? HOLD_MS : policy.maxHoldMs || Infinity;
-    const sinceMs = mayHold() ? clock.elapsed() - holdMs : isHarmless ? Infinity : -Infinity;
-    const stuck = held.waiting.filter((one) => one.sinceMs <= sinceMs);
+    const isRequeueFree = policy.returnsInPlace && policy.shutdown === "return";
+    const holdMs = othersMayIdle && isRequeueFree ? MAX_HOLD_MS : policy.maxHoldMs || Infinity;
+    // If the buffer must be emptied, requeue everything if that is free, and otherwise nothing.
+    const cutoffMs = mayHold() ? clock.elapsed() - holdMs : isRequeueFree ? Infinity : -Infinity;
+    const stuck = held.waiting.filter((message) => message.sinceMs <= cutoffMs);
     if (stuck.length === 0) return;
     this.returned += stuck.length;
     stuck.sort((a, b) => a.sinceMs - b.sinceMs);
     void this.#settle(stuck, { kind: "return", unstarted: true });
   }
 
-  /** It never rejects. After a failure the broker delivers the message again. */
+  /** Never rejects, because the broker redelivers a message whose settlement fails. */
   async #settle(messages: readonly HeldMessage[], settlement: Settlement): Promise<void> {
     const { held, source } = this.#setup;
     held.remove(messages);
@@ -157,7 +172,7 @@ export class Mover {
     await promiseOf(() => Promise.allSettled(source.settle(batch))).catch(() => {});
   }
 
-  #rest(): void {
-    this.#restsUntilMs = this.#parts.host.clock.elapsed() + BACK_OFF_MS;
+  #backOff(): void {
+    this.#backoffUntilMs = this.#parts.host.clock.elapsed() + BACKOFF_MS;
   }
 }

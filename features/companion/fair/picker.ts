@@ -1,5 +1,11 @@
 /**
- * Claims entries of a line, and picks those that are released. The others go back.
+ * Claims entries from a fair queue's _line_ (its stored backlog), and picks those that `Feeder`
+ * should _release_ to the broker. The line is ordered in _rounds_, with about one entry per key.
+ *
+ * An entry is _skipped_ if its key is _full_ (at its cap `perKey`, with no more room to wait in the
+ * worker), or is slow and already has its share of the handler slots. The store cannot filter by
+ * key, so a skipped entry must be claimed and written back. The picker therefore sizes each claim
+ * to allow for skips, and tells the feeder when claiming again would be wasteful.
  *
  * @module
  */
@@ -14,44 +20,45 @@ import type { KeyRoom } from "./key_room.ts";
 import { BATCH, type Line } from "./line.ts";
 import { type Key, Turns } from "./turns.ts";
 
-/** A claim of so many entries is cheap and may find new keys, so caps do not cut it further. */
-const SMALL_CLAIM = 20;
+/** A claim of this size is cheap and may find new keys, so caps never shrink a claim below it. */
+const SMALL_CLAIM_SIZE = 20;
 
-/** After a costly claim, a key may wait for this part of one of its runs. */
-const GAP_SHARE = 1 / 20;
+/** After a costly claim, a key may have to wait for this fraction of its handler's duration. */
+const GAP_FRACTION = 1 / 20;
 
-interface Claimed {
+interface ClaimedEntry {
   readonly entry: StoredTimer;
   readonly message: Timer["message"];
-  /** Only read where keys are capped or may be slow. */
+  /** Undefined unless keys are capped or may be slow. */
   readonly key: Key;
 }
 
-/** What becomes of the entries of one claim. */
+/** The entries of one claim, grouped by what the feeder should do with them. */
 export interface Picked {
-  readonly due: Claimed[];
-  /** Their keys are at their caps, or hold their shares. */
-  readonly skipped: Claimed[];
-  /** They were claimed in place of skips that did not happen, and keep their turns. */
-  readonly spare: Claimed[];
+  /** Entries to release now. */
+  readonly due: ClaimedEntry[];
+  /** Entries whose key is full, or is slow and has its share of the slots. */
+  readonly skipped: ClaimedEntry[];
+  /** Entries claimed to allow for skips that did not happen. They keep their turns. */
+  readonly spare: ClaimedEntry[];
   readonly unreadable: StoredTimer[];
 }
 
-/** Picks for one subscription. */
+/** Picks entries for one subscription. */
 export class Picker {
   readonly turns: Turns = new Turns();
-  /** True when the last claim has met a full key, and no key of the last rounds has run low. */
+  /** True if the last claim met a full key, found no new key, and no recent key was running low. */
   isFutile = false;
   readonly #line: Line;
   readonly #demand: Demand;
   readonly #worker: CompanionWorker;
-  /** The keys of the released messages that may still be on their way, the newest last. */
-  readonly #coming: Key[] = [];
-  /** The keys that have seemed new since the last release. */
-  readonly #discovered: Set<Key> = new Set();
-  /** The number of entries of the last claim whose keys were full. */
-  #fullSkips = 0;
-  /** True when the last claim has mostly met full keys, and no new one. */
+  /** The keys of released messages that may still be in transit, oldest first. */
+  readonly #inTransit: Key[] = [];
+  /** The keys that have appeared to be new since an entry was last released. */
+  readonly #knownNewKeys: Set<Key> = new Set();
+  /** The number of entries that the last claim skipped because their keys were full. */
+  #fullKeySkips = 0;
+  /** True if the last claim consisted mostly of full keys, and found no new key. */
   #wasCostly = false;
 
   constructor({ line, demand, worker }: { line: Line; demand: Demand; worker: CompanionWorker }) {
@@ -60,95 +67,99 @@ export class Picker {
     this.#worker = worker;
   }
 
-  /** Notes that only the last `count` released messages can still come. */
+  /** Records that only the last `count` released messages can still arrive. */
   expectOnly(count: number): void {
-    this.#coming.splice(0, this.#coming.length - count);
+    this.#inTransit.splice(0, this.#inTransit.length - count);
   }
 
-  /** Notes that other consumers have got what was released. Its keys still lack messages here, so no gap follows. */
+  /** Cancels the gap, because other consumers got the messages that this worker still needs. */
   missed(): void {
     this.#wasCostly = false;
   }
 
-  /** Returns true when the worker needs more messages of a key that seems to wait in the line. */
-  anyKeyRunsLow(room: KeyRoom = this.#demand.keyRoom(this.#coming)): boolean {
+  /** Returns true if the worker needs more messages of a key that seems to have entries waiting. */
+  anyKeyRunsLow(room: KeyRoom = this.#demand.keyRoom(this.#inTransit)): boolean {
     return this.turns.keys().some((key) => room.runsLow(key));
   }
 
   /**
-   * Returns the least time from the last claim to the next. Among many full keys, it takes a round of rewrites to find
-   * the one whose job has ended. After a gap, one round serves several keys. A quick key allows no gap.
+   * Returns the minimum time between the last claim and the next. When many keys are full, finding
+   * the key whose job has finished means rewriting a whole round. After a gap, one such pass serves
+   * several keys. There is no gap if any key is quick.
    */
   gapMs(): number {
-    if (!this.#wasCostly || this.#coming.length > 0) return 0;
+    if (!this.#wasCostly || this.#inTransit.length > 0) return 0;
     const claimsInRound = Math.max(1, this.turns.roundSize / BATCH);
-    return this.#demand.quickestMsOf(this.turns.keys()) * GAP_SHARE / claimsInRound;
+    return this.#demand.quickestMsOf(this.turns.keys()) * GAP_FRACTION / claimsInRound;
   }
 
-  /** Claims enough to release up to `max` entries. Returns undefined when none waits. */
+  /** Claims enough entries to release up to `max`. Returns undefined if none is waiting. */
   async claim(max: number): Promise<Picked | undefined> {
     const { shares } = this.#demand;
-    const round = this.#fullSkips > 0 ? Math.round(this.turns.roundSize) : 0;
-    const size = Math.max(Math.min(max + shares.skipsBefore(max), this.#usable()), round);
+    // After meeting full keys, claim at least a whole round, so that every key is considered.
+    const minSize = this.#fullKeySkips > 0 ? Math.round(this.turns.roundSize) : 0;
+    const size = Math.max(Math.min(max + shares.skipsBefore(max), this.#maxUsefulClaim()), minSize);
     this.isFutile = this.#wasCostly = false;
-    this.#fullSkips = 0;
+    this.#fullKeySkips = 0;
     this.turns.beginClaim();
     const entries = await this.#line.claim(Math.min(size, BATCH));
     const { countsKeys } = this.#demand;
-    const [read, unreadable]: [Claimed[], StoredTimer[]] = [[], []];
+    const [decoded, unreadable]: [ClaimedEntry[], StoredTimer[]] = [[], []];
     for (const entry of entries) {
       const message = orUndefined(() => decodeTimer(entry.data).message);
       if (message === undefined) unreadable.push(entry);
-      else read.push({ entry, message, key: countsKeys ? this.#keyOf(message) : undefined });
+      else decoded.push({ entry, message, key: countsKeys ? this.#keyOf(message) : undefined });
     }
-    const picked = countsKeys ? this.#pick(read, max) : { due: read, skipped: [], spare: [] };
+    const picked = countsKeys ? this.#pick(decoded, max) : { due: decoded, skipped: [], spare: [] };
     return entries.length > 0 ? { ...picked, unreadable } : undefined;
   }
 
   /**
-   * Idle slots may ask for far more than capped keys can take. So a claim ends one round after the last key is full.
-   * If all are still full after a rest, the claim is a search for other keys, and has no such bound.
+   * Limits the size of a claim, because idle slots may request far more than capped keys can take.
+   * The claim stops one round after the last key would be full. If all keys are still full after a
+   * backoff, the claim is a search for other keys, and has no limit.
    */
-  #usable(): number {
+  #maxUsefulClaim(): number {
     const keys = this.#demand.hasCap ? this.turns.keys() : [];
     if (keys.length === 0) return Infinity;
-    const room = this.#demand.keyRoom(this.#coming);
+    const room = this.#demand.keyRoom(this.#inTransit);
     const rounds = Math.max(...keys.map((key) => room.leftFor(key)));
     if (rounds === 0 && this.isFutile) return Infinity;
     const roundSize = Math.max(keys.length, Math.round(this.turns.roundSize));
-    return Math.max(SMALL_CLAIM, (rounds + 1) * roundSize);
+    return Math.max(SMALL_CLAIM_SIZE, (rounds + 1) * roundSize);
   }
 
-  #pick(read: readonly Claimed[], max: number): Omit<Picked, "unreadable"> {
+  #pick(decoded: readonly ClaimedEntry[], max: number): Omit<Picked, "unreadable"> {
     const { shares } = this.#demand;
-    const room = this.#demand.keyRoom(this.#coming);
-    const newKeys = this.turns.claimed(read.map(({ key }) => key), !this.#line.hasWaiting);
+    const room = this.#demand.keyRoom(this.#inTransit);
+    const newKeys = this.turns.claimed(decoded.map(({ key }) => key), !this.#line.hasWaiting);
     shares.judge(this.turns, room);
-    const [due, skipped, spare]: [Claimed[], Claimed[], Claimed[]] = [[], [], []];
-    for (const one of read) {
-      const { key, entry: { data } } = one;
+    const [due, skipped, spare]: [ClaimedEntry[], ClaimedEntry[], ClaimedEntry[]] = [[], [], []];
+    for (const claimed of decoded) {
+      const { key, entry: { data } } = claimed;
       if (!room.has(key)) {
-        this.#fullSkips++;
-        skipped.push(one);
+        this.#fullKeySkips++;
+        skipped.push(claimed);
       } else if (shares.mustYield(key, room.countOf(key))) {
         shares.skipped(key, data.length);
-        skipped.push(one);
+        skipped.push(claimed);
       } else if (due.length === max) {
         shares.spend(data.length);
-        spare.push(one);
+        spare.push(claimed);
       } else {
         shares.released(key);
         room.add(key);
-        this.#coming.push(key);
-        due.push(one);
+        this.#inTransit.push(key);
+        due.push(claimed);
       }
     }
-    // Behind a new key there may be more. A key with few entries seems new again and again, and counts only once.
-    const hasNewKey = newKeys.some((key) => !this.#discovered.has(key));
-    for (const key of newKeys) this.#discovered.add(key);
-    if (due.length > 0) this.#discovered.clear();
-    this.#wasCostly = this.#fullSkips > Math.max(SMALL_CLAIM, due.length) && !hasNewKey;
-    this.isFutile = this.#fullSkips > 0 && !hasNewKey && !this.anyKeyRunsLow(room);
+    // More new keys may follow a new key, so the feeder should keep claiming. A key with few
+    // entries appears to be new again and again, so count it only once.
+    const hasNewKey = newKeys.some((key) => !this.#knownNewKeys.has(key));
+    for (const key of newKeys) this.#knownNewKeys.add(key);
+    if (due.length > 0) this.#knownNewKeys.clear();
+    this.#wasCostly = this.#fullKeySkips > Math.max(SMALL_CLAIM_SIZE, due.length) && !hasNewKey;
+    this.isFutile = this.#fullKeySkips > 0 && !hasNewKey && !this.anyKeyRunsLow(room);
     return { due, skipped, spare };
   }
 

@@ -69,12 +69,9 @@ const MAX_PORT = 65_535;
  */
 export function cleanUrl(option: string, url: string): string {
   const cleaned = unwrapLines(url);
-  const strayCharacter = slipOf(cleaned);
-  if (strayCharacter === undefined) return cleaned;
-  throw new BabelQueueError(
-    "invalid_option",
-    `Cannot use option '${option}': it ${strayCharacter}`,
-  );
+  const problem = slipOf(cleaned);
+  if (problem === undefined) return cleaned;
+  throw new BabelQueueError("invalid_option", `Cannot use option '${option}': it ${problem}`);
 }
 
 /**

@@ -3,9 +3,9 @@
  * brokers count every delivery, even after a plain requeue, and dead-letter a message at a limit.
  *
  * Near that limit, the transport requeues the message by publishing a _copy_, whose count starts
- * from zero. But the count is also the evidence of crashes, and cannot distinguish them from waits.
- * So a copy on its first delivery is only ever requeued as another copy. If the broker redelivers a
- * copy, that shows that a handler started and never finished.
+ * from zero. The count is also how crashes are detected, but it cannot distinguish a crash from a
+ * wait. So a copy on its first delivery is requeued only as another copy, and a copy that the
+ * broker redelivers shows that a handler started and never finished.
  *
  * A message that may have crashed a worker is a _suspect_, and the worker runs it alone.
  *

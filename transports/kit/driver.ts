@@ -138,7 +138,10 @@ export interface Book<Handle> {
   handleOf(delivery: Delivery): Handle | undefined;
   /** Returns the handles of all deliveries that are unsettled or have a `write` in progress. */
   handles(): Handle[];
-  /** Removes unsettled deliveries and reports them as lost. By default it selects them all. */
+  /**
+   * Removes unsettled deliveries and reports them as lost: all of them, or those for which `which`
+   * returns true.
+   */
   lose(cause: Error, which?: (handle: Handle) => boolean): void;
   /** Makes `close` wait for background work, and returns the same promise. */
   track<T>(work: Promise<T>): Promise<T>;
@@ -180,7 +183,10 @@ export interface Source<Handle> {
   readonly maxConcurrentReceives?: number;
   /** The number of messages that fills one `receive`. See `Subscription.receiveBatchSize`. */
   readonly receiveBatchSize?: number;
-  /** How many deliveries may wait for a busy key. It may change. See `Subscription.lookAhead`. */
+  /**
+   * How many deliveries may wait for a busy key. It may change at any time. See
+   * `Subscription.lookAhead`.
+   */
   readonly lookAhead?: number | undefined;
   /** True if a requeue also redelivers all later messages. See `Subscription.cumulative`. */
   readonly cumulative?: boolean | undefined;

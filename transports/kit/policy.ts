@@ -101,7 +101,8 @@ export interface SettlementPolicy {
   deadLetterQueue(queue: string, suffix?: string): string;
   /**
    * Chooses `original_queue` for a `failed` or `unknown_urn` dead letter. `meta` uses `meta.queue`
-   * unless that is blank. `received` always uses the queue that the message was received from.
+   * unless that is blank. `received` uses the queue that the message was received from. A
+   * delivery's `routedTo` overrides both.
    */
   // After a fan-out, `meta.queue` may name another service's queue. Contract: G35, C109.
   readonly originalQueue: "meta" | "received";
@@ -124,7 +125,8 @@ export interface SettlementPolicy {
   // Releases are unbounded, except on Pulsar and Kafka. Contract: C146, P18, K23.
   readonly release: "unbounded" | "counted";
   /** What happens to a poison message. */
-  // `delete` comes first, then dead-lettering, then these routes. Contract: C152–C154, G31, G33.
+  // In order of precedence: `onUnknownUrn: "delete"` (if `deletable`), a dead letter (if that is
+  // on), and then `off` or `optedOut`. Contract: C152–C154, G31, G33.
   readonly poison: {
     /** True if `onUnknownUrn: "delete"` also drops poison messages. */
     readonly deletable: boolean;
@@ -135,7 +137,7 @@ export interface SettlementPolicy {
   };
   /**
    * What happens to a message with an unsupported schema version when dead-lettering is off. Absent
-   * if the broker carries no version outside the body.
+   * if the transport does not check the version in the broker's metadata.
    */
   // Such a message is never retried. Contract: C81.
   readonly gatedOff?: "leave" | "native" | "drop";
@@ -143,7 +145,7 @@ export interface SettlementPolicy {
   // It is dropped, except on Service Bus. Contract: G41, A14.
   readonly exhaustedOff: "drop" | "native";
   /** What happens when a copy or a dead letter cannot be published. */
-  // The original is never acknowledged after a failed write. Contract: G36, Q12, K14, X15.
+  // A failed write never counts as a successful settlement. Contract: G36, Q12, K14, X15.
   readonly writeFailed: WriteFailedRule;
   /**
    * Maximum time that a delivery may wait in the worker before it is requeued, in milliseconds.

@@ -1,6 +1,6 @@
 /**
  * The _publish window_ holds a transport's messages from the call of `publish` until each has an
- * outcome: confirmed, failed or uncertain. The broker's driver supplies only the `send` function.
+ * outcome: confirmed, failed or uncertain. The broker's driver does the actual sending.
  *
  * 1. Each message joins a _lane_, which by default is its queue. A lane keeps the order of the
  *    calls, and sends the messages of one tick together, in batches.
@@ -233,7 +233,7 @@ export class PublishWindow<Message> {
     const causeIfSent = closedCause ?? new Error("no answer in time");
     const causeIfUnsent = obstacleOf?.(call.queue) ?? closedCause ?? new Error("its time is over");
     // Each message gets its own cause below. An empty map disables `#failLaterMessages`, which
-    // would give it the error of an earlier message instead.
+    // would fail the later messages with the error of an earlier one.
     call.units = new Map();
     for (const pending of call.pending) {
       if (pending.ended) continue;

@@ -4,7 +4,8 @@
  * its own original occupies, and the original is acknowledged only after the copy is confirmed.
  *
  * `DeliveryBook.write` marks the deadline signal of a copy. The driver passes that signal on
- * unchanged to its `PublishWindow`, which then polls, and cancels the copy if the queue is full.
+ * unchanged to its `PublishWindow`, which then polls, and cancels the copy if it is still unsent
+ * and the driver's `obstacleOf` reports that the queue is full.
  *
  * @module
  */

@@ -6,7 +6,10 @@
 
 import type { Clock } from "../../core/clock.ts";
 
-/** Silence is counted in checks, so that a blocked event loop counts only once, however long. */
+/**
+ * Silence is measured in checks rather than elapsed time, so that a blocked event loop counts as
+ * one check, however long it was blocked.
+ */
 const CHECKS_PER_LIMIT = 20;
 
 /**

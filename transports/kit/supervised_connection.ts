@@ -132,7 +132,10 @@ export class SupervisedConnection<Connection> {
     this.#emit({ code: "up" });
   }
 
-  /** Emits `lost`, destroys the connection and reconnects. For an adopted one, it only emits. */
+  /**
+   * Destroys the connection, emits `lost` and reconnects. An adopted connection is reported as lost
+   * too, but is neither destroyed nor reconnected.
+   */
   drop(cause: Error): void {
     const connection = this.#current;
     if (connection === undefined) return;

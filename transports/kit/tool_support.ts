@@ -7,7 +7,10 @@
 
 /** The address and the settings of a transport's broker. It contains no secrets. */
 export interface BrokerLocation {
-  /** Comma-separated `host:port` pairs, or null if only the broker's client knows them. */
+  /**
+   * The broker's address, usually `host:port`. Several addresses are separated by commas. Null if
+   * only the broker's client knows the address.
+   */
   readonly host: string | null;
   /**
    * Other settings that decide which messages are visible, such as `layout`, `prefix` and `group`.
@@ -51,7 +54,7 @@ export interface ToolSupport {
    * `location` include the result.
    */
   locate?(queue: string): Promise<void>;
-  /** Checks that a queue exists and counts its consumers, within `group` if there are groups. */
+  /** Reports whether a queue exists and counts its consumers, in `group` if there are groups. */
   useOf?(queue: string, group?: string): Promise<QueueUse>;
   /**
    * Searches for messages that only other settings would reveal, such as another prefix or group.

@@ -61,8 +61,8 @@ export interface Capabilities {
 }
 
 /**
- * The services that the runtime provides to a transport. A transport must use them for all time,
- * randomness and event reporting.
+ * The services that the runtime provides to a transport. A transport must not read the time,
+ * generate random numbers or report events in any other way.
  */
 export interface TransportContext {
   /** The source of time. */
@@ -270,10 +270,10 @@ export interface Delivery {
    */
   readonly routedTo?: string;
   /**
-   * The partition, FIFO group, session or key within which the message is ordered, if the
-   * subscriber sets {@linkcode SubscribeOptions.keepsOrder}. Several deliveries of one unit may
-   * then be unsettled. When one of them is requeued in its position, the transport immediately
-   * reports the later ones as `lost`, and redelivers all of them in order.
+   * The unit within which the message is ordered, such as a partition or a key. A transport may set
+   * it if the subscriber sets {@linkcode SubscribeOptions.keepsOrder}. Several deliveries of one
+   * unit may then be unsettled. When one of them is requeued in its position, the transport
+   * immediately reports the later ones as `lost`, and redelivers all of them in order.
    */
   readonly orderingUnit?: string;
   /** The broker's count of deliveries. */
@@ -289,7 +289,10 @@ export interface Delivery {
    * requeue. A companion then counts the message's crashes.
    */
   readonly redelivered?: true;
-  /** How many more deliveries the broker allows before it dead-letters or deletes, if known. */
+  /**
+   * How many more deliveries the broker allows before it dead-letters or deletes the message
+   * itself, if that is known.
+   */
   readonly deliveriesLeft?: number;
   /**
    * True for a copy that replaced a message near the broker's delivery limit. On `release`, the
@@ -359,9 +362,15 @@ export type SettleResult = "settled" | "expired";
 
 /** Options for {@linkcode Transport.subscribe}. They describe the subscriber's behaviour. */
 export interface SubscribeOptions {
-  /** Maximum number of unsettled messages that the broker may push, if there is no `resize`. */
+  /**
+   * Maximum number of unsettled messages that the broker may push. It applies to a subscription
+   * that does not implement `resize`.
+   */
   readonly prefetch: number;
-  /** How many unsettled messages the worker wants, until {@linkcode Subscription.resize}. */
+  /**
+   * How many unsettled messages the worker wants initially. {@linkcode Subscription.resize} changes
+   * the number later.
+   */
   readonly window?: number;
   /**
    * The number of messages needed to fill every handler slot and its batch, plus the number that

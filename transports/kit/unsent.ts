@@ -1,6 +1,6 @@
 /**
- * Recognises HTTP errors that prove that a request never left this process, so that a transport can
- * report a definite failure instead of an uncertain outcome.
+ * Recognises errors that prove that an HTTP request never left this process, so that a transport
+ * can report a definite failure instead of an uncertain outcome.
  *
  * @module
  */

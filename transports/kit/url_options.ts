@@ -1,6 +1,6 @@
 /**
- * Reads transport options from the query of a broker URL, as in `redis://host?prefix=shop:`. Each
- * transport has one table of query keys, which serves both its factory function and the CLI.
+ * Reads transport options from the query of a broker URL, as in `kafka://host?group=billing`. A
+ * transport supplies a table of its query keys, which serves both its factory function and the CLI.
  *
  * @module
  */
@@ -20,7 +20,7 @@ export type UrlKeys<Options> = Readonly<Record<string, (value: string) => Option
  * @param others The keys that may remain in the URL. If omitted, all other keys remain, for the
  *   transport to validate.
  * @returns The options, with the rest of the URL as `url`.
- * @throws {BabelQueueError} `invalid_option` for an unknown key. Errors never show a key's value.
+ * @throws {BabelQueueError} `invalid_option` for an unknown key, whose value is never shown.
  */
 export function optionsOfUrl<Options extends object>(
   text: string,

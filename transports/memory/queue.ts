@@ -1,12 +1,14 @@
 /**
  * One queue of the memory transport. Each message is in exactly one of four collections:
  *
- * | Collection  | Messages                                | Sorted by (`rank`, in a heap) |
- * | ----------- | --------------------------------------- | ----------------------------- |
- * | `#ready`    | waiting to be received                  | `order`                       |
- * | `#requeued` | requeued, and delivered before `#ready` | `order`                       |
- * | `#delayed`  | waiting for their delay to elapse       | due time                      |
- * | `#leased`   | received and not yet settled            | lease expiry                  |
+ * | Collection  | Messages                                | Sorted by    |
+ * | ----------- | --------------------------------------- | ------------ |
+ * | `#ready`    | waiting to be received                  | `order`      |
+ * | `#requeued` | requeued, and delivered before `#ready` | `order`      |
+ * | `#delayed`  | waiting for their delay to elapse       | due time     |
+ * | `#leased`   | received and not yet settled            | lease expiry |
+ *
+ * `#ready` is a FIFO list. The others are heaps, which keep the sort key in a message's `rank`.
  *
  * `order` is a sequence number. A message gets a new one whenever it enters `#ready` or `#delayed`,
  * and keeps it when requeued. So ready and requeued messages are always delivered by `order`.

@@ -32,8 +32,8 @@ import { MemoryQueue } from "./queue.ts";
 export class MemoryStore {
   readonly #queues: Map<string, MemoryQueue> = new Map();
   /**
-   * The first `order` (sequence number) for a new queue. It doubles as a message's id in `peek` and
-   * `remove`, so a queue that is deleted and created again must not reuse earlier values.
+   * The first `order` (sequence number) for a new queue. A message's `order` is also its id in
+   * `peek` and `remove`, so a queue that is deleted and created again must not reuse old values.
    */
   #firstOrder = 0;
   /**

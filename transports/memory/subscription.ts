@@ -36,14 +36,14 @@ export interface MemoryConnection {
 /** The source for one subscription to one queue of a store. */
 export class MemorySource implements Source<StoredMessage> {
   /**
-   * A snapshot subscription delivers only the messages that were ready when it began, and this is
-   * their number. Without the limit, requeued messages could make the snapshot endless.
+   * Limits a snapshot subscription to the number of messages that were ready when it began.
+   * Otherwise, requeued messages could make the snapshot endless.
    */
   readonly maxDeliveries: number | undefined;
   readonly #connection: MemoryConnection;
   readonly #book: Book<StoredMessage>;
   readonly #queue: MemoryQueue;
-  /** Only messages whose `order` is below this are in the snapshot. `Infinity` if there is none. */
+  /** A snapshot includes only messages with a lower `order`. `Infinity` without a snapshot. */
   readonly #orderLimit: number;
 
   constructor(connection: MemoryConnection, book: Book<StoredMessage>) {

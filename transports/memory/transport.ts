@@ -2,8 +2,8 @@
  * The `memory()` factory, with the code that publishes to, counts and browses in-memory queues.
  * `subscription.ts` receives and settles.
  *
- * No call does I/O, so a loop of awaited calls would starve timers and signals. The calls therefore
- * await `eventLoop.ifOverdue()`, which yields if the event loop has not turned for a while.
+ * No call does I/O, so a loop of awaited calls would starve timers and signals. So most calls
+ * await `eventLoop.ifOverdue()`, which yields if the event loop has been blocked for a while.
  *
  * @module
  */

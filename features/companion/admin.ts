@@ -72,7 +72,7 @@ export interface RunTimersOptions {
  * a `ConnectionError` while the store is down.
  */
 export interface CompanionAdmin {
-  /** Returns the workers that have reported their status in the last ten seconds, by name. */
+  /** Returns the workers that have reported in the last ten seconds, sorted by name. */
   workers(): Promise<readonly WorkerRow[]>;
   /** Returns the last rows of workers that vanished (no clean stop) in the last five minutes. */
   silentWorkers(): Promise<readonly WorkerRow[]>;
@@ -311,7 +311,7 @@ class Admin implements CompanionAdmin {
   async #handOverLines(served: ReadonlyMap<string, string>, stop: AbortSignal): Promise<void> {
     const { calls, names, host: { clock } } = this.#link;
     if (served.size === 0) return;
-    // Nothing is due at time 0, so this claims nothing, but checks all lines in one call.
+    // No line entry is due at time 0, so this claims nothing, but checks all lines in one call.
     const queues = [...served.values()].map((queue) => names.lineOf(queue));
     const emptyClaim = { queues, nowMs: 0, untilMs: 0, max: 1, maxBytes: 1 };
     const { nextDueAtMs } = await calls.call(

@@ -38,7 +38,7 @@ export interface SubscriptionParts {
     release(): Promise<void>;
     /** Returns true if timers were released to the queue since the last call, and resets that. */
     wereReleased(): boolean;
-    /** If a release in progress has sent one of these deliveries, returns a wait for its end. */
+    /** Waits briefly for the release in progress that sent one of these deliveries, if any. */
     removalOf(deliveries: readonly Delivery[]): Promise<unknown> | undefined;
   } | undefined;
 }
@@ -56,7 +56,7 @@ export function withCompanion(
         deliveries = await (intake ?? source).receive(max, Math.max(waitMs, ARRIVAL_TIMEOUT_MS));
       }
     } else due?.wereReleased();
-    // A message can arrive before its release is confirmed, which sets the flag of `wereReleased`.
+    // A message can arrive before the confirmation of its release sets the `wereReleased` flag.
     // Reset the flag afterwards, or the next empty receive would wait for the same message again.
     void due?.removalOf(deliveries)?.then(due.wereReleased);
     if (crashes && deliveries.some(({ redelivered }) => redelivered)) {

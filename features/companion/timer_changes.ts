@@ -202,7 +202,10 @@ export async function sendTimers(
   return outcomes.flatMap((outcome) => "error" in outcome ? [outcome.error] : []);
 }
 
-/** Stores exported timers, byte for byte. A stored timer with the same id is newer, so it stays. */
+/**
+ * Stores exported timers, byte for byte. A stored timer with the same id is newer, so it stays,
+ * unless the store has no `swap`.
+ */
 export async function restoreTimers(
   { calls, counts, names, host }: Link,
   timers: readonly (Timer & {

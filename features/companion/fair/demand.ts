@@ -33,7 +33,7 @@ export class Demand {
   /** True if the last receive got as many messages as it requested. */
   wasFilled = false;
   readonly shares: Shares;
-  /** The keys of just-taken deliveries, which a concurrent receive cannot see in the worker. */
+  /** The keys of deliveries just taken, which a concurrent receive cannot yet see in the worker. */
   readonly taken: Map<Delivery, Key> = new Map();
   readonly #clock: Clock;
   readonly #worker: CompanionWorker;
@@ -74,8 +74,8 @@ export class Demand {
   }
 
   /**
-   * True if messages are withheld from the worker once their key is at its _cap_, `perKey`. That
-   * never applies to `consume`, which would mistake the empty receive for an empty queue.
+   * True if a key's _cap_, `perKey`, limits how many of its messages the worker gets. That never
+   * applies to `consume`, which would mistake a withheld message for an empty queue.
    */
   get hasCap(): boolean {
     const { flow: { byKey }, untilEmpty } = this.#worker.options;

@@ -70,7 +70,10 @@ export class Durations {
     return runsByKey;
   }
 
-  /** Returns the lowest mean among the keys, or 0 if any is unknown or its last run was short. */
+  /**
+   * Returns the lowest mean among the keys. Returns 0 if any key may be quick, because it has no
+   * runs or its last run was short.
+   */
   quickestMsOf(keys: readonly Key[], deliveries: Iterable<ActiveDelivery>, nowMs: number): number {
     let quickestMs = Infinity;
     for (const [key, withRunning] of this.of(keys, deliveries, nowMs)) {

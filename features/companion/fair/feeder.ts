@@ -8,8 +8,9 @@
  * 4. The remaining entries go back into the line.
  *
  * The feeder stays a little _ahead_ of the worker, so that handlers do not wait for a release.
- * It backs off after a failure, at an empty line, and while it finds only _full_ keys: those that
- * have reached their cap (`perKey`) and filled their buffer in the worker.
+ * It backs off after a failure, at an empty line, and while claims meet _full_ keys and no other
+ * key needs messages. A full key has reached its cap (`perKey`) and filled its buffer in the
+ * worker.
  *
  * @module
  */
@@ -48,7 +49,10 @@ const MAX_FULL_KEY_BACKOFF_MS = 2_000;
  */
 const RELEASES_AHEAD = 8;
 const MIN_AHEAD_MS = 50;
-/** The floor of that limit. With nothing ahead, steady new traffic would crowd out the line. */
+/**
+ * That time limit never cuts the lead below this many messages. With nothing released ahead, the
+ * line would get a smaller share than steady new traffic.
+ */
 const MIN_AHEAD_MESSAGES = 4;
 
 /** Releases entries for one subscription, with at most one release in progress. */
@@ -90,7 +94,10 @@ export class Feeder {
     this.#nextRecoveryAtMs = parts.host.clock.elapsed() + RECOVERY_INTERVAL_MS;
   }
 
-  /** The number of released messages minus those that have arrived since, but at least 0. */
+  /**
+   * An estimate of the released messages that the worker has yet to receive. Releases raise it and
+   * arrivals lower it. `Intake` also sets it, to pause or restart releases.
+   */
   get ahead(): number {
     return this.#ahead;
   }
@@ -141,7 +148,10 @@ export class Feeder {
       });
   }
 
-  /** Records the keys of newly stored entries. A backoff that full keys caused continues. */
+  /**
+   * Records the keys of newly stored entries, and cancels the backoff unless full keys caused it.
+   * More entries of those keys are no reason to claim.
+   */
   joined(keys: readonly Key[]): void {
     if (this.#demand.countsKeys) this.#picker.turns.joined(keys);
     if (this.#fullKeyBackoffMs === 0) this.wake();
@@ -212,7 +222,8 @@ export class Feeder {
     const messages = due.map(({ message }) => message);
     this.#rememberReleased(messages);
     this.ahead += messages.length;
-    // Handlers wait for the removal, because a crash before it would release the entries again.
+    // This client's handlers wait briefly for the removal, because after a crash before it, the
+    // entries would be released again.
     const unblockHandlers = releaser.unremoved.add(messages);
     const { outcomes } = await publishDue(host, line.queue, messages, publishUntilMs);
     this.#releasedAtMs = host.clock.elapsed();
@@ -245,7 +256,7 @@ export class Feeder {
     }
   }
 
-  /** A backoff that full keys caused is over early once a waiting key runs low on messages. */
+  /** If full keys caused the backoff, it stops early when a key in the line runs low. */
   #isBackingOff(nowMs: number): boolean {
     const gapMs = Math.min(MAX_FULL_KEY_BACKOFF_MS, this.#picker.gapMs());
     if (nowMs < this.#releasedAtMs + gapMs) return true;
@@ -253,7 +264,7 @@ export class Feeder {
       !(this.#fullKeyBackoffMs > 0 && this.#picker.anyKeyRunsLow());
   }
 
-  /** Doubles the backoff, up to a limit, for as long as claims find only full keys. */
+  /** Doubles the backoff, up to a limit, for as long as full keys make claims futile. */
   #backOffForFullKeys(): void {
     const ms = Math.min(
       MAX_FULL_KEY_BACKOFF_MS,

@@ -1,7 +1,8 @@
 /**
  * The buffer between a fair worker and the broker. `Intake` adds received messages, which are still
- * unacknowledged. Each stays until the worker takes it, or `Mover` requeues it or _moves_ it to the
- * _line_: the queue's stored backlog, in which keys (such as tenants) take turns.
+ * unacknowledged. Each stays until the worker takes it, the broker takes it back, or `Mover`
+ * requeues it or _moves_ it to the _line_: the queue's stored backlog, in which keys (such as
+ * tenants) take turns.
  *
  * @module
  */

@@ -20,7 +20,7 @@ export interface KeyBounds {
   readonly lookAhead: number;
   /** Returns the number of messages that the key would start soon if it ran at its cap. */
   startsSoon(key: Key): number;
-  /** Returns true if the key is slow, and with `count` messages must leave the next slot free. */
+  /** Returns true if a slow key with `count` messages must leave the next slot to other keys. */
   mustYield(key: Key, count: number): boolean;
 }
 

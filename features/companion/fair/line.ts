@@ -26,7 +26,10 @@ import type { TimerWriter } from "../timers/timer_writer.ts";
 import { Rounds } from "./rounds.ts";
 import { MAX_LINE_BYTES, MAX_LINE_MESSAGES, Totals } from "./totals.ts";
 
-/** Exceeds every round. A claimed entry has this plus its lease's expiry in Unix milliseconds. */
+/**
+ * Every round is below this number. A claimed entry's `dueAtMs` is this number plus the expiry of
+ * its lease, in Unix milliseconds.
+ */
 export const CLAIMED = 1e13;
 
 /** The maximum messages and bytes of one move or release. A crash can duplicate a whole batch. */
@@ -115,7 +118,7 @@ export class Line {
     this.#hasWarnedFull &&= this.isActive;
   }
 
-  /** Stores messages in one atomic write. Call `hasRoom` before it, and `confirm` after it. */
+  /** Stores messages in one atomic write. Call `hasRoom` first, and `confirm` what was stored. */
   async add(messages: readonly Joining[]): Promise<Added> {
     const cancelableIds = new Set<string>();
     const entries = messages.map((message) => this.#createEntry(message, cancelableIds));
@@ -216,7 +219,7 @@ export class Line {
     for (const entry of entries) this.#parts.releaser.withdraw(entry);
   }
 
-  /** Returns claimed entries to the line, each in the given round. */
+  /** Puts claimed entries back into the line, each in the given round. */
   async putBack(
     placements: readonly (readonly [entry: StoredTimer, round: number])[],
     withNewVersion: boolean = false,

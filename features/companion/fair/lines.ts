@@ -83,7 +83,7 @@ export class Lines {
       const counts = await store.countEach?.(queues, signal, 1);
       if (counts) return counts.map(({ count }) => count > 0);
       // Without `countEach`, claim at time 0, when nothing is due. That shows only whether any line
-      // has entries, so report all. Each line's first real claim corrects this.
+      // has entries, so give all lines that answer. Each line's first real claim corrects it.
       const claim = { queues, nowMs: 0, untilMs: 0, max: 1, maxBytes: 1 };
       const { nextDueAtMs } = await store.claim(claim, signal);
       return queues.map(() => nextDueAtMs !== undefined);

@@ -1,6 +1,7 @@
 /**
  * _Moves_ messages that a fair worker does not need soon from its buffer (`Held`) to the _line_,
- * the queue's stored backlog in which keys take turns. `Intake` calls `move` after every change.
+ * the queue's stored backlog in which keys take turns. `Intake` calls `move` periodically, after it
+ * has buffered messages, and after each move.
  *
  * A move stores copies before it acknowledges the originals, so a crash can duplicate messages but
  * cannot lose them. Messages that cannot be moved may be requeued instead.
@@ -126,8 +127,8 @@ export class Mover {
   }
 
   /**
-   * Finds out which entries an unanswered write has stored, retrying until the worker stops. The
-   * messages stay reserved meanwhile, because they might otherwise run twice.
+   * Finds out which entries an unanswered write has stored. It retries until the store answers or
+   * the worker stops. The messages stay reserved meanwhile, because they might otherwise run twice.
    */
   async #verifyWrite(entries: Added["entries"]): Promise<Added["entries"]> {
     const { line, receiving } = this.#setup;

@@ -72,7 +72,7 @@ export class Picker {
     this.#inTransit.splice(0, this.#inTransit.length - count);
   }
 
-  /** Cancels the gap, because other consumers got the messages that this worker still needs. */
+  /** Cancels the wait of `gapMs`, because other consumers got messages that this worker needs. */
   missed(): void {
     this.#wasCostly = false;
   }
@@ -96,7 +96,7 @@ export class Picker {
   /** Claims enough entries to release up to `max`. Returns undefined if none is waiting. */
   async claim(max: number): Promise<Picked | undefined> {
     const { shares } = this.#demand;
-    // After meeting full keys, claim at least a whole round, so that every key is considered.
+    // After meeting full keys, claim a whole round (up to `BATCH`) to reach the other keys.
     const minSize = this.#fullKeySkips > 0 ? Math.round(this.turns.roundSize) : 0;
     const size = Math.max(Math.min(max + shares.skipsBefore(max), this.#maxUsefulClaim()), minSize);
     this.isFutile = this.#wasCostly = false;

@@ -1,61 +1,66 @@
 /**
- * Gives each message of a line its round. A key has one message in each round, so the keys take turns.
+ * Orders the backlog of a fair queue (its _line_) round-robin by key.
+ *
+ * The store sorts the line by a number, the _round_. `Line` asks this class for the round of each
+ * message that it adds. A key gets one message per round, so the keys take turns. The lowest round
+ * that still has a waiting message is the _head_.
  *
  * @module
  */
 
-/** The round at which an empty line begins. There is room before it for messages that go to the front. */
+/** The head of an empty line. Lower rounds are left free for messages that go to the front. */
 const FIRST_ROUND = 1e9;
 
-/** So many keys may join the round at the head. Without a bound, a stream of new keys would keep it from ending. */
-const MAX_JOINING = 20;
+/** How many keys may join the head round. Unlimited new keys could keep it from ever finishing. */
+const MAX_KEYS_JOINING_HEAD = 20;
 
-/** Keys are not searched for passed ones while there are fewer. */
-const MIN_PRUNED = 1_000;
+const MIN_KEYS_TO_PRUNE = 1_000;
 
 /**
- * The rounds of one client. It counts from the head, so the line may begin anew at any time. Each client has its
- * own count: a key whose messages three clients have moved has up to three in a round.
+ * Assigns rounds for one client. It tracks each key relative to the head, so the line's numbering
+ * may restart at any time. Clients do not share this state: if three clients have added messages of
+ * a key, the key can have up to three messages in one round.
  */
 export class Rounds {
   #head: number = FIRST_ROUND;
-  /** The number of rounds that the head was seen to pass. */
-  #passed = 0;
-  /** The last round of each key, on the scale of `#passed`. */
-  readonly #last: Map<string | undefined, number> = new Map();
-  #joined = 0;
-  #pruneAt: number = MIN_PRUNED;
+  /** How many rounds the head has been seen to advance in total. */
+  #roundsPassed = 0;
+  /** The round of each key's last message, on a scale where the head is `#roundsPassed`. */
+  readonly #lastRounds: Map<string | undefined, number> = new Map();
+  #newKeysAtHead = 0;
+  #pruneAtSize: number = MIN_KEYS_TO_PRUNE;
 
-  /** The round of the first message. */
   get head(): number {
     return this.#head;
   }
 
-  /** Notes the round of the first message, or that none waits. */
+  /** Records the head that the store has reported. `undefined` means that no message is waiting. */
   observe(head: number | undefined): void {
-    if (head === undefined) this.#last.clear();
-    else this.#passed += Math.max(0, head - this.#head);
-    if (head !== this.#head) this.#joined = 0;
+    if (head === undefined) this.#lastRounds.clear();
+    else this.#roundsPassed += Math.max(0, head - this.#head);
+    if (head !== this.#head) this.#newKeysAtHead = 0;
     this.#head = head ?? FIRST_ROUND;
-    if (this.#last.size < this.#pruneAt) return;
-    for (const [key, last] of this.#last) if (last < this.#passed) this.#last.delete(key);
-    this.#pruneAt = Math.max(MIN_PRUNED, 2 * this.#last.size);
+    if (this.#lastRounds.size < this.#pruneAtSize) return;
+    for (const [key, last] of this.#lastRounds) {
+      if (last < this.#roundsPassed) this.#lastRounds.delete(key);
+    }
+    this.#pruneAtSize = Math.max(MIN_KEYS_TO_PRUNE, 2 * this.#lastRounds.size);
   }
 
-  /** Returns the number of rounds in which a key has a message. */
+  /** Returns how many rounds, starting at the head, the key's messages already occupy. */
   takenBy(key: string | undefined): number {
-    return Math.max(0, (this.#last.get(key) ?? -1) + 1 - this.#passed);
+    return Math.max(0, (this.#lastRounds.get(key) ?? -1) + 1 - this.#roundsPassed);
   }
 
-  /** Returns the round for a further message of a key. */
+  /** Reserves and returns the round for the key's next message. */
   next(key: string | undefined): number {
-    const behind = this.takenBy(key) || (++this.#joined > MAX_JOINING ? 1 : 0);
-    this.#last.set(key, this.#passed + behind);
-    return this.#head + behind;
+    const offset = this.takenBy(key) || (++this.#newKeysAtHead > MAX_KEYS_JOINING_HEAD ? 1 : 0);
+    this.#lastRounds.set(key, this.#roundsPassed + offset);
+    return this.#head + offset;
   }
 
-  /** Takes back the last round of a key, whose message was not stored. */
+  /** Reverts the key's last `next`, because the message was not stored. */
   undo(key: string | undefined): void {
-    if (this.takenBy(key) > 0) this.#last.set(key, this.#last.get(key)! - 1);
+    if (this.takenBy(key) > 0) this.#lastRounds.set(key, this.#lastRounds.get(key)! - 1);
   }
 }

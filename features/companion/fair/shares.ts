@@ -1,6 +1,10 @@
 /**
- * Lets keys share the time of the handler slots. With equal turns, long jobs would soon hold every slot, so a slow
- * key skips turns while a quick one waits.
+ * Divides a fair worker's handler time evenly among keys (tenants).
+ *
+ * Keys take turns in the queue's _line_, its backlog in the companion's store. With equal turns, a
+ * key with long jobs would soon occupy every handler slot. So while a quick key is waiting, a slow
+ * key is limited to its _share_: the slots divided by the waiting keys. Beyond that it _skips_ its
+ * turn: its entry goes back into the line instead of being _released_ to the broker.
  *
  * @module
  */
@@ -12,117 +16,134 @@ import { type Durations, MIN_RUNS, type Runs, slowAmong } from "./durations.ts";
 import type { KeyRoom } from "./key_room.ts";
 import { type Key, MAX_KEYS, type Turns } from "./turns.ts";
 
-/** A slot that goes to a slow key by mistake is gone for long. So a key counts as waiting for so many rounds. */
+/**
+ * A key counts as waiting for this many rounds of turns after it was last seen. This errs on the
+ * long side, because a slot that goes to a slow key by mistake stays occupied for a long time.
+ */
 const WAITING_ROUNDS = 8;
 
-/** A turn counts as at least so many milliseconds, because its release takes time too. */
+/** The minimum duration assumed for a turn, because releasing a message takes time too. */
 const MIN_TURN_MS = 10;
 
 /**
- * Each skip writes an entry again, and each quick start needs one for every slow key. So skips have a budget, which
- * grows with time and with each release. Without it, slow keys take their turns.
+ * Each skip rewrites an entry, and each start of a quick message needs one skip per slow key. So
+ * skips have a budget, which grows with time and with each release. When it is used up, slow keys
+ * take their turns as usual.
  */
 const SKIPS_PER_SECOND = 100;
 const SKIPS_PER_RELEASE = 2;
 const MAX_SAVED_SKIPS = 1_000;
-/** A large entry counts as one skip for so many bytes. */
-const SKIP_BYTES = 16_384;
+/** An entry costs its size divided by this, rounded up. */
+const BYTES_PER_SKIP = 16_384;
 
-/** The shares of one worker's slots, as of its last claim. */
+/** Decides which keys must skip their turn in one worker, as of its last claim of entries. */
 export class Shares {
   readonly #clock: Clock;
   readonly #worker: CompanionWorker;
   readonly #durations: Durations | undefined;
-  /** The number of turns that each key has skipped in a row. */
-  readonly #skipped: Map<Key, number> = new BoundedMap(MAX_KEYS);
-  #slow: ReadonlyMap<Key, Runs> = new Map();
-  #waitingKeys = 1;
-  #quickMs: number = MIN_TURN_MS;
+  readonly #skipsInARow: Map<Key, number> = new BoundedMap(MAX_KEYS);
+  #slowKeys: ReadonlyMap<Key, Runs> = new Map();
+  #waitingKeyCount = 1;
+  #quickestMeanMs: number = MIN_TURN_MS;
   #budget: number = MAX_SAVED_SKIPS;
   #judgedAtMs = -Infinity;
 
-  /** @param durations Absent without the option `fair`. No key is slow then. */
+  /** @param durations Undefined without the option `fair`, in which case no key is ever slow. */
   constructor(clock: Clock, worker: CompanionWorker, durations: Durations | undefined) {
     this.#clock = clock;
     this.#worker = worker;
     this.#durations = durations;
   }
 
-  /** True once a key could be slow. */
+  /** True once any run has taken long enough that a key could be slow. */
   get mayDiffer(): boolean {
     return this.#durations?.hasLongRuns === true;
   }
 
   get hasSlowKeys(): boolean {
-    return this.#slow.size > 0;
+    return this.#slowKeys.size > 0;
   }
 
-  /** Finds the slow keys. A key at its cap could not use their slots, so nobody is slow beside it. */
+  /**
+   * Refills the budget, and finds the keys that are slow compared with the quickest waiting key. A
+   * key that has no room under `perKey` is not a candidate, as it could not use the freed slots.
+   */
   judge(turns: Turns, room: KeyRoom): void {
     if (!this.mayDiffer) return;
     const nowMs = this.#clock.elapsed();
-    this.#earn((nowMs - this.#judgedAtMs) / 1_000 * SKIPS_PER_SECOND);
+    this.#refillBudget((nowMs - this.#judgedAtMs) / 1_000 * SKIPS_PER_SECOND);
     this.#judgedAtMs = nowMs;
-    const all = this.#durations!.of(turns.keys(WAITING_ROUNDS), this.#worker.deliveries(), nowMs);
-    let quick: Runs | undefined;
-    for (const [key, runs] of all) {
+    const runsByKey = this.#durations!.of(
+      turns.keys(WAITING_ROUNDS),
+      this.#worker.deliveries(),
+      nowMs,
+    );
+    let quickest: Runs | undefined;
+    for (const [key, runs] of runsByKey) {
       if (runs.count === 0 || !room.has(key)) continue;
-      if (quick === undefined || cautiousMsOf(runs) < cautiousMsOf(quick)) quick = runs;
+      if (quickest === undefined || cautiousMeanMs(runs) < cautiousMeanMs(quickest)) {
+        quickest = runs;
+      }
     }
-    this.#slow = quick ? slowAmong(all, quick) : new Map();
-    this.#quickMs = Math.max(MIN_TURN_MS, quick?.meanMs ?? 0);
-    this.#waitingKeys = all.size;
+    this.#slowKeys = quickest ? slowAmong(runsByKey, quickest) : new Map();
+    this.#quickestMeanMs = Math.max(MIN_TURN_MS, quickest?.meanMs ?? 0);
+    this.#waitingKeyCount = runsByKey.size;
   }
 
-  /** Returns true when a key with so many messages in the worker must leave the next slot to others. */
+  /** Returns true if a key with `count` messages in the worker must leave the next slot free. */
   mustYield(key: Key, count: number): boolean {
-    const runs = this.#slow.get(key);
+    const runs = this.#slowKeys.get(key);
     if (runs === undefined || this.#budget < 1) return false;
-    const share = this.#worker.options.flow.concurrency / this.#waitingKeys / runs.slots;
+    // The share is in messages. `runs.slots` is below 1 if a batch of messages shares a slot.
+    const share = this.#worker.options.flow.concurrency / this.#waitingKeyCount / runs.slots;
     if (count >= share) return true;
     if (count + 1 <= share) return false;
-    // A key with one long job and many short ones would wait as if all were long.
+    // Require several slow runs, or one long job among short ones would make the key wait too long.
     if (count === 0 && runs.slowInARow < MIN_RUNS) return false;
-    if (count === 0 && this.#hasBeenIdleFor(share, runs)) return false;
-    // A fraction of a slot is left. The key gets the slot when the quick key has run as long as one of its jobs.
-    return (this.#skipped.get(key) ?? 0) + 1 < runs.meanMs / this.#quickMs;
+    if (count === 0 && this.#hasIdledEnough(share, runs)) return false;
+    // Only a fraction of a slot is left of the share. The slow key gets the slot once the quick
+    // key's turns have added up to the duration of one slow job.
+    return (this.#skipsInARow.get(key) ?? 0) + 1 < runs.meanMs / this.#quickestMeanMs;
   }
 
-  /** With a share of a quarter of a slot, a key is due again when it has been idle for three of its runs. */
-  #hasBeenIdleFor(share: number, { meanMs, slots, endedAtMs }: Runs): boolean {
+  /**
+   * Returns true if idle time has brought the key's usage down to its share. For example, with a
+   * share of a quarter of a slot, the key must be idle for three times the duration of a run.
+   */
+  #hasIdledEnough(share: number, { meanMs, slots, endedAtMs }: Runs): boolean {
     const runMs = meanMs / slots;
     const idleMs = this.#clock.elapsed() - endedAtMs;
     return runMs <= share * (runMs + idleMs);
   }
 
-  /** Returns the number of entries that will probably be skipped before so many are released. */
+  /** Estimates how many entries will be skipped in the course of releasing `releases` entries. */
   skipsBefore(releases: number): number {
-    const skipping = [...this.#slow.keys()].filter((key) => this.#skipped.has(key)).length;
-    const skips = releases * skipping / Math.max(1, this.#waitingKeys - skipping);
+    const skipping = [...this.#slowKeys.keys()].filter((key) => this.#skipsInARow.has(key)).length;
+    const skips = releases * skipping / Math.max(1, this.#waitingKeyCount - skipping);
     return Math.max(0, Math.floor(Math.min(skips, this.#budget)));
   }
 
   skipped(key: Key, bytes: number): void {
-    this.#skipped.set(key, (this.#skipped.get(key) ?? 0) + 1);
+    this.#skipsInARow.set(key, (this.#skipsInARow.get(key) ?? 0) + 1);
     this.spend(bytes);
   }
 
   released(key: Key): void {
-    this.#skipped.delete(key);
-    this.#earn(SKIPS_PER_RELEASE);
+    this.#skipsInARow.delete(key);
+    this.#refillBudget(SKIPS_PER_RELEASE);
   }
 
-  /** Pays for an entry that goes back into the line. */
+  /** Charges the budget for an entry that is written back to the line. It may go negative. */
   spend(bytes: number): void {
-    this.#budget = Math.max(-MAX_SAVED_SKIPS, this.#budget - Math.ceil(bytes / SKIP_BYTES));
+    this.#budget = Math.max(-MAX_SAVED_SKIPS, this.#budget - Math.ceil(bytes / BYTES_PER_SKIP));
   }
 
-  #earn(skips: number): void {
+  #refillBudget(skips: number): void {
     this.#budget = Math.min(MAX_SAVED_SKIPS, this.#budget + skips);
   }
 }
 
-/** Of two keys that are about as quick, the one with more runs is the better evidence. */
-function cautiousMsOf({ meanMs, count }: Runs): number {
+/** The mean run time, inflated if there are few runs, so that better evidence wins a near tie. */
+function cautiousMeanMs({ meanMs, count }: Runs): number {
   return Math.max(MIN_TURN_MS, meanMs) * (1 + MIN_RUNS / count);
 }

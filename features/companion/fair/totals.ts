@@ -1,5 +1,6 @@
 /**
- * What all workers know of a line together: how much it holds, and how fast they empty it.
+ * Tracks the size of a fair queue's _line_ (its backlog in the companion's store), and how fast all
+ * workers together release its messages to the broker.
  *
  * @module
  */
@@ -9,62 +10,65 @@ import { hashOf } from "../store/hash.ts";
 import type { CounterChange, StoredTimer } from "../store/store.ts";
 import type { StoreCalls } from "../store/store_calls.ts";
 
-/** The bounds of a line. Each worker may pass them by one batch. */
+/** The size limits of a line. Each worker may exceed them by one batch. */
 export const MAX_LINE_MESSAGES = 200_000;
 export const MAX_LINE_BYTES = 134_217_728;
 
-/** The pace is measured over at least this time, in milliseconds. */
-const PACE_MS = 400;
+/** The minimum period over which `pace` is measured. */
+const MIN_PACE_PERIOD_MS = 400;
 
-const NAMES = ["messages", "bytes", "released"] as const;
-type Counts = Record<typeof NAMES[number], number>;
+const COUNTER_NAMES = ["messages", "bytes", "released"] as const;
+type Counts = Record<typeof COUNTER_NAMES[number], number>;
 
 /**
- * Three counters in the store. A crash or an operator's drop makes them inexact, until the line is next found empty.
- * Counting the timers themselves would read each of them in SQL, and would not give their size.
+ * One client's view of three counters that all workers share in the store. Changes accumulate
+ * locally until `exchange`. A crash, or an operator who drops messages, makes the counters inexact
+ * until the line is next found empty.
+ *
+ * Counting the entries instead would read every row in SQL, and would not give their size in bytes.
  */
 export class Totals {
-  /** The number of messages that all workers release in a millisecond. */
+  /** Messages released per millisecond, by all workers together. */
   pace = 0;
   readonly #calls: StoreCalls;
   readonly #clock: Clock;
-  readonly #hash: string;
-  #known: Counts = { messages: 0, bytes: 0, released: 0 };
+  readonly #lineHash: string;
+  #lastRead: Counts = { messages: 0, bytes: 0, released: 0 };
   #unsent: Counts = { messages: 0, bytes: 0, released: 0 };
-  #measured = { released: 0, atMs: -Infinity };
+  #lastSample = { released: 0, atMs: -Infinity };
 
   /** @param line The name of the line in the store. */
   constructor(calls: StoreCalls, clock: Clock, line: string) {
     this.#calls = calls;
     this.#clock = clock;
-    this.#hash = hashOf(line);
+    this.#lineHash = hashOf(line);
   }
 
-  /** True when the line has reached a bound. */
+  /** True if the line was at a size limit at the last `exchange`. */
   get isFull(): boolean {
-    return this.#known.messages >= MAX_LINE_MESSAGES || this.#known.bytes >= MAX_LINE_BYTES;
+    return this.#lastRead.messages >= MAX_LINE_MESSAGES || this.#lastRead.bytes >= MAX_LINE_BYTES;
   }
 
-  /** True when the store lacks changes of this client. */
+  /** True if this client has changes that it has not sent to the store. */
   get hasUnsent(): boolean {
     return this.#unsent.messages !== 0 || this.#unsent.released > 0;
   }
 
   added(entries: readonly StoredTimer[]): void {
-    this.#count(entries, 1);
+    this.#adjustSize(entries, 1);
   }
 
   released(entries: readonly StoredTimer[]): void {
-    this.#count(entries, -1);
+    this.#adjustSize(entries, -1);
     this.#unsent.released += entries.length;
   }
 
-  /** Sends the changes of this client, and reads the sums. With `isEmpty` the size starts from zero. */
+  /** Sends this client's changes and reads the totals. `isEmpty` resets the line's size to zero. */
   async exchange(isEmpty: boolean = false): Promise<void> {
     const unsent = this.#unsent;
     this.#unsent = { messages: 0, bytes: 0, released: 0 };
-    const changes = NAMES.map((name): CounterChange => ({
-      key: `line ${this.#hash} ${name}`,
+    const changes = COUNTER_NAMES.map((name): CounterChange => ({
+      key: `line ${this.#lineHash} ${name}`,
       by: isEmpty && name !== "released" ? null : unsent[name],
     }));
     const nowMs = Math.floor(this.#clock.now());
@@ -72,14 +76,14 @@ export class Totals {
       "count a fair queue",
       (store, signal) => store.change(changes, nowMs, signal),
     );
-    this.#known = { messages, bytes, released };
+    this.#lastRead = { messages, bytes, released };
     const atMs = this.#clock.elapsed();
-    if (atMs - this.#measured.atMs < PACE_MS) return;
-    this.pace = Math.max(0, released - this.#measured.released) / (atMs - this.#measured.atMs);
-    this.#measured = { released, atMs };
+    if (atMs - this.#lastSample.atMs < MIN_PACE_PERIOD_MS) return;
+    this.pace = Math.max(0, released - this.#lastSample.released) / (atMs - this.#lastSample.atMs);
+    this.#lastSample = { released, atMs };
   }
 
-  #count(entries: readonly StoredTimer[], sign: 1 | -1): void {
+  #adjustSize(entries: readonly StoredTimer[], sign: 1 | -1): void {
     this.#unsent.messages += sign * entries.length;
     this.#unsent.bytes += sign * entries.reduce((sum, { data }) => sum + data.length, 0);
   }

@@ -1,69 +1,77 @@
 /**
- * Which keys wait in a line. The store has no keys, so a worker tells that from what it moves and claims.
+ * Estimates which keys are waiting in a fair queue's _line_, its backlog in the companion's store.
+ *
+ * The line is ordered in _rounds_, in which each key has a turn. The store does not know the keys,
+ * so a worker infers them from the entries that it moves into the line and claims from it.
  *
  * @module
  */
 
 import { BoundedMap } from "../../../internal/util/bounded_map.ts";
 
-/** A tenant. Messages without a key are one too. */
+/** Identifies a tenant. All messages without a key count as one tenant, `undefined`. */
 export type Key = string | undefined;
 
-/** A worker remembers so many keys, and forgets the one that it has not met for longest. */
+/** How many keys a worker remembers. Beyond that, it forgets the least recently seen key. */
 export const MAX_KEYS = 2_000;
 
-/** In a fleet, each worker sees only a part of each round. So a round counts as so many entries longer. */
-const MARGIN = 4;
+/** Entries added to the size of a round, because each of several workers sees only part of it. */
+const ROUND_SIZE_MARGIN = 4;
 
-/** A key without an entry in so many rounds has probably left the line. */
+/** A key that has had no entry in this many rounds has probably left the line. */
 const RECENT_ROUNDS = 3;
 
-/** The turns that one worker has seen. A position is the number of entries that it had claimed by then. */
+/** The turns that one worker has seen. A _position_ is the number of entries claimed so far. */
 export class Turns {
-  /** The usual number of entries from one turn of a key to its next. */
+  /** A moving average of the number of entries from one turn of a key to its next. */
   roundSize = 1;
   #position = 0;
-  readonly #claimedAt: Map<Key, number> = new BoundedMap(MAX_KEYS);
+  readonly #lastClaimedAt: Map<Key, number> = new BoundedMap(MAX_KEYS);
   /** The position at which each key was last claimed or moved. */
-  readonly #seenAt: Map<Key, number> = new BoundedMap(MAX_KEYS);
-  #hasJoinedInClaim = false;
+  readonly #lastSeenAt: Map<Key, number> = new BoundedMap(MAX_KEYS);
+  #hasAddedDuringClaim = false;
 
-  /** Notes the keys of messages that this worker has moved into the line. */
+  /** Records the keys of messages that this worker has moved into the line. */
   joined(keys: readonly Key[]): void {
-    for (const key of keys) this.#seenAt.set(key, this.#position);
-    this.#hasJoinedInClaim = true;
+    for (const key of keys) this.#lastSeenAt.set(key, this.#position);
+    this.#hasAddedDuringClaim = true;
   }
 
   beginClaim(): void {
-    this.#hasJoinedInClaim = false;
+    this.#hasAddedDuringClaim = false;
   }
 
-  /** Notes the keys of a claim. Returns those that have had no recent turn. */
+  /**
+   * Records the keys of the claimed entries, and returns the keys that have had no recent turn.
+   *
+   * @param isWholeLine True if the claim left no entry waiting. Other keys are then forgotten,
+   *   unless this worker has added entries since `beginClaim`.
+   */
   claimed(keys: readonly Key[], isWholeLine: boolean): Key[] {
-    if (isWholeLine && !this.#hasJoinedInClaim) this.#seenAt.clear();
+    if (isWholeLine && !this.#hasAddedDuringClaim) this.#lastSeenAt.clear();
     const newKeys: Key[] = [];
     for (const key of keys) {
-      const distance = ++this.#position - (this.#claimedAt.get(key) ?? -Infinity);
+      const distance = ++this.#position - (this.#lastClaimedAt.get(key) ?? -Infinity);
       if (distance > this.#entriesIn(RECENT_ROUNDS) + keys.length) newKeys.push(key);
-      // A key that comes back after a long absence says little about the size of a round.
+      // Cap the distance, because a key's long absence says little about the size of a round.
       if (distance < Infinity) {
         this.roundSize += (Math.min(distance, this.#entriesIn(2)) - this.roundSize) / 8;
       }
-      this.#claimedAt.set(key, this.#position);
+      this.#lastClaimedAt.set(key, this.#position);
     }
-    for (const key of keys) this.#seenAt.set(key, this.#position);
+    for (const key of keys) this.#lastSeenAt.set(key, this.#position);
     return newKeys;
   }
 
-  /** Returns the keys of the last rounds. */
+  /** Returns the keys that were seen in the last `rounds` rounds. */
   keys(rounds: number = RECENT_ROUNDS): Key[] {
     const since = this.#position - this.#entriesIn(rounds);
     const keys: Key[] = [];
-    for (const [key, position] of this.#seenAt) if (position >= since) keys.push(key);
+    for (const [key, position] of this.#lastSeenAt) if (position >= since) keys.push(key);
     return keys;
   }
 
   #entriesIn(rounds: number): number {
-    return rounds * (this.roundSize + MARGIN);
+    return rounds * (this.roundSize + ROUND_SIZE_MARGIN);
   }
 }

@@ -1,5 +1,9 @@
 /**
- * Reads the line of a queue for tools. To them its entries are ready messages, and no timers.
+ * Reads a fair queue's _line_ (its backlog in the companion's store) for operator tools. The
+ * entries are stored as timers, but tools show them as ready messages.
+ *
+ * An entry's `dueAtMs` is not a time but its _round_, its rank in the round-robin order of keys.
+ * While a worker has claimed the entry, it is `CLAIMED` plus the time at which the lease expires.
  *
  * @module
  */
@@ -18,30 +22,30 @@ import { BATCH, CLAIMED } from "./line.ts";
 export interface Entry {
   readonly message: Peeked & { readonly properties?: string };
   readonly record: StoredTimer;
-  /** The time at which it left the broker, in Unix milliseconds; undefined when it cannot be read. */
+  /** When the message left the broker, as a Unix time. Undefined if it cannot be decoded. */
   readonly movedAtMs: number | undefined;
-  /** True while a worker sends it to the broker. */
+  /** True while a worker has claimed the entry in order to send it to the broker. */
   readonly isLeaving: boolean;
 }
 
 /** The part of a line to read. */
 export interface LineRange {
   readonly max?: number | undefined;
-  /** The cursor of an entry. */
+  /** Starts after the entry with this cursor. */
   readonly after?: string | undefined;
 }
 
-/** The first round has the oldest message of each key. So many of its entries stand for the age of the line. */
-const HEAD = 20;
+/** Entries sampled to estimate a line's age. The first round has each key's oldest message. */
+const AGE_SAMPLE_SIZE = 20;
 
-const CURSOR = /^line:(\d+):(.*)$/s;
+const CURSOR_PATTERN = /^line:(\d+):(.*)$/s;
 
-/** Returns true for the cursor of an entry. */
+/** Returns true if the cursor points into a line. */
 export function isLineCursor(cursor: string | undefined): boolean {
   return cursor?.startsWith("line:") === true;
 }
 
-/** Yields the entries in the order of their turns, in batches. Each comes once, although a claim moves it to the end. */
+/** Yields the entries of a line in order, in pages and without duplicates. */
 export async function* linePages(
   { calls, names, host: { clock } }: TimerSource,
   queue: string,
@@ -49,15 +53,15 @@ export async function* linePages(
 ): AsyncGenerator<readonly Entry[], void, void> {
   const [, round, id = ""] = cursor === undefined
     ? []
-    : CURSOR.exec(cursor) ?? refuseOption("after", cursor, "the cursor of a message");
+    : CURSOR_PATTERN.exec(cursor) ?? refuseOption("after", cursor, "the cursor of a message");
   let after = round === undefined ? undefined : { dueAtMs: Number(round), id };
-  const seen = new Set<string>();
-  // SQLite answers at once, so a long read would block signals and timeouts.
-  const turns = new EventLoopYield(clock);
+  const versions = new Set<string>();
+  // SQLite answers synchronously, so a long read would block signals and timeouts.
+  const eventLoop = new EventLoopYield(clock);
   try {
-    for (let hasMore = true; hasMore && seen.size < max;) {
-      await turns.ifOverdue();
-      const range = { max: Math.min(max - seen.size, BATCH), maxBytes: PAGE_BYTES, after };
+    for (let hasMore = true; hasMore && versions.size < max;) {
+      await eventLoop.ifOverdue();
+      const range = { max: Math.min(max - versions.size, BATCH), maxBytes: PAGE_BYTES, after };
       const page = await calls.call(
         "read timers",
         (store, signal) => store.list(names.lineOf(queue), range, signal),
@@ -65,37 +69,39 @@ export async function* linePages(
       const bytes = page.reduce((sum, { data }) => sum + data.length, 0);
       hasMore = page.length === range.max || bytes >= PAGE_BYTES;
       after = page.at(-1);
-      const fresh = page.filter(({ version }) => seen.size < seen.add(version).size);
-      if (fresh.length > 0) yield fresh.map((record) => entryOf(record, clock.now()));
+      // A claim moves an entry to the end of the line, where this scan would meet it again. The
+      // filter adds each version to the set, and keeps the entry only if the set has grown.
+      const unseen = page.filter(({ version }) => versions.size < versions.add(version).size);
+      if (unseen.length > 0) yield unseen.map((record) => toEntry(record, clock.now()));
     }
   } finally {
-    turns.close();
+    eventLoop.close();
   }
 }
 
-/** Returns the first entries, among which the oldest is sought. */
+/** Returns the first few entries of a line, as a sample in which to find the oldest message. */
 export async function lineHeadOf(source: TimerSource, queue: string): Promise<readonly Entry[]> {
-  for await (const page of linePages(source, queue, { max: HEAD })) return page;
+  for await (const page of linePages(source, queue, { max: AGE_SAMPLE_SIZE })) return page;
   return [];
 }
 
-/** Returns how long the oldest of those has been in the line, in milliseconds, or 0. */
+/** Returns how long the oldest of the first few entries has waited, or 0 for an empty line. */
 export async function lineAgeMsOf(source: TimerSource, queue: string): Promise<number> {
   const [head, nowMs] = [await lineHeadOf(source, queue), source.host.clock.now()];
   return Math.max(0, ...head.map(({ movedAtMs = nowMs }) => nowMs - movedAtMs));
 }
 
-/** One that cannot be read shows all its bytes. */
-function entryOf(record: StoredTimer, nowMs: number): Entry {
+/** Converts a stored entry for display. If it cannot be decoded, its raw bytes become the body. */
+function toEntry(record: StoredTimer, nowMs: number): Entry {
   const timer = orUndefined(() => decodeTimer(record.data));
-  const { body = record.data, headers = NO_HEADERS, key, timer: marks } = timer?.message ?? {};
+  const { body = record.data, headers = NO_HEADERS, key, timer: extras } = timer?.message ?? {};
   const cursor = `line:${record.dueAtMs}:${record.id}`;
   return {
     message: {
       body,
       headers,
       ...(key !== undefined && { key }),
-      ...(marks?.properties && { properties: marks.properties }),
+      ...(extras?.properties && { properties: extras.properties }),
       state: "ready",
       cursor,
     },

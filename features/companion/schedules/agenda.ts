@@ -1,5 +1,6 @@
 /**
- * One loop that sleeps until the next of many things is due.
+ * Runs work for many items, each at its own time, with one loop that sleeps until the next is due.
+ * `Scheduler` uses it to decide when to check each of its schedules.
  *
  * @module
  */
@@ -8,41 +9,45 @@ import type { Clock } from "../../../core/clock.ts";
 import { sleep } from "../../../internal/util/time_outs.ts";
 import { ROOT, within } from "../../../internal/util/trace_context.ts";
 
-/** The most items that are worked on at a time. Their calls of the store travel together. */
-const MAX_AT_WORK = 250;
+/** Maximum number of items in progress. Concurrent items can share their calls to the store. */
+const MAX_CONCURRENCY = 250;
 
-/** An item's time in Unix milliseconds, and its work, which resolves when it has ended. */
+/** When an item is due, as a Unix time. `start` runs its work, and resolves when that finishes. */
 interface Plan {
   readonly atMs: number;
   start(): Promise<void>;
 }
 
-/** It has a timer only while it has an item. Each item is worked on in the async context that added it, without its trace. */
+/**
+ * An item moves from `#planned` to `#due`, and is forgotten when its work starts. The work runs in
+ * the async context that called `add`, but outside its trace. An empty agenda keeps no timer.
+ */
 export class Agenda<Item> {
   readonly #clock: Clock;
   readonly #work: (item: Item) => Promise<void>;
-  /** The items that are not due yet. */
   readonly #planned: Map<Item, Plan> = new Map();
   readonly #due: Map<Item, Plan> = new Map();
-  #atWork = 0;
+  #inProgress = 0;
+  /** Set while `#runLoop` runs. Aborting `end` wakes the loop early. */
   #sleep: { readonly untilMs: number; readonly end: AbortController } | undefined;
 
-  /** @param work Takes a due item. It never rejects. */
+  /** @param work Called with each item when it is due. It must not reject. */
   constructor(clock: Clock, work: (item: Item) => Promise<void>) {
     this.#clock = clock;
     this.#work = work;
   }
 
   add(item: Item, atMs: number): void {
-    // A callback of a promise runs in the context that registered it, whoever resolves the promise.
+    // Register the work now to capture the caller's async context: a promise callback runs in the
+    // context that registered it, no matter who resolves the promise.
     const { promise: started, resolve } = Promise.withResolvers<void>();
-    const worked = started.then(() => within(ROOT, () => this.#work(item)));
+    const finished = started.then(() => within(ROOT, () => this.#work(item)));
     const start = (): Promise<void> => {
       resolve();
-      return worked;
+      return finished;
     };
     this.#planned.set(item, { atMs, start });
-    if (this.#sleep === undefined) void within(ROOT, () => this.#run());
+    if (this.#sleep === undefined) void within(ROOT, () => this.#runLoop());
     else if (atMs < this.#sleep.untilMs) this.#sleep.end.abort(null);
   }
 
@@ -52,7 +57,7 @@ export class Agenda<Item> {
     if (this.#planned.size === 0) this.#sleep?.end.abort(null);
   }
 
-  async #run(): Promise<void> {
+  async #runLoop(): Promise<void> {
     while (this.#planned.size > 0) {
       let untilMs = Infinity;
       for (const { atMs } of this.#planned.values()) untilMs = Math.min(untilMs, atMs);
@@ -62,17 +67,17 @@ export class Agenda<Item> {
       for (const [item, plan] of this.#planned) {
         if (plan.atMs <= nowMs && this.#planned.delete(item)) this.#due.set(item, plan);
       }
-      while (this.#due.size > 0 && this.#atWork < MAX_AT_WORK) void this.#workOff();
+      while (this.#due.size > 0 && this.#inProgress < MAX_CONCURRENCY) void this.#drainDue();
     }
     this.#sleep = undefined;
   }
 
-  async #workOff(): Promise<void> {
-    this.#atWork++;
+  async #drainDue(): Promise<void> {
+    this.#inProgress++;
     for (const [item, { start }] of this.#due) {
       this.#due.delete(item);
       await start();
     }
-    this.#atWork--;
+    this.#inProgress--;
   }
 }

@@ -1,8 +1,17 @@
 /**
- * Keeps the record and the next tick of one schedule in the store.
+ * Keeps one schedule's next _tick_ (the message that it publishes when due) in the companion's
+ * store, as a _timer_ (a delayed message).
  *
- * Every instance tries at each tick, and the store lets one win. Where declarations differ, as in a rolling deploy,
- * the latest one holds for as long as an instance of it lives.
+ * Each instance of a service _declares_ the schedule by calling `schedule()`. The instances have no
+ * leader. They share a _record_ in the store, which describes the stored tick:
+ *
+ * 1. `Scheduler` has every instance _review_ the record at each tick, and periodically in between.
+ * 2. When the stored tick is due, each instance tries to write the next tick and the record in one
+ *    compare-and-swap. One instance wins, and the others read the record again.
+ * 3. If declarations differ, as in a rolling deploy, the latest one wins, and the record is marked
+ *    as _contested_ for a day. The winner's instances then refresh `seenAtMs` as a heartbeat.
+ * 4. If the heartbeat stops or a tick is missed, as after a rollback, an earlier declaration takes
+ *    over.
  *
  * @module
  */
@@ -31,17 +40,18 @@ import {
 import { type NextTick, nextTickOf, textOf } from "./rule.ts";
 import type { SharedCalls } from "../ticks/shared_calls.ts";
 
-/** The bounds of the time between two reviews without a tick. All times are milliseconds. */
-const REVIEW_MS = 20_000;
-const MAX_REVIEW_MS = 1_800_000;
-/** An earlier declaration takes over when the later one was not seen for three reviews, or has missed a tick by the grace. */
-const ABANDONED_MS = 60_000;
-const GRACE_MS = 5_000;
-/** A disagreement that lasts longer is not part of a deploy. */
-const DEPLOY_MS = 900_000;
-/** A record that is further ahead than this was written by a wrong clock. */
+/** The shortest and, roughly, the longest time between periodic reviews. See `#nextReviewMs`. */
+const REVIEW_STEP_MS = 20_000;
+const MAX_REVIEW_GAP_MS = 1_800_000;
+/** An earlier declaration takes over after this long (three reviews) without a heartbeat. */
+const ABANDONED_AFTER_MS = 60_000;
+/** An earlier declaration also takes over if the record's tick is overdue by this much. */
+const TICK_GRACE_MS = 5_000;
+/** Declarations that differ for longer than this are a conflict, and not a deploy in progress. */
+const MAX_DEPLOY_MS = 900_000;
+/** A record that is dated further in the future than this was written with a wrong clock. */
 const MAX_SKEW_MS = 60_000;
-/** The most writes in a row that other instances may win. */
+/** A review fails after losing the compare-and-swap this many times in a row. */
 const MAX_TRIES = 20;
 
 /** The parts of the companion that schedules use. */
@@ -53,31 +63,38 @@ export interface ScheduleParts {
   readonly writer: TimerWriter;
 }
 
-/** One call of `schedule`. */
+/** The state of one `schedule()` call in this instance. Its times are Unix times. */
 export class Declaration {
   readonly name: string;
-  /** True once it is replaced, or its schedule was ended. */
+  /** True once this declaration is replaced, its schedule is removed, or the client closes. */
   hasEnded = false;
   readonly #parts: ScheduleParts;
-  readonly #given: DeclaredSchedule;
+  readonly #schedule: DeclaredSchedule;
   readonly #client: ClientInternals;
   readonly #urn: string;
-  readonly #content: string;
+  readonly #contentHash: string;
   readonly #rule: NextTick;
-  /** The last answer of the rule, because one in a time zone is slow. Bench line: `ticks that are due together`. */
-  #answer: { readonly afterMs: number; readonly atMs: number | null } | undefined;
-  /** Its rank among the declarations of its name: its time, and later than that of the record which it found. */
+  /**
+   * The rule's last result, cached because a rule with a time zone is slow to evaluate.
+   * Bench line: `ticks that are due together`.
+   */
+  #cachedTick: { readonly afterMs: number; readonly atMs: number | null } | undefined;
+  /**
+   * Ranks the declarations of a name: the latest wins. It is the time of the first review, raised
+   * if necessary to outrank the record that this review found.
+   */
   #rankMs: number | undefined;
-  #isNew = true;
+  #isFirstReview = true;
+  /** Since when the record has differed from this declaration, or `Infinity` while it agrees. */
   #disagreesSinceMs = Infinity;
-  #hasDisagreed = false;
+  #hasEverDisagreed = false;
   #hasWarned = false;
 
   /** @throws {BabelQueueError} `invalid_option` */
-  constructor(parts: ScheduleParts, given: DeclaredSchedule, client: ClientInternals) {
-    const { name, rule, message, data } = given;
+  constructor(parts: ScheduleParts, schedule: DeclaredSchedule, client: ClientInternals) {
+    const { name, rule, message, data } = schedule;
     const { queue, key, headers, meta } = PUBLISH_CHECKS;
-    const options = checkOptions(given.options, {
+    const options = checkOptions(schedule.options, {
       queue,
       key,
       headers,
@@ -86,25 +103,25 @@ export class Declaration {
     });
     this.name = name;
     this.#parts = parts;
-    this.#given = { ...given, options };
+    this.#schedule = { ...schedule, options };
     this.#client = client;
     this.#rule = nextTickOf(rule);
     this.#urn = typeof message === "string" ? message : message?.urn;
     const content = [this.#urn, data, options, client.queue];
-    this.#content = hashOf(
-      JSON.stringify(content, (_, one) => typeof one === "bigint" ? `${one}` : one),
+    this.#contentHash = hashOf(
+      JSON.stringify(content, (_, value) => typeof value === "bigint" ? `${value}` : value),
     );
   }
 
-  /** Brings the record up to date, and returns the time of the next review in Unix milliseconds. */
+  /** Brings the record and the stored tick up to date. Returns the time of the next review. */
   async review(): Promise<number> {
     const { shared, names } = this.#parts;
-    // A rule may change its answer. Only a tick that is due needs no second question.
-    if ((this.#answer?.atMs ?? Infinity) > this.#nowMs) this.#answer = undefined;
+    // A rule may change its result, so keep the cached tick only if it is already due.
+    if ((this.#cachedTick?.atMs ?? Infinity) > this.#nowMs) this.#cachedTick = undefined;
     for (let tries = 0; tries < MAX_TRIES; tries++) {
-      const nextMs = await this.#step(await readRecord(shared, names, this.name));
+      const nextMs = await this.#reconcile(await readRecord(shared, names, this.name));
       if (nextMs === undefined) continue;
-      this.#isNew = false;
+      this.#isFirstReview = false;
       return nextMs;
     }
     const text =
@@ -117,35 +134,44 @@ export class Declaration {
   }
 
   #nextTick(afterMs: number): number | null {
-    if (this.#answer?.afterMs !== afterMs) this.#answer = { afterMs, atMs: this.#rule(afterMs) };
-    return this.#answer.atMs;
+    if (this.#cachedTick?.afterMs !== afterMs) {
+      this.#cachedTick = { afterMs, atMs: this.#rule(afterMs) };
+    }
+    return this.#cachedTick.atMs;
   }
 
-  /** Makes one write at most. Returns undefined when another instance has come first. */
-  async #step(stored: Stored | undefined): Promise<number | undefined> {
+  /**
+   * Reconciles the record with this declaration, writing it at most once. Returns the time of the
+   * next review, `Infinity` if the declaration has ended, or undefined if another instance won.
+   */
+  async #reconcile(stored: Stored | undefined): Promise<number | undefined> {
     const [record, nowMs] = [stored?.record, this.#nowMs];
     const rankMs = this.#rankMs ??= Math.max(nowMs, (record?.declaredAtMs ?? 0) + 1);
-    this.hasEnded ||= record?.ended === true && !this.#isNew;
+    // `unschedule` ends the running declarations, but a new declaration revives the schedule.
+    this.hasEnded ||= record?.ended === true && !this.#isFirstReview;
     if (this.hasEnded) return Infinity;
     if (record === undefined || record.ended) {
-      // Instances that have not seen the end, or the loss of the record, may have another declaration.
+      // Instances that have not noticed the removal, or the loss of the record, may still run a
+      // different declaration. So the record is contested, unless the schedule is entirely new.
       return await this.#storeTick(stored, {
         afterMs: nowMs,
         serial: (record?.serial ?? 0) + 1,
-        contestedAtMs: record || !this.#isNew ? nowMs : undefined,
+        contestedAtMs: record || !this.#isFirstReview ? nowMs : undefined,
       });
     }
     const { serial, afterMs, lastAtMs, seenAtMs } = record;
     const tickMs = record.nextAtMs ?? Infinity;
-    const agrees = record.content === this.#content && record.nextAtMs === this.#nextTick(afterMs);
+    const agrees = record.content === this.#contentHash &&
+      record.nextAtMs === this.#nextTick(afterMs);
     if (agrees) this.#disagreesSinceMs = Infinity;
-    else this.#disagree(record, nowMs);
-    if (agrees && this.#isNew && afterMs > nowMs + MAX_SKEW_MS) this.#warnOfFuture(afterMs);
-    const yieldsUntilMs = Math.min(tickMs + GRACE_MS, seenAtMs + ABANDONED_MS);
+    else this.#recordDisagreement(record, nowMs);
+    if (agrees && this.#isFirstReview && afterMs > nowMs + MAX_SKEW_MS) this.#warnOfFuture(afterMs);
+    // Leave a later declaration alone for as long as its instances seem to be alive.
+    const yieldsUntilMs = Math.min(tickMs + TICK_GRACE_MS, seenAtMs + ABANDONED_AFTER_MS);
     if (!agrees && rankMs <= record.declaredAtMs && yieldsUntilMs > nowMs) {
-      return Math.min(nowMs + REVIEW_MS, yieldsUntilMs);
+      return Math.min(nowMs + REVIEW_STEP_MS, yieldsUntilMs);
     }
-    const contestedAtMs = this.#hasDisagreed ? nowMs : record.contestedAtMs;
+    const contestedAtMs = this.#hasEverDisagreed ? nowMs : record.contestedAtMs;
     if (tickMs <= nowMs) {
       const afterMs = await this.#coveredUntilMs(record);
       return await this.#storeTick(stored, {
@@ -155,9 +181,10 @@ export class Declaration {
         contestedAtMs,
       });
     }
-    // Another rule may have given the same tick. Release 0.5.0 stores no rule, and a tick with an old `created_at`.
-    const isOutdated = this.#isNew && record.rule !== textOf(this.#given.rule) &&
-      tickMs - nowMs > GRACE_MS;
+    // Replace a tick that agrees if the record names another rule, which may have given the same
+    // time, or no rule: release 0.5.0 stores none, and gives its ticks an old `created_at`.
+    const isOutdated = this.#isFirstReview && record.rule !== textOf(this.#schedule.rule) &&
+      tickMs - nowMs > TICK_GRACE_MS;
     if (!agrees || isOutdated) {
       return await this.#storeTick(stored, {
         afterMs: agrees ? afterMs : nowMs,
@@ -166,10 +193,11 @@ export class Declaration {
         contestedAtMs,
       });
     }
-    // Only a declaration that was replaced waits for this one to go away. So an uncontested record needs no write.
-    const isStale = isContested(record, nowMs) && nowMs - seenAtMs >= REVIEW_MS / 2;
+    // Only a replaced declaration waits for the heartbeat to stop, so an uncontested record needs
+    // no heartbeat.
+    const isHeartbeatDue = isContested(record, nowMs) && nowMs - seenAtMs >= REVIEW_STEP_MS / 2;
     if (
-      isStale &&
+      isHeartbeatDue &&
       !await writeRecord(this.#parts, stored, { ...record, seenAtMs: nowMs, contestedAtMs })
     ) {
       return undefined;
@@ -177,12 +205,15 @@ export class Declaration {
     return this.#nextReviewMs(record);
   }
 
-  /** Reviews become rarer with the age of a declaration, and more frequent before a tick. They fall on common times, to share calls. */
+  /**
+   * Reviews get rarer as the declaration ages, unless the record is contested, and more frequent as
+   * a tick approaches. Rounding to a common grid lets many schedules share their store calls.
+   */
   #nextReviewMs(record: ScheduleRecord): number {
     const [nowMs, tickMs] = [this.#nowMs, record.nextAtMs ?? Infinity];
-    const quietMs = isContested(record, nowMs) ? 0 : Math.max(0, nowMs - this.#rankMs!) / 10;
-    const waitMs = Math.min(quietMs, (tickMs - nowMs) / 2, MAX_REVIEW_MS);
-    return Math.min(tickMs, (Math.floor((nowMs + waitMs) / REVIEW_MS) + 1) * REVIEW_MS);
+    const ageBasedWaitMs = isContested(record, nowMs) ? 0 : Math.max(0, nowMs - this.#rankMs!) / 10;
+    const waitMs = Math.min(ageBasedWaitMs, (tickMs - nowMs) / 2, MAX_REVIEW_GAP_MS);
+    return Math.min(tickMs, (Math.floor((nowMs + waitMs) / REVIEW_STEP_MS) + 1) * REVIEW_STEP_MS);
   }
 
   #warnOfFuture(afterMs: number): void {
@@ -192,12 +223,13 @@ export class Declaration {
     this.#parts.host.emit({ level: "warn", type: "warning", code: "companionClock", message });
   }
 
-  #disagree({ queue, urn }: ScheduleRecord, nowMs: number): void {
+  /** Warns once if the disagreement outlasts a deploy, or if both the queue and the URN differ. */
+  #recordDisagreement({ queue, urn }: ScheduleRecord, nowMs: number): void {
     this.#disagreesSinceMs = Math.min(this.#disagreesSinceMs, nowMs);
-    this.#hasDisagreed = true;
-    const isForeign = urn !== this.#urn &&
-      queue !== (this.#given.options.queue ?? this.#client.queue);
-    if (this.#hasWarned || (!isForeign && nowMs - this.#disagreesSinceMs < DEPLOY_MS)) return;
+    this.#hasEverDisagreed = true;
+    const isUnrelated = urn !== this.#urn &&
+      queue !== (this.#schedule.options.queue ?? this.#client.queue);
+    if (this.#hasWarned || (!isUnrelated && nowMs - this.#disagreesSinceMs < MAX_DEPLOY_MS)) return;
     this.#hasWarned = true;
     const message =
       `another instance declares the schedule '${this.name}' differently, with '${urn}' on '${queue}'; ` +
@@ -206,28 +238,38 @@ export class Declaration {
     this.#parts.host.emit({ level: "warn", type: "warning", code: "scheduleConflict", message });
   }
 
-  /** Returns the time up to which no further tick is owed. A tick that leaves late stands for those missed before. */
+  /**
+   * Returns the time from which to compute the next tick. Missed ticks are not made up for: a tick
+   * that is released to the broker late covers all ticks that were missed before its release.
+   */
   async #coveredUntilMs(record: ScheduleRecord): Promise<number> {
     const { shared, names } = this.#parts;
     const [sinceMs, nowMs] = [Math.max(record.nextAtMs!, record.storedAtMs), this.#nowMs];
     if ((this.#nextTick(sinceMs) ?? Infinity) > nowMs) return sinceMs;
-    const stillWaits = await shared.swap({ expected: record.timer, timers: [] }, true);
-    return stillWaits
+    // A swap without timers only checks whether the tick's timer is still there. If it is gone, a
+    // counter has the time of its release.
+    const isStillStored = await shared.swap({ expected: record.timer, timers: [] }, true);
+    return isStillStored
       ? nowMs
       : Math.max(sinceMs, await shared.counter(releaseKey(names, this.name)));
   }
 
-  /** Stores the first tick after `afterMs`, and answers as `#step`. With the serial of the record, it replaces the tick that waits. */
+  /**
+   * Stores the first tick after `fields.afterMs`, and returns the same as `#reconcile`. The serial
+   * is part of the timer's id, so reusing the record's serial replaces the waiting tick.
+   */
   async #storeTick(
     stored: Stored | undefined,
     fields: Pick<ScheduleRecord, "afterMs" | "serial" | "lastAtMs" | "contestedAtMs">,
   ): Promise<number | undefined> {
     const { names, writer } = this.#parts;
-    const { name, rule, message, data, options: { overlap: wanted, ...options } } = this.#given;
-    const overlap = wanted === "skip" ? wanted : undefined;
+    const { name, rule, message, data, options: { overlap: requested, ...options } } =
+      this.#schedule;
+    const overlap = requested === "skip" ? requested : undefined;
     const [nextAtMs, nowMs] = [this.#nextTick(fields.afterMs), this.#nowMs];
     const id = `${releaseKey(names, name)}#${fields.serial}`;
     let written: ScheduleRecord | undefined;
+    // The tick is encoded like any publish, with plugins, but is written here instead of sent.
     const write: Parameters<ClientInternals["publishInto"]>[0] = async ({ queue, ...encoded }) => {
       const body = withMeta(encoded.body, DUE_MEMBER, nextAtMs ?? 0);
       const tick = { ...writer.timerOf(queue, { ...encoded, body }, nextAtMs ?? 0, {}), id };
@@ -242,12 +284,14 @@ export class Declaration {
         ...fields,
         storedAtMs: nowMs,
         timer: { id, version: tick.version, queue: tick.queue },
-        content: this.#content,
+        content: this.#contentHash,
         declaredAtMs: this.#rankMs!,
         seenAtMs: nowMs,
       };
       const ticks = nextAtMs === null ? [] : [tick];
-      if (await writeRecord(this.#parts, stored, record, ticks, this.#isNew)) written = record;
+      if (await writeRecord(this.#parts, stored, record, ticks, this.#isFirstReview)) {
+        written = record;
+      }
       return written && nextAtMs !== null ? undefined : "unsent";
     };
     const messageId = tickId(name, nextAtMs ?? 0);
@@ -259,6 +303,7 @@ export class Declaration {
       { ...options, meta, messageId },
       nextAtMs ?? nowMs,
     );
+    // If the rule has no further tick, nothing has overwritten the tick that was to be replaced.
     if (written && nextAtMs === null && fields.serial === stored?.record.serial) {
       await removeTimers(this.#parts, [stored.record.timer]);
     }
@@ -267,24 +312,24 @@ export class Declaration {
 }
 
 /**
- * Writes a record together with its tick. Returns false when it has changed since `before`.
+ * Writes a record and its tick atomically. Returns false if the record has changed since `before`.
  *
- * @param isDeclared True for the write that `schedule()` waits for. A full store takes it, so that the workers which
- * drain that store can start.
+ * @param isFirstReview True for the write that `schedule()` waits for. Even a full store accepts
+ *   that write, so that the workers that would drain the store can start.
  */
 export function writeRecord(
   { shared, names, writer }: ScheduleParts,
   before: Stored | undefined,
   record: ScheduleRecord,
   ticks: readonly StoredTimer[] = [],
-  isDeclared: boolean = false,
+  isFirstReview: boolean = false,
 ): Promise<boolean> {
-  const own = encodeRecord(names, record, writer.nextId());
-  const evenIfFull = isDeclared || ticks.length === 0;
-  return shared.swap({ expected: before?.as ?? null, timers: [own, ...ticks] }, evenIfFull);
+  const recordTimer = encodeRecord(names, record, writer.nextId());
+  const evenIfFull = isFirstReview || ticks.length === 0;
+  return shared.swap({ expected: before?.as ?? null, timers: [recordTimer, ...ticks] }, evenIfFull);
 }
 
-/** Removes ticks and records. */
+/** Removes ticks and records, both of which are stored as timers. */
 export function removeTimers(
   { calls }: ScheduleParts,
   timers: readonly TimerVersion[],

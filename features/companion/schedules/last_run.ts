@@ -1,6 +1,13 @@
 /**
- * Runs the ticks of a schedule with `overlap: "skip"` one at a time, in all workers. The store has a record of the
- * last run for each such schedule and group of consumers, kept as a timer of a queue that no worker serves.
+ * Makes the _ticks_ (messages) of a schedule with `overlap: "skip"` run one at a time across all
+ * workers.
+ *
+ * The companion's store has a `LastRun` record for each such schedule and consumer group. It is
+ * kept as a timer on a queue that no worker serves, and changed by compare-and-swap. A tick takes
+ * the record's lease, renews it while the handler runs, and then releases it.
+ *
+ * A new tick is skipped if the lease is taken, or if the tick was due before the last run ended.
+ * Retries, ticks that have started before, and an operator's extra ticks wait for the lease.
  *
  * @module
  */
@@ -21,41 +28,41 @@ import { hashOf } from "../store/hash.ts";
 import type { Names } from "../store/names.ts";
 import type { SharedCalls } from "../ticks/shared_calls.ts";
 
-/** A killed worker blocks its schedule for this long at most. All times are milliseconds. */
+/** A killed worker blocks its schedule for this long at most. */
 const LEASE_MS = 30_000;
-const RENEW_MS = 5_000;
-const BACK_OFF_MS = 1_000;
-/** A tick that waits comes again after a tenth of the other run's time so far, and at least after about this. */
-const MIN_WAIT_MS = 900;
-/** The most ticks that a record remembers as unfinished. */
+const RENEW_INTERVAL_MS = 5_000;
+const RELEASE_RETRY_MS = 1_000;
+/** A waiting tick is deferred by a tenth of the other run's age, but at least about this long. */
+const MIN_DEFERRAL_MS = 900;
+/** Maximum length of `LastRun.unfinished`. */
 const MAX_UNFINISHED = 1_000;
 
-/** The JSON of a record. Times are Unix milliseconds. */
+/** The record, stored as JSON. Times are Unix times, and a tick is identified by its time. */
 interface LastRun {
   readonly v: 1;
-  /** The lease of the tick that runs. */
+  /** The lease of the running tick. */
   readonly lease?:
     | { readonly token: string; readonly sinceMs: number; readonly untilMs: number }
     | undefined;
-  /** The time of the tick that took the last lease, if that tick had started before. */
+  /** The tick that took the last lease, but only if that tick had already started before. */
   readonly rerunOf?: number | undefined;
   readonly endedAtMs: number;
-  /** The times of the ticks that have started and not succeeded. Their retry, redelivery or redrive is not skipped. */
+  /** Ticks that started but have not succeeded. Their redeliveries and redrives are not skipped. */
   readonly unfinished: readonly number[];
 }
 
 const NEVER_RAN: LastRun = { v: 1, endedAtMs: 0, unfinished: [] };
 
-type Active = Parameters<CompanionLink["run"]>[0];
-type Run = NonNullable<Active["run"]>;
+type ActiveDelivery = Parameters<CompanionLink["run"]>[0];
+type Run = NonNullable<ActiveDelivery["run"]>;
 
-/** The runs of one client. */
+/** Takes, renews and releases the leases for the ticks that one client handles. */
 export class LastRuns {
   readonly #calls: SharedCalls;
   readonly #host: CompanionHost;
   readonly #names: Names;
   readonly #nextId: () => string;
-  readonly #tokens: WeakMap<Active, string> = new WeakMap();
+  readonly #leaseTokens: WeakMap<ActiveDelivery, string> = new WeakMap();
 
   constructor(calls: SharedCalls, host: CompanionHost, names: Names, nextId: () => string) {
     this.#calls = calls;
@@ -65,89 +72,95 @@ export class LastRuns {
   }
 
   /**
-   * Runs a tick under the lease of its schedule, or skips it.
+   * Calls `handle` while holding the schedule's lease, or returns `SKIPPED` without calling it.
    *
-   * @throws {ClaimedError} when it must wait for another tick.
+   * @throws {ClaimedError} if the tick must wait for another tick to finish.
    * @throws {DependencyError} while the store is down.
    */
   async run(
-    active: Active,
+    active: ActiveDelivery,
     tick: Tick,
     handle: () => Promise<void>,
   ): Promise<void | typeof SKIPPED> {
     const [run, { queue }] = [active.run!, active.delivery];
     const group = this.#host.transport.forCompanion?.copyFor?.(queue) ?? "";
     const id = `${this.#names.runs} ${tick.name}\n${hashOf(`${queue}\n${group}`)}\n`;
-    // A write whose answer was lost may have made the lease, and this delivery then finds its own.
-    const token = this.#tokens.get(active) ?? this.#nextId();
-    this.#tokens.set(active, token);
+    // An earlier try may have taken the lease although the store's reply was lost. Reusing the
+    // token lets this delivery recognize that lease as its own.
+    const token = this.#leaseTokens.get(active) ?? this.#nextId();
+    this.#leaseTokens.set(active, token);
     const ended = new AbortController();
-    const beginning = this.#begin(id, token, tick, active, ended.signal);
-    if (!await this.#comesInTime(run, beginning)) {
+    const acquiring = this.#acquireLease(id, token, tick, active, ended.signal);
+    if (!await this.#waitForStore(run, acquiring)) {
       ended.abort(null);
       throw new DependencyError(
         `Cannot start the tick of '${tick.name}': the companion's store does not answer`,
       );
     }
-    if (!await beginning) return SKIPPED;
-    this.#tokens.delete(active);
-    const renewing = this.#renew(id, token, run, ended.signal);
+    if (!await acquiring) return SKIPPED;
+    this.#leaseTokens.delete(active);
+    const renewing = this.#keepRenewing(id, token, run, ended.signal);
     const [result] = await Promise.allSettled([promiseOf(handle)]);
     ended.abort(null);
-    const isDone = result.status === "fulfilled" && run.reason === undefined;
+    const hasSucceeded = result.status === "fulfilled" && run.reason === undefined;
     const endedAtMs = Math.floor(this.#host.clock.now());
-    // An outage stops each new tick in the same way. If they counted as started, they would all run after it.
-    const metOutage = result.status === "rejected" &&
+    // An outage of a dependency fails every new tick in the same way. If those ticks counted as
+    // started, none could be skipped, and they would all run after the outage.
+    const failedByOutage = result.status === "rejected" &&
       codeOf(forWorker(result.reason)) === "dependency";
-    const end = (last: LastRun): LastRun => {
+    const release = (last: LastRun): LastRun => {
       const isOurs = last.lease?.token === token;
-      const isOver = isDone || (metOutage && isOurs && last.rerunOf === undefined);
+      const shouldForget = hasSucceeded || (failedByOutage && isOurs && last.rerunOf === undefined);
       return {
         ...last,
         lease: isOurs ? undefined : last.lease,
-        endedAtMs: metOutage ? last.endedAtMs : Math.max(last.endedAtMs, endedAtMs),
-        unfinished: last.unfinished.filter((atMs) => !isOver || atMs !== tick.atMs),
+        endedAtMs: failedByOutage ? last.endedAtMs : Math.max(last.endedAtMs, endedAtMs),
+        unfinished: last.unfinished.filter((atMs) => !shouldForget || atMs !== tick.atMs),
       };
     };
-    const ending = renewing.then(() => this.#change(id, end));
-    void ending.catch(() => this.#endLater(id, end));
-    await this.#comesInTime(run, ending);
+    const releasing = renewing.then(() => this.#update(id, release));
+    void releasing.catch(() => this.#retryRelease(id, release));
+    await this.#waitForStore(run, releasing);
     if (result.status === "rejected") throw result.reason;
   }
 
-  /** Waits for half of the time that the handler has left, so that a silent store is no timeout of the handler. */
-  #comesInTime({ leftMs }: Run, answer: Promise<unknown>): Promise<boolean> {
+  /**
+   * Returns true if `answer` settles within half of the handler's remaining time. The limit keeps
+   * an unresponsive store from causing a handler timeout.
+   */
+  #waitForStore({ leftMs }: Run, answer: Promise<unknown>): Promise<boolean> {
     return sleep(this.#host.clock, Math.max(0, leftMs) / 2, answer);
   }
 
-  /** Ticks are skipped while the lease stands, so this tries until it has expired by itself. */
-  async #endLater(id: string, end: (last: LastRun) => LastRun): Promise<void> {
+  /** A leftover lease makes other ticks skip, so this retries until the lease has expired. */
+  async #retryRelease(id: string, release: (last: LastRun) => LastRun): Promise<void> {
     const { clock, closing } = this.#host;
     for (const untilMs = clock.elapsed() + LEASE_MS; clock.elapsed() < untilMs;) {
-      await sleep(clock, BACK_OFF_MS, closing);
-      if (closing.aborted || await this.#change(id, end).catch(() => false)) return;
+      await sleep(clock, RELEASE_RETRY_MS, closing);
+      if (closing.aborted || await this.#update(id, release).catch(() => false)) return;
     }
   }
 
-  /** Takes the lease. Returns false for a tick that is skipped. */
-  #begin(
+  /** Takes the lease. Returns false if the tick is skipped, and rejects if it must wait. */
+  #acquireLease(
     id: string,
     token: string,
     { name, atMs, overlap }: Tick,
-    active: Active,
+    active: ActiveDelivery,
     ended: AbortSignal,
   ): Promise<boolean> {
     const { attempt } = active.eventFields();
-    return this.#change(id, (last, nowMs) => {
+    return this.#update(id, (last, nowMs) => {
       if (ended.aborted) return undefined;
       const { lease, endedAtMs, unfinished } = last;
-      // A tick that was interrupted twice goes first when its old lease ends, so that new ones cannot starve it.
+      // When the lease of a rerun expires, that tick has been interrupted twice. Other ticks then
+      // treat the lease as taken for one more period, so that new ticks cannot starve the rerun.
       const graceMs = (last.rerunOf ?? atMs) === atMs ? 0 : LEASE_MS;
       const isTaken = lease !== undefined && lease.token !== token &&
         lease.untilMs + graceMs > nowMs;
       const maySkip = overlap === "skip" && attempt === 1 && !unfinished.includes(atMs);
       if (maySkip && (isTaken || atMs < endedAtMs)) return undefined;
-      if (isTaken) throw deferral(name, nowMs - lease.sinceMs, lease.untilMs - nowMs);
+      if (isTaken) throw deferralError(name, nowMs - lease.sinceMs, lease.untilMs - nowMs);
       return {
         ...last,
         lease: { token, sinceMs: nowMs, untilMs: nowMs + LEASE_MS },
@@ -157,8 +170,11 @@ export class LastRuns {
     });
   }
 
-  /** A handler that was abandoned, as at its timeout, keeps the lease only until that expires. */
-  async #renew(
+  /**
+   * Renews the lease until the run finishes or is aborted. So an abandoned handler, as after a
+   * timeout, keeps the lease only until it expires. Aborts the run if another tick has the lease.
+   */
+  async #keepRenewing(
     id: string,
     token: string,
     run: Run,
@@ -166,51 +182,51 @@ export class LastRuns {
   ): Promise<void> {
     const { signal, end } = firstOf([ended, run.signal()]);
     while (true) {
-      await sleep(this.#host.clock, RENEW_MS, signal);
+      await sleep(this.#host.clock, RENEW_INTERVAL_MS, signal);
       if (signal.aborted) return end();
-      const isOurs = await this.#change(id, (last, nowMs) => {
-        // The store may have lost its data.
+      const mayContinue = await this.#update(id, (last, nowMs) => {
+        // Recreate a missing lease, because the store may have lost its data.
         const { lease = { token, sinceMs: nowMs } } = last;
         return lease.token === token
           ? { ...last, lease: { ...lease, untilMs: nowMs + LEASE_MS } }
           : undefined;
       }).catch(() => true);
-      if (isOurs) continue;
+      if (mayContinue) continue;
       run.abort(
         new BabelQueueError("lease_lost", "Lost the lease of the schedule: another tick runs"),
       );
     }
   }
 
-  /** Edits a record until no other worker comes between. Returns false when `edit` gives none. */
-  async #change(
+  /** Applies `edit` in a compare-and-swap loop. Returns false if `edit` returns undefined. */
+  async #update(
     id: string,
     edit: (last: LastRun, nowMs: number) => LastRun | undefined,
   ): Promise<boolean> {
     const queue = this.#names.runs;
     while (true) {
-      const found = await this.#calls.read(queue, id).catch(storeFailed);
-      const last = found &&
-        orUndefined(() => JSON.parse(new TextDecoder().decode(found.data)) as LastRun);
+      const stored = await this.#calls.read(queue, id).catch(throwAsOutage);
+      const last = stored &&
+        orUndefined(() => JSON.parse(new TextDecoder().decode(stored.data)) as LastRun);
       const next = edit(last?.v === 1 ? last : NEVER_RAN, Math.floor(this.#host.clock.now()));
       if (next === undefined) return false;
       const data = new TextEncoder().encode(JSON.stringify(next));
       const timers = [{ id, version: this.#nextId(), queue, dueAtMs: 0, data }];
-      if (await this.#calls.swap({ expected: found ?? null, timers }, true).catch(storeFailed)) {
+      if (await this.#calls.swap({ expected: stored ?? null, timers }, true).catch(throwAsOutage)) {
         return true;
       }
     }
   }
 }
 
-/** The jitter keeps a waiting tick from always coming just after a new one. */
-function deferral(name: string, hasRunMs: number, leftMs: number): Error {
-  const waitMs = Math.min(LEASE_MS, Math.max(MIN_WAIT_MS, hasRunMs / 10));
+/** The jitter keeps a deferred tick from always coming back just after a new tick has started. */
+function deferralError(name: string, otherRunAgeMs: number, leftMs: number): Error {
+  const waitMs = Math.min(LEASE_MS, Math.max(MIN_DEFERRAL_MS, otherRunAgeMs / 10));
   const jitter = (1 + systemRandom()) / 2;
-  const why = `another tick of '${name}' runs`;
-  return new ClaimedError(Math.ceil(waitMs * jitter), why, { leaseMs: LEASE_MS, leftMs });
+  const reason = `another tick of '${name}' runs`;
+  return new ClaimedError(Math.ceil(waitMs * jitter), reason, { leaseMs: LEASE_MS, leftMs });
 }
 
-function storeFailed(cause: unknown): never {
+function throwAsOutage(cause: unknown): never {
   throw new DependencyError(messageOf(cause), { cause });
 }

@@ -1,5 +1,6 @@
 /**
- * Reads the rule of a schedule.
+ * Interprets a schedule's _rule_, which says when the schedule _ticks_ (publishes its message). A
+ * rule is `{ everyMs }`, or an object with `nextRun`, such as a `Cron` from the package `croner`.
  *
  * @module
  */
@@ -10,10 +11,15 @@ import type { ScheduleRule } from "../../../runtime/api/publish_options.ts";
 
 const HOUR_MS = 3_600_000;
 
-/** Returns the first tick after a time, or null. Both are Unix milliseconds. */
+/** Returns the Unix time of the first tick after `afterMs`, or null if there is none. */
 export type NextTick = (afterMs: number) => number | null;
 
-/** @throws {BabelQueueError} `invalid_option`; the result throws it for a rule that gives no later date. */
+/**
+ * Validates a rule, and returns the function that computes its ticks.
+ *
+ * @throws {BabelQueueError} `invalid_option` for an invalid rule. The returned function throws it
+ *   too, if `nextRun` returns neither null nor a later date.
+ */
 export function nextTickOf(rule: ScheduleRule): NextTick {
   const { nextRun, everyMs } = (rule ?? {}) as { nextRun?: unknown; everyMs?: number };
   if (everyMs !== undefined) {
@@ -29,7 +35,8 @@ export function nextTickOf(rule: ScheduleRule): NextTick {
   }
   return (afterMs) => {
     let next: unknown;
-    // In the hour that repeats when the clocks go back, a rule may answer with a time of the first pass.
+    // When the clocks go back, an hour repeats, and a rule may return a time from its first
+    // occurrence, which is in the past. Then try from the next full hour, and from an hour later.
     for (
       const fromMs of [afterMs, (Math.floor(afterMs / HOUR_MS) + 1) * HOUR_MS, afterMs + HOUR_MS]
     ) {
@@ -42,7 +49,7 @@ export function nextTickOf(rule: ScheduleRule): NextTick {
   };
 }
 
-/** What a `Cron` of `croner` has beside `nextRun`. */
+/** The members of a `Cron` from `croner` that are read here, other than `nextRun`. */
 interface Cron {
   getPattern?(): unknown;
   readonly options?: {
@@ -52,7 +59,7 @@ interface Cron {
   };
 }
 
-/** Returns a rule as text for operators, or null. */
+/** Describes a rule for operators. Returns null if it has neither an interval nor a pattern. */
 export function textOf(rule: ScheduleRule): string | null {
   const { everyMs, options } = rule as Cron & { everyMs?: number };
   if (everyMs !== undefined) return `every ${everyMs / 1_000} s`;
@@ -61,7 +68,7 @@ export function textOf(rule: ScheduleRule): string | null {
   return typeof options?.timezone === "string" ? `${pattern} ${options.timezone}` : pattern;
 }
 
-/** Returns the options of a `Cron` that only the timer of `croner` applies. */
+/** Returns the names of a `Cron`'s options that are set, but work only with croner's own timer. */
 export function ignoredOptionsOf(rule: ScheduleRule): string[] {
   const { maxRuns, paused } = (rule as Cron).options ?? {};
   return [...Number.isFinite(maxRuns) ? ["maxRuns"] : [], ...paused ? ["paused"] : []];

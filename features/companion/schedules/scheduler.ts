@@ -1,5 +1,9 @@
 /**
- * The schedules that one client has declared. One loop reviews each when it is due.
+ * Implements `schedule()` and `unschedule()` for one client.
+ *
+ * Each `schedule()` call creates a `Declaration`. Its _review_ ensures that the companion's store
+ * has the schedule's record and its next _tick_ (message), and returns when to review again. This
+ * file runs the reviews at those times, and retries them when they fail.
  *
  * @module
  */
@@ -20,61 +24,62 @@ import { Declaration, removeTimers, type ScheduleParts, writeRecord } from "./de
 import { readAll, readRecord, readRecords } from "../ticks/record.ts";
 import { ignoredOptionsOf } from "./rule.ts";
 
-/** `schedule` waits for its store as long as a publish waits for the broker. All times are milliseconds. */
+/** `schedule` waits for the store as long as a publish waits for the broker. */
 const START_TIMEOUT_MS = 30_000;
-/** The wait after a failure grows by the first, up to the second. */
-const BACK_OFF_MS = 1_000;
-const MAX_BACK_OFF_MS = 4_000;
+/** The backoff grows by this step with each failed review. A first review waits one step. */
+const BACKOFF_STEP_MS = 1_000;
+const MAX_BACKOFF_MS = 4_000;
 
-/** The schedules of one client. */
+/** Owns the declarations of one client, at most one per name. */
 export class Scheduler {
   readonly #parts: ScheduleParts;
-  /** All declarations share one, except on workerd, where a timer ends with the request that has set it. */
+  /** One shared agenda, or one per declaration on workerd, where a timer dies with its request. */
   readonly #agendas: WeakMap<object, Agenda<Declaration>> = new WeakMap();
-  readonly #declared: Map<string, Declaration> = new Map();
-  /** The failed reviews in a row, and the causes that have been a warning since there was none. */
-  readonly #failures: Map<Declaration, number> = new Map();
-  readonly #warned: Set<string> = new Set();
-  /** The end of the latest call that is under way for each name. */
-  readonly #turns: Map<string, Promise<unknown>> = new Map();
-  #sweptAtMs = -Infinity;
+  readonly #declarations: Map<string, Declaration> = new Map();
+  /** The number of consecutive failed reviews. A declaration without failures has no entry. */
+  readonly #failureCounts: Map<Declaration, number> = new Map();
+  /** The error messages already reported since `#failureCounts` was last empty. */
+  readonly #warnedCauses: Set<string> = new Set();
+  /** The latest pending `schedule` or `unschedule` call for each name. */
+  readonly #lastCalls: Map<string, Promise<unknown>> = new Map();
+  #purgedAtMs = -Infinity;
 
   constructor(parts: ScheduleParts) {
     this.#parts = parts;
   }
 
-  /** Resolves when the store has the next tick. A declaration that fails leaves the earlier one in place. */
-  async schedule(given: DeclaredSchedule, client: ClientInternals): Promise<void> {
-    const { name, rule } = given;
-    this.#check(name);
-    const declared = new Declaration(this.#parts, given, client);
+  /** Resolves once the next tick is stored. On failure, the previous declaration stays active. */
+  async schedule(schedule: DeclaredSchedule, client: ClientInternals): Promise<void> {
+    const { name, rule } = schedule;
+    this.#checkNameAndStore(name);
+    const declaration = new Declaration(this.#parts, schedule, client);
     for (const option of ignoredOptionsOf(rule)) {
       const message =
         `'${option}' of a Cron has no effect on the schedule '${name}'; end it with unschedule()`;
       this.#parts.host.emit({ level: "warn", type: "warning", code: "optionIgnored", message });
     }
     const untilMs = this.#parts.host.clock.elapsed() + START_TIMEOUT_MS;
-    await this.#inTurn(name, async () => {
-      const atMs = await within(ROOT, () => this.#firstReview(declared, untilMs));
-      this.#end(name);
-      this.#declared.set(name, declared);
-      this.#plan(declared, atMs);
+    await this.#serialize(name, async () => {
+      const atMs = await within(ROOT, () => this.#firstReview(declaration, untilMs));
+      this.#stopReviews(name);
+      this.#declarations.set(name, declaration);
+      this.#planReview(declaration, atMs);
     });
   }
 
-  /** Ends a schedule in every instance. Returns false when there was none. */
+  /** Ends a schedule in every instance. Returns false if there was no such schedule. */
   async unschedule(name: string): Promise<boolean> {
-    this.#check(name);
-    return await this.#inTurn(name, () => this.#unschedule(name));
+    this.#checkNameAndStore(name);
+    return await this.#serialize(name, () => this.#unschedule(name));
   }
 
-  /** Calls for one name take effect in their order, also when the first has to wait for the store. */
-  #inTurn<T>(name: string, work: () => Promise<T>): Promise<T> {
-    const turn: Promise<T> = (this.#turns.get(name)?.then(work, work) ?? work()).finally(() => {
-      if (this.#turns.get(name) === turn) this.#turns.delete(name);
+  /** Runs the calls for one name in order, even if the first has to wait for the store. */
+  #serialize<T>(name: string, work: () => Promise<T>): Promise<T> {
+    const call: Promise<T> = (this.#lastCalls.get(name)?.then(work, work) ?? work()).finally(() => {
+      if (this.#lastCalls.get(name) === call) this.#lastCalls.delete(name);
     });
-    this.#turns.set(name, turn);
-    return turn;
+    this.#lastCalls.set(name, call);
+    return call;
   }
 
   async #unschedule(name: string): Promise<boolean> {
@@ -82,105 +87,115 @@ export class Scheduler {
     for (;;) {
       const stored = await readRecord(shared, names, name);
       if (stored === undefined) {
-        // The store may have lost the record, and the next review would write it again.
-        const wasDeclared = this.#declared.has(name);
-        this.#end(name);
+        // The store may have lost the record. Stop anyway, or the next review would recreate it.
+        const wasDeclared = this.#declarations.has(name);
+        this.#stopReviews(name);
         return wasDeclared;
       }
       const { record } = stored;
       const declaredAtMs = Math.max(Math.floor(clock.now()), record.declaredAtMs + 1);
+      // Mark the record instead of deleting it, or other instances would take it for lost data.
       if (!await writeRecord(this.#parts, stored, { ...record, declaredAtMs, ended: true })) {
         continue;
       }
-      this.#end(name);
+      this.#stopReviews(name);
       await removeTimers(this.#parts, [record.timer]);
-      await this.#sweep();
+      await this.#purgeEnded();
       return !record.ended;
     }
   }
 
-  /** Leaves the schedules to the other instances. */
+  /** Stops this client's reviews. The schedules stay in the store for the other instances. */
   close(): void {
-    for (const name of this.#declared.keys()) this.#end(name);
+    for (const name of this.#declarations.keys()) this.#stopReviews(name);
   }
 
-  #check(name: string): void {
+  #checkNameAndStore(name: string): void {
     if (!isScheduleName(name)) refuseOption("name", name, "1 to 100 printable characters");
     if (this.#parts.calls.swaps) return;
     const text = `Cannot keep the schedule '${name}': the companion's store has no method 'swap'`;
     throw new BabelQueueError("unsupported", text);
   }
 
-  #end(name: string): void {
-    const declared = this.#declared.get(name);
-    if (declared === undefined) return;
-    declared.hasEnded = true;
-    this.#declared.delete(name);
-    this.#failures.delete(declared);
-    this.#agendaOf(declared).remove(declared);
+  #stopReviews(name: string): void {
+    const declaration = this.#declarations.get(name);
+    if (declaration === undefined) return;
+    declaration.hasEnded = true;
+    this.#declarations.delete(name);
+    this.#failureCounts.delete(declaration);
+    this.#agendaOf(declaration).remove(declaration);
   }
 
-  #agendaOf(declared: Declaration): Agenda<Declaration> {
-    const key = isWorkerd() ? declared : this;
+  #agendaOf(declaration: Declaration): Agenda<Declaration> {
+    const key = isWorkerd() ? declaration : this;
     if (!this.#agendas.has(key)) {
       this.#agendas.set(key, new Agenda(this.#parts.host.clock, (due) => this.#review(due)));
     }
     return this.#agendas.get(key)!;
   }
 
-  #plan(declared: Declaration, atMs: number): void {
-    if (!declared.hasEnded && !this.#parts.host.closing.aborted) {
-      this.#agendaOf(declared).add(declared, atMs);
-    } else if (this.#declared.get(declared.name) === declared) this.#end(declared.name);
+  #planReview(declaration: Declaration, atMs: number): void {
+    if (!declaration.hasEnded && !this.#parts.host.closing.aborted) {
+      this.#agendaOf(declaration).add(declaration, atMs);
+    } else if (this.#declarations.get(declaration.name) === declaration) {
+      this.#stopReviews(declaration.name);
+    }
   }
 
-  async #firstReview(declared: Declaration, untilMs: number): Promise<number> {
+  /** Retries the first review until `untilMs`, as long as the store's failure may be temporary. */
+  async #firstReview(declaration: Declaration, untilMs: number): Promise<number> {
     const { clock, closing } = this.#parts.host;
     while (true) {
       try {
-        return await declared.review();
+        return await declaration.review();
       } catch (error) {
         const { cause } = Object(error);
-        const mayPass = codeOf(error) === "connection" && !cause?.fatal && !isLastingFault(cause);
-        if (!mayPass || closing.aborted || clock.elapsed() >= untilMs) throw error;
-        await sleep(clock, BACK_OFF_MS, closing);
+        const canRetry = codeOf(error) === "connection" && !cause?.fatal && !isLastingFault(cause);
+        if (!canRetry || closing.aborted || clock.elapsed() >= untilMs) throw error;
+        await sleep(clock, BACKOFF_STEP_MS, closing);
       }
     }
   }
 
-  async #review(declared: Declaration): Promise<void> {
+  async #review(declaration: Declaration): Promise<void> {
     const { clock, emit, closing } = this.#parts.host;
     try {
-      this.#plan(declared, await declared.review());
-      this.#failures.delete(declared);
+      this.#planReview(declaration, await declaration.review());
+      this.#failureCounts.delete(declaration);
     } catch (error) {
-      if (declared.hasEnded || closing.aborted) return;
-      if (this.#failures.size === 0) this.#warned.clear();
-      const failures = (this.#failures.get(declared) ?? 0) + 1;
-      this.#failures.set(declared, failures);
-      this.#plan(declared, clock.now() + Math.min(MAX_BACK_OFF_MS, failures * BACK_OFF_MS));
+      if (declaration.hasEnded || closing.aborted) return;
+      if (this.#failureCounts.size === 0) this.#warnedCauses.clear();
+      const failures = (this.#failureCounts.get(declaration) ?? 0) + 1;
+      this.#failureCounts.set(declaration, failures);
+      this.#planReview(
+        declaration,
+        clock.now() + Math.min(MAX_BACKOFF_MS, failures * BACKOFF_STEP_MS),
+      );
       const cause = messageOf(error);
-      if (failures > 1 || this.#warned.has(cause)) return;
-      this.#warned.add(cause);
-      const message = `the next tick of '${declared.name}' is not stored yet: ${cause}`;
+      if (failures > 1 || this.#warnedCauses.has(cause)) return;
+      this.#warnedCauses.add(cause);
+      const message = `the next tick of '${declaration.name}' is not stored yet: ${cause}`;
       emit({ level: "warn", type: "warning", code: "timerFailed", message });
     }
   }
 
-  /** Removes the schedules that ended a day ago, with their last runs. It reads all records, so it runs once an hour at most. */
-  async #sweep(): Promise<void> {
+  /**
+   * Deletes the schedules that ended over a day ago, and the records of their last runs. This reads
+   * all records, so it runs at most once an hour.
+   */
+  async #purgeEnded(): Promise<void> {
     const { calls, names, host: { clock } } = this.#parts;
     const nowMs = clock.now();
-    if (nowMs - this.#sweptAtMs < KEPT_MS / 24) return;
-    this.#sweptAtMs = nowMs;
-    const forgotten = (await readRecords(calls, names)).filter(({ record }) =>
+    if (nowMs - this.#purgedAtMs < KEPT_MS / 24) return;
+    this.#purgedAtMs = nowMs;
+    const expired = (await readRecords(calls, names)).filter(({ record }) =>
       record.ended && record.declaredAtMs < nowMs - KEPT_MS
     );
-    if (forgotten.length === 0) return;
-    const heads = new Set(forgotten.map(({ record }) => `${names.runs} ${record.name}`));
+    if (expired.length === 0) return;
+    const runIdPrefixes = new Set(expired.map(({ record }) => `${names.runs} ${record.name}`));
     const runs = (await readAll(calls, names.runs)).filter(({ id }) =>
-      heads.has(id.split("\n")[0]!)
+      runIdPrefixes.has(id.split("\n")[0]!)
     );
-    await removeTimers(this.#parts, [...forgotten.map(({ as }) => as), ...runs]);
+    await removeTimers(this.#parts, [...expired.map(({ as }) => as), ...runs]);
   }
 }

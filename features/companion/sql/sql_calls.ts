@@ -1,5 +1,6 @@
 /**
- * Runs the calls of a companion on a database: after its tables are made, within a signal, and again after a conflict.
+ * Runs the reads and transactions of the companion's SQL store. It creates missing tables first,
+ * retries after a lock conflict, and stops waiting when the caller's signal aborts.
  *
  * @module
  */
@@ -20,109 +21,110 @@ import { isMissingTable } from "./sql_faults.ts";
 import { makeTables } from "./sql_tables.ts";
 import { CALL_TIMEOUT_MS } from "../store/store_calls.ts";
 
-/** The longest wait before a further try, in milliseconds. */
-const MAX_BACK_OFF_MS = 50;
+const MAX_BACKOFF_MS = 50;
 
-/** The server ends a transaction whose client is silent for longer than a call may take, in milliseconds. */
+/** Lets the server end a transaction whose client is idle for longer than a call may take. */
 const IDLE_TIMEOUT_MS = CALL_TIMEOUT_MS + 1_000;
 
-/** SQLite: another connection writes, or the user has begun a transaction on this one. */
-const BUSY = /database is locked|cannot start a transaction within a transaction/;
+/** SQLite's errors when another connection is writing, or the user has a transaction open here. */
+const SQLITE_BUSY = /database is locked|cannot start a transaction within a transaction/;
 
-/** The way of a store to its database. */
+/** One store's access to its database. A `work` callback may run more than once. */
 export class SqlCalls {
   readonly #db: SqlExecutor;
-  readonly #name: TableName;
+  readonly #tableName: TableName;
   readonly #migrates: boolean;
   #hasTables: boolean;
-  #making: Promise<void> | undefined;
+  #migration: Promise<void> | undefined;
 
-  /** @param migrates True makes the tables at the first call. */
+  /** @param migrates Whether to create missing tables on the first call. */
   constructor(db: SqlExecutor, name: TableName, migrates: boolean) {
     this.#db = db;
-    this.#name = name;
+    this.#tableName = name;
     this.#migrates = migrates;
     this.#hasTables = !migrates;
   }
 
-  /** Runs work that only reads. */
+  /** Runs read-only work, without a transaction. */
   read<T>(signal: AbortSignal, work: (db: SqlRunner) => Promise<T>): Promise<T> {
-    return this.#run(signal, () => this.#within(work(this.#db), signal));
+    return this.#runWithRetries(signal, () => this.#untilAborted(work(this.#db), signal));
   }
 
   /**
-   * Runs work in a transaction of its own, which is not committed after the abort.
+   * Runs work in its own transaction, which is not committed once the signal has aborted.
    *
-   * @throws {PublishUncertainError} when the commit may have been made.
+   * @throws {PublishUncertainError} if the call failed but the commit may have succeeded.
    */
   write<T>(signal: AbortSignal, work: (tx: SqlRunner) => Promise<T>): Promise<T> {
-    return this.#run(signal, async () => {
-      let commits = false;
-      const whole = async (tx: SqlRunner): Promise<T> => {
+    return this.#runWithRetries(signal, async () => {
+      let mayHaveCommitted = false;
+      const trackedWork = async (tx: SqlRunner): Promise<T> => {
         const result = await work(tx);
-        commits = !signal.aborted;
+        mayHaveCommitted = !signal.aborted;
         return result;
       };
       try {
         const options = { signal, idleTimeoutMs: IDLE_TIMEOUT_MS };
-        return await this.#within(this.#db.transaction(whole, options), signal);
+        return await this.#untilAborted(this.#db.transaction(trackedWork, options), signal);
       } catch (cause) {
-        if (!commits || passes(cause)) throw cause;
+        if (!mayHaveCommitted || isRetryable(cause)) throw cause;
         throw new PublishUncertainError(messageOf(cause), { cause });
       }
     });
   }
 
-  async #run<T>(signal: AbortSignal, attempt: () => Promise<T>): Promise<T> {
+  async #runWithRetries<T>(signal: AbortSignal, attempt: () => Promise<T>): Promise<T> {
     signal.throwIfAborted();
-    let lacksTables = false;
+    let needsTables = false;
     for (let tries = 1;; tries++) {
       try {
-        if (lacksTables) await this.#within(makeTables(this.#db, this.#name), signal);
-        else if (!this.#hasTables) await this.#makeTables(signal);
+        if (needsTables) {
+          await this.#untilAborted(makeTables(this.#db, this.#tableName), signal);
+        } else if (!this.#hasTables) await this.#migrate(signal);
         return await attempt();
       } catch (error) {
-        // A pool that routes by tenant has several databases, and only that of the first call has got the tables.
-        if (!lacksTables && this.#migrates && !hasOneDatabase(this.#db) && isMissingTable(error)) {
-          lacksTables = true;
+        // A pool that routes by tenant reaches several databases, and the first call has created
+        // the tables in only one of them.
+        if (!needsTables && this.#migrates && !hasOneDatabase(this.#db) && isMissingTable(error)) {
+          needsTables = true;
           continue;
         }
-        if (!passes(error)) throw error;
-        await sleep(systemClock, systemRandom() * Math.min(2 ** tries, MAX_BACK_OFF_MS), signal);
+        if (!isRetryable(error)) throw error;
+        await sleep(systemClock, systemRandom() * Math.min(2 ** tries, MAX_BACKOFF_MS), signal);
         if (signal.aborted) throw error;
       }
     }
   }
 
-  async #makeTables(signal: AbortSignal): Promise<void> {
+  async #migrate(signal: AbortSignal): Promise<void> {
     try {
-      // On workerd, the work of another request may end with that request.
-      if (isWorkerd()) this.#making = undefined;
-      await this.#within(this.#making ??= makeTables(this.#db, this.#name), signal);
+      // On workerd, a migration that another request started may die with that request.
+      if (isWorkerd()) this.#migration = undefined;
+      await this.#untilAborted(this.#migration ??= makeTables(this.#db, this.#tableName), signal);
       this.#hasTables = true;
     } finally {
-      // Also after an abort: its connection may be silent for good.
-      this.#making = undefined;
+      // Forget the migration after an abort too, because its connection may never answer.
+      this.#migration = undefined;
     }
   }
 
-  #within<T>(work: Promise<T>, signal: AbortSignal): Promise<T> {
-    const late = (): never => {
+  #untilAborted<T>(work: Promise<T>, signal: AbortSignal): Promise<T> {
+    const throwTimeout = (): never => {
       throw new ConnectionError(
         this.#db.dialect === "sqlite"
           ? "a transaction on the database has not ended"
           : "the database has not answered, or its pool has no free connection",
       );
     };
-    // A transaction rejects with the reason of the signal, which names no cause.
-    const named = work.catch((error) =>
-      signal.aborted && error === signal.reason ? late() : Promise.reject(error)
+    // An aborted transaction rejects with the signal's reason, which does not explain the delay.
+    const explained = work.catch((error) =>
+      signal.aborted && error === signal.reason ? throwTimeout() : Promise.reject(error)
     );
-    return firstOf(named, signal, late);
+    return firstOf(explained, signal, throwTimeout);
   }
 }
 
-/** Returns true for an error after which nothing has changed, and a further try may succeed. */
-function passes(error: unknown): boolean {
-  return isConflict(error) || BUSY.test(messageOf(error));
+/** Returns true if the error means that nothing has changed, and that a retry may succeed. */
+function isRetryable(error: unknown): boolean {
+  return isConflict(error) || SQLITE_BUSY.test(messageOf(error));
 }

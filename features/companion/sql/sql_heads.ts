@@ -1,5 +1,6 @@
 /**
- * Reads the first timers of many queues with few statements. Each idle worker does that four times a second.
+ * Reads the earliest due time and the timer count of many queues in few SQL statements. This must
+ * be cheap, because every idle worker polls the due times four times a second.
  *
  * @module
  */
@@ -8,28 +9,28 @@ import type { SqlRow, SqlRunner } from "../../../internal/sql/executor.ts";
 import { storeRows } from "../../../internal/sql/names.ts";
 import type { TimerCount } from "../store/store.ts";
 
-/** The length of a `queue_key`. */
+/** The length of the column `queue_key`, a hash of the queue's name. */
 export const KEY_BYTES = 16;
 
-/** The most queues of a statement that has a part for each. */
-const MAX_PARTS = 64;
-/** A server keeps every text that it has prepared, so a long statement is filled up to a multiple of this number. */
-const PART_STEP = 8;
-/** No queue has this key. */
-const FILLER: Uint8Array = new Uint8Array(KEY_BYTES);
-/** For a larger count, PostgreSQL must know the queue when it plans, or it may scan the table for each. */
-const MAX_LOOPED_COUNT = 100;
+/** Maximum number of queues, and so of `SELECT`s, in one `UNION ALL` statement. */
+const MAX_UNION_SIZE = 64;
+/** A server keeps every prepared statement, so long unions are padded to a multiple of this. */
+const UNION_SIZE_STEP = 8;
+/** The key used for padding. No queue has it. */
+const PADDING_KEY: Uint8Array = new Uint8Array(KEY_BYTES);
+/** Above this count, PostgreSQL needs the key when it plans, or may scan the table per queue. */
+const MAX_LATERAL_COUNT = 100;
 
-/** Returns the earliest time of each queue, or infinity. */
+/** Returns the earliest due time of each queue, or `Infinity` for a queue without timers. */
 export async function nextTimes(
   db: SqlRunner,
   table: string,
   keys: readonly Uint8Array[],
 ): Promise<number[]> {
-  const of = (key: string): string => `FROM ${table} WHERE queue_key = ${key}`;
+  const from = (key: string): string => `FROM ${table} WHERE queue_key = ${key}`;
   const rows = db.dialect === "postgres"
-    ? await looped(db, keys, (key) => `SELECT due_at ${of(key)} ORDER BY due_at LIMIT 1`)
-    : await united(db, keys, `(SELECT MIN(due_at) ${of("?")}) AS due_at`);
+    ? await selectLateral(db, keys, (key) => `SELECT due_at ${from(key)} ORDER BY due_at LIMIT 1`)
+    : await selectUnion(db, keys, `(SELECT MIN(due_at) ${from("?")}) AS due_at`);
   return rows.map((row) => Number(row?.["due_at"] ?? Infinity));
 }
 
@@ -40,13 +41,13 @@ export async function countsOf(
   keys: readonly Uint8Array[],
   max: number | undefined,
 ): Promise<TimerCount[]> {
-  const first = max === undefined ? "" : ` ORDER BY due_at LIMIT ${max}`;
+  const limit = max === undefined ? "" : ` ORDER BY due_at LIMIT ${max}`;
   const columns = (key: string): string =>
     "COUNT(*) AS timers, MIN(due_at) AS due_at " +
-    `FROM (SELECT due_at FROM ${table} WHERE queue_key = ${key}${first}) AS counted`;
-  const rows = db.dialect === "postgres" && max !== undefined && max <= MAX_LOOPED_COUNT
-    ? await looped(db, keys, (key) => `SELECT ${columns(key)}`)
-    : await united(db, keys, columns("?"));
+    `FROM (SELECT due_at FROM ${table} WHERE queue_key = ${key}${limit}) AS counted`;
+  const rows = db.dialect === "postgres" && max !== undefined && max <= MAX_LATERAL_COUNT
+    ? await selectLateral(db, keys, (key) => `SELECT ${columns(key)}`)
+    : await selectUnion(db, keys, columns("?"));
   return rows.map((row) => {
     const count = Number(row!["timers"]);
     if (count === 0) return { count };
@@ -56,41 +57,43 @@ export async function countsOf(
 }
 
 /**
- * Runs a query of at most one row for each key, on PostgreSQL. That plans every part of an unprepared statement anew,
- * which costs far more than running it. So the keys are one value, and the statement has one part.
+ * PostgreSQL only: runs a query that returns at most one row, once for each key. PostgreSQL plans
+ * every subquery of an unprepared statement from scratch, which costs far more than running it. So
+ * the keys are concatenated into one parameter, and a single lateral subquery loops over their
+ * 1-based byte offsets (`place`).
  */
-async function looped(
+async function selectLateral(
   db: SqlRunner,
   keys: readonly Uint8Array[],
   queryOf: (key: string) => string,
 ): Promise<(SqlRow | undefined)[]> {
-  const all = new Uint8Array(keys.length * KEY_BYTES);
-  for (const [at, key] of keys.entries()) all.set(key, at * KEY_BYTES);
+  const packedKeys = new Uint8Array(keys.length * KEY_BYTES);
+  for (const [index, key] of keys.entries()) packedKeys.set(key, index * KEY_BYTES);
   const query = queryOf(`substr(CAST(? AS BYTEA), place, ${KEY_BYTES})`);
-  const places = `generate_series(1, CAST(? AS INTEGER), ${KEY_BYTES}) AS place`;
-  const rows = await storeRows(db, `SELECT * FROM ${places}, LATERAL (${query}) AS head`, [
-    all.length,
-    all,
+  const offsets = `generate_series(1, CAST(? AS INTEGER), ${KEY_BYTES}) AS place`;
+  const rows = await storeRows(db, `SELECT * FROM ${offsets}, LATERAL (${query}) AS head`, [
+    packedKeys.length,
+    packedKeys,
   ]);
-  const byPlace = new Map(rows.map((row) => [Number(row["place"]), row]));
-  return keys.map((_, at) => byPlace.get(at * KEY_BYTES + 1));
+  const rowsByOffset = new Map(rows.map((row) => [Number(row["place"]), row]));
+  return keys.map((_, index) => rowsByOffset.get(index * KEY_BYTES + 1));
 }
 
-/** Selects one row for each key. `columns` is the rest of a `SELECT`, with one placeholder. */
-async function united(
+/** Selects one row per key. `columns` is the text after `SELECT`, with a `?` for the key. */
+async function selectUnion(
   db: SqlRunner,
   keys: readonly Uint8Array[],
   columns: string,
 ): Promise<SqlRow[]> {
   const rows: SqlRow[] = [];
-  for (let from = 0; from < keys.length; from += MAX_PARTS) {
-    const piece = keys.slice(from, from + MAX_PARTS);
-    const length = piece.length < PART_STEP
-      ? piece.length
-      : Math.ceil(piece.length / PART_STEP) * PART_STEP;
-    const values = Array.from({ length }, (_, at) => piece[at] ?? FILLER);
-    const each = values.map((_, at) => `SELECT ${at} AS place, ${columns}`).join(" UNION ALL ");
-    rows.push(...(await storeRows(db, `${each} ORDER BY place`, values)).slice(0, piece.length));
+  for (let start = 0; start < keys.length; start += MAX_UNION_SIZE) {
+    const chunk = keys.slice(start, start + MAX_UNION_SIZE);
+    const length = chunk.length < UNION_SIZE_STEP
+      ? chunk.length
+      : Math.ceil(chunk.length / UNION_SIZE_STEP) * UNION_SIZE_STEP;
+    const values = Array.from({ length }, (_, index) => chunk[index] ?? PADDING_KEY);
+    const union = values.map((_, i) => `SELECT ${i} AS place, ${columns}`).join(" UNION ALL ");
+    rows.push(...(await storeRows(db, `${union} ORDER BY place`, values)).slice(0, chunk.length));
   }
   return rows;
 }

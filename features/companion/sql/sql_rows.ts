@@ -1,8 +1,9 @@
 /**
- * Statements on many rows of a table, in three dialects.
+ * Reads and writes many rows by primary key, for the companion's store in PostgreSQL, MySQL and
+ * SQLite.
  *
- * Rows are locked by their primary key alone, in its order. So two transactions do not wait for each other, and MySQL
- * locks no range of an index.
+ * Rows are locked only by primary key, and in key order. That keeps two transactions from waiting
+ * for each other, and MySQL from locking a range of an index.
  *
  * @module
  */
@@ -10,33 +11,39 @@
 import type { SqlDialect, SqlRow, SqlRunner, SqlValue } from "../../../internal/sql/executor.ts";
 import { storeRows } from "../../../internal/sql/names.ts";
 
-/** The most rows of one statement. Each has a power of two, because a server keeps every text that it has prepared. */
+/**
+ * Maximum number of rows per statement. A statement's row count is always a power of two, because a
+ * server keeps every distinct statement that it has prepared.
+ */
 const MAX_ROWS = 512;
 
 const encoder: TextEncoder = new TextEncoder();
 const decoder: TextDecoder = new TextDecoder("utf-8", { ignoreBOM: true });
 
-/** Returns a text as it is stored. */
+/** Encodes a string for storage. All text is stored as UTF-8 bytes. */
 export function bytesOf(text: string): Uint8Array {
   return encoder.encode(text);
 }
 
-/** Reads a stored text. */
+/** Decodes a column that `bytesOf` has encoded. */
 export function textOf(value: unknown): string {
   return decoder.decode(value as Uint8Array);
 }
 
-/** Compares as the databases compare bytes. */
-export function compareBytes(one: Uint8Array, other: Uint8Array): number {
-  const at = one.findIndex((byte, index) => byte !== other[index]);
-  return at < 0 ? one.length - other.length : one[at]! - (other[at] ?? -1);
+/** Orders byte arrays as the databases order binary columns. */
+export function compareBytes(left: Uint8Array, right: Uint8Array): number {
+  const mismatch = left.findIndex((byte, index) => byte !== right[index]);
+  return mismatch < 0 ? left.length - right.length : left[mismatch]! - (right[mismatch] ?? -1);
 }
 
-/** Splits items into pieces whose sizes are powers of two. */
-export function* piecesOf<T>(items: readonly T[], most: number = MAX_ROWS): Generator<T[]> {
-  for (let at = 0; at < items.length;) {
-    const size = Math.min(most, 2 ** Math.floor(Math.log2(items.length - at)));
-    yield items.slice(at, at += size);
+/** Splits items into chunks whose sizes are powers of two, largest first. */
+export function* powerOfTwoChunks<T>(
+  items: readonly T[],
+  maxSize: number = MAX_ROWS,
+): Generator<T[]> {
+  for (let start = 0; start < items.length;) {
+    const size = Math.min(maxSize, 2 ** Math.floor(Math.log2(items.length - start)));
+    yield items.slice(start, start += size);
   }
 }
 
@@ -45,95 +52,96 @@ export type NewRow = { readonly id: Uint8Array } & Readonly<Record<string, SqlVa
 
 /** A table with the primary key `id`. */
 export class Rows {
-  /** Its name in a statement. */
+  /** The table's quoted name, for use in a statement. */
   readonly name: string;
   readonly #dialect: SqlDialect;
-  /** The name, with a hint: MySQL would scan a small table, and lock all of it. */
-  readonly #byKey: string;
+  /** The name with an index hint, without which MySQL would scan a small table and lock it all. */
+  readonly #hinted: string;
 
   constructor(dialect: SqlDialect, name: string) {
     this.name = name;
     this.#dialect = dialect;
-    this.#byKey = dialect === "mysql" ? `${name} FORCE INDEX (PRIMARY)` : name;
+    this.#hinted = dialect === "mysql" ? `${name} FORCE INDEX (PRIMARY)` : name;
   }
 
   /**
-   * Writes rows with different ids, each in the place of the one with its id.
+   * Upserts rows, whose ids must be distinct. By default, a row replaces the one with the same id.
    *
-   * @param added The columns whose value is added to that of the earlier row. `keep` leaves an earlier row as it is.
+   * @param onConflict The columns whose new value is added to the existing value, or `"keep"` to
+   *   leave an existing row unchanged.
    */
   async write(
     tx: SqlRunner,
     rows: readonly NewRow[],
-    added: readonly string[] | "keep" = [],
+    onConflict: readonly string[] | "keep" = [],
   ): Promise<void> {
     const columns = Object.keys(rows[0] ?? {});
     const mysql = this.#dialect === "mysql";
-    const sets = columns.filter((column) => column !== "id").map((column) => {
-      const earlier = mysql ? column : `earlier.${column}`;
-      if (added === "keep") return `${column} = ${earlier}`;
-      const before = added.includes(column) ? `${earlier} + ` : "";
-      return `${column} = ${before}${mysql ? `VALUES(${column})` : `excluded.${column}`}`;
+    const assignments = columns.filter((column) => column !== "id").map((column) => {
+      const existing = mysql ? column : `earlier.${column}`;
+      if (onConflict === "keep") return `${column} = ${existing}`;
+      const sumPrefix = onConflict.includes(column) ? `${existing} + ` : "";
+      return `${column} = ${sumPrefix}${mysql ? `VALUES(${column})` : `excluded.${column}`}`;
     });
-    const into = `INSERT INTO ${this.name}${mysql ? "" : " AS earlier"} (${columns.join(", ")})`;
-    const conflict = mysql ? "ON DUPLICATE KEY UPDATE" : "ON CONFLICT (id) DO UPDATE SET";
-    for (const piece of piecesOf(rows.toSorted((a, b) => compareBytes(a.id, b.id)))) {
-      const values = piece.map(() => `(${marks(columns.length)})`).join(", ");
+    const insert = `INSERT INTO ${this.name}${mysql ? "" : " AS earlier"} (${columns.join(", ")})`;
+    const upsertClause = mysql ? "ON DUPLICATE KEY UPDATE" : "ON CONFLICT (id) DO UPDATE SET";
+    for (const chunk of powerOfTwoChunks(rows.toSorted((a, b) => compareBytes(a.id, b.id)))) {
+      const values = chunk.map(() => `(${placeholders(columns.length)})`).join(", ");
       await tx.execute(
-        `${into} VALUES ${values} ${conflict} ${sets.join(", ")}`,
-        piece.flatMap((row) => columns.map((column) => row[column]!)),
+        `${insert} VALUES ${values} ${upsertClause} ${assignments.join(", ")}`,
+        chunk.flatMap((row) => columns.map((column) => row[column]!)),
       );
     }
   }
 
-  /** Locks rows, and reads `id` and the columns as they are now. `skip` leaves out those that another has locked. */
+  /** Locks rows and reads their current values. `"skip"` omits rows that are already locked. */
   async lock(
     tx: SqlRunner,
     ids: readonly Uint8Array[],
     columns: string,
-    locked: "wait" | "skip",
+    ifLocked: "wait" | "skip",
   ): Promise<SqlRow[]> {
-    // SQLite has one writer.
-    const lock = this.#dialect === "sqlite"
+    // SQLite needs no row locks, because it allows only one writer at a time.
+    const lockClause = this.#dialect === "sqlite"
       ? ""
-      : ` ORDER BY id FOR UPDATE${locked === "skip" ? " SKIP LOCKED" : ""}`;
-    return await this.read(tx, ids, columns, lock);
+      : ` ORDER BY id FOR UPDATE${ifLocked === "skip" ? " SKIP LOCKED" : ""}`;
+    return await this.read(tx, ids, columns, lockClause);
   }
 
-  /** Reads `id` and the columns of rows. `lock` is the end of the statement. */
+  /** Reads `id` and `columns` of the given rows. `lockClause` is appended to the statement. */
   async read(
     db: SqlRunner,
     ids: readonly Uint8Array[],
     columns: string,
-    lock: string = "",
+    lockClause: string = "",
   ): Promise<SqlRow[]> {
     const rows: SqlRow[] = [];
-    for (const [where, values] of listsOf(ids)) {
-      const sql = `SELECT id, ${columns} FROM ${this.#byKey} ${where}${lock}`;
+    for (const [where, values] of whereIdIn(ids)) {
+      const sql = `SELECT id, ${columns} FROM ${this.#hinted} ${where}${lockClause}`;
       rows.push(...await storeRows(db, sql, values));
     }
     return rows;
   }
 
-  /** Sets columns of rows. */
+  /** Sets the same column values in all the given rows. */
   async update(
     tx: SqlRunner,
     ids: readonly Uint8Array[],
     changes: Readonly<Record<string, SqlValue>>,
   ): Promise<void> {
-    const sets = Object.keys(changes).map((column) => `${column} = ?`).join(", ");
-    for (const [where, values] of listsOf(ids)) {
-      const sql = `UPDATE ${this.#byKey} SET ${sets} ${where}`;
+    const assignments = Object.keys(changes).map((column) => `${column} = ?`).join(", ");
+    for (const [where, values] of whereIdIn(ids)) {
+      const sql = `UPDATE ${this.#hinted} SET ${assignments} ${where}`;
       await tx.execute(sql, [...Object.values(changes), ...values]);
     }
   }
 
-  /** Deletes rows, and returns how many there were. */
+  /** Deletes rows, and returns how many of them existed. */
   async delete(tx: SqlRunner, ids: readonly Uint8Array[]): Promise<number> {
-    const from = `DELETE ${this.#dialect === "mysql" ? `${this.name} ` : ""}FROM ${this.#byKey}`;
+    const head = `DELETE ${this.#dialect === "mysql" ? `${this.name} ` : ""}FROM ${this.#hinted}`;
     let deleted = 0;
-    for (const [where, values] of listsOf(ids)) {
-      deleted += await tx.execute(`${from} ${where}`, values);
+    for (const [where, values] of whereIdIn(ids)) {
+      deleted += await tx.execute(`${head} ${where}`, values);
     }
     return deleted;
   }
@@ -144,17 +152,17 @@ export function idsOf(rows: readonly SqlRow[]): Uint8Array[] {
   return rows.map((row) => row["id"] as Uint8Array);
 }
 
-/** Yields conditions that name the ids in order. The last id fills a list up. */
-function* listsOf(ids: readonly Uint8Array[]): Generator<[where: string, values: Uint8Array[]]> {
+/** Yields `WHERE` clauses for the sorted ids. The last id pads a list to a power of two. */
+function* whereIdIn(ids: readonly Uint8Array[]): Generator<[where: string, values: Uint8Array[]]> {
   const sorted = ids.toSorted(compareBytes);
-  for (let at = 0; at < sorted.length; at += MAX_ROWS) {
-    const piece = sorted.slice(at, at + MAX_ROWS);
-    const length = 2 ** Math.ceil(Math.log2(piece.length));
-    const values = Array.from({ length }, (_, index) => piece[index] ?? piece.at(-1)!);
-    yield [`WHERE id IN (${marks(length)})`, values];
+  for (let start = 0; start < sorted.length; start += MAX_ROWS) {
+    const chunk = sorted.slice(start, start + MAX_ROWS);
+    const length = 2 ** Math.ceil(Math.log2(chunk.length));
+    const values = Array.from({ length }, (_, index) => chunk[index] ?? chunk.at(-1)!);
+    yield [`WHERE id IN (${placeholders(length)})`, values];
   }
 }
 
-function marks(count: number): string {
+function placeholders(count: number): string {
   return Array(count).fill("?").join(", ");
 }

@@ -1,5 +1,6 @@
 /**
- * The store of a companion in PostgreSQL, MySQL, MariaDB or SQLite: its timers, and what workers write.
+ * Implements `CompanionStore` on PostgreSQL, MySQL, MariaDB or SQLite. The timer methods come from
+ * `SqlTimers`. This file adds worker reports, per-minute counts, pauses and counters.
  *
  * @module
  */
@@ -26,19 +27,19 @@ import {
   type WorkerReport,
 } from "../store/store.ts";
 
-const TITLES = { postgres: "PostgreSQL", mysql: "MySQL", sqlite: "SQLite" } as const;
+const DIALECT_NAMES = { postgres: "PostgreSQL", mysql: "MySQL", sqlite: "SQLite" } as const;
 
-/** A report deletes expired rows so often, in milliseconds, and so many of each table. */
+/** `report` also deletes expired rows: this often, and at most this many per table in one call. */
 const PURGE_INTERVAL_MS = 60_000;
-const PURGE_ROWS = 500;
+const MAX_PURGED_ROWS = 500;
 
-/** The server's time in seconds. SQLite has the clock of its client. */
-const SECONDS: Readonly<Record<string, string>> = {
+/** SQL for the server's Unix time in seconds. SQLite has no entry: it uses the client's clock. */
+const NOW_SECONDS_SQL: Readonly<Record<string, string>> = {
   postgres: "EXTRACT(EPOCH FROM clock_timestamp())",
   mysql: "UNIX_TIMESTAMP()",
 };
 
-/** It has no connection of its own, and so nothing to close. */
+/** The store behind `sqlCompanion`. It has no `close`, because it does not own a connection. */
 export class SqlCompanionStore extends SqlTimers implements CompanionStore {
   readonly name: string;
   readonly processName: string | undefined = processName();
@@ -48,16 +49,16 @@ export class SqlCompanionStore extends SqlTimers implements CompanionStore {
   readonly #minutes: Rows;
   readonly #pauses: Rows;
   readonly #counters: Rows;
-  readonly #seconds: string | undefined;
+  readonly #nowSecondsSql: string | undefined;
   #purgedAtMs = -Infinity;
 
-  /** @param migrates True makes the tables at the first call. */
+  /** @param migrates Whether to create missing tables on the first call. */
   constructor(db: SqlExecutor, name: TableName, migrates: boolean) {
     const calls = new SqlCalls(db, name, migrates);
     const rowsOf = (part: Part): Rows => new Rows(db.dialect, tableText(db.dialect, name, part));
     super(calls, rowsOf("timers"), db.dialect);
-    this.name = TITLES[db.dialect];
-    this.#seconds = SECONDS[db.dialect];
+    this.name = DIALECT_NAMES[db.dialect];
+    this.#nowSecondsSql = NOW_SECONDS_SQL[db.dialect];
     this.#db = db;
     this.#calls = calls;
     this.#workers = rowsOf("workers");
@@ -84,8 +85,8 @@ export class SqlCompanionStore extends SqlTimers implements CompanionStore {
   }
 
   async now(signal: AbortSignal): Promise<number | undefined> {
-    if (this.#seconds === undefined) return undefined;
-    const [row] = await this.#select(`SELECT ${this.#seconds} AS seconds`, [], signal);
+    if (this.#nowSecondsSql === undefined) return undefined;
+    const [row] = await this.#select(`SELECT ${this.#nowSecondsSql} AS seconds`, [], signal);
     return Number(row!["seconds"]) * 1_000;
   }
 
@@ -102,6 +103,7 @@ export class SqlCompanionStore extends SqlTimers implements CompanionStore {
     const sql = `SELECT minute_at, handled, failed FROM ${this.#minutes.name} ` +
       "WHERE id > ? AND id < ? AND minute_at >= ? ORDER BY minute_at";
     const key = await this.keyOf(queue);
+    // The queue's rows have ids that start with its key and go on in digits, which are below 0xff.
     const rows = await this.#select(sql, [key, Uint8Array.of(...key, 0xff), sinceMs], signal);
     return rows.map((row) => ({
       minuteMs: Number(row["minute_at"]),
@@ -113,9 +115,9 @@ export class SqlCompanionStore extends SqlTimers implements CompanionStore {
   setPause(queue: string, note: string | null, signal: AbortSignal): Promise<boolean> {
     const id = bytesOf(queue);
     return this.#calls.write(signal, async (tx) => {
-      const hadOne = await this.#pauses.delete(tx, [id]) > 0;
+      const wasPaused = await this.#pauses.delete(tx, [id]) > 0;
       if (note !== null) await this.#pauses.write(tx, [{ id, note: bytesOf(note) }]);
-      return hadOne;
+      return wasPaused;
     });
   }
 
@@ -136,7 +138,7 @@ export class SqlCompanionStore extends SqlTimers implements CompanionStore {
       expires_at: nowMs + KEPT_MS,
     });
     return this.#calls.write(signal, async (tx) => {
-      // Only a row that exists can be locked.
+      // Only an existing row can be locked, so first create missing counters by adding 0 to each.
       await this.#counters.write(tx, keys.map((key) => rowOf(key, 0)), ["total"]);
       const rows = await this.#counters.lock(tx, keys.map(bytesOf), "total", "wait");
       const totals = new Map(rows.map(({ id, total }) => [textOf(id), Number(total)]));
@@ -144,38 +146,39 @@ export class SqlCompanionStore extends SqlTimers implements CompanionStore {
         totals.set(key, by === null ? 0 : Math.max(0, totals.get(key)! + by));
         return totals.get(key)!;
       });
-      const after = keys.map((key) => rowOf(key, totals.get(key)!));
-      await this.#counters.write(tx, after.filter(({ total }) => total !== 0));
-      await this.#counters.delete(tx, idsOf(after.filter(({ total }) => total === 0)));
+      const updatedRows = keys.map((key) => rowOf(key, totals.get(key)!));
+      await this.#counters.write(tx, updatedRows.filter(({ total }) => total !== 0));
+      await this.#counters.delete(tx, idsOf(updatedRows.filter(({ total }) => total === 0)));
       return values;
     });
   }
 
-  /** The id of a minute is the key of its queue, and then its time in digits. */
+  /** Sums the counts by queue and minute. An id is the queue's key, then the minute in digits. */
   async #minuteRows(counts: WorkerReport["counts"]): Promise<NewRow[]> {
     const rows: NewRow[] = [];
-    for (const same of Map.groupBy(counts, (one) => `${one.minuteMs} ${one.queue}`).values()) {
-      const { queue, minuteMs } = same[0]!;
+    for (const group of Map.groupBy(counts, (c) => `${c.minuteMs} ${c.queue}`).values()) {
+      const { queue, minuteMs } = group[0]!;
       rows.push({
         id: Uint8Array.of(...await this.keyOf(queue), ...bytesOf(`${minuteMs}`)),
         minute_at: minuteMs,
-        handled: same.reduce((sum, { handled }) => sum + handled, 0),
-        failed: same.reduce((sum, { failed }) => sum + failed, 0),
+        handled: group.reduce((sum, { handled }) => sum + handled, 0),
+        failed: group.reduce((sum, { failed }) => sum + failed, 0),
         expires_at: minuteMs + KEPT_MS,
       });
     }
     return rows;
   }
 
-  /** While rows are left, the next report goes on. */
+  /** Deletes a batch of expired rows per table. If more may remain, the next report continues. */
   async #purge(nowMs: number, signal: AbortSignal): Promise<void> {
     let isDone = true;
     for (const table of [this.#workers, this.#minutes, this.#counters]) {
-      const sql = `SELECT id FROM ${table.name} WHERE expires_at < ? LIMIT ${PURGE_ROWS}`;
+      const sql = `SELECT id FROM ${table.name} WHERE expires_at < ? LIMIT ${MAX_PURGED_ROWS}`;
       const ids = idsOf(await this.#select(sql, [nowMs], signal));
       if (ids.length === 0) continue;
-      isDone &&= ids.length < PURGE_ROWS;
+      isDone &&= ids.length < MAX_PURGED_ROWS;
       await this.#calls.write(signal, async (tx) => {
+        // Check the expiry again under the lock, because a row may have been refreshed meanwhile.
         const rows = await table.lock(tx, ids, "expires_at", "skip");
         await table.delete(tx, idsOf(rows.filter((row) => Number(row["expires_at"]) < nowMs)));
       });

@@ -1,7 +1,8 @@
 /**
- * The tables of a companion in PostgreSQL, MySQL and SQLite. They are the stored form.
+ * Defines and creates the companion's tables in PostgreSQL, MySQL and SQLite. Later releases must
+ * be able to read this schema.
  *
- * Every text is stored as its bytes in UTF-8, so that no collation joins two names or changes their order.
+ * Text is stored as UTF-8 bytes, so that no collation can treat two names as equal or reorder them.
  *
  * @module
  */
@@ -10,27 +11,27 @@ import { runMigration, type SqlDialect, type SqlExecutor } from "../../../intern
 import { quotedName, storeRows } from "../../../internal/sql/names.ts";
 import { mysqlHas, type TableName } from "../../../internal/sql/store_table.ts";
 
-/** The ends of the names of the tables. */
+/** The suffix of a table's name, which follows the configurable prefix. */
 export type Part = "timers" | "workers" | "minutes" | "pauses" | "counters";
 
-/** The longest start of a name that leaves room for the name of each index. */
+/** The longest table prefix that still leaves room for the name of every index. */
 export const MAX_TABLE_LENGTH = 50;
 
-/** The most bytes of the id of a timer, and of the name of a queue. */
-const ID_BYTES = 1_600;
-const QUEUE_BYTES = 2_800;
+/** Maximum sizes of a timer's id and of a queue's name. */
+const MAX_ID_BYTES = 1_600;
+const MAX_QUEUE_BYTES = 2_800;
 
-/** A table. Each has the primary key `id`. */
+/** A table's definition. Every table has the primary key `id`. */
 interface Table {
   readonly part: Part;
   readonly columns: string;
-  /** The columns of its index. */
+  /** The columns of its secondary index, if it has one. */
   readonly indexed?: string;
 }
 
-function tablesOf(dialect: SqlDialect): readonly Table[] {
+function tableDefinitions(dialect: SqlDialect): readonly Table[] {
   const blob = { postgres: "BYTEA", mysql: "LONGBLOB", sqlite: "BLOB" }[dialect];
-  const bytes = (most: number): string => dialect === "mysql" ? `VARBINARY(${most})` : blob;
+  const bytes = (maxBytes: number): string => dialect === "mysql" ? `VARBINARY(${maxBytes})` : blob;
   const number = "BIGINT";
   const table = (part: Part, types: Record<string, string>, indexed?: string): Table => ({
     part,
@@ -39,10 +40,10 @@ function tablesOf(dialect: SqlDialect): readonly Table[] {
   });
   return [
     table("timers", {
-      id: bytes(ID_BYTES),
+      id: bytes(MAX_ID_BYTES),
       version: bytes(40),
       queue_key: bytes(16),
-      queue: bytes(QUEUE_BYTES),
+      queue: bytes(MAX_QUEUE_BYTES),
       due_at: number,
       claimed: "SMALLINT",
       data: blob,
@@ -55,53 +56,57 @@ function tablesOf(dialect: SqlDialect): readonly Table[] {
       failed: number,
       expires_at: number,
     }, "expires_at"),
-    table("pauses", { id: bytes(QUEUE_BYTES), note: blob }),
+    table("pauses", { id: bytes(MAX_QUEUE_BYTES), note: blob }),
     table("counters", { id: bytes(64), total: number, expires_at: number }, "expires_at"),
   ];
 }
 
-/** Returns the name of one table, as a statement writes it. */
+/** Returns a table's quoted name, for use in a statement. */
 export function tableText(dialect: SqlDialect, { table, schema }: TableName, part: Part): string {
   return quotedName(dialect, `${table}_${part}`, schema);
 }
 
-/** A statement that makes a table or an index. */
-interface Creation {
+/** A `CREATE` statement, and the name of the table or index that it creates. */
+interface CreateStatement {
   readonly name: string;
   readonly sql: string;
 }
 
-/** Returns the statements that make the tables and their indexes. */
-export function creationsOf(dialect: SqlDialect, base: TableName): readonly Creation[] {
-  return tablesOf(dialect).flatMap(({ part, columns, indexed }) => {
+/** Returns the statements that create the tables and their indexes. */
+export function creationsOf(dialect: SqlDialect, base: TableName): readonly CreateStatement[] {
+  return tableDefinitions(dialect).flatMap(({ part, columns, indexed }) => {
     const [name, table] = [`${base.table}_${part}`, tableText(dialect, base, part)];
-    const create = (more: string): Creation => ({
+    const create = (inlineIndex: string): CreateStatement => ({
       name,
-      sql: `CREATE TABLE IF NOT EXISTS ${table} (${columns}, PRIMARY KEY (id)${more})`,
+      sql: `CREATE TABLE IF NOT EXISTS ${table} (${columns}, PRIMARY KEY (id)${inlineIndex})`,
     });
     const index = `${name}_idx`;
     if (indexed === undefined) return [create("")];
     if (dialect === "mysql") return [create(`, INDEX ${index} (${indexed})`)];
-    const on = dialect === "sqlite"
+    const target = dialect === "sqlite"
       ? `${quotedName(dialect, index, base.schema)} ON ${quotedName(dialect, name)}`
       : `${index} ON ${table}`;
-    return [create(""), { name: index, sql: `CREATE INDEX IF NOT EXISTS ${on} (${indexed})` }];
+    return [create(""), { name: index, sql: `CREATE INDEX IF NOT EXISTS ${target} (${indexed})` }];
   });
 }
 
-/** Makes what is missing. With nothing to do it only reads, so a user without the right to create can run it. */
+/**
+ * Creates the missing tables and indexes. If nothing is missing it only reads, so a database user
+ * without the `CREATE` privilege can run it.
+ */
 export async function makeTables(db: SqlExecutor, base: TableName): Promise<void> {
   const creations = creationsOf(db.dialect, base);
   if (db.dialect === "sqlite") {
     if (await sqliteHasAll(db, base, creations)) return;
-    // Outside a transaction they would become part of one that the user has begun on this connection.
+    // Without their own transaction, the statements would join any that the user has open on this
+    // connection.
     return await db.transaction(async (tx) => {
       for (const { sql } of creations) await tx.execute(sql);
     });
   }
   await runMigration(async () => {
     for (const { name, sql } of creations) {
-      if (!await has(db, { table: name, schema: base.schema })) await db.execute(sql);
+      if (!await relationExists(db, { table: name, schema: base.schema })) await db.execute(sql);
     }
   });
 }
@@ -109,18 +114,18 @@ export async function makeTables(db: SqlExecutor, base: TableName): Promise<void
 async function sqliteHasAll(
   db: SqlExecutor,
   { schema }: TableName,
-  creations: readonly Creation[],
+  creations: readonly CreateStatement[],
 ): Promise<boolean> {
   const catalogue = quotedName("sqlite", "sqlite_master", schema);
-  // If the schema is not attached, the CREATE says so more clearly.
+  // Ignore a failure: if the schema is not attached, the `CREATE` gives a clearer error.
   const rows = await storeRows(db, `SELECT lower(name) AS name FROM ${catalogue}`).catch(() => []);
   const names = new Set(rows.map((row) => row["name"]));
   return creations.every(({ name }) => names.has(name.toLowerCase()));
 }
 
-async function has(db: SqlExecutor, name: TableName): Promise<boolean> {
+async function relationExists(db: SqlExecutor, name: TableName): Promise<boolean> {
   if (db.dialect === "mysql") return await mysqlHas(db, name);
-  const text = quotedName("postgres", name.table, name.schema);
-  const found = `SELECT 1 AS one WHERE to_regclass('${text}') IS NOT NULL`;
-  return (await storeRows(db, found)).length > 0;
+  const quoted = quotedName("postgres", name.table, name.schema);
+  const sql = `SELECT 1 AS one WHERE to_regclass('${quoted}') IS NOT NULL`;
+  return (await storeRows(db, sql)).length > 0;
 }

@@ -1,5 +1,12 @@
 /**
- * The timers of a companion in a table.
+ * Implements the timer methods of `CompanionStore` on one SQL table. A _timer_ is a delayed
+ * message, or a record that is stored in the same form. `store.ts` specifies each method.
+ *
+ * Timers are found through the index `(queue_key, due_at, id)` without a lock, and are then locked
+ * by primary key and checked again. A claim leases timers by moving `due_at` to the lease's end.
+ *
+ * Encoding to UTF-8 replaces lone surrogates, so ids and names pass through `toWellFormed()` before
+ * they are compared with stored values.
  *
  * @module
  */
@@ -19,12 +26,12 @@ import type {
   TimerVersion,
 } from "../store/store.ts";
 
-const COLUMNS = "version, queue, due_at, data";
+const TIMER_COLUMNS = "version, queue, due_at, data";
 
-/** A place in the order of a queue: `due_at` and `id`. */
+/** A position in a queue's sort order. */
 type Position = readonly [dueAtMs: number, id: Uint8Array];
 
-/** The first `max` timers after a position that are due by `untilMs`. */
+/** Selects the first `max` timers after the position `from` that are due by `untilMs`. */
 interface Range {
   readonly from: Position | undefined;
   readonly untilMs: number;
@@ -32,18 +39,18 @@ interface Range {
   readonly backwards?: boolean;
 }
 
-/** The room that a claim has left. */
-interface Room {
+/** How many more timers and bytes a claim may take. */
+interface Budget {
   timers: number;
   bytes: number;
 }
 
-/** The part of a store that keeps timers. */
+/** The base class of `SqlCompanionStore`. */
 export class SqlTimers {
   readonly #calls: SqlCalls;
   readonly #rows: Rows;
   readonly #dialect: SqlExecutor["dialect"];
-  readonly #keys: Map<string, Promise<Uint8Array>> = new Map();
+  readonly #queueKeys: Map<string, Promise<Uint8Array>> = new Map();
 
   constructor(calls: SqlCalls, rows: Rows, dialect: SqlExecutor["dialect"]) {
     this.#dialect = dialect;
@@ -51,32 +58,33 @@ export class SqlTimers {
     this.#rows = rows;
   }
 
-  /** Returns the first 16 bytes of the SHA-256 of a queue's name. The name itself may be too long for an index. */
+  /** Returns a queue's `queue_key`: a truncated hash, as the name may be too long for an index. */
   protected keyOf(queue: string): Promise<Uint8Array> {
-    if (!this.#keys.has(queue)) {
+    if (!this.#queueKeys.has(queue)) {
       const digest = crypto.subtle.digest("SHA-256", new TextEncoder().encode(queue));
-      this.#keys.set(queue, digest.then((hash) => new Uint8Array(hash).slice(0, KEY_BYTES)));
+      this.#queueKeys.set(queue, digest.then((hash) => new Uint8Array(hash).slice(0, KEY_BYTES)));
     }
-    return this.#keys.get(queue)!;
+    return this.#queueKeys.get(queue)!;
   }
 
   async put(timers: readonly StoredTimer[], signal: AbortSignal): Promise<void> {
-    const rows = await this.#rowsOf(timers);
+    const rows = await this.#toRows(timers);
     await this.#calls.write(signal, (tx) => this.#rows.write(tx, rows));
   }
 
   swap(swaps: readonly TimerSwap[], signal: AbortSignal): Promise<readonly boolean[]> {
-    const guards = swaps.map(({ expected, timers }) => expected ?? timers[0]!);
-    const created = swaps.flatMap(({ expected, timers }) => expected ? [] : [timers[0]!]);
+    const expectedVersions = swaps.map(({ expected, timers }) => expected ?? timers[0]!);
+    const inserts = swaps.flatMap(({ expected, timers }) => expected ? [] : [timers[0]!]);
     return this.#calls.write(signal, async (tx) => {
-      // A missing row cannot be locked. So it is inserted first, and its version shows whose insert it was.
-      await this.#rows.write(tx, await this.#rowsOf(created), "keep");
-      const current = new Set((await this.#lockCurrent(tx, guards)).map(textOf));
-      const holds = guards.map(({ id }) => current.has(id.toWellFormed()));
-      const rest = swaps.filter((_, at) => holds[at])
+      // A missing row cannot be locked. So a swap that expects no row first inserts its timer,
+      // keeping any existing row. The row's version then shows whether this insert won.
+      await this.#rows.write(tx, await this.#toRows(inserts), "keep");
+      const matchingIds = new Set((await this.#lockUnchanged(tx, expectedVersions)).map(textOf));
+      const applied = expectedVersions.map(({ id }) => matchingIds.has(id.toWellFormed()));
+      const remainingWrites = swaps.filter((_, index) => applied[index])
         .flatMap(({ expected, timers }) => timers.slice(expected ? 0 : 1));
-      await this.#rows.write(tx, await this.#rowsOf(rest));
-      return holds;
+      await this.#rows.write(tx, await this.#toRows(remainingWrites));
+      return applied;
     });
   }
 
@@ -86,13 +94,13 @@ export class SqlTimers {
   ): Promise<readonly (StoredTimer | undefined)[]> {
     const rows = await this.#calls.read(
       signal,
-      (db) => this.#rows.read(db, ids.map(bytesOf), COLUMNS),
+      (db) => this.#rows.read(db, ids.map(bytesOf), TIMER_COLUMNS),
     );
-    const byId = new Map(rows.map(timerOf).map((timer) => [timer.id, timer]));
+    const byId = new Map(rows.map(toTimer).map((timer) => [timer.id, timer]));
     return ids.map((id) => byId.get(id.toWellFormed()));
   }
 
-  #rowsOf(timers: readonly StoredTimer[]): Promise<NewRow[]> {
+  #toRows(timers: readonly StoredTimer[]): Promise<NewRow[]> {
     return Promise.all(timers.map(async ({ id, version, queue, dueAtMs, data }) => ({
       id: bytesOf(id),
       version: bytesOf(version),
@@ -106,29 +114,29 @@ export class SqlTimers {
 
   async claim(claim: TimerClaim, signal: AbortSignal): Promise<ClaimedTimers> {
     const { queues, nowMs, untilMs } = claim;
-    // Most claims find nothing, and need no transaction.
-    const times = await this.#calls.read(signal, (db) => this.#nextTimes(db, queues));
-    const due = queues.filter((_, at) => times[at]! <= nowMs);
-    if (due.length === 0) return answerOf([], times);
+    // Most claims find nothing due, so check before starting a transaction.
+    const dueTimes = await this.#calls.read(signal, (db) => this.#nextDueTimes(db, queues));
+    const dueQueues = queues.filter((_, index) => dueTimes[index]! <= nowMs);
+    if (dueQueues.length === 0) return toClaimResult([], dueTimes);
     return await this.#calls.write(signal, async (tx) => {
-      const room = { timers: claim.max, bytes: claim.maxBytes };
+      const budget = { timers: claim.max, bytes: claim.maxBytes };
       const rows: SqlRow[] = [];
-      for (const queue of due) rows.push(...await this.#lockDue(tx, queue, nowMs, room));
+      for (const queue of dueQueues) rows.push(...await this.#lockDue(tx, queue, nowMs, budget));
       await this.#rows.update(tx, idsOf(rows), { due_at: untilMs, claimed: 1 });
-      const timers = rows.map((row) => ({ ...timerOf(row), dueAtMs: untilMs }));
-      return answerOf(timers, await this.#nextTimes(tx, queues));
+      const timers = rows.map((row) => ({ ...toTimer(row), dueAtMs: untilMs }));
+      return toClaimResult(timers, await this.#nextDueTimes(tx, queues));
     });
   }
 
   remove(timers: readonly TimerVersion[], signal: AbortSignal): Promise<void> {
     return this.#calls.write(signal, async (tx) => {
-      await this.#rows.delete(tx, await this.#lockCurrent(tx, timers));
+      await this.#rows.delete(tx, await this.#lockUnchanged(tx, timers));
     });
   }
 
   postpone(timers: readonly TimerVersion[], dueAtMs: number, signal: AbortSignal): Promise<void> {
     return this.#calls.write(signal, async (tx) => {
-      const ids = await this.#lockCurrent(tx, timers);
+      const ids = await this.#lockUnchanged(tx, timers);
       await this.#rows.update(tx, ids, { due_at: dueAtMs });
     });
   }
@@ -136,8 +144,8 @@ export class SqlTimers {
   cancel(id: string, signal: AbortSignal): Promise<boolean> {
     return this.#calls.write(signal, async (tx) => {
       const rows = await this.#rows.lock(tx, [bytesOf(id)], "claimed", "wait");
-      const waiting = rows.filter((row) => Number(row["claimed"]) === 0);
-      return await this.#rows.delete(tx, idsOf(waiting)) > 0;
+      const unclaimed = rows.filter((row) => Number(row["claimed"]) === 0);
+      return await this.#rows.delete(tx, idsOf(unclaimed)) > 0;
     });
   }
 
@@ -159,7 +167,7 @@ export class SqlTimers {
     range: Parameters<CompanionStore["list"]>[1],
     signal: AbortSignal,
   ): Promise<readonly StoredTimer[]> {
-    return this.#inOrder(queue, range, signal, false);
+    return this.#listInOrder(queue, range, signal, false);
   }
 
   listBack(
@@ -167,10 +175,10 @@ export class SqlTimers {
     range: Parameters<CompanionStore["list"]>[1],
     signal: AbortSignal,
   ): Promise<readonly StoredTimer[]> {
-    return this.#inOrder(queue, range, signal, true);
+    return this.#listInOrder(queue, range, signal, true);
   }
 
-  async #inOrder(
+  async #listInOrder(
     queue: string,
     { max, maxBytes, after }: Parameters<CompanionStore["list"]>[1],
     signal: AbortSignal,
@@ -182,13 +190,13 @@ export class SqlTimers {
       signal,
       (db) =>
         maxBytes === undefined
-          ? this.#page(db, queue, COLUMNS, range)
-          : this.#fittingPage(db, queue, range, maxBytes),
+          ? this.#readPage(db, queue, TIMER_COLUMNS, range)
+          : this.#readPageUpToBytes(db, queue, range, maxBytes),
     );
-    return rows.map(timerOf);
+    return rows.map(toTimer);
   }
 
-  /** Steps through the index from queue to queue, and so reads no other row. */
+  /** Seeks through the index from one queue to the next, so it reads only one row per queue. */
   queues(signal: AbortSignal): Promise<readonly string[]> {
     const sql = `SELECT queue_key, queue FROM ${this.#rows.name} WHERE queue_key > ? ` +
       "ORDER BY queue_key LIMIT 1";
@@ -208,31 +216,35 @@ export class SqlTimers {
     return Promise.all(queues.map((queue) => this.keyOf(queue)));
   }
 
-  async #nextTimes(db: SqlRunner, queues: readonly string[]): Promise<number[]> {
+  async #nextDueTimes(db: SqlRunner, queues: readonly string[]): Promise<number[]> {
     return await nextTimes(db, this.#rows.name, await this.#keysOf(queues));
   }
 
-  /** Locks the due timers of a queue that fit, in order. It goes past those that another claim has. */
-  async #lockDue(tx: SqlRunner, queue: string, nowMs: number, room: Room): Promise<SqlRow[]> {
+  /**
+   * Locks a queue's due timers in order, as long as they fit in `budget`, and deducts them from it.
+   * Timers that another transaction has locked are skipped.
+   */
+  async #lockDue(tx: SqlRunner, queue: string, nowMs: number, budget: Budget): Promise<SqlRow[]> {
     const taken = new Map<string, SqlRow>();
     let from: Position | undefined;
-    while (room.timers > 0 && room.bytes > 0) {
-      const range = { from, untilMs: nowMs, max: room.timers };
-      const page = await this.#page(tx, queue, "due_at, LENGTH(data) AS size", range);
+    while (budget.timers > 0 && budget.bytes > 0) {
+      const range = { from, untilMs: nowMs, max: budget.timers };
+      const page = await this.#readPage(tx, queue, "due_at, LENGTH(data) AS size", range);
       let bytes = 0;
+      // Keep a row if the rows before it leave any room, so the last row may exceed the budget.
       const fitting = page.filter(({ size }) =>
-        (bytes += Number(size)) - Number(size) < room.bytes
+        (bytes += Number(size)) - Number(size) < budget.bytes
       );
-      const locked = await this.#rows.lock(tx, idsOf(fitting), COLUMNS, "skip");
+      const locked = await this.#rows.lock(tx, idsOf(fitting), TIMER_COLUMNS, "skip");
       const byId = new Map(locked.map((row) => [textOf(row["id"]), row]));
       for (const id of idsOf(fitting).map(textOf)) {
         const row = byId.get(id);
-        // It may have changed between the two reads.
+        // The row may have changed or moved to another queue since the read without a lock.
         if (row === undefined || Number(row["due_at"]) > nowMs) continue;
         if (textOf(row["queue"]) !== queue.toWellFormed()) continue;
         taken.set(id, row);
-        room.timers--;
-        room.bytes -= (row["data"] as Uint8Array).length;
+        budget.timers--;
+        budget.bytes -= (row["data"] as Uint8Array).length;
       }
       if (page.length < range.max && fitting.length === page.length) break;
       from = [Number(fitting.at(-1)!["due_at"]), idsOf(fitting).at(-1)!];
@@ -240,8 +252,8 @@ export class SqlTimers {
     return [...taken.values()];
   }
 
-  /** Reads timers of a queue in order, without a lock. */
-  async #page(
+  /** Reads a queue's timers in order, without a lock. */
+  async #readPage(
     db: SqlRunner,
     queue: string,
     columns: string,
@@ -250,18 +262,18 @@ export class SqlTimers {
     return await storeRows(db, ...await this.#pageQuery(queue, columns, range));
   }
 
-  /** Reads them up to the one whose data reaches `maxBytes`. */
-  async #fittingPage(
+  /** Like `#readPage`, but stops after the timer with which the total size reaches `maxBytes`. */
+  async #readPageUpToBytes(
     db: SqlRunner,
     queue: string,
     range: Range,
     maxBytes: number,
   ): Promise<readonly SqlRow[]> {
     const [page, values] = await this.#pageQuery(queue, "due_at, LENGTH(data) AS size", range);
-    const before = `SUM(size) OVER (ORDER BY ${orderOf(range)} ROWS UNBOUNDED PRECEDING) - size`;
+    const before = `SUM(size) OVER (ORDER BY ${sortOrder(range)} ROWS UNBOUNDED PRECEDING) - size`;
     const summed = `SELECT id AS page_id, ${before} AS bytes_before FROM (${page}) AS sized`;
-    const sql = `SELECT id, ${COLUMNS} FROM (${summed}) AS summed ` +
-      `JOIN ${this.#rows.name} ON id = page_id WHERE bytes_before < ? ORDER BY ${orderOf(range)}`;
+    const sql = `SELECT id, ${TIMER_COLUMNS} FROM (${summed}) AS summed ` +
+      `JOIN ${this.#rows.name} ON id = page_id WHERE bytes_before < ? ORDER BY ${sortOrder(range)}`;
     return await storeRows(db, sql, [...values, Math.min(maxBytes, Number.MAX_SAFE_INTEGER)]);
   }
 
@@ -272,25 +284,28 @@ export class SqlTimers {
   ): Promise<[sql: string, values: SqlValue[]]> {
     const { from, untilMs, max, backwards } = range;
     const key = await this.keyOf(queue);
-    const past = backwards ? "<" : ">";
-    // Given `queue_key = ?`, MariaDB reads from one end of the queue, and not from the position.
-    const byQueue = backwards ? "queue_key DESC" : "queue_key";
-    const [ofQueue, order, keys] = (backwards || from) && this.#dialect === "mysql"
-      ? ["queue_key >= ? AND queue_key <= ?", `${byQueue}, ${orderOf(range)}`, [key, key]]
-      : ["queue_key = ?", orderOf(range), [key]];
-    const conditions = [ofQueue];
+    const operator = backwards ? "<" : ">";
+    // With `queue_key = ?`, MariaDB reads from one end of the queue instead of seeking to the
+    // position, so the equality is written as a range.
+    const queueOrder = backwards ? "queue_key DESC" : "queue_key";
+    const [queueCondition, order, keys] = (backwards || from) && this.#dialect === "mysql"
+      ? ["queue_key >= ? AND queue_key <= ?", `${queueOrder}, ${sortOrder(range)}`, [key, key]]
+      : ["queue_key = ?", sortOrder(range), [key]];
+    const conditions = [queueCondition];
     const values: SqlValue[] = [...keys];
-    // Of two upper bounds, SQLite seeks to only one, so that must be the position.
+    // Given two upper bounds, SQLite seeks to only one. So when reading backwards from a position,
+    // leave out the bound on `due_at`.
     if (!backwards || !from) {
       conditions.push("due_at <= ?");
       values.push(untilMs);
     }
-    // Among timers of one time, MySQL seeks only by the long form, and the others only by a comparison of rows.
+    // To seek among timers with the same due time, MySQL needs the comparison spelled out, while
+    // the other databases need a row comparison.
     if (from && this.#dialect === "mysql") {
-      conditions.push(`(due_at ${past} ? OR (due_at = ? AND id ${past} ?))`);
+      conditions.push(`(due_at ${operator} ? OR (due_at = ? AND id ${operator} ?))`);
       values.push(from[0], ...from);
     } else if (from) {
-      conditions.push(`(due_at, id) ${past} (?, ?)`);
+      conditions.push(`(due_at, id) ${operator} (?, ?)`);
       values.push(...from);
     }
     const sql = `SELECT id, ${columns} FROM ${this.#rows.name} ` +
@@ -298,24 +313,26 @@ export class SqlTimers {
     return [sql, [...values, Math.min(max, Number.MAX_SAFE_INTEGER)]];
   }
 
-  /** Locks timers, and returns the ids of those that still have their version. */
-  async #lockCurrent(tx: SqlRunner, timers: readonly TimerVersion[]): Promise<Uint8Array[]> {
-    const given = new Set(timers.map(({ id, version }) => `${version}\n${id.toWellFormed()}`));
+  /** Locks the timers' rows, and returns the ids of the rows that still have the given version. */
+  async #lockUnchanged(tx: SqlRunner, timers: readonly TimerVersion[]): Promise<Uint8Array[]> {
+    const expected = new Set(timers.map(({ id, version }) => `${version}\n${id.toWellFormed()}`));
     const rows = await this.#rows.lock(tx, timers.map(({ id }) => bytesOf(id)), "version", "wait");
-    return idsOf(rows.filter(({ id, version }) => given.has(`${textOf(version)}\n${textOf(id)}`)));
+    return idsOf(
+      rows.filter(({ id, version }) => expected.has(`${textOf(version)}\n${textOf(id)}`)),
+    );
   }
 }
 
-function orderOf({ backwards }: Range): string {
+function sortOrder({ backwards }: Range): string {
   return backwards ? "due_at DESC, id DESC" : "due_at, id";
 }
 
-function answerOf(timers: readonly StoredTimer[], times: readonly number[]): ClaimedTimers {
-  const nextDueAtMs = Math.min(...times);
+function toClaimResult(timers: readonly StoredTimer[], dueTimes: readonly number[]): ClaimedTimers {
+  const nextDueAtMs = Math.min(...dueTimes);
   return nextDueAtMs === Infinity ? { timers } : { timers, nextDueAtMs };
 }
 
-function timerOf(row: SqlRow): StoredTimer {
+function toTimer(row: SqlRow): StoredTimer {
   const { buffer, byteOffset, length } = row["data"] as Uint8Array;
   return {
     id: textOf(row["id"]),

@@ -1,8 +1,15 @@
 /**
- * Joins requests into few calls of the store, where they are known to go to the same place.
+ * Batches concurrent requests, such as timer writes, into few calls to the companion's store.
  *
- * A store may choose its server by the async context of the caller, as a pool does that routes by tenant. Unless it
- * names its place, each request is therefore a call of its own, made in the context of its caller.
+ * A store may choose its server from the caller's async context, as a pool that routes by tenant
+ * does. So requests can share a call only if they are known to reach the same server:
+ *
+ * 1. If the store names its server (`place`), requests join the _lane_ of that server. A lane makes
+ *    one batched call at a time, so that no request times out while it waits behind other calls.
+ * 2. Otherwise, requests with the same `caller` object share a lane.
+ * 3. Any other request is a call of its own, made in its caller's async context.
+ *
+ * In cases 2 and 3, a semaphore limits the number of concurrent calls, except on workerd.
  *
  * @module
  */
@@ -12,51 +19,51 @@ import { isWorkerd } from "../../../internal/util/workerd.ts";
 import { isFullError } from "../../../transports/kit/rules.ts";
 import { afterOtherCall, type StoreCalls } from "./store_calls.ts";
 
-/** The most requests and bytes of one call. A larger request travels alone. */
-const MAX_REQUESTS = 500;
-const MAX_BYTES = 1_048_576;
-/** The most calls at a time to an unknown place. More would time out while they wait for a connection of a pool. */
-const MAX_CALLS = 10;
-/** A store that takes this many milliseconds to fail is silent, and each further call would wait as long. */
-const SILENT_MS = 1_000;
+/** The limits of one batch. A request that is larger than `MAX_BATCH_BYTES` is sent alone. */
+const MAX_BATCH_SIZE = 500;
+const MAX_BATCH_BYTES = 1_048_576;
+/** The size of the semaphore. More calls would time out while waiting for a pool's connection. */
+const MAX_CONCURRENT_CALLS = 10;
+/** A store that takes this long to fail is unresponsive: each further call would wait as long. */
+const UNRESPONSIVE_MS = 1_000;
 
-/** What the line needs to know of a request. */
+/** Describes how a request may be batched. */
 export interface Ticket {
-  /** Requests with the same id take effect in their order. */
+  /** Requests with the same id take effect in the order in which they were made. */
   readonly id: string;
   readonly bytes?: number;
-  /** Requests with the same caller may share a call wherever it goes. Their ids must be unique. */
+  /** Requests with the same `caller` may share a call on any store. Their ids must be unique. */
   readonly caller?: object | undefined;
-  /** True for a write that a full store must take too, because a message cannot end without it. */
+  /** True for a write that even a full store must accept, as a message cannot finish without it. */
   readonly evenIfFull?: boolean | undefined;
 }
 
-interface Waiting<Request, Answer> extends PromiseWithResolvers<Answer>, Ticket {
+interface Queued<Request, Answer> extends PromiseWithResolvers<Answer>, Ticket {
   readonly request: Request;
 }
 
-/** What a line does with its requests. */
+/** Tells a `CallLine` how to send a batch. */
 export interface LineOptions<Request, Answer> {
-  /** Makes one call, and returns the answers in order. `evenIfFull` is true when all of their tickets say so. */
+  /** Sends a batch and returns its answers in order. `evenIfFull` is set if all tickets set it. */
   call(requests: Request[], evenIfFull: boolean): Promise<readonly Answer[]>;
-  /** True keeps an id from being twice in a call. */
+  /** If true, no call contains the same id twice. */
   readonly isDistinct?: boolean;
-  /** Returns the store's error, for a call that answers with it instead of rejecting. */
+  /** Extracts the store's error from an answer, if `call` returns errors instead of rejecting. */
   errorIn?(answer: Answer): Error | undefined;
 }
 
-/** Makes one call at a time to each known place, so that no request times out behind the others. */
+/** Batches one kind of request. */
 export class CallLine<Request, Answer> {
   readonly #calls: Pick<StoreCalls, "place">;
   readonly #clock: Clock;
   readonly #options: LineOptions<Request, Answer>;
-  /** The requests without an answer, by their place, or else by their caller. */
-  readonly #lanes: Map<object, Set<Waiting<Request, Answer>>> = new Map();
-  /** The last request of each id that goes to an unknown place. */
-  readonly #last: Map<string, Promise<unknown>> = new Map();
-  /** The calls to an unknown place that wait for one of those under way. */
-  readonly #turns: Set<PromiseWithResolvers<void>> = new Set();
-  #underWay = 0;
+  /** The unsent requests, by `place` or else by `caller`. A lane exists while it is drained. */
+  readonly #lanes: Map<object, Set<Queued<Request, Answer>>> = new Map();
+  /** For each id, the last pending request that is in no lane. These promises never reject. */
+  readonly #lastById: Map<string, Promise<unknown>> = new Map();
+  /** The calls that wait for the semaphore, oldest first. */
+  readonly #waiters: Set<PromiseWithResolvers<void>> = new Set();
+  #callsInFlight = 0;
 
   constructor(
     calls: Pick<StoreCalls, "place">,
@@ -71,105 +78,111 @@ export class CallLine<Request, Answer> {
   ask(request: Request, ticket: Ticket): Promise<Answer> {
     const { place } = this.#calls;
     const key = place ?? ticket.caller;
-    if (key === undefined) return this.#askAlone(request, ticket);
-    const waiting = { ...Promise.withResolvers<Answer>(), ...ticket, request };
-    if (this.#lanes.get(key)?.add(waiting) === undefined) {
-      this.#lanes.set(key, new Set([waiting]));
-      void this.#run(key, place !== undefined);
+    if (key === undefined) return this.#sendAlone(request, ticket);
+    const queued = { ...Promise.withResolvers<Answer>(), ...ticket, request };
+    if (this.#lanes.get(key)?.add(queued) === undefined) {
+      this.#lanes.set(key, new Set([queued]));
+      void this.#drainLane(key, place !== undefined);
     }
-    return waiting.promise;
+    return queued.promise;
   }
 
-  async #run(key: object, isPlace: boolean): Promise<void> {
+  async #drainLane(key: object, isServerKnown: boolean): Promise<void> {
     const lane = this.#lanes.get(key)!;
-    // The other requests of this moment come first.
+    // Wait for one microtask, so that requests made in the same synchronous run join the batch.
     await undefined;
-    // A full store refuses a whole call for one new timer. What it must take then goes again, without the rest.
-    const again: Waiting<Request, Answer>[] = [];
-    while (lane.size > 0 || again.length > 0) {
-      const batch = again.length > 0 ? again.splice(0) : this.#takeBatch(lane);
+    // A full store refuses a whole call if it has even one new timer. The `evenIfFull` requests of
+    // such a call are then retried without the others.
+    const retries: Queued<Request, Answer>[] = [];
+    while (lane.size > 0 || retries.length > 0) {
+      const batch = retries.length > 0 ? retries.splice(0) : this.#takeBatch(lane);
       const requests = batch.map(({ request }) => request);
-      const evenIfFull = batch.every((one) => one.evenIfFull);
-      const goesAgain = (one: Ticket, error: unknown): boolean =>
-        !evenIfFull && one.evenIfFull === true && isFullError(error);
+      const evenIfFull = batch.every((queued) => queued.evenIfFull);
+      const shouldRetry = (ticket: Ticket, error: unknown): boolean =>
+        !evenIfFull && ticket.evenIfFull === true && isFullError(error);
       try {
-        const answers = await this.#watched(
+        const answers = await this.#callOrFailAll(
           () =>
-            isPlace ? this.#options.call(requests, evenIfFull) : this.#inTurn(requests, evenIfFull),
+            isServerKnown
+              ? this.#options.call(requests, evenIfFull)
+              : this.#callWithSemaphore(requests, evenIfFull),
           lane,
         );
-        for (const [at, one] of batch.entries()) {
-          if (goesAgain(one, this.#options.errorIn?.(answers[at]!))) again.push(one);
-          else one.resolve(answers[at]!);
+        for (const [index, queued] of batch.entries()) {
+          if (shouldRetry(queued, this.#options.errorIn?.(answers[index]!))) retries.push(queued);
+          else queued.resolve(answers[index]!);
         }
       } catch (error) {
-        for (const one of batch) {
-          if (goesAgain(one, error)) again.push(one);
-          else one.reject(error);
+        for (const queued of batch) {
+          if (shouldRetry(queued, error)) retries.push(queued);
+          else queued.reject(error);
         }
       }
     }
     this.#lanes.delete(key);
   }
 
-  #takeBatch(lane: Set<Waiting<Request, Answer>>): Waiting<Request, Answer>[] {
-    const [batch, ids] = [[] as Waiting<Request, Answer>[], new Set<string>()];
+  #takeBatch(lane: Set<Queued<Request, Answer>>): Queued<Request, Answer>[] {
+    const [batch, ids] = [[] as Queued<Request, Answer>[], new Set<string>()];
     let bytes = 0;
-    for (const one of lane) {
-      bytes += one.bytes ?? 0;
-      if (batch.length === MAX_REQUESTS || (batch.length > 0 && bytes > MAX_BYTES)) break;
-      if (ids.has(one.id)) continue;
-      if (this.#options.isDistinct) ids.add(one.id);
-      lane.delete(one);
-      batch.push(one);
+    for (const queued of lane) {
+      bytes += queued.bytes ?? 0;
+      if (batch.length === MAX_BATCH_SIZE || (batch.length > 0 && bytes > MAX_BATCH_BYTES)) break;
+      if (ids.has(queued.id)) continue;
+      if (this.#options.isDistinct) ids.add(queued.id);
+      lane.delete(queued);
+      batch.push(queued);
     }
     return batch;
   }
 
-  #askAlone(request: Request, { id, evenIfFull = false }: Ticket): Promise<Answer> {
-    const answer = afterOtherCall(this.#last.get(id), this.#clock)
-      .then(async () => (await this.#inTurn([request], evenIfFull))[0]!);
-    const forget = (): unknown => this.#last.get(id) === last && this.#last.delete(id);
-    const last: Promise<unknown> = answer.then(forget, forget);
-    this.#last.set(id, last);
+  #sendAlone(request: Request, { id, evenIfFull = false }: Ticket): Promise<Answer> {
+    const answer = afterOtherCall(this.#lastById.get(id), this.#clock)
+      .then(async () => (await this.#callWithSemaphore([request], evenIfFull))[0]!);
+    const forget = (): unknown => this.#lastById.get(id) === settled && this.#lastById.delete(id);
+    const settled: Promise<unknown> = answer.then(forget, forget);
+    this.#lastById.set(id, settled);
     return answer;
   }
 
-  async #inTurn(requests: Request[], evenIfFull: boolean): Promise<readonly Answer[]> {
-    // A request that has ended would never pass its turn on.
+  async #callWithSemaphore(requests: Request[], evenIfFull: boolean): Promise<readonly Answer[]> {
+    // On workerd, a call dies with its HTTP request, and would then never release the semaphore.
     if (isWorkerd()) return await this.#options.call(requests, evenIfFull);
-    if (this.#underWay < MAX_CALLS) this.#underWay++;
+    if (this.#callsInFlight < MAX_CONCURRENT_CALLS) this.#callsInFlight++;
     else {
-      const turn = Promise.withResolvers<void>();
-      this.#turns.add(turn);
-      await turn.promise;
+      const permit = Promise.withResolvers<void>();
+      this.#waiters.add(permit);
+      await permit.promise;
     }
     try {
-      return await this.#watched(() => this.#options.call(requests, evenIfFull), this.#turns);
+      return await this.#callOrFailAll(
+        () => this.#options.call(requests, evenIfFull),
+        this.#waiters,
+      );
     } finally {
-      const [next] = this.#turns;
-      if (next && this.#turns.delete(next)) next.resolve();
-      else this.#underWay--;
+      const [next] = this.#waiters;
+      if (next && this.#waiters.delete(next)) next.resolve();
+      else this.#callsInFlight--;
     }
   }
 
-  /** Makes a call. If the store is silent, those that wait behind it fail too. */
-  async #watched(
+  /** Makes a call. If it fails slowly, also rejects and removes all `waiters` queued after it. */
+  async #callOrFailAll(
     call: () => Promise<readonly Answer[]>,
-    behind: Set<{ reject(error: unknown): void }>,
+    waiters: Set<{ reject(error: unknown): void }>,
   ): Promise<readonly Answer[]> {
-    const sinceMs = this.#clock.elapsed();
-    const failed = (error: unknown): void => {
-      if (error === undefined || this.#clock.elapsed() - sinceMs < SILENT_MS) return;
-      for (const { reject } of behind) reject(error);
-      behind.clear();
+    const startedAtMs = this.#clock.elapsed();
+    const failWaitersIfSlow = (error: unknown): void => {
+      if (error === undefined || this.#clock.elapsed() - startedAtMs < UNRESPONSIVE_MS) return;
+      for (const { reject } of waiters) reject(error);
+      waiters.clear();
     };
     try {
       const answers = await call();
-      failed(answers.map((answer) => this.#options.errorIn?.(answer)).find(Boolean));
+      failWaitersIfSlow(answers.map((answer) => this.#options.errorIn?.(answer)).find(Boolean));
       return answers;
     } catch (error) {
-      failed(error);
+      failWaitersIfSlow(error);
       throw error;
     }
   }

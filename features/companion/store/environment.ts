@@ -1,7 +1,9 @@
 /**
- * Notices a store that two brokers share, and a clock that differs from the store's.
+ * Warns about two deployment mistakes: a companion store that two different brokers share, and a
+ * local clock that differs from the store's clock.
  *
- * A client that stores or releases timers notes its broker in a row among those of the workers, which lasts a day.
+ * To detect sharing, each client that stores or releases timers writes its broker's location to the
+ * store, as a special worker row that expires after a day. It then compares all such rows.
  *
  * @module
  */
@@ -15,14 +17,14 @@ import { hashOf } from "./hash.ts";
 import { type CompanionStore, KEPT_MS } from "./store.ts";
 import { CALL_TIMEOUT_MS } from "./store_calls.ts";
 
-/** The time between two checks, and the largest harmless difference of clocks, in milliseconds. */
-const INTERVAL_MS = 600_000;
+const CHECK_INTERVAL_MS = 600_000;
+/** The largest difference between the clocks that counts as harmless. */
 const MAX_SKEW_MS = 5_000;
 
-/** The settings that tell two brokers on one host apart. A group, a layout or a prefix does not. */
-const TELLING: readonly string[] = ["database", "master", "vhost", "region", "account"];
+/** The settings that distinguish two brokers on one host. A group, layout or prefix does not. */
+const ID_SETTINGS: readonly string[] = ["database", "master", "vhost", "region", "account"];
 
-/** The stored row. Readers of workers skip it, because its `v` is not 1. */
+/** The stored location. Code that lists workers skips this row, because its `v` is not 1. */
 interface LocationRow {
   readonly v: "location";
   readonly scope: string;
@@ -32,15 +34,18 @@ interface LocationRow {
 
 type Fault = Finding & { readonly check: "companionShared" | "companionClock" };
 
-/** The checks of one client. A store that refuses them is not down, so they do not go through `StoreCalls`. */
+/**
+ * Runs the checks for one client. They bypass `StoreCalls`, which would treat a store that merely
+ * refuses a check as being down.
+ */
 export class Environment {
   readonly #store: CompanionStore;
   readonly #host: CompanionHost;
   readonly #scope: string;
   readonly #warned: Once = new Once();
   readonly #closed: AbortController = new AbortController();
-  #nextAtMs = -Infinity;
-  /** The check under way. It never rejects. */
+  #nextCheckAtMs = -Infinity;
+  /** The latest background check. It never rejects. */
   checking: Promise<void> = Promise.resolve();
 
   constructor(store: CompanionStore, host: CompanionHost, scope: string) {
@@ -49,22 +54,22 @@ export class Environment {
     this.#scope = scope;
   }
 
-  /** Notes that this client uses timers, and from time to time checks in the background. Each fault warns once. */
+  /** Called on each use of timers. Starts a check if one is due. Each fault is reported once. */
   used(): void {
     const [{ clock }, { signal }] = [this.#host, this.#closed];
-    if (clock.elapsed() < this.#nextAtMs || signal.aborted) return;
-    this.#nextAtMs = clock.elapsed() + INTERVAL_MS;
-    // The other calls report an outage, and `doctor` reports a refusal.
-    this.checking = withTimeout(CALL_TIMEOUT_MS, clock, signal, (over) => this.#check(over))
+    if (clock.elapsed() < this.#nextCheckAtMs || signal.aborted) return;
+    this.#nextCheckAtMs = clock.elapsed() + CHECK_INTERVAL_MS;
+    // Ignore a failure: other store calls report an outage, and `doctor` reports a refusal.
+    this.checking = withTimeout(CALL_TIMEOUT_MS, clock, signal, (timeout) => this.#check(timeout))
       .catch(() => {});
   }
 
-  /** Returns the faults, and changes nothing. */
+  /** Returns the current faults, without writing to the store. */
   async diagnose(signal: AbortSignal): Promise<Fault[]> {
-    return [...await this.#sharing(signal), ...await this.#skew(signal)];
+    return [...await this.#detectSharing(signal), ...await this.#detectSkew(signal)];
   }
 
-  /** Ends a check, which would connect the store again. */
+  /** Aborts the running check and prevents new ones, because a check would reconnect the store. */
   close(): void {
     this.#closed.abort();
   }
@@ -73,15 +78,18 @@ export class Environment {
     const { clock, transport, emit } = this.#host;
     const location = transport.forTools?.location();
     if (location !== undefined) {
-      const settings = Object.entries(location.settings).filter(([name]) => TELLING.includes(name));
-      const own: LocationRow = {
+      const settings = Object.entries(location.settings).filter(([name]) =>
+        ID_SETTINGS.includes(name)
+      );
+      const ownLocation: LocationRow = {
         v: "location",
         scope: this.#scope,
         hosts: location.host?.split(",") ?? [],
         settings: Object.fromEntries(settings),
       };
-      const [row, nowMs] = [JSON.stringify(own), Math.floor(clock.now())];
-      // The store forgets the rows that had expired at the report's time, and those of dead workers must stay.
+      const [row, nowMs] = [JSON.stringify(ownLocation), Math.floor(clock.now())];
+      // The store may delete rows that had expired by `nowMs`. Backdate it by a day, because the
+      // rows of dead workers must stay.
       const times = { nowMs: nowMs - KEPT_MS, untilMs: nowMs + KEPT_MS };
       const report = { id: hashOf(row), row, ...times, counts: [] };
       await this.#store.report(report, signal);
@@ -92,16 +100,16 @@ export class Environment {
     }
   }
 
-  async #sharing(signal: AbortSignal): Promise<Fault[]> {
+  async #detectSharing(signal: AbortSignal): Promise<Fault[]> {
     signal.throwIfAborted();
-    // The rows of workers end before this time, so they are not read.
+    // Ask for rows that are still valid in ten minutes, which leaves out the rows of real workers.
     const rows = await this.#store.workers(
-      Math.floor(this.#host.clock.now()) + INTERVAL_MS,
+      Math.floor(this.#host.clock.now()) + CHECK_INTERVAL_MS,
       signal,
     );
-    const all = rows.flatMap((row) => orUndefined(() => JSON.parse(row) as LocationRow) ?? [])
+    const locations = rows.flatMap((row) => orUndefined(() => JSON.parse(row) as LocationRow) ?? [])
       .filter(({ v, scope }) => v === "location" && scope === this.#scope);
-    const names = all.filter((one) => all.some((other) => differ(one, other)))
+    const names = locations.filter((row) => locations.some((other) => locationsDiffer(row, other)))
       .map(({ hosts, settings }) => [...hosts, ...Object.entries(settings).flat()].join(" "));
     return names.length === 0 ? [] : [{
       level: "warning",
@@ -113,14 +121,15 @@ export class Environment {
     }];
   }
 
-  async #skew(signal: AbortSignal): Promise<Fault[]> {
+  async #detectSkew(signal: AbortSignal): Promise<Fault[]> {
     signal.throwIfAborted();
     const { clock } = this.#host;
-    const askedMs = clock.now();
-    // A restricted user of an older Redis cannot read the time.
-    const storeMs = await this.#store.now?.(signal).catch(() => undefined) ?? askedMs;
-    const skewMs = Math.max(storeMs - clock.now(), askedMs - storeMs);
-    const side = storeMs < askedMs ? "ahead of" : "behind";
+    const startedAtMs = clock.now();
+    // On an older Redis, a restricted user cannot read the time. Assume no skew in that case.
+    const storeMs = await this.#store.now?.(signal).catch(() => undefined) ?? startedAtMs;
+    // Only a store time outside the call's duration counts, so that latency is not taken for skew.
+    const skewMs = Math.max(storeMs - clock.now(), startedAtMs - storeMs);
+    const side = storeMs < startedAtMs ? "ahead of" : "behind";
     return skewMs <= MAX_SKEW_MS ? [] : [{
       level: "warning",
       check: "companionClock",
@@ -131,9 +140,9 @@ export class Environment {
   }
 }
 
-/** Lists of hosts that overlap name one cluster. What one side does not know is no difference. */
-function differ(one: LocationRow, other: LocationRow): boolean {
-  const hasHosts = one.hosts.length > 0 && other.hosts.length > 0;
-  return (hasHosts && !one.hosts.some((host) => other.hosts.includes(host))) ||
-    Object.entries(one.settings).some(([name, value]) => value !== (other.settings[name] ?? value));
+/** Overlapping host lists mean the same cluster. A value that only one row has is ignored. */
+function locationsDiffer(a: LocationRow, b: LocationRow): boolean {
+  const hasHosts = a.hosts.length > 0 && b.hosts.length > 0;
+  return (hasHosts && !a.hosts.some((host) => b.hosts.includes(host))) ||
+    Object.entries(a.settings).some(([name, value]) => value !== (b.settings[name] ?? value));
 }

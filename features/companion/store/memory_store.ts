@@ -1,5 +1,5 @@
 /**
- * The store of a companion in the memory of one process.
+ * Implements `CompanionStore` in memory, for `memoryCompanion`. `store.ts` specifies each method.
  *
  * @module
  */
@@ -21,19 +21,20 @@ import {
 
 type Position = Pick<StoredTimer, "dueAtMs" | "id">;
 
-/** A companion store in memory. Its data is lost when the process ends. */
+/** A companion store in memory. Its data is lost when the process exits. */
 export class MemoryCompanionStore implements CompanionStore {
   readonly name = "memory";
-  readonly #timers: Map<string, StoredTimer> = new Map();
+  readonly #timersById: Map<string, StoredTimer> = new Map();
+  /** Tracked by object identity, so writing a timer again clears its claimed state. */
   readonly #claimed: WeakSet<StoredTimer> = new WeakSet();
-  /** The timers of each queue, in the order of a claim. */
-  readonly #lines: Map<string, StoredTimer[]> = new Map();
-  readonly #rows: Map<string, { readonly row: string; readonly untilMs: number }> = new Map();
+  /** The same objects as in `#timersById`, sorted by due time and then id. No list is empty. */
+  readonly #timersByQueue: Map<string, StoredTimer[]> = new Map();
+  readonly #workerRows: Map<string, { readonly row: string; readonly untilMs: number }> = new Map();
   readonly #minutes: Map<string, Map<number, MinuteCount>> = new Map();
   readonly #pauses: Map<string, string> = new Map();
   readonly #counters: Map<string, number> = new Map();
 
-  /** The store itself. */
+  /** The store itself, because every call reaches the same data. */
   get place(): object {
     return this;
   }
@@ -45,43 +46,44 @@ export class MemoryCompanionStore implements CompanionStore {
 
   swap(swaps: readonly TimerSwap[]): Promise<readonly boolean[]> {
     return Promise.resolve(swaps.map(({ expected, timers }) => {
-      const holds = this.#timers.get((expected ?? timers[0]!).id)?.version === expected?.version;
-      for (const timer of holds ? timers : []) {
+      const isUnchanged =
+        this.#timersById.get((expected ?? timers[0]!).id)?.version === expected?.version;
+      for (const timer of isUnchanged ? timers : []) {
         this.#set({ ...timer, data: new Uint8Array(timer.data) });
       }
-      return holds;
+      return isUnchanged;
     }));
   }
 
   find(ids: readonly string[]): Promise<readonly (StoredTimer | undefined)[]> {
-    return Promise.resolve(ids.map((id) => this.#timers.get(id)));
+    return Promise.resolve(ids.map((id) => this.#timersById.get(id)));
   }
 
   claim({ queues, nowMs, untilMs, max, maxBytes }: TimerClaim): Promise<ClaimedTimers> {
     const timers: StoredTimer[] = [];
     let bytes = 0;
     for (const queue of queues) {
-      for (const timer of this.#lines.get(queue) ?? []) {
+      for (const timer of this.#timersByQueue.get(queue) ?? []) {
         if (timer.dueAtMs > nowMs || timers.length >= max || bytes >= maxBytes) break;
         timers.push({ ...timer, dueAtMs: untilMs });
         bytes += timer.data.length;
       }
     }
     for (const timer of timers) this.#claimed.add(this.#set(timer));
-    const times = queues.flatMap((queue) => this.#lines.get(queue)?.[0]?.dueAtMs ?? []);
+    const dueTimes = queues.flatMap((queue) => this.#timersByQueue.get(queue)?.[0]?.dueAtMs ?? []);
     return Promise.resolve({
       timers,
-      ...(times.length > 0 && { nextDueAtMs: Math.min(...times) }),
+      ...(dueTimes.length > 0 && { nextDueAtMs: Math.min(...dueTimes) }),
     });
   }
 
   remove(timers: readonly TimerVersion[]): Promise<void> {
-    for (const { id } of this.#current(timers)) this.#delete(id);
+    for (const { id } of this.#findUnchanged(timers)) this.#delete(id);
     return Promise.resolve();
   }
 
   postpone(timers: readonly TimerVersion[], dueAtMs: number): Promise<void> {
-    for (const timer of this.#current(timers)) {
+    for (const timer of this.#findUnchanged(timers)) {
       const moved = this.#set({ ...timer, dueAtMs });
       if (this.#claimed.has(timer)) this.#claimed.add(moved);
     }
@@ -89,16 +91,16 @@ export class MemoryCompanionStore implements CompanionStore {
   }
 
   cancel(id: string): Promise<boolean> {
-    const timer = this.#timers.get(id);
-    const isInTime = timer !== undefined && !this.#claimed.has(timer);
-    if (isInTime) this.#delete(id);
-    return Promise.resolve(isInTime);
+    const timer = this.#timersById.get(id);
+    const canCancel = timer !== undefined && !this.#claimed.has(timer);
+    if (canCancel) this.#delete(id);
+    return Promise.resolve(canCancel);
   }
 
   count(queue: string): Promise<TimerCount> {
-    const line = this.#lines.get(queue);
+    const sorted = this.#timersByQueue.get(queue);
     return Promise.resolve(
-      line ? { count: line.length, nextDueAtMs: line[0]!.dueAtMs } : { count: 0 },
+      sorted ? { count: sorted.length, nextDueAtMs: sorted[0]!.dueAtMs } : { count: 0 },
     );
   }
 
@@ -106,29 +108,31 @@ export class MemoryCompanionStore implements CompanionStore {
     queue: string,
     { max, maxBytes = Infinity, after }: Parameters<CompanionStore["list"]>[1],
   ): Promise<readonly StoredTimer[]> {
-    const line = this.#lines.get(queue) ?? [];
-    const from = after === undefined ? 0 : indexBehind(line, after);
-    return Promise.resolve(fitting(line.slice(from, from + max), maxBytes));
+    const sorted = this.#timersByQueue.get(queue) ?? [];
+    const start = after === undefined ? 0 : indexAfter(sorted, after);
+    return Promise.resolve(takeBytes(sorted.slice(start, start + max), maxBytes));
   }
 
   listBack(
     queue: string,
     { max, maxBytes = Infinity, after }: Parameters<CompanionStore["list"]>[1],
   ): Promise<readonly StoredTimer[]> {
-    const line = this.#lines.get(queue) ?? [];
-    let end = after === undefined ? line.length : indexBehind(line, after);
-    const last = line[end - 1];
+    const sorted = this.#timersByQueue.get(queue) ?? [];
+    let end = after === undefined ? sorted.length : indexAfter(sorted, after);
+    const last = sorted[end - 1];
     if (after && last?.id === after.id && last.dueAtMs === after.dueAtMs) end--;
-    return Promise.resolve(fitting(line.slice(Math.max(0, end - max), end).reverse(), maxBytes));
+    return Promise.resolve(
+      takeBytes(sorted.slice(Math.max(0, end - max), end).reverse(), maxBytes),
+    );
   }
 
   queues(): Promise<readonly string[]> {
-    return Promise.resolve([...this.#lines.keys()]);
+    return Promise.resolve([...this.#timersByQueue.keys()]);
   }
 
   report({ id, row, nowMs, untilMs, counts }: WorkerReport): Promise<readonly string[]> {
-    if (row === null) this.#rows.delete(id);
-    else this.#rows.set(id, { row, untilMs });
+    if (row === null) this.#workerRows.delete(id);
+    else this.#workerRows.set(id, { row, untilMs });
     for (const { queue, minuteMs, handled, failed } of counts) {
       const minutes = this.#minutes.get(queue) ?? new Map<number, MinuteCount>();
       const before = minutes.get(minuteMs) ?? { handled: 0, failed: 0 };
@@ -144,7 +148,7 @@ export class MemoryCompanionStore implements CompanionStore {
   }
 
   workers(nowMs: number): Promise<readonly string[]> {
-    const rows = [...this.#rows.values()];
+    const rows = [...this.#workerRows.values()];
     return Promise.resolve(rows.flatMap(({ row, untilMs }) => untilMs > nowMs ? [row] : []));
   }
 
@@ -155,9 +159,9 @@ export class MemoryCompanionStore implements CompanionStore {
   }
 
   setPause(queue: string, note: string | null): Promise<boolean> {
-    const hadOne = this.#pauses.delete(queue);
+    const wasPaused = this.#pauses.delete(queue);
     if (note !== null) this.#pauses.set(queue, note);
-    return Promise.resolve(hadOne);
+    return Promise.resolve(wasPaused);
   }
 
   pauses(): Promise<readonly StoredPause[]> {
@@ -173,46 +177,46 @@ export class MemoryCompanionStore implements CompanionStore {
     }));
   }
 
-  #current(timers: readonly TimerVersion[]): StoredTimer[] {
+  #findUnchanged(timers: readonly TimerVersion[]): StoredTimer[] {
     return timers.flatMap(({ id, version }) => {
-      const timer = this.#timers.get(id);
+      const timer = this.#timersById.get(id);
       return timer?.version === version ? [timer] : [];
     });
   }
 
   #set(timer: StoredTimer): StoredTimer {
     this.#delete(timer.id);
-    const line = this.#lines.get(timer.queue) ?? [];
-    line.splice(indexBehind(line, timer), 0, timer);
-    this.#lines.set(timer.queue, line);
-    this.#timers.set(timer.id, timer);
+    const sorted = this.#timersByQueue.get(timer.queue) ?? [];
+    sorted.splice(indexAfter(sorted, timer), 0, timer);
+    this.#timersByQueue.set(timer.queue, sorted);
+    this.#timersById.set(timer.id, timer);
     return timer;
   }
 
   #delete(id: string): void {
-    const timer = this.#timers.get(id);
+    const timer = this.#timersById.get(id);
     if (timer === undefined) return;
-    const line = this.#lines.get(timer.queue)!;
-    line.splice(indexBehind(line, timer) - 1, 1);
-    if (line.length === 0) this.#lines.delete(timer.queue);
-    this.#timers.delete(id);
+    const sorted = this.#timersByQueue.get(timer.queue)!;
+    sorted.splice(indexAfter(sorted, timer) - 1, 1);
+    if (sorted.length === 0) this.#timersByQueue.delete(timer.queue);
+    this.#timersById.delete(id);
   }
 }
 
-/** Returns the index of the first timer that comes after a position. */
-function indexBehind(line: readonly Position[], { dueAtMs, id }: Position): number {
-  let [low, high] = [0, line.length];
+/** Returns the index of the first timer after a position, by binary search. */
+function indexAfter(sorted: readonly Position[], { dueAtMs, id }: Position): number {
+  let [low, high] = [0, sorted.length];
   while (low < high) {
     const middle = (low + high) >>> 1;
-    const other = line[middle]!;
+    const other = sorted[middle]!;
     if (other.dueAtMs < dueAtMs || (other.dueAtMs === dueAtMs && other.id <= id)) low = middle + 1;
     else high = middle;
   }
   return low;
 }
 
-/** Returns the timers up to the one whose data reaches `maxBytes`. */
-function fitting(timers: readonly StoredTimer[], maxBytes: number): readonly StoredTimer[] {
+/** Returns the timers up to and including the one with which the total size reaches `maxBytes`. */
+function takeBytes(timers: readonly StoredTimer[], maxBytes: number): readonly StoredTimer[] {
   let bytes = 0;
   return timers.filter(({ data }) => (bytes += data.length) - data.length < maxBytes);
 }

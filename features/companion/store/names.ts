@@ -1,5 +1,6 @@
 /**
- * The names under which a store keeps the queues of one transport. They are part of the stored form.
+ * Builds the names under which the companion's store keeps a transport's queues and records. The
+ * names are stored, so later releases must use the same ones.
  *
  * @module
  */
@@ -9,7 +10,7 @@ import type { Transport } from "../../../transports/kit/transport.ts";
 
 /** Keeps the queues of different brokers and prefixes apart in one store. */
 export class Names {
-  /** The start of every name of this transport's own queues: `kafka:shop.`. */
+  /** The transport's name and queue prefix, which start its queues' full names: `kafka:shop.`. */
   readonly scope: string;
   readonly #broker: string;
   readonly #support: CompanionSupport;
@@ -20,50 +21,50 @@ export class Names {
     this.scope = `${name}:${forCompanion.prefix ?? ""}`;
   }
 
-  /** The name under which a pause of all queues stands. No queue of a broker has it. */
+  /** The name under which a pause of all queues is stored. No real queue has this name. */
   get all(): string {
     return `all ${this.scope}`;
   }
 
-  /** The name under which the records of schedules are stored as timers. No worker serves it. */
+  /** A pseudo-queue whose timers hold the records of schedules. No worker serves it. */
   get schedules(): string {
     return `schedules ${this.scope}`;
   }
 
-  /** The same for the last run of each schedule whose ticks do not overlap. */
+  /** A pseudo-queue for the last run of each schedule whose ticks must not overlap. */
   get runs(): string {
     return `runs ${this.scope}`;
   }
 
-  /** The same for the records of jobs. */
+  /** A pseudo-queue for the records of jobs. */
   get jobs(): string {
     return `jobs ${this.scope}`;
   }
 
-  /** Returns the full name of a queue. */
+  /** Returns a queue's full name, which identifies it in the store. */
   of(queue: string): string {
-    const own = this.#support.fullNameOf?.(queue);
-    return own === undefined ? this.scope + queue : `${this.#broker}:${own}`;
+    const fullName = this.#support.fullNameOf?.(queue);
+    return fullName === undefined ? this.scope + queue : `${this.#broker}:${fullName}`;
   }
 
-  /** Returns the name under which the line of a fair queue is stored as timers. */
+  /** Returns the pseudo-queue that holds a fair queue's _line_: its backlog, stored as timers. */
   lineOf(queue: string): string {
     return `line ${this.of(queue)}`;
   }
 
-  /** Returns the queues whose timers the worker of a queue releases: its own, and its topic or address. */
+  /** Returns the queues whose timers a worker of `queue` releases: it, and its topic or address. */
   servedBy(queue: string): readonly string[] {
     const source = this.#support.sourceOf?.(queue);
     return source === undefined ? [queue] : [queue, source];
   }
 
-  /** Returns the id of the timer of a message that can be cancelled. */
+  /** Returns the timer id of a cancelable message. */
   timerOf(messageId: string): string {
     return `${this.scope} ${messageId}`;
   }
 }
 
-/** Returns true for a name of {@linkcode Names.lineOf}. */
+/** Returns true if the name comes from {@linkcode Names.lineOf}. */
 export function isLine(name: string): boolean {
   return name.startsWith("line ");
 }

@@ -1,6 +1,10 @@
 /**
- * The interface of a companion's store. A store keeps bytes and texts, and reads neither. It has no clock: every
- * time comes from the caller, in whole Unix milliseconds.
+ * The interface that a database implements to serve as a _companion_: a store next to the broker
+ * for delayed messages (_timers_), worker reports, pauses and counters. Schedules, jobs and fair
+ * queues keep their data as timers too.
+ *
+ * A store never interprets the bytes and strings that it keeps. It also needs no clock: every time
+ * comes from the caller, in whole Unix milliseconds.
  *
  * @module
  */
@@ -9,115 +13,119 @@ import type { Finding, TransportWarningCode } from "../../../transports/kit/tran
 
 /** Identifies one write of a timer. */
 export interface TimerVersion {
-  /** Unique in the store, over all queues; at most 400 characters. */
+  /** The timer's id, unique across all queues of the store. At most 400 characters. */
   readonly id: string;
-  /** Differs for each write of an id; at most 40 characters of ASCII. */
+  /** A value that differs for each write of the id. At most 40 ASCII characters. */
   readonly version: string;
-  /** The full name of its queue; at most 700 characters. Names that differ in case are different. */
+  /** The full name of the timer's queue. Case-sensitive, and at most 700 characters. */
   readonly queue: string;
 }
 
 /** An encoded message and its due time. */
 export interface StoredTimer extends TimerVersion {
-  /** The time from which it can be claimed. A claim moves it to the end of the lease. */
+  /** The time from which the timer can be claimed. A claim moves it to the end of the lease. */
   readonly dueAtMs: number;
-  /** The message. */
+  /** The encoded message. */
   readonly data: Uint8Array;
 }
 
-/** A write that is made only if one timer has not changed. */
+/** A compare-and-swap: a write that is applied only if one timer has not changed. */
 export interface TimerSwap {
-  /** The timer that must still have this version. Null asks that none has the id of the first of `timers`. */
+  /** The timer that must still have this version, or null if the id of `timers[0]` must be free. */
   readonly expected: TimerVersion | null;
-  /** The timers to store, as by `put`. Without any, the swap only checks. */
+  /** The timers to store, as with `put`. If the list is empty, the swap only checks `expected`. */
   readonly timers: readonly StoredTimer[];
 }
 
-/** A request for due timers. */
+/** A request to lease due timers. */
 export interface TimerClaim {
-  /** The queues, at least one. */
+  /** The queues to claim from. There is at least one. */
   readonly queues: readonly string[];
-  /** A timer is due when its time is not after this one. */
+  /** A timer is due if its due time is at or before this time. */
   readonly nowMs: number;
-  /** The end of the lease. From then on the timers are due again. */
+  /** When the lease expires, and the claimed timers become due again. */
   readonly untilMs: number;
   /** Maximum number of timers to claim. */
   readonly max: number;
-  /** The store takes no further timer when their data has reached this size. */
+  /** The store stops adding timers once their data has reached this many bytes in total. */
   readonly maxBytes: number;
 }
 
-/** The answer to a {@linkcode TimerClaim}. */
+/** The result of a {@linkcode TimerClaim}. */
 export interface ClaimedTimers {
-  /** Within a queue, in the order of their times, and then of their ids. */
+  /** The claimed timers. Within a queue, they are ordered by their former due time, then by id. */
   readonly timers: readonly StoredTimer[];
-  /** The earliest time of a timer of these queues after the claim; absent when they have none. */
+  /** The earliest due time in these queues after the claim. Absent if they have no timers. */
   readonly nextDueAtMs?: number | undefined;
 }
 
-/** The timers of one queue, in numbers. */
+/** A summary of one queue's timers. */
 export interface TimerCount {
-  /** Their number. */
+  /** The number of timers. */
   readonly count: number;
-  /** The earliest of their times; absent without a timer. */
+  /** The earliest due time. Absent if the queue has no timers. */
   readonly nextDueAtMs?: number | undefined;
-  /** True when the store has stopped counting at `max`. */
+  /** True if the store stopped counting at `max`. */
   readonly isLowerBound?: true;
 }
 
-/** The messages of one queue in one minute. */
+/** How many of a queue's messages were handled or failed in one minute. */
 export interface MinuteCount {
   /** The start of the minute, in Unix milliseconds. */
   readonly minuteMs: number;
-  /** Handlers that returned. */
+  /** The number of handlers that returned. */
   readonly handled: number;
-  /** Handlers that threw, and attempts that failed because no handler had their URN. */
+  /** The number of handlers that threw, plus attempts that found no handler for their URN. */
   readonly failed: number;
 }
 
 /** The report that a worker writes every few seconds. */
 export interface WorkerReport {
-  /** Identifies the worker; at most 40 characters of ASCII. */
+  /** The worker's id. At most 40 ASCII characters. */
   readonly id: string;
-  /** Its row. Null removes the row. */
+  /** The worker's serialized status, called its _row_. Null removes the row. */
   readonly row: string | null;
-  /** A time up to a day before the report. The store may forget rows that had expired by then, and minutes that are over a day older. */
+  /**
+   * The time of the report, or up to a day earlier. The store may delete rows that had expired by
+   * this time, and minute counts that are more than a day older than it.
+   */
   readonly nowMs: number;
   /** The time at which the row expires. */
   readonly untilMs: number;
-  /** To be added to the counts of these queues and minutes. */
+  /** Amounts to add to the stored counts of these queues and minutes. */
   readonly counts: readonly (MinuteCount & { readonly queue: string })[];
 }
 
 /** A pause that an operator has set. */
 export interface StoredPause {
-  /** The full name of its queue. */
+  /** The full name of the paused queue. */
   readonly queue: string;
   /** The details of the pause, as the operator's tool stored them. */
   readonly note: string;
 }
 
-/** A change of a counter. */
+/** A change to a counter. */
 export interface CounterChange {
-  /** Identifies the counter; at most 64 characters of ASCII. */
+  /** The counter's key. At most 64 ASCII characters. */
   readonly key: string;
-  /** The number to add. Null removes the counter, and so does a sum of 0 or less. */
+  /** The amount to add. Null removes the counter, and so does a result of 0 or less. */
   readonly by: number | null;
 }
 
 /** A setting of a store or its server that the user should change. */
 export interface StoreWarning {
-  /** Its subject. */
+  /** Identifies the kind of problem. */
   readonly code: TransportWarningCode;
   /** The problem, and how to fix it. */
   readonly message: string;
 }
 
 /**
- * Keeps timers, the rows of workers, and pauses. It connects at the first call, and again after a loss or a `close`.
+ * Stores timers, worker rows and pauses. It connects on the first call, and reconnects after a lost
+ * connection or a `close`.
  *
- * Each call rejects when its signal aborts, with the cause if it is known. A command that was not
- * sent by then is never sent.
+ * Each call rejects when its signal aborts, with the cause if it is known. A command that has not
+ * been sent by then is never sent.
  */
 export interface CompanionStore {
   /** The name of the store in error messages, for instance `Redis`. */
@@ -128,28 +136,31 @@ export interface CompanionStore {
    */
   readonly processName?: string | undefined;
   /**
-   * Stands for the server that a call made now would reach, for instance the store itself. Only the requests of one
-   * place share a call. Leave it out if the async context of the caller may choose the server.
+   * An object that identifies the server that a call made now would reach, for instance the store
+   * itself. Requests are batched only if they have the same `place`. Omit it if the caller's async
+   * context may choose the server.
    */
   readonly place?: object | undefined;
   /**
-   * True where clients live for one request, and each call counts against a quota. They leave the periodic checks and
-   * the removal of expired jobs to the workers, and report an unconfirmed job as `publish_uncertain`.
+   * True on platforms where a client lives for one request, and each call counts against a quota.
+   * Such clients leave the periodic checks and the removal of expired jobs to the workers, and
+   * report an unconfirmed job as `publish_uncertain`.
    *
    * @internal
    */
   readonly isAtEdge?: boolean;
   /**
-   * Stores timers with different ids. Each replaces the timer with the same id, on any queue.
+   * Stores timers, whose ids are distinct. Each replaces any timer with the same id, on any queue.
    *
-   * @param evenIfFull True for a write without which a message cannot end, such as its retry. A store that refuses
-   * new timers for lack of memory should still make it.
-   * @throws {PublishUncertainError} when they may have been stored. After any other error none was.
+   * @param evenIfFull True for a write without which a message cannot finish, such as its retry. A
+   *   store that refuses new timers because it is low on memory should still accept this write.
+   * @throws {PublishUncertainError} if the timers may have been stored. Any other error means that
+   *   none was stored.
    */
   put(timers: readonly StoredTimer[], signal: AbortSignal, evenIfFull?: boolean): Promise<void>;
   /**
-   * Applies each swap atomically, and returns which were applied. No id is in two swaps of a call.
-   * Schedules need it.
+   * Applies each swap atomically, and returns for each whether it was applied. No id appears in two
+   * swaps of one call. Schedules require this method.
    *
    * @param evenIfFull As for `put`.
    * @throws {PublishUncertainError} as `put` does.
@@ -159,7 +170,10 @@ export interface CompanionStore {
     signal: AbortSignal,
     evenIfFull?: boolean,
   ): Promise<readonly boolean[]>;
-  /** Returns the timer of each of 1 to 500 ids. With `swap`, it lets a retry keep the id of a cancelable message. */
+  /**
+   * Looks up 1 to 500 ids, and returns the timer or undefined for each. Together with `swap`, it
+   * lets the retry of a cancelable message keep that message's id.
+   */
   find?(
     ids: readonly string[],
     signal: AbortSignal,
@@ -173,58 +187,62 @@ export interface CompanionStore {
    * claimed.
    */
   postpone(timers: readonly TimerVersion[], dueAtMs: number, signal: AbortSignal): Promise<void>;
-  /** Removes a timer and returns true, unless it is missing or marked as claimed. The mark outlasts the lease. */
+  /**
+   * Removes a timer and returns true, or returns false if the timer is missing or marked as
+   * claimed. A timer stays marked after its lease has expired.
+   */
   cancel(id: string, signal: AbortSignal): Promise<boolean>;
-  /** Counts the timers of a queue, the claimed ones included. A store that counts them one by one stops at `max`. */
+  /** Counts a queue's timers, claimed ones included. A store that scans them stops at `max`. */
   count(queue: string, signal: AbortSignal, max?: number): Promise<TimerCount>;
-  /** As `count`, for one or more queues in one request. It makes a scrape of many queues cheaper. */
+  /** Like `count`, for one or more queues in one request. It makes scraping many queues cheaper. */
   countEach?(
     queues: readonly string[],
     signal: AbortSignal,
     max?: number,
   ): Promise<readonly TimerCount[]>;
-  /**
-   * Reads up to `max` timers of a queue in the order of a claim, starting after the timer `after`.
-   */
+  /** Reads up to `max` timers of a queue by due time and then id, starting after `after`. */
   list(
     queue: string,
     range: {
       readonly max: number;
-      /** The store may take no further timer when their data has reached this size. */
+      /** The store may stop adding timers once their data has reached this many bytes in total. */
       readonly maxBytes?: number | undefined;
       readonly after?: Pick<StoredTimer, "dueAtMs" | "id"> | undefined;
     },
     signal: AbortSignal,
   ): Promise<readonly StoredTimer[]>;
-  /** As `list`, in the opposite order. With it, the tools list the newest finished jobs first. */
+  /** Like `list`, in reverse order. Tools use it to list the most recently finished jobs first. */
   listBack?(
     queue: string,
     range: Parameters<CompanionStore["list"]>[1],
     signal: AbortSignal,
   ): Promise<readonly StoredTimer[]>;
-  /** Lists the queues that have a timer. */
+  /** Lists the queues that have at least one timer. */
   queues(signal: AbortSignal): Promise<readonly string[]>;
-  /** Writes the row and the counts of a worker, and returns the paused queues. */
+  /** Writes a worker's row, adds its counts, and returns the names of the paused queues. */
   report(report: WorkerReport, signal: AbortSignal): Promise<readonly string[]>;
-  /** Returns the rows that expire after `nowMs`. */
+  /** Returns the worker rows that expire after `nowMs`. */
   workers(nowMs: number, signal: AbortSignal): Promise<readonly string[]>;
-  /** Returns the minutes of a queue from `sinceMs` on that have a count, the oldest first. */
+  /** Returns a queue's counts from `sinceMs` on, oldest first. Omits minutes without a count. */
   minutes(queue: string, sinceMs: number, signal: AbortSignal): Promise<readonly MinuteCount[]>;
-  /** Sets the pause of a queue, or with null ends it. Returns true when it had one before. */
+  /** Pauses a queue, or resumes it if `note` is null. Returns true if it was paused before. */
   setPause(queue: string, note: string | null, signal: AbortSignal): Promise<boolean>;
   /** Returns all pauses. */
   pauses(signal: AbortSignal): Promise<readonly StoredPause[]>;
-  /** Changes counters in the order given, and returns each new value. The store may forget one a day after its last change. */
+  /**
+   * Applies the changes in order, and returns the counter's value after each. The store may delete
+   * a counter a day after its last change.
+   */
   change(
     changes: readonly CounterChange[],
     nowMs: number,
     signal: AbortSignal,
   ): Promise<readonly number[]>;
-  /** Returns the time of its server, if it has one. A client only compares its own clock with it. */
+  /** Returns the server's time, if there is a server. Clients use it only to detect clock skew. */
   now?(signal: AbortSignal): Promise<number | undefined>;
   /** Checks for store settings that can lose timers. It changes nothing. */
   diagnose?(signal: AbortSignal): Promise<readonly Finding[]>;
-  /** Adds a listener for warnings. The result removes it. */
+  /** Adds a listener for warnings, and returns a function that removes it. */
   onWarning?(listener: (warning: StoreWarning) => void): () => void;
   /**
    * Closes the connection that the store opened itself. A client that the user passed in stays
@@ -234,7 +252,7 @@ export interface CompanionStore {
 }
 
 /**
- * The time for which a store keeps minutes and counters, in milliseconds.
+ * How long a store keeps minute counts and counters: one day.
  *
  * @internal Exported for the packages of this library.
  */

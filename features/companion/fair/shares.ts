@@ -33,7 +33,7 @@ const MIN_TURN_MS = 10;
 const SKIPS_PER_SECOND = 100;
 const SKIPS_PER_RELEASE = 2;
 const MAX_SAVED_SKIPS = 1_000;
-/** An entry costs its size divided by this, rounded up. */
+/** Skipping an entry costs one skip from the budget per this many bytes, rounded up. */
 const BYTES_PER_SKIP = 16_384;
 
 /** Decides which keys must skip their turn in one worker, as of its last claim of entries. */
@@ -66,7 +66,8 @@ export class Shares {
 
   /**
    * Refills the budget, and finds the keys that are slow compared with the quickest waiting key. A
-   * key that has no room under `perKey` is not a candidate, as it could not use the freed slots.
+   * key without room for another message cannot count as the quickest, because it could not use the
+   * slots that slow keys give up.
    */
   judge(turns: Turns, room: KeyRoom): void {
     if (!this.mayDiffer) return;
@@ -90,7 +91,7 @@ export class Shares {
     this.#waitingKeyCount = runsByKey.size;
   }
 
-  /** Returns true if a key with `count` messages in the worker must leave the next slot free. */
+  /** Returns true if a key with `count` messages in the worker must give up the next slot. */
   mustYield(key: Key, count: number): boolean {
     const runs = this.#slowKeys.get(key);
     if (runs === undefined || this.#budget < 1) return false;

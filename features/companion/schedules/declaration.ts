@@ -9,7 +9,8 @@
  * 2. When the stored tick is due, each instance tries to write the next tick and the record in one
  *    compare-and-swap. One instance wins, and the others read the record again.
  * 3. If declarations differ, as in a rolling deploy, the latest one wins, and the record is marked
- *    as _contested_ for a day. The winner's instances then refresh `seenAtMs` as a heartbeat.
+ *    as _contested_ for at least a day. During that time, the winner's instances refresh `seenAtMs`
+ *    as a heartbeat.
  * 4. If the heartbeat stops or a tick is missed, as after a rollback, an earlier declaration takes
  *    over.
  *
@@ -181,8 +182,8 @@ export class Declaration {
         contestedAtMs,
       });
     }
-    // Replace a tick that agrees if the record names another rule, which may have given the same
-    // time, or no rule: release 0.5.0 stores none, and gives its ticks an old `created_at`.
+    // Even if the record agrees, its rule may be a different one that gave the same tick, or be
+    // missing: release 0.5.0 stores no rule, and gives its ticks an old `created_at`.
     const isOutdated = this.#isFirstReview && record.rule !== textOf(this.#schedule.rule) &&
       tickMs - nowMs > TICK_GRACE_MS;
     if (!agrees || isOutdated) {
@@ -303,7 +304,7 @@ export class Declaration {
       { ...options, meta, messageId },
       nextAtMs ?? nowMs,
     );
-    // If the rule has no further tick, nothing has overwritten the tick that was to be replaced.
+    // If the rule has no further tick, nothing has overwritten the waiting tick, so remove it.
     if (written && nextAtMs === null && fields.serial === stored?.record.serial) {
       await removeTimers(this.#parts, [stored.record.timer]);
     }

@@ -47,7 +47,10 @@ interface LastRun {
   /** The tick that took the last lease, but only if that tick had already started before. */
   readonly rerunOf?: number | undefined;
   readonly endedAtMs: number;
-  /** Ticks that started but have not succeeded. Their redeliveries and redrives are not skipped. */
+  /**
+   * Ticks that started but have not succeeded. Their retries, redeliveries and redrives are not
+   * skipped.
+   */
   readonly unfinished: readonly number[];
 }
 

@@ -26,7 +26,7 @@ import { ignoredOptionsOf } from "./rule.ts";
 
 /** `schedule` waits for the store as long as a publish waits for the broker. */
 const START_TIMEOUT_MS = 30_000;
-/** The backoff grows by this step with each failed review. A first review waits one step. */
+/** The backoff grows by this step with each failed review. `#firstReview` retries at this pace. */
 const BACKOFF_STEP_MS = 1_000;
 const MAX_BACKOFF_MS = 4_000;
 

@@ -1,6 +1,7 @@
 /**
- * Runs the reads and transactions of the companion's SQL store. It creates missing tables first,
- * retries after a lock conflict, and stops waiting when the caller's signal aborts.
+ * Runs the reads and transactions of the companion's SQL store. It creates missing tables first
+ * (unless migration is turned off), retries after a lock conflict, and stops waiting when the
+ * caller's signal aborts.
  *
  * @module
  */
@@ -26,7 +27,7 @@ const MAX_BACKOFF_MS = 50;
 /** Lets the server end a transaction whose client is idle for longer than a call may take. */
 const IDLE_TIMEOUT_MS = CALL_TIMEOUT_MS + 1_000;
 
-/** SQLite's errors when another connection is writing, or the user has a transaction open here. */
+/** SQLite errors: another connection is writing, or the user has a transaction on this one. */
 const SQLITE_BUSY = /database is locked|cannot start a transaction within a transaction/;
 
 /** One store's access to its database. A `work` callback may run more than once. */

@@ -18,7 +18,10 @@ const MAX_UNION_SIZE = 64;
 const UNION_SIZE_STEP = 8;
 /** The key used for padding. No queue has it. */
 const PADDING_KEY: Uint8Array = new Uint8Array(KEY_BYTES);
-/** Above this count, PostgreSQL needs the key when it plans, or may scan the table per queue. */
+/**
+ * The largest `max` for which `countsOf` uses `selectLateral`. Above it, PostgreSQL must know the
+ * key when it plans the query, or it may scan the table once per queue.
+ */
 const MAX_LATERAL_COUNT = 100;
 
 /** Returns the earliest due time of each queue, or `Infinity` for a queue without timers. */

@@ -2,8 +2,8 @@
  * Reads and writes many rows by primary key, for the companion's store in PostgreSQL, MySQL and
  * SQLite.
  *
- * Rows are locked only by primary key, and in key order. That keeps two transactions from waiting
- * for each other, and MySQL from locking a range of an index.
+ * Rows are locked only by primary key, and in key order. That guards against deadlocks, and keeps
+ * MySQL from locking a range of an index.
  *
  * @module
  */
@@ -94,7 +94,10 @@ export class Rows {
     }
   }
 
-  /** Locks rows and reads their current values. `"skip"` omits rows that are already locked. */
+  /**
+   * Locks rows, and reads the current values of `id` and `columns`. `"skip"` omits rows that
+   * another transaction has locked.
+   */
   async lock(
     tx: SqlRunner,
     ids: readonly Uint8Array[],

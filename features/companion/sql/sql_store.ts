@@ -103,7 +103,7 @@ export class SqlCompanionStore extends SqlTimers implements CompanionStore {
     const sql = `SELECT minute_at, handled, failed FROM ${this.#minutes.name} ` +
       "WHERE id > ? AND id < ? AND minute_at >= ? ORDER BY minute_at";
     const key = await this.keyOf(queue);
-    // The queue's rows have ids that start with its key and go on in digits, which are below 0xff.
+    // Each id is the queue's key followed by ASCII digits, which sort below 0xff.
     const rows = await this.#select(sql, [key, Uint8Array.of(...key, 0xff), sinceMs], signal);
     return rows.map((row) => ({
       minuteMs: Number(row["minute_at"]),

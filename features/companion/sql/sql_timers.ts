@@ -2,8 +2,8 @@
  * Implements the timer methods of `CompanionStore` on one SQL table. A _timer_ is a delayed
  * message, or a record that is stored in the same form. `store.ts` specifies each method.
  *
- * Timers are found through the index `(queue_key, due_at, id)` without a lock, and are then locked
- * by primary key and checked again. A claim leases timers by moving `due_at` to the lease's end.
+ * A claim finds due timers through the index `(queue_key, due_at, id)` without a lock, then locks
+ * them by primary key and checks them again. It leases them by moving `due_at` to the lease's end.
  *
  * Encoding to UTF-8 replaces lone surrogates, so ids and names pass through `toWellFormed()` before
  * they are compared with stored values.
@@ -58,7 +58,10 @@ export class SqlTimers {
     this.#rows = rows;
   }
 
-  /** Returns a queue's `queue_key`: a truncated hash, as the name may be too long for an index. */
+  /**
+   * Returns a queue's `queue_key`: the first 16 bytes of the SHA-256 of its name. The name itself
+   * may be too long for an index.
+   */
   protected keyOf(queue: string): Promise<Uint8Array> {
     if (!this.#queueKeys.has(queue)) {
       const digest = crypto.subtle.digest("SHA-256", new TextEncoder().encode(queue));

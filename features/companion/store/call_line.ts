@@ -9,7 +9,8 @@
  * 2. Otherwise, requests with the same `caller` object share a lane.
  * 3. Any other request is a call of its own, made in its caller's async context.
  *
- * In cases 2 and 3, a semaphore limits the number of concurrent calls, except on workerd.
+ * In cases 2 and 3, a semaphore limits the number of concurrent calls. On workerd, case 1 does not
+ * apply and there is no semaphore.
  *
  * @module
  */
@@ -57,7 +58,7 @@ export class CallLine<Request, Answer> {
   readonly #calls: Pick<StoreCalls, "place">;
   readonly #clock: Clock;
   readonly #options: LineOptions<Request, Answer>;
-  /** The unsent requests, by `place` or else by `caller`. A lane exists while it is drained. */
+  /** The unsent requests, by `place` or else by `caller`. An empty, idle lane is deleted. */
   readonly #lanes: Map<object, Set<Queued<Request, Answer>>> = new Map();
   /** For each id, the last pending request that is in no lane. These promises never reject. */
   readonly #lastById: Map<string, Promise<unknown>> = new Map();
@@ -91,8 +92,8 @@ export class CallLine<Request, Answer> {
     const lane = this.#lanes.get(key)!;
     // Wait for one microtask, so that requests made in the same synchronous run join the batch.
     await undefined;
-    // A full store refuses a whole call if it has even one new timer. The `evenIfFull` requests of
-    // such a call are then retried without the others.
+    // A full store refuses any call that contains a new timer. The `evenIfFull` requests of such a
+    // call are then retried without the others.
     const retries: Queued<Request, Answer>[] = [];
     while (lane.size > 0 || retries.length > 0) {
       const batch = retries.length > 0 ? retries.splice(0) : this.#takeBatch(lane);

@@ -54,7 +54,10 @@ export class Environment {
     this.#scope = scope;
   }
 
-  /** Called on each use of timers. Starts a check if one is due. Each fault is reported once. */
+  /**
+   * Called after the client has stored or claimed timers. Starts a background check if one is due.
+   * Each fault is reported once.
+   */
   used(): void {
     const [{ clock }, { signal }] = [this.#host, this.#closed];
     if (clock.elapsed() < this.#nextCheckAtMs || signal.aborted) return;

@@ -10,7 +10,10 @@ import type { Transport } from "../../../transports/kit/transport.ts";
 
 /** Keeps the queues of different brokers and prefixes apart in one store. */
 export class Names {
-  /** The transport's name and queue prefix, which start its queues' full names: `kafka:shop.`. */
+  /**
+   * The transport's name and queue prefix, such as `kafka:shop.`. The full names of the transport's
+   * own queues start with it.
+   */
   readonly scope: string;
   readonly #broker: string;
   readonly #support: CompanionSupport;
@@ -52,7 +55,10 @@ export class Names {
     return `line ${this.of(queue)}`;
   }
 
-  /** Returns the queues whose timers a worker of `queue` releases: it, and its topic or address. */
+  /**
+   * Returns the queues whose timers a worker of `queue` releases: `queue` itself, and its topic or
+   * address if it has one.
+   */
   servedBy(queue: string): readonly string[] {
     const source = this.#support.sourceOf?.(queue);
     return source === undefined ? [queue] : [queue, source];

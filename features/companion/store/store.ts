@@ -137,8 +137,8 @@ export interface CompanionStore {
   readonly processName?: string | undefined;
   /**
    * An object that identifies the server that a call made now would reach, for instance the store
-   * itself. Requests are batched only if they have the same `place`. Omit it if the caller's async
-   * context may choose the server.
+   * itself. Requests from different callers are batched only if they have the same `place`. Omit it
+   * if the caller's async context may choose the server.
    */
   readonly place?: object | undefined;
   /**

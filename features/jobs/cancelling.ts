@@ -1,5 +1,13 @@
 /**
- * Cancels a job, and its parts.
+ * Cancels a job and its _parts_ (the jobs that it waits for), and decides when its id is reusable.
+ *
+ * 1. The job's stored _record_ becomes `cancelled`.
+ * 2. Its message is _dropped_. A _timer_ (a delayed message, still in the store) is removed here.
+ *    Any other message is acknowledged by the worker that receives it.
+ * 3. The record gets `isDropped`, after which the id can be used for a new job.
+ *
+ * Several messages can carry one id, for example if the outbox publishes a row twice. A message's
+ * `created_at` tells whether it is such a duplicate, which must not run, or a new job.
  *
  * @module
  */
@@ -9,24 +17,27 @@ import { decodeTimer } from "../companion/timers/timer.ts";
 import { type Groups, partIdsOf } from "./groups.ts";
 import { isFinal, type JobRecord, UNFINISHED_MS } from "./record.ts";
 import type { Found, Records } from "./records.ts";
-import { isOfOtherStart } from "./starts.ts";
+import { belongsToOtherStart } from "./starts.ts";
 
-/** Returns true if the job was known and had not ended. A repeat completes a cancel that failed on the way. */
+/**
+ * Cancels a job and its parts. Returns true if the job had a record and was unfinished. If a call
+ * fails partway, calling again completes it.
+ */
 export async function cancelJob(records: Records, groups: Groups, id: string): Promise<boolean> {
   const { found, wasUnfinished } = await markCancelled(records, id);
   const { state, group } = found.record!;
   if (state !== "cancelled") return false;
   await groups.partChanged(id, found.record!);
-  const caller = {};
+  const batchKey = {};
   await Promise.all(
-    (group ? partIdsOf(group) : []).map((one) => markCancelled(records, one, caller)),
+    (group ? partIdsOf(group) : []).map((partId) => markCancelled(records, partId, batchKey)),
   );
-  await dropTimer(records, id, found);
+  await dropIfStillTimer(records, id, found);
   return wasUnfinished;
 }
 
-/** Drops the message of a cancelled job if it is still a timer. Any other is dropped by the worker that receives it. */
-export async function dropTimer(records: Records, id: string, found: Found): Promise<void> {
+/** Drops the message of a cancelled job, if that message is still a timer in the store. */
+export async function dropIfStillTimer(records: Records, id: string, found: Found): Promise<void> {
   const { timerId } = found.record!;
   const stored = timerId === undefined ? undefined : await records.readTimer(timerId);
   if (
@@ -38,61 +49,70 @@ export async function dropTimer(records: Records, id: string, found: Found): Pro
   }
 }
 
-/** What is known of the message of a cancelled job: its `created_at`, and how far it has run. */
+/** What is known about a dropped message: its `created_at`, and how far its handler got. */
 export interface Dropped {
   readonly createdAtMs?: number | null | undefined;
   readonly run?: Pick<JobRecord, "attempt" | "result"> | undefined;
 }
 
-/** Notes that the message of a cancelled job is gone. */
+/** Records that a cancelled job's message is gone. It leaves a job in any other state unchanged. */
 export async function markDropped(
   records: Records,
   id: string,
-  known: Found,
+  cached: Found,
   { createdAtMs, run }: Dropped = {},
 ): Promise<void> {
   await records.change(id, (record) => {
-    if (record?.state !== "cancelled" || isOfOtherStart(record, known.record!)) return undefined;
-    const isLater = typeof createdAtMs === "number" &&
+    if (record?.state !== "cancelled" || belongsToOtherStart(record, cached.record!)) {
+      return undefined;
+    }
+    const isNewestDropped = typeof createdAtMs === "number" &&
       createdAtMs > (record.droppedCreatedAt ?? -Infinity);
-    if (record.isDropped && !isLater && run === undefined) return undefined;
+    if (record.isDropped && !isNewestDropped && run === undefined) return undefined;
     return {
       record: {
         ...record,
         ...run,
         isDropped: true,
-        ...(isLater && { droppedCreatedAt: createdAtMs }),
+        ...(isNewestDropped && { droppedCreatedAt: createdAtMs }),
       },
     };
-  }, known);
+  }, cached);
 }
 
-/** Returns true for a message that was made after the one which a cancel has dropped, and not before the last cancel. */
-export function followsDropped(record: JobRecord | undefined, body: Uint8Array): boolean {
+/**
+ * Returns true if a message with a cancelled id is a new job: it was created after the dropped
+ * message, and not before the last cancel.
+ */
+export function isNewJobAfterCancel(record: JobRecord | undefined, body: Uint8Array): boolean {
   return record?.state === "cancelled" && !precedesCancel(record, body) &&
     (createdAtOf(body) ?? 0) > (record.droppedCreatedAt ?? Infinity);
 }
 
 /**
- * Returns true for a message that was made before the last cancel of its id, which compares two clocks.
- * A correction often follows its cancel within a millisecond, so the same time is not before.
+ * Returns true if the message was created before the last cancel of its id. This compares the
+ * publisher's clock with the canceller's. A corrected job is often published within a millisecond
+ * of the cancel, so equal times do not count as before.
  */
 export function precedesCancel(record: JobRecord | undefined, body: Uint8Array): boolean {
-  const cancelledAtMs = lastCancelOf(record);
+  const cancelledAtMs = lastCancelTimeOf(record);
   return cancelledAtMs !== undefined && (createdAtOf(body) ?? Infinity) < cancelledAtMs;
 }
 
-/** Returns `cancelledAtMs` for a job that starts anew with this message, which must run even if its clock is behind. */
-export function inheritedCancel(
+/**
+ * Returns `cancelledAtMs` for a job that this message restarts. It is capped at the message's
+ * `created_at`, so that the message runs even if its publisher's clock is behind.
+ */
+export function inheritedCancelTime(
   earlier: JobRecord | undefined,
   body: Uint8Array,
 ): number | undefined {
-  const cancelledAtMs = lastCancelOf(earlier);
+  const cancelledAtMs = lastCancelTimeOf(earlier);
   if (cancelledAtMs === undefined) return undefined;
   return Math.min(cancelledAtMs, createdAtOf(body) ?? Infinity);
 }
 
-function lastCancelOf(record: JobRecord | undefined): number | undefined {
+function lastCancelTimeOf(record: JobRecord | undefined): number | undefined {
   if (record?.state !== "cancelled") return record?.cancelledAtMs;
   return Math.max(record.updatedAtMs, record.cancelledAtMs ?? 0);
 }
@@ -101,11 +121,11 @@ function createdAtOf(body: Uint8Array): number | null | undefined {
   return projectionOf(body)?.createdAtMs;
 }
 
-/** An id without a record gets one, because another SDK or the outbox may have published its message. */
+/** Creates a record for an unknown id, since another SDK or the outbox may have published it. */
 async function markCancelled(
   records: Records,
   id: string,
-  caller?: object,
+  batchKey?: object,
 ): Promise<{ found: Found; wasUnfinished: boolean }> {
   let before: JobRecord | undefined;
   const found = await records.change(
@@ -114,18 +134,19 @@ async function markCancelled(
       before = record;
       const updatedAtMs = records.now();
       const expiresAtMs = Math.max(record?.expiresAtMs ?? 0, updatedAtMs + UNFINISHED_MS);
-      // Another message may have been published since the last cancel. A part has only one.
+      // Another message may have been published since the last cancel, so advance the cancel's
+      // time. A part has only one message, and does not need this.
       if (record?.state === "cancelled" && record.parentId === undefined) {
-        if (updatedAtMs <= lastCancelOf(record)!) return undefined;
+        if (updatedAtMs <= lastCancelTimeOf(record)!) return undefined;
         return { record: { ...record, cancelledAtMs: updatedAtMs, expiresAtMs } };
       }
       if (isFinal(record?.state)) return undefined;
-      // Such an id has probably no message, so a publish may use it at once.
-      const known = record ?? { attempt: 0, isDropped: true as const };
-      return { record: { ...known, state: "cancelled", updatedAtMs, expiresAtMs } };
+      // An unknown id probably has no message, so mark it as dropped to allow an immediate publish.
+      const base = record ?? { attempt: 0, isDropped: true as const };
+      return { record: { ...base, state: "cancelled", updatedAtMs, expiresAtMs } };
     },
     undefined,
-    caller,
+    batchKey,
   );
   return { found, wasUnfinished: before !== undefined && !isFinal(before.state) };
 }

@@ -22,12 +22,10 @@ import type { StoredTimer, TimerVersion } from "../companion/store/store.ts";
 import type { Found, Records } from "./records.ts";
 import { PendingFallbacks } from "./spares.ts";
 
-/**
- * The longest time that `send` keeps its caller waiting. The work then continues in the background.
- */
+/** The longest that `send` keeps its caller waiting. The work then continues in the background. */
 const MAX_WAIT_MS = 1_000;
 
-/** The direct sends of one client. */
+/** Sends the job messages of one client, and cleans up their fallbacks. */
 export class DirectSends {
   /** The unfinished sends and removals, which the client awaits when it closes. */
   readonly pendingFallbacks: PendingFallbacks;
@@ -129,7 +127,7 @@ export class DirectSends {
 
   /**
    * Tries with backoff until the timers are removed. When the client closes, it makes one last try
-   * at once, and returns false if that fails.
+   * immediately, and returns false if that fails.
    */
   async #removeWithRetries(
     timers: readonly TimerVersion[],

@@ -1,5 +1,6 @@
 /**
- * Ends a job whose message this library has ended without its handler, as by a drop or for an unknown URN.
+ * Fails a job whose message this library has removed without running its handler, for example
+ * because an operator dropped it or its URN is unknown. The job would otherwise look unfinished.
  *
  * @module
  */
@@ -8,9 +9,9 @@ import { markDropped } from "./cancelling.ts";
 import type { Groups } from "./groups.ts";
 import { expiryOf, failureOf, isFinal, MAX_ID_LENGTH, type Retention } from "./record.ts";
 import type { Records } from "./records.ts";
-import { isOfOtherStart } from "./starts.ts";
+import { belongsToOtherStart } from "./starts.ts";
 
-/** A message that will not come again by itself. */
+/** A message that will not be delivered again unless someone resends it. */
 export interface EndedMessage {
   readonly id: string;
   readonly queue: string;
@@ -20,28 +21,29 @@ export interface EndedMessage {
 }
 
 /**
- * Makes the job of a message `failed`, so that a redrive or an import revives it, and tells its parent. One id can be on
- * two queues, so only a record that names this queue counts. A repeat completes a call that failed on the way.
+ * Sets the message's job to `failed`, from which a redrive or an import can revive it, and updates
+ * the job's parent. The same id can be on two queues, so the record must name the message's queue.
+ * If a call fails partway, calling again completes it.
  *
- * @param caller The same object for the messages of one call, which may then share their reads.
- * @returns True if this call has ended a job.
+ * @param batchKey Any object. Calls that pass the same one may be batched in calls of the store.
+ * @returns True if this call failed a job.
  */
 export async function endJobOf(
   records: Records,
   groups: Groups,
   { id, queue, urn, messageVersion, error }: EndedMessage,
   retention?: Retention,
-  caller?: object,
+  batchKey?: object,
 ): Promise<boolean> {
   if (id === "" || id.length > MAX_ID_LENGTH) return false;
-  let [isOurs, hasEnded] = [false, false];
+  let [isSameJob, wasUnfinished] = [false, false];
   const found = await records.change(
     id,
     (record) => {
-      isOurs = record?.queue === queue && (!urn || !record.urn || record.urn === urn) &&
-        !isOfOtherStart(record, { messageVersion });
-      hasEnded = isOurs && !isFinal(record!.state);
-      if (!hasEnded) return undefined;
+      isSameJob = record?.queue === queue && (!urn || !record.urn || record.urn === urn) &&
+        !belongsToOtherStart(record, { messageVersion });
+      wasUnfinished = isSameJob && !isFinal(record!.state);
+      if (!wasUnfinished) return undefined;
       const failed = { ...record!, state: "failed", updatedAtMs: records.now() } as const;
       return {
         record: {
@@ -52,10 +54,11 @@ export async function endJobOf(
       };
     },
     undefined,
-    caller,
+    batchKey,
   );
-  if (!isOurs) return false;
+  if (!isSameJob) return false;
   await groups.partChanged(id, found.record!);
+  // This has an effect only if the job was cancelled.
   await markDropped(records, id, found);
-  return hasEnded;
+  return wasUnfinished;
 }

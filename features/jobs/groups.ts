@@ -29,9 +29,9 @@ import type { JobState, JobStatus } from "./types.ts";
 
 /** The id of a part is a UUID whose last hexadecimal digits are its index. */
 const INDEX_DIGITS = 6;
-/** The most records whose expiry one call changes. */
+/** Maximum number of records whose expiry is changed per store call. */
 const EXPIRY_BATCH_SIZE = 500;
-/** How long `isMissingParts` waits for another publish to store more parts, and how often it checks. */
+/** How long `isMissingParts` waits for another publish to store more parts, and how it polls. */
 const PARTS_GRACE_MS = 3_000;
 const PARTS_POLL_MS = 100;
 
@@ -46,7 +46,7 @@ export function newGroup(total: number): Omit<Group, "notBeforeMs"> {
 export function partIdsOf({ seed, total }: Pick<Group, "seed" | "total">): string[] {
   return Array.from(
     { length: total },
-    (_, at) => seed + at.toString(16).padStart(INDEX_DIGITS, "0"),
+    (_, index) => seed + index.toString(16).padStart(INDEX_DIGITS, "0"),
   );
 }
 
@@ -95,15 +95,15 @@ interface ChangeBatch {
 
 /** Serializes this client's writes to the record of one parent. */
 interface WriteQueue {
-  /** The batch that still takes changes, because its write has not begun. */
+  /** The batch that still accepts changes, because its write has not begun. */
   nextBatch?: ChangeBatch | undefined;
-  /** Resolves when the last queued write has ended. It never rejects. */
+  /** Resolves when the last queued write has finished. It never rejects. */
   tail: Promise<unknown>;
-  /** The parent's record after the previous write, which saves the next one a read. */
+  /** The parent's record after the previous write, which saves the next write a read. */
   cachedParent?: Found;
 }
 
-/** The groups of one client. */
+/** Reads and updates parents and their parts for one client. */
 export class Groups {
   readonly #records: Records;
   readonly #writeQueuesBySeed: Map<string, WriteQueue> = new Map();
@@ -114,8 +114,8 @@ export class Groups {
 
   /**
    * Records in the parent that a part has ended, or runs again. All workers compete for the
-   * parent's record, so each makes one write at a time, with all the changes that have come
-   * meanwhile. The benchmark `a group of 10,000 parts` measures this.
+   * parent's record, so each worker makes one write at a time, with all the changes that have
+   * accumulated. The benchmark `a group of 10,000 parts` measures this.
    */
   partChanged(
     id: string,
@@ -125,9 +125,9 @@ export class Groups {
     // On Cloudflare Workers (workerd), a write dies with the request that began it, so other
     // requests must not depend on it.
     if (isWorkerd()) return this.#storeChanges(parentId, [[id, state]]).then(() => {});
-    // A store may choose a tenant's database by the async context, and a batch is written in that
-    // of its first part. So batch by seed: two tenants can use the same parent id, but never the
-    // same seed.
+    // A store may choose a tenant's database by the async context, and a batch is written in the
+    // context of its first part. So batch by seed: two tenants can use the same parent id, but
+    // never the same seed.
     const seed = id.slice(0, -INDEX_DIGITS);
     const writes = this.#writeQueuesBySeed.get(seed) ?? { tail: Promise.resolve() };
     this.#writeQueuesBySeed.set(seed, writes);
@@ -148,7 +148,7 @@ export class Groups {
 
   /**
    * Sets the missing bits of parts that have ended, so that the parent `id` does not wait for them.
-   * A retry that is interrupted after it has cleared a bit leaves such a part.
+   * Such a part is left behind by a retry that is interrupted after it has cleared the bit.
    */
   async recount(id: string): Promise<void> {
     const { group } = (await this.#records.read(id)).record ?? {};
@@ -213,7 +213,7 @@ export class Groups {
     if (group === undefined || group.ended === group.total) return false;
     const awaitsRedrivenPart = this.#records.now() < (group.deadlineAtMs ?? -Infinity);
     if (!awaitsRedrivenPart && !await this.#isSupersededByTimer(timerId!, body)) return false;
-    // The bits may be stale, since a worker of release 0.7.0 sets none in a failed parent. So check
+    // The bits may be stale, since a 0.7.0 worker does not set bits in a failed parent. So check
     // the parts' own records.
     return (await this.#readUnmarkedParts(group)).some(({ record }) => !isFinal(record?.state));
   }
@@ -225,7 +225,7 @@ export class Groups {
   }
 
   /**
-   * Returns true if the parent's timer is not due yet and holds another message than `body`. That
+   * Returns true if the parent's timer is not due yet and holds a message other than `body`. That
    * happens when a dead letter is redriven after its job was restarted.
    */
   async #isSupersededByTimer(timerId: string, body: Uint8Array): Promise<boolean> {
@@ -235,7 +235,8 @@ export class Groups {
     // Compare the bodies, because the timer's own message can arrive early too: an operator may
     // have sent it, and not yet removed the timer.
     const timerBody = timer.message.body;
-    return timerBody.length !== body.length || timerBody.some((byte, at) => byte !== body[at]);
+    return timerBody.length !== body.length ||
+      timerBody.some((byte, index) => byte !== body[index]);
   }
 
   /**
@@ -254,7 +255,7 @@ export class Groups {
     return [{ ...stored!, version, dueAtMs, data: encodeTimer({ ...timer, dueAtMs, message }) }];
   }
 
-  /** Reads the parts of a job. One that was never stored, because its publisher died, is `waiting`. */
+  /** Reads the parts' statuses. A part whose publisher died before storing it is `waiting`. */
   async partsOf({ group, updatedAtMs }: JobRecord): Promise<JobStatus[]> {
     return (await this.#readParts(group)).map(({ id, record }) =>
       record ? statusOf(id, record) : { id, state: "waiting", attempt: 0, updatedAtMs }
@@ -262,7 +263,7 @@ export class Groups {
   }
 
   /**
-   * Makes the records of done and failed parts expire with that of their parent. The store keeps a
+   * Makes the records of done and failed parts expire with their parent's record. The store keeps a
    * record as a timer that is due at its expiry, so `postpone` sets the new time.
    */
   async expireParts({ group, expiresAtMs }: JobRecord): Promise<void> {
@@ -271,10 +272,10 @@ export class Groups {
       .filter(({ record }) => record?.state === "done" || record?.state === "failed")
       .map(({ id, version }) => records.refOf(id, version!));
     while (timers.length > 0) {
-      const some = timers.splice(0, EXPIRY_BATCH_SIZE);
+      const batch = timers.splice(0, EXPIRY_BATCH_SIZE);
       await records.call(
         "store jobs",
-        (store, signal) => store.postpone(some, expiresAtMs, signal),
+        (store, signal) => store.postpone(batch, expiresAtMs, signal),
       );
     }
   }
@@ -304,8 +305,7 @@ function withChanges(group: Group, changes: readonly PartChange[]): Group {
     failed += setBit(failedBits, index, state === "failed");
   }
   const counted = { ...group, ended, bits: toBase64Text(endedBits) };
-  // A group that release 0.7.0 has stored has no count of failures, and one begun now could be too
-  // low.
+  // A group stored by 0.7.0 has no failure count, and a count started now could be too low.
   if (group.failed === undefined) return counted;
   return { ...counted, failed, failedBits: failed > 0 ? toBase64Text(failedBits) : undefined };
 }

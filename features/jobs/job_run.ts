@@ -1,5 +1,10 @@
 /**
- * One run of a job in a worker, and the writes of its record.
+ * Keeps a job's stored _record_ (state, progress and result) up to date during one _run_: one pass
+ * of the job's message through the plugins and the handler. `JobWorker` drives the run.
+ *
+ * Other writers compete for the record: a cancel, a duplicate of the message, or the next attempt.
+ * So every write is a compare-and-swap, and `#nextRecord` decides whether the change still applies.
+ * The writes of one run are serialized. If a read or write shows a cancel, the run is aborted.
  *
  * @module
  */
@@ -12,37 +17,38 @@ import { versionOf } from "../companion/timers/versions.ts";
 import { precedesCancel } from "./cancelling.ts";
 import { expiryOf, failureOf, type JobRecord, type Retention } from "./record.ts";
 import type { Edit, Found, Records } from "./records.ts";
-import { isOfOtherStart } from "./starts.ts";
+import { belongsToOtherStart } from "./starts.ts";
 
-/** A job is stored as `running` once it has lasted so long, and again at this interval. In milliseconds. */
+/** A run first stores `running` after this long, then renews the record every `HEARTBEAT_MS`. */
 const RUNNING_AFTER_MS = 200;
 const HEARTBEAT_MS = 30_000;
 
 /** The fields of a record that a run sets. */
 export interface Change extends Pick<JobRecord, "state" | "result"> {
-  /** What a failed attempt has thrown, which can be undefined. */
+  /** What a failed attempt threw. It is wrapped because the thrown value can be undefined. */
   readonly failure?: { readonly error: unknown };
 }
 
-/** Keeps the record of a job up to date while it runs, and notices a cancel. */
+/** One run of a job. */
 export class JobRun {
-  /** The record, as this run has last seen it. */
+  /** The record and its version, as this run last read or wrote them. */
   found: Found;
-  /** True once this run has written the record. */
+  /** True once a write of this run has completed, even if it had nothing to change. */
   hasWritten = false;
   /** True once the handler was called. */
   hasStarted = false;
-  /** True once the handler has reported new progress after its abort. */
+  /** True once the handler has reported new progress after its signal aborted. */
   hasLateProgress = false;
   /** Set when the handler has returned. */
   returned: Pick<JobRecord, "result"> | undefined;
   readonly #records: Records;
   readonly #ctx: MessageContext;
   readonly #retention: Retention;
-  readonly #hadFailed: boolean;
+  readonly #wasFailedAtStart: boolean;
   #progress: { readonly value: unknown; readonly text: string; isStored: boolean } | undefined;
-  #writing: Promise<unknown> | undefined;
-  #isOver = false;
+  /** Resolves when all queued writes have finished, and never rejects. Undefined while idle. */
+  #writeQueueTail: Promise<unknown> | undefined;
+  #hasStoppedFollowing = false;
   #messageVersion: string | undefined;
 
   constructor(records: Records, ctx: MessageContext, found: Found, retention: Retention) {
@@ -50,15 +56,15 @@ export class JobRun {
     this.#ctx = ctx;
     this.#retention = retention;
     this.found = found;
-    this.#hadFailed = found.record?.state === "failed";
-    this.#saw(found);
+    this.#wasFailedAtStart = found.record?.state === "failed";
+    this.#observe(found);
   }
 
   get isCancelled(): boolean {
     return this.found.record?.state === "cancelled";
   }
 
-  /** True when its message was cancelled, and the record belongs to a job that has started anew since. */
+  /** True if this message was cancelled, and the id has since been restarted as a new job. */
   get isSuperseded(): boolean {
     return !this.isCancelled && precedesCancel(this.found.record, this.#ctx.delivery.body);
   }
@@ -70,11 +76,12 @@ export class JobRun {
       this.returned?.result !== undefined;
   }
 
+  /** The stored progress from which the handler may resume, if any. */
   get lastProgress(): unknown {
-    return this.#lastProgressIn(this.found.record);
+    return this.#resumableProgressIn(this.found.record);
   }
 
-  /** `created_at` of its message. */
+  /** The message's `created_at`. */
   get createdAtMs(): number | undefined {
     return projectionOf(this.#ctx.delivery.body)?.createdAtMs ?? undefined;
   }
@@ -83,26 +90,30 @@ export class JobRun {
     return this.#messageVersion ??= versionOf(this.#ctx.delivery.body);
   }
 
-  /** An event can reach two queues, and an id can be used again. Neither may go on from the progress of the other. */
-  #lastProgressIn(record: JobRecord | undefined): unknown {
-    const last = record?.progress === undefined ? record?.lastProgress : record.progress;
-    if (last === undefined || record!.state === "done") return undefined;
+  /**
+   * Returns the record's latest progress, unless it came from another message with this id. That
+   * happens when an event reaches two queues, or when an id is reused.
+   */
+  #resumableProgressIn(record: JobRecord | undefined): unknown {
+    const latest = record?.progress === undefined ? record?.lastProgress : record.progress;
+    if (latest === undefined || record!.state === "done") return undefined;
     const { queue, progressCreatedAt: createdAtMs = this.createdAtMs } = record!;
-    return queue === this.#ctx.queue && createdAtMs === this.createdAtMs ? last : undefined;
+    return queue === this.#ctx.queue && createdAtMs === this.createdAtMs ? latest : undefined;
   }
 
   get hasNewProgress(): boolean {
     return this.#progress?.isStored === false;
   }
 
-  /** True for the first write of a redrive, which alone may leave the state `failed`. */
-  get #revives(): boolean {
-    return this.#hadFailed && !this.hasWritten;
+  /** True until a redriven job's first write, which may take the record out of `failed`. */
+  get #isRevivingFailedJob(): boolean {
+    return this.#wasFailedAtStart && !this.hasWritten;
   }
 
+  /** Buffers a progress value until the next write. */
   progress(value: unknown): void {
     const text = JSON.stringify(value);
-    // A loop that hangs may repeat its last value.
+    // A stuck loop may keep reporting the same value, so only a new value counts as activity.
     if (text !== this.#progress?.text) {
       const run = runOf(this.#ctx);
       run.progressed?.();
@@ -111,15 +122,18 @@ export class JobRun {
     this.#progress = { value, text, isStored: false };
   }
 
-  /** Stores the state and the progress at each poll, and looks for a cancel, until the result is called. */
+  /**
+   * Starts storing the state and progress periodically, and checking for a cancel. A cancel from
+   * this process is noticed without waiting for a poll. Returns a function that stops it all.
+   */
   follow(): () => void {
     const { messageId } = this.#ctx;
     const stopListening = this.#records.listen(messageId, () => {
-      if (this.#writing === undefined) void this.look();
+      if (this.#writeQueueTail === undefined) void this.look();
     });
     void this.#poll();
     return () => {
-      this.#isOver = true;
+      this.#hasStoppedFollowing = true;
       stopListening();
     };
   }
@@ -127,14 +141,15 @@ export class JobRun {
   async #poll(): Promise<void> {
     const records = this.#records;
     const { clock, link: { host: { closing } } } = records;
-    let dueAtMs = clock.elapsed() + RUNNING_AFTER_MS;
-    const goesOn = (): boolean => !this.#isOver && !runOf(this.#ctx).reason && !closing.aborted;
-    for (let poll = await records.nextPoll(); goesOn(); poll = await records.nextPoll()) {
-      // No poll waits for the store, which may be slow or down. The next one tries again.
-      if (this.#writing !== undefined) continue;
-      if (clock.elapsed() >= dueAtMs || this.hasNewProgress) {
+    let heartbeatAtMs = clock.elapsed() + RUNNING_AFTER_MS;
+    const shouldContinue = (): boolean =>
+      !this.#hasStoppedFollowing && !runOf(this.#ctx).reason && !closing.aborted;
+    for (let poll = await records.nextPoll(); shouldContinue(); poll = await records.nextPoll()) {
+      // The loop never awaits the store, which may be slow or down. A later poll tries again.
+      if (this.#writeQueueTail !== undefined) continue;
+      if (clock.elapsed() >= heartbeatAtMs || this.hasNewProgress) {
         this.write({ state: "running" }).then(
-          () => dueAtMs = clock.elapsed() + HEARTBEAT_MS,
+          () => heartbeatAtMs = clock.elapsed() + HEARTBEAT_MS,
           () => {},
         );
       } else if (poll % 2 === 0 && this.hasWritten && this.found.record?.state !== "done") {
@@ -147,56 +162,66 @@ export class JobRun {
   async look(): Promise<void> {
     const before = this.found;
     const found = await this.#records.read(this.#ctx.messageId).catch(() => before);
-    // The id may restart as soon as this job is done, while this run still needs its own record to expire its parts.
-    if (this.found.record?.state === "done" && isOfOtherStart(found.record, this)) return;
-    if (this.found === before || found.record?.state === "cancelled") this.#saw(found);
+    // The id may be restarted as soon as this job is done. Keep the old record then, because this
+    // run still needs it to expire the job's parts.
+    if (this.found.record?.state === "done" && belongsToOtherStart(found.record, this)) return;
+    // If `found` changed during the read, the read may be stale, so accept it only for a cancel.
+    if (this.found === before || found.record?.state === "cancelled") this.#observe(found);
   }
 
-  #saw(found: Found): void {
+  /** Remembers the record, and aborts the run if the job was cancelled. */
+  #observe(found: Found): void {
     this.found = found;
     if (!this.isCancelled) return;
     const text = `Cannot go on with job '${this.#ctx.messageId}': it was cancelled`;
-    // The handler may go on for long, and meanwhile the job must not look as if it had never started.
-    if (this.hasStarted && !runOf(this.#ctx).reason) void this.#noteStart(found).catch(() => {});
+    // The handler may run on for a long time, and the job must not look as if it never started.
+    if (this.hasStarted && !runOf(this.#ctx).reason) {
+      void this.#storeAttemptOfCancelledJob(found).catch(() => {});
+    }
     runOf(this.#ctx).cancel(new BabelQueueError("job_cancelled", text));
   }
 
-  #noteStart(found: Found): Promise<unknown> {
+  #storeAttemptOfCancelledJob(found: Found): Promise<unknown> {
     const { messageId, attempt } = this.#ctx;
     const edit: Edit = (record) =>
-      record?.state === "cancelled" && record.attempt < attempt && !isOfOtherStart(record, this)
+      record?.state === "cancelled" && record.attempt < attempt &&
+        !belongsToOtherStart(record, this)
         ? { record: { ...record, attempt } }
         : undefined;
     return this.#records.change(messageId, edit, found);
   }
 
-  /** Changes the record after the earlier writes of this run, unless it is final. */
+  /** Queues a change of the record. It is skipped if `#nextRecord` finds it no longer applies. */
   write(change: Change): Promise<void> {
     const edit: Edit = (record) => {
-      const next = this.#changed(record, change);
+      const next = this.#nextRecord(record, change);
       return next && { record: next };
     };
-    return this.#inTurn(() => this.#records.change(this.#ctx.messageId, edit, this.found));
+    return this.#enqueueWrite(() => this.#records.change(this.#ctx.messageId, edit, this.found));
   }
 
-  #inTurn(write: () => Promise<Found>): Promise<void> {
-    const written = (this.#writing ?? Promise.resolve()).then(async () => {
+  #enqueueWrite(write: () => Promise<Found>): Promise<void> {
+    const written = (this.#writeQueueTail ?? Promise.resolve()).then(async () => {
       const progress = this.#progress;
       const found = await write();
       if (progress) progress.isStored = true;
       this.hasWritten = true;
-      this.#saw(found);
+      this.#observe(found);
     });
-    const ended = (): void => void (this.#writing === writing && (this.#writing = undefined));
-    const writing: Promise<void> = this.#writing = written.then(ended, ended);
+    const clearIfLast = (): void =>
+      void (this.#writeQueueTail === tail && (this.#writeQueueTail = undefined));
+    const tail: Promise<void> = this.#writeQueueTail = written.then(clearIfLast, clearIfLast);
     return written;
   }
 
-  /** Stores the last progress of a run that is cut off. It tries once, so that it never overwrites a later run. */
+  /**
+   * Stores the last progress of an interrupted run, and sets a requeued job back to `waiting`. It
+   * does not retry after a conflict, so that it never overwrites a later run.
+   */
   saveLast(isRequeued: boolean): Promise<unknown> | undefined {
-    if (!this.hasNewProgress && !(isRequeued && this.hasWritten)) return this.#writing;
-    return this.#inTurn(async () => {
-      const record = this.#changed(this.found.record, {
+    if (!this.hasNewProgress && !(isRequeued && this.hasWritten)) return this.#writeQueueTail;
+    return this.#enqueueWrite(async () => {
+      const record = this.#nextRecord(this.found.record, {
         state: isRequeued ? "waiting" : "running",
       });
       const id = this.#ctx.messageId;
@@ -206,30 +231,40 @@ export class JobRun {
     });
   }
 
-  #changed(record: JobRecord | undefined, { failure, ...change }: Change): JobRecord | undefined {
-    if (isOfOtherStart(record, this)) return undefined;
+  /** Returns the record with `change` applied, or undefined if the record must stay as it is. */
+  #nextRecord(
+    record: JobRecord | undefined,
+    { failure, ...change }: Change,
+  ): JobRecord | undefined {
+    if (belongsToOtherStart(record, this)) return undefined;
     const { attempt, queue, urn } = this.#ctx;
-    const { error: _error, cause: _cause, progress: earlier, ...kept } = record ??
+    const { error: _error, cause: _cause, progress: storedProgress, ...kept } = record ??
       {} as Partial<JobRecord>;
     const { state } = kept;
-    // A duplicate that has found the idempotency mark may have been first, and it has no result.
+    // A duplicate that idempotency skipped may have stored `done` first, without a result. Add it.
     if (state === "done" && kept.result === undefined && change.result !== undefined) {
       return { ...record!, result: change.result };
     }
-    // A duplicate may have failed, or was dropped, while this run was succeeding.
-    const mayRevive = this.#revives || (change.state === "done" && this.returned !== undefined);
-    if (state === "done" || state === "cancelled" || (state === "failed" && !mayRevive)) {
+    // A success overrides `failed`: a duplicate may have failed or been dropped during this run.
+    const mayLeaveFailed = this.#isRevivingFailedJob ||
+      (change.state === "done" && this.returned !== undefined);
+    if (state === "done" || state === "cancelled" || (state === "failed" && !mayLeaveFailed)) {
       return undefined;
     }
     // The write after a timeout is not awaited, so the next attempt may have overtaken it.
-    if (change.state === "retrying" && !this.#revives && attempt < (kept.attempt ?? 0)) {
+    if (
+      change.state === "retrying" && !this.#isRevivingFailedJob && attempt < (kept.attempt ?? 0)
+    ) {
       return undefined;
     }
-    // The status shows the progress of the present attempt, and a handler may go on from that of any.
-    const last = this.#lastProgressIn(record);
-    const shown = attempt === kept.attempt && last === earlier ? earlier : undefined;
-    const progress = this.#progress ? this.#progress.value : shown;
-    const isPast = progress !== undefined || change.state === "done";
+    // `progress` shows only the current attempt. Older progress moves to `lastProgress`, so that a
+    // handler can still resume from it.
+    const resumable = this.#resumableProgressIn(record);
+    const progressOfThisAttempt = attempt === kept.attempt && resumable === storedProgress
+      ? storedProgress
+      : undefined;
+    const progress = this.#progress ? this.#progress.value : progressOfThisAttempt;
+    const isLastProgressObsolete = progress !== undefined || change.state === "done";
     const updatedAtMs = this.#records.now();
     const changed = {
       urn,
@@ -239,7 +274,7 @@ export class JobRun {
       attempt,
       queue,
       progress,
-      lastProgress: isPast ? undefined : last,
+      lastProgress: isLastProgressObsolete ? undefined : resumable,
       progressCreatedAt: this.#progress ? this.createdAtMs : kept.progressCreatedAt,
       updatedAtMs,
     };

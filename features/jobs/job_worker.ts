@@ -1,10 +1,18 @@
 /**
- * The way of a job through a worker. A plugin or a schema can end a message before its handler, so there are three parts:
+ * Runs jobs in a worker, and stores each outcome in the job's _record_ (state, progress and
+ * result). A plugin or a schema can finish a message before its handler runs, so `Jobs` hooks in
+ * three times:
  *
- * - `around`, outside of all plugins, drops a cancelled job, and stores how an attempt has ended. A middleware of the
- *   user can still fail after the handler, so a job is `done` only when all of them have returned.
- * - `inside`, around the handler, takes the result. It is stored before an idempotency mark, which would hide it.
- * - `failed` is the hook `onFinalFailure`.
+ * - `around` is a middleware outside all plugins. It drops a cancelled job, and stores how an
+ *   attempt ended. User middleware can still fail after the handler, so a job is `done` only when
+ *   all middleware has returned.
+ * - `inside` wraps the handler itself, and captures its result.
+ * - `failed` is the `onFinalFailure` hook.
+ *
+ * Idempotency writes a _mark_ when a message is handled, and skips marked messages. No later
+ * attempt could produce the result again, so the result is stored before the mark.
+ *
+ * A _parent_ is a job that waits for other jobs, its _parts_; see `groups.ts`.
  *
  * @module
  */
@@ -16,7 +24,7 @@ import { runOf, setSaveProgress } from "../../runtime/api/other_releases.ts";
 import { ClaimedError } from "../../runtime/delivery/claimed_error.ts";
 import { endsForGood } from "../../runtime/delivery/decide.ts";
 import { forWorker, PartialOutageError } from "../../runtime/delivery/outage.ts";
-import { followsDropped, inheritedCancel, markDropped } from "./cancelling.ts";
+import { inheritedCancelTime, isNewJobAfterCancel, markDropped } from "./cancelling.ts";
 import type { Groups } from "./groups.ts";
 import { type Change, JobRun } from "./job_run.ts";
 import {
@@ -25,14 +33,14 @@ import {
   type JobRecord,
   MAX_ID_LENGTH,
   type Retention,
-  storable,
+  toStorable,
 } from "./record.ts";
 import type { Found, Records } from "./records.ts";
 import { letPartsStart, REDRIVE_WAIT_MS } from "./redrive_wait.ts";
-import { isOfOtherStart } from "./starts.ts";
+import { belongsToOtherStart } from "./starts.ts";
 import type { JobContext, JobHandler } from "./types.ts";
 
-/** A parent waits so many milliseconds for redriven parts in its worker, and then on the broker. */
+/** How long a parent waits in its worker for redriven parts before it returns to the broker. */
 const PARENT_WAIT_MS = 60_000;
 
 /** Runs the jobs of one client. */
@@ -40,16 +48,15 @@ export class JobWorker {
   readonly #records: Records;
   readonly #groups: Groups;
   readonly #retention: Retention;
-  /** By the abort of each run, which all of its contexts share. */
+  /** Keyed by `runOf(ctx)`, which stays the same object when a plugin copies the context. */
   readonly #runs: WeakMap<object, JobRun> = new WeakMap();
-  /** The deliveries whose failure is stored. The user's hook may run again when the id is another job's. */
-  readonly #failed: WeakSet<object> = new WeakSet();
-  /** True when the last read of a record has failed. */
-  #hasFailed = false;
-  /** The runs whose last write has failed. */
-  readonly #unstored: Set<object> = new Set();
-  /** The URNs whose result was not JSON. */
-  readonly #warned: Map<string, true> = new BoundedMap(1_000);
+  /** The `onFinalFailure` hook may run again, and by then the id may belong to a new job. */
+  readonly #deliveriesWithStoredFailure: WeakSet<object> = new WeakSet();
+  #hasLastReadFailed = false;
+  /** The contexts whose final write has failed and is being retried. */
+  readonly #awaitingFinalWrite: Set<object> = new Set();
+  /** The URNs that have already caused a warning about a result that is not JSON. */
+  readonly #warnedUrns: Map<string, true> = new BoundedMap(1_000);
 
   constructor(records: Records, groups: Groups, retention: Retention) {
     this.#records = records;
@@ -59,7 +66,11 @@ export class JobWorker {
     records.link.releaser.onRound ??= () => records.sweep();
   }
 
-  /** @param leaveSlot Frees the handler slot once only writes are left. */
+  /**
+   * Runs one delivery of a job. Returning acknowledges the message, even if `next` was not called.
+   *
+   * @param leaveSlot Frees the worker's concurrency slot once only writes remain.
+   */
   async around(
     ctx: MessageContext,
     next: () => Promise<void>,
@@ -67,99 +78,118 @@ export class JobWorker {
     leaveSlot: () => void,
   ): Promise<void> {
     if (!hasUsableId(ctx)) return await next();
-    const run = await stored(ctx, this.#begin(ctx));
+    const run = await awaitStore(ctx, this.#beginRun(ctx));
     if (run.isSuperseded) return;
     const { record } = run.found;
-    if (record?.state === "failed" || record?.group) await this.#prepare(ctx, run, record);
-    // While results cannot be stored, a handler starts only after a write of its job has succeeded.
-    if (this.#unstored.size > 0) await stored(ctx, run.write({ state: "running" }));
-    let ending: PromiseWithResolvers<boolean> | undefined;
+    if (record?.state === "failed" || record?.group) {
+      await this.#reviveOrAwaitParts(ctx, run, record);
+    }
+    // While other results cannot be stored, start a handler only after a write has succeeded.
+    if (this.#awaitingFinalWrite.size > 0) await awaitStore(ctx, run.write({ state: "running" }));
+    // Idempotency calls `beforeMark` before writing its mark. If no user code runs after the mark
+    // (`isLast`), the job is done. Otherwise only the result is stored. If that fails, the mark
+    // waits for `postponedMark`, which resolves to true to write it and to false to skip it.
+    let postponedMark: PromiseWithResolvers<boolean> | undefined;
     runOf(ctx).beforeMark = async (isLast) => {
       if (isLast) {
         leaveSlot();
-        await this.#lastWrite(ctx, () => run.write({ ...run.returned, state: "done" }));
+        await this.#writeWithRetries(ctx, () => run.write({ ...run.returned, state: "done" }));
       } else if (run.returned?.result === undefined) {
-        // With no result to write, only a read shows a cancel. The mark does not wait for a store that is down.
+        // With no result to write, it takes a read to see a cancel. Skip it if the store is down.
         if (!this.#records.link.calls.isDown) await ctx.untimed(run.look());
-      } else if (!await keepResult(ctx, run)) ending ??= Promise.withResolvers();
-      // Without an idempotency mark, the id can be used again.
+      } else if (!await tryStoreResult(ctx, run)) postponedMark ??= Promise.withResolvers();
+      // Throwing prevents the mark, so that the id of a cancelled job can be used again.
       if (run.isCancelled) throw runOf(ctx).reason;
-      return ending && { later: ending.promise };
+      return postponedMark && { later: postponedMark.promise };
     };
     try {
-      if (!run.isCancelled) await this.#attempt(ctx, run, next, maxAttempts);
+      if (!run.isCancelled) await this.#runAttempt(ctx, run, next, maxAttempts);
       leaveSlot();
-      await this.#lastWrite(ctx, () => this.#end(ctx, run, { ...run.returned, state: "done" }));
-      ending?.resolve(!run.isCancelled);
+      await this.#writeWithRetries(
+        ctx,
+        () => this.#finishJob(ctx, run, { ...run.returned, state: "done" }),
+      );
+      postponedMark?.resolve(!run.isCancelled);
     } finally {
-      ending?.resolve(false);
+      postponedMark?.resolve(false);
     }
   }
 
   /**
-   * Revives a job that is redriven, and lets a parent wait for parts that run again.
+   * Sets a redriven job back to `running`, and holds a parent back while its parts run again.
    *
-   * @throws {ClaimedError} while a part runs again.
+   * @throws {ClaimedError} if the parent must wait. The worker then tries the delivery again later.
    */
-  async #prepare(ctx: MessageContext, run: JobRun, record: JobRecord): Promise<void> {
+  async #reviveOrAwaitParts(ctx: MessageContext, run: JobRun, record: JobRecord): Promise<void> {
     if (record.state === "failed") {
-      // The parent first: if this worker dies in between, the next one still finds a failed part.
-      await stored(ctx, this.#groups.partChanged(ctx.messageId, { ...record, state: "running" }));
-      // Parts that were redriven together with it start at about the same time.
+      // Update this job's parent first. If the worker dies between the two writes, the part is
+      // still `failed`, so the next worker repeats both.
+      await awaitStore(
+        ctx,
+        this.#groups.partChanged(ctx.messageId, { ...record, state: "running" }),
+      );
+      // Parts that were redriven together with this parent start at about the same time.
       if (record.group?.failed) {
         await ctx.untimed(letPartsStart(this.#records.clock, ctx.signal));
       }
-      await stored(ctx, run.write({ state: "running" }));
+      await awaitStore(ctx, run.write({ state: "running" }));
     }
     const current = run.found.record!;
     if (isFinal(current.state)) return;
-    if (!await stored(ctx, this.#groups.awaitsParts(current, ctx.delivery.body))) return;
-    if (current.state === "running") await stored(ctx, run.write({ state: "waiting" }));
+    if (!await awaitStore(ctx, this.#groups.awaitsParts(current, ctx.delivery.body))) return;
+    if (current.state === "running") await awaitStore(ctx, run.write({ state: "waiting" }));
     const why = `Cannot start job '${ctx.messageId}' yet: one of its parts runs again`;
+    // The worker normally keeps such a delivery for two leases, hence the half.
     throw new ClaimedError(REDRIVE_WAIT_MS, why, { leaseMs: PARENT_WAIT_MS / 2, leftMs: 0 });
   }
 
-  #lastWrite(ctx: MessageContext, write: () => Promise<void>): Promise<void> {
-    const failed = (error: unknown): never => {
-      this.#unstored.add(ctx);
-      storeFailed(error);
+  /** Runs the write that follows the handler. The worker retries it rather than rerun the job. */
+  #writeWithRetries(ctx: MessageContext, write: () => Promise<void>): Promise<void> {
+    const onWriteError = (error: unknown): never => {
+      this.#awaitingFinalWrite.add(ctx);
+      throwStoreOutage(error);
     };
-    return ctx.lastWrite(() => write().catch(failed)).finally(() => this.#unstored.delete(ctx));
+    return ctx.lastWrite(() => write().catch(onWriteError)).finally(() =>
+      this.#awaitingFinalWrite.delete(ctx)
+    );
   }
 
-  async #begin(ctx: MessageContext): Promise<JobRun> {
+  /** Reads the job's record, and creates the run. */
+  async #beginRun(ctx: MessageContext): Promise<JobRun> {
     const { calls } = this.#records.link;
-    // A silent store would keep each job in its slot until the timeout. The claims of timers notice its return.
-    if (this.#hasFailed && calls.isDown) throw calls.error;
+    // Fail fast, or an unresponsive store would keep each job in its slot until the call times out.
+    // The worker's polling for due timers notices when the store is back.
+    if (this.#hasLastReadFailed && calls.isDown) throw calls.error;
     let found = await this.#records.read(ctx.messageId).catch((error) => {
-      this.#hasFailed = true;
+      this.#hasLastReadFailed = true;
       throw error;
     });
-    this.#hasFailed = false;
-    if (found.record?.state === "cancelled") found = await this.#renewed(ctx, found);
+    this.#hasLastReadFailed = false;
+    if (found.record?.state === "cancelled") found = await this.#restartIfNewMessage(ctx, found);
     const run = new JobRun(this.#records, ctx, found, this.#retention);
     this.#runs.set(runOf(ctx), run);
     return run;
   }
 
-  /** Replaces the record of a cancelled job, if this message is a new one with its id. */
-  #renewed(ctx: MessageContext, found: Found): Promise<Found> {
+  /** Replaces a cancelled record with a `waiting` one if this message is a new job with that id. */
+  #restartIfNewMessage(ctx: MessageContext, found: Found): Promise<Found> {
     const { messageId, queue, urn, delivery: { body } } = ctx;
     return this.#records.change(messageId, (record) => {
-      if (!followsDropped(record, body)) return undefined;
-      const anew = {
+      if (!isNewJobAfterCancel(record, body)) return undefined;
+      const restarted = {
         state: "waiting",
         attempt: 0,
         queue,
         urn,
-        cancelledAtMs: inheritedCancel(record, body),
+        cancelledAtMs: inheritedCancelTime(record, body),
         updatedAtMs: this.#records.now(),
       } as const;
-      return { record: { ...anew, expiresAtMs: expiryOf(anew) } };
+      return { record: { ...restarted, expiresAtMs: expiryOf(restarted) } };
     }, found);
   }
 
-  async #attempt(
+  /** Runs the plugins and the handler. Rethrows their error, unless the job was cancelled. */
+  async #runAttempt(
     ctx: MessageContext,
     run: JobRun,
     next: () => Promise<void>,
@@ -173,83 +203,93 @@ export class JobWorker {
     setSaveProgress(runOf(ctx), (isRequeued) => run.saveLast(isRequeued));
     const running = next();
     try {
-      // A handler may never return after its timeout.
+      // Do not wait past an abort, because a handler that has timed out may never return.
       await ctx.untilAborted(running);
     } catch (error) {
       stop();
-      const change = run.isCancelled ? undefined : changeAfter(error, ctx, run, maxAttempts);
-      // The attempt has its outcome, whether or not the record shows it.
+      const change = run.isCancelled ? undefined : changeAfterError(error, ctx, run, maxAttempts);
+      // A failed write must not change the outcome of the attempt.
       if (change) await ctx.untimed(run.write(change)).catch(() => {});
       if (!run.isCancelled) throw error;
       await running.catch(() => {});
-      // The abort may have rolled back a transaction of the user's middleware.
+      // The abort may have rolled back a transaction in user middleware, so discard the result.
       if (ctx.hasUserMiddleware && !runOf(ctx).hasMark) run.returned = undefined;
     } finally {
       stop();
     }
   }
 
+  /** Calls the user's handler with a `JobContext`, and keeps its result in the run. */
   async inside(handler: JobHandler<unknown>, data: unknown, ctx: MessageContext): Promise<void> {
     const run = this.#runs.get(runOf(ctx));
     if (run) run.hasStarted = true;
-    const result = this.#resultOf(await handler(data, this.#contextOf(ctx, run)), ctx);
-    // A handler that has only met its mark returns nothing, and the result of the marked run stays.
+    const result = this.#toStorableResult(await handler(data, this.#toJobContext(ctx, run)), ctx);
+    // A handler that was skipped because of its mark returns nothing. Keep the stored result then.
     if (run) run.returned = result === undefined ? {} : { result };
     if (run?.hasLateProgress && !run.isCancelled) warnOfLateProgress(ctx);
     if (runOf(ctx).reason) throw runOf(ctx).reason;
-    if (run && runOf(ctx).hasMark && ctx.hasUserMiddleware) await keepResult(ctx, run);
+    // `withTransaction` has already committed the mark, and user middleware may still fail.
+    if (run && runOf(ctx).hasMark && ctx.hasUserMiddleware) await tryStoreResult(ctx, run);
   }
 
-  /** A handler of one expression returns what its library did, such as a `Response`. Its work has succeeded all the same. */
-  #resultOf(value: unknown, ctx: MessageContext): unknown {
+  /**
+   * Returns the result to store. A one-expression handler may return a value that is not JSON, such
+   * as a `Response`. Its work has still succeeded, so that only warns. An oversized result throws.
+   */
+  #toStorableResult(value: unknown, ctx: MessageContext): unknown {
     try {
-      return storable(value, "result");
+      return toStorable(value, "result");
     } catch (error) {
       if (codeOf(error) === "non_retriable") throw error;
-      if (this.#warned.has(ctx.urn)) return undefined;
-      this.#warned.set(ctx.urn, true);
+      if (this.#warnedUrns.has(ctx.urn)) return undefined;
+      this.#warnedUrns.set(ctx.urn, true);
       const message = `${messageOf(error)}; jobs of '${ctx.urn}' are done without a result`;
       ctx.emit({ level: "warn", type: "warning", code: "resultIgnored", message });
       return undefined;
     }
   }
 
+  /** Stores the final failure of a job, once per delivery. */
   async failed(error: unknown, ctx: MessageContext): Promise<void> {
-    if (!hasUsableId(ctx) || this.#failed.has(ctx.delivery)) return;
-    const run = await stored(ctx, this.#begin(ctx));
+    if (!hasUsableId(ctx) || this.#deliveriesWithStoredFailure.has(ctx.delivery)) return;
+    const run = await awaitStore(ctx, this.#beginRun(ctx));
     if (run.isSuperseded) return;
-    await stored(ctx, this.#end(ctx, run, { state: "failed", failure: { error } }));
-    this.#failed.add(ctx.delivery);
+    await awaitStore(ctx, this.#finishJob(ctx, run, { state: "failed", failure: { error } }));
+    this.#deliveriesWithStoredFailure.add(ctx.delivery);
   }
 
-  /** Stores the final state, if there is none yet, and tells the job that waits for this one. */
-  async #end(ctx: MessageContext, run: JobRun, change: Change): Promise<void> {
+  /** Stores the final state, unless the job is done or cancelled, and updates its parent. */
+  async #finishJob(ctx: MessageContext, run: JobRun, change: Change): Promise<void> {
     const id = ctx.messageId;
-    const isOpen = !isFinal(run.found.record?.state) || run.found.record!.state === "failed";
-    if (isOpen || run.lacksResult) await run.write(change);
+    const mayChangeState = !isFinal(run.found.record?.state) ||
+      run.found.record!.state === "failed";
+    if (mayChangeState || run.lacksResult) await run.write(change);
     const record = run.found.record!;
-    if (isOfOtherStart(record, run)) return;
+    if (belongsToOtherStart(record, run)) return;
     if (record.parentId !== undefined) await this.#groups.partChanged(id, record);
     if (run.isCancelled) {
-      // A cancel may have come too late, so the record shows how far the job got.
-      const ran = run.hasStarted ? { attempt: ctx.attempt, ...run.returned } : undefined;
-      await markDropped(this.#records, id, run.found, { createdAtMs: run.createdAtMs, run: ran });
+      // The cancel may have come too late, so record how far the job got.
+      const outcome = run.hasStarted ? { attempt: ctx.attempt, ...run.returned } : undefined;
+      await markDropped(this.#records, id, run.found, {
+        createdAtMs: run.createdAtMs,
+        run: outcome,
+      });
     } else if (record.group && record.state === "done") {
-      // If this fails, the parts expire later.
+      // If this fails, the parts merely expire later.
       await this.#groups.expireParts(record).catch(() => {});
     }
   }
 
-  /** It stays a `MessageContext`, which `withTransaction` needs. */
-  #contextOf(ctx: MessageContext, run: JobRun | undefined): JobContext {
+  /** Extends `ctx` in place, because `withTransaction` needs it to remain a `MessageContext`. */
+  #toJobContext(ctx: MessageContext, run: JobRun | undefined): JobContext {
     let hasWarned = false;
-    let turn: Promise<void> | undefined;
+    let pendingYield: Promise<void> | undefined;
     return Object.assign(ctx, {
       lastProgress: structuredClone(run?.lastProgress),
-      // A throw would fail a healthy job, or end the process from a callback.
+      // Never throws: that would fail a healthy job, or crash the process if called in a callback.
       progress(value: unknown): Promise<void> {
         try {
-          run?.progress(storable(value, "progress"));
+          run?.progress(toStorable(value, "progress"));
         } catch (error) {
           const message = `${messageOf(error)} (job '${ctx.messageId}')`;
           if (!hasWarned) {
@@ -257,27 +297,30 @@ export class JobWorker {
           }
           hasWarned = true;
         }
-        return (turn ??= ctx.turn()?.then(() => turn = undefined)) ?? Promise.resolve();
+        // Yields to the event loop if handlers have blocked it. Concurrent calls share the yield.
+        return (pendingYield ??= ctx.turn()?.then(() => pendingYield = undefined)) ??
+          Promise.resolve();
       },
       parts: async (): Promise<never[]> => {
         const record = run?.found.record;
-        return record ? await this.#groups.partsOf(record).catch(storeFailed) as never[] : [];
+        return record ? await this.#groups.partsOf(record).catch(throwStoreOutage) as never[] : [];
       },
     });
   }
 }
 
 /**
- * Stores a result before its job is done, because after a mark no attempt would make it again. It tries once, so that
- * no outage keeps the user's middleware open. Returns false when that fails.
+ * Stores a result while the job is still `running`, because no attempt would produce it again after
+ * a mark. It tries only once, so that an outage does not block user middleware. Returns false if
+ * the write fails.
  */
-async function keepResult(ctx: MessageContext, run: JobRun): Promise<boolean> {
+async function tryStoreResult(ctx: MessageContext, run: JobRun): Promise<boolean> {
   if (run.returned?.result === undefined) return true;
   const writing = ctx.untimed(run.write({ ...run.returned, state: "running" }));
   return await writing.then(() => true, () => false);
 }
 
-/** The progress is stored all the same, because a checkpoint in `finally` looks no different. */
+/** Only warns: the progress is stored anyway, since a checkpoint in `finally` looks the same. */
 function warnOfLateProgress(ctx: MessageContext): void {
   const message = `Job '${ctx.messageId}' reported progress after ctx.signal aborted, and then ` +
     "returned, so a run that goes on from ctx.lastProgress may skip work; " +
@@ -285,20 +328,20 @@ function warnOfLateProgress(ctx: MessageContext): void {
   ctx.emit({ level: "warn", type: "warning", code: "abortIgnored", message });
 }
 
-/** A message without such an id runs, and has no record. */
+/** A message without a usable id still runs, but has no record. */
 function hasUsableId({ messageId }: MessageContext): boolean {
   return messageId !== "" && messageId.length <= MAX_ID_LENGTH;
 }
 
-/** Returns the change of the record after an attempt that threw. The hook stores a final failure. */
-function changeAfter(
+/** Returns the change to store after an attempt threw. A final failure is left to `failed`. */
+function changeAfterError(
   error: unknown,
   ctx: MessageContext,
   run: JobRun,
   maxAttempts: number,
 ): Change | undefined {
   const { reason } = runOf(ctx);
-  // After a lost lease or a stop, the job belongs to the next worker.
+  // After a lost lease or a shutdown, the job belongs to the next worker.
   if (reason !== undefined && codeOf(reason) !== "handler_timeout") return undefined;
   const code = codeOf(forWorker(error));
   if (code === "deferred" || code === "dependency") {
@@ -310,11 +353,11 @@ function changeAfter(
   return { state: "retrying", failure: { error } };
 }
 
-/** The time of the store is not the handler's, and its failure uses no attempt. */
-function stored<T>(ctx: MessageContext, work: Promise<T>): Promise<T> {
-  return ctx.untimed(work.catch(storeFailed));
+/** Awaits a store call. It does not count towards the timeout, and its failure uses no attempt. */
+function awaitStore<T>(ctx: MessageContext, work: Promise<T>): Promise<T> {
+  return ctx.untimed(work.catch(throwStoreOutage));
 }
 
-function storeFailed(cause: unknown): never {
+function throwStoreOutage(cause: unknown): never {
   throw new PartialOutageError(messageOf(cause), { cause });
 }

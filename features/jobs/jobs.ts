@@ -1,5 +1,7 @@
 /**
- * The jobs of a client.
+ * `Jobs`, the public API of jobs. It validates arguments, hooks into the client, and delegates:
+ * `publishing.ts` publishes a job, `job_worker.ts` runs it, and `records.ts` keeps its _record_
+ * (state, progress and result) in the _companion_, a store alongside the broker.
  *
  * @module
  */
@@ -54,8 +56,8 @@ import { changesOf, unknownJob } from "./watching.ts";
 
 type Message = string | MessageDefinition<unknown, unknown>;
 
-/** The parts that need the companion. That of `companion: true` is loaded after the client is made. */
-interface Parts {
+/** The objects that need the companion. With `companion: true`, its code loads asynchronously. */
+interface Services {
   readonly records: Records;
   readonly groups: Groups;
   readonly publisher: JobPublisher;
@@ -64,8 +66,8 @@ interface Parts {
 }
 
 /**
- * Publishes, runs and follows jobs. A job is an ordinary message with a record in the companion,
- * so make one of these in publishers and in workers.
+ * Publishes, runs and tracks jobs. A job is an ordinary message with a record in the companion.
+ * Create an instance in both publishers and workers.
  *
  * @example Zip an album when its photos are resized
  * ```ts
@@ -88,17 +90,17 @@ interface Parts {
 export class Jobs {
   readonly #client: ClientInternals;
   readonly #retention: Retention;
-  #parts: Parts | undefined;
+  #services: Services | undefined;
 
   /**
    * Adds jobs to a client. A job is a message whose state, progress and result you can read by its
    * id. They are stored in the client's `companion`, which publishers and workers must share.
    *
-   * Create one in both, and register handlers with `jobs.handle`, because `bq.handle` leaves a job
-   * `waiting`.
+   * Create an instance in both. Register handlers with `jobs.handle`, because `bq.handle` leaves a
+   * job `waiting`.
    *
    * @param bq A client with the option `companion`.
-   * @param options The times for which records are kept.
+   * @param options How long records are kept.
    * @throws {BabelQueueError} `unsupported` without a companion, or for a store without `swap` or
    *   `find`; `invalid_option`.
    */
@@ -114,35 +116,37 @@ export class Jobs {
       );
     }
     const link = this.#client.companionNow?.();
-    if (link !== undefined) this.#partsOf(link);
-    // Each call that needs the companion reports its failure.
-    else this.#loaded().catch(() => {});
-    this.#client.beforeEnd?.((...end) =>
-      this.#parts
-        ? this.#parts.ends.note(...end)
-        : this.#loaded().then(({ ends }) => ends.note(...end), () => {})
+    if (link !== undefined) this.#ensureServices(link);
+    // A failure to load is reported later, by each call that needs the companion.
+    else this.#loadServices().catch(() => {});
+    // Fail a job whose message is dead-lettered or dropped without reaching its handler.
+    this.#client.beforeEnd?.((...args) =>
+      this.#services
+        ? this.#services.ends.note(...args)
+        : this.#loadServices().then(({ ends }) => ends.note(...args), () => {})
     );
   }
 
   // Subclasses and test doubles declare only the untyped form of a method. They compile as long as
-  // that overload is the last, and both have equally many type parameters, without constraints.
-  // An id of type `any` takes the first overload, so the methods that read a job also start with an untyped one.
+  // that overload comes last, and both overloads have the same number of type parameters, without
+  // constraints. An id of type `any` matches the first overload, so the methods that read a job
+  // also start with an untyped overload.
 
-  /** Registers the handler of a {@linkcode Job}, whose result and progress must have its types. */
+  /** Registers the handler of a {@linkcode Job}, and type-checks its result and progress. */
   handle<Definition, Output>(
     message: Definition & AnyDefinition<Output> & OnlyJob<Definition>,
     handler: NoInfer<HandlerOf<Definition & object, Output>>,
     options?: HandleOptions,
   ): this;
   /**
-   * Registers the handler of a job, as `bq.handle` does. What it returns is the job's result. It
-   * also follows a message that was published in any other way, from its first run.
+   * Registers a job handler, like `bq.handle`. The handler's return value is the job's result. A
+   * message that was not published with `jobs.publish` is tracked too, from its first run.
    *
    * @param message The URN, or a definition whose schema gives the data's type.
-   * @param handler Gets the data, and a context with `progress` and `parts`.
-   * @param options Those of `bq.handle`.
-   * @returns These jobs.
-   * @throws {BabelQueueError} as `bq.handle`.
+   * @param handler Receives the data, and a context with `progress` and `parts`.
+   * @param options The same options as for `bq.handle`.
+   * @returns This instance.
+   * @throws {BabelQueueError} the same errors as `bq.handle`.
    *
    * @example Report progress, and return a result
    * ```ts
@@ -175,31 +179,38 @@ export class Jobs {
     callable("handler", handler);
     const { maxAttempts = this.#client.maxAttempts, onFinalFailure } = options ?? {};
     if (onFinalFailure !== undefined) callable("onFinalFailure", onFinalFailure);
-    const own = (ctx: HandlerContext): MessageContext => ctx as MessageContext;
+    const asMessageContext = (ctx: HandlerContext): MessageContext => ctx as MessageContext;
     const around: Middleware = async (ctx, next) =>
-      await (this.#parts?.worker ?? await this.#worker())
-        .around(own(ctx), next, maxAttempts, () => own(ctx).leaveSlot(around));
+      await (this.#services?.worker ?? await this.#loadWorker())
+        .around(
+          asMessageContext(ctx),
+          next,
+          maxAttempts,
+          () => asMessageContext(ctx).leaveSlot(around),
+        );
     this.#client.handleInside!(
       markCurrentJobs(around),
       message as Message,
-      (data, ctx) => this.#parts!.worker!.inside(handler as JobHandler<unknown>, data, own(ctx)),
+      (data, ctx) =>
+        this.#services!.worker!.inside(handler as JobHandler<unknown>, data, asMessageContext(ctx)),
       {
         ...options,
         onFinalFailure: async (error, ctx) => {
-          await (await this.#worker()).failed(error, own(ctx));
+          await (await this.#loadWorker()).failed(error, asMessageContext(ctx));
           await onFinalFailure?.(error, ctx);
         },
       },
     );
-    // An idle worker removes expired records too. Each call that needs the companion reports its failure.
-    this.#worker().catch(() => {});
+    // Create the worker now, so that expired records are removed even if no job arrives. A failure
+    // to load is reported later, by each call that needs the companion.
+    this.#loadWorker().catch(() => {});
     return this;
   }
 
   /**
-   * Publishes a {@linkcode Job}, as `bq.publish` does, and stores its record. The returned id
-   * carries the job's types to `status`, `watch` and `result`. A repeat with the same `messageId`
-   * publishes nothing while the job waits or runs; after its end, `restart` decides.
+   * Publishes a {@linkcode Job}, like `bq.publish`, and stores its record. The returned id carries
+   * the job's types to `status`, `watch` and `result`. A repeat with the same `messageId` publishes
+   * nothing while the job waits or runs. Once the job has ended, `restart` decides.
    */
   publish<Definition>(
     message: Definition & AnyDefinition & OnlyJob<Definition>,
@@ -207,19 +218,19 @@ export class Jobs {
     options?: JobPublishOptions,
   ): Promise<JobId<Definition>>;
   /**
-   * Publishes a job, as `bq.publish` does, and stores its record.
+   * Publishes a job, like `bq.publish`, and stores its record.
    *
    * With `messageId`, a repeat is safe: it publishes nothing while the job waits, runs or is done,
-   * and completes a job whose parts were not all stored. A job that has failed or was cancelled
-   * starts anew, unless `restart` is false. With `restart: "finished"`, a done job does too.
+   * except for parts that an earlier call failed to store. A failed or cancelled job is restarted,
+   * unless `restart` is false. With `restart: "finished"`, a done job is restarted too.
    *
    * @param message The URN, or a definition whose schema the data must satisfy.
    * @param data The payload.
-   * @param options Those of `bq.publish`, and the parts that the job waits for.
+   * @param options The options of `bq.publish`, plus the parts that the job waits for.
    * @returns The id of the job, which is `meta.id` of its message.
-   * @throws {BabelQueueError} as `bq.publish`; `connection` when the companion is down;
-   *   `publish_uncertain` when a companion over HTTP has not confirmed a job that may run;
-   *   `job_cancelled` for the id of a cancelled job whose message is still on its way;
+   * @throws {BabelQueueError} the errors of `bq.publish`; `connection` when the companion is down;
+   *   `publish_uncertain` when a companion over HTTP did not confirm the job, which may still run;
+   *   `job_cancelled` for the id of a cancelled job whose message is still in flight;
    *   `invalid_option` for the id of a job with another URN.
    *
    * @example A unique job: the second call publishes nothing
@@ -247,17 +258,18 @@ export class Jobs {
     options: JobPublishOptions = {},
   ): Promise<string> {
     let checked = checkedOptions(options);
-    if (this.#parts === undefined) {
+    if (this.#services === undefined) {
+      // The caller may modify these objects while the companion loads.
       data = snapshotOf(data);
       checked = withSnapshots(checked);
     }
-    const { publisher } = this.#parts ?? await this.#loaded();
+    const { publisher } = this.#services ?? await this.#loadServices();
     return await (checked.after === undefined
       ? publisher.publishOne(message as Message, data, checked)
       : publisher.publishGroup(message as Message, data, checked, (id) => this.cancel(id)));
   }
 
-  /** Reads the status of a job; undefined when it has no record. */
+  /** Reads the status of a job. Returns undefined if the job has no record. */
   status<Result = unknown>(id: string & NoJob): Promise<JobStatus<Result> | undefined>;
   /** Reads the status of a job, with the types of its {@linkcode JobId}. */
   status<Id>(id: Id & string & Typed): Promise<StatusOf<Id> | undefined>;
@@ -266,7 +278,7 @@ export class Jobs {
    * `keepMs`, an hour by default.
    *
    * @param id The id of the job.
-   * @returns Undefined when it has no record, or that has expired.
+   * @returns The status, or undefined if the job has no record or the record has expired.
    * @throws {ConnectionError} when the companion is down.
    *
    * @example Look up a job
@@ -285,7 +297,7 @@ export class Jobs {
    */
   status<Result = unknown>(id: string): Promise<JobStatus<Result> | undefined>;
   async status<Result = unknown>(id: string): Promise<JobStatus<Result> | undefined> {
-    const { records } = await this.#loaded();
+    const { records } = await this.#loadServices();
     const { record } = await records.read(checkedId(id));
     return record && statusOf(id, record) as JobStatus<Result>;
   }
@@ -295,7 +307,7 @@ export class Jobs {
    *
    * @param id The id of the job.
    * @returns An empty list for a job without parts.
-   * @throws {BabelQueueError} `unknown_job` when it has no record; `connection`.
+   * @throws {BabelQueueError} `unknown_job` if the job has no record; `connection`.
    *
    * @example See how far each part is
    * ```ts
@@ -316,7 +328,7 @@ export class Jobs {
    * ```
    */
   async parts<Result = unknown>(id: string): Promise<JobStatus<Result>[]> {
-    const { records, groups } = await this.#loaded();
+    const { records, groups } = await this.#loadServices();
     const { record } = await records.read(checkedId(id));
     if (record === undefined) throw unknownJob(id);
     return await groups.partsOf(record) as JobStatus<Result>[];
@@ -330,13 +342,13 @@ export class Jobs {
   /** Yields each status of a job until it has ended, with the types of its {@linkcode JobId}. */
   watch<Id>(id: Id & string & Typed, options?: JobWatchOptions): AsyncGenerator<StatusOf<Id>, void>;
   /**
-   * Yields the status of a job, and then each change that it sees, until the job has ended. It
-   * waits through an outage of the companion.
+   * Yields the status of a job, and then each change that it sees, until the job has ended. If the
+   * companion is down, it keeps waiting.
    *
    * @param id The id of the job.
-   * @param options `signal` ends the iteration, without an error. `ifUnknown` can wait for a record.
+   * @param options `signal` stops the iteration without an error. `ifUnknown` can await a record.
    * @returns The statuses. The last one is final.
-   * @throws {BabelQueueError} `unknown_job` when it has no record; `closed`.
+   * @throws {BabelQueueError} `unknown_job` if the job has no record; `closed`.
    *
    * @example Follow the progress
    * ```ts
@@ -365,7 +377,7 @@ export class Jobs {
       signal: abortSignal,
       ifUnknown: oneOf("throw", "wait"),
     });
-    const { records } = await this.#loaded();
+    const { records } = await this.#loadServices();
     yield* changesOf(records, checkedId(id), checked) as AsyncGenerator<JobStatus<Result>, void>;
   }
 
@@ -384,9 +396,9 @@ export class Jobs {
    * pass a `signal`.
    *
    * @param id The id of the job.
-   * @param options `signal` ends the wait with its reason. The job goes on.
-   * @returns The value that its handler returned.
-   * @throws {BabelQueueError} `job_failed`, `job_cancelled`, and as `watch`.
+   * @param options If `signal` aborts, the call rejects with its reason. The job is not cancelled.
+   * @returns The handler's return value.
+   * @throws {BabelQueueError} `job_failed`, `job_cancelled`, and the errors of `watch`.
    *
    * @example Wait for at most 30 seconds
    * ```ts
@@ -409,26 +421,27 @@ export class Jobs {
   async result<Result = unknown>(id: string, options: JobWatchOptions = {}): Promise<Result> {
     for await (const { state, result, error } of this.watch<Result>(id, options)) {
       if (state === "done") return result as Result;
-      const start = `Cannot get the result of job '${id}'`;
+      const errorPrefix = `Cannot get the result of job '${id}'`;
       if (state === "cancelled") {
-        throw new BabelQueueError("job_cancelled", `${start}: it was cancelled`);
+        throw new BabelQueueError("job_cancelled", `${errorPrefix}: it was cancelled`);
       }
       if (state === "failed") {
-        throw new BabelQueueError("job_failed", `${start}: it failed: ${error?.message}`, {
+        throw new BabelQueueError("job_failed", `${errorPrefix}: it failed: ${error?.message}`, {
           cause: error,
         });
       }
     }
+    // `watch` returns without a final status only if the signal has aborted.
     throw options.signal!.reason;
   }
 
   /**
-   * Cancels a job and its parts. One that waits never starts, and one that runs has its
-   * `ctx.signal` aborted within a second. Its message is neither retried nor dead-lettered.
+   * Cancels a job and its parts. A waiting job never starts, and a running job has its `ctx.signal`
+   * aborted within a second. The job's message is neither retried nor dead-lettered.
    *
    * @param id The id of the job.
-   * @returns True if this call has cancelled a job that had not ended. An id without a record gives
-   *   false, and is cancelled all the same, in case its message is on its way.
+   * @returns True if this call cancelled an unfinished job. For an id without a record it returns
+   *   false, but still cancels the id, in case its message is in flight.
    * @throws {ConnectionError} when the companion is down.
    *
    * @example Cancel a job that waits
@@ -446,18 +459,18 @@ export class Jobs {
    * ```
    */
   async cancel(id: string): Promise<boolean> {
-    const { records, groups } = await this.#loaded();
+    const { records, groups } = await this.#loadServices();
     return await cancelJob(records, groups, checkedId(id));
   }
 
   /**
    * Removes the result, progress and error of a job and its parts. A done job stays `done`, with
-   * the result `undefined`. Any other job, and every part, becomes `cancelled`. It removes no
-   * message or dead letter from the broker.
+   * the result `undefined`. Any other job, and every part, becomes `cancelled`. Messages and dead
+   * letters are not removed from the broker.
    *
    * @param id The id of the job.
    * @returns False until the message of a cancelled job has been dropped, because its handler may
-   *   still store a result. Call it again then. An id without a record gives true.
+   *   still store a result. In that case, call it again later. True for an id without a record.
    * @throws {ConnectionError} when the companion is down.
    *
    * @example Erase the result of a job
@@ -477,30 +490,31 @@ export class Jobs {
    * ```
    */
   async erase(id: string): Promise<boolean> {
-    const { records, groups } = await this.#loaded();
+    const { records, groups } = await this.#loadServices();
     return await eraseJob(records, groups, checkedId(id));
   }
 
-  async #loaded(): Promise<Parts> {
-    return this.#partsOf((await this.#client.companion)!);
+  async #loadServices(): Promise<Services> {
+    return this.#ensureServices((await this.#client.companion)!);
   }
 
-  async #worker(): Promise<JobWorker> {
-    const parts = await this.#loaded();
-    return parts.worker ??= new JobWorker(parts.records, parts.groups, this.#retention);
+  async #loadWorker(): Promise<JobWorker> {
+    const services = await this.#loadServices();
+    return services.worker ??= new JobWorker(services.records, services.groups, this.#retention);
   }
 
-  #partsOf(link: object): Parts {
-    if (this.#parts !== undefined) return this.#parts;
+  #ensureServices(link: object): Services {
+    if (this.#services !== undefined) return this.#services;
     const records = new Records(link as Link);
     const publisher = new JobPublisher(this.#client, records);
     const groups = new Groups(records);
     const ends = new MessageEnds(
       records.link,
-      (end) => endJobOf(records, groups, end, this.#retention),
+      (message) => endJobOf(records, groups, message, this.#retention),
     );
-    records.link.releaser.beforePark = (...end) => ends.note(...end);
-    return this.#parts = { records, groups, publisher, ends };
+    // A timer that cannot be published is parked (set aside), which fails its job too.
+    records.link.releaser.beforePark = (...args) => ends.note(...args);
+    return this.#services = { records, groups, publisher, ends };
   }
 }
 

@@ -1,6 +1,10 @@
 /**
- * Notes in the store that messages have ended. Only the store knows which of them are jobs, and the others must not
- * wait for a store that is down. So a note that is late or fails lets its message go, and is repeated from memory.
+ * Updates a job's stored status when a worker dead-letters or drops its message outside the job's
+ * handler, or parks (sets aside) a delayed message that cannot be published.
+ *
+ * Only the store knows which messages are jobs, so every such message needs a store call. But
+ * ordinary messages must not be blocked by a store that is down. So if the call is slow or fails,
+ * the message is settled anyway, and the call is retried from memory.
  *
  * @module
  */
@@ -14,69 +18,80 @@ import { CALL_TIMEOUT_MS } from "../companion/store/store_calls.ts";
 import { versionOf } from "../companion/timers/versions.ts";
 import type { EndedMessage } from "./ending.ts";
 
-/** The longest wait of a message for its note, and the time between two tries, in milliseconds. */
+/** The longest that a message waits for its write, and also the interval between retries. */
 const WAIT_MS = 1_000;
-/** The most notes that are kept for another try. */
-const MAX_KEPT = 10_000;
+/** While this many writes are pending in the background, further messages are not recorded. */
+const MAX_BACKGROUND_WRITES = 10_000;
 
-/** The notes of one client. */
+/** Records the ended messages of one client. */
 export class MessageEnds {
   readonly #link: Link;
   readonly #write: (message: EndedMessage) => Promise<unknown>;
-  /** The number of notes whose message has gone on without them. */
-  #kept = 0;
-  /** A call that got no answer shows an outage only at its timeout. Until then, by `Clock.elapsed`, no message waits. */
-  #silentUntilMs = -Infinity;
-  #nextTry: Promise<void> | undefined;
+  /** The number of unfinished writes that no message is waiting for any more. */
+  #backgroundWrites = 0;
+  /**
+   * An unresponsive store counts as down only when a call times out. So after one slow write, no
+   * message waits until this time, by `Clock.elapsed`.
+   */
+  #skipWaitUntilMs = -Infinity;
+  #retrySleep: Promise<void> | undefined;
 
-  /** @param write Stores one note. It may be repeated. */
+  /** @param write Updates the message's job, if it has one. It must be safe to repeat. */
   constructor(link: Link, write: (message: EndedMessage) => Promise<unknown>) {
     this.#link = link;
     this.#write = write;
   }
 
-  /** As the listener of `ClientInternals.beforeEnd`. */
+  /** The listener for `ClientInternals.beforeEnd`. The settlement waits for its result. */
   note(
     ...[{ queue, id, body }, urn, error, isDeleted]: Parameters<EndListener>
   ): ReturnType<EndListener> {
-    // Where several groups read a topic, each deletes the URNs of the others, and the job's own group still runs it.
+    // On Kafka and Pulsar, several consumer groups can read one topic. Each may delete the URNs of
+    // the others as unknown, while the job's own group still runs it.
     if (isDeleted && this.#link.host.transport.forCompanion?.copyFor) return undefined;
-    const read = id === "" ? frameOfBytes(body) : { messageId: id, urn };
-    if (!read?.messageId || this.#kept >= MAX_KEPT) return undefined;
+    const identity = id === "" ? frameOfBytes(body) : { messageId: id, urn };
+    if (!identity?.messageId || this.#backgroundWrites >= MAX_BACKGROUND_WRITES) return undefined;
     const message = {
-      id: read.messageId,
+      id: identity.messageId,
       queue,
-      urn: read.urn,
+      urn: identity.urn,
       messageVersion: versionOf(body),
       error,
     };
     const { calls, host: { clock } } = this.#link;
-    const first = this.#try(message);
-    if (calls.isDown || clock.elapsed() < this.#silentUntilMs) {
-      return void this.#keep(message, first);
+    const firstTry = this.#tryWrite(message);
+    if (calls.isDown || clock.elapsed() < this.#skipWaitUntilMs) {
+      return void this.#retryInBackground(message, firstTry);
     }
     let isStored = false;
-    return sleep(clock, WAIT_MS, first.then((result) => isStored = result)).then((isAnswered) => {
-      if (!isAnswered) this.#silentUntilMs = clock.elapsed() + CALL_TIMEOUT_MS;
-      if (!isStored) void this.#keep(message, first);
-    });
+    return sleep(clock, WAIT_MS, firstTry.then((result) => isStored = result)).then(
+      (isAnswered) => {
+        if (!isAnswered) this.#skipWaitUntilMs = clock.elapsed() + CALL_TIMEOUT_MS;
+        if (!isStored) void this.#retryInBackground(message, firstTry);
+      },
+    );
   }
 
-  #try(message: EndedMessage): Promise<boolean> {
+  #tryWrite(message: EndedMessage): Promise<boolean> {
     return this.#write(message).then(() => true, () => false);
   }
 
-  /** Each note stays in the async context of its message, which may choose the store. */
-  async #keep(message: EndedMessage, first: Promise<boolean>): Promise<void> {
+  /** Each write loops in its own message's async context, which may select the store. */
+  async #retryInBackground(message: EndedMessage, firstTry: Promise<boolean>): Promise<void> {
     const { clock, closing } = this.#link.host;
-    this.#kept++;
-    for (let trying = first; !await trying && !closing.aborted; trying = this.#try(message)) {
-      // All wake together, so that they share a call. On workerd a timer ends with its request.
-      if (isWorkerd()) this.#nextTry = undefined;
-      await (this.#nextTry ??= sleep(clock, WAIT_MS, closing).then(() =>
-        this.#nextTry = undefined
+    this.#backgroundWrites++;
+    for (
+      let trying = firstTry;
+      !await trying && !closing.aborted;
+      trying = this.#tryWrite(message)
+    ) {
+      // All loops share one sleep, so that their retries are batched. On Cloudflare Workers
+      // (workerd), a sleep dies with the request that began it, so each loop needs its own.
+      if (isWorkerd()) this.#retrySleep = undefined;
+      await (this.#retrySleep ??= sleep(clock, WAIT_MS, closing).then(() =>
+        this.#retrySleep = undefined
       ));
     }
-    this.#kept--;
+    this.#backgroundWrites--;
   }
 }

@@ -1,6 +1,7 @@
 /**
- * Follows a message as a job: its state, progress and result, a cancel, and a job that waits for
- * others. It works on every broker, and keeps its records in the client's companion.
+ * Tracks messages as jobs. You can read a job's state, progress and result, cancel it, or make it
+ * wait for other jobs. Jobs work on every broker, because their records are kept in the client's
+ * _companion_, a store alongside the broker.
  *
  * @example Wait for a result
  * ```ts

@@ -1,6 +1,6 @@
 /**
  * Publishes jobs. A job is a message plus a _record_ of its state. Records are kept in the
- * _companion_, a database beside the broker. It also keeps _timers_: stored messages that workers
+ * _companion_, a store alongside the broker. It also keeps _timers_: stored messages that workers
  * send to the broker when they are due, as from an outbox.
  *
  * A caller who gives the job's id may repeat the publish, which must neither lose nor duplicate the
@@ -15,7 +15,7 @@
  *    ordinary publish with a fallback. As with `plain`, a failure of the broker reaches the caller.
  * 3. `direct`: the same, with no order to keep. `DirectSends` sends the message, and leaves it to
  *    the fallback if the broker fails, so the publish still succeeds.
- * 4. `timer`: only the timer delivers the message. This serves the other given ids: the job is
+ * 4. `timer`: only the timer delivers the message. This covers all other given ids: the job is
  *    delayed, the id was used before, or the broker is known to be down.
  *
  * A _parent_ is a job that waits for other jobs, its _parts_. All of these are stored as timers.
@@ -42,7 +42,7 @@ import {
 import { namingItem, reportThrown } from "../../runtime/publish/publish_errors.ts";
 import type { StoredTimer, TimerVersion } from "../companion/store/store.ts";
 import { isUncertain } from "../companion/store/store_calls.ts";
-import { inheritedCancel } from "./cancelling.ts";
+import { inheritedCancelTime } from "./cancelling.ts";
 import { DirectSends } from "./direct_sends.ts";
 import { DEFAULT_DEADLINE_MS, isMissingParts, newGroup, partIdsOf } from "./groups.ts";
 import { isFinal, type JobRecord, statusOf, UNFINISHED_MS } from "./record.ts";
@@ -81,7 +81,7 @@ function checkRestart(name: string, value: unknown): void {
  *
  * @throws {BabelQueueError} `invalid_option`.
  */
-export function checkedOptions(given: JobPublishOptions): JobPublishOptions {
+export function checkedOptions(rawOptions: JobPublishOptions): JobPublishOptions {
   const cancelable = forbiddenOption("left out, because jobs.cancel() cancels any job");
   const { timeoutMs: _timeoutMs, signal: _signal, ...messageChecks } = PUBLISH_CHECKS;
   const partChecks = {
@@ -98,7 +98,7 @@ export function checkedOptions(given: JobPublishOptions): JobPublishOptions {
     deadlineMs: duration(1),
     after: anything,
   };
-  const { after, ...options } = checkOptions(given, checks);
+  const { after, ...options } = checkOptions(rawOptions, checks);
   if (options.restart !== undefined && options.messageId === undefined) {
     refuseOption("restart", options.restart, "left out without 'messageId'");
   }
@@ -111,7 +111,10 @@ export function checkedOptions(given: JobPublishOptions): JobPublishOptions {
   }
   if (!Array.isArray(after)) refuseOption("after", after, "an array of parts");
   if (after.length > MAX_PARTS) refuseOption("after.length", after.length, `at most ${MAX_PARTS}`);
-  const parts = Array.from(after, (part, at) => checkOptions(part, partChecks, `after[${at}].`));
+  const parts = Array.from(
+    after,
+    (part, index) => checkOptions(part, partChecks, `after[${index}].`),
+  );
   return { ...options, after: parts.map(withSnapshots) };
 }
 
@@ -129,8 +132,12 @@ export class JobPublisher {
   }
 
   /** Publishes a job without parts. */
-  async publishOne(message: Message, data: unknown, given: JobPublishOptions): Promise<string> {
-    const { restart, ...options } = given;
+  async publishOne(
+    message: Message,
+    data: unknown,
+    jobOptions: JobPublishOptions,
+  ): Promise<string> {
+    const { restart, ...options } = jobOptions;
     const { messageId, timeoutMs = 30_000 } = options;
     const records = this.#records;
     /** On the routes `plain` and `ordered`: the entries to clean up after the send. */
@@ -140,7 +147,7 @@ export class JobPublisher {
     // `publishInto` calls this with the encoded message. The result tells it to publish as usual
     // ("send"), that the job exists already ("unsent"), or that the message is taken care of
     // (undefined).
-    const write = async (encoded: PreparedMessage): Promise<void | "unsent" | "send"> => {
+    const storeJob = async (encoded: PreparedMessage): Promise<void | "unsent" | "send"> => {
       const prepared = this.#withMessageVersion(encoded, restart);
       const { id, key } = prepared;
       const dueAtMs = this.#dueAtMs(prepared);
@@ -149,8 +156,8 @@ export class JobPublisher {
       for (let found: Found = {};; found = await records.read(id)) {
         if (!shouldStart(prepared, found.record, restart)) return "unsent";
         const route = hasGivenId ? this.#routeForGivenId(prepared, found, restart) : "plain";
-        const atMs = route === "timer" ? dueAtMs : dueAtMs + timeoutMs + FALLBACK_MARGIN_MS;
-        const timers = hasGivenId ? [this.#newTimer(prepared, atMs, found)] : [];
+        const timerDueAtMs = route === "timer" ? dueAtMs : dueAtMs + timeoutMs + FALLBACK_MARGIN_MS;
+        const timers = hasGivenId ? [this.#newTimer(prepared, timerDueAtMs, found)] : [];
         const record = this.#waitingRecord(prepared, dueAtMs, {
           timerId: route === "timer" ? timers[0]!.id : undefined,
           ...inheritedFields(found.record, prepared),
@@ -181,7 +188,7 @@ export class JobPublisher {
       }
     };
     try {
-      const id = await this.#client.publishInto(write, message, data, options);
+      const id = await this.#client.publishInto(storeJob, message, data, options);
       await this.#directSends.remove(stored?.fallbacks ?? []);
       return id;
     } catch (error) {
@@ -217,10 +224,10 @@ export class JobPublisher {
   async publishGroup(
     message: Message,
     data: unknown,
-    given: JobPublishOptions,
+    jobOptions: JobPublishOptions,
     abandon: (id: string) => Promise<unknown>,
   ): Promise<string> {
-    const { after = [], deadlineMs = DEFAULT_DEADLINE_MS, restart, ...options } = given;
+    const { after = [], deadlineMs = DEFAULT_DEADLINE_MS, restart, ...options } = jobOptions;
     const records = this.#records;
     const prepared = this.#withMessageVersion(await this.#prepare(message, data, options), restart);
     const { id } = prepared;
@@ -240,9 +247,11 @@ export class JobPublisher {
         : undefined;
       const { group, expiresAtMs } = parent?.record ?? found.record!;
       if (group?.total !== after.length) {
-        const isDropped = restart === "finished" &&
+        // The id belongs to an unfinished job with a different number of parts. With "finished",
+        // the publish is dropped as a duplicate, unless that job's own publish was incomplete.
+        const isDuplicate = restart === "finished" &&
           !await isMissingParts(records, found.record!, options.signal).catch(reportAndThrow);
-        if (isDropped) return id;
+        if (isDuplicate) return id;
         const total = group?.total ?? 0;
         const remedy = restart === "finished"
           ? `, and not all of them are stored; repeat the publish with those ${total} parts`
@@ -265,8 +274,11 @@ export class JobPublisher {
         });
         // The parent reads the results of its parts, so their records must not expire before its
         // own.
-        const lasting = { ...record, expiresAtMs: Math.max(record.expiresAtMs, expiresAtMs) };
-        return { id: part.id, record: lasting, timers: [timer] };
+        const extendedRecord = {
+          ...record,
+          expiresAtMs: Math.max(record.expiresAtMs, expiresAtMs),
+        };
+        return { id: part.id, record: extendedRecord, timers: [timer] };
       });
       options.signal?.throwIfAborted();
       if (parent) {
@@ -276,10 +288,10 @@ export class JobPublisher {
       // One key lets the writes be batched. Each expects no record (`{}`), so a part that an
       // earlier publish has stored stays as it is.
       const batchKey = {};
-      const stored = await Promise.allSettled(
+      const results = await Promise.allSettled(
         writes.map((write) => records.replace(write.id, {}, write, batchKey)),
       );
-      const failure = stored.find((one) => one.status === "rejected");
+      const failure = results.find((result) => result.status === "rejected");
       if (failure === undefined) return id;
       if (options.messageId === undefined) await abandon(id).catch(() => {});
       return throwWriteError(failure.reason);
@@ -313,14 +325,15 @@ export class JobPublisher {
    * the default queue may have no worker.
    */
   #warnOfDefaultQueue(
-    given: readonly JobPart[],
-    parts: readonly PreparedMessage[],
+    parts: readonly JobPart[],
+    preparedParts: readonly PreparedMessage[],
     queue: string | undefined,
   ): void {
     const { queue: defaultQueue } = this.#client;
     if (this.#hasWarnedOfDefaultQueue || queue === undefined || queue === defaultQueue) return;
-    this.#hasWarnedOfDefaultQueue = given.some((part, at) =>
-      (part.queue ?? queueOf(part.message)) === undefined && parts[at]!.queue === defaultQueue
+    this.#hasWarnedOfDefaultQueue = parts.some((part, index) =>
+      (part.queue ?? queueOf(part.message)) === undefined &&
+      preparedParts[index]!.queue === defaultQueue
     );
     if (!this.#hasWarnedOfDefaultQueue) return;
     const message =
@@ -329,20 +342,22 @@ export class JobPublisher {
     this.#client.emit({ level: "warn", type: "warning", code: "partsOnDefaultQueue", message });
   }
 
-  /** Prepares all parts before any write, so that nothing is stored if one is invalid. */
+  /** Prepares all parts before any write, so that nothing is stored if a part is invalid. */
   async #prepareParts(
     parts: readonly JobPart[],
     ids: readonly string[],
     { signal, timeoutMs, traceId }: PublishOptions,
   ): Promise<PreparedMessage[]> {
     const shared = { signal, timeoutMs, traceId };
-    const results = await Promise.allSettled(parts.map(({ message, data, ...own }, at) => {
-      const options = { ...shared, ...own, messageId: ids[at] } as PublishOptions;
-      return this.#prepare(message as Message, data, options).catch(namingItem(at, "after"));
-    }));
-    return results.map((one) => {
-      if (one.status === "rejected") throw one.reason;
-      return one.value;
+    const results = await Promise.allSettled(
+      parts.map(({ message, data, ...partOptions }, index) => {
+        const options = { ...shared, ...partOptions, messageId: ids[index] } as PublishOptions;
+        return this.#prepare(message as Message, data, options).catch(namingItem(index, "after"));
+      }),
+    );
+    return results.map((result) => {
+      if (result.status === "rejected") throw result.reason;
+      return result.value;
     });
   }
 
@@ -353,15 +368,16 @@ export class JobPublisher {
     options: PublishOptions,
   ): Promise<PreparedMessage> {
     let prepared: PreparedMessage | undefined;
-    const keep = (one: PreparedMessage): Promise<void> => Promise.resolve(void (prepared = one));
-    await this.#client.publishInto(keep, message, data, options);
+    const capture = (encoded: PreparedMessage): Promise<void> =>
+      Promise.resolve(void (prepared = encoded));
+    await this.#client.publishInto(capture, message, data, options);
     if (prepared !== undefined) return prepared;
     throw new BabelQueueError("publish_failed", "Cannot publish a job: a plugin has left it out");
   }
 
   /**
    * With `restart: "finished"`, an id runs again after it has succeeded. Each such message gets a
-   * unique version in its `meta`, so that workers can tell it from a duplicate of the last one.
+   * unique version in its `meta`, so that workers can tell it from a duplicate of an earlier one.
    */
   #withMessageVersion(prepared: PreparedMessage, restart: Restart): PreparedMessage {
     if (restart !== "finished") return prepared;
@@ -390,7 +406,11 @@ export class JobPublisher {
     return writer.timerOf(queue, message, atMs, { isNew: true });
   }
 
-  #waitingRecord(prepared: PreparedMessage, dueAtMs: number, more: Partial<JobRecord>): JobRecord {
+  #waitingRecord(
+    prepared: PreparedMessage,
+    dueAtMs: number,
+    extraFields: Partial<JobRecord>,
+  ): JobRecord {
     const updatedAtMs = this.#records.now();
     const expiresAtMs = dueAtMs + UNFINISHED_MS;
     return {
@@ -401,7 +421,7 @@ export class JobPublisher {
       messageVersion: prepared.messageVersion,
       updatedAtMs,
       expiresAtMs,
-      ...more,
+      ...extraFields,
     };
   }
 }
@@ -412,7 +432,7 @@ function inheritedFields(
   prepared: PreparedMessage,
 ): Partial<JobRecord> {
   return {
-    cancelledAtMs: inheritedCancel(earlier, prepared.body),
+    cancelledAtMs: inheritedCancelTime(earlier, prepared.body),
     previous: earlier && prepared.messageVersion ? statusOf(prepared.id, earlier) : undefined,
   };
 }

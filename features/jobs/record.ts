@@ -1,5 +1,9 @@
 /**
- * The stored form of a job's record: JSON in a timer of a queue that no worker serves, due when the record expires.
+ * Defines the _record_ of a job, which holds its state, progress and result.
+ *
+ * A record is stored as JSON in the _companion_, a database alongside the broker. The companion
+ * stores _timers_ (entries with a due time, normally delayed messages), so a record is a timer in a
+ * queue that no worker serves, due when the record expires. `records.ts` reads and writes it.
  *
  * @module
  */
@@ -11,76 +15,80 @@ import type { CompanionHost } from "../../runtime/delivery/companion_link.ts";
 import { causeText } from "../companion/workers/error_text.ts";
 import type { JobsOptions, JobState, JobStatus } from "./types.ts";
 
-/** An unfinished or cancelled record is kept for so many milliseconds after its job is due, so that it outlasts a backlog. */
+/** How long unfinished and cancelled records outlive the job's due time, to outlast a backlog. */
 export const UNFINISHED_MS: number = 7 * 86_400_000;
 
 /** The default of `keepMs`. */
 export const DEFAULT_KEEP_MS = 3_600_000;
 
-/** The times for which finished records are kept. */
+/** How long finished records are kept. */
 export type Retention = Pick<JobsOptions, "keepMs" | "keepFailedMs">;
 
-/** The longest id that fits into the id of a timer. */
+/** Maximum length of a job's id, so that it fits into a timer's id. */
 export const MAX_ID_LENGTH = 200;
 
 const MAX_BYTES = { result: 65_536, progress: 4_096 } as const;
 const MAX_ERROR_LENGTH = 1_000;
 
-/** The parts of a job. */
+/** Tracks the _parts_ of a job: the jobs that this one, their _parent_, waits for. */
 export interface Group {
-  /** The start of their ids. It is random, so that a job which starts anew has new parts. */
+  /** The prefix of the parts' ids. It is random, so that a restarted parent gets new parts. */
   readonly seed: string;
   readonly total: number;
   readonly ended: number;
   /** One bit for each part that has ended, in Base64. */
   readonly bits: string;
-  /** The time before which the job does not run, whatever its parts do. */
+  /** The parent does not run before this time, even if all parts have ended. */
   readonly notBeforeMs: number;
-  /** The number of parts that have failed, and a bit for each. A group of 0.7.0 counts none. */
+  /** The count and bit set of the failed parts. Groups stored by 0.7.0 have neither. */
   readonly failed?: number;
   readonly failedBits?: string | undefined;
-  /** The option `deadlineMs`. A group of 0.7.0 has none. */
+  /** The option `deadlineMs`. Missing in groups stored by 0.7.0. */
   readonly deadlineMs?: number;
-  /** The time until which a job whose message has come waits for a redriven part. 0.8.0 stored it with every group. */
+  /**
+   * If the parent's message has already arrived, it waits for redriven parts until this time.
+   * Release 0.8.0 stored the field in every group.
+   */
   readonly deadlineAtMs?: number | undefined;
 }
 
-/** Times are Unix milliseconds. */
+/** The stored state of a job. Times are Unix milliseconds. */
 export interface JobRecord extends Omit<JobStatus, "id" | "parts"> {
   readonly expiresAtMs: number;
-  /** The queue of its message, by which a tool that is limited to some queues hides it. */
+  /** The message's queue. A tool that is limited to certain queues uses it to hide other jobs. */
   readonly queue?: string;
-  /** Records of 0.7.0 have none. */
+  /** Missing in records stored by 0.7.0. */
   readonly urn?: string | undefined;
-  /** The last progress of an earlier attempt, until there is a new one. */
+  /** The last progress of an earlier attempt. It is kept until new progress is reported. */
   readonly lastProgress?: unknown;
   /**
-   * The causes of `error`, for the tools alone. Workers of 0.10.0 carry an unknown field along to
-   * the next error, so it counts only while the record has the same `updatedAtMs`.
+   * The causes of `error`, which only the operator's tools show. A 0.10.0 worker keeps unknown
+   * fields when it stores the next error, so this is valid only if `updatedAtMs` matches the
+   * record.
    */
   readonly cause?: { readonly text: string; readonly updatedAtMs: number } | undefined;
-  /** `created_at` of the message that has made the progress. */
+  /** `created_at` of the message whose handler reported the progress. */
   readonly progressCreatedAt?: number | undefined;
-  /** With `restart: "finished"`: `meta.bq_version` of the only message that may change this record. */
+  /** With `restart: "finished"`: `meta.bq_version` of the only message that may change the job. */
   readonly messageVersion?: string | undefined;
-  /** The final status of the start before, for a watcher that has not read it in time. No final record keeps it. */
+  /** The final status before a restart, for a watcher that missed it. Final records omit it. */
   readonly previous?: JobStatus | undefined;
-  /** The id of the timer in which its message was stored. */
+  /** The id of the timer in which the job's message was stored. */
   readonly timerId?: string | undefined;
   /** For a cancelled job: true once its message is gone, so that the id may be used again. */
   readonly isDropped?: true;
-  /** `created_at` of the message that was dropped. Only a later message with this id can be a new job. */
+  /** `created_at` of the dropped message. Only a later message with this id can be a new job. */
   readonly droppedCreatedAt?: number;
-  /** The time of a repeated cancel, or of one before the job started anew. No earlier message runs. */
+  /** The time of a repeated cancel, or of a cancel before a restart. Older messages do not run. */
   readonly cancelledAtMs?: number | undefined;
-  /** The dead letter from which an operator has last retried the job: the digest of its body, and its time. */
+  /** Identifies the dead letter that an operator last retried, by body digest and failure time. */
   readonly retried?: { readonly digest: string; readonly failedAtMs: number };
   readonly group?: Group | undefined;
   /** For a part: the id of the job that waits for it. */
   readonly parentId?: string | undefined;
 }
 
-/** Returns the id of the timer that holds a record. `queue` is that of all records. */
+/** Returns the id of the timer that holds a record. `queue` is the queue that holds all records. */
 export function recordIdOf(queue: string, id: string): string {
   return `${queue} ${id}`;
 }
@@ -89,7 +97,7 @@ export function isFinal(state: JobState | undefined): boolean {
   return state === "done" || state === "failed" || state === "cancelled";
 }
 
-/** Returns the time at which a record that has just changed expires. */
+/** Returns the expiry time for a record that has just changed. */
 export function expiryOf(
   { state, group, parentId, updatedAtMs, expiresAtMs = 0 }:
     & Partial<JobRecord>
@@ -97,9 +105,9 @@ export function expiryOf(
   { keepMs = DEFAULT_KEEP_MS, keepFailedMs = keepMs }: Retention = {},
 ): number {
   // A part must outlive its parent's run, and a parent that is redriven needs its parts.
-  const isShort = parentId === undefined &&
+  const usesKeepOptions = parentId === undefined &&
     (state === "done" || (state === "failed" && group === undefined));
-  return isShort
+  return usesKeepOptions
     ? updatedAtMs + Math.ceil(state === "failed" ? keepFailedMs : keepMs)
     : Math.max(expiresAtMs, updatedAtMs + UNFINISHED_MS);
 }
@@ -109,12 +117,13 @@ export function encodeRecord(record: JobRecord): Uint8Array {
   return new TextEncoder().encode(JSON.stringify({ v: 1, ...record, previous }));
 }
 
-/** Returns undefined for bytes that are no record of this format, because no record may keep a message from running. */
+/** Returns undefined for data in any other format, so that a bad record cannot block a message. */
 export function decodeRecord(data: Uint8Array): JobRecord | undefined {
   const record = orUndefined(() => JSON.parse(new TextDecoder().decode(data)));
   return record?.v === 1 ? record : undefined;
 }
 
+/** Converts a record to the public status. */
 export function statusOf(id: string, record: JobRecord): JobStatus {
   const { state, attempt, progress, result, error, group, updatedAtMs } = record;
   return {
@@ -124,16 +133,16 @@ export function statusOf(id: string, record: JobRecord): JobStatus {
     ...(progress !== undefined && { progress }),
     ...(result !== undefined && (state === "done" || state === "cancelled") && { result }),
     ...(error && { error }),
-    ...(group && { parts: countsOf(group) }),
+    ...(group && { parts: partCountsOf(group) }),
     updatedAtMs,
   };
 }
 
-function countsOf({ total, ended, failed }: Group): NonNullable<JobStatus["parts"]> {
+function partCountsOf({ total, ended, failed }: Group): NonNullable<JobStatus["parts"]> {
   return { total, ended, ...(failed !== undefined && { failed }) };
 }
 
-/** Returns the fields of a record for an error. The plugins have removed its personal data already. */
+/** Builds a record's error fields. Plugins have already removed personal data from `thrown`. */
 export function failureOf(
   thrown: unknown,
   updatedAtMs: number,
@@ -148,29 +157,30 @@ export function failureOf(
 }
 
 /**
- * Returns a copy of a handler's value, as a reader of the record will get it.
+ * Validates a handler's result or progress, and returns the copy that readers will see.
  *
- * @throws {TypeError} when it is not JSON.
- * @throws {NonRetriableError} when it is too large. Another attempt would end in the same way.
+ * @throws {TypeError} if the value is not JSON.
+ * @throws {NonRetriableError} if it is too large, because another attempt would fail the same way.
  */
-export function storable(value: unknown, what: keyof typeof MAX_BYTES): unknown {
+export function toStorable(value: unknown, field: keyof typeof MAX_BYTES): unknown {
   if (value === undefined) return undefined;
   let text: string;
   try {
-    text = JSON.stringify(value, refuseLoss);
+    text = JSON.stringify(value, rejectLossyValue);
   } catch (cause) {
-    throw new TypeError(`Cannot store the ${what} of a job: ${messageOf(cause)}`, { cause });
+    throw new TypeError(`Cannot store the ${field} of a job: ${messageOf(cause)}`, { cause });
   }
-  const max = MAX_BYTES[what];
-  const bytes = 3 * text.length > max ? new TextEncoder().encode(text).length : 0;
-  if (bytes <= max) return JSON.parse(text);
+  const maxBytes = MAX_BYTES[field];
+  // A UTF-16 code unit takes at most three bytes in UTF-8, so short text needs no measuring.
+  const bytes = 3 * text.length > maxBytes ? new TextEncoder().encode(text).length : 0;
+  if (bytes <= maxBytes) return JSON.parse(text);
   throw new NonRetriableError(
-    `Cannot store the ${what} of a job: it has ${bytes} bytes, limit ${max}; store it elsewhere, and give a reference`,
+    `Cannot store the ${field} of a job: it has ${bytes} bytes, limit ${maxBytes}; store it elsewhere, and give a reference`,
   );
 }
 
-/** `JSON.stringify` would silently write a Map as `{}`, and NaN as null. */
-function refuseLoss(_: string, value: unknown): unknown {
+/** A replacer that throws where `JSON.stringify` would silently lose data, as in a Map or NaN. */
+function rejectLossyValue(_: string, value: unknown): unknown {
   const kind = Object.prototype.toString.call(value).slice(8, -1);
   if (kind === "Number" && !Number.isFinite(value)) throw new TypeError(`${value} is not JSON`);
   if (/^(Object|Array|String|Number|Boolean|Null|Undefined)$/.test(kind)) return value;

@@ -1,7 +1,7 @@
 /**
  * Reads and writes the _records_ of jobs, which hold their state, progress and result.
  *
- * Records are kept in the _companion_, a database beside the broker. Its store is made for
+ * Records are kept in the _companion_, a database alongside the broker. Its store is designed for
  * _timers_: entries with an id, a version, a queue and a due time, which normally hold a delayed
  * message. A record is stored as such a timer, in a queue that no worker serves, and is due when it
  * expires. `sweep` deletes the due ones.
@@ -10,8 +10,8 @@
  *
  * Concurrent requests are batched into one call of the store. But some stores choose a tenant's
  * database by the async context. There, only requests with the same `batchKey` are batched: any
- * object, by which a caller says that they belong together. Code that polls records sleeps with
- * `nextPoll` or `sleepUntilAligned`, so that its requests coincide.
+ * object that a caller passes to show that they belong together. Code that polls records sleeps
+ * with `nextPoll` or `sleepUntilAligned`, so that its requests coincide.
  *
  * @module
  */
@@ -31,9 +31,9 @@ const POLL_INTERVAL_MS = 250;
 
 /** The minimum time between two sweeps for expired records. */
 const SWEEP_INTERVAL_MS = 60_000;
-/** The most records and bytes that a sweep takes in one call. */
-const SWEEP_SIZE = 500;
-const SWEEP_BYTES = 4_194_304;
+/** Maximum number of records and bytes that a sweep claims per store call. */
+const MAX_SWEEP_RECORDS = 500;
+const MAX_SWEEP_BYTES = 4_194_304;
 
 /**
  * A record and its version, as last read or written. Both are absent if nothing is stored. An
@@ -50,17 +50,17 @@ export interface Write {
   readonly timers?: readonly StoredTimer[];
 }
 
-/** Returns the next form of a record, or undefined to leave it as it is. */
+/** Returns the updated record, or undefined to leave it unchanged. It runs again on a conflict. */
 export type Edit = (
   record: JobRecord | undefined,
 ) => Write | undefined | Promise<Write | undefined>;
 
-/** The records of one client. Each method rejects with a `ConnectionError` while the store is down. */
+/** A client's access to records. Store calls reject with `ConnectionError` during an outage. */
 export class Records {
   /** The client's connection to the companion. */
   readonly link: Link;
   readonly clock: Clock;
-  /** True once this client has a handler of jobs. */
+  /** True once this client has a job handler. */
   runsJobs = false;
   readonly #recordQueue: string;
   readonly #readBatcher: CallLine<string, Omit<StoredTimer, "dueAtMs"> | undefined>;
@@ -71,7 +71,7 @@ export class Records {
   readonly #alignedSleeps: Map<number, Promise<unknown>> = new Map();
   #sweptAtMs = -Infinity;
 
-  /** @throws {BabelQueueError} `unsupported` for a store that lacks a method. */
+  /** @throws {BabelQueueError} `unsupported` if the store does not have `swap` or `find`. */
   constructor(link: Link) {
     this.link = link;
     const { calls, host: { clock }, names } = link;
@@ -111,7 +111,7 @@ export class Records {
     return within(ROOT, () => this.link.calls.call(action, work));
   }
 
-  /** Reads the record of a job. An expired one counts as absent, even before it is swept. */
+  /** Reads a job's record. An expired record counts as absent, even before it is swept. */
   async read(id: string, batchKey?: object): Promise<Found> {
     const stored = await this.readTimer(this.#timerIdOf(id), batchKey);
     const record = stored && decodeRecord(stored.data);
@@ -130,7 +130,7 @@ export class Records {
    *
    * @param cached An earlier result, which replaces the first read. Pass `{}` to assume that no
    *   record exists.
-   * @returns The written record, or the one that `edit` has left unchanged.
+   * @returns The written record, or the current record if `edit` left it unchanged.
    */
   async change(id: string, edit: Edit, cached?: Found, batchKey?: object): Promise<Found> {
     for (let found = cached;; found = undefined) {
@@ -143,7 +143,7 @@ export class Records {
   }
 
   /**
-   * Writes a record and its timers if the stored version is still the given one.
+   * Writes a record and its timers, provided that the stored version is still `version`.
    *
    * @returns The record with its new version, or undefined after a conflict.
    */
@@ -186,13 +186,13 @@ export class Records {
    * function that unsubscribes.
    */
   listen(id: string, listener: () => void): () => void {
-    const all = this.link.jobListeners;
+    const listenersById = this.link.jobListeners;
     const key = this.#timerIdOf(id);
-    const listeners = all.get(key) ?? new Set();
-    all.set(key, listeners.add(listener));
+    const listeners = listenersById.get(key) ?? new Set();
+    listenersById.set(key, listeners.add(listener));
     return () => {
       const wasListening = listeners.delete(listener);
-      if (wasListening && listeners.size === 0) all.delete(key);
+      if (wasListening && listeners.size === 0) listenersById.delete(key);
     };
   }
 
@@ -200,8 +200,8 @@ export class Records {
    * Sleeps until the next poll, or until the client closes. All callers wake together, each in its
    * own async context.
    *
-   * @returns The sequence number of the poll, so that slower pollers can all skip the same ones. It
-   *   is 0 where callers cannot share a sleep.
+   * @returns The poll's sequence number, so that slower pollers can all skip the same polls. It is
+   *   0 where callers cannot share a sleep.
    */
   nextPoll(): Promise<number> {
     // On Cloudflare Workers (workerd), a sleep dies with the request that began it, so each caller
@@ -223,13 +223,13 @@ export class Records {
     const cached = isWorkerd() ? undefined : this.#alignedSleeps.get(intervalMs);
     if (cached !== undefined) return cached;
     const waitMs = intervalMs - this.clock.elapsed() % intervalMs;
-    const next = sleep(this.clock, waitMs, this.link.host.closing)
+    const sleeping = sleep(this.clock, waitMs, this.link.host.closing)
       .then(() => this.#alignedSleeps.delete(intervalMs));
-    this.#alignedSleeps.set(intervalMs, next);
-    return next;
+    this.#alignedSleeps.set(intervalMs, sleeping);
+    return sleeping;
   }
 
-  /** Removes the expired records in the background, unless it has done so lately. */
+  /** Removes expired records in the background, at most once per `SWEEP_INTERVAL_MS`. */
   sweep(): void {
     if (this.clock.elapsed() - this.#sweptAtMs < SWEEP_INTERVAL_MS) return;
     this.#sweptAtMs = this.clock.elapsed();
@@ -245,8 +245,8 @@ export class Records {
         queues: [this.#recordQueue],
         nowMs,
         untilMs: nowMs + SWEEP_INTERVAL_MS,
-        max: SWEEP_SIZE,
-        maxBytes: SWEEP_BYTES,
+        max: MAX_SWEEP_RECORDS,
+        maxBytes: MAX_SWEEP_BYTES,
       };
       const { timers, nextDueAtMs = Infinity } = await this.call(
         "remove jobs",

@@ -1,5 +1,6 @@
 /**
- * The wait of a redriven parent for the start of the parts that were redriven with it.
+ * Delays a redriven _parent_ job, so that the jobs it waits for (its _parts_) can start first if
+ * they were redriven with it. Until a part starts, it still counts as failed, and so as ended.
  *
  * @module
  */
@@ -7,15 +8,16 @@
 import { type Clock, systemClock, timersAreFake, timersRun } from "../../core/clock.ts";
 import { sleep, withTimeout } from "../../internal/util/time_outs.ts";
 
-/** A parent looks for redriven parts after so many milliseconds, and again at this interval. */
+/** How long a parent waits before it checks for redriven parts, and between later checks. */
 export const REDRIVE_WAIT_MS = 1_000;
 
 /**
- * A test that awaits `drain` or `consume` cannot move its fake clock meanwhile, so real time ends the wait too.
- * Under the fake timers of a test runner there is no real time, and the parts get a turn of the event loop.
+ * Sleeps for `REDRIVE_WAIT_MS` on the client's clock or in real time, whichever passes first,
+ * because a test that awaits `drain` or `consume` cannot advance its fake clock. Under a test
+ * runner's fake timers there is no real time either, so the parts get one event-loop turn.
  */
 export async function letPartsStart(clock: Clock, signal: AbortSignal): Promise<void> {
   if (timersAreFake() && !await timersRun()) return await systemClock.sleep(0);
-  const wait = (over: AbortSignal): Promise<void> => sleep(clock, REDRIVE_WAIT_MS, over);
+  const wait = (timeout: AbortSignal): Promise<void> => sleep(clock, REDRIVE_WAIT_MS, timeout);
   await withTimeout(REDRIVE_WAIT_MS, systemClock, signal, wait);
 }

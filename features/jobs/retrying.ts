@@ -9,8 +9,8 @@
  * tracks which parts have ended. That adds two cases:
  *
  * - A retried part is first marked as unfinished in its parent.
- * - A retried parent with unfinished parts normally waits. Its timer is due at a new deadline, and the
- *   last part to end brings it forward.
+ * - A retried parent with unfinished parts normally waits. Its timer is due at a new deadline, and
+ *   the last part to end brings it forward.
  *
  * @module
  */
@@ -28,7 +28,7 @@ import type { Records, Write } from "./records.ts";
  */
 export const SEND_WITHIN_MS = 20_000;
 
-/** One job and the message that runs it again. */
+/** A job to retry, and the message that will run it. */
 export interface JobRetry extends Required<Pick<JobRecord, "queue" | "urn" | "retried">> {
   readonly id: string;
   /** The failure that the operator has seen; undefined for an id without a record. */

@@ -1,15 +1,16 @@
 /**
- * Copies the arguments of a publish that cannot be encoded at once, because a caller may reuse its objects.
+ * Copies the arguments of a job's publish when they cannot be encoded immediately, because the
+ * caller may modify or reuse its objects in the meantime.
  *
  * @module
  */
 
 import { orUndefined } from "../../core/thrown.ts";
 
-/** Deeper data may have a cycle, which the codec reports later. */
+/** Deeper data may contain a cycle. It is left uncopied, and the codec reports a cycle later. */
 const MAX_DEPTH = 64;
 
-/** Returns the options of a job or a part, with copies of their `data`, `meta`, `headers` and `at`. */
+/** Copies the options of a job or a part, with snapshots of `data`, `meta`, `headers` and `at`. */
 export function withSnapshots<Options extends object>(options: Options): Options {
   const copy = { ...options } as Record<string, unknown>;
   for (const name of ["data", "meta", "headers", "at"]) {
@@ -18,21 +19,25 @@ export function withSnapshots<Options extends object>(options: Options): Options
   return copy as Options;
 }
 
-/** Copies plain objects, arrays and dates. Instances of other classes stay, because a schema or their `toJSON` needs them. */
+/**
+ * Deep-copies plain objects, arrays and dates. Instances of other classes are shared, because a
+ * schema or their `toJSON` needs the original. If copying throws, it returns `value` itself.
+ */
 export function snapshotOf<T>(value: T): T {
-  return orUndefined(() => copyOf(value, 0) as T) ?? value;
+  return orUndefined(() => deepCopy(value, 0) as T) ?? value;
 }
 
-function copyOf(value: unknown, depth: number): unknown {
+function deepCopy(value: unknown, depth: number): unknown {
   if (typeof value !== "object" || value === null) return value;
   if (depth === MAX_DEPTH) throw new RangeError("The data nests too deep");
   const prototype: unknown = Object.getPrototypeOf(value);
   if (prototype === Date.prototype) return new Date(value as Date);
   if ("toJSON" in value) return value;
-  if (Array.isArray(value)) return value.map((item) => copyOf(item, depth + 1));
+  if (Array.isArray(value)) return value.map((item) => deepCopy(item, depth + 1));
+  // The objects of `JSON.rawJSON` also have no prototype, and a copy would lose their meaning.
   const isDictionary = prototype === null && !("rawJSON" in value);
   if (prototype !== Object.prototype && !isDictionary) return value;
   return Object.fromEntries(
-    Object.entries(value).map(([name, one]) => [name, copyOf(one, depth + 1)]),
+    Object.entries(value).map(([name, member]) => [name, deepCopy(member, depth + 1)]),
   );
 }

@@ -1,7 +1,9 @@
 /**
- * The fallback timer of a job repeats its message, unless it is removed once the broker has
- * confirmed. That work can outlast its publish, so a client that closes waits for it. Users know
- * these timers as _spare timers_.
+ * Makes a closing client wait for the removal of its fallback timers.
+ *
+ * A _fallback_ (a _spare timer_ in the user docs) is a stored copy of a job's message, which
+ * workers send unless the publisher removes it after the broker's confirmation. The send and the
+ * removal can outlast the `publish` call, and exiting before they finish could run the job twice.
  *
  * @module
  */
@@ -14,39 +16,39 @@ import { afterOtherCall } from "../companion/store/store_calls.ts";
 export class PendingFallbacks {
   readonly #host: CompanionHost;
   readonly #pending: Set<Promise<void>> = new Set();
-  /** The number of fallbacks that were given up during the close. */
-  #left = 0;
+  /** The number of fallbacks that were left in the store while the client was closing. */
+  #abandonedCount = 0;
 
   constructor(host: CompanionHost) {
     this.#host = host;
   }
 
-  /** @param work Resolves with false if it leaves a fallback that may repeat its job. It never rejects. */
+  /** `work` must never reject. It resolves to false if its fallback stays and may repeat a job. */
   track(work: Promise<boolean>): void {
     const pending = work.then((isSafe) => {
       this.#pending.delete(pending);
-      if (!isSafe && this.#host.closing.aborted) this.#left++;
+      if (!isSafe && this.#host.closing.aborted) this.#abandonedCount++;
     });
     this.#pending.add(pending);
   }
 
-  /** Waits for the sends and removals until the signal aborts, and warns of the fallbacks that are left. */
+  /** Waits for the tracked work until `signal` aborts, and warns about any remaining fallbacks. */
   async close(signal: AbortSignal): Promise<void> {
-    if (this.#pending.size === 0) return this.#warn();
-    // The client emits nothing after the turn of the abort, so the warning cannot wait for a promise.
-    const warn = (): void => this.#warn();
+    if (this.#pending.size === 0) return this.#warnIfAnyRemain();
+    // The client stops emitting events right after the abort, so warn directly from the listener.
+    const warn = (): void => this.#warnIfAnyRemain();
     signal.addEventListener("abort", warn);
-    await firstOf(afterOtherCall(this.#idle(), this.#host.clock), signal, () => {});
+    await firstOf(afterOtherCall(this.#waitUntilIdle(), this.#host.clock), signal, () => {});
     signal.removeEventListener("abort", warn);
     if (!signal.aborted) warn();
   }
 
-  async #idle(): Promise<void> {
+  async #waitUntilIdle(): Promise<void> {
     while (this.#pending.size > 0) await Promise.all(this.#pending);
   }
 
-  #warn(): void {
-    const count = this.#left + this.#pending.size;
+  #warnIfAnyRemain(): void {
+    const count = this.#abandonedCount + this.#pending.size;
     if (count === 0) return;
     const message = `${count} of the published jobs may run twice: the broker or the companion ` +
       "did not confirm before the client closed, so a spare timer with a copy of each may still be in the " +

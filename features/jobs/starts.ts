@@ -1,9 +1,10 @@
 /**
- * Tells apart the _starts_ of an id that is published with `restart: "finished"`.
+ * Tells apart the _starts_ of a job: the successive publishes of one id with `restart: "finished"`.
  *
- * They share `meta.id` and one record, so the message of each gets a version, which the record names. Idempotency
- * keys on that version, and so lets each start run. Any other message with the id, such as a late duplicate of an
- * earlier start, still reaches its handler, but leaves the record alone.
+ * All starts share `meta.id` and one status record. So each start's message gets a unique version,
+ * and the record stores the current version. Idempotency includes the version in its key, which
+ * lets every start run. Any other message with the id, such as a late duplicate of an earlier
+ * start, still reaches its handler, but does not change the record.
  *
  * @module
  */
@@ -13,7 +14,7 @@ import type { Link } from "../companion/link.ts";
 import { withMeta } from "../companion/timers/versions.ts";
 import type { JobRecord } from "./record.ts";
 
-/** Gives a new message the version of a start. It comes after the plugins, which may replace `meta`. */
+/** Adds a new version to an encoded message. It runs after plugins, which may replace `meta`. */
 export function newStart(
   body: Uint8Array,
   { writer }: Link,
@@ -22,8 +23,12 @@ export function newStart(
   return { body: withMeta(body, VERSION_MEMBER, messageVersion), messageVersion };
 }
 
-/** Returns true when a record names another message. It asks for the message's version only if the record has one. */
-export function isOfOtherStart(
+/**
+ * Returns true if the record belongs to a different start than the message.
+ * `message.messageVersion` may be a getter that decodes the body, so it is read only if the record
+ * has a version.
+ */
+export function belongsToOtherStart(
   record: JobRecord | undefined,
   message: { readonly messageVersion?: string | undefined },
 ): boolean {

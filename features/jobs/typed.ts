@@ -1,9 +1,10 @@
 /**
  * The types that carry a job's result and progress from its definition to its handler and its id.
  *
- * The parameters of a test double have the types of both overloads at once. So that it can pass them
- * on, `InputOf` and `HandlerOf` fall back to what the untyped overload takes. TypeScript uses that
- * branch only for a type with a constraint, which is why the methods give them `Definition & object`.
+ * `Jobs` has typed and untyped overloads, and a test double's parameters get the types of both. So
+ * that the double can forward its arguments, `InputOf` and `HandlerOf` fall back to the untyped
+ * overload's types. TypeScript uses that branch only for a constrained type, which is why the
+ * methods pass `Definition & object`.
  *
  * @module
  */
@@ -14,8 +15,8 @@ import type { MessageDefinition } from "../../runtime/api/message.ts";
 import type { JobContext, JobHandler, JobStatus } from "./types.ts";
 
 /**
- * A definition, with the types of its job's result and progress. Nothing is checked at run time.
- * Both are stored as JSON, so a `Date` comes back as a string.
+ * A message definition that also declares the types of the job's result and progress. They are not
+ * checked at run time. Both values are stored as JSON, so a `Date` comes back as a string.
  *
  * @example Name the types once
  * ```ts
@@ -40,7 +41,7 @@ export type JobId<Definition> = Definition extends Partial<Typed<infer Result, i
   : string;
 
 /**
- * The mark of a typed job and of its id.
+ * The brand that carries the result and progress types on a job's definition and id.
  *
  * @internal
  */
@@ -50,14 +51,14 @@ export interface Typed<Result = unknown, Progress = unknown> {
 }
 
 /**
- * A definition with any input.
+ * A message definition with any input type.
  *
  * @internal
  */
 export type AnyDefinition<Output = unknown> = MessageDefinition<any, Output>;
 
 /**
- * Accepts only a `Job`, so that a plain definition and `any` go on to the untyped overload.
+ * Accepts only a `Job`, so that a plain definition and `any` fall through to the untyped overload.
  *
  * @internal
  */
@@ -66,17 +67,17 @@ export type OnlyJob<Definition> = 0 extends 1 & Definition ? never
   : never;
 
 /**
- * Refuses a `Job` and its id, which would otherwise lose their types in an untyped overload.
+ * Rejects a `Job` and its id, which would otherwise lose their types in an untyped overload.
  *
  * @internal
  */
 export interface NoJob {
-  /** Only a `Job` has it. */
+  /** Must be absent. Only a `Job` and its id have this property. */
   readonly "~job"?: never;
 }
 
 /**
- * The data that is published with a definition.
+ * The payload type that `publish` takes for a definition.
  *
  * @internal
  */
@@ -84,21 +85,21 @@ export type InputOf<Definition> = Definition extends MessageDefinition<infer Inp
   : any;
 
 /**
- * The result behind an id.
+ * The result type that a job id carries.
  *
  * @internal
  */
 export type ResultOf<Id> = Id extends Typed<infer Result> ? Result : Id;
 
 /**
- * The progress behind an id.
+ * The progress type that a job id carries.
  *
  * @internal
  */
 export type ProgressOf<Id> = Id extends Typed<unknown, infer Progress> ? Progress : unknown;
 
 /**
- * The status behind an id.
+ * The status type for a job id.
  *
  * @internal
  */

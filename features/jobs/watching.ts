@@ -1,5 +1,9 @@
 /**
- * Follows the record of a job until it is final.
+ * Implements `Jobs.watch` by polling a job's stored _record_ until its state is final.
+ *
+ * A new job may finish quickly, so it first gets _early_ reads, a few milliseconds apart. Then the
+ * watcher joins the client's shared poll (`Records.nextPoll`), and later skips every second poll.
+ * A write by this process wakes the watcher immediately.
  *
  * @module
  */
@@ -9,66 +13,73 @@ import { firstOf } from "../../internal/util/time_outs.ts";
 import { closedError } from "../../transports/kit/rules.ts";
 import { isFinal, type JobRecord, statusOf } from "./record.ts";
 import type { Records } from "./records.ts";
-import { isOfOtherStart } from "./starts.ts";
+import { belongsToOtherStart } from "./starts.ts";
 import type { JobStatus, JobWatchOptions } from "./types.ts";
 
-/** A watcher reads at so many polls in a row, for a quick job, and from then on at every second one. */
+/** A watcher reads at this many polls in a row, in case the job is quick, before it slows down. */
 const EAGER_POLLS = 8;
 
-/** The bounds of the interval in which a young job is read, in milliseconds. It is about a quarter of that job's age. */
+/** The bounds of the interval between early reads, which is about a quarter of the job's age. */
 const MIN_EARLY_MS = 4;
 const MAX_EARLY_MS = 128;
 
-/** Yields each change of a job. It waits through an outage of the store, and ends when the signal aborts. */
+/** Yields each change of a job. It keeps polling during a store outage, and returns on an abort. */
 export async function* changesOf(
   records: Records,
   id: string,
   { signal, ifUnknown }: JobWatchOptions,
 ): AsyncGenerator<JobStatus, void> {
-  let written = Promise.withResolvers<undefined>();
-  const stopListening = records.listen(id, () => written.resolve(undefined));
-  const aborted = (): undefined => undefined;
-  let last: string | undefined;
+  let localWrite = Promise.withResolvers<undefined>();
+  const stopListening = records.listen(id, () => localWrite.resolve(undefined));
+  const toUndefined = (): undefined => undefined;
+  let lastStatusJson: string | undefined;
   let lastRecord: JobRecord | undefined;
-  const sinceMs = records.clock.elapsed();
+  const startedAtMs = records.clock.elapsed();
   try {
-    for (let polls = 0; !signal?.aborted;) {
+    for (let pollCount = 0; !signal?.aborted;) {
       if (records.link.host.closing.aborted) {
         throw closedError(`follow job '${id}'`, "the client is closed");
       }
-      written = Promise.withResolvers();
-      const found = await firstOf(records.read(id).catch(aborted), signal, aborted);
+      localWrite = Promise.withResolvers();
+      // `found` is undefined if the read failed or the signal aborted.
+      const found = await firstOf(records.read(id).catch(toUndefined), signal, toUndefined);
       const record = found?.record;
-      if (found && !record && (ifUnknown !== "wait" || last !== undefined)) throw unknownJob(id);
+      if (found && !record && (ifUnknown !== "wait" || lastStatusJson !== undefined)) {
+        throw unknownJob(id);
+      }
       if (record !== undefined) {
-        // A busy id can end and restart between two reads.
-        const hasRestarted = lastRecord !== undefined && isOfOtherStart(record, lastRecord);
+        // A job can finish and be restarted between two reads. Report how the watched job ended.
+        const hasRestarted = lastRecord !== undefined && belongsToOtherStart(record, lastRecord);
         const status = hasRestarted && record.previous ? record.previous : statusOf(id, record);
-        const text = JSON.stringify({ ...status, updatedAtMs: 0 });
-        if (text !== last) yield status;
+        // A heartbeat changes only `updatedAtMs`, which is not worth reporting.
+        const statusJson = JSON.stringify({ ...status, updatedAtMs: 0 });
+        if (statusJson !== lastStatusJson) yield status;
         if (isFinal(status.state)) return;
-        last = text;
+        lastStatusJson = statusJson;
         lastRecord = record;
       }
       const earlyMs = found &&
-        earlyIntervalOf(record, records.clock.elapsed() - sinceMs, records.now());
+        earlyIntervalOf(record, records.clock.elapsed() - startedAtMs, records.now());
       if (earlyMs !== undefined) {
-        const early = records.sleepUntilAligned(earlyMs);
-        await firstOf(Promise.race([written.promise, early]), signal, aborted);
+        const earlySleep = records.sleepUntilAligned(earlyMs);
+        await firstOf(Promise.race([localWrite.promise, earlySleep]), signal, toUndefined);
         continue;
       }
-      const wait = (): Promise<number | undefined> =>
-        firstOf(Promise.race([written.promise, records.nextPoll()]), signal, aborted);
-      const poll = await wait();
-      polls++;
-      if (poll !== undefined && poll % 2 === 1 && polls >= EAGER_POLLS) await wait();
+      const waitForPoll = (): Promise<number | undefined> =>
+        firstOf(Promise.race([localWrite.promise, records.nextPoll()]), signal, toUndefined);
+      const pollNumber = await waitForPoll();
+      pollCount++;
+      // All slow watchers skip the odd polls, so that their reads still coincide.
+      if (pollNumber !== undefined && pollNumber % 2 === 1 && pollCount >= EAGER_POLLS) {
+        await waitForPoll();
+      }
     }
   } finally {
     stopListening();
   }
 }
 
-/** Returns the interval of the next read, while a job may be a quick one that ends before the next poll. */
+/** Returns the interval for early reads, or undefined if the job is unlikely to finish soon. */
 function earlyIntervalOf(
   record: JobRecord | undefined,
   watchedMs: number,
@@ -76,6 +87,7 @@ function earlyIntervalOf(
 ): number | undefined {
   if (record !== undefined && (record.state !== "waiting" || record.group)) return undefined;
   const ageMs = Math.max(watchedMs, nowMs - (record?.updatedAtMs ?? nowMs));
+  // Round down to a power of two, so that watchers of jobs of a similar age share their sleeps.
   const intervalMs = Math.max(MIN_EARLY_MS, 2 ** Math.floor(Math.log2(ageMs / 4)));
   return intervalMs <= MAX_EARLY_MS ? intervalMs : undefined;
 }

@@ -1,5 +1,6 @@
 /**
- * Calls a store within a timeout, and knows whether it is down.
+ * Wraps a client's calls to its _companion_, the store alongside the broker. It gives each call a
+ * timeout, converts failures to `ConnectionError`, and tracks whether the store is down.
  *
  * @module
  */
@@ -15,107 +16,115 @@ import type { CompanionHost } from "../../../runtime/delivery/companion_link.ts"
 import { isFullError } from "../../../transports/kit/rules.ts";
 import type { CompanionStore } from "./store.ts";
 
-/** Timeout of a call, and the further time in which the store can name the cause, in milliseconds. */
+/** A call's signal aborts after this time. */
 export const CALL_TIMEOUT_MS = 5_000;
-const ANSWER_MS = 1_000;
+/** After the abort, the store has this much longer to reject with the real cause. */
+const ABORT_GRACE_MS = 1_000;
 
-/** The failure of a call that is not made again is forgotten after this time, in milliseconds. */
-const MEMORY_MS = 60_000;
+/** Any successful call clears the failures that are older than this. */
+const FAILURE_EXPIRY_MS = 60_000;
 
-/** The calls of a client that works with timers. A tool that only reads makes none of them. */
-const USES: readonly string[] = ["store a timer", "store a schedule", "claim due timers"];
+/** The calls that trigger `onUse`. A read-only tool makes none of them. */
+const TIMER_ACTIONS: readonly string[] = ["store a timer", "store a schedule", "claim due timers"];
 
-/** The way of one client to its store. */
+/** One client's access to its store. */
 export class StoreCalls {
-  /** True when the last call has failed, unless the store was only too full for it. */
+  /** True if the last call failed, unless the reason was only that the store is full. */
   isDown = false;
-  /** The last failure of each kind of call that has not recovered, and its time by `Clock.elapsed`. */
+  /** The last uncleared failure of each kind of call, by `action`. `atMs` is by `Clock.elapsed`. */
   readonly #failures: Map<string, { readonly error: Error; readonly atMs: number }> = new Map();
   readonly #closed: AbortController = new AbortController();
   readonly #store: CompanionStore;
   readonly #host: CompanionHost;
   readonly #onUse: (() => void) | undefined;
 
-  /** @param onUse Called when the client has stored or claimed timers. */
+  /** @param onUse Called after the client has stored a timer or a schedule, or made a claim. */
   constructor(store: CompanionStore, host: CompanionHost, onUse?: () => void) {
     this.#onUse = onUse;
     this.#store = store;
     this.#host = host;
   }
 
-  /** A failure that lasts. A store that is full still answers all calls but one kind. */
+  /** An ongoing failure. It can be set without `isDown`, as a full store answers other calls. */
   get error(): Error | undefined {
     return [...this.#failures.values()].at(-1)?.error;
   }
 
-  /** True when the store has `swap`. One that was written for 0.4.0 lacks it. */
+  /** True if the store has `swap`. A custom store written for release 0.4.0 does not. */
   get swaps(): boolean {
     return this.#store.swap !== undefined;
   }
 
-  /** True when the store has `find`. */
+  /** True if the store has `find`. */
   get finds(): boolean {
     return this.#store.find !== undefined;
   }
 
-  /** Where a call made now goes, if that is known. On workerd, requests share nothing, because one may end first. */
+  /**
+   * Identifies the server that a call made now would reach, so that callers can share calls. It is
+   * undefined if unknown, and on workerd, where a shared call dies with the request that made it.
+   */
   get place(): object | undefined {
     return isWorkerd() ? undefined : this.#store.place;
   }
 
-  /** Refuses all further calls, each of which would connect the store again. */
+  /** Refuses all further calls, because they would reconnect the store. */
   close(): void {
     this.#closed.abort(new Error("the client is closed"));
   }
 
   /**
-   * Makes a call. The first failure of an outage is a warning.
+   * Runs `work` against the store. The first failure of an outage emits a warning.
    *
-   * @param doing What it does, for instance `store a timer`.
-   * @throws {ConnectionError} with the cause.
+   * @param action The kind of call, worded for error messages, such as `store a timer`.
+   * @throws {ConnectionError} with the original error as its `cause`.
    */
   async call<T>(
-    doing: string,
+    action: string,
     work: (store: CompanionStore, signal: AbortSignal) => Promise<T>,
     signal?: AbortSignal,
   ): Promise<T> {
     const { closing } = this.#host;
     const clock = withoutStalls(this.#host.clock);
-    const ask = (over: AbortSignal): Promise<T> => promiseOf(() => work(this.#store, over));
+    const runWork = (timeout: AbortSignal): Promise<T> =>
+      promiseOf(() => work(this.#store, timeout));
     try {
       this.#closed.signal.throwIfAborted();
       const answer = await withTimeout(
-        CALL_TIMEOUT_MS + ANSWER_MS,
+        CALL_TIMEOUT_MS + ABORT_GRACE_MS,
         clock,
         signal,
-        (ended) => withTimeout(CALL_TIMEOUT_MS, clock, ended, ask),
+        (outerSignal) => withTimeout(CALL_TIMEOUT_MS, clock, outerSignal, runWork),
         () =>
           new PublishUncertainError(
             signal?.aborted ? "the wait was ended" : `no answer within ${CALL_TIMEOUT_MS} ms`,
           ),
       );
-      this.#succeeded(doing);
+      this.#recordSuccess(action);
       return answer;
     } catch (cause) {
-      const text = `Cannot ${doing} in the companion (${this.#store.name}): ${messageOf(cause)}`;
+      const text = `Cannot ${action} in the companion (${this.#store.name}): ${messageOf(cause)}`;
       const error = new ConnectionError(text, { cause });
-      if (!signal?.aborted && !closing.aborted) this.#failed(doing, error);
+      if (!signal?.aborted && !closing.aborted) this.#recordFailure(action, error);
       throw error;
     }
   }
 
-  #succeeded(doing: string): void {
+  #recordSuccess(action: string): void {
     this.isDown = false;
-    if (USES.includes(doing)) this.#onUse?.();
-    const sinceMs = this.#failures.has(doing) ? Infinity : this.#host.clock.elapsed() - MEMORY_MS;
-    for (const [kind, { atMs }] of this.#failures) if (atMs < sinceMs) this.#failures.delete(kind);
+    if (TIMER_ACTIONS.includes(action)) this.#onUse?.();
+    // If the failing kind of call works again, the outage is over, so clear every failure.
+    const cutoffMs = this.#failures.has(action)
+      ? Infinity
+      : this.#host.clock.elapsed() - FAILURE_EXPIRY_MS;
+    for (const [kind, { atMs }] of this.#failures) if (atMs < cutoffMs) this.#failures.delete(kind);
   }
 
-  #failed(doing: string, error: Error): void {
-    const isNew = this.#failures.size === 0;
+  #recordFailure(action: string, error: Error): void {
+    const isNewOutage = this.#failures.size === 0;
     this.isDown = !isFullError(error);
-    this.#failures.set(doing, { error, atMs: this.#host.clock.elapsed() });
-    if (!isNew) return;
+    this.#failures.set(action, { error, atMs: this.#host.clock.elapsed() });
+    if (!isNewOutage) return;
     const effect = this.isDown
       ? "until it answers, timers wait, a publish that needs one fails, and retries fall back to the broker"
       : "until it has room, it refuses new timers, jobs and ticks of schedules";
@@ -125,14 +134,17 @@ export class StoreCalls {
   }
 }
 
-/** Waits for the call of another caller, which never rejects. On workerd that call may have ended with its request. */
+/**
+ * Waits for another caller's `call`, which must never reject. On workerd the wait has a timeout,
+ * because that call may have died with its HTTP request, and would then never settle.
+ */
 export function afterOtherCall(call: Promise<unknown> | undefined, clock: Clock): Promise<unknown> {
   return call && isWorkerd()
-    ? sleep(clock, CALL_TIMEOUT_MS + ANSWER_MS, call)
+    ? sleep(clock, CALL_TIMEOUT_MS + ABORT_GRACE_MS, call)
     : Promise.resolve(call);
 }
 
-/** Returns true when the write that has failed with this error of {@linkcode StoreCalls.call} may have been made. */
+/** Returns true if the write that failed with this error from `call` may still have been made. */
 export function isUncertain(error: Error): boolean {
   return codeOf(error.cause) === "publish_uncertain";
 }

@@ -1,5 +1,7 @@
 /**
- * Finds the schedules whose next tick no instance has stored, for statuses and scrapes.
+ * Finds the schedules that have stopped ticking, for status reports and metrics. A _tick_ is the
+ * message that a schedule publishes. Once a tick is due, a running instance stores the next one, so
+ * a schedule whose `nextAtMs` stays in the past is _late_.
  *
  * @module
  */
@@ -11,22 +13,24 @@ import type { Names } from "../store/names.ts";
 import { readRecords } from "./record.ts";
 import type { StoreCalls } from "../store/store_calls.ts";
 
-/** By the full name of their queue. */
-type Late = ReadonlyMap<string | undefined, readonly LateSchedule[]>;
+/** Keyed by the queue's name in the store, or by undefined if the transport refuses its name. */
+type LateByQueue = ReadonlyMap<string | undefined, readonly LateSchedule[]>;
 
-/** A shorter gap can be a restart. All times are milliseconds. */
-const LATE_MS = 60_000;
-/** A reading is used again for this long for each full hundred of records: five minutes for 10,000. */
-const REUSE_MS = 3_000;
+/** A shorter gap may be only a restart. */
+const MIN_LATE_MS = 60_000;
+/** A result is cached this long for each full hundred records: five minutes for 10,000. */
+const CACHE_MS_PER_100_RECORDS = 3_000;
 
-/** One reading of the records serves all queues, if their callers are known to reach the same store. */
+/** Shares one read of all records among callers that are known to reach the same server. */
 export class LateSchedules {
   readonly #calls: StoreCalls;
   readonly #names: Names;
   readonly #clock: Clock;
-  #reading: Promise<Late> | undefined;
-  #place: object | undefined;
-  #untilMs = -Infinity;
+  #cached: Promise<LateByQueue> | undefined;
+  /** The server that `#cached` was read from. See `StoreCalls.place`. */
+  #cachedPlace: object | undefined;
+  /** By `Clock.elapsed`. Infinity during a read, and -Infinity while there is no result. */
+  #cachedUntilMs = -Infinity;
 
   constructor(calls: StoreCalls, names: Names, clock: Clock) {
     this.#calls = calls;
@@ -34,29 +38,31 @@ export class LateSchedules {
     this.#clock = clock;
   }
 
+  /** Returns the late schedules of a queue and its topic, or else of all queues, worst first. */
   async of(queue: string | undefined): Promise<LateSchedule[]> {
     const { place } = this.#calls;
-    const isShared = place !== undefined && place === this.#place;
-    if (!isShared || this.#clock.elapsed() >= this.#untilMs) this.#reading = this.#read();
-    this.#place = place;
-    const late = await this.#reading!;
-    const found = queue === undefined
-      ? [...late.values()]
-      : this.#names.servedBy(queue).map((one) => late.get(this.#names.of(one)) ?? []);
-    return found.flat().sort((a, b) => b.lateMs - a.lateMs);
+    const isSameServer = place !== undefined && place === this.#cachedPlace;
+    if (!isSameServer || this.#clock.elapsed() >= this.#cachedUntilMs) this.#cached = this.#read();
+    this.#cachedPlace = place;
+    const lateByQueue = await this.#cached!;
+    const matches = queue === undefined
+      ? [...lateByQueue.values()]
+      : this.#names.servedBy(queue).map((target) => lateByQueue.get(this.#names.of(target)) ?? []);
+    return matches.flat().sort((a, b) => b.lateMs - a.lateMs);
   }
 
-  async #read(): Promise<Late> {
+  async #read(): Promise<LateByQueue> {
     const nowMs = this.#clock.now();
-    this.#untilMs = Infinity;
+    this.#cachedUntilMs = Infinity;
     const stored = await readRecords(this.#calls, this.#names).catch((error) => {
-      this.#untilMs = -Infinity;
+      this.#cachedUntilMs = -Infinity;
       throw error;
     });
-    this.#untilMs = this.#clock.elapsed() + Math.floor(stored.length / 100) * REUSE_MS;
+    this.#cachedUntilMs = this.#clock.elapsed() +
+      Math.floor(stored.length / 100) * CACHE_MS_PER_100_RECORDS;
     const late = stored.flatMap(({ record: { name, queue, nextAtMs, ended } }) => {
       const lateMs = nowMs - (nextAtMs ?? Infinity);
-      return ended || lateMs < LATE_MS ? [] : { name, queue, lateMs };
+      return ended || lateMs < MIN_LATE_MS ? [] : { name, queue, lateMs };
     });
     return Map.groupBy(late, ({ queue }) => orUndefined(() => this.#names.of(queue)));
   }

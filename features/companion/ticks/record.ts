@@ -1,6 +1,9 @@
 /**
- * The stored form of a schedule. Its record is kept as a timer of a queue that no worker serves, so it needs no table
- * or key of its own, and one `swap` writes it together with the timer of a tick.
+ * The stored form of a recurring schedule. Each _tick_ (a message that it publishes) waits
+ * in the companion's store as a _timer_ (a delayed message) until it is _released_ to the broker.
+ *
+ * The schedule's own _record_ is stored as a timer too, on a queue that no worker serves. So it
+ * needs no table or key of its own, and one atomic `swap` writes it together with the next tick.
  *
  * @module
  */
@@ -14,108 +17,119 @@ import type { Found, SharedCalls } from "./shared_calls.ts";
 
 /** A recurring schedule. */
 export interface Schedule {
-  /** Its name. */
+  /** The schedule's name. */
   readonly name: string;
-  /** The queue of its messages. */
+  /** The queue that its messages are published to. */
   readonly queue: string;
-  /** Their URN. */
+  /** The URN of its messages. */
   readonly urn: string;
-  /** Its next tick, in Unix milliseconds; null when its rule has none. A past time shows that no instance runs it. */
+  /**
+   * The time of the next tick, in Unix milliseconds, or null if the rule yields no more. A time in
+   * the past means that no instance is running the schedule.
+   */
   readonly nextAtMs: number | null;
-  /** The tick before that one, where it is known. */
+  /** The time of the previous tick, if known. */
   readonly lastAtMs?: number | undefined;
-  /** Its rule as text, or null for one that cannot be shown. It is absent while release 0.5.0 keeps the schedule. */
+  /** The rule as text, or null if it cannot be shown. Absent if release 0.5.0 stored the tick. */
   readonly rule?: string | null | undefined;
-  /** Its option `overlap`. */
+  /** The schedule's `overlap` option. */
   readonly overlap?: "skip" | undefined;
 }
 
-/** The JSON of a record. Times are Unix milliseconds. */
+/**
+ * A record, stored as JSON. Times are Unix milliseconds. A _declaration_ is an instance's call of
+ * `schedule()`. If instances declare the same name differently, the latest declaration wins.
+ */
 export interface ScheduleRecord extends Schedule {
   readonly v: 1;
-  /** The time after which the rule gave `nextAtMs`, and the time at which that tick was stored. */
+  /** `nextAtMs` is the rule's first tick after this time. */
   readonly afterMs: number;
+  /** When the next tick was stored. */
   readonly storedAtMs: number;
-  /** The number of that tick, and its timer. */
+  /** The next tick's sequence number, and its timer. */
   readonly serial: number;
   readonly timer: TimerVersion;
   /** A hash of the message and its options. */
   readonly content: string;
-  /** The time of the declaration that the record follows, and when an instance last agreed with it. */
+  /** When the winning declaration was made. */
   readonly declaredAtMs: number;
+  /** When an instance last confirmed that declaration. */
   readonly seenAtMs: number;
-  /** The last write of an instance that has met a different declaration, whose instances may still run. */
+  /** The last write by an instance that saw a different declaration, which may still be running. */
   readonly contestedAtMs?: number | undefined;
-  /** Set by `unschedule`. The record stays for a day, so that running instances can tell that from lost data. */
+  /** Set by `unschedule`. The record stays for a day, so instances can tell this from data loss. */
   readonly ended?: true;
 }
 
-/** A record, and the write that it came from. */
+/** A decoded record. `as` identifies its stored version, for a later `swap` or removal. */
 export interface Stored {
   readonly record: ScheduleRecord;
   readonly as: TimerVersion;
 }
 
-const TICK = "tick ";
-const PAGE = 500;
+const TICK_ID_PREFIX = "tick ";
+const PAGE_SIZE = 500;
 
-/** Returns `meta.id` of a tick: a UUID of version 7, made of its time and the name. */
+/** Returns a tick's `meta.id`: a UUIDv7 derived from its time and the schedule's name. */
 export function tickId(name: string, atMs: number): string {
   const digits = atMs.toString(16).padStart(12, "0") + hashOf(name);
   return digits.replace(/(.{8})(.{4}).(.{3}).(.{3})/, "$1-$2-7$3-8$4-");
 }
 
-/** Returns the key of the counter that holds the time of a schedule's last release. */
+/** Returns the key of the counter that records when a schedule's last tick was released. */
 export function releaseKey({ scope }: Names, name: string): string {
-  return TICK + hashOf(`${scope} ${name}`);
+  return TICK_ID_PREFIX + hashOf(`${scope} ${name}`);
 }
 
-/** Returns true for the timer of a tick. */
+/** Returns true if a timer holds a tick. */
 export function isTick({ id }: TimerVersion): boolean {
-  return id.startsWith(TICK);
+  return id.startsWith(TICK_ID_PREFIX);
 }
 
-/** Returns the changes that note the release of the ticks among these timers. Their ids begin with that key. */
+/**
+ * Returns the counter changes that record `nowMs` as the release time of the ticks among `timers`.
+ * A tick's id is `<releaseKey>#<serial>`. To set a counter, it is removed and then added to.
+ */
 export function releasesOf(timers: readonly TimerVersion[], nowMs: number): CounterChange[] {
   const keys = timers.filter(isTick).map(({ id }) => id.split("#")[0]!);
   return [...new Set(keys)].flatMap((key) => [{ key, by: null }, { key, by: nowMs }]);
 }
 
-/** Returns the timer that holds a record. */
+/** Wraps a record in a timer. `SharedCalls.read` relies on the line feed that ends the id. */
 export function encodeRecord(names: Names, record: ScheduleRecord, version: string): StoredTimer {
   const queue = names.schedules;
   const data = new TextEncoder().encode(JSON.stringify(record));
   return { id: `${queue} ${record.name}\n`, version, queue, dueAtMs: 0, data };
 }
 
-/** Reads the record of one name. */
+/** Reads one schedule's record. Returns undefined if it is missing or unreadable. */
 export async function readRecord(
   calls: SharedCalls,
   { schedules }: Names,
   name: string,
 ): Promise<Stored | undefined> {
-  const found = await calls.read(schedules, `${schedules} ${name}\n`);
-  return found && decodeRecord(found)[0];
+  const timer = await calls.read(schedules, `${schedules} ${name}\n`);
+  return timer && decodeRecord(timer)[0];
 }
 
-/** Reads all records, by name. */
+/** Reads the records of all schedules, ordered by name. Unreadable records are skipped. */
 export async function readRecords(calls: StoreCalls, { schedules }: Names): Promise<Stored[]> {
   return (await readAll(calls, schedules)).flatMap(decodeRecord);
 }
 
-/** Reads the records that are kept under the name of a queue. */
+/** Reads all timers of a queue that holds records, which are all stored with a due time of 0. */
 export async function readAll(calls: StoreCalls, queue: string): Promise<StoredTimer[]> {
-  const all: StoredTimer[] = [];
-  for (let isFull = true; isFull;) {
-    const range = { max: PAGE, after: { dueAtMs: 0, id: all.at(-1)?.id ?? queue } };
+  const timers: StoredTimer[] = [];
+  for (let hasMore = true; hasMore;) {
+    const range = { max: PAGE_SIZE, after: { dueAtMs: 0, id: timers.at(-1)?.id ?? queue } };
     const page = await calls.call(
       "read schedules",
       (store, signal) => store.list(queue, range, signal),
     );
-    all.push(...page);
-    isFull = page.length === PAGE;
+    timers.push(...page);
+    hasMore = page.length === PAGE_SIZE;
   }
-  return all;
+  return timers;
 }
 
 function decodeRecord({ id, version, queue, data }: Found): Stored[] {

@@ -1,5 +1,5 @@
 /**
- * Joins the reads and writes of many schedules into few calls of the store.
+ * Batches the reads and writes of many recurring schedules into few calls to the companion's store.
  *
  * @module
  */
@@ -10,41 +10,43 @@ import { CallLine } from "../store/call_line.ts";
 import type { StoredTimer, TimerSwap } from "../store/store.ts";
 import type { StoreCalls } from "../store/store_calls.ts";
 
-/** A record as the store has it. */
+/** The timer that holds a record, as returned by the store's `find`. */
 export type Found = Omit<StoredTimer, "dueAtMs">;
 
-/** The calls of one client for its schedules. */
+/** One client's batched calls. They run outside any trace, as one may serve many schedules. */
 export class SharedCalls {
   readonly #reads: CallLine<{ id: string; queue: string }, Found | undefined>;
   readonly #swaps: CallLine<TimerSwap, boolean>;
-  readonly #counters: CallLine<string, number>;
+  readonly #counterReads: CallLine<string, number>;
 
   constructor(calls: StoreCalls, clock: Clock) {
     const nowMs = (): number => Math.floor(clock.now());
-    const lineOf = <Request, Answer>(
+    const createBatcher = <Request, Answer>(
       call: (requests: Request[], evenIfFull: boolean) => Promise<readonly Answer[]>,
     ): CallLine<Request, Answer> =>
       new CallLine(calls, clock, {
         call: (requests, evenIfFull) => within(ROOT, () => call(requests, evenIfFull)),
         isDistinct: true,
       });
-    this.#reads = lineOf((wanted) =>
+    this.#reads = createBatcher((requests) =>
       calls.call(
         "read schedules",
         (store, signal) =>
-          store.find?.(wanted.map(({ id }) => id), signal) ??
-            Promise.all(wanted.map(async ({ id, queue }) => {
+          store.find?.(requests.map(({ id }) => id), signal) ??
+            Promise.all(requests.map(async ({ id, queue }) => {
+              // Without `find`, use `list`. The id ends in a line feed, so the record is the first
+              // to sort after the same id without that line feed.
               const after = { dueAtMs: 0, id: id.slice(0, -1) };
-              return (await store.list(queue, { max: 1, after }, signal)).find((one) =>
-                one.id === id
+              return (await store.list(queue, { max: 1, after }, signal)).find((timer) =>
+                timer.id === id
               );
             })),
       )
     );
-    this.#swaps = lineOf((swaps, evenIfFull) =>
+    this.#swaps = createBatcher((swaps, evenIfFull) =>
       calls.call("store a schedule", (store, signal) => store.swap!(swaps, signal, evenIfFull))
     );
-    this.#counters = lineOf((keys) =>
+    this.#counterReads = createBatcher((keys) =>
       calls.call(
         "read schedules",
         (store, signal) => store.change(keys.map((key) => ({ key, by: 0 })), nowMs(), signal),
@@ -52,18 +54,19 @@ export class SharedCalls {
     );
   }
 
-  /** Reads a record. Its id ends in a line feed, so in a store without `find` it is the first behind the bare id. */
+  /** Reads the record with this id, which must end in a line feed. */
   read(queue: string, id: string): Promise<Found | undefined> {
     return this.#reads.ask({ id, queue }, { id });
   }
 
-  /** @param evenIfFull As for `swap` of the store. */
+  /** Compares and swaps, and returns true if the swap was applied. See `CompanionStore.swap`. */
   swap(swap: TimerSwap, evenIfFull?: boolean): Promise<boolean> {
     const bytes = swap.timers.reduce((sum, { data }) => sum + data.length, 0);
     return this.#swaps.ask(swap, { id: (swap.expected ?? swap.timers[0]!).id, bytes, evenIfFull });
   }
 
+  /** Reads a counter. */
   counter(key: string): Promise<number> {
-    return this.#counters.ask(key, { id: key });
+    return this.#counterReads.ask(key, { id: key });
   }
 }

@@ -1,5 +1,6 @@
 /**
- * Says whether a broker keeps a time by itself. Then no timer is needed. All is pure.
+ * Decides whether the broker can provide a delay accurately enough by itself. If it cannot, `Link`
+ * (for a publish) or `Retries` stores the message as a _timer_ in the companion instead.
  *
  * @module
  */
@@ -9,33 +10,33 @@ import type { Decision } from "../../../runtime/delivery/decide.ts";
 import type { SettlementPolicy } from "../../../transports/kit/policy.ts";
 import type { PublishDelay } from "../../../transports/kit/transport.ts";
 
-/** A shorter wait of a retry stays in the worker, in milliseconds. */
+/** If the broker cannot delay, a shorter retry delay is spent in the worker, not in a timer. */
 const MIN_TIMER_MS = 100;
 
-/** A broker may be late by a tenth of a delay, and by at most this many milliseconds. */
+/** The broker's retry may be late by a tenth of the delay, but by no more than this. */
 const MAX_LATE_MS = 1_000;
 
 /**
- * Returns true when the broker delays a publish as it is asked to.
+ * Returns true if the broker can delay a publish by `delayMs`.
  *
- * @param stepMs The unit of the broker's delays; 0 for none.
+ * @param stepMs The granularity of the broker's delays, or 0 if it has none.
  */
-export function keepsPublishDelay(delayMs: number, by: PublishDelay, stepMs: number): boolean {
-  switch (by.kind) {
+export function keepsPublishDelay(delayMs: number, support: PublishDelay, stepMs: number): boolean {
+  switch (support.kind) {
     case "none":
       return false;
     case "tiers":
-      return by.tiersMs.includes(delayMs);
+      return support.tiersMs.includes(delayMs);
     case "native":
-      return delayMs >= stepMs && delayMs <= (by.maxMs ?? Infinity);
+      return delayMs >= stepMs && delayMs <= (support.maxMs ?? Infinity);
   }
 }
 
 /**
- * Returns true when the broker's own retry or release comes when it is asked to. A wait in the worker does not: a
- * stop cuts it short, and a crash makes it as long as the lease.
+ * Returns true if the broker's own retry or release (a requeue) would arrive on time. A wait in the
+ * worker is not good enough: a shutdown cuts it short, and a crash extends it to the whole lease.
  *
- * @param own The decision by the broker's policy.
+ * @param delayMs The requested delay. The `Decision` is what would happen without a companion.
  */
 export function keepsRetryDelay(
   delayMs: number,
@@ -44,8 +45,9 @@ export function keepsRetryDelay(
   stepMs: number,
 ): boolean {
   if (settlement.kind !== "retry" && settlement.kind !== "release") return false;
-  // Who has set tiers and no delay wants the waits of the tiers.
+  // A user who configures Kafka's retry tiers and no delay wants the tiers' fixed delays.
   if (delayMs === 0 || (delayMs < MIN_TIMER_MS && retryDelay.kind === "local")) return true;
+  // `requestedMs` is set only if a limit of the broker or the worker has shortened the delay.
   if (requestedMs !== undefined || delayMs < stepMs) return false;
   const lateMs = brokerWaitMs(settlement, retryDelay) - delayMs;
   return lateMs >= 0 && lateMs <= Math.min(MAX_LATE_MS, delayMs / 10);

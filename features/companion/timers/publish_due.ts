@@ -1,5 +1,6 @@
 /**
- * Publishes the messages of due timers, and tells an outage of the broker from the fault of one message.
+ * Publishes due _timers_ (delayed messages in the companion) to the broker for the `Releaser`, and
+ * distinguishes a broker outage from a problem with one message.
  *
  * @module
  */
@@ -12,52 +13,61 @@ import { isTooLargeError } from "../../../transports/kit/rules.ts";
 import type { PublishOutcome } from "../../../transports/kit/transport.ts";
 import type { Timer } from "./timer.ts";
 
-/** The outcomes of a publish. `isOutage` says that the broker has not answered, so that no message is at fault. */
-export interface Sent {
+/** The outcomes, in order. With `isOutage`, the broker did not answer: no message is at fault. */
+export interface BatchResult {
   readonly outcomes: readonly PublishOutcome[];
   readonly isOutage: boolean;
 }
 
-/** It never rejects. A broker may refuse a whole batch for one message, so refused ones are also tried alone. */
+/**
+ * Publishes messages as one batch, and never rejects. A broker may refuse a whole batch because of
+ * one message, so refused messages are also tried individually.
+ *
+ * @param untilMs The deadline, by `Clock.elapsed`. Another process may claim the timers soon after.
+ */
 export async function publishDue(
   host: CompanionHost,
   queue: string,
   messages: readonly Timer["message"][],
   untilMs: number,
-): Promise<Sent> {
-  const sent = await publishBatch(host, queue, messages, untilMs);
-  const [outcomes, last] = [[...sent.outcomes], messages.length - 1];
-  const goesAlone = async (at: number): Promise<boolean> => {
-    outcomes[at] = (await publishBatch(host, queue, [messages[at]!], untilMs)).outcomes[0]!;
-    return outcomes[at].status === "confirmed";
+): Promise<BatchResult> {
+  const batch = await publishBatch(host, queue, messages, untilMs);
+  const [outcomes, lastIndex] = [[...batch.outcomes], messages.length - 1];
+  const tryAlone = async (index: number): Promise<boolean> => {
+    outcomes[index] = (await publishBatch(host, queue, [messages[index]!], untilMs)).outcomes[0]!;
+    return outcomes[index].status === "confirmed";
   };
-  for (const [at, outcome] of sent.outcomes.entries()) {
-    if (last > 0 && outcome.status === "failed" && isTooLargeError(outcome.error)) {
-      await goesAlone(at);
+  for (const [index, outcome] of batch.outcomes.entries()) {
+    if (lastIndex > 0 && outcome.status === "failed" && isTooLargeError(outcome.error)) {
+      await tryAlone(index);
     }
   }
-  const isRefused = last > 0 && !sent.isOutage &&
+  const isBatchRefused = lastIndex > 0 && !batch.isOutage &&
     outcomes.every(({ status }) => status === "failed");
-  // The first goes first, in case the broker has only just come back.
-  if (isRefused && (await goesAlone(0) || await goesAlone(last))) {
-    for (let at = 1; at <= last; at++) if (outcomes[at]!.status === "failed") await goesAlone(at);
+  // Try the first and the last message alone, and the rest only if either succeeds. Starting with
+  // the first preserves the order in case the broker has only just recovered.
+  if (isBatchRefused && (await tryAlone(0) || await tryAlone(lastIndex))) {
+    for (let index = 1; index <= lastIndex; index++) {
+      if (outcomes[index]!.status === "failed") await tryAlone(index);
+    }
   }
   if (!host.closing.aborted) reportFailures(host, queue, outcomes);
-  return { ...sent, outcomes };
+  return { ...batch, outcomes };
 }
 
-/** Sends nothing after `untilMs`, when another process may soon have the timers. */
 async function publishBatch(
   host: CompanionHost,
   queue: string,
   messages: readonly Timer["message"][],
   untilMs: number,
-): Promise<Sent> {
+): Promise<BatchResult> {
   const { clock, transport, connect } = host;
-  const leftMs = untilMs - clock.elapsed();
+  const remainingMs = untilMs - clock.elapsed();
   try {
-    if (leftMs <= 0) throw new Error("the process was blocked until the claim was nearly over");
-    return await withTimeout(leftMs, clock, undefined, async (signal) => {
+    if (remainingMs <= 0) {
+      throw new Error("the process was blocked until the claim was nearly over");
+    }
+    return await withTimeout(remainingMs, clock, undefined, async (signal) => {
       await connect(signal);
       const outcomes = messages.length === 0
         ? []
@@ -65,7 +75,7 @@ async function publishBatch(
       return { outcomes, isOutage: signal.aborted || outcomes.some(isUnanswered) };
     });
   } catch (thrown) {
-    // A transport rejects only when it has sent nothing.
+    // A transport rejects only if it has sent nothing, so the outcome is not `uncertain`.
     const error = asError(thrown);
     return { outcomes: messages.map(() => ({ status: "failed", error })), isOutage: true };
   }

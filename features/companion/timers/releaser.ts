@@ -6,10 +6,10 @@
  *    hides them from other processes. So every client can run this loop, and no leader is needed.
  * 2. Publish their messages, separately for each queue.
  * 3. Remove the timers that the broker has confirmed. After a crash before this step, the lease
- *    ends and they are published again, so delivery is at least once.
+ *    expires and they are published again, so delivery is at least once.
  *
  * A timer whose publish fails is put back for another try. One that is unreadable or too large can
- * never succeed, so it is _parked_: it gets a due time that never comes, and waits for an operator.
+ * never succeed, so it is _parked_: it gets an unreachable due time, and waits for an operator.
  *
  * The store knows a queue by its _full name_, which adds the transport's name and prefix.
  *
@@ -34,8 +34,8 @@ import { outdatedAmong, outdating, retryReplaced } from "./versions.ts";
 const MAX_POLL_MS = 250;
 /** The shortest wait when nothing more is due, so that timers in close succession share a claim. */
 const MIN_POLL_MS = 10;
-/** The wait after a failure of the store or the broker, in milliseconds. */
-const BACK_OFF_MS = 1_000;
+/** The wait after a failure of the store or the broker. */
+const BACKOFF_MS = 1_000;
 
 /**
  * The bounds of one claim. A crash or a failed removal can duplicate a whole claim, so it starts
@@ -44,22 +44,18 @@ const BACK_OFF_MS = 1_000;
 const MIN_CLAIM_SIZE = 50;
 const MAX_CLAIM_SIZE = 500;
 const MAX_CLAIM_BYTES = 4_194_304;
-/**
- * A call this slow resets the claim size. Handlers may be using up the connections of the store.
- */
+/** A call this slow resets the claim size, as handlers may be using up the store's connections. */
 const SLOW_CALL_MS = 250;
 
-/** The lease of a claim. If its process dies, the timers are late by this time. */
+/** The lease of a claim. If the claiming process dies, the timers are late by this much. */
 const LEASE_MS = 15_000;
-/** The end of the lease that is kept for removing what was published, in milliseconds. */
+/** The last part of the lease, which is reserved for removing the published timers. */
 const REMOVAL_RESERVE_MS = 4_000;
 
 /** The minimum delay of a timer that is postponed after a failed publish. */
 const MIN_POSTPONED_MS = 1_000;
-/**
- * Added to a queue's backoff for each call that puts timers back, to limit the load on the store.
- */
-const BACK_OFF_PER_CALL_MS = 5;
+/** Added to a queue's backoff for each call that puts timers back, to limit the store's load. */
+const BACKOFF_PER_CALL_MS = 5;
 
 /** The minimum time between two warnings of the same kind for one queue. */
 const WARNING_INTERVAL_MS = 60_000;
@@ -94,10 +90,10 @@ export class Releaser {
   readonly #host: CompanionHost;
   readonly #servedQueues: () => ReadonlyMap<string, string>;
   readonly #hasWorkers: () => boolean;
-  /** The release under way for each queue. One queue that hangs holds up no other. */
+  /** The release in progress for each queue, so that a queue that hangs blocks no other. */
   readonly #activeReleases: Map<string, Promise<void>> = new Map();
   /** For each queue whose publishes all failed, the end of its backoff, by `Clock.elapsed`. */
-  readonly #backOffUntilMs: Map<string, number> = new Map();
+  readonly #backoffUntilMs: Map<string, number> = new Map();
   readonly #warnedAtMs: Map<string, number> = new Map();
   /** Timers that are published or withdrawn, and that the store has not removed yet. */
   #pendingRemovals: TimerVersion[] = [];
@@ -112,8 +108,8 @@ export class Releaser {
   #nextClaimAtMs = Infinity;
 
   /**
-   * @param served Returns the queues to serve now: for each full name, the name that the transport takes.
-   * @param hasWorkers Returns true while a worker is left, even one that stops and so serves no queue.
+   * @param served Returns the queues to serve now, as a map from full name to the transport's name.
+   * @param hasWorkers Returns true while any worker remains, even a stopping one that serves none.
    */
   constructor(
     calls: StoreCalls,
@@ -128,15 +124,13 @@ export class Releaser {
     this.unremoved = new Unremoved(host.clock);
   }
 
-  /** Claims now, and goes on while there is a queue to serve. */
+  /** Claims immediately, and keeps polling while there is a queue to serve. */
   start(): void {
     this.#wakeUp.abort(null);
     this.#loop ??= outsideTrace(() => this.#run());
   }
 
-  /**
-   * Called when this client has stored a timer. Wakes the loop if it is due before the next claim.
-   */
+  /** Wakes the loop if a timer that this client has just stored is due before the next claim. */
   stored({ dueAtMs }: StoredTimer): void {
     const nextAtMs = Math.min(this.#nextClaimAtMs, this.#host.clock.now() + MAX_POLL_MS);
     if (dueAtMs < nextAtMs) this.#wakeUp.abort(null);
@@ -154,15 +148,15 @@ export class Releaser {
     await this.idle();
   }
 
-  /** Resolves when the claims and releases under way have ended. It never rejects. */
+  /** Resolves when the claims and releases in progress have finished. It never rejects. */
   async idle(): Promise<void> {
     await this.#claiming;
     await Promise.all(this.#activeReleases.values());
   }
 
   /**
-   * Called when a queue is no longer served. Waits for the releases under way, forgets the errors
-   * of such queues, and tries the pending removals once more.
+   * Called when a queue is no longer served. Waits for the releases in progress, forgets the errors
+   * of unserved queues, and tries the pending removals once more.
    */
   async left(): Promise<void> {
     this.#wakeUp.abort(null);
@@ -176,7 +170,7 @@ export class Releaser {
 
   async #run(): Promise<void> {
     const { clock } = this.#host;
-    // `start` must have stored this promise before the loop can end.
+    // Yield, so that `start` assigns `#loop` before the end of this method can clear it.
     await undefined;
     // A stopping worker serves no queue, but its shutdown can outlast a lease. Keep retrying failed
     // removals until it is gone, or another process would publish those timers again.
@@ -192,10 +186,10 @@ export class Releaser {
     this.#loop = undefined;
   }
 
-  /** Runs `#claimNow` after any claim under way. A failure resolves with the backoff. */
+  /** Runs `#claimNow` after any claim in progress. On failure, it resolves with the backoff. */
   #claim(): Promise<number> {
     const claiming = Promise.resolve(this.#claiming).then(() => this.#claimNow()).catch(() =>
-      BACK_OFF_MS
+      BACKOFF_MS
     );
     this.#claiming = claiming;
     return claiming;
@@ -204,13 +198,13 @@ export class Releaser {
   /** Claims due timers, and starts their releases. Returns the wait until the next claim. */
   async #claimNow(): Promise<number> {
     const { clock } = this.#host;
-    // Remove published timers first. If their lease has ended, this claim would take them again.
-    if (this.#pendingRemovals.length > 0 && !await this.#flushRemovals()) return BACK_OFF_MS;
+    // Remove published timers first. If their lease has expired, this claim would take them again.
+    if (this.#pendingRemovals.length > 0 && !await this.#flushRemovals()) return BACKOFF_MS;
     const served = this.#servedQueues();
     const startedAtMs = clock.elapsed();
     const queues = [...served.keys()].filter((fullName) =>
       !this.#activeReleases.has(fullName) &&
-      (this.#backOffUntilMs.get(fullName) ?? -Infinity) <= startedAtMs
+      (this.#backoffUntilMs.get(fullName) ?? -Infinity) <= startedAtMs
     );
     if (queues.length === 0) return MAX_POLL_MS;
     const nowMs = Math.floor(clock.now());
@@ -232,13 +226,12 @@ export class Releaser {
     // A timer that is still due did not fit into this claim.
     const hasMore = timers.length > 0 && nextDueAtMs <= nowMs;
     const shouldGrow = hasMore && clock.elapsed() - startedAtMs < SLOW_CALL_MS;
-    // Keep the size after an empty claim, because a queue that was skipped may still have a
-    // backlog.
+    // Keep the size after an empty claim, because a skipped queue may still have a backlog.
     if (timers.length > 0) {
       this.#claimSize = shouldGrow ? Math.min(MAX_CLAIM_SIZE, 2 * claim.max) : MIN_CLAIM_SIZE;
     }
-    // The next claim reaches no further if its size does not grow, or if the byte limit cut this
-    // one.
+    // If these timers fail and are put back, the next claim gets no further than this one did,
+    // unless its size has grown and this one was not cut short by the byte limit.
     const blocksOthers = hasMore && (this.#claimSize <= claim.max || timers.length < claim.max);
     for (const [fullName, queueTimers] of Map.groupBy(timers, ({ queue }) => queue)) {
       const release = this.#release(
@@ -266,11 +259,9 @@ export class Releaser {
   }
 
   /**
-   * Publishes the claimed timers of one queue, and removes, parks or puts back each. It never
-   * rejects.
+   * Publishes one queue's claimed timers, then removes, parks or puts back each. It never rejects.
    *
-   * @param blocksOthers True if other due timers cannot be claimed while these stay first in the
-   *   store.
+   * @param blocksOthers True if other due timers cannot be claimed while these remain the earliest.
    */
   async #release(
     fullName: string,
@@ -298,17 +289,17 @@ export class Releaser {
     const toPostpone: ClaimedTimer[] = [];
     const toRestore: ClaimedTimer[] = [];
     let error: Error | undefined;
-    for (const [at, one] of due.entries()) {
-      const outcome = outcomes[at]!;
-      if (outcome.status === "confirmed") this.#onConfirmed(fullName, one);
-      else if (isTooLargeError(outcome.error)) unsendable.set(one.stored, outcome.error);
+    for (const [index, claimed] of due.entries()) {
+      const outcome = outcomes[index]!;
+      if (outcome.status === "confirmed") this.#onConfirmed(fullName, claimed);
+      else if (isTooLargeError(outcome.error)) unsendable.set(claimed.stored, outcome.error);
       else {
         error = outcome.error;
-        // A failed timer normally keeps its place, to preserve the order. Postpone it if the broker
-        // has accepted a later one, or is up and might accept those that this claim blocks.
-        const mustMakeWay = at < lastConfirmedIndex || (blocksOthers && !isOutage);
-        if (mustMakeWay) toPostpone.push(one);
-        else toRestore.push(one);
+        // A failed timer normally keeps its due time, to preserve the order. Postpone it if the
+        // broker has accepted a later one, or is up and might accept the timers that it blocks.
+        const mustPostpone = index < lastConfirmedIndex || (blocksOthers && !isOutage);
+        if (mustPostpone) toPostpone.push(claimed);
+        else toRestore.push(claimed);
       }
     }
     await this.#flushRemovals();
@@ -324,9 +315,9 @@ export class Releaser {
       publishUntilMs + REMOVAL_RESERVE_MS,
     );
     if (lastConfirmedIndex >= 0) return;
-    this.#backOffUntilMs.set(
+    this.#backoffUntilMs.set(
       fullName,
-      this.#host.clock.elapsed() + BACK_OFF_MS + callCount * BACK_OFF_PER_CALL_MS,
+      this.#host.clock.elapsed() + BACKOFF_MS + callCount * BACKOFF_PER_CALL_MS,
     );
   }
 
@@ -360,10 +351,7 @@ export class Releaser {
     }
   }
 
-  /**
-   * Removes the pending timers. If the store fails, it keeps them for the next try and returns
-   * false.
-   */
+  /** Removes the pending timers. If the store fails, keeps them for later and returns false. */
   async #flushRemovals(): Promise<boolean> {
     const timers = this.#pendingRemovals;
     if (timers.length === 0) return true;
@@ -375,8 +363,7 @@ export class Releaser {
       // `releasesOf` records when each recurring schedule last had a timer released.
       const changes = [...releasesOf(timers, nowMs), ...counterChanges];
       await this.#calls.call("remove released timers", async (store, signal) => {
-        // A failure of the counters must not prevent the removal, or the messages would be
-        // duplicated.
+        // A failed counter update must not prevent the removal, or messages would be duplicated.
         if (changes.length > 0) await store.change(changes, nowMs, signal).catch(() => {});
         await store.remove(timers, signal);
       });
@@ -411,16 +398,16 @@ export class Releaser {
       byTime.set(nowMs + Math.ceil(Math.min(MAX_POSTPONED_MS, waitMs)), toPostpone);
     }
     try {
-      for (const [atMs, due] of byTime) {
+      for (const [atMs, group] of byTime) {
         if (clock.elapsed() >= leaseEndMs) break;
-        const timers = due.map(({ stored }) => stored);
+        const timers = group.map(({ stored }) => stored);
         await this.#calls.call(
           "postpone timers",
           (store, signal) => store.postpone(timers, atMs, signal),
         );
       }
     } catch {
-      // The remaining timers become due again when their lease ends.
+      // The remaining timers become due again when their lease expires.
     }
     return byTime.size;
   }
@@ -433,8 +420,7 @@ export class Releaser {
       return this.beforePark?.({ queue: timer.queue, id: "", body: timer.message.body }, "", error);
     }));
     const timers = [...unsendable.keys()].map((timer) => ({ ...timer, dueAtMs: PARKED_AT_MS }));
-    // Prefer `swap` to `postpone`: it also marks the timer as unclaimed, so that it can be
-    // cancelled.
+    // Prefer `swap` to `postpone`: it also clears the claim, so that the timer can be cancelled.
     const swaps = timers.map((timer) => ({ expected: timer, timers: [timer] }));
     await this.#calls.call<unknown>(
       "park timers",
@@ -445,11 +431,13 @@ export class Releaser {
     this.#warn(`a due timer of '${queue}' is parked, as 'bq timers list' shows`, cause!);
   }
 
-  #warn(what: string, error: Error): void {
+  #warn(summary: string, error: Error): void {
     const { clock, emit } = this.#host;
-    if (clock.elapsed() - (this.#warnedAtMs.get(what) ?? -Infinity) < WARNING_INTERVAL_MS) return;
-    this.#warnedAtMs.set(what, clock.elapsed());
-    const message = `${what}: ${error.message}`;
+    if (clock.elapsed() - (this.#warnedAtMs.get(summary) ?? -Infinity) < WARNING_INTERVAL_MS) {
+      return;
+    }
+    this.#warnedAtMs.set(summary, clock.elapsed());
+    const message = `${summary}: ${error.message}`;
     emit({ level: "warn", type: "warning", code: "timerFailed", message });
   }
 }

@@ -1,5 +1,12 @@
 /**
- * Replaces a message that must wait by a copy in a timer, where the broker would not keep the time.
+ * Delays retries and releases (requeues) that the broker cannot delay accurately. The message is
+ * replaced by a _copy_, which waits in the companion's store as a _timer_:
+ *
+ * 1. `decide` computes the settlement twice: under the broker's policy, and under one that allows
+ *    any delay. If the first is not good enough, it returns the second and plans a copy.
+ * 2. When the delivery is settled, `write` stores the copy, or publishes it if it is already due.
+ *    Only then does the subscription acknowledge the original.
+ * 3. If that write fails, the worker falls back to the decision in the settlement's `instead`.
  *
  * @module
  */
@@ -23,102 +30,102 @@ import { copyOfDelivery, type Timer } from "./timer.ts";
 import type { TimerWriter } from "./timer_writer.ts";
 import { identityOf } from "./versions.ts";
 
-type Active = Parameters<CompanionLink["decide"]>[0];
-type Waiting = Extract<Settlement, { kind: "retry" | "release" }>;
+type ActiveDelivery = Parameters<CompanionLink["decide"]>[0];
+type DelayedSettlement = Extract<Settlement, { kind: "retry" | "release" }>;
 
-/** Timeout of a copy that is due at once, in milliseconds. The worker waits 30 s for the whole settle. */
+/** Timeout for publishing a copy directly. The worker allows 30 s for the whole settlement. */
 const COPY_TIMEOUT_MS = 20_000;
 
-/** Plans the timers of retries and releases, and writes them. */
+/** Plans and writes the copies of one client. */
 export class Retries {
   readonly #host: CompanionHost;
   readonly #calls: StoreCalls;
   readonly #writer: TimerWriter;
   readonly #support: CompanionSupport;
-  readonly #own: SettlementPolicy;
-  /** The broker's policy, with delays of any length. */
-  readonly #wide: SettlementPolicy;
-  /** The copy that takes the place of each delivery. */
-  readonly #planned: WeakMap<Delivery, Timer["message"]> = new WeakMap();
-  /** The copies that take a timer even when they are due at once. */
-  readonly #cancelable: WeakSet<Timer["message"]> = new WeakSet();
-  #warned = false;
+  readonly #brokerPolicy: SettlementPolicy;
+  /** The broker's policy, changed to allow retries with any delay. */
+  readonly #anyDelayPolicy: SettlementPolicy;
+  readonly #plannedCopies: WeakMap<Delivery, Timer["message"]> = new WeakMap();
+  /** Copies of cancelable messages, which are stored as timers even without a delay. */
+  readonly #cancelableCopies: WeakSet<Timer["message"]> = new WeakSet();
+  #hasWarned = false;
 
   constructor(host: CompanionHost, calls: StoreCalls, writer: TimerWriter) {
     this.#host = host;
     this.#calls = calls;
     this.#writer = writer;
     this.#support = host.transport.forCompanion ?? {};
-    const own = this.#own = host.consuming.policy;
-    this.#wide = {
-      ...own,
-      // The policy may be an instance of a class.
-      deadLetterQueue: (queue, suffix) => own.deadLetterQueue(queue, suffix),
+    const policy = this.#brokerPolicy = host.consuming.policy;
+    this.#anyDelayPolicy = {
+      ...policy,
+      // The policy may be a class instance, whose methods the spread does not copy.
+      deadLetterQueue: (queue, suffix) => policy.deadLetterQueue(queue, suffix),
       retry: "possible",
       retryDelay: { kind: "native" },
       returnCounts: false,
     };
   }
 
-  /** As {@linkcode CompanionLink.waitingPolicyOf}. */
+  /** Returns the policy under which a rate-limited delivery can wait in a timer, if it can. */
   waitingPolicyOf(delivery: Delivery): SettlementPolicy | undefined {
     return !this.#calls.isDown && !delivery.crashes && this.#mayCopy(delivery)
-      ? this.#wide
+      ? this.#anyDelayPolicy
       : undefined;
   }
 
-  /** As {@linkcode CompanionLink.decide}. */
+  /** Chooses a settlement by calling `decideBy`, and plans a copy if one is needed. */
   decide(
-    active: Active,
+    active: ActiveDelivery,
     outcome: Outcome,
     decideBy: (policy: SettlementPolicy) => Decision,
   ): Decision {
     const { kind } = outcome;
-    const own = decideBy(this.#own);
+    const native = decideBy(this.#brokerPolicy);
     const mayWait = kind === "failed" || kind === "deferred" || kind === "unknown_urn";
-    const isEnd = own.settlement.kind === "ack" || own.settlement.kind.startsWith("deadLetter");
-    if (!mayWait || isEnd || !this.#mayCopy(active.delivery)) return own;
-    const { settlement } = decideBy(this.#wide);
-    if (settlement.kind !== "retry" && settlement.kind !== "release") return own;
-    const isCancelable = this.#staysCancelable(active.delivery, settlement, own);
-    if (!this.#needsCopy(active, outcome, settlement, own, isCancelable)) return own;
-    const copy = this.#copyOf(active, settlement);
+    const isFinal = native.settlement.kind === "ack" ||
+      native.settlement.kind.startsWith("deadLetter");
+    if (!mayWait || isFinal || !this.#mayCopy(active.delivery)) return native;
+    const { settlement } = decideBy(this.#anyDelayPolicy);
+    if (settlement.kind !== "retry" && settlement.kind !== "release") return native;
+    const isCancelable = this.#staysCancelable(active.delivery, settlement, native);
+    if (!this.#needsCopy(active, outcome, settlement, native, isCancelable)) return native;
+    const copy = this.#createCopy(active, settlement);
     const instead = settlement.delayMs > 0 || isCancelable
-      ? this.#withoutStore(own, decideBy)
-      : own;
-    // A copy that is due at once needs no store.
+      ? this.#decideFallback(native, decideBy)
+      : native;
+    // A copy without a delay can be published directly, so it does not depend on the store.
     const decision = settlement.delayMs > 0 && this.#calls.isDown
       ? instead
       : { settlement: { ...settlement, instead } as TimedSettlement, localDelayMs: 0 };
-    if (isCancelable) this.#cancelable.add(copy);
-    if (decision !== own) this.#planned.set(active.delivery, copy);
+    if (isCancelable) this.#cancelableCopies.add(copy);
+    if (decision !== native) this.#plannedCopies.set(active.delivery, copy);
     return decision;
   }
 
   /**
    * Writes the copy that was planned for a delivery.
    *
-   * @returns Undefined when none is planned. The promise rejects with a `SettleWriteError`.
+   * @returns Undefined if no copy is planned. A failed write rejects with a `SettleWriteError`.
    */
   write(delivery: Delivery, settlement: Settlement): Promise<void> | undefined {
     if (settlement.kind !== "retry" && settlement.kind !== "release") return undefined;
-    const copy = this.#planned.get(delivery);
+    const copy = this.#plannedCopies.get(delivery);
     if (copy === undefined) return undefined;
-    // Where the broker can retry, a settlement after this one is its own.
-    if (this.#own.retry === "possible") this.#planned.delete(delivery);
-    return this.#write(delivery.queue, copy, settlement.delayMs);
+    // If this write fails, a broker that can retry takes over. Any other still needs the copy.
+    if (this.#brokerPolicy.retry === "possible") this.#plannedCopies.delete(delivery);
+    return this.#writeCopy(delivery.queue, copy, settlement.delayMs);
   }
 
-  async #write(queue: string, copy: Timer["message"], delayMs: number): Promise<void> {
-    const isTimer = this.#cancelable.delete(copy) || delayMs > 0;
+  async #writeCopy(queue: string, copy: Timer["message"], delayMs: number): Promise<void> {
+    const isTimer = this.#cancelableCopies.delete(copy) || delayMs > 0;
     const writing = isTimer
       ? this.#writer.write(queue, copy, this.#host.clock.now() + delayMs, { isCopy: true })
       : this.#publish(queue, copy);
     const outcome = await writing;
     if (outcome.status === "confirmed") return;
     const { error } = outcome;
-    if (!isTimer && !this.#warned) {
-      this.#warned = true;
+    if (!isTimer && !this.#hasWarned) {
+      this.#hasWarned = true;
       const message =
         `the copy of a retry on '${queue}' was not written, so it is retried by the broker: ${error.message}`;
       this.#host.emit({ level: "warn", type: "warning", code: "timerFailed", message });
@@ -138,65 +145,79 @@ export class Retries {
     }
   }
 
-  /** A broker that cannot retry would deliver the message again uncounted. So the worker waits, and writes a copy. */
-  #withoutStore(own: Decision, decideBy: (policy: SettlementPolicy) => Decision): Decision {
-    if (this.#own.retry === "possible") return own;
-    const local = decideBy({ ...this.#wide, retryDelay: { kind: "local" } });
-    return { ...local, settlement: { ...local.settlement, instead: own } as TimedSettlement };
+  /**
+   * Returns the fallback for when the timer cannot be stored. A broker that cannot retry (Kafka
+   * without tiers) would redeliver without counting the attempt. In that case the worker waits out
+   * the delay itself, and then publishes the copy.
+   */
+  #decideFallback(native: Decision, decideBy: (policy: SettlementPolicy) => Decision): Decision {
+    if (this.#brokerPolicy.retry === "possible") return native;
+    const local = decideBy({ ...this.#anyDelayPolicy, retryDelay: { kind: "local" } });
+    return { ...local, settlement: { ...local.settlement, instead: native } as TimedSettlement };
   }
 
-  /** A copy is routed by its body, so a message with another native route stays with the broker. */
+  /** A copy is routed by the URN in its body, so a message with another route cannot be copied. */
   #mayCopy({ queue, route, body }: Delivery): boolean {
     if (this.#support.staysInPlace?.(queue)) return false;
     return route === undefined || route === projectionOf(body)?.urn;
   }
 
   #needsCopy(
-    { delivery, turnedAway }: Active,
+    { delivery, turnedAway }: ActiveDelivery,
     outcome: Outcome,
-    settlement: Waiting,
-    own: Decision,
+    settlement: DelayedSettlement,
+    native: Decision,
     isCancelable: boolean,
   ): boolean {
-    const { returnCounts, brokerCount } = this.#own;
+    const { returnCounts, brokerCount } = this.#brokerPolicy;
     const { crashes = 0, counting: { floor = 0 } } = delivery;
     const { delayMs } = settlement;
     if (outcome.kind === "deferred") {
       if (delayMs === 0) return false;
-      // It has only waited for a limit, which must not use up the broker's deliveries.
+      // The message is only waiting for a limit, which must not use up the broker's deliveries.
       if ((isA(outcome.error, LimitedError) || turnedAway > 0) && returnCounts) {
         return this.waitingPolicyOf(delivery) !== undefined;
       }
-      // A `consume` cannot wait for the claim of a dead worker, and a copy would not show that crash.
-      const mayBeMarked = crashes > 0 || (floor > 0 && (returnCounts || brokerCount === "beside"));
-      if (mayBeMarked && isA(outcome.error, ClaimedError)) return false;
+      // The idempotency claim or lease may belong to a dead worker. A `consume` cannot wait for it
+      // to expire, and a copy would hide that crash, so leave the message with the broker.
+      const mayHaveCrashed = crashes > 0 ||
+        (floor > 0 && (returnCounts || brokerCount === "beside"));
+      if (mayHaveCrashed && isA(outcome.error, ClaimedError)) return false;
     }
-    // The broker counts an earlier copy from 0, so its own retry would not raise the count.
+    // This delivery is itself a copy, which the broker counts from 0 (`floor`). The broker's count
+    // is below the body's, so a native retry would not raise the number of attempts.
     if (returnCounts && settlement.kind === "retry" && settlement.attempts > floor + 1) return true;
     return isCancelable ||
-      !keepsRetryDelay(delayMs, own, this.#own, this.#support.delayStepMs ?? 0);
+      !keepsRetryDelay(delayMs, native, this.#brokerPolicy, this.#support.delayStepMs ?? 0);
   }
 
-  /** Returns true where a cancelable message takes a timer. In the broker no newer version or cancel could reach it. */
+  /**
+   * Returns true if a cancelable message should wait in a timer. In the broker, it could no longer
+   * be cancelled or replaced by a newer version.
+   */
   #staysCancelable(
     { body }: Delivery,
-    { kind, delayMs }: Waiting,
-    { settlement: own }: Decision,
+    { kind, delayMs }: DelayedSettlement,
+    { settlement: native }: Decision,
   ): boolean {
-    // Who has set tiers and no delay wants the waits of the tiers.
-    const takesTier = own.kind === "retry" && brokerWaitMs(own, this.#own.retryDelay) > 0;
-    if (delayMs === 0 && (kind !== "retry" || takesTier)) return false;
+    // A user who configures Kafka's retry tiers and no delay wants the tiers' fixed delays.
+    const usesTier = native.kind === "retry" &&
+      brokerWaitMs(native, this.#brokerPolicy.retryDelay) > 0;
+    if (delayMs === 0 && (kind !== "retry" || usesTier)) return false;
     return this.#calls.swaps && !this.#calls.isDown && identityOf(body) !== undefined;
   }
 
-  #copyOf({ delivery, message: { reconciled } }: Active, settlement: Waiting): Timer["message"] {
+  #createCopy(
+    { delivery, message: { reconciled } }: ActiveDelivery,
+    settlement: DelayedSettlement,
+  ): Timer["message"] {
     const { queue, body } = delivery;
-    // The count beside the body does not come along.
-    const counted = (): Uint8Array =>
+    // A copy loses the broker's own delivery count, so write the attempts so far into its body.
+    const bodyWithAttempts = (): Uint8Array =>
       projectionOf(body)?.attempts === reconciled ? body : reemit(body, { attempts: reconciled });
     return {
       ...copyOfDelivery(delivery, queue, this.#support),
-      body: settlement.kind === "retry" ? settlement.body : counted(),
+      body: settlement.kind === "retry" ? settlement.body : bodyWithAttempts(),
     };
   }
 }

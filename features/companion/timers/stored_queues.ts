@@ -1,5 +1,6 @@
 /**
- * Finds the queues that have timers or a line in the store.
+ * Lists, for operator tools, the queues that have messages in the companion's store: either
+ * _timers_ (delayed messages) or a _line_ (the backlog of a fair queue).
  *
  * @module
  */
@@ -8,40 +9,43 @@ import { orUndefined } from "../../../core/thrown.ts";
 import { decodeTimer } from "./timer.ts";
 import type { TimerSource } from "./waiting_timers.ts";
 
-/** A queue, as its transport spells it. */
+/** A queue with messages in the store. `queue` is the name that its transport accepts. */
 export interface StoredQueue {
   readonly queue: string;
-  /** True for its line, and false for its timers. */
+  /** True if this entry stands for the queue's line, and false for its timers. */
   readonly isLine: boolean;
 }
 
 /** Lists the queues of one broker and prefix. */
 export class StoredQueues {
   readonly #source: TimerSource;
-  /** By the name in the store; null for that of another broker or prefix. */
-  readonly #known: Map<string, StoredQueue | null> = new Map();
+  /** A cache, by name in the store. Null marks a queue of another broker or prefix. */
+  readonly #queuesByName: Map<string, StoredQueue | null> = new Map();
 
   constructor(source: TimerSource) {
     this.#source = source;
   }
 
-  /** @param onlyLines True leaves out the timers. */
+  /** A queue with both timers and a line is listed twice, unless `onlyLines` is set. */
   async list(onlyLines: boolean = false): Promise<StoredQueue[]> {
-    const found: StoredQueue[] = [];
-    const all = await this.#source.calls.call(
+    const queues: StoredQueue[] = [];
+    const storedNames = await this.#source.calls.call(
       "list the queues",
       (store, signal) => store.queues(signal),
     );
-    for (const name of all.filter((name) => !onlyLines || name.startsWith("line "))) {
-      if (!this.#known.has(name)) await this.#learn(name);
-      const one = this.#known.get(name);
-      if (one) found.push(one);
+    for (const name of storedNames.filter((name) => !onlyLines || name.startsWith("line "))) {
+      if (!this.#queuesByName.has(name)) await this.#resolveName(name);
+      const queue = this.#queuesByName.get(name);
+      if (queue) queues.push(queue);
     }
-    return found;
+    return queues;
   }
 
-  /** A full name does not tell how a transport spells the queue, so its first timer is read. */
-  async #learn(name: string): Promise<void> {
+  /**
+   * Caches the queue that a name in the store stands for. That name does not show how the transport
+   * spells the queue, so try the spelling in its first timer, and then the name without its prefix.
+   */
+  async #resolveName(name: string): Promise<void> {
     const { calls, names } = this.#source;
     const [first] = await calls.call(
       "read timers",
@@ -54,7 +58,9 @@ export class StoredQueues {
       orUndefined(() => decodeTimer(first.data).queue),
       fullName.slice(names.scope.length),
     ];
-    const queue = spellings.find((one) => one && orUndefined(() => names.of(one)) === fullName);
-    this.#known.set(name, queue ? { queue, isLine } : null);
+    const queue = spellings.find((spelling) =>
+      spelling && orUndefined(() => names.of(spelling)) === fullName
+    );
+    this.#queuesByName.set(name, queue ? { queue, isLine } : null);
   }
 }

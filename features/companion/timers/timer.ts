@@ -1,5 +1,6 @@
 /**
- * The stored form of a timer: one line of JSON, a line feed, and the body byte for byte.
+ * Encodes and decodes a _timer_, a delayed message in the companion's store. The stored form is one
+ * line of JSON, a line feed, and then the message's body byte for byte.
  *
  * @module
  */
@@ -12,48 +13,51 @@ import {
 } from "../../../transports/kit/companion_support.ts";
 import type { Delivery, Outgoing } from "../../../transports/kit/transport.ts";
 
-/** A finished message and its time. */
+/** A message that is ready to publish, and its due time. */
 export interface Timer {
-  /** The queue, as its publisher has named it. */
+  /** The queue's name, as the publisher gave it. */
   readonly queue: string;
-  /** The time that was asked for, in Unix milliseconds. */
+  /** The requested time, in Unix milliseconds. A claim moves only the store's own due time. */
   readonly dueAtMs: number;
   readonly message: Pick<Outgoing, "body" | "headers" | "key" | "timer">;
-  /** The version of a cancelable message. Its retries have the same one. */
+  /** The version of a cancelable message. Its retries keep the same version. */
   readonly messageVersion?: string | undefined;
-  /** For such a retry, the id of its message's timer. */
+  /** Set on the retry of a cancelable message: the id of that message's timer. */
   readonly retryOf?: string | undefined;
 }
 
-/** The first line. */
-interface Head {
+/** The line of JSON that precedes the body. */
+interface TimerHeader {
   readonly v: 1;
   readonly queue: string;
   readonly due_at: number;
   readonly headers?: Readonly<Record<string, string>> | undefined;
   readonly key?: string | null | undefined;
-  /** A key of bytes, in Base64. */
+  /** A binary key, in Base64. */
   readonly key_base64?: string | undefined;
   readonly write_id?: string | undefined;
   readonly copy_for?: string | undefined;
-  /** The native properties of a copy, in a form that only its transport reads. */
+  /** A copy's broker-specific properties, in a form that only its transport reads. */
   readonly properties?: string | undefined;
   readonly message_version?: string | undefined;
   readonly retry_of?: string | undefined;
 }
 
-/** The time of a parked timer in its store: the latest that a `Date` has, in Unix milliseconds. */
+/** The due time that _parks_ an unpublishable timer: the latest Unix time that a `Date` allows. */
 export const PARKED_AT_MS = 8.64e15;
 
-/** A claim or a refusal moves the time of a due timer in its store at most so far ahead, in milliseconds. */
+/** The furthest that a claim or a failed publish moves a due timer into the future. */
 export const MAX_POSTPONED_MS = 30_000;
 
-/** The member of `meta` with the due time of a long timer, from which tools count its age. Contract: C31. */
+/**
+ * The `meta` member that holds the due time of a message with a long delay. Tools measure its age
+ * from then. Unknown members survive retries and dead letters. Contract: C31.
+ */
 export const DUE_MEMBER = "bq_due_at";
 
 const LINE_FEED = 10;
 
-/** Returns the message that takes the place of a delivery on a queue. */
+/** Returns a _copy_ of a delivery: the message to publish to `queue` in its place. */
 export function copyOfDelivery(
   delivery: Delivery,
   queue: string,
@@ -70,12 +74,12 @@ export function copyOfDelivery(
   };
 }
 
-/** Returns the bytes that a store keeps. */
+/** Encodes a timer for the store. */
 export function encodeTimer(
   { queue, dueAtMs, message, messageVersion, retryOf }: Timer,
 ): Uint8Array {
   const { body, headers, key, timer } = message;
-  const head: Head = {
+  const header: TimerHeader = {
     v: 1,
     queue,
     due_at: dueAtMs,
@@ -87,7 +91,7 @@ export function encodeTimer(
     message_version: messageVersion,
     retry_of: retryOf,
   };
-  const line = new TextEncoder().encode(`${JSON.stringify(head)}\n`);
+  const line = new TextEncoder().encode(`${JSON.stringify(header)}\n`);
   const data = new Uint8Array(line.length + body.length);
   data.set(line);
   data.set(body, line.length);
@@ -95,20 +99,22 @@ export function encodeTimer(
 }
 
 /**
- * Reads the bytes of a store.
+ * Decodes a stored timer.
  *
- * @throws {Error} when they are no timer, or one of a later format.
+ * @throws {Error} if the bytes are not a timer, or are in a newer format.
  */
 export function decodeTimer(data: Uint8Array): Timer {
-  const end = data.indexOf(LINE_FEED);
-  const head = JSON.parse(new TextDecoder().decode(data.subarray(0, Math.max(0, end)))) as Head;
-  if (head?.v !== 1) throw new Error(`it has the format ${head?.v}, and this release reads 1`);
+  const headerEnd = data.indexOf(LINE_FEED);
+  const header = JSON.parse(
+    new TextDecoder().decode(data.subarray(0, Math.max(0, headerEnd))),
+  ) as TimerHeader;
+  if (header?.v !== 1) throw new Error(`it has the format ${header?.v}, and this release reads 1`);
   const { queue, due_at: dueAtMs, headers, write_id: writeId, copy_for: copyFor, properties } =
-    head;
+    header;
   if (!Number.isInteger(dueAtMs)) throw new Error("it has no time");
-  const key = head.key_base64 === undefined ? head.key : fromBase64(head.key_base64);
+  const key = header.key_base64 === undefined ? header.key : fromBase64(header.key_base64);
   const message = {
-    body: data.subarray(end + 1),
+    body: data.subarray(headerEnd + 1),
     ...(headers && { headers }),
     ...(key !== undefined && { key }),
     timer: {
@@ -117,6 +123,6 @@ export function decodeTimer(data: Uint8Array): Timer {
       ...(properties && { properties }),
     },
   };
-  const { message_version: messageVersion, retry_of: retryOf } = head;
+  const { message_version: messageVersion, retry_of: retryOf } = header;
   return { queue, dueAtMs, message, ...(messageVersion && { messageVersion, retryOf }) };
 }

@@ -1,6 +1,13 @@
 /**
- * Counts the timers and the line of a queue. A SQL store reads each timer that it counts, so those who poll share
- * their calls, and use a large count again.
+ * Counts a queue's messages in the companion's store: its _timers_ (delayed messages) and its
+ * _line_ (the backlog of a fair queue).
+ *
+ * A SQL store reads every row that it counts, so callers that poll ask for a _cheap_ count:
+ *
+ * 1. Concurrent callers share one call, which stops counting at `MAX_FRESH_COUNT`.
+ * 2. A queue with more timers is recounted up to `MAX_CHEAP_COUNT`, and that result is cached.
+ *
+ * Both steps require a known server (`StoreCalls.place`). Otherwise each caller counts for itself.
  *
  * @module
  */
@@ -17,35 +24,35 @@ export const MAX_CHEAP_COUNT = 10_000;
 /** A count below this number is always fresh. */
 const MAX_FRESH_COUNT = 100;
 
-/** A larger one is used again for so long for each timer of all such counts, up to a limit, in milliseconds. */
-const REUSE_MS = 10;
-const MAX_REUSE_MS = 120_000;
+/** The cache's lifetime grows by this much for each timer in all cached counts, up to a maximum. */
+const CACHE_MS_PER_TIMER = 10;
+const MAX_CACHE_MS = 120_000;
 
-/** The timers of a queue and of its topic or address, and the entries of its line. */
+/** The number of timers of a queue and its topic or address, and of entries in its line. */
 export interface QueueCount {
   readonly timers: number;
   readonly line: number;
-  /** True when `timers` has stopped at {@linkcode MAX_CHEAP_COUNT}. */
+  /** True if counting `timers` stopped at {@linkcode MAX_CHEAP_COUNT}. */
   readonly isLowerBound: boolean;
-  /** True when `timers` comes from an earlier count. */
+  /** True if `timers` includes a cached count. */
   readonly isReused: boolean;
 }
 
-/** A large count, where it was made, and its time by `Clock.elapsed`. */
-interface Kept extends TimerCount {
+/** A large count, with the server that it came from and its time by `Clock.elapsed`. */
+interface CachedCount extends TimerCount {
   readonly place: object;
   readonly atMs: number;
 }
 
-/** The counts of one client. Its calls reject as those of {@linkcode StoreCalls} do. */
+/** Counts for one client. Its methods reject with the errors of {@linkcode StoreCalls}. */
 export class TimerCounts {
   readonly #calls: StoreCalls;
   readonly #names: Names;
   readonly #clock: Clock;
-  /** The shared calls, by the number at which they stop. */
-  readonly #shared: Map<number, CallLine<readonly string[], readonly TimerCount[]>> = new Map();
-  /** By the name in the store. */
-  readonly #kept: Map<string, Kept> = new Map();
+  /** One batcher for each `max` at which counting stops. */
+  readonly #batchers: Map<number, CallLine<readonly string[], readonly TimerCount[]>> = new Map();
+  /** Keyed by the queue's name in the store. */
+  readonly #cache: Map<string, CachedCount> = new Map();
 
   constructor(calls: StoreCalls, names: Names, clock: Clock) {
     this.#calls = calls;
@@ -53,91 +60,94 @@ export class TimerCounts {
     this.#clock = clock;
   }
 
-  /** Counts all timers of a queue, and of its topic or address. When all are parked, there is no next time. */
+  /** Counts all timers of a queue and its topic or address. Parked timers have no `nextDueAtMs`. */
   async timersOf(queue: string): Promise<TimerCount> {
-    const counts = await this.#count(this.#served(queue));
-    const nextDueAtMs = earliestOf(counts);
-    return { count: sumOf(counts), ...(nextDueAtMs !== undefined && { nextDueAtMs }) };
+    const counts = await this.#count(this.#servedNames(queue));
+    const nextDueAtMs = earliestDueAtMs(counts);
+    return { count: totalCount(counts), ...(nextDueAtMs !== undefined && { nextDueAtMs }) };
   }
 
-  /** Returns only that time. It is always fresh. */
+  /** Returns the earliest due time of those timers. It is never cached. */
   async nextDueAtMs(queue: string): Promise<number | undefined> {
-    return earliestOf(await this.#countShared(this.#served(queue), 1));
+    return earliestDueAtMs(await this.#countShared(this.#servedNames(queue), 1));
   }
 
-  /** Counts the timers and the line. The entries of a line are ready messages, so even their cheap count is exact. */
+  /** Counts timers and line. A line holds ready messages, so its count is exact even if cheap. */
   async of(queue: string, isCheap: boolean = false): Promise<QueueCount> {
     const { place } = this.#calls;
-    const [served, lineName] = [this.#served(queue), this.#names.lineOf(queue)];
+    const [served, lineName] = [this.#servedNames(queue), this.#names.lineOf(queue)];
     const names = [lineName, ...served];
-    const [line, ...heads] = isCheap
+    const [line, ...firstCounts] = isCheap
       ? await this.#countShared(names, place ? MAX_FRESH_COUNT : MAX_CHEAP_COUNT)
       : await this.#count(names);
     let isReused = false;
-    const counts = await Promise.all(heads.map(async (head, at) => {
-      const name = served[at]!;
-      if (place === undefined || !head.isLowerBound) {
-        this.#kept.delete(name);
-        return head;
+    const counts = await Promise.all(firstCounts.map(async (firstCount, index) => {
+      const name = served[index]!;
+      if (place === undefined || !firstCount.isLowerBound) {
+        this.#cache.delete(name);
+        return firstCount;
       }
-      const kept = this.#kept.get(name);
-      if (kept?.place === place && this.#isRecent(kept)) {
+      const cached = this.#cache.get(name);
+      if (cached?.place === place && this.#isRecent(cached)) {
         isReused = true;
-        return kept;
+        return cached;
       }
-      const [whole] = await this.#count([name], MAX_CHEAP_COUNT);
-      this.#kept.set(name, { ...whole!, place, atMs: this.#clock.elapsed() });
-      return whole!;
+      const [recount] = await this.#count([name], MAX_CHEAP_COUNT);
+      this.#cache.set(name, { ...recount!, place, atMs: this.#clock.elapsed() });
+      return recount!;
     }));
     return {
-      timers: sumOf(counts),
-      line: sumOf(line!.isLowerBound ? await this.#count([lineName]) : [line!]),
+      timers: totalCount(counts),
+      line: totalCount(line!.isLowerBound ? await this.#count([lineName]) : [line!]),
       isLowerBound: counts.some(({ isLowerBound }) => isLowerBound),
       isReused,
     };
   }
 
-  /** Makes the next counts fresh, after this client has changed timers for an operator. */
+  /** Clears the cache. Called after this client has changed timers for an operator. */
   forget(): void {
-    this.#kept.clear();
+    this.#cache.clear();
   }
 
-  #isRecent({ atMs }: Kept): boolean {
-    const reuseMs = Math.min(MAX_REUSE_MS, REUSE_MS * sumOf([...this.#kept.values()]));
-    return this.#clock.elapsed() - atMs < reuseMs;
+  #isRecent({ atMs }: CachedCount): boolean {
+    const lifetimeMs = Math.min(
+      MAX_CACHE_MS,
+      CACHE_MS_PER_TIMER * totalCount([...this.#cache.values()]),
+    );
+    return this.#clock.elapsed() - atMs < lifetimeMs;
   }
 
-  #served(queue: string): string[] {
-    return this.#names.servedBy(queue).map((one) => this.#names.of(one));
+  #servedNames(queue: string): string[] {
+    return this.#names.servedBy(queue).map((target) => this.#names.of(target));
   }
 
   #countShared(names: readonly string[], max: number): Promise<readonly TimerCount[]> {
     if (this.#calls.place === undefined) return this.#count(names, max);
-    const shared = this.#shared.get(max) ?? new CallLine(this.#calls, this.#clock, {
+    const batcher = this.#batchers.get(max) ?? new CallLine(this.#calls, this.#clock, {
       call: async (requests: (readonly string[])[]): Promise<(readonly TimerCount[])[]> => {
         const counts = [...await this.#count(requests.flat(), max)];
         return requests.map(({ length }) => counts.splice(0, length));
       },
     });
-    this.#shared.set(max, shared);
-    return shared.ask(names, { id: "" });
+    this.#batchers.set(max, batcher);
+    return batcher.ask(names, { id: "" });
   }
 
   #count(names: readonly string[], max?: number): Promise<readonly TimerCount[]> {
     return this.#calls.call("count timers", async (store, signal) => {
       if (store.countEach) return await store.countEach(names, signal, max);
       const count = (name: string): Promise<TimerCount> => store.count(name, signal, max);
-      // A store that is down is asked only once.
+      // Count one queue before the others, so that a store that is down gets only one request.
       return [await count(names[0]!), ...await Promise.all(names.slice(1).map(count))];
     });
   }
 }
 
-function sumOf(counts: readonly TimerCount[]): number {
+function totalCount(counts: readonly TimerCount[]): number {
   return counts.reduce((sum, { count }) => sum + count, 0);
 }
 
-function earliestOf(counts: readonly TimerCount[]): number | undefined {
+function earliestDueAtMs(counts: readonly TimerCount[]): number | undefined {
   const atMs = Math.min(...counts.map(({ nextDueAtMs = Infinity }) => nextDueAtMs));
   return atMs < PARKED_AT_MS ? atMs : undefined;
 }

@@ -1,5 +1,9 @@
 /**
- * Stores timers. Those of one moment share a call.
+ * Stores delayed messages as _timers_ in the companion's store, and batches concurrent writes.
+ *
+ * Every write of a timer has a unique `version`. An ordinary timer also uses that as its `id`. The
+ * id of a _cancelable_ message's timer is derived from `meta.id` instead, so that a later publish
+ * replaces it. Such a message also has a separate _message version_, described in `versions.ts`.
  *
  * @module
  */
@@ -19,12 +23,12 @@ import { DUE_MEMBER, encodeTimer, PARKED_AT_MS, type Timer } from "./timer.ts";
 import { placesOf, putFromHandlers, putNew, type VersionWrite } from "./version_writes.ts";
 import { identityOf, retryReplaced, successorOf, withMeta } from "./versions.ts";
 
-/** From this delay on, in milliseconds, a message notes its due time. A shorter one cannot look like a backlog. */
+/** A message delayed this long carries its due time, so that it does not look like a backlog. */
 const LONG_DELAY_MS = 60_000;
 
 const CONFIRMED: PublishOutcome = { status: "confirmed" };
 
-/** A timer on its way to the store. */
+/** A queued write. `put` is the function that will store it. */
 interface Write extends VersionWrite {
   readonly put: typeof putNew;
   readonly signal: AbortSignal | undefined;
@@ -32,32 +36,32 @@ interface Write extends VersionWrite {
 
 /** How a timer is stored. */
 export interface WriteOptions {
-  /** `meta.id`, for a message that can be cancelled. */
+  /** The message's `meta.id`, if it is cancelable. */
   readonly cancelId?: string | undefined;
-  /** True for the copy of a message that the broker has had. */
+  /** True for a copy of a message that the broker has already delivered, such as a retry. */
   readonly isCopy?: boolean;
-  /** True for a body that this client has just encoded. A raw body is never changed. */
+  /** True if this client has just encoded the body. A raw body is never modified. */
   readonly isNew?: boolean | undefined;
-  /** The same for all timers of one publish. */
+  /** An object that all timers of one publish have in common, so that they can share a call. */
   readonly caller?: object;
-  /** After its abort the timer is not sent any more. */
+  /** If it aborts while the write is still queued, the timer is not sent. */
   readonly signal?: AbortSignal;
 }
 
-/** Writes the timers of one id in their order, so that its last publish wins. */
+/** Writes a client's timers. Writes to the same id stay in order, so the last publish wins. */
 export class TimerWriter {
   readonly #calls: StoreCalls;
   readonly #names: Names;
   readonly #host: CompanionHost;
   readonly #releaser: Pick<Releaser, "stored" | "withdraw">;
-  /** Makes ids that no other process has. */
-  readonly #unique: string = uuid().replaceAll("-", "").slice(-16);
+  /** A random string that keeps this writer's ids distinct from those of other processes. */
+  readonly #writerId: string = uuid().replaceAll("-", "").slice(-16);
   #serial = 0;
-  #rank = 0;
-  readonly #line: CallLine<Write, PublishOutcome>;
-  /** The last write of each cancelable message that has no outcome yet, by `meta.id`. */
-  readonly #open: Map<string, Promise<unknown>> = new Map();
-  readonly #writing: Set<Promise<unknown>> = new Set();
+  #lastRank = 0;
+  readonly #batcher: CallLine<Write, PublishOutcome>;
+  /** By `meta.id`, a promise that resolves when a cancelable message's writes have all finished. */
+  readonly #pendingByMessageId: Map<string, Promise<unknown>> = new Map();
+  readonly #pendingWrites: Set<Promise<unknown>> = new Set();
 
   constructor(
     calls: StoreCalls,
@@ -69,7 +73,7 @@ export class TimerWriter {
     this.#names = names;
     this.#host = host;
     this.#releaser = releaser;
-    this.#line = new CallLine(calls, host.clock, {
+    this.#batcher = new CallLine(calls, host.clock, {
       call: (writes, evenIfFull) => this.#writeAll(writes, evenIfFull),
       errorIn: (outcome) =>
         outcome.status !== "confirmed" && codeOf(outcome.error) === "connection"
@@ -78,18 +82,23 @@ export class TimerWriter {
     });
   }
 
-  /** Returns a text that is unique, and sorts behind the earlier ones. Timers of one time leave in that order. */
+  /** Returns a unique, increasing id. Timers with equal due times are released in id order. */
   nextId(): string {
-    return this.#unique + (this.#serial++).toString(36).padStart(8, "0");
+    return this.#writerId + (this.#serial++).toString(36).padStart(8, "0");
   }
 
-  /** Returns a version for a cancelable message. It ranks by time, and above the earlier ones of this client. */
+  /** Returns a new message version. Its rank follows the clock, and increases with every call. */
   nextVersion(): string {
-    this.#rank = Math.max(this.#rank + 1, Math.floor(this.#host.clock.now()) * 1_000);
-    return `${this.#rank}-${this.#unique}`;
+    this.#lastRank = Math.max(this.#lastRank + 1, Math.floor(this.#host.clock.now()) * 1_000);
+    return `${this.#lastRank}-${this.#writerId}`;
   }
 
-  /** Returns the timer of a message for a time in Unix milliseconds. It throws for one that could never be released. */
+  /**
+   * Builds a message's timer without storing it. Throws if the broker could never accept it.
+   *
+   * @param atMs The due time, in Unix milliseconds.
+   * @param parent The running message version, if a handler is republishing its own message.
+   */
   timerOf(
     queue: string,
     message: Timer["message"],
@@ -99,19 +108,20 @@ export class TimerWriter {
   ): StoredTimer {
     const version = this.nextId();
     const dueAtMs = Math.min(Math.ceil(atMs), PARKED_AT_MS - 1);
-    // A broker that detects duplicates may know `meta.id` of a copy, or of a message that is published again.
-    const fresh = (isCopy || cancelId !== undefined) && { writeId: version };
-    const published = cancelId === undefined
+    // A broker that detects duplicates may already have seen the `meta.id` of a copy or of a
+    // republished message, so give it a new id to check.
+    const deduplication = (isCopy || cancelId !== undefined) && { writeId: version };
+    const newIdentity = cancelId === undefined
       ? undefined
       : { id: cancelId, version: parent ? successorOf(parent, version) : this.nextVersion() };
-    const identity = isCopy ? identityOf(message.body) : published;
+    const identity = isCopy ? identityOf(message.body) : newIdentity;
     const id = identity ? this.#names.timerOf(identity.id) : version;
     let { body } = message;
     if (isNew && dueAtMs - this.#host.clock.now() >= LONG_DELAY_MS) {
       body = withMeta(body, DUE_MEMBER, dueAtMs);
     }
-    if (published) body = withMeta(body, VERSION_MEMBER, published.version);
-    const outgoing = { ...message, body, timer: { ...message.timer, ...fresh } };
+    if (newIdentity) body = withMeta(body, VERSION_MEMBER, newIdentity.version);
+    const outgoing = { ...message, body, timer: { ...message.timer, ...deduplication } };
     if (!isCopy) this.#host.transport.forCompanion?.checkName?.(queue, outgoing);
     return {
       id,
@@ -128,7 +138,7 @@ export class TimerWriter {
     };
   }
 
-  /** Stores a message until a time in Unix milliseconds. It rejects only where `timerOf` throws. */
+  /** Stores a message until the Unix time `atMs`. It rejects only if `timerOf` throws. */
   write(
     queue: string,
     message: Timer["message"],
@@ -138,22 +148,24 @@ export class TimerWriter {
     const { cancelId } = options;
     const written = this.#write(queue, message, atMs, options);
     if (cancelId !== undefined) {
-      const open: Promise<unknown> = Promise.allSettled([this.written(cancelId), written]).then(
-        () => this.#open.get(cancelId) === open && this.#open.delete(cancelId),
+      const pending: Promise<unknown> = Promise.allSettled([this.written(cancelId), written]).then(
+        () =>
+          this.#pendingByMessageId.get(cancelId) === pending &&
+          this.#pendingByMessageId.delete(cancelId),
       );
-      this.#open.set(cancelId, open);
+      this.#pendingByMessageId.set(cancelId, pending);
     }
     return written;
   }
 
-  /** Resolves when the publishes of one cancelable message so far have their outcome. */
+  /** Resolves when all writes of a cancelable message that have started so far have finished. */
   async written(messageId: string): Promise<void> {
-    await afterOtherCall(this.#open.get(messageId), this.#host.clock);
+    await afterOtherCall(this.#pendingByMessageId.get(messageId), this.#host.clock);
   }
 
-  /** Resolves when no timer is being written. Only a client that writes no more may wait for that. */
+  /** Resolves when the writes in progress have finished. Use it only once no more can start. */
   async idle(): Promise<void> {
-    await Promise.allSettled(this.#writing);
+    await Promise.allSettled(this.#pendingWrites);
   }
 
   async #write(
@@ -166,39 +178,43 @@ export class TimerWriter {
     const parent = cancelId && runningVersionOf(cancelId);
     const timer = this.timerOf(queue, message, atMs, options, parent);
     const { id, version, data } = timer;
-    const isRetry = isCopy === true && id !== version;
-    const put = isRetry || parent ? putFromHandlers : putNew;
+    // Only the timer of a cancelable message has an `id` that differs from its `version`.
+    const isCancelableRetry = isCopy === true && id !== version;
+    const put = isCancelableRetry || parent ? putFromHandlers : putNew;
     const caller = id === version ? options.caller : undefined;
-    const asked = this.#line.ask({ timer, parent, put, signal }, {
+    const writing = this.#batcher.ask({ timer, parent, put, signal }, {
       id,
       bytes: data.length,
       caller,
       evenIfFull: isCopy,
     });
-    this.#writing.add(asked);
-    const outcome = await asked.catch(notSent);
-    this.#writing.delete(asked);
-    // The original goes on in the broker's own way, so its copy must not come as well.
+    this.#pendingWrites.add(writing);
+    const outcome = await writing.catch(failedOutcome);
+    this.#pendingWrites.delete(writing);
+    // The worker now falls back to the broker's own retry. The copy may have been stored after all,
+    // so remove it, or the message would arrive twice.
     if (isCopy && outcome.status === "uncertain") {
-      for (const one of isRetry ? placesOf(timer) : [timer]) this.#releaser.withdraw(one);
+      for (const candidate of isCancelableRetry ? placesOf(timer) : [timer]) {
+        this.#releaser.withdraw(candidate);
+      }
     }
     return outcome;
   }
 
-  /** It never rejects. */
+  /** Makes one store call for each `put` function, and skips aborted writes. It never rejects. */
   async #writeAll(writes: readonly Write[], evenIfFull: boolean): Promise<PublishOutcome[]> {
-    const kinds = writes.map(({ put, signal }) => signal?.aborted ? undefined : put);
+    const putFunctions = writes.map(({ put, signal }) => signal?.aborted ? undefined : put);
     const outcomes = new Map<Write["put"] | undefined, PublishOutcome>();
-    await Promise.all([...new Set(kinds)].map(async (put) => {
-      const batch = writes.filter((_, at) => kinds[at] === put);
+    await Promise.all([...new Set(putFunctions)].map(async (put) => {
+      const batch = writes.filter((_, index) => putFunctions[index] === put);
       outcomes.set(
         put,
         put
           ? await this.#writeBatch(batch, evenIfFull)
-          : notSent(new Error("the wait for the companion was ended")),
+          : failedOutcome(new Error("the wait for the companion was ended")),
       );
     }));
-    return kinds.map((put) => outcomes.get(put)!);
+    return putFunctions.map((put) => outcomes.get(put)!);
   }
 
   async #writeBatch(batch: readonly Write[], evenIfFull: boolean): Promise<PublishOutcome> {
@@ -218,6 +234,6 @@ export class TimerWriter {
   }
 }
 
-function notSent(error: unknown): PublishOutcome {
+function failedOutcome(error: unknown): PublishOutcome {
   return { status: "failed", error: asError(error) };
 }

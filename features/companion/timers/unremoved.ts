@@ -1,6 +1,9 @@
 /**
- * Lets the message of a timer wait until this process has removed that timer. A broker may deliver it sooner, and
- * a handler that then crashed or blocked the process would have the whole claim released again, each time.
+ * Makes a handler wait until this process has removed its message's _timer_ from the companion.
+ *
+ * The `Releaser` _claims_ a batch of due timers, publishes their messages, and then removes the
+ * timers. The broker may deliver a message back to this process before the removal. If its handler
+ * then crashed or blocked the process, the whole claim would be published again, time after time.
  *
  * @module
  */
@@ -9,19 +12,19 @@ import type { Clock } from "../../../core/clock.ts";
 import { sleep } from "../../../internal/util/time_outs.ts";
 import type { Delivery } from "../../../transports/kit/transport.ts";
 
-/** The longest wait for one claim, in milliseconds, so that a store which hangs stops no handler. */
+/** The longest wait for one claim, so that a store that hangs cannot block handlers. */
 const MAX_WAIT_MS = 1_000;
 
 const decoder = new TextDecoder();
 
-type Arrived = { readonly delivery: Delivery };
+type HasDelivery = { readonly delivery: Delivery };
 
 interface Claim {
   readonly bodies: ReadonlySet<string>;
   readonly removed: Promise<void>;
 }
 
-/** The claims between their publish and their removal. */
+/** Tracks the claims that are being published, and whose timers are not yet removed. */
 export class Unremoved {
   readonly #clock: Clock;
   readonly #claims: Set<Claim> = new Set();
@@ -30,7 +33,7 @@ export class Unremoved {
     this.#clock = clock;
   }
 
-  /** Notes the messages of a claim. Call the result when its removal has ended. */
+  /** Registers a claim's messages. Call the returned function once the removal has been tried. */
   add(messages: readonly { readonly body: Uint8Array }[]): () => void {
     const { promise: removed, resolve } = Promise.withResolvers<void>();
     const claim = { bodies: new Set(messages.map(({ body }) => decoder.decode(body))), removed };
@@ -41,11 +44,16 @@ export class Unremoved {
     };
   }
 
-  /** Returns the wait of a delivery or a batch, or undefined when it may start at once. */
-  waitOf(run: Arrived | readonly Arrived[]): Promise<unknown> | undefined {
+  /**
+   * Returns a promise that a delivery or batch must wait for, or undefined if it can start now.
+   * After one wait has timed out, the claim is forgotten, so that later deliveries do not wait too.
+   */
+  waitOf(run: HasDelivery | readonly HasDelivery[]): Promise<unknown> | undefined {
     if (this.#claims.size === 0) return undefined;
-    const texts = [run].flat().map(({ delivery }) => decoder.decode(delivery.body));
-    const claim = [...this.#claims].find(({ bodies }) => texts.some((text) => bodies.has(text)));
+    const deliveredBodies = [run].flat().map(({ delivery }) => decoder.decode(delivery.body));
+    const claim = [...this.#claims].find(({ bodies }) =>
+      deliveredBodies.some((body) => bodies.has(body))
+    );
     return claim &&
       sleep(this.#clock, MAX_WAIT_MS, claim.removed).then(() => this.#claims.delete(claim));
   }

@@ -1,11 +1,14 @@
 /**
- * Keeps the retry of a cancelable message from outliving a newer version, or a cancel.
+ * Prevents the retry of a cancelable message from running after the message has been cancelled or
+ * replaced. Each publish has a _version_, `<rank>-<unique text>`, whose _rank_ grows with time.
  *
- * The retry waits under the id of its message, so both remove it. But they may also come while the handler still
- * runs. So a counter holds the rank of the last release or cancel of each id, and a retry of a lower rank is dropped.
+ * A retry normally waits as a _timer_ in the companion under its message's id, so that a cancel or
+ * a newer publish (a _correction_) removes it. But either may happen while the handler is still
+ * running, before the retry exists. So a _version counter_ in the store holds the rank of each id's
+ * last release to the broker or last cancel. A retry with a lower rank is _outdated_, and dropped.
  *
- * A version that the handler itself publishes is the next run of a job, not a correction. It keeps the rank, so the
- * retry stays, under a spare id.
+ * When a handler republishes its own message, that is the next run in a _series_, not a correction.
+ * The new version keeps the rank, so the retry survives, under a _spare_ id.
  *
  * @module
  */
@@ -25,19 +28,24 @@ import { isTick } from "../ticks/record.ts";
 import type { CompanionStore, CounterChange, StoredTimer } from "../store/store.ts";
 import type { Timer } from "./timer.ts";
 
-/** The start of a spare id. */
-const SPARE = "retry ";
+const SPARE_ID_PREFIX = "retry ";
 
-/** What follows the last member of `meta` in a new message. */
-const TAIL = '},"attempts":0}';
+/** How every newly encoded body ends, after the last member of `meta`. */
+const NEW_BODY_TAIL = '},"attempts":0}';
 
-/** Returns the body of a new message with a field of `meta` set. A handler may have passed on its own value of it. */
+/**
+ * Sets a member of `meta` in a newly encoded body, by editing its text. An existing value is
+ * removed first, because a handler may have passed its own message's `meta` on.
+ */
 export function withMeta(body: Uint8Array, name: string, value: string | number): Uint8Array {
-  const head = withoutMeta(decodeWindow(body).slice(0, -TAIL.length), name);
-  return encodeUtf8(`${head},"${name}":${JSON.stringify(value)}${TAIL}`);
+  const head = withoutMeta(decodeWindow(body).slice(0, -NEW_BODY_TAIL.length), name);
+  return encodeUtf8(`${head},"${name}":${JSON.stringify(value)}${NEW_BODY_TAIL}`);
 }
 
-/** A field is one of `meta` itself if the text behind it is the rest of an object. */
+/**
+ * Removes a member from `meta`, which is still open at the end of `head`. The name may also occur
+ * in `data` or a nested object, so a match counts only if the text after it completes one object.
+ */
 function withoutMeta(head: string, name: string): string {
   for (const { 0: field, index } of head.matchAll(new RegExp(`,"${name}":("[\\w-]*"|\\d+)`, "g"))) {
     const rest = head.slice(index + field.length);
@@ -46,36 +54,36 @@ function withoutMeta(head: string, name: string): string {
   return head;
 }
 
-/** Returns `meta` of a message that may have a version. Any other body is not parsed. */
+/** Returns a body's `meta`. To save time, a body that cannot contain a version is not parsed. */
 function versionedMetaOf(body: Uint8Array): { readonly id?: unknown } | undefined {
   const text = decodeWindow(body);
   return text.includes(VERSION_MEMBER) ? orUndefined(() => JSON.parse(text).meta) : undefined;
 }
 
-/** Returns the version of a cancelable message or of a job, or an empty text. */
+/** Returns the version of a cancelable message or a job, or `""` if it has none. */
 export function versionOf(body: Uint8Array): string {
   return versionIn(versionedMetaOf(body)) ?? "";
 }
 
-/** Returns `meta.id` and the version of a cancelable message, and undefined for any other. */
+/** Returns a cancelable message's `meta.id` and version, or undefined for any other message. */
 export function identityOf(body: Uint8Array): { id: string; version: string } | undefined {
   const meta = versionedMetaOf(body);
   const version = cancelableVersionIn(meta);
   if (version === undefined) return undefined;
-  // Any producer can write this member, also beside an id that is too long for a store.
+  // Any producer can set a version, even with an id that is too long for a store, so validate it.
   return orUndefined(() => {
     messageId("meta.id", meta!.id);
     return { id: meta!.id as string, version };
   });
 }
 
-/** Returns the changes that outdate the lower versions of a timer's id. */
+/** Returns the changes that set a timer id's version counter, and so outdate all lower ranks. */
 export function outdating(id: string, version: string): CounterChange[] {
-  const key = keyOf(id);
+  const key = counterKeyOf(id);
   return [{ key, by: null }, { key, by: rankOf(version) }];
 }
 
-/** Returns those of these retries whose message was cancelled, or released in a newer version. */
+/** Returns the retries whose message has been cancelled, or released in a newer version. */
 export async function outdatedAmong(
   store: CompanionStore,
   retries: readonly Timer[],
@@ -83,12 +91,14 @@ export async function outdatedAmong(
   signal: AbortSignal,
 ): Promise<Set<Timer>> {
   if (retries.length === 0) return new Set();
-  const reads = retries.map(({ retryOf }) => ({ key: keyOf(retryOf!), by: 0 }));
+  const reads = retries.map(({ retryOf }) => ({ key: counterKeyOf(retryOf!), by: 0 }));
   const ranks = await store.change(reads, Math.floor(nowMs), signal);
-  return new Set(retries.filter(({ messageVersion }, at) => ranks[at]! > rankOf(messageVersion!)));
+  return new Set(
+    retries.filter(({ messageVersion }, index) => ranks[index]! > rankOf(messageVersion!)),
+  );
 }
 
-/** Returns the warning about a retry that will not run. */
+/** Creates the warning for a retry that was dropped. */
 export function retryReplaced({ queue, message: { body } }: Timer): BabelQueueEvent {
   const { urn = "", attempts } = projectionOf(body) ?? {};
   const subject = {
@@ -102,31 +112,31 @@ export function retryReplaced({ queue, message: { body } }: Timer): BabelQueueEv
   return { level: "warn", type: "warning", code: "retryReplaced", message, subject };
 }
 
-/** Returns the id under which a retry waits while another timer has the id of its message. */
+/** Returns the id under which a retry waits if another timer has its message's id. */
 export function spareIdOf(id: string): string {
-  return SPARE + hashOf(id);
+  return SPARE_ID_PREFIX + hashOf(id);
 }
 
-/** Returns true for a timer that waits under the id of its message. */
+/** Returns true if a timer is stored under its message's id, so that `cancel` can find it. */
 export function hasMessageId(timer: StoredTimer): boolean {
-  return timer.id !== timer.version && !timer.id.startsWith(SPARE) && !isTick(timer);
+  return timer.id !== timer.version && !timer.id.startsWith(SPARE_ID_PREFIX) && !isTick(timer);
 }
 
-/** Returns a version for the message that the handler of `parent` publishes under the same id. */
+/** Returns the next version in a series, for the handler of `parent` to publish. */
 export function successorOf(parent: string, unique: string): string {
   return `${originOf(parent)}_${unique.slice(-20)}`;
 }
 
-/** Returns the first version of a series in which each handler has published the next. */
+/** Returns the first version of the series that `version` belongs to. */
 export function originOf(version: string): string {
   return /^\d+-[^_]{0,16}/.exec(version)?.[0] ?? version;
 }
 
-function keyOf(id: string): string {
+function counterKeyOf(id: string): string {
   return `version ${hashOf(id)}`;
 }
 
-/** Returns the number by which versions are ordered. */
+/** Returns a version's leading number, by which versions are ordered. */
 export function rankOf(version: string): number {
   return parseInt(version, 10);
 }

@@ -1,5 +1,6 @@
 /**
- * Reads the timers of a queue without changing them.
+ * Reads a queue's _timers_ (delayed messages in the companion) for browsing and status reports,
+ * without changing them. A _parked_ timer is one that can never be published.
  *
  * @module
  */
@@ -16,60 +17,60 @@ import { decodeTimer, MAX_POSTPONED_MS, PARKED_AT_MS } from "./timer.ts";
 import type { TimerCounts } from "./timer_counts.ts";
 import { hasMessageId } from "./versions.ts";
 
-/** A message that waits in the companion. */
+/** A delayed message that is waiting in the companion. */
 export interface WaitingTimer extends Peeked {
-  /** The time at which it was asked to go to the broker, in Unix milliseconds. */
+  /** The time at which it was scheduled to be sent to the broker, in Unix milliseconds. */
   readonly dueAtMs: number;
   /** True if `cancel` accepts its `meta.id`. */
   readonly cancelable: boolean;
-  /** The value of `after` that continues after it. */
+  /** Pass this as `after` to continue with the next timer. */
   readonly cursor: string;
-  /** The reason why it can never be released. It stays until it is dropped, cancelled or replaced. */
+  /** Why it can never be sent, if so. It stays until it is dropped, cancelled or replaced. */
   readonly parked?: string;
 }
 
-/** The way to the timers of one client. */
+/** The dependencies needed to read a client's timers. */
 export interface TimerSource {
   readonly calls: StoreCalls;
   readonly names: Names;
   readonly host: Pick<CompanionHost, "clock">;
 }
 
-/** The most timers of one call. */
-const PAGE = 100;
-/** A call reads no further timer when their data has reached this size. */
+const MAX_TIMERS_PER_PAGE = 100;
+/** A page takes no more timers once their data has reached this size. */
 export const PAGE_BYTES = 4_194_304;
-/** The number of a queue's first timers among which the oldest is sought. */
-const HEAD = 10;
+/** How many of a queue's earliest timers are searched for the most overdue one. */
+const OVERDUE_SAMPLE_SIZE = 10;
 
-const CURSOR = /^timer:([01]):(\d+):(.*)$/s;
+/** `timer:<0 for the queue, 1 for its topic or address>:<due time in the store>:<id>`. */
+const CURSOR_PATTERN = /^timer:([01]):(\d+):(.*)$/s;
 
-/** Returns true for the cursor of a timer, and false for one of a broker. */
+/** Returns true if a cursor points at a timer, and not into the broker's queue. */
 export function isTimerCursor(cursor: string): boolean {
   return cursor.startsWith("timer:");
 }
 
-/** Yields the timers of a queue, the earliest first, and then those of its topic or address. */
+/** Yields a queue's timers, earliest first, and then the timers of its topic or address. */
 export async function* waitingTimers(
   { calls, names }: { readonly calls: StoreCalls; readonly names: Names },
   queue: string,
   { max, after: cursor }: { readonly max: number; readonly after: string | undefined },
 ): AsyncGenerator<WaitingTimer, void, void> {
-  const [, first = "0", time, id = ""] = cursor === undefined
+  const [, startIndex = "0", time, id = ""] = cursor === undefined
     ? []
-    : CURSOR.exec(cursor) ?? refuseOption("after", cursor, "the cursor of a timer");
+    : CURSOR_PATTERN.exec(cursor) ?? refuseOption("after", cursor, "the cursor of a timer");
   let after = time === undefined ? undefined : { dueAtMs: Number(time), id };
-  let left = max;
-  for (const [part, served] of names.servedBy(queue).entries()) {
-    if (part < Number(first)) continue;
-    for (let hasMore = true; hasMore && left > 0;) {
-      const range = { max: Math.min(left, PAGE), maxBytes: PAGE_BYTES, after };
+  let remaining = max;
+  for (const [queueIndex, served] of names.servedBy(queue).entries()) {
+    if (queueIndex < Number(startIndex)) continue;
+    for (let hasMore = true; hasMore && remaining > 0;) {
+      const range = { max: Math.min(remaining, MAX_TIMERS_PER_PAGE), maxBytes: PAGE_BYTES, after };
       const page = await calls.call(
         "read timers",
         (store, signal) => store.list(names.of(served), range, signal),
       );
-      for (const timer of page) yield waitingTimerOf(timer, part);
-      left -= page.length;
+      for (const timer of page) yield toWaitingTimer(timer, queueIndex);
+      remaining -= page.length;
       const bytes = page.reduce((sum, { data }) => sum + data.length, 0);
       hasMore = page.length === range.max || bytes >= PAGE_BYTES;
       after = page.at(-1);
@@ -78,51 +79,61 @@ export async function* waitingTimers(
   }
 }
 
-/** Returns how long the oldest due timer of a queue has waited since the time that was asked for, or 0. */
+/** Returns how far a queue's most overdue timer is past its requested time, or 0. */
 export async function overdueMsOf(
   { calls, counts, names, host }: TimerSource & { readonly counts: TimerCounts },
   queue: string,
 ): Promise<number> {
   const nowMs = host.clock.now();
+  // A claim or a failed publish moves an overdue timer's time in the store into the near future.
   const mayBeDue = (atMs = Infinity): boolean => atMs <= nowMs + MAX_POSTPONED_MS;
   if (!mayBeDue(await counts.nextDueAtMs(queue))) return 0;
-  const range = { max: HEAD, maxBytes: PAGE_BYTES };
-  const heads = await calls.call(
+  const range = { max: OVERDUE_SAMPLE_SIZE, maxBytes: PAGE_BYTES };
+  const pages = await calls.call(
     "read timers",
     (store, signal) =>
-      Promise.all(names.servedBy(queue).map((one) => store.list(names.of(one), range, signal))),
+      Promise.all(
+        names.servedBy(queue).map((target) => store.list(names.of(target), range, signal)),
+      ),
   );
-  const due = heads.flat().filter(({ dueAtMs }) => mayBeDue(dueAtMs));
-  return Math.max(0, ...due.map((timer) => nowMs - waitingTimerOf(timer, 0).dueAtMs));
+  const due = pages.flat().filter(({ dueAtMs }) => mayBeDue(dueAtMs));
+  return Math.max(0, ...due.map((timer) => nowMs - toWaitingTimer(timer, 0).dueAtMs));
 }
 
-/** Returns true when a queue has a parked timer. */
+/** Returns true if a queue has a parked timer. */
 export async function hasParkedTimers(source: TimerSource, queue: string): Promise<boolean> {
   const { calls, names } = source;
-  const range = { max: PAGE, maxBytes: PAGE_BYTES, after: { dueAtMs: PARKED_AT_MS - 1, id: "~" } };
-  const last = await calls.call(
+  const range = {
+    max: MAX_TIMERS_PER_PAGE,
+    maxBytes: PAGE_BYTES,
+    after: { dueAtMs: PARKED_AT_MS - 1, id: "~" },
+  };
+  const pages = await calls.call(
     "read timers",
     (store, signal) =>
-      Promise.all(names.servedBy(queue).map((one) => store.list(names.of(one), range, signal))),
+      Promise.all(
+        names.servedBy(queue).map((target) => store.list(names.of(target), range, signal)),
+      ),
   );
-  return last.flat().some((timer) => waitingTimerOf(timer, 0).parked);
+  return pages.flat().some((timer) => toWaitingTimer(timer, 0).parked);
 }
 
-/** One that cannot be read shows all its bytes. */
-function waitingTimerOf(stored: StoredTimer, part: number): WaitingTimer {
+/** Converts a stored timer for display. If it cannot be decoded, its raw bytes become the body. */
+function toWaitingTimer(stored: StoredTimer, queueIndex: number): WaitingTimer {
   const { id, dueAtMs, data } = stored;
   const timer = orUndefined(() => decodeTimer(data));
-  const { body = data, headers = NO_HEADERS, key, timer: marks } = timer?.message ?? {};
+  const { body = data, headers = NO_HEADERS, key, timer: timerFields } = timer?.message ?? {};
+  // A timer that was scheduled for exactly `PARKED_AT_MS` is not parked.
   const isParked = dueAtMs === PARKED_AT_MS && timer?.dueAtMs !== dueAtMs;
   return {
     body,
     headers,
     ...(key !== undefined && { key }),
-    ...(marks?.properties && { properties: marks.properties }),
+    ...(timerFields?.properties && { properties: timerFields.properties }),
     state: "delayed",
     dueAtMs: timer?.dueAtMs ?? dueAtMs,
     cancelable: hasMessageId(stored),
-    cursor: `timer:${part}:${dueAtMs}:${id}`,
+    cursor: `timer:${queueIndex}:${dueAtMs}:${id}`,
     ...(isParked && { parked: timer ? "too large for the broker" : "unreadable" }),
   };
 }

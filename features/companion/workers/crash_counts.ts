@@ -1,9 +1,15 @@
 /**
- * Counts the crashes of messages for a broker that only says that a message was delivered before.
+ * Counts, in the companion's store, how often a message has crashed a worker. This is for brokers
+ * that only flag a redelivery. A message that may have caused crashes is a _suspect_, which the
+ * worker runs alone. Each message has two counters:
  *
- * A message has two counters. The shared one rises when it comes into a worker again, and the other when it runs alone.
- * Both fall when the worker requeues it, so only a worker that dies leaves them raised. The second is the one that
- * version 0.4.0 reads: 1 for a suspect, plus its crashes alone. A first delivery costs no call.
+ * - The _shared_ counter is raised at each redelivery, so it counts crashes that any message in the
+ *   worker may have caused.
+ * - The _solo_ counter is raised when the message runs alone. It is 1 for a suspect, plus its
+ *   crashes while alone. Release 0.4.0 reads only this counter.
+ *
+ * A requeue undoes both increments, so only a worker that dies leaves them raised. A first delivery
+ * costs no store call.
  *
  * @module
  */
@@ -14,110 +20,117 @@ import type { Delivery, Settlement } from "../../../transports/kit/transport.ts"
 import type { CounterChange } from "../store/store.ts";
 import type { StoreCalls } from "../store/store_calls.ts";
 
-/** The shared crashes that make a suspect. The redelivery itself is none, because a requeue causes one too. */
-const SUSPECT_CRASHES = 2;
+/** Shared crashes that make a suspect. The first redelivery is not one: a requeue causes it too. */
+const MIN_SUSPECT_CRASHES = 2;
 
 /** The counters of one delivery. */
-interface Counted {
-  /** The key of the counter of crashes alone. With `+` in front it is that of the shared one. */
+interface DeliveryCounters {
+  /** The solo counter's key. The shared counter's key is the same with `+` in front. */
   readonly key: string;
-  /** The value of that counter at the arrival. */
+  /** The solo counter's value when the delivery arrived. */
   readonly found: number;
-  /** The number that was added to it for a run alone. */
+  /** The amount added to the solo counter while the delivery runs alone, and otherwise 0. */
   added: number;
 }
 
-/** Counts for the deliveries of one subscription. While the store is down, it counts no new delivery. */
+/** Counts for one subscription. Deliveries that arrive while the store is down are not counted. */
 export class CrashCounts {
   readonly #calls: StoreCalls;
   readonly #clock: Clock;
   readonly #queue: string;
-  readonly #counted: Map<Delivery, Counted> = new Map();
-  #unsent: { readonly changes: CounterChange[]; readonly sent: Promise<unknown> } | undefined;
+  readonly #counters: Map<Delivery, DeliveryCounters> = new Map();
+  /** Changes collected for one microtask, so that deliveries settled together share a call. */
+  #batch: { readonly changes: CounterChange[]; readonly sent: Promise<unknown> } | undefined;
 
-  /** @param queue The full name of the queue. */
+  /** @param queue The queue's name in the store. */
   constructor(calls: StoreCalls, clock: Clock, queue: string) {
     this.#calls = calls;
     this.#clock = clock;
     this.#queue = queue;
   }
 
-  /** Raises the counters of the redelivered ones, and sets their `crashes`. It never rejects. */
+  /** Raises the shared counters of redelivered messages, and sets `crashes`. It never rejects. */
   async arrived(deliveries: readonly Delivery[]): Promise<void> {
     if (this.#calls.isDown) return;
-    const counted = deliveries.filter(({ redelivered }) => redelivered);
-    const keys = await Promise.all(counted.map(({ body }) => this.#keyOf(body)));
-    const values = await this.#change(
+    const redeliveries = deliveries.filter(({ redelivered }) => redelivered);
+    const keys = await Promise.all(redeliveries.map(({ body }) => this.#counterKeyOf(body)));
+    const values = await this.#changeCounters(
       keys.flatMap((key) => [{ key: `+${key}`, by: 1 }, { key, by: 0 }]),
     );
-    // A call without an answer may still raise the counters, so these deliveries lower them too.
-    for (let at = 0; at < counted.length; at++) {
-      const [delivery, key, found] = [counted[at]!, keys[at]!, values[2 * at + 1] ?? 0];
-      // Messages with the same bytes share their counters.
-      const twins = [...this.#counted.values()].filter((other) => other.key === key);
-      const shared = (values[2 * at] ?? 0) - 1 - twins.length;
-      const crashes = Math.max(found, shared >= SUSPECT_CRASHES ? 1 : 0);
-      this.#counted.set(delivery, { key, found, added: 0 });
+    // A failed call may still have raised the counters, so track these deliveries anyway.
+    for (let i = 0; i < redeliveries.length; i++) {
+      const [delivery, key, soloCount] = [redeliveries[i]!, keys[i]!, values[2 * i + 1] ?? 0];
+      // Identical bodies share counters. Do not count this delivery or its twins as crashes.
+      const twins = [...this.#counters.values()].filter((other) => other.key === key);
+      const sharedCrashes = (values[2 * i] ?? 0) - 1 - twins.length;
+      const crashes = Math.max(soloCount, sharedCrashes >= MIN_SUSPECT_CRASHES ? 1 : 0);
+      this.#counters.set(delivery, { key, found: soloCount, added: 0 });
       if (crashes > (delivery.crashes ?? 0)) Object.assign(delivery, { crashes });
     }
   }
 
-  /** Makes a crash from now on count against this message, or ends that. It never rejects. */
+  /** Sets whether a crash from now on counts against this message alone. It never rejects. */
   async runsAlone(delivery: Delivery, isAlone: boolean): Promise<void> {
-    const counted = this.#counted.get(delivery);
-    if (counted === undefined || this.isAlone(delivery) === isAlone) return;
-    const before = counted.added;
-    counted.added = !isAlone ? 0 : counted.found === 0 ? 2 : 1;
-    await this.#change([{ key: counted.key, by: counted.added - before }]);
+    const counters = this.#counters.get(delivery);
+    if (counters === undefined || this.isAlone(delivery) === isAlone) return;
+    const addedBefore = counters.added;
+    // A counter at 0 gets 1 for being a suspect, and 1 for the possible crash.
+    counters.added = !isAlone ? 0 : counters.found === 0 ? 2 : 1;
+    await this.#changeCounters([{ key: counters.key, by: counters.added - addedBefore }]);
   }
 
-  /** Returns true from `runsAlone` until the end of the delivery. */
+  /** Returns true from `runsAlone` until that is undone or the delivery has ended. */
   isAlone(delivery: Delivery): boolean {
-    return (this.#counted.get(delivery)?.added ?? 0) > 0;
+    return (this.#counters.get(delivery)?.added ?? 0) > 0;
   }
 
   /**
-   * Notes the end of a delivery.
+   * Removes a delivery's counters after an ack, retry or dead letter, and otherwise lowers them.
    *
-   * @param settlement Undefined for one that was lost.
-   * @returns Resolves when the store knows it; undefined for a delivery without a counter.
+   * @param settlement Undefined if the delivery was lost.
+   * @returns A promise for the store's update, or undefined if the delivery was not counted.
    */
   ended(delivery: Delivery, settlement: Settlement | undefined): Promise<unknown> | undefined {
-    const counted = this.#counted.get(delivery);
-    if (counted === undefined) return undefined;
-    const { key, added } = counted;
-    this.#counted.delete(delivery);
-    const isOver = settlement?.kind === "ack" || settlement?.kind === "deadLetter" ||
+    const counters = this.#counters.get(delivery);
+    if (counters === undefined) return undefined;
+    const { key, added } = counters;
+    this.#counters.delete(delivery);
+    const shouldRemove = settlement?.kind === "ack" || settlement?.kind === "deadLetter" ||
       settlement?.kind === "retry";
-    this.#unsent ??= { changes: [], sent: Promise.resolve().then(() => this.#send()) };
-    this.#unsent.changes.push({ key: `+${key}`, by: isOver ? null : -1 });
-    if (isOver || added > 0) this.#unsent.changes.push({ key, by: isOver ? null : -added });
-    return this.#unsent.sent;
+    this.#batch ??= { changes: [], sent: Promise.resolve().then(() => this.#flushBatch()) };
+    this.#batch.changes.push({ key: `+${key}`, by: shouldRemove ? null : -1 });
+    if (shouldRemove || added > 0) {
+      this.#batch.changes.push({ key, by: shouldRemove ? null : -added });
+    }
+    return this.#batch.sent;
   }
 
-  /** Notes the end of the deliveries that were never settled. */
+  /** Lowers the counters of the deliveries that were never settled. */
   async close(): Promise<void> {
-    await Promise.all([...this.#counted.keys()].map((delivery) => this.ended(delivery, undefined)));
+    await Promise.all(
+      [...this.#counters.keys()].map((delivery) => this.ended(delivery, undefined)),
+    );
   }
 
-  #send(): Promise<unknown> {
-    const { changes } = this.#unsent!;
-    this.#unsent = undefined;
-    return this.#change(changes);
+  #flushBatch(): Promise<unknown> {
+    const { changes } = this.#batch!;
+    this.#batch = undefined;
+    return this.#changeCounters(changes);
   }
 
-  async #change(changes: readonly CounterChange[]): Promise<readonly number[]> {
+  async #changeCounters(changes: readonly CounterChange[]): Promise<readonly number[]> {
     const { isDown } = this.#calls;
     const nowMs = Math.floor(this.#clock.now());
     const values = this.#calls.call(
       "count crashes",
       (store, signal) => store.change(changes, nowMs, signal),
     ).catch(() => []);
-    // A store that is down may only be slow, and a counter that stays raised is a crash. So it is told, but not waited for.
+    // A store that seems down may only be slow, and a counter that stays raised looks like a crash.
+    // So send the changes anyway, but do not wait for them.
     return isDown ? [] : await values;
   }
 
-  async #keyOf(body: Uint8Array): Promise<string> {
+  async #counterKeyOf(body: Uint8Array): Promise<string> {
     const name = new TextEncoder().encode(`${this.#queue}\n`);
     const bytes = new Uint8Array(name.length + body.length);
     bytes.set(name);

@@ -1,5 +1,5 @@
 /**
- * The texts of an error that the companion stores for the tools.
+ * Shortens and redacts the error texts that the companion stores for operator tools.
  *
  * @module
  */
@@ -7,28 +7,27 @@
 import { causesOf, messageOf, typeNameOf } from "../../../core/thrown.ts";
 import { cutText } from "./worker_row.ts";
 
-/** The most characters of one error. */
-const MAX_LENGTH = 300;
-/** Of a longer chain only the last causes are kept, because the reason is at its end. */
+const MAX_ERROR_LENGTH = 300;
+/** A longer chain keeps only its last causes, because the root cause is at the end. */
 const MAX_CAUSES = 3;
 
-/** Returns the start of an error's message. */
+/** Returns the start of an error's message, or its type name if the message is empty. */
 export function errorText(error: unknown): string {
-  return stored(messageOf(error) || typeNameOf(error));
+  return redactAndTruncate(messageOf(error) || typeNameOf(error));
 }
 
-/** Returns the causes of an error, the outermost first; undefined without one. */
+/** Returns an error's causes, outermost first, or undefined if it has none. */
 export function causeText(error: unknown): string | undefined {
   const causes: string[] = [];
   causesOf(error, (text) => {
-    causes.push(stored(text));
+    causes.push(redactAndTruncate(text));
     return text;
   });
   return causes.slice(-MAX_CAUSES).join("; ") || undefined;
 }
 
-/** The login of a URL goes before the cut, which could remove the `@` by which a reader knows it. */
-function stored(text: string): string {
-  const hide = (url: string): string => url.replace(/^.*@/, "://***@");
-  return cutText(text.replace(/:\/\/\S*/g, hide), MAX_LENGTH);
+/** Hides URL credentials first, because truncating could remove the `@` that identifies them. */
+function redactAndTruncate(text: string): string {
+  const hideCredentials = (url: string): string => url.replace(/^.*@/, "://***@");
+  return cutText(text.replace(/:\/\/\S*/g, hideCredentials), MAX_ERROR_LENGTH);
 }

@@ -1,5 +1,8 @@
 /**
- * Writes the row of a client's workers every few seconds, and reads the pauses with the same call.
+ * Lets operators see and pause a client's workers through the companion's store.
+ *
+ * Every few seconds, one store call writes the client's status _row_ (see `worker_row.ts`), adds to
+ * the per-minute counts of handled and failed messages, and returns the queues that are paused.
  *
  * @module
  */
@@ -14,27 +17,26 @@ import { KEPT_MS, type WorkerReport } from "../store/store.ts";
 import type { StoreCalls } from "../store/store_calls.ts";
 import { cutText, ROW_LIFE_MS, type WorkerQueue, type WorkerRow } from "./worker_row.ts";
 
-/** The time between two rows, in milliseconds. */
-const INTERVAL_MS = 2_000;
+const REPORT_INTERVAL_MS = 2_000;
 
 const MINUTE_MS = 60_000;
 
-/** The most running messages of a queue that a row names. */
-const MAX_RUNNING = 20;
+/** Maximum number of running messages that a row lists for each queue. */
+const MAX_LISTED_RUNNING = 20;
 
-type Count = WorkerReport["counts"][number];
+type QueueMinuteCount = WorkerReport["counts"][number];
 
-/** A worker, and what was counted of it so far. */
+/** A joined worker. `handled` and `failed` are its totals when its counts were last collected. */
 interface Member {
   readonly fullName: string;
   readonly runs: RecentRuns;
   handled: number;
   failed: number;
-  /** When a report last found it behind a rate limit, by `Clock.elapsed`. */
+  /** When a report last found the worker blocked by a rate limit, by `Clock.elapsed`. */
   limitedAtMs: number;
 }
 
-/** Makes the workers of one client visible, and applies the pauses of operators. */
+/** Reports the workers of one client, and applies operators' pauses to them. */
 export class Presence {
   readonly #calls: StoreCalls;
   readonly #host: CompanionHost;
@@ -42,14 +44,16 @@ export class Presence {
   readonly #id: string = uuid();
   readonly #name: string;
   readonly #members: Map<CompanionWorker, Member> = new Map();
-  /** The counts that the store does not have yet, by minute and queue. */
-  #counts: Map<string, Count> = new Map();
-  /** The paused queues, as the store has last told them. They hold while it is down. */
-  #paused: ReadonlySet<string> = new Set();
-  #sinceMs = 0;
+  /** Keyed by minute and queue. After a failed report, its counts are put back here. */
+  #unsentCounts: Map<string, QueueMinuteCount> = new Map();
+  /** The paused queues in the store's last response. They stay paused while the store is down. */
+  #pausedQueues: ReadonlySet<string> = new Set();
+  #startedAtMs = 0;
   #stop: AbortController = new AbortController();
-  #last: Promise<void> = Promise.resolve();
-  #next: Promise<void> | undefined;
+  /** The end of the chain of reports, which run one at a time. */
+  #lastReport: Promise<void> = Promise.resolve();
+  /** The report in that chain that has not started yet, if any. */
+  #queuedReport: Promise<void> | undefined;
 
   constructor(calls: StoreCalls, host: CompanionHost, names: Names, name: string | undefined) {
     this.#calls = calls;
@@ -58,7 +62,7 @@ export class Presence {
     this.#name = name ?? this.#id.slice(-8);
   }
 
-  /** Adds a worker. Resolves when it knows its pause, or the store has failed. */
+  /** Adds a worker. Resolves when it knows whether it is paused, or the store has failed. */
   join(worker: CompanionWorker, runs: RecentRuns): Promise<void> {
     this.#members.set(worker, {
       fullName: this.#names.of(worker.options.queue),
@@ -68,123 +72,131 @@ export class Presence {
       limitedAtMs: -Infinity,
     });
     if (this.#members.size === 1) {
-      this.#sinceMs = this.#host.clock.now();
+      this.#startedAtMs = this.#host.clock.now();
       this.#stop = new AbortController();
-      void outsideTrace(() => this.#run(this.#stop.signal));
+      void outsideTrace(() => this.#reportPeriodically(this.#stop.signal));
     }
-    const reported = this.#report();
+    const reported = this.#requestReport();
     if (!this.#calls.isDown) return reported;
     this.#applyPauses();
     return Promise.resolve();
   }
 
-  /** Removes a worker. Resolves when the store has its last counts, or has failed. */
+  /** Removes a worker. Resolves when the store has its final counts, or has failed. */
   async leave(worker: CompanionWorker): Promise<void> {
-    this.#collect();
+    this.#collectCounts();
     this.#members.delete(worker);
     worker.hold(false);
     if (this.#members.size === 0) this.#stop.abort();
-    if (!this.#calls.isDown) await this.#report();
+    if (!this.#calls.isDown) await this.#requestReport();
   }
 
-  async #run(stop: AbortSignal): Promise<void> {
+  async #reportPeriodically(stop: AbortSignal): Promise<void> {
     for (;;) {
-      await sleep(this.#host.clock, INTERVAL_MS, stop);
+      await sleep(this.#host.clock, REPORT_INTERVAL_MS, stop);
       if (stop.aborted) return;
-      await this.#report();
+      await this.#requestReport();
     }
   }
 
-  /** Reports after the one under way. Those that are asked for meanwhile are one. It never rejects. */
-  #report(): Promise<void> {
-    return this.#next ??= this.#last = this.#last.then(() => {
-      this.#next = undefined;
-      return this.#send();
+  /** Queues a report after the one in progress. Waiting callers share it. It never rejects. */
+  #requestReport(): Promise<void> {
+    return this.#queuedReport ??= this.#lastReport = this.#lastReport.then(() => {
+      this.#queuedReport = undefined;
+      return this.#sendReport();
     });
   }
 
-  async #send(): Promise<void> {
-    this.#collect();
+  async #sendReport(): Promise<void> {
+    this.#collectCounts();
     const nowMs = Math.floor(this.#host.clock.now());
-    const counts = [...this.#counts.values()].filter(({ minuteMs }) => minuteMs > nowMs - KEPT_MS);
-    this.#counts = new Map();
-    const row = this.#members.size === 0 ? null : JSON.stringify(this.#row(nowMs));
+    const counts = [...this.#unsentCounts.values()].filter(({ minuteMs }) =>
+      minuteMs > nowMs - KEPT_MS
+    );
+    this.#unsentCounts = new Map();
+    const row = this.#members.size === 0 ? null : JSON.stringify(this.#buildRow(nowMs));
     const untilMs = nowMs + ROW_LIFE_MS;
-    // The last row of a dead worker stays for a day, because the messages that it ran may stay in flight.
+    // The store may forget rows that expired before the report's `nowMs`. Backdate that by a day to
+    // keep a dead worker's last row, because the messages that it was running may stay in flight.
     const report = { id: this.#id, row, nowMs: nowMs - KEPT_MS, untilMs, counts };
     try {
-      this.#paused = new Set(
+      this.#pausedQueues = new Set(
         await this.#calls.call("report a worker", (store, signal) => store.report(report, signal)),
       );
     } catch {
-      for (const count of counts) this.#add(count);
+      for (const count of counts) this.#addCount(count);
     }
     this.#applyPauses();
   }
 
   #applyPauses(): void {
-    const isAll = this.#paused.has(this.#names.all);
+    const areAllPaused = this.#pausedQueues.has(this.#names.all);
     for (const [worker, { fullName }] of this.#members) {
-      worker.hold(isAll || this.#paused.has(fullName));
+      worker.hold(areAllPaused || this.#pausedQueues.has(fullName));
     }
   }
 
-  /** Books what the workers have done since the last time to the present minute. */
-  #collect(): void {
+  /** Adds the work done since the last collection to the current minute's counts. */
+  #collectCounts(): void {
     const minuteMs = Math.floor(this.#host.clock.now() / MINUTE_MS) * MINUTE_MS;
     for (const [{ counts }, member] of this.#members) {
       const allFailed = counts.failed + member.runs.unknown;
       const [handled, failed] = [counts.handled - member.handled, allFailed - member.failed];
       member.handled = counts.handled;
       member.failed = allFailed;
-      if (handled + failed > 0) this.#add({ queue: member.fullName, minuteMs, handled, failed });
+      if (handled + failed > 0) {
+        this.#addCount({ queue: member.fullName, minuteMs, handled, failed });
+      }
     }
   }
 
-  #add(count: Count): void {
+  #addCount(count: QueueMinuteCount): void {
     const key = `${count.minuteMs} ${count.queue}`;
-    const { handled = 0, failed = 0 } = this.#counts.get(key) ?? {};
-    this.#counts.set(key, {
+    const { handled = 0, failed = 0 } = this.#unsentCounts.get(key) ?? {};
+    this.#unsentCounts.set(key, {
       ...count,
       handled: handled + count.handled,
       failed: failed + count.failed,
     });
   }
 
-  #row(nowMs: number): WorkerRow {
+  #buildRow(nowMs: number): WorkerRow {
     return {
       v: 1,
       id: this.#id,
       name: this.#name,
       scope: this.#names.scope,
-      sinceMs: this.#sinceMs,
+      sinceMs: this.#startedAtMs,
       seenAtMs: nowMs,
-      queues: [...this.#members].map(([worker, member]) => this.#queueOf(worker, member)),
+      queues: [...this.#members].map(([worker, member]) => this.#describeQueue(worker, member)),
     };
   }
 
-  #queueOf(worker: CompanionWorker, member: Member): WorkerQueue {
+  #describeQueue(worker: CompanionWorker, member: Member): WorkerQueue {
     const { fullName, runs } = member;
     const { clock, transport } = this.#host;
     const { queue, state, paused, stalled } = worker.health();
     const { options: { flow: { concurrency, rateLimits } }, counts: { handled, failed } } = worker;
     const { hasStallLimit } = worker.client;
     if (rateLimits.length > 0 && worker.isLimited()) member.limitedAtMs = clock.elapsed();
-    const leftMs = paused === "retryAfter" && worker.pauseLeftMs?.();
+    const pauseLeftMs = paused === "retryAfter" && worker.pauseLeftMs?.();
     const group = transport.forCompanion?.copyFor?.(queue);
-    const all = [...worker.deliveries()].filter(({ isAtWork }) => isAtWork);
-    const oldest = all.sort((a, b) => a.startedAtMs - b.startedAtMs).slice(0, MAX_RUNNING);
+    const allRunning = [...worker.deliveries()].filter(({ isAtWork }) => isAtWork);
+    const oldest = allRunning.sort((a, b) => a.startedAtMs - b.startedAtMs).slice(
+      0,
+      MAX_LISTED_RUNNING,
+    );
     const running = oldest.map((active) => {
       const { urn, messageId, attempt } = active.eventFields();
-      const offsetMs = clock.now() - clock.elapsed();
+      const unixOffsetMs = clock.now() - clock.elapsed();
       const { progressAtMs } = active.run!;
       return {
         urn: cutText(urn),
         messageId: cutText(messageId),
         traceId: cutText(active.message.traceId),
         attempt,
-        sinceMs: Math.round(active.startedAtMs + offsetMs),
-        ...(progressAtMs > -Infinity && { progressAtMs: Math.round(progressAtMs + offsetMs) }),
+        sinceMs: Math.round(active.startedAtMs + unixOffsetMs),
+        ...(progressAtMs > -Infinity && { progressAtMs: Math.round(progressAtMs + unixOffsetMs) }),
       };
     });
     return {
@@ -193,15 +205,15 @@ export class Presence {
       ...(group !== undefined && { group }),
       state,
       ...(paused && { paused }),
-      ...(leftMs && { pausedUntilMs: Math.round(clock.now() + leftMs) }),
+      ...(pauseLeftMs && { pausedUntilMs: Math.round(clock.now() + pauseLeftMs) }),
       ...(stalled && { stalled }),
       concurrency,
-      runningCount: all.length,
+      runningCount: allRunning.length,
       running,
       handled,
       failed,
       recent: {
-        ...runs.report(all, clock.elapsed(), clock.now()),
+        ...runs.report(allRunning, clock.elapsed(), clock.now()),
         ...(hasStallLimit && { hasStallLimit }),
         ...(clock.elapsed() - member.limitedAtMs < MINUTE_MS && { isLimited: true }),
       },

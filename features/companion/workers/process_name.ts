@@ -1,10 +1,10 @@
 /**
- * Names this process for operators.
+ * Provides the default name under which operators see this process in the list of workers.
  *
  * @module
  */
 
-/** What the platforms may have. */
+/** The globals used here. Any of them may be missing, depending on the runtime. */
 interface Platform {
   readonly Deno?: {
     readonly pid?: number;
@@ -18,7 +18,7 @@ interface Platform {
 }
 
 /**
- * Returns `host:pid`, or the part of it that the platform provides. It asks for no permission.
+ * Returns `host:pid`, or whichever part is available. It never prompts for a Deno permission.
  *
  * @returns The name, or undefined on a platform without processes.
  * @internal Exported for the packages of this library.
@@ -26,12 +26,12 @@ interface Platform {
 export function processName(): string | undefined {
   const platform = globalThis as unknown as Platform;
   const pid = platform.Deno?.pid ?? platform.process?.pid;
-  const host = hostOf(platform);
+  const host = readHostname(platform);
   if (!pid) return host;
   return host === undefined ? `pid ${pid}` : `${host}:${pid}`;
 }
 
-function hostOf({ Deno: deno, process: node }: Platform): string | undefined {
+function readHostname({ Deno: deno, process: node }: Platform): string | undefined {
   try {
     if (deno === undefined) return node?.getBuiltinModule?.("node:os")?.hostname() || undefined;
     const permission = deno.permissions?.querySync({ name: "sys", kind: "hostname" });

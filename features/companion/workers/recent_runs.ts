@@ -1,5 +1,6 @@
 /**
- * What the finished handlers of one worker add to its row, so that a status need not judge by one instant.
+ * Keeps statistics on one worker's finished attempts. `Presence` adds them to the worker's status
+ * _row_, so that tools can judge its health from more than a single instant.
  *
  * @module
  */
@@ -24,43 +25,43 @@ import {
   type UrnWork,
 } from "./worker_row.ts";
 
-type Active = Parameters<CompanionLink["ran"]>[0];
+type ActiveDelivery = Parameters<CompanionLink["ran"]>[0];
 
-/** The most URNs that are remembered, and the most that a list of the row names. */
-const MAX_URNS = 1_000;
-const MAX_NAMED = 10;
-/** A failure counts half after this many milliseconds. */
-const HALF_LIFE_MS = 60_000;
-/** Shorter runs explain no stall, so the row leaves them out. */
-const MIN_LONG_MS = 10_000;
-/** The typical duration is the median of so many runs. */
-const TIMED_RUNS = 15;
+const MAX_TRACKED_URNS = 1_000;
+/** Maximum length of the row's lists `failures` and `longestMs`. */
+const MAX_RANKED_URNS = 10;
+/** A failure's weight halves after this time. */
+const FAILURE_HALF_LIFE_MS = 60_000;
+/** Shorter runs cannot explain a stall, so the row omits them. */
+const MIN_LONG_RUN_MS = 10_000;
+/** The typical duration is the median of this many recent runs. */
+const DURATION_SAMPLES = 15;
 
-/** What is known of one URN. */
-interface Runs {
+interface UrnStats {
+  /** The duration of the longest successful run. */
   longestMs: number;
-  /** The failures, fading with time. */
+  /** A count of failures that decays exponentially. `failed` is the plain total. */
   failures: number;
   handled: number;
   handledAtMs?: number;
   failed: number;
-  /** The last durations, as a ring. */
+  /** A ring buffer of the latest durations. */
   readonly durationsMs: number[];
   lastError?: NonNullable<UrnWork["lastError"]>;
 }
 
-/** Times are milliseconds of `Clock.elapsed`. */
+/** The statistics of one worker. Times are by `Clock.elapsed`, until `report` converts them. */
 export class RecentRuns {
-  /** The attempts that have failed because no handler has their URN. */
+  /** The number of attempts that failed because their URN has no handler. */
   unknown = 0;
-  /** The message of the last failure, and the time at which another one last failed. */
-  #failed = { messageId: "", atMs: -Infinity, otherAtMs: -Infinity };
-  readonly #byUrn: Map<string, Runs> = new Map();
+  /** The last failure. `otherAtMs` is when a different message last failed. */
+  #lastFailure = { messageId: "", atMs: -Infinity, otherAtMs: -Infinity };
+  readonly #byUrn: Map<string, UrnStats> = new Map();
   readonly #released: ReleasedUrns = new ReleasedUrns();
   readonly #deferred: ReleasedUrns = new ReleasedUrns();
   readonly #options: CompanionWorker["client"];
-  /** The last first attempt. It is read only at a report, because a handler must not pay for that. */
-  #sample: Active | undefined;
+  /** The latest first attempt. It is examined only in `report`, to keep that cost off handlers. */
+  #lastFirstAttempt: ActiveDelivery | undefined;
   #waitedMs: number | undefined;
   #reportedAtMs = Infinity;
 
@@ -68,119 +69,126 @@ export class RecentRuns {
     this.#options = options;
   }
 
-  /** Notes the end of an attempt. */
-  add(active: Active, outcome: Parameters<CompanionLink["ran"]>[2], nowMs: number): void {
+  /** Records the outcome of an attempt. */
+  add(active: ActiveDelivery, outcome: Parameters<CompanionLink["ran"]>[2], nowMs: number): void {
     const { urn, reconciled, messageId } = active.message;
     if (outcome.kind === "deferred") {
       const { error } = outcome;
-      // A duplicate waits for its twin, and the user has asked for a limit.
+      // Waiting for a duplicate to finish, or for a limit that the user has set, is not a problem.
       if (isA(error, ClaimedError) || isA(error, LimitedError)) return;
       return this.#deferred.add(urn, delayOf(error, "deferred") ?? 0, nowMs, messageId);
     }
     const hasFailed = outcome.kind !== "handled";
     if (!hasFailed) this.#deferred.delete(urn);
     if (outcome.kind === "unknown_urn") {
-      // With these two strategies, a program expects unknown URNs, so they are no failures.
+      // With these two strategies, the program expects unknown URNs, so they are not failures.
       const { onUnknownUrn, unknownUrnReleaseDelayMs: delayMs } = this.#options;
       if (onUnknownUrn === "delete") return;
       if (onUnknownUrn === "release") return this.#released.add(urn, delayMs, nowMs);
       this.unknown++;
     }
     if (hasFailed) {
-      const last = this.#failed;
-      this.#failed = {
+      const last = this.#lastFailure;
+      this.#lastFailure = {
         messageId,
         atMs: nowMs,
         otherAtMs: messageId && messageId === last.messageId ? last.otherAtMs : last.atMs,
       };
     }
-    if (reconciled === 0) this.#sample = active;
-    let runs = this.#byUrn.get(urn);
-    if (runs === undefined) {
-      if (this.#byUrn.size >= MAX_URNS) return;
-      runs = { longestMs: 0, failures: 0, handled: 0, failed: 0, durationsMs: [] };
-      this.#byUrn.set(urn, runs);
+    if (reconciled === 0) this.#lastFirstAttempt = active;
+    let stats = this.#byUrn.get(urn);
+    if (stats === undefined) {
+      if (this.#byUrn.size >= MAX_TRACKED_URNS) return;
+      stats = { longestMs: 0, failures: 0, handled: 0, failed: 0, durationsMs: [] };
+      this.#byUrn.set(urn, stats);
     }
     const tookMs = nowMs - active.startedAtMs;
     if (outcome.kind !== "unknown_urn") {
-      const { durationsMs, handled, failed } = runs;
-      durationsMs[Math.min(durationsMs.length, (handled + failed) % TIMED_RUNS)] = tookMs;
+      const { durationsMs, handled, failed } = stats;
+      // `failed` includes unknown-URN attempts, which have no duration. `min` prevents a hole.
+      durationsMs[Math.min(durationsMs.length, (handled + failed) % DURATION_SAMPLES)] = tookMs;
     }
     if (hasFailed) {
       const message = errorText(outcome.error);
       const cause = this.#options.deadLetterStack && causeText(outcome.error);
-      runs.lastError = {
+      stats.lastError = {
         message,
         atMs: nowMs,
         messageId: cutText(messageId),
         ...(cause && { cause }),
       };
-      runs.failures++;
-      runs.failed++;
+      stats.failures++;
+      stats.failed++;
     } else {
-      runs.longestMs = Math.max(runs.longestMs, tookMs);
-      runs.handled++;
-      runs.handledAtMs = nowMs;
+      stats.longestMs = Math.max(stats.longestMs, tookMs);
+      stats.handled++;
+      stats.handledAtMs = nowMs;
     }
   }
 
-  /** Returns the fields of the row. `unixMs` is the same moment as `nowMs`. */
+  /** Decays the failures, and returns the row's statistics. `unixMs` is `nowMs` in Unix time. */
   report(
-    running: readonly Active[],
+    running: readonly ActiveDelivery[],
     nowMs: number,
     unixMs: number,
   ): RecentWork {
     const { stallAfterMs } = this.#options;
     const released = this.#released.report(nowMs, unixMs - nowMs);
     const deferred = this.#deferred.report(nowMs, unixMs - nowMs);
-    const fading = 0.5 ** (Math.max(0, nowMs - this.#reportedAtMs) / HALF_LIFE_MS);
+    const decay = 0.5 ** (Math.max(0, nowMs - this.#reportedAtMs) / FAILURE_HALF_LIFE_MS);
     this.#reportedAtMs = nowMs;
-    for (const runs of this.#byUrn.values()) runs.failures *= fading;
-    if (this.#sample) this.#waitedMs = waitOf(this.#sample, unixMs - nowMs);
-    this.#sample = undefined;
+    for (const stats of this.#byUrn.values()) stats.failures *= decay;
+    if (this.#lastFirstAttempt) {
+      this.#waitedMs = queueWaitMs(this.#lastFirstAttempt, unixMs - nowMs);
+    }
+    this.#lastFirstAttempt = undefined;
     const hung = running.filter(({ message, lastActivityAtMs }) =>
       nowMs - lastActivityAtMs >=
         Math.max(stallAfterMs, OVERRUN * (this.#byUrn.get(message.urn)?.longestMs ?? 0))
     );
-    const { messageId, atMs, otherAtMs } = this.#failed;
+    const { messageId, atMs, otherAtMs } = this.#lastFailure;
     return {
-      failures: this.#highest("failures", 2 ** -20),
-      longestMs: this.#highest("longestMs", MIN_LONG_MS),
-      // The messages of a batch share a slot.
-      hung: new Set(hung.map((one) => one.run?.call ?? one)).size,
+      failures: this.#topUrnsBy("failures", 2 ** -20),
+      longestMs: this.#topUrnsBy("longestMs", MIN_LONG_RUN_MS),
+      // Count handler slots. The messages of a batch share one call, and so one slot.
+      hung: new Set(hung.map((active) => active.run?.call ?? active)).size,
       ...(nowMs - atMs < RECENT_MS &&
         { onlyFailing: nowMs - otherAtMs < RECENT_MS ? null : cutText(messageId) }),
       waitedMs: this.#waitedMs,
-      urns: this.#urns(unixMs - nowMs),
+      urns: this.#describeUrns(unixMs - nowMs),
       ...(released.length > 0 && { released }),
       ...(deferred.length > 0 && { deferred }),
     };
   }
 
-  #urns(offsetMs: number): UrnWork[] {
-    const all = [...this.#byUrn].map(([urn, runs]) => ({ urn, ...runs })).sort(byTrouble);
+  #describeUrns(unixOffsetMs: number): UrnWork[] {
+    const all = [...this.#byUrn].map(([urn, stats]) => ({ urn, ...stats })).sort(byTrouble);
     return all.slice(0, MAX_ROW_URNS).map((
       { urn, handled, handledAtMs, failed, durationsMs, lastError },
     ) => ({
       urn: cutText(urn),
       handled,
-      ...(handledAtMs !== undefined && { handledAtMs: Math.round(handledAtMs + offsetMs) }),
+      ...(handledAtMs !== undefined && { handledAtMs: Math.round(handledAtMs + unixOffsetMs) }),
       failed,
       ...(durationsMs.length > 0 && { typicalMs: +medianOf(durationsMs)!.toPrecision(3) }),
       ...(lastError &&
-        { lastError: { ...lastError, atMs: Math.round(lastError.atMs + offsetMs) } }),
+        { lastError: { ...lastError, atMs: Math.round(lastError.atMs + unixOffsetMs) } }),
     }));
   }
 
-  #highest(field: "failures" | "longestMs", least: number): [string, number][] {
-    return [...this.#byUrn].filter(([, runs]) => runs[field] >= least)
-      .sort(([, a], [, b]) => b[field] - a[field]).slice(0, MAX_NAMED)
-      .map(([urn, runs]) => [cutText(urn), +runs[field].toPrecision(3)]);
+  #topUrnsBy(field: "failures" | "longestMs", minimum: number): [string, number][] {
+    return [...this.#byUrn].filter(([, stats]) => stats[field] >= minimum)
+      .sort(([, a], [, b]) => b[field] - a[field]).slice(0, MAX_RANKED_URNS)
+      .map(([urn, stats]) => [cutText(urn), +stats[field].toPrecision(3)]);
   }
 }
 
-function waitOf({ delivery, startedAtMs }: Active, offsetMs: number): number | undefined {
+/** Returns how long a message waited for its handler, since its due time or else its creation. */
+function queueWaitMs(
+  { delivery, startedAtMs }: ActiveDelivery,
+  unixOffsetMs: number,
+): number | undefined {
   const meta = orUndefined(() => JSON.parse(decodeWindow(delivery.body)).meta);
   const sinceMs: unknown = meta?.[DUE_MEMBER] ?? meta?.created_at;
-  return typeof sinceMs === "number" ? Math.round(startedAtMs + offsetMs - sinceMs) : undefined;
+  return typeof sinceMs === "number" ? Math.round(startedAtMs + unixOffsetMs - sinceMs) : undefined;
 }

@@ -1,5 +1,6 @@
 /**
- * Reads the reports of workers. Those of a large fleet have megabytes, so an operation reads them once.
+ * Reads the status _rows_ that workers write to the companion's store. A large fleet's rows add up
+ * to megabytes, so an operation reads them once and passes the result around.
  *
  * @module
  */
@@ -8,34 +9,34 @@ import { orUndefined } from "../../../core/thrown.ts";
 import type { TimerSource } from "../timers/waiting_timers.ts";
 import { ROW_LIFE_MS, SILENT_MS, type WorkerRow } from "./worker_row.ts";
 
-/** The rows of one reading, each kind by name. */
+/** The result of one read. Each list is sorted by name. */
 export interface Reports {
   readonly all: readonly WorkerRow[];
   readonly live: readonly WorkerRow[];
-  /** Those that have stopped reporting in the last five minutes, without a clean stop. */
+  /** The workers that stopped reporting in the last five minutes, without a clean shutdown. */
   readonly silent: readonly WorkerRow[];
-  /** The time of the reading, in Unix milliseconds. */
+  /** The time of the read, in Unix milliseconds. */
   readonly atMs: number;
 }
 
-/** Reads the rows of the workers that were alive within the last `withinMs` milliseconds, five minutes or more. */
+/** Reads the rows of workers alive in the last `withinMs`, which must be at least five minutes. */
 export async function reportsOf(
   source: TimerSource,
   withinMs: number = SILENT_MS,
 ): Promise<Reports> {
   const atMs = Math.floor(source.host.clock.now());
   const all = await rowsAt(source, atMs - withinMs);
-  const endedBy = (ms: number) => (row: WorkerRow): boolean => row.seenAtMs + ROW_LIFE_MS <= ms;
-  const [hasEnded, isForgotten] = [endedBy(atMs), endedBy(atMs - SILENT_MS)];
+  const expiredBy = (ms: number) => (row: WorkerRow): boolean => row.seenAtMs + ROW_LIFE_MS <= ms;
+  const [hasExpired, isForgotten] = [expiredBy(atMs), expiredBy(atMs - SILENT_MS)];
   return {
     all,
-    live: all.filter((row) => !hasEnded(row)),
-    silent: all.filter((row) => hasEnded(row) && !isForgotten(row)),
+    live: all.filter((row) => !hasExpired(row)),
+    silent: all.filter((row) => hasExpired(row) && !isForgotten(row)),
     atMs,
   };
 }
 
-/** Returns the rows of the workers that were alive at a time in Unix milliseconds, or later. */
+/** Reads the rows of workers on this broker and prefix that were alive at or after Unix `atMs`. */
 export async function rowsAt(
   { calls, names }: TimerSource,
   atMs: number,

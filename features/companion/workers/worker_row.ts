@@ -1,112 +1,117 @@
 /**
- * The row that a process writes about its workers, as JSON. It holds no payload, but the text of errors, as a dead letter does.
+ * Defines the _row_: the JSON status report that each consuming client writes to the companion's
+ * store, and that operator tools read. It has no payloads, but has error texts, as dead letters do.
  *
  * @module
  */
 
 import type { QueueHealth } from "../../../runtime/mod.ts";
 
-/** The life of a row, and the further time for which its worker is shown as silent, in milliseconds. */
+/** A row expires this long after it was written. */
 export const ROW_LIFE_MS = 10_000;
+/** After its row has expired, a worker is shown as silent for this long. */
 export const SILENT_MS = 300_000;
 
-/** The time that a status looks back, in milliseconds. */
+/** How far back a status report considers events to be recent. */
 export const RECENT_MS = 900_000;
 
-/** A handler counts as hung when it takes this many times as long as any of its URN that has finished. */
+/** A handler counts as hung only after this multiple of its URN's longest successful run. */
 export const OVERRUN = 2;
 
-/** The most URNs that a list of the row has. */
+/** Maximum number of URNs in any list of a row. */
 export const MAX_ROW_URNS = 20;
 
-/** The attempts of one URN, since the start of the workers that report them. */
+/** Statistics on the attempts of one URN, since the reporting workers started. */
 export interface UrnWork {
   /** The URN. */
   readonly urn: string;
-  /** Handlers that have returned. */
+  /** The number of handlers that returned. */
   readonly handled: number;
-  /** Handlers that have thrown, and attempts that have failed because no handler had the URN. */
+  /** The number of handlers that threw, plus attempts that failed because the URN had none. */
   readonly failed: number;
-  /** The median duration of the last 15 runs, in milliseconds; absent when no handler has run. */
+  /** The median duration of the last 15 runs. Absent if no handler has run. */
   readonly typicalMs?: number;
   /**
-   * The end of the last handler that has returned, in Unix milliseconds. Only a worker's row has it.
+   * When a handler last returned, in Unix milliseconds. Present only in a single worker's row.
    *
    * @internal
    */
   readonly handledAtMs?: number;
-  /** The last failure; absent without one. */
+  /** The last failure, if there was one. */
   readonly lastError?: {
-    /** The first 300 characters of the error's message, redacted as that of a dead letter is. */
+    /** The first 300 characters of the error's message, redacted as in a dead letter. */
     readonly message: string;
-    /** The causes of the error, if its worker has `deadLetter: { stack: true }`. */
+    /** The error's causes, if the worker has `deadLetter: { stack: true }`. */
     readonly cause?: string;
-    /** Its time, in Unix milliseconds. */
+    /** The time of the failure, in Unix milliseconds. */
     readonly atMs: number;
-    /** `meta.id` of the message that failed. */
+    /** The failed message's `meta.id`. */
     readonly messageId: string;
   };
 }
 
-/** A URN that a worker releases, because it has no handler for it or the handler defers it. Times are Unix milliseconds. */
+/** A URN whose messages a worker requeues, because it has no handler or the handler defers them. */
 export interface ReleasedUrn {
   /** The URN. */
   readonly urn: string;
-  /** The first release. */
+  /** The time of the first requeue, in Unix milliseconds. */
   readonly sinceMs: number;
-  /** The last release. */
+  /** The time of the last requeue, in Unix milliseconds. */
   readonly atMs: number;
-  /** The time by which some worker gets that message again, if it is still on the queue. */
+  /** The Unix time by which some worker should receive the message again, if it is still queued. */
   readonly backByMs: number;
   /**
-   * The longest delay of a deferral, in milliseconds, and the id of the message where it was always the same.
+   * For deferrals: the longest delay, and the message's id, or null if there were several messages.
    *
    * @internal
    */
   readonly deferral?: { readonly longestMs: number; readonly onlyId: string | null };
 }
 
-/** Orders URNs: the latest failure first, then the busiest. */
+/** Compares URNs so that the latest failure sorts first, and then the busiest URN. */
 export function byTrouble(a: UrnWork, b: UrnWork): number {
   return (b.lastError?.atMs ?? -1) - (a.lastError?.atMs ?? -1) || b.handled - a.handled;
 }
 
-/** Returns the middle of some numbers; undefined for none. */
+/** Returns the median (the upper one for an even count), or undefined for an empty list. */
 export function medianOf(values: readonly number[]): number | undefined {
   return values.toSorted((a, b) => a - b)[values.length >> 1];
 }
 
-/** Cuts a foreign text to the length that a row allows. */
+/** Truncates an untrusted string for a row, without leaving a lone surrogate. */
 export function cutText(text: string, max: number = 200): string {
   return text.slice(0, max).replace(/[\ud800-\udbff]$/, "").toWellFormed();
 }
 
-/** What a worker knows from the handlers that have finished. */
+/** Statistics on a worker's recent attempts. */
 export interface RecentWork {
-  /** The URNs that fail most, with their failures. Each failure counts half after a minute. */
+  /** The URNs that fail most, with weighted counts. A failure's weight halves every minute. */
   readonly failures: readonly (readonly [urn: string, weight: number])[];
-  /** The id of the one message that has failed in the last 15 minutes. Null for several, and absent for none. */
+  /**
+   * The id of the only message that failed in the last 15 minutes. Null if several messages failed,
+   * and absent if none did.
+   */
   readonly onlyFailing?: string | null;
   /** The URNs with the longest successful runs, if those took ten seconds or more. */
   readonly longestMs: readonly (readonly [urn: string, ms: number])[];
-  /** The handler slots whose run has shown no progress for `stallAfterMs`, and for much longer than is usual. */
+  /** The number of handler slots with no progress for `stallAfterMs`, and far longer than usual. */
   readonly hung: number;
-  /** The time that the last first attempt had waited since its publish or its due time, in milliseconds. */
+  /** How long the latest first attempt had waited since its message was published or became due. */
   readonly waitedMs?: number | undefined;
-  /** True when the program has set `stallAfterMs`. */
+  /** True if the program has set `stallAfterMs`. */
   readonly hasStallLimit?: boolean | undefined;
   /**
-   * True when a rate limit has held its messages back within the last minute.
+   * True if a rate limit has held back the worker's messages within the last minute.
    *
    * @internal
    */
   readonly isLimited?: true;
-  /** At most 20 URNs: the latest failure first, then the busiest. Absent in the row of an older worker. */
+  /** At most 20 URNs: the latest failure first, then the busiest. Older releases omit it. */
   readonly urns?: readonly UrnWork[];
-  /** The URNs that it has lately released for want of a handler; absent without any. */
+  /** The URNs that the worker has recently requeued because they have no handler, if any. */
   readonly released?: readonly ReleasedUrn[];
   /**
-   * The URNs that its handlers have deferred since they last handled one; absent without any.
+   * The URNs that have been deferred since one of their messages was last handled, if any.
    *
    * @internal
    */
@@ -115,56 +120,56 @@ export interface RecentWork {
 
 /** A message whose handler is running. */
 export interface RunningMessage {
-  /** Its URN. */
+  /** The message's URN. */
   readonly urn: string;
-  /** `meta.id`. */
+  /** The message's `meta.id`. */
   readonly messageId: string;
-  /** `trace_id`; absent in the row of an older worker. */
+  /** The message's `trace_id`. Older releases omit it. */
   readonly traceId?: string;
-  /** The number of this delivery, from 1. */
+  /** The number of this delivery, starting at 1. */
   readonly attempt: number;
-  /** The start of the handler, in Unix milliseconds. */
+  /** When the handler started, in Unix milliseconds. */
   readonly sinceMs: number;
-  /** The last time that it reported new progress as a job, in Unix milliseconds; absent before the first. */
+  /** When the handler last reported new progress as a job, if it has, in Unix milliseconds. */
   readonly progressAtMs?: number;
 }
 
 /** The work of one process on one queue. */
 export interface WorkerQueue extends Pick<QueueHealth, "queue" | "state" | "paused" | "stalled"> {
-  /** The name of the queue in the store. */
+  /** The queue's name in the store. */
   readonly fullName: string;
-  /** The group or subscription, with its topic, where the broker has one. */
+  /** The consumer group or subscription, with its topic, if the broker has such a thing. */
   readonly group?: string;
-  /** The end of its pause after a 429, in Unix milliseconds; absent in the row of an older worker. */
+  /** When the pause after a 429 response ends, in Unix milliseconds. Older releases omit it. */
   readonly pausedUntilMs?: number;
   /** The number of handler slots. */
   readonly concurrency: number;
-  /** The number of messages whose handler runs. */
+  /** The number of messages whose handler is running. */
   readonly runningCount: number;
-  /** The 20 of them that have run for the longest time, the oldest first. */
+  /** Up to 20 of those messages, longest-running first. */
   readonly running: readonly RunningMessage[];
-  /** Handlers that have returned since the start. */
+  /** The number of handlers that have returned since the worker started. */
   readonly handled: number;
-  /** Handlers that have thrown since the start. */
+  /** The number of handlers that have thrown since the worker started. */
   readonly failed: number;
-  /** Absent in the row of an older worker. */
+  /** Statistics on recent attempts. Older releases omit it. */
   readonly recent?: RecentWork;
 }
 
-/** The report of one consuming client. */
+/** The status report of one consuming client. */
 export interface WorkerRow {
-  /** The format of the row. */
+  /** The version of the row's format. */
   readonly v: 1;
-  /** Unique for the client. */
+  /** The client's unique id. */
   readonly id: string;
-  /** The option `name` of its companion; by default its host and process id. */
+  /** The companion's `name` option. The default is the host name and process id. */
   readonly name: string;
-  /** Its broker and prefix: `kafka:shop.`. */
+  /** The client's broker and prefix, such as `kafka:shop.`. */
   readonly scope: string;
-  /** The start of its work, in Unix milliseconds. */
+  /** When the client started consuming, in Unix milliseconds. */
   readonly sinceMs: number;
-  /** The time of this row, in Unix milliseconds. */
+  /** When this row was written, in Unix milliseconds. */
   readonly seenAtMs: number;
-  /** Its queues. */
+  /** The queues that the client consumes. */
   readonly queues: readonly WorkerQueue[];
 }

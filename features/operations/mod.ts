@@ -1,7 +1,7 @@
 /**
- * Operations for every broker: browse queues, group and search dead letters, and redrive, drop,
- * edit, export or import them. An operation returns data and prints nothing. An operation that
- * writes returns a plan first.
+ * Operator tools that work on every broker: browse queues, group and search dead letters, and
+ * redrive, drop, edit, export or import them. Operations return data and print nothing. Those that
+ * write return a _plan_: a preview that changes nothing until you call its `apply`.
  *
  * @example Send the failed orders of one shop again
  * ```ts

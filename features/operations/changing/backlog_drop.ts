@@ -1,5 +1,6 @@
 /**
- * Drops messages from the line of a fair queue.
+ * Drops messages from a fair queue's _line_: the backlog that the queue keeps as timers in the
+ * companion (the store alongside the broker). `writers.ts` calls this when it applies a drop.
  *
  * @module
  */
@@ -14,40 +15,43 @@ import { exportLine } from "../model/lines.ts";
 import { Examined } from "../model/message.ts";
 import type { Write } from "../model/plan.ts";
 
-/** One pass through a line. */
-export interface LineDrop extends Pick<LineLook, "onUnread"> {
-  /** The most messages to drop. */
+export interface LineDropOptions extends Pick<LineLook, "onUnread"> {
+  /** Maximum number of messages to drop. */
   readonly max: number;
-  /** Returns true for a message of the plan. */
+  /** Returns true if the plan includes the message, and then counts the message as used up. */
   takes(message: Examined): boolean;
+  /** Saves the export lines of a batch before the batch is removed. */
   readonly keep: ((lines: readonly string[]) => unknown) | undefined;
   readonly jobs: DroppedJobs;
 }
 
-/** Leaves out what a worker is sending, which would arrive all the same. */
+/**
+ * Creates a write that makes one pass through the line. It skips messages that a worker is already
+ * sending to the broker, because removing their timers would not stop them.
+ */
 export function dropFromLine(
   bq: BabelQueue,
-  { max, takes, keep, jobs, onUnread }: LineDrop,
+  { max, takes, keep, jobs, onUnread }: LineDropOptions,
 ): Write {
   return async function* (source, rate, stop) {
     const { queue, clock } = source;
-    let left = max;
+    let remaining = max;
     for await (const page of entriesOf(bq, queue, { signal: stop, onUnread })) {
-      const chosen = page.filter(({ isLeaving }) => !isLeaving).flatMap(({ message, record }) => {
+      const toDrop = page.filter(({ isLeaving }) => !isLeaving).flatMap(({ message, record }) => {
         const examined = new Examined(queue, message, bq.internals.limits);
-        if (left === 0 || !takes(examined)) return [];
-        left--;
+        if (remaining === 0 || !takes(examined)) return [];
+        remaining--;
         return [{ examined, record }];
       });
-      while (chosen.length > 0 && !stop.aborted) {
-        const [batch, startMs] = [chosen.splice(0, batchSizeOf(rate)), clock.elapsed()];
+      while (toDrop.length > 0 && !stop.aborted) {
+        const [batch, startMs] = [toDrop.splice(0, batchSizeOf(rate)), clock.elapsed()];
         const messages = batch.map(({ examined }) => examined);
         await keep?.(messages.map((message) => exportLine(message, bq.transport.name)));
         await dropTimers(await linkOf(bq), batch.map(({ record }) => record));
         yield { done: batch.length, failed: 0, errors: await jobs.end?.(messages) ?? [] };
         await keepRate(source, rate, batch.length, startMs, stop);
       }
-      if (left === 0) return;
+      if (remaining === 0) return;
     }
   };
 }

@@ -1,5 +1,6 @@
 /**
- * Ends the jobs whose messages or timers an operator drops.
+ * Marks jobs as failed when an operator drops their messages or timers. A job's status is a
+ * _record_ in the companion (the store alongside the broker), which would otherwise stay `waiting`.
  *
  * @module
  */
@@ -16,15 +17,18 @@ import { aside } from "../model/location.ts";
 import type { Examined } from "../model/message.ts";
 import { hasCompanion } from "../reading/timers.ts";
 
-/** What jobs add to the plan of a drop. It is empty where the store has no records. */
+/** The job-related part of a drop plan. It is empty if the store has no job records. */
 export interface DroppedJobs {
   readonly notes?: readonly string[];
   readonly warnings?: readonly string[];
-  /** Ends the jobs of messages that are gone. It returns its error, because the drop counts all the same. */
+  /** Fails the jobs of dropped messages. Errors are returned, so that the drop still counts. */
   end?(messages: readonly Examined[]): Promise<Error[]>;
 }
 
-/** Asks the store once whether it has records. A record is stored before its message, so call it after the scan. */
+/**
+ * Checks once whether the store has any job records. Call it after scanning the queue: a record is
+ * stored before its message is published, so the check then covers every scanned message.
+ */
 export async function droppedJobsOf(
   bq: BabelQueue,
   signal: AbortSignal | undefined,
@@ -33,35 +37,37 @@ export async function droppedJobsOf(
   const link = await linkOf(bq);
   const { calls, names } = link;
   if (!calls.swaps || !calls.finds) return {};
-  // A login that was made for drops may lack the right, and that is no outage.
-  const first = await aside(bq, signal, () =>
+  // Credentials that were created only for drops may not be allowed to list records. Catch the
+  // error inside the call, so that it is not treated as an outage of the store.
+  const firstRecords = await aside(bq, signal, () =>
     calls.call(
       "read jobs",
       (store, signal) => store.list(names.jobs, { max: 1 }, signal).catch(() => undefined),
     ));
-  if (first === undefined) {
+  if (firstRecords === undefined) {
     return { warnings: ["If some are jobs, those stay waiting: the companion could not be read."] };
   }
-  if (first.length === 0) return {};
+  if (firstRecords.length === 0) return {};
   const records = new Records(link);
   const groups = new Groups(records);
   return {
     notes: ["A job that waits for one of them becomes failed."],
     async end(messages): Promise<Error[]> {
-      const [error, caller] = [new Error("An operator has dropped its message"), {}];
+      // Calls that pass the same `batchKey` object may share their reads.
+      const [error, batchKey] = [new Error("An operator has dropped its message"), {}];
       const results = await Promise.allSettled(
         messages.map(({ id, queue, urn, stored }) => {
           const ended = { id, queue, urn, messageVersion: versionOf(stored.body), error };
-          return endJobOf(records, groups, ended, undefined, caller);
+          return endJobOf(records, groups, ended, undefined, batchKey);
         }),
       );
-      const failure = results.find((one) => one.status === "rejected");
+      const failure = results.find((result) => result.status === "rejected");
       if (failure === undefined) return [];
       const { reason: cause } = failure;
-      const ids = messages.filter((_, at) => results[at]!.status === "rejected")
+      const failedIds = messages.filter((_, index) => results[index]!.status === "rejected")
         .map(({ id }) => `'${id}'`).join(", ");
       const text = `Cannot end the jobs of dropped messages: ${messageOf(cause)}. ` +
-        `Use 'bq jobs cancel' for those that still wait: ${ids}`;
+        `Use 'bq jobs cancel' for those that still wait: ${failedIds}`;
       const code = codeOf(cause) === "closed" ? "closed" : "connection";
       return [new BabelQueueError(code, text, { cause })];
     },

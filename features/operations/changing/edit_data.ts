@@ -1,5 +1,9 @@
 /**
- * Changes a body in its text, so that every value that stays keeps its bytes.
+ * Edits a message body as text, so that unchanged values keep their exact bytes. Parsing and
+ * serializing the whole body would lose whitespace, escapes and the formatting of numbers.
+ *
+ * An object or array is split into entries, the changed values are replaced recursively, and the
+ * entries are joined again.
  *
  * @module
  */
@@ -12,22 +16,22 @@ import { parseExactly } from "../../../core/numbers.ts";
 import { endOfContainer, endOfString, skipSpace } from "../../../core/scan.ts";
 import { encodeUtf8 } from "../../../core/text.ts";
 
-/** A member of an object, or an item of a list, as it stands in a text. */
+/** The source text of one object member or array item. */
 interface Entry {
-  /** The name of a member. */
+  /** The decoded member name. Empty for an array item or a newly added entry. */
   readonly name: string;
-  /** The text from the comma or the bracket before it up to its value. */
+  /** The text between the preceding comma or bracket and the value, including any member name. */
   readonly head: string;
   readonly value: string;
-  /** The white space after its value. */
+  /** The whitespace after the value. */
   readonly tail: string;
 }
 
 /**
- * Applies a JSON merge patch (RFC 7386): objects merge, `null` removes a field, any other value
- * replaces.
+ * Applies a JSON merge patch (RFC 7386): objects are merged, `null` removes a field, and any other
+ * value replaces the field.
  *
- * @param data The payload; it is not changed.
+ * @param data The payload, which is not modified.
  * @param patch The patch.
  * @returns The new payload.
  *
@@ -42,7 +46,7 @@ interface Entry {
  * ```
  */
 export function mergePatch(data: JsonObject, patch: JsonObject): JsonObject {
-  // A map takes `__proto__` as a name like any other.
+  // Unlike a plain object, a `Map` treats `__proto__` as an ordinary key.
   const members = new Map<string, JsonValue>(isObject(data) ? Object.entries(data) : []);
   for (const [name, value] of Object.entries(patch)) {
     if (value === null) members.delete(name);
@@ -53,111 +57,120 @@ export function mergePatch(data: JsonObject, patch: JsonObject): JsonObject {
 }
 
 /**
- * Returns a body with another payload.
+ * Returns the body with its `data` member replaced, or added if it was missing.
  *
  * @param text The body, a valid JSON object.
- * @throws {BabelQueueError} `invalid_data` for a payload that JSON cannot hold.
+ * @throws {BabelQueueError} `invalid_data` if the payload cannot be represented as JSON.
  */
 export function withData(text: string, data: JsonObject): Uint8Array {
-  // The codec decides what a value becomes on the wire, for instance a date.
+  // Serialize first, so that the codec decides how values such as dates appear on the wire.
   const json = toJson(data, "/data")!;
-  const entries = entriesOf(text.trim());
-  const at = entries.findLastIndex(({ name }) => name === "data");
-  if (at < 0) entries.push({ name: "data", head: '"data":', value: json, tail: "" });
-  else {entries[at] = {
-      ...entries[at]!,
-      value: revise(entries[at]!.value, parseExactly(json, true)),
+  const entries = splitEntries(text.trim());
+  const dataIndex = entries.findLastIndex(({ name }) => name === "data");
+  if (dataIndex < 0) entries.push({ name: "data", head: '"data":', value: json, tail: "" });
+  else {entries[dataIndex] = {
+      ...entries[dataIndex]!,
+      value: rewriteValue(entries[dataIndex]!.value, parseExactly(json, true)),
     };}
-  return encodeUtf8(`{${joined(entries)}}`);
+  return encodeUtf8(`{${joinEntries(entries)}}`);
 }
 
-/** Returns a body in which a merge patch has changed some of the members that it has. */
+/** Applies a merge patch to a body's existing top-level members. It adds no new ones. */
 export function withPatch(text: string, patch: JsonObject): Uint8Array {
-  const entries = entriesOf(text.trim()).map((entry) => {
+  const entries = splitEntries(text.trim()).map((entry) => {
     const { name, value } = entry;
     if (!Object.hasOwn(patch, name)) return entry;
     const patched = mergePatch({ [name]: parseExactly(value, true) as JsonValue }, patch);
-    return { ...entry, value: revise(value, patched[name]) };
+    return { ...entry, value: rewriteValue(value, patched[name]) };
   });
-  return encodeUtf8(`{${joined(entries)}}`);
+  return encodeUtf8(`{${joinEntries(entries)}}`);
 }
 
-/** Writes a value with as much of its old text as still holds. */
-function revise(old: string, value: unknown): string {
-  if (old[0] === "{" && isObject(value)) return reviseObject(old, value);
-  if (old[0] === "[" && Array.isArray(value)) return reviseList(old, value);
-  if (old[0] === "{" || old[0] === "[") return toJson(value, "/data")!;
-  const was = parseExactly(old);
-  // A long integer that comes back rounded has passed through `JSON.parse`; that is no edit.
-  const same = was === value || (typeof was === "bigint" && Number(was) === value);
-  return same ? old : toJson(value, "/data")!;
+/** Serializes `value`, reusing the parts of `oldText` that have not changed. */
+function rewriteValue(oldText: string, value: unknown): string {
+  if (oldText[0] === "{" && isObject(value)) return rewriteObject(oldText, value);
+  if (oldText[0] === "[" && Array.isArray(value)) return rewriteArray(oldText, value);
+  if (oldText[0] === "{" || oldText[0] === "[") return toJson(value, "/data")!;
+  const oldValue = parseExactly(oldText);
+  // A large integer that comes back rounded was not edited: it only went through `JSON.parse`.
+  const isUnchanged = oldValue === value ||
+    (typeof oldValue === "bigint" && Number(oldValue) === value);
+  return isUnchanged ? oldText : toJson(value, "/data")!;
 }
 
-function reviseObject(old: string, value: Record<string, unknown>): string {
-  const entries = entriesOf(old);
-  const last = new Map(entries.map((entry) => [entry.name, entry]));
+function rewriteObject(oldText: string, value: Record<string, unknown>): string {
+  const entries = splitEntries(oldText);
+  const lastByName = new Map(entries.map((entry) => [entry.name, entry]));
   const kept = entries.filter(({ name }) => Object.hasOwn(value, name)).map((entry) =>
-    // Of a repeated member, the last one counts.
-    last.get(entry.name) === entry
-      ? { ...entry, value: revise(entry.value, own(value, entry.name)) }
+    // If a name is repeated, JSON parsers use the last member, so only that one is edited.
+    lastByName.get(entry.name) === entry
+      ? { ...entry, value: rewriteValue(entry.value, own(value, entry.name)) }
       : entry
   );
-  const added = Object.keys(value).filter((name) => !last.has(name))
-    .map((name) => entryOf(`${JSON.stringify(name)}:`, own(value, name)));
-  return entries.length + added.length === 0 ? old : `{${joined([...kept, ...added])}}`;
+  const added = Object.keys(value).filter((name) => !lastByName.has(name))
+    .map((name) => newEntry(`${JSON.stringify(name)}:`, own(value, name)));
+  return entries.length + added.length === 0 ? oldText : `{${joinEntries([...kept, ...added])}}`;
 }
 
-function reviseList(old: string, items: readonly unknown[]): string {
-  const entries = entriesOf(old);
-  if (entries.length + items.length === 0) return old;
-  const revised = items.map((item, at) => {
-    const entry = entries[at];
-    return entry ? { ...entry, value: revise(entry.value, item) } : entryOf("", item);
+function rewriteArray(oldText: string, items: readonly unknown[]): string {
+  const entries = splitEntries(oldText);
+  if (entries.length + items.length === 0) return oldText;
+  const rewritten = items.map((item, index) => {
+    const entry = entries[index];
+    return entry ? { ...entry, value: rewriteValue(entry.value, item) } : newEntry("", item);
   });
-  if (revised.every(({ value }, at) => value === entries[at]?.value)) return `[${joined(revised)}]`;
-  // An item that only has another place keeps its text too.
-  const texts = new Map(entries.map(({ value }) => [toJson(parseExactly(value), "/data"), value]));
-  const moved = revised.map((entry, at) =>
-    entry.value === entries[at]?.value
-      ? entry
-      : { ...entry, value: texts.get(toJson(items[at], "/data")) ?? entry.value }
+  if (rewritten.every(({ value }, i) => value === entries[i]?.value)) {
+    return `[${joinEntries(rewritten)}]`;
+  }
+  // An item that has only moved to another index also keeps its original text.
+  const oldTexts = new Map(
+    entries.map(({ value }) => [toJson(parseExactly(value), "/data"), value]),
   );
-  return `[${joined(moved)}]`;
+  const moved = rewritten.map((entry, index) =>
+    entry.value === entries[index]?.value
+      ? entry
+      : { ...entry, value: oldTexts.get(toJson(items[index], "/data")) ?? entry.value }
+  );
+  return `[${joinEntries(moved)}]`;
 }
 
-function entryOf(head: string, value: unknown): Entry {
+function newEntry(head: string, value: unknown): Entry {
   return { name: "", head, value: toJson(value, "/data")!, tail: "" };
 }
 
-function joined(entries: readonly Entry[]): string {
+function joinEntries(entries: readonly Entry[]): string {
   return entries.map(({ head, value, tail }) => head + value + tail).join(",");
 }
 
-/** Splits the valid text of an object or a list. */
-function entriesOf(text: string): Entry[] {
+/** Splits an object or array into its entries. `text` must be valid JSON, and trimmed. */
+function splitEntries(text: string): Entry[] {
   const entries: Entry[] = [];
   for (let start = 1; skipSpace(text, start) < text.length - 1;) {
-    let at = skipSpace(text, start);
+    let pos = skipSpace(text, start);
     let name = "";
     if (text[0] === "{") {
-      const nameEnd = endOfString(text, at);
-      name = JSON.parse(text.slice(at, nameEnd));
-      at = skipSpace(text, skipSpace(text, nameEnd) + 1);
+      const nameEnd = endOfString(text, pos);
+      name = JSON.parse(text.slice(pos, nameEnd));
+      pos = skipSpace(text, skipSpace(text, nameEnd) + 1);
     }
-    const end = endOfValue(text, at);
+    const end = endOfValue(text, pos);
     const next = skipSpace(text, end);
-    const [head, value, tail] = [text.slice(start, at), text.slice(at, end), text.slice(end, next)];
+    const [head, value, tail] = [
+      text.slice(start, pos),
+      text.slice(pos, end),
+      text.slice(end, next),
+    ];
     entries.push({ name, head, value, tail });
     start = next + 1;
   }
   return entries;
 }
 
-function endOfValue(text: string, at: number): number {
-  if (text[at] === '"') return endOfString(text, at);
-  if (text[at] === "{" || text[at] === "[") return endOfContainer(text, at, MAX_NESTING);
+function endOfValue(text: string, start: number): number {
+  if (text[start] === '"') return endOfString(text, start);
+  if (text[start] === "{" || text[start] === "[") return endOfContainer(text, start, MAX_NESTING);
   const literal = /[\w.+-]+/y;
-  literal.lastIndex = at;
+  literal.lastIndex = start;
   literal.test(text);
   return literal.lastIndex;
 }

@@ -1,5 +1,7 @@
 /**
- * Sends an extra tick of a schedule: a copy of the one that waits, as a new message.
+ * Runs a schedule on demand. A _tick_ is the message that a schedule publishes each time it is due,
+ * and the next tick waits as a timer. `timer_writers.ts` calls this to publish a copy of that tick
+ * with a new id, trace and time. The timer itself is left alone.
  *
  * @module
  */
@@ -15,7 +17,7 @@ import { type ListedTimer, scheduleNames } from "../../companion/timer_changes.t
 import type { Source } from "../../redrive/source.ts";
 import { withPatch } from "./edit_data.ts";
 
-/** Sends one for each of these ticks of one target, and returns an error for each that has failed. */
+/** Publishes a copy of each tick, and returns the errors. All ticks must have the same target. */
 export async function sendExtraTicks(
   bq: BabelQueue,
   ticks: readonly ListedTimer[],
@@ -25,20 +27,21 @@ export async function sendExtraTicks(
   const messages: Outgoing[] = [];
   let names: ReadonlyMap<string, string> | undefined;
   for (const { record } of ticks) {
-    const { body, headers: stored = {}, key } = decodeTimer(record.data).message;
+    const { body, headers: storedHeaders = {}, key } = decodeTimer(record.data).message;
     const text = new TextDecoder().decode(body);
     const tick = tickIn(orUndefined(() => JSON.parse(text).meta));
-    // A tick that release 0.5.0 has stored does not name its schedule.
+    // Ticks stored by release 0.5.0 do not include their schedule's name, so look it up.
     const name = tick?.name ?? (names ??= await scheduleNames(await linkOf(bq))).get(record.id);
     const [id, nowMs] = [uuid(), Math.floor(source.clock.now())];
     const meta = {
       id,
       created_at: nowMs,
       [DUE_MEMBER]: nowMs,
+      // If the schedule forbids overlapping runs, the extra tick waits instead of being skipped.
       ...(name !== undefined && tickMeta(name, id, tick?.overlap && "wait")),
     };
-    const { traceparent: _parent, tracestate: _state, ...headers } = stored;
-    // The payload has passed the publish plugins and may be encrypted, so it keeps its bytes.
+    const { traceparent: _parent, tracestate: _state, ...headers } = storedHeaders;
+    // The publish plugins have already run and may have encrypted the payload, so keep its bytes.
     messages.push({
       body: withPatch(text, { trace_id: uuid(), meta }),
       headers,

@@ -2,10 +2,10 @@
  * Warns when a redrive may send dead letters to another service.
  *
  * An exchange or a topic can route one message into the queues of several services. Some SDKs then
- * record the producer's `meta.queue` as `original_queue`, not the queue in which the message failed.
- * Such a dead letter looks exactly like one in a shared dead-letter queue, so a plan cannot correct
- * the target. It can only point out that the target is not the _owner_: the queue after which the
- * dead-letter queue is named.
+ * record the producer's `meta.queue` as `original_queue`, not the queue where the message failed.
+ * Such a dead letter looks exactly like one in a shared dead-letter queue, so the redrive cannot
+ * correct the target. It can only point out that the target is not the _owner_: the queue after
+ * which the dead-letter queue is named.
  *
  * @module
  */
@@ -15,7 +15,7 @@ import type { Transport } from "../../../transports/kit/transport.ts";
 import { aside } from "../model/location.ts";
 import { ownerOf } from "../reading/queues.ts";
 
-/** Returns a warning if some targets of a redrive from `source` are not its owner. */
+/** Returns a warning if a redrive from `source` has targets other than the owner of `source`. */
 export async function fanOutWarnings(
   bq: BabelQueue,
   source: string,
@@ -27,15 +27,17 @@ export async function fanOutWarnings(
   const candidates = targets.filter((target) => deadLetterQueueOf(target) !== source);
   if (owner === undefined || candidates.length === 0) return [];
   if (!await aside(bq, signal, () => isFanOutQueue(bq.transport, owner))) return [];
-  const others: string[] = [];
+  const foreignTargets: string[] = [];
   for (const target of candidates) {
-    const isHome = await aside(bq, signal, () => isAddressOf(bq.transport, target, owner));
-    if (!isHome) others.push(target);
+    const isOwnerAddress = await aside(bq, signal, () => isAddressOf(bq.transport, target, owner));
+    if (!isOwnerAddress) foreignTargets.push(target);
   }
-  if (others.length === 0) return [];
+  if (foreignTargets.length === 0) return [];
   return [
     `'${source}' is the dead-letter queue of '${owner}', but this plan sends messages to ` +
-    `${others.map((target) => `'${target}'`).join(", ")}. If an exchange or a topic routed them ` +
+    `${
+      foreignTargets.map((target) => `'${target}'`).join(", ")
+    }. If an exchange or a topic routed them ` +
     `to '${owner}', another service will run them again and '${owner}' will not get them. ` +
     `In that case, name '${owner}' as the target.`,
   ];
@@ -48,14 +50,15 @@ async function isAddressOf(transport: Transport, target: string, queue: string):
   return size !== undefined && !size.missing;
 }
 
-/** Returns true if the queue exists, on a broker that can route messages of other queues into it. */
+/** Returns true if the queue exists and its broker can route other queues' messages into it. */
 async function isFanOutQueue(transport: Transport, queue: string): Promise<boolean> {
   const { forTools, policy } = transport;
-  // Kafka and Pulsar: all services read one topic, and the plan has other warnings for that.
+  // On Kafka and Pulsar all services read the same topic. `review.ts` has the warnings for that.
   if (forTools?.groups !== undefined) return false;
   // RabbitMQ and Artemis.
   if (forTools?.useOf !== undefined) return (await forTools.useOf(queue)).exists;
-  // SQS and Service Bus record the receiving queue because they can fan out. Redis cannot.
+  // SQS and Service Bus can fan out, which is why their policies record the receiving queue as
+  // `original_queue`. Redis cannot fan out, and its policy does not.
   if ((policy.originalQueueOf?.(queue) ?? policy.originalQueue) !== "received") return false;
   const size = await transport.size?.(queue, { cheap: true });
   return size !== undefined && !size.missing;

@@ -1,5 +1,7 @@
 /**
- * The writer that publishes the lines of an export, or plain envelopes.
+ * Imports messages from lines of text. Each line is either an export line (see `model/lines.ts`) or
+ * a plain envelope. The input is streamed twice: once to validate it and build the plan, and again
+ * to publish it when the plan is applied.
  *
  * @module
  */
@@ -37,7 +39,7 @@ import { Review } from "./review.ts";
 /** Options of {@linkcode planImport}. */
 export interface ImportOptions {
   /**
-   * Target of every message.
+   * The queue that receives every message.
    *
    * @default {the queue of an export line, meta.queue of a plain envelope}
    */
@@ -49,7 +51,7 @@ export interface ImportOptions {
    */
   readonly max?: number | undefined;
   /**
-   * Number of messages at the start to skip, because an earlier run has published them.
+   * Number of messages to skip at the start, because an earlier run has already published them.
    *
    * @default {0}
    */
@@ -62,39 +64,40 @@ export interface ImportOptions {
   readonly signal?: AbortSignal | undefined;
 }
 
-type Lines = () => AsyncIterable<string> | Iterable<string>;
-type Addressed = Line & {
+type LineReader = () => AsyncIterable<string> | Iterable<string>;
+/** A parsed line with its target queue. */
+type TargetedLine = Line & {
   readonly queue: string;
-  /** True when the body has gained the `attempts` that its target needs. */
+  /** True if `"attempts":0` was added to the body, because the target's workers need it. */
   readonly gainsAttempts?: boolean;
-  /** The reason why its target cannot count a delivery in the body. */
+  /** The reason why the target's workers could not increment `attempts` in this body. */
   readonly uncountable?: string;
 };
 
-/** The export lines that are cut off. */
-interface Cuts {
-  /** The texts of those that no later line repeats in full, by their numbers. */
+/** Tracks export lines that were cut off by an interrupted write. `readMessages` updates it. */
+interface TruncatedLines {
+  /** The text of each truncated line that no later line has repeated in full, by line number. */
   readonly open: Map<number, string>;
-  /** The number of one that is an error. */
+  /** The number of a truncated line that must be reported as an error instead of skipped. */
   readonly refused?: number;
-  /** The number of the last line that is not blank, once all have been read. */
+  /** The number of the last non-blank line. Set only once the whole input has been read. */
   lastLine?: number;
 }
 
 const CHECKS = { queue: plainName, max: maxCount, skip: integer(0), signal: abortSignal };
 
 /**
- * Plans to publish lines of an export, byte for byte and with their headers and keys. A line can also be a plain
- * envelope. On the `zset` layout of Redis, a message without `attempts` gains `"attempts":0`. Plugins do not run.
- * A second run publishes every line again, unless `skip` is set.
+ * Plans to publish the lines of an export, byte for byte and with their headers and keys. A line
+ * can also be a plain envelope. On the `zset` layout of Redis, a message without `attempts` gains
+ * `"attempts":0`. Plugins do not run. Unless `skip` is set, a second run repeats every line.
  *
  * @param bq The client.
- * @param lines Returns the lines; it is called for the plan, and again for `apply`. Blank lines are
- *   ignored, and so is a truncated line that a later line repeats in full. A truncated last line
- *   counts in `skipped`.
+ * @param lines Returns the lines. It is called for the plan, and again for `apply`. Blank lines are
+ *   ignored, and so is a truncated line that a later line repeats in full. A truncated last line is
+ *   counted in `skipped`.
  * @param options Target and range.
  * @returns The plan.
- * @throws {BabelQueueError} `invalid_envelope`, with the number of the first wrong line.
+ * @throws {BabelQueueError} `invalid_envelope`, with the number of the first invalid line.
  */
 export async function planImport(
   bq: BabelQueue,
@@ -109,19 +112,19 @@ export async function planImport(
   const review = new Review(bq, { signal: checked.signal });
   const notes = new Set<string>();
   const uncountable = new Map<string, number>();
-  const cuts: Cuts = { open: new Map() };
-  // A function of its own, so that the parsed message is gone before the next one is read.
-  const note = (line: Addressed): void => {
+  const truncated: TruncatedLines = { open: new Map() };
+  // A separate function, so that each parsed message can be freed before the next line is read.
+  const inspectLine = (line: TargetedLine): void => {
     const message = new Examined(line.queue, line, limits);
     review.addLine(message);
     const isSmall = line.body.length <= MAX_BATCH_BYTES;
     if (isSmall && sample.length < SAMPLE_SIZE) sample.push(message.found());
   };
   let count = 0;
-  for await (const line of messagesOf(bq, lines, checked, cuts)) {
+  for await (const line of readMessages(bq, lines, checked, truncated)) {
     count++;
     tally(targets, line.queue);
-    note(line);
+    inspectLine(line);
     if (line.gainsAttempts) {
       notes.add(`Messages without 'attempts' gain "attempts":0, which this layout needs.`);
     }
@@ -150,34 +153,40 @@ export async function planImport(
       notes.add(`'${name}' does not support keys here, so the imported messages lose theirs.`);
     }
   }
-  const [refused] = cuts.open.keys();
-  if (refused !== undefined && refused < (cuts.lastLine ?? 0)) {
-    // No write has ended here, so the file is damaged. Reading up to that line throws its error.
-    for await (const _ of messagesOf(bq, lines, checked, { open: new Map(), refused }));
+  const [firstTruncated] = truncated.open.keys();
+  if (firstTruncated !== undefined && firstTruncated < (truncated.lastLine ?? 0)) {
+    // An interrupted write cannot explain a truncated line in the middle that is never repeated, so
+    // the file is damaged. Read the input again up to that line, which throws its parse error.
+    for await (
+      const _ of readMessages(bq, lines, checked, { open: new Map(), refused: firstTruncated })
+    );
   }
-  const cut = cuts.open.size;
+  const truncatedCount = truncated.open.size;
   if (count > 0) notes.add("A second run publishes the same messages again, with the same ids.");
 
   const queue = checked.queue ?? [...targets.keys()].join(", ");
-  let skip = checked.skip ?? 0;
+  // The value of `skip` that would resume the import after the messages confirmed so far.
+  let resumeSkip = checked.skip ?? 0;
   const apply = applyOnce(bq, queue, count, async function* (source, rate, stop) {
     const range = { ...checked, max: count, signal: stop };
-    let read = 0;
-    for await (const batch of batched(messagesOf(bq, lines, range), batchSizeOf(rate))) {
+    let readCount = 0;
+    for await (const batch of inBatches(readMessages(bq, lines, range), batchSizeOf(rate))) {
       const startMs = source.clock.elapsed();
-      const { confirmedFirst, ...advance } = await publish(bq, source, batch);
-      skip += confirmedFirst;
-      read += batch.length;
+      const { confirmedFirst, ...advance } = await publishBatch(bq, source, batch);
+      resumeSkip += confirmedFirst;
+      readCount += batch.length;
       yield advance;
       await keepRate(source, rate, batch.length, startMs, stop);
     }
+    // `applyOnce` leaves this generator once `count` messages are done, or at an error or a stop.
+    // Reaching this point therefore means that the input has become shorter.
     const message =
-      `Cannot import ${count} messages: the input had only ${read} when it was read again; ` +
+      `Cannot import ${count} messages: the input had only ${readCount} when it was read again; ` +
       "it must give the same lines for the plan and for the import";
     throw new BabelQueueError("invalid_option", message);
   });
   const reviewed = await review.result(count);
-  const losses = [...uncountable].map(([problem, count]) =>
+  const lossWarnings = [...uncountable].map(([problem, count]) =>
     `In ${count} of the plan the body ${problem}. A worker of Laravel can lose such a message ` +
     "without a trace, and ours dead-letters it: correct it, or import it to a dead-letter queue."
   );
@@ -185,45 +194,52 @@ export async function planImport(
     action: "import",
     queue,
     count,
-    examined: count + cut,
-    skipped: cut > 0 ? { cut } : {},
+    examined: count + truncatedCount,
+    skipped: truncatedCount > 0 ? { cut: truncatedCount } : {},
     targets: Object.fromEntries(targets),
     sample,
     ...reviewed,
-    warnings: [...reviewed.warnings ?? [], ...losses],
+    warnings: [...reviewed.warnings ?? [], ...lossWarnings],
     notes: [...notes],
     async apply(options) {
       const report = await apply(options);
-      return report.done < count ? { ...report, skip } : report;
+      return report.done < count ? { ...report, skip: resumeSkip } : report;
     },
   };
 }
 
-async function* messagesOf(
+/** Yields the parsed messages in the range of `skip` and `max`, and throws at an invalid line. */
+async function* readMessages(
   bq: BabelQueue,
-  lines: Lines,
+  lines: LineReader,
   { queue: target, max = Infinity, skip = 0, signal }: ImportOptions,
-  cuts: Cuts = { open: new Map() },
-): AsyncGenerator<Addressed> {
-  let [number, lastLine] = [0, 0];
-  const refuse = (why: string): never => {
-    const error = new BabelQueueError("invalid_envelope", `Cannot import line ${number}: ${why}`);
-    throw Object.defineProperty(error, "lineProblem", { value: why });
+  truncated: TruncatedLines = { open: new Map() },
+): AsyncGenerator<TargetedLine> {
+  let [lineNumber, lastLine] = [0, 0];
+  const refuse = (reason: string): never => {
+    const error = new BabelQueueError(
+      "invalid_envelope",
+      `Cannot import line ${lineNumber}: ${reason}`,
+    );
+    throw Object.defineProperty(error, "lineProblem", { value: reason });
   };
   for await (const raw of lines()) {
     signal?.throwIfAborted();
-    number++;
+    lineNumber++;
     // This also removes a byte order mark and a carriage return.
     const text = raw.trim();
     if (text === "") continue;
-    lastLine = number;
-    // A drop whose write did not end has removed nothing, and its next run writes the whole line.
-    for (const [at, start] of cuts.open) if (text.startsWith(start)) cuts.open.delete(at);
-    if (isCutLine(text) && number !== cuts.refused) {
-      cuts.open.set(number, text);
+    lastLine = lineNumber;
+    // If a drop is interrupted while saving a line, it does not remove the message, and its next
+    // run writes the whole line. The truncated copy can then be ignored.
+    for (const [earlierLine, prefix] of truncated.open) {
+      if (text.startsWith(prefix)) truncated.open.delete(earlierLine);
+    }
+    if (isCutLine(text) && lineNumber !== truncated.refused) {
+      truncated.open.set(lineNumber, text);
       continue;
     }
-    if (number !== cuts.refused && skip-- > 0) continue;
+    if (lineNumber !== truncated.refused && skip-- > 0) continue;
     const line = readLine(text, bq.internals.limits, refuse);
     if (line.dueAtMs !== undefined && bq.internals.companion === undefined) {
       refuse(
@@ -231,31 +247,31 @@ async function* messagesOf(
       );
     }
     const queue = target ?? line.queue;
-    yield addressed(bq, line, isIdentity(queue) ? queue : refuse("it has no queue; set a target"));
+    yield withTarget(bq, line, isIdentity(queue) ? queue : refuse("it has no queue; set a target"));
     if (--max === 0) return;
   }
-  cuts.lastLine = lastLine;
+  truncated.lastLine = lastLine;
 }
 
-/** Fits a line to its target, whose workers may need `attempts` in the body. */
-function addressed(bq: BabelQueue, line: Line, queue: string): Addressed {
+/** Attaches the target queue. Repairs or flags the body if workers there need `attempts` in it. */
+function withTarget(bq: BabelQueue, line: Line, queue: string): TargetedLine {
   const needsAttempts = bq.transport.policy.missingAttempts === "poison";
   const fault = needsAttempts ? countFaultOf(line.body, queue) : undefined;
   if (fault === undefined) return { ...line, queue };
   const { homeQueue } = new Examined(queue, line, bq.internals.limits);
-  const isResting = homeQueue !== "" && bq.internals.deadLetterQueueOf(homeQueue) === queue;
-  if (isResting) return { ...line, queue };
+  const isOwnDlq = homeQueue !== "" && bq.internals.deadLetterQueueOf(homeQueue) === queue;
+  if (isOwnDlq) return { ...line, queue };
   return fault.mended
     ? { ...line, queue, body: fault.mended, gainsAttempts: true }
     : { ...line, queue, uncountable: fault.problem };
 }
 
-/** Collects lines up to a number, or up to the bytes of a batch. */
-async function* batched(
-  lines: AsyncIterable<Addressed>,
+/** Groups lines into batches. A batch is full at `size` lines or at `MAX_BATCH_BYTES`. */
+async function* inBatches(
+  lines: AsyncIterable<TargetedLine>,
   size: number,
-): AsyncGenerator<Addressed[]> {
-  let batch: Addressed[] = [];
+): AsyncGenerator<TargetedLine[]> {
+  let batch: TargetedLine[] = [];
   let bytes = 0;
   for await (const line of lines) {
     if (batch.length >= size || bytes >= MAX_BATCH_BYTES) {
@@ -269,34 +285,35 @@ async function* batched(
   if (batch.length > 0) yield batch;
 }
 
-/** Publishes a batch. `confirmedFirst` counts its lines up to the first that has no confirmation. */
-async function publish(
+/** Publishes a batch. `confirmedFirst` is the number of lines before the first unconfirmed one. */
+async function publishBatch(
   bq: BabelQueue,
   source: Source,
-  batch: readonly Addressed[],
+  batch: readonly TargetedLine[],
 ): Promise<Advance & { readonly confirmedFirst: number }> {
-  const errors = new Map<Addressed, Error>();
+  const errors = new Map<TargetedLine, Error>();
+  // Make one call per queue, and keep timers apart because they go to the companion's store.
   const groups = Map.groupBy(batch, ({ queue, dueAtMs }) => `${dueAtMs === undefined} ${queue}`);
   await Promise.all([...groups.values()].map(async (lines) => {
     const { queue, dueAtMs } = lines[0]!;
     const outcomes = dueAtMs === undefined
-      ? await source.publish(queue, lines.map((line) => outgoingOf(source, line)))
+      ? await source.publish(queue, lines.map((line) => toOutgoing(source, line)))
       : await storeTimers(bq, queue, lines);
-    outcomes.forEach((outcome, at) => "error" in outcome && errors.set(lines[at]!, outcome.error));
+    outcomes.forEach((outcome, i) => "error" in outcome && errors.set(lines[i]!, outcome.error));
   }));
-  const first = batch.findIndex((line) => errors.has(line));
+  const firstFailed = batch.findIndex((line) => errors.has(line));
   return {
     done: batch.length - errors.size,
     failed: errors.size,
-    errors: first < 0 ? [] : [errors.get(batch[first]!)],
-    confirmedFirst: first < 0 ? batch.length : first,
+    errors: firstFailed < 0 ? [] : [errors.get(batch[firstFailed]!)],
+    confirmedFirst: firstFailed < 0 ? batch.length : firstFailed,
   };
 }
 
 async function storeTimers(
   bq: BabelQueue,
   queue: string,
-  lines: readonly Addressed[],
+  lines: readonly TargetedLine[],
 ): Promise<PublishOutcome[]> {
   const { transport: { capabilities }, internals: { limits } } = bq;
   const timers = lines.map((line) => {
@@ -317,21 +334,22 @@ async function storeTimers(
   );
 }
 
-function outgoingOf(
+function toOutgoing(
   { transport: { name, capabilities, forCompanion } }: Source,
-  line: Addressed,
+  line: TargetedLine,
 ): Outgoing {
   const { queue, body, key = null, native, properties } = line;
   if (!line.exported) return { body };
   const headers = capabilities.headers ? line.headers : {};
-  // As a first write, a broker that detects duplicates would discard a message that it has seen before.
+  // Present the message as a copy of an earlier one. If it looked like a first publish, a broker
+  // with duplicate detection would discard a message that it has seen before.
   const from = new InPlace(queue, { body: new Uint8Array(), headers, state: "ready" });
-  const isOwn = typeof native === "object" && native.transport === name;
+  const isFromSameTransport = typeof native === "object" && native.transport === name;
   return {
     body,
     from,
     ...(capabilities.keys && key !== null && { key }),
     ...(properties && forCompanion?.propertiesOf && { timer: { properties } }),
-    ...(isOwn && { verbatim: true, native: native.value }),
+    ...(isFromSameTransport && { verbatim: true, native: native.value }),
   };
 }

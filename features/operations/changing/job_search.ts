@@ -1,5 +1,14 @@
 /**
- * Finds jobs by their state. No index knows a state, so a search reads all records, the likeliest first.
+ * Finds jobs by state, for the `bq` command and the inspector.
+ *
+ * The companion (the store alongside the broker) orders job records by expiry and has no index on
+ * state, so a search may have to read every record. But expiry hints at state: unfinished and
+ * cancelled jobs expire a week after they were last written or are due, and most other jobs expire
+ * `keepMs` after they finish. To read the likeliest records first, a search:
+ *
+ * 1. Picks a _border_: the expiry around which recent jobs in the wanted state are expected.
+ * 2. Splits the records into up to three _spans_ of expiry times, and scans them in turn.
+ * 3. Stops at `max` jobs or at the read limit of `JobScan`, and returns a cursor to resume from.
  *
  * @module
  */
@@ -35,25 +44,31 @@ import { queueList } from "../reading/queues.ts";
 import { untilAborted } from "../reading/timers.ts";
 
 /**
- * One answer of a search for jobs.
+ * One page of results from a job search.
  *
  * @internal Exported for the packages of this library.
  */
 export interface JobSearch {
   /** The jobs that match. */
   readonly jobs: readonly JobDetails[];
-  /** The `after` of the next request; absent at the end. */
+  /** Pass this as `after` to get the next page. Absent on the last page. */
   readonly next?: string;
-  /** True when the limit of a request has stopped it before it had `max` jobs, unless `mayLackOld` is set. */
+  /** True if the read limit came before `max` jobs were found. False if `mayLackOld` is set. */
   readonly isCut: boolean;
-  /** True when it has stopped among finished jobs, so that it can only lack jobs that have not changed for six days. */
+  /**
+   * True if the read limit was reached among finished jobs. The search can then only have missed
+   * jobs that have not changed for six days.
+   */
   readonly mayLackOld?: boolean;
-  /** True when `next` skips the rest of a millisecond, in which other queues have more records than a request reads. */
+  /**
+   * True if `next` skips the remaining records that expire in one millisecond, because other queues
+   * have more records with that expiry than one request can read.
+   */
   readonly skips?: boolean;
 }
 
-/** Where a search goes on: the border between its spans, the number of its span, and the position in that. */
-interface Place {
+/** Where a search resumes: its border, the index of its span, and the position within that span. */
+interface Cursor {
   readonly borderMs: number;
   readonly span: number;
   readonly position?: Position | undefined;
@@ -61,14 +76,14 @@ interface Place {
 
 const CHECKS = { queues: queueList, signal: abortSignal, urn: text, max: integer(1), after: text };
 
-/** A worker's clock may be so many milliseconds ahead, and its jobs still come first. */
-const SKEW_MS = 60_000;
+/** How far a worker's clock may run ahead while its jobs are still read first. */
+const CLOCK_SKEW_MS = 60_000;
 
 /**
- * With a `keepMs` of up to a day, finished jobs expire within so many milliseconds. An unfinished job lies among them
- * only on the last day of its week, so a search for such jobs reads this span last.
+ * With a `keepMs` of up to a day, finished jobs expire within this time. An unfinished job is among
+ * them only on the last day of its week, so a search for unfinished jobs reads this span last.
  */
-const LAST_DAY_MS = 86_400_000 + SKEW_MS;
+const LAST_DAY_MS = 86_400_000 + CLOCK_SKEW_MS;
 const LAST_DAY_SPAN = 2;
 
 /**
@@ -76,9 +91,9 @@ const LAST_DAY_SPAN = 2;
  *
  * @param bq A client with a companion.
  * @param state The state.
- * @param options The only queues whose jobs it shows, a URN as the filter's `urn:` takes it, the most jobs, and
- *   `next` of the last answer.
- * @returns The jobs, and where to go on.
+ * @param options `queues` and `urn` restrict the jobs, and `urn` has the syntax of the filter term
+ *   `urn:`. `max` limits the page size, and `after` takes the `next` of the previous page.
+ * @returns The jobs, and a cursor for the next page.
  * @internal Exported for the packages of this library.
  */
 export async function searchJobs(
@@ -91,87 +106,104 @@ export async function searchJobs(
   } = {},
 ): Promise<JobSearch> {
   const { queues, signal, urn, max = Infinity, after } = checkOptions(options, CHECKS);
-  const given = after === undefined ? undefined : decodePlace(state, after);
+  const cursor = after === undefined ? undefined : decodeCursor(state, after);
   const records = new Records(await linkOf(clientOf(bq)));
   const runs = state === "running" ? await untilAborted(runsOf(records), signal) : undefined;
   const scan = new JobScan(records, signal);
   const nowMs = records.now();
-  const borderMs = given?.borderMs ?? await borderOf(state, scan, nowMs);
+  const borderMs = cursor?.borderMs ?? await findBorder(state, scan, nowMs);
   const spans = spansOf(state, nowMs, borderMs);
-  const hasUrn = urnTestOf(urn);
-  const found = new Map<string, JobRecord>();
-  const jobs = async (): Promise<JobDetails[]> =>
-    inOrder(state, await describeJobs(records, [...found], runs, signal));
+  const matchesUrn = urnTestOf(urn);
+  const matched = new Map<string, JobRecord>();
+  const describeMatches = async (): Promise<JobDetails[]> =>
+    sortForDisplay(state, await describeJobs(records, [...matched], runs, signal));
 
-  for (let span = given?.span ?? 0; span < spans.length; span++) {
-    let position = span === given?.span ? given.position : undefined;
+  for (let span = cursor?.span ?? 0; span < spans.length; span++) {
+    let position = span === cursor?.span ? cursor.position : undefined;
     let last: Scanned | undefined;
-    const next = (): string => encodePlace(state, { borderMs, span, position });
+    const nextCursor = (): string => encodeCursor(state, { borderMs, span, position });
     for await (const page of scan.pages(spans[span]!, position)) {
       for (last of page) {
         const { id, record } = last;
         const isVisible = isAmong(queues, record ?? {});
         const matches = isVisible && record?.state === state && record.expiresAtMs > nowMs &&
-          hasUrn(record.urn);
-        if (matches && found.size === max) {
-          return { jobs: await jobs(), next: next(), isCut: false };
+          matchesUrn(record.urn);
+        if (matches && matched.size === max) {
+          return { jobs: await describeMatches(), next: nextCursor(), isCut: false };
         }
-        if (matches) found.set(id, record);
-        // The caller sees the place, so it must not name a hidden job. The next request reads those of its time again.
+        if (matches) matched.set(id, record);
+        // The caller sees the cursor, so it must not reveal the id of a job outside `queues`. Use
+        // the start of that job's millisecond, whose records the next request then reads again.
         if (isVisible) position = last;
         else if (position?.dueAtMs !== last.dueAtMs) position = edgeOf(last, "start");
       }
     }
     if (!scan.isCut) continue;
-    const skips = next() === after;
-    if (skips) position = edgeOf(last!, "end");
-    const answer = { jobs: await jobs(), next: next(), isCut: found.size < max, skips };
-    const mayLackOld = answer.isCut && span === LAST_DAY_SPAN && isFinal(last?.record?.state);
-    return mayLackOld ? { ...answer, isCut: false, mayLackOld } : answer;
+    // If the cursor has not advanced, the next request would stop here too. Skip this millisecond.
+    const isStuck = nextCursor() === after;
+    if (isStuck) position = edgeOf(last!, "end");
+    const result = {
+      jobs: await describeMatches(),
+      next: nextCursor(),
+      isCut: matched.size < max,
+      skips: isStuck,
+    };
+    const mayLackOld = result.isCut && span === LAST_DAY_SPAN && isFinal(last?.record?.state);
+    return mayLackOld ? { ...result, isCut: false, mayLackOld } : result;
   }
-  return { jobs: await jobs(), isCut: false };
+  return { jobs: await describeMatches(), isCut: false };
 }
 
-/** A job that was cancelled before it was due keeps its later expiry, so the store's order is not that of the cancels. */
-function inOrder(state: JobState, jobs: JobDetails[]): JobDetails[] {
+/**
+ * Sorts finished jobs by their last change, newest first. The store's order is not enough, because
+ * a job that was cancelled before it was due keeps its later expiry.
+ */
+function sortForDisplay(state: JobState, jobs: JobDetails[]): JobDetails[] {
   return isFinal(state) ? jobs.sort((a, b) => b.updatedAtMs - a.updatedAtMs) : jobs;
 }
 
-/** Returns the position at which a scan enters or leaves the millisecond of a record. */
+/** Returns the position at which a scan enters or leaves the millisecond of a record's expiry. */
 function edgeOf({ dueAtMs, backwards }: Scanned, edge: "start" | "end"): Position {
   const isUpper = edge === "start" ? backwards : !backwards;
   return { dueAtMs: isUpper ? dueAtMs + 1 : dueAtMs, id: "" };
 }
 
-/** Returns the expiry at which a search starts. Only the workers know `keepMs`, but the first records reveal it. */
-async function borderOf(state: JobState, scan: JobScan, nowMs: number): Promise<number> {
+/** Picks the border. Only workers know `keepMs`, so it is estimated from the first records. */
+async function findBorder(state: JobState, scan: JobScan, nowMs: number): Promise<number> {
   if (state === "running" || state === "retrying") return renewedFrom(nowMs);
   if (state === "cancelled") return nowMs;
-  let keepMs = Math.max(DEFAULT_KEEP_MS, await retentionFrom(nowMs, state, scan));
+  let keepMs = Math.max(DEFAULT_KEEP_MS, await sampleRetention(nowMs, state, scan));
   if (state === "failed") {
-    // With `keepFailedMs`, failed records lie beyond all the done ones of a busy day.
-    keepMs = Math.max(keepMs, await retentionFrom(nowMs + keepMs + SKEW_MS, state, scan));
+    // With a longer `keepFailedMs`, the first page may hold only done jobs. Sample again past them.
+    keepMs = Math.max(keepMs, await sampleRetention(nowMs + keepMs + CLOCK_SKEW_MS, state, scan));
   }
-  const borderMs = Math.min(END_MS, nowMs + keepMs + SKEW_MS);
+  const borderMs = Math.min(END_MS, nowMs + keepMs + CLOCK_SKEW_MS);
   if (state !== "waiting") return borderMs;
   return Math.min(Math.max(borderMs, nowMs + LAST_DAY_MS), renewedFrom(nowMs));
 }
 
-/** Returns the longest retention among one page of records, or 0. That of failed jobs says nothing about done ones. */
-async function retentionFrom(fromMs: number, state: JobState, scan: JobScan): Promise<number> {
+/**
+ * Returns the longest retention in one page of records, or 0. Failed jobs can have their own
+ * retention, so a search for done jobs samples only done records.
+ */
+async function sampleRetention(fromMs: number, state: JobState, scan: JobScan): Promise<number> {
   let keepMs = 0;
   for await (const page of scan.pages({ fromMs, untilMs: END_MS })) {
     for (const { record } of page) {
       if (record === undefined || (state === "done" && record.state !== "done")) continue;
-      const followsOptions = expiryOf(record, { keepMs: 0 }) === record.updatedAtMs;
-      if (followsOptions) keepMs = Math.max(keepMs, record.expiresAtMs - record.updatedAtMs);
+      // Ignore records that are kept for a week whatever `keepMs` is, such as unfinished jobs.
+      const usesKeepMs = expiryOf(record, { keepMs: 0 }) === record.updatedAtMs;
+      if (usesKeepMs) keepMs = Math.max(keepMs, record.expiresAtMs - record.updatedAtMs);
     }
     break;
   }
   return keepMs;
 }
 
-/** A write moves an unfinished record to a later expiry. A scan backwards would miss it, so those are read forwards. */
+/**
+ * Returns the spans in reading order. Each write moves an unfinished record to a later expiry,
+ * where a backward scan would miss it, so searches for unfinished jobs read the far span forwards.
+ */
 function spansOf(state: JobState, nowMs: number, borderMs: number): readonly Span[] {
   const near = { fromMs: nowMs, untilMs: borderMs, backwards: true };
   const far = { fromMs: borderMs, untilMs: END_MS, backwards: isFinal(state) };
@@ -181,20 +213,21 @@ function spansOf(state: JobState, nowMs: number, borderMs: number): readonly Spa
   return [far, { ...near, fromMs: lastDayMs }, { ...near, untilMs: lastDayMs }];
 }
 
-/** An id may have any character, and a place must pass through a shell unquoted. */
-function encodePlace(state: JobState, { borderMs, span, position }: Place): string {
-  const start = `${state}.${borderMs}.${span}`;
-  if (position === undefined) return start;
+/** Hex-encodes the id, which may contain any character, so that a cursor needs no shell quoting. */
+function encodeCursor(state: JobState, { borderMs, span, position }: Cursor): string {
+  const prefix = `${state}.${borderMs}.${span}`;
+  if (position === undefined) return prefix;
   const hex = toHex(new TextEncoder().encode(position.id));
-  return `${start}.${position.dueAtMs}x${hex}`;
+  return `${prefix}.${position.dueAtMs}x${hex}`;
 }
 
-function decodePlace(state: JobState, place: string): Place {
-  const [, itsState, borderMs, span, dueAtMs, hex = ""] =
-    /^(\w+)\.(\d{1,16})\.([0-2])(?:\.(\d{1,16})x([\da-f]*))?$/.exec(place) ?? [];
+function decodeCursor(state: JobState, cursor: string): Cursor {
+  const [, cursorState, borderMs, span, dueAtMs, hex = ""] =
+    /^(\w+)\.(\d{1,16})\.([0-2])(?:\.(\d{1,16})x([\da-f]*))?$/.exec(cursor) ?? [];
+  // Decodes the hex as UTF-8, by turning each pair of digits into a percent escape.
   const id = orUndefined(() => decodeURIComponent(hex.replace(/..?/g, "%$&")));
-  if (itsState !== state || id === undefined) {
-    return refuseOption("after", place, `the place that a list of ${state} jobs has named`);
+  if (cursorState !== state || id === undefined) {
+    return refuseOption("after", cursor, `the place that a list of ${state} jobs has named`);
   }
   const position = dueAtMs === undefined ? undefined : { dueAtMs: Number(dueAtMs), id };
   return { borderMs: Number(borderMs), span: Number(span), position };

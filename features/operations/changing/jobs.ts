@@ -1,5 +1,9 @@
 /**
- * Lists, shows and cancels jobs, for the command and the inspector. It never reads a queue.
+ * Lists, shows and cancels jobs, for the `bq` command and the inspector.
+ *
+ * It never reads a queue, only the companion (the store alongside the broker). That holds a status
+ * _record_ for each job, and the workers' reports of the _runs_ they have in progress. A _parent_
+ * is a job that waits for other jobs, its _parts_, and tracks them in its record's `group` field.
  *
  * @module
  */
@@ -32,26 +36,26 @@ import { untilAborted } from "../reading/timers.ts";
 import { workersIn } from "../reading/workers.ts";
 
 /**
- * A job, with what its worker and its relatives tell.
+ * A job's status, with details from its worker, its parent and its parts.
  *
  * @internal Exported for the packages of this library.
  */
 export interface JobDetails extends FoundJob {
-  /** The URN of its message; absent in the record of an older publisher. */
+  /** The URN of the job's message. Absent if an older release published the job. */
   readonly urn?: string;
-  /** The causes of its error, if its worker has `deadLetter: { stack: true }`. */
+  /** The causes of the job's error, if its worker has `deadLetter: { stack: true }`. */
   readonly cause?: string;
-  /** The progress of an earlier attempt, while the present one has reported none. */
+  /** The progress of an earlier attempt, until the current attempt reports its own. */
   readonly lastProgress?: unknown;
-  /** The start of its run if its worker reports that, or of its wait, in Unix milliseconds. */
+  /** When the job began to wait, or to run if its worker reports that. In Unix milliseconds. */
   readonly sinceMs?: number;
   /** For a job that is still delayed: when it is due, in Unix milliseconds. */
   readonly dueAtMs?: number;
-  /** The name of the worker that reports its run. */
+  /** The name of the worker that reports running the job. */
   readonly worker?: string;
-  /** From `findJob`, for a part: the id of the job that waits for it. */
+  /** The id of the parent job, if this job is a part. Only `findJob` sets it. */
   readonly parentId?: string;
-  /** From `findJob`, for a job with parts: the first 50 that have failed. */
+  /** The first 50 failed parts, if this job has parts. Only `findJob` sets it. */
   readonly failedParts?: readonly JobDetails[];
 }
 
@@ -60,17 +64,17 @@ type Entry = readonly [id: string, record: JobRecord];
 
 const CHECKS = { queues: queueList, signal: abortSignal };
 
-/** A list looks for jobs that hang among so many records that were not renewed. */
-const MAX_OLDER = 2_000;
+/** Maximum number of records without a recent renewal that `listJobs` checks for stuck jobs. */
+const MAX_OLDER_RECORDS = 2_000;
 const MAX_FAILED_PARTS = 50;
 
 /**
- * Lists the jobs that run, and those that wait for their parts.
+ * Lists the jobs that are running or waiting for their parts.
  *
  * @param bq A client with a companion.
- * @param options The only queues whose jobs it shows, and a URN as the filter's `urn:` takes it.
- * @returns The jobs, the oldest first. `isComplete` is false when there were too many records to read them all.
- * `mayLackStuck` is true when that holds for the older records, among which are the jobs that hang.
+ * @param options `queues` and `urn` restrict the jobs. `urn` works like the filter term `urn:`.
+ * @returns The jobs, oldest first. `isComplete` is false if there were too many recent records to
+ *   read. `mayLackStuck` is true if there were too many older records, which include stuck jobs.
  * @internal Exported for the packages of this library.
  */
 export async function listJobs(
@@ -86,17 +90,18 @@ export async function listJobs(
   const { queues, signal, urn } = checkOptions(options, { ...CHECKS, urn: text });
   const records = new Records(await linkOf(clientOf(bq)));
   const runs = await untilAborted(runsOf(records), signal);
-  const { active, parents, isComplete, mayLackStuck } = await scan(records, signal);
-  // Workers name their oldest runs, and a part names its parent, however many records lie before theirs.
+  const { active, parents, isComplete, mayLackStuck } = await scanActiveJobs(records, signal);
+  // The scan may have hit its limit. Workers report their oldest runs, and each part names its
+  // parent, so read those jobs by id.
   for await (const [id, record] of readRecords(records, [...runs.keys()], signal)) {
     active.set(id, record);
     if (record.parentId !== undefined) parents.add(record.parentId);
   }
-  const unread = [...parents].filter((id) => !active.has(id));
-  for await (const [id, record] of readRecords(records, unread, signal)) active.set(id, record);
-  const hasUrn = urnTestOf(urn);
+  const unreadIds = [...parents].filter((id) => !active.has(id));
+  for await (const [id, record] of readRecords(records, unreadIds, signal)) active.set(id, record);
+  const matchesUrn = urnTestOf(urn);
   const entries = [...active].filter(([, record]) => isActive(record) && isAmong(queues, record))
-    .filter(([, record]) => hasUrn(record.urn));
+    .filter(([, record]) => matchesUrn(record.urn));
   const jobs = await describeJobs(records, entries, runs, signal);
   const timeOf = ({ sinceMs, updatedAtMs }: JobDetails): number => sinceMs ?? updatedAtMs;
   return {
@@ -111,8 +116,8 @@ export async function listJobs(
  *
  * @param bq A client with a companion.
  * @param id The id of the job.
- * @param options The only queues whose jobs it shows, which also holds for the parent and the parts.
- * @returns The job; undefined without a record.
+ * @param options `queues` hides jobs on other queues, including the job's parent and parts.
+ * @returns The job, or undefined if it has no record or is hidden.
  * @internal Exported for the packages of this library.
  */
 export async function findJob(
@@ -123,13 +128,13 @@ export async function findJob(
   const { queues, signal } = checkOptions(options, CHECKS);
   text("id", id);
   const records = new Records(await linkOf(clientOf(bq)));
-  const shown = async (id: string | undefined): Promise<JobRecord | undefined> => {
+  const readVisible = async (id: string | undefined): Promise<JobRecord | undefined> => {
     for await (const [, record] of readRecords(records, id === undefined ? [] : [id], signal)) {
       if (isAmong(queues, record)) return record;
     }
     return undefined;
   };
-  const record = await shown(id);
+  const record = await readVisible(id);
   if (record === undefined) return undefined;
   const { state, group, parentId } = record;
   const runs = state === "running" ? await untilAborted(runsOf(records), signal) : undefined;
@@ -138,24 +143,25 @@ export async function findJob(
     const [id, part] of readRecords(records, group?.ended ? partIdsOf(group) : [], signal)
   ) {
     if (part.state !== "failed" || !isAmong(queues, part)) continue;
-    if (failedParts.push(detailsOf(id, part)) === MAX_FAILED_PARTS) break;
+    if (failedParts.push(toDetails(id, part)) === MAX_FAILED_PARTS) break;
   }
   const [job] = await describeJobs(records, [[id, record]], runs, signal);
   return {
     ...job!,
-    ...(await shown(parentId) && { parentId: parentId! }),
+    ...(await readVisible(parentId) && { parentId: parentId! }),
     ...(group && { failedParts }),
   };
 }
 
 /**
- * Cancels a job and its parts, as `jobs.cancel` does. An id without a record is left alone.
+ * Cancels a job and its parts, like `jobs.cancel`, but does nothing for an id without a record.
  *
  * @param bq A client with a companion.
  * @param id The id of the job.
- * @param options The only queues whose jobs it may change. `dryRun` only checks them, and returns false.
- * @returns True if the job was known and had not ended.
- * @throws {BabelQueueError} `invalid_option` when a part that has not ended is on another queue.
+ * @param options `queues` lists the queues whose jobs may be changed. With `dryRun`, the call only
+ *   performs that check, and returns false.
+ * @returns True if the job was known and had not finished.
+ * @throws {BabelQueueError} `invalid_option` if an unfinished part is outside `queues`.
  * @internal Exported for the packages of this library.
  */
 export async function cancelJob(
@@ -182,7 +188,7 @@ function isActive({ state, group }: JobRecord): boolean {
   return state === "running" || (state === "waiting" && group !== undefined);
 }
 
-/** Returns records as the tools show them. A waiting job gets its due time, or the start of its wait. */
+/** Converts records for display. A waiting job gets its due time, or the time it began to wait. */
 export async function describeJobs(
   records: Records,
   entries: readonly Entry[],
@@ -191,7 +197,7 @@ export async function describeJobs(
 ): Promise<JobDetails[]> {
   const dueTimes = await dueTimesOf(records, entries, signal);
   return entries.map(([id, record]) => {
-    const job = detailsOf(id, record, runs);
+    const job = toDetails(id, record, runs);
     if (record.state !== "waiting") return job;
     const dueAtMs = dueTimes.get(id);
     if (dueAtMs !== undefined) return { ...job, dueAtMs };
@@ -199,8 +205,7 @@ export async function describeJobs(
   });
 }
 
-/** Returns a record as the tools show it, with its run if a worker reports one. */
-function detailsOf(
+function toDetails(
   id: string,
   record: JobRecord,
   runs?: ReadonlyMap<string, Run>,
@@ -210,6 +215,7 @@ function detailsOf(
   return {
     ...foundJobOf(id, record),
     ...(urn && { urn }),
+    // Older workers carry `cause` over to the next error, so use it only if the times match.
     ...(record.error && cause?.updatedAtMs === updatedAtMs && { cause: cause.text }),
     ...(lastProgress !== undefined && { lastProgress }),
     ...(run && run.queue === queue && { sinceMs: run.sinceMs, worker: run.worker }),
@@ -217,7 +223,7 @@ function detailsOf(
   };
 }
 
-/** Returns the runs that workers report, by the id of their message. */
+/** Returns the runs that workers currently report, by message id. */
 export async function runsOf(records: Records): Promise<ReadonlyMap<string, Run>> {
   const workers = workersIn(await rowsAt(records.link, records.now()));
   return new Map(
@@ -227,45 +233,53 @@ export async function runsOf(records: Records): Promise<ReadonlyMap<string, Run>
   );
 }
 
-/** Yields the records that exist, and holds one page at a time, because each may have a large result. */
+/** Yields the unexpired records of these ids. Results can be large, so it reads page by page. */
 export async function* readRecords(
   records: Records,
-  given: readonly string[],
+  jobIds: readonly string[],
   signal?: AbortSignal,
 ): AsyncGenerator<Entry> {
-  const ids = given.filter((id) => id !== "" && id.length <= MAX_ID_LENGTH);
-  for (let from = 0; from < ids.length; from += PAGE) {
-    const page = ids.slice(from, from + PAGE);
-    for (const [at, stored] of (await untilAborted(storedOf(records, page), signal)).entries()) {
+  const ids = jobIds.filter((id) => id !== "" && id.length <= MAX_ID_LENGTH);
+  for (let offset = 0; offset < ids.length; offset += PAGE) {
+    const page = ids.slice(offset, offset + PAGE);
+    for (const [i, stored] of (await untilAborted(fetchPage(records, page), signal)).entries()) {
       const record = stored && decodeRecord(stored.data);
-      if (record && record.expiresAtMs > records.now()) yield [page[at]!, record];
+      if (record && record.expiresAtMs > records.now()) yield [page[i]!, record];
     }
   }
 }
 
-/** A login that was made for the search of timers may lack the right to `find`, and that is no outage. */
-async function storedOf(
+/**
+ * Credentials that were created only for searching timers may not be allowed to call `find`. The
+ * error is therefore caught inside the call, so that it is not treated as an outage of the store.
+ */
+async function fetchPage(
   records: Records,
   ids: readonly string[],
 ): Promise<readonly ({ readonly data: Uint8Array } | undefined)[]> {
   const { link } = records;
   const keys = ids.map((id) => recordIdOf(link.names.jobs, id));
-  const found = await records.call<Awaited<ReturnType<typeof storedOf>> | Error>(
+  const result = await records.call<Awaited<ReturnType<typeof fetchPage>> | Error>(
     "read jobs",
     (store, signal) => store.find!(keys, signal).catch(asError),
   );
-  if (!(found instanceof Error)) return found;
-  // If the store is down, this call reports it.
+  if (!(result instanceof Error)) return result;
+  // Tell an outage from a refusal: if the store is down, this second read throws.
   await rowsAt(link, records.now());
-  throw new BabelQueueError("unsupported", `Cannot read jobs: ${found.message}`, { cause: found });
+  throw new BabelQueueError("unsupported", `Cannot read jobs: ${result.message}`, {
+    cause: result,
+  });
 }
 
 /**
- * The store orders records by their expiry. That of a job which runs or waits for parts is at least a week away, and
- * that of a finished one is usually near. So the scan starts a week from now, less the silence of a worker that hangs.
- * A job that has hung for longer lies before that start, so a second, short scan goes back from there.
+ * Collects the active jobs, and the ids of the parents that it sees mentioned.
+ *
+ * The store orders records by expiry. A job that is running or waiting for parts expires a week
+ * ahead or later, whereas a finished job usually expires soon. So the main scan starts a week from
+ * now, minus the time for which a worker may be silent. A job that has been stuck for longer
+ * expires before that point, so a second, shorter scan goes backwards from there.
  */
-async function scan(
+async function scanActiveJobs(
   records: Records,
   signal: AbortSignal | undefined,
 ): Promise<
@@ -285,7 +299,7 @@ async function scan(
       if (record?.parentId !== undefined) parents.add(record.parentId);
     }
   }
-  const older = new JobScan(records, signal, MAX_OLDER);
+  const older = new JobScan(records, signal, MAX_OLDER_RECORDS);
   const fromMs = records.now() + DEFAULT_KEEP_MS;
   for await (const page of older.pages({ fromMs, untilMs: borderMs, backwards: true })) {
     for (const { id, record } of page) if (record && isActive(record)) active.set(id, record);

@@ -1,5 +1,7 @@
 /**
- * The passes over a queue in which a plan finds its messages again.
+ * Finds a plan's messages on their queue again when the plan is applied. A _pass_ reads the queue
+ * once, and `decide` chooses what to do with each message. Another consumer may be holding a
+ * message or may have moved it, so a pass that misses some is repeated.
  *
  * @module
  */
@@ -9,43 +11,45 @@ import { removesInPlace, type Source } from "../../redrive/source.ts";
 import type { BabelQueue } from "../../../runtime/babel_queue.ts";
 import { type Look, mayHold } from "../reading/look.ts";
 
-/** A queue is read so often at most, to find the messages that others have held or moved. */
 const MAX_PASSES = 3;
 
-/** What a plan looks for. */
-export interface Search
+/** Describes the messages to find, and how to process them. */
+export interface PassOptions
   extends
     Pick<Pass<Step>, "decide" | "decideWrites" | "rate" | "inPlace" | "stop">,
     Pick<Look, "onWholeQueue"> {
-  /** Number of ready messages on the broker, up to the last one of the plan. */
+  /** Number of ready messages on the broker, up to and including the plan's last message. */
   readonly waiting: number;
-  /** False when another pass could not tell the rest of the plan from other messages. */
+  /** True if the plan recognizes its messages by their bodies. Only then can a pass be repeated. */
   readonly knowsBodies: boolean;
-  /** Returns the number of messages that `decide` has yet to meet. */
+  /** Returns the number of planned messages that `decide` has not seen yet. */
   left(): number;
 }
 
-/** Yields each batch, until the plan has met its messages or a further pass finds none. */
+/** Yields each batch, until all planned messages are found or a repeated pass finds no more. */
 export async function* passesOver(
   bq: BabelQueue,
   source: Source,
-  { waiting, knowsBodies, left, ...given }: Search,
+  { waiting, knowsBodies, left: countRemaining, ...pass }: PassOptions,
 ): AsyncGenerator<BatchResult<Step>> {
-  const { inPlace, onWholeQueue, stop } = given;
-  // Only a peek meets the messages in the same order again. A snapshot bounds a pass that receives.
+  const { inPlace, onWholeQueue, stop } = pass;
+  // Without the bodies, only their position identifies the planned messages. That works only when
+  // peeking (`inPlace`), which sees the same order again. A pass that receives is instead bounded
+  // by a snapshot of the queue.
   const max = inPlace && !knowsBodies ? waiting : Infinity;
   await source.takeTurn();
+  // `few` lets the pass hold the messages that it skips, and put them back without republishing.
   const few = mayHold(bq, source.queue) ? { expected: waiting, mayReorder: true } : undefined;
   const { peek, size } = bq.transport.capabilities;
-  // Where the broker has a peek, a count can cost as much as the pass.
-  const counts = !inPlace && size && (!peek || removesInPlace(bq.transport));
-  const length = counts && (few || onWholeQueue) ? (await source.size()).ready : undefined;
-  for (let passes = knowsBodies ? MAX_PASSES : 1; passes > 0; passes--) {
-    const before = left();
-    for await (const batch of batchesOf(source, { ...given, max, keepsOrder: true, few, length })) {
+  // On a broker that can peek but not remove in place, counting may cost as much as the pass.
+  const mayCount = !inPlace && size && (!peek || removesInPlace(bq.transport));
+  const length = mayCount && (few || onWholeQueue) ? (await source.size()).ready : undefined;
+  for (let passesLeft = knowsBodies ? MAX_PASSES : 1; passesLeft > 0; passesLeft--) {
+    const remainingBefore = countRemaining();
+    for await (const batch of batchesOf(source, { ...pass, max, keepsOrder: true, few, length })) {
       yield batch;
-      if (left() === 0) return;
+      if (countRemaining() === 0) return;
     }
-    if (stop.aborted || (left() === before && passes < MAX_PASSES)) return;
+    if (stop.aborted || (countRemaining() === remainingBefore && passesLeft < MAX_PASSES)) return;
   }
 }

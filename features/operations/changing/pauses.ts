@@ -1,5 +1,7 @@
 /**
- * Pauses and resumes a queue in every worker, and finds out which workers have followed.
+ * Pauses and resumes a queue in every worker. The pause is saved in the companion (the store
+ * alongside the broker), where workers also report their state. Applying a plan writes the change,
+ * and then polls those reports until every affected worker has confirmed it or the wait times out.
  *
  * @module
  */
@@ -18,13 +20,13 @@ import { type FoundWorker, workersIn } from "../reading/workers.ts";
 /** Options of {@linkcode planPause}. */
 export interface PauseOptions {
   /**
-   * The reason, for other operators.
+   * The reason for the pause, which other operators can see.
    *
    * @default {undefined}
    */
   readonly reason?: string | undefined;
   /**
-   * The name of the operator, which the status of the queue shows.
+   * The operator's name, which is shown in the queue's status.
    *
    * @default {undefined}
    */
@@ -40,14 +42,14 @@ export interface PauseOptions {
 /** Options of {@linkcode PausePlan.apply}. */
 export interface ApplyPauseOptions {
   /**
-   * Maximum wait for the workers to confirm, in milliseconds. The default is longer than a killed
-   * worker stays listed.
+   * Maximum time to wait for the workers to confirm, in milliseconds. The default is long enough
+   * for a killed worker to drop off the list of workers.
    *
    * @default {12000}
    */
   readonly waitMs?: number | undefined;
   /**
-   * Aborts that wait. The change stays in effect.
+   * Aborts the wait for the workers. The change stays in effect.
    *
    * @default {undefined}
    */
@@ -58,54 +60,54 @@ export interface ApplyPauseOptions {
 export interface PausePlan {
   /** The kind of change. */
   readonly action: "pause" | "resume";
-  /** The queue; null for all. */
+  /** The queue, or null for all queues. */
   readonly queue: string | null;
-  /** The broker of the workers. */
+  /** The broker that the workers use. */
   readonly location: Location;
-  /** The pause that is set now, of exactly this queue or of all; null without one. */
+  /** The existing pause that was set for exactly this `queue` value, or null if there is none. */
   readonly pause: Pause | null;
   /** The affected workers. */
   readonly workers: readonly FoundWorker[];
-  /** The workers that have stopped reporting. One that still runs may not learn of the change. */
+  /** The workers that have stopped reporting. Any that still run may not learn of the change. */
   readonly silent: readonly FoundWorker[];
   /** Warnings for the operator, as sentences. */
   readonly warnings: readonly string[];
   /**
    * Stores the change, and waits for the workers. Once the change is stored, it does not reject.
    *
-   * @throws {BabelQueueError} `connection` when the companion has not confirmed the write.
+   * @throws {BabelQueueError} `connection` if the companion does not confirm the write.
    */
   apply(options?: ApplyPauseOptions): Promise<PauseReport>;
 }
 
 /** The result of applying a {@linkcode PausePlan}. */
 export interface PauseReport {
-  /** False if the companion already had this state. */
+  /** False if the companion was already in the requested state. */
   readonly changed: boolean;
-  /** The workers that report the new state. Handlers that had started may still run. */
+  /** The workers that report the new state. Handlers that had already started may still run. */
   readonly followed: readonly FoundWorker[];
-  /** The workers that do not report it yet. After a resume, their own code may have paused them. */
+  /** The workers yet to report it. After a resume, their own code may be keeping them paused. */
   readonly pending: readonly FoundWorker[];
   /**
-   * After a resume: the other pauses that still apply to the queue or, after a resume of all, to
-   * single queues.
+   * The pauses that still apply after a resume: the pause of all queues if you resumed one queue,
+   * or the pauses of individual queues if you resumed all.
    */
   readonly remaining: readonly Pause[];
-  /** True when the signal has ended the wait. */
+  /** True if the signal aborted the wait. */
   readonly stopped: boolean;
   /** The error that interrupted the wait for the workers. */
   readonly error?: Error;
 }
 
-const WAIT_MS = 12_000;
-const POLL_MS = 250;
+const DEFAULT_WAIT_MS = 12_000;
+const POLL_INTERVAL_MS = 250;
 
 /**
- * Plans the pause of a queue in every worker that has the companion. It lasts until a resume, even
- * across restarts.
+ * Plans to pause a queue in every worker that uses the companion. The pause lasts until you resume
+ * the queue, even across restarts.
  *
  * @param bq A client with a companion.
- * @param queue The queue; null for all.
+ * @param queue The queue, or null for all queues.
  * @param options The reason. An existing pause keeps its start time, and keeps its reason unless
  *   you give a new one.
  * @returns The plan.
@@ -117,7 +119,7 @@ export async function planPause(
   queue: string | null,
   options: PauseOptions = {},
 ): Promise<PausePlan> {
-  return await plan(
+  return await createPlan(
     bq,
     "pause",
     queue,
@@ -126,12 +128,12 @@ export async function planPause(
 }
 
 /**
- * Plans the end of the pause that was set for the same `queue`.
+ * Plans to lift the pause that was set with the same `queue` argument.
  *
  * @param bq A client with a companion.
- * @param queue The queue; null for the pause of all. Queues that were paused by name then stay
- *   paused.
- * @param options A signal.
+ * @param queue The queue, or null to lift the pause of all queues. Queues that were paused by name
+ *   then stay paused.
+ * @param options A signal that aborts the planning.
  * @returns The plan.
  * @throws {BabelQueueError} `unsupported` without a companion; `connection` while the companion is
  *   down.
@@ -141,10 +143,10 @@ export async function planResume(
   queue: string | null,
   options: Omit<PauseOptions, "reason" | "by"> = {},
 ): Promise<PausePlan> {
-  return await plan(bq, "resume", queue, checkOptions(options, { signal: abortSignal }));
+  return await createPlan(bq, "resume", queue, checkOptions(options, { signal: abortSignal }));
 }
 
-async function plan(
+async function createPlan(
   bq: BabelQueue,
   action: PausePlan["action"],
   queue: string | null,
@@ -152,7 +154,7 @@ async function plan(
 ): Promise<PausePlan> {
   const admin = await companionAdmin(clientOf(bq));
   const { clock } = bq.internals;
-  const read = (): Promise<Situation> => situationOf(admin, queue);
+  const read = (): Promise<PauseState> => readPauseState(admin, queue);
   const before = await untilAborted(read(), signal);
   const silent = workersIn(await untilAborted(admin.silentWorkers(), signal))
     .filter(({ fullName }) => queue === null || fullName === admin.fullNameOf(queue));
@@ -166,21 +168,21 @@ async function plan(
     warnings: [...warningsOf(action, queue, before), ...silent.map(silentWarning)],
     async apply(options = {}): Promise<PauseReport> {
       const checks = { waitMs: integer(0), signal: abortSignal };
-      const { waitMs = WAIT_MS, signal } = checkOptions(options, checks);
+      const { waitMs = DEFAULT_WAIT_MS, signal } = checkOptions(options, checks);
       signal?.throwIfAborted();
       const changed = action === "resume"
         ? await admin.resume(queue)
         : await admin.pause(queue, { ...(reason !== undefined && { reason }), ...(by && { by }) });
-      const endMs = clock.elapsed() + waitMs;
+      const deadlineMs = clock.elapsed() + waitMs;
       let progress = progressOf(admin, action, before);
       try {
         for (;;) {
-          const isLast = clock.elapsed() >= endMs;
+          const isLastPoll = clock.elapsed() >= deadlineMs;
           progress = progressOf(admin, action, await untilAborted(read(), signal));
-          if (isLast || progress.pending.length === 0) {
+          if (isLastPoll || progress.pending.length === 0) {
             return { changed, ...progress, stopped: false };
           }
-          await sleep(clock, POLL_MS, signal);
+          await sleep(clock, POLL_INTERVAL_MS, signal);
           signal?.throwIfAborted();
         }
       } catch (error) {
@@ -191,24 +193,27 @@ async function plan(
   };
 }
 
-/** The workers of a queue, or of all, and the pauses that touch them. */
-interface Situation {
+/** The workers and pauses that concern one queue, or all queues. */
+interface PauseState {
   readonly workers: readonly FoundWorker[];
+  /** The pause that the plan would set or lift, if it exists. */
   readonly own: Pause | null;
+  /** Overlapping pauses: the pause of all queues or, in a plan for all, those of single queues. */
   readonly others: readonly Pause[];
   /** Every queue that has a worker or a pause. */
   readonly names: readonly string[];
 }
 
-async function situationOf(admin: CompanionAdmin, queue: string | null): Promise<Situation> {
-  const nameOf = (one: string | null): string | null => one === null ? null : admin.fullNameOf(one);
-  const name = nameOf(queue);
+async function readPauseState(admin: CompanionAdmin, queue: string | null): Promise<PauseState> {
+  const toFullName = (name: string | null): string | null =>
+    name === null ? null : admin.fullNameOf(name);
+  const name = toFullName(queue);
   const [rows, pauses] = await Promise.all([admin.workers(), admin.pauses()]);
-  const own = pauses.find((pause) => nameOf(pause.queue) === name) ?? null;
+  const own = pauses.find((pause) => toFullName(pause.queue) === name) ?? null;
   return {
     workers: workersIn(rows).filter(({ fullName }) => name === null || fullName === name),
     own,
-    names: [...workersIn(rows), ...pauses].flatMap((one) => one.queue ?? []),
+    names: [...workersIn(rows), ...pauses].flatMap((entry) => entry.queue ?? []),
     others: pauses.filter((pause) => pause !== own && (name === null || pause.queue === null)),
   };
 }
@@ -216,17 +221,18 @@ async function situationOf(admin: CompanionAdmin, queue: string | null): Promise
 function progressOf(
   admin: CompanionAdmin,
   action: PausePlan["action"],
-  { workers, others }: Situation,
+  { workers, others }: PauseState,
 ): Pick<PauseReport, "followed" | "pending" | "remaining"> {
   const remaining = action === "resume" ? others : [];
-  const asked = workers.filter(({ fullName }) =>
+  // A worker that another pause still covers cannot resume, so do not wait for it.
+  const affected = workers.filter(({ fullName }) =>
     !remaining.some(({ queue }) => queue === null || admin.fullNameOf(queue) === fullName)
   );
-  const follows = ({ paused }: FoundWorker): boolean =>
+  const hasConfirmed = ({ paused }: FoundWorker): boolean =>
     (paused === "manual") === (action === "pause");
   return {
-    followed: asked.filter(follows),
-    pending: asked.filter((worker) => !follows(worker)),
+    followed: affected.filter(hasConfirmed),
+    pending: affected.filter((worker) => !hasConfirmed(worker)),
     remaining,
   };
 }
@@ -238,19 +244,19 @@ function silentWarning({ name, queue }: FoundWorker): string {
 function warningsOf(
   action: PausePlan["action"],
   queue: string | null,
-  { workers, others, names }: Situation,
+  { workers, others, names }: PauseState,
 ): string[] {
-  const near = queue === null ? undefined : nearest(queue, names);
-  const unseen = `No worker with this companion consumes ${
+  const suggestion = queue === null ? undefined : nearest(queue, names);
+  const noWorkerText = `No worker with this companion consumes ${
     queue === null ? "any queue" : `'${queue}'`
-  }.${near === undefined ? "" : ` The nearest name is '${near}'.`}`;
-  const nobody = action === "pause"
-    ? `${unseen} The pause applies to workers that start later; a worker without the companion keeps running.`
-    : unseen;
-  const holding = (action === "resume" ? others : []).map((pause) =>
+  }.${suggestion === undefined ? "" : ` The nearest name is '${suggestion}'.`}`;
+  const noWorkerWarning = action === "pause"
+    ? `${noWorkerText} The pause applies to workers that start later; a worker without the companion keeps running.`
+    : noWorkerText;
+  const stillPausedWarnings = (action === "resume" ? others : []).map((pause) =>
     pause.queue === null
       ? `'${queue}' stays paused, because all queues are.`
       : `'${pause.queue}' stays paused, because it has a pause of its own.`
   );
-  return [...(workers.length === 0 ? [nobody] : []), ...holding];
+  return [...(workers.length === 0 ? [noWorkerWarning] : []), ...stillPausedWarnings];
 }

@@ -1,6 +1,6 @@
 /**
- * Reads a queue for the plan of a redrive, a drop or an edit, and counts what the plan takes and
- * what it leaves. `writers.ts` describes the result, and applies it.
+ * Scans a queue to plan a redrive, a drop or an edit. The scan counts the messages that the plan
+ * takes and those that it skips. `writers.ts` builds the plan from the result, and applies it.
  *
  * @module
  */
@@ -16,15 +16,15 @@ import { type QueuePlan, SAMPLE_SIZE, tally } from "../model/plan.ts";
 import { type Look, scan } from "../reading/look.ts";
 import { Review } from "./review.ts";
 
-/** Up to so many messages, a plan remembers each one, and `apply` touches no other. */
-const MAX_REMEMBERED = 10_000;
-/** The plan of a redrive looks for jobs among so many of its messages. */
-const MAX_LOOKED_UP = 100;
+/** Up to this many messages, a plan remembers each body, so that `apply` touches no others. */
+const MAX_REMEMBERED_BODIES = 10_000;
+/** A redrive plan checks this many of its messages to find out whether it includes jobs. */
+const MAX_JOB_LOOKUPS = 100;
 
-/** The reason why a message stays, or its move; undefined drops it. */
+/** A string skips the message and gives the reason, an object moves it, and undefined drops it. */
 type Choice = string | { readonly item: RedriveItem; readonly body: Uint8Array } | undefined;
 
-/** One kind of writer. */
+/** The behavior that differs between a redrive, a drop and an edit. */
 export interface Writer {
   readonly action: QueuePlan["action"];
   readonly selection: Selection;
@@ -33,16 +33,16 @@ export interface Writer {
   choose(message: Examined): Choice | Promise<Choice>;
 }
 
-/** The messages that a plan has counted. */
+/** Describes a plan's messages, so that `apply` can find them again. */
 export interface Extent {
   count: number;
-  /** Those of them that wait in the line of a fair queue. */
+  /** How many of them are in a fair queue's _line_: its backlog in the companion's store. */
   inLine: number;
-  /** Number of ready messages on the broker, up to the last one of the plan. */
+  /** Number of ready messages on the broker, up to and including the plan's last message. */
   waiting: number;
-  /** The latest failure among them. What fails later is no part of the plan. */
+  /** The latest failure time (or else creation time). Later messages are not part of the plan. */
   latestMs: number;
-  /** The number of copies of each body, by its digest, unless they are too many. */
+  /** The number of copies of each body, by digest. Undefined beyond `MAX_REMEMBERED_BODIES`. */
   bodies: Map<string, number> | undefined;
 }
 
@@ -51,9 +51,9 @@ interface ScanOptions extends Look {
   readonly refs?: readonly string[] | undefined;
 }
 
-/** One pass over a queue. Its fields are complete when `run` has resolved. */
+/** One scan of a queue. Its fields are final once `run` has resolved. */
 export class PlanScan {
-  /** The most messages that the plan may take. */
+  /** Maximum number of messages that the plan may take. */
   readonly max: number;
   readonly review: Review;
   readonly extent: Extent = {
@@ -63,22 +63,22 @@ export class PlanScan {
     latestMs: -Infinity,
     bodies: new Map(),
   };
-  /** The number of messages that are left for each reason. */
+  /** The number of skipped messages, by reason. */
   readonly skipped: Map<string, number> = new Map();
-  /** The number of messages that go to each queue. */
+  /** The number of messages to move, by target queue. */
   readonly targets: Map<string, number> = new Map();
   readonly sample: FoundMessage[] = [];
   readonly firstMoves: RedriveItem[] = [];
   /** Warnings about the parts of the queue that could not be read. */
   readonly unread: string[] = [];
   examined = 0;
-  /** The number of planned messages that are not dead letters, but still wait for a worker. */
+  /** The number of planned messages that are not dead letters, but are waiting for a worker. */
   live = 0;
   readonly #bq: BabelQueue;
   readonly #queue: string;
   readonly #options: ScanOptions;
   readonly #writer: Writer;
-  /** The number of ready messages that were met on the broker so far. */
+  /** The number of ready messages seen on the broker so far. */
   #readyCount = 0;
 
   constructor(bq: BabelQueue, queue: string, options: ScanOptions, writer: Writer) {
@@ -93,18 +93,18 @@ export class PlanScan {
   async run(): Promise<void> {
     const { action, selection } = this.#writer;
     const { refs } = this.#options;
-    const hasWantedRef = refs && quotaOf(refs);
-    for await (const batch of scan(this.#bq, this.#queue, this.#range())) {
+    const claimRef = refs && quotaOf(refs);
+    for await (const batch of scan(this.#bq, this.#queue, this.#scanOptions())) {
       for (const stored of batch) {
         const message = new Examined(this.#queue, stored, this.#bq.internals.limits);
         this.examined++;
         const isInLine = isLineCursor(stored.cursor);
         if (message.state === "ready" && !isInLine) this.#readyCount++;
-        if (!selection.matches(message) || hasWantedRef?.(message) === false) {
+        if (!selection.matches(message) || claimRef?.(message) === false) {
           this.review.addStaying(message);
           continue;
         }
-        // A fair queue keeps its backlog, the line, in the companion. Only a drop can reach it there.
+        // Only a drop can reach the messages in a fair queue's line. Other actions skip them.
         const state = isInLine && action !== "drop" ? "inCompanion" : message.state;
         const choice = state === "ready" ? await this.#writer.choose(message) : state;
         if (typeof choice === "string") {
@@ -114,21 +114,22 @@ export class PlanScan {
         }
         this.review.addTaken();
         if (choice) await this.#addMove(message, choice.item);
-        this.#count(message, isInLine);
+        this.#addToPlan(message, isInLine);
         if (this.extent.count >= this.max) return;
       }
     }
   }
 
-  #range(): Parameters<typeof scan>[2] {
+  #scanOptions(): Parameters<typeof scan>[2] {
     const { signal, receive, onUnseen, onUnsure, onWholeQueue, refs } = this.#options;
     const { action, selection } = this.#writer;
-    const isAny = selection.all && refs === undefined;
-    // `apply` starts at the head again, so the messages of the plan must not end up behind the others.
+    const isUnfiltered = selection.all && refs === undefined;
+    // `few` lets a small scan end early on a broker that browses by receiving. It must not reorder
+    // the queue, because `apply` starts at the head again and expects the planned messages there.
     const few = this.max > MAX_HELD ? undefined : {
-      expected: isAny ? this.max : Infinity,
+      expected: isUnfiltered ? this.max : Infinity,
       mayReorder: false,
-      takesAny: isAny && action === "redrive",
+      takesAny: isUnfiltered && action === "redrive",
     };
     return {
       signal,
@@ -149,15 +150,15 @@ export class PlanScan {
 
   #addMove(message: Examined, item: RedriveItem): Promise<void> {
     tally(this.targets, item.to);
-    if (this.firstMoves.length < MAX_LOOKED_UP) this.firstMoves.push(item);
+    if (this.firstMoves.length < MAX_JOB_LOOKUPS) this.firstMoves.push(item);
     return this.review.addMove(message, item.to);
   }
 
-  #count(message: Examined, isInLine: boolean): void {
+  #addToPlan(message: Examined, isInLine: boolean): void {
     const { extent, sample } = this;
     if (sample.length < SAMPLE_SIZE) sample.push(message.found());
     extent.count++;
-    if (extent.count > MAX_REMEMBERED) extent.bodies = undefined;
+    if (extent.count > MAX_REMEMBERED_BODIES) extent.bodies = undefined;
     if (extent.bodies) tally(extent.bodies, message.bodyDigest);
     extent.waiting = this.#readyCount;
     if (isInLine) extent.inLine++;
@@ -166,13 +167,13 @@ export class PlanScan {
   }
 }
 
-/** Makes a test that each entry of a list passes once. */
+/** Creates a stateful predicate that accepts one message for each entry in `refs`. */
 export function quotaOf(refs: readonly string[]): (message: Examined) => boolean {
-  const left = new Map<string, number>();
-  for (const ref of refs) tally(left, ref);
+  const remaining = new Map<string, number>();
+  for (const ref of refs) tally(remaining, ref);
   return ({ ref }) => {
-    const count = left.get(ref) ?? 0;
-    if (count > 0) left.set(ref, count - 1);
+    const count = remaining.get(ref) ?? 0;
+    if (count > 0) remaining.set(ref, count - 1);
     return count > 0;
   };
 }

@@ -1,5 +1,9 @@
 /**
- * Decides which dead letters a retry of jobs takes, and why it leaves the others.
+ * Decides which dead letters a job retry takes, and why it skips the others.
+ *
+ * Each dead letter (_letter_ for short) is compared with its job's status _record_. A job runs
+ * again only if it has failed, and only from its latest letter. A _parent_, which is a job that
+ * waits for other jobs, brings along those of its _parts_ that have failed.
  *
  * @module
  */
@@ -13,31 +17,31 @@ import { isAmong } from "../model/job_records.ts";
 import { readRecords } from "./jobs.ts";
 import type { Letter, Letters } from "./retry_letters.ts";
 
-/** A dead letter of the plan. */
+/** A dead letter that the plan takes. */
 export interface Retry {
   readonly letter: Letter;
-  /** The record that the plan has seen. */
+  /** The job's record at the time of planning, if it had one. */
   readonly record: JobRecord | undefined;
   readonly queue: string;
-  /** True when an earlier retry has stored its message, so that it only needs to be removed. */
+  /** True if an earlier retry already stored the message, so the letter only needs removing. */
   readonly isSpent: boolean;
 }
 
-/** The job that the user has named, if any, and the only queues that may change. */
+/** The job that the user named, if any, and the queues that the retry is restricted to. */
 interface Scope {
   readonly id?: string | undefined;
   readonly queues?: readonly string[] | undefined;
   readonly signal?: AbortSignal | undefined;
 }
 
-/** The choices of one plan. */
+/** Collects the decisions of one plan. */
 export class RetryChoice {
   readonly taken: Map<Letter, Retry> = new Map();
-  /** The reason for each letter that stays. */
+  /** The reason for each skipped letter. */
   readonly skipped: Map<Letter, string> = new Map();
   /** The ids of the failed parts that cannot run again with their parent. */
   readonly partsLeft: Set<string> = new Set();
-  /** The records that were read, by the id of their job. */
+  /** The records read so far, by job id. */
   readonly known: Map<string, JobRecord> = new Map();
   readonly #records: Records;
   readonly #letters: Letters;
@@ -49,9 +53,10 @@ export class RetryChoice {
     this.#scope = scope;
   }
 
-  /** Decides on the wanted ones of these letters, and on the failed parts of the parents among those. */
+  /** Decides on the letters with `isWanted`, and on the failed parts of any parents among them. */
   async choose(letters: readonly Letter[]): Promise<void> {
-    // A filter may match an old failure of a job. Only its other letters show that it is not the latest.
+    // The filter may match an old failure of a job, and only the job's other letters reveal that.
+    // So decide on all letters of each wanted job, and then discard the unwanted letters.
     const wantedIds = new Set(letters.filter(({ isWanted }) => isWanted).map(({ id }) => id));
     await this.#chooseAmong(letters.filter(({ id }) => wantedIds.has(id)));
     for (const letter of letters.filter(({ isWanted }) => !isWanted)) {
@@ -66,38 +71,38 @@ export class RetryChoice {
   }
 
   /**
-   * Decides on the failed parts of a job.
+   * Decides on the failed parts of a parent.
    *
-   * @returns False when one of them is outside the allowed queues.
-   * @throws {BabelQueueError} `invalid_option` instead, for the job that the user has named.
+   * @returns False if a failed part is outside the allowed queues.
+   * @throws {BabelQueueError} `invalid_option` instead of returning false, if the user named a job.
    */
   async addPartsOf(id: string): Promise<boolean> {
-    await this.#read([id]);
+    await this.#loadRecords([id]);
     const group = this.known.get(id)?.group;
-    const ids = group ? partIdsOf(group) : [];
-    await this.#read(ids);
+    const partIds = group ? partIdsOf(group) : [];
+    await this.#loadRecords(partIds);
     const isAllowed = (part: string): boolean => isAmong(this.#scope.queues, this.known.get(part)!);
-    const failed = ids.filter((part) => this.known.get(part)?.state === "failed");
+    const failed = partIds.filter((part) => this.known.get(part)?.state === "failed");
     if (!failed.every(isAllowed)) {
       if (this.#scope.id === undefined) return false;
       const message =
         `Cannot retry job '${id}': some of its failed parts are outside the allowed queues`;
       throw new BabelQueueError("invalid_option", message);
     }
-    // An interrupted retry may have left the letters of these.
-    const retried = ids.filter((part) => this.known.get(part)?.retried && isAllowed(part));
+    // Include parts that were retried before: an interrupted retry may have left their letters.
+    const retried = partIds.filter((part) => this.known.get(part)?.retried && isAllowed(part));
     const parts = [...new Set([...failed, ...retried])];
     await this.#letters.read(parts.flatMap((part) => this.known.get(part)!.queue ?? []));
     const lettersOf = (part: string): Letter[] => this.#letters.byId.get(part) ?? [];
     await this.#chooseAmong(parts.flatMap(lettersOf));
     for (const part of failed) {
-      const runs = lettersOf(part).some((letter) => this.taken.get(letter)?.isSpent === false);
-      if (!runs) this.partsLeft.add(part);
+      const willRun = lettersOf(part).some((letter) => this.taken.get(letter)?.isSpent === false);
+      if (!willRun) this.partsLeft.add(part);
     }
     return true;
   }
 
-  /** Keeps the first `max` jobs. A parent and its parts count as one, because it would fail again without them. */
+  /** Keeps the first `max` jobs. A parent counts as one with its parts, which it depends on. */
   limitTo(max: number): void {
     const takenIds = new Set([...this.taken.keys()].map(({ id }) => id));
     const familyOf = (id: string): string => {
@@ -116,10 +121,10 @@ export class RetryChoice {
     }
   }
 
-  async #read(ids: readonly string[]): Promise<void> {
+  async #loadRecords(ids: readonly string[]): Promise<void> {
     const unread = [...new Set(ids)].filter((id) => !this.known.has(id));
     for await (const [id, record] of readRecords(this.#records, unread, this.#scope.signal)) {
-      // Results and progress can be large, and the swap reads the record again.
+      // Omit the fields that can be large. Applying the retry reads the whole record again.
       this.known.set(id, {
         ...record,
         result: undefined,
@@ -131,16 +136,18 @@ export class RetryChoice {
 
   async #chooseAmong(letters: readonly Letter[]): Promise<void> {
     const byId = Map.groupBy(letters, ({ id }) => id);
-    await this.#read([...byId.keys()]);
-    await this.#read([...byId.keys()].flatMap((id) => this.known.get(id)?.parentId ?? []));
-    for (const [id, ofJob] of byId) {
+    await this.#loadRecords([...byId.keys()]);
+    await this.#loadRecords([...byId.keys()].flatMap((id) => this.known.get(id)?.parentId ?? []));
+    for (const [id, jobLetters] of byId) {
       const record = this.known.get(id);
-      let hasLater = false;
-      for (const letter of ofJob.sort((a, b) => a.failedAtMs - b.failedAtMs).reverse()) {
-        const foreign = this.#whyForeign(letter, record);
-        const isSpent = foreign === undefined && await this.#isSpent(letter, record);
-        const reason = foreign ?? (isSpent ? undefined : this.#whyNot(letter, record, hasLater));
-        hasLater ||= foreign === undefined;
+      // Go through the letters from newest to oldest.
+      let hasNewer = false;
+      for (const letter of jobLetters.sort((a, b) => a.failedAtMs - b.failedAtMs).reverse()) {
+        const mismatch = this.#mismatchReason(letter, record);
+        const isSpent = mismatch === undefined && await this.#isSpent(letter, record);
+        const reason = mismatch ??
+          (isSpent ? undefined : this.#skipReason(letter, record, hasNewer));
+        hasNewer ||= mismatch === undefined;
         const queue = record?.queue ?? letter.queue;
         if (reason !== undefined) this.skipped.set(letter, reason);
         else this.taken.set(letter, { letter, record, queue, isSpent });
@@ -148,43 +155,53 @@ export class RetryChoice {
     }
   }
 
-  /** Says why a letter is not known to be one of this job. */
-  #whyForeign(letter: Letter, record: JobRecord | undefined): string | undefined {
+  /** Returns the reason to skip a letter that may not belong to this job or consumer group. */
+  #mismatchReason(letter: Letter, record: JobRecord | undefined): string | undefined {
     const { id, queue, flaw, stored: { copyFor } } = letter;
     if (record === undefined) {
-      // No envelope says that it is a job, so only the user can.
+      // An envelope does not show whether it is a job, so the user must have named this id.
       if (id !== this.#scope.id || id.length > MAX_ID_LENGTH) return flaw ?? "noRecord";
     } else if (record.queue === undefined && record.state === "cancelled") return "cancelled";
     else if (!this.#letters.belongsTo(letter, record) || !isAmong(this.#scope.queues, record)) {
       return "otherJob";
     }
-    const ownMark = this.#records.link.host.transport.forCompanion?.copyFor?.(
+    // On Kafka and Pulsar, `copyFor` identifies the consumer group in which the message failed.
+    const ownGroupTag = this.#records.link.host.transport.forCompanion?.copyFor?.(
       record?.queue ?? queue,
     );
-    return copyFor && ownMark && copyFor !== ownMark ? "otherGroup" : undefined;
+    return copyFor && ownGroupTag && copyFor !== ownGroupTag ? "otherGroup" : undefined;
   }
 
-  /** A new failure could have the same bytes as the letter that was retried, and must not be taken for it. */
+  /**
+   * Returns true if the letter is left over from an earlier retry. A matching digest does not prove
+   * that, because a new failure can produce a letter with the same bytes.
+   */
   async #isSpent(letter: Letter, record: JobRecord | undefined): Promise<boolean> {
     if (record?.retried?.digest !== letter.bodyDigest) return false;
-    // Its timer was dropped or parked, so it has never run.
+    // The retry's timer was dropped or parked, so the retry never ran.
     if (record.state === "failed" && record.attempt === 0) return false;
     if (letter.isDated) return record.state !== "failed" || letter.failedAtMs < record.updatedAtMs;
+    // Without a failure time, the letter is known to be old only while the retry's timer exists.
     return record.state === "waiting" &&
       await this.#records.readTimer(record.timerId!) !== undefined;
   }
 
-  /** Says why a letter of this job must not run. */
-  #whyNot(letter: Letter, record: JobRecord | undefined, hasLater: boolean): string | undefined {
+  /** Returns the reason why one of the job's own letters must not run, if there is one. */
+  #skipReason(
+    letter: Letter,
+    record: JobRecord | undefined,
+    hasNewer: boolean,
+  ): string | undefined {
     const { state = "failed", retried, cancelledAtMs = 0, parentId, queue = letter.queue } =
       record ?? {};
     if (state !== "failed") return state;
-    if (hasLater || letter.failedAtMs < (retried?.failedAtMs ?? 0)) return "older";
-    // A worker would drop it, and leave the job waiting.
+    if (hasNewer || letter.failedAtMs < (retried?.failedAtMs ?? 0)) return "older";
+    // A worker would drop a message that predates a cancel, and the job would stay `waiting`.
     if ((letter.createdAtMs ?? Infinity) < cancelledAtMs) return "cancelled";
     if (parentId !== undefined && !isPartOf(letter.id, this.known.get(parentId))) return "orphan";
     const { forCompanion } = this.#records.link.host.transport;
-    const takesTimers = orUndefined(() => (forCompanion?.checkName?.(queue), true));
-    return letter.flaw ?? (takesTimers ? undefined : "noTarget");
+    // `checkName` throws for a queue that accepts no publish, such as a Service Bus subscription.
+    const isValidTarget = orUndefined(() => (forCompanion?.checkName?.(queue), true));
+    return letter.flaw ?? (isValidTarget ? undefined : "noTarget");
   }
 }

@@ -1,5 +1,11 @@
 /**
- * The plan that runs failed jobs again from their dead letters.
+ * Plans to run failed jobs again from their dead letters. Unlike a redrive, a retry checks and
+ * updates each job's status _record_. A _parent_ is a job that waits for other jobs, its _parts_.
+ *
+ * 1. `retry_letters.ts` reads the dead-letter queues.
+ * 2. `retry_choice.ts` decides which dead letters to take.
+ * 3. This file turns those decisions into a plan, with warnings and notes.
+ * 4. `retry_writes.ts` applies the plan.
  *
  * @module
  */
@@ -28,7 +34,7 @@ import { searchJobs } from "./job_search.ts";
 import { readRecords } from "./jobs.ts";
 import { RetryChoice } from "./retry_choice.ts";
 import { type Letter, Letters } from "./retry_letters.ts";
-import { RetryWriter, TIMER_STAYS } from "./retry_writes.ts";
+import { RetryWriter, UNSENT_TIMER_HINT } from "./retry_writes.ts";
 import { Review } from "./review.ts";
 import { notesOf } from "./writers.ts";
 
@@ -44,17 +50,17 @@ const CHECKS = {
 };
 
 /**
- * Plans to run failed jobs again, each from its latest dead letter, and a parent with its failed
- * parts. Unlike after a redrive, each job is `waiting` at once. One that waits, runs, is done or is
- * cancelled is left alone.
+ * Plans to run failed jobs again, each from its latest dead letter. A parent is retried together
+ * with its failed parts. Unlike a redrive, a retry makes each job `waiting` immediately. Jobs that
+ * are waiting, running, done or cancelled are left alone.
  *
  * @param bq A client with a companion.
- * @param options At least one of `id`, `urn`, `queue` and `where`. A job must match all that are
- *   given. `where` tests its latest dead letter, and a parent that matches brings all its failed parts.
+ * @param options At least one of `id`, `urn`, `queue` and `where`. A job must match all that you
+ *   set. `where` tests the job's latest dead letter. A matching parent includes all failed parts.
  * @returns The plan. It counts dead letters, and its action is `redrive`.
- * @throws {BabelQueueError} `unsupported` without a companion, and where browsing receives messages
- *   and `receive` is not set; `invalid_option` when `queue`, or a failed part of `id`, is outside
- *   `queues`, and for `where` or `max` with an `id`.
+ * @throws {BabelQueueError} `unsupported` without a companion, or if browsing would receive
+ *   messages and `receive` is not set; `invalid_option` if `queue` or a failed part of `id` is
+ *   outside `queues`, or if `id` is combined with `where` or `max`.
  *
  * @example Retry one job
  * ```ts
@@ -77,15 +83,15 @@ const CHECKS = {
 export async function planRetryJobs(
   bq: BabelQueue,
   options: Look & {
-    /** The id of one job. Only this retries a job whose record has expired. */
+    /** The id of one job. A job whose record has expired can only be retried by id. */
     readonly id?: string | undefined;
     /** A URN, its short form, or a pattern with `*`. */
     readonly urn?: string | undefined;
-    /** The queue on which the jobs have failed. */
+    /** The queue on which the jobs failed. */
     readonly queue?: string | undefined;
-    /** Maximum number of jobs. Skipped ones do not count, and a parent with its parts counts as one. */
+    /** Maximum number of jobs, not counting skipped ones. A parent and its parts count as one. */
     readonly max?: number | undefined;
-    /** The only queues that the plan may read and change. By default, any. */
+    /** Restricts the plan to reading and changing these queues. By default, all are allowed. */
     readonly queues?: readonly string[] | undefined;
   },
 ): Promise<QueuePlan> {
@@ -95,26 +101,34 @@ export async function planRetryJobs(
   checkSelection(checked, filter);
   const records = new Records(await linkOf(bq));
   assertMayLook(bq, "the dead letters of jobs", look.receive);
-  const isUrn = urnTestOf(urn);
-  const isNamed = (one: Pick<Letter, "id" | "urn">): boolean =>
-    (id ?? one.id) === one.id && isUrn(one.urn);
+  const matchesUrn = urnTestOf(urn);
+  const matchesIdAndUrn = (job: Pick<Letter, "id" | "urn">): boolean =>
+    (id ?? job.id) === job.id && matchesUrn(job.urn);
   const allowed = queue === undefined ? queues : [queue];
 
-  const [[, found] = []] = await Array.fromAsync(readRecords(records, id ? [id] : [], look.signal));
-  const named = found && isAmong(allowed, found) && isUrn(found.urn) ? found : undefined;
-  const letters = new Letters(bq, look, (message) => isNamed(message) && filter.matches(message));
-  const given = named?.queue ? [named.queue] : allowed;
-  const recorded = given ? undefined : await unlistedQueues(bq, checked);
-  await letters.read(given ?? recorded);
+  const [[, record] = []] = await Array.fromAsync(
+    readRecords(records, id ? [id] : [], look.signal),
+  );
+  const namedJob = record && isAmong(allowed, record) && matchesUrn(record.urn)
+    ? record
+    : undefined;
+  const letters = new Letters(
+    bq,
+    look,
+    (message) => matchesIdAndUrn(message) && filter.matches(message),
+  );
+  const namedQueues = namedJob?.queue ? [namedJob.queue] : allowed;
+  const recordedQueues = namedQueues ? undefined : await findQueuesInRecords(bq, checked);
+  await letters.read(namedQueues ?? recordedQueues);
   const choice = new RetryChoice(records, letters, checked);
-  await choice.choose(letters.all.filter((one) => isNamed(one) && isAmong(allowed, one)));
+  await choice.choose(letters.all.filter((job) => matchesIdAndUrn(job) && isAmong(allowed, job)));
   // A parent that has not failed has no dead letter, but its parts may have some.
-  if (named?.group && named.state !== "failed") await choice.addPartsOf(id!);
+  if (namedJob?.group && namedJob.state !== "failed") await choice.addPartsOf(id!);
   if (max !== undefined) choice.limitTo(max);
 
   const retries = [...choice.taken.values()];
-  const [first = bq.internals.deadLetterQueueOf(bq.internals.queue)] = letters.sources;
-  const source = retries[0]?.letter.source ?? first;
+  const [firstSource = bq.internals.deadLetterQueueOf(bq.internals.queue)] = letters.sources;
+  const source = retries[0]?.letter.source ?? firstSource;
   const review = new Review(bq, { source, signal: look.signal });
   const targets = new Map<string, number>();
   for (const letter of letters.all) {
@@ -129,7 +143,7 @@ export async function planRetryJobs(
   const skipped = new Map<string, number>(letters.unseen > 0 ? [["unseen", letters.unseen]] : []);
   for (const reason of choice.skipped.values()) tally(skipped, reason);
   const writer = new RetryWriter(bq, records, retries, look);
-  const received = removesInPlace(bq.transport) ? undefined : source;
+  const receivedQueue = removesInPlace(bq.transport) ? undefined : source;
   return {
     action: "redrive",
     queue: [...letters.sources].join(", ") || source,
@@ -143,17 +157,17 @@ export async function planRetryJobs(
       ...queue !== undefined && retries.length === 0 && isDeadLetterQueue(bq, queue)
         ? [`'${queue}' is a dead-letter queue. Name the work queue on which the jobs have failed.`]
         : [],
-      ...id === undefined ? [] : warningsOfJob(id, named, choice),
-      ...await warningsOfChoice(records, choice, named),
-      ...id === undefined ? warningsOfParents(choice) : [],
-      ...recorded && retries.length === 0 ? [unlistedWarning(bq)] : [],
-      // Where no record names a queue, none was read, so the review cannot say why it is empty.
-      ...recorded?.length === 0 ? [] : reviewed.warnings,
+      ...id === undefined ? [] : namedJobWarnings(id, namedJob, choice),
+      ...await choiceWarnings(records, choice, namedJob),
+      ...id === undefined ? parentWarnings(choice) : [],
+      ...recordedQueues && retries.length === 0 ? [noQueueListWarning(bq)] : [],
+      // If no record names a queue, no queue was read, so the review cannot explain the empty plan.
+      ...recordedQueues?.length === 0 ? [] : reviewed.warnings,
       ...filter.warnings,
     ],
     notes: [
-      ...notesOfChoice(choice),
-      ...retries.length === 0 ? [] : notesOf(bq, { action: "redrive" }, 0, received),
+      ...choiceNotes(choice),
+      ...retries.length === 0 ? [] : notesOf(bq, { action: "redrive" }, 0, receivedQueue),
     ],
     apply: applyOnce(bq, source, retries.length, (_source, rate, stop) => writer.write(rate, stop)),
   };
@@ -175,8 +189,11 @@ function checkSelection({ id, urn, queue, queues, where, max }: Options, filter:
   }
 }
 
-/** Where the broker cannot list its queues, the records name them. An interrupted retry has left some waiting. */
-async function unlistedQueues(
+/**
+ * Collects queue names from job records, or returns undefined if the broker can list its queues.
+ * Waiting jobs are included, because an interrupted retry may have left their dead letters behind.
+ */
+async function findQueuesInRecords(
   bq: BabelQueue,
   { id, signal }: Options,
 ): Promise<string[] | undefined> {
@@ -186,22 +203,22 @@ async function unlistedQueues(
   if (searches.length > 0 && !searches[0]!.isCut) {
     return searches.flatMap(({ jobs }) => jobs.flatMap(({ queue }) => queue ?? []));
   }
-  const why = id === undefined ? "there are too many records to read" : `'${id}' has no record`;
+  const reason = id === undefined ? "there are too many records to read" : `'${id}' has no record`;
   throw new BabelQueueError(
     "unsupported",
-    `Cannot find the dead letters of jobs: ${why}, and '${bq.transport.name}' lists no queues; ` +
+    `Cannot find the dead letters of jobs: ${reason}, and '${bq.transport.name}' lists no queues; ` +
       "name the queue with --queue or the option 'queue'",
   );
 }
 
-function unlistedWarning({ transport }: BabelQueue): string {
+function noQueueListWarning({ transport }: BabelQueue): string {
   return `'${transport.name}' lists no queues, so only those of failed and waiting jobs were read. ` +
     "The record of a failed job expires after 'keepFailedMs' of Jobs. To look for its dead letter, " +
     "name the queue with --queue or the option 'queue'.";
 }
 
-/** Says what is wrong with the job that the user has named. */
-function warningsOfJob(
+/** Warns if the job that the user named cannot be retried, or has no record. */
+function namedJobWarnings(
   id: string,
   record: JobRecord | undefined,
   { taken, skipped }: RetryChoice,
@@ -225,10 +242,10 @@ function warningsOfJob(
   ];
 }
 
-async function warningsOfChoice(
+async function choiceWarnings(
   records: Records,
   choice: RetryChoice,
-  named: JobRecord | undefined,
+  namedJob: JobRecord | undefined,
 ): Promise<string[]> {
   const warnings: string[] = [];
   if (choice.partsLeft.size > 0) {
@@ -236,39 +253,48 @@ async function warningsOfChoice(
       `${choice.partsLeft.size} of the failed parts cannot be retried, and stay failed.`,
     );
   }
-  const unstarted = [named, ...[...choice.taken.values()].map(({ record }) => record)].filter((
+  // Find jobs that were retried before and are still waiting, but not for parts. If such a job's
+  // timer still exists, its message may never have been sent.
+  const unstarted = [namedJob, ...[...choice.taken.values()].map(({ record }) => record)].filter((
     record,
   ) =>
     record?.retried && record.state === "waiting" && record.group?.ended === record.group?.total
   );
   const timers = await Promise.all(
-    unstarted.map((one) => records.readTimer(one!.timerId!, choice)),
+    unstarted.map((record) => records.readTimer(record!.timerId!, choice)),
   );
   if (timers.some((timer) => timer !== undefined)) {
-    warnings.push(`An earlier retry has left a job's message in the companion: ${TIMER_STAYS}.`);
+    warnings.push(
+      `An earlier retry has left a job's message in the companion: ${UNSENT_TIMER_HINT}.`,
+    );
   }
   return warnings;
 }
 
-/** A parent fails with an error of its own, so a filter for one cause often takes only its parts. */
-function warningsOfParents({ taken, known }: RetryChoice): string[] {
+/**
+ * Warns if the plan takes parts without their failed parent. A parent fails with its own error, so
+ * a filter for one cause often matches only the parts.
+ */
+function parentWarnings({ taken, known }: RetryChoice): string[] {
   const takenIds = new Set([...taken.keys()].map(({ id }) => id));
   const parentIds = new Set([...takenIds].flatMap((id) => known.get(id)?.parentId ?? []));
-  const left = [...parentIds].filter((id) =>
+  const omitted = [...parentIds].filter((id) =>
     !takenIds.has(id) && known.get(id)?.state === "failed"
   );
-  if (left.length === 0) return [];
+  if (omitted.length === 0) return [];
   return [
-    `The plan has parts without their failed parents (${left.length}, such as '${left[0]}'). ` +
+    `The plan has parts without their failed parents (${omitted.length}, such as '${
+      omitted[0]
+    }'). ` +
     "Those stay failed until you retry them too.",
   ];
 }
 
-function notesOfChoice({ taken, skipped }: RetryChoice): string[] {
+function choiceNotes({ taken, skipped }: RetryChoice): string[] {
   const notes: string[] = [];
-  const spent = [...taken.values()].filter(({ isSpent }) => isSpent).length;
-  if (spent > 0) {
-    notes.push(`${spent} of the plan were retried before, and only lose their dead letter.`);
+  const spentCount = [...taken.values()].filter(({ isSpent }) => isSpent).length;
+  if (spentCount > 0) {
+    notes.push(`${spentCount} of the plan were retried before, and only lose their dead letter.`);
   }
   if (skipped.size > 0) {
     notes.push(

@@ -1,5 +1,6 @@
 /**
- * Reads the dead letters among which a retry of jobs chooses. It keeps no bodies, because a queue may hold millions.
+ * Reads the dead letters that `planRetryJobs` chooses from. A queue may hold millions of them, so
+ * each is reduced to a summary without its body.
  *
  * @module
  */
@@ -14,87 +15,93 @@ import { Examined, type FoundMessage } from "../model/message.ts";
 import { type Look, scanBroker } from "../reading/look.ts";
 import { queuesOf } from "../reading/queues.ts";
 
-/** So many letters are kept whole, as candidates for the sample of the plan. */
-const MAX_WHOLE = 50;
+/** Maximum number of messages kept in full, as candidates for the plan's sample. */
+const MAX_SAMPLE_CANDIDATES = 50;
 
-/** A dead letter without its body. */
+/** The summary of a dead letter. */
 export interface Letter
   extends Pick<Examined, "id" | "urn" | "bodyDigest" | "homeQueue" | "createdAtMs"> {
-  /** Its dead-letter queue, and its position there, from 1. */
+  /** The dead-letter queue that holds it. `position` is its place in that queue, from 1. */
   readonly source: string;
   readonly position: number;
   /** The queue on which it failed. */
   readonly queue: string;
   readonly failedAtMs: number;
-  /** False when the broker has moved it unchanged, so that the next failure looks the same. */
+  /** False if the broker dead-lettered it unchanged, so another failure would look the same. */
   readonly isDated: boolean;
-  /** True when it has the id and the URN that the user has given, and passes their filter. */
+  /** True if it matches the user's id, URN and filter. */
   readonly isWanted: boolean;
-  /** Why no redrive could send it. */
+  /** The reason why not even a redrive could send it, if any. */
   readonly flaw: string | undefined;
   readonly stored: { readonly copyFor?: string | undefined; readonly id?: string | undefined };
+  /** The full message. Set only for the first few wanted letters. */
   readonly whole: FoundMessage | undefined;
 }
 
-/** The dead letters of some queues. */
+/** Collects the dead letters of several queues. Each dead-letter queue is read at most once. */
 export class Letters {
-  /** In the order of their queues. */
+  /** Every letter read so far, in queue order. */
   readonly all: Letter[] = [];
   readonly byId: Map<string, Letter[]> = new Map();
   /** The dead-letter queues that were read. */
   readonly sources: Set<string> = new Set();
-  /** The number of dead letters that others held meanwhile. */
+  /** The number of dead letters that were missed because other consumers held them. */
   unseen = 0;
   readonly #bq: BabelQueue;
-  readonly #look: Omit<Look, "where">;
+  readonly #browseOptions: Omit<Look, "where">;
   readonly #isWanted: (message: Examined) => boolean;
-  /** True where the option `deadLetterQueue` gives all queues the same one. */
-  readonly #isShared: boolean;
-  #whole = 0;
+  /** True if the option `deadLetterQueue` makes all queues share one dead-letter queue. */
+  readonly #hasSharedDlq: boolean;
+  #wantedCount = 0;
 
   constructor(bq: BabelQueue, look: Omit<Look, "where">, isWanted: (message: Examined) => boolean) {
     this.#bq = bq;
-    this.#look = look;
+    this.#browseOptions = look;
     this.#isWanted = isWanted;
-    this.#isShared = bq.internals.deadLetterQueueOf("a") === bq.internals.deadLetterQueueOf("b");
+    this.#hasSharedDlq =
+      bq.internals.deadLetterQueueOf("a") === bq.internals.deadLetterQueueOf("b");
   }
 
-  /** Adds the dead letters of these work queues, or of all that the broker lists. */
+  /** Adds the dead letters of these work queues or, if undefined, of all that the broker lists. */
   async read(queues: readonly string[] | undefined): Promise<void> {
-    const { pairs, mayExist } = await queuesOf(this.#bq, queues, this.#look.signal);
+    const { pairs, mayExist } = await queuesOf(this.#bq, queues, this.#browseOptions.signal);
     for (const { queue, deadLetterQueue } of pairs) {
       if (this.sources.has(deadLetterQueue)) continue;
       this.sources.add(deadLetterQueue);
-      if (await mayExist(deadLetterQueue)) await this.#readOne(deadLetterQueue, queue);
+      if (await mayExist(deadLetterQueue)) await this.#readQueue(deadLetterQueue, queue);
     }
   }
 
-  /** An event has one id on several queues, and an id can be used for another URN. */
+  /**
+   * Returns true if the letter has the job's queue and URN. The id alone is not enough, because an
+   * event has the same id on several queues, and an id can be reused for another URN.
+   */
   belongsTo({ source, queue, urn }: Letter, record: JobRecord): boolean {
     if (record.queue === undefined || (record.urn ?? urn) !== urn) return false;
-    return this.#isShared
+    return this.#hasSharedDlq
       ? queue === record.queue
       : source === this.#bq.internals.deadLetterQueueOf(record.queue);
   }
 
-  async #readOne(source: string, owner: string): Promise<void> {
+  async #readQueue(source: string, workQueue: string): Promise<void> {
     const { transport, internals: { limits } } = this.#bq;
-    // A message may name the exchange to which it was published, so the name of its dead-letter queue says more.
-    const target = this.#isShared ? {} : { toQueue: owner };
+    // A message may name the exchange that it was published to, instead of the queue where it
+    // failed. Unless the dead-letter queue is shared, its name is the more reliable source.
+    const target = this.#hasSharedDlq ? {} : { toQueue: workQueue };
     const rules = resolveOptions(source, { ...target, select: () => true }, limits);
     const checkTarget = targetCheckOf(transport, source);
     const onUnseen = (count: number): unknown => {
       this.unseen += count;
-      return this.#look.onUnseen?.(count);
+      return this.#browseOptions.onUnseen?.(count);
     };
     let position = 0;
-    for await (const batch of scanBroker(this.#bq, source, { ...this.#look, onUnseen })) {
+    for await (const batch of scanBroker(this.#bq, source, { ...this.#browseOptions, onUnseen })) {
       for (const stored of batch) {
         const message = new Examined(source, stored, limits);
         const { id, urn, bodyDigest, homeQueue, createdAtMs, state } = message;
         const { to, skipped } = await plan(stored, source, rules, checkTarget);
         const isWanted = this.#isWanted(message);
-        const isKept = isWanted && this.#whole++ < MAX_WHOLE;
+        const isSampleCandidate = isWanted && this.#wantedCount++ < MAX_SAMPLE_CANDIDATES;
         const letter: Letter = {
           id,
           urn,
@@ -109,7 +116,7 @@ export class Letters {
           isWanted,
           flaw: state === "ready" ? skipped : state,
           stored: { copyFor: stored.copyFor, id: stored.id },
-          whole: isKept ? message.found() : undefined,
+          whole: isSampleCandidate ? message.found() : undefined,
         };
         this.all.push(letter);
         if (!this.byId.has(id)) this.byId.set(id, []);

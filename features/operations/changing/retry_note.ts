@@ -1,5 +1,5 @@
 /**
- * Tells the operator of a redrive that some of its messages are jobs.
+ * Adds a note to a redrive plan that includes jobs, to point the operator to `bq jobs retry`.
  *
  * @module
  */
@@ -10,11 +10,11 @@ import { jobsWith } from "../model/job_records.ts";
 import { aside } from "../model/location.ts";
 import { hasCompanion } from "../reading/timers.ts";
 
-const NOTE =
+const JOBS_NOTE =
   "Some are jobs. A redrive runs them whatever their state, and they stay failed until they start. " +
   "'bq jobs retry' runs only the failed ones, and makes them waiting at once.";
 
-/** Returns no note where the companion cannot be read, because a redrive does not need it. */
+/** Returns no note if the job records cannot be read, because the redrive works without them. */
 export async function retryNotes(
   bq: BabelQueue,
   moved: readonly Pick<RedriveItem, "messageId" | "to">[],
@@ -23,5 +23,5 @@ export async function retryNotes(
   if (moved.length === 0 || !hasCompanion(bq)) return [];
   const targets = new Map(moved.map(({ messageId, to }) => [messageId, to]));
   const jobs = await aside(bq, signal, () => jobsWith(bq, [...targets.keys()]));
-  return jobs?.some(({ id, queue }) => targets.get(id) === queue) ? [NOTE] : [];
+  return jobs?.some(({ id, queue }) => targets.get(id) === queue) ? [JOBS_NOTE] : [];
 }

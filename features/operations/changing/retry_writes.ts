@@ -1,6 +1,10 @@
 /**
- * Applies a retry of jobs. For each batch it stores the messages with their records, sends them, and only then removes
- * their dead letters. So after a kill, a dead letter shows what is left to do.
+ * Applies the plan of `planRetryJobs`. For each batch of dead letters, it:
+ *
+ * 1. Sets each job's status record to `waiting`, and stores its message as a _timer_, which a
+ *    worker will send if this process does not.
+ * 2. Publishes the messages, and removes their timers.
+ * 3. Removes the dead letters. This comes last, so that after a crash they show what is left to do.
  *
  * @module
  */
@@ -26,17 +30,17 @@ import { readRecords } from "./jobs.ts";
 import { passesOver } from "./passes.ts";
 import type { Retry } from "./retry_choice.ts";
 
-/** What becomes of a retry's message that the command has not sent. */
-export const TIMER_STAYS = "a worker sends it within 30 s, and without one, 'bq timers run' does";
+/** Tells the operator what happens to a message that was stored as a timer but not sent. */
+export const UNSENT_TIMER_HINT =
+  "a worker sends it within 30 s, and without one, 'bq timers run' does";
 
 /** The result of one batch, before its dead letters are removed. */
-interface Started {
+interface BatchOutcome {
   readonly removable: Set<Delivery>;
-  /** One for each letter that stays because a write has failed. */
+  /** One error for each dead letter that stays because a write failed. */
   readonly errors: unknown[];
 }
 
-/** The writes of one plan. */
 export class RetryWriter {
   readonly #bq: BabelQueue;
   readonly #records: Records;
@@ -52,7 +56,10 @@ export class RetryWriter {
     this.#onWholeQueue = onWholeQueue;
   }
 
-  /** Parts go first, so that their parent finds them open and waits. */
+  /**
+   * Yields the progress of each batch. A _parent_ job waits for other jobs, its _parts_. Parts are
+   * retried first, so that the parent finds them unfinished and waits for them.
+   */
   async *write(rate: number, stop: AbortSignal): AsyncGenerator<Advance> {
     const { parents = [], others = [] } = Object.groupBy(
       this.#retries,
@@ -60,19 +67,22 @@ export class RetryWriter {
     );
     yield* this.#writeAll(others, rate, stop);
     if (parents.length === 0) return;
-    const unready = await this.#parentsOfUnretried(others);
-    yield* this.#writeAll(parents.filter(({ letter }) => !unready.has(letter.id)), rate, stop);
+    const blocked = await this.#findBlockedParents(others);
+    yield* this.#writeAll(parents.filter(({ letter }) => !blocked.has(letter.id)), rate, stop);
   }
 
-  /** Another operator may have held the letter of a part. Its parent would fail again at once. */
-  async #parentsOfUnretried(retries: readonly Retry[]): Promise<Set<string>> {
+  /**
+   * Returns the ids of parents with a planned part that was not retried, perhaps because another
+   * operator held its dead letter. Such a parent would fail again immediately.
+   */
+  async #findBlockedParents(retries: readonly Retry[]): Promise<Set<string>> {
     const parts = retries.filter(({ record, isSpent }) =>
       record?.parentId !== undefined && !isSpent
     );
-    const seen = new Map(parts.map(({ letter, record }) => [letter.id, record]));
+    const plannedRecords = new Map(parts.map(({ letter, record }) => [letter.id, record]));
     const parents = new Set<string>();
-    for await (const [id, record] of readRecords(this.#records, [...seen.keys()])) {
-      if (isSameFailure(record, seen.get(id))) parents.add(record.parentId!);
+    for await (const [id, record] of readRecords(this.#records, [...plannedRecords.keys()])) {
+      if (isSameFailure(record, plannedRecords.get(id))) parents.add(record.parentId!);
     }
     return parents;
   }
@@ -82,61 +92,63 @@ export class RetryWriter {
     rate: number,
     stop: AbortSignal,
   ): AsyncGenerator<Advance> {
-    for (const [queue, own] of Map.groupBy(retries, ({ letter }) => letter.source)) {
+    for (const [queue, queueRetries] of Map.groupBy(retries, ({ letter }) => letter.source)) {
       if (stop.aborted) return;
       const source = new Source(this.#bq, queue, stop);
       try {
-        yield* this.#writeFrom(source, own, rate, stop);
+        yield* this.#writeQueue(source, queueRetries, rate, stop);
       } finally {
         await source.close();
       }
     }
   }
 
-  async *#writeFrom(
+  async *#writeQueue(
     source: Source,
     retries: readonly Retry[],
     rate: number,
     stop: AbortSignal,
   ): AsyncGenerator<Advance> {
-    const open = Map.groupBy(retries, ({ letter }) => letter.bodyDigest);
-    let left = retries.length;
-    let started: Started = { removable: new Set(), errors: [] };
+    const pendingByDigest = Map.groupBy(retries, ({ letter }) => letter.bodyDigest);
+    let remaining = retries.length;
+    let outcome: BatchOutcome = { removable: new Set(), errors: [] };
+    // `decide` does the writes. The loop below reports their result once the batch is settled.
     const decide = async (deliveries: readonly Delivery[]): Promise<Step[]> => {
-      const met = new Map<Delivery, Retry>();
+      const matched = new Map<Delivery, Retry>();
       for (const delivery of deliveries) {
-        const retry = open.get(digest([delivery.body]))?.pop();
-        if (retry !== undefined) met.set(delivery, retry);
+        const retry = pendingByDigest.get(digest([delivery.body]))?.pop();
+        if (retry !== undefined) matched.set(delivery, retry);
       }
-      left -= met.size;
-      started = await this.#start(met);
+      remaining -= matched.size;
+      outcome = await this.#retryBatch(matched);
       return deliveries.map((delivery) =>
-        started.removable.has(delivery) ? { delivery, action: "drop" } : { delivery }
+        outcome.removable.has(delivery) ? { delivery, action: "drop" } : { delivery }
       );
     };
-    const waiting = retries.reduce((last, { letter }) => Math.max(last, letter.position), 0);
+    const lastPosition = retries.reduce((last, { letter }) => Math.max(last, letter.position), 0);
     const batches = passesOver(this.#bq, source, {
       decide,
       decideWrites: true,
       rate,
       stop,
-      waiting,
-      inPlace: removesInPlace(source.transport) && !isScattered(left, waiting - left),
+      waiting: lastPosition,
+      inPlace: removesInPlace(source.transport) &&
+        !isScattered(remaining, lastPosition - remaining),
       knowsBodies: true,
-      left: () => left,
+      left: () => remaining,
       onWholeQueue: this.#onWholeQueue,
     });
     for await (const batch of batches) {
-      const { removable, errors } = started;
+      const { removable, errors } = outcome;
       yield { done: removable.size, failed: errors.length, errors: [...errors, ...batch.errors] };
     }
   }
 
-  /** It never rejects. */
-  async #start(met: ReadonlyMap<Delivery, Retry>): Promise<Started> {
-    const started: Started = { removable: new Set(), errors: [] };
-    const untilMs = this.#records.clock.elapsed() + SEND_WITHIN_MS;
-    const due: { delivery: Delivery; queue: string; timer: StoredTimer }[] = [];
+  /** Stores and sends the retries of one batch. Errors are collected, so it never rejects. */
+  async #retryBatch(matched: ReadonlyMap<Delivery, Retry>): Promise<BatchOutcome> {
+    const outcome: BatchOutcome = { removable: new Set(), errors: [] };
+    const deadlineMs = this.#records.clock.elapsed() + SEND_WITHIN_MS;
+    const toSend: { delivery: Delivery; queue: string; timer: StoredTimer }[] = [];
     const store = async (delivery: Delivery, retry: Retry): Promise<void> => {
       const { letter: { id, urn, bodyDigest, failedAtMs }, record, queue, isSpent } = retry;
       const stored = isSpent
@@ -146,48 +158,60 @@ export class RetryWriter {
           urn,
           queue,
           seen: record,
-          message: this.#copyOf(delivery, retry),
+          message: this.#buildMessage(delivery, retry),
           retried: { digest: bodyDigest, failedAtMs },
-        }, met);
-      if (typeof stored === "object") due.push({ delivery, queue, timer: stored });
-      else if (stored !== "changed") started.removable.add(delivery);
+        }, matched);
+      // A timer must be sent first. If the job has changed since the plan, its letter stays.
+      // Otherwise there is nothing to send, and the letter can be removed.
+      if (typeof stored === "object") toSend.push({ delivery, queue, timer: stored });
+      else if (stored !== "changed") outcome.removable.add(delivery);
     };
     await Promise.all(
-      [...met].map((one) => store(...one).catch((error) => started.errors.push(error))),
+      [...matched].map((entry) => store(...entry).catch((error) => outcome.errors.push(error))),
     );
-    for (const [queue, own] of Map.groupBy(due, ({ queue }) => queue)) {
-      const errors = await this.#send(queue, own.map(({ timer }) => timer), untilMs);
-      for (const [at, { delivery }] of own.entries()) {
-        if (errors[at] === undefined) started.removable.add(delivery);
-        else started.errors.push(errors[at]);
+    for (const [queue, entries] of Map.groupBy(toSend, ({ queue }) => queue)) {
+      const errors = await this.#send(queue, entries.map(({ timer }) => timer), deadlineMs);
+      for (const [index, { delivery }] of entries.entries()) {
+        if (errors[index] === undefined) outcome.removable.add(delivery);
+        else outcome.errors.push(errors[index]);
       }
     }
-    return started;
+    return outcome;
   }
 
-  /** Publishes timers and removes them. Returns the error of each, if it has one. */
-  async #send(queue: string, timers: readonly StoredTimer[], untilMs: number): Promise<unknown[]> {
+  /** Publishes timers and removes the confirmed ones. Returns an error or undefined per timer. */
+  async #send(
+    queue: string,
+    timers: readonly StoredTimer[],
+    deadlineMs: number,
+  ): Promise<unknown[]> {
     const { link } = this.#records;
     const messages = timers.map(({ data }) => decodeTimer(data).message);
-    const { outcomes } = await publishDue(link.host, queue, messages, untilMs);
-    const sent = timers.filter((_, at) => outcomes[at]!.status === "confirmed");
-    const unremoved: unknown = sent.length > 0
+    const { outcomes } = await publishDue(link.host, queue, messages, deadlineMs);
+    const sent = timers.filter((_, index) => outcomes[index]!.status === "confirmed");
+    const removalError: unknown = sent.length > 0
       ? await dropTimers(link, sent).catch((error) => error)
       : undefined;
     return outcomes.map((outcome) => {
-      if (outcome.status === "confirmed") return unremoved;
-      const text = `${outcome.error.message}. The job waits in the companion: ${TIMER_STAYS}`;
+      if (outcome.status === "confirmed") return removalError;
+      const text = `${outcome.error.message}. The job waits in the companion: ${UNSENT_TIMER_HINT}`;
       return new BabelQueueError("publish_failed", text, { cause: outcome.error });
     });
   }
 
-  /** A kill between a publish and the removal of its timer would run the job twice. */
+  /**
+   * Removes the timer of an earlier retry if the job has started since. A crash between the publish
+   * and the timer's removal leaves the timer behind, and it would run the job a second time.
+   */
   async #dropSentTimer({ record }: Retry): Promise<undefined> {
     const timer = record!.attempt > 0 && await this.#records.readTimer(record!.timerId!);
     if (timer) await dropTimers(this.#records.link, [{ ...timer, dueAtMs: 0 }]);
   }
 
-  #copyOf(delivery: Delivery, { queue, letter: { stored: { copyFor } } }: Retry): Timer["message"] {
+  #buildMessage(
+    delivery: Delivery,
+    { queue, letter: { stored: { copyFor } } }: Retry,
+  ): Timer["message"] {
     const copy = copyOfDelivery(delivery, queue, this.#bq.transport.forCompanion);
     const { key, timer } = copy;
     const { [HEADER_REPLAY_BYPASS]: _marker, ...headers } = copy.headers ?? {};
@@ -199,7 +223,7 @@ export class RetryWriter {
       timer: {
         ...(copyFor && { copyFor }),
         ...(timer?.properties && { properties: timer.properties }),
-        // A broker that detects duplicates may still know `meta.id`.
+        // Use a new id, because a broker with duplicate detection may still remember `meta.id`.
         writeId: this.#records.link.writer.nextId(),
       },
     };

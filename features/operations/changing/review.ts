@@ -1,5 +1,10 @@
 /**
- * The part of a plan that says where it acts, whom it reaches, and what looks wrong about that.
+ * Checks a plan before the operator confirms it: which broker it acts on, who will consume its
+ * messages, and what looks wrong. A planner adds each message to a `Review`, then calls `result`.
+ *
+ * Several checks concern Kafka and Pulsar, where each consumer _group_ reads the whole dead-letter
+ * queue. A dead letter's `copyFor` tag names the group in which it failed. That group is _foreign_
+ * if it is not this client's group, and both groups might then redrive the same message.
  *
  * @module
  */
@@ -16,49 +21,50 @@ import { fanOutWarnings } from "./fan_out_warning.ts";
 import { statuses } from "../status/status.ts";
 import { MAX_SURVEYED, Survey, whyEmpty } from "../status/survey.ts";
 
-/** The members of a plan that a review gives. */
+/** The fields of a plan that a review provides. */
 export type Reviewed = Pick<
   Plan,
   "location" | "warnings" | "noWorkerWarnings" | "consumers" | "statuses" | "groups"
 >;
 
-/** What a review needs to know of a message on a queue. */
-interface Placed extends Pick<Examined, "homeQueue"> {
+/** The queue that a message was published to, its group tag and the broker's id for it. */
+interface MessageOrigin extends Pick<Examined, "homeQueue"> {
   readonly stored: { readonly copyFor?: string | undefined; readonly id?: string | undefined };
 }
 
-/** The plan that is reviewed. */
 export interface ReviewOptions {
-  /** The queue that it reads; an import has none. */
+  /** The queue that the plan reads. An import has none. */
   readonly source?: string;
-  /** The target, when the user has named one. */
+  /** The target queue, if the user named one. */
   readonly toQueue?: string | undefined;
   readonly everyGroup?: boolean | undefined;
   readonly signal: AbortSignal | undefined;
 }
 
-/** Collects the messages of a plan, and then asks the broker about their way. */
+/** Collects facts about a plan's messages, and then queries the broker about their targets. */
 export class Review {
   readonly #bq: BabelQueue;
   readonly #options: ReviewOptions;
   readonly #groups: ReaderGroups | undefined;
   readonly #noWorkerWarnings: string[] = [];
-  /** For each target, the groups that will read it; undefined stands for all. */
+  /** For each target, the groups that will read the messages. `undefined` means every group. */
   readonly #targets: Map<string, Set<string | undefined>> = new Map();
   /** The queues that the messages came from. */
-  readonly #homes: Set<string> = new Set();
-  /** The targets that are the dead-letter queues of their messages. Nobody needs to consume them. */
-  readonly #resting: Set<string> = new Set();
-  readonly #byGroup: Map<string, number> = new Map();
-  /** The messages that another group has failed on, and those of them that it has read past. */
-  readonly #foreign: Map<string, number> = new Map();
-  readonly #passed: Map<string, number> = new Map();
-  readonly #passTests: Map<string, ((id: string) => boolean) | undefined> = new Map();
-  #unnamed = 0;
-  /** The dead letters of other groups that stay, and whether one lies before a message of the plan. */
-  #foreignStaying = 0;
-  #rewritesForeign = false;
-  /** The workers on the source whose messages the broker hides. */
+  readonly #homeQueues: Set<string> = new Set();
+  /** Targets that are their messages' own dead-letter queues, and so need no consumer. */
+  readonly #deadLetterTargets: Set<string> = new Set();
+  readonly #countByGroup: Map<string, number> = new Map();
+  /** By foreign group: how many planned messages failed in it, and how many it has read past. */
+  readonly #foreignCounts: Map<string, number> = new Map();
+  readonly #readPastCounts: Map<string, number> = new Map();
+  readonly #readPastTests: Map<string, ((id: string) => boolean) | undefined> = new Map();
+  /** Messages that every group will run, because they do not record which group failed. */
+  #ungroupedCount = 0;
+  /** The number of foreign dead letters so far that the plan leaves on the queue. */
+  #foreignStayingCount = 0;
+  /** True if such a dead letter precedes a planned message, and so will be republished. */
+  #republishesForeign = false;
+  /** The number of workers on the source whose in-flight messages the broker does not show. */
   #hiddenWorkers = 0;
 
   constructor(bq: BabelQueue, options: ReviewOptions) {
@@ -67,52 +73,58 @@ export class Review {
     this.#groups = bq.transport.forTools?.groups;
   }
 
-  /** Notes a message that the plan imports. */
+  /** Records a message that the plan imports. */
   addLine({ queue, homeQueue, stored: { copyFor } }: Examined): void {
     const group = this.#groupOf(copyFor, queue);
     this.#addTarget(queue, group);
-    if (group !== undefined) tally(this.#byGroup, group);
+    if (group !== undefined) tally(this.#countByGroup, group);
     if (homeQueue !== "" && this.#bq.internals.deadLetterQueueOf(homeQueue) === queue) {
-      this.#resting.add(queue);
+      this.#deadLetterTargets.add(queue);
     }
   }
 
-  /** Notes a message that the plan leaves on its queue. */
-  addStaying({ stored: { copyFor }, homeQueue }: Placed): void {
+  /** Records a message that the plan leaves on its queue. */
+  addStaying({ stored: { copyFor }, homeQueue }: MessageOrigin): void {
     if (copyFor === undefined || homeQueue === "") return;
     const group = this.#groupOf(copyFor, homeQueue);
-    if (group !== undefined && group !== this.#groups!.own) this.#foreignStaying++;
+    if (group !== undefined && group !== this.#groups!.own) this.#foreignStayingCount++;
   }
 
-  /** Notes that workers may hold messages that the plan has not seen. */
+  /** Records that this many workers may hold messages that the plan could not see. */
   addUnsure(workers: number): void {
     this.#hiddenWorkers = workers;
   }
 
-  /** Notes that the plan takes a message off its queue. */
+  /** Records that the plan takes a message. Call this and `addStaying` in queue order. */
   addTaken(): void {
-    this.#rewritesForeign = this.#foreignStaying > 0 && !removesInPlace(this.#bq.transport);
+    this.#republishesForeign = this.#foreignStayingCount > 0 && !removesInPlace(this.#bq.transport);
   }
 
-  /** Notes a message that the plan moves. */
-  async addMove({ stored: { copyFor, id }, homeQueue }: Placed, target: string): Promise<void> {
-    if (homeQueue !== "" && this.#homes.size < MAX_SURVEYED) this.#homes.add(homeQueue);
-    const failedIn = this.#groupOf(copyFor, target);
-    const group = this.#options.everyGroup ? undefined : failedIn;
+  /** Records a message that the plan moves to `target`. */
+  async addMove(
+    { stored: { copyFor, id }, homeQueue }: MessageOrigin,
+    target: string,
+  ): Promise<void> {
+    if (homeQueue !== "" && this.#homeQueues.size < MAX_SURVEYED) this.#homeQueues.add(homeQueue);
+    const failedGroup = this.#groupOf(copyFor, target);
+    const group = this.#options.everyGroup ? undefined : failedGroup;
     this.#addTarget(target, group);
     const goesHome = target === homeQueue || this.#options.toQueue === undefined;
-    if (group !== undefined) tally(this.#byGroup, group);
-    else if (goesHome && !this.#options.everyGroup) this.#unnamed++;
-    if (failedIn === undefined || failedIn === this.#groups!.own) return;
-    tally(this.#foreign, failedIn);
-    if (id !== undefined && (await this.#passTestOf(failedIn))?.(id)) tally(this.#passed, failedIn);
+    if (group !== undefined) tally(this.#countByGroup, group);
+    else if (goesHome && !this.#options.everyGroup) this.#ungroupedCount++;
+    if (failedGroup === undefined || failedGroup === this.#groups!.own) return;
+    tally(this.#foreignCounts, failedGroup);
+    if (id !== undefined && (await this.#loadReadPastTest(failedGroup))?.(id)) {
+      tally(this.#readPastCounts, failedGroup);
+    }
   }
 
   /**
-   * Asks the broker.
+   * Queries the broker about the targets, and returns the findings.
    *
-   * @param examined The number of messages that the plan has looked at.
-   * @throws {BabelQueueError} `invalid_option` when the settings are certainly not those of the workers.
+   * @param examined The number of messages that the plan examined.
+   * @throws {BabelQueueError} `invalid_option` if this client's settings are certain to differ from
+   *   the workers' settings.
    */
   async result(examined: number): Promise<Reviewed> {
     const bq = this.#bq;
@@ -125,44 +137,45 @@ export class Review {
     if (source !== undefined && examined === 0) {
       warnings.push(...await whyEmpty(bq, [source], signal && { signal }));
     }
-    // A name that is only written in a message proves nothing, unless the source is its dead-letter queue.
-    const known = [...this.#homes].filter((home) =>
+    // A queue name in a message does not prove that the queue is in use. Trust the name only if the
+    // source is that queue's dead-letter queue.
+    const knownQueues = [...this.#homeQueues].filter((home) =>
       bq.internals.deadLetterQueueOf(home) === source
     );
-    const survey = new Survey(bq, signal, known);
+    const survey = new Survey(bq, signal, knownQueues);
     const targets = [...this.#targets.keys()];
     if (source === undefined && targets.length > 0) {
       await aside(bq, signal, (signal) => bq.connect({ signal }));
     }
-    for (const [at, target] of targets.entries()) {
-      if (this.#resting.has(target)) {
-        const standing = at < MAX_SURVEYED ? await survey.standingOf(target) : undefined;
+    for (const [index, target] of targets.entries()) {
+      if (this.#deadLetterTargets.has(target)) {
+        const standing = index < MAX_SURVEYED ? await survey.standingOf(target) : undefined;
         if (standing?.isMissing) warnings.push(standing.absence!);
         else if (standing?.absence) warnings.push(...await survey.elsewhere([target]));
         continue;
       }
       consumers.set(target, null);
-      if (at >= MAX_SURVEYED) continue;
+      if (index >= MAX_SURVEYED) continue;
       await this.#refuseOtherLayout(target);
-      consumers.set(target, await this.#check(survey, target, warnings));
+      consumers.set(target, await this.#checkTarget(survey, target, warnings));
     }
     const queues = [...consumers.keys()].slice(0, MAX_SURVEYED);
     if (source !== undefined && this.#options.toQueue === undefined) {
       warnings.push(...await fanOutWarnings(bq, source, queues, signal));
     }
-    const ask = (signal: AbortSignal) => statuses(bq, { queues, signal, cheap: true });
-    const rows = queues.length === 0 ? [] : await aside(bq, signal, ask) ?? [];
+    const readStatuses = (signal: AbortSignal) => statuses(bq, { queues, signal, cheap: true });
+    const rows = queues.length === 0 ? [] : await aside(bq, signal, readStatuses) ?? [];
     for (const { queue } of rows.filter(({ status }) => status.state === "paused")) {
       warnings.push(`'${queue}' is paused, so the messages will wait there until it is resumed.`);
     }
-    const first = source ?? targets[0];
+    const firstQueue = source ?? targets[0];
     return {
-      location: first === undefined ? locationOf(bq) : await locate(bq, first),
+      location: firstQueue === undefined ? locationOf(bq) : await locate(bq, firstQueue),
       warnings: [...new Set(warnings)],
       noWorkerWarnings: this.#noWorkerWarnings,
       consumers: Object.fromEntries(consumers),
       statuses: Object.fromEntries(rows.map(({ queue, status }) => [queue, status])),
-      groups: Object.fromEntries(this.#byGroup),
+      groups: Object.fromEntries(this.#countByGroup),
     };
   }
 
@@ -170,88 +183,97 @@ export class Review {
     this.#targets.set(target, (this.#targets.get(target) ?? new Set()).add(group));
   }
 
-  /** Adds the warnings of a target, and returns the number of its consumers. */
-  async #check(survey: Survey, target: string, warnings: string[]): Promise<number | null> {
-    let sum: number | null = 0;
+  /** Appends a target's warnings, and returns its number of consumers, or null if unknown. */
+  async #checkTarget(survey: Survey, target: string, warnings: string[]): Promise<number | null> {
+    let total: number | null = 0;
     for (const group of [...this.#targets.get(target)!].slice(0, MAX_SURVEYED)) {
       const { absence, isMissing, consumers } = await survey.standingOf(target, group);
       if (absence !== undefined) {
         warnings.push(absence, ...isMissing ? [] : await survey.elsewhere([target]));
         return consumers;
       }
-      sum = sum === null || consumers === null ? null : sum + consumers;
+      total = total === null || consumers === null ? null : total + consumers;
       if (consumers !== 0) continue;
-      const { noun, own } = this.#groups ?? {};
-      const within = noun === undefined ? "" : ` in the ${noun} '${group ?? own}'`;
-      const fate = group === undefined
+      const { noun, own: ownGroup } = this.#groups ?? {};
+      const groupText = noun === undefined ? "" : ` in the ${noun} '${group ?? ownGroup}'`;
+      const hint = group === undefined
         ? await survey.hintFor(target)
         : ` If that ${noun} is gone, no other will handle its messages: send them to every group instead.`;
-      warnings.push(`No worker is seen on '${target}'${within} now.${fate}`);
+      warnings.push(`No worker is seen on '${target}'${groupText} now.${hint}`);
       this.#noWorkerWarnings.push(warnings.at(-1)!);
     }
-    return sum;
+    return total;
   }
 
-  /** Under the name of its key, a dead-letter queue of another layout can be read, but its target is not that one's. */
+  /**
+   * On Redis, a dead-letter queue with another layout or prefix can still be read under its full
+   * key. But its messages would go to a key that its workers never read, so throw in that case.
+   */
   async #refuseOtherLayout(target: string): Promise<void> {
     const { source = "", toQueue, signal } = this.#options;
     const { transport: { forTools }, internals } = this.#bq;
     if (toQueue !== undefined || !forTools?.settingsBehind) return;
-    const own = internals.deadLetterQueueOf(target);
-    if (source === own || !source.endsWith(own)) return;
-    const settings = await aside(this.#bq, signal, () => forTools.settingsBehind!(source, own));
+    const expected = internals.deadLetterQueueOf(target);
+    if (source === expected || !source.endsWith(expected)) return;
+    const settings = await aside(
+      this.#bq,
+      signal,
+      () => forTools.settingsBehind!(source, expected),
+    );
     if (settings === undefined) return;
     throw new BabelQueueError(
       "invalid_option",
       `Cannot send '${source}' to '${target}': its workers have another layout or prefix, and would never ` +
-        `see the messages; use ${settings} in the URL, and the name '${own}'`,
+        `see the messages; use ${settings} in the URL, and the name '${expected}'`,
     );
   }
 
+  /** Throws if the client's group is only a default and a foreign one has read past a message. */
   #groupWarnings(): string[] {
     if (this.#groups === undefined) return [];
     const { noun, own, isAssumed } = this.#groups;
     const { source } = this.#options;
-    for (const [group, count] of isAssumed ? this.#passed : []) {
+    for (const [group, count] of isAssumed ? this.#readPastCounts : []) {
       throw new BabelQueueError(
         "invalid_option",
         `Cannot send '${source}' again as the default ${noun} '${own}': the ${noun} '${group}' has already taken ` +
           `${count} of these messages off it, and they would run twice; use ${noun}=${group} in the URL`,
       );
     }
-    const warnings = [...this.#foreign].map(([group, count]) => {
-      const passed = this.#passed.get(group);
-      const risk = passed === undefined
+    const warnings = [...this.#foreignCounts].map(([group, count]) => {
+      const readPast = this.#readPastCounts.get(group);
+      const risk = readPast === undefined
         ? `They stay on '${source}' for '${group}', so a redrive there would run them twice`
-        : `'${group}' has already taken ${passed} of them off '${source}', so they may run twice`;
+        : `'${group}' has already taken ${readPast} of them off '${source}', so they may run twice`;
       return `${count} of the plan failed in the ${noun} '${group}', but this client reads as '${own}'. ${risk}: ` +
         `use ${noun}=${group} in the URL.`;
     });
-    if (this.#rewritesForeign) {
+    if (this.#republishesForeign) {
       warnings.push(
         `Dead letters of another ${noun} come before those of the plan, and are republished to the end of ` +
           `'${source}'. That ${noun} then finds each twice, and its redrive would run them twice.`,
       );
     }
-    if (this.#unnamed === 0) return warnings;
-    const unnamed =
-      `${this.#unnamed} of the plan do not record which ${noun} failed, so every ${noun} ` +
+    if (this.#ungroupedCount === 0) return warnings;
+    const ungroupedWarning =
+      `${this.#ungroupedCount} of the plan do not record which ${noun} failed, so every ${noun} ` +
       "on their topic will run them.";
-    return [...warnings, unnamed];
+    return [...warnings, ungroupedWarning];
   }
 
-  #groupOf(mark: string | undefined, target: string): string | undefined {
-    if (mark === undefined || this.#groups === undefined) return undefined;
-    const start = this.#groups.markStartOf(target);
-    return mark.startsWith(start) ? mark.slice(start.length) : undefined;
+  #groupOf(tag: string | undefined, target: string): string | undefined {
+    if (tag === undefined || this.#groups === undefined) return undefined;
+    const prefix = this.#groups.markStartOf(target);
+    return tag.startsWith(prefix) ? tag.slice(prefix.length) : undefined;
   }
 
-  async #passTestOf(group: string): Promise<((id: string) => boolean) | undefined> {
+  /** Returns a cached predicate: has `group` already read past this message on the source? */
+  async #loadReadPastTest(group: string): Promise<((id: string) => boolean) | undefined> {
     const { source, signal } = this.#options;
-    if (!this.#passTests.has(group) && this.#passTests.size < MAX_SURVEYED) {
-      const ask = async () => await this.#groups!.passedBy?.(group, source!);
-      this.#passTests.set(group, await aside(this.#bq, signal, ask));
+    if (!this.#readPastTests.has(group) && this.#readPastTests.size < MAX_SURVEYED) {
+      const query = async () => await this.#groups!.passedBy?.(group, source!);
+      this.#readPastTests.set(group, await aside(this.#bq, signal, query));
     }
-    return this.#passTests.get(group);
+    return this.#readPastTests.get(group);
   }
 }

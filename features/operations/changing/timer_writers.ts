@@ -1,5 +1,10 @@
 /**
- * Drops, sends and exports the timers of a companion.
+ * Operations that drop, send and export _timers_: delayed messages that wait in the _companion_, a
+ * store alongside the broker. A _tick_ is a schedule's message, which also waits as a timer. A
+ * _parked_ timer has been set aside because it cannot be published.
+ *
+ * A plan remembers only a hash of each selected timer. Its `apply` reads the timers again
+ * and changes those whose hash it knows, so it skips a timer that has since been replaced.
  *
  * @module
  */
@@ -36,17 +41,17 @@ import { Review } from "./review.ts";
 import { untilAborted } from "../reading/timers.ts";
 import type { DropOptions, WriterOptions } from "./writers.ts";
 
-/** Selects timers. `signal` ends the planning or the export. */
+/** Options that select timers. `signal` aborts the planning or the export. */
 export type TimerOptions = Pick<WriterOptions, "where" | "max" | "signal">;
 
-/** Changes a batch, and returns an error for each timer that stays. */
-type Change = (timers: readonly ListedTimer[], source: Source) => Promise<readonly Error[]>;
+/** Drops or sends a batch of timers, and returns an error for each timer that failed. */
+type ChangeTimers = (timers: readonly ListedTimer[], source: Source) => Promise<readonly Error[]>;
 
 const CHECKS = { where: LOOK_CHECKS.where, max: maxCount, signal: abortSignal };
 
 /**
- * Plans to remove timers permanently, including retries, parked timers and those that cannot be
- * read. It needs no broker. A job that waits for one of them becomes `failed`.
+ * Plans to remove timers permanently, including retries, parked timers and unreadable timers. It
+ * does not need the broker. A job that waits for a removed timer becomes `failed`.
  *
  * @param bq A client with a companion.
  * @param queue The queue.
@@ -61,7 +66,7 @@ export async function planDropTimers(
   options: TimerOptions & Pick<DropOptions, "keep"> = {},
 ): Promise<Plan> {
   const { keep, ...checked } = checkOptions(options, { ...CHECKS, keep: callable });
-  return await planOf(bq, queue, checked, "drop", async (timers) => {
+  return await buildPlan(bq, queue, checked, "drop", async (timers) => {
     await keep?.(timers.map((timer) => exportLine(examine(bq, timer), bq.transport.name)));
     await dropTimers(await linkOf(bq), timers.map(({ record }) => record));
     return [];
@@ -70,7 +75,7 @@ export async function planDropTimers(
 
 /**
  * Plans to send timers to the broker before they are due, or to retry parked timers. It needs no
- * worker. The tick of a schedule that is not due yet stays, and an extra tick is sent.
+ * worker. If a schedule's tick is not due yet, it stays in place and an extra tick is sent.
  *
  * @param bq A client with a companion.
  * @param queue The queue.
@@ -84,7 +89,7 @@ export async function planSendTimers(
   queue: string,
   options: TimerOptions = {},
 ): Promise<Plan> {
-  const send: Change = async (timers, source) => {
+  const send: ChangeTimers = async (timers, source) => {
     const nowMs = source.clock.now();
     const { copied = [], moved } = Object.groupBy(
       timers,
@@ -95,18 +100,18 @@ export async function planSendTimers(
       : [];
     return [...errors, ...await sendExtraTicks(bq, copied, source)];
   };
-  return await planOf(bq, queue, checkOptions(options, CHECKS), "now", send);
+  return await buildPlan(bq, queue, checkOptions(options, CHECKS), "now", send);
 }
 
 /**
  * Plans to send an extra tick of a schedule, with a new id, a new trace and the current time.
  *
  * @param bq A client with a companion.
- * @param name The schedule.
- * @param options A signal that ends the planning.
+ * @param name The schedule's name.
+ * @param options A signal that aborts the planning.
  * @returns The plan. It leaves the next tick in place.
- * @throws {BabelQueueError} `invalid_option` for a schedule that does not exist or has no waiting tick;
- *   `unsupported` without a companion; `connection` while the companion is down.
+ * @throws {BabelQueueError} `invalid_option` for a schedule that does not exist or has no waiting
+ *   tick; `unsupported` without a companion; `connection` while the companion is down.
  */
 export async function planRunSchedule(
   bq: BabelQueue,
@@ -115,9 +120,10 @@ export async function planRunSchedule(
 ): Promise<Plan> {
   const { signal } = checkOptions(options, { signal: abortSignal });
   const tick = await untilAborted(waitingTick(await linkOf(clientOf(bq)), name), signal);
-  const send: Change = (ticks, source) => sendExtraTicks(bq, ticks, source);
-  const plan = await planOf(bq, tick.target, { signal }, "now", send, [tick]);
-  // The tick is not read again, because that of a frequent schedule leaves while the operator reads the plan.
+  const send: ChangeTimers = (ticks, source) => sendExtraTicks(bq, ticks, source);
+  const plan = await buildPlan(bq, tick.target, { signal }, "now", send, [tick]);
+  // Replace the usual `apply`, which reads the timers again. A frequent schedule's tick would
+  // already have been sent by the time the operator has reviewed the plan.
   const apply = applyOnce(bq, tick.target, plan.count, async function* (source, _rate, stop) {
     if (stop.aborted) return;
     const errors = await send([tick], source);
@@ -143,14 +149,14 @@ export async function* exportTimers(
 ): AsyncIterable<string> {
   const { where, max = Infinity, signal } = checkOptions(options, CHECKS);
   const selection = selectionOf(where, clientOf(bq).internals.clock.now());
-  let left = Math.min(max, selection.max);
+  let remaining = Math.min(max, selection.max);
   const leftBehind = new LeftBehind();
-  for await (const timer of timersOf(bq, queue, signal)) {
+  for await (const timer of scanTimers(bq, queue, signal)) {
     const message = examine(bq, timer);
     if (!selection.matches(message)) continue;
     yield exportLine(message, bq.transport.name);
     leftBehind.add({ id: message.id, isTick: timer.isTick });
-    if (--left === 0) break;
+    if (--remaining === 0) break;
   }
   explainNoMatch(bq, selection);
   await leftBehind.warn(bq, signal);
@@ -160,34 +166,40 @@ function examine(bq: BabelQueue, timer: ListedTimer): Examined {
   return new Examined(timer.target, timer, bq.internals.limits);
 }
 
-/** Names one write of a timer in 16 characters, so that a plan can remember a million. */
-function writeOf({ record: { id, version } }: ListedTimer): string {
+/** Hashes a timer's id and version to 16 characters, so that a plan can hold a million of them. */
+function versionHashOf({ record: { id, version } }: ListedTimer): string {
   return digest([encodeUtf8(`${id} ${version}`)]);
 }
 
-/** Yields each timer once, although a worker's claim moves one that is due to a later place. */
-async function* timersOf(
+/**
+ * Yields each of a queue's timers once. When a worker claims a due timer, the timer moves to a
+ * later position in the store, where the scan could meet it again, so due timers are tracked.
+ */
+async function* scanTimers(
   bq: BabelQueue,
   queue: string,
   signal: AbortSignal | undefined,
 ): AsyncGenerator<ListedTimer> {
   plainName("queue", queue);
-  const due = new Set<string>();
+  const seenDueTimers = new Set<string>();
+  // Side effect: records a due timer. The set grows only if the timer is new.
   const isNew = (timer: ListedTimer): boolean =>
-    timer.dueAtMs > bq.internals.clock.now() || due.size < due.add(writeOf(timer)).size;
+    timer.dueAtMs > bq.internals.clock.now() ||
+    seenDueTimers.size < seenDueTimers.add(versionHashOf(timer)).size;
   for await (const page of timerPages(await linkOf(bq), queue, isNew)) {
     signal?.throwIfAborted();
     yield* page;
   }
 }
 
-async function planOf(
+/** Scans `timers` and returns a plan that applies `change` to those that match the filter. */
+async function buildPlan(
   bq: BabelQueue,
   queue: string,
   { where, max = Infinity, signal }: TimerOptions,
   action: "drop" | "now",
-  change: Change,
-  timers: AsyncIterable<ListedTimer> | readonly ListedTimer[] = timersOf(bq, queue, signal),
+  change: ChangeTimers,
+  timers: AsyncIterable<ListedTimer> | readonly ListedTimer[] = scanTimers(bq, queue, signal),
 ): Promise<Plan> {
   const nowMs = clientOf(bq).internals.clock.now();
   const selection = selectionOf(where, nowMs);
@@ -224,7 +236,7 @@ async function planOf(
       notes.add("Some are the next tick of a schedule, which continues with the following tick.");
     }
     if (sample.length < SAMPLE_SIZE) sample.push(message.found());
-    if (planned.add(writeOf(timer)).size >= Math.min(max, selection.max)) break;
+    if (planned.add(versionHashOf(timer)).size >= Math.min(max, selection.max)) break;
   }
   const reviewed = await review.result(examined);
   const jobs = action === "drop" && planned.size > 0 ? await droppedJobsOf(bq, signal) : {};
@@ -244,26 +256,34 @@ async function planOf(
       bq,
       queue,
       planned.size,
-      changeAll(bq, planned, change, jobs),
+      changePlanned(bq, planned, change, jobs),
       action === "now",
     ),
   };
 }
 
-/** Reads the timers again, and changes those of the plan. A page is read for each batch, so that none is stale. */
-function changeAll(bq: BabelQueue, planned: Set<string>, change: Change, jobs: DroppedJobs): Write {
+/**
+ * Returns the `Write` that rereads the timers and changes the planned ones, deleting each from
+ * `planned`. Every batch comes from a fresh read, so that no batch is stale.
+ */
+function changePlanned(
+  bq: BabelQueue,
+  planned: Set<string>,
+  change: ChangeTimers,
+  jobs: DroppedJobs,
+): Write {
   return async function* (source, rate, stop) {
-    const isPlanned = (timer: ListedTimer): boolean => planned.delete(writeOf(timer));
+    const takeIfPlanned = (timer: ListedTimer): boolean => planned.delete(versionHashOf(timer));
     for await (
-      const batch of timerPages(await linkOf(bq), source.queue, isPlanned, batchSizeOf(rate))
+      const batch of timerPages(await linkOf(bq), source.queue, takeIfPlanned, batchSizeOf(rate))
     ) {
       if (stop.aborted) return;
       if (batch.length === 0) continue;
       const startMs = source.clock.elapsed();
       const errors = await change(batch, source);
-      const unended = await jobs.end?.(batch.map((timer) => examine(bq, timer))) ?? [];
+      const jobErrors = await jobs.end?.(batch.map((timer) => examine(bq, timer))) ?? [];
       const failed = errors.length;
-      yield { done: batch.length - failed, failed, errors: [...errors, ...unended] };
+      yield { done: batch.length - failed, failed, errors: [...errors, ...jobErrors] };
       await keepRate(source, rate, batch.length, startMs, stop);
     }
   };

@@ -1,6 +1,13 @@
 /**
- * The writers that take messages off a queue: redrive, drop and edit. `redrive/` has the rules of a move, and
- * the order of its writes.
+ * The _writers_: operations that take messages off a queue in order to redrive, drop or edit them.
+ * Each works in two phases, so that an operator can review the change first:
+ *
+ * 1. Planning scans the queue (`plan_scan.ts`) and returns counts, a sample and warnings.
+ * 2. The plan's `apply` reads the queue again, and changes the messages that were planned.
+ *
+ * `apply` works _in place_ where it can: it peeks, and removes individual messages. Otherwise it
+ * receives the messages, and puts back or republishes those that stay. The rules for moving a
+ * message, and the order of the writes, are in `features/redrive/`.
  *
  * @module
  */
@@ -59,19 +66,19 @@ export interface WriterOptions extends Look {
 /** Options of {@linkcode planRedrive}. */
 export interface PlanRedriveOptions extends WriterOptions {
   /**
-   * Target of every message.
+   * The queue to which every message is sent.
    *
    * @default {dead_letter.original_queue, else meta.queue}
    */
   readonly toQueue?: string | undefined;
   /**
-   * Marks each message as a replay, as the option of `redrive` does.
+   * Marks each message as a replay, like the same option of `redrive`.
    *
    * @default {false}
    */
   readonly bypass?: boolean | SignedBypassOptions | undefined;
   /**
-   * Sends each message to every group or subscription, as the option of `redrive` does.
+   * Sends each message to every group or subscription, like the same option of `redrive`.
    *
    * @default {false}
    */
@@ -81,7 +88,7 @@ export interface PlanRedriveOptions extends WriterOptions {
 /** Options of {@linkcode planDrop}. */
 export interface DropOptions extends WriterOptions {
   /**
-   * Called with the export lines of each batch. The batch is removed only after it has resolved.
+   * Called with the export lines of each batch. The batch is removed only after the call resolves.
    *
    * @default {undefined}
    */
@@ -90,23 +97,23 @@ export interface DropOptions extends WriterOptions {
 
 /** Options of {@linkcode planEdit}. */
 export interface EditOptions extends PlanRedriveOptions {
-  /** Returns the new payload. It runs for the plan, and again for `apply`. */
+  /** Returns the new payload. It is called during planning, and again during `apply`. */
   readonly change: (data: JsonObject, found: FoundMessage) => JsonObject | Promise<JsonObject>;
   /**
-   * Checks the new payload: it throws, rejects or returns false to refuse it.
+   * Validates the new payload. To refuse the payload, throw, reject or return false.
    *
    * @default {undefined}
    */
   readonly check?: ((urn: string, data: JsonObject) => unknown) | undefined;
 }
 
-const refList: OptionCheck = (name, value) => {
+const checkRefList: OptionCheck = (name, value) => {
   if (!Array.isArray(value)) refuseOption(name, value, "a list of refs");
   for (const ref of value) plainName(name, ref);
 };
 
-const CHECKS = { ...LOOK_CHECKS, max: maxCount, refs: refList };
-/** `resolveOptions` checks the last three. */
+const CHECKS = { ...LOOK_CHECKS, max: maxCount, refs: checkRefList };
+/** The last three checks are empty because `resolveOptions` validates those options. */
 const MOVE_CHECKS = { ...CHECKS, toQueue: () => {}, bypass: () => {}, everyGroup: () => {} };
 
 /**
@@ -126,12 +133,12 @@ export async function planRedrive(
   options: PlanRedriveOptions = {},
 ): Promise<QueuePlan> {
   const checked = checkOptions(options, MOVE_CHECKS);
-  return await planOf(bq, queue, checked, mover(bq, queue, checked));
+  return await scanAndPlan(bq, queue, checked, createRedriveWriter(bq, queue, checked));
 }
 
 /**
- * Plans to remove messages permanently, including those that cannot be read. A job that waits for
- * one of them becomes `failed`.
+ * Plans to remove messages permanently, including unreadable ones. A job that waits for a removed
+ * message becomes `failed`.
  *
  * @param bq The client.
  * @param queue The queue.
@@ -148,7 +155,7 @@ export async function planDrop(
   const checked = checkOptions(options, { ...CHECKS, keep: callable });
   const selection = selectionOf(checked.where, clientOf(bq).internals.clock.now());
   const { keep } = checked;
-  return await planOf(bq, queue, checked, {
+  return await scanAndPlan(bq, queue, checked, {
     action: "drop",
     selection,
     keep,
@@ -174,19 +181,19 @@ export async function planEdit(
 ): Promise<QueuePlan> {
   const checked = checkOptions(options, { ...MOVE_CHECKS, change: callable, check: callable });
   callable("change", checked.change);
-  const redrive = mover(bq, queue, checked);
-  return await planOf(bq, queue, checked, {
+  const redrive = createRedriveWriter(bq, queue, checked);
+  return await scanAndPlan(bq, queue, checked, {
     ...redrive,
     action: "edit",
     async choose(message) {
       const choice = await redrive.choose(message);
       if (typeof choice !== "object") return choice;
-      return { item: choice.item, body: await edited(bq, message, checked) };
+      return { item: choice.item, body: await editBody(bq, message, checked) };
     },
   });
 }
 
-function mover(bq: BabelQueue, queue: string, options: PlanRedriveOptions): Writer {
+function createRedriveWriter(bq: BabelQueue, queue: string, options: PlanRedriveOptions): Writer {
   const { where, toQueue, bypass, everyGroup } = options;
   const { clock, limits } = clientOf(bq).internals;
   const selection = selectionOf(where, clock.now());
@@ -194,7 +201,8 @@ function mover(bq: BabelQueue, queue: string, options: PlanRedriveOptions): Writ
     ...(toQueue !== undefined && { toQueue }),
     ...(bypass !== undefined && { bypass }),
     ...(everyGroup !== undefined && { everyGroup }),
-    // A filter chooses as `select` does. Contract: C193.
+    // Redrive skips a poison message unless `select` picks it. A filter counts as such a choice.
+    // Contract: C193.
     ...(!selection.all && { select: () => true }),
   }, limits);
   const checkTarget = targetCheckOf(bq.transport, queue);
@@ -209,7 +217,8 @@ function mover(bq: BabelQueue, queue: string, options: PlanRedriveOptions): Writ
   };
 }
 
-async function edited(
+/** Returns the body with its new payload, or throws `invalid_data` if the edit is not valid. */
+async function editBody(
   bq: BabelQueue,
   message: Examined,
   { change, check }: EditOptions,
@@ -219,9 +228,9 @@ async function edited(
     const data = await change(found.data ?? {}, found);
     if (!isObject(data)) throw new Error("'change' must return an object");
     const body = withData(message.text, data);
-    const result = new Examined(message.queue, { body, headers: {} }, bq.internals.limits);
-    if (result.problem !== null) throw new Error(result.problem);
-    if (await check?.(found.urn, result.data!) === false) {
+    const editedMessage = new Examined(message.queue, { body, headers: {} }, bq.internals.limits);
+    if (editedMessage.problem !== null) throw new Error(editedMessage.problem);
+    if (await check?.(found.urn, editedMessage.data!) === false) {
       throw new Error("'check' refuses its data");
     }
     return body;
@@ -232,7 +241,7 @@ async function edited(
   }
 }
 
-async function planOf(
+async function scanAndPlan(
   bq: BabelQueue,
   queue: string,
   options: WriterOptions,
@@ -240,11 +249,11 @@ async function planOf(
 ): Promise<QueuePlan> {
   const scan = new PlanScan(bq, queue, options, writer);
   await scan.run();
-  return await describe(bq, queue, options, writer, scan);
+  return await buildPlan(bq, queue, options, writer, scan);
 }
 
-/** Makes the plan of a finished scan. It asks the broker and the companion for the warnings. */
-async function describe(
+/** Builds the plan from a finished scan. It queries the broker and the companion for warnings. */
+async function buildPlan(
   bq: BabelQueue,
   queue: string,
   options: WriterOptions,
@@ -256,19 +265,20 @@ async function describe(
   const { examined, extent, firstMoves, live, max, review, sample, skipped, targets, unread } =
     scan;
   const { count } = extent;
-  // Together, so that a companion that is down does not delay the plan once more.
+  // Run both concurrently, so that an unreachable companion delays the plan once and not twice.
   const [reviewed, retryAdvice] = await Promise.all([
     review.result(examined),
     action === "redrive" ? retryNotes(bq, firstMoves, signal) : [],
   ]);
   const dropsByFilter = action === "drop" && !selection.all && refs === undefined;
-  const timers = dropsByFilter ? await remainingTimers(bq, queue, selection, signal) : [];
+  const timerWarnings = dropsByFilter ? await remainingTimers(bq, queue, selection, signal) : [];
   const dropsEveryMatch = action === "drop" && refs === undefined && count < max;
-  const hidden = dropsEveryMatch ? await remainingDelayed(bq, queue, signal) : [];
+  const delayedWarnings = dropsEveryMatch ? await hiddenDelayedWarnings(bq, queue, signal) : [];
   const endsJobs = action === "drop" && count > 0 && !isDeadLetterQueue(bq, queue);
   const jobs = endsJobs ? await droppedJobsOf(bq, signal) : {};
   const jobNotes = jobs.notes ?? retryAdvice;
-  // A drop stays in place, because it must also work on a server that is too full for a write.
+  // Removing many scattered dead letters one by one costs more than receiving the whole queue. A
+  // drop stays in place even then, because it must work on a server that is too full for writes.
   const inPlace = removesInPlace(bq.transport) &&
     (action === "drop" || refs !== undefined || !isDeadLetterQueue(bq, queue) ||
       !isScattered(count, extent.waiting - count));
@@ -285,19 +295,19 @@ async function describe(
       ...reviewed.warnings,
       ...selection.warnings,
       ...unread,
-      ...timers,
-      ...hidden,
+      ...timerWarnings,
+      ...delayedWarnings,
       ...jobs.warnings ?? [],
     ],
     notes: count === 0
       ? []
       : [...notesOf(bq, writer, live, inPlace ? undefined : queue), ...jobNotes],
-    apply: applyOnce(bq, queue, count, writeOf(bq, writer, extent, inPlace, options, jobs)),
+    apply: applyOnce(bq, queue, count, createWrite(bq, writer, extent, inPlace, options, jobs)),
   };
 }
 
-/** Warns of the delayed messages and retries that a drop cannot reach, as in RabbitMQ's delay queues. */
-async function remainingDelayed(
+/** Warns of delayed messages and retries that a drop cannot see, as in RabbitMQ's delay queues. */
+async function hiddenDelayedWarnings(
   bq: BabelQueue,
   queue: string,
   signal: AbortSignal | undefined,
@@ -310,7 +320,8 @@ async function remainingDelayed(
   ];
 }
 
-function writeOf(
+/** Returns the `Write` behind `apply`, which finds the planned messages again and changes them. */
+function createWrite(
   bq: BabelQueue,
   writer: Writer,
   extent: Extent,
@@ -319,33 +330,36 @@ function writeOf(
   jobs: DroppedJobs,
 ): Write {
   const { count, inLine, waiting, latestMs, bodies } = extent;
-  let left = count;
-  const wanted = refs && quotaOf(refs);
-  const isPlanned = (message: Examined): boolean => {
+  let remaining = count;
+  const takeWantedRef = refs && quotaOf(refs);
+  // Side effect: uses up one of the planned copies of the message's ref and body.
+  const takeIfPlanned = (message: Examined): boolean => {
     if (!writer.selection.matches(message)) return false;
-    // Equal bodies can differ in their headers, which only the ref tells.
-    if (wanted && inPlace && !wanted(message)) return false;
+    // Messages with equal bodies can differ in their headers, and only the ref distinguishes them.
+    if (takeWantedRef && inPlace && !takeWantedRef(message)) return false;
+    // A large plan does not remember bodies. It excludes only messages newer than its newest one.
     if (bodies === undefined) return (message.atMs ?? -Infinity) <= latestMs;
     const { bodyDigest } = message;
     const copies = bodies.get(bodyDigest) ?? 0;
     if (copies > 0) bodies.set(bodyDigest, copies - 1);
     return copies > 0;
   };
-  const onBroker: Write = async function* (source, rate, stop) {
+  const writeOnBroker: Write = async function* (source, rate, stop) {
     const decide = async (deliveries: readonly Delivery[]): Promise<Step[]> => {
       const steps: Step[] = [];
       const lines: string[] = [];
       for (const delivery of deliveries) {
         const message = new Examined(source.queue, delivery, bq.internals.limits);
-        const choice = left > 0 && isPlanned(message)
+        const choice = remaining > 0 && takeIfPlanned(message)
           ? await writer.choose(message)
           : "notSelected";
         if (typeof choice === "string") {
           steps.push({ delivery });
           continue;
         }
-        left--;
+        remaining--;
         if (writer.keep) lines.push(exportLine(message, bq.transport.name));
+        // A choice is a reason to skip (handled above), a move, or undefined for a drop.
         const action = choice
           ? await moveOf(choice.item, choice.body, source, writer.rules!)
           : "drop";
@@ -354,74 +368,81 @@ function writeOf(
       if (lines.length > 0) await writer.keep!(lines);
       return steps;
     };
-    const search = { decide, rate, inPlace, stop, waiting, onWholeQueue, left: () => left };
+    const search = { decide, rate, inPlace, stop, waiting, onWholeQueue, left: () => remaining };
     for await (
       const batch of passesOver(bq, source, { ...search, knowsBodies: bodies !== undefined })
     ) {
       const { steps, done, errors, contested, unacknowledged } = batch;
-      const chosen = steps.filter(({ action }) => action !== undefined).length;
-      const failed = errors.length > 0 ? chosen - done.size : 0;
-      // A message whose acknowledgement came too late is still on the queue, beside its copy.
-      const isShared = contested || (!inPlace && unacknowledged > 0 && errors.length === 0);
-      const unended = await jobs.end?.(
-        [...done].map((one) => new Examined(source.queue, one, bq.internals.limits)),
+      const chosenCount = steps.filter(({ action }) => action !== undefined).length;
+      const failed = errors.length > 0 ? chosenCount - done.size : 0;
+      // Detect a competing run or worker: a moved message was already gone, or an acknowledgement
+      // came too late, so that the message is still on the queue as well as its copy.
+      const hasCompetitor = contested || (!inPlace && unacknowledged > 0 && errors.length === 0);
+      const jobErrors = await jobs.end?.(
+        [...done].map((delivery) => new Examined(source.queue, delivery, bq.internals.limits)),
       );
-      const all = [...unended ?? [], ...isShared ? [secondRun(source.queue)] : errors];
-      yield { done: done.size, failed, errors: all };
+      const allErrors = [
+        ...jobErrors ?? [],
+        ...hasCompetitor ? [competingRunError(source.queue)] : errors,
+      ];
+      yield { done: done.size, failed, errors: allErrors };
     }
   };
-  if (writer.action !== "drop") return onBroker;
-  const takes = (message: Examined): boolean => isPlanned(message) && left-- > 0;
-  const line = { takes, keep: writer.keep, jobs };
-  // Workers move messages both ways, so the line is read before and after the broker.
-  return async function* (...run) {
-    if (inLine > 0) yield* dropFromLine(bq, { ...line, max: inLine })(...run);
-    if (left > 0) yield* onBroker(...run);
-    // What a companion that is down hides counts as missing.
-    if (left > 0) yield* dropFromLine(bq, { ...line, max: left, onUnread(): void {} })(...run);
+  if (writer.action !== "drop") return writeOnBroker;
+  const takes = (message: Examined): boolean => takeIfPlanned(message) && remaining-- > 0;
+  const lineDrop = { takes, keep: writer.keep, jobs };
+  // A fair queue keeps its backlog, the _line_, in the companion. Workers move messages between
+  // the line and the broker in both directions, so read the line before and after the broker.
+  return async function* (...args) {
+    if (inLine > 0) yield* dropFromLine(bq, { ...lineDrop, max: inLine })(...args);
+    if (remaining > 0) yield* writeOnBroker(...args);
+    // If the companion is down, the messages that may be in its line are reported as missing.
+    if (remaining > 0) {
+      yield* dropFromLine(bq, { ...lineDrop, max: remaining, onUnread(): void {} })(...args);
+    }
   };
 }
 
-function secondRun(queue: string): BabelQueueError {
-  const why = "another run or a worker takes the same messages; the last batch may exist twice";
-  return new BabelQueueError("lease_lost", `Cannot continue with '${queue}': ${why}`);
+function competingRunError(queue: string): BabelQueueError {
+  const reason = "another run or a worker takes the same messages; the last batch may exist twice";
+  return new BabelQueueError("lease_lost", `Cannot continue with '${queue}': ${reason}`);
 }
 
 /**
- * Returns the side effects of a plan on its broker.
+ * Describes the side effects that applying a plan has on the broker, as sentences for the operator.
  *
- * @param live Number of messages that lie on the queue that they were published to.
- * @param received The queue, if `apply` receives from it.
+ * @param liveCount Number of planned messages that are not dead letters and still await a worker.
+ * @param receivedQueue The queue from which `apply` receives; undefined if it works in place.
  */
 export function notesOf(
   bq: BabelQueue,
   { action, rules, keep }: Pick<Writer, "action" | "rules" | "keep">,
-  live: number,
-  received: string | undefined,
+  liveCount: number,
+  receivedQueue: string | undefined,
 ): string[] {
   const { name, capabilities, forLooks } = bq.transport;
   const notes = [lookCost(bq)];
-  if (live > 0) {
+  if (liveCount > 0) {
     notes.push(
-      `This is a work queue: ${live} of the plan still wait for a worker, and are not dead letters.`,
+      `This is a work queue: ${liveCount} of the plan still wait for a worker, and are not dead letters.`,
     );
   }
-  if (received !== undefined && removesInPlace(bq.transport)) {
+  if (receivedQueue !== undefined && removesInPlace(bq.transport)) {
     notes.push(
       "The plan has too many scattered messages to remove them one by one, so the others are republished to " +
         "the end of the queue, in their order. An interruption or a new dead letter changes that order.",
     );
-  } else if (received !== undefined && mayHold(bq, received)) {
+  } else if (receivedQueue !== undefined && mayHold(bq, receivedQueue)) {
     notes.push(
       "Messages before those of the plan are put back in place, or else republished to the end of the queue.",
     );
-  } else if (received !== undefined) {
+  } else if (receivedQueue !== undefined) {
     notes.push(
       `'${name}' cannot remove a single message. Unless this plan has the first ones, the others ` +
         "are received and republished to the end of the queue, in their order.",
     );
     if (lookCost(bq) === undefined) notes.push(forLooks?.rewriteChanges, forLooks?.caution);
-    // A log is the kind of broker that keeps order by key and has no leases.
+    // Ordering by key without leases identifies a log-based broker.
     if (capabilities.order === "key" && !capabilities.leases) {
       notes.push(
         "Removing only commits or acknowledges: the broker keeps the bytes until its retention ends.",

@@ -1,5 +1,5 @@
 /**
- * The error of a wrong filter.
+ * The error thrown for an invalid filter.
  *
  * @module
  */
@@ -17,17 +17,17 @@ export class FilterError extends BabelQueueError {
 
   /** The whole filter. */
   readonly text: string;
-  /** Index of the first wrong character, from 0. It is the length of `text` when something is missing at the end. */
+  /** Zero-based index of the first invalid character; `text.length` if the filter ends too soon. */
   readonly position: number;
-  /** Number of wrong characters, at least 1. */
+  /** Number of invalid characters, at least 1. */
   readonly length: number;
 
   /**
    * Creates the error.
    *
    * @param text The whole filter.
-   * @param position Index of the first wrong character.
-   * @param length Number of wrong characters.
+   * @param position Index of the first invalid character.
+   * @param length Number of invalid characters.
    * @param why The problem, and how to fix it.
    */
   constructor(text: string, position: number, length: number, why: string) {

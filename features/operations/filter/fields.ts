@@ -1,5 +1,6 @@
 /**
- * A filter as data: its fields, its operators, and the values that they take.
+ * The types of a parsed filter, and the parsers for its values: durations, times and numbers. A
+ * filter such as `reason:failed age>1h` selects messages, and each of its conditions is a _term_.
  *
  * @module
  */
@@ -28,26 +29,29 @@ export type FilterField =
   | "header"
   | "text";
 
-/** `:` matches a pattern with `*`, `=` is equal, `~` contains in any letter case; the others compare numbers. */
+/**
+ * How a term compares: `:` matches a pattern with `*` wildcards, `=` tests equality, and `~` finds
+ * a substring in any letter case. The other operators compare numbers.
+ */
 export type FilterOperator = ":" | "=" | "~" | ">" | ">=" | "<" | "<=";
 
-/** One condition. */
+/** One condition of a filter, such as `data.shop:7`. */
 export interface FilterTerm {
-  /** True negates the condition. */
+  /** True if the condition is negated. */
   readonly negated: boolean;
-  /** The field. */
+  /** The part of the message to test. */
   readonly field: FilterField;
-  /** The fields below `data` or `meta`, or the name of a header. */
+  /** The path of a nested field in `data` or `meta`, or the name of a header. */
   readonly path: readonly string[];
-  /** The operator. */
+  /** How the field is compared with the values. */
   readonly operator: FilterOperator;
-  /** The values without their quotes; one of them must match. */
+  /** The values, without their quotes. At least one must match. */
   readonly values: readonly string[];
 }
 
 /** A parsed filter. A message matches when all terms do. */
 export interface Filter {
-  /** The text that it was parsed from. */
+  /** The source text of the filter. */
   readonly text: string;
   /** The conditions; without any, every message matches. */
   readonly terms: readonly FilterTerm[];
@@ -56,7 +60,7 @@ export interface Filter {
 /** A filter, as text or parsed. */
 export type Where = string | Filter;
 
-/** The fields that have a name in a filter. */
+/** The fields that a filter can name. `text` is missing because it is written as a bare word. */
 export const FIELDS: readonly FilterField[] = [
   "urn",
   "id",
@@ -78,17 +82,18 @@ export const FIELDS: readonly FilterField[] = [
   "header",
 ];
 
-/** The names that the same fields have on the wire. */
+/** The names that fields have on the wire, which a filter also accepts. */
 export const ALIASES: ReadonlyMap<string, FilterField> = new Map<string, FilterField>([
   ["job", "urn"],
   ["trace_id", "trace"],
   ["headers", "header"],
 ]);
 
-const INSTANT =
+/** A date, optionally with a time and a zone. Captures date, time, offset hours and minutes. */
+const INSTANT_PATTERN =
   /^(\d{4}-\d\d-\d\d)(?:[T ](\d\d:\d\d(?::\d\d(?:\.\d+)?)?) ?(?:Z|UTC|([+-]\d\d)(?::?(\d\d))?))?$/;
 
-/** The pattern of a unit of a second or more. Its first letter tells which it is. */
+/** Matches a time unit of a second or longer. The first letter identifies the unit. */
 export const UNIT = "(?:(?:second|sec|minute|min|hour|day|week)s?|[smhdw])";
 
 const UNIT_MS: Readonly<Record<string, number>> = {
@@ -101,69 +106,71 @@ const UNIT_MS: Readonly<Record<string, number>> = {
 };
 
 /**
- * Reads a duration as a filter does.
+ * Parses a duration in the syntax of a filter.
  *
  * @param text For instance `90s`, `1h30m` or `1 h 30 min`.
  * @returns Milliseconds; undefined if the text is not valid.
  */
 export function durationOf(text: string): number | undefined {
-  const part = new RegExp(
+  // Matches one amount and its unit. A count of days may have a thousands separator: `1,200 d`.
+  const partPattern = new RegExp(
     String.raw`(\d{1,15}(?:,\d{3}(?= d))?(?:\.\d{1,15})?) ?(ms|${UNIT})(?: +(?=\d))?`,
     "y",
   );
-  let total = 0;
+  let totalMs = 0;
   do {
-    const match = part.exec(text);
+    const match = partPattern.exec(text);
     if (match === null) return undefined;
-    total += Number(match[1]!.replace(",", "")) * (UNIT_MS[match[2]!] ?? UNIT_MS[match[2]![0]!]!);
-  } while (part.lastIndex < text.length);
-  return total;
+    totalMs += Number(match[1]!.replace(",", "")) * (UNIT_MS[match[2]!] ?? UNIT_MS[match[2]![0]!]!);
+  } while (partPattern.lastIndex < text.length);
+  return totalMs;
 }
 
 /**
- * Reads a time as a filter does. A time of day needs its zone, because the operator's zone often
- * differs from the server's.
+ * Parses an absolute time in the syntax of a filter. A time of day must have a zone, because the
+ * operator's zone often differs from the server's.
  *
- * @param text For instance `2030-01-31T09:00+01:00`, `2030-01-31 09:00:00 UTC`, the form of psql, or `2030-01-31` for the start of that day in UTC.
+ * @param text For instance `2030-01-31T09:00+01:00`, `2030-01-31 09:00:00 UTC`, a timestamp as psql
+ *   prints it, or `2030-01-31` for the start of that day in UTC.
  * @returns Unix milliseconds; undefined if the text is not valid.
  */
 export function instantOf(text: string): number | undefined {
-  const [, day, time = "00:00", hours = "+00", minutes = "00"] = INSTANT.exec(text) ?? [];
-  // `Date` takes 31 February for a day in March.
+  const [, day, time = "00:00", hours = "+00", minutes = "00"] = INSTANT_PATTERN.exec(text) ?? [];
+  // `Date` rolls 31 February over into March, so check that the date survives a round trip.
   if (day === undefined || !new Date(day).toJSON()?.startsWith(day)) return undefined;
   const atMs = Date.parse(`${day}T${time}${hours}:${minutes}`);
   return Number.isNaN(atMs) ? undefined : atMs;
 }
 
 /**
- * Reads any time that the command or the inspector prints.
+ * Parses any absolute or relative time that the CLI or the inspector prints.
  *
- * @param text What {@linkcode instantOf} reads, `in 3h`, `5 min ago` or `just now`.
+ * @param text Anything that {@linkcode instantOf} accepts, or `in 3h`, `5 min ago` or `just now`.
  * @param nowMs The current time, in Unix milliseconds.
  * @returns Unix milliseconds; undefined if the text is not valid.
  */
 export function momentOf(text: string, nowMs: number): number | undefined {
   if (text === "just now") return nowMs;
   const [, ahead, past] = /^(?:in (.+)|(.+) ago)$/.exec(text) ?? [];
-  const ms = durationOf(ahead ?? past ?? "");
-  if (ms === undefined) return instantOf(text.replace(/ \(\w+ ago\)$/, ""));
-  return ahead ? nowMs + ms : nowMs - ms;
+  const offsetMs = durationOf(ahead ?? past ?? "");
+  if (offsetMs === undefined) return instantOf(text.replace(/ \(\w+ ago\)$/, ""));
+  return ahead ? nowMs + offsetMs : nowMs - offsetMs;
 }
 
-/** Reads a number in the syntax of JSON, a long integer as a `bigint`; undefined for another text. */
+/** Parses a JSON number, or returns undefined. An integer beyond the safe range is a `bigint`. */
 export function numberOf(text: string): number | bigint | undefined {
   if (text.length > 400 || !/^-?(0|[1-9]\d*)(\.\d+)?([eE][+-]?\d+)?$/.test(text)) return undefined;
   const number = Number(text);
   return !Number.isSafeInteger(number) && /^-?\d+$/.test(text) ? BigInt(text) : number;
 }
 
-/** Writes a value so that the parser reads it back, and a terminal shows all of it. */
+/** Quotes a value if needed, so that it parses back and a terminal shows every character. */
 export function quoted(value: string): string {
   if (/^[\w.:/@-]+$/.test(value)) return value;
-  // A filter is pasted between the single quotes of a shell.
-  const hidden = /['\p{Cc}\p{Cf}\p{Cs}\p{Zl}\p{Zp}]/gu;
+  // Escape `'` as well as invisible characters, because filters are pasted into shell quotes.
+  const unsafeCharacters = /['\p{Cc}\p{Cf}\p{Cs}\p{Zl}\p{Zp}]/gu;
   const text = value.replace(/["\\]/g, "\\$&");
   return `"${
-    text.replace(hidden, (character) => character.split("").map(unicodeEscape).join(""))
+    text.replace(unsafeCharacters, (character) => character.split("").map(unicodeEscape).join(""))
   }"`;
 }

@@ -1,5 +1,7 @@
 /**
- * The parser of the filter language. docs/reference/filter.md describes the language.
+ * Parses the filter language, which docs/reference/filter.md describes. A filter is a list of
+ * _terms_ separated by spaces. Each term may be negated with `-` or `!`, and is either
+ * `field[.path]<operator>value`, or a _bare word_ or quoted phrase to search for in the body.
  *
  * @module
  */
@@ -19,17 +21,20 @@ import {
   UNIT,
 } from "./fields.ts";
 
-/** A piece of the text: its content without quotes, and its place. */
+/** A piece of the filter. `value` excludes any quotes, and `start` to `end` includes them. */
 interface Token {
   readonly value: string;
   readonly start: number;
   readonly end: number;
 }
 
-/** A duration or a time goes on over spaces, as in `1h 30m`. As bare words, its further parts would match nothing. */
-const TIME_PARTS: readonly string[] = [
+/**
+ * The pieces that continue a duration or time after a space, as in `1h 30m`. Otherwise they would
+ * be parsed as bare words, and match nothing.
+ */
+const TIME_CONTINUATIONS: readonly string[] = [
   String.raw`(?:[\d.]+ ?${UNIT})+`,
-  // After a larger unit, `5000ms` is a word of an error message.
+  // Milliseconds count only after seconds. After a larger unit, `5000ms` is text from an error.
   String.raw`(?<=[\d ]s )[\d.]+ ?ms`,
   String.raw`(?<=\d )(?:ms|${UNIT})`,
   // The time of day after a date, and then its zone.
@@ -37,15 +42,15 @@ const TIME_PARTS: readonly string[] = [
   String.raw`(?<=:[\d.]+ )(?:UTC|[+-][\d:]+)`,
   String.raw`ago|\(\w+ ago\)`,
 ];
-const TIME: RegExp = new RegExp(
-  String.raw`(?:in |just )?\S*(?: +(?:${TIME_PARTS.join("|")})(?!\S))*`,
+const TIME_VALUE: RegExp = new RegExp(
+  String.raw`(?:in |just )?\S*(?: +(?:${TIME_CONTINUATIONS.join("|")})(?!\S))*`,
   "y",
 );
 
 const STATES: readonly string[] = ["ready", "delayed", "inFlight", "parked"];
-/** The quotes that close each opening one. A chat or a text editor turns straight quotes into curly ones. */
-const QUOTES: Readonly<Record<string, string>> = { '"': '"', "'": "'", "“": "”", "‘": "’" };
-/** Words of other languages. As bare words they would silently match other messages. */
+/** Maps opening to closing quotes. Chat tools and editors turn straight quotes into curly ones. */
+const CLOSING_QUOTES: Readonly<Record<string, string>> = { '"': '"', "'": "'", "“": "”", "‘": "’" };
+/** Other query languages' operators. As bare words they would silently match wrong messages. */
 const CONNECTIVES: ReadonlyMap<string, string> = new Map([
   ["and", "all terms must match, so leave it out"],
   ["&&", "all terms must match, so leave it out"],
@@ -77,7 +82,8 @@ export function parseFilter(text: string): Filter {
 
 class Parser {
   readonly #text: string;
-  #at = 0;
+  /** Index of the next unread character. */
+  #position = 0;
 
   constructor(text: string) {
     this.#text = text;
@@ -85,43 +91,54 @@ class Parser {
 
   terms(): FilterTerm[] {
     const terms: FilterTerm[] = [];
-    for (this.#take(/\s*/y); this.#at < this.#text.length; this.#take(/\s*/y)) {
-      terms.push(this.#term());
+    for (this.#take(/\s*/y); this.#position < this.#text.length; this.#take(/\s*/y)) {
+      terms.push(this.#readTerm());
       const rest = this.#take(/\S*/y);
       if (rest.value !== "") this.#fail(rest, "a space must follow the closing quote");
     }
     return terms;
   }
 
-  #term(): FilterTerm {
+  #readTerm(): FilterTerm {
     const sign = this.#take(/[-!]?/y);
     const negated = sign.value !== "";
-    const phrase = this.#quoted();
+    const phrase = this.#readQuoted();
     if (phrase?.value === "") this.#fail(phrase, "the quotes are empty");
     if (phrase) return { negated, field: "text", path: [], operator: "~", values: [phrase.value] };
     const name = this.#take(/[^\s.:=~<>!]*/y);
-    const path = this.#path();
+    const path = this.#readPath();
     const operator = this.#take(/(?:!=|!~|==|>=|<=|[:=~<>])?/y);
     if (operator.value === "") {
-      this.#at = name.start;
-      return { negated, field: "text", path: [], operator: "~", values: [this.#word(sign)] };
+      // Without an operator this is a bare word, so rewind and read it whole.
+      this.#position = name.start;
+      return {
+        negated,
+        field: "text",
+        path: [],
+        operator: "~",
+        values: [this.#readBareWord(sign)],
+      };
     }
-    const field = this.#field(name, operator, path);
-    const plain = operator.value.replace(/^[!=](?=.)/, "") as FilterOperator;
-    const values = this.#values(plain, field === "age" || field === "due" ? TIME : undefined);
+    const field = this.#resolveField(name, operator, path);
+    // Normalize `==` and `!=` to `=`, and `!~` to `~`. The `!` flips `negated` below.
+    const baseOperator = operator.value.replace(/^[!=](?=.)/, "") as FilterOperator;
+    const values = this.#readValues(
+      baseOperator,
+      field === "age" || field === "due" ? TIME_VALUE : undefined,
+    );
     const names = path.map(({ value }) => value);
     const term = {
       negated: negated !== operator.value.startsWith("!"),
       field,
       path: field === "header" ? [names.join(".")] : names,
-      operator: plain,
+      operator: baseOperator,
       values: values.map(({ value }) => value),
     };
-    for (const value of values) this.#check(term, operator, value);
+    for (const value of values) this.#checkValue(term, operator, value);
     return term;
   }
 
-  #word(sign: Token): string {
+  #readBareWord(sign: Token): string {
     const word = this.#take(/\S*/y);
     if (word.value === "") this.#fail(sign, `a term must follow '${sign.value}' without a space`);
     const hint = CONNECTIVES.get(word.value.toLowerCase());
@@ -138,44 +155,48 @@ class Parser {
     return word.value;
   }
 
-  #path(): Token[] {
+  #readPath(): Token[] {
     const path: Token[] = [];
     while (this.#take(/\.?/y).value !== "") {
-      path.push(this.#quoted() ?? this.#take(/[^\s.:=~<>!]*/y));
+      path.push(this.#readQuoted() ?? this.#take(/[^\s.:=~<>!]*/y));
     }
     return path;
   }
 
-  #field(name: Token, operator: Token, path: readonly Token[]): FilterField {
+  #resolveField(name: Token, operator: Token, path: readonly Token[]): FilterField {
     if (name.value === "") this.#fail(operator, "a field must come before it, without a space");
     const lower = name.value.toLowerCase();
     const field = ALIASES.get(lower) ?? FIELDS.find((known) => known === lower);
     if (field === undefined) {
-      this.#fail(name, `'${name.value}' is not a field; ${advice(name.value)}`);
+      this.#fail(name, `'${name.value}' is not a field; ${suggestField(name.value)}`);
     }
-    const empty = path.find(({ start, end }) => start === end);
-    if (empty) this.#fail(empty, "a name must follow the dot");
-    const bracket = path.find(({ value, start, end }) =>
+    const emptySegment = path.find(({ start, end }) => start === end);
+    if (emptySegment) this.#fail(emptySegment, "a name must follow the dot");
+    // A token that is as long as its range was not quoted. Quoted names may contain `[` and `*`.
+    const patternSegment = path.find(({ value, start, end }) =>
       value.length === end - start && /[[*]/.test(value)
     );
-    if (bracket) {
-      this.#fail(bracket, "write data.items.0.sku for one item of a list, data.items.sku for any");
+    if (patternSegment) {
+      this.#fail(
+        patternSegment,
+        "write data.items.0.sku for one item of a list, data.items.sku for any",
+      );
     }
-    const nests = field === "data" || field === "meta" || field === "header";
-    if (!nests && path[0]) this.#fail(path[0], `'${field}' has no nested fields`);
-    if (nests && !path[0] && (field === "header" || !operator.value.endsWith("~"))) {
+    const hasNestedFields = field === "data" || field === "meta" || field === "header";
+    if (!hasNestedFields && path[0]) this.#fail(path[0], `'${field}' has no nested fields`);
+    if (hasNestedFields && !path[0] && (field === "header" || !operator.value.endsWith("~"))) {
       this.#fail(name, `'${field}' needs a name, as in ${field}.name:value`);
     }
     return field;
   }
 
-  #values(
+  #readValues(
     operator: FilterOperator,
     pattern: RegExp = operator === ":" ? /[^\s,]*/y : /\S*/y,
   ): Token[] {
     const values: Token[] = [];
     do {
-      const value = this.#quoted() ?? this.#take(pattern);
+      const value = this.#readQuoted() ?? this.#take(pattern);
       if (value.start === value.end) {
         this.#fail(value, 'a value must follow without a space; "" is the empty one');
       }
@@ -187,26 +208,26 @@ class Parser {
     return values;
   }
 
-  #check({ field, operator }: FilterTerm, sign: Token, token: Token): void {
+  #checkValue({ field, operator }: FilterTerm, operatorToken: Token, token: Token): void {
     const { value } = token;
-    const compares = /[<>]/.test(operator);
+    const isComparison = /[<>]/.test(operator);
     if (field === "age") {
-      if (!compares) this.#fail(sign, "'age' takes > or <, as in age>1h");
+      if (!isComparison) this.#fail(operatorToken, "'age' takes > or <, as in age>1h");
       if ((durationOf(value) ?? momentOf(value, 0)) !== undefined) return;
       this.#fail(token, `'${value}' is not a duration; write 30s, 15m, 1h30m, 2d or 1w`);
     }
     if (field === "due") {
-      if (!compares) this.#fail(sign, "'due' takes > or <, as in due<1h");
+      if (!isComparison) this.#fail(operatorToken, "'due' takes > or <, as in due<1h");
       if ((durationOf(value) ?? momentOf(value, 0)) !== undefined) return;
       this.#fail(
         token,
         `'${value}' is not a duration or time; write 15m, 2d, 2030-01-31 or, with its zone, 2030-01-31T09:00Z`,
       );
     }
-    if (compares && !["attempts", "data", "meta", "header"].includes(field)) {
-      this.#fail(sign, `'${field}' is not a number; it takes :, = or ~`);
+    if (isComparison && !["attempts", "data", "meta", "header"].includes(field)) {
+      this.#fail(operatorToken, `'${field}' is not a number; it takes :, = or ~`);
     }
-    if ((compares || field === "attempts") && numberOf(value) === undefined) {
+    if ((isComparison || field === "attempts") && numberOf(value) === undefined) {
       this.#fail(token, `'${value}' is not a number`);
     }
     if (field === "state" && !STATES.includes(value)) {
@@ -214,28 +235,30 @@ class Parser {
     }
   }
 
-  /** Reads a text in quotes, if one begins here. An unknown escape stays, so that `"App\Jobs"` works. */
-  #quoted(): Token | undefined {
+  /** Reads a quoted string, if one starts here. Unknown escapes are kept, so `"App\Jobs"` works. */
+  #readQuoted(): Token | undefined {
     const text = this.#text;
-    const start = this.#at;
-    const close = QUOTES[text.charAt(start)];
-    if (close === undefined) return undefined;
+    const start = this.#position;
+    const closingQuote = CLOSING_QUOTES[text.charAt(start)];
+    if (closingQuote === undefined) return undefined;
     let value = "";
-    for (this.#at++; text[this.#at] !== close;) {
-      if (this.#at >= text.length) {
+    for (this.#position++; text[this.#position] !== closingQuote;) {
+      if (this.#position >= text.length) {
         this.#fail({ value, start, end: text.length }, "the quote is not closed");
       }
-      const unit = this.#take(/\\u[0-9a-fA-F]{4}|\\["'\\]|[^]/y).value;
-      value += unit.length > 2 ? String.fromCharCode(parseInt(unit.slice(2), 16)) : unit.at(-1);
+      const charOrEscape = this.#take(/\\u[0-9a-fA-F]{4}|\\["'\\]|[^]/y).value;
+      value += charOrEscape.length > 2
+        ? String.fromCharCode(parseInt(charOrEscape.slice(2), 16))
+        : charOrEscape.at(-1);
     }
-    return { value, start, end: ++this.#at };
+    return { value, start, end: ++this.#position };
   }
 
-  /** Reads what a sticky pattern matches here; each pattern also matches nothing or any character. */
+  /** Consumes the text that `pattern` matches here. The pattern must be sticky and must match. */
   #take(pattern: RegExp): Token {
-    const start = pattern.lastIndex = this.#at;
+    const start = pattern.lastIndex = this.#position;
     const value = pattern.exec(this.#text)![0];
-    return { value, start, end: this.#at += value.length };
+    return { value, start, end: this.#position += value.length };
   }
 
   #fail({ start, end }: Token, why: string): never {
@@ -243,33 +266,33 @@ class Parser {
   }
 }
 
-/** Names the nearest field, or else all of them. */
-function advice(name: string): string {
+/** Suggests the field closest to a misspelled name, or else lists all fields. */
+function suggestField(name: string): string {
   const typed = name.slice(0, 20).toLowerCase();
-  const [near] = FIELDS.map((field) => ({ field, edits: distance(typed, field) }))
+  const [closest] = FIELDS.map((field) => ({ field, edits: editDistance(typed, field) }))
     .filter(({ field, edits }) =>
       edits <= (field.length > 4 ? 2 : 1) || (field.length > 3 && typed.includes(field))
     )
     .sort((a, b) => a.edits - b.edits);
-  if (near) return `did you mean '${near.field}'?`;
+  if (closest) return `did you mean '${closest.field}'?`;
   return `write data.${name} for a field of the data, or put the text in quotes. The fields are ${
     FIELDS.join(", ")
   }`;
 }
 
-/** Counts the letters to add, remove, change or swap. */
-function distance(a: string, b: string): number {
+/** Counts the insertions, deletions, substitutions and adjacent swaps that turn `a` into `b`. */
+function editDistance(a: string, b: string): number {
   const rows = [Array.from({ length: b.length + 1 }, (_, j) => j)];
   for (let i = 1; i <= a.length; i++) {
     const above = rows[i - 1]!;
     const row = rows[i] = [i];
     for (let j = 1; j <= b.length; j++) {
-      const swapped = i > 1 && j > 1 && a[i - 1] === b[j - 2] && a[i - 2] === b[j - 1];
+      const isSwap = i > 1 && j > 1 && a[i - 1] === b[j - 2] && a[i - 2] === b[j - 1];
       row[j] = Math.min(
         above[j]! + 1,
         row[j - 1]! + 1,
         above[j - 1]! + (a[i - 1] === b[j - 1] ? 0 : 1),
-        swapped ? rows[i - 2]![j - 2]! + 1 : Infinity,
+        isSwap ? rows[i - 2]![j - 2]! + 1 : Infinity,
       );
     }
   }

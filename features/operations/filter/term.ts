@@ -1,34 +1,37 @@
 /**
- * Tests a message against one term of a filter. No part of it becomes a regular expression or code.
+ * Tests a message against one _term_ of a filter, such as `data.shop:7`. `match.ts` combines the
+ * results. The user's input is never compiled to a regular expression or to code.
  *
  * @module
  */
 
 import { isObject, own } from "../../../core/fold.ts";
 import { refuseOption } from "../../../internal/util/option_checks.ts";
-import { foldingsOf } from "../model/fold_error.ts";
+import { foldedFormsOf } from "../model/fold_error.ts";
 import { messageIn, withoutFrames } from "../model/frames.ts";
 import type { Examined } from "../model/message.ts";
 import { durationOf, type FilterTerm, momentOf, numberOf } from "./fields.ts";
 
-type Test = (value: unknown) => boolean;
+type ValueTest = (value: unknown) => boolean;
 
-/** A term that is ready to test. Neither test applies the term's negation. */
+/** A compiled term. Both `test` and `hits` ignore the term's negation, which the caller applies. */
 export interface Condition {
   readonly term: FilterTerm;
-  /** True for a value that the term names. */
-  readonly test: Test;
-  /** True for a message that the term names. */
+  /** Returns true if a field value matches any of the term's values. */
+  readonly test: ValueTest;
+  /** Returns true if the message matches. Pass `values` to reuse the result of `valuesOf`. */
   hits(message: Examined, values?: readonly unknown[]): boolean;
 }
 
-/** Prepares a term. */
+/** Compiles a term. `nowMs` is the reference time for `age` and `due`. */
 export function conditionOf(term: FilterTerm, nowMs: number): Condition {
   const alternatives = term.values.map((wanted) => ({
-    test: testOf(term, wanted, nowMs),
-    // Only a value with a slash means the URL that Laravel records on SQS. Otherwise `queue~eu` would match the host's region.
+    test: compileTest(term, wanted, nowMs),
+    // On SQS, Laravel records the original queue as a URL. Only a value with a slash is tested
+    // against that URL, because otherwise `queue~eu` would match the region in the host name.
     isUrl: term.field === "queue" && wanted.includes("/"),
-    // A negation looks into the frames too, because a saved one may rely on them to spare messages.
+    // A negated term also searches stack frames, because a saved filter may rely on them to
+    // exclude messages.
     word: term.negated ? undefined : plainWordOf(term, wanted),
   }));
   return {
@@ -44,8 +47,9 @@ export function conditionOf(term: FilterTerm, nowMs: number): Condition {
 }
 
 /**
- * Returns the value in lower case, if it is one plain word or number that is searched in an error.
- * Frames hold such words by chance, as `listOnTimeout` holds `timeout`. Other text, such as `sendMail`, may mean a frame.
+ * Returns the value in lower case if it is a _plain word_: a single word or number that is searched
+ * for in the error or the body. Stack frames contain such words by chance (`listOnTimeout` contains
+ * `timeout`), so a match there does not count. Other text, such as `sendMail`, may mean a frame.
  */
 export function plainWordOf({ field, operator }: FilterTerm, value: string): string | undefined {
   if (field !== "text" && (field !== "error" || operator === "=")) return undefined;
@@ -53,30 +57,32 @@ export function plainWordOf({ field, operator }: FilterTerm, value: string): str
   return /^(?:\p{Lu}?\p{Ll}+|\p{Lu}+|\d+)$/u.test(word) ? word.toLowerCase() : undefined;
 }
 
-/** Returns true if the term's field has the word in a stack trace, and nowhere else. */
+/** Returns true if the word occurs in the error's stack frames, and nowhere else in the field. */
 export function isOnlyInFrames({ field }: FilterTerm, word: string, message: Examined): boolean {
   const error = field === "error"
     ? message.error
     : own(own(message.parsed, "dead_letter"), "error");
   if (typeof error !== "string" || !error.includes("\n")) return false;
-  const countIn = (text: string): number => text.toLowerCase().split(word).length - 1;
-  const inError = countIn(error);
-  if (inError === 0 || countIn(withoutFrames(error)) > 0) return false;
-  return field === "error" || countIn(unescaped(message.text) ?? message.text) <= inError;
+  const countWordIn = (text: string): number => text.toLowerCase().split(word).length - 1;
+  const countInError = countWordIn(error);
+  if (countInError === 0 || countWordIn(withoutFrames(error)) > 0) return false;
+  return field === "error" ||
+    countWordIn(unescapeJson(message.text) ?? message.text) <= countInError;
 }
 
-/** Makes the test of the term `urn:` for the URN of a record. Without a pattern, any passes. */
+/** Returns a test that matches a job record's URN as `urn:` does. Without a pattern, all pass. */
 export function urnTestOf(pattern: string | undefined): (urn: string | undefined) => boolean {
   if (pattern === undefined) return () => true;
   const parts = pattern.split("*");
-  return (urn) => urn !== undefined && spellingsOf(urn).some((one) => matchesParts(one, parts));
+  return (urn) =>
+    urn !== undefined && urnSpellingsOf(urn).some((spelling) => matchesWildcard(spelling, parts));
 }
 
-/** The values of a message that a term looks at; one of them must match. */
+/** Returns the message's values for the term's field. The term matches if any of them does. */
 export function valuesOf(term: FilterTerm, message: Examined, nowMs: number): readonly unknown[] {
   switch (term.field) {
     case "urn":
-      return term.operator === ":" ? spellingsOf(message.urn) : [message.urn];
+      return term.operator === ":" ? urnSpellingsOf(message.urn) : [message.urn];
     case "id":
     case "ref":
     case "reason":
@@ -90,7 +96,7 @@ export function valuesOf(term: FilterTerm, message: Examined, nowMs: number): re
       return [message.stored.dueAtMs];
     case "cause":
     case "fingerprint":
-      return foldingsOf(message.error);
+      return foldedFormsOf(message.error);
     case "trace":
       return [message.traceId];
     case "exception":
@@ -111,25 +117,28 @@ export function valuesOf(term: FilterTerm, message: Examined, nowMs: number): re
       return headers.filter(([key]) => key.toLowerCase() === name).map(([, value]) => value);
     }
     case "text":
-      return [message.text, unescaped(message.text)];
+      return [message.text, unescapeJson(message.text)];
     default:
       return refuseOption("where", term.field, "a filter with known fields");
   }
 }
 
-/** `urn:babel:orders:created`, `babel:orders:created` and `orders:created`. */
-function spellingsOf(urn: string): string[] {
+/** Returns a URN and its short forms, such as `babel:orders:created` and `orders:created`. */
+function urnSpellingsOf(urn: string): string[] {
   if (!urn.startsWith("urn:")) return [urn];
   return [urn, urn.slice(4), urn.slice(urn.indexOf(":", 4) + 1)];
 }
 
-/** PHP and Python write `é` as an escape, and PHP also `/`. */
-function unescaped(json: string): string | undefined {
+/** Resolves JSON escapes, if there are any. PHP and Python escape `é`, and PHP also `/`. */
+function unescapeJson(json: string): string | undefined {
   if (!json.includes("\\")) return undefined;
   return json.replace(/\\(?:u[0-9a-fA-F]{4}|["\\/bfnrt])/g, (escape) => JSON.parse(`"${escape}"`));
 }
 
-/** The values at a path. A number picks an item of a list, and any other name looks into each item. */
+/**
+ * Returns the values at a path. In an array, a numeric segment picks one item, and any other
+ * segment is looked up in every item. A non-empty array at the path's end is expanded to its items.
+ */
 export function below(root: unknown, path: readonly string[]): unknown[] {
   let values = [root];
   for (const name of path) {
@@ -141,12 +150,13 @@ export function below(root: unknown, path: readonly string[]): unknown[] {
   return values.flatMap((value) => Array.isArray(value) && value.length > 0 ? value : [value]);
 }
 
-function testOf({ field, operator }: FilterTerm, wanted: string, nowMs: number): Test {
+function compileTest({ field, operator }: FilterTerm, wanted: string, nowMs: number): ValueTest {
   if (operator === "~") {
     const part = wanted.toLowerCase();
     return (value) => textOf(value).toLowerCase().includes(part);
   }
-  const number = field === "due"
+  // `due` is compared as a Unix time and `age` as a duration, but each accepts both forms.
+  const wantedNumber = field === "due"
     ? momentOf(wanted, nowMs) ?? nowMs + durationOf(wanted)!
     : field === "age"
     ? durationOf(wanted) ?? nowMs - momentOf(wanted, nowMs)!
@@ -154,36 +164,38 @@ function testOf({ field, operator }: FilterTerm, wanted: string, nowMs: number):
   if (operator !== ":" && operator !== "=") {
     return (value) => {
       const actual = typeof value === "string" ? numberOf(value) : value;
-      if (!isNumber(actual) || number === undefined) return false;
-      if (actual < number) return operator[0] === "<";
-      return actual > number ? operator[0] === ">" : operator.length === 2;
+      if (!isNumber(actual) || wantedNumber === undefined) return false;
+      if (actual < wantedNumber) return operator[0] === "<";
+      // If the numbers are equal, only the two-character operators `>=` and `<=` match.
+      return actual > wantedNumber ? operator[0] === ">" : operator.length === 2;
     };
   }
   if (operator === ":" && wanted === "*") return (value) => value !== "";
-  // An error is a sentence, of which a user types a part.
+  // An error is a sentence and users type only part of it, so match a substring in any case.
   if (operator === ":" && field === "error" && wanted !== "") {
     const parts = `*${wanted}*`.toLowerCase().split("*");
-    return (value) => matchesParts(textOf(value).toLowerCase(), parts);
+    return (value) => matchesWildcard(textOf(value).toLowerCase(), parts);
   }
   const parts = operator === ":" ? wanted.split("*") : [wanted];
+  // Two comparisons, because `===` is false between a `number` and an equal `bigint`.
   return (value) =>
-    isNumber(value) && number !== undefined
-      ? value <= number && value >= number
-      : matchesParts(textOf(value), parts);
+    isNumber(value) && wantedNumber !== undefined
+      ? value <= wantedNumber && value >= wantedNumber
+      : matchesWildcard(textOf(value), parts);
 }
 
-/** Matches the parts between the stars of a pattern. Each part is searched once, so nothing is tried again. */
-function matchesParts(text: string, parts: readonly string[]): boolean {
+/** Matches a pattern that was split at its `*` wildcards, in one pass without backtracking. */
+function matchesWildcard(text: string, parts: readonly string[]): boolean {
   if (parts.length === 1) return text === parts[0];
   const [first, last] = [parts[0]!, parts.at(-1)!];
   if (!text.startsWith(first)) return false;
-  let at = first.length;
+  let position = first.length;
   for (let index = 1; index < parts.length - 1; index++) {
-    at = text.indexOf(parts[index]!, at);
-    if (at < 0) return false;
-    at += parts[index]!.length;
+    position = text.indexOf(parts[index]!, position);
+    if (position < 0) return false;
+    position += parts[index]!.length;
   }
-  return text.length - last.length >= at && text.endsWith(last);
+  return text.length - last.length >= position && text.endsWith(last);
 }
 
 function isNumber(value: unknown): value is number | bigint {

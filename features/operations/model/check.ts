@@ -1,5 +1,6 @@
 /**
- * Names the rules of the contract that a body breaks. The codec's validation decides.
+ * Reports which rules of the wire contract a message body breaks. The codec does the validation,
+ * and this file maps its findings to rule numbers.
  *
  * @module
  */
@@ -21,8 +22,8 @@ export interface EnvelopeFault {
   readonly level: "error" | "warning";
 }
 
-/** The rule of each cause that the validation gives; any other breaks C44. */
-const RULES: readonly (readonly [part: string, rule: string])[] = [
+/** Maps a substring of the validation's `cause` to its rule. Any other cause breaks C44. */
+const RULES_BY_CAUSE: readonly (readonly [part: string, rule: string])[] = [
   ["UTF-8", "C66"],
   ["byte order mark", "C1"],
   ["nests deeper", "C68"],
@@ -61,19 +62,20 @@ export function checkEnvelope(
   const validation = reading.validate();
   const { status, cause, versionSupported, missing, warnings } = validation;
   const faults: EnvelopeFault[] = [];
-  const add = (level: EnvelopeFault["level"], rule: string, message: string): void =>
+  const addFault = (level: EnvelopeFault["level"], rule: string, message: string): void =>
     void faults.push({ rule, message, level });
   if (status !== "ok") {
-    add("error", RULES.find(([part]) => cause.includes(part))?.[1] ?? "C44", cause);
+    addFault("error", RULES_BY_CAUSE.find(([part]) => cause.includes(part))?.[1] ?? "C44", cause);
   }
+  // If no envelope fields could be read, there is nothing more to check.
   if (Object.keys(validation.envelope()).length === 0) return faults;
-  if (status === "poison" && reading.urn === "") add("error", "C45", "the body has no URN");
+  if (status === "poison" && reading.urn === "") addFault("error", "C45", "the body has no URN");
   if (!versionSupported && !cause.startsWith("meta.schema_version")) {
-    add("error", "C47", "meta.schema_version is not 1");
+    addFault("error", "C47", "meta.schema_version is not 1");
   }
   for (const name of missing) {
-    if (!cause.startsWith(`${name} `)) add("warning", "C48", `${name} is missing`);
+    if (!cause.startsWith(`${name} `)) addFault("warning", "C48", `${name} is missing`);
   }
-  for (const { code, message } of warnings) add("warning", WARNING_RULES[code], message);
+  for (const { code, message } of warnings) addFault("warning", WARNING_RULES[code], message);
   return faults;
 }

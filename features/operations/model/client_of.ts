@@ -1,5 +1,5 @@
 /**
- * The check of the client that an operation is given.
+ * Validates the client that every operation takes as its first argument.
  *
  * @module
  */
@@ -7,7 +7,7 @@
 import { BabelQueueError } from "../../../core/errors.ts";
 import type { BabelQueue } from "../../../runtime/babel_queue.ts";
 
-/** Returns the first argument of an operation, checked. */
+/** Returns `bq`, or throws `invalid_option` if it is not a `BabelQueue`. */
 export function clientOf(bq: BabelQueue): BabelQueue {
   if ((bq as Partial<BabelQueue> | null)?.internals !== undefined) return bq;
   const message = "Cannot run an operation: its first argument is not a BabelQueue";

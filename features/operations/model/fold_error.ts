@@ -1,21 +1,23 @@
 /**
- * Folds the text of an error, so that errors which differ only in ids and numbers are one cause.
+ * _Folds_ an error's text: masks its variable parts, so that errors which differ only in ids and
+ * numbers can be grouped and filtered as one _cause_. `Order 17 not found` becomes
+ * `Order <n> not found`.
  *
  * @module
  */
 
-/** Only so many characters are read, which bounds the time of the patterns. */
-const MAX_READ = 600;
-/** Maximum length of a cause. */
-const MAX_LENGTH = 200;
+/** Only this many characters are examined, which bounds the running time of the patterns. */
+const MAX_INPUT_LENGTH = 600;
+/** A longer cause is truncated, and ends with an ellipsis. */
+const MAX_CAUSE_LENGTH = 200;
 
 const EMAIL = /[\w.+-]{1,64}@[\w-]+(?:\.[\w-]+)+/g;
 const UUID = /[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}/gi;
-/** A word with a digit. Dots and colons between digits join a decimal, an address or a time. */
+/** A word that contains a digit. It spans punctuation before digits, as in `1.5` or `09:30`. */
 const WORD_WITH_DIGIT = /\b[A-Za-z_]*\d\w*(?:[.:,-]\d\w*)*/g;
 
-/** A status or the code of an error. It says whether another try can help, so it is part of the cause. */
-const CODE = new RegExp(
+/** A status or error code. It is not masked, because it indicates whether a retry can help. */
+const STATUS_CODE = new RegExp(
   `(${
     [
       /\b(?:https?(?:\/[\d.]+)?|smtp|status|statusCode|status_code|error)\W{0,3}[1-5]\d\d(?![\w.:,-]?\d)\b/,
@@ -29,45 +31,56 @@ const CODE = new RegExp(
   "i",
 );
 
-/** The start of a stack trace. Its frames differ between releases, and the cause does not. */
-const FRAMES = /\n\s+at \S|\n {4}Caused by: /;
+/** The start of a stack trace. It is cut off, because frames change between releases. */
+const STACK_START = /\n\s+at \S|\n {4}Caused by: /;
 
-/** Drizzle ends the message of a failed query with its values, which differ for every message. */
-const PARAMS = /\nparams: /;
+/** Drizzle appends a failed query's parameters to the error, and they differ for every message. */
+const QUERY_PARAMS_START = /\nparams: /;
 
-/** Replaces numbers by `<n>`, ids by `<id>` and mail addresses by `<email>`, and joins the lines. A status stays. */
+/**
+ * Replaces numbers with `<n>`, ids with `<id>` and email addresses with `<email>`, and joins the
+ * lines. Status codes are kept. Stack frames and query parameters are removed.
+ */
 export function foldError(error: string): string {
-  return foldErrorWithParams(error.slice(0, MAX_READ).split(PARAMS, 1)[0]!);
+  return foldErrorWithParams(error.slice(0, MAX_INPUT_LENGTH).split(QUERY_PARAMS_START, 1)[0]!);
 }
 
-/** Returns the causes that a filter may name. One that was saved on 0.10.0 has the values of a query. */
-export function foldingsOf(error: string): string[] {
-  return PARAMS.test(error) ? [foldError(error), foldErrorWithParams(error)] : [foldError(error)];
+/**
+ * Returns the folded forms that a filter may match. A filter saved with release 0.10.0 includes a
+ * query's parameters, so that form is accepted too.
+ */
+export function foldedFormsOf(error: string): string[] {
+  return QUERY_PARAMS_START.test(error)
+    ? [foldError(error), foldErrorWithParams(error)]
+    : [foldError(error)];
 }
 
 function foldErrorWithParams(error: string): string {
-  return fold(error.slice(0, MAX_READ).split(FRAMES, 1)[0]!, true);
+  return fold(error.slice(0, MAX_INPUT_LENGTH).split(STACK_START, 1)[0]!, true);
 }
 
-/** Folds as release 0.3.0 did: a status too, and the frames of a stack trace stay. */
-export function foldErrorAsBefore(error: string): string {
-  return fold(error.slice(0, MAX_READ), false);
+/** Folds as release 0.3.0 did, which masked status codes and kept stack frames. */
+export function foldErrorLegacy(error: string): string {
+  return fold(error.slice(0, MAX_INPUT_LENGTH), false);
 }
 
 function fold(text: string, keepsCodes: boolean): string {
   if (text.includes("@")) text = text.replace(EMAIL, "<email>");
   if (text.includes("-")) text = text.replace(UUID, "<id>");
-  const parts = (keepsCodes ? text.split(CODE) : [text]).map((part, at) =>
-    at % 2 === 1 ? part : part.replace(WORD_WITH_DIGIT, foldWord)
+  // The pattern has one capturing group, so `split` puts the codes at the odd indexes.
+  const parts = (keepsCodes ? text.split(STATUS_CODE) : [text]).map((part, index) =>
+    index % 2 === 1 ? part : part.replace(WORD_WITH_DIGIT, maskWord)
   );
   text = parts.join("").replace(/\s{2,}|[^\S ]/g, " ").trim();
-  return text.length > MAX_LENGTH ? `${text.slice(0, MAX_LENGTH).toWellFormed()}…` : text;
+  return text.length > MAX_CAUSE_LENGTH
+    ? `${text.slice(0, MAX_CAUSE_LENGTH).toWellFormed()}…`
+    : text;
 }
 
-function foldWord(word: string): string {
+function maskWord(word: string): string {
   if (/^\d+$/.test(word)) return "<n>";
   const number = /^\d[\d.:,-]*(ms|s|m|h|[kKMG]i?B)?$/.exec(word);
   if (number) return `<n>${number[1] ?? ""}`;
-  // A short name such as S3, utf8 or sha256 tells causes apart.
+  // Keep a short name such as `S3`, `utf8` or `sha256`, because it distinguishes causes.
   return /^(?:[A-Za-z]{1,6}\d|[a-z]{3,4}(?:16|32|64|128|256|512))$/.test(word) ? word : "<id>";
 }

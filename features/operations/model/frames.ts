@@ -1,12 +1,14 @@
 /**
- * Tells the frames of a stack trace from the message and the causes in the text of an error.
+ * Splits an error's text into its message, its stack frames and its `Caused by:` chain, so that a
+ * filter can treat them differently.
  *
  * @module
  */
 
 /**
- * A line of a message can begin with "at" too. So the first frame of JavaScript, Java or .NET must
- * show a call or a position. The later ones need not, because the last may be cut.
+ * The first frame of a JavaScript, Java or .NET stack trace. A line of the message can also begin
+ * with "at", so this frame must show a call or a source position. Later frames need not, because
+ * the last one may be truncated.
  */
 const FIRST_FRAME =
   /[ \t]+at (?:(?:async |new |get |set )*[^\s(]+(?: \[as \S+\])? ?\(|<anonymous>|.*[^\s\d]\d*:\d+:\d+\)?$).*/;
@@ -18,19 +20,19 @@ const FRAMES: RegExp = new RegExp(
   "gm",
 );
 
-const CAUSE = /\r?\n(?: {4})?Caused by: /;
+const CAUSE_SEPARATOR = /\r?\n(?: {4})?Caused by: /;
 
-/** Returns the message and the causes. */
+/** Removes the stack frames, which leaves the message and the causes. */
 export function withoutFrames(error: string): string {
   return error.replace(FRAMES, "");
 }
 
-/** Returns the message alone. */
+/** Returns the error's own message, without frames or causes. */
 export function messageIn(error: string): string {
-  return error.split(FRAMES, 1)[0]!.split(CAUSE, 1)[0]!;
+  return error.split(FRAMES, 1)[0]!.split(CAUSE_SEPARATOR, 1)[0]!;
 }
 
-/** Returns the causes, the outermost first. */
+/** Returns the text of each `Caused by:` entry, outermost first. */
 export function causesIn(error: string): string[] {
-  return withoutFrames(error).split(CAUSE).slice(1);
+  return withoutFrames(error).split(CAUSE_SEPARATOR).slice(1);
 }

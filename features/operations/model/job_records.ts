@@ -1,5 +1,6 @@
 /**
- * The records of jobs, as the tools show them.
+ * Reads job records for the operator tools. A _job_ is a message whose state is recorded in the
+ * _companion_, a store alongside the broker.
  *
  * @module
  */
@@ -17,40 +18,44 @@ import {
 
 /** The status of a job. Its result is left out, because that is the application's data. */
 export interface FoundJob extends Omit<JobStatus, "result"> {
-  /** Its queue; null for an id that was cancelled before it had a record. */
+  /** The job's queue. Null if the id was cancelled before it had a record. */
   readonly queue: string | null;
 }
 
-/** Returns a record as the tools show it. */
+/** Converts a stored job record to its public form. */
 export function foundJobOf(id: string, record: JobRecord): FoundJob {
   const { result: _result, ...status } = statusOf(id, record);
   return { ...status, queue: record.queue ?? null };
 }
 
-/** Returns true when a job belongs to one of the queues. Without a list, every job does. */
+/** Returns true if the job belongs to one of `queues`, or if no list is given. */
 export function isAmong(
   queues: readonly string[] | undefined,
   { queue }: { readonly queue?: string | null },
 ): boolean {
-  return queues?.some((one) => one === queue) ?? true;
+  return queues?.some((name) => name === queue) ?? true;
 }
 
 /**
- * Returns the jobs with these ids. A store without `find` has none. Nor has one that refuses the call: a login that was
- * made for the search of timers may lack the right, and that is no outage.
+ * Returns the unexpired jobs with these ids. The result is empty if the store has no `find` or the
+ * call fails: a login created only for searching timers may not have the permission, and that must
+ * not count as an outage.
  */
-export async function jobsWith(bq: BabelQueue, given: readonly string[]): Promise<FoundJob[]> {
+export async function jobsWith(
+  bq: BabelQueue,
+  requestedIds: readonly string[],
+): Promise<FoundJob[]> {
   const { calls, names, host: { clock } } = await linkOf(bq);
-  const ids = given.filter((id) => id.length <= MAX_ID_LENGTH);
+  const ids = requestedIds.filter((id) => id.length <= MAX_ID_LENGTH);
   if (!calls.finds || ids.length === 0) return [];
   const stored = await calls.call(
     "read jobs",
     (store, signal) =>
       store.find!(ids.map((id) => recordIdOf(names.jobs, id)), signal).catch(() => []),
   );
-  return stored.flatMap((timer, at) => {
-    const record = timer && decodeRecord(timer.data);
+  return stored.flatMap((entry, index) => {
+    const record = entry && decodeRecord(entry.data);
     if (record === undefined || record.expiresAtMs <= clock.now()) return [];
-    return [foundJobOf(ids[at]!, record)];
+    return [foundJobOf(ids[index]!, record)];
   });
 }

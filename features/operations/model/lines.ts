@@ -1,6 +1,10 @@
 /**
- * The line of an export: one JSON object that holds body, headers and key exactly. docs/reference/operations.md has
- * the format.
+ * Writes and parses _export lines_: one JSON object per message, which preserves its body, headers
+ * and key exactly. Exports and drops write them, and `planImport` reads them. The format is in
+ * docs/reference/operations.md.
+ *
+ * A line may also carry _native_ properties, which are specific to a broker, such as a priority. A
+ * line with `dueAtMs` is a _timer_: a delayed message from the companion's store.
  *
  * @module
  */
@@ -16,27 +20,28 @@ import { checkEnvelope } from "./check.ts";
 import { digest, Examined, type Stored } from "./message.ts";
 import { fromJsonForm, toJsonForm } from "./native.ts";
 
-/** A message that was read from a line. */
+/** A message parsed from a line of an import. */
 export interface Line extends Stored {
-  /** The queue that the line names. */
+  /** The queue named in the line, not yet validated. */
   readonly queue: unknown;
-  /** True for a line of an export, false for a plain envelope. */
+  /** True for an export line, false for a plain envelope. */
   readonly exported: boolean;
-  /** True for a message that waited for its time when it was exported. */
+  /** True if the broker was delaying the message when it was exported. False for a timer. */
   readonly wasDelayed?: boolean;
-  /** What its broker has stored beside body, headers and key; `edited` when the line has changed since. */
+  /** The native properties, or `"edited"` if the line has changed since the export. */
   readonly native?: { readonly transport: string; readonly value: unknown } | "edited" | undefined;
 }
 
 /**
- * Writes the line of a message. The body is a text, so that a tool such as jq rounds none of its numbers.
+ * Serializes a message as an export line. The body is written as a string, so that tools such as jq
+ * do not round its numbers.
  *
- * @param transport The name of the transport that has read it.
+ * @param transport The name of the transport that read the message.
  */
 export function exportLine(message: Examined, transport: string): string {
   const { queue, id, urn, state, deadLetter, stored: { body, headers, key, copyFor } } = message;
   const { dueAtMs, cancelable, parked, properties } = message.stored;
-  // A delayed message has the marks of its wait, and is imported as a ready one.
+  // A delayed message is imported as ready, so omit its native properties, which record the delay.
   const value = state === "delayed" ? undefined : toJsonForm(message.stored.original?.native());
   const line = JSON.stringify({
     queue,
@@ -46,13 +51,15 @@ export function exportLine(message: Examined, transport: string): string {
     ...(cancelable !== undefined && { dueAtMs, cancelable, parked, copyFor }),
     ...(deadLetter && { reason: deadLetter.reason, error: deadLetter.error.toWellFormed() }),
     headers,
-    ...(key !== undefined && key !== null && bytesMember("key", key)),
-    ...bytesMember("body", body),
+    ...(key !== undefined && key !== null && encodeField("key", key)),
+    ...encodeField("body", body),
     nativeBase64: properties,
-    ...(value !== undefined && { native: { transport, value, check: checkOf(message, value) } }),
+    ...(value !== undefined &&
+      { native: { transport, value, check: nativeChecksumOf(message, value) } }),
     ...(value !== undefined && copyFor !== undefined && { copyFor }),
   });
-  // JSON allows these in a text, but a terminal obeys them, and some readers take them for line breaks.
+  // JSON allows these characters in a string, but terminals interpret them as control codes, and
+  // some readers treat them as line breaks.
   return line.replace(
     /[\x7f-\x9f\u2028\u2029]/g,
     unicodeEscape,
@@ -60,16 +67,17 @@ export function exportLine(message: Examined, transport: string): string {
 }
 
 /**
- * Reads a line of an export, or a plain envelope.
+ * Parses an export line or a plain envelope.
  *
- * @param refuse Throws the error of this line.
+ * @param refuse Called with the reason if the line is invalid. It must throw.
  */
 export function readLine(
   text: string,
   limits: Required<BodyLimits>,
-  refuse: (why: string) => never,
+  refuse: (reason: string) => never,
 ): Line {
-  // Parsing takes many times the memory of the text. An exported body is one string, and counts as one value.
+  // Parsing needs many times the memory of the text, so limit the number of values first. An
+  // exported body is a single string, and counts as one value.
   const maxValues = Math.max(limits.maxValues, DEFAULT_LIMITS.maxValues);
   if (text.length > maxValues && hasTooManyValues(encodeUtf8(text), { maxValues })) {
     refuse(`it has more than ${maxValues} values, which exceeds limits.maxValues`);
@@ -99,11 +107,11 @@ export function readLine(
   if (!isObject(headers) || Object.values(headers).some((value) => typeof value !== "string")) {
     return refuse("'headers' must be an object of strings");
   }
-  const body = readMember(line, "body", refuse) ?? refuse("'body' must be a string");
+  const body = decodeField(line, "body", refuse) ?? refuse("'body' must be a string");
   const stored = {
     body: typeof body === "string" ? encodeUtf8(body) : body,
     headers: sanitizeHeaders(headers),
-    key: readMember(line, "key", refuse),
+    key: decodeField(line, "key", refuse),
   };
   const native = readNative(line["native"], stored, limits);
   const { dueAtMs, cancelable, nativeBase64: properties = null } = line;
@@ -114,7 +122,8 @@ export function readLine(
   if (isTimer && !(Number.isSafeInteger(dueAtMs) && Number(dueAtMs) >= 0)) {
     refuse("'dueAtMs' must be a time in Unix milliseconds");
   }
-  // Except for a timer, the mark itself travels among the native headers, and this only lets a plan name its group.
+  // `copyFor` restricts a message to one consumer group. Except on a timer, the restriction travels
+  // in the native headers, and this field only lets a plan name the group.
   const copyFor = isTimer || typeof native === "object" ? line["copyFor"] : undefined;
   return {
     ...stored,
@@ -129,8 +138,8 @@ export function readLine(
 }
 
 /**
- * Returns true for the start of an export line whose write did not end, for instance on a full disk. Every other
- * text that is no JSON is a mistake in the file.
+ * Returns true for a truncated export line, as left by a full disk: the text begins like
+ * `{"queue":"…","id"` and never closes its outer brace. Other invalid JSON is a user error.
  */
 export function isCutLine(text: string): boolean {
   if (
@@ -139,9 +148,9 @@ export function isCutLine(text: string): boolean {
     return false;
   }
   let [depth, inString] = [0, false];
-  for (let at = 0; at < text.length; at++) {
-    const char = text[at];
-    if (inString && char === "\\") at++;
+  for (let index = 0; index < text.length; index++) {
+    const char = text[index];
+    if (inString && char === "\\") index++;
     else if (char === '"') inString = !inString;
     else if (!inString && char === "{") depth++;
     else if (!inString && char === "}" && --depth === 0) return false;
@@ -149,31 +158,39 @@ export function isCutLine(text: string): boolean {
   return text.length > 1;
 }
 
-/** Ties the native form to its message. It repeats headers and ids, so it would undo an edit of the line. */
-function checkOf({ ref }: Examined, value: unknown): string {
+/**
+ * Returns a checksum over the message and its native properties, so that an import can detect an
+ * edited line. The properties repeat headers and ids, so restoring them would undo the edit.
+ */
+function nativeChecksumOf({ ref }: Examined, value: unknown): string {
   return digest([encodeUtf8(ref + JSON.stringify(value))]);
 }
 
 function readNative(native: unknown, stored: Stored, limits: Required<BodyLimits>): Line["native"] {
   if (native === undefined || native === null) return undefined;
   const { transport, value, check } = isObject(native) ? native : {} as Record<string, unknown>;
-  if (typeof transport !== "string" || check !== checkOf(new Examined("", stored, limits), value)) {
+  if (
+    typeof transport !== "string" ||
+    check !== nativeChecksumOf(new Examined("", stored, limits), value)
+  ) {
     return "edited";
   }
   return { transport, value: fromJsonForm(value) };
 }
 
-function bytesMember(name: string, value: string | Uint8Array): Record<string, string> {
+/** Returns `{ [name]: text }`, or a `${name}Base64` field for bytes that are not valid UTF-8. */
+function encodeField(name: string, value: string | Uint8Array): Record<string, string> {
   const text = typeof value === "string" ? value : decodeUtf8(value);
   return text === null
     ? { [`${name}Base64`]: toBase64Text(value as Uint8Array) }
     : { [name]: text };
 }
 
-function readMember(
+/** Reads a field written by `encodeField`. Returns null if the line has neither form. */
+function decodeField(
   line: Record<string, unknown>,
   name: string,
-  refuse: (why: string) => never,
+  refuse: (reason: string) => never,
 ): string | Uint8Array | null {
   const [text = null, base64 = null] = [line[name], line[`${name}Base64`]];
   if (base64 === null) {

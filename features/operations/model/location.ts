@@ -1,5 +1,6 @@
 /**
- * Says where a client works: the host, and the settings that decide which messages it sees.
+ * Describes which broker a client works on: the host, and the settings that decide which messages
+ * the client sees. Also has `aside`, which operations use for optional queries.
  *
  * @module
  */
@@ -13,11 +14,11 @@ import { clientOf } from "./client_of.ts";
 export interface Location extends BrokerLocation {
   /** The name of the transport. */
   readonly broker: string;
-  /** All of it in one line, such as `kafka at db1:9092, group billing`. */
+  /** The location as one line, such as `kafka at db1:9092, group billing`. */
   readonly text: string;
 }
 
-/** Maximum wait for an answer that only adds to a result, in milliseconds. */
+/** Maximum wait for an optional query. */
 const ASIDE_TIMEOUT_MS = 10_000;
 
 /**
@@ -31,15 +32,15 @@ export function locationOf(bq: BabelQueue): Location {
   if (forTools === undefined) return { broker, host: null, settings: {}, text: broker };
   const { host, settings } = forTools.location();
   const { groups } = forTools;
-  const parts = Object.entries(settings).map(([name, value]) =>
+  const settingTexts = Object.entries(settings).map(([name, value]) =>
     `${name} ${value || "''"}${groups?.isAssumed && name === groups.noun ? " (the default)" : ""}`
   );
-  const text = [`${broker} at ${host ?? "the host of its client"}`, ...parts].join(", ");
+  const text = [`${broker} at ${host ?? "the host of its client"}`, ...settingTexts].join(", ");
   return { broker, host, settings, text };
 }
 
 /**
- * Describes where a queue is. Unlike {@linkcode locationOf}, it asks the broker for details that
+ * Describes where a queue is. Unlike {@linkcode locationOf}, it queries the broker for details that
  * are not in the settings, such as the account on SQS.
  *
  * @param bq A client that is connected.
@@ -53,20 +54,26 @@ export async function locate(bq: BabelQueue, queue: string): Promise<Location> {
 }
 
 /**
- * Asks a question whose failure must not end the operation.
+ * Runs an optional query, whose failure must not fail the operation.
  *
- * @returns Undefined when the answer is unknown.
- * @throws the reason of the signal.
+ * @returns The result, or undefined if the query fails or times out.
+ * @throws The signal's reason, if the signal aborts.
  */
 export async function aside<T>(
   bq: BabelQueue,
   signal: AbortSignal | undefined,
-  ask: (signal: AbortSignal) => Promise<T>,
+  query: (signal: AbortSignal) => Promise<T>,
 ): Promise<T | undefined> {
   signal?.throwIfAborted();
   try {
-    const late = (): Error => new Error("no answer came in time");
-    return await withTimeout(ASIDE_TIMEOUT_MS, bq.internals.clock, signal, ask, late);
+    const createTimeoutError = (): Error => new Error("no answer came in time");
+    return await withTimeout(
+      ASIDE_TIMEOUT_MS,
+      bq.internals.clock,
+      signal,
+      query,
+      createTimeoutError,
+    );
   } catch {
     signal?.throwIfAborted();
     return undefined;

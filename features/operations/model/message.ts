@@ -1,5 +1,7 @@
 /**
- * A message as operations see it. Any bytes can lie on a queue, so nothing here throws.
+ * The view of a queued message that operations share. `Examined` parses a stored message for
+ * filters and plans, and `FoundMessage` is the form that users get. A queue can contain arbitrary
+ * bytes, so nothing here throws on an invalid body.
  *
  * @module
  */
@@ -17,19 +19,19 @@ import { decodeWindow, encodeUtf8 } from "../../../core/text.ts";
 import type { Peeked } from "../../../transports/kit/transport.ts";
 import { DUE_MEMBER } from "../../companion/timers/timer.ts";
 import { homeOf, queueNameOf } from "../../redrive/home.ts";
-import { foldError, foldErrorAsBefore } from "./fold_error.ts";
+import { foldError, foldErrorLegacy } from "./fold_error.ts";
 
 /** The `dead_letter` field of a dead letter. Missing values are empty strings. */
 export interface FoundDeadLetter {
-  /** `failed`, `unknown_urn`, `poison`, or what another SDK wrote. */
+  /** `failed`, `unknown_urn`, `poison`, or a value written by another SDK. */
   readonly reason: string;
   /** Message of the last error. */
   readonly error: string;
   /** Type name of the last error. */
   readonly exception: string;
-  /** Time of the dead-lettering, in Unix milliseconds. */
+  /** When the message was dead-lettered, in Unix milliseconds. */
   readonly failedAtMs: number | null;
-  /** The queue on which it failed. */
+  /** The queue on which the message failed. */
   readonly originalQueue: string;
   /** Deliveries so far. */
   readonly attempts: number;
@@ -37,17 +39,17 @@ export interface FoundDeadLetter {
 
 /** A message on a queue. Missing values are empty strings. */
 export interface FoundMessage {
-  /** The queue that it is on. */
+  /** The queue that the message is on. */
   readonly queue: string;
-  /** Its state. */
+  /** Whether the message is ready, delayed, or held by a consumer. */
   readonly state: "ready" | "delayed" | "inFlight";
   /** The body, byte for byte. */
   readonly body: Uint8Array;
   /** Foreign headers. */
   readonly headers: Readonly<Record<string, string>>;
-  /** Its key, group or session. */
+  /** The message's key, group or session. */
   readonly key: string | Uint8Array | null;
-  /** The value of `after` that continues after this message, where the broker has cursors. */
+  /** Pass this as `after` to continue after this message. Set only if the broker has cursors. */
   readonly cursor: string | undefined;
   /**
    * A hash of body, headers and key, as 16 hex digits. The filter `ref:…` finds this message again.
@@ -65,19 +67,19 @@ export interface FoundMessage {
   readonly createdAtMs: number | null;
   /** The payload, with integers beyond 2^53 as `bigint`. Encrypted fields are ciphertext. */
   readonly data: JsonObject | null;
-  /** The reason why the body is not a valid envelope. */
+  /** Why the body is not a valid envelope; null if it is valid. */
   readonly problem: string | null;
-  /** The `dead_letter` field, else the broker's own data on why it moved the message, else null. */
+  /** The `dead_letter` field, else the broker's record of why it moved the message, else null. */
   readonly deadLetter: FoundDeadLetter | null;
 }
 
-/** A message as a peek or a receive gives it. */
+/** A raw message, as returned by a peek or a receive. */
 export type Stored = Omit<Peeked, "state"> & {
   readonly state?: Peeked["state"];
   readonly undecodable?: boolean;
-  /** The native properties of a copy in the companion. */
+  /** The broker's native properties, for a message copied to the companion's store. */
   readonly properties?: string;
-  /** Only a timer has these. */
+  /** This and the next two fields are set only on a timer: a delayed message in the companion. */
   readonly dueAtMs?: number;
   readonly cancelable?: boolean;
   readonly parked?: string | undefined;
@@ -86,25 +88,29 @@ export type Stored = Omit<Peeked, "state"> & {
 /** The latest time that a `Date` can hold, in Unix milliseconds. */
 const MAX_TIME_MS = 8.64e15;
 
-/** A stored message. It is parsed once, and validated only on request: the groups line of bench/operations. */
+/**
+ * A stored message with lenient accessors for its fields. The body is parsed once, but for speed it
+ * is validated only on demand. The `groups` benchmark in bench/operations measures that cost.
+ */
 export class Examined {
   readonly queue: string;
   readonly stored: Stored;
-  /** The body as text; empty past a limit. */
+  /** The body as text; empty if the body exceeds a limit. */
   readonly text: string;
-  /** The body as JSON; undefined when it is none. */
+  /** The parsed body; undefined if it is not JSON or nests too deeply. */
   readonly parsed: unknown;
   readonly deadLetter: FoundDeadLetter | null;
-  readonly #excess: string | null;
+  /** Describes the limit that the body exceeds, or null if there is none. */
+  readonly #limitViolation: string | null;
   #validation: Validation | undefined;
 
   constructor(queue: string, stored: Stored, limits: Required<BodyLimits>) {
     this.queue = queue;
     this.stored = stored;
-    this.#excess = excessOf(stored.body, limits);
-    this.text = this.#excess === null ? decodeWindow(stored.body) : "";
-    this.parsed = parse(this.text);
-    this.deadLetter = deadLetterOf(own(this.parsed, "dead_letter")) ?? this.#brokerRecord();
+    this.#limitViolation = excessOf(stored.body, limits);
+    this.text = this.#limitViolation === null ? decodeWindow(stored.body) : "";
+    this.parsed = tryParseJson(this.text);
+    this.deadLetter = deadLetterOf(own(this.parsed, "dead_letter")) ?? this.#deadLetterFromBroker();
   }
 
   get state(): Peeked["state"] {
@@ -116,60 +122,65 @@ export class Examined {
   }
 
   get id(): string {
-    return stringOf(this.#meta("id"));
+    return stringOrEmpty(this.#metaField("id"));
   }
 
   get traceId(): string {
-    return stringOf(own(this.parsed, "trace_id"));
+    return stringOrEmpty(own(this.parsed, "trace_id"));
   }
 
   get attempts(): number {
-    return this.deadLetter?.attempts || countOf(own(this.parsed, "attempts"));
+    return this.deadLetter?.attempts || countOrZero(own(this.parsed, "attempts"));
   }
 
   get createdAtMs(): number | null {
-    return timeOf(this.#meta("created_at"));
+    return timeOrNull(this.#metaField("created_at"));
   }
 
-  /** The time at which its publisher's timer was due. */
+  /** When the message was due, if it was published through a timer that recorded the time. */
   get wasDueAtMs(): number | null {
-    return timeOf(this.#meta(DUE_MEMBER));
+    return timeOrNull(this.#metaField(DUE_MEMBER));
   }
 
-  /** The time from which its age counts. A rewrite does not change it, so a peek and a receive agree. */
+  /** The time from which `age` counts. Republishing keeps it, so a peek and a receive agree. */
   get atMs(): number | null {
     return this.deadLetter?.failedAtMs ?? this.createdAtMs;
   }
 
-  /** The queue that it was published to. */
+  /** The queue that the message was published to. */
   get homeQueue(): string {
-    return queueNameOf(this.deadLetter?.originalQueue ?? "") || stringOf(this.#meta("queue"));
+    return queueNameOf(this.deadLetter?.originalQueue ?? "") ||
+      stringOrEmpty(this.#metaField("queue"));
   }
 
-  /** The same as `homeQueue`, or the work queue behind it if that is a delay queue or the like. */
+  /** Like `homeQueue`, but resolves a delay queue or similar side queue to its work queue. */
   get workQueue(): string {
-    return homeOf(this.homeQueue, stringOf(this.#meta("queue")) || null) ?? "";
+    return homeOf(this.homeQueue, stringOrEmpty(this.#metaField("queue")) || null) ?? "";
   }
 
   get reason(): string {
     return this.deadLetter?.reason ?? "";
   }
 
-  /** The error of its record, the reason why it is parked, or the problem of its body. */
+  /** The dead letter's error, else why the timer is parked, else why the body is invalid. */
   get error(): string {
     return this.deadLetter?.error ?? this.stored.parked ?? this.problem ?? "";
   }
 
+  /** The error with its ids and numbers masked, so that similar errors are equal. */
   get cause(): string {
     return foldError(this.error);
   }
 
-  /** Returns a field as release 0.3.0 read it, which folded a status and knew no record of the broker. */
+  /**
+   * Returns a field's value as release 0.3.0 computed it. That release masked status codes in
+   * `cause`, and ignored the broker's own dead-letter record.
+   */
   former(field: "reason" | "error" | "cause"): string {
     const record = deadLetterOf(own(this.parsed, "dead_letter"));
     if (field === "reason") return record?.reason ?? "";
     const error = record?.error ?? this.stored.parked ?? this.problem ?? "";
-    return field === "error" ? error : foldErrorAsBefore(error);
+    return field === "error" ? error : foldErrorLegacy(error);
   }
 
   get keyText(): string | undefined {
@@ -180,11 +191,12 @@ export class Examined {
   get data(): JsonObject | null {
     const data = own(this.parsed, "data");
     if (!isObject(data)) return null;
+    // `JSON.parse` rounds long integers, whereas the codec's reader returns them as `bigint`.
     return mayHoldLongInteger(this.text) ? this.#validate().data : data as JsonObject;
   }
 
   get problem(): string | null {
-    if (this.#excess !== null) return this.#excess;
+    if (this.#limitViolation !== null) return this.#limitViolation;
     const { schemaVersion, undecodable } = this.stored;
     if (undecodable) return "the transport cannot decode the message";
     if (versionGate(schemaVersion) === "gated") {
@@ -198,7 +210,7 @@ export class Examined {
     return versionSupported ? null : "meta.schema_version is not 1";
   }
 
-  /** Stands for the body alone, so it is the same in a peek and a delivery of any transport. */
+  /** A hash of the body alone, so it is the same for a peek and a delivery on any transport. */
   get bodyDigest(): string {
     return digest([this.stored.body]);
   }
@@ -206,22 +218,22 @@ export class Examined {
   get ref(): string {
     const { body, headers, key } = this.stored;
     const names = Object.keys(headers).sort();
-    const beside = JSON.stringify([body.length, names.map((name) => [name, headers[name]])]);
+    const metadata = JSON.stringify([body.length, names.map((name) => [name, headers[name]])]);
     const keyBytes = typeof key === "string" ? encodeUtf8(key) : key ?? new Uint8Array();
-    return digest([encodeUtf8(beside), body, keyBytes]);
+    return digest([encodeUtf8(metadata), body, keyBytes]);
   }
 
-  /** Returns the public form. Its body is a copy, because a transport's bytes can be part of a whole page. */
+  /** Returns the public form. It copies the body, which may be a view into a whole result page. */
   found(): FoundMessage {
     const { body, headers, key = null, cursor, dueAtMs, cancelable, parked } = this.stored;
     const { queue, state, ref, id, urn, traceId, attempts, createdAtMs, data, problem } = this;
     const stored = { queue, state, body: new Uint8Array(body), headers, key, cursor, ref };
     const { deadLetter } = this;
-    const timer = cancelable !== undefined &&
+    const timerFields = cancelable !== undefined &&
       { dueAtMs, cancelable, ...(parked !== undefined && { parked }) };
     return {
       ...stored,
-      ...timer,
+      ...timerFields,
       id,
       urn,
       traceId,
@@ -233,15 +245,15 @@ export class Examined {
     };
   }
 
-  #brokerRecord(): FoundDeadLetter | null {
+  #deadLetterFromBroker(): FoundDeadLetter | null {
     const cause = this.stored.original?.cause;
     if (cause === undefined) return null;
     const { reason, error, queue: originalQueue, atMs } = cause;
-    const attempts = countOf(own(this.parsed, "attempts"));
-    return { reason, error, exception: "", failedAtMs: timeOf(atMs), originalQueue, attempts };
+    const attempts = countOrZero(own(this.parsed, "attempts"));
+    return { reason, error, exception: "", failedAtMs: timeOrNull(atMs), originalQueue, attempts };
   }
 
-  #meta(name: string): unknown {
+  #metaField(name: string): unknown {
     return own(own(this.parsed, "meta"), name);
   }
 
@@ -250,7 +262,7 @@ export class Examined {
   }
 }
 
-function parse(text: string): unknown {
+function tryParseJson(text: string): unknown {
   try {
     return nestsTooDeep(text, MAX_NESTING) ? undefined : JSON.parse(text);
   } catch {
@@ -258,39 +270,42 @@ function parse(text: string): unknown {
   }
 }
 
-function deadLetterOf(block: unknown): FoundDeadLetter | null {
-  if (!isObject(block)) return null;
+function deadLetterOf(field: unknown): FoundDeadLetter | null {
+  if (!isObject(field)) return null;
   return {
-    reason: stringOf(block["reason"]),
-    error: stringOf(block["error"]),
-    exception: stringOf(block["exception"]),
-    failedAtMs: timeOf(block["failed_at"]),
-    originalQueue: stringOf(block["original_queue"]),
-    attempts: countOf(block["attempts"]),
+    reason: stringOrEmpty(field["reason"]),
+    error: stringOrEmpty(field["error"]),
+    exception: stringOrEmpty(field["exception"]),
+    failedAtMs: timeOrNull(field["failed_at"]),
+    originalQueue: stringOrEmpty(field["original_queue"]),
+    attempts: countOrZero(field["attempts"]),
   };
 }
 
-function stringOf(value: unknown): string {
+function stringOrEmpty(value: unknown): string {
   return typeof value === "string" ? value : "";
 }
 
-function countOf(value: unknown): number {
+function countOrZero(value: unknown): number {
   return Number.isInteger(value) ? Math.max(0, value as number) : 0;
 }
 
-function timeOf(value: unknown): number | null {
+function timeOrNull(value: unknown): number | null {
   return typeof value === "number" && Math.abs(value) <= MAX_TIME_MS ? value : null;
 }
 
-/** A 64-bit hash in two halves. Web Crypto has no synchronous digest, and a `ref` guards no secret. */
+/**
+ * Returns a 64-bit hash as 16 hex digits, computed in two 32-bit halves. It is not cryptographic:
+ * Web Crypto has no synchronous digest, and a `ref` protects no secret.
+ */
 export function digest(parts: readonly Uint8Array[]): string {
   let high = 0x811c9dc5;
   let low = 0x9e3779b9;
   for (const part of parts) {
-    for (let at = 0; at < part.length; at++) {
-      high = Math.imul(high ^ part[at]!, 0x85ebca6b);
+    for (let index = 0; index < part.length; index++) {
+      high = Math.imul(high ^ part[index]!, 0x85ebca6b);
       high ^= high >>> 15;
-      low = Math.imul(low ^ part[at]!, 0xc2b2ae35) + high | 0;
+      low = Math.imul(low ^ part[index]!, 0xc2b2ae35) + high | 0;
       low ^= low >>> 13;
     }
   }

@@ -1,6 +1,7 @@
 /**
- * The JSON form of what a broker stores beside a body. A value that JSON lacks is an object with one member, whose
- * name begins with `$`.
+ * Converts a message's broker-specific properties to and from JSON, for exports. A value that JSON
+ * cannot represent becomes an object with a single tag, such as `{ "$bigint": "1" }`. A real key
+ * that begins with `$` is escaped with a second `$`.
  *
  * @module
  */
@@ -8,7 +9,7 @@
 import { isBytes } from "../../../core/bytes.ts";
 import { fromBase64, toBase64Text } from "../../../core/base64.ts";
 
-/** Makes the JSON form. Members are sorted, so that equal values have equal texts. */
+/** Returns a value's JSON form. Keys are sorted, so that equal values serialize identically. */
 export function toJsonForm(value: unknown): unknown {
   if (isBytes(value)) return { $bytes: toBase64Text(value) };
   if (value instanceof Date) return { $date: String(value.getTime()) };
@@ -23,7 +24,7 @@ export function toJsonForm(value: unknown): unknown {
   );
 }
 
-/** Reads what {@linkcode toJsonForm} has made. */
+/** Reverses {@linkcode toJsonForm}. */
 export function fromJsonForm(form: unknown): unknown {
   if (Array.isArray(form)) return form.map(fromJsonForm);
   if (typeof form !== "object" || form === null) return form;

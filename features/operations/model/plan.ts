@@ -1,5 +1,7 @@
 /**
- * The plan of a writer, and the part of applying it that all writers share.
+ * Defines a _plan_: the preview that a write operation returns before it changes anything. Each
+ * operation supplies a `Write` that makes its changes in batches, and `applyOnce` turns that into
+ * the plan's `apply`, with progress, cancellation and the final report.
  *
  * @module
  */
@@ -24,21 +26,21 @@ import type { QueueStatus } from "./queue_status.ts";
 export interface Plan {
   /** The kind of operation; `now` sends timers. */
   readonly action: "redrive" | "drop" | "edit" | "import" | "now";
-  /** Set when its messages are timers of the companion. */
+  /** Set if the messages are timers in the companion. */
   readonly timers?: true;
-  /** The queue that it reads; for an import, the queues that it writes to. */
+  /** The queue that the plan reads; for an import, the queues that it writes to. */
   readonly queue: string;
   /** Number of messages that `apply` will change. It never changes more. */
   readonly count: number;
   /** Number of messages that were examined for the plan. */
   readonly examined: number;
-  /** Matching messages that are skipped, by reason. */
+  /** Number of matching messages that are skipped, by reason. */
   readonly skipped: Readonly<Record<string, number>>;
-  /** The messages of `count`, by target queue. */
+  /** Number of planned messages, by target queue. */
   readonly targets: Readonly<Record<string, number>>;
-  /** Those of `warnings` which say that a target has no worker. */
+  /** The entries of `warnings` that report a target without a worker. */
   readonly noWorkerWarnings?: readonly string[];
-  /** The broker that it acts on. */
+  /** The broker that the plan acts on. */
   readonly location: Location;
   /**
    * The number of consumers of each target that is not a dead-letter queue; null if neither the
@@ -50,26 +52,30 @@ export interface Plan {
    * omitted.
    */
   readonly statuses: Readonly<Record<string, QueueStatus>>;
-  /** On Kafka and Pulsar: the messages of `count` that will run only in the group that failed, by its name. */
+  /**
+   * On Kafka and Pulsar: the number of planned messages that will run only in the consumer group in
+   * which they failed, by group name.
+   */
   readonly groups: Readonly<Record<string, number>>;
   /**
    * Warnings, as sentences: a target that is missing, paused or not consumed, or the reason why the
    * plan is empty.
    */
   readonly warnings: readonly string[];
-  /** The first few messages of `count`, as they are now. An import leaves out those over 4 MiB. */
+  /** The first few planned messages, before any change. An import omits messages over 4 MiB. */
   readonly sample: readonly FoundMessage[];
   /** The side effects on this broker, as sentences. */
   readonly notes: readonly string[];
   /**
-   * Makes the changes. If it ends early, it still resolves, and no message is lost.
+   * Makes the changes. If it stops early, it still resolves, and no message is lost.
    *
-   * @throws {BabelQueueError} `invalid_option` for a wrong option, and on a second call: make a new plan.
+   * @throws {BabelQueueError} `invalid_option` for an invalid option, or on a second call. To run
+   *   again, create a new plan.
    */
   apply(options?: ApplyOptions): Promise<Report>;
 }
 
-/** A plan that is not made for timers alone, so its action is never `now`. */
+/** A plan that is not specific to timers, so its action is never `now`. */
 export interface QueuePlan extends Plan {
   /** The kind of operation. */
   readonly action: "redrive" | "drop" | "edit" | "import";
@@ -90,7 +96,7 @@ export interface ApplyOptions {
    */
   readonly signal?: AbortSignal | undefined;
   /**
-   * Called with the counts after each batch. The operation awaits it, and ends if it throws.
+   * Called with the counts after each batch. The operation awaits it, and stops if it throws.
    *
    * @default {undefined}
    */
@@ -111,45 +117,48 @@ export interface Progress {
  * The result of applying a plan. It is complete if `done` equals `total` and there is no `error`.
  */
 export interface Report extends Progress {
-  /** True when the signal ended it early. */
+  /** True if the signal stopped the operation early. */
   readonly stopped: boolean;
-  /** The reason why it ended early. */
+  /** The error that stopped the operation early. */
   readonly error?: Error;
   /**
-   * Messages of the plan that a run without `stopped` and `error` did not find again: a worker or another operator
-   * has taken them, or holds them. It is never 0.
+   * Number of planned messages that were not found again, because a worker or another operator has
+   * taken them or holds them. Omitted if it is 0, or if `stopped` or `error` is set.
    */
   readonly missing?: number;
-  /** Set only for an import that ended early: the value of `skip` that resumes it. */
+  /** Set only for an import that stopped early: the value of `skip` that resumes it. */
   readonly skip?: number;
 }
 
-/** The result of one batch of a writer. */
+/** The result of one batch of a `Write`. Any error stops the operation after this batch. */
 export interface Advance {
   readonly done: number;
   readonly failed: number;
   readonly errors: readonly unknown[];
 }
 
-/** Yields the result of each batch of a writer. */
+/** Makes a plan's changes, at most `rate` per second, and yields the result of each batch. */
 export type Write = (source: Source, rate: number, stop: AbortSignal) => AsyncIterable<Advance>;
 
 /** Number of messages in the sample of a plan. */
 export const SAMPLE_SIZE = 5;
 
-/** Checks a maximum number of messages. */
+/** Checks a `max` option: a positive integer or `Infinity`. */
 export const maxCount: OptionCheck = (name, value) => {
   if (value !== Infinity) integer(1)(name, value);
 };
 
-const CHECKS = { rate: messageRate, signal: abortSignal, onProgress: callable };
+const APPLY_CHECKS = { rate: messageRate, signal: abortSignal, onProgress: callable };
 
-/** Adds one to a count by its name. */
+/** Increments the count for `name`. */
 export function tally(counts: Map<string, number>, name: string): void {
   counts.set(name, (counts.get(name) ?? 0) + 1);
 }
 
-/** Makes the `apply` of a plan. */
+/**
+ * Creates a plan's `apply`, which can run only once. It runs `write` until `total` messages are
+ * done, an error occurs or the signal aborts. Errors from `write` go into the report.
+ */
 export function applyOnce(
   bq: BabelQueue,
   queue: string,
@@ -157,24 +166,24 @@ export function applyOnce(
   write: Write,
   needsBroker: boolean = true,
 ): Plan["apply"] {
-  let applied = false;
+  let isApplied = false;
   return async (options = {}) => {
-    const checked = checkOptions(options, CHECKS);
+    const checked = checkOptions(options, APPLY_CHECKS);
     const { rate = Infinity, signal: stop = new AbortController().signal, onProgress } = checked;
-    if (applied) {
+    if (isApplied) {
       throw new BabelQueueError("invalid_option", "Cannot apply a plan twice: make a new one");
     }
-    applied = true;
+    isApplied = true;
     const progress = { done: 0, total, failed: 0 };
     if (total === 0) return { ...progress, stopped: false };
     const errors: unknown[] = [];
     const source = new Source(bq, queue, stop);
     try {
       if (needsBroker) await source.connect();
-      for await (const advance of write(source, rate, stop)) {
-        progress.done += advance.done;
-        progress.failed += advance.failed;
-        errors.push(...advance.errors);
+      for await (const batch of write(source, rate, stop)) {
+        progress.done += batch.done;
+        progress.failed += batch.failed;
+        errors.push(...batch.errors);
         await onProgress?.({ ...progress });
         if (errors.length > 0 || progress.done >= total || stop.aborted) break;
       }
@@ -182,6 +191,7 @@ export function applyOnce(
       errors.push(error);
     }
     await source.close().catch((error) => errors.push(error));
+    // The caller's own abort is reported as `stopped`, not as an error.
     const failures = errors.filter((error) => !stop.aborted || error !== stop.reason);
     const stopped = stop.aborted && progress.done < total;
     if (failures.length > 0) return { ...progress, stopped, error: asError(failures[0]) };

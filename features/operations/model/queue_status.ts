@@ -1,10 +1,10 @@
 /**
- * The form of a status, which the counts of a queue and plans share.
+ * The types of a queue's status, which both queue statistics and plans report.
  *
  * @module
  */
 
-/** The states of a queue. Where several apply, the first of this list is its status. */
+/** The states of a queue. If several apply, the first in this list is reported. */
 export type QueueState =
   | "paused"
   | "silent"
@@ -18,22 +18,25 @@ export type QueueState =
 
 /** A state of a queue, with its reason. */
 export interface QueueStatus {
-  /** The state, for programs. */
+  /** The machine-readable state. */
   readonly state: QueueState;
   /**
-   * A problem beside the state. The label, the reason and the cure then describe this problem. `failing` stands
-   * for handlers that throw, workers that crash again and again, and a URN that no worker handles
-   * or that is only deferred.
+   * A problem in addition to the state. If set, `label`, `reason` and `cure` describe this problem.
+   * `failing` covers handlers that throw, workers that crash repeatedly, and a URN that no worker
+   * handles or that is only ever deferred.
    */
   readonly condition?: "failing" | "scheduleLate";
-  /** True for the pause of an operator or of the program itself, for a `rateLimit`, and for their backlog. None is an outage. */
+  /**
+   * True if the state is intentional and not an outage: a pause by an operator or by the program
+   * itself, a `rateLimit`, or the backlog that these cause.
+   */
   readonly planned?: true;
-  /** For a pause after a 429: when the first of the paused workers goes on, in Unix milliseconds. */
+  /** For a pause after a 429: when the first paused worker resumes, in Unix milliseconds. */
   readonly pausedUntilMs?: number;
   /** The state in words, such as `workers stalled`. */
   readonly label: string;
   /** The reason, in plain sentences. */
   readonly reason: string;
-  /** The next step for an operator. Only a state that needs one has it. */
+  /** What an operator should do next. Set only if the state needs action. */
   readonly cure?: string;
 }

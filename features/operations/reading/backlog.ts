@@ -1,5 +1,6 @@
 /**
- * The ready messages that wait in the companion, in the line of a fair queue.
+ * Reads a fair queue's _line_: its backlog of ready messages, which waits in the _companion_ (a
+ * store alongside the broker). Searches and drops read the line as well as the broker's queue.
  *
  * @module
  */
@@ -10,20 +11,23 @@ import { linkOf } from "../../companion/admin.ts";
 import { type Entry, linePages, type LineRange } from "../../companion/fair/waiting.ts";
 import { StoredQueues } from "../../companion/timers/stored_queues.ts";
 
-/** A read of a line. */
+/** Options for reading a line. */
 export interface LineLook extends LineRange {
   readonly signal?: AbortSignal | undefined;
-  /** Hears that the companion has failed. Most queues have no line, so that must not end a look at the broker. */
+  /**
+   * Called with a warning, instead of throwing, if the companion is unreachable. Most queues have
+   * no line, so that failure must not stop an operation from browsing the broker.
+   */
   readonly onUnread?: ((text: string) => void) | undefined;
 }
 
-/** Returns true for the dead-letter queue of any queue, by its name. */
+/** Returns true if `queue` is named like the dead-letter queue of some queue. */
 export function isDeadLetterQueue({ internals }: BabelQueue, queue: string): boolean {
-  const ending = internals.deadLetterQueueOf("");
-  return internals.deadLetterQueueOf(queue.slice(0, -ending.length)) === queue;
+  const suffix = internals.deadLetterQueueOf("");
+  return internals.deadLetterQueueOf(queue.slice(0, -suffix.length)) === queue;
 }
 
-/** Yields the entries of a work queue in batches. Without `onUnread`, a companion that fails is an error. */
+/** Yields a line's entries in batches; nothing without a companion or for a dead-letter queue. */
 export async function* entriesOf(
   bq: BabelQueue,
   queue: string,
@@ -38,20 +42,24 @@ export async function* entriesOf(
   } catch (error) {
     signal?.throwIfAborted();
     if (onUnread === undefined || codeOf(error) !== "connection") throw error;
-    const why = asError(error).message;
-    onUnread(`If '${queue}' is a fair queue, its messages in the companion are left out. ${why}`);
+    const reason = asError(error).message;
+    onUnread(
+      `If '${queue}' is a fair queue, its messages in the companion are left out. ${reason}`,
+    );
   }
 }
 
-/** Returns the queues that have a line; none while the companion is down. */
+/** Returns the queues that have a line, or an empty list if the companion cannot be read. */
 export async function queuesWithLine(bq: BabelQueue): Promise<string[]> {
   if (bq.internals.companion === undefined) return [];
   const link = await linkOf(bq);
-  const found = link.calls.isDown ? [] : await new StoredQueues(link).list(true).catch(() => []);
-  return found.map(({ queue }) => queue);
+  const storedQueues = link.calls.isDown
+    ? []
+    : await new StoredQueues(link).list(true).catch(() => []);
+  return storedQueues.map(({ queue }) => queue);
 }
 
-/** Emits a warning about an operation that is not complete. */
+/** Emits a warning event, for an operation whose result is incomplete. */
 export function warn(bq: BabelQueue, message: string): void {
   bq.internals.emit({ type: "warning", level: "warn", code: "transport", message });
 }

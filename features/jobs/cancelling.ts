@@ -6,8 +6,8 @@
  *    Any other message is acknowledged by the worker that receives it.
  * 3. The record gets `isDropped`, after which the id can be used for a new job.
  *
- * Several messages can carry one id, for example if the outbox publishes a row twice. A message's
- * `created_at` tells whether it is such a duplicate, which must not run, or a new job.
+ * Several messages can carry one id, for example if the outbox publishes a row twice. After a
+ * cancel, a message's `created_at` shows whether it is a new job or a duplicate that must not run.
  *
  * @module
  */
@@ -121,7 +121,10 @@ function createdAtOf(body: Uint8Array): number | null | undefined {
   return projectionOf(body)?.createdAtMs;
 }
 
-/** Creates a record for an unknown id, since another SDK or the outbox may have published it. */
+/**
+ * Sets an unfinished job to `cancelled`. An unknown id gets a cancelled record too, because another
+ * SDK or the outbox may have published its message.
+ */
 async function markCancelled(
   records: Records,
   id: string,

@@ -1,6 +1,6 @@
 /**
- * Fails a job whose message this library has removed without running its handler, for example
- * because an operator dropped it or its URN is unknown. The job would otherwise look unfinished.
+ * Fails a job whose message this library has removed outside the job's handler, for example because
+ * an operator dropped it or its URN is unknown. The job would otherwise look unfinished.
  *
  * @module
  */
@@ -25,7 +25,7 @@ export interface EndedMessage {
  * the job's parent. The same id can be on two queues, so the record must name the message's queue.
  * If a call fails partway, calling again completes it.
  *
- * @param batchKey Any object. Calls that pass the same one may be batched in calls of the store.
+ * @param batchKey Any object. Calls that pass the same object may share a store call.
  * @returns True if this call failed a job.
  */
 export async function endJobOf(

@@ -91,8 +91,8 @@ export class JobRun {
   }
 
   /**
-   * Returns the record's latest progress, unless it came from another message with this id. That
-   * happens when an event reaches two queues, or when an id is reused.
+   * Returns the record's latest progress, unless the job is done or the progress came from another
+   * message with this id. Ids coincide when an event reaches two queues, or when an id is reused.
    */
   #resumableProgressIn(record: JobRecord | undefined): unknown {
     const latest = record?.progress === undefined ? record?.lastProgress : record.progress;
@@ -123,8 +123,9 @@ export class JobRun {
   }
 
   /**
-   * Starts storing the state and progress periodically, and checking for a cancel. A cancel from
-   * this process is noticed without waiting for a poll. Returns a function that stops it all.
+   * Starts storing the state and progress periodically, and checking for a cancel. It also checks
+   * when this process writes the record through the same companion. Returns a function that stops
+   * both the polling and the listening.
    */
   follow(): () => void {
     const { messageId } = this.#ctx;
@@ -165,7 +166,7 @@ export class JobRun {
     // The id may be restarted as soon as this job is done. Keep the old record then, because this
     // run still needs it to expire the job's parts.
     if (this.found.record?.state === "done" && belongsToOtherStart(found.record, this)) return;
-    // If `found` changed during the read, the read may be stale, so accept it only for a cancel.
+    // If `this.found` changed during the read, the result may be stale. Then accept only a cancel.
     if (this.found === before || found.record?.state === "cancelled") this.#observe(found);
   }
 

@@ -10,7 +10,8 @@
  * - `failed` is the `onFinalFailure` hook.
  *
  * Idempotency writes a _mark_ when a message is handled, and skips marked messages. No later
- * attempt could produce the result again, so the result is stored before the mark.
+ * attempt could produce the result again, so the result is stored before the mark, unless the
+ * handler has already committed the mark with `withTransaction`.
  *
  * A _parent_ is a job that waits for other jobs, its _parts_; see `groups.ts`.
  *
@@ -84,7 +85,7 @@ export class JobWorker {
     if (record?.state === "failed" || record?.group) {
       await this.#reviveOrAwaitParts(ctx, run, record);
     }
-    // While other results cannot be stored, start a handler only after a write has succeeded.
+    // While other results cannot be stored, a handler starts only once its own record is written.
     if (this.#awaitingFinalWrite.size > 0) await awaitStore(ctx, run.write({ state: "running" }));
     // Idempotency calls `beforeMark` before writing its mark. If no user code runs after the mark
     // (`isLast`), the job is done. Otherwise only the result is stored. If that fails, the mark
@@ -139,7 +140,7 @@ export class JobWorker {
     if (!await awaitStore(ctx, this.#groups.awaitsParts(current, ctx.delivery.body))) return;
     if (current.state === "running") await awaitStore(ctx, run.write({ state: "waiting" }));
     const why = `Cannot start job '${ctx.messageId}' yet: one of its parts runs again`;
-    // The worker normally keeps such a delivery for two leases, hence the half.
+    // The worker normally keeps the delivery for twice `leaseMs`, so pass half of the wait.
     throw new ClaimedError(REDRIVE_WAIT_MS, why, { leaseMs: PARENT_WAIT_MS / 2, leftMs: 0 });
   }
 

@@ -119,7 +119,7 @@ export class Jobs {
     if (link !== undefined) this.#ensureServices(link);
     // A failure to load is reported later, by each call that needs the companion.
     else this.#loadServices().catch(() => {});
-    // Fail a job whose message is dead-lettered or dropped without reaching its handler.
+    // Fail a job whose message is dead-lettered or dropped without a call to `JobWorker.failed`.
     this.#client.beforeEnd?.((...args) =>
       this.#services
         ? this.#services.ends.note(...args)

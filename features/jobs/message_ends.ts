@@ -30,8 +30,8 @@ export class MessageEnds {
   /** The number of unfinished writes that no message is waiting for any more. */
   #backgroundWrites = 0;
   /**
-   * An unresponsive store counts as down only when a call times out. So after one slow write, no
-   * message waits until this time, by `Clock.elapsed`.
+   * Messages do not wait for their writes until this time, by `Clock.elapsed`. A slow write sets
+   * it, because an unresponsive store counts as down only once a call has timed out.
    */
   #skipWaitUntilMs = -Infinity;
   #retrySleep: Promise<void> | undefined;

@@ -63,8 +63,8 @@ export interface JobRecord extends Omit<JobStatus, "id" | "parts"> {
   readonly lastProgress?: unknown;
   /**
    * The causes of `error`, which only the operator's tools show. A 0.10.0 worker keeps unknown
-   * fields when it stores the next error, so this is valid only if `updatedAtMs` matches the
-   * record.
+   * fields when it stores the next error, so this field is valid only while its `updatedAtMs`
+   * equals the record's.
    */
   readonly cause?: { readonly text: string; readonly updatedAtMs: number } | undefined;
   /** `created_at` of the message whose handler reported the progress. */

@@ -16,9 +16,9 @@ export type JobState = "waiting" | "running" | "retrying" | "done" | "failed" | 
 export interface JobStatus<Result = unknown, Progress = unknown> {
   /** The job's id, which is `meta.id` of its message. */
   readonly id: string;
-  /** The current state. A job that takes less than a quarter of a second never shows `running`. */
+  /** The current state. A job that takes less than a quarter of a second often skips `running`. */
   readonly state: JobState;
-  /** The number of the latest attempt. It is 0 if the job has not started, even once cancelled. */
+  /** The number of the latest attempt. It is 0 for a job that has not started, cancelled or not. */
   readonly attempt: number;
   /** The last value that the handler passed to `ctx.progress`. */
   readonly progress?: Progress;

@@ -1,9 +1,9 @@
 /**
  * Implements `Jobs.watch` by polling a job's stored _record_ until its state is final.
  *
- * A new job may finish quickly, so it first gets _early_ reads, a few milliseconds apart. Then the
- * watcher joins the client's shared poll (`Records.nextPoll`), and later skips every second poll.
- * A write by this process wakes the watcher immediately.
+ * A new job may finish quickly, so it first gets _early_ reads, at short and growing intervals.
+ * Then the watcher joins the client's shared poll (`Records.nextPoll`), and later skips every
+ * second poll. A write by this process through the same companion wakes the watcher immediately.
  *
  * @module
  */

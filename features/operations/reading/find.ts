@@ -1,5 +1,9 @@
 /**
- * Finds a message by its id or trace id, wherever it is: in a timer, a queue, a handler or a dead-letter queue.
+ * Finds messages by id or trace id, for `bq trace` and the inspector.
+ *
+ * A message may be in a queue, a running handler, a dead-letter queue, or a _timer_: a delayed
+ * message in the _companion_, the store that a client can have alongside its broker. Some of these
+ * places may be unreadable, so the result also lists the _gaps_ in the search.
  *
  * @module
  */
@@ -30,25 +34,28 @@ import {
 import { aside } from "../model/location.ts";
 import { Examined, type FoundMessage } from "../model/message.ts";
 import { queueList, type Queues, queuesOf } from "./queues.ts";
-import { examinedTimers, type FoundTimer, hasCompanion, untilAborted } from "./timers.ts";
+import { type FoundTimer, hasCompanion, scanTimers, untilAborted } from "./timers.ts";
 import { workersIn } from "./workers.ts";
 
-/** A kind of place in which a message can be. */
+/** The kinds of places where a message can be. */
 export type PlaceKind = "timers" | "queue" | "handlers" | "deadLetters";
 
 /** A place that a search has read. */
 export interface SearchedPlace {
-  /** Its kind. */
+  /** The kind of place. */
   readonly kind: PlaceKind;
-  /** The queue; null for the timers or handlers of all searched queues. */
+  /** The queue's name. Null for timers and handlers, whose entries cover all searched queues. */
   readonly queue: string | null;
   /** The number of messages that were read there. */
   readonly examined: number;
 }
 
-/** A place, or a part of one, that a search has not read. */
+/** A place that a search skipped, or could read only in part. */
 export interface SearchGap extends Omit<SearchedPlace, "examined"> {
-  /** The cause: `held` messages are with a consumer; `hidden` ones are not shown by the broker or the worker. */
+  /**
+   * The cause. `held` means that a consumer has the messages, and `hidden` that the broker or the
+   * worker does not show them.
+   */
   readonly reason: "needsReceive" | "noCompanion" | "companionDown" | "held" | "hidden";
   /** The cause, as a sentence fragment. */
   readonly text: string;
@@ -56,23 +63,23 @@ export interface SearchGap extends Omit<SearchedPlace, "examined"> {
 
 /** A message whose handler was running when its worker last reported. */
 export interface FoundHandler extends RunningMessage {
-  /** Its queue. */
+  /** The queue that the message came from. */
   readonly queue: string;
-  /** The name of the worker. */
+  /** The worker's name. */
   readonly worker: string;
 }
 
 /** The result of {@linkcode findMessages}. */
 export interface FindResult {
-  /** The messages in queues, timers and dead-letter queues, the oldest first. */
+  /** The matching messages in queues, timers and dead-letter queues, oldest first. */
   readonly messages: readonly (FoundMessage | FoundTimer)[];
-  /** The messages in running handlers. */
+  /** The matching messages whose handlers are running. */
   readonly running: readonly FoundHandler[];
-  /** The jobs of `@bq/core/jobs` that have one of the ids, if there are any. */
+  /** The `@bq/core/jobs` jobs that have one of the ids. Absent if there are none. */
   readonly jobs?: readonly FoundJob[];
-  /** The places that it has read. */
+  /** The places that were searched. */
   readonly searched: readonly SearchedPlace[];
-  /** The places that it has not read, or not completely. */
+  /** The places that were skipped or searched only in part. */
   readonly gaps: readonly SearchGap[];
 }
 
@@ -89,71 +96,74 @@ export interface TraceOptions extends Omit<Look, "where"> {
 /** Options of {@linkcode findMessages}. */
 export interface FindOptions extends Pick<TraceOptions, "queues" | "signal" | "onWholeQueue"> {
   /**
-   * On brokers that browse by receiving: true searches all queues, `deadLetters` only the
-   * dead-letter queues, and false none.
+   * Which queues to search on a broker that can only browse by receiving: all of them (`true`),
+   * only dead-letter queues (`"deadLetters"`), or none (`false`).
    *
    * @default {false}
    */
   readonly receive?: boolean | "deadLetters" | undefined;
   /**
-   * Called with the number of messages read so far, and the queue that is being read. If it throws,
-   * the search ends.
+   * Called with the number of messages read so far and the queue being read. If it throws, the
+   * search stops.
    *
    * @default {undefined}
    */
   readonly onProgress?: ((examined: number, queue: string) => void) | undefined;
 }
 
-const receiveScope: OptionCheck = (name, value) => {
+const checkReceiveScope: OptionCheck = (name, value) => {
   if (value !== "deadLetters") flag(name, value);
 };
 
-const CHECKS = {
+const FIND_CHECKS = {
   queues: queueList,
   signal: abortSignal,
-  receive: receiveScope,
+  receive: checkReceiveScope,
   onProgress: callable,
   onWholeQueue: callable,
 };
 
 /**
- * Finds messages by their id or trace id in timers, queues, running handlers and dead-letter queues. A handled
- * message is gone, and one that moves during the search can be missed. The record of a job outlasts its message.
+ * Finds messages by id or trace id in timers, queues, running handlers and dead-letter queues.
  *
- * @param bq The client. Timers and handlers need its companion.
- * @param ids A `meta.id` or a `trace_id`, or several.
- * @param options The queues, and whether it may receive.
- * @returns The messages, the places that it has read, and those that it has not.
- * @throws {BabelQueueError} `unsupported` without `queues`, where the broker cannot list them.
+ * A message that has been handled is gone, although a job's record outlives its message. A message
+ * that moves during the search can be missed.
+ *
+ * @param bq The client. It needs a companion to search timers and handlers.
+ * @param ids One or more values of `meta.id` or `trace_id`.
+ * @param options The queues to search, and whether the search may receive messages.
+ * @returns The matches, the places that were searched, and the places that were not.
+ * @throws {BabelQueueError} `unsupported` if `queues` is omitted and the broker cannot list them.
  */
 export async function findMessages(
   bq: BabelQueue,
   ids: string | readonly string[],
   options: FindOptions = {},
 ): Promise<FindResult> {
-  const checked = checkOptions(options, CHECKS);
-  const wanted = new Set([ids].flat());
-  for (const id of wanted) text("id", id);
-  const matches: Match = ({ id, traceId }) => wanted.has(id) || wanted.has(traceId);
+  const checked = checkOptions(options, FIND_CHECKS);
+  const wantedIds = new Set([ids].flat());
+  for (const id of wantedIds) text("id", id);
+  const matches: Matcher = ({ id, traceId }) => wantedIds.has(id) || wantedIds.has(traceId);
   const queues = await queuesOf(clientOf(bq), checked.queues, checked.signal);
   const search = new Search(bq, queues, matches, checked);
-  // This is the order in which a message moves, so that it does not slip behind the search.
+  // Search in the order in which messages move, so that none moves into a place already searched.
   await search.timers();
   await search.queues("queue");
   await search.handlers();
   await search.queues("deadLetters");
-  await search.jobs([...wanted]);
+  await search.jobs([...wantedIds]);
   return search.result();
 }
 
 /**
- * Finds the messages of one trace that are in queues. {@linkcode findMessages} also searches timers and handlers.
+ * Finds the messages of one trace in queues and dead-letter queues. To search timers and running
+ * handlers too, use {@linkcode findMessages}.
  *
  * @param bq The client.
  * @param traceId The `trace_id`.
- * @param options The queues.
- * @returns The messages, the oldest first.
- * @throws {BabelQueueError} `unsupported` without `queues`, where the broker cannot list them.
+ * @param options The queues to search.
+ * @returns The messages, oldest first.
+ * @throws {BabelQueueError} `unsupported` if `queues` is omitted and the broker cannot list them.
  */
 export async function trace(
   bq: BabelQueue,
@@ -171,25 +181,26 @@ export async function trace(
   return search.result().messages;
 }
 
-type Match = (message: { readonly id: string; readonly traceId: string }) => boolean;
-type Settings = FindOptions & Pick<Look, "onUnseen" | "onUnsure">;
+type Matcher = (message: { readonly id: string; readonly traceId: string }) => boolean;
+type SearchSettings = FindOptions & Pick<Look, "onUnseen" | "onUnsure">;
 
-/** One search, which collects what it finds place by place. */
+/** Accumulates the results of one search. Each method except `result` reads one kind of place. */
 class Search {
   readonly #bq: BabelQueue;
   readonly #queues: Queues;
-  readonly #matches: Match;
-  readonly #options: Settings;
+  readonly #matches: Matcher;
+  readonly #options: SearchSettings;
   readonly #messages: FoundMessage[] = [];
   readonly #running: FoundHandler[] = [];
   readonly #searched: SearchedPlace[] = [];
   readonly #gaps: SearchGap[] = [];
-  readonly #visited: Set<string> = new Set();
+  /** Prevents a second scan of a queue, such as a dead-letter queue that several queues share. */
+  readonly #visitedQueues: Set<string> = new Set();
   #jobs: readonly FoundJob[] = [];
-  #examined = 0;
+  #examinedCount = 0;
   #isCompanionDown = false;
 
-  constructor(bq: BabelQueue, queues: Queues, matches: Match, options: Settings) {
+  constructor(bq: BabelQueue, queues: Queues, matches: Matcher, options: SearchSettings) {
     this.#bq = bq;
     this.#queues = queues;
     this.#matches = matches;
@@ -197,77 +208,80 @@ class Search {
   }
 
   async queues(kind: "queue" | "deadLetters"): Promise<void> {
-    const { queues: named, receive } = this.#options;
-    const mayLook = lookCost(this.#bq) === undefined || receive === true || receive === kind;
+    const { queues: requestedQueues, receive } = this.#options;
+    const mayBrowse = lookCost(this.#bq) === undefined || receive === true || receive === kind;
     for (const pair of this.#queues.pairs) {
       const queue = kind === "queue" ? pair.queue : pair.deadLetterQueue;
-      if (this.#visited.has(queue)) continue;
-      this.#visited.add(queue);
-      const before = this.#examined;
-      // A broker creates a dead-letter queue with its first record, or not at all.
-      if ((named && kind === "queue") || await this.#queues.mayExist(queue)) {
-        if (!mayLook) {
+      if (this.#visitedQueues.has(queue)) continue;
+      this.#visitedQueues.add(queue);
+      const countBefore = this.#examinedCount;
+      // A dead-letter queue may not exist: a broker creates it on the first dead letter, or never.
+      if ((requestedQueues && kind === "queue") || await this.#queues.mayExist(queue)) {
+        if (!mayBrowse) {
           this.#gaps.push({
             kind,
             queue,
             reason: "needsReceive",
             text: "browsing would receive the messages",
           });
-          await this.#scanLine(queue);
+          await this.#scanFairBacklog(queue);
           continue;
         }
-        await this.#scan(kind, queue);
-        await this.#scanLine(queue);
+        await this.#scanBrokerQueue(kind, queue);
+        await this.#scanFairBacklog(queue);
       }
-      this.#searched.push({ kind, queue, examined: this.#examined - before });
+      this.#searched.push({ kind, queue, examined: this.#examinedCount - countBefore });
     }
   }
 
   async timers(): Promise<void> {
-    const { queues: named, signal } = this.#options;
-    await this.#inCompanion("timers", async () => {
-      const before = this.#examined;
+    const { queues: requestedQueues, signal } = this.#options;
+    await this.#readCompanion("timers", async () => {
+      const countBefore = this.#examinedCount;
       const admin = await companionAdmin(this.#bq);
-      // The broker may not list a queue that has nothing but timers.
-      for (const queue of new Set(named ?? await admin.queues())) {
-        for await (const timer of examinedTimers(this.#bq, queue, { signal })) this.#examine(timer);
+      // Take the names from the companion, since the broker may not list a queue with only timers.
+      for (const queue of new Set(requestedQueues ?? await admin.queues())) {
+        for await (const timer of scanTimers(this.#bq, queue, { signal })) this.#examine(timer);
       }
-      return this.#examined - before;
+      return this.#examinedCount - countBefore;
     });
   }
 
   async handlers(): Promise<void> {
-    await this.#inCompanion("handlers", async () => {
+    await this.#readCompanion("handlers", async () => {
       const admin = await companionAdmin(this.#bq);
-      const named = this.#options.queues?.map((queue) => admin.fullNameOf(queue));
+      const fullNames = this.#options.queues?.map((queue) => admin.fullNameOf(queue));
       const workers = workersIn(await admin.workers())
-        .filter(({ fullName }) => named?.includes(fullName) ?? true);
-      const all = workers.flatMap(({ queue, name, running }) =>
+        .filter(({ fullName }) => fullNames?.includes(fullName) ?? true);
+      const reported = workers.flatMap(({ queue, name, running }) =>
         running.map((message) => ({ ...message, queue, worker: name }))
       );
-      for (const one of all) {
-        if (this.#matches({ id: one.messageId, traceId: one.traceId ?? "" })) {
-          this.#running.push(one);
+      for (const handler of reported) {
+        if (this.#matches({ id: handler.messageId, traceId: handler.traceId ?? "" })) {
+          this.#running.push(handler);
         }
       }
-      const hidden = (count: number, why: string): void => {
+      const addHidden = (count: number, why: string): void => {
         const text = `${count} of them ${why}`;
         if (count > 0) this.#gaps.push({ kind: "handlers", queue: null, reason: "hidden", text });
       };
       const total = workers.reduce((sum, { runningCount }) => sum + runningCount, 0);
-      hidden(total - all.length, "are not reported, because a worker lists only its oldest");
-      const untraced = all.filter(({ traceId }) => traceId === undefined);
-      hidden(untraced.length, "run in an older worker, which reports no trace id");
-      return all.length;
+      addHidden(
+        total - reported.length,
+        "are not reported, because a worker lists only its oldest",
+      );
+      const untraced = reported.filter(({ traceId }) => traceId === undefined);
+      addHidden(untraced.length, "run in an older worker, which reports no trace id");
+      return reported.length;
     });
   }
 
-  /** Records are stored as timers, so the gap of those already says when they cannot be read. */
+  /** Job records are stored as timers, so if those were unreadable, their gap covers jobs too. */
   async jobs(ids: readonly string[]): Promise<void> {
-    const { queues: named, signal } = this.#options;
+    const { queues: requestedQueues, signal } = this.#options;
     if (!this.#searched.some(({ kind }) => kind === "timers")) return;
     const jobs = await aside(this.#bq, signal, () => jobsWith(this.#bq, ids)) ?? [];
-    this.#jobs = jobs.filter((job) => isAmong(named, job));
+    this.#jobs = jobs.filter((job) => isAmong(requestedQueues, job));
   }
 
   result(): FindResult {
@@ -281,21 +295,21 @@ class Search {
     };
   }
 
-  async #scan(kind: PlaceKind, queue: string): Promise<void> {
+  async #scanBrokerQueue(kind: PlaceKind, queue: string): Promise<void> {
     const { signal, onUnseen, onUnsure, onProgress, onWholeQueue } = this.#options;
-    const gap = (reason: SearchGap["reason"], text: string): void =>
+    const addGap = (reason: SearchGap["reason"], text: string): void =>
       void this.#gaps.push({ kind, queue, reason, text });
-    onProgress?.(this.#examined, queue);
+    onProgress?.(this.#examinedCount, queue);
     const batches = scanBroker(this.#bq, queue, {
       signal,
       receive: true,
       onWholeQueue,
       onUnseen(count): unknown {
-        gap("held", `a worker or another operator holds about ${count} of the messages`);
+        addGap("held", `a worker or another operator holds about ${count} of the messages`);
         return onUnseen?.(count);
       },
       onUnsure(workers): unknown {
-        gap("hidden", hiddenText(queue, workers));
+        addGap("hidden", hiddenText(queue, workers));
         return onUnsure?.(workers);
       },
     });
@@ -304,16 +318,18 @@ class Search {
       for (const stored of batch) this.#examine(new Examined(queue, stored, limits));
     }
     const delayed = kind === "queue" ? await hiddenDelayedOf(this.#bq, queue, signal) : 0;
-    if (delayed > 0) gap("hidden", `the broker does not show its delayed messages, ${delayed} now`);
+    if (delayed > 0) {
+      addGap("hidden", `the broker does not show its delayed messages, ${delayed} now`);
+    }
   }
 
-  /** It needs no receive. */
-  async #scanLine(queue: string): Promise<void> {
+  /** Searches the messages that a fair queue keeps in the companion. This receives nothing. */
+  async #scanFairBacklog(queue: string): Promise<void> {
     if (this.#isCompanionDown) return;
     const onUnread = (text: string): void => {
       this.#isCompanionDown = true;
       this.#gaps.push({ kind: "queue", queue, reason: "companionDown", text });
-      // The result of a trace has no gaps.
+      // `trace`, which skips timers, returns no gaps, so it needs a warning instead.
       if (this.#searched.every(({ kind }) => kind !== "timers")) warn(this.#bq, text);
     };
     const { limits } = this.#bq.internals;
@@ -326,12 +342,15 @@ class Search {
   #examine(message: Examined): void {
     this.#options.signal?.throwIfAborted();
     if (this.#matches(message)) this.#messages.push(message.found());
-    this.#examined++;
-    this.#options.onProgress?.(this.#examined, message.queue);
+    this.#examinedCount++;
+    this.#options.onProgress?.(this.#examinedCount, message.queue);
   }
 
-  /** Runs `read`, which returns the number of messages read. Without the companion, the search goes on. */
-  async #inCompanion(kind: PlaceKind, read: () => Promise<number>): Promise<void> {
+  /**
+   * Runs `read`, which returns how many messages it examined. If the companion is missing or down,
+   * records a gap instead of failing the search.
+   */
+  async #readCompanion(kind: PlaceKind, read: () => Promise<number>): Promise<void> {
     const place = { kind, queue: null };
     if (!hasCompanion(this.#bq)) {
       this.#gaps.push({ ...place, reason: "noCompanion", text: "no companion is set" });

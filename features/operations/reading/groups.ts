@@ -1,5 +1,9 @@
 /**
- * Groups dead letters by URN, reason and folded error.
+ * Groups dead letters by URN, reason and error, so that an operator can see why they failed.
+ *
+ * Errors are _folded_ first: ids and numbers are replaced, so that similar errors compare equal.
+ * To bound memory, there are at most `MAX_GROUPS` groups. If a queue has more causes than that, the
+ * first pass only finds the frequent ones, and a second pass counts them exactly.
  *
  * @module
  */
@@ -15,38 +19,41 @@ import { causesIn } from "../model/frames.ts";
 import { explainNoMatch, type Look, LOOK_CHECKS, scan } from "./look.ts";
 import { Examined, type FoundMessage } from "../model/message.ts";
 
-/** Messages with the same cause. */
+/** Messages that failed for the same cause. */
 export interface Group {
-  /** Their URN; empty for bodies without one. */
+  /** The messages' URN, or an empty string if their bodies have none. */
   readonly urn: string;
-  /** `dead_letter.reason`; empty for messages without that field. */
+  /** `dead_letter.reason`, or an empty string if the messages do not have that field. */
   readonly reason: string;
-  /** The error with ids and numbers folded. Without `dead_letter` it is the problem of the body, if any. */
+  /**
+   * The error, with ids and numbers replaced by placeholders. For messages without `dead_letter`,
+   * it says why the body is invalid, if it is.
+   */
   readonly error: string;
-  /** Number of messages. */
+  /** The number of messages in the group. */
   readonly count: number;
   /**
-   * The five most frequent "Caused by" lines, among the first 100 different ones, each with its
-   * number of messages. They are folded, with logins and keys hidden. Absent if there are none.
+   * The five most frequent "Caused by" lines among the first 100 distinct ones, with their message
+   * counts. They are normalized like `error`, and logins and keys are redacted. Absent if none.
    */
   readonly causes?: readonly { readonly error: string; readonly count: number }[];
   /**
-   * The earliest failure, in Unix milliseconds; the creation time for a message without a failure
-   * time.
+   * The time of the earliest failure, in Unix milliseconds. For a message without a failure time,
+   * its creation time is used.
    */
   readonly firstAtMs: number | null;
-  /** The latest one. */
+  /** The time of the latest failure, determined in the same way. */
   readonly lastAtMs: number | null;
-  /** The first of them on the queue. */
+  /** The group's first message in queue order. */
   readonly sample: FoundMessage;
-  /** The filter that selects exactly these messages. It begins with `where`. */
+  /** A filter that selects exactly these messages. It starts with the `where` option's text. */
   readonly filter: string;
 }
 
 /** Options of {@linkcode groups}. */
 export interface GroupsOptions extends Look {
   /**
-   * Called with the number of examined messages after each batch.
+   * Called after each batch with the number of messages examined so far.
    *
    * @default {undefined}
    */
@@ -55,13 +62,13 @@ export interface GroupsOptions extends Look {
 
 /** The result of {@linkcode groups}. */
 export interface GroupsResult {
-  /** At most 1,000 groups, the largest first. */
+  /** At most 1,000 groups, largest first. */
   readonly groups: readonly Group[];
-  /** Messages on the queue. */
+  /** The number of messages on the queue. */
   readonly examined: number;
-  /** Messages that match the filter. */
+  /** The number of messages that match the filter. */
   readonly matched: number;
-  /** Matching messages in none of the groups, because there are more than 1,000 causes. */
+  /** The number of matching messages left out of `groups` because there are over 1,000 causes. */
   readonly ungrouped: number;
 }
 
@@ -74,14 +81,14 @@ const MAX_COUNTED_CAUSES = 100;
 const MAX_LISTED_CAUSES = 5;
 
 /**
- * Groups the messages of a queue by their cause. Counts are exact. With more than 1,000 causes it reads the
- * queue twice, and keeps every group that has more than a thousandth of the messages.
+ * Groups the messages of a queue by cause, with exact counts. If there are more than 1,000 causes,
+ * it reads the queue twice, and keeps every group with more than a thousandth of the messages.
  *
  * @param bq The client.
  * @param queue The dead-letter queue.
- * @param options Filter and progress.
+ * @param options The filter and a progress callback.
  * @returns The groups and the counts.
- * @throws {BabelQueueError} `unsupported` where browsing receives messages and `receive` is not
+ * @throws {BabelQueueError} `unsupported` if browsing would receive messages and `receive` is not
  *   set.
  */
 export async function groups(
@@ -90,22 +97,23 @@ export async function groups(
   options: GroupsOptions = {},
 ): Promise<GroupsResult> {
   const checks = { ...LOOK_CHECKS, onProgress: callable };
-  const { where = "", onProgress, ...look } = checkOptions(options, checks);
+  const { where = "", onProgress, ...browseOptions } = checkOptions(options, checks);
   const { clock, limits } = clientOf(bq).internals;
   const selection = selectionOf(where, clock.now());
   const tallies = new Map<string, Tally>();
-  /** Reads the queue; `admit` says whether a cause gets a group. */
-  const read = async (admit: (key: string) => boolean): Promise<[number, number]> => {
+  /** Reads the queue once and tallies the admitted keys. Returns `[examined, matched]`. */
+  const tallyQueue = async (admits: (key: string) => boolean): Promise<[number, number]> => {
     let examined = 0;
     let matched = 0;
-    for await (const batch of scan(bq, queue, look)) {
+    for await (const batch of scan(bq, queue, browseOptions)) {
       for (const stored of batch) {
         const message = new Examined(queue, stored, limits);
         if (matched >= selection.max || !selection.matches(message)) continue;
         matched++;
         const { urn, reason, cause } = message;
+        // The lengths keep the key unambiguous, whatever characters its parts contain.
         const key = `${urn.length} ${reason.length} ${urn}${reason}${cause}`;
-        if (admit(key)) count(tallies, key, message, cause);
+        if (admits(key)) addTally(tallies, key, message, cause);
       }
       examined += batch.length;
       await onProgress?.(examined);
@@ -113,32 +121,41 @@ export async function groups(
     return [examined, matched];
   };
 
+  // Tally exactly until the groups overflow. From then on, only track which keys are frequent.
   let frequent: Frequent | undefined;
-  let [examined, matched] = await read((key) => {
+  let [examined, matched] = await tallyQueue((key) => {
     if (frequent === undefined && (tallies.size < MAX_GROUPS || tallies.has(key))) return true;
     (frequent ??= new Frequent(tallies)).add(key);
     return false;
   });
   if (frequent !== undefined) {
+    // Count the frequent keys from scratch. Other keys fill the spare groups in order of arrival.
     const { counts } = frequent;
     let spare = MAX_GROUPS - counts.size;
     tallies.clear();
-    [examined, matched] = await read((key) => counts.has(key) || tallies.has(key) || spare-- > 0);
+    [examined, matched] = await tallyQueue((key) =>
+      counts.has(key) || tallies.has(key) || spare-- > 0
+    );
   }
   explainNoMatch(bq, selection);
   const prefix = (typeof where === "string" ? where : where.text).trim();
-  const found = [...tallies.values()].sort((a, b) => b.count - a.count).map((tally): Group => {
+  const sorted = [...tallies.values()].sort((a, b) => b.count - a.count).map((tally): Group => {
     const { urn, reason, error } = tally;
-    const own = `urn=${quoted(urn)} reason=${quoted(reason)} fingerprint=${quoted(error)}`;
+    const groupTerms = `urn=${quoted(urn)} reason=${quoted(reason)} fingerprint=${quoted(error)}`;
     const { causes, ...group } = tally;
-    const filter = `${prefix} ${own}`.trimStart();
+    const filter = `${prefix} ${groupTerms}`.trimStart();
     return { ...group, filter, ...(causes.size > 0 && { causes: mostFrequent(causes) }) };
   });
-  const ungrouped = found.reduce((rest, { count }) => rest - count, matched);
-  return { groups: found, examined, matched, ungrouped };
+  const ungrouped = sorted.reduce((rest, { count }) => rest - count, matched);
+  return { groups: sorted, examined, matched, ungrouped };
 }
 
-function count(tallies: Map<string, Tally>, key: string, message: Examined, error: string): void {
+function addTally(
+  tallies: Map<string, Tally>,
+  key: string,
+  message: Examined,
+  error: string,
+): void {
   const { atMs } = message;
   const tally = tallies.get(key);
   const causes = tally?.causes ?? new Map<string, number>();
@@ -157,8 +174,8 @@ function count(tallies: Map<string, Tally>, key: string, message: Examined, erro
 
 function countCauses(counts: Map<string, number>, error: string): void {
   if (!error.includes("Caused by: ")) return;
-  // Secrets go first, because folding can change a URL so that its password is not recognised.
-  // `withoutSecrets` expects one value: of a sentence it would hide everything before an `@`.
+  // Redact before folding, which can change a URL so that its password is no longer recognized.
+  // Redact word by word, because given a sentence, `withoutSecrets` hides everything before an `@`.
   const redacted = causesIn(error).map((text) => text.replace(/\S+/g, withoutSecrets));
   for (const cause of new Set(redacted.map(foldError))) {
     const count = counts.get(cause) ?? 0;
@@ -171,7 +188,7 @@ function mostFrequent(counts: ReadonlyMap<string, number>): NonNullable<Group["c
   return causes.sort((a, b) => b.count - a.count).slice(0, MAX_LISTED_CAUSES);
 }
 
-/** Finds the frequent keys of a stream in fixed memory, by the algorithm of Misra and Gries. */
+/** Finds a stream's frequent keys in fixed memory (Misra-Gries). Its counts are lower bounds. */
 class Frequent {
   readonly counts: Map<string, number>;
 

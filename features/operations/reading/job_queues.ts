@@ -1,5 +1,6 @@
 /**
- * Tells a misspelt queue from one without matching jobs. Like the lists of jobs, it needs no broker.
+ * Helps `bq jobs` tell a misspelled queue name from a queue that has no matching jobs. Like the job
+ * listings, it reads only the companion store and needs no broker.
  *
  * @module
  */
@@ -15,16 +16,19 @@ import { END_MS, JobScan } from "./job_scan.ts";
 import { untilAborted } from "./timers.ts";
 import { workersIn } from "./workers.ts";
 
-/** A hint is worth so many records from each end: finished jobs lie at one, and unfinished ones at the other. */
-const MAX_RECORDS = 1_000;
+/**
+ * Maximum number of job records read from each end of the store. Records are ordered by expiry, so
+ * finished jobs are at one end and unfinished jobs at the other.
+ */
+const MAX_RECORDS_PER_END = 1_000;
 
 /**
- * Looks for queues among those of workers and jobs.
+ * Checks queue names against the queues that workers and jobs use.
  *
  * @param bq A client with a companion.
- * @param named The queues in doubt.
- * @param options The queues that are known to be right, and a signal.
- * @returns A hint for each queue that it has not found, with the nearest name.
+ * @param named The queue names to check.
+ * @param options Queue names that are known to be correct, and an abort signal.
+ * @returns A hint for each name that was not found, which suggests a similar name if there is one.
  * @internal Exported for the packages of this library.
  */
 export async function jobQueueHints(
@@ -42,8 +46,8 @@ export async function jobQueueHints(
   }
   return Array.from(unknown, (queue) => {
     const hint = `Found no worker and no job of '${queue}': it is idle, or its name is wrong.`;
-    const near = nearest(queue, known);
-    return near === undefined ? hint : `${hint} The nearest name is '${near}'.`;
+    const similarName = nearest(queue, known);
+    return similarName === undefined ? hint : `${hint} The nearest name is '${similarName}'.`;
   });
 }
 
@@ -54,10 +58,10 @@ async function* queuesInUse(
   const rows = await untilAborted(rowsAt(records.link, records.now()), signal);
   yield* workersIn(rows).map(({ queue }) => queue);
   for (const backwards of [false, true]) {
-    const scan = new JobScan(records, signal, MAX_RECORDS);
+    const scan = new JobScan(records, signal, MAX_RECORDS_PER_END);
     for await (const page of scan.pages({ fromMs: records.now(), untilMs: END_MS, backwards })) {
       yield* new Set(page.flatMap(({ record }) => record?.queue ?? []));
     }
-    if (!scan.isCut) return;
+    if (!scan.isCut) return; // The scan has covered every record.
   }
 }

@@ -1,5 +1,8 @@
 /**
- * Reads the records of jobs in the order of their expiry, within the limits of one request.
+ * Pages through job records for the operations that list and search jobs.
+ *
+ * The companion store keeps each record as a timer that is due when the record expires. So records
+ * are read in order of expiry, and a record's `dueAtMs` is its expiry, not the time its job runs.
  *
  * @module
  */
@@ -11,96 +14,99 @@ import { decodeRecord, type JobRecord, recordIdOf, UNFINISHED_MS } from "../../j
 import type { Records } from "../../jobs/records.ts";
 import { untilAborted } from "./timers.ts";
 
-/** The most records of one call. */
+/** Maximum number of records fetched per store call. */
 export const PAGE = 500;
 
-/** A time after every expiry. */
+/** A time later than any record's expiry. */
 export const END_MS: number = Number.MAX_SAFE_INTEGER;
 
 const MAX_RECORDS = 25_000;
 const MAX_BYTES = 16 * 2 ** 20;
 
-/** The expiry and the id of a job. An empty id lies before all records of its time. */
+/** A cursor: a record's expiry and its job's id. An empty id sorts first within its expiry. */
 export interface Position {
   readonly dueAtMs: number;
   readonly id: string;
 }
 
-/** The records that expire from `fromMs` on and before `untilMs`. */
+/** A range of expiry times, from `fromMs` (inclusive) to `untilMs` (exclusive). */
 export interface Span {
   readonly fromMs: number;
   readonly untilMs: number;
-  /** A store without `listBack` reads forwards all the same. */
+  /** Reads the latest expiry first. Ignored if the store does not implement `listBack`. */
   readonly backwards?: boolean;
 }
 
-/** A record, which is undefined if it is unreadable, and the direction in which it was reached. */
+/** A record (undefined if it cannot be decoded), with the direction in which it was read. */
 export interface Scanned extends Position {
   readonly record: JobRecord | undefined;
   readonly backwards: boolean;
 }
 
-/** A worker renews the record of a run for a week. Returns the earliest expiry of those whose worker still reports. */
+/**
+ * Returns the earliest expiry of a running job's record, if its worker is still reporting. While a
+ * job runs, the worker keeps renewing the record so that it expires a week ahead.
+ */
 export function renewedFrom(nowMs: number): number {
   return nowMs + UNFINISHED_MS - SILENT_MS;
 }
 
-/** The reads of one request, which share its limits. */
+/** Reads records for one request. All calls of `pages` share one budget of records and bytes. */
 export class JobScan {
-  /** True once a limit has ended a read. */
+  /** True once a read has stopped early because the budget ran out. */
   isCut = false;
   readonly #records: Records;
   readonly #signal: AbortSignal | undefined;
-  #recordsLeft: number;
-  #bytesLeft: number = MAX_BYTES;
+  #remainingRecords: number;
+  #remainingBytes: number = MAX_BYTES;
 
   constructor(records: Records, signal: AbortSignal | undefined, max: number = MAX_RECORDS) {
     this.#records = records;
     this.#signal = signal;
-    this.#recordsLeft = max;
+    this.#remainingRecords = max;
   }
 
-  /** Yields the records of a span, or those that follow a position in it, a page at a time. */
+  /** Yields the records in `span`, a page at a time, starting after the cursor `after` if given. */
   async *pages(span: Span, after?: Position): AsyncGenerator<readonly Scanned[]> {
     if (span.fromMs >= span.untilMs) return;
-    // SQLite answers at once, so a long read would block its own signal.
-    const turns = new EventLoopYield(this.#records.clock);
+    // SQLite answers synchronously, so without yielding, a long read would never see an abort.
+    const eventLoop = new EventLoopYield(this.#records.clock);
     try {
-      while (this.#recordsLeft > 0 && this.#bytesLeft > 0) {
-        await turns.ifOverdue();
-        const page = await untilAborted(this.#page(span, after), this.#signal);
-        const inside = page.filter(({ dueAtMs }) =>
+      while (this.#remainingRecords > 0 && this.#remainingBytes > 0) {
+        await eventLoop.ifOverdue();
+        const page = await untilAborted(this.#readPage(span, after), this.#signal);
+        const inSpan = page.filter(({ dueAtMs }) =>
           dueAtMs >= span.fromMs && dueAtMs < span.untilMs
         );
-        yield inside;
-        if (page.length === 0 || inside.length < page.length) return;
+        yield inSpan;
+        if (page.length === 0 || inSpan.length < page.length) return;
         after = page.at(-1);
       }
       this.isCut = true;
     } finally {
-      turns.close();
+      eventLoop.close();
     }
   }
 
-  #page(span: Span, after: Position | undefined): Promise<readonly Scanned[]> {
+  #readPage(span: Span, after: Position | undefined): Promise<readonly Scanned[]> {
     const queue = this.#records.link.names.jobs;
     const prefix = recordIdOf(queue, "");
     return this.#records.call("read jobs", async (store, signal) => {
       const backwards = span.backwards === true && store.listBack !== undefined;
-      // The records around the position of an earlier request may have expired since.
+      // A cursor from an earlier request may now lie before the span, among expired records.
       const { dueAtMs, id } = after && (backwards || after.dueAtMs >= span.fromMs)
         ? after
         : { dueAtMs: backwards ? span.untilMs : span.fromMs, id: "" };
       const range = {
-        max: Math.min(PAGE, this.#recordsLeft),
-        maxBytes: Math.min(PAGE_BYTES, this.#bytesLeft),
+        max: Math.min(PAGE, this.#remainingRecords),
+        maxBytes: Math.min(PAGE_BYTES, this.#remainingBytes),
         after: { dueAtMs, id: prefix + id },
       };
       const page = backwards
         ? await store.listBack!(queue, range, signal)
         : await store.list(queue, range, signal);
-      this.#recordsLeft -= page.length;
-      this.#bytesLeft -= page.reduce((sum, { data }) => sum + data.length, 0);
+      this.#remainingRecords -= page.length;
+      this.#remainingBytes -= page.reduce((sum, { data }) => sum + data.length, 0);
       return page.map(({ dueAtMs, id, data }) => (
         { dueAtMs, id: id.slice(prefix.length), record: decodeRecord(data), backwards }
       ));

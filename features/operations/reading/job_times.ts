@@ -1,6 +1,9 @@
 /**
- * Finds out when waiting jobs are due. A record's expiry reveals the time that was asked for, but an operator may have
- * sent the job early, so that time holds only while its timer exists.
+ * Works out when waiting jobs are due, for job listings.
+ *
+ * A record expires `UNFINISHED_MS` after the time that the publisher requested, so that time can be
+ * derived from the record. But an operator may have sent the job early. So the requested time holds
+ * only while the job's _timer_, its delayed message in the companion store, still exists.
  *
  * @module
  */
@@ -14,118 +17,134 @@ import { type JobRecord, UNFINISHED_MS } from "../../jobs/record.ts";
 import type { Records } from "../../jobs/records.ts";
 import { untilAborted } from "./timers.ts";
 
-/** A job that was published for a time which has not come. */
-interface Delayed {
+/** A job whose requested time, `atMs`, is still in the future. */
+interface DelayedJob {
   readonly id: string;
   readonly record: JobRecord;
   readonly atMs: number;
 }
 
-/** Timers hold whole messages, so a call reads only so many. */
-const PAGE = 100;
-/** The search for timers that no record names makes at most so many calls for a queue. */
-const MAX_PAGES = 100;
-/** A delay starts when its timer is written, which may be so many milliseconds after its record. */
-const WRITE_GAP_MS = 30_000;
+/** Timers contain whole messages, so each store call fetches only this many. */
+const MAX_TIMERS_PER_PAGE = 100;
+/** Maximum number of store calls per queue when searching for timers whose ids are unknown. */
+const MAX_PAGES_PER_QUEUE = 100;
+/** A delay starts when its timer is written, which may be this long after the job's record. */
+const MAX_WRITE_GAP_MS = 30_000;
 
-/** Returns the time from which a job without parts waits: the end of its delay if that is known, or its last change. */
+/**
+ * Returns when a job that has no parts (child jobs) began to wait: the end of its delay if that is
+ * known, or else the last change of its record.
+ */
 export function waitsSince(record: JobRecord, nowMs: number): number {
-  const atMs = askedTimeOf(record);
-  const isKnown = record.parentId === undefined && atMs <= nowMs;
-  return isKnown ? Math.max(atMs, record.updatedAtMs) : record.updatedAtMs;
+  const requestedAtMs = requestedAt(record);
+  const hasKnownEnd = record.parentId === undefined && requestedAtMs <= nowMs;
+  return hasKnownEnd ? Math.max(requestedAtMs, record.updatedAtMs) : record.updatedAtMs;
 }
 
-/** Returns the due times of those jobs that are still delayed, by their ids. */
+/** Returns the due time of each job that is still delayed, keyed by job id. */
 export async function dueTimesOf(
   records: Records,
   jobs: Iterable<readonly [id: string, record: JobRecord]>,
   signal: AbortSignal | undefined,
 ): Promise<ReadonlyMap<string, number>> {
   const nowMs = records.now();
-  const delayed = Array.from(jobs, ([id, record]) => ({ id, record, atMs: askedTimeOf(record) }))
+  const delayed = Array.from(jobs, ([id, record]) => ({ id, record, atMs: requestedAt(record) }))
     .filter(({ record }) => record.state === "waiting" && record.attempt === 0)
     .filter(({ record, atMs }) => atMs > Math.max(nowMs, record.updatedAtMs));
-  const times = new Map(delayed.map(({ id, atMs }) => [id, atMs]));
+  const dueTimes = new Map(delayed.map(({ id, atMs }) => [id, atMs]));
 
-  const named = delayed.filter(({ record }) => record.timerId !== undefined);
-  for await (const [{ id, atMs }, timer] of namedTimers(records, named, signal)) {
-    if (timer === undefined || timer.dueAtMs <= nowMs) times.delete(id);
-    else times.set(id, Math.min(atMs, timer.dueAtMs));
+  const withTimerId = delayed.filter(({ record }) => record.timerId !== undefined);
+  for await (const [{ id, atMs }, timer] of findTimersById(records, withTimerId, signal)) {
+    if (timer === undefined || timer.dueAtMs <= nowMs) dueTimes.delete(id);
+    else dueTimes.set(id, Math.min(atMs, timer.dueAtMs));
   }
 
-  // A delay that the broker keeps has no timer, and nobody can shorten it.
-  const unnamed = delayed.filter(({ record: { timerId, queue, updatedAtMs }, atMs }) =>
+  // If the broker delays the message itself, there is no timer to check, and nobody can shorten
+  // the delay.
+  const withoutTimerId = delayed.filter(({ record: { timerId, queue, updatedAtMs }, atMs }) =>
     timerId === undefined && queue !== undefined &&
-    !brokerMayKeep(records, queue, atMs - updatedAtMs)
+    !brokerMayDelay(records, queue, atMs - updatedAtMs)
   );
-  for (const [queue, ofQueue] of Map.groupBy(unnamed, ({ record }) => record.queue!)) {
-    for await (const id of idsWithoutTimer(records, queue, ofQueue, signal)) times.delete(id);
+  for (const [queue, queueJobs] of Map.groupBy(withoutTimerId, ({ record }) => record.queue!)) {
+    for await (const id of idsWithoutTimer(records, queue, queueJobs, signal)) dueTimes.delete(id);
   }
-  return times;
+  return dueTimes;
 }
 
-/** For a part this is only the latest possible time, because its record lasts as long as that of its parent. */
-function askedTimeOf({ group, expiresAtMs }: JobRecord): number {
+/**
+ * Returns the time for which a job was published. For a part (a child job), this is only an upper
+ * bound, because its record lasts as long as its parent's.
+ */
+function requestedAt({ group, expiresAtMs }: JobRecord): number {
   return group?.notBeforeMs ?? expiresAtMs - UNFINISHED_MS;
 }
 
-/** A record has its delay only roughly, because its two times are two readings of the clock. */
-function brokerMayKeep({ link }: Records, queue: string, delayMs: number): boolean {
+/**
+ * Returns true if the broker may be holding this delay instead of the companion. `delayMs` is only
+ * approximate, because it is the difference between two separate clock readings.
+ */
+function brokerMayDelay({ link }: Records, queue: string, delayMs: number): boolean {
   const { capabilities, forCompanion } = link.host.transport;
-  const by = forCompanion?.publishDelayOf?.(queue) ?? capabilities.publishDelay;
-  if (by.kind === "tiers") return by.tiersMs.some((tierMs) => Math.abs(tierMs - delayMs) < 1_000);
-  return by.kind === "native" && delayMs <= (by.maxMs ?? Infinity);
+  const support = forCompanion?.publishDelayOf?.(queue) ?? capabilities.publishDelay;
+  if (support.kind === "tiers") {
+    return support.tiersMs.some((tierMs) => Math.abs(tierMs - delayMs) < 1_000);
+  }
+  return support.kind === "native" && delayMs <= (support.maxMs ?? Infinity);
 }
 
-function timerIn(stored: Pick<StoredTimer, "data"> | undefined): Timer | undefined {
+function tryDecodeTimer(stored: Pick<StoredTimer, "data"> | undefined): Timer | undefined {
   return stored && orUndefined(() => decodeTimer(stored.data));
 }
 
-/** A login may lack the right to `find`. Its list then has no due times, and does not fail. */
-async function* namedTimers(
+/**
+ * Yields each job with the timer that its record names. If the store's login is not permitted to
+ * call `find`, the timers are undefined, so that the listing omits due times instead of failing.
+ */
+async function* findTimersById(
   records: Records,
-  jobs: readonly Delayed[],
+  jobs: readonly DelayedJob[],
   signal: AbortSignal | undefined,
-): AsyncGenerator<readonly [Delayed, Timer | undefined]> {
-  for (let from = 0; from < jobs.length; from += PAGE) {
-    const page = jobs.slice(from, from + PAGE);
+): AsyncGenerator<readonly [DelayedJob, Timer | undefined]> {
+  for (let start = 0; start < jobs.length; start += MAX_TIMERS_PER_PAGE) {
+    const page = jobs.slice(start, start + MAX_TIMERS_PER_PAGE);
     const ids = page.map(({ record }) => record.timerId!);
     const stored = await untilAborted(
       records.call("read timers", (store, signal) => store.find!(ids, signal).catch(() => [])),
       signal,
     );
-    for (const [at, job] of page.entries()) yield [job, timerIn(stored[at])];
+    for (const [index, job] of page.entries()) yield [job, tryDecodeTimer(stored[index])];
   }
 }
 
 /**
- * The record of a job with a generated id does not name its timer, so this reads the timers around each job's time.
- * Those that it has not reached at its limit count as delayed.
+ * Yields the ids of the jobs whose timers are gone. A job with a generated id has no `timerId` in
+ * its record, so this reads the timers around each job's requested time. Jobs that have not been
+ * checked when the page limit is reached are assumed to be still delayed.
  */
 async function* idsWithoutTimer(
   records: Records,
   queue: string,
-  jobs: readonly Delayed[],
+  jobs: readonly DelayedJob[],
   signal: AbortSignal | undefined,
 ): AsyncGenerator<string> {
-  const name = records.link.names.of(queue);
-  const seen = new Set<string | undefined>();
+  const fullName = records.link.names.of(queue);
+  const seenMessageIds = new Set<string | undefined>();
   let after = { dueAtMs: 0, id: "" };
-  let pagesLeft = MAX_PAGES;
+  let remainingPages = MAX_PAGES_PER_QUEUE;
   for (const { id, atMs } of jobs.toSorted((a, b) => a.atMs - b.atMs)) {
     if (after.dueAtMs < atMs) after = { dueAtMs: atMs, id: "" };
-    while (!seen.has(id) && after.dueAtMs <= atMs + WRITE_GAP_MS) {
-      if (pagesLeft-- === 0) return;
-      const range = { max: PAGE, maxBytes: PAGE_BYTES, after };
+    while (!seenMessageIds.has(id) && after.dueAtMs <= atMs + MAX_WRITE_GAP_MS) {
+      if (remainingPages-- === 0) return;
+      const range = { max: MAX_TIMERS_PER_PAGE, maxBytes: PAGE_BYTES, after };
       const page = await untilAborted(
-        records.call("read timers", (store, signal) => store.list(name, range, signal)),
+        records.call("read timers", (store, signal) => store.list(fullName, range, signal)),
         signal,
       );
-      for (const timer of page.map(timerIn)) {
-        seen.add(timer && projectionOf(timer.message.body)?.messageId);
+      for (const timer of page.map(tryDecodeTimer)) {
+        seenMessageIds.add(timer && projectionOf(timer.message.body)?.messageId);
       }
       after = page.at(-1) ?? { dueAtMs: Infinity, id: "" };
     }
-    if (!seen.has(id)) yield id;
+    if (!seenMessageIds.has(id)) yield id;
   }
 }

@@ -1,6 +1,6 @@
 /**
- * Warns that an export holds only messages. The records of jobs and the schedules stay in the
- * companion, which matters to an operator who moves a queue with the export.
+ * Warns that an export contains only messages. Job records and schedules stay in the companion
+ * store, which matters to an operator who uses the export to move a queue.
  *
  * @module
  */
@@ -10,31 +10,31 @@ import { jobsWith } from "../model/job_records.ts";
 import { aside } from "../model/location.ts";
 import { warn } from "./backlog.ts";
 
-/** An export looks for jobs among so many of its first messages. */
-const MAX_LOOKED_UP = 500;
+/** Only this many of the first exported messages are checked for a job record. */
+const MAX_JOB_LOOKUPS = 500;
 
-const CURE = "to move a queue, keep the companion, or copy the whole store";
-const OF_JOBS = "the export has jobs, but not their records; with another companion, cancelled " +
-  `jobs would run and parents would wait until their deadline; ${CURE}`;
-const OF_SCHEDULES = "the export has the next tick of a schedule, but not the schedule; with " +
-  `another companion, that tick would run twice; ${CURE}`;
+const REMEDY = "to move a queue, keep the companion, or copy the whole store";
+const JOB_TEXT = "the export has jobs, but not their records; with another companion, cancelled " +
+  `jobs would run and parents would wait until their deadline; ${REMEDY}`;
+const SCHEDULE_TEXT = "the export has the next tick of a schedule, but not the schedule; with " +
+  `another companion, that tick would run twice; ${REMEDY}`;
 
-/** Collects the messages of one export. */
+/** Tracks whether the messages of one export depend on state that stays in the companion. */
 export class LeftBehind {
   readonly #ids: Set<string> = new Set();
   #hasTick = false;
 
-  /** Notes an exported message. */
+  /** Records an exported message. A _tick_ is a message that a schedule publishes. */
   add({ id, isTick }: { readonly id: string; readonly isTick?: boolean | undefined }): void {
     if (isTick) this.#hasTick = true;
-    else if (this.#ids.size < MAX_LOOKED_UP) this.#ids.add(id);
+    else if (this.#ids.size < MAX_JOB_LOOKUPS) this.#ids.add(id);
   }
 
-  /** Says nothing of jobs where the companion cannot be read, because an export does not need it. */
+  /** Emits the warnings. An export works without the companion, so a failed lookup is ignored. */
   async warn(bq: BabelQueue, signal: AbortSignal | undefined): Promise<void> {
-    if (this.#hasTick) warn(bq, OF_SCHEDULES);
+    if (this.#hasTick) warn(bq, SCHEDULE_TEXT);
     if (this.#ids.size === 0 || bq.internals.companion === undefined) return;
     const jobs = await aside(bq, signal, () => jobsWith(bq, [...this.#ids]));
-    if (jobs?.length) warn(bq, OF_JOBS);
+    if (jobs?.length) warn(bq, JOB_TEXT);
   }
 }

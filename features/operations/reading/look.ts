@@ -1,5 +1,14 @@
 /**
- * Looking at a queue: what it costs, and the one scan that all readers and plans use.
+ * Browses a queue without removing its messages. Every operation that reads messages or plans a
+ * change to them uses this scan. In identifiers, a _look_ is one such browse.
+ *
+ * How it works depends on the transport's capabilities:
+ *
+ * - With `peek` alone, browsing has no side effects.
+ * - With `peek` and `peekReceives`, the transport receives the messages and requeues them.
+ * - Without `peek`, the scan receives each message and republishes it to the end of the queue.
+ *
+ * The last two can disturb the queue, so the caller must opt in with `receive`.
  *
  * @module
  */
@@ -28,7 +37,7 @@ import { Examined, type Stored } from "../model/message.ts";
 /** Options of every operation that browses messages. */
 export interface Look {
   /**
-   * The filter.
+   * The filter that messages must match.
    *
    * @default {every message}
    */
@@ -47,29 +56,29 @@ export interface Look {
    */
   readonly receive?: boolean | undefined;
   /**
-   * Called with the number of messages that the broker counts but browsing did not find, because a
-   * worker or another operator held them. It is called at the end of the queue, and never with 0.
+   * Called at the end of the queue with the number of messages that the broker counts but browsing
+   * did not find, because a worker or another operator held them. It is never called with 0.
    *
    * @default {undefined}
    */
   readonly onUnseen?: ((count: number) => unknown) | undefined;
   /**
-   * Called with the number of workers on the queue, where the broker neither shows nor counts the
-   * messages that they hold. It is never called with 0.
+   * Called with the number of workers on the queue, if the broker neither shows nor counts the
+   * messages that workers hold. It is never called with 0.
    *
    * @default {undefined}
    */
   readonly onUnsure?: ((workers: number) => unknown) | undefined;
   /**
-   * Called before the operation goes through a whole queue by republishing its messages, with their
-   * number and the queue. A plan also calls it while it is applied.
+   * Called with the message count and the queue's name before the operation cycles through a whole
+   * queue by republishing its messages. A plan also calls it while being applied.
    *
    * @default {undefined}
    */
   readonly onWholeQueue?: ((count: number, queue: string) => unknown) | undefined;
 }
 
-/** The checks of {@linkcode Look}. `selectionOf` checks the filter. */
+/** Validators for {@linkcode Look}. The filter is validated later, by `selectionOf`. */
 export const LOOK_CHECKS: Readonly<Record<keyof Look, OptionCheck>> = {
   where: () => {},
   signal: abortSignal,
@@ -79,32 +88,32 @@ export const LOOK_CHECKS: Readonly<Record<keyof Look, OptionCheck>> = {
   onWholeQueue: callable,
 };
 
-/** The part of a queue that a scan reads. */
+/** The options of a scan, including which part of the queue it reads. */
 export interface Range extends Omit<Look, "where"> {
   /** Maximum number of messages to read. */
   readonly max?: number | undefined;
   readonly after?: string | undefined;
-  /** Set when the reader will likely have enough before the end of the queue. */
+  /** Set if the caller will probably stop before the end of the queue. */
   readonly few?: Few | undefined;
-  /** Called when the scan has met fewer messages than there were at its start. Others may have removed them. */
+  /** Called if the scan saw fewer messages than it first counted. Others may have removed them. */
   readonly onShort?: (() => void) | undefined;
 }
 
-/** Messages in one batch of a free look. Each batch has a timeout, which costs as much as ten messages. */
-const LOOK_BATCH_SIZE = 250;
+/** Batch size for a true peek. Setting up each batch's timeout costs as much as ten messages. */
+const PEEK_BATCH_SIZE = 250;
 
 /**
  * Describes the side effects of browsing messages on this client's broker.
  *
  * @param bq The client.
- * @returns Sentences for the user; undefined if browsing has no side effects.
+ * @returns An explanation for the user, or undefined if browsing has no side effects.
  */
 export function lookCost(bq: BabelQueue): string | undefined {
   const { name, capabilities, forLooks } = clientOf(bq).transport;
   if (!capabilities.peek) {
     return [
       `On '${name}', browsing receives each message and republishes it to the end of its queue.`,
-      putsBack(bq.transport)
+      requeuesInPlace(bq.transport)
         ? "A look at the first few dead letters puts them back in place where the broker can. To keep its " +
           "order, even a peek at one message cycles through the whole of any other queue."
         : "To keep the order, even a peek at one message cycles through the whole of an ordered queue.",
@@ -118,31 +127,35 @@ export function lookCost(bq: BabelQueue): string | undefined {
     "meanwhile, and the broker may count a delivery or change their order.";
 }
 
-/** Returns true when the broker has no peek, but takes received messages back in their place. */
-function putsBack({ capabilities: { peek, size, order }, policy }: Transport): boolean {
+/** Returns true if the broker cannot peek, but a requeued message keeps its position. */
+function requeuesInPlace({ capabilities: { peek, size, order }, policy }: Transport): boolean {
   return !peek && size && order === "queue" && policy.returnsInPlace === true;
 }
 
-/** Returns true when a pass may hold the first messages of a queue. A return would mark those of a work queue. */
+/**
+ * Returns true if a scan may hold a queue's first messages and requeue them, instead of
+ * republishing them. A work queue does not qualify, because its messages would count as
+ * redelivered.
+ */
 export function mayHold(bq: BabelQueue, queue: string): boolean {
-  return putsBack(bq.transport) && isDeadLetterQueue(bq, queue);
+  return requeuesInPlace(bq.transport) && isDeadLetterQueue(bq, queue);
 }
 
-/** Refuses a look that costs something, unless the user asked for it. */
-export function assertMayLook(bq: BabelQueue, at: string, receive: boolean | undefined): void {
+/** Throws if browsing has side effects and the user has not accepted them with `receive`. */
+export function assertMayLook(bq: BabelQueue, subject: string, receive: boolean | undefined): void {
   const cost = lookCost(bq);
   if (cost === undefined || receive) return;
-  const message = `Cannot browse ${at} without the option 'receive': ${cost}`;
+  const message = `Cannot browse ${subject} without the option 'receive': ${cost}`;
   throw new BabelQueueError("unsupported", message);
 }
 
-/** Returns true when a look passes over the messages that others hold, so that only a count can show them. */
-export function mayMiss({ capabilities, forLooks }: Transport): boolean {
+/** Returns true if browsing skips messages that other consumers hold, but a count reveals them. */
+export function mayMissHeld({ capabilities, forLooks }: Transport): boolean {
   const { peek, peekReceives, size } = capabilities;
   return size && (!peek || peekReceives === true || forLooks?.peekHidesInFlight === true);
 }
 
-/** Says why a look beside workers may not be complete, as a part of a sentence. */
+/** Returns a sentence fragment on why browsing may be incomplete while workers are running. */
 export function hiddenText(queue: string, workers: number): string {
   const who = workers === 1
     ? `the worker of '${queue}' holds`
@@ -150,7 +163,7 @@ export function hiddenText(queue: string, workers: number): string {
   return `the broker does not show what ${who}`;
 }
 
-/** Counts the delayed messages that the broker has and no look sees. */
+/** Counts the broker's delayed messages that browsing cannot see. Returns 0 if counting fails. */
 export async function hiddenDelayedOf(
   bq: BabelQueue,
   queue: string,
@@ -161,15 +174,15 @@ export async function hiddenDelayedOf(
   return (await aside(bq, signal, () => bq.transport.size!(queue)))?.delayed ?? 0;
 }
 
-/** Counts the workers whose messages no count shows. */
+/** Counts the queue's workers, if the broker leaves their messages out of its counts. */
 async function hiddenWorkersOf(bq: BabelQueue, source: Source, stop: AbortSignal): Promise<number> {
   const { forLooks, forTools } = bq.transport;
   if (!forLooks?.countHidesInFlight) return 0;
   return (await aside(bq, stop, async () => await forTools?.useOf?.(source.queue)))?.consumers ?? 0;
 }
 
-/** Counts the messages that a look should meet; 0 where the broker refuses to count. */
-async function countOf(source: Source): Promise<number> {
+/** Counts the messages that a scan should see. Returns 0 if the broker refuses to count. */
+async function countExpected(source: Source): Promise<number> {
   try {
     const { ready, inFlight, delayed } = await source.size();
     return ready + (inFlight ?? 0) + (source.transport.forLooks?.peekReadsInTurn ? delayed : 0);
@@ -179,7 +192,10 @@ async function countOf(source: Source): Promise<number> {
   }
 }
 
-/** Yields the messages of a queue in batches: those on the broker, and then those of its line. It removes none. */
+/**
+ * Yields a queue's messages in batches: first from the broker, then from the _line_, the backlog
+ * that a fair queue keeps in the companion store. A cursor into the line skips the broker.
+ */
 export async function* scan(
   bq: BabelQueue,
   queue: string,
@@ -197,7 +213,7 @@ export async function* scan(
   }
 }
 
-/** Yields the messages that the broker has. */
+/** Yields the messages on the broker in batches, and reports any that it may have missed. */
 export async function* scanBroker(
   bq: BabelQueue,
   queue: string,
@@ -219,33 +235,35 @@ export async function* scanBroker(
     await source.takeTurn();
     const workers = onUnsure ? await hiddenWorkersOf(bq, source, signal) : 0;
     if (workers > 0) await onUnsure!(workers);
-    const checks = after === undefined && (onShort || (onUnseen && mayMiss(bq.transport)));
-    const before = checks ? await countOf(source) : 0;
+    const mustCount = after === undefined &&
+      (onShort || (onUnseen && mayMissHeld(bq.transport)));
+    const expected = mustCount ? await countExpected(source) : 0;
     const few = mayHold(bq, queue) ? range.few : undefined;
-    let met = 0;
-    for await (const batch of batchesOn(source, { ...range, few }, signal)) {
-      met += batch.length;
+    let seen = 0;
+    for await (const batch of readBatches(source, { ...range, few }, signal)) {
+      seen += batch.length;
       yield batch;
     }
     signal.throwIfAborted();
-    if (met >= Math.min(before, max)) return;
+    if (seen >= Math.min(expected, max)) return;
     onShort?.();
-    const unseen = Math.min(before, await countOf(source)) - met;
+    // Count again, so that messages that were removed during the scan are not reported as held.
+    const unseen = Math.min(expected, await countExpected(source)) - seen;
     if (unseen > 0) await onUnseen?.(unseen);
   } finally {
     await source.close();
   }
 }
 
-async function* batchesOn(
+async function* readBatches(
   source: Source,
   { max = Infinity, after, few, onWholeQueue }: Range,
   stop: AbortSignal,
 ): AsyncGenerator<readonly Stored[]> {
   const { peek, peekReceives, size } = source.transport.capabilities;
-  if (peek) return yield* source.peek(peekReceives ? MAX_BATCH_SIZE : LOOK_BATCH_SIZE, max, after);
+  if (peek) return yield* source.peek(peekReceives ? MAX_BATCH_SIZE : PEEK_BATCH_SIZE, max, after);
   const length = size ? (await source.size()).ready : undefined;
-  // A subscription would create a queue that does not exist.
+  // Do not subscribe to an empty queue: if the queue does not exist, that would create it.
   if (length === 0) return;
   const pass = { decide: leaveAll, max, rate: Infinity, inPlace: false, keepsOrder: true, stop };
   for await (const { steps, errors } of batchesOf(source, { ...pass, length, few, onWholeQueue })) {
@@ -254,30 +272,32 @@ async function* batchesOn(
   }
 }
 
-/** Yields the first `max` messages that match. */
+/** Yields the first `range.max` messages that match the filter. */
 export async function* matching(
   bq: BabelQueue,
   queue: string,
   selection: Selection,
   range: Range,
 ): AsyncGenerator<Examined> {
-  let left = Math.min(range.max ?? Infinity, selection.max);
-  const max = selection.all ? left : Infinity;
-  const few = left < Infinity ? { expected: max, mayReorder: true } : undefined;
+  let remaining = Math.min(range.max ?? Infinity, selection.max);
+  // With a filter, there is no telling how many messages must be read to find enough matches.
+  const max = selection.all ? remaining : Infinity;
+  const few = remaining < Infinity ? { expected: max, mayReorder: true } : undefined;
   for await (const batch of scan(bq, queue, { ...range, max, few })) {
     for (const stored of batch) {
       range.signal?.throwIfAborted();
       const message = new Examined(queue, stored, bq.internals.limits);
       if (!selection.matches(message)) continue;
       yield message;
-      if (--left === 0) return;
+      if (--remaining === 0) return;
     }
   }
 }
 
 /**
- * Says why a finished search has found nothing, if its filter has met ciphertext. A checksum looks
- * the same, so it is silent after any match, also one on the page before the cursor `after`.
+ * Emits the filter's warnings after a search that found nothing, for example that a field looked
+ * encrypted. A checksum looks like ciphertext too, so any match suppresses the warnings. A cursor
+ * (`after`) implies a match on an earlier page.
  */
 export function explainNoMatch(bq: BabelQueue, selection: Selection, after?: string): void {
   if (selection.hasMatched() || after !== undefined) return;

@@ -1,5 +1,5 @@
 /**
- * Finds the queues of a broker, and pairs each with its dead-letter queue.
+ * Decides which queues an operation covers, and pairs each work queue with its dead-letter queue.
  *
  * @module
  */
@@ -15,39 +15,40 @@ import { clientOf } from "../model/client_of.ts";
 export interface Pair {
   readonly queue: string;
   readonly deadLetterQueue: string;
-  /** True when the broker lists only the dead-letter queue. On Redis an empty queue has no key. */
+  /** True if the broker does not list the work queue. On Redis, an empty queue has no key. */
   readonly unlisted: boolean;
 }
 
-/** The queues of an operation. */
+/** The queues that an operation covers. */
 export interface Queues {
   readonly pairs: readonly Pair[];
-  /** Returns false when the broker does not have that queue. */
+  /** Returns false if the broker does not have the queue. May query the broker. */
   mayExist(queue: string): Promise<boolean>;
 }
 
-/** Maximum wait for the list of queues or for the checks of a broker, in milliseconds. */
-const TIMEOUT_MS = 60_000;
+/** Maximum wait for a transport call, such as listing the queues or checking the broker. */
+const CALL_TIMEOUT_MS = 60_000;
 
-/** Checks a list of queue names. */
+/** Validates an option that is a list of queue names. */
 export const queueList: OptionCheck = (name, value) => {
   if (!Array.isArray(value)) refuseOption(name, value, "a list of queue names");
   for (const queue of value) plainName(name, queue);
 };
 
 /**
- * Connects, and returns the given queues, or else those that the broker lists or that have a line, by name.
+ * Connects, and returns the requested queues. By default these are, sorted by name, the queues that
+ * the broker lists and the fair queues that have a backlog in the companion store.
  *
- * @throws {BabelQueueError} `unsupported` when none is given and the broker has no list.
+ * @throws {BabelQueueError} `unsupported` if `requested` is undefined and the broker has no list.
  */
 export async function queuesOf(
   bq: BabelQueue,
-  given: readonly string[] | undefined,
+  requested: readonly string[] | undefined,
   signal: AbortSignal | undefined,
   cheap: boolean = false,
 ): Promise<Queues> {
   const { transport, internals: { deadLetterQueueOf, connected } } = clientOf(bq);
-  if (given === undefined && transport.queues === undefined) {
+  if (requested === undefined && transport.queues === undefined) {
     const why = transport.name === "rabbitmq"
       ? "needs 'managementUrl' (management_url= in the URL) to do it; set that, or"
       : "has no way to do it;";
@@ -57,65 +58,69 @@ export async function queuesOf(
   signal?.throwIfAborted();
   await bq.connect(signal && { signal });
   const names = new Set(
-    given ??
-      await answerOf(
+    requested ??
+      await callTransport(
         bq,
         "list the queues",
         signal,
         (signal) => Array.fromAsync(transport.queues!({ signal, ...(cheap && { cheap }) })),
       ),
   );
-  if (given === undefined) {
-    const lined = queuesWithLine(bq);
-    for (const queue of await (signal ? firstOf(lined, signal) : lined)) names.add(queue);
+  if (requested === undefined) {
+    const backlogged = queuesWithLine(bq);
+    for (const queue of await (signal ? firstOf(backlogged, signal) : backlogged)) names.add(queue);
   }
-  const work = given ? [...names] : workQueuesOf(names, deadLetterQueueOf);
+  const workQueues = requested ? [...names] : workQueuesOf(names, deadLetterQueueOf);
   return {
-    pairs: work.map((queue) => ({
+    pairs: workQueues.map((queue) => ({
       queue,
       deadLetterQueue: deadLetterQueueOf(queue),
       unlisted: !names.has(queue),
     })),
     mayExist: async (queue) =>
       names.has(queue) || !transport.capabilities.size ||
-      // Each broker has its own error for a missing queue. Only a lost connection is certainly another cause.
+      // Brokers report a missing queue with different errors, so any error counts as "missing",
+      // unless the connection has been lost.
       await bq.size(queue).then(() => true, (error) => !connected() && Promise.reject(error)),
   };
 }
 
-/** Makes a call of the transport within a timeout. */
-export async function answerOf<T>(
+/** Calls the transport with a timeout. `action` completes "Cannot …" in the timeout error. */
+export async function callTransport<T>(
   bq: BabelQueue,
-  doing: string,
+  action: string,
   signal: AbortSignal | undefined,
   call: (signal: AbortSignal) => Promise<T>,
 ): Promise<T> {
-  const reason = (): Error =>
+  const abortReason = (): Error =>
     signal?.aborted
       ? signal.reason
-      : new ConnectionError(`Cannot ${doing}: no answer within ${TIMEOUT_MS} ms`);
-  return await withTimeout(TIMEOUT_MS, bq.internals.clock, signal, call, reason);
+      : new ConnectionError(`Cannot ${action}: no answer within ${CALL_TIMEOUT_MS} ms`);
+  return await withTimeout(CALL_TIMEOUT_MS, bq.internals.clock, signal, call, abortReason);
 }
 
-/** Replaces each dead-letter queue by its work queue. */
+/** Returns the work queues behind `names`, mapping each dead-letter queue to its work queue. */
 function workQueuesOf(names: Set<string>, deadLetterQueueOf: (queue: string) => string): string[] {
-  const [one, other] = [deadLetterQueueOf("a"), deadLetterQueueOf("b")];
-  // The option `deadLetterQueue` gives all queues the same one.
-  if (one === other) return [...names].filter((name) => name !== one || names.size === 1).sort();
+  const [dlqA, dlqB] = [deadLetterQueueOf("a"), deadLetterQueueOf("b")];
+  // The `deadLetterQueue` option gives all queues the same dead-letter queue. Leave that queue
+  // out, unless it is the only one.
+  if (dlqA === dlqB) {
+    return [...names].filter((name) => name !== dlqA || names.size === 1).sort();
+  }
   return [...new Set([...names].map((name) => ownerOf(name, deadLetterQueueOf) ?? name))].sort();
 }
 
-/** Returns the queue after which a dead-letter queue is named, or undefined for any other name. */
+/** Returns the work queue whose dead-letter queue is `name`, or undefined if there is none. */
 export function ownerOf(
   name: string,
   deadLetterQueueOf: (queue: string) => string,
 ): string | undefined {
   const example = deadLetterQueueOf("a");
-  // With the option `deadLetterQueue`, all queues share one, so it has no owner.
+  // With the `deadLetterQueue` option, all queues share one dead-letter queue, which has no owner.
   if (example === deadLetterQueueOf("b")) return undefined;
   const suffix = example.slice(1);
-  // On SQS the suffix comes before `.fifo`.
-  const at = name.lastIndexOf(suffix);
-  const queue = name.slice(0, at) + name.slice(at + suffix.length);
-  return at > 0 && deadLetterQueueOf(queue) === name ? queue : undefined;
+  // The suffix is not always last: on SQS, it comes before `.fifo`.
+  const suffixStart = name.lastIndexOf(suffix);
+  const queue = name.slice(0, suffixStart) + name.slice(suffixStart + suffix.length);
+  return suffixStart > 0 && deadLetterQueueOf(queue) === name ? queue : undefined;
 }

@@ -1,5 +1,9 @@
 /**
- * The readers that give messages: search and export.
+ * Searches and exports the messages of a queue.
+ *
+ * An export must be complete, but on some brokers a scan misses messages that a consumer holds or
+ * that change state meanwhile. If a scan sees fewer messages than the broker counted, the export
+ * scans again and skips what it has already yielded. Whatever is still missing is reported.
  *
  * @module
  */
@@ -21,7 +25,7 @@ import {
   type Look,
   LOOK_CHECKS,
   matching,
-  mayMiss,
+  mayMissHeld,
 } from "./look.ts";
 import type { FoundMessage } from "../model/message.ts";
 import { maxCount, tally } from "../model/plan.ts";
@@ -35,7 +39,7 @@ export interface SearchOptions extends Look {
    */
   readonly max?: number | undefined;
   /**
-   * The `cursor` of a message; the search continues after it.
+   * The `cursor` of a message. The search continues after that message.
    *
    * @default {the start of the queue}
    */
@@ -43,19 +47,22 @@ export interface SearchOptions extends Look {
 }
 
 const CHECKS = { ...LOOK_CHECKS, max: maxCount, after: text };
-/** An export reads a queue so often at most, while others take its messages. */
+/** Maximum number of times that an export scans a queue while others are taking its messages. */
 const MAX_EXPORT_PASSES = 3;
-/** A queue that can hold millions is read only once when it has more messages than this, to bound the memory. */
-const MAX_REMEMBERED = 100_000;
+/**
+ * Bounds an export's memory on a broker with `peekReadsInTurn` (Redis), where a queue can hold
+ * millions of messages. Past this many, the export stops tracking them and scans only once.
+ */
+const MAX_TRACKED_MESSAGES = 100_000;
 
 /**
- * Yields the messages of a queue that match a filter, in the order of the queue.
+ * Yields the messages of a queue that match a filter, in queue order.
  *
  * @param bq The client.
- * @param queue The queue; it can be a dead-letter queue.
- * @param options Filter, maximum and cursor.
- * @returns The messages.
- * @throws {BabelQueueError} `unsupported` where browsing receives messages and `receive` is not
+ * @param queue The queue, which may be a dead-letter queue.
+ * @param options The filter, the maximum number of matches, and a cursor.
+ * @returns The matching messages.
+ * @throws {BabelQueueError} `unsupported` if browsing would receive messages and `receive` is not
  *   set.
  */
 export async function* search(
@@ -70,16 +77,18 @@ export async function* search(
 }
 
 /**
- * Yields the matching messages as lines of JSON, which keep body, headers, key and native
- * properties exactly. When it ends without an error, a warning, `onUnseen` or `onUnsure`, it has
- * yielded every message that was on the queue throughout. On a fair queue that holds only while its
- * workers are paused, because they move messages between the broker and the companion.
+ * Yields the matching messages as JSON lines that preserve the body, headers, key and native
+ * properties exactly.
+ *
+ * If the export finishes with no error, no warning and no call of `onUnseen` or `onUnsure`, it
+ * includes every message that was on the queue the whole time. For a fair queue, that is true only
+ * while its workers are paused, because they move messages between the broker and the companion.
  *
  * @param bq The client.
  * @param queue The queue.
  * @param options As for {@linkcode search}.
  * @returns One line for each message, without the line break.
- * @throws {BabelQueueError} `lease_lost` after the last line, when messages are missing and
+ * @throws {BabelQueueError} `lease_lost` after the last line, if messages are missing and
  *   `onUnseen` is not set.
  */
 export async function* exportMessages(
@@ -91,48 +100,50 @@ export async function* exportMessages(
   const { transport, internals: { clock } } = clientOf(bq);
   const selection = selectionOf(where, clock.now());
   const readsInTurn = transport.forLooks?.peekReadsInTurn === true;
-  const isChecked = readsInTurn || mayMiss(transport);
-  /** The number of lines of each message so far, by its `ref`. */
-  let written = isChecked ? new Map<string, number>() : undefined;
-  let left = Math.min(max, selection.max);
+  const mayBeIncomplete = readsInTurn || mayMissHeld(transport);
+  // Lines yielded so far, by `ref`. It is a count because identical messages share a `ref`.
+  // Undefined if there will be no second pass.
+  let exported = mayBeIncomplete ? new Map<string, number>() : undefined;
+  let remaining = Math.min(max, selection.max);
   let unseen = 0;
   const leftBehind = new LeftBehind();
   const warnUnsure = (workers: number): void =>
     warn(bq, `the export may be incomplete: ${hiddenText(queue, workers)}`);
   for (let pass = 1; pass <= MAX_EXPORT_PASSES; pass++) {
-    const known = new Map(written);
+    const toSkip = new Map(exported);
     let [isShort, added] = [false, 0];
     unseen = 0;
     const onShort = (): void => void (isShort = true);
-    const look = {
+    const scanOptions = {
       ...range,
       max,
-      ...(isChecked && { onShort, onUnseen: (count: number) => unseen = count }),
+      ...(mayBeIncomplete && { onShort, onUnseen: (count: number) => unseen = count }),
       ...(pass === 1 && { onUnsure: onUnsure ?? warnUnsure }),
     };
-    for await (const message of matching(bq, queue, selection, look)) {
-      if (written !== undefined) {
+    for await (const message of matching(bq, queue, selection, scanOptions)) {
+      if (exported !== undefined) {
         const { ref } = message;
-        const copies = known.get(ref) ?? 0;
+        const copies = toSkip.get(ref) ?? 0;
         if (copies > 0) {
-          known.set(ref, copies - 1);
+          toSkip.set(ref, copies - 1);
           continue;
         }
-        tally(written, ref);
-        if (readsInTurn && pass === 1 && written.size > MAX_REMEMBERED) written = undefined;
+        tally(exported, ref);
+        if (readsInTurn && pass === 1 && exported.size > MAX_TRACKED_MESSAGES) exported = undefined;
       }
       added++;
       leftBehind.add(message);
       yield exportLine(message, transport.name);
-      if (--left === 0) return await leftBehind.warn(bq, range.signal);
+      if (--remaining === 0) return await leftBehind.warn(bq, range.signal);
     }
     if (pass === 1) {
       explainNoMatch(bq, selection, range.after);
-      await warnOfDelayed(bq, queue, range.signal);
+      await warnAboutDelayed(bq, queue, range.signal);
     }
     if (!isShort) return await leftBehind.warn(bq, range.signal);
-    if (written === undefined) break;
-    // What the last pass has still found, the others had missed. So it may have missed as many.
+    if (exported === undefined) break;
+    // The last pass still found messages that the earlier ones missed, so assume that it may have
+    // missed as many itself.
     if (pass === MAX_EXPORT_PASSES && !readsInTurn) unseen ||= added;
   }
   await leftBehind.warn(bq, range.signal);
@@ -142,23 +153,23 @@ export async function* exportMessages(
   throw new BabelQueueError("lease_lost", `Cannot export all of '${queue}': ${why}`);
 }
 
-/** Names the messages that wait for their time where no look sees them. */
-async function warnOfDelayed(
+/** Warns about delayed messages that the export cannot see, on the broker or in the companion. */
+async function warnAboutDelayed(
   bq: BabelQueue,
   queue: string,
   signal: AbortSignal | undefined,
 ): Promise<void> {
-  const lacks = (count: number | undefined, where: string): void => {
+  const warnOmitted = (count: number | undefined, where: string): void => {
     if (count) {
       warn(bq, `the export omits the delayed messages of '${queue}' ${where}: ${count} now`);
     }
   };
-  lacks(await hiddenDelayedOf(bq, queue, signal), "that the broker does not show");
+  warnOmitted(await hiddenDelayedOf(bq, queue, signal), "that the broker does not show");
   if (bq.internals.companion === undefined) return;
   const timers = await aside(
     bq,
     signal,
     async () => await (await companionAdmin(bq)).countTimers(queue),
   );
-  lacks(timers?.count, "that wait in the companion");
+  warnOmitted(timers?.count, "that wait in the companion");
 }

@@ -1,5 +1,7 @@
 /**
- * Counts queues and their dead letters.
+ * Counts the messages and dead letters of each work queue, and finds the age of its oldest message.
+ * If the client has a _companion_ (a store alongside the broker), the counts include the delayed
+ * messages (_timers_) and the fair-queue backlog that wait there.
  *
  * @module
  */
@@ -13,7 +15,7 @@ import { linkOf } from "../../companion/admin.ts";
 import { isLineCursor, lineHeadOf } from "../../companion/fair/waiting.ts";
 import { lookCost } from "./look.ts";
 import { Examined } from "../model/message.ts";
-import { answerOf, type Pair, queueList, queuesOf } from "./queues.ts";
+import { callTransport, type Pair, queueList, queuesOf } from "./queues.ts";
 
 /** Options of {@linkcode stats} and `diagnose`. */
 export interface StatsOptions {
@@ -31,11 +33,11 @@ export interface StatsOptions {
   readonly signal?: AbortSignal | undefined;
 }
 
-/** Options of the operations that count. */
+/** Options of the operations that count messages. */
 export interface CountOptions extends StatsOptions {
   /**
-   * True counts as cheaply as a metrics scrape does, for a caller that polls. A count may then have
-   * a `limitation`, and on a large Redis a new queue can show a minute late.
+   * If true, counting is as cheap as a metrics scrape, which suits a caller that polls. A count may
+   * then have a `limitation`, and on a large Redis a new queue can appear a minute late.
    *
    * @default {false}
    */
@@ -44,23 +46,26 @@ export interface CountOptions extends StatsOptions {
 
 /** The counts of one work queue. */
 export interface QueueStats {
-  /** Its name. */
+  /** The queue's name. */
   readonly queue: string;
-  /** Waiting to be received. The backlog of a fair queue in the companion counts, unless `timers` is null. */
+  /**
+   * Messages waiting to be received. Includes a fair queue's backlog in the companion, unless
+   * `timers` is null.
+   */
   readonly ready: number;
-  /** Waiting for the end of their delay. */
+  /** Messages waiting for their delay to end. */
   readonly delayed: number;
-  /** Those of `delayed` that wait in the companion; null while that does not answer, absent without one. */
+  /** The part of `delayed` in the companion. Null if the companion is down, absent without one. */
   readonly timers?: number | null;
-  /** Received and unsettled. */
+  /** Messages that have been received but not yet settled. */
   readonly inFlight: number;
-  /** The name of its dead-letter queue. */
+  /** The name of the queue's dead-letter queue. */
   readonly deadLetterQueue: string;
-  /** Messages on that queue; null when it cannot be counted, for instance because it does not exist. */
+  /** The size of the dead-letter queue. Null if it cannot be counted, as when it does not exist. */
   readonly deadLetters: number | null;
   /**
-   * Age of the first ready message, in milliseconds, for a timer from its due time; null without
-   * one, and where browsing receives messages.
+   * The age of the first ready message, which for a timer is measured from its due time. Null if no
+   * message is ready, or if browsing would receive messages.
    */
   readonly oldestAgeMs: number | null;
   /**
@@ -68,29 +73,29 @@ export interface QueueStats {
    * is usually 0.
    */
   readonly unknown?: NonNullable<QueueSize["unknown"]>;
-  /** With `cheap`: says which count is left out or only a lower bound, and why. */
+  /** With `cheap`, explains which count is omitted or is only a lower bound, and why. */
   readonly limitation?: string;
   /**
    * True if the broker reports that the queue does not exist. Redis cannot distinguish a missing
    * queue from an empty one.
    */
   readonly missing?: true;
-  /** The reason why the queue cannot be counted; its counts are 0 then, and all are `unknown`. */
+  /** Why the queue could not be counted. Its counts are then 0, and all listed in `unknown`. */
   readonly error?: Error;
 }
 
-/** Number of queues that are counted at a time. */
+/** Maximum number of work queues counted concurrently. */
 const CONCURRENCY = 8;
 
 const EMPTY: QueueSize = { ready: 0, delayed: 0, inFlight: 0 };
 
 /**
- * Counts queues. It never receives a message.
+ * Counts the messages and dead letters of each queue. It never receives a message.
  *
  * @param bq The client.
- * @param options The queues.
- * @returns One entry for each work queue, in the given order, else by name.
- * @throws {BabelQueueError} `unsupported` without `queues`, where the broker cannot list them.
+ * @param options The queues to count.
+ * @returns One entry per work queue, in the order of `queues`, or else sorted by name.
+ * @throws {BabelQueueError} `unsupported` if `queues` is omitted and the broker cannot list them.
  */
 export async function stats(
   bq: BabelQueue,
@@ -98,54 +103,57 @@ export async function stats(
 ): Promise<readonly QueueStats[]> {
   const checks = { queues: queueList, cheap: flag, signal: abortSignal };
   const { queues, cheap, signal } = checkOptions(options, checks);
-  return await statsOf(bq, (await queuesOf(bq, queues, signal, cheap)).pairs, signal, cheap);
+  return await countPairs(bq, (await queuesOf(bq, queues, signal, cheap)).pairs, signal, cheap);
 }
 
-/** Counts pairs of queues. */
-export async function statsOf(
+/** Counts each work queue together with its dead-letter queue. */
+export async function countPairs(
   bq: BabelQueue,
   pairs: readonly Pair[],
   signal: AbortSignal | undefined,
   cheap: boolean = false,
 ): Promise<QueueStats[]> {
-  const all: QueueStats[] = [];
-  const sizeOf = sizerOf(bq, cheap);
-  // Redis may have answered with an older list, so a queue that it lacks can have messages by now.
+  const rows: QueueStats[] = [];
+  const countMessages = createCounter(bq, cheap);
+  // A cheap listing on Redis may be stale, so a queue that it omits can have messages by now.
   if (cheap && bq.transport.name === "redis") {
     pairs = pairs.map((pair) => ({ ...pair, unlisted: false }));
   }
-  for (let at = 0; at < pairs.length; at += CONCURRENCY) {
-    const some = Promise.all(
-      pairs.slice(at, at + CONCURRENCY).map((pair) => count(bq, pair, sizeOf)),
+  for (let start = 0; start < pairs.length; start += CONCURRENCY) {
+    const batch = Promise.all(
+      pairs.slice(start, start + CONCURRENCY).map((pair) => countPair(bq, pair, countMessages)),
     );
-    all.push(...await (signal ? firstOf(some, signal) : some));
+    rows.push(...await (signal ? firstOf(batch, signal) : batch));
   }
-  return all;
+  return rows;
 }
 
-type Sizer = (queue: string, gaps: boolean) => Promise<QueueSize>;
+type Counter = (queue: string, gaps: boolean) => Promise<QueueSize>;
 
-/** A silent companion costs a timeout for each call, so after one failure only the broker is asked. */
-function sizerOf(bq: BabelQueue, cheap: boolean): Sizer {
-  let isDown = false;
+/**
+ * Returns a function that counts a queue. An unresponsive companion would cost a timeout on every
+ * call, so after its first failure the function queries only the broker.
+ */
+function createCounter(bq: BabelQueue, cheap: boolean): Counter {
+  let isCompanionDown = false;
   return async (queue, gaps) => {
-    if (isDown) {
-      const ask = (): Promise<QueueSize> => bq.transport.size!(queue, { gaps, cheap });
-      return { ...await answerOf(bq, `count '${queue}'`, undefined, ask), timers: null };
+    if (isCompanionDown) {
+      const query = (): Promise<QueueSize> => bq.transport.size!(queue, { gaps, cheap });
+      return { ...await callTransport(bq, `count '${queue}'`, undefined, query), timers: null };
     }
     const size = await bq.size(queue, { gaps, cheap });
-    isDown ||= size.timers === null;
+    isCompanionDown ||= size.timers === null;
     return size;
   };
 }
 
-async function count(bq: BabelQueue, pair: Pair, sizeOf: Sizer): Promise<QueueStats> {
+async function countPair(bq: BabelQueue, pair: Pair, countMessages: Counter): Promise<QueueStats> {
   const { queue, deadLetterQueue, unlisted } = pair;
-  const dead = await sizeOf(deadLetterQueue, false).catch(() => undefined);
-  const deadLetters = dead ? dead.ready + dead.delayed - (dead.timers ?? 0) + dead.inFlight : null;
+  const dlq = await countMessages(deadLetterQueue, false).catch(() => undefined);
+  const deadLetters = dlq ? dlq.ready + dlq.delayed - (dlq.timers ?? 0) + dlq.inFlight : null;
   const empty = { queue, ...EMPTY, deadLetterQueue, deadLetters, oldestAgeMs: null };
   try {
-    const size = unlisted ? EMPTY : await sizeOf(queue, true);
+    const size = unlisted ? EMPTY : await countMessages(queue, true);
     const {
       ready,
       delayed,
@@ -153,9 +161,9 @@ async function count(bq: BabelQueue, pair: Pair, sizeOf: Sizer): Promise<QueueSt
       timers,
       unknown = [],
       missing,
-      limitation = dead?.limitation,
+      limitation = dlq?.limitation,
     } = size;
-    // The counts hold also for a user who may not read the messages.
+    // A user may be allowed to count messages but not to read them. Then only the age is missing.
     const oldestAgeMs = ready > 0 ? await oldestAge(bq, queue, typeof timers === "number") : null;
     return {
       ...empty,
@@ -173,20 +181,25 @@ async function count(bq: BabelQueue, pair: Pair, sizeOf: Sizer): Promise<QueueSt
   }
 }
 
-/** It never rejects. */
-async function oldestAge(bq: BabelQueue, queue: string, asksLine: boolean): Promise<number | null> {
-  const [first, head] = await Promise.all([
-    firstAge(bq, queue).catch(() => null),
-    asksLine ? linkOf(bq).then((link) => lineHeadOf(link, queue)).catch(() => []) : [],
+/** Returns the greatest age at the head of the broker's queue or fair backlog. Never rejects. */
+async function oldestAge(
+  bq: BabelQueue,
+  queue: string,
+  includeBacklog: boolean,
+): Promise<number | null> {
+  const [brokerAgeMs, backlogHead] = await Promise.all([
+    firstReadyAge(bq, queue).catch(() => null),
+    includeBacklog ? linkOf(bq).then((link) => lineHeadOf(link, queue)).catch(() => []) : [],
   ]);
-  const ages = [first, ...head.map(({ message }) => ageOf(bq, queue, message))]
+  const ages = [brokerAgeMs, ...backlogHead.map(({ message }) => ageOf(bq, queue, message))]
     .filter((ms) => ms !== null);
   return ages.length > 0 ? Math.max(...ages) : null;
 }
 
-async function firstAge(bq: BabelQueue, queue: string): Promise<number | null> {
+async function firstReadyAge(bq: BabelQueue, queue: string): Promise<number | null> {
   if (lookCost(bq) !== undefined) return null;
-  // Some brokers show delayed and leased messages among the ready ones.
+  // Some brokers list delayed and leased messages among the ready ones. After the broker's
+  // messages, `peek` continues with the companion's, which are not wanted here.
   for await (const peeked of bq.peek(queue, { max: 100 })) {
     if (peeked.dueAtMs !== undefined || isLineCursor(peeked.cursor)) break;
     if (peeked.state === "ready") return ageOf(bq, queue, peeked);
@@ -202,7 +215,7 @@ function ageOf(
   const { atMs, wasDueAtMs } = new Examined(queue, peeked, limits);
   const [nowMs, sinceMs] = [clock.now(), peeked.enqueuedAtMs ?? atMs];
   if (sinceMs === null) return null;
-  // An operator may have sent a timer before its time.
+  // A timer's age starts at its due time, unless an operator has sent it before that time.
   const dueAtMs = wasDueAtMs !== null && wasDueAtMs <= nowMs ? wasDueAtMs : sinceMs;
   return Math.max(0, nowMs - Math.max(sinceMs, dueAtMs));
 }

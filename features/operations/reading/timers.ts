@@ -1,5 +1,7 @@
 /**
- * The timers of a companion: counted beside the broker's messages, and searched with the same filter.
+ * Counts and searches _timers_: delayed messages that wait in the _companion_, the store that a
+ * client can have alongside its broker. Their counts are added to the broker's, and they are
+ * searched with the same filters as queued messages.
  *
  * @module
  */
@@ -18,66 +20,66 @@ import { explainNoMatch, LOOK_CHECKS } from "./look.ts";
 import { Examined, type FoundMessage } from "../model/message.ts";
 import { maxCount } from "../model/plan.ts";
 import type { SearchOptions } from "./search.ts";
-import { type CountOptions, type QueueStats, stats, statsOf } from "./stats.ts";
+import { type CountOptions, countPairs, type QueueStats, stats } from "./stats.ts";
 
-/** A drop counts the timers that it leaves up to this number. */
-const MAX_REMAINING = 1_000;
+/** The warning about timers that a drop leaves behind stops counting at this number. */
+const MAX_COUNTED_TIMERS = 1_000;
 
-/** The counts of one work queue, with what its companion knows. */
+/** The counts of one work queue, with details about its timers. */
 export interface TimedQueueStats extends QueueStats {
-  /** The time of its earliest timer, in Unix milliseconds; absent without one, or when all are parked. */
+  /** When the earliest timer is due, in Unix milliseconds. Absent if none, or if all are parked. */
   readonly nextDueAtMs?: number;
-  /** The reason why `timers` is null. */
+  /** The error that caused `timers` to be null. */
   readonly timersError?: Error;
 }
 
-/** A message that waits in the companion. No broker has it yet. */
+/** A delayed message that waits in the companion and has not reached the broker yet. */
 export interface FoundTimer extends FoundMessage {
-  /** The time at which it goes to the broker, in Unix milliseconds. */
+  /** When the message is due to be sent to the broker, in Unix milliseconds. */
   readonly dueAtMs: number;
-  /** True if `cancel` accepts its id. */
+  /** True if the message can be cancelled by passing its id to `cancel`. */
   readonly cancelable: boolean;
-  /** The reason why workers have stopped trying to send it. */
+  /** Why workers have stopped trying to send the message. Absent unless they have. */
   readonly parked?: string;
 }
 
 /**
- * Returns true if a client has a companion, the store of timers, workers and pauses.
+ * Returns true if a client has a companion, the store for timers, worker reports and pauses.
  *
  * @param bq The client.
- * @returns True with the option `companion`.
+ * @returns True if the client was created with the `companion` option.
  */
 export function hasCompanion(bq: BabelQueue): boolean {
   return clientOf(bq).internals.companion !== undefined;
 }
 
-/** Waits for an answer of the companion, or rejects with the reason of the signal. */
-export function untilAborted<T>(answer: Promise<T>, signal: AbortSignal | undefined): Promise<T> {
-  return signal ? firstOf(answer, signal) : answer;
+/** Waits for `promise`, but rejects with the signal's reason as soon as the signal aborts. */
+export function untilAborted<T>(promise: Promise<T>, signal: AbortSignal | undefined): Promise<T> {
+  return signal ? firstOf(promise, signal) : promise;
 }
 
 /**
- * Counts queues as `stats` does, and adds the time of the next timer. Without `queues`, it also
- * includes queues that the broker does not list because they have nothing but timers, a worker, a
- * pause or a late schedule.
+ * Counts queues as `stats` does, and adds the time of each queue's next timer. If `queues` is
+ * omitted, it also includes queues that the broker does not list because all they have is timers, a
+ * worker, a pause or a late schedule.
  *
- * @param bq The client. Without a companion, the result is that of `stats`.
- * @param options The queues.
- * @returns One entry for each work queue. A companion that is down gives `timers: null`, instead of
- *   a rejection.
+ * @param bq The client. Without a companion, the result is the same as from `stats`.
+ * @param options The queues to count.
+ * @returns One entry per work queue. If the companion is down, the entries have `timers: null` and
+ *   the call does not reject.
  */
 export function statsWithTimers(
   bq: BabelQueue,
   options: CountOptions = {},
 ): Promise<readonly TimedQueueStats[]> {
-  return timedStatsOf(bq, options, () => linkOf(bq).then(reportsOf));
+  return countWithTimers(bq, options, () => linkOf(bq).then(reportsOf));
 }
 
-/** As {@linkcode statsWithTimers}, with the caller's way to the reports of workers. */
-export async function timedStatsOf(
+/** Like {@linkcode statsWithTimers}, but lets the caller share one read of the worker reports. */
+export async function countWithTimers(
   bq: BabelQueue,
   options: CountOptions,
-  reports: () => Promise<Reports>,
+  readReports: () => Promise<Reports>,
 ): Promise<readonly TimedQueueStats[]> {
   const rows = await stats(bq, options);
   if (!hasCompanion(bq)) return rows;
@@ -85,7 +87,9 @@ export async function timedStatsOf(
   try {
     const failure = rows.some(({ timers }) => timers === null) && bq.health().companion?.error;
     if (failure) throw failure;
-    const all = queues ? rows : await untilAborted(withUnlisted(bq, rows, cheap, reports), signal);
+    const all = queues
+      ? rows
+      : await untilAborted(withUnlisted(bq, rows, cheap, readReports), signal);
     return await untilAborted(Promise.all(all.map((row) => withTimers(bq, row, cheap))), signal);
   } catch (error) {
     signal?.throwIfAborted();
@@ -99,12 +103,12 @@ export async function timedStatsOf(
 }
 
 /**
- * Yields the timers of a queue that match a filter, the earliest first. It never asks the broker.
+ * Yields the timers of a queue that match a filter, earliest first. It never queries the broker.
  *
  * @param bq A client with a companion.
  * @param queue The queue.
- * @param options Filter, maximum, and the `cursor` of a timer.
- * @returns The timers.
+ * @param options The filter, the maximum number of matches, and a timer's `cursor` to resume after.
+ * @returns The matching timers.
  * @throws {BabelQueueError} `unsupported` without a companion; `connection` while the companion is
  *   down.
  */
@@ -116,18 +120,18 @@ export async function* searchTimers(
   const checks = { where: LOOK_CHECKS.where, signal: abortSignal, max: maxCount, after: text };
   const { where, signal, max = Infinity, after } = checkOptions(options, checks);
   const selection = selectionOf(where, clientOf(bq).internals.clock.now());
-  let left = Math.min(max, selection.max);
-  const range = { signal, after, max: selection.all ? left : Infinity };
-  for await (const message of examinedTimers(bq, queue, range)) {
+  let remaining = Math.min(max, selection.max);
+  const range = { signal, after, max: selection.all ? remaining : Infinity };
+  for await (const message of scanTimers(bq, queue, range)) {
     if (!selection.matches(message)) continue;
     yield message.found() as FoundTimer;
-    if (--left === 0) return;
+    if (--remaining === 0) return;
   }
   explainNoMatch(bq, selection, after);
 }
 
-/** Yields the timers of a queue, the earliest first. */
-export async function* examinedTimers(
+/** Yields the timers of a queue, earliest first, in the form that filters can test. */
+export async function* scanTimers(
   bq: BabelQueue,
   queue: string,
   { signal, after, max = Infinity }: Pick<SearchOptions, "signal" | "after" | "max">,
@@ -137,20 +141,23 @@ export async function* examinedTimers(
     max: Math.min(max, Number.MAX_SAFE_INTEGER),
     ...(after !== undefined && { after }),
   };
-  // SQLite answers at once, so a long search would block its own signal.
-  const turns = new EventLoopYield(clock);
+  // SQLite answers synchronously, so without yielding, a long search would never see an abort.
+  const eventLoop = new EventLoopYield(clock);
   try {
     for await (const timer of (await companionAdmin(bq)).timers(queue, range)) {
-      await turns.ifOverdue();
+      await eventLoop.ifOverdue();
       signal?.throwIfAborted();
       yield new Examined(queue, timer, limits);
     }
   } finally {
-    turns.close();
+    eventLoop.close();
   }
 }
 
-/** Warns of the matching timers that a drop on a queue leaves: its own, or those of the queue whose dead letters it has. */
+/**
+ * Returns warnings about timers that match a drop's filter, since the drop does not remove them.
+ * For a dead-letter queue, the timers of the queues that feed it are checked too.
+ */
 export async function remainingTimers(
   bq: BabelQueue,
   queue: string,
@@ -159,55 +166,58 @@ export async function remainingTimers(
 ): Promise<string[]> {
   if (!hasCompanion(bq)) return [];
   const warnings = await aside(bq, signal, async (signal) => {
-    const all = await (await companionAdmin(bq)).queues();
-    const found: string[] = [];
+    const queuesWithTimers = await (await companionAdmin(bq)).queues();
+    const sentences: string[] = [];
     for (
       const name of new Set([
         queue,
-        ...all.filter((one) => bq.internals.deadLetterQueueOf(one) === queue),
+        ...queuesWithTimers.filter((other) => bq.internals.deadLetterQueueOf(other) === queue),
       ])
     ) {
       let count = 0;
-      for await (const timer of examinedTimers(bq, name, { signal })) {
+      for await (const timer of scanTimers(bq, name, { signal })) {
         if (selection.matches(timer)) count++;
-        if (count === MAX_REMAINING) break;
+        if (count === MAX_COUNTED_TIMERS) break;
       }
       if (count === 0) continue;
-      const some = count === 1
+      const summary = count === 1
         ? "1 matching timer remains"
-        : `${count}${count === MAX_REMAINING ? " or more" : ""} matching timers remain`;
-      found.push(`${some} in the companion for '${name}'; 'bq timers drop' takes the same filter.`);
+        : `${count}${count === MAX_COUNTED_TIMERS ? " or more" : ""} matching timers remain`;
+      sentences.push(
+        `${summary} in the companion for '${name}'; 'bq timers drop' takes the same filter.`,
+      );
     }
-    return found;
+    return sentences;
   });
   return warnings ??
     ["Matching timers may remain: the companion could not be searched to its end."];
 }
 
-/** Returns the queues that have timers, and those that have a worker, a pause or a late schedule. */
+/** Lists the queues with timers (`timed`), and those with a worker, pause or late schedule. */
 export async function companionQueues(
   bq: BabelQueue,
-  reports: () => Promise<Reports> = () => linkOf(bq).then(reportsOf),
+  readReports: () => Promise<Reports> = () => linkOf(bq).then(reportsOf),
 ): Promise<{ timed: readonly string[]; used: readonly string[] }> {
   const admin = await companionAdmin(bq);
   const [timed, { live, silent }, pauses, late] = await Promise.all([
     admin.queues(),
-    reports(),
+    readReports(),
     admin.pauses(),
     linkOf(bq).then((link) => link.lateSchedules()),
   ]);
-  const users = [...[...live, ...silent].flatMap(({ queues }) => queues), ...pauses, ...late];
-  return { timed, used: [...new Set(users.flatMap(({ queue }) => queue ?? []))] };
+  const usages = [...[...live, ...silent].flatMap(({ queues }) => queues), ...pauses, ...late];
+  return { timed, used: [...new Set(usages.flatMap(({ queue }) => queue ?? []))] };
 }
 
+/** Adds rows for the queues that only the companion knows about, and sorts all rows by name. */
 async function withUnlisted(
   bq: BabelQueue,
   rows: readonly QueueStats[],
   cheap: boolean | undefined,
-  reports: () => Promise<Reports>,
+  readReports: () => Promise<Reports>,
 ): Promise<QueueStats[]> {
   const known = new Set(rows.flatMap(({ queue, deadLetterQueue }) => [queue, deadLetterQueue]));
-  const { timed, used } = await companionQueues(bq, reports);
+  const { timed, used } = await companionQueues(bq, readReports);
   const pairs = [...new Set([...timed, ...used])].filter((queue) => !known.has(queue)).map((
     queue,
   ) => (
@@ -217,8 +227,8 @@ async function withUnlisted(
       unlisted: !used.includes(queue),
     }
   ));
-  const more = await statsOf(bq, pairs, undefined, cheap);
-  return [...rows, ...more].sort((a, b) => a.queue < b.queue ? -1 : 1);
+  const extraRows = await countPairs(bq, pairs, undefined, cheap);
+  return [...rows, ...extraRows].sort((a, b) => a.queue < b.queue ? -1 : 1);
 }
 
 async function withTimers(
@@ -228,7 +238,7 @@ async function withTimers(
 ): Promise<TimedQueueStats> {
   if (row.timers === 0) return row;
   const link = await linkOf(bq);
-  // A queue that the broker does not list has not been counted yet.
+  // The timers of a queue that the broker does not list have not been counted yet.
   const counted = row.timers === undefined
     ? { ...row, ...await link.size(row.queue, row, cheap) }
     : row;

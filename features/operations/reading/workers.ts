@@ -1,5 +1,6 @@
 /**
- * Who consumes which queue, and what they have done in the last day.
+ * Lists the workers of each queue and their activity over the last day. The data comes from the
+ * reports that workers write to the _companion_, the store alongside the broker.
  *
  * @module
  */
@@ -21,45 +22,45 @@ import { queueList } from "./queues.ts";
 import type { StatsOptions } from "./stats.ts";
 import { untilAborted } from "./timers.ts";
 
-/** One process that consumes one queue. */
+/** One process, as the consumer of one queue. */
 export interface FoundWorker
   extends WorkerQueue, Pick<WorkerRow, "id" | "name" | "sinceMs" | "seenAtMs"> {}
 
-/** The workers, pause and counts of one queue. */
+/** The workers, pause and recent activity of one queue. */
 export interface QueueWork {
-  /** Its name. */
+  /** The queue's name. */
   readonly queue: string;
-  /** Its own pause, else that of all queues; null without one. */
+  /** The queue's own pause, or else the pause of all queues. Null if neither is in effect. */
   readonly pause: Pause | null;
-  /** Those of its workers that have this companion. */
+  /** The queue's live workers. Only workers that use this companion are visible. */
   readonly workers: readonly FoundWorker[];
   /**
-   * The workers that stopped reporting in the last five minutes, with their last report; absent if
+   * The last reports of the workers that stopped reporting in the last five minutes. Absent if
    * there are none.
    */
   readonly silent?: readonly FoundWorker[];
-  /** The minutes of the last day in which a handler has ended, the oldest first. */
+  /** Counts for each minute of the last day in which a handler finished, oldest first. */
   readonly minutes: readonly MinuteCount[];
 }
 
 /** The result of {@linkcode workers}. */
 export interface Workforce {
-  /** The pause of all queues; null without one. */
+  /** The pause that applies to all queues, or null if there is none. */
   readonly pauseOfAll: Pause | null;
-  /** In the given order, else by name. */
+  /** One entry per queue, in the order of the `queues` option, or else sorted by name. */
   readonly queues: readonly QueueWork[];
 }
 
 /** Options of {@linkcode workers}. */
 export interface WorkersOptions extends Omit<StatsOptions, "queues"> {
   /**
-   * The queues.
+   * The queues to report on.
    *
    * @default {those with a worker, a pause or a timer}
    */
   readonly queues?: readonly string[] | undefined;
   /**
-   * The number of recent minutes whose counts are read.
+   * How many of the most recent minutes to read counts for.
    *
    * @default {1440}
    */
@@ -69,12 +70,12 @@ export interface WorkersOptions extends Omit<StatsOptions, "queues"> {
 const MINUTE_MS = 60_000;
 
 /**
- * Lists the workers of queues. It asks only the companion, so workers without a companion are not
- * listed.
+ * Lists the workers of each queue. It queries only the companion, so workers without a companion
+ * are not listed.
  *
  * @param bq A client with a companion.
- * @param options The queues.
- * @returns Workers, pause and counts of each queue.
+ * @param options The queues, and how many minutes of activity to read.
+ * @returns The workers, pause and recent activity of each queue.
  * @throws {BabelQueueError} `unsupported` without a companion; `connection` while the companion is
  *   down.
  */
@@ -82,37 +83,38 @@ export async function workers(bq: BabelQueue, options: WorkersOptions = {}): Pro
   const checks = { queues: queueList, lastMinutes: integer(0), signal: abortSignal };
   const { queues, lastMinutes, signal } = checkOptions(options, checks);
   const link = await linkOf(clientOf(bq));
-  return await untilAborted(workforceOf(bq, reportsOf(link), { queues, lastMinutes }), signal);
+  return await untilAborted(readWorkforce(bq, reportsOf(link), { queues, lastMinutes }), signal);
 }
 
-/** As {@linkcode workers}, with the reports that the caller reads. */
-export async function workforceOf(
+/** Like {@linkcode workers}, but uses worker reports that the caller is already reading. */
+export async function readWorkforce(
   bq: BabelQueue,
-  reading: Promise<Reports>,
+  pendingReports: Promise<Reports>,
   { queues, lastMinutes }: Omit<WorkersOptions, "signal">,
 ): Promise<Workforce> {
-  const [reports, admin] = await Promise.all([reading, companionAdmin(bq)]);
+  const [reports, admin] = await Promise.all([pendingReports, companionAdmin(bq)]);
   const [pauses, timed] = await Promise.all([admin.pauses(), queues ? [] : admin.queues()]);
-  const [all, silent] = [workersIn(reports.live), workersIn(reports.silent)];
+  const [live, silent] = [workersIn(reports.live), workersIn(reports.silent)];
   const names = queues ??
-    [...timed, ...[...pauses, ...all, ...silent].flatMap((one) => one.queue ?? [])].sort();
-  const liveOf = Map.groupBy(all, ({ fullName }) => fullName);
-  const silentOf = Map.groupBy(silent, ({ fullName }) => fullName);
+    [...timed, ...[...pauses, ...live, ...silent].flatMap((entry) => entry.queue ?? [])].sort();
+  const liveByQueue = Map.groupBy(live, ({ fullName }) => fullName);
+  const silentByQueue = Map.groupBy(silent, ({ fullName }) => fullName);
   const pauseOfAll = pauses.find(({ queue }) => queue === null) ?? null;
-  // Two spellings of one queue give one entry.
+  // Key by canonical name, so that two spellings of the same queue produce one entry.
   const byFullName = new Map(names.map((queue) => [admin.fullNameOf(queue), queue]));
   const work = [...byFullName].map(async ([fullName, queue]): Promise<QueueWork> => ({
     queue,
-    pause: pauses.find((one) => one.queue !== null && admin.fullNameOf(one.queue) === fullName) ??
-      pauseOfAll,
-    workers: liveOf.get(fullName) ?? [],
-    ...(silentOf.has(fullName) && { silent: silentOf.get(fullName)! }),
+    pause:
+      pauses.find((pause) => pause.queue !== null && admin.fullNameOf(pause.queue) === fullName) ??
+        pauseOfAll,
+    workers: liveByQueue.get(fullName) ?? [],
+    ...(silentByQueue.has(fullName) && { silent: silentByQueue.get(fullName)! }),
     minutes: lastMinutes === 0 ? [] : await admin.minutes(queue, lastMinutes),
   }));
   return { pauseOfAll, queues: await Promise.all(work) };
 }
 
-/** Returns one entry for each queue of each process. */
+/** Flattens worker reports into one entry per process and queue. */
 export function workersIn(rows: readonly WorkerRow[]): FoundWorker[] {
   return rows.flatMap(({ id, name, sinceMs, seenAtMs, queues }) =>
     queues.map((queue) => ({ id, name, sinceMs, seenAtMs, ...queue }))
@@ -120,13 +122,13 @@ export function workersIn(rows: readonly WorkerRow[]): FoundWorker[] {
 }
 
 /**
- * Sums minutes into the bars of a chart. The last bar ends with the current minute.
+ * Sums per-minute counts into the bars of a chart. The last bar ends with the current minute.
  *
- * @param minutes The minutes of a queue.
+ * @param minutes The per-minute counts of a queue.
  * @param nowMs The current time, in Unix milliseconds.
  * @param count The number of bars.
- * @param minutesEach The minutes of one bar; by default the bars cover a day.
- * @returns Every bar, including empty ones, with the start of its first minute.
+ * @param minutesEach The number of minutes per bar. By default, the bars together cover a day.
+ * @returns Every bar, including empty ones. A bar's `minuteMs` is the start of its first minute.
  */
 export function barsOf(
   minutes: readonly MinuteCount[],
@@ -138,10 +140,10 @@ export function barsOf(
   const startMs = (Math.floor(nowMs / MINUTE_MS) + 1) * MINUTE_MS - count * barMs;
   const bars = Array.from(
     { length: count },
-    (_, at) => ({ minuteMs: startMs + at * barMs, handled: 0, failed: 0 }),
+    (_, index) => ({ minuteMs: startMs + index * barMs, handled: 0, failed: 0 }),
   );
   for (const { minuteMs, handled, failed } of minutes) {
-    // The clock of a worker may be ahead.
+    // A worker's clock may be ahead of ours, so minutes in the future go into the last bar.
     const bar = bars[Math.min(count - 1, Math.floor((minuteMs - startMs) / barMs))];
     if (bar === undefined) continue;
     bar.handled += handled;

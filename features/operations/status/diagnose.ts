@@ -1,5 +1,9 @@
 /**
- * Finds what loses or stalls messages: the checks that hold for every broker, and those of the transport.
+ * Runs the checks behind `bq doctor`, which look for anything that loses or stalls messages.
+ *
+ * It checks the connection, then the broker's setup (through the transport), then the companion
+ * store if there is one, and finally each queue's status. A check that cannot run becomes a warning
+ * marked `unchecked`.
  *
  * @module
  */
@@ -13,29 +17,29 @@ import type { Finding } from "../../../transports/kit/transport.ts";
 import { companionAdmin, linkOf } from "../../companion/admin.ts";
 import { hasParkedTimers } from "../../companion/timers/waiting_timers.ts";
 import { clientOf } from "../model/client_of.ts";
-import { answerOf, type Pair, queueList, queuesOf } from "../reading/queues.ts";
+import { callTransport, type Pair, queueList, queuesOf } from "../reading/queues.ts";
 import type { StatsOptions } from "../reading/stats.ts";
 import type { QueueState } from "../model/queue_status.ts";
 import { type QueueWithStatus, statuses } from "./status.ts";
 import { companionQueues, hasCompanion } from "../reading/timers.ts";
 
-/** Maximum wait for the connection, in milliseconds. */
 const CONNECT_TIMEOUT_MS = 10_000;
-/** The checks of the states that have one of their own. */
-const CHECKS: Partial<Record<QueueState, string>> = {
+/** The `check` name for each state that has its own. Other states are reported as "status". */
+const CHECK_BY_STATE: Partial<Record<QueueState, string>> = {
   fallingBehind: "backlog",
   timersOverdue: "timersOverdue",
 };
-/** The words with which brokers refuse a login. */
-const LOGIN = /auth|log ?in|password|credential|access|denied|permission|sasl|token|WRONGPASS/i;
+/** Matches the errors with which brokers refuse a login. */
+const LOGIN_ERROR =
+  /auth|log ?in|password|credential|access|denied|permission|sasl|token|WRONGPASS/i;
 
 /**
  * Checks the connection, the broker's setup, the dead letters and the status of each queue. It
  * changes nothing, and returns problems as findings instead of throwing.
  *
- * @param bq The client. Its `maxAttempts` and dead-letter queues should be those of the workers.
- * @param options The queues; by default those that the broker lists, else the client's queue.
- * @returns The findings, passed checks included.
+ * @param bq The client. Its `maxAttempts` and dead-letter queues should match the workers'.
+ * @param options The queues. By default, all that the broker lists, or else the client's queue.
+ * @returns The findings, including the checks that passed.
  */
 export async function diagnose(
   bq: BabelQueue,
@@ -43,46 +47,53 @@ export async function diagnose(
 ): Promise<readonly Finding[]> {
   const { queues, signal } = checkOptions(options, { queues: queueList, signal: abortSignal });
   const { transport, internals: { queue, maxAttempts } } = clientOf(bq);
-  const connection = await connect(bq, signal);
+  const connection = await tryConnect(bq, signal);
   const findings = [connection];
   if (connection.level !== "ok") return findings;
-  const failed = (check: string, cure: string) => (error: unknown): [] => {
+  // Creates a `catch` handler that records a check as not run. A broker that has no way to list its
+  // queues is not worth a warning.
+  const onError = (check: string, cure: string) => (error: unknown): [] => {
     signal?.throwIfAborted();
     const unsupported = error instanceof BabelQueueError && error.code === "unsupported";
     if (!unsupported || check !== "queues") {
-      findings.push({ level: "warning", check, message: sentence(error), cure, unchecked: true });
+      findings.push({ level: "warning", check, message: toSentence(error), cure, unchecked: true });
     }
     return [];
   };
   let pairs: readonly Pair[] = await queuesOf(bq, queues, signal)
-    .then(({ pairs }) => pairs, failed("queues", "Name the queues, or let this user list them."));
+    .then(({ pairs }) => pairs, onError("queues", "Name the queues, or let this user list them."));
   if (queues === undefined && hasCompanion(bq)) {
-    // The checks of the companion report its failure.
-    const found = await companionQueues(bq).catch(() => undefined);
+    // Ignore a failure here, because `companionFindings` reports it below.
+    const stored = await companionQueues(bq).catch(() => undefined);
     const listed = new Set(pairs.flatMap((pair) => [pair.queue, pair.deadLetterQueue]));
-    const idle = [...found?.used ?? [], ...found?.timed ?? []].filter((name) => !listed.has(name));
-    pairs = [...pairs, ...(await queuesOf(bq, idle, signal)).pairs];
+    const unlisted = [...stored?.used ?? [], ...stored?.timed ?? []].filter((name) =>
+      !listed.has(name)
+    );
+    pairs = [...pairs, ...(await queuesOf(bq, unlisted, signal)).pairs];
   }
   if (pairs.length === 0) pairs = (await queuesOf(bq, [queue], signal)).pairs;
   if (transport.diagnose !== undefined) {
-    const named = pairs.map(({ queue, deadLetterQueue }) => ({ queue, deadLetterQueue }));
-    const own = await answerOf(
+    const queueNames = pairs.map(({ queue, deadLetterQueue }) => ({ queue, deadLetterQueue }));
+    const brokerFindings = await callTransport(
       bq,
       "check the broker",
       signal,
-      (signal) => transport.diagnose!({ queues: named, maxAttempts, signal }),
-    ).catch(failed("broker", "Run the checks with a user who may read the broker's settings."));
-    // A transport does not know of the companion, which keeps such retries out of the broker.
-    findings.push(...own.filter(({ check }) => check !== "lateRetries" || !hasCompanion(bq)));
+      (signal) => transport.diagnose!({ queues: queueNames, maxAttempts, signal }),
+    ).catch(onError("broker", "Run the checks with a user who may read the broker's settings."));
+    // The transport is unaware of the companion, which keeps the retries that `lateRetries` warns
+    // about out of the broker.
+    findings.push(
+      ...brokerFindings.filter(({ check }) => check !== "lateRetries" || !hasCompanion(bq)),
+    );
   }
   if (bq.internals.companion !== undefined) {
-    const own = await companionFindings(bq, pairs)
-      .catch(failed("companion", "Check that the store of the companion runs."));
-    findings.push(...own);
+    const storeFindings = await companionFindings(bq, pairs)
+      .catch(onError("companion", "Check that the store of the companion runs."));
+    findings.push(...storeFindings);
   }
   if (!transport.capabilities.size) return findings;
   const rows = await statuses(bq, { queues: pairs.map(({ queue }) => queue), signal });
-  return [...findings, ...rows.flatMap((row) => findingsOf(row, hasCompanion(bq)))];
+  return [...findings, ...rows.flatMap((row) => queueFindings(row, hasCompanion(bq)))];
 }
 
 async function companionFindings(bq: BabelQueue, pairs: readonly Pair[]): Promise<Finding[]> {
@@ -101,17 +112,17 @@ async function companionFindings(bq: BabelQueue, pairs: readonly Pair[]): Promis
   return findings;
 }
 
-async function connect(bq: BabelQueue, early: AbortSignal | undefined): Promise<Finding> {
+async function tryConnect(bq: BabelQueue, stop: AbortSignal | undefined): Promise<Finding> {
   const { name } = bq.transport;
   try {
     const { clock } = bq.internals;
-    await withTimeout(CONNECT_TIMEOUT_MS, clock, early, (signal) => bq.connect({ signal }));
+    await withTimeout(CONNECT_TIMEOUT_MS, clock, stop, (signal) => bq.connect({ signal }));
     if (!bq.internals.connected()) throw new Error(`The connection to '${name}' is down`);
     return { level: "ok", check: "connection", message: `The connection to '${name}' works.` };
   } catch (error) {
-    early?.throwIfAborted();
-    const message = sentence(error);
-    if (error instanceof ConnectionError && error.fatal && LOGIN.test(message)) {
+    stop?.throwIfAborted();
+    const message = toSentence(error);
+    if (error instanceof ConnectionError && error.fatal && LOGIN_ERROR.test(message)) {
       const cure = "Check the user, the password and the user's permissions.";
       return { level: "error", check: "login", message, cure };
     }
@@ -120,12 +131,12 @@ async function connect(bq: BabelQueue, early: AbortSignal | undefined): Promise<
   }
 }
 
-function findingsOf(stats: QueueWithStatus, seesWorkers: boolean): Finding[] {
+function queueFindings(stats: QueueWithStatus, canSeeWorkers: boolean): Finding[] {
   const { queue, deadLetterQueue, deadLetters, error, status, further } = stats;
   const findings: Finding[] = [];
   const warn = (check: string, message: string, cure: string): void =>
     void findings.push({ level: "warning", check, queue, message, cure });
-  if (error) warn("queue", sentence(error), "Check its name, and that this user may read it.");
+  if (error) warn("queue", toSentence(error), "Check its name, and that this user may read it.");
   if (deadLetters) {
     warn(
       "deadLetters",
@@ -136,7 +147,7 @@ function findingsOf(stats: QueueWithStatus, seesWorkers: boolean): Finding[] {
     );
   }
   for (const { state, condition, label, reason, cure } of [status, ...further]) {
-    if (cure) warn(condition ?? CHECKS[state] ?? "status", `${label}. ${reason}`, cure);
+    if (cure) warn(condition ?? CHECK_BY_STATE[state] ?? "status", `${label}. ${reason}`, cure);
   }
   if (deadLetters === null && !error) {
     findings.push({
@@ -148,17 +159,19 @@ function findingsOf(stats: QueueWithStatus, seesWorkers: boolean): Finding[] {
       unchecked: true,
     });
   }
-  // The broker's own checks report a missing queue.
+  // A missing queue needs no finding here, because the transport's checks report it.
   if (error || stats.missing || status.cure) return findings;
   const message = `${status.label}. ${status.reason}`;
   const unchecked = (message: string, cure: string): Finding[] => [
     ...findings,
     { level: "warning", check: "status", queue, message, cure, unchecked: true },
   ];
-  if (stats.timersError) return unchecked(message, "Check that the store of the companion runs.");
-  // Only a queue that is known to be empty can be judged without its workers.
+  if (stats.timersError) {
+    return unchecked(message, "Check that the store of the companion runs.");
+  }
+  // Without worker reports, a queue can be declared healthy only if it is known to be empty.
   const mayHoldWork = stats.delayed > 0 || stats.unknown !== undefined;
-  if (status.state === "unknown" || (!seesWorkers && mayHoldWork)) {
+  if (status.state === "unknown" || (!canSeeWorkers && mayHoldWork)) {
     return unchecked(
       `Not checked: whether the workers of '${queue}' run, hang or fail. Status: ${message}`,
       "Give the workers and this tool the same companion, or watch the workers' metrics.",
@@ -169,6 +182,6 @@ function findingsOf(stats: QueueWithStatus, seesWorkers: boolean): Finding[] {
   return [{ level: "ok", check: "queue", queue, message: `${counts} Status: ${message}` }];
 }
 
-function sentence(error: unknown): string {
+function toSentence(error: unknown): string {
   return messageOf(error).replace(/\.?$/, ".");
 }

@@ -1,5 +1,6 @@
 /**
- * Sums up what the workers of a queue have reported of the last minutes.
+ * Derives the measures that `status.ts` needs from the recent reports of a queue's workers:
+ * throughput, failures, and how long handlers are expected to run.
  *
  * @module
  */
@@ -8,17 +9,17 @@ import type { MinuteCount } from "../../companion/mod.ts";
 import { medianOf, OVERRUN, RECENT_MS } from "../../companion/workers/worker_row.ts";
 import type { FoundWorker } from "../reading/workers.ts";
 
-/** The minutes that a status looks at. */
+/** How many minutes of history a status considers. */
 export const RECENT_MINUTES: number = RECENT_MS / 60_000;
 
 const MINUTE_MS = 60_000;
-/** So many attempts give a fair share. */
+/** The number of attempts needed for a meaningful failure rate. */
 const ENOUGH_ATTEMPTS = 40;
 
-/** Handlers that have returned, and those that have thrown. */
+/** How many handlers returned (`handled`) and how many threw (`failed`). */
 export type Attempts = Pick<MinuteCount, "handled" | "failed">;
 
-/** Returns the mean of a minute over the last whole minute and the current one, to one decimal. */
+/** Returns the rates per minute over the current and the previous minute, to one decimal place. */
 export function perMinuteOf(minutes: readonly MinuteCount[], nowMs: number): Attempts {
   const spanMs = MINUTE_MS + nowMs % MINUTE_MS;
   const { handled, failed } = attemptsOf(minutes, nowMs, 0);
@@ -26,16 +27,19 @@ export function perMinuteOf(minutes: readonly MinuteCount[], nowMs: number): Att
   return { handled: mean(handled), failed: mean(failed) };
 }
 
-/** Returns the attempts of the same time. On a quiet queue it adds earlier minutes until there are enough. */
+/**
+ * Sums the attempts of the current and the previous minute. On a quiet queue, it adds earlier
+ * minutes until it has `minAttempts` attempts, or half as many without any failure.
+ */
 export function attemptsOf(
   minutes: readonly MinuteCount[],
   nowMs: number,
-  enough: number = ENOUGH_ATTEMPTS,
+  minAttempts: number = ENOUGH_ATTEMPTS,
 ): Attempts {
   const sum = { handled: 0, failed: 0 };
   for (const { minuteMs, handled, failed } of minutes.toReversed()) {
-    // A good stretch of successes ends an incident, however many failures came before.
-    const isEnough = sum.handled + sum.failed >= (sum.failed === 0 ? enough / 2 : enough);
+    // A long enough run of successes ends an incident, however many failures came before it.
+    const isEnough = sum.handled + sum.failed >= (sum.failed === 0 ? minAttempts / 2 : minAttempts);
     if (minuteMs <= nowMs - 2 * MINUTE_MS && isEnough) break;
     sum.handled += handled;
     sum.failed += failed;
@@ -43,47 +47,58 @@ export function attemptsOf(
   return sum;
 }
 
-/** Returns true when all recent failures are the attempts of one message. */
-export function isOneMessage(workers: readonly FoundWorker[]): boolean {
+/** Returns true if all recent failures are attempts of the same message. */
+export function isOneMessageFailing(workers: readonly FoundWorker[]): boolean {
+  // `undefined` means no failures. `null` means several messages, or a worker too old to report it.
   const ids = new Set(workers.map(({ recent }) => recent ? recent.onlyFailing : null));
   ids.delete(undefined);
   return ids.size === 1 && !ids.has(null);
 }
 
-/** Returns the URN that has failed most. Workers of 0.5.0 do not report it. */
-export function mostFailing(workers: readonly FoundWorker[]): string | undefined {
-  const sums = new Map<string, number>();
+/** Returns the URN that has failed most often lately. Workers of 0.5.0 do not report this. */
+export function mostFailingUrn(workers: readonly FoundWorker[]): string | undefined {
+  const weightByUrn = new Map<string, number>();
   for (const [urn, weight] of workers.flatMap(({ recent }) => recent?.failures ?? [])) {
-    sums.set(urn, (sums.get(urn) ?? 0) + weight);
+    weightByUrn.set(urn, (weightByUrn.get(urn) ?? 0) + weight);
   }
-  return [...sums].sort(([, a], [, b]) => b - a)[0]?.[0];
+  return [...weightByUrn].sort(([, a], [, b]) => b - a)[0]?.[0];
 }
 
-/** Returns the time that a handler of a URN may take, by the long runs that any of the workers has finished. */
-export function usualMs(workers: readonly FoundWorker[], urn: string): number {
+/**
+ * Returns how long a handler for `urn` may run before it is suspicious: a multiple of the longest
+ * run that any of the workers has finished. Returns 0 if none has reported a long run.
+ */
+export function maxRunMs(workers: readonly FoundWorker[], urn: string): number {
   const runs = workers.flatMap(({ recent }) => recent?.longestMs ?? []);
   return OVERRUN * Math.max(0, ...runs.filter(([other]) => other === urn).map(([, ms]) => ms));
 }
 
-/** Returns true when a worker only runs jobs that are known to take this long. An explicit `stallAfterMs` knows better. */
+/**
+ * Returns true if a worker that looks stuck is only running jobs that are known to take this long.
+ * Always false if the worker sets `stallAfterMs`, because an explicit limit overrides the estimate.
+ */
 export function runsLongJobs(
   { running, recent, seenAtMs }: FoundWorker,
-  all: readonly FoundWorker[],
+  workers: readonly FoundWorker[],
 ): boolean {
-  // A job that has just begun counts too, because the stall ends up to a second later.
-  const long = running
+  // A job that is usually long counts even if it has just started, because the reported stall
+  // clears up to a second later.
+  const longJobs = running
     .map(({ urn, sinceMs, progressAtMs }) => ({ urn, forMs: seenAtMs - (progressAtMs ?? sinceMs) }))
-    .filter(({ urn, forMs }) => forMs >= MINUTE_MS / 2 || usualMs(all, urn) > MINUTE_MS);
-  return recent !== undefined && !recent.hasStallLimit && long.length > 0 &&
-    long.every(({ urn, forMs }) => forMs < usualMs(all, urn));
+    .filter(({ urn, forMs }) => forMs >= MINUTE_MS / 2 || maxRunMs(workers, urn) > MINUTE_MS);
+  return recent !== undefined && !recent.hasStallLimit && longJobs.length > 0 &&
+    longJobs.every(({ urn, forMs }) => forMs < maxRunMs(workers, urn));
 }
 
-/** Returns true when a worker runs a job that has lately reported new progress, and that a message may wait behind. */
+/** Returns true if one of the worker's running jobs has reported progress in the last minute. */
 export function showsProgress({ running, seenAtMs }: FoundWorker): boolean {
   return running.some(({ progressAtMs = -Infinity }) => seenAtMs - progressAtMs < MINUTE_MS);
 }
 
-/** Returns the age of the backlog by the messages that the workers started last, for a broker that cannot tell it. */
+/**
+ * Estimates the backlog's age for a broker that cannot report it, from how long the messages that
+ * the workers started last had waited.
+ */
 export function sampledAgeMs(workers: readonly FoundWorker[]): number | null {
   return medianOf(workers.flatMap(({ recent }) => recent?.waitedMs ?? [])) ?? null;
 }

@@ -1,5 +1,10 @@
 /**
- * The status of a queue. It joins the broker's counts with the companion's workers, pauses and timers.
+ * Works out the status of each queue, for the CLI, the inspector and `diagnose`.
+ *
+ * It gathers `Facts` from the broker's counts and from the _companion_, the store that holds worker
+ * reports, pauses and timers (delayed messages). Each `detect…` function then checks the facts for
+ * one problem, and `withStatus` ranks the results. A problem is _planned_ if the user asked for it,
+ * as with a manual pause or a rate limit. Its _cure_ is the next step for an operator.
  *
  * @module
  */
@@ -16,67 +21,75 @@ import { CRASH_WINDOW_MS, crashLoopOf } from "./crash_loop.ts";
 import type { QueueState, QueueStatus } from "../model/queue_status.ts";
 import {
   attemptsOf,
-  isOneMessage,
-  mostFailing,
+  isOneMessageFailing,
+  maxRunMs,
+  mostFailingUrn,
   perMinuteOf,
   RECENT_MINUTES,
   runsLongJobs,
   sampledAgeMs,
   showsProgress,
-  usualMs,
 } from "./recent.ts";
 import type { CountOptions } from "../reading/stats.ts";
 import {
+  countWithTimers,
   hasCompanion,
   type TimedQueueStats,
-  timedStatsOf,
   untilAborted,
 } from "../reading/timers.ts";
-import { deferredOf, unhandledOf, urnsOf } from "./urns.ts";
-import { type FoundWorker, type QueueWork, workersIn, workforceOf } from "../reading/workers.ts";
+import { deferredUrns, unhandledUrns, urnsOf } from "./urns.ts";
+import { type FoundWorker, type QueueWork, readWorkforce, workersIn } from "../reading/workers.ts";
 
 /** The counts of a queue, with its status. */
 export interface QueueWithStatus extends TimedQueueStats {
-  /** Its status. */
+  /** The queue's most important status. */
   readonly status: QueueStatus;
-  /** The other states that need an operator, such as overdue timers during a pause. */
+  /** Other problems that need an operator, such as overdue timers during a pause. */
   readonly further: readonly QueueStatus[];
-  /** The handlers that returned and threw a minute, as a mean of the last one to two minutes. It needs a companion. */
+  /**
+   * How many handlers returned and threw per minute, averaged over the last one to two minutes.
+   * Requires a companion.
+   */
   readonly perMinute?: { readonly handled: number; readonly failed: number };
   /**
-   * The attempts of each URN since the workers started, the latest failure first; at most 50. It is
-   * absent until a worker reports some to the companion.
+   * The attempts per URN since the workers started, for at most 50 URNs, most recent failure first.
+   * Absent until a worker reports some to the companion.
    */
   readonly urns?: readonly UrnWork[];
 }
 
-/** All that is known of a queue. */
+/** Everything that is known about one queue. */
 interface Facts {
   readonly counts: TimedQueueStats;
-  /** Undefined without a companion, and while it is down. */
+  /** Undefined if there is no companion or it is down. */
   readonly work: QueueWork | undefined;
-  /** The workers of the last day that died inside a handler, where messages are still in flight. */
+  /**
+   * Workers that died during a handler in the last day. Looked up only if messages are still in
+   * flight and no worker is live.
+   */
   readonly dead?: readonly FoundWorker[];
-  /** The workers of a crash loop, the latest first. */
+  /** The workers that crashed in an ongoing crash loop, latest first. */
   readonly crashed?: readonly FoundWorker[];
+  /** How late the oldest due timer is, or 0. */
   readonly overdueMs: number;
   readonly late?: readonly LateSchedule[];
   readonly nowMs: number;
 }
 
-/** A ready message of this age, in milliseconds, is a backlog; of the second age, if the workers cannot take all at once. */
+/** A queue is falling behind once its first ready message is this old. */
 const BACKLOG_MS = 900_000;
+/** The lower threshold that applies if the workers cannot start all ready messages right away. */
 const BUSY_BACKLOG_MS = 60_000;
-/** Fewer ready messages than this, or than the workers have slots, may be retries that have just come back. */
+/** Fewer ready messages than this, or than the handler slots, may just be returning retries. */
 const MIN_BACKLOG = 10;
-/** A queue fails from this share of failed attempts, and this number of them. Without any success, half as many suffice. */
-const FAILING_SHARE = 0.25;
+/** A queue is failing if it reaches both limits. With no successes, half the failures suffice. */
+const MIN_FAILURE_RATE = 0.25;
 const MIN_FAILURES = 10;
-/** A timer that is this late is overdue, in milliseconds. After a crash one may be 15 s late. */
+/** A timer this late is overdue. It allows for the 15 s by which a crash can delay a timer. */
 const OVERDUE_MS = 60_000;
-/** A URN that is released for this long, in milliseconds, no longer waits for a rolling deploy. */
+/** Once a URN has had no handler for this long, a rolling deploy no longer explains it. */
 const UNHANDLED_MS = 900_000;
-/** A URN whose messages are only deferred for this long, in milliseconds, waits for something that does not come. */
+/** Once a URN has only been deferred for this long, what it waits for is unlikely to come. */
 const DEFERRED_MS = 1_800_000;
 
 const STALL_CURE =
@@ -95,7 +108,7 @@ const LABELS: Readonly<Record<QueueState, string>> = {
   idle: "idle",
 };
 
-const OBSTACLES: Readonly<Record<StallReason, string>> = {
+const STALL_TEXTS: Readonly<Record<StallReason, string>> = {
   manual: "the worker's own code has paused it",
   retryAfter: "a handler has asked for a pause",
   circuitOpen: "the circuit breaker is open",
@@ -111,27 +124,27 @@ const OBSTACLES: Readonly<Record<StallReason, string>> = {
 };
 
 /**
- * Counts queues as `statsWithTimers` does, and gives each one its status. It never receives a message.
+ * Counts queues as `statsWithTimers` does, and adds their status. It never receives a message.
  *
  * @param bq The client. Without a companion, the status is based on the broker's counts alone.
- * @param options The queues.
- * @returns One entry for each work queue. A companion that is down gives `unknown`, instead of a
- *   rejection.
- * @throws {BabelQueueError} `unsupported` without `queues`, where the broker cannot list them.
+ * @param options The queues to report on.
+ * @returns One entry per work queue. If the companion is down, the call does not reject, and a
+ *   queue with no other sign of trouble is `unknown`.
+ * @throws {BabelQueueError} `unsupported` if `queues` is omitted and the broker cannot list them.
  */
 export async function statuses(
   bq: BabelQueue,
   options: CountOptions = {},
 ): Promise<readonly QueueWithStatus[]> {
   const { signal } = options;
-  let reading: Promise<Reports> | undefined;
-  const reports = (): Promise<Reports> =>
-    reading ??= linkOf(bq).then((link) => reportsOf(link, CRASH_WINDOW_MS));
-  let rows = await timedStatsOf(bq, options, reports);
+  let pendingReports: Promise<Reports> | undefined;
+  const readReports = (): Promise<Reports> =>
+    pendingReports ??= linkOf(bq).then((link) => reportsOf(link, CRASH_WINDOW_MS));
+  let rows = await countWithTimers(bq, options, readReports);
   const nowMs = bq.internals.clock.now();
   if (hasCompanion(bq) && !rows.some(({ timersError }) => timersError)) {
     try {
-      return (await untilAborted(factsOf(bq, rows, reports, nowMs), signal)).map(withStatus);
+      return (await untilAborted(readFacts(bq, rows, readReports, nowMs), signal)).map(withStatus);
     } catch (error) {
       signal?.throwIfAborted();
       rows = rows.map((row) => ({ ...row, timersError: asError(error) }));
@@ -140,51 +153,63 @@ export async function statuses(
   return rows.map((counts) => withStatus({ counts, work: undefined, overdueMs: 0, nowMs }));
 }
 
-async function factsOf(
+async function readFacts(
   bq: BabelQueue,
   rows: readonly TimedQueueStats[],
-  reports: () => Promise<Reports>,
+  readReports: () => Promise<Reports>,
   nowMs: number,
 ): Promise<Facts[]> {
   const [admin, link] = [await companionAdmin(bq), await linkOf(bq)];
-  const found = await workforceOf(bq, reports(), {
+  const workforce = await readWorkforce(bq, readReports(), {
     queues: rows.map(({ queue }) => queue),
     lastMinutes: RECENT_MINUTES,
   });
-  const byFullName = new Map(found.queues.map((work) => [admin.fullNameOf(work.queue), work]));
-  const { all, atMs: readAtMs } = await reports();
-  const lately = Map.groupBy(workersIn(all), ({ fullName }) => fullName);
-  let ofLastDay: Promise<FoundWorker[]> | undefined;
+  const byFullName = new Map(workforce.queues.map((work) => [admin.fullNameOf(work.queue), work]));
+  const { all, atMs: readAtMs } = await readReports();
+  const recentByQueue = Map.groupBy(workersIn(all), ({ fullName }) => fullName);
+  let lastDayWorkers: Promise<FoundWorker[]> | undefined;
   return await Promise.all(rows.map(async (counts) => {
     const { queue, nextDueAtMs = Infinity } = counts;
     const late = await link.lateSchedules(queue);
+    // A claim or a refusal postpones a timer in the store, so an overdue timer may look pending.
     const overdueMs = nextDueAtMs <= nowMs + MAX_POSTPONED_MS ? await link.overdueMs(queue) : 0;
     const fullName = admin.fullNameOf(queue);
     const work = byFullName.get(fullName);
     const isOrphaned = counts.inFlight > 0 && work?.workers.length === 0;
-    const gone = isOrphaned
-      ? await (ofLastDay ??= rowsAt(link, Math.floor(nowMs) - KEPT_MS).then(workersIn))
+    const pastWorkers = isOrphaned
+      ? await (lastDayWorkers ??= rowsAt(link, Math.floor(nowMs) - KEPT_MS).then(workersIn))
       : [];
-    const dead = gone.filter((one) => one.fullName === fullName && one.runningCount > 0);
-    const crashed = crashLoopOf(lately.get(fullName) ?? [], readAtMs);
+    const dead = pastWorkers.filter((worker) =>
+      worker.fullName === fullName && worker.runningCount > 0
+    );
+    const crashed = crashLoopOf(recentByQueue.get(fullName) ?? [], readAtMs);
     return { counts, work, dead, crashed, overdueMs, late, nowMs };
   }));
 }
 
+/**
+ * Runs the detectors and ranks the results. _Causes_ (paused, no workers, stalled) come before
+ * their _effects_ (overdue timers, a backlog). A result with a `condition`, such as failing
+ * handlers, has no state of its own and takes the state of the top cause, effect or fallback.
+ */
 function withStatus(facts: Facts): QueueWithStatus {
   const { counts, work, nowMs } = facts;
-  const stall = stalled(facts);
-  const stuck = stall && !stall.planned ? stall : hung(facts) ?? stall;
-  const causes = [paused(facts), absent(facts), stuck].flatMap((one) => one ?? []);
-  const effects = [overdue(facts), behind(facts, causes)].flatMap((one) => one ?? []);
-  const first = causes[0] ?? effects[0] ?? ordinary(facts);
-  const [status = first, ...further] = causes.concat(
-    crashing(facts, first.state) ?? [],
-    failing(facts, first.state) ?? [],
-    unhandled(facts, first.state) ?? [],
-    deferring(facts, first.state) ?? [],
+  const stall = detectStall(facts);
+  const stuck = stall && !stall.planned ? stall : detectHang(facts) ?? stall;
+  const causes = [detectPause(facts), detectNoWorkers(facts), stuck].flatMap((cause) =>
+    cause ?? []
+  );
+  const effects = [detectOverdueTimers(facts), detectBacklog(facts, causes)].flatMap((effect) =>
+    effect ?? []
+  );
+  const primary = causes[0] ?? effects[0] ?? fallbackStatus(facts);
+  const [status = primary, ...further] = causes.concat(
+    detectCrashLoop(facts, primary.state) ?? [],
+    detectFailing(facts, primary.state) ?? [],
+    detectUnhandledUrn(facts, primary.state) ?? [],
+    detectDeferredUrn(facts, primary.state) ?? [],
     effects,
-    scheduleLate(facts, first.state) ?? [],
+    detectLateSchedule(facts, primary.state) ?? [],
   );
   const urns = urnsOf([...work?.workers ?? [], ...work?.silent ?? []]);
   return {
@@ -200,23 +225,23 @@ function statusOf(state: QueueState, reason: string, cure?: string): QueueStatus
   return { state, label: LABELS[state], reason, ...(cure !== undefined && { cure }) };
 }
 
-function paused({ work, nowMs }: Facts): QueueStatus | undefined {
+function detectPause({ work, nowMs }: Facts): QueueStatus | undefined {
   if (work?.pause) {
     const cure = `End the pause with 'bq resume ${work.pause.queue ?? "--all"}'.`;
     return { ...statusOf("paused", pauseReason(work.pause, nowMs), cure), planned: true };
   }
-  const own = work?.workers[0]?.paused;
-  if (own === undefined || !work!.workers.every((worker) => worker.paused)) return undefined;
-  const reason = `Every worker has paused, because ${OBSTACLES[own]}.`;
+  const selfPause = work?.workers[0]?.paused;
+  if (selfPause === undefined || !work!.workers.every((worker) => worker.paused)) return undefined;
+  const reason = `Every worker has paused, because ${STALL_TEXTS[selfPause]}.`;
   const status = statusOf("paused", reason, "Read the logs of the workers.");
-  return work!.workers.every((one) => one.paused === "manual")
+  return work!.workers.every((worker) => worker.paused === "manual")
     ? { ...status, planned: true }
     : { ...status, ...pauseEnd(work!.workers) };
 }
 
-/** Each worker meets its own 429, so work goes on when the first of their pauses ends. */
-function pauseEnd(some: readonly FoundWorker[]): Pick<QueueStatus, "pausedUntilMs"> {
-  const ends = some.flatMap(({ pausedUntilMs }) => pausedUntilMs ?? []);
+/** Each worker pauses after its own HTTP 429, so work resumes when the earliest pause ends. */
+function pauseEnd(workers: readonly FoundWorker[]): Pick<QueueStatus, "pausedUntilMs"> {
+  const ends = workers.flatMap(({ pausedUntilMs }) => pausedUntilMs ?? []);
   return ends.length > 0 ? { pausedUntilMs: Math.min(...ends) } : {};
 }
 
@@ -226,7 +251,7 @@ function pauseReason({ queue, by, sinceMs, reason }: Pause, nowMs: number): stri
   return `${by ?? "An operator"} paused ${what} ${when}${reason ? `: ${reason}` : "."}`;
 }
 
-function absent(
+function detectNoWorkers(
   { counts: { ready, inFlight }, work, dead = [], nowMs }: Facts,
 ): QueueStatus | undefined {
   if (work === undefined || work.workers.length > 0) return undefined;
@@ -239,7 +264,7 @@ function absent(
       "Check whether they were killed, block their event loop, or cannot reach the companion.",
     );
   }
-  // Messages in flight may be those of a worker without the companion.
+  // Messages in flight may belong to a worker that does not use the companion.
   if (ready === 0 || inFlight > 0) return undefined;
   return statusOf(
     "noWorker",
@@ -248,61 +273,72 @@ function absent(
   );
 }
 
-function stalled({ work, nowMs }: Facts): QueueStatus | undefined {
-  const stuck = work?.workers.filter((one) => {
-    const reason = one.stalled?.reason;
-    if (reason === "handlersBusy" || reason === "blocked") return !runsLongJobs(one, work.workers);
-    // The user has asked for these two waits.
+function detectStall({ work, nowMs }: Facts): QueueStatus | undefined {
+  const stuck = work?.workers.filter((worker) => {
+    const reason = worker.stalled?.reason;
+    if (reason === "handlersBusy" || reason === "blocked") {
+      return !runsLongJobs(worker, work.workers);
+    }
+    // A manual pause and waiting for a batch to fill are both at the user's request.
     return reason !== undefined && reason !== "manual" && reason !== "batch";
   });
   if (!stuck?.length) return undefined;
-  const unplanned = stuck.filter((one) => one.stalled!.reason !== "rateLimit");
-  const named = unplanned.length > 0 ? unplanned : stuck;
-  const { reason, sinceMs } = named[0]!.stalled!;
-  const share = `${named.length} of ${counted(work!.workers.length, "worker")}`;
-  const text = `Stalled for ${ageText(nowMs - sinceMs)} in ${share} (${namesOf(named)}): ${
-    OBSTACLES[reason]
+  const unplanned = stuck.filter((worker) => worker.stalled!.reason !== "rateLimit");
+  const culprits = unplanned.length > 0 ? unplanned : stuck;
+  const { reason, sinceMs } = culprits[0]!.stalled!;
+  const share = `${culprits.length} of ${pluralize(work!.workers.length, "worker")}`;
+  const text = `Stalled for ${ageText(nowMs - sinceMs)} in ${share} (${namesOf(culprits)}): ${
+    STALL_TEXTS[reason]
   }.`;
   return unplanned.length > 0
-    ? { ...statusOf("stalled", text, STALL_CURE), ...(reason === "retryAfter" && pauseEnd(named)) }
+    ? {
+      ...statusOf("stalled", text, STALL_CURE),
+      ...(reason === "retryAfter" && pauseEnd(culprits)),
+    }
     : { ...statusOf("stalled", text, LIMIT_CURE), planned: true };
 }
 
-/** Most handlers hang, while the others still start messages, so that no worker reports a stall. */
-function hung({ work }: Facts): QueueStatus | undefined {
+/** Detects that most handlers hang. No worker reports a stall while the rest start messages. */
+function detectHang({ work }: Facts): QueueStatus | undefined {
   const live = work?.workers ?? [];
-  // Before any handler has finished, a long job cannot be told from a hung one.
-  const stuck = live.filter((one) =>
-    one.recent?.hung && one.handled > 0 && !runsLongJobs(one, live)
+  // Until a worker has finished a handler, a long job is indistinguishable from a hung one.
+  const stuck = live.filter((worker) =>
+    worker.recent?.hung && worker.handled > 0 && !runsLongJobs(worker, live)
   );
-  const [count, slots] = [stuck.reduce((sum, { recent }) => sum + recent!.hung, 0), slotsOf(live)];
-  if (2 * count <= slots) return undefined;
-  const reason = `${count} of ${counted(slots, "handler")} seem to hang (${namesOf(stuck)}): ` +
+  const [hung, slots] = [stuck.reduce((sum, { recent }) => sum + recent!.hung, 0), slotsOf(live)];
+  if (2 * hung <= slots) return undefined;
+  const reason = `${hung} of ${pluralize(slots, "handler")} seem to hang (${namesOf(stuck)}): ` +
     "they run far longer than any that has finished.";
   return statusOf("stalled", reason, STALL_CURE);
 }
 
-function failing({ counts, work, nowMs }: Facts, state: QueueState): QueueStatus | undefined {
+function detectFailing(
+  { counts, work, nowMs }: Facts,
+  state: QueueState,
+): QueueStatus | undefined {
   const { handled, failed } = attemptsOf(work?.minutes ?? [], nowMs);
-  const share = failed / (handled + failed);
-  if (failed < (handled > 0 ? MIN_FAILURES : MIN_FAILURES / 2) || share < FAILING_SHARE) {
+  const failureRate = failed / (handled + failed);
+  if (failed < (handled > 0 ? MIN_FAILURES : MIN_FAILURES / 2) || failureRate < MIN_FAILURE_RATE) {
     return undefined;
   }
-  if (isOneMessage(work!.workers)) return undefined;
-  const urn = mostFailing(work!.workers);
+  if (isOneMessageFailing(work!.workers)) return undefined;
+  const urn = mostFailingUrn(work!.workers);
   return {
     state,
     condition: "failing",
     label: "failing",
-    reason: `${Math.floor(100 * share)} % of the last ${
-      counted(handled + failed, "attempt")
+    reason: `${Math.floor(100 * failureRate)} % of the last ${
+      pluralize(handled + failed, "attempt")
     } failed${urn ? `, most of them for '${urn}'` : ""}.`,
     cure:
       `'bq stats ${counts.queue}' shows the last error of each URN. 'bq pause' saves the attempts meanwhile.`,
   };
 }
 
-function crashing({ crashed = [], nowMs }: Facts, state: QueueState): QueueStatus | undefined {
+function detectCrashLoop(
+  { crashed = [], nowMs }: Facts,
+  state: QueueState,
+): QueueStatus | undefined {
   const [last] = crashed;
   if (last === undefined) return undefined;
   const urn = last.running[0]?.urn;
@@ -310,44 +346,44 @@ function crashing({ crashed = [], nowMs }: Facts, state: QueueState): QueueStatu
     state,
     condition: "failing",
     label: "workers crashing",
-    reason: `${counted(crashed.length, "worker")} ended without a clean stop in the last ${
+    reason: `${pluralize(crashed.length, "worker")} ended without a clean stop in the last ${
       ageText(nowMs - crashed.at(-1)!.seenAtMs)
     }. The last was ${last.name}${urn ? `, which ran '${urn}'` : ""}.`,
     cure: "Read their last logs and exit codes, and check their memory limit and liveness probe.",
   };
 }
 
-function unhandled({ work, nowMs }: Facts, state: QueueState): QueueStatus | undefined {
-  return urnProblem(state, unhandledOf(work?.workers ?? [], nowMs), UNHANDLED_MS, (what) => ({
+function detectUnhandledUrn({ work, nowMs }: Facts, state: QueueState): QueueStatus | undefined {
+  return urnProblem(state, unhandledUrns(work?.workers ?? [], nowMs), UNHANDLED_MS, (what) => ({
     label: "no handler",
     reason: `The workers have released ${what}, because they have no handler for it.`,
     cure: "Deploy a worker that handles this URN, or correct its spelling in the publisher.",
   }));
 }
 
-function deferring({ work, nowMs }: Facts, state: QueueState): QueueStatus | undefined {
-  return urnProblem(state, deferredOf(work?.workers ?? [], nowMs), DEFERRED_MS, (what) => ({
+function detectDeferredUrn({ work, nowMs }: Facts, state: QueueState): QueueStatus | undefined {
+  return urnProblem(state, deferredUrns(work?.workers ?? [], nowMs), DEFERRED_MS, (what) => ({
     label: "only deferring",
     reason: `The workers have deferred ${what}, and have handled none of its messages.`,
     cure: "Check what its handler waits for. The event 'deferred' has the error that it throws.",
   }));
 }
 
-/** Describes the first of the URNs whose trouble has lasted `leastMs` milliseconds, and counts the others. */
+/** Describes the first URN whose problem has lasted `minDurationMs`, and counts any others. */
 function urnProblem(
   state: QueueState,
   urns: readonly { readonly urn: string; readonly forMs: number }[],
-  leastMs: number,
-  wordsOf: (what: string) => Pick<QueueStatus, "label" | "reason" | "cure">,
+  minDurationMs: number,
+  describe: (what: string) => Pick<QueueStatus, "label" | "reason" | "cure">,
 ): QueueStatus | undefined {
-  const [first, ...others] = urns.filter(({ forMs }) => forMs >= leastMs);
+  const [first, ...others] = urns.filter(({ forMs }) => forMs >= minDurationMs);
   if (first === undefined) return undefined;
-  const words = wordsOf(`'${first.urn}' for ${ageText(first.forMs)}`);
-  const more = others.length > 0 ? ` So it is with ${counted(others.length, "other URN")}.` : "";
-  return { state, condition: "failing", ...words, reason: words.reason + more };
+  const texts = describe(`'${first.urn}' for ${ageText(first.forMs)}`);
+  const more = others.length > 0 ? ` So it is with ${pluralize(others.length, "other URN")}.` : "";
+  return { state, condition: "failing", ...texts, reason: texts.reason + more };
 }
 
-function overdue({ overdueMs }: Facts): QueueStatus | undefined {
+function detectOverdueTimers({ overdueMs }: Facts): QueueStatus | undefined {
   if (overdueMs < OVERDUE_MS) return undefined;
   return statusOf(
     "timersOverdue",
@@ -356,25 +392,30 @@ function overdue({ overdueMs }: Facts): QueueStatus | undefined {
   );
 }
 
-function behind({ counts, work }: Facts, causes: readonly QueueStatus[]): QueueStatus | undefined {
+function detectBacklog(
+  { counts, work }: Facts,
+  causes: readonly QueueStatus[],
+): QueueStatus | undefined {
   const { ready, inFlight, oldestAgeMs } = counts;
   const live = work?.workers ?? [];
-  const isLong = ready >= Math.max(MIN_BACKLOG, slotsOf(live));
+  const isLarge = ready >= Math.max(MIN_BACKLOG, slotsOf(live));
   const isPaused = causes.some(({ state, planned }) => planned && state === "paused");
   const isLimited = live.length > 0 && causes.every(({ planned }) => planned) &&
-    live.every((one) => one.recent?.isLimited);
+    live.every((worker) => worker.recent?.isLimited);
   const isPlanned = isPaused || isLimited;
   const isBusy = !isPlanned && live.length > 0 &&
-    (isLong || live.every((one) => one.runningCount >= one.concurrency));
-  const ageMs = oldestAgeMs ?? (isLong ? sampledAgeMs(live) : null);
-  // A message may have to wait for the end of one long job.
+    (isLarge || live.every((worker) => worker.runningCount >= worker.concurrency));
+  const ageMs = oldestAgeMs ?? (isLarge ? sampledAgeMs(live) : null);
+  // If the backlog is short, its first message may just be waiting for one long job to finish.
   const urns = new Set(live.flatMap(({ running }) => running.map(({ urn }) => urn)));
-  const busyMs = Math.max(
+  const busyAgeMs = Math.max(
     BUSY_BACKLOG_MS,
-    ...isLong ? [] : [...urns].map((urn) => usualMs(live, urn)),
-    !isLong && live.some(showsProgress) ? BACKLOG_MS : 0,
+    ...isLarge ? [] : [...urns].map((urn) => maxRunMs(live, urn)),
+    !isLarge && live.some(showsProgress) ? BACKLOG_MS : 0,
   );
-  if (ageMs === null || ageMs < Math.min(BACKLOG_MS, isBusy ? busyMs : Infinity)) return undefined;
+  if (ageMs === null || ageMs < Math.min(BACKLOG_MS, isBusy ? busyAgeMs : Infinity)) {
+    return undefined;
+  }
   const status = statusOf(
     "fallingBehind",
     `${waitingText(ready)}, and the first is ${ageText(ageMs)} old.`,
@@ -391,22 +432,22 @@ function behind({ counts, work }: Facts, causes: readonly QueueStatus[]): QueueS
   return isPlanned ? { ...status, planned: true } : status;
 }
 
-function scheduleLate({ late }: Facts, state: QueueState): QueueStatus | undefined {
+function detectLateSchedule({ late }: Facts, state: QueueState): QueueStatus | undefined {
   if (!late?.length) return undefined;
-  const which = late.length === 1
+  const subject = late.length === 1
     ? `The schedule '${late[0]!.name}' is`
-    : `${counted(late.length, "schedule")} (${namesOf(late)}) are up to`;
+    : `${pluralize(late.length, "schedule")} (${namesOf(late)}) are up to`;
   return {
     state,
     condition: "scheduleLate",
     label: "schedule late",
-    reason: `${which} ${ageText(late[0]!.lateMs)} late: no instance has stored the next tick.`,
+    reason: `${subject} ${ageText(late[0]!.lateMs)} late: no instance has stored the next tick.`,
     cure: "Declare each schedule in a process that stays up, or end it with 'bq schedules remove'.",
   };
 }
 
-/** The status of a queue that shows no trouble. */
-function ordinary({ counts, work }: Facts): QueueStatus {
+/** Returns the status of a queue with no detected problem: working, idle or unknown. */
+function fallbackStatus({ counts, work }: Facts): QueueStatus {
   const { ready, delayed, inFlight, unknown, error, missing, timersError } = counts;
   if (error) return statusOf("unknown", "The queue cannot be counted.");
   if (missing) return statusOf("unknown", "This queue does not exist.");
@@ -416,41 +457,41 @@ function ordinary({ counts, work }: Facts): QueueStatus {
   const isEmpty = ready + inFlight + running === 0;
   if (live.length > 0) {
     const silent = work!.silent ? ` Silent: ${namesOf(work!.silent)}.` : "";
-    const reason = `${counted(live.length, "worker")}, ${counted(running, "running handler")}.`;
+    const reason = `${pluralize(live.length, "worker")}, ${pluralize(running, "running handler")}.`;
     return statusOf(isEmpty ? "idle" : "working", reason + silent);
   }
-  const unseen = work
+  const noWorkerText = work
     ? "No worker reports to the companion."
     : "Workers are visible only with a companion.";
-  if (!isEmpty || unknown?.includes("ready")) return statusOf("unknown", unseen);
+  if (!isEmpty || unknown?.includes("ready")) return statusOf("unknown", noWorkerText);
   const waiting = delayed > 0
     ? `${waitingText(delayed)} for a retry or a delay.`
     : unknown?.includes("delayed")
     ? "No message is ready."
     : "No message waits.";
-  return statusOf("idle", `${waiting} ${unseen}`);
+  return statusOf("idle", `${waiting} ${noWorkerText}`);
 }
 
-function slotsOf(some: readonly FoundWorker[]): number {
-  return some.reduce((sum, { concurrency }) => sum + concurrency, 0);
+function slotsOf(workers: readonly FoundWorker[]): number {
+  return workers.reduce((sum, { concurrency }) => sum + concurrency, 0);
 }
 
-function namesOf(some: readonly Pick<FoundWorker, "name">[]): string {
-  const names = some.slice(0, 3).map(({ name }) => name).join(", ");
-  return some.length > 3 ? `${names} and ${some.length - 3} more` : names;
+function namesOf(items: readonly Pick<FoundWorker, "name">[]): string {
+  const names = items.slice(0, 3).map(({ name }) => name).join(", ");
+  return items.length > 3 ? `${names} and ${items.length - 3} more` : names;
 }
 
 function waitingText(ready: number): string {
-  return `${counted(ready, "message")} ${ready === 1 ? "waits" : "wait"}`;
+  return `${pluralize(ready, "message")} ${ready === 1 ? "waits" : "wait"}`;
 }
 
-function counted(count: number, noun: string): string {
+function pluralize(count: number, noun: string): string {
   return `${count.toLocaleString("en-US")} ${noun}${count === 1 ? "" : "s"}`;
 }
 
-/** Uses the largest unit of which there are two. */
+/** Formats a duration in the largest unit that fits at least twice, such as "90 minutes". */
 function ageText(ms: number): string {
   const units = [["day", 86_400_000], ["hour", 3_600_000], ["minute", 60_000]] as const;
   const [unit, size] = units.find(([, size]) => ms >= 2 * size) ?? ["second", 1_000];
-  return counted(Math.floor(Math.max(0, ms) / size), unit);
+  return pluralize(Math.floor(Math.max(0, ms) / size), unit);
 }

@@ -1,5 +1,6 @@
 /**
- * Asks whether queues exist and who consumes them: for the targets of a plan, and for an empty answer.
+ * Checks whether queues exist and how many consumers they have. A plan uses this to warn about the
+ * queues that it would write to, and `whyEmpty` to explain an empty result.
  *
  * @module
  */
@@ -15,108 +16,112 @@ import { queueList, queuesOf } from "../reading/queues.ts";
 import { hasCompanion } from "../reading/timers.ts";
 import { type FoundWorker, workersIn } from "../reading/workers.ts";
 
-/** Maximum number of queues that one operation asks about. */
+/** Maximum number of queues that one operation checks. */
 export const MAX_SURVEYED = 20;
 
-/** What is known of one queue. */
+/** What is known about a queue's existence and consumers. */
 export interface Standing {
-  /** A sentence that says that the broker does not have it, with the nearest name. */
+  /** If the broker does not have or list the queue, a sentence saying so, with any similar name. */
   readonly absence: string | undefined;
-  /** True when the broker says so, and not only fails to list it. */
+  /** True if the broker confirms that the queue does not exist, rather than just not listing it. */
   readonly isMissing?: true;
-  /** The number of its consumers; null when neither the broker nor a companion tells. */
+  /** The number of consumers. Null if neither the broker nor a companion store reports it. */
   readonly consumers: number | null;
 }
 
-/** The questions of one operation. It lists the queues and the workers once at most. */
+/**
+ * Runs the checks for one operation, and lists the queues and the workers at most once. A query
+ * that fails or times out gives an unknown result instead of an error.
+ */
 export class Survey {
   readonly #bq: BabelQueue;
   readonly #signal: AbortSignal | undefined;
-  readonly #known: readonly string[];
-  #listed: Promise<readonly string[] | undefined> | undefined;
+  readonly #knownNames: readonly string[];
+  #listedNames: Promise<readonly string[] | undefined> | undefined;
   #workers: Promise<readonly FoundWorker[]> | undefined;
 
-  /** @param known Names that are in use, for a broker that does not list them all. */
+  /** @param known Queue names known to be in use, in case the broker does not list them all. */
   constructor(bq: BabelQueue, signal: AbortSignal | undefined, known: readonly string[] = []) {
     this.#bq = bq;
     this.#signal = signal;
-    this.#known = known;
+    this.#knownNames = known;
   }
 
-  /** Asks for a queue, as read by a group where the broker has groups. */
+  /** Checks one queue. If the broker has consumer groups, `group` selects the one to count. */
   async standingOf(queue: string, group?: string): Promise<Standing> {
     const { forTools } = this.#bq.transport;
-    const use = forTools?.useOf && await this.#ask(() => forTools.useOf!(queue, group));
-    const consumers = use?.consumers ?? await this.#workersOf(queue);
-    const exists = use?.exists ?? (consumers ? true : await this.#exists(queue));
+    const use = forTools?.useOf && await this.#tryQuery(() => forTools.useOf!(queue, group));
+    const consumers = use?.consumers ?? await this.#countWorkers(queue);
+    const exists = use?.exists ?? (consumers ? true : await this.#checkExists(queue));
     if (exists === false) {
       const absence = `'${queue}' does not exist.${await this.hintFor(queue)}`;
       return { absence, isMissing: true, consumers: 0 };
     }
-    // An empty queue of Redis has no key, so only a name that nothing else uses is a sign.
-    const isUnlisted = exists === undefined && !this.#known.includes(queue) &&
-      (await this.#list())?.includes(queue) === false;
+    // On Redis an empty queue has no key, so an unlisted name is suspect only if nothing uses it.
+    const isUnlisted = exists === undefined && !this.#knownNames.includes(queue) &&
+      (await this.#listQueues())?.includes(queue) === false;
     if (!isUnlisted) return { absence: undefined, consumers };
     const absence = `The broker lists no queue '${queue}': it is empty, or its name is wrong.`;
     return { absence: absence + await this.hintFor(queue), consumers };
   }
 
-  /** Returns a sentence with the nearest name, behind a space; nothing when none is near. */
+  /** Returns a sentence that suggests a similar name, with a leading space, or "" if none. */
   async hintFor(queue: string): Promise<string> {
-    const near = nearest(queue, [...this.#known, ...await this.#list() ?? []]);
-    return near === undefined ? "" : ` The nearest name is '${near}'.`;
+    const similarName = nearest(queue, [...this.#knownNames, ...await this.#listQueues() ?? []]);
+    return similarName === undefined ? "" : ` The nearest name is '${similarName}'.`;
   }
 
-  /** Returns the places in which other settings would find messages. */
+  /** Describes where other settings, such as another prefix or group, would find messages. */
   async elsewhere(queues: readonly string[]): Promise<readonly string[]> {
     const { forTools } = this.#bq.transport;
     if (forTools?.elsewhere === undefined) return [];
-    return await this.#ask((signal) => forTools.elsewhere!(queues, signal)) ??
+    return await this.#tryQuery((signal) => forTools.elsewhere!(queues, signal)) ??
       ["The broker did not report whether other settings would find messages; 'bq doctor' checks more."];
   }
 
-  async #exists(queue: string): Promise<boolean | undefined> {
+  /** Returns undefined if the queue seems empty or cannot be checked, since it may still exist. */
+  async #checkExists(queue: string): Promise<boolean | undefined> {
     const { transport } = this.#bq;
-    const { size: counts, peek, peekReceives } = transport.capabilities;
-    // Service Bus counts by reading the whole queue, and one message is proof enough.
-    const first = () => Array.fromAsync(transport.peek!(queue, { max: 1 }));
-    if (peek && !peekReceives && (await this.#ask(first))?.length) return true;
-    if (!counts) return undefined;
-    const size = await this.#ask(() => transport.size!(queue, { gaps: true }));
+    const { size: canCount, peek, peekReceives } = transport.capabilities;
+    // Peek first: Service Bus counts by reading the whole queue, and one message is proof enough.
+    const peekOne = () => Array.fromAsync(transport.peek!(queue, { max: 1 }));
+    if (peek && !peekReceives && (await this.#tryQuery(peekOne))?.length) return true;
+    if (!canCount) return undefined;
+    const size = await this.#tryQuery(() => transport.size!(queue, { gaps: true }));
     if (size?.missing) return false;
     return size && size.ready + size.delayed + size.inFlight > 0 || undefined;
   }
 
-  async #workersOf(queue: string): Promise<number | null> {
+  async #countWorkers(queue: string): Promise<number | null> {
     if (!hasCompanion(this.#bq)) return null;
-    return await this.#ask(async () => {
+    return await this.#tryQuery(async () => {
       const admin = await companionAdmin(this.#bq);
       const name = admin.fullNameOf(queue);
-      const all = await (this.#workers ??= admin.workers().then(workersIn));
-      return all.filter(({ fullName }) => fullName === name).length;
+      const workers = await (this.#workers ??= admin.workers().then(workersIn));
+      return workers.filter(({ fullName }) => fullName === name).length;
     }) ?? null;
   }
 
-  #list(): Promise<readonly string[] | undefined> {
-    return this.#listed ??= this.#ask(async (signal) => {
+  #listQueues(): Promise<readonly string[] | undefined> {
+    return this.#listedNames ??= this.#tryQuery(async (signal) => {
       const { pairs } = await queuesOf(this.#bq, undefined, signal, true);
       return pairs.flatMap(({ queue, deadLetterQueue }) => [queue, deadLetterQueue]);
     });
   }
 
-  #ask<T>(ask: (signal: AbortSignal) => Promise<T>): Promise<T | undefined> {
-    return aside(this.#bq, this.#signal, ask);
+  #tryQuery<T>(query: (signal: AbortSignal) => Promise<T>): Promise<T | undefined> {
+    return aside(this.#bq, this.#signal, query);
   }
 }
 
 /**
- * Checks the likely causes of an empty answer: another layout, prefix, database, group or subscription, and a
- * wrong name. It never receives a message.
+ * Checks the likely causes of an empty result: a different layout, prefix, database, group or
+ * subscription, or a misspelled queue name. It never receives a message.
  *
  * @param bq The client.
- * @param queues The queues that seem empty; none when the broker lists none.
- * @param options A signal.
- * @returns A sentence for each cause that it has found. Without one, the queues are most likely just empty.
+ * @param queues The queues that seem empty. Pass an empty list if the broker lists no queues.
+ * @param options An abort signal.
+ * @returns One sentence per cause found. If there are none, the queues are most likely just empty.
  */
 export async function whyEmpty(
   bq: BabelQueue,
@@ -127,13 +132,13 @@ export async function whyEmpty(
   queueList("queues", queues);
   await clientOf(bq).connect(signal && { signal });
   const survey = new Survey(bq, signal);
-  const asked = queues.slice(0, MAX_SURVEYED);
-  const causes = [...await survey.elsewhere(asked)];
+  const surveyed = queues.slice(0, MAX_SURVEYED);
+  const causes = [...await survey.elsewhere(surveyed)];
   if (causes.length > 0) return causes;
-  for (const queue of asked) {
+  for (const queue of surveyed) {
     const { absence, isMissing } = await survey.standingOf(queue);
     if (absence === undefined) continue;
-    // That an empty queue is not listed says nothing, unless a name is near.
+    // An unlisted queue may simply be empty, so mention it only if there is a similar name.
     if (isMissing || await survey.hintFor(queue) !== "") causes.push(absence);
   }
   return causes;

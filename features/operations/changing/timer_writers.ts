@@ -3,8 +3,8 @@
  * store alongside the broker. A _tick_ is a schedule's message, which also waits as a timer. A
  * _parked_ timer has been set aside because it cannot be published.
  *
- * A plan remembers only a hash of each selected timer. Its `apply` reads the timers again
- * and changes those whose hash it knows, so it skips a timer that has since been replaced.
+ * A plan to drop or send timers remembers a hash of each selected timer. Its `apply` reads the
+ * timers again and changes those whose hash it knows, so it skips any that have been replaced.
  *
  * @module
  */
@@ -122,7 +122,7 @@ export async function planRunSchedule(
   const tick = await untilAborted(waitingTick(await linkOf(clientOf(bq)), name), signal);
   const send: ChangeTimers = (ticks, source) => sendExtraTicks(bq, ticks, source);
   const plan = await buildPlan(bq, tick.target, { signal }, "now", send, [tick]);
-  // Replace the usual `apply`, which reads the timers again. A frequent schedule's tick would
+  // Replace the usual `apply`, which reads the timers again. A frequent schedule's tick may
   // already have been sent by the time the operator has reviewed the plan.
   const apply = applyOnce(bq, tick.target, plan.count, async function* (source, _rate, stop) {
     if (stop.aborted) return;

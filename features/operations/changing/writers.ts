@@ -5,9 +5,9 @@
  * 1. Planning scans the queue (`plan_scan.ts`) and returns counts, a sample and warnings.
  * 2. The plan's `apply` reads the queue again, and changes the messages that were planned.
  *
- * `apply` works _in place_ where it can: it peeks, and removes individual messages. Otherwise it
- * receives the messages, and puts back or republishes those that stay. The rules for moving a
- * message, and the order of the writes, are in `features/redrive/`.
+ * Where the broker allows it, `apply` usually works _in place_: it peeks, and removes individual
+ * messages. Otherwise it receives the messages, and puts back or republishes those that stay. The
+ * rules for moving a message, and the order of the writes, are in `features/redrive/`.
  *
  * @module
  */
@@ -337,7 +337,7 @@ function createWrite(
     if (!writer.selection.matches(message)) return false;
     // Messages with equal bodies can differ in their headers, and only the ref distinguishes them.
     if (takeWantedRef && inPlace && !takeWantedRef(message)) return false;
-    // A large plan does not remember bodies. It excludes only messages newer than its newest one.
+    // A large plan does not remember bodies. Instead, skip messages newer than its newest one.
     if (bodies === undefined) return (message.atMs ?? -Infinity) <= latestMs;
     const { bodyDigest } = message;
     const copies = bodies.get(bodyDigest) ?? 0;
@@ -375,15 +375,16 @@ function createWrite(
       const { steps, done, errors, contested, unacknowledged } = batch;
       const chosenCount = steps.filter(({ action }) => action !== undefined).length;
       const failed = errors.length > 0 ? chosenCount - done.size : 0;
-      // Detect a competing run or worker: a moved message was already gone, or an acknowledgement
-      // came too late, so that the message is still on the queue as well as its copy.
-      const hasCompetitor = contested || (!inPlace && unacknowledged > 0 && errors.length === 0);
+      // Two signs of a competing run or worker: a moved message was already gone, or an
+      // acknowledgement came too late, which leaves the original on the queue alongside its copy.
+      const mayHaveCompetitor = contested ||
+        (!inPlace && unacknowledged > 0 && errors.length === 0);
       const jobErrors = await jobs.end?.(
         [...done].map((delivery) => new Examined(source.queue, delivery, bq.internals.limits)),
       );
       const allErrors = [
         ...jobErrors ?? [],
-        ...hasCompetitor ? [competingRunError(source.queue)] : errors,
+        ...mayHaveCompetitor ? [competingRunError(source.queue)] : errors,
       ];
       yield { done: done.size, failed, errors: allErrors };
     }
@@ -411,7 +412,8 @@ function competingRunError(queue: string): BabelQueueError {
 /**
  * Describes the side effects that applying a plan has on the broker, as sentences for the operator.
  *
- * @param liveCount Number of planned messages that are not dead letters and still await a worker.
+ * @param liveCount Number of planned messages that are not dead letters, and are still on the queue
+ *   that they were published to.
  * @param receivedQueue The queue from which `apply` receives; undefined if it works in place.
  */
 export function notesOf(

@@ -167,7 +167,7 @@ export function numberOf(text: string): number | bigint | undefined {
 /** Quotes a value if needed, so that it parses back and a terminal shows every character. */
 export function quoted(value: string): string {
   if (/^[\w.:/@-]+$/.test(value)) return value;
-  // Escape `'` as well as invisible characters, because filters are pasted into shell quotes.
+  // Escape invisible characters, and `'` because users paste filters into a shell's single quotes.
   const unsafeCharacters = /['\p{Cc}\p{Cf}\p{Cs}\p{Zl}\p{Zp}]/gu;
   const text = value.replace(/["\\]/g, "\\$&");
   return `"${

@@ -4,8 +4,8 @@
  *
  * - It warns when a term may fail only because the field is encrypted.
  * - It warns of _slips_: valid terms that probably do not mean what was intended (`slips.ts`).
- * - It throws if a saved filter would select differently than it did in release 0.3.0, in which
- *   `cause`, `reason` and `error` had other values for some messages.
+ * - It throws if a term no longer matches a message that it matched in release 0.3.0, and that
+ *   changes the result. In 0.3.0, `cause`, `reason` and `error` had other values for some messages.
  *
  * @module
  */
@@ -65,8 +65,8 @@ export function selectionOf(where: Where | undefined, nowMs: number): Selection 
     max: terms.some(selectsSingleRef) ? 1 : Infinity,
     matches(message): boolean {
       checkForSlips(message);
-      // Evaluate the filter twice in one loop: with today's field values, and with those of 0.3.0.
-      let [matchesNow, matchedBefore] = [true, true];
+      // Compute two results: the actual one, and one in which terms also keep their 0.3.0 matches.
+      let [matchesNow, matchesWithOldHits] = [true, true];
       let changedField: ChangedField | undefined;
       for (const condition of conditions) {
         const { term, test } = condition;
@@ -89,10 +89,10 @@ export function selectionOf(where: Where | undefined, nowMs: number): Selection 
           !values.some(test);
         if (wasHitOnlyBefore) changedField = field;
         matchesNow &&= isHit !== negated;
-        matchedBefore &&= (isHit || wasHitOnlyBefore) !== negated;
-        if (!matchesNow && !matchedBefore) return false;
+        matchesWithOldHits &&= (isHit || wasHitOnlyBefore) !== negated;
+        if (!matchesNow && !matchesWithOldHits) return false;
       }
-      if (matchesNow !== matchedBefore) {
+      if (matchesNow !== matchesWithOldHits) {
         throw changedMeaningError(text ?? "", changedField!, message);
       }
       hasMatched ||= matchesNow;

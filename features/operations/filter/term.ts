@@ -49,7 +49,8 @@ export function conditionOf(term: FilterTerm, nowMs: number): Condition {
 /**
  * Returns the value in lower case if it is a _plain word_: a single word or number that is searched
  * for in the error or the body. Stack frames contain such words by chance (`listOnTimeout` contains
- * `timeout`), so a match there does not count. Other text, such as `sendMail`, may mean a frame.
+ * `timeout`), so a match there counts only for a negated term. Other text, such as `sendMail`, may
+ * refer to a frame.
  */
 export function plainWordOf({ field, operator }: FilterTerm, value: string): string | undefined {
   if (field !== "text" && (field !== "error" || operator === "=")) return undefined;
@@ -171,7 +172,7 @@ function compileTest({ field, operator }: FilterTerm, wanted: string, nowMs: num
     };
   }
   if (operator === ":" && wanted === "*") return (value) => value !== "";
-  // An error is a sentence and users type only part of it, so match a substring in any case.
+  // An error is a sentence and users type only part of it, so match a substring, ignoring case.
   if (operator === ":" && field === "error" && wanted !== "") {
     const parts = `*${wanted}*`.toLowerCase().split("*");
     return (value) => matchesWildcard(textOf(value).toLowerCase(), parts);

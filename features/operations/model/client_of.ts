@@ -1,5 +1,5 @@
 /**
- * Validates the client that every operation takes as its first argument.
+ * Validates the client that is passed as an operation's first argument.
  *
  * @module
  */

@@ -37,9 +37,9 @@ export function isAmong(
 }
 
 /**
- * Returns the unexpired jobs with these ids. The result is empty if the store has no `find` or the
- * call fails: a login created only for searching timers may not have the permission, and that must
- * not count as an outage.
+ * Returns the unexpired jobs with these ids. The result is empty if the store has no `find`, or if
+ * `find` rejects: a login created only for searching timers may not have the permission, and that
+ * must not count as an outage.
  */
 export async function jobsWith(
   bq: BabelQueue,

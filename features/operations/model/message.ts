@@ -49,7 +49,7 @@ export interface FoundMessage {
   readonly headers: Readonly<Record<string, string>>;
   /** The message's key, group or session. */
   readonly key: string | Uint8Array | null;
-  /** Pass this as `after` to continue after this message. Set only if the broker has cursors. */
+  /** Where the broker has cursors, pass this as `after` to continue after this message. */
   readonly cursor: string | undefined;
   /**
    * A hash of body, headers and key, as 16 hex digits. The filter `ref:…` finds this message again.
@@ -97,7 +97,7 @@ export class Examined {
   readonly stored: Stored;
   /** The body as text; empty if the body exceeds a limit. */
   readonly text: string;
-  /** The parsed body; undefined if it is not JSON or nests too deeply. */
+  /** The parsed body; undefined if it is not JSON, exceeds a limit or nests too deeply. */
   readonly parsed: unknown;
   readonly deadLetter: FoundDeadLetter | null;
   /** Describes the limit that the body exceeds, or null if there is none. */

@@ -62,7 +62,7 @@ export interface Plan {
    * plan is empty.
    */
   readonly warnings: readonly string[];
-  /** The first few planned messages, before any change. An import omits messages over 4 MiB. */
+  /** The first few planned messages, unchanged. An import's sample omits messages over 4 MiB. */
   readonly sample: readonly FoundMessage[];
   /** The side effects on this broker, as sentences. */
   readonly notes: readonly string[];
@@ -123,7 +123,7 @@ export interface Report extends Progress {
   readonly error?: Error;
   /**
    * Number of planned messages that were not found again, because a worker or another operator has
-   * taken them or holds them. Omitted if it is 0, or if `stopped` or `error` is set.
+   * taken them or holds them. Omitted if it is 0, if `stopped` is true, or if `error` is set.
    */
   readonly missing?: number;
   /** Set only for an import that stopped early: the value of `skip` that resumes it. */

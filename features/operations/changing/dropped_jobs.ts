@@ -64,10 +64,10 @@ export async function droppedJobsOf(
       const failure = results.find((result) => result.status === "rejected");
       if (failure === undefined) return [];
       const { reason: cause } = failure;
-      const failedIds = messages.filter((_, index) => results[index]!.status === "rejected")
+      const rejectedIds = messages.filter((_, index) => results[index]!.status === "rejected")
         .map(({ id }) => `'${id}'`).join(", ");
       const text = `Cannot end the jobs of dropped messages: ${messageOf(cause)}. ` +
-        `Use 'bq jobs cancel' for those that still wait: ${failedIds}`;
+        `Use 'bq jobs cancel' for those that still wait: ${rejectedIds}`;
       const code = codeOf(cause) === "closed" ? "closed" : "connection";
       return [new BabelQueueError(code, text, { cause })];
     },

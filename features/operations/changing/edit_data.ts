@@ -18,7 +18,7 @@ import { encodeUtf8 } from "../../../core/text.ts";
 
 /** The source text of one object member or array item. */
 interface Entry {
-  /** The decoded member name. Empty for an array item or a newly added entry. */
+  /** The decoded member name. Empty for an array item, or for an entry from `newEntry`. */
   readonly name: string;
   /** The text between the preceding comma or bracket and the value, including any member name. */
   readonly head: string;

@@ -6,7 +6,8 @@
  * cancelled jobs expire a week after they were last written or are due, and most other jobs expire
  * `keepMs` after they finish. To read the likeliest records first, a search:
  *
- * 1. Picks a _border_: the expiry around which recent jobs in the wanted state are expected.
+ * 1. Picks a _border_: the expiry around which recent jobs in the wanted state are expected. For
+ *    cancelled jobs it is the current time, because they are all read as one span.
  * 2. Splits the records into up to three _spans_ of expiry times, and scans them in turn.
  * 3. Stops at `max` jobs or at the read limit of `JobScan`, and returns a cursor to resume from.
  *
@@ -56,8 +57,8 @@ export interface JobSearch {
   /** True if the read limit came before `max` jobs were found. False if `mayLackOld` is set. */
   readonly isCut: boolean;
   /**
-   * True if the read limit was reached among finished jobs. The search can then only have missed
-   * jobs that have not changed for six days.
+   * True if a search for unfinished jobs reached the read limit among finished ones. It can then
+   * only have missed jobs that have not changed for six days.
    */
   readonly mayLackOld?: boolean;
   /**
@@ -192,8 +193,8 @@ async function sampleRetention(fromMs: number, state: JobState, scan: JobScan): 
     for (const { record } of page) {
       if (record === undefined || (state === "done" && record.state !== "done")) continue;
       // Ignore records that are kept for a week whatever `keepMs` is, such as unfinished jobs.
-      const usesKeepMs = expiryOf(record, { keepMs: 0 }) === record.updatedAtMs;
-      if (usesKeepMs) keepMs = Math.max(keepMs, record.expiresAtMs - record.updatedAtMs);
+      const usesKeepOptions = expiryOf(record, { keepMs: 0 }) === record.updatedAtMs;
+      if (usesKeepOptions) keepMs = Math.max(keepMs, record.expiresAtMs - record.updatedAtMs);
     }
     break;
   }

@@ -1,9 +1,9 @@
 /**
  * Lists, shows and cancels jobs, for the `bq` command and the inspector.
  *
- * It never reads a queue, only the companion (the store alongside the broker). That holds a status
- * _record_ for each job, and the workers' reports of the _runs_ they have in progress. A _parent_
- * is a job that waits for other jobs, its _parts_, and tracks them in its record's `group` field.
+ * It never reads a queue, only the companion (the store alongside the broker). The companion holds
+ * a status _record_ for each job, and the workers' reports of the _runs_ they have in progress. A
+ * _parent_ is a job that waits for other jobs, its _parts_, and tracks them in its `group` field.
  *
  * @module
  */
@@ -233,7 +233,7 @@ export async function runsOf(records: Records): Promise<ReadonlyMap<string, Run>
   );
 }
 
-/** Yields the unexpired records of these ids. Results can be large, so it reads page by page. */
+/** Yields the unexpired records of these ids. It reads in pages, as job results can be large. */
 export async function* readRecords(
   records: Records,
   jobIds: readonly string[],
@@ -272,7 +272,7 @@ async function fetchPage(
 }
 
 /**
- * Collects the active jobs, and the ids of the parents that it sees mentioned.
+ * Collects the active jobs, and the parent ids that recent records refer to.
  *
  * The store orders records by expiry. A job that is running or waiting for parts expires a week
  * ahead or later, whereas a finished job usually expires soon. So the main scan starts a week from

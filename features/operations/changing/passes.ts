@@ -1,7 +1,7 @@
 /**
  * Finds a plan's messages on their queue again when the plan is applied. A _pass_ reads the queue
  * once, and `decide` chooses what to do with each message. Another consumer may be holding a
- * message or may have moved it, so a pass that misses some is repeated.
+ * message or may have moved it, so a pass that misses some may be repeated.
  *
  * @module
  */
@@ -11,6 +11,7 @@ import { removesInPlace, type Source } from "../../redrive/source.ts";
 import type { BabelQueue } from "../../../runtime/babel_queue.ts";
 import { type Look, mayHold } from "../reading/look.ts";
 
+/** Maximum number of times that a queue is read to find messages that were held or moved. */
 const MAX_PASSES = 3;
 
 /** Describes the messages to find, and how to process them. */
@@ -33,9 +34,9 @@ export async function* passesOver(
   { waiting, knowsBodies, left: countRemaining, ...pass }: PassOptions,
 ): AsyncGenerator<BatchResult<Step>> {
   const { inPlace, onWholeQueue, stop } = pass;
-  // Without the bodies, only their position identifies the planned messages. That works only when
-  // peeking (`inPlace`), which sees the same order again. A pass that receives is instead bounded
-  // by a snapshot of the queue.
+  // A plan that does not know its bodies could take other messages too, so stop at the position of
+  // its last message. That works only when peeking (`inPlace`), which sees the same order again. A
+  // pass that receives is instead bounded by a snapshot of the queue.
   const max = inPlace && !knowsBodies ? waiting : Infinity;
   await source.takeTurn();
   // `few` lets the pass hold the messages that it skips, and put them back without republishing.

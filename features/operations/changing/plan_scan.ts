@@ -40,7 +40,10 @@ export interface Extent {
   inLine: number;
   /** Number of ready messages on the broker, up to and including the plan's last message. */
   waiting: number;
-  /** The latest failure time (or else creation time). Later messages are not part of the plan. */
+  /**
+   * The latest time at which a planned message failed or, if it has no failure time, was created.
+   * Later messages are not part of the plan.
+   */
   latestMs: number;
   /** The number of copies of each body, by digest. Undefined beyond `MAX_REMEMBERED_BODIES`. */
   bodies: Map<string, number> | undefined;
@@ -124,8 +127,8 @@ export class PlanScan {
     const { signal, receive, onUnseen, onUnsure, onWholeQueue, refs } = this.#options;
     const { action, selection } = this.#writer;
     const isUnfiltered = selection.all && refs === undefined;
-    // `few` lets a small scan end early on a broker that browses by receiving. It must not reorder
-    // the queue, because `apply` starts at the head again and expects the planned messages there.
+    // `few` lets a small scan end early on a broker that browses by receiving. `apply` starts at
+    // the head again, so the scan must not leave the planned messages after the others.
     const few = this.max > MAX_HELD ? undefined : {
       expected: isUnfiltered ? this.max : Infinity,
       mayReorder: false,

@@ -2,8 +2,9 @@
  * Decides which dead letters a job retry takes, and why it skips the others.
  *
  * Each dead letter (_letter_ for short) is compared with its job's status _record_. A job runs
- * again only if it has failed, and only from its latest letter. A _parent_, which is a job that
- * waits for other jobs, brings along those of its _parts_ that have failed.
+ * again only from its latest letter, and only if it has failed, or if it has no record and the user
+ * named its id. A _parent_ is a job that waits for other jobs, its _parts_. Retrying a parent also
+ * retries its failed parts.
  *
  * @module
  */
@@ -102,7 +103,10 @@ export class RetryChoice {
     return true;
   }
 
-  /** Keeps the first `max` jobs. A parent counts as one with its parts, which it depends on. */
+  /**
+   * Keeps the first `max` jobs. A parent and its parts count as one job, because the parent would
+   * fail again without them.
+   */
   limitTo(max: number): void {
     const takenIds = new Set([...this.taken.keys()].map(({ id }) => id));
     const familyOf = (id: string): string => {

@@ -56,7 +56,8 @@ const CHECKS = {
  *
  * @param bq A client with a companion.
  * @param options At least one of `id`, `urn`, `queue` and `where`. A job must match all that you
- *   set. `where` tests the job's latest dead letter. A matching parent includes all failed parts.
+ *   set. `where` tests the job's latest dead letter. If a parent matches, all its failed parts
+ *   are retried.
  * @returns The plan. It counts dead letters, and its action is `redrive`.
  * @throws {BabelQueueError} `unsupported` without a companion, or if browsing would receive
  *   messages and `receive` is not set; `invalid_option` if `queue` or a failed part of `id` is
@@ -121,7 +122,9 @@ export async function planRetryJobs(
   const recordedQueues = namedQueues ? undefined : await findQueuesInRecords(bq, checked);
   await letters.read(namedQueues ?? recordedQueues);
   const choice = new RetryChoice(records, letters, checked);
-  await choice.choose(letters.all.filter((job) => matchesIdAndUrn(job) && isAmong(allowed, job)));
+  await choice.choose(
+    letters.all.filter((letter) => matchesIdAndUrn(letter) && isAmong(allowed, letter)),
+  );
   // A parent that has not failed has no dead letter, but its parts may have some.
   if (namedJob?.group && namedJob.state !== "failed") await choice.addPartsOf(id!);
   if (max !== undefined) choice.limitTo(max);

@@ -3,7 +3,8 @@
  *
  * 1. Sets each job's status record to `waiting`, and stores its message as a _timer_, which a
  *    worker will send if this process does not.
- * 2. Publishes the messages, and removes their timers.
+ * 2. Publishes the messages, and removes their timers. The message of a job that must first wait
+ *    for other jobs normally stays a timer.
  * 3. Removes the dead letters. This comes last, so that after a crash they show what is left to do.
  *
  * @module
@@ -161,8 +162,8 @@ export class RetryWriter {
           message: this.#buildMessage(delivery, retry),
           retried: { digest: bodyDigest, failedAtMs },
         }, matched);
-      // A timer must be sent first. If the job has changed since the plan, its letter stays.
-      // Otherwise there is nothing to send, and the letter can be removed.
+      // If the result is a timer, its message must be sent before the dead letter is removed. If
+      // the job has changed since planning, the dead letter stays. Otherwise it can be removed now.
       if (typeof stored === "object") toSend.push({ delivery, queue, timer: stored });
       else if (stored !== "changed") outcome.removable.add(delivery);
     };
@@ -223,7 +224,7 @@ export class RetryWriter {
       timer: {
         ...(copyFor && { copyFor }),
         ...(timer?.properties && { properties: timer.properties }),
-        // Use a new id, because a broker with duplicate detection may still remember `meta.id`.
+        // Use a new write id, because a broker that detects duplicates may remember `meta.id`.
         writeId: this.#records.link.writer.nextId(),
       },
     };

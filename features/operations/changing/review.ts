@@ -228,7 +228,10 @@ export class Review {
     );
   }
 
-  /** Throws if the client's group is only a default and a foreign one has read past a message. */
+  /**
+   * Returns the warnings about consumer groups. Throws instead if this client's group is only the
+   * default, and a foreign group has already read past one of the planned messages.
+   */
   #groupWarnings(): string[] {
     if (this.#groups === undefined) return [];
     const { noun, own, isAssumed } = this.#groups;

@@ -45,7 +45,7 @@ export class StoreCalls {
     this.#host = host;
   }
 
-  /** An ongoing failure. It can be set without `isDown`, as a full store answers other calls. */
+  /** An ongoing failure. It may be set while `isDown` is false, as when the store is only full. */
   get error(): Error | undefined {
     return [...this.#failures.values()].at(-1)?.error;
   }
@@ -86,8 +86,8 @@ export class StoreCalls {
   ): Promise<T> {
     const { closing } = this.#host;
     const clock = withoutStalls(this.#host.clock);
-    const runWork = (timeout: AbortSignal): Promise<T> =>
-      promiseOf(() => work(this.#store, timeout));
+    const runWork = (callSignal: AbortSignal): Promise<T> =>
+      promiseOf(() => work(this.#store, callSignal));
     try {
       this.#closed.signal.throwIfAborted();
       const answer = await withTimeout(
@@ -144,7 +144,7 @@ export function afterOtherCall(call: Promise<unknown> | undefined, clock: Clock)
     : Promise.resolve(call);
 }
 
-/** Returns true if the write that failed with this error from `call` may still have been made. */
+/** Given an error from {@linkcode StoreCalls.call}, returns true if the write may have happened. */
 export function isUncertain(error: Error): boolean {
   return codeOf(error.cause) === "publish_uncertain";
 }

@@ -38,7 +38,7 @@ export class LateSchedules {
     this.#clock = clock;
   }
 
-  /** Returns the late schedules of a queue and its topic, or else of all queues, worst first. */
+  /** Returns the late schedules of a queue and its topic, or of all queues, most overdue first. */
   async of(queue: string | undefined): Promise<LateSchedule[]> {
     const { place } = this.#calls;
     const isSameServer = place !== undefined && place === this.#cachedPlace;

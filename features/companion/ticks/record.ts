@@ -55,7 +55,10 @@ export interface ScheduleRecord extends Schedule {
   readonly declaredAtMs: number;
   /** When an instance last confirmed that declaration. */
   readonly seenAtMs: number;
-  /** The last write by an instance that saw a different declaration, which may still be running. */
+  /**
+   * The time of the last write by an instance that has seen a different declaration, or found the
+   * record lost or ended. Instances with a different declaration may then still be running.
+   */
   readonly contestedAtMs?: number | undefined;
   /** Set by `unschedule`. The record stays for a day, so instances can tell this from data loss. */
   readonly ended?: true;

@@ -17,7 +17,7 @@ const MIN_TIMER_MS = 100;
 const MAX_LATE_MS = 1_000;
 
 /**
- * Returns true if the broker can delay a publish by `delayMs`.
+ * Returns true if the broker can accurately delay a publish by `delayMs`.
  *
  * @param stepMs The granularity of the broker's delays, or 0 if it has none.
  */

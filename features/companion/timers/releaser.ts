@@ -1,6 +1,6 @@
 /**
  * Sends delayed messages to the broker when they are due. Until then each is a _timer_ in the store
- * of the _companion_, a database beside the broker. To _release_ a timer takes three steps:
+ * of the _companion_, a database alongside the broker. _Releasing_ a timer takes three steps:
  *
  * 1. _Claim_ a batch of due timers. The store moves their due time to the end of a lease, which
  *    hides them from other processes. So every client can run this loop, and no leader is needed.
@@ -109,7 +109,7 @@ export class Releaser {
 
   /**
    * @param served Returns the queues to serve now, as a map from full name to the transport's name.
-   * @param hasWorkers Returns true while any worker remains, even a stopping one that serves none.
+   * @param hasWorkers Returns true while any worker remains, even one that is shutting down.
    */
   constructor(
     calls: StoreCalls,

@@ -4,8 +4,8 @@
  *
  * 1. `decide` computes the settlement twice: under the broker's policy, and under one that allows
  *    any delay. If the first is not good enough, it returns the second and plans a copy.
- * 2. When the delivery is settled, `write` stores the copy, or publishes it if it is already due.
- *    Only then does the subscription acknowledge the original.
+ * 2. When the delivery is settled, `write` stores the copy, or publishes it if it has no delay and
+ *    need not stay cancelable. Only then does the subscription acknowledge the original.
  * 3. If that write fails, the worker falls back to the decision in the settlement's `instead`.
  *
  * @module
@@ -184,8 +184,8 @@ export class Retries {
         (floor > 0 && (returnCounts || brokerCount === "beside"));
       if (mayHaveCrashed && isA(outcome.error, ClaimedError)) return false;
     }
-    // This delivery is itself a copy, which the broker counts from 0 (`floor`). The broker's count
-    // is below the body's, so a native retry would not raise the number of attempts.
+    // If this delivery is itself a copy, the broker's count (`floor`) has restarted from 0. While
+    // it is below the body's count, a native retry would not raise the number of attempts.
     if (returnCounts && settlement.kind === "retry" && settlement.attempts > floor + 1) return true;
     return isCancelable ||
       !keepsRetryDelay(delayMs, native, this.#brokerPolicy, this.#support.delayStepMs ?? 0);
@@ -201,9 +201,9 @@ export class Retries {
     { settlement: native }: Decision,
   ): boolean {
     // A user who configures Kafka's retry tiers and no delay wants the tiers' fixed delays.
-    const usesTier = native.kind === "retry" &&
+    const brokerDelaysRetry = native.kind === "retry" &&
       brokerWaitMs(native, this.#brokerPolicy.retryDelay) > 0;
-    if (delayMs === 0 && (kind !== "retry" || usesTier)) return false;
+    if (delayMs === 0 && (kind !== "retry" || brokerDelaysRetry)) return false;
     return this.#calls.swaps && !this.#calls.isDown && identityOf(body) !== undefined;
   }
 

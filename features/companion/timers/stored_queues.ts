@@ -19,14 +19,14 @@ export interface StoredQueue {
 /** Lists the queues of one broker and prefix. */
 export class StoredQueues {
   readonly #source: TimerSource;
-  /** A cache, by name in the store. Null marks a queue of another broker or prefix. */
+  /** A cache, by name in the store. Null if the name is not a queue of this broker and prefix. */
   readonly #queuesByName: Map<string, StoredQueue | null> = new Map();
 
   constructor(source: TimerSource) {
     this.#source = source;
   }
 
-  /** A queue with both timers and a line is listed twice, unless `onlyLines` is set. */
+  /** Lists a queue once for its timers and once for its line. `onlyLines` omits the timers. */
   async list(onlyLines: boolean = false): Promise<StoredQueue[]> {
     const queues: StoredQueue[] = [];
     const storedNames = await this.#source.calls.call(

@@ -60,7 +60,7 @@ export class TimerCounts {
     this.#clock = clock;
   }
 
-  /** Counts all timers of a queue and its topic or address. Parked timers have no `nextDueAtMs`. */
+  /** Counts all timers of a queue and its topic or address. `nextDueAtMs` ignores parked timers. */
   async timersOf(queue: string): Promise<TimerCount> {
     const counts = await this.#count(this.#servedNames(queue));
     const nextDueAtMs = earliestDueAtMs(counts);
@@ -72,7 +72,10 @@ export class TimerCounts {
     return earliestDueAtMs(await this.#countShared(this.#servedNames(queue), 1));
   }
 
-  /** Counts timers and line. A line holds ready messages, so its count is exact even if cheap. */
+  /**
+   * Counts a queue's timers and its line. The line's entries are ready messages, so they are
+   * counted exactly even with `isCheap`.
+   */
   async of(queue: string, isCheap: boolean = false): Promise<QueueCount> {
     const { place } = this.#calls;
     const [served, lineName] = [this.#servedNames(queue), this.#names.lineOf(queue)];

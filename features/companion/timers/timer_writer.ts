@@ -178,7 +178,7 @@ export class TimerWriter {
     const parent = cancelId && runningVersionOf(cancelId);
     const timer = this.timerOf(queue, message, atMs, options, parent);
     const { id, version, data } = timer;
-    // Only the timer of a cancelable message has an `id` that differs from its `version`.
+    // `timerOf` makes `id` differ from `version` only for a cancelable message.
     const isCancelableRetry = isCopy === true && id !== version;
     const put = isCancelableRetry || parent ? putFromHandlers : putNew;
     const caller = id === version ? options.caller : undefined;
@@ -191,8 +191,8 @@ export class TimerWriter {
     this.#pendingWrites.add(writing);
     const outcome = await writing.catch(failedOutcome);
     this.#pendingWrites.delete(writing);
-    // The worker now falls back to the broker's own retry. The copy may have been stored after all,
-    // so remove it, or the message would arrive twice.
+    // The worker now falls back to a settlement without a timer. The copy may have been stored
+    // after all, so remove it, or the message would arrive twice.
     if (isCopy && outcome.status === "uncertain") {
       for (const candidate of isCancelableRetry ? placesOf(timer) : [timer]) {
         this.#releaser.withdraw(candidate);

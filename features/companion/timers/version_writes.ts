@@ -13,7 +13,8 @@
  *
  * A publisher simply overwrites the main id (`putNew`). A handler's write must not overwrite a
  * newer version that arrives concurrently. So `putFromHandlers` reads the _holders_ of the first
- * two ids, chooses a `WritePlan`, and applies it with compare-and-swap. A conflict restarts that.
+ * two ids, chooses a `WritePlan`, and applies it with compare-and-swap. If a holder has changed in
+ * the meantime, it starts over.
  *
  * @module
  */
@@ -90,7 +91,8 @@ export async function putNew(writes: readonly VersionWrite[], call: VersionCall)
     store.change(changes, nowMs, signal),
     retries.length > 0 && store.remove(retries, signal),
   ]);
-  // A fair queue's backlog (its line) stores entries like retries. Report only those that have run.
+  // An entry in a fair queue's backlog (its line) is stored as a retry even if it has never run.
+  // Report such an entry only if it has had an attempt.
   for (const { held, queue } of retries) {
     if (!isLine(queue) || projectionOf(held!.message.body)?.attempts) call.replaced(held!);
   }
@@ -160,7 +162,7 @@ function planSuccessor(
   if (!isRetry(main)) return { swap };
   const { held, ...stored } = main;
   const { messageVersion, dueAtMs } = held!;
-  // A quick handler runs before the timer that delivered its message is removed. That retry has
+  // A quick handler can run before the timer that delivered its message is removed. That retry has
   // already run, so overwrite it without a warning.
   if (messageVersion === parent && dueAtMs <= nowMs) return { swap };
   if (originOf(messageVersion!) !== originOf(parent)) return { swap, replaces: held };
@@ -182,7 +184,8 @@ function planRetry(
   const [main] = holders;
   if (main !== undefined && main.held?.retryOf === undefined) {
     const waitingVersion = main.held?.messageVersion ?? "";
-    // A quick handler fails before the timer that delivered its message is removed. Replace it.
+    // A quick handler can fail before the timer that delivered its message is removed. The retry
+    // then replaces that timer.
     if (waitingVersion === version) return { swap: { expected: main, timers: [timer] } };
     isOutdated ||= originOf(waitingVersion) !== originOf(version);
   }

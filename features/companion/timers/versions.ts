@@ -8,7 +8,7 @@
  * last release to the broker or last cancel. A retry with a lower rank is _outdated_, and dropped.
  *
  * When a handler republishes its own message, that is the next run in a _series_, not a correction.
- * The new version keeps the rank, so the retry survives, under a _spare_ id.
+ * The new version keeps the rank, so the retry survives under another id. See `version_writes.ts`.
  *
  * @module
  */

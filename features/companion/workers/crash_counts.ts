@@ -20,7 +20,10 @@ import type { Delivery, Settlement } from "../../../transports/kit/transport.ts"
 import type { CounterChange } from "../store/store.ts";
 import type { StoreCalls } from "../store/store_calls.ts";
 
-/** Shared crashes that make a suspect. The first redelivery is not one: a requeue causes it too. */
+/**
+ * The number of shared crashes at which a message becomes a suspect. The current redelivery does
+ * not count as a crash, because a requeue causes a redelivery too.
+ */
 const MIN_SUSPECT_CRASHES = 2;
 
 /** The counters of one delivery. */

@@ -94,7 +94,10 @@ export interface RecentWork {
   readonly onlyFailing?: string | null;
   /** The URNs with the longest successful runs, if those took ten seconds or more. */
   readonly longestMs: readonly (readonly [urn: string, ms: number])[];
-  /** The number of handler slots with no progress for `stallAfterMs`, and far longer than usual. */
+  /**
+   * The number of handler slots that have shown no progress for at least `stallAfterMs`, and for
+   * much longer than their URN usually takes.
+   */
   readonly hung: number;
   /** How long the latest first attempt had waited since its message was published or became due. */
   readonly waitedMs?: number | undefined;

@@ -146,7 +146,7 @@ export async function findMessages(
   const matches: Matcher = ({ id, traceId }) => wantedIds.has(id) || wantedIds.has(traceId);
   const queues = await queuesOf(clientOf(bq), checked.queues, checked.signal);
   const search = new Search(bq, queues, matches, checked);
-  // Search in the order in which messages move, so that none moves into a place already searched.
+  // Follow the order in which a message normally moves, so that it does not slip past the search.
   await search.timers();
   await search.queues("queue");
   await search.handlers();
@@ -184,7 +184,7 @@ export async function trace(
 type Matcher = (message: { readonly id: string; readonly traceId: string }) => boolean;
 type SearchSettings = FindOptions & Pick<Look, "onUnseen" | "onUnsure">;
 
-/** Accumulates the results of one search. Each method except `result` reads one kind of place. */
+/** Accumulates the results of one search, reading one kind of place at a time. */
 class Search {
   readonly #bq: BabelQueue;
   readonly #queues: Queues;

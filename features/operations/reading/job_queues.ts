@@ -17,8 +17,8 @@ import { untilAborted } from "./timers.ts";
 import { workersIn } from "./workers.ts";
 
 /**
- * Maximum number of job records read from each end of the store. Records are ordered by expiry, so
- * finished jobs are at one end and unfinished jobs at the other.
+ * Maximum number of job records read from each end of the store, since a hint is not worth a full
+ * scan. Records are ordered by expiry, so finished jobs are at one end and unfinished at the other.
  */
 const MAX_RECORDS_PER_END = 1_000;
 

@@ -1,9 +1,10 @@
 /**
  * Works out when waiting jobs are due, for job listings.
  *
- * A record expires `UNFINISHED_MS` after the time that the publisher requested, so that time can be
- * derived from the record. But an operator may have sent the job early. So the requested time holds
- * only while the job's _timer_, its delayed message in the companion store, still exists.
+ * A waiting job's record normally expires `UNFINISHED_MS` after the time that the publisher
+ * requested, so the expiry reveals that time. But an operator may have sent the job early, so the
+ * requested time holds only while the job's _timer_, its delayed message in the companion store,
+ * still exists.
  *
  * @module
  */

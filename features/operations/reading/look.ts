@@ -1,12 +1,13 @@
 /**
- * Browses a queue without removing its messages. Every operation that reads messages or plans a
- * change to them uses this scan. In identifiers, a _look_ is one such browse.
+ * Browses a queue without removing its messages. Searches, exports, groups and plans share this
+ * scan. In identifiers, a _look_ is one such browse.
  *
  * How it works depends on the transport's capabilities:
  *
  * - With `peek` alone, browsing has no side effects.
  * - With `peek` and `peekReceives`, the transport receives the messages and requeues them.
  * - Without `peek`, the scan receives each message and republishes it to the end of the queue.
+ *   If it needs only the first few dead letters, it may requeue them instead (see `mayHold`).
  *
  * The last two can disturb the queue, so the caller must opt in with `receive`.
  *
@@ -99,7 +100,7 @@ export interface Range extends Omit<Look, "where"> {
   readonly onShort?: (() => void) | undefined;
 }
 
-/** Batch size for a true peek. Setting up each batch's timeout costs as much as ten messages. */
+/** Batch size for a peek without side effects. A batch's timeout costs as much as ten messages. */
 const PEEK_BATCH_SIZE = 250;
 
 /**

@@ -3,7 +3,8 @@
  *
  * An export must be complete, but on some brokers a scan misses messages that a consumer holds or
  * that change state meanwhile. If a scan sees fewer messages than the broker counted, the export
- * scans again and skips what it has already yielded. Whatever is still missing is reported.
+ * scans again, within the limits below, and skips what it has already yielded. It then reports how
+ * many messages still seem to be missing.
  *
  * @module
  */
@@ -100,10 +101,10 @@ export async function* exportMessages(
   const { transport, internals: { clock } } = clientOf(bq);
   const selection = selectionOf(where, clock.now());
   const readsInTurn = transport.forLooks?.peekReadsInTurn === true;
-  const mayBeIncomplete = readsInTurn || mayMissHeld(transport);
+  const checksForMissing = readsInTurn || mayMissHeld(transport);
   // Lines yielded so far, by `ref`. It is a count because identical messages share a `ref`.
   // Undefined if there will be no second pass.
-  let exported = mayBeIncomplete ? new Map<string, number>() : undefined;
+  let exported = checksForMissing ? new Map<string, number>() : undefined;
   let remaining = Math.min(max, selection.max);
   let unseen = 0;
   const leftBehind = new LeftBehind();
@@ -117,7 +118,7 @@ export async function* exportMessages(
     const scanOptions = {
       ...range,
       max,
-      ...(mayBeIncomplete && { onShort, onUnseen: (count: number) => unseen = count }),
+      ...(checksForMissing && { onShort, onUnseen: (count: number) => unseen = count }),
       ...(pass === 1 && { onUnsure: onUnsure ?? warnUnsure }),
     };
     for await (const message of matching(bq, queue, selection, scanOptions)) {

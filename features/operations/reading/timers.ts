@@ -39,7 +39,7 @@ export interface FoundTimer extends FoundMessage {
   readonly dueAtMs: number;
   /** True if the message can be cancelled by passing its id to `cancel`. */
   readonly cancelable: boolean;
-  /** Why workers have stopped trying to send the message. Absent unless they have. */
+  /** If workers have stopped trying to send the message, the reason why. */
   readonly parked?: string;
 }
 

@@ -66,7 +66,7 @@ export function mostFailingUrn(workers: readonly FoundWorker[]): string | undefi
 
 /**
  * Returns how long a handler for `urn` may run before it is suspicious: a multiple of the longest
- * run that any of the workers has finished. Returns 0 if none has reported a long run.
+ * successful run on any of the workers. Returns 0 if none has reported a long run.
  */
 export function maxRunMs(workers: readonly FoundWorker[], urn: string): number {
   const runs = workers.flatMap(({ recent }) => recent?.longestMs ?? []);
@@ -90,7 +90,10 @@ export function runsLongJobs(
     longJobs.every(({ urn, forMs }) => forMs < maxRunMs(workers, urn));
 }
 
-/** Returns true if one of the worker's running jobs has reported progress in the last minute. */
+/**
+ * Returns true if one of the worker's running jobs has reported new progress in the last minute. A
+ * ready message may just be waiting for such a job to finish.
+ */
 export function showsProgress({ running, seenAtMs }: FoundWorker): boolean {
   return running.some(({ progressAtMs = -Infinity }) => seenAtMs - progressAtMs < MINUTE_MS);
 }

@@ -171,7 +171,7 @@ async function readFacts(
   return await Promise.all(rows.map(async (counts) => {
     const { queue, nextDueAtMs = Infinity } = counts;
     const late = await link.lateSchedules(queue);
-    // A claim or a refusal postpones a timer in the store, so an overdue timer may look pending.
+    // A claim or a failed publish postpones a timer, so an overdue timer may not look due yet.
     const overdueMs = nextDueAtMs <= nowMs + MAX_POSTPONED_MS ? await link.overdueMs(queue) : 0;
     const fullName = admin.fullNameOf(queue);
     const work = byFullName.get(fullName);
@@ -298,7 +298,10 @@ function detectStall({ work, nowMs }: Facts): QueueStatus | undefined {
     : { ...statusOf("stalled", text, LIMIT_CURE), planned: true };
 }
 
-/** Detects that most handlers hang. No worker reports a stall while the rest start messages. */
+/**
+ * Detects that most handlers hang. As long as the remaining handlers keep starting messages, no
+ * worker reports a stall, so `detectStall` misses this case.
+ */
 function detectHang({ work }: Facts): QueueStatus | undefined {
   const live = work?.workers ?? [];
   // Until a worker has finished a handler, a long job is indistinguishable from a hung one.

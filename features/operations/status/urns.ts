@@ -1,6 +1,8 @@
 /**
- * Merges what a queue's workers report about each URN (message type), for `status.ts`. A worker
- * _releases_ a message, to be delivered again, if it has no handler or the handler defers it.
+ * Merges what a queue's workers report about each URN (message type), for `status.ts`.
+ *
+ * To _release_ a message is to requeue it for a later delivery. A worker does so if the handler
+ * defers the message, or if the URN has no handler and `onUnknownUrn` is `"release"`.
  *
  * @module
  */
@@ -32,7 +34,10 @@ export function urnsOf(workers: readonly FoundWorker[]): UrnWork[] {
   }).sort(byTrouble).slice(0, MAX_URNS);
 }
 
-/** Returns the URNs that are still being released and that no worker handles, longest first. */
+/**
+ * Returns the URNs that are still being released and that no worker handles, with how long that has
+ * lasted, longest duration first.
+ */
 export function unhandledUrns(
   workers: readonly FoundWorker[],
   nowMs: number,
@@ -54,8 +59,9 @@ export function unhandledUrns(
 }
 
 /**
- * Returns the URNs whose messages keep being deferred while none is handled, longest first. A URN
- * does not count if only one message is being deferred, or if one long deferral explains the wait.
+ * Returns the URNs whose messages keep being deferred while none is handled, with how long that has
+ * lasted, longest duration first. A URN does not count if only one message is being deferred, or if
+ * one long deferral explains the wait.
  */
 export function deferredUrns(
   workers: readonly FoundWorker[],

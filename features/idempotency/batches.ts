@@ -1,5 +1,6 @@
 /**
- * Gathers the writes of one turn of the event loop, so that a store sends them in one call.
+ * Collects the writes of one event-loop turn, so that the Redis and SQL idempotency stores can send
+ * them in one call. A write is a _claim_ (a message is being handled) or a _mark_ (it is done).
  *
  * @module
  */
@@ -8,16 +9,19 @@ import { turn } from "../../core/clock.ts";
 import { outsideTrace } from "../../internal/util/trace_context.ts";
 import { isWorkerd } from "../../internal/util/workerd.ts";
 
-/** A claim, or a mark. */
+/** A claim or a mark to be written. */
 export interface Write {
   readonly key: string;
-  /** Null for a mark. */
+  /** The claim's token, or null for a mark. */
   readonly token: string | null;
-  /** How long it lasts, in milliseconds; null = forever. */
+  /** The time until the claim or mark expires; null means never. */
   readonly ms: number | null;
 }
 
-/** Adds a write to a batch. Without a result, the caller sends it alone, and so gets an error of its own. */
+/**
+ * Adds a write to a batch, and resolves with its result. `undefined` means that the caller must
+ * send the write by itself, in which case any error belongs to that write alone.
+ */
 export type Batched<Result> = (write: Write) => Promise<Result | undefined>;
 
 interface Batch<Result> {
@@ -26,47 +30,52 @@ interface Batch<Result> {
   sendNow(): void;
 }
 
-/** Bounds the time for which one call holds a server, or its locks. */
-const MAX_WRITES = 64;
+/** Limits how long one call keeps the server busy or holds its locks. */
+const MAX_BATCH_SIZE = 64;
 
 /**
- * A batch is sent in the async context of its first write, and on workerd in that write's request, which may end first.
+ * Creates a function that batches writes. A batch is sent in the async context of its first write.
+ * Nothing is batched on workerd, where that write's request may end before the batch is sent.
  *
- * @param hasOnePlace Returns true while the context of a call cannot change where it goes.
- * @param send Sends two or more writes with distinct keys, and gives their results in order.
- * @param earlyCalls While fewer calls are under way, a claim that has company does not wait for the end of the turn.
- * Handlers whose claims share a call also end together, and then wait for each other's CPU time inside their slots.
+ * @param hasFixedTarget Returns true if the caller's async context cannot change where a call goes.
+ * @param send Sends two or more writes with distinct keys, and returns their results in order.
+ * @param earlyCalls While fewer calls than this are in flight, a claim that joins a batch sends it
+ *   without waiting for the turn to end. Small batches help because handlers whose claims share a
+ *   call also finish together, and then occupy their slots while they wait for the CPU.
  */
 export function batched<Result>(
-  hasOnePlace: () => boolean,
+  hasFixedTarget: () => boolean,
   send: (writes: readonly Write[]) => Promise<readonly Result[]>,
   earlyCalls: number = 0,
 ): Batched<Result> {
-  let open: Batch<Result> | undefined;
-  let calls = 0;
-  const begin = (): Batch<Result> => {
+  let openBatch: Batch<Result> | undefined;
+  let callsInFlight = 0;
+  const startBatch = (): Batch<Result> => {
     const writes = new Map<string, Write>();
     const { promise: due, resolve: sendNow } = Promise.withResolvers<void>();
     void turn().then(sendNow);
     const results = due.then(async () => {
-      if (open?.writes === writes) open = undefined;
+      if (openBatch?.writes === writes) openBatch = undefined;
       if (writes.size === 1) return [];
-      calls++;
+      callsInFlight++;
       try {
         return await outsideTrace(() => send([...writes.values()]));
       } finally {
-        calls--;
+        callsInFlight--;
       }
     });
     return { writes, results, sendNow };
   };
   return (write) => {
-    if (isWorkerd() || !hasOnePlace()) return Promise.resolve(undefined);
-    if (open === undefined || open.writes.size === MAX_WRITES) open = begin();
-    if (open.writes.has(write.key)) return open.results.then(() => undefined);
-    const index = open.writes.size;
-    open.writes.set(write.key, write);
-    if (write.token !== null && index > 0 && calls < earlyCalls) open.sendNow();
-    return open.results.then((results) => results[index]);
+    if (isWorkerd() || !hasFixedTarget()) return Promise.resolve(undefined);
+    if (openBatch === undefined || openBatch.writes.size === MAX_BATCH_SIZE) {
+      openBatch = startBatch();
+    }
+    // The batch already has a write for this key, so this write is sent by itself afterwards.
+    if (openBatch.writes.has(write.key)) return openBatch.results.then(() => undefined);
+    const index = openBatch.writes.size;
+    openBatch.writes.set(write.key, write);
+    if (write.token !== null && index > 0 && callsInFlight < earlyCalls) openBatch.sendNow();
+    return openBatch.results.then((results) => results[index]);
   };
 }

@@ -1,5 +1,11 @@
 /**
- * One delivery of a message at a time: claim, work, mark, or release.
+ * The protocol by which `idempotent` and `withTransaction` keep a message from being handled twice:
+ *
+ * 1. _Claim_ the message's id in the store. A claim is a lock with a lease and a unique token. If
+ *    another delivery holds it, defer the message. If the id is already marked, skip the message.
+ * 2. Run the handler, and extend the lease three times per `leaseMs`.
+ * 3. On success, replace the claim with a _mark_, the record that the message was handled. On
+ *    failure, release the claim so that a retry can run.
  *
  * @module
  */
@@ -23,53 +29,50 @@ import {
 } from "./store.ts";
 import { warnOfFailureAfterMark, warnOfIgnoredAbort } from "./warnings.ts";
 
-/** A claim that lasts while a handler runs. */
+/** A claim that this worker holds while a handler runs. */
 export interface Claim {
   readonly store: ClaimingStore;
   readonly id: string;
   readonly token: string;
   readonly ttlMs: number;
   readonly leaseMs: number;
-  /** True when the transaction of the handler has marked the message already. */
+  /** True once the handler's transaction has committed the mark. */
   marked: boolean;
-  /** True when the abort came during that commit, so that it says nothing about later work. */
+  /** True if the run was aborted during that commit. Such an abort says nothing of later work. */
   wasAbortedInCommit?: boolean;
-  /** Takes the place of `store.extend`, once a transaction may mark the claim. */
+  /**
+   * Set by `withTransaction`, and then used instead of `store.extend`. It writes a separate _lease
+   * row_, which leaves the claim's own row for the transaction to mark.
+   */
   extendBeside?: (leaseMs: number) => MaybePromise<boolean>;
-  /** The last extension. It never rejects. */
+  /** The latest extension. It resolves to false if the claim was lost, and never rejects. */
   extending?: Promise<boolean>;
 }
 
-/** The claims of each delivery at work, one for each store. */
+/** The claims that each running delivery holds, one per store. */
 const claims: WeakMap<object, readonly Claim[]> = new WeakMap();
 
-/** The claims of each delivery that a store may still have, because it did not answer. */
-const unreleased: WeakMap<object, Map<ClaimingStore, string>> = new WeakMap();
+/** For each delivery, the tokens of claims that may still exist because a store call failed. */
+const unreleasedTokens: WeakMap<object, Map<ClaimingStore, string>> = new WeakMap();
 
-/**
- * The claim that a plugin has for the delivery of a context.
- *
- * @param ctx The context.
- * @param store Only a claim of this store counts.
- */
+/** Returns the claim that the delivery of `ctx` already holds in `store`, if any. */
 export function claimOf(ctx: HandlerContext, store: ClaimingStore): Claim | undefined {
   const delivery = deliveryOf(ctx);
   return delivery && claims.get(delivery)?.findLast((claim) => claim.store === store);
 }
 
 /**
- * Runs work on a message unless it has been handled, and marks it then. Contract: C208–C211.
+ * Runs `work` under a claim, unless the message has already been handled, and then marks the
+ * message. A failure to write the mark is only reported. Contract: C208–C211.
  *
- * @param store Where claims and marks are kept.
- * @param options Times and hooks.
- * @param ctx The message.
- * @param work What to do; it is given the claim, or nothing when the message has no usable id.
- * @param middleware The caller, if the message may leave its handler slot while its mark is written.
- * @throws {ClaimedError} while another delivery of the message is at work.
- * @throws {DependencyError} when the store does not answer the claim.
- * @throws what `work` throws.
+ * @param work Receives the claim, or nothing if the message has no usable id.
+ * @param middleware The calling middleware. With it, the message may free its handler slot while
+ *   the mark is being written.
+ * @throws {ClaimedError} if another delivery of the message holds the claim.
+ * @throws {DependencyError} if the store fails or times out on the claim.
+ * @throws whatever `work` throws.
  */
-export async function claimed(
+export async function runWithClaim(
   store: ClaimingStore,
   options: ResolvedIdempotentOptions,
   ctx: HandlerContext,
@@ -81,44 +84,46 @@ export async function claimed(
   const { ttlMs, leaseMs, deferMs, onDuplicate, onStoreError } = options;
   const claim: Claim = { store, id, token: uuid(), ttlMs, leaseMs, marked: false };
   const delivery = deliveryOf(ctx);
-  // The next message in that slot may be a duplicate, whose claim must not overtake the mark.
+  // A message may free its slot before its mark is written. The next message in that slot may be a
+  // duplicate, whose claim must not overtake the mark.
   if (options.marking.has(id)) await options.marking.get(id);
-  const result = await take(claim, options, delivery ?? ctx);
+  const result = await acquireClaim(claim, options, delivery ?? ctx);
   if (result.kind === "done") return void orUndefined(() => onDuplicate(ctx));
   if (result.kind === "inProgress") {
     const delayMs = Math.max(1, Math.min(Math.ceil(result.forMs), deferMs));
-    const why = `Cannot handle message '${id}' now: another delivery has it`;
-    throw new ClaimedError(delayMs, why, { leaseMs, leftMs: result.forMs });
+    const message = `Cannot handle message '${id}' now: another delivery has it`;
+    throw new ClaimedError(delayMs, message, { leaseMs, leftMs: result.forMs });
   }
   if (result === CLAIMED_WITH_WARNING && ctx instanceof MessageContext) {
     ctx.emit({ level: "warn", type: "warning", code: "storeFull", message: FULL_WARNING });
   }
-  const reportingErrors = async (ask: () => unknown): Promise<boolean> => {
+  const tryStoreCall = async (call: () => unknown): Promise<boolean> => {
     try {
-      await inTime(ask(), options);
+      await withStoreTimeout(call(), options);
       return true;
     } catch (error) {
       orUndefined(() => onStoreError(ctx.messageId, error));
       return false;
     }
   };
-  const release = (): Promise<boolean> => reportingErrors(() => store.release(id, claim.token));
+  const release = (): Promise<boolean> => tryStoreCall(() => store.release(id, claim.token));
   if (delivery) claims.set(delivery, [...claims.get(delivery) ?? [], claim]);
-  const ended = Promise.withResolvers<void>();
-  void keep(claim, options, ctx, ended.promise);
-  const mark = async (): Promise<void> => {
-    // The effect has happened, so the message must not fail any more.
+  const stopExtending = Promise.withResolvers<void>();
+  void keepExtending(claim, options, ctx, stopExtending.promise);
+  const writeMark = async (): Promise<void> => {
+    // The handler's effects have happened, so a store error must no longer fail the message.
     if (!claim.marked) {
-      const marking = reportingErrors(() => store.remember(id, ttlMs));
+      const marking = tryStoreCall(() => store.remember(id, ttlMs));
       options.marking.set(id, marking);
       if (middleware && ctx instanceof MessageContext) ctx.leaveSlot(middleware);
       await marking;
       options.marking.delete(id);
     }
-    // The mark stays; this deletes what the extensions wrote beside it.
+    // Delete the lease row, if an extension wrote one. Releasing does not affect the mark.
     if (claim.extendBeside && await claim.extending) await release();
   };
-  let later: Promise<boolean> | undefined;
+  // Set if the mark is postponed. It resolves to true when the mark is due, or false to skip it.
+  let lateMark: Promise<boolean> | undefined;
   let hasReturned = false;
   try {
     await work(claim);
@@ -127,100 +132,116 @@ export async function claimed(
       if (!claim.marked) warnOfIgnoredAbort(ctx);
       else if (!claim.wasAbortedInCommit) warnOfFailureAfterMark(ctx);
     }
-    const storing = middleware && ctx instanceof MessageContext && ctx.beforeMark(middleware);
-    if (storing) later = (await storing)?.later;
+    // A job's result must be stored before the mark. That write may postpone the mark.
+    const writeBeforeMark = middleware && ctx instanceof MessageContext &&
+      ctx.beforeMark(middleware);
+    if (writeBeforeMark) lateMark = (await writeBeforeMark)?.later;
   } catch (error) {
     if (claim.marked && !hasReturned) warnOfFailureAfterMark(ctx);
-    if (!await release()) releaseLater(claim, delivery ?? ctx);
+    if (!await release()) releaseBeforeNextRun(claim, delivery ?? ctx);
     throw error;
   } finally {
-    if (later === undefined) ended.resolve();
+    if (lateMark === undefined) stopExtending.resolve();
     if (delivery) claims.set(delivery, claims.get(delivery)!.filter((held) => held !== claim));
   }
-  if (later === undefined) return await untimed(ctx, mark());
-  // The claim lasts until then, and the mark is written in this async context.
-  void later.then((isDue) => (ended.resolve(), isDue ? mark() : void release()));
+  if (lateMark === undefined) return await untimed(ctx, writeMark());
+  // The claim is extended until the postponed mark is due. The callback keeps this async context.
+  void lateMark.then((isDue) => (stopExtending.resolve(), isDue ? writeMark() : void release()));
 }
 
-/** Stops the handler's timeout during a write. Unlike `ctx.untimed`, it also does so inside a middleware of the user. */
+/** Pauses the handler's timeout for a write. Unlike `ctx.untimed`, it works in user middleware. */
 function untimed(ctx: HandlerContext, write: Promise<void>): Promise<void> {
   return ctx instanceof MessageContext ? ctx["~run"].untimed?.(write) ?? write : write;
 }
 
-/** Asks for the claim. A delivery that runs again first releases its earlier one, which would defer it. */
-async function take(
+/**
+ * Requests the claim from the store. If an earlier run of this delivery may have left a claim
+ * behind, that claim is released first, because the delivery would otherwise wait for itself.
+ */
+async function acquireClaim(
   claim: Claim,
   options: ResolvedIdempotentOptions,
   delivery: object,
 ): Promise<ClaimResult> {
   const { store, id, token } = claim;
-  let answer: MaybePromise<ClaimResult> | undefined;
+  let request: MaybePromise<ClaimResult> | undefined;
   try {
-    const earlier = unreleased.get(delivery)?.get(store);
-    if (earlier !== undefined) await inTime(store.release(id, earlier), options);
-    answer = store.claim(id, token, options.leaseMs);
-    return await inTime(answer, options);
+    const staleToken = unreleasedTokens.get(delivery)?.get(store);
+    if (staleToken !== undefined) await withStoreTimeout(store.release(id, staleToken), options);
+    request = store.claim(id, token, options.leaseMs);
+    return await withStoreTimeout(request, options);
   } catch (cause) {
     if (isOfTheMessage(cause)) throw cause;
-    if (answer !== undefined) {
-      releaseLater(claim, delivery);
-      Promise.resolve(answer).then(() => store.release(id, token)).catch(() => {});
+    if (request !== undefined) {
+      // The store may have granted the claim, or may still do so after the timeout.
+      releaseBeforeNextRun(claim, delivery);
+      Promise.resolve(request).then(() => store.release(id, token)).catch(() => {});
     }
-    throw storeFailed(`claim message '${id}'`, cause);
+    throw storeOutageError(`claim message '${id}'`, cause);
   }
 }
 
-function releaseLater({ store, token }: Claim, delivery: object): void {
-  unreleased.set(delivery, (unreleased.get(delivery) ?? new Map()).set(store, token));
+function releaseBeforeNextRun({ store, token }: Claim, delivery: object): void {
+  unreleasedTokens.set(delivery, (unreleasedTokens.get(delivery) ?? new Map()).set(store, token));
 }
 
-/** Waits for an answer of the store, at most `storeTimeoutMs`. A stall of the process counts as two steps at most. */
-async function inTime<T>(
-  answer: MaybePromise<T>,
+/**
+ * Waits up to `storeTimeoutMs` for a store call. The time is counted in steps, and a stall of this
+ * process counts as at most two steps, since it is not the store's fault.
+ */
+async function withStoreTimeout<T>(
+  result: MaybePromise<T>,
   { storeTimeoutMs, wait, elapsed }: ResolvedIdempotentOptions,
 ): Promise<T> {
-  if (!(answer instanceof Promise)) return await answer;
-  for (let leftMs = storeTimeoutMs; leftMs > 0;) {
+  if (!(result instanceof Promise)) return await result;
+  for (let remainingMs = storeTimeoutMs; remainingMs > 0;) {
     const startMs = elapsed();
-    if (await wait(Math.min(leftMs, STEP_MS), answer)) return await answer;
-    leftMs -= countedMs(elapsed() - startMs);
+    if (await wait(Math.min(remainingMs, STEP_MS), result)) return await result;
+    remainingMs -= countedMs(elapsed() - startMs);
   }
   throw new DependencyError(`no answer within storeTimeoutMs, which is ${storeTimeoutMs}`);
 }
 
-/** Extends a claim while its handler runs; one whose message is lost or timed out runs to its end by itself. */
-async function keep(
+/**
+ * Extends a claim until `stop` resolves or the claim is lost. It also stops when the handler is
+ * aborted, as after a timeout or a lost message, so that the claim can expire.
+ */
+async function keepExtending(
   claim: Claim,
   options: ResolvedIdempotentOptions,
   ctx: HandlerContext,
-  ended: Promise<void>,
+  stop: Promise<void>,
 ): Promise<void> {
   const { store, id, token } = claim;
   const { leaseMs, wait } = options;
   const extend = async (): Promise<boolean> =>
-    await inTime(claim.extendBeside?.(leaseMs) ?? store.extend(id, token, leaseMs), options);
+    await withStoreTimeout(
+      claim.extendBeside?.(leaseMs) ?? store.extend(id, token, leaseMs),
+      options,
+    );
   for (;;) {
-    if (await wait(leaseMs / 3, ended) || ctx.signal.aborted) return;
-    // The store may answer again before the lease is over.
+    if (await wait(leaseMs / 3, stop) || ctx.signal.aborted) return;
+    // Keep trying after an error, because the store may recover before the lease expires.
     claim.extending = extend().catch(() => true);
     if (!await claim.extending) return;
   }
 }
 
 /**
- * The error of a store that fails, which is not the fault of the message.
+ * Returns the error for a store outage, which is not the message's fault and uses no attempt.
  *
- * @param action What could not be done.
- * @param cause What the store threw.
+ * @param action Completes the sentence "Cannot …".
  */
-export function storeFailed(action: string, cause: unknown): DependencyError {
-  // A refused connection to several addresses has no message.
-  const why = messageOf(cause) || String(codeOf(cause));
-  return new DependencyError(`Cannot ${action}: the idempotency store failed: ${why}`, { cause });
+export function storeOutageError(action: string, cause: unknown): DependencyError {
+  // When a connection is refused at several addresses, the error has a code but no message.
+  const reason = messageOf(cause) || String(codeOf(cause));
+  return new DependencyError(`Cannot ${action}: the idempotency store failed: ${reason}`, {
+    cause,
+  });
 }
 
-/** The error of a transaction that must not be committed. */
-export function lostClaim(id: string): BabelQueueError {
+/** Returns the error for a transaction that has lost its claim, and so must not commit. */
+export function lostClaimError(id: string): BabelQueueError {
   return new BabelQueueError(
     "lease_lost",
     `Cannot commit the work on message '${id}': its claim ended, and another delivery may have it`,

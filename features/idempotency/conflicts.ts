@@ -1,6 +1,10 @@
 /**
- * Chooses who repeats a handler's transaction after a conflict. A loop is cheapest, and repeats no code around the
- * transaction. But only the worker can read the message anew, and wait for a rate limit.
+ * Repeats the transaction of a `withTransaction` handler after a _conflict_: a serialization
+ * failure or a deadlock.
+ *
+ * A local loop is cheapest, and does not repeat the code around the transaction. But only the
+ * worker can decode the message again or wait for a rate limit. When either is needed, a
+ * `RerunError` asks the worker to run the whole message again.
  *
  * @module
  */
@@ -10,23 +14,24 @@ import { againAfterConflict, isConflict } from "../../internal/sql/conflicts.ts"
 import { type HandlerContext, MessageContext } from "../../runtime/api/context.ts";
 import { RerunError } from "../../runtime/delivery/rerun_error.ts";
 
-/** Most runs of one attempt. After them, the conflict is its failure. */
+/** Maximum number of runs per attempt. A conflict in the last run fails the attempt. */
 const MAX_RUNS = 50;
-/** Longest pause between two runs, in milliseconds. Its length is random, so that the rivals do not meet again. */
+/** Maximum pause between runs. Pauses are random, so that the transactions do not collide again. */
 const MAX_PAUSE_MS = 50;
 
 /**
- * Runs a transaction, and has it repeated after a conflict.
+ * Runs a transaction, and arranges for it to be repeated after a conflict.
  *
- * @param canRestore True when `transaction` can undo all changes to the data of the message.
- * @throws {RerunError} when the worker is to repeat it.
+ * @param canRestore True if `transaction` can undo all of the handler's changes to `ctx.data`.
+ * @throws {RerunError} if the worker must run the message again.
  */
-export async function outlastingConflicts(
+export async function runWithConflictRetries(
   ctx: HandlerContext,
   canRestore: boolean,
   transaction: () => Promise<void>,
 ): Promise<void> {
   const run = ctx instanceof MessageContext ? ctx["~run"] : undefined;
+  // Without `rerunCount`, as in a hook, there is no way to ask the worker for a rerun.
   if (run?.rerunCount === undefined || (canRestore && !run.hasRateLimit)) {
     return await againAfterConflict(transaction);
   }

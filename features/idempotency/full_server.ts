@@ -1,5 +1,6 @@
 /**
- * The one warning of a store whose Redis server is full. The store goes on writing, so that the queues can drain.
+ * Warns once per idempotency store that its Redis server has reached `maxmemory`. The store keeps
+ * writing regardless, so that the queues can drain.
  *
  * @module
  */
@@ -10,27 +11,30 @@ export const FULL_WARNING: string =
   "the Redis server of the idempotency store is full, and marks now grow it beyond its " +
   "maxmemory; set or shorten 'ttlMs' and delete old marks, or give the server more memory";
 
-/** A store has no events. With this very object, it asks the worker that has won a claim to emit the warning. */
+/**
+ * A store cannot emit events. It returns this object for a successful claim, and `claims.ts`
+ * recognizes the object by identity and emits the warning.
+ */
 export const CLAIMED_WITH_WARNING: ClaimResult = { kind: "claimed" };
 
-/** Remembers whether a store has warned. */
+/** Tracks one store's warning, which goes from `none` to `due` (at the next claim) to `given`. */
 export class FullServerWarning {
   #state: "none" | "due" | "given" = "none";
-  #hasClaims = false;
+  #hasClaimed = false;
 
-  /** Returns the result of a claim that was won. */
+  /** Returns the result for a successful claim. That result carries the warning if it is due. */
   claimed(isFull: boolean): ClaimResult {
-    this.#hasClaims = true;
+    this.#hasClaimed = true;
     if (isFull) this.noteFull();
     if (this.#state !== "due") return { kind: "claimed" };
     this.#state = "given";
     return CLAIMED_WITH_WARNING;
   }
 
-  /** Notes a write to a full server. Under `wrap` no claim will follow, so the warning goes to the console. */
+  /** Records a write to a full server. Under `wrap`, which never claims, warns on the console. */
   noteFull(): void {
     if (this.#state !== "none") return;
-    this.#state = this.#hasClaims ? "due" : "given";
-    if (!this.#hasClaims) console.warn(`BabelQueue: ${FULL_WARNING}`);
+    this.#state = this.#hasClaimed ? "due" : "given";
+    if (!this.#hasClaimed) console.warn(`BabelQueue: ${FULL_WARNING}`);
   }
 }

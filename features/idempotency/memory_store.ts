@@ -1,5 +1,6 @@
 /**
- * A store in the memory of one process.
+ * An idempotency store in the memory of one process. For each id it keeps a _claim_ while the
+ * message is being handled, and a _mark_ afterwards.
  *
  * @module
  */
@@ -25,16 +26,16 @@ export interface InMemoryStoreOptions {
   readonly clock?: Clock;
 }
 
-/** The entry of an id: a claim has a token, a mark has none. */
+/** A claim if it has a token, and otherwise a mark. */
 interface Entry {
   readonly token?: string;
-  /** By `Clock.elapsed`; Infinity = forever. */
+  /** The expiry time on `Clock.elapsed`; Infinity means never. */
   readonly untilMs: number;
 }
 
-const MAX_IDS = 100_000;
-/** Most live claims that are passed over in search of something to forget. */
-const MAX_PASSED = 100;
+const DEFAULT_MAX_IDS = 100_000;
+/** Maximum number of live claims that an eviction skips in search of a better entry to delete. */
+const MAX_SKIPPED_CLAIMS = 100;
 
 /**
  * Stores the ids of handled messages in this process. Use it for tests, or for a single worker
@@ -57,11 +58,11 @@ const MAX_PASSED = 100;
  * await bq.close();
  * ```
  */
-// Contract: C207.
+// A store has `seen`, `remember` and `forget`. Contract: C207.
 export class InMemoryStore implements ClaimingStore {
   readonly #entries: Map<string, Entry> = new Map();
-  /** The keys of the versions of each cancelable message. */
-  readonly #versions: Map<string, Set<string>> = new Map();
+  /** Maps a message's id to the keys of its stored versions. See `versions.ts`. */
+  readonly #versionKeys: Map<string, Set<string>> = new Map();
   readonly #maxIds: number;
   readonly #clock: Clock;
 
@@ -73,7 +74,7 @@ export class InMemoryStore implements ClaimingStore {
    * @throws {BabelQueueError} `invalid_option` for an option that is unknown or out of bounds.
    */
   constructor(options: InMemoryStoreOptions = {}) {
-    const { maxIds = MAX_IDS, clock = systemClock } = checkOptions(options, {
+    const { maxIds = DEFAULT_MAX_IDS, clock = systemClock } = checkOptions(options, {
       maxIds: integer(1),
       clock: (name, value) => {
         if (typeof (value as Clock | null)?.elapsed !== "function") {
@@ -94,27 +95,27 @@ export class InMemoryStore implements ClaimingStore {
   /** {@inheritDoc Store.seen} */
   seen(id: string): boolean;
   seen(id: string, scope?: unknown): boolean {
-    return (scope === EXACT ? [id] : this.#keysOf(id)).some((key) => {
-      const entry = this.#live(key);
+    return (scope === EXACT ? [id] : this.#keysWithVersions(id)).some((key) => {
+      const entry = this.#getUnexpired(key);
       return entry !== undefined && entry.token === undefined;
     });
   }
 
   /** {@inheritDoc Store.remember} */
   remember(id: string, ttlMs: number = 0): void {
-    this.#keep(id, { untilMs: ttlMs > 0 ? this.#clock.elapsed() + ttlMs : Infinity });
+    this.#put(id, { untilMs: ttlMs > 0 ? this.#clock.elapsed() + ttlMs : Infinity });
   }
 
   /** {@inheritDoc Store.forget} */
   forget(id: string): void {
-    for (const key of this.#keysOf(id)) this.#delete(key);
+    for (const key of this.#keysWithVersions(id)) this.#delete(key);
   }
 
   /** {@inheritDoc ClaimingStore.claim} */
   claim(id: string, token: string, leaseMs: number): ClaimResult {
-    const entry = this.#live(id);
+    const entry = this.#getUnexpired(id);
     if (entry === undefined) {
-      this.#keep(id, { token, untilMs: this.#clock.elapsed() + leaseMs });
+      this.#put(id, { token, untilMs: this.#clock.elapsed() + leaseMs });
       return { kind: "claimed" };
     }
     if (entry.token === undefined) return { kind: "done" };
@@ -124,7 +125,7 @@ export class InMemoryStore implements ClaimingStore {
   /** {@inheritDoc ClaimingStore.extend} */
   extend(id: string, token: string, leaseMs: number): boolean {
     if (this.#entries.get(id)?.token !== token) return false;
-    this.#keep(id, { token, untilMs: this.#clock.elapsed() + leaseMs });
+    this.#put(id, { token, untilMs: this.#clock.elapsed() + leaseMs });
     return true;
   }
 
@@ -133,44 +134,48 @@ export class InMemoryStore implements ClaimingStore {
     if (this.#entries.get(id)?.token === token) this.#delete(id);
   }
 
-  #live(id: string): Entry | undefined {
+  /** Returns the entry for `id`, unless it has expired, in which case it is deleted. */
+  #getUnexpired(id: string): Entry | undefined {
     const entry = this.#entries.get(id);
     if (entry === undefined || entry.untilMs > this.#clock.elapsed()) return entry;
     this.#delete(id);
     return undefined;
   }
 
-  #keep(id: string, entry: Entry): void {
-    // The order of the map is that of the last write, so the oldest stand in front.
+  #put(id: string, entry: Entry): void {
+    // Deleting first moves the key to the end, so the map stays ordered by last write.
     this.#delete(id);
-    if (this.#entries.size >= this.#maxIds) this.#forgetOldest();
+    if (this.#entries.size >= this.#maxIds) this.#evictOne();
     this.#entries.set(id, entry);
-    const owner = idOfVersion(id);
-    if (owner === undefined) return;
-    this.#versions.set(owner, (this.#versions.get(owner) ?? new Set<string>()).add(id));
+    const messageId = idOfVersion(id);
+    if (messageId === undefined) return;
+    this.#versionKeys.set(
+      messageId,
+      (this.#versionKeys.get(messageId) ?? new Set<string>()).add(id),
+    );
   }
 
-  #keysOf(id: string): string[] {
-    return [id, ...this.#versions.get(id) ?? []];
+  #keysWithVersions(id: string): string[] {
+    return [id, ...this.#versionKeys.get(id) ?? []];
   }
 
   #delete(key: string): void {
     this.#entries.delete(key);
-    const owner = idOfVersion(key);
-    if (owner === undefined) return;
-    const keys = this.#versions.get(owner);
-    if (keys?.delete(key) && keys.size === 0) this.#versions.delete(owner);
+    const messageId = idOfVersion(key);
+    if (messageId === undefined) return;
+    const keys = this.#versionKeys.get(messageId);
+    if (keys?.delete(key) && keys.size === 0) this.#versionKeys.delete(messageId);
   }
 
-  /** A live claim is given up only when there is nothing but claims. */
-  #forgetOldest(): void {
+  /** Deletes the oldest mark or expired claim. If it finds only live claims, deletes the oldest. */
+  #evictOne(): void {
     const nowMs = this.#clock.elapsed();
     let oldest: string | undefined;
-    let passed = 0;
+    let skipped = 0;
     for (const [id, { token, untilMs }] of this.#entries) {
       oldest ??= id;
       if (token === undefined || untilMs <= nowMs) return void this.#delete(id);
-      if (++passed === MAX_PASSED) break;
+      if (++skipped === MAX_SKIPPED_CLAIMS) break;
     }
     if (oldest !== undefined) this.#delete(oldest);
   }

@@ -1,6 +1,6 @@
 /**
- * Tells the errors of a store that are about one message from its outages. Taken for an outage, such a message
- * would keep its handler slot forever.
+ * Distinguishes an idempotency store's rejection of one message from an outage of the store. If the
+ * rejection were treated as an outage, the message would keep its handler slot forever.
  *
  * @module
  */
@@ -8,8 +8,11 @@
 import { messageOf, orUndefined } from "../../core/thrown.ts";
 import { sqlCodeOf } from "../../internal/util/sql_errors.ts";
 
-/** A route that the store asks for, and MySQL's refusals of a text that have no SQLSTATE of their own. */
-const CODES: ReadonlySet<unknown> = new Set([
+/**
+ * The codes by which a store tells the worker what to do with the message, and MySQL's errors for
+ * unacceptable text, which have no SQLSTATE of their own.
+ */
+const MESSAGE_FAULT_CODES: ReadonlySet<unknown> = new Set([
   "non_retriable",
   "retry_after",
   "deferred",
@@ -18,13 +21,14 @@ const CODES: ReadonlySet<unknown> = new Set([
   "ER_IMPOSSIBLE_STRING_CONVERSION",
 ]);
 
-/** SQLSTATE of a value that its column cannot hold, by length, type or encoding. */
+/** The SQLSTATE class for a value whose length, type or encoding does not fit its column. */
 const DATA_EXCEPTION = /^22[0-9A-Z]{3}$/;
 
-/** Returns true if the store works, and refuses this message or its id. */
+/** Returns true if the error means that the store works, but rejects this message or its id. */
 export function isOfTheMessage(error: unknown): boolean {
   const state = orUndefined(() => (error as { sqlState?: unknown }).sqlState) ?? sqlCodeOf(error);
-  return CODES.has(sqlCodeOf(error)) || (typeof state === "string" && DATA_EXCEPTION.test(state)) ||
-    // In Redis, the key of this id holds other data.
+  return MESSAGE_FAULT_CODES.has(sqlCodeOf(error)) ||
+    (typeof state === "string" && DATA_EXCEPTION.test(state)) ||
+    // In Redis, the key for this id already holds another type of data.
     /\bWRONGTYPE\b/.test(messageOf(error));
 }

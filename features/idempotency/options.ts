@@ -1,5 +1,5 @@
 /**
- * The options of the plugin and of `withTransaction`.
+ * Defines and validates the options of `idempotent` and `withTransaction`.
  *
  * @module
  */
@@ -19,30 +19,30 @@ import { type Wait, waitsOn } from "./waits.ts";
 /** Options of {@linkcode idempotent} and {@linkcode withTransaction}. */
 export interface IdempotentOptions {
   /**
-   * Time for which a handled message is remembered, in milliseconds; 0 = forever. A duplicate that
-   * comes later is handled again, so it must be longer than a message can wait on any queue, the
-   * dead-letter queue included.
+   * How long a handled message is remembered, in milliseconds; 0 means forever. A duplicate that
+   * arrives later is handled again, so choose more than a message can wait on any queue, including
+   * the dead-letter queue.
    *
    * @default {0}
    */
   readonly ttlMs?: number;
   /**
-   * Time until the claim of a dead worker ends, in milliseconds, at least 100. A claim is extended while its
-   * handler runs.
+   * How long a dead worker's claim on a message lasts, in milliseconds; at least 100. A live worker
+   * extends its claim while the handler runs.
    *
    * @default {60000}
    */
   readonly leaseMs?: number;
   /**
-   * Maximum wait before a message that another delivery has claimed asks again, in
-   * milliseconds.
+   * Maximum time that a duplicate waits before it checks again whether another delivery still holds
+   * the claim, in milliseconds.
    *
    * @default {5000}
    */
   readonly deferMs?: number;
   /**
-   * Timeout of each call of the store, in milliseconds. A claim without an answer then counts as a failure of the
-   * store and uses no attempt, so keep it below the timeout of the handler.
+   * The timeout for each store call, in milliseconds. A claim that times out counts as a store
+   * failure and uses no attempt, so keep this below the handler's timeout.
    *
    * @default {10000}
    */
@@ -59,50 +59,48 @@ export interface IdempotentOptions {
    *
    * @default {console.warn}
    */
-  // Contract: C211.
+  // A failure to write the mark is reported, and the handler still succeeds. Contract: C211.
   readonly onStoreError?: (messageId: string, error: unknown) => void;
   /**
-   * The clock for extending claims and for the timeouts of the store.
+   * The clock for extending claims and timing out store calls.
    *
    * @default {the system's clock}
    */
   readonly clock?: Clock;
 }
 
-/** The options with their defaults. */
+/** The options with defaults applied, plus state shared by the messages that use those options. */
 export type ResolvedIdempotentOptions = Required<Omit<IdempotentOptions, "clock">> & {
   readonly wait: Wait;
-  /** The monotonic time, or always 0 on a clock that has only `sleep`. */
+  /** Returns the monotonic time, or always 0 if the clock has only `sleep`. */
   readonly elapsed: () => number;
-  /** The marks that are being written, by id. */
+  /** The mark writes in flight, by id. */
   readonly marking: Map<string, Promise<unknown>>;
 };
 
-/** 100 years, which every store can add to now. */
-const MAX_MS = 3_155_760_000_000;
+/** 100 years, which every store can add to the current time. */
+const MAX_DURATION_MS = 3_155_760_000_000;
 const MIN_LEASE_MS = 100;
 
-function between(min: number): OptionCheck {
+function durationOfAtLeast(min: number): OptionCheck {
   return (name, value) => {
-    if (typeof value !== "number" || !(value >= min && value <= MAX_MS)) {
-      refuseOption(name, value, `a number of milliseconds from ${min} to ${MAX_MS}`);
+    if (typeof value !== "number" || !(value >= min && value <= MAX_DURATION_MS)) {
+      refuseOption(name, value, `a number of milliseconds from ${min} to ${MAX_DURATION_MS}`);
     }
   };
 }
 
 /**
- * Checks the options.
+ * Validates the options and applies the defaults.
  *
- * @param options The user's options.
- * @returns All of them.
- * @throws {BabelQueueError} `invalid_option` for one that is unknown or out of bounds.
+ * @throws {BabelQueueError} `invalid_option` if an option is unknown or out of bounds.
  */
 export function resolveOptions(options: IdempotentOptions): ResolvedIdempotentOptions {
-  const { clock = systemClock, ...given } = checkOptions(options, {
-    ttlMs: between(0),
-    leaseMs: between(MIN_LEASE_MS),
-    deferMs: between(1),
-    storeTimeoutMs: between(1),
+  const { clock = systemClock, ...overrides } = checkOptions(options, {
+    ttlMs: durationOfAtLeast(0),
+    leaseMs: durationOfAtLeast(MIN_LEASE_MS),
+    deferMs: durationOfAtLeast(1),
+    storeTimeoutMs: durationOfAtLeast(1),
     onDuplicate: callable,
     onStoreError: callable,
     clock: (name, value) => {
@@ -117,15 +115,15 @@ export function resolveOptions(options: IdempotentOptions): ResolvedIdempotentOp
     deferMs: 5_000,
     storeTimeoutMs: 10_000,
     onDuplicate: () => {},
-    onStoreError: warn,
+    onStoreError: logStoreError,
     wait: waitsOn(clock),
     elapsed: () => clock.elapsed?.() ?? 0,
     marking: new Map(),
-    ...given,
+    ...overrides,
   };
 }
 
-function warn(messageId: string, error: unknown): void {
+function logStoreError(messageId: string, error: unknown): void {
   const id = shortened(messageId, MAX_NAME);
   console.warn(
     `BabelQueue: the idempotency store did not answer for '${id}'; it may be handled again`,
@@ -133,17 +131,11 @@ function warn(messageId: string, error: unknown): void {
   );
 }
 
-/**
- * Checks that something is a store.
- *
- * @param store The user's store.
- * @param methods The methods it must have.
- * @throws {BabelQueueError} `invalid_option` when it lacks one.
- */
+/** Throws `invalid_option` unless the user's store has all of `methods`. */
 export function checkStore(store: unknown, methods: readonly string[]): void {
-  const has = (name: string): boolean =>
+  const hasMethod = (name: string): boolean =>
     typeof (store as Record<string, unknown> | null | undefined)?.[name] === "function";
-  const missing = methods.filter((name) => !has(name));
+  const missing = methods.filter((name) => !hasMethod(name));
   if (missing.length === 0) return;
   throw new BabelQueueError(
     "invalid_option",

@@ -1,18 +1,18 @@
 /**
- * The plugin that lets each message be handled once.
+ * The `idempotent` plugin, which runs each message through the protocol in `claims.ts`.
  *
  * @module
  */
 
 import { type Middleware, ownMiddleware, type Plugin } from "../../runtime/api/plugin.ts";
 import { repeatCheck } from "../../runtime/api/repeated_plugins.ts";
-import { claimed } from "./claims.ts";
+import { runWithClaim } from "./claims.ts";
 import { checkStore, type IdempotentOptions, resolveOptions } from "./options.ts";
 import { watchRepeat } from "./repeated.ts";
 import type { ClaimingStore } from "./store.ts";
 
-/** The methods that a store must have beside those of the contract. */
-export const CLAIMING: readonly string[] = [
+/** The methods of a `ClaimingStore`: the three of `Store`, and three more for claims. */
+export const CLAIMING_STORE_METHODS: readonly string[] = [
   "seen",
   "remember",
   "forget",
@@ -24,19 +24,19 @@ export const CLAIMING: readonly string[] = [
 /**
  * Creates a plugin for `bq.use` that skips duplicates. When a handler returns, it stores the
  * message's `meta.id`, and later messages with that id are acknowledged without a run. Give each
- * service its own store, or one skips the messages that another has handled.
+ * service its own store, or a service will skip the messages that another has handled.
  *
- * A worker that dies before the id is stored leaves a message that runs again.
- * {@linkcode withTransaction} prevents that for writes to a database. A return counts as a success
- * even after `ctx.signal` has aborted, so throw at an abort.
+ * If a worker dies before the id is stored, the message runs again. {@linkcode withTransaction}
+ * makes that safe for writes to a database. A handler that returns has succeeded, even after
+ * `ctx.signal` has aborted, so throw when the signal aborts.
  *
  * While a duplicate is running or the store is down, a message waits without using an attempt. Each
  * version of a cancelable message runs once, and a message without a usable id always runs.
  *
- * @param store Where claims and marks are kept.
- * @param options Times and hooks.
+ * @param store Records which messages are being handled (claims) and have been handled (marks).
+ * @param options Durations and hooks.
  * @returns The plugin. Register it after tracing, and before plugins that do expensive work.
- * @throws {BabelQueueError} `invalid_option` for something that is not a store, or a wrong option.
+ * @throws {BabelQueueError} `invalid_option` if the store or an option is invalid.
  *
  * @example A duplicate is handled once
  * ```ts
@@ -58,12 +58,12 @@ export const CLAIMING: readonly string[] = [
  * assert.deepEqual(duplicates, [id]);
  * ```
  */
-// Contract: C206–C212, C216.
+// Deduplicates by `meta.id`, and claims before the handler runs. Contract: C206–C212, C216.
 export function idempotent(store: ClaimingStore, options: IdempotentOptions = {}): Plugin {
-  checkStore(store, CLAIMING);
+  checkStore(store, CLAIMING_STORE_METHODS);
   const resolved = resolveOptions(options);
   const handle: Middleware = ownMiddleware((ctx, next) =>
-    claimed(store, resolved, ctx, () => next(), handle)
+    runWithClaim(store, resolved, ctx, () => next(), handle)
   );
   return {
     name: "idempotency",
@@ -71,7 +71,7 @@ export function idempotent(store: ClaimingStore, options: IdempotentOptions = {}
     ...repeatCheck({
       factory: "idempotent",
       setup: store,
-      watch: (own, earlier, report) => watchRepeat(own, earlier, resolved, report),
+      watch: (ownStore, earlier, report) => watchRepeat(ownStore, earlier, resolved, report),
     }),
   };
 }

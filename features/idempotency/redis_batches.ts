@@ -1,5 +1,7 @@
 /**
- * Many claims and marks in one script, where one Redis server has all keys.
+ * The Lua scripts with which `redisStore` writes claims and marks, and the batching of those writes
+ * into one script call. A key holds `claim:<token>` while its message is being handled (a _claim_),
+ * and `1` afterwards (a _mark_).
  *
  * @module
  */
@@ -8,12 +10,13 @@ import { messageOf } from "../../core/thrown.ts";
 import { type Batched, batched, type Write } from "./batches.ts";
 import { numberOf, type RedisCommand } from "./redis_client.ts";
 
-/** In front of a token, so that a claim is no mark: those are `1`. */
-export const CLAIM = "claim:";
+/** Precedes the token in a claim's value, so that a claim cannot be mistaken for a mark. */
+export const CLAIM_PREFIX = "claim:";
 
 /**
- * A Lua function that overwrites a key, also on a full server. Such a server refuses only the first write of a script,
- * and only if that needs memory, so a `DEL` then goes first. It returns true in that case.
+ * A Lua function that sets a key even if the server is full, and returns true if it was. A full
+ * server refuses only a script's first write, and only if that write needs memory. So after an
+ * out-of-memory error, the function makes a `DEL` the first write.
  */
 export const SET_FUNCTION = `
 local function set(key, ...)
@@ -25,93 +28,109 @@ local function set(key, ...)
 end`;
 
 /** The reply for a claim or a mark that was written to a full server. */
-export const FORCED = -4;
+export const WRITTEN_WHILE_FULL = -4;
 
 const CLAIM_FUNCTION = `${SET_FUNCTION}
 local function claim(key, value, ms)
   local held = redis.call('GET', key)
-  if not held then return set(key, value, 'PX', ms) and ${FORCED} or -2 end
-  if string.sub(held, 1, ${CLAIM.length}) ~= '${CLAIM}' then return -1 end
+  if not held then return set(key, value, 'PX', ms) and ${WRITTEN_WHILE_FULL} or -2 end
+  if string.sub(held, 1, ${CLAIM_PREFIX.length}) ~= '${CLAIM_PREFIX}' then return -1 end
   return math.max(0, redis.call('PTTL', key))
 end`;
 
-/** KEYS 1 the id; ARGV 1 the claim, 2 its lease in ms. Gives -2 or FORCED won, -1 done, else the ms that another claim has left. */
+/**
+ * Claims an id. KEYS: the id's key. ARGV: the claim's value, the lease in ms.
+ * Returns -2 or `WRITTEN_WHILE_FULL` if it got the claim, -1 if the id is marked, and otherwise the
+ * milliseconds until the existing claim expires.
+ */
 export const CLAIM_SCRIPT: string = `${CLAIM_FUNCTION}
 return claim(KEYS[1], ARGV[1], ARGV[2])`;
 
-const FAILED = -3;
+const WRITE_FAILED = -3;
 
-/** KEYS the ids; ARGV for each its value, and its ms or ''. Gives for each what a claim gives, or FAILED. */
+/**
+ * Writes claims and marks. KEYS: one per write. ARGV: for each key, its value and its lifetime in
+ * ms ('' for forever). Returns for each key a reply like that of `CLAIM_SCRIPT`, or `WRITE_FAILED`.
+ */
 const BATCH_SCRIPT = `${CLAIM_FUNCTION}
 local function write(key, value, ms)
   if value ~= '1' then return claim(key, value, ms) end
-  if ms == '' then return set(key, value) and ${FORCED} or -1 end
-  return set(key, value, 'PX', ms) and ${FORCED} or -1
+  if ms == '' then return set(key, value) and ${WRITTEN_WHILE_FULL} or -1 end
+  return set(key, value, 'PX', ms) and ${WRITTEN_WHILE_FULL} or -1
 end
 local results = {}
 for n, key in ipairs(KEYS) do
   local ok, result = pcall(write, key, ARGV[2 * n - 1], ARGV[2 * n])
-  results[n] = ok and result or ${FAILED}
+  results[n] = ok and result or ${WRITE_FAILED}
 end
 return results`;
 
-/** KEYS ids. Gives 1 when this server has them all, else 0. */
+/** Returns 1 if the server that runs the script has all of KEYS, and otherwise 0. */
 const PROBE_SCRIPT = `
 for _, key in ipairs(KEYS) do if not redis.call('GET', key) then return 0 end end
 return 1`;
-const PROBE_KEYS = 32;
-/** Marks between two probes. One also fails at an outage, or when a mark has expired. */
-const PROBE_PAUSE = 1_000;
+const PROBE_KEY_COUNT = 32;
+/** Marks to skip before the next probe. An outage or an expired mark can also fail a probe. */
+const MARKS_BETWEEN_PROBES = 1_000;
 
-/** Bench line: `typed, and all three` with 10 handlers that wait. More calls cost CPU time, and gain nothing. */
+/**
+ * The `earlyCalls` of `batched`, tuned on the benchmark `typed, and all three` with 10 waiting
+ * handlers. More calls cost CPU time and gain nothing.
+ */
 const EARLY_CALLS = 2;
 
 /**
- * A proxy may spread keys over servers, and still send a script to the server of its first key. So batches begin
- * only after one script has found many marks that were written one by one.
+ * Batches a store's writes once all keys are known to be on one server.
+ *
+ * A proxy may shard keys across servers, yet send a whole script to the server of its first key. So
+ * marks are written individually at first, and batching starts only after a _probe_: one script
+ * that finds `PROBE_KEY_COUNT` of those marks on the same server.
  */
 export class RedisBatches {
-  /** Undefined while the keys may lie on several servers. */
+  /** Adds a write to a batch. Undefined while the keys may be on several servers. */
   add: Batched<number | undefined> | undefined;
   readonly #send: RedisCommand;
   readonly #hasOneServer: () => boolean;
-  readonly #marked: Set<string> = new Set();
-  #pause = 0;
+  readonly #probeKeys: Set<string> = new Set();
+  #marksToSkip = 0;
 
   constructor(send: RedisCommand, hasOneServer: () => boolean) {
     this.#send = send;
     this.#hasOneServer = hasOneServer;
   }
 
-  /** Notes a mark that was written alone. It never rejects. */
+  /** Records a mark that was written individually, and probes if it is time. Never rejects. */
   async noteMark(key: string): Promise<void> {
     if (this.add || !this.#hasOneServer()) return;
-    if (this.#pause-- > 0 || this.#marked.add(key).size < PROBE_KEYS) return;
-    const keys = [...this.#marked];
-    this.#marked.clear();
-    this.#pause = PROBE_PAUSE;
-    const found = await this.#run(PROBE_SCRIPT, keys, []).then(numberOf).catch(() => 0);
-    if (found !== 1) return;
-    this.add = batched(this.#hasOneServer, (writes) => this.#write(writes), EARLY_CALLS);
+    if (this.#marksToSkip-- > 0 || this.#probeKeys.add(key).size < PROBE_KEY_COUNT) return;
+    const keys = [...this.#probeKeys];
+    this.#probeKeys.clear();
+    this.#marksToSkip = MARKS_BETWEEN_PROBES;
+    const reply = await this.#runScript(PROBE_SCRIPT, keys, []).then(numberOf).catch(() => 0);
+    if (reply !== 1) return;
+    this.add = batched(this.#hasOneServer, (writes) => this.#writeBatch(writes), EARLY_CALLS);
   }
 
-  async #write(writes: readonly Write[]): Promise<(number | undefined)[]> {
+  async #writeBatch(writes: readonly Write[]): Promise<(number | undefined)[]> {
     const args = writes.flatMap(({ token, ms }) => [
-      token === null ? "1" : CLAIM + token,
+      token === null ? "1" : CLAIM_PREFIX + token,
       ms === null ? "" : String(Math.ceil(ms)),
     ]);
     try {
-      const replies = await this.#run(BATCH_SCRIPT, writes.map(({ key }) => key), args);
-      return (replies as unknown[]).map(numberOf).map((one) => one === FAILED ? undefined : one);
+      const replies = await this.#runScript(BATCH_SCRIPT, writes.map(({ key }) => key), args);
+      return (replies as unknown[]).map(numberOf).map((code) =>
+        code === WRITE_FAILED ? undefined : code
+      );
     } catch (error) {
-      // Redis gives these before the script runs, and a single key can be the cause.
+      // Redis returns these errors before it runs the script, and a single key can cause them. Turn
+      // batching off, and let the callers send their writes individually.
       if (!/CROSSSLOT|TRYAGAIN|NOPERM/.test(messageOf(error))) throw error;
       this.add = undefined;
       return [];
     }
   }
 
-  #run(script: string, keys: readonly string[], args: readonly string[]): Promise<unknown> {
+  #runScript(script: string, keys: readonly string[], args: readonly string[]): Promise<unknown> {
     return this.#send(["EVAL", script, String(keys.length), ...keys, ...args], keys[0]!);
   }
 }

@@ -1,5 +1,5 @@
 /**
- * The Redis clients that a store takes, behind one function.
+ * Adapts the supported Redis clients to one function, for the idempotency and rate limit stores.
  *
  * @module
  */
@@ -16,19 +16,19 @@ export type RedisCommand = (args: readonly string[], key: string) => Promise<unk
 /** A Redis client for the store: a function, or an instance of one of the supported libraries. */
 export type RedisStoreClient =
   | RedisCommand
-  /** A client that is given to `redis({ client })` of `@bq/redis`, or an instance of ioredis or iovalkey. */
+  /** A client that `redis({ client })` of `@bq/redis` accepts, or ioredis or iovalkey. */
   | { call(...args: never[]): Promise<unknown> }
-  /** A client or a cluster of node-redis, or a client of `@db/redis`. */
+  /** A node-redis client or cluster, or a `@db/redis` client. */
   | { sendCommand(...args: never[]): Promise<unknown> }
-  /** The `RedisClient` of Bun. */
+  /** Bun's `RedisClient`. */
   | { send(command: string, args: string[]): Promise<unknown> };
 
-type Methods = Record<
+type ClientMethods = Record<
   "call" | "sendCommand" | "send" | "connect",
   (...args: unknown[]) => Promise<unknown>
 >;
 
-/** Some clients give integers as text or as bigints when their options say so. */
+/** Parses an integer reply. Some clients can be configured to return text, bytes or bigints. */
 export function numberOf(reply: unknown): number {
   const value = isBytes(reply) ? new TextDecoder().decode(reply) : reply;
   const number = value === "" ? NaN : Number(value ?? NaN);
@@ -39,7 +39,7 @@ export function numberOf(reply: unknown): number {
   );
 }
 
-/** The clients of one server. A cluster has none of these signs. */
+/** Members that identify a single-server client. A cluster client has none of these `signs`. */
 const SINGLE_SERVER: ClientKind = {
   methods: ["call", "sendCommand", "send"],
   signs: [
@@ -51,15 +51,18 @@ const SINGLE_SERVER: ClientKind = {
   ],
 };
 
-/** Returns false for a cluster, a function and a wrapper, which may choose a server by the key or by the caller. */
+/**
+ * Returns true if the client is known to send all commands to one server. A cluster, a function or
+ * a wrapper may choose the server by key or by caller.
+ */
 export function hasOneServer(client: RedisStoreClient): boolean {
   return isPlainClient(client, SINGLE_SERVER);
 }
 
 /**
- * Returns the function that sends a command over a client.
+ * Detects the client's library, and returns a function that sends a command through the client.
  *
- * @throws {BabelQueueError} `invalid_option` for a client of another kind.
+ * @throws {BabelQueueError} `invalid_option` if the client is not supported.
  */
 export function commandOf(client: unknown): RedisCommand {
   if (typeof client === "function") return client as RedisCommand;
@@ -67,19 +70,19 @@ export function commandOf(client: unknown): RedisCommand {
     string,
     unknown
   >;
-  // Each command looks its method up, because a proxy may answer with that of the current tenant's client.
-  const methods = client as Methods;
+  // Look the method up for each command, because a proxy may return the current tenant's method.
+  const methods = client as ClientMethods;
   if (typeof callBuffer === "function" && typeof call === "function") {
     return async (args) => await methods.call(...args);
   }
   if (typeof call === "function") return async (args, key) => await methods.call(args, key);
-  // On a pool of `@db/redis`, reading `isClosed` throws.
+  // Test for `isClosed` without reading it, because that throws on a `@db/redis` pool.
   if (typeof sendCommand === "function" && "isClosed" in Object(client)) {
     return async ([command, ...args]) => await methods.sendCommand(command, args);
   }
   if (typeof sendCommand === "function") {
     surviveErrors(client);
-    // A cluster wants to know where the command goes.
+    // A node-redis cluster, which has `masters`, needs the key in order to route the command.
     return masters === undefined
       ? async (args) => await methods.sendCommand([...args])
       : async (args, key) => await methods.sendCommand(key, false, [...args]);

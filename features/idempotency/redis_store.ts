@@ -1,5 +1,7 @@
 /**
- * A store in Redis or Valkey, over any client.
+ * The idempotency store for Redis and Valkey. Each message id has one key, which holds a _claim_
+ * while the message is being handled and a _mark_ afterwards. In the scripts, `KEYS[1]` is that key
+ * unless noted. The script that claims is in `redis_batches.ts`.
  *
  * @module
  */
@@ -8,7 +10,13 @@ import { isBytes } from "../../core/bytes.ts";
 import { messageOf } from "../../core/thrown.ts";
 import { checkOptions, namePart } from "../../internal/util/option_checks.ts";
 import { FullServerWarning } from "./full_server.ts";
-import { CLAIM, CLAIM_SCRIPT, FORCED, RedisBatches, SET_FUNCTION } from "./redis_batches.ts";
+import {
+  CLAIM_PREFIX,
+  CLAIM_SCRIPT,
+  RedisBatches,
+  SET_FUNCTION,
+  WRITTEN_WHILE_FULL,
+} from "./redis_batches.ts";
 import { commandOf, hasOneServer, numberOf, type RedisStoreClient } from "./redis_client.ts";
 import { type ClaimingStore, type ClaimResult, storedId } from "./store.ts";
 import { EXACT, idOfVersion, versionedStores } from "./versions.ts";
@@ -16,44 +24,50 @@ import { EXACT, idOfVersion, versionedStores } from "./versions.ts";
 /** Options of {@linkcode redisStore}. */
 export interface RedisStoreOptions {
   /**
-   * The prefix of an id. Services that handle the same messages each need their own.
+   * The prefix of the store's keys. Services that handle the same messages each need their own.
    *
    * @default {"bq:idemp:"}
    */
   readonly prefix?: string;
 }
 
-const PREFIX = "bq:idemp:";
-/** An id that is longer is written as its digest; Redis takes 512 MB. */
+const DEFAULT_PREFIX = "bq:idemp:";
+/** A longer id is stored as its digest. Redis itself would accept 512 MB. */
 const MAX_ID_BYTES = 65_536;
 
-/** KEYS 1 the id. Gives 1 for a mark, else 0. */
+/** Returns 1 if the key holds a mark, and otherwise 0. */
 const SEEN_SCRIPT = `
 local value = redis.call('GET', KEYS[1])
-if value and string.sub(value, 1, ${CLAIM.length}) ~= '${CLAIM}' then return 1 end
+if value and string.sub(value, 1, ${CLAIM_PREFIX.length}) ~= '${CLAIM_PREFIX}' then return 1 end
 return 0`;
 
-/** KEYS 1 the id; ARGV 1 the claim, 2 its lease in ms. Gives 1 when it was the claim's, else 0. */
+/** ARGV: the claim's value, the lease in ms. Returns 1 if the key held that claim, or else 0. */
 const EXTEND_SCRIPT = `
 if redis.call('GET', KEYS[1]) ~= ARGV[1] then return 0 end
 return redis.call('PEXPIRE', KEYS[1], ARGV[2])`;
 
-/** KEYS 1 the id; ARGV 1 the claim. Gives 1 when it was the claim's, else 0. */
+/** ARGV: the claim's value. Returns 1 if the key held that claim, or else 0. */
 const RELEASE_SCRIPT = `
 if redis.call('GET', KEYS[1]) ~= ARGV[1] then return 0 end
 return redis.call('DEL', KEYS[1])`;
 
-/** KEYS 1 the id; ARGV the options of its `SET`. It marks on a full server. Gives 1. */
+/** Writes a mark even if the server is full. ARGV: the options for `SET`. Returns 1. */
 const MARK_SCRIPT = `${SET_FUNCTION}
 set(KEYS[1], '1', unpack(ARGV))
 return 1`;
 
-/** After an id, it names the list of its handled versions. Finding them without one would scan the database. */
-const VERSIONS = "@versions";
+/**
+ * The key `<id>@versions` lists a message's handled versions (see `versions.ts`), newest first and
+ * separated by spaces. Without the list, finding them would mean scanning the database.
+ */
+const VERSIONS_SUFFIX = "@versions";
 const MAX_VERSIONS = 100;
 
-/** KEYS 1 the list; ARGV 1 a version, 2 the ttl of its mark in ms, or 0. The list outlives its marks. Gives 1. */
-const LIST_SCRIPT = `${SET_FUNCTION}
+/**
+ * Adds a version to the list, and makes the list last at least as long as its marks.
+ * KEYS: the list. ARGV: the version, and its mark's TTL in ms (0 for forever). Returns 1.
+ */
+const ADD_VERSION_SCRIPT = `${SET_FUNCTION}
 local versions = {ARGV[1]}
 for version in string.gmatch(redis.call('GET', KEYS[1]) or '', '%S+') do
   if version ~= ARGV[1] and #versions < ${MAX_VERSIONS} then table.insert(versions, version) end
@@ -64,13 +78,14 @@ if ttl > 0 and left ~= -1 then redis.call('PEXPIRE', KEYS[1], math.max(left, ttl
 return 1`;
 
 /**
- * Keeps handled ids in Redis, one key each. A mark has the format of the Go SDK: `bq:idemp:<id>`
- * holds `1`. A claim holds a token instead, so keep the store to one service and one SDK.
+ * Stores the ids of handled messages in Redis, one key each. A mark has the Go SDK's format:
+ * `bq:idemp:<id>` holds `1`. While a message is being handled, the key holds a claim's token
+ * instead, so do not share the store with another service or SDK.
  *
  * @param client The client, or a function that sends a command. The store never closes it.
  * @param options How keys are named.
  * @returns The store.
- * @throws {BabelQueueError} `invalid_option` for a client of another kind or a wrong option.
+ * @throws {BabelQueueError} `invalid_option` for an unsupported client or an invalid option.
  *
  * @example A store over ioredis
  * ```ts ignore
@@ -80,33 +95,35 @@ return 1`;
  * bq.use(idempotent(redisStore(new Redis()), { ttlMs: 86_400_000 }));
  * ```
  */
-// Contract: C217, C220.
+// Keys follow the Go SDK, but a store is not shared across languages. Contract: C217, C220.
 export function redisStore(
   client: RedisStoreClient,
   options: RedisStoreOptions = {},
 ): ClaimingStore {
   const send = commandOf(client);
-  const { prefix = PREFIX } = checkOptions(options, { prefix: namePart });
+  const { prefix = DEFAULT_PREFIX } = checkOptions(options, { prefix: namePart });
   const batches = new RedisBatches(send, () => hasOneServer(client));
   const warning = new FullServerWarning();
   const keyOf = async (id: string): Promise<string> => prefix + await storedId(id, MAX_ID_BYTES);
-  const run = async (script: string, id: string, ...args: string[]): Promise<number> => {
+  const runScript = async (script: string, id: string, ...args: string[]): Promise<number> => {
     const key = await keyOf(id);
     return numberOf(await send(["EVAL", script, "1", key, ...args], key));
   };
-  const versionsOf = async (id: string): Promise<string[]> => {
-    const key = await keyOf(id + VERSIONS);
+  const readVersionIds = async (id: string): Promise<string[]> => {
+    const key = await keyOf(id + VERSIONS_SUFFIX);
     const list = await send(["GET", key], key) ?? "";
     const text = isBytes(list) ? new TextDecoder().decode(list) : String(list);
-    return text.split(" ").map((version) => `${id}@${version}`).filter((one) =>
-      idOfVersion(one) === id
+    return text.split(" ").map((version) => `${id}@${version}`).filter((versionId) =>
+      idOfVersion(versionId) === id
     );
   };
   const store: ClaimingStore = {
     async seen(id, scope?: unknown) {
-      if (await run(SEEN_SCRIPT, id) === 1) return true;
+      if (await runScript(SEEN_SCRIPT, id) === 1) return true;
       if (scope === EXACT) return false;
-      for (const one of await versionsOf(id)) if (await run(SEEN_SCRIPT, one) === 1) return true;
+      for (const versionId of await readVersionIds(id)) {
+        if (await runScript(SEEN_SCRIPT, versionId) === 1) return true;
+      }
       return false;
     },
     async remember(id, ttlMs = 0) {
@@ -114,37 +131,45 @@ export function redisStore(
       const expiry = ttlMs > 0 ? ["PX", wholeMs(ttlMs)] : [];
       const ms = ttlMs > 0 ? ttlMs : null;
       const reply = batches.add && await batches.add({ key, token: null, ms });
-      if (reply === FORCED) warning.noteFull();
+      if (reply === WRITTEN_WHILE_FULL) warning.noteFull();
       if (reply === undefined) {
         await send(["SET", key, "1", ...expiry], key).catch((error) => {
           if (!/\bOOM /.test(messageOf(error))) throw error;
           warning.noteFull();
-          return run(MARK_SCRIPT, id, ...expiry);
+          return runScript(MARK_SCRIPT, id, ...expiry);
         });
         await batches.noteMark(key);
       }
-      const owner = idOfVersion(id);
-      if (owner === undefined) return;
-      await run(LIST_SCRIPT, owner + VERSIONS, id.slice(owner.length + 1), expiry[1] ?? "0");
+      const messageId = idOfVersion(id);
+      if (messageId === undefined) return;
+      await runScript(
+        ADD_VERSION_SCRIPT,
+        messageId + VERSIONS_SUFFIX,
+        id.slice(messageId.length + 1),
+        expiry[1] ?? "0",
+      );
     },
     async forget(id) {
-      const versions = await versionsOf(id);
-      // One at a time, because the keys of a cluster lie on different nodes.
-      for (const one of versions.length > 0 ? [id, ...versions, id + VERSIONS] : [id]) {
-        const key = await keyOf(one);
+      const versions = await readVersionIds(id);
+      // Delete the keys one at a time, because in a cluster they are on different nodes.
+      for (const target of versions.length > 0 ? [id, ...versions, id + VERSIONS_SUFFIX] : [id]) {
+        const key = await keyOf(target);
         await send(["DEL", key], key);
       }
     },
     async claim(id, token, leaseMs): Promise<ClaimResult> {
-      const left =
+      const reply =
         (batches.add && await batches.add({ key: await keyOf(id), token, ms: leaseMs })) ??
-          await run(CLAIM_SCRIPT, id, CLAIM + token, wholeMs(leaseMs));
-      if (left === -2 || left === FORCED) return warning.claimed(left === FORCED);
-      return left === -1 ? { kind: "done" } : { kind: "inProgress", forMs: left };
+          await runScript(CLAIM_SCRIPT, id, CLAIM_PREFIX + token, wholeMs(leaseMs));
+      // See `CLAIM_SCRIPT` for the reply codes.
+      if (reply === -2 || reply === WRITTEN_WHILE_FULL) {
+        return warning.claimed(reply === WRITTEN_WHILE_FULL);
+      }
+      return reply === -1 ? { kind: "done" } : { kind: "inProgress", forMs: reply };
     },
     extend: async (id, token, leaseMs) =>
-      await run(EXTEND_SCRIPT, id, CLAIM + token, wholeMs(leaseMs)) === 1,
-    release: async (id, token) => void await run(RELEASE_SCRIPT, id, CLAIM + token),
+      await runScript(EXTEND_SCRIPT, id, CLAIM_PREFIX + token, wholeMs(leaseMs)) === 1,
+    release: async (id, token) => void await runScript(RELEASE_SCRIPT, id, CLAIM_PREFIX + token),
   };
   versionedStores.add(store);
   return store;

@@ -1,6 +1,7 @@
 /**
- * Finds two `idempotent` plugins of a client whose stores hold the same claims. The inner one then
- * waits for the claim of the outer one. A pair with separate stores works.
+ * Detects that `idempotent` was added to a client twice, with stores that share their claims (the
+ * locks on message ids). The inner plugin then waits for the outer plugin's claim, and no handler
+ * runs. Two plugins with separate stores work correctly.
  *
  * @module
  */
@@ -13,48 +14,53 @@ import { ClaimedError } from "../../runtime/delivery/claimed_error.ts";
 import type { ResolvedIdempotentOptions } from "./options.ts";
 import type { ClaimingStore } from "./store.ts";
 
-/** Watches for a refused claim. Another worker may hold it, so the stores are then compared, once. */
+/**
+ * Watches for a refused claim. That alone proves nothing, because another worker may hold the
+ * claim, so the first refusal triggers a comparison of the stores.
+ */
 export function watchRepeat(
-  own: ClaimingStore,
-  earlier: readonly ClaimingStore[],
+  ownStore: ClaimingStore,
+  earlierStores: readonly ClaimingStore[],
   { leaseMs, storeTimeoutMs, wait }: ResolvedIdempotentOptions,
   report: ReportHarm,
 ): Watcher {
-  let isCompared = false;
-  const compare = async (): Promise<void> => {
-    isCompared = true;
+  let hasStartedComparison = false;
+  const compareStores = async (): Promise<void> => {
+    hasStartedComparison = true;
     try {
-      for (const other of earlier) {
-        if (other === own || await shareClaims(own, other, leaseMs)) {
+      for (const other of earlierStores) {
+        if (other === ownStore || await shareClaims(ownStore, other, leaseMs)) {
           return report("each message waits for its own claim, and no handler runs");
         }
       }
     } catch {
-      // The plugin itself reports a store that fails. The next refusal tries again.
-      isCompared = false;
+      // The plugin itself reports store failures. Compare again at the next refused claim.
+      hasStartedComparison = false;
     }
   };
   const handle = ownMiddleware((_ctx, next) =>
     next().catch(async (error) => {
-      if (!isCompared && isA(error, ClaimedError)) await wait(storeTimeoutMs, compare());
+      if (!hasStartedComparison && isA(error, ClaimedError)) {
+        await wait(storeTimeoutMs, compareStores());
+      }
       throw error;
     })
   );
   return { handle };
 }
 
-/** Two objects may stand for one table. Then an id that is claimed through one is taken in the other. */
+/** Tests whether two store objects use the same storage, by claiming a random id through both. */
 async function shareClaims(
-  one: ClaimingStore,
+  store: ClaimingStore,
   other: ClaimingStore,
   leaseMs: number,
 ): Promise<boolean> {
   const [id, token, otherToken] = [uuid(), uuid(), uuid()];
   try {
-    await one.claim(id, token, leaseMs);
+    await store.claim(id, token, leaseMs);
     return (await other.claim(id, otherToken, leaseMs)).kind === "inProgress";
   } finally {
-    await one.release(id, token);
+    await store.release(id, token);
     await other.release(id, otherToken);
   }
 }

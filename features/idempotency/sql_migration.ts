@@ -1,6 +1,6 @@
 /**
- * Makes the table of the SQL store. It looks first: on a server, a statement with `IF NOT EXISTS` takes locks and
- * needs ownership also when nothing is missing.
+ * Creates the SQL idempotency store's table. It first checks what exists, because on a database
+ * server, `IF NOT EXISTS` takes locks and requires ownership even when nothing is missing.
  *
  * @module
  */
@@ -15,41 +15,43 @@ import {
 } from "../../internal/sql/store_table.ts";
 import { MAX_ID_BYTES } from "./sql_text.ts";
 
-/** Makes table and index where they are missing, and adds what a table of the Go SDK lacks. */
+/** Creates the table and index if missing, and adds `claimed_by` to a table from the Go SDK. */
 export async function migrate(db: SqlRunner, name: TableName): Promise<void> {
   await runMigration(async () => {
-    for (const statement of await missingOf(db, name)) await db.execute(statement);
+    for (const statement of await pendingStatements(db, name)) await db.execute(statement);
   });
 }
 
-async function missingOf(db: SqlRunner, name: TableName): Promise<readonly string[]> {
+async function pendingStatements(db: SqlRunner, name: TableName): Promise<readonly string[]> {
   const { dialect } = db;
   const table = quotedName(dialect, name.table, name.schema);
   const index = expiryIndexOf(name);
   const create = `CREATE TABLE IF NOT EXISTS ${table}`;
   switch (dialect) {
     case "postgres": {
-      const there = await postgresParts(db, name, "claimed_by");
+      const existingParts = await postgresParts(db, name, "claimed_by");
       const statements = {
         table:
           `${create} (message_id TEXT PRIMARY KEY, created_at TIMESTAMPTZ NOT NULL DEFAULT now(), ` +
           "expires_at TIMESTAMPTZ NULL, claimed_by TEXT NULL)",
-        // Only PostgreSQL can have a table of the Go SDK, which lacks the column of claims.
+        // The Go SDK's table has no column for claims. Such a table exists only on PostgreSQL.
         column: `ALTER TABLE ${table} ADD COLUMN IF NOT EXISTS claimed_by TEXT NULL`,
         index: `CREATE INDEX IF NOT EXISTS ${index} ON ${table} (expires_at)`,
       };
-      return Object.entries(statements).filter(([part]) => !there.has(part)).map(([, sql]) => sql);
+      return Object.entries(statements).filter(([part]) => !existingParts.has(part))
+        .map(([, sql]) => sql);
     }
     case "mysql": {
       return await mysqlHas(db, name) ? [] : [
-        // Bytes, so that ids which differ by case or by a space at the end stay apart.
+        // A binary column keeps ids distinct that differ only in case or by a trailing space.
         `${create} (message_id VARBINARY(${MAX_ID_BYTES}) NOT NULL PRIMARY KEY, ` +
         "created_at DATETIME(3) NOT NULL, expires_at DATETIME(3) NULL, " +
         `claimed_by VARCHAR(64) NULL, INDEX ${index} (expires_at))`,
       ];
     }
     case "sqlite":
-      // SQLite only reads where the object exists. It has the schema at the index and not at its table.
+      // In SQLite, `IF NOT EXISTS` only reads if the object exists, so no check is needed. The
+      // schema qualifies the index's name, and not the table after `ON`.
       return [
         `${create} (message_id TEXT NOT NULL PRIMARY KEY, created_at INTEGER NOT NULL, ` +
         "expires_at INTEGER NULL, claimed_by TEXT NULL)",

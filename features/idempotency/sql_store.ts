@@ -1,5 +1,7 @@
 /**
- * A store in PostgreSQL, MySQL, MariaDB or SQLite.
+ * The idempotency store for PostgreSQL, MySQL, MariaDB and SQLite. Each message id has one row: a
+ * _claim_ while the message is being handled, and a _mark_ afterwards. `sql_text.ts` describes the
+ * rows and has the statements.
  *
  * @module
  */
@@ -16,7 +18,7 @@ import {
 import { storeRows } from "../../internal/sql/names.ts";
 import { type TableName, tableOf, unreadable } from "../../internal/sql/store_table.ts";
 import { isOfTheMessage } from "./message_faults.ts";
-import { keyIn, SqlBatches } from "./sql_batches.ts";
+import { keyOfRow, SqlBatches } from "./sql_batches.ts";
 import { migrate } from "./sql_migration.ts";
 import {
   LEASE_PREFIX,
@@ -44,13 +46,13 @@ export interface SqlStoreOptions {
   readonly schema?: string;
 }
 
-/** A store in a database. Its marks can be written in the transaction of a handler. */
+/** An idempotency store in a SQL database. It can write a mark in the handler's transaction. */
 export interface SqlStore<Client = unknown> extends ClaimingStore {
   /** The database of the store. */
   readonly executor: SqlExecutor<Client>;
   /**
-   * Creates the table and its index where they are missing. Run it when you deploy, or at every
-   * start: with nothing to do it only reads.
+   * Creates the table and its index if they are missing. Run it when you deploy, or at every start:
+   * if they exist, it only reads.
    */
   migrate(): Promise<void>;
   /**
@@ -60,25 +62,26 @@ export interface SqlStore<Client = unknown> extends ClaimingStore {
    */
   purge(): Promise<number>;
   /**
-   * As {@linkcode ClaimingStore.extend}.
+   * Extends a claim, like {@linkcode ClaimingStore.extend}.
    *
-   * @param id `meta.id`.
-   * @param token The claim.
-   * @param leaseMs How long it lasts from now on, in milliseconds.
-   * @param beside True while a transaction may complete the claim. The row of the claim is then neither read nor
-   * changed: a second row extends it until `release`, and the answer is always true.
+   * @param id The message's `meta.id`.
+   * @param token The claim's token.
+   * @param leaseMs How long the claim lasts from now, in milliseconds.
+   * @param beside Pass true while a transaction may complete the claim. The claim's row is then
+   *   neither read nor changed: a second row extends the claim until `release`, and the result is
+   *   always true.
    */
   extend(id: string, token: string, leaseMs: number, beside?: boolean): MaybePromise<boolean>;
   /**
    * Turns a claim into a mark, inside a transaction.
    *
-   * @param tx The transaction of an executor, or a runner of your own transaction.
-   * @param id `meta.id`.
-   * @param token The claim.
-   * @param ttlMs How long the mark is kept, in milliseconds; 0 = forever.
+   * @param tx An executor's transaction, or a runner for your own transaction.
+   * @param id The message's `meta.id`.
+   * @param token The claim's token.
+   * @param ttlMs How long the mark is kept, in milliseconds; 0 means forever.
    * @returns True if the claim was still valid. Otherwise another delivery has claimed the message,
    *   so roll back.
-   * @throws {BabelQueueError} `invalid_option` when `tx` is neither.
+   * @throws {BabelQueueError} `invalid_option` if `tx` is neither a transaction nor a runner.
    */
   complete(
     tx: Pick<SqlTransaction, "execute">,
@@ -88,21 +91,20 @@ export interface SqlStore<Client = unknown> extends ClaimingStore {
   ): Promise<boolean>;
 }
 
-const TABLE = "babelqueue_idempotency";
+const DEFAULT_TABLE = "babelqueue_idempotency";
 
-/** The maximum number of tries after the row of a claim was deleted meanwhile. */
-const TRIES = 5;
+/** Maximum number of tries to claim an id whose row turns out to be expired or deleted. */
+const MAX_CLAIM_TRIES = 5;
 
 /**
- * Stores the ids of handled messages in a table. It is the table of the Go SDK, with one more
- * column for claims. `migrate()` creates the table. Give each service its own, or one skips the
- * messages that another has handled.
+ * Stores the ids of handled messages in a table, which `migrate()` creates. It is the Go SDK's
+ * table, with one more column for claims. Give each service its own table, or a service will skip
+ * the messages that another has handled.
  *
  * @param executor The database.
  * @param options The table and its schema.
  * @returns The store.
- * @throws {BabelQueueError} `invalid_option` for something that is not an executor, or a wrong
- *   option.
+ * @throws {BabelQueueError} `invalid_option` if the executor or an option is invalid.
  *
  * @example Marks in SQLite
  * ```ts ignore
@@ -115,12 +117,12 @@ const TRIES = 5;
  * bq.use(idempotent(store, { ttlMs: 86_400_000 }));
  * ```
  */
-// Contract: C218.
+// The table's name and columns follow the Go SDK. Contract: C218.
 export function sqlStore<Client>(
   executor: SqlExecutor<Client>,
   options: SqlStoreOptions = {},
 ): SqlStore<Client> {
-  return new TableStore(executor, tableOf(executor, options, TABLE));
+  return new TableStore(executor, tableOf(executor, options, DEFAULT_TABLE));
 }
 
 class TableStore<Client> implements SqlStore<Client> {
@@ -146,32 +148,33 @@ class TableStore<Client> implements SqlStore<Client> {
   async seen(id: string, scope?: unknown): Promise<boolean> {
     if ((await this.#db.query(this.#sql.seen, [await keyOf(id)])).length > 0) return true;
     if (scope === EXACT) return false;
-    for (const key of await this.#versionsOf(id)) if (await this.seen(key, EXACT)) return true;
+    for (const key of await this.#readVersionKeys(id)) if (await this.seen(key, EXACT)) return true;
     return false;
   }
 
   async remember(id: string, ttlMs: number = 0): Promise<void> {
-    const ttl = ttlMs > 0;
+    const hasTtl = ttlMs > 0;
     const key = await keyOf(id);
-    if (await this.#batches.mark({ key, token: null, ms: ttl ? ttlMs : null })) return;
-    const values = ttl ? [key, ttlMs] : [key];
-    await this.#db.execute(this.#sql.remember(ttl), values);
+    if (await this.#batches.mark({ key, token: null, ms: hasTtl ? ttlMs : null })) return;
+    const values = hasTtl ? [key, ttlMs] : [key];
+    await this.#db.execute(this.#sql.remember(hasTtl), values);
   }
 
   async forget(id: string): Promise<void> {
-    for (const key of [await keyOf(id), ...await this.#versionsOf(id)]) {
+    for (const key of [await keyOf(id), ...await this.#readVersionKeys(id)]) {
       await this.#db.execute(this.#sql.forget, [key]);
     }
   }
 
-  /** Returns the keys of the versions of a cancelable message. */
-  async #versionsOf(id: string): Promise<string[]> {
+  /** Returns the keys of a message's stored versions. See `versions.ts`. */
+  async #readVersionKeys(id: string): Promise<string[]> {
     const stored = await keyOf(id);
-    // A version starts with a digit. Unlike LIKE, a range uses the primary key under any collation.
+    // A version starts with a digit, so its key is in this range. Unlike LIKE, a range can use the
+    // primary key under any collation.
     const rows = await storeRows(this.#db, this.#sql.between, [`${stored}@`, `${stored}@a`])
-      // A column that cannot hold such a key has no versions.
+      // If the column cannot hold such a key, no version can have been stored.
       .catch((error) => isOfTheMessage(error) ? [] : Promise.reject(error));
-    return rows.map(keyIn).filter((key) => idOfVersion(key) === id);
+    return rows.map(keyOfRow).filter((key) => idOfVersion(key) === id);
   }
 
   async claim(id: string, token: string, leaseMs: number): Promise<ClaimResult> {
@@ -184,15 +187,15 @@ class TableStore<Client> implements SqlStore<Client> {
       const [row] = await storeRows(this.#db, this.#sql.look, [key]);
       if (row?.["claimed_by"] === token) return { kind: "claimed" };
       if (row !== undefined) {
-        const { claimed_by: owner, left_ms: left, lease_ms: beside } = row;
-        // Without this error, every message would seem to be claimed.
-        if (left === undefined) throw unreadable(row);
-        const forMs = Math.max(Number(left ?? Infinity), Number(beside ?? 0));
+        const { claimed_by: owner, left_ms: rowLeftMs, lease_ms: leaseLeftMs } = row;
+        // If the client hid this column, every message would seem to be claimed, so fail instead.
+        if (rowLeftMs === undefined) throw unreadable(row);
+        const forMs = Math.max(Number(rowLeftMs ?? Infinity), Number(leaseLeftMs ?? 0));
         if (forMs > 0) return owner === null ? { kind: "done" } : { kind: "inProgress", forMs };
         await this.#deleteExpired([key]);
       }
-      // The row was over, or went away between the two statements.
-      if (tries === TRIES) return { kind: "inProgress", forMs: 0 };
+      // The row had expired, or was deleted between the INSERT and the SELECT.
+      if (tries === MAX_CLAIM_TRIES) return { kind: "inProgress", forMs: 0 };
     }
   }
 
@@ -215,12 +218,12 @@ class TableStore<Client> implements SqlStore<Client> {
     for (let total = 0;;) {
       const rows = await storeRows(this.#db, this.#sql.expired);
       if (rows.length === 0) return total;
-      // Always the same number of values, so that the database prepares one statement.
+      // Pad to a fixed number of values, so that the database prepares only one statement.
       const keys = Array.from({ length: PURGE_ROWS }, (_, n) => rows[n]?.["message_id"] ?? null);
       const deleted = await this.#deleteExpired(keys as SqlValue[]);
       total += deleted;
       if (rows.length < PURGE_ROWS || deleted === 0) return total;
-      // SQLite is synchronous: timers and other writers need a turn.
+      // SQLite is synchronous, so yield to let timers and other writers run.
       await systemClock.sleep(1);
     }
   }
@@ -235,14 +238,14 @@ class TableStore<Client> implements SqlStore<Client> {
     token: string,
     ttlMs: number,
   ): Promise<boolean> {
-    const ttl = ttlMs > 0;
-    const values = [...(ttl ? [ttlMs] : []), await keyOf(id), token];
+    const hasTtl = ttlMs > 0;
+    const values = [...(hasTtl ? [ttlMs] : []), await keyOf(id), token];
     const action = `mark message '${id}'`;
     if (typeof tx?.execute !== "function") {
       refuseTransaction(action, "the transaction is neither that of an executor nor a runner");
     }
-    const changed: unknown = await tx.execute(this.#sql.complete(ttl), values);
-    // Without this error, every claim would seem to be lost.
+    const changed: unknown = await tx.execute(this.#sql.complete(hasTtl), values);
+    // Without a row count, every claim would seem to be lost, so fail instead.
     if (typeof changed === "object") {
       refuseTransaction(action, "'execute' of the transaction returns no number of rows");
     }

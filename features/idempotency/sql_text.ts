@@ -1,6 +1,12 @@
 /**
- * The statements of the SQL store, in three dialects. Every time is the database's own, so the clocks of the
- * workers do not matter.
+ * The statements of the SQL idempotency store, in three dialects. The table has three kinds of row:
+ *
+ * - A _claim_ locks a message id while its handler runs. `claimed_by` holds the claim's token.
+ * - A _mark_ records that the message was handled. `claimed_by` is NULL.
+ * - A _lease row_ extends a claim without changing the claim's row, which a transaction may be
+ *   about to mark. Its id is `LEASE_PREFIX` followed by the token.
+ *
+ * All times come from the database's clock, so the workers' clocks do not matter.
  *
  * @module
  */
@@ -9,25 +15,25 @@ import type { SqlDialect } from "../../internal/sql/executor.ts";
 import { quotedName } from "../../internal/sql/names.ts";
 import type { TableName } from "../../internal/sql/store_table.ts";
 
-/** Most bytes of an id; a longer one is written as its digest. */
+/** Maximum size of an id. A longer id is stored as its digest. */
 export const MAX_ID_BYTES = 255;
 
-/** A row with this id and a token after it extends the claim of that token. */
+/** Precedes the claim's token in the id of a lease row. */
 export const LEASE_PREFIX = "bq:lease:";
 
-/** Rows that one statement of a purge deletes. */
+/** Maximum number of rows that one statement of a purge deletes. */
 export const PURGE_ROWS = 500;
 
-/** The SQL of a time now, and of one that lies some milliseconds ahead. */
-interface Times {
+/** One dialect's SQL expressions for times. */
+interface TimeExpressions {
   readonly now: string;
-  /** `?` is the milliseconds. */
+  /** The time `?` milliseconds from now. */
   readonly ahead: string;
-  /** Milliseconds until the time in a column. */
+  /** The milliseconds from now until the time in `column`. */
   left(column: string): string;
 }
 
-const TIMES: Readonly<Record<SqlDialect, Times>> = {
+const TIME_EXPRESSIONS: Readonly<Record<SqlDialect, TimeExpressions>> = {
   postgres: {
     now: "now()",
     ahead: "now() + CAST(? AS double precision) * interval '1 millisecond'",
@@ -45,80 +51,77 @@ const TIMES: Readonly<Record<SqlDialect, Times>> = {
   },
 };
 
-/** The statements of one table. */
+/** The statements for one table. "Values" lists each statement's parameters in order. */
 export interface Statements {
-  /** Writes a claim where the id has no row. Values: id, lease, token. */
+  /** Inserts a claim, unless the id has a row. Values: id, lease in ms, token. */
   readonly claim: string;
-  /** Values: id, ms and token of each row. PostgreSQL takes the count and a JSON array, and gives the new rows as `owners` does. */
+  /**
+   * Like `claim`, for `count` rows. Values: the id, ms and token of each row. PostgreSQL instead
+   * takes the count and a JSON array, and returns the inserted rows with the columns of `owners`.
+   */
   claimMany(count: number): string;
-  /** Values: as for `claimMany`. PostgreSQL writes and gives only the rows that it can lock at once. */
+  /** Writes marks. Values: as for `claimMany`. PostgreSQL skips missing and locked rows. */
   rememberMany(count: number): string;
-  /** Values: `count` ids. Gives `message_id` and `claimed_by`. */
+  /** Selects `message_id` and `claimed_by`. Values: `count` ids. */
   owners(count: number): string;
-  /** Values: id. Gives `claimed_by`, `left_ms` (null = forever) and `lease_ms` of the row beside a claim. */
+  /** Selects `claimed_by`, `left_ms` (null: forever) and the lease row's `lease_ms`. Values: id. */
   readonly look: string;
-  /** Values: id. */
+  /** Returns a row if the id has an unexpired mark. Values: id. */
   readonly seen: string;
-  /** Values: id, and the ttl where there is one. */
+  /** Writes a mark, replacing any existing row. Values: id, TTL (if any). */
   remember(ttl: boolean): string;
-  /** Values: the ttl where there is one, id, token. */
+  /** Turns a claim into a mark. Values: TTL (if any), id, token. */
   complete(ttl: boolean): string;
-  /** Values: lease, id, token. */
+  /** Extends a claim in its own row. Values: lease in ms, id, token. */
   readonly extend: string;
-  /** Values: the id of the row beside the claim, lease, token. */
+  /** Writes a lease row. Values: the lease row's id, lease in ms, token. */
   readonly extendBeside: string;
-  /** Values: id, the id of the row beside the claim, token. */
+  /** Deletes a claim and its lease row. Values: id, the lease row's id, token. */
   readonly release: string;
-  /** Values: id. */
+  /** Deletes a claim or a mark. Values: id. */
   readonly forget: string;
-  /** Gives `message_id` of the rows between two ids. */
+  /** Selects each `message_id` in a range. Values: the lower and upper bounds, both exclusive. */
   readonly between: string;
-  /** Gives `message_id` of at most {@linkcode PURGE_ROWS} rows that are over. */
+  /** Selects the `message_id` of up to {@linkcode PURGE_ROWS} expired rows. */
   readonly expired: string;
-  /** Deletes those of some rows that have expired. Values: `count` ids. */
+  /** Deletes the given rows if they have expired. Values: `count` ids. */
   deleteExpired(count: number): string;
 }
 
-/**
- * Writes the statements. The columns are the Go SDK's and one more: a row with a `claimed_by` is a claim, one
- * without is a mark. Contract: C218.
- *
- * @param name The table.
- * @param dialect The database's.
- */
+/** Builds the statements. The columns are the Go SDK's, plus `claimed_by`. Contract: C218. */
 export function statementsOf(name: TableName, dialect: SqlDialect): Statements {
-  const { now, ahead, left } = TIMES[dialect];
-  const mysql = dialect === "mysql";
+  const { now, ahead, left } = TIME_EXPRESSIONS[dialect];
+  const isMysql = dialect === "mysql";
   const table = quotedName(dialect, name.table, name.schema);
-  const expiry = (ttl: boolean): string => ttl ? ahead : "NULL";
-  const into = `INSERT INTO ${table} (message_id, created_at, expires_at, claimed_by)`;
+  const expiry = (hasTtl: boolean): string => hasTtl ? ahead : "NULL";
+  const insertInto = `INSERT INTO ${table} (message_id, created_at, expires_at, claimed_by)`;
   const insert = (expires: string, claimedBy: string, count: number = 1): string =>
-    `${into} VALUES ${Array(count).fill(`(?, ${now}, ${expires}, ${claimedBy})`).join(", ")}`;
-  // A series of unknown length looks costly, so PostgreSQL plans each call. A plan that it kept from a small table
-  // would scan the grown one for every id.
-  const insertJson = `${into} SELECT w.key, ${now}, ${ahead.replace("?", "w.ms")}, w.token ` +
+    `${insertInto} VALUES ${Array(count).fill(`(?, ${now}, ${expires}, ${claimedBy})`).join(", ")}`;
+  // A series of unknown length looks expensive, which makes PostgreSQL plan each call afresh. A
+  // plan cached while the table was small would scan the grown table for every id.
+  const insertJson = `${insertInto} SELECT w.key, ${now}, ${ahead.replace("?", "w.ms")}, w.token ` +
     "FROM generate_series(0, CAST(? AS integer) - 1) AS n, " +
     "jsonb_to_record(CAST(CAST(? AS text) AS jsonb) -> n) AS w(key text, ms float8, token text)";
-  // The id in the type of its column: the index of a `char(36)` does not serve a `text`.
+  // Converts the id to its column's type, because an index on `char(36)` cannot look up a `text`.
   const typedKey = "(SELECT message_id FROM " +
     `json_populate_record(CAST(NULL AS ${table}), json_build_object('message_id', w.key)))`;
-  const keep = mysql
+  const keepExisting = isMysql
     ? " ON DUPLICATE KEY UPDATE claimed_by = claimed_by"
     : " ON CONFLICT (message_id) DO NOTHING";
-  const leaseId = mysql
+  const leaseId = isMysql
     ? `CONCAT('${LEASE_PREFIX}', c.claimed_by)`
     : `'${LEASE_PREFIX}' || c.claimed_by`;
-  // A subquery and not a join, so that every planner looks the row up by its key.
-  const leaseEnd = `(SELECT l.expires_at FROM ${table} l WHERE l.message_id = ${leaseId})`;
-  // With a LIMIT, `sql_safe_updates` allows a statement for which MySQL scans a small table.
-  const limit = (rows: number): string => mysql ? ` LIMIT ${rows}` : "";
+  // A subquery rather than a join, so that every planner looks up the lease row by its key.
+  const leaseExpiry = `(SELECT l.expires_at FROM ${table} l WHERE l.message_id = ${leaseId})`;
+  // Under `sql_safe_updates`, MySQL needs a LIMIT if it chooses to scan a small table.
+  const limit = (rows: number): string => isMysql ? ` LIMIT ${rows}` : "";
   return {
-    claim: insert(ahead, "?") + keep,
+    claim: insert(ahead, "?") + keepExisting,
     claimMany: (count) =>
       dialect === "postgres"
         ? `${insertJson} WHERE (SELECT 1 FROM ${table} c WHERE c.message_id = ${typedKey}) IS NULL` +
-          `${keep} RETURNING CAST(message_id AS text), claimed_by`
-        : insert(ahead, "?", count) + keep,
+          `${keepExisting} RETURNING CAST(message_id AS text), claimed_by`
+        : insert(ahead, "?", count) + keepExisting,
     rememberMany: (count) =>
       dialect === "postgres"
         ? `${insertJson} WHERE (SELECT 1 FROM ${table} c WHERE c.message_id = ${typedKey} FOR UPDATE SKIP LOCKED) = 1` +
@@ -127,7 +130,8 @@ export function statementsOf(name: TableName, dialect: SqlDialect): Statements {
     owners: (count) =>
       `SELECT message_id, claimed_by FROM ${table} ` +
       `WHERE message_id IN (${Array(count).fill("?").join(", ")})`,
-    look: `SELECT claimed_by, ${left("c.expires_at")} AS left_ms, ${left(leaseEnd)} AS lease_ms ` +
+    look:
+      `SELECT claimed_by, ${left("c.expires_at")} AS left_ms, ${left(leaseExpiry)} AS lease_ms ` +
       `FROM ${table} c WHERE message_id = ?`,
     seen: `SELECT 1 AS found FROM ${table} ` +
       `WHERE message_id = ? AND claimed_by IS NULL AND (expires_at IS NULL OR expires_at > ${now})`,
@@ -141,15 +145,15 @@ export function statementsOf(name: TableName, dialect: SqlDialect): Statements {
     forget: `DELETE FROM ${table} WHERE message_id = ?`,
     between: `SELECT message_id FROM ${table} WHERE message_id > ? AND message_id < ?`,
     expired: `SELECT message_id FROM ${table} c WHERE expires_at <= ${now} ` +
-      `AND COALESCE(${leaseEnd}, c.expires_at) <= ${now} ORDER BY expires_at LIMIT ${PURGE_ROWS}`,
+      `AND COALESCE(${leaseExpiry}, c.expires_at) <= ${now} ORDER BY expires_at LIMIT ${PURGE_ROWS}`,
     deleteExpired: (count) =>
       `DELETE FROM ${table} WHERE message_id IN (${Array(count).fill("?").join(", ")}) ` +
-      // No index serves this condition, so the key is used however many rows have expired.
+      // COALESCE rules out the expiry index, so the key is used however many rows have expired.
       `AND COALESCE(expires_at <= ${now}, 1 = 0)${limit(count)}`,
   };
 }
 
-/** Takes the place of any row. */
+/** Returns the clause that makes an INSERT replace an existing row. */
 function overwrite(dialect: SqlDialect): string {
   const columns = ["created_at", "expires_at", "claimed_by"];
   return dialect === "mysql"

@@ -1,5 +1,8 @@
 /**
- * Effect and mark in one transaction.
+ * Implements `withTransaction`, which commits a handler's writes together with the message's
+ * _mark_, the record that it was handled. The worker first _claims_ (locks) the message, as
+ * `claims.ts` describes. The transaction's last statement turns that claim into the mark, and the
+ * transaction rolls back if the claim has been lost.
  *
  * @module
  */
@@ -12,23 +15,24 @@ import type { SqlTransaction } from "../../internal/sql/executor.ts";
 import { isReadOnly } from "../../internal/util/sql_errors.ts";
 import { firstOf, promiseOf } from "../../internal/util/time_outs.ts";
 import { boundedTransaction } from "./bounded_transaction.ts";
-import { type Claim, claimed, claimOf, lostClaim, storeFailed } from "./claims.ts";
-import { outlastingConflicts } from "./conflicts.ts";
+import { type Claim, claimOf, lostClaimError, runWithClaim, storeOutageError } from "./claims.ts";
+import { runWithConflictRetries } from "./conflicts.ts";
 import { type Snapshot, snapshotOf } from "./data_snapshot.ts";
 import { checkStore, type IdempotentOptions, resolveOptions } from "./options.ts";
-import { CLAIMING } from "./plugin.ts";
+import { CLAIMING_STORE_METHODS } from "./plugin.ts";
 import type { SqlStore } from "./sql_store.ts";
 import { isUsableId } from "./store.ts";
 import { warnOfSecondTransaction } from "./warnings.ts";
 
 /**
- * Lost connections and read-only errors of one delivery that use no attempt. A message can be the cause too, for
- * instance with a handler that outlasts `idle_in_transaction_session_timeout`, and must then not run forever.
+ * How many lost connections and read-only errors per delivery count as outages, and so use no
+ * attempt. The message itself can be the cause, as when its handler outlasts
+ * `idle_in_transaction_session_timeout`, and it must then not be retried forever.
  */
-const MAX_LOSSES = 3;
-const losses: WeakMap<object, number> = new WeakMap();
+const MAX_CONNECTION_FAULTS = 3;
+const connectionFaults: WeakMap<object, number> = new WeakMap();
 
-/** The stores in which each run has begun a transaction that has not failed. */
+/** For each handler run, the stores in which it has begun a transaction that has not failed. */
 const usedStores: WeakMap<object, Set<object>> = new WeakMap();
 
 /** Handles one message inside a transaction. What it does through `tx` happens exactly once. */
@@ -39,10 +43,10 @@ export type TransactionHandler<Data = JsonObject, Client = unknown, Context = Ha
 ) => unknown;
 
 /**
- * Runs a handler in a transaction of the store's database, and writes the mark in the same
- * transaction. The handler's writes through `tx` and the mark are committed together or not at all,
- * so a message changes this database exactly once, even after a crash. Other side effects are not
- * covered.
+ * Runs a handler in a transaction of the store's database, and marks the message as handled in the
+ * same transaction. The handler's writes through `tx` and the mark are committed together or not at
+ * all, so a message changes this database exactly once, even after a crash. Other side effects are
+ * not covered.
  *
  * A table holds one mark for each message, so a second transaction needs a store with its own
  * `table`. So does {@linkcode idempotent}, if work after the transaction is to be retried.
@@ -51,18 +55,17 @@ export type TransactionHandler<Data = JsonObject, Client = unknown, Context = Ha
  * using an attempt. Under a rate limit, or if the data holds an instance of a class, the middleware
  * and any other code around it run again too.
  *
- * When `ctx.signal` is aborted, the transaction is rolled back and `tx` refuses further statements.
+ * When `ctx.signal` aborts, the transaction is rolled back and `tx` rejects further statements.
  * If {@linkcode idempotent} uses the same store, its claim is reused; otherwise the handler claims
  * the message itself.
  *
- * @param store The store.
- * @param handler The handler; `tx.client` is the transaction object of the database client.
- * @param options As for {@linkcode idempotent}; ignored if the plugin has the claim.
+ * @param store The SQL store, whose database runs the transaction.
+ * @param handler The handler; `tx.client` is the database client's own transaction object.
+ * @param options As for {@linkcode idempotent}; ignored if the plugin holds the claim.
  * @returns The handler for `bq.handle` or `jobs.handle`. It passes on what `handler` returns.
- * @throws {BabelQueueError} `invalid_option` for something that is not a SQL store, or a wrong
- *   option.
+ * @throws {BabelQueueError} `invalid_option` if `store` is not a SQL store or an option is invalid.
  *
- * @example Stock that is taken once
+ * @example Reduce the stock exactly once
  * ```ts ignore
  * import postgres from "postgres";
  * import { sqlStore, withTransaction } from "@bq/core/idempotency";
@@ -84,38 +87,49 @@ export function withTransaction<
   handler: TransactionHandler<Data, Client, Context>,
   options: IdempotentOptions = {},
 ): (data: Data, ctx: Context) => unknown {
-  checkStore(store, [...CLAIMING, "complete"]);
+  checkStore(store, [...CLAIMING_STORE_METHODS, "complete"]);
   const resolved = resolveOptions(options);
   return async (data, ctx) => {
     if (Array.isArray(data) && !("messageId" in ctx)) {
-      const why = "it marks one message; use 'handle', or the plugin 'idempotent'";
-      throw new BabelQueueError("unsupported", `Cannot use 'withTransaction' for a batch: ${why}`);
+      const reason = "it marks one message; use 'handle', or the plugin 'idempotent'";
+      throw new BabelQueueError(
+        "unsupported",
+        `Cannot use 'withTransaction' for a batch: ${reason}`,
+      );
     }
-    // The caller may have caught the request for a rerun, and try again with the changed data.
+    // User code may have caught the `RerunError`, and be calling again with the modified data.
     if (ctx instanceof MessageContext) ctx["~run"].throwIfRerunRequested?.();
-    let value: unknown;
+    let result: unknown;
     let hasRun = false;
-    const run = async (tx: SqlTransaction<Client>): Promise<void> => {
+    const runHandler = async (tx: SqlTransaction<Client>): Promise<void> => {
       hasRun = true;
-      value = await handler(data, ctx, tx);
+      result = await handler(data, ctx, tx);
     };
     const work = (claim?: Claim): Promise<void> =>
-      transact(store, ctx, claim, claim?.leaseMs ?? resolved.leaseMs, snapshotOf(data), run);
+      runInTransaction(
+        store,
+        ctx,
+        claim,
+        claim?.leaseMs ?? resolved.leaseMs,
+        snapshotOf(data),
+        runHandler,
+      );
     const claim = claimOf(ctx, store);
-    const used = storesUsedBy(ctx);
-    if (used.has(store) && isUsableId(ctx.messageId)) warnOfSecondTransaction(ctx);
-    used.add(store);
+    const storesInUse = storesUsedBy(ctx);
+    if (storesInUse.has(store) && isUsableId(ctx.messageId)) warnOfSecondTransaction(ctx);
+    storesInUse.add(store);
     try {
-      await (claim === undefined ? claimed(store, resolved, ctx, work) : work(claim));
+      await (claim === undefined ? runWithClaim(store, resolved, ctx, work) : work(claim));
     } catch (error) {
-      used.delete(store);
+      storesInUse.delete(store);
       throw error;
     }
-    // Two stores may stand for one table. In a retry, an earlier attempt may have done this step.
+    // The handler was skipped after this run had written a mark, so two store objects may share one
+    // table. A retry is exempt, because an earlier attempt may have completed this step.
     if (!hasRun && ctx.attempt === 1 && ctx instanceof MessageContext && ctx["~run"].hasMark) {
       warnOfSecondTransaction(ctx);
     }
-    return value;
+    return result;
   };
 }
 
@@ -125,8 +139,8 @@ function storesUsedBy(ctx: HandlerContext): Set<object> {
   return usedStores.get(run)!;
 }
 
-/** Runs the handler and writes the mark in one transaction, which the signal of the handler ends. */
-async function transact<Client>(
+/** Runs the handler and writes the mark in one transaction, which `ctx.signal` can abort. */
+async function runInTransaction<Client>(
   store: SqlStore<Client>,
   ctx: HandlerContext,
   claim: Claim | undefined,
@@ -135,37 +149,42 @@ async function transact<Client>(
   handle: (tx: SqlTransaction<Client>) => unknown,
 ): Promise<void> {
   if (claim !== undefined) {
-    // Under REPEATABLE READ the transaction cannot mark a row that was changed after its start.
+    // Under REPEATABLE READ, the transaction cannot mark a row that has changed since it began. So
+    // write future extensions to a separate row, and wait for any extension in flight.
     claim.extendBeside = (leaseMs) => store.extend(claim.id, claim.token, leaseMs, true);
     await claim.extending;
   }
   const { signal } = ctx;
-  let begun: SqlTransaction<Client> | undefined;
-  const once = async (): Promise<void> => {
-    // The rival may have been a worker that took the claim over.
-    const mayRun = begun === undefined || claim === undefined ||
+  // The latest try's transaction. Undefined before the first try, or if the try could not begin.
+  let lastTx: SqlTransaction<Client> | undefined;
+  const tryOnce = async (): Promise<void> => {
+    // Before a retry, check the claim: the conflict may have been with a worker that took it over.
+    const mayRun = lastTx === undefined || claim === undefined ||
       await store.extend(claim.id, claim.token, leaseMs);
-    if (!mayRun) throw lostClaim(claim.id);
-    if (begun !== undefined) snapshot.restore();
-    begun = undefined;
+    if (!mayRun) throw lostClaimError(claim.id);
+    if (lastTx !== undefined) snapshot.restore();
+    lastTx = undefined;
     await boundedTransaction(store.executor, leaseMs, signal, async (tx) => {
-      begun = tx;
-      // An executor of the user may ignore the signal.
+      lastTx = tx;
+      // Race against the signal here too, because a custom executor may ignore it.
       await firstOf(promiseOf(async () => await handle(tx)), signal);
       signal.throwIfAborted();
       if (claim === undefined) return;
-      // Last, so that the row is locked for as short a time as can be.
-      if (!await store.complete(tx, claim.id, claim.token, claim.ttlMs)) throw lostClaim(claim.id);
+      // Write the mark last, so that its row is locked as briefly as possible.
+      if (!await store.complete(tx, claim.id, claim.token, claim.ttlMs)) {
+        throw lostClaimError(claim.id);
+      }
     });
   };
   try {
-    // Under SERIALIZABLE even the marks of unrelated messages conflict, so a conflict must use no attempt.
-    await outlastingConflicts(ctx, snapshot.isComplete, once);
+    // Under SERIALIZABLE, even unrelated messages' marks conflict, so a conflict uses no attempt.
+    await runWithConflictRetries(ctx, snapshot.isComplete, tryOnce);
   } catch (error) {
-    const isLoss = begun?.lost === true || (isReadOnly(error) && !isInstruction(error));
-    const ofTheStore = begun === undefined || (isLoss && countLoss(ctx) <= MAX_LOSSES);
-    if (signal.aborted || !ofTheStore) throw error;
-    throw storeFailed(`run the transaction of message '${ctx.messageId}'`, error);
+    const isConnectionFault = lastTx?.lost === true || (isReadOnly(error) && !isInstruction(error));
+    const isOutage = lastTx === undefined ||
+      (isConnectionFault && recordConnectionFault(ctx) <= MAX_CONNECTION_FAULTS);
+    if (signal.aborted || !isOutage) throw error;
+    throw storeOutageError(`run the transaction of message '${ctx.messageId}'`, error);
   }
   if (claim === undefined) return;
   claim.marked = true;
@@ -173,9 +192,9 @@ async function transact<Client>(
   if (ctx instanceof MessageContext) ctx["~run"].hasMark = true;
 }
 
-function countLoss(ctx: HandlerContext): number {
+function recordConnectionFault(ctx: HandlerContext): number {
   const delivery = deliveryOf(ctx) ?? ctx;
-  const count = (losses.get(delivery) ?? 0) + 1;
-  losses.set(delivery, count);
+  const count = (connectionFaults.get(delivery) ?? 0) + 1;
+  connectionFaults.set(delivery, count);
   return count;
 }

@@ -1,5 +1,7 @@
 /**
- * The keys of the versions of a cancelable message, `<id>@<version>`, which `seen` and `forget` find by the id.
+ * Helps idempotency stores with _versions_. Each publish of a cancelable message, and each restart
+ * of a job, has a new version and must run once, so it is stored under the key `<id>@<version>`.
+ * In the built-in stores, `seen(id)` and `forget(id)` also cover the versions of that id.
  *
  * @module
  */
@@ -7,19 +9,19 @@
 import { VERSION_MEMBER, versionIn } from "../../internal/util/message_version.ts";
 import type { MaybePromise, Store } from "./store.ts";
 
-/** As the second argument of `seen`, it leaves the versions out. */
+/** A hidden second argument to `seen`, which makes it check only the given key and no versions. */
 export const EXACT: symbol = Symbol("exact");
 
-/** The stores that take {@linkcode EXACT}. A store of the user gets only the key. */
+/** The built-in stores, which understand {@linkcode EXACT}. A custom store gets only the key. */
 export const versionedStores: WeakSet<Store> = new WeakSet();
 
-/** Returns the id in the key of a version, and undefined for any other key. */
+/** Returns the id from a key of the form `<id>@<version>`, or undefined for any other key. */
 export function idOfVersion(key: string): string | undefined {
   const [, id, version] = /^(.*)@([^@]*)$/s.exec(key) ?? [];
   return versionIn({ [VERSION_MEMBER]: version }) && id;
 }
 
-/** Returns true if this very key is marked. A message without a version is no duplicate of one that has one. */
+/** Checks exactly this key, because an unversioned message is no duplicate of a versioned one. */
 export function isMarked(store: Store, key: string): MaybePromise<boolean> {
   if (!versionedStores.has(store)) return store.seen(key);
   return Reflect.apply(store.seen, store, [key, EXACT]);

@@ -1,5 +1,6 @@
 /**
- * The waits of all messages at work, on one timer. A plugin is never closed, so the timer ends with the last wait.
+ * Lets the idempotency plugin's timeouts and lease intervals share one timer across all messages.
+ * A plugin is never closed, so the timer is stopped whenever the last wait finishes.
  *
  * @module
  */
@@ -8,23 +9,23 @@ import type { Clock } from "../../core/clock.ts";
 import { Deadlines } from "../../internal/util/deadlines.ts";
 import { sleep } from "../../internal/util/time_outs.ts";
 
-/** Waits for a promise, at most `ms` milliseconds. Gives true when it settled in time, and never rejects. */
+/** Waits up to `ms` for a promise. Resolves to true if it settled in time, and never rejects. */
 export type Wait = (ms: number, until: Promise<unknown>) => Promise<boolean>;
 
-/** Returns the function that waits on a clock. */
+/** Creates a {@linkcode Wait} function that measures time on `clock`. */
 export function waitsOn(clock: Clock): Wait {
-  // The option demands only `sleep`.
+  // The `clock` option requires only `sleep`. Without `elapsed`, each wait needs its own timer.
   if (typeof clock.elapsed !== "function") return (ms, until) => sleep(clock, ms, until);
   let deadlines = new Deadlines(clock);
-  let waiting = 0;
+  let pendingWaits = 0;
   return async (ms, until) => {
     const { promise, resolve } = Promise.withResolvers<boolean>();
-    waiting++;
+    pendingWaits++;
     const deadline = deadlines.add(ms, () => resolve(false));
     until.then(() => resolve(true), () => resolve(true));
     const isInTime = await promise;
     deadlines.remove(deadline);
-    if (--waiting === 0) {
+    if (--pendingWaits === 0) {
       deadlines.close();
       deadlines = new Deadlines(clock);
     }

@@ -1,5 +1,6 @@
 /**
- * The wrapper of the contract.
+ * Implements `wrap`, the simple form of deduplication that the cross-language contract defines:
+ * check the store, run the handler, and then _mark_ the message as handled.
  *
  * @module
  */
@@ -14,13 +15,13 @@ import { isMarked } from "./versions.ts";
 /** Options of {@linkcode wrap}. */
 export interface WrapOptions {
   /**
-   * Time for which a handled message is remembered, in milliseconds; 0 = forever.
+   * How long a handled message is remembered, in milliseconds; 0 means forever.
    *
    * @default {0}
    */
   readonly ttlMs?: number;
   /**
-   * Called when the mark of a handled message could not be written.
+   * Called when a handled message could not be recorded in the store.
    *
    * @default {not set}
    */
@@ -28,8 +29,8 @@ export interface WrapOptions {
 }
 
 /**
- * Wraps a handler that takes an envelope, so that it skips messages that the store has marked, as
- * in the contract.
+ * Wraps a handler that takes an envelope, so that it skips messages that the store has marked as
+ * handled. This is the form of deduplication that the contract defines.
  *
  * Unlike {@linkcode idempotent}, it does not claim messages, so two concurrent deliveries both run
  * the handler. If the store fails, it rejects with that error; a worker then backs off and uses no
@@ -37,9 +38,9 @@ export interface WrapOptions {
  *
  * @param store The store of handled ids.
  * @param handler The handler.
- * @param options The options of the marks.
- * @returns A handler that does nothing for a message that was handled, and then returns undefined.
- * @throws {BabelQueueError} `invalid_option` for something that is not a store.
+ * @param options How long marks are kept, and a hook for failed writes.
+ * @returns A handler that returns undefined for a duplicate, without calling `handler`.
+ * @throws {BabelQueueError} `invalid_option` if `store` is not a store.
  *
  * @example A handler of envelopes
  * ```ts
@@ -52,7 +53,7 @@ export interface WrapOptions {
  * assert.equal(await once({ meta: { id: "a" } }), undefined);
  * ```
  */
-// Contract: C208–C212.
+// Skips a seen id, remembers a success, and takes no lock. Contract: C208–C212.
 export function wrap<E extends { readonly meta?: unknown }, R>(
   store: Store,
   handler: (envelope: E) => R | Promise<R>,
@@ -67,6 +68,7 @@ export function wrap<E extends { readonly meta?: unknown }, R>(
     try {
       if (await isMarked(store, key)) return undefined;
     } catch (error) {
+      // `outage` tags the error, so that a worker backs off instead of using an attempt.
       if (!isOfTheMessage(error)) outage(error, `ask the idempotency store for message '${id}'`);
       throw error;
     }

@@ -1,7 +1,7 @@
 /**
- * Stores that share a rate limit between processes: in Redis or SQL.
+ * Redis and SQL stores that share a rate limit between processes.
  *
- * @example A hundred messages a second, over all workers
+ * @example A hundred messages a second, across all workers
  * ```ts ignore
  * import { Redis } from "ioredis";
  * import { redisRateLimitStore } from "@bq/core/rate-limit";

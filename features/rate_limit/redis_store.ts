@@ -1,5 +1,6 @@
 /**
- * A store of rate limits in Redis or Valkey, over any client.
+ * The rate limit store for Redis and Valkey. Each limit is one hash, which one script updates
+ * atomically. `window.ts` explains the algorithm and its terms.
  *
  * @module
  */
@@ -7,7 +8,7 @@
 import { commandOf, numberOf, type RedisStoreClient } from "../idempotency/redis_client.ts";
 import { type RateLimitStore, withUnused } from "../../runtime/api/rate_limit_store.ts";
 import { checkOptions, namePart } from "../../internal/util/option_checks.ts";
-import { storeOf } from "./step.ts";
+import { createStore } from "./step.ts";
 
 /** Options of {@linkcode redisRateLimitStore}. */
 export interface RedisRateLimitStoreOptions {
@@ -19,16 +20,18 @@ export interface RedisRateLimitStoreOptions {
   readonly prefix?: string;
 }
 
-const PREFIX = "bq:rate:";
+const DEFAULT_PREFIX = "bq:rate:";
 
 /**
- * Does what `advance` of `window.ts` does, and reads only the entries that it needs.
+ * The Lua equivalent of `advance` in `window.ts`. It reads only the entries that it needs.
  *
- * KEYS 1 a hash. The fields numbered `first` to `last` are the entries, each "<end in ms> <starts>"; `used` is the
- * sum of their starts, and `paused` the end of a pause. One HSET makes the whole change. A full server takes it,
- * because it follows an HDEL that changes nothing.
- * ARGV the members of a step: 1 count, 2 max, 3 perMs, 4 grainMs, 5 pauseMs. Gives taken, left and waitMs, and for a
- * refusal the unused starts.
+ * KEYS[1] is a hash. The fields numbered `first` to `last` are the entries, each of the form
+ * "<end in ms> <starts>". `used` is the sum of their starts, and `paused` is when the pause ends.
+ * ARGV holds the `Step`: count, max, perMs, grainMs, pauseMs. The script returns `taken`, `left`
+ * and `waitMs`, followed by the number of unused starts if `left` is 0.
+ *
+ * One HSET makes the whole change. A full server refuses only a script's first write, so an HDEL
+ * that deletes nothing goes before the HSET.
  */
 const STEP_SCRIPT = `
 local key = KEYS[1]
@@ -76,13 +79,13 @@ end
 return { taken, 0, free - now, unused }`;
 
 /**
- * Counts the starts of rate limits in Redis, by the server's clock. Each name has one key, which
- * expires when its last start no longer counts.
+ * Counts message starts for rate limits in Redis, by the server's clock. Each limit's name has one
+ * key, which expires when its last start no longer counts.
  *
  * @param client The client, or a function that sends a command. The store never closes it.
  * @param options How keys are named.
  * @returns The store.
- * @throws {BabelQueueError} `invalid_option` for a client of another kind or an invalid option.
+ * @throws {BabelQueueError} `invalid_option` for an unsupported client or an invalid option.
  *
  * @example A limit over ioredis
  * ```ts ignore
@@ -97,8 +100,8 @@ export function redisRateLimitStore(
   options: RedisRateLimitStoreOptions = {},
 ): Required<RateLimitStore> {
   const send = commandOf(client);
-  const { prefix = PREFIX } = checkOptions(options, { prefix: namePart });
-  return storeOf(async (name, { count, max, perMs, grainMs, pauseMs }) => {
+  const { prefix = DEFAULT_PREFIX } = checkOptions(options, { prefix: namePart });
+  return createStore(async (name, { count, max, perMs, grainMs, pauseMs }) => {
     const key = prefix + name;
     const args = [count, max, perMs, grainMs, pauseMs].map(String);
     const reply = await send(["EVAL", STEP_SCRIPT, "1", key, ...args], key);

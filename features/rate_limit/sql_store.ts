@@ -1,5 +1,10 @@
 /**
- * A store of rate limits in PostgreSQL, MySQL, MariaDB or SQLite.
+ * The rate limit store for PostgreSQL, MySQL, MariaDB and SQLite. Each limit is one row, which
+ * holds its sliding window (see `window.ts`). Updates use optimistic concurrency:
+ *
+ * 1. Read the row, its `revision` and the database's time.
+ * 2. Compute the new window in this process. A request that changes nothing ends here.
+ * 3. Write the row if its revision is unchanged. Otherwise back off and start again.
  *
  * @module
  */
@@ -14,9 +19,9 @@ import { runMigration, type SqlExecutor } from "../../internal/sql/executor.ts";
 import { warnIfReadOnly } from "../../internal/sql/failover.ts";
 import { storeRows } from "../../internal/sql/names.ts";
 import { type TableName, tableOf, unreadable } from "../../internal/sql/store_table.ts";
-import { missingOf, PURGE_ROWS, type Statements, statementsOf } from "./sql_text.ts";
-import { type Step, storeOf } from "./step.ts";
-import { advance, entriesOf, entriesToText, type Window } from "./window.ts";
+import { migrationStatements, PURGE_ROWS, type Statements, statementsOf } from "./sql_text.ts";
+import { createStore, type Step } from "./step.ts";
+import { advance, entriesFromText, entriesToText, type Window } from "./window.ts";
 
 /** Options of {@linkcode sqlRateLimitStore}. */
 export interface SqlRateLimitStoreOptions {
@@ -34,7 +39,7 @@ export interface SqlRateLimitStoreOptions {
   readonly schema?: string;
 }
 
-/** A store of rate limits in a database. */
+/** A rate limit store in a SQL database. */
 export interface SqlRateLimitStore extends Required<RateLimitStore> {
   /**
    * Creates the table and its index if they are missing. Run it when you deploy, or at every start:
@@ -50,19 +55,19 @@ export interface SqlRateLimitStore extends Required<RateLimitStore> {
   purge(): Promise<number>;
 }
 
-const TABLE = "babelqueue_rate_limits";
-/** After this many new rows a store deletes up to {@linkcode PURGE_ROWS} expired ones. */
+const DEFAULT_TABLE = "babelqueue_rate_limits";
+/** After this many new rows, a store deletes up to {@linkcode PURGE_ROWS} expired rows. */
 const INSERTS_BETWEEN_PURGES = 100;
-/** `expires_at` is rounded up to this, so that most writes leave its index alone. */
+/** `expires_at` is rounded up to a multiple of this, so that most writes leave its index alone. */
 const EXPIRY_GRAIN_MS = 1_000;
-/** Most tries of a step whose row other writers change first. */
+/** Maximum number of tries for an update that keeps losing the race to other writers. */
 const MAX_TRIES = 200;
-/** Longest backoff between two of these tries, in milliseconds. */
-const MAX_BACK_OFF_MS = 50;
+/** Maximum backoff between those tries. */
+const MAX_BACKOFF_MS = 50;
 
 /**
- * Counts the starts of rate limits in a table, by the database's clock. Each name has one row. No
- * transaction stays open between two statements, so a stalled process does not block the others.
+ * Counts message starts for rate limits in a table, by the database's clock. Each limit's name has
+ * one row. No transaction stays open between statements, so a stalled process blocks no others.
  *
  * @param executor The database.
  * @param options The table and its schema.
@@ -84,20 +89,19 @@ export function sqlRateLimitStore(
   executor: SqlExecutor,
   options: SqlRateLimitStoreOptions = {},
 ): SqlRateLimitStore {
-  const table = new WindowTable(executor, tableOf(executor, options, TABLE));
+  const table = new WindowTable(executor, tableOf(executor, options, DEFAULT_TABLE));
   return {
-    ...storeOf((name, step, signal) => table.apply(name, step, signal)),
+    ...createStore((name, step, signal) => table.apply(name, step, signal)),
     migrate: () => table.migrate(),
     purge: () => table.purge(),
   };
 }
 
-/** A step reads a row, and writes it only if it still has the revision that was read. A refusal only reads. */
 class WindowTable {
   readonly #db: SqlExecutor;
   readonly #name: TableName;
   readonly #sql: Statements;
-  /** The first new row is followed by a purge, so that processes with a short life also clean up. */
+  /** Starts at 1, so that a purge follows the first insert and short-lived processes purge too. */
   #insertsUntilPurge = 1;
 
   constructor(db: SqlExecutor, name: TableName) {
@@ -108,7 +112,9 @@ class WindowTable {
 
   migrate(): Promise<void> {
     return runMigration(async () => {
-      for (const sql of await missingOf(this.#db, this.#name)) await this.#db.execute(sql);
+      for (const sql of await migrationStatements(this.#db, this.#name)) {
+        await this.#db.execute(sql);
+      }
     });
   }
 
@@ -117,21 +123,21 @@ class WindowTable {
       const deleted = await this.#deleteExpired();
       total += deleted;
       if (deleted < PURGE_ROWS) return total;
-      // SQLite is synchronous: timers and other writers need a turn.
+      // SQLite is synchronous, so yield to let timers and other writers run.
       await systemClock.sleep(1);
     }
   }
 
   async apply(name: string, step: Step, signal?: AbortSignal): Promise<RateLimitGrant> {
-    // The purge comes before the read, so that it does not delay a start that is counted already.
+    // Purge before the read. Afterwards, it would delay a start that has already been counted.
     if (this.#insertsUntilPurge <= 0) await this.#deleteExpired();
     for (let tries = 1; tries <= MAX_TRIES; tries++) {
       const { before, revision, nowMs } = await this.#read(name);
       signal?.throwIfAborted();
       const { window, grant } = advance(before, step, nowMs);
-      const isSame = grant.taken === 0 && window.pausedUntilMs === before.pausedUntilMs;
-      if (isSame || await this.#write(name, window, revision)) return grant;
-      await systemClock.sleep(systemRandom() * Math.min(2 ** tries, MAX_BACK_OFF_MS));
+      const isUnchanged = grant.taken === 0 && window.pausedUntilMs === before.pausedUntilMs;
+      if (isUnchanged || await this.#tryWrite(name, window, revision)) return grant;
+      await systemClock.sleep(systemRandom() * Math.min(2 ** tries, MAX_BACKOFF_MS));
     }
     throw new ConnectionError(
       `Cannot write a rate limit to '${this.#name.table}': ` +
@@ -144,7 +150,7 @@ class WindowTable {
     if (row["now_ms"] === undefined) throw unreadable(row);
     return {
       before: {
-        entries: entriesOf(String(row["starts"] ?? "[]")),
+        entries: entriesFromText(String(row["starts"] ?? "[]")),
         pausedUntilMs: Number(row["paused_until"] ?? 0),
       },
       revision: (row["revision"] ?? null) as string | null,
@@ -152,12 +158,12 @@ class WindowTable {
     };
   }
 
-  /** Returns false when another writer came first. */
-  async #write(name: string, window: Window, revision: string | null): Promise<boolean> {
+  /** Returns false if another writer came first. A null `revision` means that no row was read. */
+  async #tryWrite(name: string, window: Window, revision: string | null): Promise<boolean> {
     const { entries, pausedUntilMs } = window;
     const endsAtMs = Math.max(entries.at(-1)?.[0] ?? 0, pausedUntilMs);
     const expiresAtMs = Math.ceil(endsAtMs / EXPIRY_GRAIN_MS) * EXPIRY_GRAIN_MS;
-    // A counter would repeat a revision after the row was deleted and made again.
+    // The revision is a UUID, because a counter would repeat if the row were deleted and recreated.
     const values = [entriesToText(entries), pausedUntilMs, expiresAtMs, uuid(), name];
     try {
       if (revision !== null) {

@@ -1,6 +1,6 @@
 /**
- * The table and the statements of the SQL store, in three dialects. Times are milliseconds since 1970 by the
- * database's clock.
+ * The table and statements of the SQL rate limit store, in three dialects. Times are milliseconds
+ * since 1970, by the database's clock.
  *
  * @module
  */
@@ -15,7 +15,7 @@ import {
 } from "../../internal/sql/store_table.ts";
 import { MAX_NAME_BYTES } from "./step.ts";
 
-/** Most rows that one statement of a purge deletes. */
+/** Maximum number of rows that one statement of a purge deletes. */
 export const PURGE_ROWS = 500;
 
 const NOW: Readonly<Record<SqlDialect, string>> = {
@@ -24,59 +24,68 @@ const NOW: Readonly<Record<SqlDialect, string>> = {
   sqlite: "CAST(ROUND((julianday('now') - 2440587.5) * 86400000) AS INTEGER)",
 };
 
-/** The statements of one table. */
+/** The statements for one table. "Values" lists each statement's parameters in order. */
 export interface Statements {
-  /** Values: name. Gives one row with `now_ms`. Its `starts`, `paused_until` and `revision` are null for a new name. */
+  /** Values: name. Always returns one row with `now_ms`. For a new name, the rest is null. */
   readonly read: string;
-  /** Values: starts, paused until, expires at, revision, name. On MySQL it fails where the name has a row. */
+  /**
+   * Values: starts, paused_until, expires_at, revision, name. If the name already has a row, MySQL
+   * fails with a duplicate key, and the other databases insert nothing.
+   */
   readonly insert: string;
-  /** Values: those of `insert`, and the revision that was read. */
+  /** Values: as for `insert`, followed by the revision that was read. */
   readonly update: string;
   /** Deletes at most {@linkcode PURGE_ROWS} rows that have expired. */
   readonly purge: string;
 }
 
-/** Writes the statements. */
+/** Builds the statements for a table. */
 export function statementsOf(name: TableName, dialect: SqlDialect): Statements {
   const table = quotedName(dialect, name.table, name.schema);
   const expired = `expires_at <= ${NOW[dialect]}`;
-  const oldest = `WHERE ${expired} ORDER BY expires_at LIMIT ${PURGE_ROWS}`;
-  const mysql = dialect === "mysql";
+  const oldestExpired = `WHERE ${expired} ORDER BY expires_at LIMIT ${PURGE_ROWS}`;
+  const isMysql = dialect === "mysql";
   return {
     read: `SELECT ${NOW[dialect]} AS now_ms, starts, paused_until, revision ` +
       `FROM (SELECT 1 AS one) always LEFT JOIN ${table} ON name = ?`,
     insert: `INSERT INTO ${table} (starts, paused_until, expires_at, revision, name) ` +
-      `VALUES (?, ?, ?, ?, ?)${mysql ? "" : " ON CONFLICT (name) DO NOTHING"}`,
+      `VALUES (?, ?, ?, ?, ?)${isMysql ? "" : " ON CONFLICT (name) DO NOTHING"}`,
     update: `UPDATE ${table} SET starts = ?, paused_until = ?, expires_at = ?, revision = ? ` +
       "WHERE name = ? AND revision = ?",
-    // PostgreSQL checks only the outer condition again for a row that has changed meanwhile.
-    purge: mysql
-      ? `DELETE FROM ${table} ${oldest}`
-      : `DELETE FROM ${table} WHERE name IN (SELECT name FROM ${table} ${oldest}) AND ${expired}`,
+    // If a row changes concurrently, PostgreSQL rechecks only the outer condition, so repeat it.
+    purge: isMysql
+      ? `DELETE FROM ${table} ${oldestExpired}`
+      : `DELETE FROM ${table} WHERE name IN (SELECT name FROM ${table} ${oldestExpired}) AND ${expired}`,
   };
 }
 
-/** Returns the statements that make the missing parts. On a server, `IF NOT EXISTS` alone would need ownership. */
-export async function missingOf(db: SqlRunner, name: TableName): Promise<readonly string[]> {
+/**
+ * Returns the statements that create the table and its index. On a database server it checks what
+ * exists, because `IF NOT EXISTS` requires ownership even when nothing is missing.
+ */
+export async function migrationStatements(
+  db: SqlRunner,
+  name: TableName,
+): Promise<readonly string[]> {
   const { dialect } = db;
   const table = quotedName(dialect, name.table, name.schema);
   const index = expiryIndexOf(name);
-  const create = (nameType: string, more: string = ""): string =>
+  const create = (nameType: string, indexClause: string = ""): string =>
     `CREATE TABLE IF NOT EXISTS ${table} (name ${nameType} NOT NULL PRIMARY KEY, starts TEXT NOT NULL, ` +
-    `paused_until BIGINT NOT NULL, expires_at BIGINT NOT NULL, revision VARCHAR(36) NOT NULL${more})`;
+    `paused_until BIGINT NOT NULL, expires_at BIGINT NOT NULL, revision VARCHAR(36) NOT NULL${indexClause})`;
   switch (dialect) {
     case "postgres": {
-      const there = await postgresParts(db, name, "revision");
+      const existingParts = await postgresParts(db, name, "revision");
       return [
-        ...there.has("table") ? [] : [create("TEXT")],
-        ...there.has("index")
+        ...existingParts.has("table") ? [] : [create("TEXT")],
+        ...existingParts.has("index")
           ? []
           : [`CREATE INDEX IF NOT EXISTS ${index} ON ${table} (expires_at)`],
       ];
     }
     case "mysql":
       if (await mysqlHas(db, name)) return [];
-      // Bytes, so that names which differ by case, by an accent or by a space at the end stay apart.
+      // A binary column keeps names distinct that differ only in case, accents or trailing spaces.
       return [create(`VARBINARY(${MAX_NAME_BYTES})`, `, INDEX ${index} (expires_at)`)];
     case "sqlite":
       return [

@@ -1,5 +1,7 @@
 /**
- * Turns `take` and `pause` into the one atomic step that each store implements.
+ * The code that the Redis and SQL rate limit stores share. It validates `take` and `pause`, and
+ * turns both into a _step_, the one atomic operation that each store implements. A _start_ is
+ * permission for one message to begin; `window.ts` explains how starts are counted.
  *
  * @module
  */
@@ -8,39 +10,42 @@ import { storedId } from "../idempotency/store.ts";
 import type { RateLimitGrant, RateLimitStore } from "../../runtime/api/rate_limit_store.ts";
 import { integer, refuseOption } from "../../internal/util/option_checks.ts";
 
-/** Most bytes of a name; a longer one is written as its digest. */
+/** Maximum size of a limit's name. A longer name is stored as its digest. */
 export const MAX_NAME_BYTES = 255;
-/** A window has at most about this many entries. A larger limit counts each start a thousandth of its span longer. */
+/**
+ * A window has at most about this many entries. If `max` is larger, starts are grouped, so that
+ * each counts for up to a thousandth of `perMs` longer.
+ */
 const MAX_ENTRIES = 1_000;
-/** A longer span or pause counts as this one, over 300 years, so that every time stays an exact integer. */
+/** Periods and pauses are capped at this (over 300 years), so that times stay exact integers. */
 const MAX_SPAN_MS = 1e13;
 
-/** One change of a window. Every member is an integer. */
+/** One atomic update of a limit's window. Every member is an integer. */
 export interface Step {
-  /** Number of starts that are wanted. */
+  /** The number of starts requested. */
   readonly count: number;
   readonly max: number;
   readonly perMs: number;
-  /** The time of a start is rounded up to a multiple of this. The starts of one such time share an entry. */
+  /** Start times are rounded up to a multiple of this. Starts at the same time share an entry. */
   readonly grainMs: number;
-  /** The time for which nothing is granted from now on; 0 for no pause. */
+  /** How long to grant nothing, from now; 0 for no pause. */
   readonly pauseMs: number;
 }
 
-/** Makes a store of a function that applies a step to the window with a stored name. */
-export function storeOf(
+/** Creates a store from `apply`, which applies a step to the window stored under `name`. */
+export function createStore(
   apply: (name: string, step: Step, signal?: AbortSignal) => Promise<RateLimitGrant>,
 ): Required<RateLimitStore> {
   return {
-    async take(name, { count, max, perMs: given, signal }) {
+    async take(name, { count, max, perMs: requestedPerMs, signal }) {
       integer(0)("count", count);
       integer(1)("max", max);
-      integer(1)("perMs", given);
-      const perMs = Math.min(given, MAX_SPAN_MS);
+      integer(1)("perMs", requestedPerMs);
+      const perMs = Math.min(requestedPerMs, MAX_SPAN_MS);
       const grainMs = max > MAX_ENTRIES ? Math.ceil(perMs / MAX_ENTRIES) : 1;
-      const stored = await storedName(name);
+      const key = await storedName(name);
       signal?.throwIfAborted();
-      return await apply(stored, { count, max, perMs, grainMs, pauseMs: 0 }, signal);
+      return await apply(key, { count, max, perMs, grainMs, pauseMs: 0 }, signal);
     },
     async pause(name, forMs) {
       if (typeof forMs !== "number" || !(forMs >= 0)) {
@@ -54,6 +59,6 @@ export function storeOf(
 
 function storedName(name: string): Promise<string> {
   if (typeof name !== "string") refuseOption("name", name, "a string");
-  // A name that looks like a digest must not meet the name that has this digest.
+  // Always hash a name that looks like a digest, so that it cannot collide with a real digest.
   return storedId(name, name.startsWith("sha256:") ? 0 : MAX_NAME_BYTES);
 }

@@ -1,5 +1,9 @@
 /**
- * The sliding window of one name, as the SQL store keeps it in a row.
+ * The sliding window algorithm of the SQL rate limit store. The Redis store has a copy in Lua.
+ *
+ * A _start_ is permission for one message to begin, and counts against the limit for `perMs`. A
+ * limit's _window_ lists the starts that still count, grouped into _entries_ by when they expire.
+ * More starts are granted while the total is below `max` and the limit is not paused.
  *
  * @module
  */
@@ -7,19 +11,20 @@
 import { type RateLimitGrant, withUnused } from "../../runtime/api/rate_limit_store.ts";
 import type { Step } from "./step.ts";
 
-/** Starts that count until the same time. */
+/** A number of starts that expire at the same time. */
 type Entry = readonly [endsAtMs: number, starts: number];
 
-/** The starts of one name, the oldest first, and the end of its pause. Times are those of the store's clock. */
+/** A limit's entries, oldest first, and the end of its pause. Times are on the store's clock. */
 export interface Window {
   readonly entries: readonly Entry[];
   readonly pausedUntilMs: number;
 }
 
 /**
- * Applies a step.
+ * Drops expired entries, applies any pause, and grants as many of the requested starts as fit.
  *
- * @param nowMs The time, rounded down. Starts and pauses count from the next millisecond, so none ends early.
+ * @param nowMs The current time, rounded down. Starts and pauses count from the next millisecond,
+ *   so that none expires early.
  */
 export function advance(
   before: Window,
@@ -33,16 +38,17 @@ export function advance(
   const taken = isPaused ? 0 : Math.max(0, Math.min(count, max - used));
   if (taken > 0) {
     const endsAtMs = Math.ceil((nowMs + 1) / grainMs) * grainMs + perMs;
-    // The entries stay in order, also when the clock has gone back.
-    const joined = (entries.at(-1)?.[0] ?? 0) >= endsAtMs ? entries.pop() : undefined;
-    entries.push(joined ? [joined[0], joined[1] + taken] : [endsAtMs, taken]);
+    // Merge into the newest entry unless it expires sooner. That keeps the entries sorted even if
+    // the clock has gone back.
+    const mergeTarget = (entries.at(-1)?.[0] ?? 0) >= endsAtMs ? entries.pop() : undefined;
+    entries.push(mergeTarget ? [mergeTarget[0], mergeTarget[1] + taken] : [endsAtMs, taken]);
     used += taken;
   }
   const window = { entries, pausedUntilMs };
   if (!isPaused && used < max) return { window, grant: { taken, left: max - used, waitMs: 0 } };
   const unused = max - used;
   let freeAtMs = pausedUntilMs;
-  // After `max` was lowered, more than one entry may have to end.
+  // Find when the next start is possible. If `max` was lowered, several entries may have to expire.
   for (const [endsAtMs, starts] of entries) {
     if (used < max) break;
     used -= starts;
@@ -51,15 +57,15 @@ export function advance(
   return { window, grant: withUnused({ taken, left: 0, waitMs: freeAtMs - nowMs }, unused) };
 }
 
-/** Writes entries as JSON pairs. Each time is the distance from the one before, which keeps the row short. */
+/** Encodes entries as JSON pairs. Each time is relative to the previous, to keep the row short. */
 export function entriesToText(entries: readonly Entry[]): string {
   return JSON.stringify(
-    entries.map(([endsAtMs, starts], at) => [endsAtMs - (entries[at - 1]?.[0] ?? 0), starts]),
+    entries.map(([endsAtMs, starts], i) => [endsAtMs - (entries[i - 1]?.[0] ?? 0), starts]),
   );
 }
 
-/** Reads the text of {@linkcode entriesToText}. */
-export function entriesOf(text: string): Entry[] {
+/** Decodes the output of {@linkcode entriesToText}. */
+export function entriesFromText(text: string): Entry[] {
   let endsAtMs = 0;
-  return (JSON.parse(text) as Entry[]).map(([laterMs, starts]) => [endsAtMs += laterMs, starts]);
+  return (JSON.parse(text) as Entry[]).map(([deltaMs, starts]) => [endsAtMs += deltaMs, starts]);
 }

@@ -25,8 +25,9 @@ const UNIT_MS: Readonly<Record<string, number>> = { ms: 1, s: 1_000, min: 60_000
 const operatorTimeoutCache: WeakMap<object, boolean> = new WeakMap();
 
 /**
- * Runs `work` in a transaction that the server aborts if the worker is silent for about `leaseMs`.
- * By then the worker's idempotency claim has expired, and another worker may take the message.
+ * Runs `work` in a transaction that the server aborts if the worker is silent for `leaseMs` (at
+ * least `MIN_IDLE_MS`). By then the worker's idempotency claim has expired, and another worker may
+ * take the message. No timeout is set on SQLite, or if an operator's timeout applies on PostgreSQL.
  */
 export async function boundedTransaction<Client>(
   db: SqlExecutor<Client>,

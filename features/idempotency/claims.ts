@@ -38,7 +38,7 @@ export interface Claim {
   readonly leaseMs: number;
   /** True once the handler's transaction has committed the mark. */
   marked: boolean;
-  /** True if the run was aborted during that commit. Such an abort says nothing of later work. */
+  /** True if the run was aborted during that commit, which does not mean that later work failed. */
   wasAbortedInCommit?: boolean;
   /**
    * Set by `withTransaction`, and then used instead of `store.extend`. It writes a separate _lease
@@ -132,7 +132,7 @@ export async function runWithClaim(
       if (!claim.marked) warnOfIgnoredAbort(ctx);
       else if (!claim.wasAbortedInCommit) warnOfFailureAfterMark(ctx);
     }
-    // A job's result must be stored before the mark. That write may postpone the mark.
+    // A job's result must be stored before the mark. If that fails, the mark may be postponed.
     const writeBeforeMark = middleware && ctx instanceof MessageContext &&
       ctx.beforeMark(middleware);
     if (writeBeforeMark) lateMark = (await writeBeforeMark)?.later;
@@ -145,11 +145,14 @@ export async function runWithClaim(
     if (delivery) claims.set(delivery, claims.get(delivery)!.filter((held) => held !== claim));
   }
   if (lateMark === undefined) return await untimed(ctx, writeMark());
-  // The claim is extended until the postponed mark is due. The callback keeps this async context.
+  // Keep extending the claim until `lateMark` resolves. The mark is written in this async context.
   void lateMark.then((isDue) => (stopExtending.resolve(), isDue ? writeMark() : void release()));
 }
 
-/** Pauses the handler's timeout for a write. Unlike `ctx.untimed`, it works in user middleware. */
+/**
+ * Pauses the handler's timeout during a write. Unlike `ctx.untimed`, this also works inside a
+ * user's middleware.
+ */
 function untimed(ctx: HandlerContext, write: Promise<void>): Promise<void> {
   return ctx instanceof MessageContext ? ctx["~run"].untimed?.(write) ?? write : write;
 }

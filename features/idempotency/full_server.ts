@@ -17,7 +17,7 @@ export const FULL_WARNING: string =
  */
 export const CLAIMED_WITH_WARNING: ClaimResult = { kind: "claimed" };
 
-/** Tracks one store's warning, which goes from `none` to `due` (at the next claim) to `given`. */
+/** Tracks one store's warning. A warning that is `due` is given with the next successful claim. */
 export class FullServerWarning {
   #state: "none" | "due" | "given" = "none";
   #hasClaimed = false;

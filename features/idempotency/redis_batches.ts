@@ -70,7 +70,10 @@ const PROBE_SCRIPT = `
 for _, key in ipairs(KEYS) do if not redis.call('GET', key) then return 0 end end
 return 1`;
 const PROBE_KEY_COUNT = 32;
-/** Marks to skip before the next probe. An outage or an expired mark can also fail a probe. */
+/**
+ * Number of marks to skip after a probe. A failed probe is repeated, because the cause may have
+ * been an outage or an expired mark rather than sharding.
+ */
 const MARKS_BETWEEN_PROBES = 1_000;
 
 /**
@@ -122,8 +125,8 @@ export class RedisBatches {
         code === WRITE_FAILED ? undefined : code
       );
     } catch (error) {
-      // Redis returns these errors before it runs the script, and a single key can cause them. Turn
-      // batching off, and let the callers send their writes individually.
+      // Redis returns these errors before it runs the script, and a single key can cause them. The
+      // callers send their writes individually, and batching is off until another probe succeeds.
       if (!/CROSSSLOT|TRYAGAIN|NOPERM/.test(messageOf(error))) throw error;
       this.add = undefined;
       return [];

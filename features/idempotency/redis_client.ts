@@ -16,7 +16,7 @@ export type RedisCommand = (args: readonly string[], key: string) => Promise<unk
 /** A Redis client for the store: a function, or an instance of one of the supported libraries. */
 export type RedisStoreClient =
   | RedisCommand
-  /** A client that `redis({ client })` of `@bq/redis` accepts, or ioredis or iovalkey. */
+  /** ioredis, iovalkey, or an object with `call`, as for `redis({ client })` of `@bq/redis`. */
   | { call(...args: never[]): Promise<unknown> }
   /** A node-redis client or cluster, or a `@db/redis` client. */
   | { sendCommand(...args: never[]): Promise<unknown> }

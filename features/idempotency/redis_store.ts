@@ -57,8 +57,9 @@ set(KEYS[1], '1', unpack(ARGV))
 return 1`;
 
 /**
- * The key `<id>@versions` lists a message's handled versions (see `versions.ts`), newest first and
- * separated by spaces. Without the list, finding them would mean scanning the database.
+ * The key `<id>@versions` lists up to `MAX_VERSIONS` handled versions of a message (see
+ * `versions.ts`), most recently handled first and separated by spaces. Without the list, finding
+ * them would mean scanning the database.
  */
 const VERSIONS_SUFFIX = "@versions";
 const MAX_VERSIONS = 100;
@@ -151,7 +152,7 @@ export function redisStore(
     },
     async forget(id) {
       const versions = await readVersionIds(id);
-      // Delete the keys one at a time, because in a cluster they are on different nodes.
+      // Delete the keys one at a time, because in a cluster they may be on different nodes.
       for (const target of versions.length > 0 ? [id, ...versions, id + VERSIONS_SUFFIX] : [id]) {
         const key = await keyOf(target);
         await send(["DEL", key], key);

@@ -16,8 +16,8 @@ import type { Statements } from "./sql_text.ts";
 const TYPE_MISMATCH_CODES: ReadonlySet<unknown> = new Set(["42804", "42883"]);
 
 /**
- * Batches the writes to one table. Unless a write resolves to true, the store repeats it by itself,
- * which is harmless. A batch that fails therefore just returns no results.
+ * Batches the writes to one table. Unless a write resolves to true, the store sends it again
+ * individually, which is harmless. A batch that fails therefore just returns no results.
  */
 export class SqlBatches {
   readonly claim: Batched<boolean> = this.#createBatcher((writes) => this.#claimBatch(writes));
@@ -42,7 +42,7 @@ export class SqlBatches {
     });
   }
 
-  /** Skips ids that have a row. A transaction may have locked it, and the batch would then wait. */
+  /** Skips ids that have a row, because a transaction's lock on one would block the whole batch. */
   async #claimBatch(writes: readonly Write[]): Promise<boolean[]> {
     let owners: Map<string, unknown>;
     if (this.#db.dialect === "postgres") {
@@ -51,7 +51,7 @@ export class SqlBatches {
         this.#bindValues(writes),
       );
     } else {
-      // Here the INSERT returns no rows, so read the claims' tokens before and after it.
+      // Read first to skip existing rows. This INSERT returns no rows, so reread to see who won.
       const keys = padded(writes).map(({ key }) => key);
       const existing = await this.#queryOwners(this.#sql.owners(keys.length), keys);
       const newClaims = writes.filter(({ key }) => !existing.has(key));
@@ -95,7 +95,7 @@ export class SqlBatches {
   }
 
   #bindValues(writes: readonly Write[]): SqlValue[] {
-    // All workers lock rows in the same order, so that two batches cannot deadlock.
+    // All workers lock rows in the same order, to avoid deadlocks between batches.
     const sorted = writes.toSorted((a, b) => a.key < b.key ? -1 : 1);
     if (this.#db.dialect === "postgres") return [sorted.length, JSON.stringify(sorted)];
     return padded(sorted).flatMap(({ key, ms, token }) => [key, ms, token]);

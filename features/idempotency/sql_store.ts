@@ -188,7 +188,8 @@ class TableStore<Client> implements SqlStore<Client> {
       if (row?.["claimed_by"] === token) return { kind: "claimed" };
       if (row !== undefined) {
         const { claimed_by: owner, left_ms: rowLeftMs, lease_ms: leaseLeftMs } = row;
-        // If the client hid this column, every message would seem to be claimed, so fail instead.
+        // The client does not return columns under their names. Fail, because every message would
+        // otherwise seem to be claimed.
         if (rowLeftMs === undefined) throw unreadable(row);
         const forMs = Math.max(Number(rowLeftMs ?? Infinity), Number(leaseLeftMs ?? 0));
         if (forMs > 0) return owner === null ? { kind: "done" } : { kind: "inProgress", forMs };

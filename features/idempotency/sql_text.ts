@@ -60,7 +60,10 @@ export interface Statements {
    * takes the count and a JSON array, and returns the inserted rows with the columns of `owners`.
    */
   claimMany(count: number): string;
-  /** Writes marks. Values: as for `claimMany`. PostgreSQL skips missing and locked rows. */
+  /**
+   * Writes marks. Values: as for `claimMany`. PostgreSQL writes only the existing rows that it can
+   * lock without waiting, and returns those rows.
+   */
   rememberMany(count: number): string;
   /** Selects `message_id` and `claimed_by`. Values: `count` ids. */
   owners(count: number): string;

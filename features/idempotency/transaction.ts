@@ -177,7 +177,8 @@ async function runInTransaction<Client>(
     });
   };
   try {
-    // Under SERIALIZABLE, even unrelated messages' marks conflict, so a conflict uses no attempt.
+    // Under SERIALIZABLE, even the marks of unrelated messages conflict, so a conflict must not use
+    // an attempt.
     await runWithConflictRetries(ctx, snapshot.isComplete, tryOnce);
   } catch (error) {
     const isConnectionFault = lastTx?.lost === true || (isReadOnly(error) && !isInstruction(error));

@@ -1,7 +1,8 @@
 /**
  * Helps idempotency stores with _versions_. Each publish of a cancelable message, and each restart
- * of a job, has a new version and must run once, so it is stored under the key `<id>@<version>`.
- * In the built-in stores, `seen(id)` and `forget(id)` also cover the versions of that id.
+ * of a job, has a new version. It is not a duplicate of earlier versions, so it is stored under the
+ * key `<id>@<version>`. In the built-in stores, `seen(id)` and `forget(id)` also cover the versions
+ * of that id.
  *
  * @module
  */
@@ -21,7 +22,10 @@ export function idOfVersion(key: string): string | undefined {
   return versionIn({ [VERSION_MEMBER]: version }) && id;
 }
 
-/** Checks exactly this key, because an unversioned message is no duplicate of a versioned one. */
+/**
+ * Returns true if exactly this key is marked. Its versions do not count, because a message without
+ * a version is not a duplicate of one that has a version.
+ */
 export function isMarked(store: Store, key: string): MaybePromise<boolean> {
   if (!versionedStores.has(store)) return store.seen(key);
   return Reflect.apply(store.seen, store, [key, EXACT]);

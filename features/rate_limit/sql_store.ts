@@ -129,7 +129,7 @@ class WindowTable {
   }
 
   async apply(name: string, step: Step, signal?: AbortSignal): Promise<RateLimitGrant> {
-    // Purge before the read. Afterwards, it would delay a start that has already been counted.
+    // Purge first, so that the purge does not delay a start that has already been counted.
     if (this.#insertsUntilPurge <= 0) await this.#deleteExpired();
     for (let tries = 1; tries <= MAX_TRIES; tries++) {
       const { before, revision, nowMs } = await this.#read(name);

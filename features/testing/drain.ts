@@ -1,5 +1,7 @@
 /**
- * `drain`: handles all that waits, and throws the errors of handlers.
+ * `drain` lets a test run a client's handlers on the messages that are ready. A worker normally
+ * catches a handler's error, which would hide a failed assertion, so `drain` collects the errors
+ * from the client's events and rethrows them.
  *
  * @module
  */
@@ -12,20 +14,21 @@ import type { BabelQueue, ConsumeResult } from "../../runtime/mod.ts";
 /** Options of {@linkcode drain}. */
 export interface DrainOptions {
   /**
-   * Name of the queue.
+   * The queue to drain.
    *
    * @default {the client's queue, and those that the definitions of its handlers name}
    */
   readonly queue?: string;
   /**
-   * Maximum number of messages to receive; by default all there are.
+   * Maximum number of messages to receive. By default there is no limit.
    *
    * @default {undefined}
    */
   readonly maxMessages?: number;
   /**
-   * Also handles what the handlers publish, until nothing is ready. Without it, a `concurrency`
-   * above 1 can leave such messages on the queue. Retries that wait for their backoff stay.
+   * If true, also handles the messages that the handlers publish, until none is ready. Otherwise a
+   * `concurrency` above 1 can leave such messages on the queue. Retries that are still in backoff
+   * stay on the queue.
    *
    * @default {false}
    */
@@ -37,12 +40,12 @@ export interface DrainOptions {
  * errors.
  *
  * With a fake clock, or the fake timers of a test runner, messages that wait for a rate limit, a
- * pause or a backoff stay on the queue. Advance the time and call it again.
+ * pause or a backoff stay on the queue. Advance the time, then call `drain` again.
  *
  * @param bq The client.
  * @param options The queue, and when to stop.
- * @returns The counts of the outcomes.
- * @throws the handler's error, unchanged; an `AggregateError` when several failed.
+ * @returns The number of messages with each outcome.
+ * @throws the handler's error, unchanged, or an `AggregateError` if several handler calls failed.
  *
  * @example A failing handler fails the test
  * ```ts
@@ -64,93 +67,110 @@ export interface DrainOptions {
  */
 export async function drain(bq: BabelQueue, options: DrainOptions = {}): Promise<ConsumeResult> {
   const events = bq.events();
-  const thrown: unknown[] = [];
-  const reading = (async () => {
+  const handlerErrors: unknown[] = [];
+  const collecting = (async () => {
     for await (const event of events) {
-      const here = options.queue === undefined || !("queue" in event) ||
+      const isForDrainedQueue = options.queue === undefined || !("queue" in event) ||
         event.queue === options.queue;
-      if (event.type === "failed" && here) thrown.push(event.error);
+      if (event.type === "failed" && isForDrainedQueue) handlerErrors.push(event.error);
     }
   })();
   let counts: ConsumeResult;
   try {
     counts = await consumeAll(bq, options);
-    // One turn of the event loop, so that the reader above has seen everything.
+    // Yield to the event loop, so that the loop above reads the last events.
     await systemClock.sleep(0);
   } finally {
     await events.return?.();
-    await reading;
+    await collecting;
   }
-  if (thrown.length === 1) throw thrown[0];
-  if (thrown.length > 1) {
-    const why = `${thrown.length} handler calls failed; the first: ${messageOf(thrown[0])}`;
-    throw new AggregateError(thrown, `Cannot drain: ${why}`);
-  }
-  return counts;
-}
-
-/** A handler may publish to a queue that has had its turn, so the turns go round until all have found nothing new. */
-async function consumeAll(bq: BabelQueue, given: DrainOptions): Promise<ConsumeResult> {
-  const { untilEmpty = false, ...options } = given;
-  flag("untilEmpty", untilEmpty);
-  let last = await consumeNow(bq, options);
-  const counts = { ...last };
-  const queues = options.queue === undefined ? queuesOf(bq) : [options.queue];
-  /** The number of queues in a row that need no further turn. */
-  let drained = 0;
-  /** The queues that get no further turn, because it could run a retry early. */
-  const backingOff = new Set<string>();
-  let queue = queues[0]!;
-  for (let turn = 1;; turn++) {
-    // A worker with a free slot finds the queue empty while a handler runs, which may then publish.
-    if (last.handled + last.failed > 0) drained = untilEmpty ? 0 : 1;
-    else drained++;
-    if (untilEmpty && mayHaveCutBackOff(bq, last)) backingOff.add(queue);
-    while (drained < queues.length && backingOff.has(queues[turn % queues.length]!)) {
-      drained++;
-      turn++;
-    }
-    if (drained >= queues.length) break;
-    const { handled, retried, deadLettered, dropped, released, returned } = counts;
-    const received = handled + retried + deadLettered + dropped + released + returned;
-    const maxMessages = (options.maxMessages ?? Infinity) - received;
-    if (maxMessages <= 0) break;
-    queue = queues[turn % queues.length]!;
-    last = await consumeNow(bq, { queue, ...(maxMessages < Infinity && { maxMessages }) });
-    for (const name of Object.keys(counts) as (keyof ConsumeResult)[]) counts[name] += last[name];
+  if (handlerErrors.length === 1) throw handlerErrors[0];
+  if (handlerErrors.length > 1) {
+    const summary = `${handlerErrors.length} handler calls failed; the first: ${
+      messageOf(handlerErrors[0])
+    }`;
+    throw new AggregateError(handlerErrors, `Cannot drain: ${summary}`);
   }
   return counts;
 }
 
 /**
- * Where the broker cannot delay, a retry waits in the worker, which requeues it when it ends. It is
- * then ready before its time, and another turn would run it.
+ * Consumes the queues round-robin, and adds up the outcomes. A handler may publish to a queue that
+ * was already consumed, so the passes continue until no queue needs another one.
  */
-function mayHaveCutBackOff(bq: BabelQueue, { retried, released }: ConsumeResult): boolean {
+async function consumeAll(bq: BabelQueue, drainOptions: DrainOptions): Promise<ConsumeResult> {
+  const { untilEmpty = false, ...options } = drainOptions;
+  flag("untilEmpty", untilEmpty);
+  let lastPass = await consumeReady(bq, options);
+  const counts = { ...lastPass };
+  const queues = options.queue === undefined ? queuesToDrain(bq) : [options.queue];
+  /** The number of consecutive queues that need no further pass. */
+  let drainedInARow = 0;
+  /** The queues to skip, because another pass could run a retry before its backoff has elapsed. */
+  const queuesInBackoff = new Set<string>();
+  let queue = queues[0]!;
+  for (let pass = 1;; pass++) {
+    // A handler that ran may have published to any other queue. With `untilEmpty`, its own queue
+    // needs another pass too: a worker with a free slot can find the queue empty while a handler is
+    // still running and has yet to publish.
+    if (lastPass.handled + lastPass.failed > 0) drainedInARow = untilEmpty ? 0 : 1;
+    else drainedInARow++;
+    if (untilEmpty && mayHaveRequeuedEarly(bq, lastPass)) queuesInBackoff.add(queue);
+    while (drainedInARow < queues.length && queuesInBackoff.has(queues[pass % queues.length]!)) {
+      drainedInARow++;
+      pass++;
+    }
+    if (drainedInARow >= queues.length) break;
+    const { handled, retried, deadLettered, dropped, released, returned } = counts;
+    const received = handled + retried + deadLettered + dropped + released + returned;
+    const maxMessages = (options.maxMessages ?? Infinity) - received;
+    if (maxMessages <= 0) break;
+    queue = queues[pass % queues.length]!;
+    lastPass = await consumeReady(bq, { queue, ...(maxMessages < Infinity && { maxMessages }) });
+    for (const outcome of Object.keys(counts) as (keyof ConsumeResult)[]) {
+      counts[outcome] += lastPass[outcome];
+    }
+  }
+  return counts;
+}
+
+/**
+ * If the broker cannot delay messages, a retry waits out its backoff in the worker. The worker
+ * requeues the message when it stops, so the message is ready early and another pass would run it.
+ */
+function mayHaveRequeuedEarly(bq: BabelQueue, { retried, released }: ConsumeResult): boolean {
   return bq.transport.policy.retryDelay.kind === "local" && retried + released > 0;
 }
 
-/** Returns the client's queue, and those of its definitions that no worker reads. A topic is read by its subscription. */
-function queuesOf(bq: BabelQueue): string[] {
+/**
+ * Returns the client's queue, followed by the queues that its handlers' message definitions name
+ * and that no worker reads yet. A topic counts as read if one of its subscriptions is read.
+ */
+function queuesToDrain(bq: BabelQueue): string[] {
   const { internals, transport } = bq;
-  const read = [internals.queue, ...bq.health().queues.map(({ queue }) => queue)]
+  const alreadyRead = [internals.queue, ...bq.health().queues.map(({ queue }) => queue)]
     .flatMap((queue) => [queue, transport.forCompanion?.sourceOf?.(queue)]);
-  const defined = internals.definedQueues?.().filter((queue) => !read.includes(queue));
-  return [internals.queue, ...new Set(defined)];
+  const unread = internals.definedQueues?.().filter((queue) => !alreadyRead.includes(queue));
+  return [internals.queue, ...new Set(unread)];
 }
 
-/** Consumes a queue. Where time stands still, a wait for it would never end, so it ends the worker. */
-async function consumeNow(bq: BabelQueue, options: DrainOptions): Promise<ConsumeResult> {
+/**
+ * Consumes the ready messages of one queue. With a fake clock or fake timers, a wait for a rate
+ * limit, a pause or a backoff would last forever. So this polls the worker, and stops it once it is
+ * only waiting.
+ */
+async function consumeReady(bq: BabelQueue, options: DrainOptions): Promise<ConsumeResult> {
   const { internals } = bq;
   const consuming = bq.consume({ ...options, waitMs: 0 });
   if (internals.clock === systemClock && !timersAreFake()) return await consuming;
-  let hasEnded = false;
-  const end = (): void => void (hasEnded = true);
-  consuming.then(end, end);
+  let hasFinished = false;
+  const markFinished = (): void => void (hasFinished = true);
+  consuming.then(markFinished, markFinished);
   while (true) {
     await systemClock.sleep(0);
-    const timePasses = !hasEnded && internals.clock === systemClock && await timersRun();
-    if (hasEnded) return await consuming;
-    if (!timePasses) internals.endIfWaiting(options.queue ?? internals.queue);
+    // A spy or a tracer also replaces `setTimeout`, but its timers still fire.
+    const isTimeRunning = !hasFinished && internals.clock === systemClock && await timersRun();
+    if (hasFinished) return await consuming;
+    if (!isTimeRunning) internals.endIfWaiting(options.queue ?? internals.queue);
   }
 }

@@ -1,5 +1,5 @@
 /**
- * A clock that a test moves.
+ * A `Clock` that a test advances manually, so that delays and backoffs take no real time.
  *
  * @module
  */
@@ -11,8 +11,8 @@ export interface FakeClock extends Clock {
   /** The number of pending sleeps. */
   readonly pending: number;
   /**
-   * Advances the time, and resolves the sleeps that become due, in order. For each sleep, the clock
-   * shows its due time, and the work that it triggers runs before the next one resolves.
+   * Advances the time, and resolves the sleeps that become due, in order. As each sleep resolves,
+   * the clock shows its due time, and the work that it triggers runs before the next one does.
    *
    * @param ms The time to advance, in milliseconds, 0 or more. With 0, only pending work runs.
    * @throws {RangeError} when `ms` is negative or not finite.
@@ -20,23 +20,24 @@ export interface FakeClock extends Clock {
   advance(ms: number): Promise<void>;
 }
 
-/** Maximum number of turns that something may yield for before the clock moves on. */
-const MAX_CHAIN = 100;
+/** Maximum number of event-loop turns to wait for a chain of `sleep(0)` calls to finish. */
+const MAX_YIELD_TURNS = 100;
 
 interface Sleeper {
   readonly dueMs: number;
+  /** Resolves the sleep, and removes it from the pending sleeps. */
   readonly end: () => void;
 }
 
 /**
  * Creates a clock for tests, so that they neither wait nor depend on the machine's speed.
  *
- * A sleep of 0 or less ends without an `advance`.
+ * A sleep of 0 ms or less resolves without a call to `advance`.
  *
  * @param startMs The initial time, in Unix milliseconds. `@default {1760000000000}`
- * @returns The clock, for the option `clock` of a `BabelQueue`.
+ * @returns The clock. Pass it as the `clock` option of a `BabelQueue`.
  *
- * @example A delayed message, without a wait
+ * @example Test a delayed message without waiting
  * ```ts
  * import { BabelQueue, memory } from "@bq/core";
  * import { fakeClock } from "@bq/core/testing";
@@ -61,15 +62,15 @@ interface Sleeper {
  */
 export function fakeClock(startMs: number = 1_760_000_000_000): FakeClock {
   let nowMs = startMs;
-  // Kept in the order of falling due; among equals the earlier sleep comes first.
+  /** Sorted by due time. Sleeps with the same due time are in the order in which they began. */
   const sleepers: Sleeper[] = [];
-  /** Pending sleeps of 0; each takes one turn of the event loop. */
-  let yields = 0;
+  /** The number of pending `sleep(0)` calls. Each takes one turn of the event loop. */
+  let pendingYields = 0;
 
   /** Lets all pending work run, including work that yields to the event loop. */
-  async function settle(): Promise<void> {
+  async function runPendingWork(): Promise<void> {
     await turn();
-    for (let turns = 0; yields > 0 && turns < MAX_CHAIN; turns++) await turn();
+    for (let turns = 0; pendingYields > 0 && turns < MAX_YIELD_TURNS; turns++) await turn();
   }
 
   return {
@@ -81,10 +82,10 @@ export function fakeClock(startMs: number = 1_760_000_000_000): FakeClock {
     sleep(ms: number, signal?: AbortSignal): Promise<void> {
       return new Promise((resolve) => {
         if (signal?.aborted) return resolve();
-        // Not sooner than the next turn, as the contract of a clock has it.
+        // `Clock.sleep` must not resolve before the next turn of the event loop.
         if (!(ms > 0)) {
-          yields++;
-          return resolve(turn().finally(() => yields--));
+          pendingYields++;
+          return resolve(turn().finally(() => pendingYields--));
         }
         const end = (): void => {
           sleepers.splice(sleepers.indexOf(sleeper), 1);
@@ -92,8 +93,8 @@ export function fakeClock(startMs: number = 1_760_000_000_000): FakeClock {
           resolve();
         };
         const sleeper: Sleeper = { dueMs: nowMs + ms, end };
-        const after = sleepers.findIndex((other) => other.dueMs > sleeper.dueMs);
-        sleepers.splice(after < 0 ? sleepers.length : after, 0, sleeper);
+        const firstLaterIndex = sleepers.findIndex((other) => other.dueMs > sleeper.dueMs);
+        sleepers.splice(firstLaterIndex < 0 ? sleepers.length : firstLaterIndex, 0, sleeper);
         signal?.addEventListener("abort", end, { once: true });
       });
     },
@@ -104,18 +105,19 @@ export function fakeClock(startMs: number = 1_760_000_000_000): FakeClock {
         );
       }
       const targetMs = nowMs + ms;
-      // Real timers of 0 have their turn too, but not between the sleeps: they would take too long.
+      // Let real 0 ms timers fire. This happens only here and at the end, because waiting for a
+      // real timer after every sleep would be too slow.
       await systemClock.sleep(0);
-      // A timer can fire before a sleep of 0 ends, and what follows that sleep may sleep again.
-      if (yields > 0) await settle();
+      // That timer can fire before a `sleep(0)` resolves, and its caller may then sleep again.
+      if (pendingYields > 0) await runPendingWork();
       for (let next = sleepers[0]; next && next.dueMs <= targetMs; next = sleepers[0]) {
         nowMs = Math.max(nowMs, next.dueMs);
         next.end();
-        await settle();
+        await runPendingWork();
       }
       nowMs = Math.max(nowMs, targetMs);
       await systemClock.sleep(0);
-      await settle();
+      await runPendingWork();
     },
   };
 }

@@ -1,5 +1,5 @@
 /**
- * `inject`: puts any bytes on a queue.
+ * `inject` publishes arbitrary bytes, so that a test can send bodies that `publish` never would.
  *
  * @module
  */
@@ -12,19 +12,19 @@ import type { Outgoing, Transport } from "../../transports/kit/transport.ts";
 /** Options of {@linkcode inject}. */
 export interface InjectOptions {
   /**
-   * The headers of the message.
+   * The message's headers.
    *
    * @default {undefined}
    */
   readonly headers?: Readonly<Record<string, string>>;
   /**
-   * Wait before the first delivery, in milliseconds.
+   * How long the message waits before its first delivery.
    *
    * @default {0}
    */
   readonly delayMs?: number;
   /**
-   * Key of the message, on brokers that have one.
+   * The message's key, on brokers that support keys.
    *
    * @default {undefined}
    */
@@ -34,13 +34,13 @@ export interface InjectOptions {
 /**
  * Puts raw bytes on a queue, to test what another SDK, an older version or an attacker could send.
  *
- * @param target A `BabelQueue`, or a transport that is open.
- * @param queue Name of the queue.
- * @param body The bytes, or a text that is sent as UTF-8.
+ * @param target A `BabelQueue`, or an open transport.
+ * @param queue The queue's name.
+ * @param body The bytes, or a string that is sent as UTF-8.
  * @param options Headers, delay and key.
- * @throws {BabelQueueError} the error of the publish.
+ * @throws {BabelQueueError} if the publish fails.
  *
- * @example A body that no handler may see
+ * @example Send a body that must not reach any handler
  * ```ts
  * import { BabelQueue, memory } from "@bq/core";
  * import { inject, recorder } from "@bq/core/testing";

@@ -1,5 +1,5 @@
 /**
- * A recorder of events, which can wait for one.
+ * Records a client's events, so that a test can assert on them or wait for one to arrive.
  *
  * @module
  */
@@ -7,10 +7,10 @@
 import { systemClock } from "../../core/clock.ts";
 import { type BabelQueueEvent, describeEvent } from "../../runtime/api/events.ts";
 
-/** Names of the events. */
+/** The name of an event type. */
 export type EventType = BabelQueueEvent["type"];
 
-/** The events of one type. */
+/** The event with the given type. */
 export type EventOf<Type extends EventType> = Extract<BabelQueueEvent, { readonly type: Type }>;
 
 /** Options of {@linkcode Recorder.waitFor}. */
@@ -32,11 +32,11 @@ export interface Recorder {
   /** The events of one type so far, oldest first. */
   of<Type extends EventType>(type: Type): EventOf<Type>[];
   /**
-   * Waits for the first event of a type, or the first one that a predicate accepts. Events that are
-   * already recorded count too.
+   * Waits for the first event of a type, or the first event that a predicate accepts. Events that
+   * were recorded before the call count too.
    *
-   * @throws {Error} on a timeout, with a list of the events that arrived instead. An error of a
-   *   predicate is rethrown.
+   * @throws {Error} on a timeout, with a list of the latest events. If the predicate throws, its
+   *   error is rethrown.
    */
   waitFor<Type extends EventType>(type: Type, options?: WaitForOptions): Promise<EventOf<Type>>;
   /** Waits for the first event that a predicate accepts. */
@@ -47,12 +47,12 @@ export interface Recorder {
 }
 
 /**
- * Creates a recorder that collects a client's events for a test. Pass it as the option `onEvent`,
- * and read the events of one type with `of`.
+ * Creates a recorder that collects a client's events for a test. Use its `of` method to read the
+ * events of one type.
  *
- * @returns The recorder, for the option `onEvent` of a `BabelQueue`.
+ * @returns The recorder. Pass it as the `onEvent` option of a `BabelQueue`.
  *
- * @example See what became of a message
+ * @example Check what happened to a message
  * ```ts
  * import { BabelQueue, memory } from "@bq/core";
  * import { recorder } from "@bq/core/testing";
@@ -81,35 +81,38 @@ export function recorder(): Recorder {
     for (const watch of watchers) watch(event);
   };
   const waitFor = async (
-    wanted: EventType | ((event: BabelQueueEvent) => boolean),
+    typeOrPredicate: EventType | ((event: BabelQueueEvent) => boolean),
     { timeoutMs = 30_000 }: WaitForOptions = {},
   ): Promise<BabelQueueEvent> => {
-    const accepts = typeof wanted === "function"
-      ? wanted
-      : (event: BabelQueueEvent): boolean => event.type === wanted;
-    let found = events.find(accepts);
-    if (found !== undefined) return found;
-    const came = new AbortController();
+    const accepts = typeof typeOrPredicate === "function"
+      ? typeOrPredicate
+      : (event: BabelQueueEvent): boolean => event.type === typeOrPredicate;
+    let match = events.find(accepts);
+    if (match !== undefined) return match;
+    const stopWaiting = new AbortController();
     const watch = (event: BabelQueueEvent): void => {
-      if (came.signal.aborted) return;
+      if (stopWaiting.signal.aborted) return;
       try {
         if (!accepts(event)) return;
-        found = event;
-        came.abort();
+        match = event;
+        stopWaiting.abort();
       } catch (error) {
-        // The error is this caller's own; the client and other callers do not get it.
-        came.abort({ error });
+        // The predicate threw. Only this `waitFor` call should fail, not the client that emitted
+        // the event or other waiting calls, so pass the error on in the abort reason.
+        stopWaiting.abort({ error });
       }
     };
     watchers.add(watch);
-    await systemClock.sleep(timeoutMs, came.signal);
+    await systemClock.sleep(timeoutMs, stopWaiting.signal);
     watchers.delete(watch);
-    if (found !== undefined) return found;
-    if (came.signal.aborted) throw (came.signal.reason as { error: unknown }).error;
-    const name = typeof wanted === "function" ? "the event waited for" : `an event '${wanted}'`;
-    const last = events.slice(-20).map((event) => `\n  ${describeEvent(event)}`).join("");
+    if (match !== undefined) return match;
+    if (stopWaiting.signal.aborted) throw (stopWaiting.signal.reason as { error: unknown }).error;
+    const name = typeof typeOrPredicate === "function"
+      ? "the event waited for"
+      : `an event '${typeOrPredicate}'`;
+    const latestEvents = events.slice(-20).map((event) => `\n  ${describeEvent(event)}`).join("");
     throw new Error(
-      `Cannot see ${name} within ${timeoutMs} ms; of ${events.length} events the last ones:${last}`,
+      `Cannot see ${name} within ${timeoutMs} ms; of ${events.length} events the last ones:${latestEvents}`,
     );
   };
   const of = <Type extends EventType>(type: Type): EventOf<Type>[] =>

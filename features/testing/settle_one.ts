@@ -1,5 +1,5 @@
 /**
- * Settles single deliveries, for tests of a transport without a worker.
+ * `settleOne` is for tests that use a transport's subscription directly, without a worker.
  *
  * @module
  */
@@ -12,13 +12,14 @@ import type {
 } from "../../transports/kit/transport.ts";
 
 /**
- * Settles one delivery as a batch of one.
+ * Settles a single delivery: acknowledges, retries, requeues or dead-letters it.
  *
- * @param subscription The subscription that delivered it.
- * @param delivery The delivery.
- * @param settlement The settlement.
- * @returns `"expired"` when it was lost or settled already.
- * @throws {SettleWriteError} when a write that must come first failed.
+ * @param subscription The subscription that received the delivery.
+ * @param delivery The object that `receive` returned.
+ * @param settlement The action to take.
+ * @returns `"settled"`, or `"expired"` if the delivery was already lost or settled.
+ * @throws {SettleWriteError} if a copy or dead letter that must precede the acknowledgement could
+ *   not be written.
  */
 export async function settleOne(
   subscription: Pick<Subscription, "settle">,

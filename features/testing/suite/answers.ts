@@ -1,5 +1,7 @@
 /**
- * Checks every answer of a transport during the suite. The runtime trusts these answers.
+ * Wraps a transport under test, and checks that its _answers_ (the values that its methods return)
+ * conform to the `Transport` interface. The runtime trusts these values without checking them, so
+ * `Fixture` applies this wrapper to every transport in the suite.
  *
  * @module
  */
@@ -12,14 +14,20 @@ import type { Delivery, Subscription, Transport } from "../../../transports/kit/
 /** Fails the test unless the condition holds. */
 export type Expect = (condition: boolean, expectation: string) => void;
 
-/** Most receives in a row that may answer with nothing within a millisecond, although they should wait. */
+/**
+ * Maximum number of consecutive receives that may come back empty within a millisecond although
+ * they were asked to wait. A transport that never waits would put the worker in a busy loop.
+ */
 const MAX_EARLY_RECEIVES = 100;
 
-/** Returns the transport with checks around `publish` and around its subscriptions. */
+/**
+ * Adds checks to a transport's `publish` and to its subscriptions. A transport that implements the
+ * deprecated interface is also adapted to the current one.
+ */
 export function withCheckedAnswers(transport: Transport, expect: Expect): Transport {
-  const consuming = consumingSide(transport);
+  const adapted = consumingSide(transport);
   return overriding(transport, {
-    policy: consuming.policy,
+    policy: adapted.policy,
     async publish(queue, messages, options) {
       const outcomes = await transport.publish(queue, messages, options);
       expect(outcomes?.length === messages.length, "publish() gives one outcome for each message");
@@ -33,41 +41,43 @@ export function withCheckedAnswers(transport: Transport, expect: Expect): Transp
       return outcomes;
     },
     async subscribe(queue, options) {
-      const subscription = await consuming.subscribe(queue, options);
+      const subscription = await adapted.subscribe(queue, options);
       expect(subscription?.maxConcurrentReceives >= 1, "maxConcurrentReceives is at least 1");
-      return checkedSubscription(subscription, expect);
+      return withSubscriptionChecks(subscription, expect);
     },
   });
 }
 
-function checkedSubscription(subscription: Subscription, expect: Expect): Subscription {
+function withSubscriptionChecks(subscription: Subscription, expect: Expect): Subscription {
   const received = new WeakSet<Delivery>();
   let earlyReceives = 0;
   return overriding(subscription, {
     async receive(max, waitMs) {
       const startMs = systemClock.elapsed();
-      const answer = subscription.receive(max, waitMs);
-      expect(answer instanceof Promise, "receive() gives a promise");
-      const deliveries = await answer;
+      const receiving = subscription.receive(max, waitMs);
+      expect(receiving instanceof Promise, "receive() gives a promise");
+      const deliveries = await receiving;
       expect(Array.isArray(deliveries), "receive() gives an array");
       for (const delivery of deliveries) {
         expect(isDelivery(delivery), "a delivery has body, headers, counting and a valid lease");
         expect(!received.has(delivery), "receive() gives a new object for each delivery");
         received.add(delivery);
       }
-      const early = deliveries.length === 0 && waitMs > 0 && systemClock.elapsed() - startMs < 1;
-      earlyReceives = early ? earlyReceives + 1 : 0;
+      const hasReturnedEarly = deliveries.length === 0 && waitMs > 0 &&
+        systemClock.elapsed() - startMs < 1;
+      earlyReceives = hasReturnedEarly ? earlyReceives + 1 : 0;
       expect(earlyReceives <= MAX_EARLY_RECEIVES, "receive() waits while the queue is empty");
       return deliveries;
     },
     settle(batch) {
-      const answers = subscription.settle(batch);
+      const promises = subscription.settle(batch);
       expect(
-        answers?.length === batch.length && answers.every((answer) => answer instanceof Promise),
+        promises?.length === batch.length &&
+          promises.every((promise) => promise instanceof Promise),
         "settle() gives one promise for each entry",
       );
-      return answers.map(async (answer) => {
-        const result = await answer;
+      return promises.map(async (promise) => {
+        const result = await promise;
         expect(result === "settled" || result === "expired", "a settle is settled or expired");
         return result;
       });
@@ -89,7 +99,7 @@ function isDelivery(delivery: Delivery | undefined): boolean {
     typeof leaseUntilMs === "number" && !Number.isNaN(leaseUntilMs);
 }
 
-/** Returns a view of an object in which some methods are replaced. */
+/** Returns a proxy for `target` in which `methods` take precedence. `this` remains `target`. */
 export function overriding<T extends object>(target: T, methods: Partial<T>): T {
   return new Proxy(methods as T, {
     get(_, name) {

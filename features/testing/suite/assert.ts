@@ -1,40 +1,43 @@
 /**
- * The assertions of the transport suite, without a dependency.
+ * Assertions for the transport suite. It has its own so that it can run on platforms that do not
+ * have `node:assert`.
  *
  * @module
  */
 
 import { isBytes } from "../../../core/bytes.ts";
 
-/** Fails a test of the suite. The suite has assertions of its own so that it runs where `node:assert` is absent. */
+/** A failed assertion. */
 export class SuiteError extends Error {
   override readonly name: string = "SuiteError";
 }
 
-/** Fails unless the condition holds. */
+/** Throws unless the condition holds. `expectation` completes the sentence "Expected that …". */
 export function check(condition: unknown, expectation: string): asserts condition {
   if (!condition) throw new SuiteError(`Expected that ${expectation}`);
 }
 
-/** Fails unless both are the same: bytes by their bytes, arrays and objects by their members. */
-export function equal(actual: unknown, expected: unknown, what: string): void {
-  if (same(actual, expected)) return;
-  throw new SuiteError(`Expected ${what} to be ${show(expected)}, but it is ${show(actual)}`);
+/** Throws unless the values are deeply equal. `subject` names the value in the error message. */
+export function equal(actual: unknown, expected: unknown, subject: string): void {
+  if (isDeepEqual(actual, expected)) return;
+  throw new SuiteError(
+    `Expected ${subject} to be ${formatValue(expected)}, but it is ${formatValue(actual)}`,
+  );
 }
 
-/** Fails unless the promise rejects with an error; gives that error. */
-export async function rejects(promise: Promise<unknown>, what: string): Promise<Error> {
+/** Returns the `Error` with which the promise rejects. Throws on any other outcome. */
+export async function rejects(promise: Promise<unknown>, subject: string): Promise<Error> {
   let value: unknown;
   try {
     value = await promise;
   } catch (error) {
-    check(error instanceof Error, `${what} rejects with an Error`);
+    check(error instanceof Error, `${subject} rejects with an Error`);
     return error;
   }
-  throw new SuiteError(`Expected ${what} to reject, but it gave ${show(value)}`);
+  throw new SuiteError(`Expected ${subject} to reject, but it gave ${formatValue(value)}`);
 }
 
-function same(left: unknown, right: unknown): boolean {
+function isDeepEqual(left: unknown, right: unknown): boolean {
   if (Object.is(left, right)) return true;
   if (isBytes(left) && isBytes(right)) {
     return left.length === right.length && left.every((byte, index) => byte === right[index]);
@@ -45,11 +48,11 @@ function same(left: unknown, right: unknown): boolean {
   return names.length === Object.keys(right).length &&
     names.every((name) =>
       Object.hasOwn(right, name) &&
-      same((left as Record<string, unknown>)[name], (right as Record<string, unknown>)[name])
+      isDeepEqual((left as Record<string, unknown>)[name], (right as Record<string, unknown>)[name])
     );
 }
 
-function show(value: unknown): string {
+function formatValue(value: unknown): string {
   if (isBytes(value)) {
     return `${value.length} bytes '${new TextDecoder().decode(value.subarray(0, 500))}'`;
   }

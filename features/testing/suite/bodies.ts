@@ -1,41 +1,44 @@
 /**
- * The bodies that the transport suite publishes.
+ * Builds the message bodies that the transport suite publishes.
  *
  * @module
  */
 
-/** URN of the messages that the suite's handlers know. */
+/** The message type that the suite's handlers are registered for. */
 export const URN = "urn:babel:suite:tested";
 
-/** A W3C trace header; its name is legal on every broker. */
+/** A value for the W3C `traceparent` header, whose name is valid on every broker. */
 export const TRACEPARENT = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
 
 const encoder = new TextEncoder();
 const decoder = new TextDecoder("utf-8", { ignoreBOM: true });
 
-/** Encodes a text as UTF-8. */
+/** Encodes a string as UTF-8. */
 export function bytes(text: string): Uint8Array {
   return encoder.encode(text);
 }
 
-/** Decodes UTF-8. A byte order mark stays, and an invalid byte becomes U+FFFD. */
+/** Decodes UTF-8. A byte order mark is kept, and an invalid byte becomes U+FFFD. */
 export function text(body: Uint8Array): string {
   return decoder.decode(body);
 }
 
-/** The differences from an ordinary message. */
+/** Overrides for the fields of {@linkcode envelope}. */
 export interface BodyParts {
   readonly urn?: string;
   readonly id?: string;
   /** JSON text of `data`. */
   readonly data?: string;
   readonly attempts?: number;
-  /** JSON text of further top-level members, each with a comma behind it. */
+  /** JSON text of additional top-level fields, each followed by a comma. */
   readonly extra?: string;
   readonly version?: number;
 }
 
-/** A message in the shape that an SDK writes; as text, so that it may hold what no object can. */
+/**
+ * Returns an envelope (the JSON body of a message) as another SDK would write it. It is built as
+ * text so that it can contain JSON that `JSON.stringify` cannot produce, such as `1.0`.
+ */
 export function envelope(queue: string, parts: BodyParts = {}): string {
   const { urn = URN, id = crypto.randomUUID(), data = "{}", attempts = 0, version = 1 } = parts;
   return `{"job":${JSON.stringify(urn)},"trace_id":"11111111-2222-4333-8444-555555555555",` +

@@ -1,5 +1,6 @@
 /**
- * Suite: many messages, many handlers, several workers.
+ * Transport suite tests for concurrency: parallel handlers, competing workers, and no loss or
+ * duplication under load.
  *
  * @module
  */
@@ -12,14 +13,14 @@ import {
   type Client,
   eventually,
   type Fixture,
-  reaches,
   simulateWork,
   TIMEOUT_MS,
+  waitForCount,
 } from "./fixture.ts";
 import { settleOne } from "../settle_one.ts";
 
-/** Publishes that many messages, each with a key of its own, and gives their ids. */
-async function publish({ bq }: Client, count: number): Promise<string[]> {
+/** Publishes `count` messages, each with a different key, and returns their ids. */
+async function publishWithDistinctKeys({ bq }: Client, count: number): Promise<string[]> {
   const items = Array.from({ length: count }, (_, n) => ({
     message: URN,
     data: { n },
@@ -28,26 +29,26 @@ async function publish({ bq }: Client, count: number): Promise<string[]> {
   return await bq.publishMany(items);
 }
 
-/** A number from 0 to 99 that is always the same for an id and an attempt. */
-function chance(id: string, attempt: number): number {
+/** Hashes an id and an attempt to a number from 0 to 99, as a repeatable random choice. */
+function rollPercent(id: string, attempt: number): number {
   let hash = attempt * 40_503;
   for (const character of id) hash = (hash * 31 + character.charCodeAt(0)) % 65_521;
   return hash % 100;
 }
 
-/** The ids of all messages of some queues, until there are that many. */
-async function collect(
+/** Receives and acknowledges at least `count` messages from the queues, and returns their ids. */
+async function takeIds(
   fixture: Fixture,
   queues: readonly string[],
   count: number,
 ): Promise<string[]> {
   const ids: string[] = [];
   const readers = await Promise.all(queues.map((queue) => fixture.read(queue)));
-  await reaches("messages are found", count, async () => {
+  await waitForCount("messages are found", count, async () => {
     for (const { subscription } of readers) {
-      // A broker that keeps an order gives only a few at a time.
-      for (let came; (came = await subscription.receive(50, 50)).length > 0;) {
-        for (const delivery of came) {
+      // A broker that preserves order delivers only a few messages at a time, so keep receiving.
+      for (let deliveries; (deliveries = await subscription.receive(50, 50)).length > 0;) {
+        for (const delivery of deliveries) {
           ids.push(JSON.parse(text(delivery.body)).meta.id);
           await settleOne(subscription, delivery, { kind: "ack" });
         }
@@ -66,23 +67,23 @@ export const concurrencyTests: readonly SuiteTest[] = [
     async run(fixture) {
       const { concurrency } = fixture.features;
       const client = fixture.client({ deadLetter: true });
-      let working = 0;
-      let most = 0;
-      const reached = new AbortController();
+      let running = 0;
+      let peakRunning = 0;
+      const allStarted = new AbortController();
       client.bq.handle(URN, async () => {
-        most = Math.max(most, ++working);
-        if (working === concurrency) reached.abort();
-        // No handler goes on before all have begun, so that no speed decides what is seen.
-        await systemClock.sleep(TIMEOUT_MS, reached.signal);
+        peakRunning = Math.max(peakRunning, ++running);
+        if (running === concurrency) allStarted.abort();
+        // Block until `concurrency` handlers are running, so that timing cannot affect the peak.
+        await systemClock.sleep(TIMEOUT_MS, allStarted.signal);
         await simulateWork(20);
-        working--;
+        running--;
       });
       const count = 8 * concurrency;
-      await publish(client, count);
+      await publishWithDistinctKeys(client, count);
       const work = fixture.work(client, { concurrency });
-      await reaches("messages are handled", count, () => client.seen.of("handled").length);
+      await waitForCount("messages are handled", count, () => client.seen.of("handled").length);
       await work.stop();
-      equal(most, concurrency, "the most handlers at a time");
+      equal(peakRunning, concurrency, "the most handlers at a time");
     },
   },
   {
@@ -103,8 +104,8 @@ export const concurrencyTests: readonly SuiteTest[] = [
         "both workers poll",
         () => workers.every(({ bq }) => bq.health().queues[0]?.lastPollAtMs != null),
       );
-      const ids = await publish(fixture.client(), count);
-      await reaches("messages are handled", count, () => handled.length);
+      const ids = await publishWithDistinctKeys(fixture.client(), count);
+      await waitForCount("messages are handled", count, () => handled.length);
       for (const run of runs) await run.stop();
       equal(handled.map(([, id]) => id).sort(), ids.sort(), "what was handled");
       await fixture.expectEmpty();
@@ -118,21 +119,22 @@ export const concurrencyTests: readonly SuiteTest[] = [
       const handled: string[] = [];
       const client = fixture.client({ deadLetter: true, maxAttempts });
       client.bq.handle(URN, async (_, ctx) => {
-        const luck = chance(ctx.messageId, ctx.attempt);
-        if (luck < 20) await Promise.resolve();
-        if (luck < 40) throw new Error(`fails at attempt ${ctx.attempt}`);
+        const roll = rollPercent(ctx.messageId, ctx.attempt);
+        // About 40% of attempts fail: half immediately, and half after an `await`.
+        if (roll < 20) await Promise.resolve();
+        if (roll < 40) throw new Error(`fails at attempt ${ctx.attempt}`);
         handled.push(ctx.messageId);
       });
-      const ids = await publish(client, count);
+      const ids = await publishWithDistinctKeys(client, count);
       const work = fixture.work(client, { concurrency: fixture.features.concurrency });
-      const ended = (): number =>
+      const countFinished = (): number =>
         client.seen.of("handled").length + client.seen.of("deadLettered").length;
-      // It is stopped on the way, so that some are left, and some are active when it stops.
-      await reaches("messages have ended", count / 2, ended);
+      // Stop halfway, so that some messages are still queued and others are in flight.
+      await waitForCount("messages have ended", count / 2, countFinished);
       await work.stop();
       const queues = [fixture.queue, fixture.deadLetterQueue];
-      const elsewhere = await collect(fixture, queues, count - handled.length);
-      equal([...handled, ...elsewhere].sort(), ids.sort(), "handled, dead-lettered and left");
+      const unhandledIds = await takeIds(fixture, queues, count - handled.length);
+      equal([...handled, ...unhandledIds].sort(), ids.sort(), "handled, dead-lettered and left");
       for (const queue of queues) await fixture.expectEmpty(queue);
     },
   },

@@ -1,5 +1,6 @@
 /**
- * Suite: dead-letter records.
+ * Transport suite tests for dead-lettering. A _record_ is the message that is written to the
+ * dead-letter queue: the original body, plus a `dead_letter` field that describes the failure.
  *
  * @module
  */
@@ -11,8 +12,8 @@ import type { SuiteTest } from "./test_function.ts";
 import { type Client, eventually, type Fixture } from "./fixture.ts";
 import type { BabelQueueOptions } from "../../../runtime/api/options.ts";
 
-/** A client whose handler fails always, with a message on its queue. */
-async function failing(fixture: Fixture, options: BabelQueueOptions): Promise<Client> {
+/** Creates a client whose handler always throws, and publishes one message for it. */
+async function setUpFailingClient(fixture: Fixture, options: BabelQueueOptions): Promise<Client> {
   const client = fixture.client(options);
   client.bq.handle(URN, () => {
     throw new TypeError("no stock");
@@ -33,7 +34,7 @@ export const deadLetterTests: readonly SuiteTest[] = [
     async run(fixture) {
       const maxAttempts = fixture.attempts(2);
       const startMs = systemClock.now();
-      const client = await failing(fixture, { deadLetter: true, maxAttempts });
+      const client = await setUpFailingClient(fixture, { deadLetter: true, maxAttempts });
       const work = fixture.work(client);
       const event = await client.seen.waitFor("deadLettered");
       await work.stop();
@@ -42,8 +43,8 @@ export const deadLetterTests: readonly SuiteTest[] = [
       const [record] = await fixture.takeOff(fixture.deadLetterQueue, 1);
       const written = text(record!.body);
       const { dead_letter, meta } = JSON.parse(written);
-      const { failed_at, ...rest } = dead_letter;
-      equal(rest, {
+      const { failed_at, ...details } = dead_letter;
+      equal(details, {
         reason: "failed",
         error: "no stock",
         exception: "TypeError",
@@ -53,21 +54,22 @@ export const deadLetterTests: readonly SuiteTest[] = [
       }, "dead_letter");
       const endMs = systemClock.now();
       check(failed_at >= startMs && failed_at <= endMs, "failed_at is the time of the failure");
-      const kept = envelope(fixture.queue, {
+      const expectedEnvelope = envelope(fixture.queue, {
         id: meta.id,
         data: '{"n":12345678901234567890,"r":1.0,"s":"\\u00e9\\/"}',
         extra: '"extra_top":"x",',
         attempts: maxAttempts,
       });
-      const block = written.slice(written.indexOf(',"dead_letter":'));
-      equal(written, kept.slice(0, -1) + block, "the record");
+      // The record is the original body with the new count, and `dead_letter` as its last field.
+      const deadLetterSuffix = written.slice(written.indexOf(',"dead_letter":'));
+      equal(written, expectedEnvelope.slice(0, -1) + deadLetterSuffix, "the record");
       await fixture.expectEmpty();
     },
   },
   {
     title: "without dead-lettering a message that failed for good is dropped with an event",
     async run(fixture) {
-      const client = await failing(fixture, { deadLetter: false, maxAttempts: 1 });
+      const client = await setUpFailingClient(fixture, { deadLetter: false, maxAttempts: 1 });
       const work = fixture.work(client);
       if (fixture.policy.exhaustedOff === "native") {
         equal((await client.seen.waitFor("deadLettered")).reason, "native", "the reason");
@@ -83,7 +85,10 @@ export const deadLetterTests: readonly SuiteTest[] = [
     title: "a dead-letter queue that was named gets the record",
     async run(fixture) {
       const deadLetterQueue = await fixture.harness.queue();
-      const client = await failing(fixture, { deadLetter: deadLetterQueue, maxAttempts: 1 });
+      const client = await setUpFailingClient(fixture, {
+        deadLetter: deadLetterQueue,
+        maxAttempts: 1,
+      });
       const work = fixture.work(client);
       equal((await client.seen.waitFor("deadLettered")).deadLetterQueue, deadLetterQueue, "it");
       await work.stop();
@@ -95,22 +100,22 @@ export const deadLetterTests: readonly SuiteTest[] = [
   {
     title: "a record on the dead-letter queue is itself a message that can be handled",
     async run(fixture) {
-      const client = await failing(fixture, { deadLetter: true, maxAttempts: 1 });
+      const client = await setUpFailingClient(fixture, { deadLetter: true, maxAttempts: 1 });
       const work = fixture.work(client);
       await client.seen.waitFor("deadLettered");
       await work.stop();
-      const rescue = fixture.client({
+      const deadLetterClient = fixture.client({
         queue: fixture.deadLetterQueue,
         maxAttempts: 5,
         deadLetter: true,
       });
       let reason: unknown;
-      rescue.bq.handle(URN, (_, ctx) => {
+      deadLetterClient.bq.handle(URN, (_, ctx) => {
         reason = ctx.envelope.dead_letter?.reason;
       });
-      const rescuing = fixture.work(rescue);
-      await rescue.seen.waitFor("handled");
-      await rescuing.stop();
+      const deadLetterWork = fixture.work(deadLetterClient);
+      await deadLetterClient.seen.waitFor("handled");
+      await deadLetterWork.stop();
       equal(reason, "failed", "the reason that the handler sees");
     },
   },
@@ -118,7 +123,7 @@ export const deadLetterTests: readonly SuiteTest[] = [
     title: "a message whose record cannot be written stays, and is dead-lettered when it can",
     needs: "failWrites",
     async run(fixture) {
-      const client = await failing(fixture, { deadLetter: true, maxAttempts: 1 });
+      const client = await setUpFailingClient(fixture, { deadLetter: true, maxAttempts: 1 });
       await fixture.harness.failWrites?.(true);
       const work = fixture.work(client);
       await client.seen.waitFor("writeFailed");
@@ -134,7 +139,7 @@ export const deadLetterTests: readonly SuiteTest[] = [
     title: "a worker that cannot write records goes on with its other messages",
     needs: "failWrites",
     async run(fixture) {
-      const client = await failing(fixture, { deadLetter: true, maxAttempts: 1 });
+      const client = await setUpFailingClient(fixture, { deadLetter: true, maxAttempts: 1 });
       let handled = 0;
       client.bq.handle(`${URN}:other`, () => {
         handled++;

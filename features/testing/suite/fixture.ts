@@ -1,5 +1,7 @@
 /**
- * The queue, clients and workers of one test of the transport suite.
+ * The setup for the transport suite. Each test gets a `Fixture`, which has an unused queue and
+ * creates transports, clients and workers on the broker under test. This file also has the helpers
+ * that wait for a result with a timeout.
  *
  * @module
  */
@@ -22,10 +24,10 @@ import { check, equal } from "./assert.ts";
 import type { HarnessTransportOptions, ResolvedFeatures, TransportHarness } from "./harness.ts";
 import { settleOne } from "../settle_one.ts";
 
-/** Maximum wait for what has to happen; nothing here measures speed. */
+/** Maximum wait for an expected result. It is generous, because no test measures speed. */
 export const TIMEOUT_MS = 30_000;
 
-/** The context of a transport that is opened without a client. */
+/** The context with which to open a transport that has no client. */
 export const CONTEXT: TransportContext = {
   clock: systemClock,
   random: systemRandom,
@@ -33,7 +35,7 @@ export const CONTEXT: TransportContext = {
   emit: () => {},
 };
 
-/** Simulates the work of a handler, so that handlers overlap. Nothing has to happen within it. */
+/** Sleeps in place of a handler's work, so that handlers overlap. It is never a deadline. */
 export function simulateWork(ms: number): Promise<void> {
   return systemClock.sleep(ms);
 }
@@ -44,32 +46,36 @@ export interface Client {
   readonly seen: Recorder;
 }
 
-/** A worker at work. */
+/** A running worker. */
 export interface Work {
-  /** Ends it and waits for its end. */
+  /** Stops the worker gracefully, and waits until it has stopped. */
   stop(): Promise<void>;
-  /** Its end. */
+  /** The promise that `run` returned. */
   readonly ended: Promise<void>;
 }
 
-/** A subscription without a client. */
+/** A subscription that a test reads directly, without a client. */
 export interface Reader {
   readonly subscription: Subscription;
+  /** Abort this to make the subscription stop receiving. */
   readonly receiving: AbortController;
-  /** Receives that many messages, and fails when they do not come. */
+  /** Receives `count` messages without settling them. Fails if none arrives for `TIMEOUT_MS`. */
   take(count: number): Promise<Delivery[]>;
 }
 
-/** Everything that one test uses; whatever is made here is closed at its end. */
+/** The resources of one test. `close` cleans up everything that the fixture has created. */
 export class Fixture {
   readonly harness: TransportHarness;
   readonly features: ResolvedFeatures;
   readonly queue: string;
   readonly capabilities: Capabilities;
   readonly policy: SettlementPolicy;
-  readonly #closing: (() => unknown)[] = [];
-  /** The first expectation that an answer broke; a worker catches the error and goes on. */
-  #wrongAnswer: string | undefined;
+  readonly #cleanups: (() => unknown)[] = [];
+  /**
+   * The first rule of the `Transport` interface that a return value violated. A worker catches the
+   * resulting error and continues, so the violation is kept for `checkAnswers` to report.
+   */
+  #firstViolation: string | undefined;
 
   constructor(harness: TransportHarness, features: ResolvedFeatures, queue: string) {
     this.harness = harness;
@@ -85,34 +91,34 @@ export class Fixture {
     return this.policy.deadLetterQueue(this.queue);
   }
 
-  /** Deliveries that a failing message gets; one where the broker cannot retry at all. */
-  attempts(wanted: number): number {
-    return this.policy.retry === "possible" ? wanted : 1;
+  /** Returns how many attempts a failing message can get: `desired`, or 1 without retry support. */
+  attempts(desired: number): number {
+    return this.policy.retry === "possible" ? desired : 1;
   }
 
-  /** A delay that the broker's clock does not round away, in milliseconds. */
+  /** A delay that is long enough not to be rounded away by the broker's clock. */
   get delayMs(): number {
     return Math.ceil(2.5 * this.features.clockMs);
   }
 
-  /** A transport, not yet open. */
+  /** Creates an unopened transport whose return values are checked. */
   transport(options?: HarnessTransportOptions): Transport {
-    const transport = withCheckedAnswers(this.harness.transport(options), (holds, expectation) => {
-      if (!holds) this.#wrongAnswer ??= expectation;
-      check(holds, expectation);
+    const transport = withCheckedAnswers(this.harness.transport(options), (isMet, expectation) => {
+      if (!isMet) this.#firstViolation ??= expectation;
+      check(isMet, expectation);
     });
-    this.#closing.push(() => transport.close());
+    this.#cleanups.push(() => transport.close());
     return transport;
   }
 
-  /** An open transport. */
+  /** Creates a transport and opens it. */
   async open(options?: HarnessTransportOptions): Promise<Transport> {
     const transport = this.transport(options);
     await transport.open(CONTEXT);
     return transport;
   }
 
-  /** A client on a transport of its own; the test's queue is its default one. */
+  /** Creates a client for the test's queue, by default on a new transport. */
   client(options: BabelQueueOptions = {}, transport: Transport = this.transport()): Client {
     const seen = recorder();
     const bq = new BabelQueue(transport, {
@@ -121,47 +127,47 @@ export class Fixture {
       onEvent: seen,
       ...options,
     });
-    this.#closing.push(() => bq.close());
+    this.#cleanups.push(() => bq.close());
     return { bq, seen };
   }
 
-  /** Lets a client work until it is stopped. */
+  /** Starts a worker on the client. */
   work({ bq }: Client, options: RunOptions = {}): Work {
     const stopping = new AbortController();
     const ended = bq.run({ signal: stopping.signal, ...options });
-    // The rejection is for the caller that waits for the end; until then it must not end the process.
+    // A test may await `ended` much later. An unhandled rejection must not crash the process first.
     ended.catch(() => {});
     const stop = (): Promise<void> => {
       stopping.abort();
       return ended;
     };
-    this.#closing.push(stop);
+    this.#cleanups.push(stop);
     return { stop, ended };
   }
 
-  /** A subscription without a client. */
+  /** Subscribes to a queue without a client, by default on a new transport. */
   async read(
     queue: string = this.queue,
     options: Partial<SubscribeOptions> & { readonly transport?: Transport } = {},
   ): Promise<Reader> {
-    const { transport = await this.open(), ...rest } = options;
+    const { transport = await this.open(), ...overrides } = options;
     const receiving = new AbortController();
     const subscription = await transport.subscribe(queue, {
       prefetch: 10,
       receiving: receiving.signal,
       lost: () => {},
-      ...rest,
+      ...overrides,
     });
-    this.#closing.push(() => subscription.close(), () => receiving.abort());
+    this.#cleanups.push(() => subscription.close(), () => receiving.abort());
     const take = async (count: number): Promise<Delivery[]> => {
       const taken: Delivery[] = [];
-      let endMs = systemClock.elapsed() + TIMEOUT_MS;
+      let deadlineMs = systemClock.elapsed() + TIMEOUT_MS;
       while (taken.length < count) {
-        const came = await subscription.receive(count - taken.length, 500);
-        taken.push(...came);
-        if (came.length > 0) endMs = systemClock.elapsed() + TIMEOUT_MS;
+        const deliveries = await subscription.receive(count - taken.length, 500);
+        taken.push(...deliveries);
+        if (deliveries.length > 0) deadlineMs = systemClock.elapsed() + TIMEOUT_MS;
         check(
-          systemClock.elapsed() < endMs,
+          systemClock.elapsed() < deadlineMs,
           `${count} messages come from '${queue}' within ${TIMEOUT_MS} ms; ${taken.length} came`,
         );
       }
@@ -170,13 +176,14 @@ export class Fixture {
     return { subscription, receiving, take };
   }
 
-  /** Takes that many messages off a queue, as they stand there. */
+  /** Receives and acknowledges `count` messages, and returns their raw deliveries. */
   async takeOff(queue: string, count: number): Promise<Delivery[]> {
     const { subscription, take } = await this.read(queue);
     const taken: Delivery[] = [];
     while (taken.length < count) {
       const [delivery] = await take(1);
-      // As they come: where order is kept, the next one of an ordering unit comes only then.
+      // Acknowledge each message immediately, because a broker that preserves order delivers the
+      // next message of a key or partition only then.
       await settleOne(subscription, delivery!, { kind: "ack" });
       taken.push(delivery!);
     }
@@ -184,73 +191,83 @@ export class Fixture {
     return taken;
   }
 
-  /** Fails when a message comes from the queue. */
+  /** Fails if the queue delivers a message within `quietMs`. */
   async expectEmpty(queue: string = this.queue): Promise<void> {
     const { subscription } = await this.read(queue);
-    const came = await subscription.receive(1, this.features.quietMs);
-    equal(came.map(({ body }) => new TextDecoder().decode(body)), [], `what is on '${queue}'`);
+    const deliveries = await subscription.receive(1, this.features.quietMs);
+    equal(
+      deliveries.map(({ body }) => new TextDecoder().decode(body)),
+      [],
+      `what is on '${queue}'`,
+    );
     await subscription.close();
   }
 
-  /** Closes everything that was made here, the last first. */
+  /**
+   * Closes everything in reverse order of creation, and then the harness. If a step fails, the
+   * remaining steps still run, and the first error is rethrown.
+   */
   async close(): Promise<void> {
     const errors: unknown[] = [];
-    const attempt = async (close: () => unknown): Promise<void> => {
+    const tryClose = async (close: () => unknown): Promise<void> => {
       try {
         await close();
       } catch (error) {
         errors.push(error);
       }
     };
-    for (const close of this.#closing.reverse()) await attempt(close);
-    await attempt(() => this.harness.close?.());
+    for (const close of this.#cleanups.reverse()) await tryClose(close);
+    await tryClose(() => this.harness.close?.());
     if (errors.length > 0) throw errors[0];
   }
 
-  /** Fails when an answer of a transport broke its interface. */
+  /** Fails if any value that a transport returned has violated the `Transport` interface. */
   checkAnswers(): void {
-    if (this.#wrongAnswer !== undefined) check(false, this.#wrongAnswer);
+    if (this.#firstViolation !== undefined) check(false, this.#firstViolation);
   }
 }
 
-/** Waits until the check holds. */
+/** Polls with backoff until `condition` returns true. Fails after `timeoutMs`. */
 export async function eventually(
   expectation: string,
-  holds: () => boolean | Promise<boolean>,
+  condition: () => boolean | Promise<boolean>,
   timeoutMs: number = TIMEOUT_MS,
 ): Promise<void> {
-  const endMs = systemClock.elapsed() + timeoutMs;
-  for (let waitMs = 5; !await holds(); waitMs = Math.min(2 * waitMs, 200)) {
-    check(systemClock.elapsed() < endMs, `${expectation} within ${timeoutMs} ms`);
+  const deadlineMs = systemClock.elapsed() + timeoutMs;
+  for (let waitMs = 5; !await condition(); waitMs = Math.min(2 * waitMs, 200)) {
+    check(systemClock.elapsed() < deadlineMs, `${expectation} within ${timeoutMs} ms`);
     await systemClock.sleep(waitMs);
   }
 }
 
-/** Waits until a count has risen to `wanted`. It fails only when the count stands still, so a slow machine passes. */
-export async function reaches(
-  what: string,
-  wanted: number,
-  count: () => number | Promise<number>,
+/**
+ * Waits until `getCount` reaches `target`. It fails only if the count does not rise for
+ * `TIMEOUT_MS`, so that a slow machine still passes.
+ */
+export async function waitForCount(
+  description: string,
+  target: number,
+  getCount: () => number | Promise<number>,
 ): Promise<void> {
-  for (let now = await count(); now < wanted;) {
-    const before = now;
-    const expectation = `more than ${before} of ${wanted} ${what}`;
-    await eventually(expectation, async () => (now = await count()) > before);
+  for (let current = await getCount(); current < target;) {
+    const previous = current;
+    const expectation = `more than ${previous} of ${target} ${description}`;
+    await eventually(expectation, async () => (current = await getCount()) > previous);
   }
 }
 
-/** Waits for a promise, but not forever. */
+/** Awaits a promise, and fails if that takes longer than `timeoutMs`. */
 export async function within<T>(
   promise: Promise<T>,
-  what: string,
+  operation: string,
   timeoutMs: number = TIMEOUT_MS,
 ): Promise<T> {
   const done = new AbortController();
-  const late = systemClock.sleep(timeoutMs, done.signal).then(() => {
-    check(done.signal.aborted, `${what} ends within ${timeoutMs} ms`);
+  const timeout = systemClock.sleep(timeoutMs, done.signal).then(() => {
+    check(done.signal.aborted, `${operation} ends within ${timeoutMs} ms`);
   });
   try {
-    await Promise.race([promise, late]);
+    await Promise.race([promise, timeout]);
     return await promise;
   } finally {
     done.abort();

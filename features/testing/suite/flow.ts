@@ -1,5 +1,6 @@
 /**
- * Suite: a pause, an open circuit, batches and a limit by key.
+ * Transport suite tests for flow control: pause and resume, the circuit breaker, batch handlers and
+ * per-key concurrency limits.
  *
  * @module
  */
@@ -14,30 +15,36 @@ import type { SuiteTest } from "./test_function.ts";
 /** Enough keys that some of them are in different partitions. */
 const KEYS: readonly string[] = ["a", "b", "c", "d", "e", "f"];
 
-/** Publishes one message for each key, and gives their ids. The data has the key too. */
-function publish({ bq }: Client, keys: readonly string[]): Promise<string[]> {
+/** Publishes one message per key, with the key also in its payload, and returns the ids. */
+function publishWithKeys({ bq }: Client, keys: readonly string[]): Promise<string[]> {
   return bq.publishMany(keys.map((key) => ({ message: URN, data: { key }, key })));
 }
 
-/** Registers a handler that notes each run. Its first run lasts until `goOn` aborts. */
-function noteRuns({ bq }: Client, goOn: AbortSignal = AbortSignal.abort()): HandlerContext[] {
+/**
+ * Registers a handler, and returns an array that collects the context of each run. The first run
+ * blocks until `unblock` aborts.
+ */
+function recordRuns({ bq }: Client, unblock: AbortSignal = AbortSignal.abort()): HandlerContext[] {
   const runs: HandlerContext[] = [];
   bq.handle(URN, async (_, ctx) => {
-    if (runs.push(ctx) === 1) await systemClock.sleep(2 * TIMEOUT_MS, goOn);
+    if (runs.push(ctx) === 1) await systemClock.sleep(2 * TIMEOUT_MS, unblock);
   });
   return runs;
 }
 
-function idsOf(all: readonly { readonly messageId?: string | undefined }[]): unknown[] {
-  return all.map(({ messageId }) => messageId).sort();
+function sortedIds(items: readonly { readonly messageId?: string | undefined }[]): unknown[] {
+  return items.map(({ messageId }) => messageId).sort();
 }
 
-function handled(client: Client, count: number): Promise<unknown> {
+function waitForHandled(client: Client, count: number): Promise<unknown> {
   return client.seen.waitFor(() => client.seen.of("handled").length >= count);
 }
 
-/** True when a return may use an attempt. A transport that does not say so is judged by its broker's count. */
-function mayCountReturns({ policy, capabilities }: Fixture): boolean {
+/**
+ * Returns true if requeueing a message may use up an attempt. If the policy does not specify that,
+ * it is inferred from how the broker counts deliveries.
+ */
+function mayCountRequeues({ policy, capabilities }: Fixture): boolean {
   return policy.returnCounts ?? (capabilities.nativeCount && policy.brokerCount === "none");
 }
 
@@ -46,33 +53,39 @@ export const flowTests: readonly SuiteTest[] = [
     title: "flow: a pause lets the running handler finish, and gives the other messages back",
     async run(fixture) {
       const client = fixture.client({ deadLetter: true, prefetch: 10 });
-      const goOn = new AbortController();
-      const runs = noteRuns(client, goOn.signal);
-      const ids = await publish(client, KEYS);
+      const unblock = new AbortController();
+      const runs = recordRuns(client, unblock.signal);
+      const ids = await publishWithKeys(client, KEYS);
       fixture.work(client);
       await eventually("the handler has begun", () => runs.length === 1);
       client.bq.pause();
       equal(client.bq.health().queues[0]?.state, "paused", "the state of the queue");
-      goOn.abort();
-      await handled(client, 1);
+      unblock.abort();
+      await waitForHandled(client, 1);
       check(!runs[0]!.signal.aborted, "a pause aborts no handler");
-      let rest: HandlerContext[];
+      let runsAfterPause: HandlerContext[];
+      // A worker that stays subscribed may keep messages, so it must resume to handle the rest.
+      // Otherwise the messages go back to the broker, and a second worker must receive them.
       if (fixture.policy.staysWhenPaused) {
         await systemClock.sleep(fixture.features.quietMs);
         equal(runs.length, 1, "the number of runs in the paused worker");
         client.bq.resume();
-        await handled(client, ids.length);
-        rest = runs.splice(1);
+        await waitForHandled(client, ids.length);
+        runsAfterPause = runs.splice(1);
       } else {
         const other = fixture.client({ deadLetter: true });
-        rest = noteRuns(other);
+        runsAfterPause = recordRuns(other);
         fixture.work(other);
-        await handled(other, ids.length - 1);
+        await waitForHandled(other, ids.length - 1);
         equal(runs.length, 1, "the number of runs in the paused worker");
       }
-      equal(idsOf([...runs, ...rest]), ids.sort(), "what was handled");
-      if (mayCountReturns(fixture)) return;
-      equal(rest.map(({ attempt }) => attempt), rest.map(() => 1), "the attempts after the pause");
+      equal(sortedIds([...runs, ...runsAfterPause]), ids.sort(), "what was handled");
+      if (mayCountRequeues(fixture)) return;
+      equal(
+        runsAfterPause.map(({ attempt }) => attempt),
+        runsAfterPause.map(() => 1),
+        "the attempts after the pause",
+      );
     },
   },
   {
@@ -80,23 +93,24 @@ export const flowTests: readonly SuiteTest[] = [
     async run(fixture) {
       const concurrency = Math.min(2, fixture.features.concurrency);
       const client = fixture.client({ deadLetter: true });
-      const goOn = new AbortController();
-      const runs = noteRuns(client, goOn.signal);
-      const ids = await publish(client, ["first"]);
+      const unblock = new AbortController();
+      const runs = recordRuns(client, unblock.signal);
+      const ids = await publishWithKeys(client, ["first"]);
       const work = fixture.work(client, { concurrency });
       await eventually("the handler has begun", () => runs.length === 1);
       client.bq.pause();
-      ids.push(...await publish(client, KEYS));
-      // A broker in memory confirms before the worker has seen the pause.
+      ids.push(...await publishWithKeys(client, KEYS));
+      // An in-memory broker confirms the publish before the worker has noticed the pause.
       await simulateWork(1);
       equal(runs.length, 1, "the number of runs in the paused worker");
       client.bq.resume();
-      // Where keys keep their order, a worker may wait for its old handler before it subscribes again.
-      if (concurrency > 1 && fixture.capabilities.order !== "key") await handled(client, 1);
-      goOn.abort();
-      await handled(client, ids.length);
+      // Another message should be handled while the first handler is still blocked. But if the
+      // broker orders by key, the worker may not resubscribe until that handler has finished.
+      if (concurrency > 1 && fixture.capabilities.order !== "key") await waitForHandled(client, 1);
+      unblock.abort();
+      await waitForHandled(client, ids.length);
       await work.stop();
-      equal(idsOf(runs), ids.sort(), "what was handled");
+      equal(sortedIds(runs), ids.sort(), "what was handled");
       equal(client.seen.of("leaseLost").length, 0, "the number of lost leases");
     },
   },
@@ -107,21 +121,26 @@ export const flowTests: readonly SuiteTest[] = [
       const circuitBreaker = { window: 1, openMs: 1, maxOpenMs: 1 };
       const retry = { maxLocalDelayMs: 10 };
       const client = fixture.client({ deadLetter: true, maxAttempts, circuitBreaker, retry });
-      // The first call opens the circuit. Two probes would use up the attempts of a message, if they counted.
-      // The head of an ordering unit does count from its second one.
+      // The first failure opens the circuit. The later ones are probes, the trial runs that test
+      // whether it can close. If failed probes counted as attempts, two would exhaust a message.
+      // For the first message of an ordered key, the second probe does count, so fail one fewer.
       const failures = fixture.capabilities.order === "key" ? 2 : 3;
       let calls = 0;
       client.bq.handle(URN, () => {
         if (++calls <= failures) throw new Error("the service is down");
       });
-      const ids = await publish(client, KEYS.slice(0, 3));
+      const ids = await publishWithKeys(client, KEYS.slice(0, 3));
       const work = fixture.work(client);
-      const dead = maxAttempts === 1 ? 1 : 0;
-      await handled(client, ids.length - dead);
+      const expectedDeadLetters = maxAttempts === 1 ? 1 : 0;
+      await waitForHandled(client, ids.length - expectedDeadLetters);
       await work.stop();
       const { seen } = client;
-      equal(seen.of("deadLettered").length, dead, "the number of dead letters");
-      equal(idsOf([...seen.of("handled"), ...seen.of("deadLettered")]), ids.sort(), "what ended");
+      equal(seen.of("deadLettered").length, expectedDeadLetters, "the number of dead letters");
+      equal(
+        sortedIds([...seen.of("handled"), ...seen.of("deadLettered")]),
+        ids.sort(),
+        "what ended",
+      );
       equal(seen.of("paused")[0]?.reason, "circuitOpen", "the reason of the pause");
       equal(seen.of("resumed").length, 1, "the number of times that the circuit closed");
     },
@@ -132,12 +151,12 @@ export const flowTests: readonly SuiteTest[] = [
       const maxSize = Math.min(2, fixture.features.concurrency);
       const client = fixture.client({ deadLetter: true });
       const sizes: number[] = [];
-      // Only a full batch starts, so that no speed decides its size.
+      // The wait is so long that only a full batch starts, so its size is independent of timing.
       const options = { maxSize, maxWaitMs: 2 * TIMEOUT_MS };
       client.bq.handleBatch(URN, (items) => void sizes.push(items.length), options);
-      await publish(client, KEYS);
+      await publishWithKeys(client, KEYS);
       fixture.work(client);
-      await handled(client, maxSize);
+      await waitForHandled(client, maxSize);
       equal(sizes[0], maxSize, "the size of the first batch");
     },
   },
@@ -147,13 +166,13 @@ export const flowTests: readonly SuiteTest[] = [
       const maxAttempts = fixture.attempts(2);
       const client = fixture.client({ deadLetter: true, maxAttempts });
       const keys = ["a", "b", "a", "a", "b", "a", "b", "b"];
-      const ids = await publish(client, keys);
-      const failing = ids[2]!;
+      const ids = await publishWithKeys(client, keys);
+      const failingId = ids[2]!;
       const attempts: number[] = [];
       const runs: HandlerContext[] = [];
       client.bq.handleBatch(URN, (items) => {
         for (const { ctx, fail } of items) {
-          if (ctx.messageId !== failing) runs.push(ctx);
+          if (ctx.messageId !== failingId) runs.push(ctx);
           else {
             attempts.push(ctx.attempt);
             fail(new Error("this item fails"));
@@ -164,19 +183,19 @@ export const flowTests: readonly SuiteTest[] = [
       const concurrency = order === "queue" ? 1 : fixture.features.concurrency;
       const work = fixture.work(client, { concurrency });
       await client.seen.waitFor("deadLettered");
-      await handled(client, ids.length - 1);
+      await waitForHandled(client, ids.length - 1);
       await work.stop();
       equal(attempts, [1, 2].slice(0, maxAttempts), "the attempts of the failing item");
-      equal(idsOf(client.seen.of("deadLettered")), [failing], "what was dead-lettered");
-      equal(idsOf(runs), ids.filter((id) => id !== failing).sort(), "what was handled");
+      equal(sortedIds(client.seen.of("deadLettered")), [failingId], "what was dead-lettered");
+      equal(sortedIds(runs), ids.filter((id) => id !== failingId).sort(), "what was handled");
       const keyOf = (id: string): string => keys[ids.indexOf(id)]!;
       for (const { key, messageId } of runs) {
         if (carriesKeys && key !== undefined) equal(key, keyOf(messageId), "ctx.key");
       }
       for (const key of order === "none" ? [] : ["a", "b"]) {
-        const isOfKey = (id: string): boolean => id !== failing && keyOf(id) === key;
-        const ran = runs.map(({ messageId }) => messageId).filter(isOfKey);
-        equal(ran, ids.filter(isOfKey), `the order of key '${key}'`);
+        const isHandledWithKey = (id: string): boolean => id !== failingId && keyOf(id) === key;
+        const idsInRunOrder = runs.map(({ messageId }) => messageId).filter(isHandledWithKey);
+        equal(idsInRunOrder, ids.filter(isHandledWithKey), `the order of key '${key}'`);
       }
     },
   },
@@ -185,19 +204,19 @@ export const flowTests: readonly SuiteTest[] = [
     async run(fixture) {
       const max = Math.min(2, fixture.features.concurrency);
       const client = fixture.client({ deadLetter: true });
-      const goOn = new AbortController();
-      const runs = noteRuns(client, goOn.signal);
-      const busy = await publish(client, ["busy", "busy", "busy"]);
+      const unblock = new AbortController();
+      const runs = recordRuns(client, unblock.signal);
+      const busyIds = await publishWithKeys(client, ["busy", "busy", "busy"]);
       fixture.work(client, {
         concurrency: { max, perKey: 1, key: ({ data }) => data["key"] },
       });
       await eventually("the handler has begun", () => runs.length === 1);
-      const free = await publish(client, KEYS);
-      if (max > 1) await handled(client, 1);
+      const freeIds = await publishWithKeys(client, KEYS);
+      if (max > 1) await waitForHandled(client, 1);
       equal(runs.filter(({ key }) => key === "busy").length, 1, "the runs of the busy key");
-      goOn.abort();
-      await handled(client, busy.length + free.length);
-      equal(idsOf(runs), [...busy, ...free].sort(), "what was handled");
+      unblock.abort();
+      await waitForHandled(client, busyIds.length + freeIds.length);
+      equal(sortedIds(runs), [...busyIds, ...freeIds].sort(), "what was handled");
       equal(runs.map(({ key }) => key).sort(), [...KEYS, "busy", "busy", "busy"].sort(), "ctx.key");
     },
   },

@@ -1,5 +1,7 @@
 /**
- * Suite: the gate of schema versions.
+ * Transport suite tests for the _version gate_. Some brokers carry a message's schema version in
+ * their native metadata. If that version is unsupported, the worker must reject the message without
+ * reading its body.
  *
  * @module
  */
@@ -10,13 +12,13 @@ import { bytes, envelope, URN } from "./bodies.ts";
 import type { SuiteTest } from "./test_function.ts";
 import type { Client, Fixture } from "./fixture.ts";
 
-/** A body that would be poison if it were read. */
-const UNREAD = bytes("not json");
+/** Not a valid envelope, so a `poison` event reveals that the worker has read the body. */
+const INVALID_BODY = bytes("not json");
 
-/** A client that works on one message whose native version is not supported. */
-async function gated(fixture: Fixture, options: BabelQueueOptions): Promise<Client> {
+/** Creates a client, and publishes one message with an unsupported native schema version. */
+async function setUpGatedMessage(fixture: Fixture, options: BabelQueueOptions): Promise<Client> {
   const client = fixture.client({ maxAttempts: 3, ...options });
-  await fixture.harness.publishVersion?.(fixture.queue, UNREAD, "2");
+  await fixture.harness.publishVersion?.(fixture.queue, INVALID_BODY, "2");
   return client;
 }
 
@@ -25,14 +27,14 @@ export const gateTests: readonly SuiteTest[] = [
     title: "a message of a version that is not supported goes to the dead-letter queue unread",
     needs: "versionGate",
     async run(fixture) {
-      const client = await gated(fixture, { deadLetter: true });
+      const client = await setUpGatedMessage(fixture, { deadLetter: true });
       const work = fixture.work(client);
       equal((await client.seen.waitFor("deadLettered")).reason, "gated", "the reason");
       await work.stop();
       equal(client.seen.of("gated").map(({ version }) => version), ["2"], "the versions");
       equal(client.seen.of("poison").length, 0, "the number of bodies that were read");
       const [record] = await fixture.takeOff(fixture.deadLetterQueue, 1);
-      equal(record!.body, UNREAD, "the record");
+      equal(record!.body, INVALID_BODY, "the record");
       await fixture.expectEmpty();
     },
   },
@@ -41,7 +43,7 @@ export const gateTests: readonly SuiteTest[] = [
       "a message of a version that is not supported takes the broker's way without dead-lettering",
     needs: "versionGate",
     async run(fixture) {
-      const client = await gated(fixture, { deadLetter: false });
+      const client = await setUpGatedMessage(fixture, { deadLetter: false });
       const work = fixture.work(client);
       switch (fixture.policy.gatedOff) {
         case "native":

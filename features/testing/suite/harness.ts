@@ -1,129 +1,134 @@
 /**
- * The interface that a transport's own tests give to the suite.
+ * The types with which a transport's author describes a broker to `testTransport`. The _harness_
+ * creates transports and queues on the broker. The _features_ state which optional operations the
+ * harness supports, and the broker's limits.
  *
  * @module
  */
 
 import type { Transport } from "../../../transports/kit/transport.ts";
 
-/** The runner's function that registers one test: `Deno.test`, `test` of `node:test` or `bun:test`, `it` of vitest. */
+/**
+ * The test runner's function for registering a test, such as `Deno.test`, `test` from `node:test`
+ * or `bun:test`, or `it` from Vitest.
+ */
 export type TestFunction = (name: string, fn: () => Promise<void>) => unknown;
 
-/** The settings that the suite asks of a transport which it opens. */
+/** The settings that the suite requests for a new transport. */
 export interface HarnessTransportOptions {
   /**
-   * Length of a lease, in milliseconds; use the nearest value that the broker supports, if it has
-   * leases.
+   * The lease duration. If the broker has leases, use the nearest value that it supports.
    */
   readonly leaseMs?: number;
 }
 
 /**
- * The broker under test, as one test sees it. Each test gets a new one; the broker itself may keep
- * running.
+ * Gives one test access to the broker. Each test gets a new harness, but the broker itself may keep
+ * running between tests.
  */
 export interface TransportHarness {
-  /** Makes another transport on that broker, not yet open. The suite closes it. */
+  /** Creates a new, unopened transport for the broker. The suite closes it. */
   transport(options?: HarnessTransportOptions): Transport;
   /**
    * Returns the name of an unused queue. If the broker needs queues to be created, the queue and
    * its dead-letter queue must exist when this resolves. The queue must keep messages that are
    * published before the first worker subscribes, and have at least as many ordering units
-   * (partitions) as `concurrency` of the features.
+   * (partitions) as {@linkcode SuiteFeatures.concurrency}.
    */
   queue(): string | Promise<string>;
   /**
-   * Puts a body on a queue with that value as the schema version in the broker's metadata. Needed
-   * for the feature `versionGate`.
+   * Publishes a body with `version` as the schema version in the broker's metadata. Required by the
+   * `versionGate` feature.
    */
   publishVersion?(queue: string, body: Uint8Array, version: string): Promise<void>;
-  /** Stops the broker and starts it again with what it had stored. Needed for the feature `restartBroker`. */
+  /** Restarts the broker, keeping its stored data. Required by the `restartBroker` feature. */
   restartBroker?(): Promise<void>;
-  /** Makes the writes that come before an acknowledgement fail, or work again. Needed for the feature `failWrites`. */
-  failWrites?(on: boolean): void | Promise<void>;
   /**
-   * Expires the leases of all in-flight messages of a queue. Needed for the feature `expireLease`.
+   * While `on` is true, fails the writes that precede an acknowledgement, such as the publish of a
+   * dead letter. Required by the `failWrites` feature.
    */
+  failWrites?(on: boolean): void | Promise<void>;
+  /** Expires the leases of a queue's in-flight messages. Required by the `expireLease` feature. */
   expireLease?(queue: string): void | Promise<void>;
   /** Removes everything that this harness created. Called after every test. */
   close?(): void | Promise<void>;
 }
 
-/** Features of a harness and limits of its broker, beyond `capabilities` and `policy`. */
+/** What the harness supports, and the broker's limits that `capabilities` and `policy` omit. */
 export interface SuiteFeatures {
   /**
-   * True when the harness can restart the broker; registers the tests that need it.
+   * Enables the tests that need {@linkcode TransportHarness.restartBroker}.
    *
    * @default {false}
    */
   readonly restartBroker?: boolean;
   /**
-   * True when the harness can make writes fail; registers the tests that need it.
+   * Enables the tests that need {@linkcode TransportHarness.failWrites}.
    *
    * @default {false}
    */
   readonly failWrites?: boolean;
   /**
-   * True when the harness can end leases; registers the tests that need it.
+   * Enables the tests that need {@linkcode TransportHarness.expireLease}.
    *
    * @default {false}
    */
   readonly expireLease?: boolean;
   /**
-   * True when the harness can publish with a native schema version; registers the tests that need it.
-   * It has to, where `capabilities.versionGate` is set.
+   * Enables the tests that need {@linkcode TransportHarness.publishVersion}. It must match the
+   * transport's `capabilities.versionGate`.
    *
    * @default {false}
    */
   readonly versionGate?: boolean;
   /**
-   * True when a body may be any bytes; a broker that accepts only text must reject other bodies.
+   * True if a body may contain any bytes. If false, a publish of a body that is not text must fail.
    *
    * @default {true}
    */
   readonly binaryBodies?: boolean;
   /**
-   * Length of the largest body that is tried, in bytes.
+   * The size of the largest body that the suite publishes.
    *
    * @default {1000000}
    */
   readonly bodyBytes?: number;
   /**
-   * The number of handlers that one worker can run at a time on one queue; 1 if the whole queue is
-   * ordered.
+   * The number of handlers that one worker can run concurrently on one queue. Use 1 if the whole
+   * queue is ordered.
    *
    * @default {3}
    */
   readonly concurrency?: number;
   /**
-   * The lease that the lease tests ask for, in milliseconds: short, but the shortest the broker has.
-   * The test of a handler that outlasts its lease asks for at least 8 s.
+   * The lease duration that the lease tests request. Keep it short, but not below the broker's
+   * minimum. The test in which a handler outlasts its lease requests at least 8 s.
    *
    * @default {1000}
    */
   readonly leaseMs?: number;
   /**
-   * True when a message whose lease has ended is redelivered with `attempts` in its body raised by
-   * one. Elsewhere its body is untouched.
+   * True if a message whose lease has expired is redelivered with `attempts` in its body increased
+   * by one. If false, the body must be unchanged.
    *
    * @default {false}
    */
   readonly recoveryCounts?: boolean;
   /**
-   * The resolution of the broker's clock, in milliseconds. A delay may end that much early, so the
-   * suite uses longer delays.
+   * The resolution of the broker's clock. A delay may elapse early by this much, so the suite uses
+   * longer delays.
    *
    * @default {1000}
    */
   readonly clockMs?: number;
   /**
-   * Time for which a queue that has to stay empty is watched, in milliseconds.
+   * How long the suite waits for a message before it concludes that a queue is empty.
    *
    * @default {500}
    */
   readonly quietMs?: number;
   /**
-   * Titles of tests that are not registered, each with the reason.
+   * The tests to leave out. Each key is a test's title, and its value is the reason.
    *
    * @default {{}}
    */
@@ -133,7 +138,7 @@ export interface SuiteFeatures {
 /** Features with every default filled in. */
 export type ResolvedFeatures = Required<SuiteFeatures>;
 
-/** Defaults of the features. */
+/** The default value of each feature. */
 export const FEATURES: ResolvedFeatures = {
   restartBroker: false,
   failWrites: false,

@@ -1,5 +1,6 @@
 /**
- * Suite: headers beside the body.
+ * Transport suite tests for headers, which travel outside the body. A transport without the
+ * `headers` capability must drop them.
  *
  * @module
  */
@@ -10,7 +11,8 @@ import type { Delivery } from "../../../transports/kit/transport.ts";
 import { bytes, envelope, text, TRACEPARENT, URN } from "./bodies.ts";
 import type { SuiteTest } from "./test_function.ts";
 
-const REPLAY = "bq-replay-bypass";
+/** The replay marker. If a message has this header, `ctx.effect` skips its side effect. */
+const REPLAY_HEADER = "bq-replay-bypass";
 
 export const headerTests: readonly SuiteTest[] = [
   {
@@ -20,10 +22,10 @@ export const headerTests: readonly SuiteTest[] = [
       const headers = { traceparent: TRACEPARENT, tenant: "größe 7", empty: "", "": "nameless" };
       await bq.publish(URN, {}, { headers });
       const [delivery] = await fixture.takeOff(fixture.queue, 1);
-      const wanted = fixture.capabilities.headers
+      const expected = fixture.capabilities.headers
         ? { traceparent: TRACEPARENT, tenant: "größe 7" }
         : {};
-      equal(delivery!.headers, wanted, "the headers");
+      equal(delivery!.headers, expected, "the headers");
       equal(Object.getPrototypeOf(delivery!.headers), null, "the prototype of the headers");
       check(!text(delivery!.body).includes(TRACEPARENT), "no header is inside the body");
     },
@@ -57,14 +59,14 @@ export const headerTests: readonly SuiteTest[] = [
         from,
         headers: { traceparent: TRACEPARENT },
       }]);
-      const came = await fixture.takeOff(fixture.queue, 2);
-      const wanted = [from.headers, { ...from.headers, traceparent: TRACEPARENT }]
+      const deliveries = await fixture.takeOff(fixture.queue, 2);
+      const expected = [from.headers, { ...from.headers, traceparent: TRACEPARENT }]
         .map((headers) => fixture.capabilities.headers ? headers : {});
-      const byTrace = (one: HeaderCarrier, two: HeaderCarrier): number =>
-        `${one["traceparent"]}`.localeCompare(`${two["traceparent"]}`);
+      const byTraceparent = (a: HeaderCarrier, b: HeaderCarrier): number =>
+        `${a["traceparent"]}`.localeCompare(`${b["traceparent"]}`);
       equal(
-        came.map(({ headers }) => headers).sort(byTrace),
-        wanted.toSorted(byTrace),
+        deliveries.map(({ headers }) => headers).sort(byTraceparent),
+        expected.toSorted(byTraceparent),
         "the headers",
       );
     },
@@ -74,26 +76,28 @@ export const headerTests: readonly SuiteTest[] = [
       "headers, the replay marker too, stay with a message that is retried, and no handler changes them",
     async run(fixture) {
       const client = fixture.client({ deadLetter: true });
-      const came: [Record<string, string>, boolean][] = [];
+      const observed: [Record<string, string>, boolean][] = [];
       const effects: number[] = [];
       client.bq.handle(URN, async (_, ctx) => {
-        // They are frozen: what a handler tries to do to them is lost.
+        // The headers are frozen, so these changes must have no effect.
         Reflect.set(ctx.headers, "added", "by the handler");
-        Reflect.deleteProperty(ctx.headers, REPLAY);
-        came.push([{ ...ctx.headers }, ctx.replay]);
+        Reflect.deleteProperty(ctx.headers, REPLAY_HEADER);
+        observed.push([{ ...ctx.headers }, ctx.replay]);
         await ctx.effect(() => effects.push(ctx.attempt));
-        if (came.length === 1 && fixture.policy.retry === "possible") throw new Error("fails once");
+        if (observed.length === 1 && fixture.policy.retry === "possible") {
+          throw new Error("fails once");
+        }
       });
-      const headers = { traceparent: TRACEPARENT, [REPLAY]: "1" };
+      const headers = { traceparent: TRACEPARENT, [REPLAY_HEADER]: "1" };
       await client.bq.publish(URN, {}, { headers });
       const work = fixture.work(client);
       await client.seen.waitFor("handled");
       await work.stop();
-      const carried = fixture.capabilities.headers;
-      const wanted = [carried ? headers : {}, carried];
-      equal(came, came.map(() => wanted), "headers and replay of each delivery");
-      equal(came.length, fixture.attempts(2), "the number of deliveries");
-      equal(effects.length, carried ? 0 : came.length, "the number of effects that ran");
+      const carriesHeaders = fixture.capabilities.headers;
+      const expected = [carriesHeaders ? headers : {}, carriesHeaders];
+      equal(observed, observed.map(() => expected), "headers and replay of each delivery");
+      equal(observed.length, fixture.attempts(2), "the number of deliveries");
+      equal(effects.length, carriesHeaders ? 0 : observed.length, "the number of effects that ran");
     },
   },
   {
@@ -103,15 +107,15 @@ export const headerTests: readonly SuiteTest[] = [
       client.bq.handle(URN, () => {
         throw new Error("fails always");
       });
-      const headers = { traceparent: TRACEPARENT, [REPLAY]: "1" };
+      const headers = { traceparent: TRACEPARENT, [REPLAY_HEADER]: "1" };
       await client.bq.publish(URN, {}, { headers });
       await client.bq.publishRaw(fixture.queue, bytes("not json"), { headers });
       const work = fixture.work(client);
       await client.seen.waitFor(() => client.seen.of("deadLettered").length === 2);
       await work.stop();
-      const wanted = fixture.capabilities.headers ? { traceparent: TRACEPARENT } : {};
+      const expected = fixture.capabilities.headers ? { traceparent: TRACEPARENT } : {};
       for (const record of await fixture.takeOff(fixture.deadLetterQueue, 2)) {
-        equal(record.headers, wanted, "the headers of the record");
+        equal(record.headers, expected, "the headers of the record");
       }
     },
   },
@@ -119,20 +123,20 @@ export const headerTests: readonly SuiteTest[] = [
     title: "what a handler publishes continues the trace and carries no header by itself",
     async run(fixture) {
       const client = fixture.client({ deadLetter: true });
-      const next = await fixture.harness.queue();
+      const nextQueue = await fixture.harness.queue();
       client.bq.handle(URN, async (_, ctx) => {
-        await ctx.publish(`${URN}:next`, {}, { queue: next });
+        await ctx.publish(`${URN}:next`, {}, { queue: nextQueue });
       });
       await client.bq.publish(URN, {}, {
         traceId: "trace-7",
-        headers: { traceparent: TRACEPARENT, [REPLAY]: "1" },
+        headers: { traceparent: TRACEPARENT, [REPLAY_HEADER]: "1" },
       });
       const work = fixture.work(client);
       await client.seen.waitFor("handled");
       await work.stop();
-      const [follower] = await fixture.takeOff(next, 1);
-      equal(JSON.parse(text(follower!.body)).trace_id, "trace-7", "its trace_id");
-      equal(follower!.headers, {}, "its headers");
+      const [followUp] = await fixture.takeOff(nextQueue, 1);
+      equal(JSON.parse(text(followUp!.body)).trace_id, "trace-7", "its trace_id");
+      equal(followUp!.headers, {}, "its headers");
     },
   },
 ];

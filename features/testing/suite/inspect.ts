@@ -1,5 +1,6 @@
 /**
- * Suite: `size` and `peek`.
+ * Transport suite tests for the optional `size` and `peek` methods. A transport must have each
+ * method if, and only if, its capabilities declare it.
  *
  * @module
  */
@@ -18,15 +19,15 @@ export const inspectTests: readonly SuiteTest[] = [
       const transport = await fixture.open();
       equal(transport.size !== undefined, fixture.capabilities.size, "whether there is a size()");
       if (!fixture.capabilities.size) return;
-      const delays = fixture.capabilities.publishDelay.kind === "native" ? 1 : 0;
+      const delayedCount = fixture.capabilities.publishDelay.kind === "native" ? 1 : 0;
       await transport.publish(fixture.queue, [
         ...Array.from({ length: 3 }, () => ({ body: bytes(envelope(fixture.queue)) })),
-        ...Array.from({ length: delays }, () => ({
+        ...Array.from({ length: delayedCount }, () => ({
           body: bytes(envelope(fixture.queue)),
           delayMs: 300_000,
         })),
       ]);
-      const sizeIs = (ready: number, delayed: number, inFlight: number): Promise<void> =>
+      const waitForSize = (ready: number, delayed: number, inFlight: number): Promise<void> =>
         eventually(
           `the queue has ${ready} ready, ${delayed} delayed, ${inFlight} in flight`,
           async () => {
@@ -34,12 +35,12 @@ export const inspectTests: readonly SuiteTest[] = [
             return size.ready === ready && size.delayed === delayed && size.inFlight === inFlight;
           },
         );
-      await sizeIs(3, delays, 0);
+      await waitForSize(3, delayedCount, 0);
       const { subscription, take } = await fixture.read(fixture.queue, { transport, prefetch: 1 });
       const [delivery] = await take(1);
-      await sizeIs(2, delays, 1);
+      await waitForSize(2, delayedCount, 1);
       await settleOne(subscription, delivery!, { kind: "ack" });
-      await sizeIs(2, delays, 0);
+      await waitForSize(2, delayedCount, 0);
     },
   },
   {
@@ -51,21 +52,25 @@ export const inspectTests: readonly SuiteTest[] = [
       const bodies = Array.from({ length: 3 }, () => bytes(envelope(fixture.queue)));
       const headers = { tenant: "7" };
       await transport.publish(fixture.queue, bodies.map((body) => ({ body, headers })));
-      let seen: Peeked[] = [];
+      let peeked: Peeked[] = [];
       await eventually("3 messages can be seen", async () => {
-        seen = await Array.fromAsync(transport.peek!(fixture.queue));
-        return seen.length === 3;
+        peeked = await Array.fromAsync(transport.peek!(fixture.queue));
+        return peeked.length === 3;
       });
-      const wanted = bodies.map(text).sort();
-      equal(seen.map(({ body }) => text(body)).sort(), wanted, "the bodies");
-      for (const message of seen) {
+      const expectedBodies = bodies.map(text).sort();
+      equal(peeked.map(({ body }) => text(body)).sort(), expectedBodies, "the bodies");
+      for (const message of peeked) {
         equal(message.state, "ready", "the state of a message that waits");
         equal(message.headers, fixture.capabilities.headers ? headers : {}, "the headers");
       }
-      const two = await Array.fromAsync(transport.peek!(fixture.queue, { max: 2 }));
-      check(two.length === 2, "no more than 2 messages are shown when 2 were asked for");
-      const came = await fixture.takeOff(fixture.queue, 3);
-      equal(came.map(({ body }) => text(body)).sort(), wanted, "what can still be received");
+      const limited = await Array.fromAsync(transport.peek!(fixture.queue, { max: 2 }));
+      check(limited.length === 2, "no more than 2 messages are shown when 2 were asked for");
+      const deliveries = await fixture.takeOff(fixture.queue, 3);
+      equal(
+        deliveries.map(({ body }) => text(body)).sort(),
+        expectedBodies,
+        "what can still be received",
+      );
     },
   },
 ];

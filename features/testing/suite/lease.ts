@@ -1,5 +1,6 @@
 /**
- * Suite: leases, their extension and their loss.
+ * Transport suite tests for extending and losing leases. A _lease_ is the time for which one worker
+ * owns a message, like the visibility timeout of SQS.
  *
  * @module
  */
@@ -12,15 +13,15 @@ import type { SuiteTest } from "./test_function.ts";
 import { eventually, type Fixture, TIMEOUT_MS } from "./fixture.ts";
 import { settleOne } from "../settle_one.ts";
 
-/** A worker extends a lease at its half, so a lease of this length outlasts a stall of 3 s. */
-const MIN_KEPT_LEASE_MS = 8_000;
+/** A worker extends a lease halfway through, so a lease this long survives a 3 s stall. */
+const MIN_SAFE_LEASE_MS = 8_000;
 
-/** The part of a lease that is used before it is extended, in milliseconds: more than rounding takes. */
-const USED_LEASE_MS = 50;
+/** The wait before a test extends a lease. It must exceed any rounding of the expiry time. */
+const WAIT_BEFORE_EXTEND_MS = 50;
 
-/** Returns the length of a lease that a worker has to keep, in milliseconds. */
-function keptLeaseMs({ capabilities, features }: Fixture): number {
-  return Math.max(features.leaseMs, capabilities.leases ? MIN_KEPT_LEASE_MS : 0);
+/** Returns the lease duration for the test in which a worker must not lose its lease. */
+function safeLeaseMs({ capabilities, features }: Fixture): number {
+  return Math.max(features.leaseMs, capabilities.leases ? MIN_SAFE_LEASE_MS : 0);
 }
 
 export const leaseTests: readonly SuiteTest[] = [
@@ -41,7 +42,7 @@ export const leaseTests: readonly SuiteTest[] = [
   {
     title: "a handler that takes longer than the lease keeps its message",
     async run(fixture) {
-      const leaseMs = keptLeaseMs(fixture);
+      const leaseMs = safeLeaseMs(fixture);
       const client = fixture.client({ deadLetter: true }, fixture.transport({ leaseMs }));
       const attempts: number[] = [];
       client.bq.handle(URN, async (_, ctx) => {
@@ -51,19 +52,20 @@ export const leaseTests: readonly SuiteTest[] = [
       });
       await client.bq.publish(URN, {});
       const other = fixture.client({ deadLetter: true }, fixture.transport({ leaseMs }));
-      let marked = false;
+      let hasSeenMarker = false;
       other.bq.handle(URN, ({ marker }, ctx) => {
-        if (marker === true) marked = true;
+        if (marker === true) hasSeenMarker = true;
         else attempts.push(ctx.attempt);
       });
       const work = fixture.work(client, { concurrency: fixture.features.concurrency });
       await eventually("the first worker has it", () => attempts.length === 1);
-      const waiting = fixture.work(other);
+      const otherWork = fixture.work(other);
       await client.seen.waitFor("handled");
       await work.stop();
+      // The marker proves that the other worker can receive, and so could have taken the message.
       await client.bq.publish(URN, { marker: true });
-      await eventually("the other worker gets a later message", () => marked);
-      await waiting.stop();
+      await eventually("the other worker gets a later message", () => hasSeenMarker);
+      await otherWork.stop();
       equal(attempts, [1], "the deliveries");
       await fixture.expectEmpty();
     },
@@ -77,7 +79,7 @@ export const leaseTests: readonly SuiteTest[] = [
       const [delivery] = await take(1);
       if (subscription.extend === undefined) return;
       check(fixture.capabilities.leases, "only a transport with leases extends them");
-      await systemClock.sleep(USED_LEASE_MS);
+      await systemClock.sleep(WAIT_BEFORE_EXTEND_MS);
       const untilMs = await subscription.extend(delivery!);
       check(untilMs !== null && untilMs >= delivery!.leaseUntilMs!, "the lease ends later");
       await settleOne(subscription, delivery!, { kind: "ack" });
@@ -90,30 +92,46 @@ export const leaseTests: readonly SuiteTest[] = [
       const { leaseMs, quietMs, recoveryCounts } = fixture.features;
       const id = crypto.randomUUID();
       const body = bytes(envelope(fixture.queue, { id }));
-      const first = await fixture.open({ leaseMs });
-      await first.publish(fixture.queue, [{ body }]);
-      const slow = await fixture.read(fixture.queue, { transport: first });
-      const [late] = await slow.take(1);
-      const other = await fixture.open({ leaseMs: TIMEOUT_MS });
-      const next = await fixture.read(fixture.queue, { transport: other });
+      const slowTransport = await fixture.open({ leaseMs });
+      await slowTransport.publish(fixture.queue, [{ body }]);
+      const slowReader = await fixture.read(fixture.queue, { transport: slowTransport });
+      const [firstDelivery] = await slowReader.take(1);
+      const nextTransport = await fixture.open({ leaseMs: TIMEOUT_MS });
+      const nextReader = await fixture.read(fixture.queue, { transport: nextTransport });
       if (fixture.capabilities.leases) {
-        const [again] = await next.take(1);
+        const [redelivery] = await nextReader.take(1);
         const attempts = recoveryCounts ? 1 : 0;
-        const wanted = envelope(fixture.queue, { id, attempts });
-        equal(text(again!.body), wanted, "the body that comes again");
-        equal(await slow.subscription.extend?.(late!) ?? null, null, "the lease that has ended");
+        const expectedBody = envelope(fixture.queue, { id, attempts });
+        equal(text(redelivery!.body), expectedBody, "the body that comes again");
         equal(
-          await settleOne(slow.subscription, late!, { kind: "ack" }),
+          await slowReader.subscription.extend?.(firstDelivery!) ?? null,
+          null,
+          "the lease that has ended",
+        );
+        equal(
+          await settleOne(slowReader.subscription, firstDelivery!, { kind: "ack" }),
           "expired",
           "the late answer",
         );
-        equal(await settleOne(next.subscription, again!, { kind: "ack" }), "settled", "the answer");
+        equal(
+          await settleOne(nextReader.subscription, redelivery!, { kind: "ack" }),
+          "settled",
+          "the answer",
+        );
       } else {
-        equal((await next.subscription.receive(1, quietMs)).length, 0, "what the other one gets");
-        equal(await settleOne(slow.subscription, late!, { kind: "ack" }), "settled", "the answer");
+        equal(
+          (await nextReader.subscription.receive(1, quietMs)).length,
+          0,
+          "what the other one gets",
+        );
+        equal(
+          await settleOne(slowReader.subscription, firstDelivery!, { kind: "ack" }),
+          "settled",
+          "the answer",
+        );
       }
-      await next.subscription.close();
-      await slow.subscription.close();
+      await nextReader.subscription.close();
+      await slowReader.subscription.close();
       await fixture.expectEmpty();
     },
   },
@@ -123,20 +141,20 @@ export const leaseTests: readonly SuiteTest[] = [
     async run(fixture) {
       const { leaseMs } = fixture.features;
       const client = fixture.client({ deadLetter: true }, fixture.transport({ leaseMs }));
-      const aborted: boolean[] = [];
+      const abortedPerRun: boolean[] = [];
       client.bq.handle(URN, async (_, ctx) => {
-        if (aborted.length === 0) {
+        if (abortedPerRun.length === 0) {
           await fixture.harness.expireLease?.(fixture.queue);
           await systemClock.sleep(TIMEOUT_MS, ctx.signal);
         }
-        aborted.push(ctx.signal.aborted);
+        abortedPerRun.push(ctx.signal.aborted);
       });
       await client.bq.publish(URN, {});
       const work = fixture.work(client);
       await client.seen.waitFor("leaseLost");
-      await eventually("the message is handled again", () => aborted.length >= 2);
+      await eventually("the message is handled again", () => abortedPerRun.length >= 2);
       await work.stop();
-      equal(aborted, [true, false], "whether the signal of each delivery was aborted");
+      equal(abortedPerRun, [true, false], "whether the signal of each delivery was aborted");
       equal(client.seen.of("handled").length, 1, "the number of deliveries that count as handled");
       await fixture.expectEmpty();
     },

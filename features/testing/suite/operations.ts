@@ -1,5 +1,6 @@
 /**
- * Suite: the members that tools use, where a transport has them: cursors, `queues`, `remove` and `diagnose`.
+ * Transport suite tests for the optional features that operator tools use: `peek` cursors,
+ * `queues`, `remove` and `diagnose`. A test passes if the transport does not have the feature.
  *
  * @module
  */
@@ -18,28 +19,31 @@ function bodiesOf(messages: readonly { readonly body: Uint8Array }[]): string[] 
   return messages.map(({ body }) => text(body));
 }
 
-/** Publishes messages with a key, and waits until all can be seen. */
-async function fill(
+/** Publishes the bodies, with one key if keys are supported, and waits until `peek` returns all. */
+async function publishAndPeek(
   fixture: Fixture,
   transport: Transport,
   bodies: readonly string[],
 ): Promise<Peeked[]> {
-  const key = fixture.capabilities.keys ? { key: "shop-7" } : {};
-  await transport.publish(fixture.queue, bodies.map((body) => ({ body: bytes(body), ...key })));
-  let seen: Peeked[] = [];
+  const keyOption = fixture.capabilities.keys ? { key: "shop-7" } : {};
+  await transport.publish(
+    fixture.queue,
+    bodies.map((body) => ({ body: bytes(body), ...keyOption })),
+  );
+  let peeked: Peeked[] = [];
   await eventually(`${bodies.length} messages can be seen`, async () => {
-    seen = await peek(transport, fixture.queue, { max: Infinity });
-    return seen.length === bodies.length;
+    peeked = await peek(transport, fixture.queue, { max: Infinity });
+    return peeked.length === bodies.length;
   });
-  return seen;
+  return peeked;
 }
 
-function envelopes(fixture: Fixture, length: number): string[] {
+function createEnvelopes(fixture: Fixture, length: number): string[] {
   return Array.from({ length }, () => envelope(fixture.queue));
 }
 
-/** The queues; undefined when the transport cannot list them, or the broker does not let it. */
-async function listed(transport: Transport): Promise<string[] | undefined> {
+/** Returns the queue names, or undefined if the transport or the broker does not allow listing. */
+async function listQueues(transport: Transport): Promise<string[] | undefined> {
   try {
     return transport.queues && await Array.fromAsync(transport.queues());
   } catch (error) {
@@ -54,19 +58,21 @@ export const operationsTests: readonly SuiteTest[] = [
     async run(fixture) {
       if (!fixture.capabilities.peek) return;
       const transport = await fixture.open();
-      const all = await fill(fixture, transport, envelopes(fixture, 4));
-      for (const { key } of all.filter(({ key }) => key != null)) {
+      const peeked = await publishAndPeek(fixture, transport, createEnvelopes(fixture, 4));
+      for (const { key } of peeked.filter(({ key }) => key != null)) {
         equal(typeof key === "string" ? key : text(key!), "shop-7", "the key");
       }
-      const ids = all.flatMap(({ id }) => id ?? []);
+      const ids = peeked.flatMap(({ id }) => id ?? []);
       equal(new Set(ids).size, ids.length, "the number of different ids");
-      if (all[0]!.cursor === undefined) return;
-      for (const read of [2, 4]) {
-        const rest = await peek(transport, fixture.queue, { after: all[read - 1]!.cursor! });
+      if (peeked[0]!.cursor === undefined) return;
+      for (const readCount of [2, 4]) {
+        const rest = await peek(transport, fixture.queue, {
+          after: peeked[readCount - 1]!.cursor!,
+        });
         equal(
           bodiesOf(rest).sort(),
-          bodiesOf(all.slice(read)).sort(),
-          `what follows ${read} messages`,
+          bodiesOf(peeked.slice(readCount)).sort(),
+          `what follows ${readCount} messages`,
         );
       }
       const refusal = await peek(transport, fixture.queue, { after: "no cursor" }).catch((error) =>
@@ -79,20 +85,20 @@ export const operationsTests: readonly SuiteTest[] = [
     title: "queues() names a queue once, and looking creates none, where it is offered",
     async run(fixture) {
       const transport = await fixture.open();
-      if (await listed(transport) === undefined) return;
+      if (await listQueues(transport) === undefined) return;
       const { queue } = fixture;
-      const absent = `${queue}-absent`;
-      await transport.size?.(absent).catch(() => {});
-      if (fixture.capabilities.peek) await peek(transport, absent).catch(() => {});
+      const missingQueue = `${queue}-absent`;
+      await transport.size?.(missingQueue).catch(() => {});
+      if (fixture.capabilities.peek) await peek(transport, missingQueue).catch(() => {});
       await transport.diagnose?.({
-        queues: [{ queue: absent, deadLetterQueue: `${absent}.dlq` }],
+        queues: [{ queue: missingQueue, deadLetterQueue: `${missingQueue}.dlq` }],
         maxAttempts: 3,
       });
       await transport.publish(queue, [{ body: bytes(envelope(queue)) }]);
       let names: string[] = [];
       await eventually(
         "the queue is listed",
-        async () => (names = (await listed(transport))!).includes(queue),
+        async () => (names = (await listQueues(transport))!).includes(queue),
       );
       const related = names.filter((name) =>
         name.startsWith(queue) && name !== fixture.deadLetterQueue
@@ -105,29 +111,30 @@ export const operationsTests: readonly SuiteTest[] = [
     async run(fixture) {
       const transport = await fixture.open();
       if (transport.remove === undefined) return;
-      const [twin, second, fourth, fifth] = envelopes(fixture, 4) as [
+      const [twin, second, fourth, fifth] = createEnvelopes(fixture, 4) as [
         string,
         string,
         string,
         string,
       ];
-      const all = await fill(fixture, transport, [twin, second, twin, fourth, fifth]);
-      equal(await transport.remove(fixture.queue, [all[4]!]), [true], "the first answer");
+      // `twin` is published twice, so `remove` must tell two identical bodies apart.
+      const peeked = await publishAndPeek(fixture, transport, [twin, second, twin, fourth, fifth]);
+      equal(await transport.remove(fixture.queue, [peeked[4]!]), [true], "the first answer");
       equal(
-        await transport.remove(fixture.queue, [all[2]!, all[4]!]),
+        await transport.remove(fixture.queue, [peeked[2]!, peeked[4]!]),
         [true, false],
         "the second answer",
       );
       equal(
-        await transport.remove(fixture.queue, [all[2]!]),
+        await transport.remove(fixture.queue, [peeked[2]!]),
         [false],
         "the answer for one that has a twin",
       );
       equal(bodiesOf(await peek(transport, fixture.queue)), [twin, second, fourth], "what is left");
-      const came = bodiesOf(await fixture.takeOff(fixture.queue, 3));
-      equal(came.sort(), [twin, second, fourth].sort(), "what can still be received");
+      const receivedBodies = bodiesOf(await fixture.takeOff(fixture.queue, 3));
+      equal(receivedBodies.sort(), [twin, second, fourth].sort(), "what can still be received");
       equal(
-        await transport.remove(fixture.queue, [all[0]!]),
+        await transport.remove(fixture.queue, [peeked[0]!]),
         [false],
         "the answer for a received one",
       );
@@ -138,14 +145,17 @@ export const operationsTests: readonly SuiteTest[] = [
     async run(fixture) {
       const transport = await fixture.open();
       if (transport.remove === undefined) return;
-      const all = bodiesOf(await fill(fixture, transport, envelopes(fixture, 120)));
-      const seen: string[] = [];
+      const allBodies = bodiesOf(
+        await publishAndPeek(fixture, transport, createEnvelopes(fixture, 120)),
+      );
+      const peekedBodies: string[] = [];
       for await (const message of transport.peek!(fixture.queue, { max: Infinity })) {
-        if (seen.push(text(message.body)) % 3 === 1) continue;
+        // Keep every third message, and remove the others while the peek is in progress.
+        if (peekedBodies.push(text(message.body)) % 3 === 1) continue;
         equal(await transport.remove(fixture.queue, [message]), [true], "the answer");
       }
-      equal(seen, all, "what the peek has shown");
-      const kept = all.filter((_, index) => index % 3 === 0);
+      equal(peekedBodies, allBodies, "what the peek has shown");
+      const kept = allBodies.filter((_, index) => index % 3 === 0);
       equal(bodiesOf(await peek(transport, fixture.queue)), kept, "what is left");
     },
   },

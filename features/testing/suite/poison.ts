@@ -1,5 +1,7 @@
 /**
- * Suite: bodies that are no message.
+ * Transport suite tests for _poison_ messages, whose bodies are not valid envelopes. They must
+ * never reach a handler. Their _route_ (dead-letter, drop, retry or leave to the broker) depends on
+ * the client's options and the transport's policy.
  *
  * @module
  */
@@ -12,58 +14,63 @@ import type { SuiteTest } from "./test_function.ts";
 import { type Client, eventually, type Fixture } from "./fixture.ts";
 import type { BabelQueueOptions } from "../../../runtime/api/options.ts";
 
-/** Deliveries that a poison message gets where it is retried. */
+/** The number of deliveries that a poison message gets if its route is `retry`. */
 const MAX_ATTEMPTS = 2;
 
-/** Bodies that no handler may see; the objects among them keep their shape in the record. */
+/** Returns invalid bodies. The JSON objects among them keep their shape in a dead letter. */
 function poisonBodies(fixture: Fixture): Uint8Array[] {
-  const ok = envelope(fixture.queue);
+  const valid = envelope(fixture.queue);
   const bodies = [
     "not json",
     "[1,2]",
     '{"x":1}',
     '{"x" : 1, "dead_letter":{}}',
-    ok.slice(0, -1),
-    ok.replace('"attempts":0', '"attempts":1.0'),
-    ok.replace('"attempts":0', '"attempts":"0"'),
-    ok.replace('"data":{}', '"data":{"n":1e400}'),
-    ok.replace('"data":{}', '"data":[]'),
-    ok.replace(URN, " "),
+    valid.slice(0, -1),
+    valid.replace('"attempts":0', '"attempts":1.0'),
+    valid.replace('"attempts":0', '"attempts":"0"'),
+    valid.replace('"data":{}', '"data":{"n":1e400}'),
+    valid.replace('"data":{}', '"data":[]'),
+    valid.replace(URN, " "),
     envelope(fixture.queue, { version: 2 }),
   ].map(bytes);
   if (fixture.features.binaryBodies) bodies.push(Uint8Array.of(0x7b, 0xff, 0x00, 0x7d));
   return bodies;
 }
 
-/** The expected end of poison under these options. Contract: C152–C154. */
-function routeOf(fixture: Fixture, options: BabelQueueOptions): OffRoute {
+/**
+ * Returns the expected route. `onUnknownUrn: "delete"` takes precedence if the policy allows it,
+ * then dead-lettering, and then the broker's default. Contract: C152–C154.
+ */
+function expectedRoute(fixture: Fixture, options: BabelQueueOptions): OffRoute {
   const { poison } = fixture.policy;
   if (options.onUnknownUrn === "delete" && poison.deletable) return "drop";
   if (options.deadLetter) return "deadLetter";
   return poison.off === "retry" && fixture.policy.retry === "impossible" ? "drop" : poison.off;
 }
 
-async function expectRecords(fixture: Fixture, bodies: readonly Uint8Array[]): Promise<void> {
-  const wanted = new Map(bodies.map((body) => [contentOf(body), body]));
+/** Checks that the dead-letter queue has one dead letter for each body. */
+async function expectDeadLetters(fixture: Fixture, bodies: readonly Uint8Array[]): Promise<void> {
+  const unmatched = new Map(bodies.map((body) => [storedContent(body), body]));
   for (const { body } of await fixture.takeOff(fixture.deadLetterQueue, bodies.length)) {
     const record = text(body);
     const { raw, raw_encoding, dead_letter } = JSON.parse(record);
     equal(dead_letter.reason, "poison", "the reason");
     equal(dead_letter.original_queue, fixture.queue, "original_queue");
     equal(raw_encoding === undefined || raw_encoding === "base64", true, "a known raw_encoding");
+    // A dead letter either wraps the body in `raw`, or is the body with `dead_letter` appended.
     const content = raw ?? record.slice(0, record.lastIndexOf(',"dead_letter":')) + "}";
-    check(wanted.delete(content), `the record holds one of the bodies, once: ${record}`);
+    check(unmatched.delete(content), `the record holds one of the bodies, once: ${record}`);
   }
 }
 
-/** The form of a body in a record: its text, or the base64 of bytes that are no text. */
-function contentOf(body: Uint8Array): string {
-  const plain = text(body);
-  return plain.includes("\ufffd") ? btoa(String.fromCharCode(...body)) : plain;
+/** Returns a body as a dead letter stores it: as text, or as base64 if it is not valid UTF-8. */
+function storedContent(body: Uint8Array): string {
+  const decoded = text(body);
+  return decoded.includes("\ufffd") ? btoa(String.fromCharCode(...body)) : decoded;
 }
 
-/** Every body has ended on its route, as the events tell. */
-function settled({ seen }: Client, route: OffRoute, count: number): boolean {
+/** Returns true if the client's events show that `count` messages have completed the route. */
+function hasSettledAll({ seen }: Client, route: OffRoute, count: number): boolean {
   switch (route) {
     case "deadLetter":
       return seen.of("deadLettered").filter(({ reason }) => reason === "poison").length >= count;
@@ -81,7 +88,7 @@ function poisonTest(title: string, options: BabelQueueOptions): SuiteTest {
   return {
     title,
     async run(fixture) {
-      const route = routeOf(fixture, options);
+      const route = expectedRoute(fixture, options);
       const client = fixture.client({ maxAttempts: MAX_ATTEMPTS, ...options });
       let handled = 0;
       client.bq.handle(URN, () => {
@@ -93,7 +100,7 @@ function poisonTest(title: string, options: BabelQueueOptions): SuiteTest {
       const work = fixture.work(client);
       await eventually(
         `every poison message ends as '${route}' and the good one is handled`,
-        () => settled(client, route, bodies.length) && handled > 0,
+        () => hasSettledAll(client, route, bodies.length) && handled > 0,
       );
       await work.stop();
       equal(handled, 1, "the number of messages that met the handler");
@@ -103,7 +110,7 @@ function poisonTest(title: string, options: BabelQueueOptions): SuiteTest {
         equal(client.seen.of("poison").length, deliveries * bodies.length, "the poison deliveries");
         await fixture.expectEmpty();
       }
-      if (route === "deadLetter") await expectRecords(fixture, bodies);
+      if (route === "deadLetter") await expectDeadLetters(fixture, bodies);
       await fixture.expectEmpty(fixture.deadLetterQueue);
     },
   };

@@ -1,5 +1,5 @@
 /**
- * Suite: publishes and their outcomes.
+ * Transport suite tests for publishing: intact bodies, ordering, delays and rejected publishes.
  *
  * @module
  */
@@ -10,27 +10,34 @@ import { settleOne } from "../settle_one.ts";
 import { check, equal, rejects } from "./assert.ts";
 import { bytes, envelope, text, URN } from "./bodies.ts";
 import type { SuiteTest } from "./test_function.ts";
-import { type Fixture, reaches } from "./fixture.ts";
+import { type Fixture, waitForCount } from "./fixture.ts";
 
-function refused(error: Error, code: string, what: string): void {
-  check(error instanceof BabelQueueError, `${what} is refused with a BabelQueueError`);
-  equal(error.code, code, `the code of ${what}`);
+function expectErrorCode(error: Error, code: string, operation: string): void {
+  check(error instanceof BabelQueueError, `${operation} is refused with a BabelQueueError`);
+  equal(error.code, code, `the code of ${operation}`);
 }
 
-async function order(fixture: Fixture, count: number, key?: string): Promise<number[]> {
+/**
+ * Publishes numbered messages, half as a batch and half one by one. Returns their numbers in the
+ * order in which a worker handled them.
+ */
+async function observeOrder(fixture: Fixture, count: number, key?: string): Promise<number[]> {
   const client = fixture.client({ deadLetter: true });
-  const came: number[] = [];
+  const handledNumbers: number[] = [];
   client.bq.handle(URN, ({ n }) => {
-    came.push(Number(n));
+    handledNumbers.push(Number(n));
   });
   const options = key === undefined ? {} : { key };
-  const many = Array.from({ length: count }, (_, n) => ({ message: URN, data: { n }, ...options }));
-  await client.bq.publishMany(many.slice(0, count / 2));
-  for (const { data } of many.slice(count / 2)) await client.bq.publish(URN, data, options);
+  const items = Array.from(
+    { length: count },
+    (_, n) => ({ message: URN, data: { n }, ...options }),
+  );
+  await client.bq.publishMany(items.slice(0, count / 2));
+  for (const { data } of items.slice(count / 2)) await client.bq.publish(URN, data, options);
   const work = fixture.work(client);
-  await reaches("messages are handled", count, () => came.length);
+  await waitForCount("messages are handled", count, () => handledNumbers.length);
   await work.stop();
-  return came;
+  return handledNumbers;
 }
 
 export const publishTests: readonly SuiteTest[] = [
@@ -68,12 +75,12 @@ export const publishTests: readonly SuiteTest[] = [
     title: "a large body arrives byte for byte, and its handler gets it",
     async run(fixture) {
       const client = fixture.client({ deadLetter: true });
-      const empty = bytes(envelope(fixture.queue, { data: '{"s":""}' })).length;
+      const overheadBytes = bytes(envelope(fixture.queue, { data: '{"s":""}' })).length;
       const filler = "0123456789abcdef".repeat(Math.ceil(fixture.features.bodyBytes / 16))
-        .slice(0, fixture.features.bodyBytes - empty);
-      let got: unknown;
+        .slice(0, fixture.features.bodyBytes - overheadBytes);
+      let receivedText: unknown;
       client.bq.handle(URN, ({ s }) => {
-        got = s;
+        receivedText = s;
       });
       await client.bq.publishRaw(
         fixture.queue,
@@ -82,7 +89,7 @@ export const publishTests: readonly SuiteTest[] = [
       const work = fixture.work(client);
       await client.seen.waitFor("handled");
       await work.stop();
-      check(got === filler, "the handler gets the whole text");
+      check(receivedText === filler, "the handler gets the whole text");
     },
   },
   {
@@ -106,9 +113,13 @@ export const publishTests: readonly SuiteTest[] = [
     async run(fixture) {
       const { capabilities } = fixture;
       const count = 40;
-      const came = await order(fixture, count, capabilities.order === "key" ? "one" : undefined);
-      if (capabilities.order === "none") came.sort((left, right) => left - right);
-      equal(came, Array.from({ length: count }, (_, n) => n), "what was handled");
+      const handledNumbers = await observeOrder(
+        fixture,
+        count,
+        capabilities.order === "key" ? "one" : undefined,
+      );
+      if (capabilities.order === "none") handledNumbers.sort((left, right) => left - right);
+      equal(handledNumbers, Array.from({ length: count }, (_, n) => n), "what was handled");
     },
   },
   {
@@ -118,9 +129,9 @@ export const publishTests: readonly SuiteTest[] = [
       const ids = await Promise.all(
         Array.from({ length: 50 }, (_, n) => bq.publish(URN, { n })),
       );
-      const came = await fixture.takeOff(fixture.queue, 50);
-      const arrived = came.map(({ body }) => JSON.parse(text(body)).meta.id);
-      equal(arrived.sort(), ids.sort(), "the ids that arrived");
+      const deliveries = await fixture.takeOff(fixture.queue, 50);
+      const arrivedIds = deliveries.map(({ body }) => JSON.parse(text(body)).meta.id);
+      equal(arrivedIds.sort(), ids.sort(), "the ids that arrived");
     },
   },
   {
@@ -129,8 +140,8 @@ export const publishTests: readonly SuiteTest[] = [
       const { bq } = fixture.client();
       const items = Array.from({ length: 5 }, (_, n) => ({ message: URN, data: { n } }));
       const ids = await bq.publishMany(items);
-      const came = await fixture.takeOff(fixture.queue, 5);
-      const messages = came.map(({ body }) => JSON.parse(text(body)));
+      const deliveries = await fixture.takeOff(fixture.queue, 5);
+      const messages = deliveries.map(({ body }) => JSON.parse(text(body)));
       const byNumber = messages.sort((left, right) => left.data.n - right.data.n);
       equal(byNumber.map((message) => message.meta.id), ids, "the ids");
     },
@@ -142,23 +153,25 @@ export const publishTests: readonly SuiteTest[] = [
       const { bq } = fixture.client();
       if (publishDelay.kind === "none") {
         const error = await rejects(bq.publish(URN, {}, { delayMs: 1 }), "a delayed publish");
-        refused(error, "unsupported", "a delayed publish");
+        expectErrorCode(error, "unsupported", "a delayed publish");
         return await fixture.expectEmpty();
       }
       const delayMs = publishDelay.kind === "tiers" ? publishDelay.tiersMs[0]! : fixture.delayMs;
-      const leastMs = delayMs - fixture.features.clockMs;
+      const minWaitMs = delayMs - fixture.features.clockMs;
       const key = "one";
       const { subscription, take } = await fixture.read();
       await bq.connect();
-      // Both messages below have to overtake this one, however slow the machine is.
+      // The two messages below must overtake this long delay, however slow the machine is.
       if (publishDelay.kind === "native") {
         await bq.publish(URN, { name: "last" }, { key, delayMs: 300_000 });
       }
       const sentMs = systemClock.elapsed();
       await bq.publish(URN, { name: "delayed" }, { key, delayMs });
       await bq.publish(URN, { name: "ready" }, { key });
-      // Tiers may all be short. There the order is known when the second publish beat the delay.
-      const overtakes = publishDelay.kind === "tiers" && systemClock.elapsed() - sentMs < leastMs;
+      // Tiers are fixed delays, which may all be short, so the long delay above is not available.
+      // Instead, "ready" must arrive first if it was published before the delay could elapse.
+      const mustOvertake = publishDelay.kind === "tiers" &&
+        systemClock.elapsed() - sentMs < minWaitMs;
       const names: string[] = [];
       let waitedMs = 0;
       while (names.length < 2) {
@@ -168,8 +181,8 @@ export const publishTests: readonly SuiteTest[] = [
         await settleOne(subscription, delivery!, { kind: "ack" });
       }
       equal(names.toSorted(), ["delayed", "ready"], "the messages");
-      if (overtakes) equal(names[0], "ready", "the first message");
-      check(waitedMs >= leastMs, `${leastMs} ms pass; ${waitedMs} ms passed`);
+      if (mustOvertake) equal(names[0], "ready", "the first message");
+      check(waitedMs >= minWaitMs, `${minWaitMs} ms pass; ${waitedMs} ms passed`);
     },
   },
   {
@@ -182,12 +195,13 @@ export const publishTests: readonly SuiteTest[] = [
         : publishDelay.kind === "tiers"
         ? publishDelay.tiersMs.at(-1)
         : 0;
-      const tooLong = maxMs === undefined ? -1 : maxMs + 1;
+      // If there is no maximum, test a negative delay instead.
+      const invalidDelayMs = maxMs === undefined ? -1 : maxMs + 1;
       const error = await rejects(
-        bq.publish(URN, {}, { delayMs: tooLong }),
-        `a publish with a delay of ${tooLong} ms`,
+        bq.publish(URN, {}, { delayMs: invalidDelayMs }),
+        `a publish with a delay of ${invalidDelayMs} ms`,
       );
-      refused(error, tooLong < 0 ? "invalid_option" : "unsupported", "that publish");
+      expectErrorCode(error, invalidDelayMs < 0 ? "invalid_option" : "unsupported", "that publish");
       await fixture.expectEmpty();
     },
   },
@@ -206,7 +220,7 @@ export const publishTests: readonly SuiteTest[] = [
       const { bq } = fixture.client();
       await bq.publish(URN, {});
       await bq.close();
-      refused(await rejects(bq.publish(URN, {}), "the publish"), "closed", "the publish");
+      expectErrorCode(await rejects(bq.publish(URN, {}), "the publish"), "closed", "the publish");
     },
   },
 ];

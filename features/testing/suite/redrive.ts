@@ -1,5 +1,12 @@
 /**
- * Suite: redrive of a dead-letter queue. Contract: C185–C187, C191, C196, C198.
+ * Transport suite tests for _redrive_, which sends dead letters (_records_) back to their queue.
+ *
+ * - A record that is skipped is _restored_: it stays on the dead-letter queue with all its headers,
+ *   and the run does not visit it again. A record is acknowledged only after it was published or
+ *   restored. Contract: C185–C187, C196.
+ * - A redriven message starts its count of attempts again. Contract: C186, C198.
+ * - It has the replay marker, a header that sets `ctx.replay`, only if the run sets `bypass` and
+ *   the broker carries headers. Contract: C191, C196.
  *
  * @module
  */
@@ -11,18 +18,22 @@ import { eventually, type Fixture } from "./fixture.ts";
 import type { SuiteTest } from "./test_function.ts";
 
 /** A payload that `JSON.parse` and `JSON.stringify` would change. */
-const DATA = '{"n":12345678901234567890,"r":1.0,"s":"\\u00e9\\/"}';
+const NON_ROUND_TRIP_DATA = '{"n":12345678901234567890,"r":1.0,"s":"\\u00e9\\/"}';
 
-function message({ queue }: Fixture, id: string, attempts = 0): string {
-  return envelope(queue, { id, data: DATA, extra: '"extra_top":[],', attempts });
+function messageBody({ queue }: Fixture, id: string, attempts = 0): string {
+  return envelope(queue, { id, data: NON_ROUND_TRIP_DATA, extra: '"extra_top":[],', attempts });
 }
 
-function record(fixture: Fixture, id: string): string {
-  const block = { reason: "failed", failed_at: 1, original_queue: fixture.queue, attempts: 3 };
-  return `${message(fixture, id, 3).slice(0, -1)},"dead_letter":${JSON.stringify(block)}}`;
+function deadLetterBody(fixture: Fixture, id: string): string {
+  const failure = { reason: "failed", failed_at: 1, original_queue: fixture.queue, attempts: 3 };
+  return `${messageBody(fixture, id, 3).slice(0, -1)},"dead_letter":${JSON.stringify(failure)}}`;
 }
 
-async function fill(fixture: Fixture, bodies: readonly string[], headers = {}): Promise<void> {
+async function fillDeadLetterQueue(
+  fixture: Fixture,
+  bodies: readonly string[],
+  headers = {},
+): Promise<void> {
   const messages = bodies.map((body) => ({ body: bytes(body), headers }));
   const outcomes = await (await fixture.open()).publish(fixture.deadLetterQueue, messages);
   check(outcomes.every(({ status }) => status === "confirmed"), "every record is confirmed");
@@ -41,10 +52,11 @@ export const redriveTests: readonly SuiteTest[] = [
         throw new Error("no stock");
       });
       const id = await client.bq.publish(URN, {});
-      const first = fixture.work(client);
+      const firstWork = fixture.work(client);
       await client.seen.waitFor("deadLettered");
-      // On Kafka a redrive rebalances the group, which may repeat a delivery of a running worker.
-      await first.stop();
+      // Stop the worker first. On Kafka, a redrive rebalances the consumer group, which may repeat
+      // a running worker's delivery.
+      await firstWork.stop();
       const { items } = await redrive(client.bq, fixture.deadLetterQueue, { bypass: { keys } });
       const { headers } = fixture.capabilities;
       const moved = items.map((item) => [item.messageId, item.to, item.redriven, item.bypassed]);
@@ -53,11 +65,15 @@ export const redriveTests: readonly SuiteTest[] = [
       await eventually("a second record", () => client.seen.of("deadLettered").length === 2);
       await work.stop();
 
-      const round = (replay: boolean): unknown[] =>
+      const expectedCalls = (replay: boolean): unknown[] =>
         Array.from({ length: maxAttempts }, (_, index) => [index + 1, replay]);
-      equal(calls, [...round(false), ...round(headers)], "attempt and replay of each delivery");
-      const [second] = await fixture.takeOff(fixture.deadLetterQueue, 1);
-      const { meta, dead_letter } = JSON.parse(text(second!.body));
+      equal(
+        calls,
+        [...expectedCalls(false), ...expectedCalls(headers)],
+        "attempt and replay of each delivery",
+      );
+      const [secondRecord] = await fixture.takeOff(fixture.deadLetterQueue, 1);
+      const { meta, dead_letter } = JSON.parse(text(secondRecord!.body));
       equal([meta.id, dead_letter.attempts], [id, maxAttempts], "id and count of the record");
       await fixture.expectEmpty(fixture.deadLetterQueue);
     },
@@ -66,10 +82,16 @@ export const redriveTests: readonly SuiteTest[] = [
     title: "redrive moves the selected record and restores the others unchanged, after a dry run",
     async run(fixture) {
       const { deadLetterQueue, capabilities } = fixture;
-      const staying = [record(fixture, "stays"), "not json", '{"raw":"x"}'];
-      const traced = capabilities.headers ? { traceparent: TRACEPARENT } : {};
-      const marked = capabilities.headers ? { ...traced, [HEADER_REPLAY_BYPASS]: "1" } : {};
-      await fill(fixture, [...staying, record(fixture, "moves")], marked);
+      const skippedBodies = [deadLetterBody(fixture, "stays"), "not json", '{"raw":"x"}'];
+      const traceHeaders = capabilities.headers ? { traceparent: TRACEPARENT } : {};
+      const headersWithMarker = capabilities.headers
+        ? { ...traceHeaders, [HEADER_REPLAY_BYPASS]: "1" }
+        : {};
+      await fillDeadLetterQueue(
+        fixture,
+        [...skippedBodies, deadLetterBody(fixture, "moves")],
+        headersWithMarker,
+      );
       for (const dryRun of [true, false]) {
         const transport = dryRun ? await fixture.open() : fixture.transport();
         const { items } = await redrive(transport, deadLetterQueue, {
@@ -85,12 +107,16 @@ export const redriveTests: readonly SuiteTest[] = [
       const [moved] = await fixture.takeOff(fixture.queue, 1);
       equal(
         [text(moved!.body), moved!.headers],
-        [message(fixture, "moves"), traced],
+        [messageBody(fixture, "moves"), traceHeaders],
         "the message",
       );
-      const restored = await fixture.takeOff(deadLetterQueue, staying.length);
-      equal(restored.map(({ body }) => text(body)).sort(), staying.sort(), "the restored bodies");
-      for (const { headers } of restored) equal(headers, marked, "the restored headers");
+      const restored = await fixture.takeOff(deadLetterQueue, skippedBodies.length);
+      equal(
+        restored.map(({ body }) => text(body)).sort(),
+        skippedBodies.sort(),
+        "the restored bodies",
+      );
+      for (const { headers } of restored) equal(headers, headersWithMarker, "the restored headers");
       await Promise.all([fixture.expectEmpty(), fixture.expectEmpty(deadLetterQueue)]);
     },
   },
@@ -99,7 +125,7 @@ export const redriveTests: readonly SuiteTest[] = [
     needs: "versionGate",
     async run(fixture) {
       const { queue, harness } = fixture;
-      await harness.publishVersion?.(queue, bytes(record(fixture, "newer")), "2");
+      await harness.publishVersion?.(queue, bytes(deadLetterBody(fixture, "newer")), "2");
       const { items } = await redrive(await fixture.open(), queue, { dryRun: true });
       equal(items.map(({ skipped }) => skipped), ["unreadable"], "the items");
     },
@@ -108,9 +134,9 @@ export const redriveTests: readonly SuiteTest[] = [
     title: "redrive runs twice at once and moves each record once",
     async run(fixture) {
       const ids = Array.from({ length: 30 }, (_, index) => `m${index}`).sort();
-      await fill(fixture, ids.map((id) => record(fixture, id)));
+      await fillDeadLetterQueue(fixture, ids.map((id) => deadLetterBody(fixture, id)));
       const transports = [await fixture.open(), await fixture.open()];
-      // The rate makes small batches, so that the runs overlap.
+      // The rate limit keeps the batches small, so that the two runs overlap.
       const results = await Promise.all(
         transports.map((transport) => redrive(transport, fixture.deadLetterQueue, { rate: 50 })),
       );

@@ -1,5 +1,5 @@
 /**
- * Suite: a broker that is restarted.
+ * Transport suite tests in which the broker restarts while a worker is running.
  *
  * @module
  */
@@ -10,14 +10,14 @@ import { URN } from "./bodies.ts";
 import type { SuiteTest } from "./test_function.ts";
 import { type Client, eventually, type Fixture, simulateWork } from "./fixture.ts";
 
-/** Timeout for a broker that restarts, in milliseconds: it loads its queues before it serves them. */
-const RESTART_MS = 120_000;
+/** A restarted broker loads its queues before it serves them, so it gets a longer timeout. */
+const RESTART_TIMEOUT_MS = 120_000;
 
-/** Longest time that a handler holds its message while the broker restarts, in milliseconds. */
-const HOLD_MS = 10_000;
+/** Maximum time for which a handler keeps its message in flight while the broker restarts. */
+const MAX_BLOCK_MS = 10_000;
 
-/** Publishes until the broker confirms; gives the id of the copy that was confirmed. */
-async function insist(fixture: Fixture, { bq }: Client): Promise<string> {
+/** Retries a publish until the broker confirms it, and returns the confirmed message's id. */
+async function publishUntilConfirmed(fixture: Fixture, { bq }: Client): Promise<string> {
   let id = "";
   await eventually(`a publish to '${fixture.queue}' is confirmed`, async () => {
     try {
@@ -26,7 +26,7 @@ async function insist(fixture: Fixture, { bq }: Client): Promise<string> {
     } catch {
       return false;
     }
-  }, RESTART_MS);
+  }, RESTART_TIMEOUT_MS);
   return id;
 }
 
@@ -47,9 +47,9 @@ export const restartTests: readonly SuiteTest[] = [
       const work = fixture.work(client, { concurrency: fixture.features.concurrency });
       await eventually("some are handled", () => handled.size >= 3);
       await fixture.harness.restartBroker?.();
-      for (let n = 0; n < 5; n++) ids.push(await insist(fixture, client));
-      const all = (): boolean => ids.every((id) => handled.has(id));
-      await eventually("all are handled", all, RESTART_MS);
+      for (let n = 0; n < 5; n++) ids.push(await publishUntilConfirmed(fixture, client));
+      const areAllHandled = (): boolean => ids.every((id) => handled.has(id));
+      await eventually("all are handled", areAllHandled, RESTART_TIMEOUT_MS);
       await work.stop();
     },
   },
@@ -58,21 +58,21 @@ export const restartTests: readonly SuiteTest[] = [
     needs: "restartBroker",
     async run(fixture) {
       const client = fixture.client({ deadLetter: true, maxAttempts: 100 });
-      const goOn = new AbortController();
-      let begun = 0;
+      const unblock = new AbortController();
+      let startedRuns = 0;
       client.bq.handle(URN, async (_, ctx) => {
-        begun++;
-        if (begun > 1) return;
-        const { signal, end } = firstOf([goOn.signal, ctx.signal]);
-        await systemClock.sleep(HOLD_MS, signal).finally(end);
+        startedRuns++;
+        if (startedRuns > 1) return;
+        const { signal, end } = firstOf([unblock.signal, ctx.signal]);
+        await systemClock.sleep(MAX_BLOCK_MS, signal).finally(end);
         throw new Error("the broker went away meanwhile");
       });
       await client.bq.publish(URN, {});
       const work = fixture.work(client);
-      await eventually("the handler has begun", () => begun === 1);
+      await eventually("the handler has begun", () => startedRuns === 1);
       await fixture.harness.restartBroker?.();
-      goOn.abort();
-      await client.seen.waitFor("handled", { timeoutMs: RESTART_MS });
+      unblock.abort();
+      await client.seen.waitFor("handled", { timeoutMs: RESTART_TIMEOUT_MS });
       await work.stop();
     },
   },

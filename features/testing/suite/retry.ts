@@ -1,5 +1,6 @@
 /**
- * Suite: retries, their count and their delay.
+ * Transport suite tests for retries and deferrals: how attempts are counted, and how long a message
+ * waits before it is redelivered.
  *
  * @module
  */
@@ -11,14 +12,20 @@ import { bytes, envelope, text, URN } from "./bodies.ts";
 import type { SuiteTest } from "./test_function.ts";
 import type { Fixture } from "./fixture.ts";
 
-/** The shortest wait that counts as the one asked for; tiers, and a broker without retries, have their own. */
-function leastWaitMs({ policy, delayMs, features }: Fixture): number {
-  const chosen = policy.retry === "possible" && policy.retryDelay.kind !== "tiers";
-  return chosen ? delayMs - features.clockMs : 1;
+/**
+ * Returns the shortest acceptable wait when `fixture.delayMs` was requested. A broker with retry
+ * tiers (fixed delays) or without retries chooses its own wait, so 1 ms is enough there.
+ */
+function minRetryWaitMs({ policy, delayMs, features }: Fixture): number {
+  const usesRequestedDelay = policy.retry === "possible" && policy.retryDelay.kind !== "tiers";
+  return usesRequestedDelay ? delayMs - features.clockMs : 1;
 }
 
-/** Fails the first delivery with `error`; gives the time between it and the second. */
-async function waited(
+/**
+ * Runs a message whose first delivery throws `error`, with a backoff of `baseMs`. Returns each
+ * delivery's `ctx.attempt`, and the time between the first two deliveries.
+ */
+async function failOnce(
   fixture: Fixture,
   baseMs: number,
   error: Error,
@@ -64,7 +71,7 @@ export const retryTests: readonly SuiteTest[] = [
   {
     title: "a message that failed once is handled the second time, and is gone",
     async run(fixture) {
-      const { attempts } = await waited(fixture, 0, new Error("fails once"));
+      const { attempts } = await failOnce(fixture, 0, new Error("fails once"));
       equal(attempts, [1, fixture.attempts(2)], "ctx.attempt of the deliveries");
       await fixture.expectEmpty(fixture.deadLetterQueue);
     },
@@ -72,23 +79,27 @@ export const retryTests: readonly SuiteTest[] = [
   {
     title: "the wait before a retry passes",
     async run(fixture) {
-      const { attempts, waitedMs } = await waited(
+      const { attempts, waitedMs } = await failOnce(
         fixture,
         fixture.delayMs,
         new Error("fails once"),
       );
       equal(attempts, [1, fixture.attempts(2)], "ctx.attempt of the deliveries");
-      const leastMs = leastWaitMs(fixture);
-      check(waitedMs >= leastMs, `${leastMs} ms pass before the retry; ${waitedMs} ms passed`);
+      const minWaitMs = minRetryWaitMs(fixture);
+      check(waitedMs >= minWaitMs, `${minWaitMs} ms pass before the retry; ${waitedMs} ms passed`);
     },
   },
   {
     title: "the wait that a handler asks for passes",
     async run(fixture) {
-      const { attempts, waitedMs } = await waited(fixture, 0, new RetryAfterError(fixture.delayMs));
+      const { attempts, waitedMs } = await failOnce(
+        fixture,
+        0,
+        new RetryAfterError(fixture.delayMs),
+      );
       equal(attempts, [1, fixture.attempts(2)], "ctx.attempt of the deliveries");
-      const leastMs = leastWaitMs(fixture);
-      check(waitedMs >= leastMs, `${leastMs} ms pass before the retry; ${waitedMs} ms passed`);
+      const minWaitMs = minRetryWaitMs(fixture);
+      check(waitedMs >= minWaitMs, `${minWaitMs} ms pass before the retry; ${waitedMs} ms passed`);
     },
   },
   {
@@ -116,23 +127,26 @@ export const retryTests: readonly SuiteTest[] = [
     title: "a message that is deferred comes again after its wait, with the count that it had",
     async run(fixture) {
       const client = fixture.client({ deadLetter: true, maxAttempts: 100 });
-      const counts: number[] = [];
+      const attemptsInBodies: number[] = [];
       const timesMs: number[] = [];
       client.bq.handle(URN, (_, ctx) => {
-        counts.push(ctx.envelope.attempts);
+        attemptsInBodies.push(ctx.envelope.attempts);
         timesMs.push(systemClock.elapsed());
-        if (counts.length < 3) throw new DeferError(fixture.delayMs, "not yet");
+        if (attemptsInBodies.length < 3) throw new DeferError(fixture.delayMs, "not yet");
       });
       await client.bq.publish(URN, {});
       const work = fixture.work(client);
       await client.seen.waitFor("handled");
       await work.stop();
-      equal(counts, [0, 0, 0], "attempts in the bodies");
+      equal(attemptsInBodies, [0, 0, 0], "attempts in the bodies");
       equal(client.seen.of("deferred").length, 2, "the number of deferrals");
       equal(client.seen.of("failed").length, 0, "the number of failures");
-      const leastMs = leastWaitMs(fixture);
+      const minWaitMs = minRetryWaitMs(fixture);
       const waitedMs = timesMs[1]! - timesMs[0]!;
-      check(waitedMs >= leastMs, `${leastMs} ms pass before it comes again; ${waitedMs} ms passed`);
+      check(
+        waitedMs >= minWaitMs,
+        `${minWaitMs} ms pass before it comes again; ${waitedMs} ms passed`,
+      );
       await fixture.expectEmpty();
     },
   },

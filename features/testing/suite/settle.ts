@@ -1,5 +1,6 @@
 /**
- * Suite: settlements.
+ * Transport suite tests for `Subscription.settle`, which acknowledges, retries, requeues (`return`)
+ * or dead-letters a delivery. They use the subscription directly, without a worker.
  *
  * @module
  */
@@ -11,8 +12,8 @@ import type { Fixture, Reader } from "./fixture.ts";
 import type { Delivery, Settlement } from "../../../transports/kit/transport.ts";
 import { settleOne } from "../settle_one.ts";
 
-/** A queue with one message, received. */
-async function received(
+/** Publishes one message and receives it, without settling it. */
+async function publishAndReceive(
   fixture: Fixture,
 ): Promise<Reader & { body: Uint8Array; delivery: Delivery }> {
   const transport = await fixture.open();
@@ -27,7 +28,7 @@ export const settleTests: readonly SuiteTest[] = [
   {
     title: "an acknowledged message is gone",
     async run(fixture) {
-      const { subscription, delivery } = await received(fixture);
+      const { subscription, delivery } = await publishAndReceive(fixture);
       equal(await settleOne(subscription, delivery, { kind: "ack" }), "settled", "the answer");
       await subscription.close();
       await fixture.expectEmpty();
@@ -36,7 +37,7 @@ export const settleTests: readonly SuiteTest[] = [
   {
     title: "a second settle says expired and touches nothing",
     async run(fixture) {
-      const { subscription, delivery, body } = await received(fixture);
+      const { subscription, delivery, body } = await publishAndReceive(fixture);
       await settleOne(subscription, delivery, { kind: "ack" });
       const record = bytes('{"never":"written"}');
       const settlements: readonly Settlement[] = [
@@ -61,27 +62,27 @@ export const settleTests: readonly SuiteTest[] = [
   {
     title: "a returned message comes again, unchanged",
     async run(fixture) {
-      const { subscription, delivery, body } = await received(fixture);
+      const { subscription, delivery, body } = await publishAndReceive(fixture);
       equal(await settleOne(subscription, delivery, { kind: "return" }), "settled", "the answer");
       await subscription.close();
-      const [again] = await fixture.takeOff(fixture.queue, 1);
-      equal(again!.body, body, "the body");
+      const [redelivery] = await fixture.takeOff(fixture.queue, 1);
+      equal(redelivery!.body, body, "the body");
     },
   },
   {
     title: "the delivery before a return settles nothing any more",
     async run(fixture) {
-      const { subscription, delivery, take } = await received(fixture);
+      const { subscription, delivery, take } = await publishAndReceive(fixture);
       await settleOne(subscription, delivery, { kind: "return" });
-      const [again] = await take(1);
+      const [redelivery] = await take(1);
       equal(await settleOne(subscription, delivery, { kind: "ack" }), "expired", "the late answer");
-      equal(await settleOne(subscription, again!, { kind: "ack" }), "settled", "the answer");
+      equal(await settleOne(subscription, redelivery!, { kind: "ack" }), "settled", "the answer");
     },
   },
   {
     title: "settle and the next receive may be issued together",
     async run(fixture) {
-      const { subscription, delivery, take } = await received(fixture);
+      const { subscription, delivery, take } = await publishAndReceive(fixture);
       const transport = await fixture.open();
       await transport.publish(fixture.queue, [{ body: bytes(envelope(fixture.queue)) }]);
       const settling = settleOne(subscription, delivery, { kind: "ack" });
@@ -94,7 +95,7 @@ export const settleTests: readonly SuiteTest[] = [
   {
     title: "a record is on the dead-letter queue and the original is gone",
     async run(fixture) {
-      const { subscription, delivery } = await received(fixture);
+      const { subscription, delivery } = await publishAndReceive(fixture);
       const queue = fixture.deadLetterQueue;
       const record = bytes('{"raw":"x","dead_letter":{"reason":"poison"}}');
       await settleOne(subscription, delivery, {
@@ -124,7 +125,7 @@ export const settleTests: readonly SuiteTest[] = [
     title:
       "a delivery carries headers without a prototype, and a count only where the broker counts",
     async run(fixture) {
-      const { delivery } = await received(fixture);
+      const { delivery } = await publishAndReceive(fixture);
       equal(Object.getPrototypeOf(delivery.headers), null, "the prototype of its headers");
       equal(Object.keys(delivery.headers), [], "its foreign headers");
       const { replaces, floor, beside } = delivery.counting;

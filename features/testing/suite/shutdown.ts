@@ -1,5 +1,5 @@
 /**
- * Suite: a worker that stops.
+ * Transport suite tests for stopping a worker: gracefully, at the shutdown deadline, or by force.
  *
  * @module
  */
@@ -13,17 +13,20 @@ import {
   type Client,
   eventually,
   type Fixture,
-  reaches,
   simulateWork,
   TIMEOUT_MS,
+  waitForCount,
   within,
 } from "./fixture.ts";
 
-/** The time that an idle worker spends in its receive before the stop, in milliseconds. */
+/** How long the idle worker stays in its pending `receive` before the test stops it. */
 const IDLE_MS = 50;
 
-/** A worker whose handler stays until its signal is aborted, in the middle of one message. */
-async function stuck(
+/**
+ * Creates a client whose handler blocks until its signal aborts, and publishes one message for it.
+ * `signals` collects the signal of each run.
+ */
+async function setUpStuckHandler(
   fixture: Fixture,
   shutdownTimeoutMs: number,
 ): Promise<{ client: Client; body: Uint8Array; signals: AbortSignal[] }> {
@@ -43,70 +46,70 @@ export const shutdownTests: readonly SuiteTest[] = [
     title: "a worker that is stopped finishes and settles what it has begun",
     async run(fixture) {
       const client = fixture.client({ deadLetter: true });
-      const goOn = new AbortController();
-      let begun = 0;
-      let ended = 0;
+      const unblock = new AbortController();
+      let startedRuns = 0;
+      let finishedRuns = 0;
       client.bq.handle(URN, async (_, ctx) => {
-        begun++;
-        await systemClock.sleep(TIMEOUT_MS, goOn.signal);
+        startedRuns++;
+        await systemClock.sleep(TIMEOUT_MS, unblock.signal);
         await simulateWork(50);
         check(!ctx.signal.aborted, "the first request to stop aborts no handler");
-        ended++;
+        finishedRuns++;
       });
       await client.bq.publish(URN, {});
       const work = fixture.work(client);
-      await eventually("the handler has begun", () => begun === 1);
+      await eventually("the handler has begun", () => startedRuns === 1);
       const stopping = work.stop();
-      goOn.abort();
+      unblock.abort();
       await within(stopping, "run()");
-      equal(ended, 1, "the number of handlers that ended");
+      equal(finishedRuns, 1, "the number of handlers that ended");
       await fixture.expectEmpty();
     },
   },
   {
     title: "past the deadline a message is returned unchanged, and the late result is ignored",
     async run(fixture) {
-      const { client, body, signals } = await stuck(fixture, 500);
+      const { client, body, signals } = await setUpStuckHandler(fixture, 500);
       const work = fixture.work(client);
       await eventually("the handler has begun", () => signals.length === 1);
       await within(work.stop(), "run()");
       check(signals[0]!.aborted, "the deadline aborts the handler");
       await client.bq.close();
-      const [again] = await fixture.takeOff(fixture.queue, 1);
-      equal(again!.body, body, "the body that comes again");
+      const [redelivery] = await fixture.takeOff(fixture.queue, 1);
+      equal(redelivery!.body, body, "the body that comes again");
       await fixture.expectEmpty();
     },
   },
   {
     title: "a forced stop does not wait for handlers",
     async run(fixture) {
-      const { client, body, signals } = await stuck(fixture, 600_000);
+      const { client, body, signals } = await setUpStuckHandler(fixture, 600_000);
       const force = new AbortController();
       const work = fixture.work(client, { forceSignal: force.signal });
       await eventually("the handler has begun", () => signals.length === 1);
       force.abort();
       await within(work.ended, "run()");
       await within(client.bq.close(), "close()");
-      const [again] = await fixture.takeOff(fixture.queue, 1);
-      equal(again!.body, body, "the body that comes again");
+      const [redelivery] = await fixture.takeOff(fixture.queue, 1);
+      equal(redelivery!.body, body, "the body that comes again");
     },
   },
   {
     title: "close() stops the worker, settles its active deliveries and disconnects",
     async run(fixture) {
       const client = fixture.client({ deadLetter: true });
-      const goOn = new AbortController();
-      let begun = 0;
+      const unblock = new AbortController();
+      let startedRuns = 0;
       client.bq.handle(URN, async () => {
-        begun++;
-        await systemClock.sleep(TIMEOUT_MS, goOn.signal);
+        startedRuns++;
+        await systemClock.sleep(TIMEOUT_MS, unblock.signal);
         await simulateWork(50);
       });
       await client.bq.publish(URN, {});
       const work = fixture.work(client);
-      await eventually("the handler has begun", () => begun === 1);
+      await eventually("the handler has begun", () => startedRuns === 1);
       const closing = client.bq.close();
-      goOn.abort();
+      unblock.abort();
       await within(closing, "close()");
       await within(work.ended, "run()");
       equal(client.seen.of("handled").length, 1, "the number of messages handled");
@@ -117,20 +120,20 @@ export const shutdownTests: readonly SuiteTest[] = [
     title: "an idle worker stops at once",
     async run(fixture) {
       const client = fixture.client({ deadLetter: true, pollTimeoutMs: 600_000 });
-      let receiving = false;
+      let hasCalledReceive = false;
       client.bq.use({
         name: "watch",
         subscription: (inner) =>
           overriding(inner, {
             receive(max, waitMs) {
-              receiving = true;
+              hasCalledReceive = true;
               return inner.receive(max, waitMs);
             },
           }),
       });
       client.bq.handle(URN, () => {});
       const work = fixture.work(client);
-      await eventually("the worker receives", () => receiving);
+      await eventually("the worker receives", () => hasCalledReceive);
       await systemClock.sleep(IDLE_MS);
       await within(work.stop(), "run()");
     },
@@ -140,7 +143,7 @@ export const shutdownTests: readonly SuiteTest[] = [
     async run(fixture) {
       const count = 50;
       const handled: string[] = [];
-      const worker = (): Client => {
+      const createClient = (): Client => {
         const client = fixture.client({ deadLetter: true });
         client.bq.handle(URN, async (_, ctx) => {
           await simulateWork(2);
@@ -148,18 +151,18 @@ export const shutdownTests: readonly SuiteTest[] = [
         });
         return client;
       };
-      const first = worker();
+      const first = createClient();
       const ids = await first.bq.publishMany(
         Array.from({ length: count }, (_, n) => ({ message: URN, data: { n }, key: `key-${n}` })),
       );
-      const work = fixture.work(first, { concurrency: fixture.features.concurrency });
+      const firstWork = fixture.work(first, { concurrency: fixture.features.concurrency });
       await eventually("some are handled", () => handled.length >= 10);
-      await work.stop();
+      await firstWork.stop();
       await first.bq.close();
-      const second = worker();
-      const working = fixture.work(second, { concurrency: fixture.features.concurrency });
-      await reaches("messages are handled", count, () => handled.length);
-      await working.stop();
+      const second = createClient();
+      const secondWork = fixture.work(second, { concurrency: fixture.features.concurrency });
+      await waitForCount("messages are handled", count, () => handled.length);
+      await secondWork.stop();
       equal(handled.sort(), ids.sort(), "what was handled");
       await fixture.expectEmpty();
     },

@@ -1,5 +1,6 @@
 /**
- * Suite: subscriptions, receives and snapshots.
+ * Transport suite tests for subscribing, receiving and closing. A _snapshot_ is a subscription that
+ * delivers only the messages that were in the queue when it began.
  *
  * @module
  */
@@ -11,7 +12,8 @@ import type { SuiteTest } from "./test_function.ts";
 import { CONTEXT, type Fixture, TIMEOUT_MS, within } from "./fixture.ts";
 import { settleOne } from "../settle_one.ts";
 
-async function put(fixture: Fixture, count: number): Promise<string[]> {
+/** Publishes `count` messages on a new transport, and returns their ids. */
+async function publishMessages(fixture: Fixture, count: number): Promise<string[]> {
   const transport = await fixture.open();
   const ids = Array.from({ length: count }, () => crypto.randomUUID());
   await transport.publish(
@@ -21,7 +23,7 @@ async function put(fixture: Fixture, count: number): Promise<string[]> {
   return ids;
 }
 
-function idsOf(deliveries: readonly { readonly body: Uint8Array }[]): string[] {
+function sortedIds(deliveries: readonly { readonly body: Uint8Array }[]): string[] {
   return deliveries.map(({ body }) => JSON.parse(text(body)).meta.id as string).sort();
 }
 
@@ -64,45 +66,45 @@ export const subscriptionTests: readonly SuiteTest[] = [
     title: "receive() that waits is ended by a message, not by its time",
     async run(fixture) {
       const reader = await fixture.read();
-      const waiting = reader.subscription.receive(5, 600_000);
-      const [id] = await put(fixture, 1);
-      const came = await within(waiting, "receive()");
-      equal(idsOf(came), [id], "what came");
+      const pendingReceive = reader.subscription.receive(5, 600_000);
+      const [id] = await publishMessages(fixture, 1);
+      const deliveries = await within(pendingReceive, "receive()");
+      equal(sortedIds(deliveries), [id], "what came");
     },
   },
   {
     title: "receive() never gives more than it was asked for",
     async run(fixture) {
-      const ids = await put(fixture, 12);
+      const ids = await publishMessages(fixture, 12);
       const { subscription } = await fixture.read();
-      const came: { readonly body: Uint8Array }[] = [];
-      while (came.length < ids.length) {
-        const some = await within(subscription.receive(5, TIMEOUT_MS), "receive()");
-        check(some.length > 0 && some.length <= 5, "1 to 5 messages come, and none twice");
-        for (const delivery of some) await settleOne(subscription, delivery, { kind: "ack" });
-        came.push(...some);
+      const deliveries: { readonly body: Uint8Array }[] = [];
+      while (deliveries.length < ids.length) {
+        const batch = await within(subscription.receive(5, TIMEOUT_MS), "receive()");
+        check(batch.length > 0 && batch.length <= 5, "1 to 5 messages come, and none twice");
+        for (const delivery of batch) await settleOne(subscription, delivery, { kind: "ack" });
+        deliveries.push(...batch);
       }
-      equal(idsOf(came), ids.sort(), "what came");
+      equal(sortedIds(deliveries), ids.sort(), "what came");
     },
   },
   {
     title: "the end of receiving ends receive() and loses nothing",
     async run(fixture) {
       const { subscription, receiving } = await fixture.read();
-      const waiting = subscription.receive(1, 600_000);
+      const pendingReceive = subscription.receive(1, 600_000);
       receiving.abort();
-      const came = await within(waiting, "receive()");
+      const deliveries = await within(pendingReceive, "receive()");
       equal((await within(subscription.receive(1, 600_000), "a later receive()")).length, 0, "it");
-      equal(came.length, 0, "what came");
-      const [id] = await put(fixture, 1);
+      equal(deliveries.length, 0, "what came");
+      const [id] = await publishMessages(fixture, 1);
       await subscription.close();
-      equal(idsOf(await fixture.takeOff(fixture.queue, 1)), [id], "what the next worker gets");
+      equal(sortedIds(await fixture.takeOff(fixture.queue, 1)), [id], "what the next worker gets");
     },
   },
   {
     title: "undelivered and unsettled messages stay for the next worker",
     async run(fixture) {
-      const ids = await put(fixture, 10);
+      const ids = await publishMessages(fixture, 10);
       const { subscription, receiving, take } = await fixture.read(fixture.queue, {
         transport: await fixture.open({ leaseMs: fixture.features.leaseMs }),
       });
@@ -110,33 +112,37 @@ export const subscriptionTests: readonly SuiteTest[] = [
       receiving.abort();
       await settleOne(subscription, taken[0]!, { kind: "ack" });
       await subscription.close();
-      const gone = idsOf(taken)[0];
-      const left = await fixture.takeOff(fixture.queue, 9);
-      equal(idsOf(left), ids.filter((id) => id !== gone).sort(), "what the next worker gets");
+      const ackedId = sortedIds(taken)[0];
+      const remaining = await fixture.takeOff(fixture.queue, 9);
+      equal(
+        sortedIds(remaining),
+        ids.filter((id) => id !== ackedId).sort(),
+        "what the next worker gets",
+      );
     },
   },
   {
     title: "closing a subscription ends its waiting receive()",
     async run(fixture) {
       const { subscription } = await fixture.read();
-      const waiting = subscription.receive(1, 600_000).catch(() => []);
+      const pendingReceive = subscription.receive(1, 600_000).catch(() => []);
       await within(subscription.close(), "close()");
-      equal((await within(waiting, "receive()")).length, 0, "what came");
+      equal((await within(pendingReceive, "receive()")).length, 0, "what came");
     },
   },
   {
     title: "a snapshot ends with what was there, whatever is published meanwhile",
     async run(fixture) {
-      await put(fixture, 3);
+      await publishMessages(fixture, 3);
       const transport = await fixture.open();
       const { subscription } = await fixture.read(fixture.queue, { snapshot: true, transport });
       let received = 0;
       for (;;) {
-        const came = await within(subscription.receive(1, TIMEOUT_MS), "receive()");
-        if (came.length === 0) break;
-        received += came.length;
+        const deliveries = await within(subscription.receive(1, TIMEOUT_MS), "receive()");
+        if (deliveries.length === 0) break;
+        received += deliveries.length;
         check(received <= 3, "a snapshot of 3 messages gives no more than 3");
-        for (const delivery of came) {
+        for (const delivery of deliveries) {
           await transport.publish(fixture.queue, [{ body: delivery.body, from: delivery }]);
           await settleOne(subscription, delivery, { kind: "ack" });
         }

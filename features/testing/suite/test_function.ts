@@ -1,17 +1,17 @@
 /**
- * The form of one test of the suite.
+ * The type of a test in the transport suite. `testTransport` registers these with a test runner.
  *
  * @module
  */
 
 import type { Fixture } from "./fixture.ts";
 
-/** One test of the suite. */
+/** One test in the transport suite. */
 export interface SuiteTest {
-  /** The behaviour that it shows; unique. */
+  /** Describes the expected behaviour. It must be unique, because `skip` selects tests by title. */
   readonly title: string;
-  /** Ability of the harness without which it is not registered. */
+  /** The harness feature that the test requires. Without it, the test is not registered. */
   readonly needs?: "restartBroker" | "failWrites" | "expireLease" | "versionGate";
-  /** Runs it. */
+  /** Runs the test, and rejects if it fails. */
   run(fixture: Fixture): Promise<void>;
 }

@@ -1,6 +1,9 @@
 /**
- * The suite that every transport passes. It compares a transport's behaviour with its
- * `capabilities` and `policy`.
+ * The entry point of the conformance suite that every transport must pass. The suite checks that a
+ * transport behaves as its `capabilities` and `policy` declare.
+ *
+ * A transport's own tests call `testTransport` with a _harness_, which gives access to the broker
+ * (`harness.ts`). Each test then runs with a new harness and a new queue (`fixture.ts`).
  *
  * @module
  */
@@ -38,12 +41,12 @@ import { Fixture } from "./fixture.ts";
 export type { HarnessTransportOptions, SuiteFeatures, TestFunction, TransportHarness };
 
 /**
- * A harness whose transport may have the deprecated form.
+ * A harness whose transports may implement the deprecated `Transport` interface.
  *
  * @internal
  */
 export interface DeprecatedHarness extends Omit<TransportHarness, "transport"> {
-  /** Makes another transport on that broker, not yet open. */
+  /** Creates a new, unopened transport for the broker. */
   transport(options?: HarnessTransportOptions): DeprecatedTransport;
 }
 
@@ -69,14 +72,15 @@ const TESTS: readonly SuiteTest[] = [
 ];
 
 /**
- * Registers the tests that every transport passes, under `<name>: <title>`. They run in real time,
- * wait up to 30 s for each expected result, and measure no speed; give a test at least 60 s.
+ * Registers the tests that every transport must pass, each named `<name>: <title>`. The tests run
+ * in real time and do not measure speed. They wait up to 30 s for each expected result, so set your
+ * runner's timeout to at least 60 s per test.
  *
  * @param test Registers one test with your test runner.
- * @param name Name of the transport, and of the mode it runs in.
- * @param make Prepares the broker for one test.
- * @param features The features of the harness and the limits of the broker.
- * @throws {RangeError} when `skip` names an unknown test.
+ * @param name The transport's name, including the mode that it runs in.
+ * @param make Prepares the broker and returns a harness. Called once per test.
+ * @param features What the harness supports, and the broker's limits.
+ * @throws {RangeError} if `features.skip` names an unknown test.
  *
  * @example Test the memory transport
  * ```ts
@@ -107,7 +111,7 @@ export function testTransport(
   make: () => TransportHarness | Promise<TransportHarness>,
   features?: SuiteFeatures,
 ): void;
-/** Registers the same tests for a transport that has the deprecated type `Transport` of the root. */
+/** Registers the same tests for a transport of the package root's deprecated `Transport` type. */
 export function testTransport(
   test: TestFunction,
   name: string,
@@ -129,22 +133,23 @@ export function testTransport(
   for (const { title, needs, run } of TESTS) {
     if (Object.hasOwn(resolved.skip, title)) continue;
     if (needs !== undefined && !resolved[needs]) continue;
-    test(`${name}: ${title}`, () => inFixture(make, resolved, run));
+    test(`${name}: ${title}`, () => runInFixture(make, resolved, run));
   }
 }
 
-async function inFixture(
-  make: () => DeprecatedHarness | Promise<DeprecatedHarness>,
+async function runInFixture(
+  createHarness: () => DeprecatedHarness | Promise<DeprecatedHarness>,
   features: ResolvedFeatures,
   run: (fixture: Fixture) => Promise<void>,
 ): Promise<void> {
-  // The fixture adapts a transport of the deprecated form.
-  const harness = await make() as TransportHarness;
+  // The cast is safe, because the fixture adapts transports of the deprecated type.
+  const harness = await createHarness() as TransportHarness;
   const fixture = new Fixture(harness, features, await harness.queue());
   try {
     await run(fixture);
   } catch (error) {
-    // The first error is more useful than the cleanup errors that it caused.
+    // The test's error is more useful than any cleanup errors that it caused. An invalid return
+    // value from the transport takes precedence over both.
     await fixture.close().catch(() => {});
     fixture.checkAnswers();
     throw error;

@@ -1,5 +1,6 @@
 /**
- * Suite: messages whose URN has no handler.
+ * Transport suite tests for each `onUnknownUrn` setting, which decides what happens to a valid
+ * message whose URN (its message type) has no handler.
  *
  * @module
  */
@@ -43,24 +44,24 @@ export const unknownUrnTests: readonly SuiteTest[] = [
   {
     title: "an unknown URN under 'release' is handled by the worker that knows it",
     async run(fixture) {
-      const stranger = fixture.client({
+      const withoutHandler = fixture.client({
         deadLetter: true,
         maxAttempts: 100,
         onUnknownUrn: "release",
         unknownUrnReleaseDelayMs: 200,
       });
-      const id = await stranger.bq.publish(URN, { n: 1 });
-      const work = fixture.work(stranger);
-      await stranger.seen.waitFor("unknown_urn");
-      await work.stop();
-      const known = fixture.client({ deadLetter: true, maxAttempts: 100 });
+      const id = await withoutHandler.bq.publish(URN, { n: 1 });
+      const firstWork = fixture.work(withoutHandler);
+      await withoutHandler.seen.waitFor("unknown_urn");
+      await firstWork.stop();
+      const withHandler = fixture.client({ deadLetter: true, maxAttempts: 100 });
       const handled: [string, number][] = [];
-      known.bq.handle(URN, (_, ctx) => {
+      withHandler.bq.handle(URN, (_, ctx) => {
         handled.push([ctx.messageId, ctx.envelope.attempts]);
       });
-      const working = fixture.work(known);
-      await known.seen.waitFor("handled");
-      await working.stop();
+      const secondWork = fixture.work(withHandler);
+      await withHandler.seen.waitFor("handled");
+      await secondWork.stop();
       equal(handled.map(([messageId]) => messageId), [id], "what was handled");
       if (fixture.policy.release === "unbounded") {
         equal(handled[0]![1], 0, "attempts in the body, which a release does not count");
@@ -108,8 +109,8 @@ export const unknownUrnTests: readonly SuiteTest[] = [
       const work = fixture.work(client);
       await client.seen.waitFor(() => client.seen.of("dropped").length === names.length);
       await work.stop();
-      const unknown = client.seen.of("unknown_urn").map(({ urn }) => urn);
-      equal(unknown.sort(), names.sort(), "the unknown URNs");
+      const unknownUrns = client.seen.of("unknown_urn").map(({ urn }) => urn);
+      equal(unknownUrns.sort(), names.sort(), "the unknown URNs");
     },
   },
 ];

@@ -1,27 +1,34 @@
 /**
- * The side of `runThreads` that runs in a thread: it hears the stop, and reports the thread's clients.
+ * The half of `runThreads` that runs inside each worker thread, started by `shutdownSignal`. It
+ * receives stop requests from the parent, reports the health and events of the thread's clients,
+ * and answers the parent's queries about queues. `thread_messages.ts` defines the protocol.
  *
  * @module
  */
 
 import type { CompanionLink } from "../../runtime/delivery/companion_link.ts";
 import type { BabelQueue, BabelQueueEvent } from "../../runtime/mod.ts";
-import { later, type Port, workerThreads } from "./platform.ts";
+import { type Port, setUnrefTimeout, workerThreads } from "./platform.ts";
 import {
+  convertErrors,
   type FirstStart,
   type FromThread,
   MODULE_KEY,
-  sentError,
+  serializeError,
   type ToThread,
-  withErrors,
 } from "./thread_messages.ts";
 
-/** The time between two reports of an idle thread, and the wait of an event for its report, in milliseconds. */
-const IDLE_MS = 1_000;
-const GATHER_MS = 50;
+/** How often a thread reports when it has no events. */
+const IDLE_REPORT_INTERVAL_MS = 1_000;
 
-/** These come with each message. Any other event is reported at once, since the thread may end after it. */
-const FREQUENT: readonly string[] = [
+/** How long the first event of a batch waits for its report. */
+const BATCH_DELAY_MS = 50;
+
+/**
+ * Events that can occur for every message, and are therefore batched. Any other event is reported
+ * immediately, because the thread may exit right after it.
+ */
+const FREQUENT_EVENTS: readonly string[] = [
   "handled",
   "failed",
   "retried",
@@ -30,37 +37,41 @@ const FREQUENT: readonly string[] = [
   "publishFailed",
 ];
 
-/** A busy thread may not run its timers. It reports when so many events wait. */
-const MAX_GATHERED = 500;
+/** A busy thread may not run its timers, so this many buffered events also force a report. */
+const MAX_BUFFERED_EVENTS = 500;
 
-/** The line of a thread to its parent. */
+/** A worker thread's connection to its parent. */
 export class Parent {
   readonly #port: Port<ToThread, FromThread>;
   readonly #clients: Set<BabelQueue> = new Set();
+  /** `#events` and `#firstStarts` buffer what has happened since the last report. */
   #events: BabelQueueEvent[] = [];
-  #starts: FirstStart[] = [];
-  #callOff: () => void = () => {};
+  #firstStarts: FirstStart[] = [];
+  #cancelReportTimer: () => void = () => {};
 
   constructor(port: Port<ToThread, FromThread>) {
     this.#port = port;
   }
 
-  /** Aborts the signals when the parent says so. Returns the function that ends this. */
+  /**
+   * Aborts `stop` and `force` at the parent's request, and starts answering queries. Returns a
+   * function that makes the thread ignore further stop requests.
+   */
   listen(stop: AbortController, force: AbortController): () => void {
-    let listens = true;
+    let isListening = true;
     this.#port.on("message", (message) => {
-      if ("queue" in message) return void this.#count(message);
-      if (!listens) return;
+      if ("queue" in message) return void this.#answerQuery(message);
+      if (!isListening) return;
       stop.abort();
       if (message.is === "force") force.abort();
     });
-    // The thread ends when its module has nothing left to do.
+    // Let the thread exit once its module has nothing left to do.
     this.#port.unref();
     this.#port.postMessage({ is: "listening" });
-    return () => void (listens = false);
+    return () => void (isListening = false);
   }
 
-  /** Reports a client from now on. */
+  /** Includes a client's health and events in all future reports. */
   watch(client: BabelQueue): void {
     if (this.#clients.has(client)) return;
     this.#clients.add(client);
@@ -69,65 +80,69 @@ export class Parent {
       handle: ({ attempt, queue, envelope }, next) => {
         const createdAtMs: unknown = attempt === 1 && envelope.meta.created_at;
         if (typeof createdAtMs === "number") {
-          this.#starts.push({ queue, waitedMs: client.internals.clock.now() - createdAtMs });
+          this.#firstStarts.push({ queue, waitedMs: client.internals.clock.now() - createdAtMs });
         }
         return next();
       },
       event: (event) => {
         const count = this.#events.push(event);
-        if (count >= MAX_GATHERED || !FREQUENT.includes(event.type)) this.#report();
-        else if (count === 1) this.#reportIn(GATHER_MS);
+        if (count >= MAX_BUFFERED_EVENTS || !FREQUENT_EVENTS.includes(event.type)) {
+          this.#sendReport();
+        } else if (count === 1) this.#scheduleReport(BATCH_DELAY_MS);
       },
     });
   }
 
-  #reportIn(ms: number): void {
-    this.#callOff();
-    this.#callOff = later(ms, () => this.#report());
+  #scheduleReport(delayMs: number): void {
+    this.#cancelReportTimer();
+    this.#cancelReportTimer = setUnrefTimeout(delayMs, () => this.#sendReport());
   }
 
-  #report(): void {
+  #sendReport(): void {
     const clients = [...this.#clients];
     const healths = clients.map((client) => client.health());
-    const deadLetterQueues = clients.flatMap(({ internals }, at) =>
-      healths[at]!.queues.map(({ queue }) => [queue, internals.deadLetterQueueOf(queue)])
+    const deadLetterQueues = clients.flatMap(({ internals }, index) =>
+      healths[index]!.queues.map(({ queue }) => [queue, internals.deadLetterQueueOf(queue)])
     );
     const report = {
       is: "report",
       healths,
       events: this.#events,
-      starts: this.#starts,
+      starts: this.#firstStarts,
       deadLetterQueues: Object.fromEntries(deadLetterQueues),
     } as const;
-    [this.#events, this.#starts] = [[], []];
-    this.#port.postMessage(withErrors(report, sentError));
-    this.#reportIn(IDLE_MS);
+    [this.#events, this.#firstStarts] = [[], []];
+    this.#port.postMessage(convertErrors(report, serializeError));
+    this.#scheduleReport(IDLE_REPORT_INTERVAL_MS);
   }
 
-  async #count({ is, id, queue, options }: Extract<ToThread, { queue: string }>): Promise<void> {
+  /** Answers a query with the client that consumes the queue or dead-letters to it, if any does. */
+  async #answerQuery(
+    { is, id, queue, options }: Extract<ToThread, { queue: string }>,
+  ): Promise<void> {
     const clients = [...this.#clients];
-    const owns = (client: BabelQueue): boolean =>
-      client.health().queues.some((one) =>
-        [one.queue, client.internals.deadLetterQueueOf(one.queue)].includes(queue)
+    const usesQueue = (client: BabelQueue): boolean =>
+      client.health().queues.some((worker) =>
+        [worker.queue, client.internals.deadLetterQueueOf(worker.queue)].includes(queue)
       );
-    const client = clients.find(owns) ?? clients[0];
+    const client = clients.find(usesQueue) ?? clients[0];
     if (client === undefined) return;
-    const asked = is === "size"
+    const result = is === "size"
       ? client.size(queue, options)
       : client.internals.companion?.then((link): unknown =>
         is === "late"
           ? (link as CompanionLink).lateSchedules(queue)
           : (link as CompanionLink).overdueMs(queue, (options as { ofLine?: boolean }).ofLine)
       );
-    const answer = await Promise.resolve(asked).then(
+    const answer = await Promise.resolve(result).then(
       (size) => ({ size }),
-      (error) => ({ error: sentError(error) }),
+      (error) => ({ error: serializeError(error) }),
     );
     this.#port.postMessage({ is: "size", id, ...answer });
   }
 }
 
-/** Returns the line to the parent in a thread of `runThreads`, and undefined elsewhere. */
+/** Returns the connection to the parent, or `undefined` outside a thread of `runThreads`. */
 export function parentOfThread(): Parent | undefined {
   const { workerData, parentPort } = workerThreads() ?? {};
   return parentPort && MODULE_KEY in Object(workerData) ? new Parent(parentPort) : undefined;

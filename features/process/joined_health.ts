@@ -1,5 +1,5 @@
 /**
- * Joins the health of several threads into one.
+ * Combines the health reports of all threads of `runThreads` into a single report.
  *
  * @module
  */
@@ -7,8 +7,8 @@
 import type { ReportedHealth, ReportedQueueHealth } from "../../runtime/mod.ts";
 import type { Thread } from "./thread.ts";
 
-/** The state of a queue is that of its first thread in this order. */
-const STATES: readonly ReportedQueueHealth["state"][] = [
+/** If threads report different states for a queue, the earliest in this list wins. */
+const STATE_PRECEDENCE: readonly ReportedQueueHealth["state"][] = [
   "backingOff",
   "stopping",
   "paused",
@@ -16,30 +16,30 @@ const STATES: readonly ReportedQueueHealth["state"][] = [
   "working",
 ];
 
-const COUNTS = ["window", "inFlight", "delayedLocally", "settling", "lateResults"] as const;
+const SUMMED_FIELDS = ["window", "inFlight", "delayedLocally", "settling", "lateResults"] as const;
 
-/** Returns the health of threads, as of their last reports. */
+/** Combines the threads' latest reports. A thread without a report makes the result unhealthy. */
 export function joinedHealth(
   threads: readonly Pick<Thread, "report" | "error" | "hasEnded">[],
   isStopping: boolean,
 ): ReportedHealth {
   const healths = threads.flatMap(({ report }) => report?.healths ?? []);
-  const isOver = threads.every(({ hasEnded }) => hasEnded);
-  const state = isOver
+  const haveAllEnded = threads.every(({ hasEnded }) => hasEnded);
+  const state = haveAllEnded
     ? "closed"
     : isStopping
     ? "stopping"
     : healths.length > 0
     ? "working"
     : "idle";
-  const reasons = threads.flatMap(({ report, error, hasEnded }, at) => {
-    const silence = error
+  const reasons = threads.flatMap(({ report, error, hasEnded }, index) => {
+    const noReportReason = error
       ? `it has died: ${error.message}`
       : hasEnded
       ? "it has ended"
       : "it has not started yet";
-    return (report?.healths.flatMap(({ reasons }) => reasons) ?? [silence]).map((reason) =>
-      `thread ${at + 1}: ${reason}`
+    return (report?.healths.flatMap(({ reasons }) => reasons) ?? [noReportReason]).map((reason) =>
+      `thread ${index + 1}: ${reason}`
     );
   });
   const companions = healths.flatMap(({ companion }) => companion ?? []);
@@ -47,32 +47,35 @@ export function joinedHealth(
   return {
     ok: reasons.length === 0 && !isStopping,
     reasons: isStopping && reasons.length === 0 ? ["the threads are stopping"] : reasons,
-    alive: !isOver && healths.every(({ alive }) => alive || isStopping),
+    alive: !haveAllEnded && healths.every(({ alive }) => alive || isStopping),
     state,
     connected: healths.length > 0 && healths.every(({ connected }) => connected),
     ...(companions.length > 0 &&
       { companion: companions.find(({ error }) => error) ?? companions[0]! }),
-    queues: [...queues.values()].map(joinedQueue),
+    queues: [...queues.values()].map(combineQueueHealth),
   };
 }
 
-function joinedQueue(parts: readonly ReportedQueueHealth[]): ReportedHealth["queues"][number] {
+/** Combines the threads' reports for one queue. Keeps the oldest stall and the latest poll. */
+function combineQueueHealth(
+  reports: readonly ReportedQueueHealth[],
+): ReportedHealth["queues"][number] {
   const sums = Object.fromEntries(
-    COUNTS.map((name) => [name, parts.reduce((sum, part) => sum + part[name], 0)]),
+    SUMMED_FIELDS.map((name) => [name, reports.reduce((sum, report) => sum + report[name], 0)]),
   );
-  const [stalled] = parts.flatMap(({ stalled }) => stalled ?? []).sort((a, b) =>
+  const [stalled] = reports.flatMap(({ stalled }) => stalled ?? []).sort((a, b) =>
     a.sinceMs - b.sinceMs
   );
-  const paused = parts.find((part) => part.paused)?.paused;
-  const polls = parts.flatMap(({ lastPollAtMs }) => lastPollAtMs ?? []);
+  const paused = reports.find((report) => report.paused)?.paused;
+  const pollTimes = reports.flatMap(({ lastPollAtMs }) => lastPollAtMs ?? []);
   return {
-    queue: parts[0]!.queue,
-    state: STATES.find((state) => parts.some((part) => part.state === state))!,
+    queue: reports[0]!.queue,
+    state: STATE_PRECEDENCE.find((state) => reports.some((report) => report.state === state))!,
     ...(paused && { paused }),
     ...(stalled && { stalled }),
-    lastPollAtMs: polls.length > 0 ? Math.max(...polls) : null,
-    lastError: parts.find(({ lastError }) => lastError)?.lastError ?? null,
-    ...sums as Record<typeof COUNTS[number], number>,
+    lastPollAtMs: pollTimes.length > 0 ? Math.max(...pollTimes) : null,
+    lastError: reports.find(({ lastError }) => lastError)?.lastError ?? null,
+    ...sums as Record<typeof SUMMED_FIELDS[number], number>,
     held: sums["delayedLocally"]!,
   };
 }

@@ -1,34 +1,35 @@
 /**
- * The parts of Deno, Bun and Node that this folder uses. None is imported, so that it loads everywhere.
+ * Access to the process signals, threads and timers of Deno, Bun and Node. Everything is looked up
+ * at run time instead of imported, so that the module loads on any platform.
  *
  * @module
  */
 
-type Listen = (signal: string, listener: () => void) => void;
+type SignalMethod = (signal: string, listener: () => void) => void;
 
-/** The signals of the process. */
+/** Adds and removes listeners for operating system signals. */
 export interface ProcessSignals {
-  /** Names of the two requests to stop; Deno on Windows has no SIGTERM. */
+  /** The two signals that request a stop. Deno on Windows has no SIGTERM, and uses SIGBREAK. */
   readonly names: readonly string[];
-  readonly add: Listen;
-  readonly remove: Listen;
+  readonly add: SignalMethod;
+  readonly remove: SignalMethod;
 }
 
-/** One end of the line between a thread and its parent. */
+/** One end of the message channel between a thread and its parent. */
 export interface Port<In, Out> {
   postMessage(message: Out): void;
   on(event: "message", listener: (message: In) => void): unknown;
   unref(): void;
 }
 
-/** A thread, as its parent has it. */
+/** The parent's handle to a thread: a `Worker` from `node:worker_threads`. */
 export type NativeThread<In, Out> = Port<In, Out> & {
   on(event: "error", listener: (error: unknown) => void): unknown;
   on(event: "exit", listener: (code: number) => void): unknown;
   terminate(): Promise<unknown>;
 };
 
-/** The part of `node:worker_threads` that is used. */
+/** The subset of `node:worker_threads` that this folder uses. */
 export interface WorkerThreads {
   readonly isMainThread: boolean;
   readonly workerData: unknown;
@@ -39,32 +40,32 @@ export interface WorkerThreads {
 interface Globals {
   readonly Deno?: {
     readonly build: { readonly os: string };
-    addSignalListener: Listen;
-    removeSignalListener: Listen;
+    addSignalListener: SignalMethod;
+    removeSignalListener: SignalMethod;
   };
   readonly process?: {
     readonly argv: readonly string[];
     readonly execArgv?: readonly string[];
-    on: Listen;
-    off: Listen;
+    on: SignalMethod;
+    off: SignalMethod;
     getBuiltinModule?(name: string): unknown;
   };
 }
 
-/** Returns the global `process`, where there is one. */
-export function processOf(): Globals["process"] {
+/** Returns the global `process`, if the platform has it. */
+export function globalProcess(): Globals["process"] {
   return (globalThis as Globals).process;
 }
 
-/** Returns `node:worker_threads`, where there is one. */
+/** Returns `node:worker_threads`, if the platform has it. */
 export function workerThreads(): WorkerThreads | undefined {
-  return processOf()?.getBuiltinModule?.("node:worker_threads") as WorkerThreads | undefined;
+  return globalProcess()?.getBuiltinModule?.("node:worker_threads") as WorkerThreads | undefined;
 }
 
 /**
- * Returns the signals of the process.
+ * Returns the platform's API for process signals.
  *
- * @throws {Error} where there are none.
+ * @throws {Error} if signals are unavailable, as in a browser or a worker thread of Bun or Node.
  */
 export function processSignals(): ProcessSignals {
   const { Deno: deno, process } = globalThis as Globals;
@@ -75,7 +76,7 @@ export function processSignals(): ProcessSignals {
       remove: (signal, listener) => deno.removeSignalListener(signal, listener),
     };
   }
-  // In a thread `process` is there, and no signal ever comes.
+  // A worker thread has `process` too, but never receives signals.
   if (process?.on && workerThreads()?.isMainThread !== false) {
     return {
       names: ["SIGINT", "SIGTERM"],
@@ -83,15 +84,15 @@ export function processSignals(): ProcessSignals {
       remove: (signal, listener) => process.off(signal, listener),
     };
   }
-  const cure = workerThreads()?.isMainThread === false
+  const advice = workerThreads()?.isMainThread === false
     ? "; start this thread with runThreads() of '@bq/core/process', which passes them on"
     : "";
-  throw new Error(`Cannot listen for process signals: there are none here${cure}`);
+  throw new Error(`Cannot listen for process signals: there are none here${advice}`);
 }
 
-/** Calls a function later, on a timer that keeps nothing alive. Returns the function that calls it off. */
-export function later(ms: number, call: () => void): () => void {
-  const timer: unknown = setTimeout(call, ms);
+/** Sets a timeout that does not keep the process alive. Returns a function that cancels it. */
+export function setUnrefTimeout(ms: number, callback: () => void): () => void {
+  const timer: unknown = setTimeout(callback, ms);
   const { Deno: deno } = globalThis as { readonly Deno?: { unrefTimer(id: number): void } };
   if (typeof timer === "number") deno?.unrefTimer(timer);
   else (timer as { unref(): void }).unref();

@@ -1,5 +1,5 @@
 /**
- * Signals of the process as `AbortSignal`s.
+ * Turns SIGINT and SIGTERM into `AbortSignal`s that stop a worker, first gracefully, then by force.
  *
  * @module
  */
@@ -8,34 +8,37 @@ import { systemClock } from "../../core/clock.ts";
 import { ON_RUN } from "../../runtime/api/stop_signal.ts";
 import type { BabelQueue } from "../../runtime/babel_queue.ts";
 import { parentOfThread } from "./in_thread.ts";
-import { later, processOf, processSignals } from "./platform.ts";
+import { globalProcess, processSignals, setUnrefTimeout } from "./platform.ts";
 
 /** Two signals for `run`: one for a graceful stop, and one for a forced stop. */
 export interface ShutdownSignals {
   /** Aborted by the first SIGINT or SIGTERM. */
   readonly stop: AbortSignal;
-  /** Aborted by the second one, half a second or more later. */
+  /** Aborted by a second signal that arrives at least half a second after the first. */
   readonly force: AbortSignal;
-  /** Stops listening; afterwards the platform handles the signals itself again. */
+  /** Stops listening, which restores the platform's default handling of the signals. */
   dispose(): void;
 }
 
-/** A runner passes on the signal that the terminal has sent too. Within this time a signal is such an echo, in milliseconds. */
-const ECHO_MS = 500;
+/**
+ * A task runner forwards the signal that the terminal has already sent to this process. A signal
+ * within this time of the previous one is ignored as such a duplicate.
+ */
+const DUPLICATE_SIGNAL_MS = 500;
 
 /**
- * Listens to SIGINT and SIGTERM on Deno, Bun and Node. In a thread of {@linkcode runThreads} it
- * receives the parent's signals. Listening alone does not keep a process alive on Bun and Node; a
- * third signal ends the process.
+ * Listens for SIGINT and SIGTERM on Deno, Bun and Node. The first signal aborts `stop`, the second
+ * aborts `force`, and a third ends the process. In a thread of {@linkcode runThreads}, the signals
+ * come from the parent. On Bun and Node, listening does not by itself keep the process alive.
  *
  * A signal that follows another within half a second is ignored, because `bun run`, `deno task` and
- * `--watch` repeat it. After Ctrl-C it prints how many messages the stop waits for.
+ * `--watch` repeat signals. After Ctrl-C, it prints how many messages are still being handled.
  *
- * @returns The two signals.
- * @throws {Error} where there are no process signals, for instance in a browser or another worker
- *   thread of Bun or Node.
+ * @returns The two abort signals, and a function that stops listening.
+ * @throws {Error} if process signals are unavailable, for instance in a browser, or in a Bun or
+ *   Node worker thread that `runThreads` did not start.
  *
- * @example Stop in order, and at once when asked twice
+ * @example Stop gracefully on the first signal, and immediately on the second
  * ```ts
  * import { BabelQueue, memory } from "@bq/core";
  * import { shutdownSignal } from "@bq/core/process";
@@ -53,49 +56,53 @@ export function shutdownSignal(): ShutdownSignals {
   const [stop, force] = [new AbortController(), new AbortController()];
   const parent = parentOfThread();
   if (parent !== undefined) {
+    // `run` calls the `ON_RUN` hook with its client, which can then be reported to the parent.
     const signal = Object.assign(stop.signal, {
       [ON_RUN]: (client: BabelQueue) => parent.watch(client),
     });
     return { stop: signal, force: force.signal, dispose: parent.listen(stop, force) };
   }
-  const clients: Set<Stopped> = new Set();
+  const clients: Set<HealthSource> = new Set();
   const platform = processSignals();
-  let lastMs = -Infinity;
+  let lastSignalAtMs = -Infinity;
   const listeners = platform.names.map((name) => (): void => {
-    if (systemClock.elapsed() - lastMs < ECHO_MS) return;
-    lastMs = systemClock.elapsed();
+    if (systemClock.elapsed() - lastSignalAtMs < DUPLICATE_SIGNAL_MS) return;
+    lastSignalAtMs = systemClock.elapsed();
     if (stop.signal.aborted) {
-      later(ECHO_MS, dispose);
+      // Hand a third signal back to the platform, but not a duplicate of this one.
+      setUnrefTimeout(DUPLICATE_SIGNAL_MS, dispose);
       return force.abort();
     }
     stop.abort();
-    if (name === "SIGINT") tellOfWait(clients);
+    if (name === "SIGINT") printInFlightMessages(clients);
   });
   const dispose = (): void =>
-    platform.names.forEach((name, at) => platform.remove(name, listeners[at]!));
-  platform.names.forEach((name, at) => platform.add(name, listeners[at]!));
+    platform.names.forEach((name, index) => platform.remove(name, listeners[index]!));
+  platform.names.forEach((name, index) => platform.add(name, listeners[index]!));
   warnOfHotReload();
-  const signal = Object.assign(stop.signal, { [ON_RUN]: (client: Stopped) => clients.add(client) });
+  const signal = Object.assign(stop.signal, {
+    [ON_RUN]: (client: HealthSource) => clients.add(client),
+  });
   return { stop: signal, force: force.signal, dispose };
 }
 
-/** A client, or the threads of `runThreads`. */
-type Stopped = Pick<BabelQueue, "health">;
+/** What the signal stops: a client, or the threads of `runThreads`. */
+type HealthSource = Pick<BabelQueue, "health">;
 
-function tellOfWait(clients: ReadonlySet<Stopped>): void {
-  const busy = [...clients].flatMap((client) => client.health().queues).filter(({ inFlight }) =>
-    inFlight > 0
-  );
-  if (busy.length === 0) return;
-  const what = busy.map(({ queue, inFlight }) => `${inFlight} of '${queue}'`).join(", ");
+function printInFlightMessages(clients: ReadonlySet<HealthSource>): void {
+  const busyQueues = [...clients].flatMap((client) => client.health().queues).filter((
+    { inFlight },
+  ) => inFlight > 0);
+  if (busyQueues.length === 0) return;
+  const summary = busyQueues.map(({ queue, inFlight }) => `${inFlight} of '${queue}'`).join(", ");
   console.warn(
-    `BabelQueue stops when its messages are finished: ${what}. Ctrl-C again requeues them at once.`,
+    `BabelQueue stops when its messages are finished: ${summary}. Ctrl-C again requeues them at once.`,
   );
 }
 
-/** Bun reloads a module only after its top level has ended, and it never ends the old worker. */
+/** `bun --hot` reloads a module only after its top level ends, and never stops the old worker. */
 function warnOfHotReload(): void {
-  if (!processOf()?.execArgv?.includes("--hot")) return;
+  if (!globalProcess()?.execArgv?.includes("--hot")) return;
   console.warn(
     "BabelQueue: under 'bun --hot' a worker keeps its old handlers; use 'bun --watch'",
   );

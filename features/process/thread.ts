@@ -1,25 +1,36 @@
 /**
- * Keeps one thread running: it starts the module, restarts it after a death, and passes on the stop.
+ * Supervises one thread of `runThreads` from the parent: starts the user's module in a worker
+ * thread, restarts it with backoff after a crash, and forwards stop requests. `in_thread.ts` is the
+ * other side, and `thread_messages.ts` defines the protocol.
  *
  * @module
  */
 
 import { systemClock, systemRandom } from "../../core/clock.ts";
 import { backOffMs, sleep } from "../../internal/util/time_outs.ts";
-import { later, type NativeThread, processOf, type WorkerThreads } from "./platform.ts";
 import {
+  globalProcess,
+  type NativeThread,
+  setUnrefTimeout,
+  type WorkerThreads,
+} from "./platform.ts";
+import {
+  convertErrors,
+  deserializeError,
   type FromThread,
   MODULE_KEY,
-  receivedError,
   type Report,
   type SentError,
-  sentError,
+  serializeError,
   type ToThread,
-  withErrors,
 } from "./thread_messages.ts";
 
-/** Runs in the thread. The platforms differ in what they tell of a module that throws, so it tells that itself. */
-const START = `
+/**
+ * The thread's entry point, which imports the user's module. Platforms differ in how they report a
+ * module that throws, so this script reports errors itself. It leaves uncaught exceptions to the
+ * module if the module has its own listener.
+ */
+const BOOTSTRAP_SCRIPT = `
 const { parentPort, workerData } = process.getBuiltinModule("node:worker_threads");
 const failed = (thrown) => {
   const { name = "Error", message = String(thrown), stack, code, fatal } = Object(thrown);
@@ -28,66 +39,79 @@ const failed = (thrown) => {
 process.on("uncaughtException", (thrown) => process.listenerCount("uncaughtException") > 1 || failed(thrown));
 import(workerData.${MODULE_KEY}).then(() => parentPort.postMessage({ is: "loaded" }), failed);`;
 
-/** Errors of the program. Another start would meet them again. */
-const FINAL_CODES: readonly unknown[] = ["invalid_option", "duplicate_handler", "unsupported"];
+/** Codes of programming errors, which a restart would only repeat. */
+const PERMANENT_ERROR_CODES: readonly unknown[] = [
+  "invalid_option",
+  "duplicate_handler",
+  "unsupported",
+];
 
-/** After a life of this length, the backoff begins anew, in milliseconds. */
-const STEADY_MS = 60_000;
+/** The restart backoff is reset if the thread ran at least this long before it crashed. */
+const BACKOFF_RESET_MS = 60_000;
 
-/** The time in which a thread may end by itself after its work, or after a forced stop, in milliseconds. */
-const LAST_MS = 2_000;
+/** How long a thread may take to exit by itself after its work is done, or after a forced stop. */
+const EXIT_GRACE_MS = 2_000;
 
-/** What a thread needs of its group. */
+/** The settings and callbacks that `runThreads` gives to each thread. */
 export interface ThreadSetup {
   readonly platform: WorkerThreads;
-  /** The URL of the module. */
+  /** The URL of the user's module. */
   readonly module: string;
   readonly stop: AbortSignal;
   readonly force: AbortSignal;
-  /** The time from the stop until the thread is ended from outside, in milliseconds. */
+  /** How long after `stop` the thread is terminated if it is still running. */
   readonly stopTimeoutMs: number;
+  /** Called with each report from the thread. */
   reported(report: Report): void;
-  /** Its life has ended with an error, and it starts again after a wait. */
+  /** Called when the thread has crashed and will be restarted after `backOffMs`. */
   died(error: Error, backOffMs: number): void;
-  /** It has not ended in time after the stop. */
+  /** Called when the thread is about to be terminated because it did not stop in time. */
   timedOut(): void;
 }
 
-/** One of the threads of `runThreads`, through all its lives. */
+/**
+ * One thread of `runThreads`, across restarts. Each start creates a new native thread. Before the
+ * first start, during backoff and after the end, `#native` and `report` are `undefined` and no
+ * queries are pending.
+ */
 export class Thread {
-  /** The last report of its present life. */
+  /** The latest report from the current native thread. */
   report: Report | undefined;
-  /** The error that has ended its last life, until it works again. */
+  /** The error of the last crash. Cleared by the next report. */
   error: Error | undefined;
-  /** True when it will not start again. */
+  /** True once the thread has finished and will not be restarted. */
   hasEnded = false;
   readonly #setup: ThreadSetup;
-  readonly #questions: Map<number, PromiseWithResolvers<unknown>> = new Map();
+  readonly #pendingQueries: Map<number, PromiseWithResolvers<unknown>> = new Map();
   #native: NativeThread<FromThread, ToThread> | undefined;
-  #hasWorked = false;
-  #asked = 0;
+  /** Survives restarts. A crash before any report is a startup error, and is not retried. */
+  #hasEverReported = false;
+  #nextQueryId = 0;
 
   constructor(setup: ThreadSetup) {
     this.#setup = setup;
   }
 
   /**
-   * Runs until the module ends by itself, or until the stop.
+   * Runs the module, restarting it after crashes, until it exits by itself or is stopped.
    *
-   * @throws {Error} that of a thread which no further start can help.
+   * @throws {Error} the thread's error, if a restart cannot help or a stop was already requested.
    */
   async run(): Promise<void> {
     const { stop } = this.#setup;
     try {
       for (let failures = 1; !stop.aborted; failures++) {
-        const sinceMs = systemClock.elapsed();
-        const sent = await this.#live();
-        if (sent === undefined) return;
-        const error = this.error = receivedError(sent);
-        if (stop.aborted || error.fatal || FINAL_CODES.includes(error.code) || !this.#hasWorked) {
+        const startedAtMs = systemClock.elapsed();
+        const crash = await this.#runOnce();
+        if (crash === undefined) return;
+        const error = this.error = deserializeError(crash);
+        if (
+          stop.aborted || error.fatal || PERMANENT_ERROR_CODES.includes(error.code) ||
+          !this.#hasEverReported
+        ) {
           throw error;
         }
-        if (systemClock.elapsed() - sinceMs >= STEADY_MS) failures = 1;
+        if (systemClock.elapsed() - startedAtMs >= BACKOFF_RESET_MS) failures = 1;
         const waitMs = Math.ceil(backOffMs(failures, systemRandom()));
         this.#setup.died(error, waitMs);
         await sleep(systemClock, waitMs, stop);
@@ -97,90 +121,97 @@ export class Thread {
     }
   }
 
-  /** Lets a client of the thread count a queue, or tell the age of its overdue timers and late schedules. */
+  /**
+   * Asks a client in the thread for a queue's size, the age of its oldest overdue timer
+   * (`"overdue"`), or its late schedules (`"late"`). The thread must be running.
+   */
   size(queue: string, options: object, is: "size" | "overdue" | "late" = "size"): Promise<unknown> {
-    const [id, question] = [this.#asked++, Promise.withResolvers<unknown>()];
-    this.#questions.set(id, question);
+    const [id, query] = [this.#nextQueryId++, Promise.withResolvers<unknown>()];
+    this.#pendingQueries.set(id, query);
     this.#native!.postMessage({ is, id, queue, options });
-    return question.promise;
+    return query.promise;
   }
 
-  /** Resolves with the cause of its death, or with undefined after an orderly end. */
-  async #live(): Promise<SentError | undefined> {
+  /** Runs one native thread. Resolves with its error, or `undefined` if it did not crash. */
+  async #runOnce(): Promise<SentError | undefined> {
     const { platform, module, stop, force, stopTimeoutMs } = this.#setup;
     const options = {
       eval: true,
       workerData: { [MODULE_KEY]: module },
-      argv: processOf()!.argv.slice(2),
+      argv: globalProcess()!.argv.slice(2),
     };
-    const native = this.#native = new platform.Worker(START, options) as NativeThread<
+    const native = this.#native = new platform.Worker(BOOTSTRAP_SCRIPT, options) as NativeThread<
       FromThread,
       ToThread
     >;
     const { promise: ended, resolve: end } = Promise.withResolvers<SentError | undefined>();
-    const timers: (() => void)[] = [];
-    const endIn = (ms: number, isLate: boolean): void =>
-      void timers.push(later(ms, () => {
-        if (isLate) this.#setup.timedOut();
+    const timerCancellers: (() => void)[] = [];
+    const terminateAfter = (ms: number, reportsTimeout: boolean): void =>
+      void timerCancellers.push(setUnrefTimeout(ms, () => {
+        if (reportsTimeout) this.#setup.timedOut();
         end(undefined);
       }));
-    let [listens, isLoaded, isEnding] = [false, false, false];
-    const passOn = (): void => {
-      if (listens && stop.aborted) native.postMessage({ is: force.aborted ? "force" : "stop" });
+    let [isListening, isLoaded, isEnding] = [false, false, false];
+    // The module may not be listening yet when the stop comes, so this also runs on "listening".
+    const forwardStop = (): void => {
+      if (isListening && stop.aborted) native.postMessage({ is: force.aborted ? "force" : "stop" });
     };
-    // A module that leaves a pool or a timer open would keep its thread.
-    const endIfDone = (): void => {
-      const works = this.report?.healths.some(({ state }) =>
+    // A module that leaves a connection pool or a timer open would keep its thread alive. After a
+    // stop, terminate the thread shortly after its top level and all its clients have finished.
+    const terminateIfDone = (): void => {
+      const hasActiveClient = this.report?.healths.some(({ state }) =>
         state === "working" || state === "stopping"
       );
-      if (isEnding || !stop.aborted || !isLoaded || works) return;
+      if (isEnding || !stop.aborted || !isLoaded || hasActiveClient) return;
       isEnding = true;
-      endIn(LAST_MS, false);
+      terminateAfter(EXIT_GRACE_MS, false);
     };
-    const stopped = (): void => (passOn(), endIn(stopTimeoutMs, true), endIfDone());
-    const forced = (): void => (passOn(), endIn(LAST_MS, true));
-    stop.addEventListener("abort", stopped);
-    force.addEventListener("abort", forced);
-    native.on("error", (error) => end(sentError(error)));
+    const onStop =
+      (): void => (forwardStop(), terminateAfter(stopTimeoutMs, true), terminateIfDone());
+    const onForce = (): void => (forwardStop(), terminateAfter(EXIT_GRACE_MS, true));
+    stop.addEventListener("abort", onStop);
+    force.addEventListener("abort", onForce);
+    native.on("error", (error) => end(serializeError(error)));
     native.on(
       "exit",
       (code) =>
-        end(code === 0 ? undefined : sentError(`the thread ended with the exit code ${code}`)),
+        end(code === 0 ? undefined : serializeError(`the thread ended with the exit code ${code}`)),
     );
     native.on("message", (message) => {
+      // Ignore late messages from a native thread that has already been given up.
       if (native !== this.#native) return;
       if (message.is === "failed") return end(message.error);
-      listens ||= message.is === "listening";
+      isListening ||= message.is === "listening";
       isLoaded ||= message.is === "loaded";
-      if (message.is === "listening") passOn();
-      this.#hear(message);
-      endIfDone();
+      if (message.is === "listening") forwardStop();
+      this.#handleMessage(message);
+      terminateIfDone();
     });
     const cause = await ended;
     this.#native = this.report = undefined;
-    stop.removeEventListener("abort", stopped);
-    force.removeEventListener("abort", forced);
-    for (const callOff of timers) callOff();
-    for (const { reject } of this.#questions.values()) {
+    stop.removeEventListener("abort", onStop);
+    force.removeEventListener("abort", onForce);
+    for (const cancel of timerCancellers) cancel();
+    for (const { reject } of this.#pendingQueries.values()) {
       reject(new Error("Cannot count a queue: the thread has ended"));
     }
-    this.#questions.clear();
-    // One that computes may never answer, and must not keep the process.
+    this.#pendingQueries.clear();
+    // A CPU-bound thread may never respond to `terminate`, and must not keep the process alive.
     native.unref();
     void Promise.resolve(native.terminate()).catch(() => {});
     return cause;
   }
 
-  #hear(message: FromThread): void {
+  #handleMessage(message: FromThread): void {
     if (message.is === "report") {
-      this.#hasWorked = true;
+      this.#hasEverReported = true;
       this.error = undefined;
-      this.#setup.reported(this.report = withErrors(message, receivedError));
+      this.#setup.reported(this.report = convertErrors(message, deserializeError));
     } else if (message.is === "size") {
-      const question = this.#questions.get(message.id);
-      this.#questions.delete(message.id);
-      if (message.error) question?.reject(receivedError(message.error));
-      else question?.resolve(message.size);
+      const query = this.#pendingQueries.get(message.id);
+      this.#pendingQueries.delete(message.id);
+      if (message.error) query?.reject(deserializeError(message.error));
+      else query?.resolve(message.size);
     }
   }
 }

@@ -1,5 +1,13 @@
 /**
- * What a thread and its parent say to each other.
+ * The protocol between `runThreads` (the parent) and its worker threads. The field `is` gives each
+ * message's type.
+ *
+ * - A thread sends `listening` once it can receive stop requests, and `loaded` when its module's
+ *   top level has finished. It sends `failed` if the module throws or an exception goes uncaught.
+ * - While its clients run, a thread regularly sends a `report`.
+ * - The parent sends `stop` for a graceful shutdown, and `force` for an immediate one.
+ * - The parent queries a queue with `size`, `overdue` (timer age) or `late` (late schedules). The
+ *   reply to all three is a `size` message with the same `id`.
  *
  * @module
  */
@@ -7,10 +15,10 @@
 import { causesOf, messageOf, orUndefined } from "../../core/thrown.ts";
 import type { BabelQueueEvent, ReportedHealth } from "../../runtime/mod.ts";
 
-/** The member of `workerData` that marks a thread of `runThreads`, and names its module. */
+/** The `workerData` key for the module's URL. Its presence identifies a thread of `runThreads`. */
 export const MODULE_KEY = "babelQueueModule";
 
-/** An error between threads. A structured clone would lose its code, and may fail. */
+/** An error as plain data. A structured clone of an `Error` would lose its `code`, and may fail. */
 export interface SentError {
   readonly name: string;
   readonly message: string;
@@ -19,10 +27,10 @@ export interface SentError {
   readonly fatal: boolean;
 }
 
-/** The start of a message's first attempt. */
+/** Records that a message's first attempt has started, for the parent's metrics. */
 export interface FirstStart {
   readonly queue: string;
-  /** The time since its publish, in milliseconds. */
+  /** The time from the publish to the start. */
   readonly waitedMs: number;
 }
 
@@ -36,7 +44,7 @@ export interface Report {
   readonly deadLetterQueues: Readonly<Record<string, string>>;
 }
 
-/** From a thread. `loaded` and `failed` are the end of its module's top level. */
+/** A message from a thread to its parent. */
 export type FromThread =
   | { readonly is: "listening" | "loaded" }
   | { readonly is: "failed"; readonly error: SentError }
@@ -48,7 +56,7 @@ export type FromThread =
     readonly error?: SentError;
   };
 
-/** To a thread. */
+/** A message from the parent to a thread. */
 export type ToThread =
   | { readonly is: "stop" | "force" }
   | {
@@ -58,32 +66,32 @@ export type ToThread =
     readonly options: object;
   };
 
-/** Returns what is sent of any thrown value. */
-export function sentError(thrown: unknown): SentError {
+/** Converts any thrown value to plain data, even if its getters throw. */
+export function serializeError(thrown: unknown): SentError {
   const { name, stack, code, fatal } = orUndefined(() => {
     const { name, stack, code, fatal } = Object(thrown);
     return { name, stack, code, fatal };
   }) ?? {};
-  const text = (value: unknown): string | undefined =>
+  const stringOrUndefined = (value: unknown): string | undefined =>
     typeof value === "string" ? value : undefined;
   return {
-    name: text(name) ?? "Error",
+    name: stringOrUndefined(name) ?? "Error",
     message: messageOf(thrown),
-    stack: text(stack)?.concat(causesOf(thrown)),
-    code: text(code),
+    stack: stringOrUndefined(stack)?.concat(causesOf(thrown)),
+    code: stringOrUndefined(code),
     fatal: fatal === true,
   };
 }
 
-/** Makes an error of what was sent. */
-export function receivedError(
+/** Rebuilds an `Error` from its plain data. The original class is not restored. */
+export function deserializeError(
   { message, ...members }: SentError,
 ): Error & Pick<SentError, "code" | "fatal"> {
   return Object.assign(new Error(message), members, { stack: members.stack ?? message });
 }
 
-/** Returns a copy in which some members that hold an error are converted. */
-function converted<T extends object>(value: T, convert: (error: never) => unknown): T {
+/** Returns a copy of `value` with `convert` applied to its `error` and `lastError`, if set. */
+function convertErrorFields<T extends object>(value: T, convert: (error: never) => unknown): T {
   const errors = ["error", "lastError"].flatMap((name) => {
     const error = (value as Record<string, unknown>)[name];
     return error === undefined || error === null ? [] : [[name, convert(error as never)]];
@@ -91,15 +99,15 @@ function converted<T extends object>(value: T, convert: (error: never) => unknow
   return { ...value, ...Object.fromEntries(errors) };
 }
 
-/** Converts the errors of a report, for sending or after it. */
-export function withErrors(report: Report, convert: (error: never) => unknown): Report {
+/** Applies `convert` to the errors in a report, before sending or after receiving it. */
+export function convertErrors(report: Report, convert: (error: never) => unknown): Report {
   return {
     ...report,
-    events: report.events.map((event) => converted(event, convert)),
+    events: report.events.map((event) => convertErrorFields(event, convert)),
     healths: report.healths.map((health) => ({
       ...health,
-      ...(health.companion && { companion: converted(health.companion, convert) }),
-      queues: health.queues.map((queue) => converted(queue, convert)),
+      ...(health.companion && { companion: convertErrorFields(health.companion, convert) }),
+      queues: health.queues.map((queue) => convertErrorFields(queue, convert)),
     })),
   };
 }

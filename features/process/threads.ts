@@ -1,5 +1,7 @@
 /**
- * Runs a worker module on several threads.
+ * Runs a worker module on several threads. Each `Thread` supervises one of them. This module shares
+ * the stop signals among them, and combines their health and events so that `monitor` can treat the
+ * group as one client.
  *
  * @module
  */
@@ -39,7 +41,7 @@ export interface ThreadsOptions {
    */
   readonly threads?: number;
   /**
-   * Stops the threads gracefully. Without it, `runThreads` listens to the signals of the process.
+   * Stops the threads gracefully. If omitted, `runThreads` listens for process signals.
    *
    * @default {the first SIGINT or SIGTERM}
    */
@@ -51,15 +53,15 @@ export interface ThreadsOptions {
    */
   readonly forceSignal?: AbortSignal;
   /**
-   * Time after a stop until a thread that is still running is terminated, in milliseconds. Keep it
-   * above the `shutdownTimeoutMs` of the threads' clients.
+   * How long a thread may keep running after a stop before it is terminated, in milliseconds. Keep
+   * it above the `shutdownTimeoutMs` of the threads' clients.
    *
    * @default {35000}
    */
   readonly stopTimeoutMs?: number;
   /**
-   * Gets the events of all threads, each with the number of its thread, from 1. An error in them keeps its name,
-   * message, stack and code, but not its class.
+   * Receives the events of all threads, each with its thread's number, starting at 1. An error in
+   * an event keeps its name, message, stack and code, but not its class.
    *
    * @default {undefined}
    */
@@ -79,14 +81,14 @@ export interface Threads extends Promise<void> {
   /** Stops the threads gracefully, and waits until they have exited. */
   stop(): Promise<void>;
   /**
-   * What `monitor` needs of a client.
+   * The stand-in for a client that `monitor` uses.
    *
    * @internal
    */
   readonly watched: object;
 }
 
-const CHECKS = {
+const OPTION_CHECKS = {
   threads: integer(1),
   signal: abortSignal,
   forceSignal: abortSignal,
@@ -96,14 +98,14 @@ const CHECKS = {
 
 /**
  * Runs a worker module on several threads, on Deno, Bun and Node. The module is an ordinary worker
- * program that passes the `stop` of {@linkcode shutdownSignal} to `run`. Each thread has its own
- * client and connection.
+ * program that passes the `stop` signal from {@linkcode shutdownSignal} to `run`. Each thread has
+ * its own client and connection.
  *
  * A thread that crashes is restarted with backoff. An error that a restart cannot fix stops all
  * threads: a fatal broker error, an invalid option, or any error before the first `run`.
  *
- * @param module The URL of the module, as `new URL("./worker.ts", import.meta.url)` gives it.
- * @param options The number of threads, the signals, and a listener.
+ * @param module The module's URL, such as `new URL("./worker.ts", import.meta.url)`.
+ * @param options The number of threads, the stop signals, and an event listener.
  * @returns A promise that resolves when all threads have exited, with `health()` and `stop()`.
  * @throws {BabelQueueError} `invalid_option` for an invalid option; `unsupported` on a platform
  *   without threads.
@@ -123,7 +125,7 @@ export function runThreads(module: URL | string, options: ThreadsOptions = {}): 
   if (!URL.canParse(String(module))) {
     refuseOption("module", module, `a URL, such as new URL("./worker.ts", import.meta.url)`);
   }
-  const given = checkOptions(options, CHECKS);
+  const checked = checkOptions(options, OPTION_CHECKS);
   const platform = workerThreads();
   if (platform === undefined) {
     throw new BabelQueueError("unsupported", "Cannot run threads: this platform has none");
@@ -132,22 +134,22 @@ export function runThreads(module: URL | string, options: ThreadsOptions = {}): 
     threads: count = globalThis.navigator?.hardwareConcurrency ?? 1,
     stopTimeoutMs = 35_000,
     onEvent,
-  } = given;
-  const own = given.signal === undefined ? shutdownSignal() : undefined;
-  const asked = new AbortController();
-  const force = firstOf([given.forceSignal, own?.force]);
-  const stop = firstOf([given.signal, own?.stop, asked.signal, force.signal]);
+  } = checked;
+  const processSignals = checked.signal === undefined ? shutdownSignal() : undefined;
+  const stopController = new AbortController();
+  const force = firstOf([checked.forceSignal, processSignals?.force]);
+  const stop = firstOf([checked.signal, processSignals?.stop, stopController.signal, force.signal]);
   const plugins: Plugin[] = [];
   const emit = (event: BabelQueueEvent, thread: number): void => {
     for (const plugin of plugins) orUndefined(() => plugin.event?.(event));
     orUndefined(() => onEvent?.(event, thread));
   };
-  // A thread prints its own warnings. These only the parent knows.
+  // Threads print their own warnings. This is for the events that arise in the parent.
   const warn = (event: BabelQueueEvent, thread: number): void => {
     if (onEvent === undefined) console.warn(describeEvent(event));
     emit(event, thread);
   };
-  const threads = Array.from({ length: count }, (_, at) =>
+  const threads = Array.from({ length: count }, (_, index) =>
     new Thread({
       platform,
       module: String(module),
@@ -155,53 +157,59 @@ export function runThreads(module: URL | string, options: ThreadsOptions = {}): 
       force: force.signal,
       stopTimeoutMs,
       reported({ events, starts }): void {
+        // Replay the thread's handler starts and events for the metrics plugin of `monitor`.
         for (const plugin of plugins) {
-          for (const start of starts) plugin.handle?.(contextOf(start), () => Promise.resolve());
+          for (const start of starts) {
+            plugin.handle?.(fakeHandlerContext(start), () => Promise.resolve());
+          }
         }
         for (const event of events) {
-          emit(event, at + 1);
+          emit(event, index + 1);
         }
       },
       died: (error, backOffMs) =>
-        warn({ level: "error", type: "threadDied", thread: at + 1, error, backOffMs }, at + 1),
+        warn(
+          { level: "error", type: "threadDied", thread: index + 1, error, backOffMs },
+          index + 1,
+        ),
       timedOut: () =>
         warn({
           level: "error",
           type: "shutdownTimedOut",
-          unfinished: unfinishedIn(threads[at]!.report),
-        }, at + 1),
+          unfinished: countInFlight(threads[index]!.report),
+        }, index + 1),
     }));
-  let cause: { readonly error: unknown } | undefined;
-  const failed = (error: unknown): void => {
-    cause ??= { error };
-    asked.abort();
+  let firstFailure: { readonly error: unknown } | undefined;
+  const onFatalError = (error: unknown): void => {
+    firstFailure ??= { error };
+    stopController.abort();
   };
-  const ended = Promise.all(threads.map((thread) => thread.run().catch(failed))).then(() => {
+  const ended = Promise.all(threads.map((thread) => thread.run().catch(onFatalError))).then(() => {
     for (const { end } of [stop, force]) end();
-    own?.dispose();
-    if (cause) throw cause.error;
+    processSignals?.dispose();
+    if (firstFailure) throw firstFailure.error;
   });
   const health = (): ReportedHealth => joinedHealth(threads, stop.signal.aborted);
-  announceRun(given.signal ?? own?.stop, { health });
+  announceRun(checked.signal ?? processSignals?.stop, { health });
   return Object.assign(ended, {
     health,
     stop(): Promise<void> {
-      asked.abort();
+      stopController.abort();
       return ended;
     },
-    watched: watchedOf(threads, health, plugins, warn),
+    watched: createClientStandIn(threads, health, plugins, warn),
   });
 }
 
-function unfinishedIn(report: Report | undefined): number {
+function countInFlight(report: Report | undefined): number {
   return report?.healths.flatMap(({ queues }) => queues).reduce(
     (sum, { inFlight }) => sum + inFlight,
     0,
   ) ?? 0;
 }
 
-/** Makes what the metrics read of a handler's context. */
-function contextOf({ queue, waitedMs }: Report["starts"][number]): HandlerContext {
+/** Fakes a handler context with only the fields that the metrics plugin reads. */
+function fakeHandlerContext({ queue, waitedMs }: Report["starts"][number]): HandlerContext {
   return {
     queue,
     attempt: 1,
@@ -209,32 +217,34 @@ function contextOf({ queue, waitedMs }: Report["starts"][number]): HandlerContex
   } as unknown as HandlerContext;
 }
 
-/** Stands for a client in `monitor`. A thread that works counts the queues. */
-function watchedOf(
+/** Builds the stand-in client for `monitor`. Queries go to the first thread that has a report. */
+function createClientStandIn(
   threads: readonly Thread[],
   health: () => ReportedHealth,
   plugins: Plugin[],
   warn: (event: BabelQueueEvent, thread: number) => void,
 ): object {
-  const working = (): Thread | undefined => threads.find(({ report }) => report !== undefined);
+  const runningThread = (): Thread | undefined =>
+    threads.find(({ report }) => report !== undefined);
   return {
     health,
     use: (plugin: Plugin) => plugins.push(plugin),
     size: (queue: string, options: object = {}) =>
-      working()?.size(queue, options) ??
+      runningThread()?.size(queue, options) ??
         Promise.reject(new Error("Cannot count a queue: no thread is running")),
     transport: { capabilities: { size: true } },
     internals: {
       clock: systemClock,
-      emit: (event: BabelQueueEvent) => warn(event, threads.indexOf(working() ?? threads[0]!) + 1),
+      emit: (event: BabelQueueEvent) =>
+        warn(event, threads.indexOf(runningThread() ?? threads[0]!) + 1),
       companion: {
         overdueMs: (queue: string, ofLine?: boolean) =>
-          working()?.size(queue, { ofLine }, "overdue"),
-        lateSchedules: (queue: string) => working()?.size(queue, {}, "late"),
+          runningThread()?.size(queue, { ofLine }, "overdue"),
+        lateSchedules: (queue: string) => runningThread()?.size(queue, {}, "late"),
       },
-      // The threads' clients are not there yet when `monitor` checks its options.
+      // `monitor` checks its options against this before any client exists, so impose no minimum.
       stallAfterMs: 0,
-      deadLetterQueueOf: (queue: string) => working()?.report?.deadLetterQueues[queue] ?? "",
+      deadLetterQueueOf: (queue: string) => runningThread()?.report?.deadLetterQueues[queue] ?? "",
     },
   };
 }

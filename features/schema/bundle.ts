@@ -1,5 +1,6 @@
 /**
- * Adds the files that a schema refers to, so that the marks in them are found.
+ * Combines a schema file and the files that it references into one schema, so that encryption marks
+ * (`x-gdpr-sensitive`) in the referenced files are found too.
  *
  * @module
  */
@@ -10,47 +11,50 @@ import { References } from "./references.ts";
 import { subschemasOf } from "./subschemas.ts";
 
 /**
- * Puts each file that a `$ref` names under `$defs`, and points the reference there. It changes the schemas in place.
+ * Embeds every file that a `$ref` points to under the root's `$defs`, and rewrites the `$ref` to
+ * match. Modifies the schemas that `readSchema` returns.
  *
- * @param rootPath The file of a URN.
- * @param find The path of the file that a relative address names; undefined when there is none.
- * @param read Reads a file.
- * @returns The schema. A reference to a file that does not exist, or is of another format, stays as it is.
+ * A `$ref` is left unchanged if its file does not exist or is in another format.
+ *
+ * @param findFile Resolves an address relative to the file `from`. Returns `undefined` if there is
+ *   no such file.
  */
 export function bundle(
   rootPath: string,
-  find: (from: string, address: string) => string | undefined,
-  read: (path: string) => JsonSchema,
+  findFile: (from: string, address: string) => string | undefined,
+  readSchema: (path: string) => JsonSchema,
 ): JsonSchema {
-  const root = read(rootPath);
+  const root = readSchema(rootPath);
   const files = new Map([[rootPath, { schema: root, name: "" }]]);
   for (const [path, { schema }] of files) {
     const references = new References(schema);
-    const all = new Set([schema]);
-    for (const at of all) {
-      for (const inner of subschemasOf(at)) all.add(inner.schema);
-      const reference = at["$ref"];
-      if (typeof reference !== "string" || references.resolve(at, reference)) continue;
+    const subschemas = new Set([schema]);
+    for (const subschema of subschemas) {
+      for (const inner of subschemasOf(subschema)) subschemas.add(inner.schema);
+      const reference = subschema["$ref"];
+      if (typeof reference !== "string" || references.resolve(subschema, reference)) continue;
       const [, address, pointer = ""] = /^([^#:]+)(?:#(\/.*)?)?$/s.exec(reference) ?? [];
-      const other = address &&
-        find(path, orUndefined(() => decodeURIComponent(address)) ?? address);
-      if (!other) continue;
-      if (!files.has(other)) {
-        // Other tools follow a reference into YAML too.
-        const added = /\.json$/i.test(other) ? read(other) : orUndefined(() => read(other));
-        if (added === undefined) continue;
-        files.set(other, { schema: added, name: `file${files.size}` });
+      const targetPath = address &&
+        findFile(path, orUndefined(() => decodeURIComponent(address)) ?? address);
+      if (!targetPath) continue;
+      if (!files.has(targetPath)) {
+        // Other tools also follow references into YAML, so only a bad `.json` file is an error.
+        const loaded = /\.json$/i.test(targetPath)
+          ? readSchema(targetPath)
+          : orUndefined(() => readSchema(targetPath));
+        if (loaded === undefined) continue;
+        files.set(targetPath, { schema: loaded, name: `file${files.size}` });
       }
-      const file = files.get(other)!;
-      // With an `$id`, the pointers inside a file still start at that file.
+      const file = files.get(targetPath)!;
+      // Give the file an `$id`, so that its own pointers (`#/…`) stay relative to that file.
       const { $id: id } = Object.assign(file.schema, {
         $id: file.schema["$id"] ?? (file.name || "file0"),
       });
-      Object.assign(at, { $ref: `${String(id).replace(/#$/, "")}#${pointer}` });
+      Object.assign(subschema, { $ref: `${String(id).replace(/#$/, "")}#${pointer}` });
     }
   }
   if (files.size === 1) return root;
-  const added = [...files.values()].slice(1).map(({ name, schema }) => [`$${name}`, schema]);
-  const own = isObject(root["$defs"]) ? root["$defs"] : {};
-  return { ...root, $defs: { ...own, ...Object.fromEntries(added) } };
+  const embeddedDefs = [...files.values()].slice(1).map(({ name, schema }) => [`$${name}`, schema]);
+  const rootDefs = isObject(root["$defs"]) ? root["$defs"] : {};
+  return { ...root, $defs: { ...rootDefs, ...Object.fromEntries(embeddedDefs) } };
 }

@@ -1,5 +1,5 @@
 /**
- * Checks data against the schemas of a provider.
+ * Validates a payload against the schema that a provider returns for its URN (message type).
  *
  * @module
  */
@@ -9,16 +9,16 @@ import { type JsonSchema, validateSchema } from "./json_schema.ts";
 import { lookUp, type SchemaProvider } from "./provider.ts";
 import { uncheckedWarning } from "./unchecked.ts";
 
-/** Most warnings that one {@linkcode Checker} gives. */
+/** Maximum number of warnings from one {@linkcode Checker}. */
 const MAX_WARNINGS = 1_000;
 
-/** Checks data against the schemas of a provider, and warns once of the rules that it does not check. */
+/** Validates payloads, and warns once per schema about rules that the validator ignores. */
 export class Checker {
   readonly #provider: SchemaProvider;
   readonly #warn: (message: string) => void;
-  readonly #inspected: WeakSet<JsonSchema> = new WeakSet();
-  /** A provider may make a new object each time. */
-  readonly #warned: Set<string> = new Set();
+  readonly #inspectedSchemas: WeakSet<JsonSchema> = new WeakSet();
+  /** Deduplicates by text too, because a provider may return a new schema object on each call. */
+  readonly #issuedWarnings: Set<string> = new Set();
 
   constructor(
     provider: SchemaProvider,
@@ -28,19 +28,22 @@ export class Checker {
     this.#warn = warn;
   }
 
-  /** Warns of a schema, unless it was seen before. */
+  /** Warns if the schema has rules that the validator ignores. Never repeats a warning. */
   inspect(urn: string, schema: JsonSchema): void {
-    if (this.#inspected.has(schema)) return;
-    this.#inspected.add(schema);
+    if (this.#inspectedSchemas.has(schema)) return;
+    this.#inspectedSchemas.add(schema);
     const warning = uncheckedWarning(schema, `'${urn}'`);
-    if (warning === undefined || this.#warned.has(warning) || this.#warned.size >= MAX_WARNINGS) {
+    if (
+      warning === undefined || this.#issuedWarnings.has(warning) ||
+      this.#issuedWarnings.size >= MAX_WARNINGS
+    ) {
       return;
     }
-    this.#warned.add(warning);
+    this.#issuedWarnings.add(warning);
     this.#warn(warning);
   }
 
-  /** The first violation, or `null`. */
+  /** Returns the first violation, or `null` if the data is valid or the URN has no schema. */
   async check(urn: string, data: unknown): Promise<string | null> {
     const schema = await lookUp(this.#provider, urn);
     if (schema === undefined) return null;
@@ -52,14 +55,16 @@ export class Checker {
 const checkers: WeakMap<SchemaProvider, Checker> = new WeakMap();
 
 /**
- * Checks data against the schema of its URN. It warns once, on the console, of rules that are not checked.
+ * Checks data against the schema of its URN. If the schema has rules that the validator ignores, it
+ * prints a warning to the console once.
  *
- * @param provider The schema provider.
- * @param urn The URN.
- * @param data The data.
- * @returns The first violation as `<path>: <reason>`, or `null`.
+ * @param provider Looks up the schema.
+ * @param urn The message's URN.
+ * @param data The payload to check.
+ * @returns The first violation as `<path>: <reason>`, or `null` if the data is valid or the URN has
+ *   no schema.
  */
-// Contract: C287.
+// Every SDK offers `check`, `validate` and `wrap`. Contract: C287.
 export async function check(
   provider: SchemaProvider,
   urn: string,
@@ -70,11 +75,11 @@ export async function check(
 }
 
 /**
- * Checks data and throws the violation.
+ * Like {@linkcode check}, but throws if the data is invalid.
  *
- * @param provider The schema provider.
- * @param urn The URN.
- * @param data The data.
+ * @param provider Looks up the schema.
+ * @param urn The message's URN.
+ * @param data The payload to check.
  * @throws {InvalidPayloadError} naming the first violation.
  */
 export async function validate(
@@ -89,9 +94,9 @@ export async function validate(
 /**
  * Wraps a handler that takes an envelope, so that its data is validated first.
  *
- * @param provider The schema provider.
- * @param handler The handler.
- * @returns A handler that throws {@linkcode InvalidPayloadError} for data that its schema refuses.
+ * @param provider Looks up the schema.
+ * @param handler Called only with valid data.
+ * @returns A handler that throws {@linkcode InvalidPayloadError} if the data violates its schema.
  */
 export function wrap<E extends { readonly job: string; readonly data: unknown }, R>(
   provider: SchemaProvider,

@@ -1,5 +1,5 @@
 /**
- * Writes a TypeScript module for a registry: a type and a definition for each URN.
+ * Generates TypeScript source from JSON Schemas: a payload type and a message definition per URN.
  *
  * @module
  */
@@ -10,14 +10,14 @@ import { markOf } from "./marks.ts";
 import { schemaOf } from "./provider.ts";
 
 /**
- * Writes the source of a module with a definition for each URN, typed by its schema and checked by
- * the contract's validator. The types cover only what the validator checks; everything else is
- * `unknown`.
+ * Generates a TypeScript module with a message definition for each URN. Each definition is typed
+ * from its schema and checked by {@linkcode validateSchema}. The types cover only the keywords that
+ * the validator checks; everything else is `unknown`.
  *
- * @param schemas The schemas by URN, in the order in which they are written.
- * @returns The source. It holds the schemas, so that it runs without files.
- * @throws {BabelQueueError} `invalid_option` when two URNs get the same name, one gets none, or a
- *   schema is not an object.
+ * @param schemas The schemas by URN, in output order.
+ * @returns The module's source. It embeds the schemas, so it needs no other files at run time.
+ * @throws {BabelQueueError} `invalid_option` if two URNs map to the same identifier, a URN yields
+ *   no identifier, or a schema is not an object.
  *
  * @example
  * ```ts
@@ -37,27 +37,27 @@ import { schemaOf } from "./provider.ts";
  * ```
  */
 export function contractsModule(schemas: Readonly<Record<string, JsonSchema>>): string {
-  const names = new Map<string, string>();
-  const parts = Object.entries(schemas).map(([urn, given]) => {
-    const schema = schemaOf(given, `'${urn}'`);
-    const name = nameOf(urn);
-    const other = names.get(name);
-    if (name === "" || other !== undefined) {
+  const urnsByName = new Map<string, string>();
+  const declarations = Object.entries(schemas).map(([urn, rawSchema]) => {
+    const schema = schemaOf(rawSchema, `'${urn}'`);
+    const name = identifierFor(urn);
+    const conflictingUrn = urnsByName.get(name);
+    if (name === "" || conflictingUrn !== undefined) {
       throw new BabelQueueError(
         "invalid_option",
         `Cannot write a contract for '${urn}': ${
-          name === "" ? "no name can be made of it" : `'${other}' is called '${name}', too`
+          name === "" ? "no name can be made of it" : `'${conflictingUrn}' is called '${name}', too`
         }`,
       );
     }
-    names.set(name, urn);
-    return `/** Payload of \`${commentOf(urn)}\`. */
-export type ${name} = ${typeOf(schema, "")};
+    urnsByName.set(name, urn);
+    return `/** Payload of \`${escapeComment(urn)}\`. */
+export type ${name} = ${renderType(schema, "")};
 
-/** The message \`${commentOf(urn)}\`. */
+/** The message \`${escapeComment(urn)}\`. */
 export const ${name}: MessageDefinition<${name}> = defineMessage(
   ${JSON.stringify(urn)},
-  standardSchema<${name}>(${literalOf(schema, "  ")}),
+  standardSchema<${name}>(${renderLiteral(schema, "  ")}),
 );
 `;
   });
@@ -71,26 +71,26 @@ export const ${name}: MessageDefinition<${name}> = defineMessage(
 import { defineMessage, type MessageDefinition } from "@bq/core";
 import { standardSchema } from "@bq/core/schema";
 
-${parts.join("\n")}`;
+${declarations.join("\n")}`;
 }
 
-/** `urn:babel:orders:created` becomes `OrdersCreated`. */
-function nameOf(urn: string): string {
+/** Turns `urn:babel:orders:created` into `OrdersCreated`. Returns `""` if there are no words. */
+function identifierFor(urn: string): string {
   const words = urn.replace(/^urn:[^:]*:/i, "").match(/[A-Za-z0-9]+/g) ?? [];
   const name = words.map((word) => word.charAt(0).toUpperCase() + word.slice(1)).join("");
   return /^[A-Za-z]/.test(name) ? name : name && `Message${name}`;
 }
 
-/** The type of what the validator accepts. */
-function typeOf(schema: unknown, indent: string): string {
+/** Renders the TypeScript type of the values that the validator accepts for `schema`. */
+function renderType(schema: unknown, indent: string): string {
   if (!isObject(schema)) return "unknown";
-  if (Object.hasOwn(schema, "const")) return unionOf([schema["const"]]);
-  if (Array.isArray(schema["enum"])) return unionOf(schema["enum"]);
-  const types = new Set(typesOf(schema).map((name) => namedType(name, schema, indent)));
+  if (Object.hasOwn(schema, "const")) return renderLiteralUnion([schema["const"]]);
+  if (Array.isArray(schema["enum"])) return renderLiteralUnion(schema["enum"]);
+  const types = new Set(typesOf(schema).map((name) => renderNamedType(name, schema, indent)));
   return [...types].join(" | ") || "unknown";
 }
 
-function namedType(name: TypeName, schema: JsonSchema, indent: string): string {
+function renderNamedType(name: TypeName, schema: JsonSchema, indent: string): string {
   switch (name) {
     case "string":
     case "boolean":
@@ -101,47 +101,48 @@ function namedType(name: TypeName, schema: JsonSchema, indent: string): string {
       return "number";
     case "array": {
       const { items } = schema;
-      return `readonly ${isObject(items) ? grouped(typeOf(items, indent)) : "unknown"}[]`;
+      return `readonly ${isObject(items) ? parenthesize(renderType(items, indent)) : "unknown"}[]`;
     }
     case "object":
-      return objectOf(schema, indent);
+      return renderObjectType(schema, indent);
   }
 }
 
-/** Values that a type can name; the type leaves out anything else. */
-function unionOf(values: readonly unknown[]): string {
-  const plain = values.every((value) =>
+/** Renders a union of literal types, or `unknown` if any value is not a JSON primitive. */
+function renderLiteralUnion(values: readonly unknown[]): string {
+  const areAllPrimitive = values.every((value) =>
     value === null || ["string", "number", "boolean"].includes(typeof value)
   );
-  if (!plain) return "unknown";
+  if (!areAllPrimitive) return "unknown";
   return values.map((value) => JSON.stringify(value)).join(" | ") || "never";
 }
 
-function grouped(type: string): string {
-  // The fields of an object type are on lines of their own, so only its first and last line can have a union.
+/** Parenthesizes a union or a readonly array type, so that `[]` can be appended to it. */
+function parenthesize(type: string): string {
+  // An object type has each field on its own line, so a top-level `|` is on the first or last line.
   return /^readonly |^.* \| | \| .*$/.test(type) ? `(${type})` : type;
 }
 
-function objectOf(schema: JsonSchema, indent: string): string {
+function renderObjectType(schema: JsonSchema, indent: string): string {
   const properties = isObject(schema["properties"]) ? schema["properties"] : {};
   const required = new Set(Array.isArray(schema["required"]) ? schema["required"] : []);
-  const inside = `${indent}  `;
+  const innerIndent = `${indent}  `;
   const names = new Set([...Object.keys(properties), ...required]);
   const lines = [...names].filter((name) => typeof name === "string").map((name) => {
-    const inner = Object.hasOwn(properties, name) ? properties[name] : undefined;
+    const fieldSchema = Object.hasOwn(properties, name) ? properties[name] : undefined;
     const optional = required.has(name) ? "" : "?";
     const key = /^[A-Za-z_$][\w$]*$/.test(name) ? name : JSON.stringify(name);
-    return `${docOf(inner, inside)}${inside}readonly ${key}${optional}: ${
-      typeOf(inner, inside)
+    return `${renderFieldDoc(fieldSchema, innerIndent)}${innerIndent}readonly ${key}${optional}: ${
+      renderType(fieldSchema, innerIndent)
     };\n`;
   });
   if (schema["additionalProperties"] !== false) {
-    lines.push(`${inside}readonly [name: string]: unknown;\n`);
+    lines.push(`${innerIndent}readonly [name: string]: unknown;\n`);
   } else if (lines.length === 0) return "{ readonly [name: string]: never }";
   return `{\n${lines.join("")}${indent}}`;
 }
 
-function docOf(schema: unknown, indent: string): string {
+function renderFieldDoc(schema: unknown, indent: string): string {
   if (!isObject(schema)) return "";
   const { description } = schema;
   const mark = markOf(schema);
@@ -149,26 +150,26 @@ function docOf(schema: unknown, indent: string): string {
     typeof description === "string" ? description : "",
     mark === null ? "" : `Personal${mark && ` (${mark})`}: encrypted by \`gdpr\`.`,
   ].filter((text) => text !== "");
-  return texts.length === 0 ? "" : `${indent}/** ${commentOf(texts.join(" "))} */\n`;
+  return texts.length === 0 ? "" : `${indent}/** ${escapeComment(texts.join(" "))} */\n`;
 }
 
-/** On one line, and without the end of the comment. */
-function commentOf(text: string): string {
+/** Makes text safe for a one-line comment. A zero-width space splits any comment terminator. */
+function escapeComment(text: string): string {
   return text.replaceAll(/\s+/g, " ").replaceAll("*/", "*\u200b/");
 }
 
-/** A value as source. A member called `__proto__` stays an ordinary one. */
-function literalOf(value: unknown, indent: string): string {
-  const inside = `${indent}  `;
+/** Renders a value as source. `__proto__` gets a computed key, so it stays an ordinary property. */
+function renderLiteral(value: unknown, indent: string): string {
+  const innerIndent = `${indent}  `;
   if (Array.isArray(value)) {
     return value.length === 0
       ? "[]"
-      : `[${value.map((item) => literalOf(item, inside)).join(", ")}]`;
+      : `[${value.map((item) => renderLiteral(item, innerIndent)).join(", ")}]`;
   }
   if (!isObject(value)) return JSON.stringify(value) ?? "undefined";
   const lines = Object.entries(value).map(([name, item]) => {
     const key = name === "__proto__" ? '["__proto__"]' : JSON.stringify(name);
-    return `${inside}${key}: ${literalOf(item, inside)},\n`;
+    return `${innerIndent}${key}: ${renderLiteral(item, innerIndent)},\n`;
   });
   return lines.length === 0 ? "{}" : `{\n${lines.join("")}${indent}}`;
 }

@@ -1,5 +1,6 @@
 /**
- * The payload validator of the contract: a small, closed part of JSON Schema draft-07.
+ * The payload validator. It implements the small, fixed subset of JSON Schema draft-07 that the
+ * BabelQueue contract (the specification shared by the SDKs of all languages) defines.
  *
  * @module
  */
@@ -7,14 +8,14 @@
 /**
  * A JSON Schema as a registry stores it. These keywords are checked: `type` (a name or a list of
  * names), `required`, `properties`, `additionalProperties: false`, `items` (one schema), `enum`,
- * `const`, `minLength`, `maxLength`, `minimum`. Others are not checked, `$ref`, `pattern` and
- * combinators included; the plugin warns of them.
+ * `const`, `minLength`, `maxLength`, `minimum`. All others are ignored, including `$ref`, `pattern`
+ * and combinators such as `anyOf`. The `schema` plugin warns about them.
  */
-// Contract: C278.
+// No other keyword may have an effect. Contract: C278.
 export type JsonSchema = { readonly [keyword: string]: unknown };
 
 /** The reason why data does not satisfy a schema. */
-// Contract: C283.
+// A violation is reported as `<path>: <reason>`. Contract: C283.
 export type ViolationReason =
   | "wrong_const"
   | "not_in_enum"
@@ -35,10 +36,10 @@ export type ViolationReason =
 /**
  * Finds the first violation of a schema.
  *
- * @param schema The schema.
- * @param value The data; a `bigint` counts as an integer.
- * @param path Path of the value, empty for the root.
- * @returns `<path>: <reason>`, for instance `items[0].sku: missing_required`, or `null`.
+ * @param schema The schema to check against.
+ * @param value The data. A `bigint` counts as an integer.
+ * @param path The value's path within the payload, or `""` for the root.
+ * @returns `<path>: <reason>`, such as `items[0].sku: missing_required`, or `null` if it is valid.
  *
  * @example The first violation
  * ```ts
@@ -52,12 +53,12 @@ export type ViolationReason =
  * ```
  */
 export function validateSchema(schema: JsonSchema, value: unknown, path = ""): string | null {
-  // Contract: C279: `const`, then `enum`, then `type` and what depends on it.
-  if (Object.hasOwn(schema, "const") && !equal(schema["const"], value)) {
+  // The order is fixed: `const`, `enum`, `type`, then the type's own keywords. Contract: C279.
+  if (Object.hasOwn(schema, "const") && !deepEqual(schema["const"], value)) {
     return violation(path, "wrong_const");
   }
   const allowed = schema["enum"];
-  if (Array.isArray(allowed) && !allowed.some((item) => equal(item, value))) {
+  if (Array.isArray(allowed) && !allowed.some((item) => deepEqual(item, value))) {
     return violation(path, "not_in_enum");
   }
   const types = typesOf(schema);
@@ -65,16 +66,16 @@ export function validateSchema(schema: JsonSchema, value: unknown, path = ""): s
   if (!types.some((name) => TYPES[name].matches(value))) {
     return violation(path, types.length === 1 ? TYPES[types[0]!].reason : "not_in_types");
   }
-  if (typeof value === "string") return ofString(schema, value, path);
-  if (isNumeric(value)) return ofNumber(schema, value, path);
-  if (Array.isArray(value)) return ofArray(schema, value, path);
-  return isObject(value) ? ofObject(schema, value, path) : null;
+  if (typeof value === "string") return validateString(schema, value, path);
+  if (isNumeric(value)) return validateNumber(schema, value, path);
+  if (Array.isArray(value)) return validateArray(schema, value, path);
+  return isObject(value) ? validateObject(schema, value, path) : null;
 }
 
-/** A name that `type` can have. */
+/** A valid value of the `type` keyword. */
 export type TypeName = "object" | "array" | "string" | "integer" | "number" | "boolean" | "null";
 
-/** The test of each type, and the reason when a value fails it. */
+/** For each type, its test and the reason to report if a value fails the test. */
 export const TYPES: Readonly<
   Record<TypeName, { matches(value: unknown): boolean; readonly reason: ViolationReason }>
 > = {
@@ -90,18 +91,20 @@ export const TYPES: Readonly<
   null: { matches: (value) => value === null, reason: "not_null" },
 };
 
-/** Returns true for the name of a type. */
 export function isTypeName(name: unknown): name is TypeName {
   return typeof name === "string" && Object.hasOwn(TYPES, name);
 }
 
-/** Returns the types that a schema allows. An unknown name is skipped, and no type allows every value. */
+/** Returns a schema's allowed types, skipping unknown names. An empty list allows any type. */
 export function typesOf({ type }: JsonSchema): readonly TypeName[] {
   return (Array.isArray(type) ? type : [type]).filter(isTypeName);
 }
 
-/** `required` in its own order, then the members in the order of the data. Contract: C282, C285. */
-function ofObject(
+/**
+ * Checks `required` in the schema's order, then the properties in the data's order. Inherited
+ * properties do not count. Contract: C282, C285.
+ */
+function validateObject(
   schema: JsonSchema,
   value: Readonly<Record<string, unknown>>,
   path: string,
@@ -109,64 +112,70 @@ function ofObject(
   const required = schema["required"];
   for (const name of Array.isArray(required) ? required : []) {
     if (typeof name === "string" && !Object.hasOwn(value, name)) {
-      return violation(member(path, name), "missing_required");
+      return violation(memberPath(path, name), "missing_required");
     }
   }
   const properties = isObject(schema["properties"]) ? schema["properties"] : {};
-  const closed = schema["additionalProperties"] === false;
+  const forbidsAdditional = schema["additionalProperties"] === false;
   for (const [name, item] of Object.entries(value)) {
     if (!Object.hasOwn(properties, name)) {
-      if (closed) return violation(member(path, name), "additional_not_allowed");
+      if (forbidsAdditional) return violation(memberPath(path, name), "additional_not_allowed");
       continue;
     }
-    const inner = properties[name];
-    const found = isObject(inner) ? validateSchema(inner, item, member(path, name)) : null;
-    if (found !== null) return found;
+    const fieldSchema = properties[name];
+    const fieldViolation = isObject(fieldSchema)
+      ? validateSchema(fieldSchema, item, memberPath(path, name))
+      : null;
+    if (fieldViolation !== null) return fieldViolation;
   }
   return null;
 }
 
-function ofArray(schema: JsonSchema, value: readonly unknown[], path: string): string | null {
+function validateArray(schema: JsonSchema, value: readonly unknown[], path: string): string | null {
   const items = schema["items"];
   if (!isObject(items)) return null;
   for (const [index, item] of value.entries()) {
-    const found = validateSchema(items, item, `${path}[${index}]`);
-    if (found !== null) return found;
+    const itemViolation = validateSchema(items, item, `${path}[${index}]`);
+    if (itemViolation !== null) return itemViolation;
   }
   return null;
 }
 
-function ofNumber(schema: JsonSchema, value: number | bigint, path: string): string | null {
-  const least = schema["minimum"];
-  return typeof least === "number" && value < least ? violation(path, "below_minimum") : null;
+function validateNumber(schema: JsonSchema, value: number | bigint, path: string): string | null {
+  const minimum = schema["minimum"];
+  return typeof minimum === "number" && value < minimum ? violation(path, "below_minimum") : null;
 }
 
 /** Lengths are in Unicode code points, not in UTF-16 units. Contract: C281. */
-function ofString({ minLength, maxLength }: JsonSchema, text: string, path: string): string | null {
-  if (typeof minLength === "number" && codePoints(text) < minLength) {
+function validateString(
+  { minLength, maxLength }: JsonSchema,
+  text: string,
+  path: string,
+): string | null {
+  if (typeof minLength === "number" && countCodePoints(text) < minLength) {
     return violation(path, "below_min_length");
   }
-  const isLong = typeof maxLength === "number" && codePoints(text) > maxLength;
-  return isLong ? violation(path, "above_max_length") : null;
+  const isTooLong = typeof maxLength === "number" && countCodePoints(text) > maxLength;
+  return isTooLong ? violation(path, "above_max_length") : null;
 }
 
-function codePoints(text: string): number {
+function countCodePoints(text: string): number {
   let count = 0;
   for (const _ of text) count++;
   return count;
 }
 
-/** Deep equality: the order of members does not matter, numbers compare by value. Contract: C284. */
-function equal(a: unknown, b: unknown): boolean {
+/** Deep equality that ignores key order and treats `1` and `1n` as equal. Contract: C284. */
+function deepEqual(a: unknown, b: unknown): boolean {
   if (isNumeric(a) && isNumeric(b)) return a == b;
   if (Array.isArray(a) || Array.isArray(b)) {
     return Array.isArray(a) && Array.isArray(b) && a.length === b.length &&
-      a.every((item, index) => equal(item, b[index]));
+      a.every((item, index) => deepEqual(item, b[index]));
   }
   if (!isObject(a) || !isObject(b)) return a === b;
   const names = Object.keys(a);
   return names.length === Object.keys(b).length &&
-    names.every((name) => Object.hasOwn(b, name) && equal(a[name], b[name]));
+    names.every((name) => Object.hasOwn(b, name) && deepEqual(a[name], b[name]));
 }
 
 function isNumeric(value: unknown): value is number | bigint {
@@ -174,16 +183,16 @@ function isNumeric(value: unknown): value is number | bigint {
 }
 
 /**
- * Tells whether a value is an object that is no list.
+ * Checks whether a value is an object other than an array.
  *
- * @param value Anything.
- * @returns Whether it is one.
+ * @param value The value to test.
+ * @returns `false` for arrays, `null`, functions and primitives.
  */
 export function isObject(value: unknown): value is Readonly<Record<string, unknown>> {
   return typeof value === "object" && value !== null && !Array.isArray(value);
 }
 
-function member(path: string, name: string): string {
+function memberPath(path: string, name: string): string {
   return path === "" ? name : `${path}.${name}`;
 }
 

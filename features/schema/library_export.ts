@@ -1,9 +1,15 @@
 /**
- * Exports the schema of a library with its marks.
+ * Converts the schema of a validation library (zod, valibot, arktype) to JSON Schema, preserving
+ * its _marks_: the `x-gdpr-sensitive` keywords that select the fields to encrypt.
  *
- * The strict export throws for what JSON Schema cannot express. The lenient one leaves that out, and finds more
- * marks. Where the strict export works, it decides what is encrypted: workers of 0.10 know only its marks, and
- * would take any other ciphertext for the value. The further marks then cause a warning.
+ * zod and valibot schemas are exported in two ways:
+ *
+ * - The _strict_ export throws for anything that JSON Schema cannot express, such as a date.
+ * - The _lenient_ export omits such parts, and can find more marks.
+ *
+ * If the strict export succeeds, it decides what is encrypted. Workers on release 0.10 know only
+ * its marks, and would mistake the ciphertext of any other field for the value. Marks that only the
+ * lenient export finds are then reported as a warning.
  *
  * @module
  */
@@ -13,21 +19,20 @@ import type { StandardSchema } from "../../runtime/api/message.ts";
 import { isObject, type JsonSchema } from "./json_schema.ts";
 import { hasMarks, MarkGraph, markOf } from "./marks.ts";
 import { checkOpaqueTypes } from "./opaque_types.ts";
-import { carried, type Converter, TARGET, withMarks } from "./piped_marks.ts";
-import { exportValibot, holdsMark, withLaterMarks } from "./valibot_export.ts";
+import { type Converter, marksToCarry, TARGET_DRAFT, withMarks } from "./piped_marks.ts";
+import { containsMark, exportValibot, withLaterMarks } from "./valibot_export.ts";
 import { exportZod, forgetsMarks } from "./zod_export.ts";
 
-/** The result of an export. */
 export interface LibraryExport {
-  /** What the library exported, with the marks of what the schema returns. */
+  /** The library's export of the schema's input, plus the marks found on its output. */
   readonly exported: unknown;
-  /** The lenient export, when it marks the same fields. Other SDKs may find more of them there. */
+  /** The lenient export, if it marks the same fields. Other SDKs may find more of its marks. */
   readonly equivalent?: JsonSchema | undefined;
-  /** The marks that encrypt nothing, and the cure. */
+  /** Warning text that describes the marks that encrypt nothing, and how to fix them. */
   readonly loss?: string | undefined;
 }
 
-const CURES_WITHOUT_CONVERTER: ReadonlyMap<string, string> = new Map([
+const MISSING_CONVERTER_ADVICE: ReadonlyMap<string, string> = new Map([
   ["zod", "; use zod 4.3 or later, with the entry point 'zod', not 'zod/v3' or 'zod/mini'"],
   [
     "valibot",
@@ -35,40 +40,42 @@ const CURES_WITHOUT_CONVERTER: ReadonlyMap<string, string> = new Map([
   ],
 ]);
 
-const OLD_ZOD_LOSS: string = "a marked field may stay unencrypted, because zod 4.2 drops a mark " +
+const OLD_ZOD_WARNING: string =
+  "a marked field may stay unencrypted, because zod 4.2 drops a mark " +
   "that is followed by a check, such as .max(). Update to zod 4.3 or later";
 
 /**
- * Exports the JSON Schema of what a Standard Schema takes.
+ * Exports the JSON Schema of a Standard Schema's input.
  *
- * @throws {Error} when it has no converter or could hide a mark, and what the library throws.
+ * @throws {Error} if the schema has no JSON Schema converter, or has a type that could hide a mark.
+ *   Errors from the library are passed on.
  */
 export function exportWithMarks(schema: StandardSchema): LibraryExport {
   const { vendor = "its library" } = schema["~standard"];
   const converter = converterOf(schema);
   if (converter === undefined) {
-    const cure = CURES_WITHOUT_CONVERTER.get(vendor) ?? "";
-    throw new Error(`${vendor} offers no Standard JSON Schema${cure}`);
+    const advice = MISSING_CONVERTER_ADVICE.get(vendor) ?? "";
+    throw new Error(`${vendor} offers no Standard JSON Schema${advice}`);
   }
   if (!hasLenientExport(vendor)) return { exported: strictExport(converter, vendor) };
-  const loss = forgetsMarks(schema) ? OLD_ZOD_LOSS : undefined;
+  const loss = forgetsMarks(schema) ? OLD_ZOD_WARNING : undefined;
   const exported = orUndefined(() => strictExport(converter, vendor));
   if (!isObject(exported)) {
     return { exported: lenientExport(converter, vendor, checkOpaqueTypes), loss };
   }
   const lenient = orUndefined(() => lenientExport(converter, vendor, checkOpaqueTypes));
-  const lost = markedPaths(lenient ?? {}, markedPaths(exported));
-  return lost.size === 0
+  const lostPaths = markedPaths(lenient ?? {}, markedPaths(exported));
+  return lostPaths.size === 0
     ? { exported, equivalent: lenient, loss }
-    : { exported, loss: loss ?? lossOf(lost, vendor) };
+    : { exported, loss: loss ?? describeLostMarks(lostPaths, vendor) };
 }
 
-/** Returns true when a schema is known to have a mark, even if its export is refused. It never throws. */
+/** Returns true if a schema is known to have a mark, even if its export fails. Never throws. */
 export function isMarked(schema: StandardSchema): boolean {
   return orUndefined(() => {
     const { vendor } = schema["~standard"];
     const converter = converterOf(schema);
-    if (converter === undefined) return vendor === "valibot" && holdsMark(schema);
+    if (converter === undefined) return vendor === "valibot" && containsMark(schema);
     const exported = hasLenientExport(vendor)
       ? lenientExport(converter, vendor, (input) => input)
       : strictExport(converter, vendor);
@@ -87,44 +94,44 @@ function hasLenientExport(vendor: string): vendor is "zod" | "valibot" {
 
 function strictExport(converter: Converter, vendor: string): unknown {
   if (vendor === "zod") return exportZod(converter, "strict");
-  const input = converter.input({ target: TARGET });
-  // One transform without an end would make valibot refuse the whole output.
+  const input = converter.input({ target: TARGET_DRAFT });
+  // Without `errorMode`, valibot rejects the whole output if one pipe ends in a transform.
   const options = {
-    target: TARGET,
+    target: TARGET_DRAFT,
     ...(vendor === "valibot" && { libraryOptions: { errorMode: "ignore" } }),
   };
   const output = orUndefined(() => converter.output(options));
   return isObject(input) && isObject(output)
-    ? withMarks(input, carried(() => input, output))
+    ? withMarks(input, marksToCarry(() => input, output))
     : input;
 }
 
 function lenientExport(
   converter: Converter,
   vendor: "zod" | "valibot",
-  check: (input: JsonSchema) => JsonSchema,
+  checkInput: (input: JsonSchema) => JsonSchema,
 ): JsonSchema {
-  if (vendor === "zod") return check(exportZod(converter, "lenient"));
-  return withLaterMarks(converter, check(exportValibot(converter)));
+  if (vendor === "zod") return checkInput(exportZod(converter, "lenient"));
+  return withLaterMarks(converter, checkInput(exportValibot(converter)));
 }
 
-/** Lists the outermost marked fields, except those at or below the paths of `known`. */
-function markedPaths(schema: JsonSchema, known: ReadonlySet<string> = new Set()): Set<string> {
+/** Lists the paths of the outermost marked fields, except at or below a path in `excluded`. */
+function markedPaths(schema: JsonSchema, excluded: ReadonlySet<string> = new Set()): Set<string> {
   const graph = new MarkGraph(schema);
   const paths = new Set<string>();
-  graph.list((at, path) => {
-    if (known.has(path)) return false;
-    if (markOf(at) !== null) paths.add(path);
-    return !paths.has(path) && graph.leadsToMark(at);
+  graph.list((subschema, path) => {
+    if (excluded.has(path)) return false;
+    if (markOf(subschema) !== null) paths.add(path);
+    return !paths.has(path) && graph.leadsToMark(subschema);
   });
   return paths;
 }
 
-function lossOf(paths: ReadonlySet<string>, vendor: "zod" | "valibot"): string {
+function describeLostMarks(paths: ReadonlySet<string>, vendor: "zod" | "valibot"): string {
   const fields = [...paths].map((path) => path === "" ? "a transformed field" : `'${path}'`);
-  const update = vendor === "valibot" ? "Use @valibot/to-json-schema 1.8 or later. " : "";
+  const upgradeAdvice = vendor === "valibot" ? "Use @valibot/to-json-schema 1.8 or later. " : "";
   return `the mark of ${
     fields.join(", ")
   } encrypts nothing, because ${vendor}'s converter drops it. ` +
-    `${update}In a pipe, mark the first schema, before any transform`;
+    `${upgradeAdvice}In a pipe, mark the first schema, before any transform`;
 }

@@ -1,5 +1,9 @@
 /**
- * Finds the marks that encrypt nothing here, and those that the other SDKs treat otherwise.
+ * Finds problems with a schema's _marks_, the `x-gdpr-sensitive` keywords that select the fields to
+ * encrypt. The `gdpr` plugin and the schema export use it for their errors and warnings.
+ *
+ * - A _fault_, such as a misspelt mark, could leave personal data unencrypted in this library.
+ * - A _foreign mark_ works here, but the BabelQueue SDKs of other languages handle it differently.
  *
  * @module
  */
@@ -8,36 +12,40 @@ import type { JsonSchema } from "./json_schema.ts";
 import { isPortable, MARK, type MarkGraph, markOf } from "./marks.ts";
 import { pathBelow, REFERENCES } from "./subschemas.ts";
 
-/** A reason why personal data could stay in clear. */
+/** A reason why personal data could stay unencrypted. */
 export interface MarkFault {
   readonly kind: "root" | "misspelt" | "misplaced" | "unresolved";
-  /** The place, the cause and the remedy. */
+  /** The location, the cause and the fix, for an error message. */
   readonly text: string;
 }
 
-/** The keyword beside a mark of the root that names the transformed field from which the mark comes. */
+/** Set next to a mark that was carried from a transformed field to the root. Names that field. */
 export const CARRIED_FROM = "x-bq-carried-from";
 
-/** Keywords that hold data, or schemas that count only where they are referred to. */
-const UNSEARCHED: readonly string[] = [
+/** Keywords whose values are plain data, or schemas that apply only where they are referenced. */
+const UNSEARCHED_KEYWORDS: readonly string[] = [
   ...["enum", "const", "default", "example", "examples"],
   ...["$defs", "definitions", "components"],
 ];
 
-/** Lists the faults of a schema. Nothing below a marked member is one: it is encrypted as a whole. Contract: C266. */
+/**
+ * Lists a schema's faults, any of which must prevent a publish. Skips everything inside a marked
+ * field, because that field is encrypted as a whole. Contract: C266.
+ */
 export function markFaults(graph: MarkGraph): MarkFault[] {
   const faults: MarkFault[] = [];
-  const top = graph.together([graph.root]);
-  if (top.some((schema) => markOf(schema) !== null)) {
-    const field = top.map((schema) => schema[CARRIED_FROM]).find(Boolean);
-    const move = field ? `: move the mark of '${field}' before its transform` : "";
+  const rootSchemas = graph.together([graph.root]);
+  if (rootSchemas.some((schema) => markOf(schema) !== null)) {
+    const field = rootSchemas.map((schema) => schema[CARRIED_FROM]).find(Boolean);
+    const moveAdvice = field ? `: move the mark of '${field}' before its transform` : "";
     const text =
-      `the root is marked, and cannot be encrypted; mark the fields as they are published${move}`;
+      `the root is marked, and cannot be encrypted; mark the fields as they are published${moveAdvice}`;
     faults.push({ kind: "root", text });
   }
+  // Breadth-first search: the loop also visits the entries that it adds.
   const paths = new Map([[graph.root, ""]]);
   for (const [schema, path] of paths) {
-    if (markOf(schema) !== null && !top.includes(schema)) continue;
+    if (markOf(schema) !== null && !rootSchemas.includes(schema)) continue;
     faults.push(...faultsAt(graph, schema, `at '${path || "<root>"}'`));
     for (const step of graph.steps(schema)) {
       if (step.target === "nothing" || paths.has(step.schema)) continue;
@@ -47,123 +55,137 @@ export function markFaults(graph: MarkGraph): MarkFault[] {
   return faults;
 }
 
-function* faultsAt(graph: MarkGraph, schema: JsonSchema, at: string): Generator<MarkFault> {
+function* faultsAt(graph: MarkGraph, schema: JsonSchema, location: string): Generator<MarkFault> {
   const mark = schema[MARK];
   if (mark !== undefined && mark !== false && markOf(schema) === null) {
-    const text = `the mark '${MARK}' ${at} must be true, false or the name of a category`;
+    const text = `the mark '${MARK}' ${location} must be true, false or the name of a category`;
     yield { kind: "misspelt", text };
   }
-  const useless = graph.steps(schema)
+  const ineffectiveKeywords = graph.steps(schema)
     .filter((step) => step.target === "nothing" && graph.leadsToMark(step.schema))
     .map(({ keyword }) => keyword);
   for (const [keyword, value] of Object.entries(schema)) {
-    if (useless.includes(keyword) || (!UNSEARCHED.includes(keyword) && hidesMark(graph, value))) {
-      const text = `a mark '${MARK}' ${at} is inside '${keyword}', where it encrypts nothing; ` +
+    if (
+      ineffectiveKeywords.includes(keyword) ||
+      (!UNSEARCHED_KEYWORDS.includes(keyword) && hidesMark(graph, value))
+    ) {
+      const text =
+        `a mark '${MARK}' ${location} is inside '${keyword}', where it encrypts nothing; ` +
         "mark the field itself";
       yield { kind: "misplaced", text };
     }
-    // A mark that is `false` says that the author has looked at this place.
+    // Any explicit mark, even `false`, shows that the author has reviewed this schema.
     if (mark !== undefined) continue;
     if (resemblesMark(keyword, value)) {
-      yield { kind: "misspelt", text: `'${keyword}' ${at} is not a mark; write '${MARK}'` };
+      yield { kind: "misspelt", text: `'${keyword}' ${location} is not a mark; write '${MARK}'` };
     }
-    const refers = REFERENCES.includes(keyword) && typeof value === "string";
-    if (refers && graph.references.resolve(schema, value) === undefined) {
+    const isReference = REFERENCES.includes(keyword) && typeof value === "string";
+    if (isReference && graph.references.resolve(schema, value) === undefined) {
       const text =
-        `the reference '${value}' ${at} points to nothing in the schema, so its marks are ` +
+        `the reference '${value}' ${location} points to nothing in the schema, so its marks are ` +
         `unknown; add its target, or write '${MARK}' beside it, true or false`;
       yield { kind: "unresolved", text };
     }
   }
 }
 
-/** Returns true when a keyword's value has a mark outside of every schema that is in use. */
+/** Returns true if a keyword's value contains a mark outside all the schemas in `graph`. */
 function hidesMark(graph: MarkGraph, value: unknown): boolean {
-  const all = new Set([value]);
-  for (const inner of all) {
+  const values = new Set([value]);
+  for (const inner of values) {
     if (typeof inner !== "object" || inner === null || graph.has(inner)) continue;
     if (markOf(inner as JsonSchema) !== null) return true;
-    for (const member of Object.values(inner)) all.add(member);
+    for (const member of Object.values(inner)) values.add(member);
   }
   return false;
 }
 
-/** Other letter case or punctuation, up to two wrong letters, or a part of the name left out. */
+/** Detects a misspelt mark: different case or punctuation, up to two edits, or a partial name. */
 function resemblesMark(keyword: string, value: unknown): boolean {
   if (!value) return false;
   const letters = keyword.toLowerCase().replace(/[^a-z]/g, "");
   if (value === true && ["xgdpr", "gdpr", "xsensitive"].includes(letters)) return true;
   const name = letters.replace(/^x/, "");
-  return name.startsWith("gdprsens") || isWithin(2, name, "gdprsensitive");
+  return name.startsWith("gdprsens") || isWithinEdits(2, name, "gdprsensitive");
 }
 
-/** Returns true when at most that many letters must be added, removed or changed. */
-function isWithin(edits: number, a: string, b: string): boolean {
+/** Returns true if at most `edits` insertions, deletions or substitutions turn `a` into `b`. */
+function isWithinEdits(edits: number, a: string, b: string): boolean {
   if (Math.abs(a.length - b.length) > edits) return false;
   if (a === "" || b === "") return true;
   const [restA, restB] = [a.slice(1), b.slice(1)];
-  if (a[0] === b[0]) return isWithin(edits, restA, restB);
-  return isWithin(edits - 1, restA, restB) || isWithin(edits - 1, a, restB) ||
-    isWithin(edits - 1, restA, b);
+  if (a[0] === b[0]) return isWithinEdits(edits, restA, restB);
+  return isWithinEdits(edits - 1, restA, restB) || isWithinEdits(edits - 1, a, restB) ||
+    isWithinEdits(edits - 1, restA, b);
 }
 
-/** A mark behind a keyword that the other SDKs do not follow. */
+/** A mark that is reached only through a keyword that other SDKs do not follow, such as `$ref`. */
 export interface UnfollowedMark {
   readonly kind: "unfollowed";
   readonly path: string;
   readonly keyword: string;
-  /** True when the root has the keyword, so that there is no outer field to mark. */
+  /** True if `keyword` is on the root, so there is no outer field to mark instead. */
   readonly atRoot: boolean;
 }
 
-/** The cure for an {@linkcode UnfollowedMark} at the root. */
+/** How to fix an {@linkcode UnfollowedMark} whose keyword is on the root. */
 export const ROOT_MARK_ADVICE: string =
   "make the root one object whose fields are marked before any transform " +
   "(optional fields can replace a union)";
 
-/** A mark that the other SDKs treat otherwise. */
+/** A mark that other SDKs handle differently from this library. */
 export type ForeignMark =
   | UnfollowedMark
-  /** They find members by a text path, which misses it; or they cannot decrypt below a marked member. */
+  /**
+   * - `clear`: other SDKs leave the field unencrypted. They locate fields by a path string such as
+   *   `a.b[]`, which cannot express nested arrays or names that contain its syntax.
+   * - `below`: the mark is inside another marked field, which other SDKs cannot decrypt.
+   */
   | { readonly kind: "clear" | "below"; readonly path: string };
 
-/** Lists the marks that the other SDKs treat otherwise. A shared schema is listed once. Contract: C257, C267, C268. */
+/**
+ * Lists the marks that other SDKs handle differently. A subschema that is referenced from several
+ * places is listed once. Contract: C257, C267, C268.
+ */
 export function foreignMarks(graph: MarkGraph): ForeignMark[] {
-  const found: ForeignMark[] = [];
-  const portable = new Set<string>();
-  const hidden = new Map<JsonSchema, UnfollowedMark>();
+  const marks: ForeignMark[] = [];
+  const portablePaths = new Set<string>();
+  const unfollowed = new Map<JsonSchema, UnfollowedMark>();
+  // First follow only the steps that other SDKs follow, and record where they have to stop.
   graph.walk((schema, path, steps) => {
     if (!graph.leadsToMark(schema)) return false;
-    const last = steps.at(-1);
-    const below = steps.slice(0, -1).some((step) => markOf(step.schema) !== null);
-    if (last !== undefined && !isPortable(last)) {
-      if (!below && !hidden.has(schema)) {
+    const lastStep = steps.at(-1);
+    const isBelowMark = steps.slice(0, -1).some((step) => markOf(step.schema) !== null);
+    if (lastStep !== undefined && !isPortable(lastStep)) {
+      if (!isBelowMark && !unfollowed.has(schema)) {
         const atRoot = steps.length === 1;
-        hidden.set(schema, { kind: "unfollowed", path, keyword: last.keyword, atRoot });
+        unfollowed.set(schema, { kind: "unfollowed", path, keyword: lastStep.keyword, atRoot });
       }
       return false;
     }
-    if (last === undefined || markOf(schema) === null) return true;
-    portable.add(path);
-    const missed = steps.some(({ key }, index) =>
+    if (lastStep === undefined || markOf(schema) === null) return true;
+    portablePaths.add(path);
+    const isMissedByPath = steps.some(({ key }, index) =>
       typeof key === "string"
         ? key.includes(".") || key.endsWith("[]") || (key === "" && index === 0)
         : steps[index - 1]?.target === "items"
     );
-    if (below || missed) found.push({ path, kind: below ? "below" : "clear" });
+    if (isBelowMark || isMissedByPath) marks.push({ path, kind: isBelowMark ? "below" : "clear" });
     return true;
   });
-  for (const [schema, mark] of hidden) {
+  // Then search on from those points, skipping paths that other SDKs already see as marked. The
+  // loop also visits the entries that it adds.
+  for (const [schema, mark] of unfollowed) {
     const { path } = mark;
-    if (portable.has(path)) continue;
-    if (markOf(schema) !== null) found.push(mark);
+    if (portablePaths.has(path)) continue;
+    if (markOf(schema) !== null) marks.push(mark);
     else {
       for (const step of graph.steps(schema)) {
-        if (!hidden.has(step.schema)) {
-          hidden.set(step.schema, { ...mark, path: pathBelow(path, step) });
+        if (!unfollowed.has(step.schema)) {
+          unfollowed.set(step.schema, { ...mark, path: pathBelow(path, step) });
         }
       }
     }
   }
-  return found;
+  return marks;
 }

@@ -1,5 +1,6 @@
 /**
- * The marks `x-gdpr-sensitive` of a schema, behind references and combinators too.
+ * Finds a schema's _marks_: the `x-gdpr-sensitive` keywords that tell the `gdpr` plugin which
+ * fields to encrypt. The search follows references and combinators such as `anyOf`.
  *
  * @module
  */
@@ -12,9 +13,9 @@ import { pathBelow, REFERENCES, type Subschema, subschemasOf } from "./subschema
 export const MARK = "x-gdpr-sensitive";
 
 /**
- * Reads a mark: `true`, or a text that is not empty. Contract: C255.
+ * Reads a schema's own mark, which is `true` or a non-empty category name. Contract: C255.
  *
- * @returns The category, empty for `true`; `null` when the schema is not marked.
+ * @returns The category, `""` for `true`, or `null` if the schema is not marked.
  */
 export function markOf(schema: JsonSchema): string | null {
   const mark = Object.hasOwn(schema, MARK) ? schema[MARK] : undefined;
@@ -22,25 +23,30 @@ export function markOf(schema: JsonSchema): string | null {
   return typeof mark === "string" && mark !== "" ? mark : null;
 }
 
-/** Returns true for a step that the contract follows: `properties`, and a single `items`. */
+/** Returns true for a step that all BabelQueue SDKs follow: `properties` and a single `items`. */
 export function isPortable({ keyword, target }: Subschema): boolean {
   return target === "member" || (keyword === "items" && target === "items");
 }
 
-/** Visits after which {@linkcode MarkGraph.list} enters no schema again. */
+/** After this many visits, {@linkcode MarkGraph.list} stops re-entering schemas. */
 const MAX_VISITS = 10_000;
 
-/** A schema as a graph, in which a reference is one more step. */
+/**
+ * An immutable graph of a schema and the subschemas that it uses. Each edge is a _step_: a keyword
+ * such as `properties` or `anyOf`, or a resolved reference. References can form cycles. An entry of
+ * `$defs` is part of the graph only if it is referenced.
+ */
 export class MarkGraph {
   readonly root: JsonSchema;
   readonly references: References;
   readonly #steps: Map<JsonSchema, readonly Subschema[]> = new Map();
-  readonly #names: Set<unknown> = new Set();
-  readonly #leading: Set<JsonSchema> = new Set();
+  readonly #propertyNames: Set<unknown> = new Set();
+  readonly #leadingToMark: Set<JsonSchema> = new Set();
 
   constructor(root: JsonSchema) {
     this.root = root;
     this.references = new References(root);
+    // Breadth-first search: the loop also visits the keys that it adds.
     const parents = new Map<JsonSchema, JsonSchema[]>([[root, []]]);
     for (const schema of parents.keys()) {
       const steps = subschemasOf(schema).filter(({ target }) => target !== "definition");
@@ -52,78 +58,87 @@ export class MarkGraph {
         }
       }
       this.#steps.set(schema, steps);
-      if (markOf(schema) !== null) this.#leading.add(schema);
+      if (markOf(schema) !== null) this.#leadingToMark.add(schema);
       for (const { schema: inner, target, key } of steps) {
-        if (target === "member") this.#names.add(key);
+        if (target === "member") this.#propertyNames.add(key);
         if (!parents.has(inner)) parents.set(inner, []);
         parents.get(inner)!.push(schema);
       }
     }
-    for (const schema of this.#leading) {
-      for (const parent of parents.get(schema)!) this.#leading.add(parent);
+    // The set now has the marked schemas. Add all their ancestors.
+    for (const schema of this.#leadingToMark) {
+      for (const parent of parents.get(schema)!) this.#leadingToMark.add(parent);
     }
   }
 
-  /** Returns true when the root uses this schema. */
+  /** Returns true if `schema` is reachable from the root. */
   has(schema: object): boolean {
     return this.#steps.has(schema as JsonSchema);
   }
 
-  /** Returns true when a member of that name is declared anywhere in the schema. */
+  /** Returns true if any `properties` in the graph declares this name. */
   declares(name: string): boolean {
-    return this.#names.has(name);
+    return this.#propertyNames.has(name);
   }
 
-  /** Returns true when a schema has a mark, or leads to one. */
+  /** Returns true if `schema`, or any schema reachable from it, is marked. */
   leadsToMark(schema: JsonSchema): boolean {
-    return this.#leading.has(schema);
+    return this.#leadingToMark.has(schema);
   }
 
-  /** The schemas that a schema applies, to its value or to parts of it. */
+  /** Returns the steps to the subschemas that apply to `schema`'s value or to parts of it. */
   steps(schema: JsonSchema): readonly Subschema[] {
     return this.#steps.get(schema) ?? [];
   }
 
-  /** The schemas that describe the same value as the given ones, these included. */
+  /**
+   * Returns `schemas` plus all schemas that describe the same value, such as the branches of an
+   * `anyOf` or the target of a `$ref`. Takes only the steps that `follow` accepts.
+   */
   together(
     schemas: Iterable<JsonSchema>,
     follow: (step: Subschema) => boolean = () => true,
   ): JsonSchema[] {
-    const all = new Set(schemas);
-    for (const schema of all) {
+    const sameValueSchemas = new Set(schemas);
+    for (const schema of sameValueSchemas) {
       for (const step of this.steps(schema)) {
-        if (step.target === "self" && follow(step)) all.add(step.schema);
+        if (step.target === "self" && follow(step)) sameValueSchemas.add(step.schema);
       }
     }
-    return [...all];
+    return [...sameValueSchemas];
   }
 
   /**
-   * Visits each schema at each of its paths. It does not enter a schema again from inside itself.
+   * Visits each schema depth first, once for every route that leads to it. Does not follow cycles.
    *
-   * @param visit Gets the steps from the root, and returns false to leave out what is below.
+   * @param visit Receives the data path (such as `a.b[]`) and the steps from the root. Returns
+   *   false to skip the schema's descendants.
    */
   walk(visit: (schema: JsonSchema, path: string, steps: readonly Subschema[]) => boolean): void {
-    const within = new Set<JsonSchema>();
+    const ancestors = new Set<JsonSchema>();
     const enter = (schema: JsonSchema, path: string, steps: readonly Subschema[]): void => {
-      if (within.has(schema) || !visit(schema, path, steps)) return;
-      within.add(schema);
+      if (ancestors.has(schema) || !visit(schema, path, steps)) return;
+      ancestors.add(schema);
       for (const step of this.steps(schema)) {
         if (step.target !== "nothing") enter(step.schema, pathBelow(path, step), [...steps, step]);
       }
-      within.delete(schema);
+      ancestors.delete(schema);
     };
     enter(this.root, "", []);
   }
 
-  /** As {@linkcode walk}, for a listing: a dozen models that refer to each other have more paths than it can hold. */
+  /**
+   * Like {@linkcode walk}, but limited by `MAX_VISITS`, because a dozen models that reference each
+   * other already have too many paths to list.
+   */
   list(visit: Parameters<MarkGraph["walk"]>[0]): void {
     const entered = new Set<JsonSchema>();
     let visits = 0;
     this.walk((schema, path, steps) => {
-      const enters = visit(schema, path, steps) && (++visits <= MAX_VISITS || !entered.has(schema));
-      if (enters) entered.add(schema);
-      return enters;
+      const shouldEnter = visit(schema, path, steps) &&
+        (++visits <= MAX_VISITS || !entered.has(schema));
+      if (shouldEnter) entered.add(schema);
+      return shouldEnter;
     });
   }
 }

@@ -1,5 +1,6 @@
 /**
- * Payload schemas by URN: the contract's validator, and schema providers.
+ * Validates message payloads against JSON Schemas. A _provider_ looks up the schema for each URN,
+ * and the {@linkcode schema} plugin checks payloads when they are published and handled.
  *
  * @example Check data
  * ```ts

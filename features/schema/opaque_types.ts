@@ -1,6 +1,10 @@
 /**
- * Refuses the types that can hide a mark from JSON Schema. A converter does not know the field that it is
- * converting, so the export tags such a type, and the field is looked up afterwards.
+ * Rejects _opaque_ types in a zod or valibot schema: types such as a map, a set or a custom check,
+ * whose contents are missing from the exported JSON Schema. An encryption mark (`x-gdpr-sensitive`)
+ * inside them would be lost.
+ *
+ * A library's converter does not know which field it is converting. The export therefore only tags
+ * these types, and this module finds their fields afterwards.
  *
  * @module
  */
@@ -9,13 +13,14 @@ import type { JsonSchema } from "./json_schema.ts";
 import { MARK, MarkGraph, markOf } from "./marks.ts";
 import { mapSubschemas, pathBelow } from "./subschemas.ts";
 
-/** The keyword of the tag. Its value is the library's name of the type. */
-export const OPAQUE = "x-bq-opaque";
+/** The keyword that tags an opaque type. Its value is the library's name for the type. */
+export const OPAQUE_TAG = "x-bq-opaque";
 
 /**
- * Returns an export without its tags.
+ * Returns the exported schema with its tags removed. An opaque type is allowed inside a marked
+ * field, which is encrypted as a whole. A `custom` type is also allowed if its mark is `false`.
  *
- * @throws {Error} with the field and the cure, when a tagged type could leave personal data unencrypted.
+ * @throws {Error} naming the field and the fix, if a type could leave personal data unencrypted.
  */
 export function checkOpaqueTypes(exported: JsonSchema): JsonSchema {
   const graph = new MarkGraph(exported);
@@ -23,13 +28,14 @@ export function checkOpaqueTypes(exported: JsonSchema): JsonSchema {
   for (const [field, path] of paths) {
     const alternatives = graph.together([field]);
     if (alternatives.some((schema) => markOf(schema) !== null)) continue;
+    // The alternatives that the author has not declared free of personal data with a `false` mark.
     const undecided = field[MARK] === false
       ? []
       : graph.together([field], ({ schema }) => schema[MARK] !== false);
     for (const schema of alternatives) {
-      const type = schema[OPAQUE];
+      const type = schema[OPAQUE_TAG];
       const isHarmless = type === undefined || (type === "custom" && !undecided.includes(schema));
-      if (!isHarmless) throw new Error(refusalOf(String(type), path));
+      if (!isHarmless) throw new Error(describeOpaqueType(String(type), path));
       for (const step of graph.steps(schema)) {
         if (step.target === "self" || paths.has(step.schema)) continue;
         paths.set(step.schema, pathBelow(path, step));
@@ -39,22 +45,22 @@ export function checkOpaqueTypes(exported: JsonSchema): JsonSchema {
   return withoutTags(exported);
 }
 
-function withoutTags({ [OPAQUE]: _tag, ...schema }: JsonSchema): JsonSchema {
+function withoutTags({ [OPAQUE_TAG]: _tag, ...schema }: JsonSchema): JsonSchema {
   return mapSubschemas(schema, (inner) => withoutTags(inner.schema));
 }
 
-function refusalOf(type: string, path: string): string {
+function describeOpaqueType(type: string, path: string): string {
   const subject = `'${path || "<root>"}' has the type '${type}'`;
   if (type === "custom") {
-    const cure = path === ""
+    const advice = path === ""
       ? `use an object, or write '${MARK}': false if it has no personal data`
       : `give it a mark '${MARK}' of its own, true or false`;
-    return `${subject}, whose function can call a marked schema unseen; ${cure}`;
+    return `${subject}, whose function can call a marked schema unseen; ${advice}`;
   }
-  const cure = type === "map" || type === "set"
+  const advice = type === "map" || type === "set"
     ? `publish an array, and transform it into a ${type}`
     : type.startsWith("non_")
     ? "declare the field without v.required(), v.nonOptional(), v.nonNullable() or v.nonNullish()"
     : "use a type that JSON has";
-  return `${subject}, which JSON Schema cannot express, so a mark inside it would be lost; ${cure}`;
+  return `${subject}, which JSON Schema cannot express, so a mark inside it would be lost; ${advice}`;
 }

@@ -1,5 +1,5 @@
 /**
- * The options that the plugin and the schema of a definition share.
+ * The options shared by the `schema` plugin and `standardSchema`.
  *
  * @module
  */
@@ -7,8 +7,8 @@
 /** Options of {@linkcode schema}. */
 export interface SchemaOptions {
   /**
-   * Called with one warning for each schema with rules that are not checked, and for each file of a
-   * registry that cannot be read.
+   * Receives one warning for each schema with rules that the validator ignores, and for each
+   * registry file that cannot be read.
    *
    * @default {console.warn}
    */

@@ -1,6 +1,8 @@
 /**
- * Carries the marks of pipes and codecs to their input. A library exports only the side of a pipe
- * that is published, and the author may have marked the other.
+ * Copies encryption marks (`x-gdpr-sensitive`) from the output of a pipe or codec to its input.
+ *
+ * A pipe in zod or valibot has an input schema and an output schema. The library exports only the
+ * input, because that is what gets published, but the author may have put the mark on the output.
  *
  * @module
  */
@@ -10,7 +12,7 @@ import { CARRIED_FROM, markFaults } from "./mark_faults.ts";
 import { isPortable, MARK, MarkGraph, markOf } from "./marks.ts";
 import type { Subschema } from "./subschemas.ts";
 
-/** The converter of Standard JSON Schema. */
+/** A library's `~standard.jsonSchema` object, as specified by Standard JSON Schema. */
 export type Converter = Readonly<
   Record<
     "input" | "output",
@@ -18,64 +20,74 @@ export type Converter = Readonly<
   >
 >;
 
-/** The version of JSON Schema that is exported. */
-export const TARGET = "draft-07";
+/** The JSON Schema version to export. */
+export const TARGET_DRAFT = "draft-07";
 
-/** Adds the results of {@linkcode carried} to a schema. */
+/** Appends the results of {@linkcode marksToCarry} to a schema's `allOf`. */
 export function withMarks(schema: JsonSchema, marks: readonly JsonSchema[]): JsonSchema {
   if (marks.length === 0) return schema;
   return { ...schema, allOf: [schema["allOf"] ?? [], marks].flat() };
 }
 
 /**
- * Makes a schema for each mark of `output` that `input` lacks. Where the input has no such member, the value is
- * converted in an unknown way, and so it is marked as a whole.
+ * Returns a minimal schema for each mark that `output` has and `input` does not.
  *
- * @param isRoot True for the sides of a whole payload. A mark on it is refused later, and so notes its field.
+ * If the input declares the same field, the mark goes on that field. Otherwise the pipe converts
+ * the value in an unknown way, so the whole input is marked.
+ *
+ * @param input Exports the input. Called only if `output` has a mark, valid or not.
+ * @param isRoot True if the pipe is the whole payload. A mark on the root is rejected later, so it
+ *   records its original field for the error message.
  */
-export function carried(
+export function marksToCarry(
   input: () => JsonSchema,
   output: JsonSchema,
   isRoot: boolean = true,
 ): JsonSchema[] {
-  const graph = new MarkGraph(output);
-  const faults = markFaults(graph).filter(({ kind }) =>
+  const outputGraph = new MarkGraph(output);
+  const faults = markFaults(outputGraph).filter(({ kind }) =>
     kind === "misspelt" || kind === "misplaced"
   );
-  if (!graph.leadsToMark(output) && faults.length === 0) return [];
-  const ofInput = new MarkGraph(input());
-  const [declared, marked, repeated] = [new Set<string>(), new Set<string>(), new Set<string>()];
-  ofInput.walk((schema, path, steps) => {
-    declared.add(path);
-    if (markOf(schema) !== null) marked.add(path);
-    if (repeatsAt(ofInput, steps)) repeated.add(path);
-    return !marked.has(path);
+  if (!outputGraph.leadsToMark(output) && faults.length === 0) return [];
+  const inputGraph = new MarkGraph(input());
+  const [inputPaths, markedPaths, recursivePaths] = [
+    new Set<string>(),
+    new Set<string>(),
+    new Set<string>(),
+  ];
+  inputGraph.walk((schema, path, steps) => {
+    inputPaths.add(path);
+    if (markOf(schema) !== null) markedPaths.add(path);
+    if (recursesAt(inputGraph, steps)) recursivePaths.add(path);
+    return !markedPaths.has(path);
   });
+  // If the output has a misspelt or misplaced mark, mark the whole input.
   const marks: JsonSchema[] = faults.length > 0 ? [{ [MARK]: true }] : [];
-  let recursive = false;
-  graph.walk((schema, path, steps) => {
-    if (marked.has(path) || !graph.leadsToMark(schema)) return false;
-    const repeats = repeatsAt(graph, steps);
-    recursive ||= repeats;
-    if (repeats && repeated.has(path) && markOf(schema) === null) return false;
-    if (markOf(schema) === null && !repeats) return true;
+  let hasRecursion = false;
+  outputGraph.walk((schema, path, steps) => {
+    if (markedPaths.has(path) || !outputGraph.leadsToMark(schema)) return false;
+    const recurses = recursesAt(outputGraph, steps);
+    hasRecursion ||= recurses;
+    if (recurses && recursivePaths.has(path) && markOf(schema) === null) return false;
+    if (markOf(schema) === null && !recurses) return true;
     const mark: JsonSchema = { [MARK]: schema[MARK] || true };
-    const down = steps.filter(({ target }) => target !== "self");
-    const same = !repeats && declared.has(path) && down.every(isPortable);
+    const dataSteps = steps.filter(({ target }) => target !== "self");
+    const canMarkSameField = !recurses && inputPaths.has(path) && dataSteps.every(isPortable);
+    // Rebuild the path around the mark: `a[]` becomes `{ properties: { a: { items: mark } } }`.
     marks.push(
-      (same ? down : []).reduceRight(
+      (canMarkSameField ? dataSteps : []).reduceRight(
         (inner, { key }) => key === undefined ? { items: inner } : { properties: { [key]: inner } },
-        isRoot && !same ? { ...mark, [CARRIED_FROM]: path } : mark,
+        isRoot && !canMarkSameField ? { ...mark, [CARRIED_FROM]: path } : mark,
       ),
     );
     return false;
   });
-  // A mark for one path would miss the deeper levels of a recursion.
-  return recursive && marks.length > 0 ? [{ [MARK]: true }] : marks;
+  // A mark on one path would miss the deeper levels of a recursive schema, so mark the whole input.
+  return hasRecursion && marks.length > 0 ? [{ [MARK]: true }] : marks;
 }
 
-/** Returns true when the schema at the end of some steps refers back to one on the way. */
-function repeatsAt(graph: MarkGraph, steps: readonly Subschema[]): boolean {
-  const entered = [graph.root, ...steps.map(({ schema }) => schema)];
-  return graph.steps(entered.at(-1)!).some(({ schema }) => entered.includes(schema));
+/** Returns true if the schema that `steps` lead to refers back to itself or to an ancestor. */
+function recursesAt(graph: MarkGraph, steps: readonly Subschema[]): boolean {
+  const route = [graph.root, ...steps.map(({ schema }) => schema)];
+  return graph.steps(route.at(-1)!).some(({ schema }) => route.includes(schema));
 }

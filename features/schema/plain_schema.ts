@@ -1,6 +1,7 @@
 /**
- * An exported JSON Schema in the form of the contract: references are replaced, and a mark on an alternative
- * moves to its member.
+ * Simplifies the JSON Schema that a validation library exports, because the BabelQueue SDKs of
+ * other languages follow only `properties` and `items`. It inlines references, and copies an
+ * encryption mark (`x-gdpr-sensitive`) from a branch of `anyOf`, `oneOf` or `allOf` to its field.
  *
  * @module
  */
@@ -10,57 +11,66 @@ import { MARK, MarkGraph, markOf } from "./marks.ts";
 import { mapSubschemas, subschemasOf } from "./subschemas.ts";
 
 /**
- * Replaces references by what they name, and moves marks to where they are found. A recursion without marks ends
- * in a schema that accepts any value; one with marks keeps a reference.
+ * Inlines references, and puts marks where other SDKs find them.
  *
- * @param exported What a library exported.
- * @returns The schema.
+ * A recursive reference cannot be inlined. If its target leads to no mark, it becomes `{}`, which
+ * accepts any value. Otherwise it stays a reference, into the result's `definitions`.
  */
 export function plainSchema(exported: JsonSchema): JsonSchema {
   const graph = new MarkGraph(exported);
-  const recursive = new Map<JsonSchema, string>();
+  const recursiveNames = new Map<JsonSchema, string>();
 
-  /** @param within What the references that led here name. */
-  const plain = (given: JsonSchema, within: readonly JsonSchema[]): JsonSchema => {
-    const { definitions: _old, $defs: _new, ...used } = given;
-    const { $ref: reference, ...beside } = used;
+  /** @param expanding The reference targets that are currently being inlined. */
+  const simplify = (original: JsonSchema, expanding: readonly JsonSchema[]): JsonSchema => {
+    const { definitions: _old, $defs: _new, ...withoutDefs } = original;
+    const { $ref: reference, ...withoutRef } = withoutDefs;
     const targets = typeof reference === "string"
-      ? graph.references.resolve(given, reference)
+      ? graph.references.resolve(original, reference)
       : undefined;
-    let own = mapSubschemas(targets ? beside : used, ({ schema }) => plain(schema, within));
-    const { allOf, ...besideAll } = own;
+    let simplified = mapSubschemas(
+      targets ? withoutRef : withoutDefs,
+      ({ schema }) => simplify(schema, expanding),
+    );
+    const { allOf, ...withoutAllOf } = simplified;
     if (Array.isArray(allOf) && allOf.length === 1 && isObject(allOf[0])) {
-      own = merged(allOf[0], besideAll);
+      simplified = merge(allOf[0], withoutAllOf);
     }
-    if (targets === undefined) return withMarkOfAlternative(own);
+    if (targets === undefined) return withMarkOfAlternative(simplified);
     const inlined = targets.map((target) => {
-      if (!within.includes(target)) return plain(target, [...within, target]);
+      if (!expanding.includes(target)) return simplify(target, [...expanding, target]);
       if (!graph.leadsToMark(target)) return {};
-      if (!recursive.has(target)) recursive.set(target, `recursive${recursive.size + 1}`);
-      return { $ref: `#/definitions/${recursive.get(target)}` };
+      if (!recursiveNames.has(target)) {
+        recursiveNames.set(target, `recursive${recursiveNames.size + 1}`);
+      }
+      return { $ref: `#/definitions/${recursiveNames.get(target)}` };
     });
-    return withMarkOfAlternative(inlined.reduce((outer, inner) => merged(inner, outer), own));
+    return withMarkOfAlternative(inlined.reduce((outer, inner) => merge(inner, outer), simplified));
   };
 
-  const root = plain(exported, []);
+  const root = simplify(exported, []);
   const definitions: Record<string, JsonSchema> = {};
-  for (const [target, name] of recursive) definitions[name] = plain(target, [target]);
-  return recursive.size === 0 ? root : { ...root, definitions };
+  for (const [target, name] of recursiveNames) definitions[name] = simplify(target, [target]);
+  return recursiveNames.size === 0 ? root : { ...root, definitions };
 }
 
-/** Two schemas of one value as one. The outer keywords win, and no mark of the inner schema is lost. */
-function merged(inner: JsonSchema, outer: JsonSchema): Record<string, unknown> {
-  const both = { ...inner, ...outer };
-  if (markOf(inner) !== null && markOf(outer) === null) return { ...both, [MARK]: inner[MARK] };
+/**
+ * Merges two schemas that describe the same value. The keywords of `outer` win. If that could
+ * overwrite a subschema with a mark, both schemas are also kept under `allOf`.
+ */
+function merge(inner: JsonSchema, outer: JsonSchema): Record<string, unknown> {
+  const combined = { ...inner, ...outer };
+  if (markOf(inner) !== null && markOf(outer) === null) return { ...combined, [MARK]: inner[MARK] };
   const parts = [inner, outer];
-  const overlap = parts.every((part) => "$ref" in part || subschemasOf(part).length > 0);
-  return overlap && parts.some(mayMark) ? { ...both, allOf: parts } : both;
+  const bothHaveSubschemas = parts.every((part) => "$ref" in part || subschemasOf(part).length > 0);
+  return bothHaveSubschemas && parts.some(mayContainMark)
+    ? { ...combined, allOf: parts }
+    : combined;
 }
 
-/** A reference that is left leads to a mark, or to an unknown schema. */
-function mayMark(schema: JsonSchema): boolean {
+/** A `$ref` counts, because any that survives inlining leads to a mark or to an unknown schema. */
+function mayContainMark(schema: JsonSchema): boolean {
   return markOf(schema) !== null || "$ref" in schema ||
-    subschemasOf(schema).some((inner) => mayMark(inner.schema));
+    subschemasOf(schema).some((inner) => mayContainMark(inner.schema));
 }
 
 function withMarkOfAlternative(schema: JsonSchema): JsonSchema {

@@ -17,16 +17,18 @@ import { refuse, type SchemaProvider, urnsOf } from "./provider.ts";
 import { providerOf } from "./standard.ts";
 
 /**
- * Checks the payloads of a client, on publish and before each handler, while they are unencrypted.
- * A URN without a schema passes. A publish of invalid data rejects with
- * {@linkcode InvalidPayloadError}; a delivery of invalid data is retried or dead-lettered like any
- * failure. While the provider fails, the worker backs off and uses no attempt.
+ * Creates a plugin that validates a client's payloads, in unencrypted form, on publish and before
+ * each handler. A URN without a schema is not validated.
  *
- * @param schemas A provider, or definitions whose schemas offer their JSON Schema.
- * @param options Where warnings go.
- * @returns The plugin; its position among the plugins does not matter.
- * @throws {BabelQueueError} `invalid_option` when the provider has no `schemaFor`; for definitions,
- *   the errors of `definitionProvider`.
+ * Publishing invalid data rejects with {@linkcode InvalidPayloadError}. A delivery with invalid
+ * data is retried or dead-lettered like any other failure. If the provider itself fails, the worker
+ * backs off without using up an attempt.
+ *
+ * @param schemas A provider, or definitions whose schemas can be exported as JSON Schema.
+ * @param options Where to send warnings.
+ * @returns The plugin. Its position among the client's plugins does not matter.
+ * @throws {BabelQueueError} `invalid_option` if the provider has no `schemaFor`. For definitions,
+ *   the same errors as `definitionProvider`.
  *
  * @example Validate payloads
  * ```ts
@@ -60,6 +62,7 @@ export function schema(
     onWarning: callable,
   });
   const checker = new Checker(provider, onWarning);
+  // Warn at startup rather than at the first message. Only built-in providers list URNs here.
   for (const urn of urnsOf(provider)) {
     try {
       checker.inspect(urn, provider.schemaFor(urn) as JsonSchema);
@@ -73,6 +76,7 @@ export function schema(
       const violation = await checker.check(urn, data);
       if (violation !== null) throw new InvalidPayloadError(urn, violation);
     },
+    // Turns a provider's error into a `DependencyError`, which costs the message no attempt.
     handle: ownMiddleware((_ctx, next) =>
       next().catch((error) => {
         throw forWorker(error);

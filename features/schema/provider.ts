@@ -1,5 +1,6 @@
 /**
- * Schemas by URN.
+ * Defines the _provider_, which looks up the JSON Schema for a URN (message type), along with an
+ * in-memory provider and the input checks that all providers share.
  *
  * @module
  */
@@ -12,28 +13,27 @@ import { MARK } from "./marks.ts";
 import { outage } from "../../runtime/delivery/outage.ts";
 
 /** Provides the schema of each URN. */
-// Contract: C288.
+// The contract requires only `schemaFor`. Contract: C288.
 export interface SchemaProvider {
-  /** The URNs that it has schemas for, where it can list them. */
+  /** The URNs that have a schema, if the provider can list them. */
   readonly urns?: readonly string[];
   /**
-   * Looks up a schema. An error counts as an outage of the provider: the worker backs off and uses no attempt.
-   * To refuse one message, throw a `NonRetriableError`.
+   * Looks up a schema. An error counts as a provider outage: the worker backs off without using up
+   * an attempt. To fail only the current message, throw a `NonRetriableError`.
    *
-   * @param urn The URN of a message.
-   * @returns Its schema; `undefined` when it has none, and any data is accepted.
+   * @param urn The message's URN.
+   * @returns The schema, or `undefined` if there is none, in which case any data is accepted.
    */
   schemaFor(urn: string): JsonSchema | undefined | Promise<JsonSchema | undefined>;
 }
 
 /**
- * Creates a provider of JSON Schemas for the plugins `schema` and `gdpr`, from an object whose
- * keys are URNs.
+ * Creates a provider for the `schema` and `gdpr` plugins from an object that maps URNs to schemas.
  *
  * @param schemas The schemas by URN, each an object or its JSON text.
  * @returns The provider.
  * @throws {BabelQueueError} `invalid_option` for a schema that is not a JSON object, and for a URN
- *   with white space or quotes, which no message would match.
+ *   with whitespace or quotes, which no message would match.
  *
  * @example Schemas in the program
  * ```ts
@@ -53,38 +53,38 @@ export function mapProvider(
   if (!isObject(schemas) || Symbol.iterator in schemas) {
     refuse("the schemas", "they must be a plain object with a schema for each URN");
   }
-  const known = new Map(
+  const schemasByUrn = new Map(
     Object.entries(schemas).map(([urn, schema]) => {
-      const slip = slipOfUrn(urn);
-      if (slip !== undefined) refuse("the schemas", slip);
+      const typo = describeUrnTypo(urn);
+      if (typo !== undefined) refuse("the schemas", typo);
       return [urn, schemaOf(schema, `'${urn}'`)];
     }),
   );
-  const urns = [...known.keys()];
-  return withUrns({ urns, schemaFor: (urn: string) => known.get(urn) }, urns);
+  const urns = [...schemasByUrn.keys()];
+  return registerUrns({ urns, schemaFor: (urn: string) => schemasByUrn.get(urn) }, urns);
 }
 
-const listed: WeakMap<SchemaProvider, readonly string[]> = new WeakMap();
+const urnsByProvider: WeakMap<SchemaProvider, readonly string[]> = new WeakMap();
 
-/** Notes the URNs of a provider of ours, whose `schemaFor` answers at once. */
-export function withUrns<Provider extends SchemaProvider>(
+/** Records the URNs of a built-in provider, whose `schemaFor` is known to be synchronous. */
+export function registerUrns<Provider extends SchemaProvider>(
   provider: Provider,
   urns: readonly string[],
 ): Provider {
-  listed.set(provider, urns);
+  urnsByProvider.set(provider, urns);
   return provider;
 }
 
-/** The URNs of a provider of ours; none for another. */
+/** Returns the URNs of a built-in provider, or an empty list for a custom provider. */
 export function urnsOf(provider: SchemaProvider): readonly string[] {
-  return listed.get(provider) ?? [];
+  return urnsByProvider.get(provider) ?? [];
 }
 
-/** Says why no message would match a URN; undefined for a good one. */
-export function slipOfUrn(urn: string): string | undefined {
-  const inside = /^urn:.*[\s\u200b-\u200f\u2060]/is.test(urn) ? "has a space" : undefined;
-  const slip = urn === "" ? "is empty" : slipOf(urn) ?? inside;
-  return slip && `the URN '${visible(urn)}' ${slip}`;
+/** Describes a typo, such as a stray space, that would keep a URN from matching any message. */
+export function describeUrnTypo(urn: string): string | undefined {
+  const innerSpace = /^urn:.*[\s\u200b-\u200f\u2060]/is.test(urn) ? "has a space" : undefined;
+  const typo = urn === "" ? "is empty" : slipOf(urn) ?? innerSpace;
+  return typo && `the URN '${visible(urn)}' ${typo}`;
 }
 
 /** Throws `invalid_option`. */
@@ -93,47 +93,51 @@ export function refuse(what: string, why: string): never {
 }
 
 /**
- * Reads a schema.
+ * Parses a schema if it is JSON text, and rejects common mistakes, such as passing a zod schema.
  *
- * @param schema The schema, or its JSON text.
- * @param name What it is called in an error.
- * @returns The schema.
- * @throws {BabelQueueError} `invalid_option` when it is no JSON object.
+ * @param name How to refer to the schema in an error message.
+ * @throws {BabelQueueError} `invalid_option` if it is not a JSON object, is a validator, or has
+ *   lost an encryption mark to a duplicate key.
  */
 export function schemaOf(schema: unknown, name: string): JsonSchema {
-  const no: (why: string) => never = (why) => refuse(`the schema of ${name}`, why);
-  const read = typeof schema === "string" ? readJsonFile(schema, no) : schema;
-  if (!isObject(read)) no("it is not a JSON object");
-  if (isValidator(read) || isValidator(read["schema"])) {
-    no(
+  const fail: (why: string) => never = (why) => refuse(`the schema of ${name}`, why);
+  const parsed = typeof schema === "string" ? readJsonFile(schema, fail) : schema;
+  if (!isObject(parsed)) fail("it is not a JSON object");
+  if (isValidator(parsed) || isValidator(parsed["schema"])) {
+    fail(
       "it is a validator or a definition, not a JSON Schema; use definitionProvider. " +
         "For one schema, write await definitionProvider([definition]).schemaFor(definition.urn)",
     );
   }
-  if (typeof schema === "string" && losesName(MARK, schema, read)) {
-    no(`an object in it has a duplicate key, so a mark '${MARK}' is lost`);
+  if (typeof schema === "string" && hasLostKey(MARK, schema, parsed)) {
+    fail(`an object in it has a duplicate key, so a mark '${MARK}' is lost`);
   }
-  return read;
+  return parsed;
 }
 
-/** What `z.toJSONSchema` returns has a hidden `~standard` too. */
+/**
+ * Detects a library's validator. Having `~standard` is not enough, because the plain JSON Schema
+ * that `z.toJSONSchema` returns also has it, as a non-enumerable property.
+ */
 function isValidator(value: unknown): boolean {
   if (!isObject(value) || !("~standard" in value)) return false;
   const { propertyIsEnumerable } = Object.prototype;
   return typeof value["parse"] === "function" || propertyIsEnumerable.call(value, "~standard");
 }
 
-/** Returns true when a name of a JSON text is missing in its value: of two members with one name, the last counts. */
-export function losesName(name: string, text: string, value: unknown): boolean {
+/**
+ * Returns true if the key `name` occurs more often in the JSON `text` than in its parsed `value`.
+ * This detects duplicate keys, of which parsing keeps only the last.
+ */
+export function hasLostKey(name: string, text: string, value: unknown): boolean {
   const count = (json: string): number => json.split(`"${name}"`).length;
   return count(text) > count(JSON.stringify(value));
 }
 
 /**
- * Asks a provider for a schema.
+ * Fetches and checks a URN's schema. Returns `undefined` if the URN has none.
  *
- * @returns The schema; undefined when the URN has none.
- * @throws what the provider throws, noted as an outage.
+ * @throws the provider's error, tagged as an outage so that the message loses no attempt.
  */
 export async function lookUp(
   provider: SchemaProvider,

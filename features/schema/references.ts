@@ -1,5 +1,5 @@
 /**
- * Resolves the references inside one schema: JSON pointers, `$id` and anchors.
+ * Resolves references (`$ref` and the like) within one JSON Schema, by pointer, `$id` or anchor.
  *
  * @module
  */
@@ -8,79 +8,87 @@ import { orUndefined } from "../../core/thrown.ts";
 import { isObject, type JsonSchema } from "./json_schema.ts";
 import { subschemasOf } from "./subschemas.ts";
 
-/** The nearest schema with an `$id`, and the address that its references are relative to. */
+/** The nearest enclosing schema with an `$id` (or the root), and the base URI of its references. */
 interface Resource {
   readonly schema: JsonSchema;
   readonly base: string;
 }
 
-/** The references of one schema. Nothing is fetched. */
+/** Indexes a schema in order to resolve its references. Never fetches external schemas. */
 export class References {
   readonly #root: Resource;
-  readonly #resources: Map<JsonSchema, Resource> = new Map();
-  readonly #named: Map<string, JsonSchema[]> = new Map();
+  readonly #resourcesBySchema: Map<JsonSchema, Resource> = new Map();
+  /** Keyed by `$id`, both as written and as an absolute URI, and by `#anchor`. */
+  readonly #schemasByName: Map<string, JsonSchema[]> = new Map();
 
   constructor(root: JsonSchema) {
     this.#root = { schema: root, base: "schema:/" };
-    const open = new Map([[root, this.#root]]);
-    for (const [schema, outer] of open) {
+    // Breadth-first search: the loop also visits the entries that it adds.
+    const outerResources = new Map([[root, this.#root]]);
+    for (const [schema, outer] of outerResources) {
       const { $id: id, $anchor, $dynamicAnchor } = schema;
       let resource = outer;
       if (typeof id === "string") {
         const name = id.replace(/#$/, "");
-        if (!id.startsWith("#")) resource = { schema, base: absolute(name, outer.base) };
-        for (const one of new Set([name, absolute(name, outer.base)])) this.#name(one, schema);
+        if (!id.startsWith("#")) resource = { schema, base: toAbsolute(name, outer.base) };
+        for (const alias of new Set([name, toAbsolute(name, outer.base)])) {
+          this.#addName(alias, schema);
+        }
       }
       for (const anchor of [$anchor, $dynamicAnchor]) {
-        if (typeof anchor === "string") this.#name(`#${anchor}`, schema);
+        if (typeof anchor === "string") this.#addName(`#${anchor}`, schema);
       }
-      this.#resources.set(schema, resource);
+      this.#resourcesBySchema.set(schema, resource);
       for (const { schema: inner } of subschemasOf(schema)) {
-        if (!open.has(inner)) open.set(inner, resource);
+        if (!outerResources.has(inner)) outerResources.set(inner, resource);
       }
     }
   }
 
   /**
-   * Finds what a reference names.
+   * Finds the target of a reference.
    *
-   * @param from The schema that has the reference.
-   * @param reference Its text.
-   * @returns The schemas: several where a name is used twice, none for `true` and `false`. Undefined when the
-   * reference names nothing in this schema.
+   * @param from The schema that contains the reference.
+   * @param reference The reference, such as `#/$defs/address`.
+   * @returns The target schemas, or `undefined` if there is no target in this schema. The list has
+   *   several entries if an `$id` or anchor is duplicated, and none if the target is a boolean.
    */
   resolve(from: JsonSchema, reference: string): readonly JsonSchema[] | undefined {
     const [address = "", fragment = ""] = reference.split(/#(.*)/s);
-    const own = this.#resources.get(from) ?? this.#root;
+    const resource = this.#resourcesBySchema.get(from) ?? this.#root;
     const documents = address === ""
-      ? [own.schema]
-      : this.#named.get(absolute(address, own.base)) ?? this.#named.get(address);
+      ? [resource.schema]
+      : this.#schemasByName.get(toAbsolute(address, resource.base)) ??
+        this.#schemasByName.get(address);
     if (documents === undefined) return undefined;
-    if (/^[^/]/.test(fragment)) return this.#named.get(`#${fragment}`);
-    const found = documents.map((document) =>
-      // Generators write pointers from the root also below an `$id`.
-      pointedAt(document, fragment) ??
-        (address === "" ? pointedAt(this.#root.schema, fragment) : undefined)
+    // A fragment that does not start with a slash is an anchor, not a JSON pointer.
+    if (/^[^/]/.test(fragment)) return this.#schemasByName.get(`#${fragment}`);
+    const targets = documents.map((document) =>
+      // Schema generators write pointers relative to the root even inside a schema with an `$id`.
+      resolvePointer(document, fragment) ??
+        (address === "" ? resolvePointer(this.#root.schema, fragment) : undefined)
     ).filter((target) => isObject(target) || typeof target === "boolean");
-    return found.length === 0 ? undefined : found.filter(isObject);
+    return targets.length === 0 ? undefined : targets.filter(isObject);
   }
 
-  #name(name: string, schema: JsonSchema): void {
-    this.#named.set(name, [...this.#named.get(name) ?? [], schema]);
+  #addName(name: string, schema: JsonSchema): void {
+    this.#schemasByName.set(name, [...this.#schemasByName.get(name) ?? [], schema]);
   }
 }
 
-function absolute(address: string, base: string): string {
+function toAbsolute(address: string, base: string): string {
   return orUndefined(() => new URL(address, base).href) ?? address;
 }
 
-function pointedAt(document: JsonSchema, pointer: string): unknown {
-  let at: unknown = document;
+function resolvePointer(document: JsonSchema, pointer: string): unknown {
+  let current: unknown = document;
   for (const part of pointer.split("/").slice(1)) {
     const name = (orUndefined(() => decodeURIComponent(part)) ?? part)
       .replaceAll("~1", "/").replaceAll("~0", "~");
-    if (typeof at !== "object" || at === null || !Object.hasOwn(at, name)) return undefined;
-    at = (at as JsonSchema)[name];
+    if (typeof current !== "object" || current === null || !Object.hasOwn(current, name)) {
+      return undefined;
+    }
+    current = (current as JsonSchema)[name];
   }
-  return at;
+  return current;
 }

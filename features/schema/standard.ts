@@ -1,6 +1,10 @@
 /**
- * Standard Schema and JSON Schema: a definition becomes the schema of a registry, and the schema of a registry
- * types a definition.
+ * Converts between JSON Schema and message _definitions_. A definition pairs a URN with a Standard
+ * Schema, the validator interface that zod, valibot and arktype share.
+ *
+ * `standardSchema` wraps a JSON Schema for use in a definition. `jsonSchemaOf`, `registryFiles` and
+ * `definitionProvider` go the other way, and preserve _marks_: the `x-gdpr-sensitive` keywords that
+ * select the fields to encrypt.
  *
  * @module
  */
@@ -21,28 +25,28 @@ import { plainSchema } from "./plain_schema.ts";
 import { mapProvider, schemaOf, type SchemaProvider } from "./provider.ts";
 import { uncheckedWarning } from "./unchecked.ts";
 
-/** A Standard Schema that also offers its JSON Schema, by the specification Standard JSON Schema, version 1. */
+/** A Standard Schema that can export itself as JSON Schema (Standard JSON Schema, version 1). */
 export interface StandardJsonSchema<Input = unknown, Output = Input>
   extends StandardSchema<Input, Output> {
-  /** The standard's own properties. */
+  /** The properties that the standard defines. */
   readonly "~standard": StandardSchema<Input, Output>["~standard"] & {
     readonly jsonSchema: {
-      /** The schema of what is validated, in a version of JSON Schema. */
+      /** Returns the schema of the validator's input, in the JSON Schema version `target`. */
       input(options: { readonly target: string }): Record<string, unknown>;
-      /** The schema of what validation returns, in a version of JSON Schema. */
+      /** Returns the schema of the validator's output, in the JSON Schema version `target`. */
       output(options: { readonly target: string }): Record<string, unknown>;
     };
   };
 }
 
 /**
- * Creates a Standard Schema of a JSON Schema, checked by the contract's validator. You supply the
- * type: write it by hand, or let {@linkcode contractsModule} write both.
+ * Wraps a JSON Schema as a Standard Schema that validates with {@linkcode validateSchema}. You
+ * supply the type: write it by hand, or let {@linkcode contractsModule} generate it with the call.
  *
- * @param schema The schema.
- * @param options Where the warning of rules that are not checked goes.
- * @returns The Standard Schema; it also offers the JSON Schema it was made from.
- * @throws {BabelQueueError} `invalid_option` when the schema is not an object.
+ * @param schema The JSON Schema.
+ * @param options Where to send the warning about rules that the validator ignores.
+ * @returns The Standard Schema, which can also export the original JSON Schema.
+ * @throws {BabelQueueError} `invalid_option` if the schema is not an object.
  *
  * @example A definition from a schema
  * ```ts
@@ -66,23 +70,23 @@ export function standardSchema<Data>(
   schema: JsonSchema,
   options: SchemaOptions = {},
 ): StandardJsonSchema<Data, Data> {
-  const known = schemaOf(schema, "a definition");
+  const parsed = schemaOf(schema, "a definition");
   const { onWarning = console.warn } = checkOptions(options, { onWarning: callable });
-  const { title } = known;
+  const { title } = parsed;
   const warning = uncheckedWarning(
-    known,
+    parsed,
     typeof title === "string" ? `'${title}'` : "a definition",
   );
   if (warning !== undefined) onWarning(warning);
-  const copy = (): Record<string, unknown> => structuredClone(known) as Record<string, unknown>;
+  const copy = (): Record<string, unknown> => structuredClone(parsed) as Record<string, unknown>;
   return {
     "~standard": {
       version: 1,
       vendor: "babelqueue",
       validate(value) {
-        const violation = validateSchema(known, value);
+        const violation = validateSchema(parsed, value);
         if (violation === null) return { value: value as Data };
-        const [path = "", message = ""] = splitLast(violation);
+        const [path = "", message = ""] = splitViolation(violation);
         return { issues: [{ message, path: path === "<root>" ? [] : [path] }] };
       },
       jsonSchema: { input: copy, output: copy },
@@ -90,24 +94,25 @@ export function standardSchema<Data>(
   };
 }
 
-/** Path and reason; a reason holds no colon. */
-function splitLast(violation: string): readonly string[] {
-  const at = violation.lastIndexOf(": ");
-  return [violation.slice(0, at), violation.slice(at + 2)];
+/** Splits `<path>: <reason>` at the last colon, because only the path can contain colons. */
+function splitViolation(violation: string): readonly string[] {
+  const colonIndex = violation.lastIndexOf(": ");
+  return [violation.slice(0, colonIndex), violation.slice(colonIndex + 2)];
 }
 
 /**
- * Returns the JSON Schema (draft-07) of a definition's payload, as it is on the wire. References
- * are replaced by their targets, since no SDK follows them. A mark `x-gdpr-sensitive` on an
- * alternative, such as the string of a nullable string, marks the field itself. So does a mark at
- * the end of a pipe or a codec. What JSON Schema cannot express in zod or valibot, such as a date,
- * is left out.
+ * Returns the JSON Schema (draft-07) of a definition's payload, as it is on the wire.
  *
- * @param definition A definition whose schema offers its JSON Schema, as zod, valibot and arktype do.
- * @returns The schema, for a registry or a provider.
- * @throws {BabelQueueError} `unsupported` when the schema offers none, or cannot be converted;
- *   `invalid_option` when a mark is misspelt or is where other SDKs do not find it, so that its
- *   field would stay unencrypted.
+ * References are inlined, because no SDK's validator follows them. An `x-gdpr-sensitive` mark on
+ * one alternative, such as the string of a nullable string, marks the whole field. So does a mark
+ * at the end of a pipe or a codec. Parts of a zod or valibot schema that JSON Schema cannot
+ * express, such as a date, are omitted.
+ *
+ * @param definition A definition whose schema can export JSON Schema (zod, valibot, arktype).
+ * @returns The schema, for use in a registry or a provider.
+ * @throws {BabelQueueError} `unsupported` if the schema has no JSON Schema export or cannot be
+ *   converted; `invalid_option` if a mark is misspelt or is where other SDKs cannot find it, so
+ *   that its field would stay unencrypted.
  *
  * @example
  * ```ts
@@ -126,10 +131,10 @@ function splitLast(violation: string): readonly string[] {
  * ```
  */
 export function jsonSchemaOf(definition: MessageDefinition<unknown, unknown>): JsonSchema {
-  const forms = exportOf(definition);
-  const portable = forms.find((schema) => unfollowedMark(schema) === undefined);
+  const forms = exportDefinition(definition);
+  const portable = forms.find((schema) => findUnfollowedMark(schema) === undefined);
   if (portable !== undefined) return portable;
-  const { path, keyword, atRoot } = unfollowedMark(forms[0])!;
+  const { path, keyword, atRoot } = findUnfollowedMark(forms[0])!;
   refuseExport(
     definition.urn,
     `a mark '${MARK}' at '${path}' is behind '${keyword}', where other SDKs do not find it; ` +
@@ -139,23 +144,25 @@ export function jsonSchemaOf(definition: MessageDefinition<unknown, unknown>): J
   );
 }
 
-function unfollowedMark(schema: JsonSchema): UnfollowedMark | undefined {
+function findUnfollowedMark(schema: JsonSchema): UnfollowedMark | undefined {
   return foreignMarks(new MarkGraph(schema)).find((mark) => mark.kind === "unfollowed");
 }
 
-const losses: WeakMap<JsonSchema, string> = new WeakMap();
+const lostMarkWarnings: WeakMap<JsonSchema, string> = new WeakMap();
 
-/** Says which marks of its definition an exported schema lacks, and names the cure. */
+/** Returns a warning, with the fix, if exporting this schema dropped marks of its definition. */
 export function lostMarksOf(schema: JsonSchema): string | undefined {
-  return losses.get(schema);
+  return lostMarkWarnings.get(schema);
 }
 
 function refuseExport(urn: string, why: string): never {
   throw new BabelQueueError("invalid_option", `Cannot export the schema of '${urn}': ${why}`);
 }
 
-/** Returns the schema of a definition, followed by any other form of it that marks the same fields. */
-function exportOf(definition: MessageDefinition<unknown, unknown>): [JsonSchema, ...JsonSchema[]] {
+/** Returns a definition's JSON Schema, followed by any other form that marks the same fields. */
+function exportDefinition(
+  definition: MessageDefinition<unknown, unknown>,
+): [JsonSchema, ...JsonSchema[]] {
   if (!isDefinition(definition)) {
     throw new BabelQueueError(
       "invalid_option",
@@ -180,22 +187,22 @@ function exportOf(definition: MessageDefinition<unknown, unknown>): [JsonSchema,
       `Cannot export the schema of '${urn}': the exported value is not a JSON Schema`,
     );
   }
-  // The other faults matter only to a program that encrypts.
+  // The remaining kinds of fault matter only to a program that encrypts.
   for (const { kind, text } of markFaults(new MarkGraph(exported))) {
     if (kind === "misspelt" || kind === "misplaced") refuseExport(urn, text);
   }
   const plain = plainSchema(exported);
-  if (loss !== undefined) losses.set(plain, loss);
+  if (loss !== undefined) lostMarkWarnings.set(plain, loss);
   return equivalent === undefined ? [plain] : [plain, plainSchema(equivalent)];
 }
 
 /**
- * A provider over definitions, so that types, validation and encryption share one source.
+ * Creates a provider from definitions, so that types, validation and encryption share one source.
  *
- * @param definitions Definitions whose schemas offer their JSON Schema.
+ * @param definitions Definitions whose schemas can be exported as JSON Schema.
  * @returns The provider.
- * @throws {BabelQueueError} `unsupported` as {@linkcode jsonSchemaOf}; `invalid_option` for a mark that is misspelt
- * or encrypts nothing, and for two different schemas of one URN.
+ * @throws {BabelQueueError} `unsupported` as for {@linkcode jsonSchemaOf}; `invalid_option` if a
+ *   mark is misspelt or encrypts nothing, or if one URN has two different schemas.
  *
  * @example Encrypt what a definition marks
  * ```ts
@@ -221,7 +228,7 @@ export function definitionProvider(
 ): SchemaProvider {
   const schemas = new Map<string, JsonSchema>();
   for (const definition of definitions) {
-    const [schema] = exportOf(definition);
+    const [schema] = exportDefinition(definition);
     const { urn } = definition;
     if (JSON.stringify(schemas.get(urn) ?? schema) !== JSON.stringify(schema)) {
       refuseExport(urn, "another definition has this URN and another schema");
@@ -231,7 +238,7 @@ export function definitionProvider(
   return mapProvider(Object.fromEntries(schemas));
 }
 
-/** The provider of a list of definitions. Anything else is returned as it is. */
+/** Wraps a list of definitions in a provider. Returns any other value unchanged. */
 export function providerOf(
   schemas: SchemaProvider | readonly MessageDefinition<unknown, unknown>[],
 ): SchemaProvider {
@@ -241,11 +248,13 @@ export function providerOf(
 }
 
 /**
- * The files of a registry for definitions: `registry.json`, and one file per schema beside it.
+ * Generates a schema registry from definitions: `registry.json`, plus one schema file per URN for
+ * the same folder. `directoryProvider` and the other BabelQueue tools read this format.
  *
- * @param definitions Definitions whose schemas offer their JSON Schema.
- * @returns The text of each file, by name; `directoryProvider` and the tools of the contract read them.
- * @throws {BabelQueueError} as {@linkcode jsonSchemaOf}; `invalid_option` when two URNs need one file name.
+ * @param definitions Definitions whose schemas can be exported as JSON Schema.
+ * @returns The contents of each file, by file name.
+ * @throws {BabelQueueError} the same errors as {@linkcode jsonSchemaOf}; `invalid_option` if two
+ *   URNs map to the same file name.
  */
 export function registryFiles(
   definitions: readonly MessageDefinition<unknown, unknown>[],
@@ -257,12 +266,12 @@ export function registryFiles(
     const { urn } = definition;
     const schema = `${urn.replaceAll(/[^A-Za-z0-9_-]+/g, ".")}.json`;
     if (files.has(schema)) refuseExport(urn, `another one is in '${schema}' already`);
-    files.set(schema, textOf(exported));
+    files.set(schema, formatJsonFile(exported));
     schemas.push({ urn, schema });
   }
-  return new Map([["registry.json", textOf({ schemas })], ...files]);
+  return new Map([["registry.json", formatJsonFile({ schemas })], ...files]);
 }
 
-function textOf(value: unknown): string {
+function formatJsonFile(value: unknown): string {
   return `${JSON.stringify(value, null, 2)}\n`;
 }

@@ -1,6 +1,6 @@
 /**
- * The structure of a JSON Schema, from draft-07 to 2020-12: which keywords hold schemas, and to which part of the
- * data each applies.
+ * Describes how JSON Schemas nest, from draft-07 to 2020-12: which keywords contain subschemas, and
+ * which part of the data each subschema applies to.
  *
  * @module
  */
@@ -11,33 +11,33 @@ import { isObject, type JsonSchema } from "./json_schema.ts";
 export type Target =
   /** The value itself. */
   | "self"
-  /** The member that `key` names. */
+  /** The object member named `key`. */
   | "member"
   /** The members whose names match the pattern `key`. */
   | "pattern"
   /** The members that the schema does not declare. */
   | "otherMembers"
-  /** Every item of a list. */
+  /** Every item of an array. */
   | "items"
   /** The item at the index `key`. */
   | "item"
-  /** The items behind a tuple. */
+  /** The items after those of a tuple. */
   | "otherItems"
-  /** No value of the data: a name, a negation, or the content of a text. */
+  /** No value in the data: the subschema describes a key, a negation, or a string's content. */
   | "nothing"
-  /** Whatever refers to it. */
+  /** Nothing by itself: the subschema applies wherever it is referenced. */
   | "definition";
 
-/** A schema directly inside another. */
+/** A schema that is nested directly inside another, under `keyword`. */
 export interface Subschema {
   readonly keyword: string;
-  /** Its name or index in the keyword's value; undefined when it is that value. */
+  /** The name or index within the keyword's value, or `undefined` if the value is the subschema. */
   readonly key: string | number | undefined;
   readonly target: Target;
   readonly schema: JsonSchema;
 }
 
-const TARGETS: ReadonlyMap<string, Target> = new Map([
+const TARGETS_BY_KEYWORD: ReadonlyMap<string, Target> = new Map([
   ["allOf", "self"],
   ["anyOf", "self"],
   ["oneOf", "self"],
@@ -50,7 +50,7 @@ const TARGETS: ReadonlyMap<string, Target> = new Map([
   ["patternProperties", "pattern"],
   ["additionalProperties", "otherMembers"],
   ["unevaluatedProperties", "otherMembers"],
-  // Beside `prefixItems` too, `items` covers the whole list, as in the contract.
+  // The BabelQueue contract applies `items` to the whole array, even if `prefixItems` is present.
   ["items", "items"],
   ["contains", "items"],
   ["prefixItems", "items"],
@@ -63,8 +63,8 @@ const TARGETS: ReadonlyMap<string, Target> = new Map([
   ["definitions", "definition"],
 ]);
 
-/** Keywords whose value has a schema for each name. */
-const BY_NAME: readonly string[] = [
+/** Keywords whose value maps names to schemas. */
+const SCHEMA_MAP_KEYWORDS: readonly string[] = [
   "properties",
   "patternProperties",
   "dependencies",
@@ -73,28 +73,28 @@ const BY_NAME: readonly string[] = [
   "definitions",
 ];
 
-/** Keywords whose value names another schema. */
+/** Keywords whose value is a reference to another schema. */
 export const REFERENCES: readonly string[] = ["$ref", "$dynamicRef", "$recursiveRef"];
 
-/** Lists the schemas directly inside a schema, in its own order. */
+/** Lists a schema's direct subschemas in key order. Skips the schemas `true` and `false`. */
 export function subschemasOf(schema: JsonSchema): Subschema[] {
-  const found: Subschema[] = [];
+  const subschemas: Subschema[] = [];
   for (const [keyword, value] of Object.entries(schema)) {
-    const target = TARGETS.get(keyword);
+    const target = TARGETS_BY_KEYWORD.get(keyword);
     if (target === undefined) continue;
-    const add = (key: Subschema["key"], inner: unknown, to: Target = target): void => {
-      if (isObject(inner)) found.push({ keyword, key, target: to, schema: inner });
+    const add = (key: Subschema["key"], inner: unknown, innerTarget: Target = target): void => {
+      if (isObject(inner)) subschemas.push({ keyword, key, target: innerTarget, schema: inner });
     };
-    if (BY_NAME.includes(keyword)) {
+    if (SCHEMA_MAP_KEYWORDS.includes(keyword)) {
       if (isObject(value)) { for (const [name, inner] of Object.entries(value)) add(name, inner); }
     } else if (Array.isArray(value)) {
       value.forEach((inner, index) => add(index, inner, target === "items" ? "item" : target));
     } else add(undefined, value);
   }
-  return found;
+  return subschemas;
 }
 
-/** Copies a schema, with other schemas in the places of those directly inside it. */
+/** Returns a copy of `schema` in which each direct subschema is replaced by the result of `map`. */
 export function mapSubschemas(
   schema: JsonSchema,
   map: (inner: Subschema) => JsonSchema,
@@ -102,17 +102,20 @@ export function mapSubschemas(
   const copy: Record<string, unknown> = { ...schema };
   for (const inner of subschemasOf(schema)) {
     const { keyword, key } = inner;
-    const given = schema[keyword] as object;
+    const original = schema[keyword] as object;
     if (key === undefined) copy[keyword] = map(inner);
     else {
-      if (copy[keyword] === given) copy[keyword] = Array.isArray(given) ? [...given] : { ...given };
+      // Copy the keyword's array or object before the first write, to leave `schema` unchanged.
+      if (copy[keyword] === original) {
+        copy[keyword] = Array.isArray(original) ? [...original] : { ...original };
+      }
       (copy[keyword] as Record<string | number, unknown>)[key] = map(inner);
     }
   }
   return copy;
 }
 
-/** The path of what a subschema describes: `a.b`, `a[]`, `a[1]`, and `a.*` for members of any name. */
+/** Extends a data path by one subschema: `a.b`, `a[]`, `a[1]`, or `a.*` for members of any name. */
 export function pathBelow(path: string, { target, key }: Subschema): string {
   switch (target) {
     case "member":
@@ -130,7 +133,7 @@ export function pathBelow(path: string, { target, key }: Subschema): string {
   }
 }
 
-/** Appends a member to a path. */
+/** Appends a member's name to a data path. The root's path is `""`. */
 export function memberPath(path: string, name: string): string {
   return path === "" ? name : `${path}.${name}`;
 }

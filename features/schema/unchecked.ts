@@ -1,5 +1,6 @@
 /**
- * Finds the rules of a schema that the contract's validator does not check. Contract: C278.
+ * Builds the warning about schema rules that have no effect. The validator supports only a fixed
+ * subset of JSON Schema, and every other rule must be reported with its location. Contract: C278.
  *
  * @module
  */
@@ -8,7 +9,7 @@ import { escape } from "../../core/json.ts";
 import { isObject, isTypeName, type JsonSchema, TYPES, typesOf } from "./json_schema.ts";
 import { subschemasOf } from "./subschemas.ts";
 
-/** The keywords that the contract treats as annotations, beside those that begin with `x-`. */
+/** Keywords that are only annotations and need no warning, as are all that begin with `x-`. */
 const ANNOTATIONS: readonly string[] = [
   "$schema",
   "$id",
@@ -19,10 +20,13 @@ const ANNOTATIONS: readonly string[] = [
   "examples",
 ];
 
-/** A keyword that the validator checks: under which types, and with which values. */
+/** The conditions under which the validator checks a keyword. */
 interface Rule {
+  /** The schema's `type` must include one of these. Absent if the keyword needs no `type`. */
   readonly types?: readonly unknown[];
+  /** Returns true if the value is valid for this keyword. */
   readonly takes: (value: unknown) => boolean;
+  /** Describes the valid values, for the warning. */
   readonly wanted: string;
 }
 
@@ -58,58 +62,59 @@ const RULES: ReadonlyMap<string, Rule> = new Map<string, Rule>([
   ["minimum", { types: ["integer", "number"], takes: isNumber, wanted: "a number" }],
 ]);
 
-/** Most places in one warning. */
-const MAX_LISTED = 20;
+/** Maximum number of rules listed in one warning. */
+const MAX_LISTED_RULES = 20;
 
 /**
- * Describes what the validator does not check in a schema.
+ * Returns a warning with a JSON pointer to each rule that the validator ignores, or `undefined` if
+ * there are none.
  *
- * @param schema The schema.
- * @param name What it is called in the warning.
- * @returns The warning, with a JSON pointer to each place; undefined when everything is checked.
+ * @param name How to refer to the schema in the warning.
  */
 export function uncheckedWarning(schema: JsonSchema, name: string): string | undefined {
-  const found: string[] = [];
+  const findings: string[] = [];
   const pointers = new Map([[schema, "#"]]);
-  for (const [at, pointer] of pointers) {
-    for (const [keyword, value] of Object.entries(at)) {
-      const why = whyUnchecked(at, keyword, value);
-      if (why !== undefined) found.push(`${pointer}/${escape(keyword)} ${why}`);
+  for (const [current, pointer] of pointers) {
+    for (const [keyword, value] of Object.entries(current)) {
+      const why = whyUnchecked(current, keyword, value);
+      if (why !== undefined) findings.push(`${pointer}/${escape(keyword)} ${why}`);
     }
-    for (const { keyword, key, schema: inner } of subschemasOf(at)) {
-      // The inside of a keyword that is reported as a whole is not searched.
-      if (!RULES.has(keyword) || Array.isArray(at[keyword]) || pointers.has(inner)) continue;
+    for (const { keyword, key, schema: inner } of subschemasOf(current)) {
+      // Do not descend into a keyword that is already reported as a whole.
+      if (!RULES.has(keyword) || Array.isArray(current[keyword]) || pointers.has(inner)) continue;
       pointers.set(
         inner,
         `${pointer}/${keyword}${key === undefined ? "" : `/${escape(`${key}`)}`}`,
       );
     }
   }
-  if (found.length === 0) return undefined;
-  const more = found.length > MAX_LISTED ? `; and ${found.length - MAX_LISTED} more` : "";
+  if (findings.length === 0) return undefined;
+  const more = findings.length > MAX_LISTED_RULES
+    ? `; and ${findings.length - MAX_LISTED_RULES} more`
+    : "";
   return `The schema of ${name} has rules that are not checked: ${
-    found.slice(0, MAX_LISTED).join("; ")
+    findings.slice(0, MAX_LISTED_RULES).join("; ")
   }${more}`;
 }
 
 function whyUnchecked(schema: JsonSchema, keyword: string, value: unknown): string | undefined {
-  if (ANNOTATIONS.includes(keyword) || keyword.startsWith("x-") || asksNothing(keyword, value)) {
+  if (ANNOTATIONS.includes(keyword) || keyword.startsWith("x-") || isTrivialRule(keyword, value)) {
     return undefined;
   }
   const rule = RULES.get(keyword);
   if (rule === undefined) return "is not supported";
   if (!rule.takes(value)) {
-    const shown = typeof value === "string" ? ` is "${value}" and` : "";
-    return `${shown} must be ${rule.wanted}`.trimStart();
+    const actual = typeof value === "string" ? ` is "${value}" and` : "";
+    return `${actual} must be ${rule.wanted}`.trimStart();
   }
   const { types } = rule;
   if (types === undefined || typesOf(schema).some((type) => types.includes(type))) return undefined;
   return `needs the type ${types.join(" or ")} beside it`;
 }
 
-function asksNothing(keyword: string, value: unknown): boolean {
-  // zod writes this bound for every integer.
+function isTrivialRule(keyword: string, value: unknown): boolean {
+  // zod emits this bound for every integer.
   if (keyword === "maximum") return value === Number.MAX_SAFE_INTEGER;
-  const anything = value === true || (isObject(value) && Object.keys(value).length === 0);
-  return value === undefined || (keyword === "additionalProperties" && anything);
+  const acceptsAnything = value === true || (isObject(value) && Object.keys(value).length === 0);
+  return value === undefined || (keyword === "additionalProperties" && acceptsAnything);
 }

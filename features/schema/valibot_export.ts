@@ -1,14 +1,15 @@
 /**
- * Exports a schema of valibot without what JSON Schema cannot express. The converter's own `errorMode: "ignore"`
- * is not enough, because it also skips the marks inside such a type.
+ * Exports a valibot schema as JSON Schema, omitting the parts that JSON Schema cannot express. The
+ * converter's own `errorMode: "ignore"` is not enough, because it also drops the encryption marks
+ * (`x-gdpr-sensitive`) inside those parts. A type that can hide a mark this way is called _opaque_.
  *
  * @module
  */
 
 import { isObject, type JsonSchema } from "./json_schema.ts";
 import { MARK, markOf } from "./marks.ts";
-import { OPAQUE } from "./opaque_types.ts";
-import { carried, type Converter, TARGET, withMarks } from "./piped_marks.ts";
+import { OPAQUE_TAG } from "./opaque_types.ts";
+import { type Converter, marksToCarry, TARGET_DRAFT, withMarks } from "./piped_marks.ts";
 
 /** The argument of the converter's `overrideAction`. */
 interface ActionContext {
@@ -23,41 +24,45 @@ interface SchemaContext {
   readonly errors: readonly string[] | undefined;
 }
 
-/** Types that hide no mark when the converter complains. It still converts the parts of a record. */
+/** Types that hide no mark despite a converter error. A record's parts are still converted. */
 const HARMLESS_TYPES: readonly string[] = [
   ...["bigint", "blob", "date", "enum", "file", "instance", "literal", "nan", "never"],
   ...["picklist", "record", "symbol", "undefined", "void"],
 ];
 
-/** Exports the input, and tags its opaque types. */
+/** Exports the schema's input, and tags opaque types for `checkOpaqueTypes`. */
 export function exportValibot(converter: Converter): JsonSchema {
-  const overrideSchema = (at: SchemaContext): JsonSchema => {
-    const { jsonSchema, valibotSchema } = at;
-    const fallback = jsonSchema["default"];
-    if (fallback instanceof Date || typeof fallback === "bigint") delete jsonSchema["default"];
-    return isOpaque(at) ? { ...jsonSchema, [OPAQUE]: String(valibotSchema.type) } : jsonSchema;
+  const overrideSchema = (context: SchemaContext): JsonSchema => {
+    const { jsonSchema, valibotSchema } = context;
+    const defaultValue = jsonSchema["default"];
+    if (defaultValue instanceof Date || typeof defaultValue === "bigint") {
+      delete jsonSchema["default"];
+    }
+    return isOpaque(context)
+      ? { ...jsonSchema, [OPAQUE_TAG]: String(valibotSchema.type) }
+      : jsonSchema;
   };
   const libraryOptions = { overrideAction, overrideSchema };
-  return converter.input({ target: TARGET, libraryOptions }) as JsonSchema;
+  return converter.input({ target: TARGET_DRAFT, libraryOptions }) as JsonSchema;
 }
 
-/** Adds to the input the marks of the later steps of its pipes. */
+/** Adds the marks from the later steps of the schema's pipes to its exported input. */
 export function withLaterMarks(converter: Converter, input: JsonSchema): JsonSchema {
-  // All schemas of a pipe are written into one object. The converter never writes `then`, so the next schema
-  // cannot overwrite what is kept there.
-  const overrideSchema = (at: SchemaContext): JsonSchema => ({
-    then: at.jsonSchema,
-    ...(isOpaque(at) && holdsMark(at.valibotSchema) && { [MARK]: true }),
+  // The converter writes all schemas of a pipe into one object. It never writes `then`, so nesting
+  // each result under `then` keeps the next schema from overwriting it.
+  const overrideSchema = (context: SchemaContext): JsonSchema => ({
+    then: context.jsonSchema,
+    ...(isOpaque(context) && containsMark(context.valibotSchema) && { [MARK]: true }),
   });
   const output = converter.output({
-    target: TARGET,
+    target: TARGET_DRAFT,
     libraryOptions: { typeMode: "ignore", errorMode: "ignore", overrideAction, overrideSchema },
   }) as JsonSchema;
-  return carried(() => input, output).reduce(withMarkInPlace, input);
+  return marksToCarry(() => input, output).reduce(withMarkInPlace, input);
 }
 
-/** Returns true when there is a mark anywhere in a schema of valibot, except behind `v.lazy`. */
-export function holdsMark(schema: object): boolean {
+/** Returns true if a valibot schema contains a mark anywhere. Cannot see inside `v.lazy`. */
+export function containsMark(schema: object): boolean {
   const parts = new Set<unknown>([schema]);
   for (const part of parts) {
     if (typeof part !== "object" || part === null) continue;
@@ -71,27 +76,30 @@ function isOpaque({ valibotSchema, errors }: SchemaContext): boolean {
   return errors !== undefined && !HARMLESS_TYPES.includes(valibotSchema.type);
 }
 
-/** The converter accepts any action for which this returns a schema. */
+/** Always returns a schema, which makes the converter accept even unsupported actions. */
 function overrideAction({ valibotAction, jsonSchema }: ActionContext): JsonSchema {
   const { metadata, requirement } = valibotAction;
-  // Before 1.8, the converter leaves out the metadata that it does not know.
+  // Before 1.8, the converter drops metadata keys that it does not know.
   if (metadata?.[MARK] !== undefined) jsonSchema[MARK] = metadata[MARK];
-  // Without its flags, the pattern would refuse valid data.
+  // JSON Schema patterns have no flags, and without its flags the pattern would reject valid data.
   const hasFlags = requirement instanceof RegExp && requirement.flags.replace("u", "") !== "";
   if (hasFlags && jsonSchema["pattern"] === requirement.source) delete jsonSchema["pattern"];
   return jsonSchema;
 }
 
-/** Writes a result of `carried` on the field itself where it can, because other SDKs do not follow `allOf`. */
+/**
+ * Merges a result of `marksToCarry` into the field itself where possible. The fallback is `allOf`,
+ * which the SDKs of other languages do not follow.
+ */
 function withMarkInPlace(schema: JsonSchema, mark: JsonSchema): JsonSchema {
   if (MARK in mark) return { ...schema, ...mark };
   const { items, properties } = schema;
   if (isObject(mark["items"]) && isObject(items)) {
     return { ...schema, items: withMarkInPlace(items, mark["items"]) };
   }
-  const [below] = Object.entries<JsonSchema>(Object(mark["properties"]));
-  if (below === undefined || !isObject(properties)) return withMarks(schema, [mark]);
-  const [name, inner] = below;
+  const [markedProperty] = Object.entries<JsonSchema>(Object(mark["properties"]));
+  if (markedProperty === undefined || !isObject(properties)) return withMarks(schema, [mark]);
+  const [name, inner] = markedProperty;
   const field = withMarkInPlace(Object(properties[name]), inner);
   return { ...schema, properties: { ...properties, [name]: field } };
 }

@@ -1,15 +1,16 @@
 /**
- * Exports a schema of zod.
+ * Exports a zod schema as JSON Schema, including the encryption marks (`x-gdpr-sensitive`) on the
+ * output side of its pipes, which zod's own export of the input omits.
  *
  * @module
  */
 
 import type { JsonSchema } from "./json_schema.ts";
 import { hasMarks, MARK } from "./marks.ts";
-import { OPAQUE } from "./opaque_types.ts";
-import { carried, type Converter, TARGET, withMarks } from "./piped_marks.ts";
+import { OPAQUE_TAG } from "./opaque_types.ts";
+import { type Converter, marksToCarry, TARGET_DRAFT, withMarks } from "./piped_marks.ts";
 
-/** The part of a zod schema that is used. */
+/** The zod internals that this module reads. */
 interface ZodSchema {
   readonly _zod?: {
     readonly version?: { readonly major: number; readonly minor: number };
@@ -25,56 +26,60 @@ interface ZodSchema {
   readonly "~standard": { readonly jsonSchema: Converter };
 }
 
+/** Types whose contents are missing from the export, so that a mark inside them would be lost. */
 const OPAQUE_TYPES: readonly string[] = ["custom", "map", "set", "function"];
 
-/** Returns true for a schema of zod 4.2, which forgets a mark that a check follows, and leaves no trace of it. */
+/** Returns true for zod 4.2, which drops a mark without a trace if a check (`.max()`) follows. */
 export function forgetsMarks(schema: object): boolean {
   const version = (schema as ZodSchema)._zod?.version;
   return version?.major === 4 && version.minor === 2;
 }
 
 /**
- * Exports the input. zod shows each of its schemas to `override`, so a mark in the middle of several pipes is
- * found too.
+ * Exports the schema's input. zod calls `override` for every nested schema, so a mark in the middle
+ * of a chain of pipes is found too.
  *
- * @param mode "strict" throws for what JSON Schema cannot express. "lenient" leaves it out, and tags opaque types.
- * @param within The schemas whose parts are being searched for marks.
+ * @param mode `"strict"` throws for anything that JSON Schema cannot express. `"lenient"` omits it,
+ *   and tags opaque types for `checkOpaqueTypes`.
+ * @param ancestors In a recursive call, the schemas whose parts are being searched for marks.
  */
 export function exportZod(
   converter: Converter,
   mode: "strict" | "lenient",
-  within: readonly ZodSchema[] = [],
+  ancestors: readonly ZodSchema[] = [],
 ): JsonSchema {
   const override = (
-    at: { zodSchema: ZodSchema; jsonSchema: Record<string, unknown>; path: unknown[] },
+    context: { zodSchema: ZodSchema; jsonSchema: Record<string, unknown>; path: unknown[] },
   ): void => {
-    const { zodSchema, jsonSchema } = at;
+    const { zodSchema, jsonSchema } = context;
     const def = zodSchema._zod?.def;
-    if (def === undefined || within.includes(zodSchema)) return;
-    const part = (schema: ZodSchema): JsonSchema =>
-      exportZod(converterOf(schema), mode, [...within, zodSchema]);
-    // Of `z.preprocess`, zod exports the end.
+    if (def === undefined || ancestors.includes(zodSchema)) return;
+    const exportPart = (schema: ZodSchema): JsonSchema =>
+      exportZod(converterOf(schema), mode, [...ancestors, zodSchema]);
+    // Skip `z.preprocess` (a pipe that starts with a transform): zod already exports its output.
     if (def.type === "pipe" && def.in._zod?.def.type !== "transform") {
-      const isRoot = within.length === 0 && at.path.length === 0;
-      const marks = carried(() => part(def.in), part(def.out), isRoot);
+      const isRoot = ancestors.length === 0 && context.path.length === 0;
+      const marks = marksToCarry(() => exportPart(def.in), exportPart(def.out), isRoot);
       Object.assign(jsonSchema, withMarks(jsonSchema, marks));
     }
     if (mode === "strict") return;
-    // A default of the current time would make each export differ from the last.
+    // A default such as `new Date()` would make every export differ from the last.
     if (def.defaultValue instanceof Date) delete jsonSchema["default"];
     if (!OPAQUE_TYPES.includes(def.type)) return;
-    if (within.length === 0) jsonSchema[OPAQUE] = def.type;
-    else if ([def.keyType, def.valueType].some((inner) => inner && hasMarks(part(inner)))) {
+    // A recursive call only collects marks, so there a map or set with a mark is marked as a whole.
+    if (ancestors.length === 0) jsonSchema[OPAQUE_TAG] = def.type;
+    else if ([def.keyType, def.valueType].some((inner) => inner && hasMarks(exportPart(inner)))) {
       jsonSchema[MARK] ||= true;
     }
   };
-  // The end of a pipe need not be JSON. zod 4.2 and 4.3 take a function in this option for "any".
-  const unrepresentable = mode === "strict" && within.length === 0 ? "throw" : "any";
+  // A pipe's output need not be JSON, so recursive calls never throw for it. The option cannot be a
+  // function, because zod 4.2 and 4.3 treat a function as "any".
+  const unrepresentable = mode === "strict" && ancestors.length === 0 ? "throw" : "any";
   const libraryOptions = { override, unrepresentable };
-  return converter.input({ target: TARGET, libraryOptions }) as JsonSchema;
+  return converter.input({ target: TARGET_DRAFT, libraryOptions }) as JsonSchema;
 }
 
-/** A schema of `zod/mini` has no converter of its own. */
+/** A `zod/mini` schema has no converter, so it is exported as `{}`. */
 function converterOf(schema: ZodSchema): Converter {
   return schema["~standard"].jsonSchema ?? { input: () => ({}) };
 }

@@ -1,5 +1,5 @@
 /**
- * Opens a transport, publishes one message and closes the transport.
+ * Publishes one message without a client, for edge functions in which bundle size matters.
  *
  * @module
  */
@@ -19,16 +19,17 @@ const notPortable = /* @__PURE__ */ warnOnceEach(warn);
 
 /**
  * Publishes one message and waits for the broker's confirmation. It writes the same bytes as
- * `BabelQueue.publish` with a fifth of the bundle, but it has no schemas and no plugins. Warnings go to
- * `console.warn`.
+ * `BabelQueue.publish` at a fifth of the bundle size, but supports neither schemas nor plugins.
+ * Warnings go to `console.warn`.
  *
  * @param transport A new transport. This call opens and closes it.
  * @param urn The URN of the message.
  * @param data The payload, a JSON object.
- * @param options As for `BabelQueue.publish`. The queue is `default` and the timeout 30,000 ms, unless set.
- * @returns `meta.id` of the message.
- * @throws {PublishUncertainError} when the message was sent and not confirmed.
- * @throws {BabelQueueError} with the codes of `BabelQueue.publish` when the broker does not have it.
+ * @param options As for `BabelQueue.publish`. `queue` defaults to `default`, and `timeoutMs` to
+ *   30,000.
+ * @returns The message's `meta.id`.
+ * @throws {PublishUncertainError} if the message was sent but not confirmed.
+ * @throws {BabelQueueError} with the codes of `BabelQueue.publish`, if it was not published.
  *
  * @example Publish one message
  * ```ts
@@ -46,20 +47,25 @@ export async function publishOnce(
   data: object,
   options: PublishOptions = {},
 ): Promise<string> {
-  const given = checkOptions(options, PUBLISH_CHECKS);
-  const { queue = "default", timeoutMs = 30_000, key, headers } = given;
-  if (given.cancelable) throw cancelableRefusal(queue, transport);
+  const checkedOptions = checkOptions(options, PUBLISH_CHECKS);
+  const { queue = "default", timeoutMs = 30_000, key, headers } = checkedOptions;
+  if (checkedOptions.cancelable) throw cancelableRefusal(queue, transport);
   const clock = systemClock;
-  const { body, id } = encodeNew(urn, data, { ...given, queue, nowMs: clock.now(), notPortable });
+  const { body, id } = encodeNew(urn, data, {
+    ...checkedOptions,
+    queue,
+    nowMs: clock.now(),
+    notPortable,
+  });
   const message = {
     body,
-    delayMs: delayOf(given, clock),
+    delayMs: delayOf(checkedOptions, clock),
     headers: sanitizeHeaders(headers),
     canonical: true,
     ...(key !== undefined && { key }),
   } as const;
   if (message.delayMs > 0) assertCanDelay(queue, message.delayMs, transport);
-  return await withTimeout(timeoutMs, clock, given.signal, async (signal) => {
+  return await withTimeout(timeoutMs, clock, checkedOptions.signal, async (signal) => {
     await transport.open({
       clock,
       random: systemRandom,
@@ -71,7 +77,7 @@ export async function publishOnce(
       if (outcome.status !== "confirmed") throw outcome.error;
       return id;
     } finally {
-      // An error here must not hide the outcome: the caller would publish the message again.
+      // A failed close must not hide the outcome, or the caller would publish the message again.
       await transport.close({ signal }).catch(() => {});
     }
   });

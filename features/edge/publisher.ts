@@ -1,5 +1,5 @@
 /**
- * A client that only publishes, so that a bundle carries no worker.
+ * A publish-only client, which keeps the worker's code out of the bundle.
  *
  * @module
  */
@@ -29,7 +29,7 @@ import { assertTransport } from "../../runtime/connection/transport_argument.ts"
 import { Publisher } from "../../runtime/publish/publisher.ts";
 import type { Transport } from "../../transports/kit/transport.ts";
 
-/** The options of a {@linkcode BabelPublisher}. They have the same meaning and defaults as for `BabelQueue`. */
+/** Options of {@linkcode BabelPublisher}. Their meanings and defaults are as in `BabelQueue`. */
 export type BabelPublisherOptions = Pick<
   BabelQueueOptions,
   "queue" | "onEvent" | "shutdownTimeoutMs"
@@ -38,7 +38,8 @@ export type BabelPublisherOptions = Pick<
 const CHECKS = { queue: plainName, onEvent: callable, shutdownTimeoutMs: duration(0) };
 
 /**
- * Publishes as `BabelQueue` does, with typed messages and plugins, on any transport. It has no worker and no companion.
+ * A client that publishes like `BabelQueue`, with typed messages and plugins, on any transport. It
+ * has no worker and no companion (the store that adds delays, schedules and jobs to a broker).
  *
  * @example Publish two messages
  * ```ts
@@ -64,8 +65,8 @@ export class BabelPublisher implements AsyncDisposable {
   #closing: Promise<void> | undefined;
 
   /**
-   * Creates a client that only publishes, for a small bundle. It connects at the first publish. It
-   * has no companion, so it offers only the delays of the broker.
+   * Creates a publish-only client, which connects on the first publish. Without a companion, it
+   * supports only the broker's native delays.
    *
    * @param transport The broker. `close` disconnects it.
    * @param options The options that differ from the defaults.
@@ -98,7 +99,7 @@ export class BabelPublisher implements AsyncDisposable {
    * @param message The URN, or a definition whose schema the data must satisfy.
    * @param data The payload, a JSON object.
    * @param options As for `BabelQueue.publish`.
-   * @returns `meta.id` of the message.
+   * @returns The message's `meta.id`.
    * @throws {BabelQueueError} as `BabelQueue.publish` does.
    */
   publish<Input = object>(
@@ -114,9 +115,8 @@ export class BabelPublisher implements AsyncDisposable {
    *
    * @param items The messages.
    * @param options Timeout and signal for the whole call.
-   * @returns `meta.id` of each.
-   * @throws {PublishManyError} when some were not confirmed; `results` has the result of each
-   *   message.
+   * @returns The `meta.id` of each message.
+   * @throws {PublishManyError} if some messages were not confirmed; `results` has each outcome.
    */
   publishMany<Input = object>(
     items: readonly PublishItem<Input>[],
@@ -126,9 +126,9 @@ export class BabelPublisher implements AsyncDisposable {
   }
 
   /**
-   * Adds a plugin. The first one is the outermost.
+   * Adds a plugin. The plugin that is added first is the outermost.
    *
-   * @param plugin A plugin with `check`, `publish` or `event`. Its hooks for handlers are not used.
+   * @param plugin A plugin with a `check`, `publish` or `event` hook. Handler hooks are ignored.
    * @returns This client.
    * @throws {BabelQueueError} `invalid_option` for a plugin that would have no effect here.
    */
@@ -138,6 +138,7 @@ export class BabelPublisher implements AsyncDisposable {
       refuseOption("plugin", added.name, "one with 'check', 'publish' or 'event'");
     }
     attachPlugin(added, { transport: this.#transportName, emit: (event) => this.#hub.emit(event) });
+    // If a built-in plugin is added twice, a watcher warns when the repetition does harm.
     const watcher = watcherFor(added, this.#plugins, (event) => this.#hub.emit(event));
     if (watcher !== undefined) this.#publisher.use(watcher);
     if (added.event) this.#hub.observe((event) => added.event!(event), isOwnObserver(added.event));
@@ -145,7 +146,10 @@ export class BabelPublisher implements AsyncDisposable {
     return this;
   }
 
-  /** Gives the publishes under way up to five seconds, and disconnects, within `shutdownTimeoutMs`. Further calls wait for the first. */
+  /**
+   * Waits up to five seconds for pending publishes and then disconnects, all within
+   * `shutdownTimeoutMs`. Later calls wait for the first one.
+   */
   close(): Promise<void> {
     return this.#closing ??= this.#close();
   }
@@ -156,18 +160,18 @@ export class BabelPublisher implements AsyncDisposable {
   }
 
   async #close(): Promise<void> {
-    const endsAtMs = systemClock.elapsed() + this.#shutdownTimeoutMs;
+    const deadlineMs = systemClock.elapsed() + this.#shutdownTimeoutMs;
     const finishing = this.#publisher.finish(this.#shutdownTimeoutMs);
     if (finishing) await finishing;
-    const ms = Math.max(0, endsAtMs - systemClock.elapsed());
+    const remainingMs = Math.max(0, deadlineMs - systemClock.elapsed());
     const abort = new AbortController();
-    const closing = this.#connection.close(abort.signal, ms);
-    const inTime = await sleep(systemClock, ms, closing);
+    const closing = this.#connection.close(abort.signal, remainingMs);
+    const closedInTime = await sleep(systemClock, remainingMs, closing);
     abort.abort();
     this.#publisher.close();
     this.#deadlines.close();
-    if (!inTime) this.#hub.emit({ level: "error", type: "shutdownTimedOut", unfinished: 0 });
+    if (!closedInTime) this.#hub.emit({ level: "error", type: "shutdownTimedOut", unfinished: 0 });
     this.#hub.close();
-    if (inTime) await closing;
+    if (closedInTime) await closing;
   }
 }

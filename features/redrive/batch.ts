@@ -1,6 +1,13 @@
 /**
- * A pass over a queue in batches: it publishes or restores each message, and only then acknowledges it.
- * Contract: C186, C187, C194–C196.
+ * Runs a _pass_: one walk over a queue, in batches, for `redrive` and for the operations. The
+ * caller decides whether each message is moved to another queue, dropped, or stays.
+ *
+ * - A _receiving_ pass receives every message. A message that stays is _restored_: a verbatim copy
+ *   is published to the end of the same queue. `head.ts` avoids that for short passes.
+ * - An _in-place_ pass peeks, and removes only the messages that it moves or drops.
+ *
+ * A moved or restored message is acknowledged only after the broker has confirmed its copy, so a
+ * crash can duplicate messages but cannot lose them. Contract: C186, C187, C194–C196.
  *
  * @module
  */
@@ -15,25 +22,25 @@ import type { ResolvedOptions } from "./options.ts";
 import type { RedriveItem } from "./result.ts";
 import { InPlace, type Source } from "./source.ts";
 
-/** Maximum number of messages in flight, and so of duplicates after a crash. */
+/** Maximum number of messages in flight, which also bounds the duplicates after a crash. */
 export const MAX_BATCH_SIZE = 100;
-/** Under a `rate`, the messages of one second are spread over so many batches. */
-const BATCHES_A_SECOND = 10;
+/** With a `rate`, each second's messages are spread over this many batches. */
+const BATCHES_PER_SECOND = 10;
 
-/** Each removal in place walks past the messages that stay, so beyond so many a pass receives instead. */
+/** Threshold of `isScattered`. Each in-place removal must walk past the messages that stay. */
 const MAX_SCATTERED = 4_000;
 
-/** Publishes a record again, reset. */
+/** An instruction to reset a dead letter and publish it to the queue `to`. */
 export interface Move {
   readonly to: string;
-  /** The record before its reset. */
+  /** The dead letter's body before the reset. */
   readonly body: Uint8Array;
-  /** The replay marker; empty for none. */
+  /** The replay marker, or `""` for none. */
   readonly marker: string;
   readonly everyGroup?: boolean | undefined;
 }
 
-/** A delivery with what happens to it. Without an action it stays on its queue. */
+/** A delivery and what to do with it. Without an action, the message stays on its queue. */
 export interface Step {
   readonly delivery: Delivery;
   readonly action?: Move | "drop";
@@ -41,20 +48,21 @@ export interface Step {
 
 /** The settings of a pass. */
 export interface Pass<S extends Step> extends Staying {
-  /** Gives a step for each delivery. When it rejects, the batch stays as it is. */
+  /** Returns a step for each delivery. If it rejects, the whole batch is left unchanged. */
   decide(deliveries: readonly Delivery[]): Promise<readonly S[]>;
   /**
-   * True when `decide` sends messages itself. A stop then waits for it, so that their originals are
-   * still removed. Otherwise it does not wait, because a user's `select` may never return.
+   * True if `decide` itself publishes messages. A stop then waits for `decide`, so that the
+   * originals are still removed. Otherwise it does not, because a user's `select` may never return.
    */
   readonly decideWrites?: boolean | undefined;
-  /** Maximum number of actions a second. */
+  /** Maximum number of messages moved or dropped per second. */
   readonly rate: number;
-  /** True looks at the messages and removes single ones; false receives all, and restores those that stay. */
+  /** True for an in-place pass, false for a receiving pass. */
   readonly inPlace: boolean;
   /**
-   * True keeps the order of the messages that stay. A pass that has restored one at the end of an ordered queue
-   * then restores all the others behind it, also after `max` and when its reader has had enough, unless `few` spares it that.
+   * If true, the messages that stay keep their order. Once the pass has restored a message on an
+   * ordered queue, it must also restore all the later ones, even beyond `max` or after the caller
+   * stops iterating. `few` can waive this.
    */
   readonly keepsOrder?: boolean | undefined;
   readonly stop: AbortSignal;
@@ -63,49 +71,50 @@ export interface Pass<S extends Step> extends Staying {
 /** The result of one batch. */
 export interface BatchResult<S extends Step> {
   readonly steps: readonly S[];
-  /** The deliveries whose copy was confirmed, and those that were dropped. */
+  /** The deliveries that were dropped, or whose target queue confirmed the copy. */
   readonly done: ReadonlySet<Delivery>;
   readonly unacknowledged: number;
   /**
-   * True when a moved message was gone before its removal. No lease keeps two runs in place apart, so the
-   * second one must end its pass; it has then repeated one batch at most.
+   * True if a moved message was already gone when an in-place pass tried to remove it. No lease
+   * separates two in-place runs, so the second must end its pass, having repeated at most a batch.
    */
   readonly contested: boolean;
-  /** The first error of each step that failed. */
+  /** The first error of each operation that failed, such as a publish or an acknowledgement. */
   readonly errors: readonly unknown[];
 }
 
-/** Yields the result of each batch, when all its deliveries are settled. */
+/** Runs a pass. Yields each batch's result once its deliveries are settled, or held by `Head`. */
 export async function* batchesOf<S extends Step>(
   source: Source,
   pass: Pass<S>,
 ): AsyncGenerator<BatchResult<S>> {
   const { max, rate, stop, inPlace, keepsOrder = false, few } = pass;
-  const size = batchSizeOf(rate);
+  const batchSize = batchSizeOf(rate);
   const head = new Head(source, pass);
-  let [examined, failed] = [0, false];
-  const wanted = (): number => (few?.expected ?? max) - examined;
+  let [examinedCount, hasFailed] = [0, false];
+  const expectedRemaining = (): number => (few?.expected ?? max) - examinedCount;
   const batches = inPlace
-    ? source.inPlace(size, max)
-    : source.batches(size, max, keepsOrder, wanted);
+    ? source.inPlace(batchSize, max)
+    : source.batches(batchSize, max, keepsOrder, expectedRemaining);
   try {
     for await (const deliveries of batches) {
       const startMs = source.clock.elapsed();
       const batch = await moveBatch(source, deliveries, pass, head);
-      examined += deliveries.length - head.passed;
-      failed ||= batch.errors.length > 0;
-      let goesOn = false;
+      examinedCount += deliveries.length - head.passed;
+      hasFailed ||= batch.errors.length > 0;
+      let shouldContinue = false;
       try {
         yield batch;
-        goesOn = examined < max;
+        shouldContinue = examinedCount < max;
       } finally {
-        if (!goesOn && keepsOrder && !failed && head.needsRest) {
-          examined = Infinity;
+        // This also runs if the caller leaves its loop at the `yield`.
+        if (!shouldContinue && keepsOrder && !hasFailed && head.needsRest) {
+          examinedCount = Infinity;
           await restoreAll(source, batches, pass, head);
         }
       }
-      if (!goesOn && keepsOrder) return;
-      // The run waits between two batches, when it has no lease.
+      if (!shouldContinue && keepsOrder) return;
+      // Wait between batches, so that the wait does not use up a batch's leases.
       await keepRate(source, rate, batch.done.size, startMs, stop);
     }
   } finally {
@@ -113,16 +122,17 @@ export async function* batchesOf<S extends Step>(
   }
 }
 
-/** Returns true when removing so many messages in place costs more than going through the queue once. */
+/** Returns true if removing `taken` messages in place costs more than one receiving pass. */
 export function isScattered(taken: number, staying: number): boolean {
   return taken > MAX_SCATTERED && staying > 2 * MAX_SCATTERED;
 }
 
-/** Decides that each delivery stays. */
+/** A `decide` function that leaves every message on its queue. */
 export function leaveAll(deliveries: readonly Delivery[]): Promise<Step[]> {
   return Promise.resolve(deliveries.map((delivery) => ({ delivery })));
 }
 
+/** Restores the messages of all remaining batches, and throws at the first error. */
 async function restoreAll(
   source: Source,
   batches: AsyncIterable<readonly Delivery[]>,
@@ -135,12 +145,12 @@ async function restoreAll(
   }
 }
 
-/** Returns the number of messages in a batch. */
+/** Returns the batch size for a rate in messages per second. */
 export function batchSizeOf(rate: number): number {
-  return Math.min(MAX_BATCH_SIZE, Math.ceil(rate / BATCHES_A_SECOND));
+  return Math.min(MAX_BATCH_SIZE, Math.ceil(rate / BATCHES_PER_SECOND));
 }
 
-/** Waits for the rest of the time that `count` messages may take from `startMs` on. */
+/** Sleeps until `count` messages, begun at `startMs`, no longer exceed `rate` per second. */
 export async function keepRate(
   { clock }: Source,
   rate: number,
@@ -152,19 +162,22 @@ export async function keepRate(
   if (waitMs > 0) await sleep(clock, waitMs, stop);
 }
 
-/** Makes the move of a planned item, with its marker where headers travel. Contract: C191, C202. */
+/**
+ * Creates the move for a planned item. It gets a replay marker only if the transport carries
+ * headers. Contract: C191, C202.
+ */
 export async function moveOf(
   item: RedriveItem,
   body: Uint8Array,
   { transport, clock }: Source,
   options: ResolvedOptions,
 ): Promise<Move> {
-  const mark = transport.capabilities.headers ? options.marker : undefined;
-  const marker = mark ? await mark({ ...item, queue: item.to }, clock.now()) : "";
+  const createMarker = transport.capabilities.headers ? options.marker : undefined;
+  const marker = createMarker ? await createMarker({ ...item, queue: item.to }, clock.now()) : "";
   return { to: item.to, body, marker, everyGroup: options.everyGroup };
 }
 
-/** Moves a batch and settles every delivery of it that the head does not hold. It never rejects. */
+/** Processes a batch and settles every delivery that `head` does not hold. Never rejects. */
 async function moveBatch<S extends Step>(
   source: Source,
   deliveries: readonly Delivery[],
@@ -172,27 +185,31 @@ async function moveBatch<S extends Step>(
   head: Head,
 ): Promise<BatchResult<S>> {
   const errors: unknown[] = [];
-  const written = new Set<Delivery>();
-  const write = async (queue: string, messages: readonly Outgoing[]): Promise<void> => {
+  // The originals that may be acknowledged, because their copy is confirmed or they are dropped.
+  const removable = new Set<Delivery>();
+  const publish = async (queue: string, messages: readonly Outgoing[]): Promise<void> => {
     if (messages.length === 0) return;
     const outcomes = await source.publish(queue, messages);
-    outcomes.forEach(({ status }, at) =>
-      status === "confirmed" && written.add(messages[at]!.from!)
+    outcomes.forEach(({ status }, index) =>
+      status === "confirmed" && removable.add(messages[index]!.from!)
     );
     const failure = outcomes.find((outcome) => outcome.status !== "confirmed");
     if (failure) errors.push(failure.error);
   };
-  /** Returns the deliveries that are not settled afterwards. */
-  const settle = async (some: readonly Delivery[], kind: "ack" | "return"): Promise<Delivery[]> => {
-    const results = await source.settle(some, kind);
+  /** Settles deliveries, and returns any whose settlement failed or came too late. */
+  const settle = async (
+    entries: readonly Delivery[],
+    kind: "ack" | "return",
+  ): Promise<Delivery[]> => {
+    const results = await source.settle(entries, kind);
     const failure = results.find((result) => typeof result !== "string");
     if (failure) errors.push(failure);
-    return some.filter((_, at) => results[at] !== "settled");
+    return entries.filter((_, index) => results[index] !== "settled");
   };
 
   const passed = head.came(deliveries);
-  const examined = deliveries.filter((one) => !passed.includes(one));
-  let open = deliveries;
+  const examined = deliveries.filter((delivery) => !passed.includes(delivery));
+  let toSettle = deliveries;
   let steps: readonly S[] = [];
   try {
     const deciding = decideBatch(source, examined, pass);
@@ -203,29 +220,42 @@ async function moveBatch<S extends Step>(
   const moves = steps.flatMap(({ delivery, action }) =>
     typeof action === "object" ? [{ delivery, ...action }] : []
   );
-  const targets = Map.groupBy(moves, ({ to }) => to);
-  await Promise.all([...targets].map(([queue, group]) => write(queue, group.map(redriven))));
-  const moved = new Set(written);
+  const movesByTarget = Map.groupBy(moves, ({ to }) => to);
+  await Promise.all(
+    [...movesByTarget].map(([queue, group]) => publish(queue, group.map(toRedrivenCopy))),
+  );
+  const moved = new Set(removable);
   const dropped = steps.filter(({ action }) => action === "drop").map(({ delivery }) => delivery);
-  for (const delivery of dropped) written.add(delivery);
+  for (const delivery of dropped) removable.add(delivery);
   if (!pass.inPlace) {
     const staying = steps.map(({ delivery }) => delivery)
-      .filter((one) => !written.has(one) && !source.lost.has(one));
-    const going = await head.keep(staying, passed).catch((error) => (errors.push(error), []));
-    await write(source.queue, going.map(restored));
-    const earlier = going.filter((one) => !deliveries.includes(one));
-    open = [...earlier, ...deliveries.filter((one) => !head.holds(one))];
+      .filter((delivery) => !removable.has(delivery) && !source.lost.has(delivery));
+    const toRestore = await head.keep(staying, passed).catch((error) => (errors.push(error), []));
+    await publish(source.queue, toRestore.map(toVerbatimCopy));
+    // When `head` stops holding, it also hands back the deliveries of earlier batches.
+    const fromEarlierBatches = toRestore.filter((delivery) => !deliveries.includes(delivery));
+    toSettle = [...fromEarlierBatches, ...deliveries.filter((delivery) => !head.holds(delivery))];
   }
-  const unacknowledged = await settle(open.filter((one) => written.has(one)), "ack");
-  // On Kafka a return rewinds the partition. Contract: C195, K56.
-  await settle(open.filter((one) => !written.has(one)), "return");
+  const unacknowledged = await settle(
+    toSettle.filter((delivery) => removable.has(delivery)),
+    "ack",
+  );
+  // Requeue the rest. On Kafka, this rewinds the partition to the first unacknowledged record.
+  // Contract: C195, K56.
+  await settle(toSettle.filter((delivery) => !removable.has(delivery)), "return");
   const contested = pass.inPlace && errors.length === 0 &&
     unacknowledged.some((delivery) => moved.has(delivery));
-  const done = new Set([...moved, ...dropped.filter((one) => !unacknowledged.includes(one))]);
+  const done = new Set([
+    ...moved,
+    ...dropped.filter((delivery) => !unacknowledged.includes(delivery)),
+  ]);
   return { steps, done, unacknowledged: unacknowledged.length, contested, errors };
 }
 
-/** Decides on the deliveries that still belong to this run afterwards: another run may move the others. */
+/**
+ * Calls `decide`, and omits the deliveries that were lost meanwhile, because another run may now
+ * be moving them. Throws `lease_lost` if a lease has expired.
+ */
 async function decideBatch<S extends Step>(
   { clock, lost }: Source,
   deliveries: readonly Delivery[],
@@ -242,19 +272,19 @@ async function decideBatch<S extends Step>(
   return steps.filter(({ delivery }) => !lost.has(delivery));
 }
 
-function redriven({ delivery: from, marker, body, everyGroup }: Move & Step): Outgoing {
+function toRedrivenCopy({ delivery: from, marker, body, everyGroup }: Move & Step): Outgoing {
   return {
     body: resetForRedrive(body),
     from,
     ...(everyGroup && { everyGroup }),
-    // The transport knows the key only of a message that it has delivered.
+    // The transport can copy the key only from a message that it has delivered, not a peeked one.
     ...(from instanceof InPlace && from.key !== null && { key: from.key }),
-    // The empty value removes a marker that another SDK copied into the record.
+    // An empty value clears a marker that another SDK copied into the dead letter.
     ...((marker !== "" || isReplay(from.headers)) &&
       { headers: { [HEADER_REPLAY_BYPASS]: marker } }),
   };
 }
 
-function restored(from: Delivery): Outgoing {
+function toVerbatimCopy(from: Delivery): Outgoing {
   return { body: from.body, from, verbatim: true };
 }

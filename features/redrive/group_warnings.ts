@@ -10,10 +10,10 @@ import { Once } from "../../core/once.ts";
 import type { Delivery } from "../../transports/kit/transport.ts";
 import type { Source } from "./source.ts";
 
-/** The warnings of one run. */
+/** Emits the warnings for one redrive, without repeating any. */
 export class GroupWarnings {
   readonly #source: Source;
-  readonly #movedGroups: Once = new Once();
+  readonly #warnedGroups: Once = new Once();
   #hasWarnedOfSkipped = false;
 
   constructor(source: Source) {
@@ -25,11 +25,11 @@ export class GroupWarnings {
     const source = this.#source;
     const groups = source.transport.forTools?.groups;
     if (groups === undefined || !copyFor?.startsWith(groups.markStartOf(target))) return;
-    const { noun, own } = groups;
+    const { noun, own: ownGroup } = groups;
     const group = copyFor.slice(groups.markStartOf(target).length);
-    if (group === own || !this.#movedGroups.first(group)) return;
+    if (group === ownGroup || !this.#warnedGroups.first(group)) return;
     source.warn(
-      `this run reads '${source.queue}' as the ${noun} '${own}', and moves messages that failed in '${group}'; ` +
+      `this run reads '${source.queue}' as the ${noun} '${ownGroup}', and moves messages that failed in '${group}'; ` +
         `each ${noun} has its own position there, so a redrive as '${group}' runs them too`,
     );
   }
@@ -43,12 +43,12 @@ export class GroupWarnings {
     const source = this.#source;
     const groups = source.transport.forTools?.groups;
     if (groups === undefined || copyFor === undefined || this.#hasWarnedOfSkipped) return;
-    const { noun, own } = groups;
+    const { noun, own: ownGroup } = groups;
     // A skipped message has no target, so only the end of its mark can be compared.
-    if (copyFor.endsWith(`/${own}`)) return;
+    if (copyFor.endsWith(`/${ownGroup}`)) return;
     this.#hasWarnedOfSkipped = true;
     source.warn(
-      `this run skips dead letters of another ${noun} than '${own}', and republishes them to the end of ` +
+      `this run skips dead letters of another ${noun} than '${ownGroup}', and republishes them to the end of ` +
         `'${source.queue}'; that ${noun} then finds each twice, and its redrive would run them twice: ` +
         `connect as the ${noun} that failed, and give each its own 'deadLetter.queue'`,
     );

@@ -1,5 +1,7 @@
 /**
- * Protects handlers from forged replay markers: a plugin for workers, a header filter for gateways.
+ * Protects handlers from forged replay markers. The marker is a header that makes `ctx.effect` skip
+ * side effects, and any producer can set it. Workers verify it with `replayGuard`, and gateways
+ * remove it with `stripReplay`.
  *
  * @module
  */
@@ -12,8 +14,9 @@ import { MarkerKeys, type ReplayKeys } from "./marker.ts";
 /** Options of {@linkcode replayGuard}. */
 export interface ReplayGuardOptions {
   /**
-   * `require`: only a verified marker skips effects. `warn`: every marker skips effects, and the worker
-   * reports those that do not verify. `off`: the guard verifies and reports nothing.
+   * - `require`: only a verified marker skips effects.
+   * - `warn`: every marker skips effects, and the worker reports markers that fail verification.
+   * - `off`: the guard neither verifies nor reports markers.
    *
    * @default {"require"}
    */
@@ -51,14 +54,14 @@ export interface ReplayGuardOptions {
  * await bq.close();
  * ```
  */
-// Contract: C203, C204.
+// A plain marker is not authenticated, and signing is opt-in. Contract: C203, C204.
 export function replayGuard(options: ReplayGuardOptions): Plugin {
   const name = "replayGuard";
-  // MarkerKeys checks the keys: the message of an option check would show the secret.
+  // `MarkerKeys` validates `keys`, because an ordinary option error would print the secret.
   const checks = { policy: oneOf("off", "warn", "require"), keys: () => {} };
   const { policy = "require", keys } = checkOptions(options, checks);
   if (policy === "off") return { name, replay: () => true };
-  const ring = new MarkerKeys(keys, "verify");
+  const keyRing = new MarkerKeys(keys, "verify");
   return {
     name,
     async replay(ctx, client) {
@@ -66,7 +69,7 @@ export function replayGuard(options: ReplayGuardOptions): Plugin {
       const subject = { queue, urn, messageId, attempt };
       const fields = { messageId, traceId: ctx.traceIdIsNew ? "" : ctx.traceId, queue };
       const marker = ctx.headers[HEADER_REPLAY_BYPASS]!;
-      const result = await ring.verify(marker, client.clock.now(), fields);
+      const result = await keyRing.verify(marker, client.clock.now(), fields);
       if ("keyId" in result) {
         client.emit({ level: "info", type: "replayVerified", ...result, ...subject });
         return true;
@@ -79,8 +82,8 @@ export function replayGuard(options: ReplayGuardOptions): Plugin {
 }
 
 /**
- * Copies headers without the replay marker, for a gateway that publishes what outsiders send. It ignores
- * letter case and also removes `bq_replay_bypass`, the name on Artemis.
+ * Returns a copy of the headers without the replay marker. Use it in a gateway that publishes
+ * untrusted input. It ignores case, and also removes `bq_replay_bypass`, the name on Artemis.
  *
  * @param headers An object, or pairs such as the `Headers` of a request.
  * @returns The other headers.
@@ -94,7 +97,7 @@ export function replayGuard(options: ReplayGuardOptions): Plugin {
  * assert.deepEqual(stripReplay(incoming), { tenant: "7" });
  * ```
  */
-// Contract: C203, G9.
+// The marker must be removed at trust boundaries, in both spellings. Contract: C203, G9.
 export function stripReplay<Value = string>(
   headers: Iterable<readonly [string, Value]> | Readonly<Record<string, Value>> | null | undefined,
 ): Record<string, Value> {

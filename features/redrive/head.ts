@@ -1,6 +1,9 @@
 /**
- * The messages that stay on their queue in a pass that receives. A pass that needs only the first few holds them and
- * puts them back in place; any other restores them, as copies at the end.
+ * Decides what a receiving pass over a queue (see `batch.ts`) does with the messages that stay.
+ *
+ * Normally they are _restored_: republished to the end of the queue. On an ordered queue, the pass
+ * may then have to republish all the other messages too, to keep their order. So a pass that needs
+ * only the first few messages _holds_ them unacknowledged instead, and requeues them at its end.
  *
  * @module
  */
@@ -8,48 +11,52 @@
 import type { Delivery } from "../../transports/kit/transport.ts";
 import { MAX_BATCH_BYTES, type Source } from "./source.ts";
 
-/** A pass holds so many messages at most. A queue of this length is also cheap to go through. */
+/** Maximum number of held messages. A queue this short is also cheap to republish in full. */
 export const MAX_HELD = 1_000;
 const MAX_HELD_BYTES = 8 * MAX_BATCH_BYTES;
-/** A broker takes back what is held for long, so a slow pass restores it after so many milliseconds. */
+/** Brokers take back messages that are held too long, so a pass stops holding after this time. */
 const MAX_HELD_MS = 60_000;
 
-/** What a pass may do that will likely end near the head of a dead-letter queue. */
+/** Options for a pass that will probably end near the head of a dead-letter queue. */
 export interface Few {
-  /** The number of messages after which it expects to end. */
+  /** The number of messages after which the pass expects to end. */
   readonly expected: number;
-  /** True lets it end in the middle of a long queue, also after it has restored messages. */
+  /** If true, the pass may end in the middle of a long queue even after restoring messages. */
   readonly mayReorder: boolean;
-  /** True when any messages will do. It then passes over those that cannot be put back. */
+  /** True if any messages will do. The pass may then pass over messages that it cannot requeue. */
   readonly takesAny?: boolean | undefined;
 }
 
-/** The part of a pass that concerns the messages that stay. */
+/** The settings of a pass that affect the messages that stay. */
 export interface Staying {
   /** Maximum number of messages to examine. */
   readonly max: number;
-  /** The number of messages on the queue at the start. */
+  /** The queue's length when the pass started. */
   readonly length?: number | undefined;
+  /** Enables holding. Without it, every message that stays is restored. */
   readonly few?: Few | undefined;
-  /** Called once, before the pass sets out to go through the whole queue. */
+  /** Called at most once, before the pass starts to republish the whole queue. */
   readonly onWholeQueue?: ((count: number, queue: string) => unknown) | undefined;
 }
 
-/** The head of the queue in one pass. */
+/**
+ * The messages that one pass holds at the head of the queue. For each batch, the pass calls `came`
+ * and then `keep`. Holding stops permanently at a limit on count, bytes or time, or at a message
+ * that has no deliveries left. From then on, all messages are restored, including the held ones.
+ */
 export class Head {
-  /** The number of messages that were given out to be restored. */
-  #restored = 0;
-  /** The number of messages of the last batch that the pass does not examine. */
+  /** The number of messages chosen for restoring so far. */
+  #restoredCount = 0;
+  /** How many messages of the latest batch were passed over: restored without being examined. */
   passed = 0;
-  /** The number of messages that the pass has received. */
-  #received = 0;
+  #receivedCount = 0;
   readonly #source: Source;
   readonly #pass: Staying;
   readonly #startMs: number;
   readonly #held: Delivery[] = [];
-  #bytes = 0;
+  #heldBytes = 0;
   #isHolding: boolean;
-  #hasTold = false;
+  #hasAnnouncedWholeQueue = false;
 
   constructor(source: Source, pass: Staying) {
     this.#source = source;
@@ -58,73 +65,81 @@ export class Head {
     this.#isHolding = pass.few !== undefined;
   }
 
-  /** True when the pass must restore the rest of the queue too, to keep its order. */
+  /** True if the pass must also restore the rest of the queue to keep its order. */
   get needsRest(): boolean {
-    return this.#restored > 0 && this.#source.isOrdered && !this.#mayReorder;
+    return this.#restoredCount > 0 && this.#source.isOrdered && !this.#mayReorder;
   }
 
+  /** True if the pass may change the queue's order rather than republish a long queue in full. */
   get #mayReorder(): boolean {
     const { few, length = 0 } = this.#pass;
     return few !== undefined && length > MAX_HELD &&
       (few.mayReorder || (few.takesAny === true && this.#isHolding));
   }
 
-  /** Notes a batch, and returns those of its messages that the pass does not examine. */
+  /** Counts a received batch, and returns the messages to pass over. */
   came(deliveries: readonly Delivery[]): Delivery[] {
-    this.#received += deliveries.length;
-    const passes = this.#pass.few?.takesAny && this.#mayReorder && this.#received <= MAX_HELD;
-    const passed = passes ? deliveries.filter(isWorn) : [];
-    this.passed = passed.length;
-    return passed;
+    this.#receivedCount += deliveries.length;
+    const mayPassOver = this.#pass.few?.takesAny && this.#mayReorder &&
+      this.#receivedCount <= MAX_HELD;
+    const passedOver = mayPassOver ? deliveries.filter(isAtDeliveryLimit) : [];
+    this.passed = passedOver.length;
+    return passedOver;
   }
 
-  /** Returns true for a message that `end` will put back. */
+  /** Returns true if the message is held, so that `end` will requeue it. */
   holds(delivery: Delivery): boolean {
     return this.#held.includes(delivery);
   }
 
   /**
-   * Takes the messages of a batch that stay.
+   * Takes over a batch's messages that stay, and holds them if possible.
    *
-   * @returns Those to restore now, in the order of the queue. It holds the others.
+   * @returns The messages to restore now, in queue order.
    */
-  async keep(staying: readonly Delivery[], passed: readonly Delivery[]): Promise<Delivery[]> {
+  async keep(staying: readonly Delivery[], passedOver: readonly Delivery[]): Promise<Delivery[]> {
     this.#held.push(...staying);
-    for (const { body } of staying) this.#bytes += body.length;
-    this.#isHolding &&= this.#held.length <= MAX_HELD && this.#bytes <= MAX_HELD_BYTES &&
-      this.#source.clock.elapsed() - this.#startMs < MAX_HELD_MS && !staying.some(isWorn);
-    const count = passed.length + (this.#isHolding ? 0 : this.#held.length);
-    this.#restored += count;
-    if (count > 0) await this.#tell();
-    const going = this.#isHolding ? [] : this.#held.splice(0);
-    return [...passed, ...going].filter((one) => !this.#source.lost.has(one));
+    for (const { body } of staying) this.#heldBytes += body.length;
+    this.#isHolding &&= this.#held.length <= MAX_HELD && this.#heldBytes <= MAX_HELD_BYTES &&
+      this.#source.clock.elapsed() - this.#startMs < MAX_HELD_MS &&
+      !staying.some(isAtDeliveryLimit);
+    const restoreCount = passedOver.length + (this.#isHolding ? 0 : this.#held.length);
+    this.#restoredCount += restoreCount;
+    if (restoreCount > 0) await this.#announceWholeQueue();
+    const released = this.#isHolding ? [] : this.#held.splice(0);
+    return [...passedOver, ...released].filter((delivery) => !this.#source.lost.has(delivery));
   }
 
-  /** Puts back what it holds, and reports a changed order. */
+  /** Requeues the held messages, and warns if the pass has changed the queue's order. */
   async end(): Promise<void> {
     const source = this.#source;
-    // If this fails, the end of the subscription has the same effect.
+    // If this fails, closing the subscription requeues them anyway.
     await source.settle(this.#held.splice(0), "return");
-    if (this.#restored === 0 || !this.#mayReorder) return;
-    if (this.#received >= this.#pass.length!) return;
-    const taker = this.#pass.few?.takesAny ? "this redrive takes" : "the next command meets";
+    if (this.#restoredCount === 0 || !this.#mayReorder) return;
+    if (this.#receivedCount >= this.#pass.length!) return;
+    const whoIsAffected = this.#pass.few?.takesAny
+      ? "this redrive takes"
+      : "the next command meets";
     source.warn(
-      `the order of '${source.queue}' has changed: ${this.#restored} of its first messages could not be ` +
-        `put back in place, and are now at its end. So ${taker} other messages than the last look showed; ` +
+      `the order of '${source.queue}' has changed: ${this.#restoredCount} of its first messages could not be ` +
+        `put back in place, and are now at its end. So ${whoIsAffected} other messages than the last look showed; ` +
         "to reach a certain one, name its id",
     );
   }
 
-  async #tell(): Promise<void> {
+  /** Calls `onWholeQueue` the first time that the pass looks set to republish the whole queue. */
+  async #announceWholeQueue(): Promise<void> {
     const { max, length, onWholeQueue } = this.#pass;
-    const goesFar = max === Infinity && (!this.#mayReorder || this.#received > MAX_HELD);
-    if (this.#hasTold || length === undefined || !(this.needsRest || goesFar)) return;
-    this.#hasTold = true;
+    const mayReachEnd = max === Infinity && (!this.#mayReorder || this.#receivedCount > MAX_HELD);
+    if (this.#hasAnnouncedWholeQueue || length === undefined || !(this.needsRest || mayReachEnd)) {
+      return;
+    }
+    this.#hasAnnouncedWholeQueue = true;
     await onWholeQueue?.(length, this.#source.queue);
   }
 }
 
-/** Returns true when one more return could reach the broker's delivery limit. */
-function isWorn({ deliveriesLeft }: Delivery): boolean {
+/** Returns true if one more requeue could reach the broker's delivery limit. */
+function isAtDeliveryLimit({ deliveriesLeft }: Delivery): boolean {
   return deliveriesLeft === 0;
 }

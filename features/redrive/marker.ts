@@ -1,6 +1,7 @@
 /**
- * The signed replay marker `v1.<key id>.<expiry>.<signature>`, and the keys that sign and verify it.
- * docs/contract/tools.md has the format and test vectors. Contract: C204.
+ * Signs and verifies replay markers, the header values that make a handler skip its side effects.
+ * A signed marker has the form `v1.<key id>.<expiry>.<signature>`. `docs/contract/tools.md` has the
+ * format and test vectors. Signing is opt-in. Contract: C204.
  *
  * @module
  */
@@ -13,13 +14,13 @@ import { encodeUtf8 } from "../../core/text.ts";
 import type { ReplayProblem } from "../../runtime/api/events.ts";
 import { readKey } from "../../internal/util/key_text.ts";
 
-/** A secret of at least 32 bytes: raw, as base64 or base64url, or as hex after `hex:`. */
+/** A secret of at least 32 bytes: raw bytes, base64, base64url, or hex with the prefix `hex:`. */
 export type ReplayKey = Uint8Array | string;
 
-/** Keys by their ids. An id has 1 to 64 letters, digits, `-` or `_`, and is visible in the marker. */
+/** Keys by id. An id has 1 to 64 letters, digits, `-` or `_`, and is visible in the marker. */
 export type ReplayKeys = Readonly<Record<string, ReplayKey>>;
 
-/** The values that a signature binds a marker to. A missing id is the empty string. */
+/** The signed values that tie a marker to one message and queue. A missing id is `""`. */
 export interface SignedFields {
   readonly messageId: string;
   readonly traceId: string;
@@ -31,15 +32,15 @@ const KEY_ID = /^[\w-]{1,64}$/;
 const MARKER = /^v1\.([\w-]{1,64})\.(\d{1,16})\.([A-Za-z0-9+/]{43}=)$/;
 const MIN_KEY_BYTES = 32;
 
-/** Signs and verifies markers. */
+/** A validated key ring that signs and verifies markers. */
 export class MarkerKeys {
   readonly #keys: Map<string, Uint8Array<ArrayBuffer>> = new Map();
 
   /** @throws {BabelQueueError} `invalid_option`; the message never contains a key. */
   constructor(keys: ReplayKeys | undefined, usage: "sign" | "verify") {
-    const isMap = typeof keys === "object" && keys !== null && !(Symbol.iterator in keys);
-    for (const [id, key] of isMap ? Object.entries(keys) : []) {
-      this.#keys.set(id, secretOf(id, key));
+    const isRecord = typeof keys === "object" && keys !== null && !(Symbol.iterator in keys);
+    for (const [id, key] of isRecord ? Object.entries(keys) : []) {
+      this.#keys.set(id, parseKey(id, key));
     }
     if (this.#keys.size > 0) return;
     throw new BabelQueueError(
@@ -53,14 +54,14 @@ export class MarkerKeys {
     return [...this.#keys.keys()];
   }
 
-  /** Makes a marker that is valid before `expiresAtMs`, in Unix milliseconds. */
+  /** Creates a marker that expires at `expiresAtMs`, a Unix time. */
   async sign(keyId: string, expiresAtMs: number, fields: SignedFields): Promise<string> {
     const expiry = String(Math.ceil(expiresAtMs));
     const signature = await signHmac(this.#keys.get(keyId)!, signedBytes(keyId, expiry, fields));
     return [VERSION, keyId, expiry, toBase64Text(signature)].join(".");
   }
 
-  /** Returns the id of the key that signed a valid marker, or the problem of an invalid one. */
+  /** Returns the id of the key that signed the marker, or the reason why the marker is invalid. */
   async verify(
     marker: string,
     nowMs: number,
@@ -78,15 +79,15 @@ export class MarkerKeys {
   }
 }
 
-/** Each field is a netstring, so that no character can move from one field to the next. */
+/** Encodes each field as a netstring, so that no character can be shifted into another field. */
 function signedBytes(keyId: string, expiry: string, fields: SignedFields): Uint8Array<ArrayBuffer> {
   const values = [VERSION, keyId, expiry, fields.messageId, fields.traceId, fields.queue];
   return encodeUtf8(values.map((value) => `${encodeUtf8(value).length}:${value},`).join(""));
 }
 
-function secretOf(id: string, key: ReplayKey): Uint8Array<ArrayBuffer> {
-  const refuse = (why: string): never => {
-    throw new BabelQueueError("invalid_option", `Cannot use the replay key '${id}': ${why}`);
+function parseKey(id: string, key: ReplayKey): Uint8Array<ArrayBuffer> {
+  const refuse = (reason: string): never => {
+    throw new BabelQueueError("invalid_option", `Cannot use the replay key '${id}': ${reason}`);
   };
   if (!KEY_ID.test(id)) refuse("an id has 1 to 64 letters, digits, '-' or '_'");
   const bytes = typeof key === "string" ? readKey(key, refuse) : key;

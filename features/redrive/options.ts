@@ -1,5 +1,6 @@
 /**
- * The options of a redrive, and their checks. Contract: C183.
+ * Defines and validates the options of a redrive. The contract requires `toQueue`, `max`, `dryRun`,
+ * `select` and `bypass`. Contract: C183.
  *
  * @module
  */
@@ -26,16 +27,16 @@ import { limitsOf } from "../../runtime/api/options.ts";
 
 /** Options of a signed replay marker. */
 export interface SignedBypassOptions {
-  /** The key ring; the workers' `replayGuard` must know the key that signs. */
+  /** The key ring. The workers' `replayGuard` must also have the signing key. */
   readonly keys: ReplayKeys;
   /**
-   * Id of the key that signs. Required when there are several keys.
+   * The id of the signing key. Required if there are several keys.
    *
    * @default {the only key}
    */
   readonly current?: string;
   /**
-   * Lifetime of a marker, in milliseconds. It must cover the wait on the queue and all retries.
+   * How long a marker stays valid. It must cover the wait on the queue and all retries.
    *
    * @default {86400000}
    */
@@ -45,36 +46,38 @@ export interface SignedBypassOptions {
 /** Options of `redrive`. */
 export interface RedriveOptions {
   /**
-   * Target of every message, for instance a sandbox queue.
+   * Sends every message to this queue, such as a sandbox, instead of its original queue.
    *
    * @default {dead_letter.original_queue, else meta.queue}
    */
   readonly toQueue?: string;
   /**
-   * Maximum number of messages to examine, skipped ones included; 0 means all.
+   * Maximum number of messages to examine, including skipped ones. 0 means all.
    *
    * @default {0}
    */
   readonly max?: number;
   /**
-   * Reports the plan and moves nothing. A transport without `peek` receives and requeues each
-   * message.
+   * Reports what would be moved, without moving it. A transport without `peek` still receives and
+   * requeues each message.
    *
    * @default {false}
    */
   readonly dryRun?: boolean;
   /**
    * Chooses the messages to move. It gets the envelope as stored, so encrypted fields stay
-   * encrypted, and its `dead_letter` field, which is empty when the broker itself moved the
-   * message. Up to 100 calls run at a time. Without `max`, the other messages stay in place where
-   * the transport can remove one message; elsewhere the calls must end within the lease.
+   * encrypted. `record` is the `dead_letter` field, which is empty if the broker itself
+   * dead-lettered the message. Up to 100 calls run concurrently.
+   *
+   * If `max` is not set and the transport can remove individual messages, the unselected messages
+   * stay in place. Otherwise, each call must finish before the message's lease expires.
    *
    * @default {all but poison}
    */
   readonly select?: (envelope: Envelope, record: Partial<DeadLetter>) => boolean | Promise<boolean>;
   /**
-   * Marks each message as a replay, so that `ctx.effect` skips: `true` writes `1`, an object writes a signed
-   * marker. A transport without headers publishes without a marker.
+   * Marks each message as a replay, so that handlers skip `ctx.effect`. `true` sets the marker to
+   * `1`, and an object signs it. A transport without headers publishes no marker.
    *
    * @default {false}
    */
@@ -92,8 +95,8 @@ export interface RedriveOptions {
    */
   readonly maxItems?: number;
   /**
-   * Size limits for a dead letter. One that exceeds a limit is not parsed, and is skipped as
-   * `tooLarge`.
+   * Size limits for a dead letter. A dead letter that exceeds a limit is not parsed, and is skipped
+   * as `tooLarge`.
    *
    * @default {the limits of the client, else the default ones}
    */
@@ -107,34 +110,34 @@ export interface RedriveOptions {
    */
   readonly everyGroup?: boolean;
   /**
-   * Stops the run. It finishes the writes in flight and resolves with the result so far.
+   * Stops the redrive, which finishes the writes in flight and resolves with the result so far.
    *
    * @default {undefined}
    */
   readonly signal?: AbortSignal;
   /**
-   * Called with each finished message and the counts so far. The run awaits it, and stops when it
-   * throws.
+   * Called for each finished message, with the counts so far. The redrive awaits the callback, and
+   * stops if it throws.
    *
    * @default {undefined}
    */
   readonly onProgress?: (progress: RedriveCounts & { readonly item: RedriveItem }) => unknown;
 }
 
-/** Checked options with their defaults. */
+/** Validated options with their defaults applied. A `max` of 0 has become `Infinity`. */
 export interface ResolvedOptions extends RedriveOptions {
   readonly max: number;
   readonly rate: number;
   readonly maxItems: number;
   readonly limits: Required<BodyLimits>;
-  /** Makes the replay marker of a message; undefined without `bypass`. */
+  /** Creates a message's replay marker. Undefined unless `bypass` is set. */
   readonly marker: ((fields: SignedFields, nowMs: number) => string | Promise<string>) | undefined;
 }
 
 const DEFAULT_TTL_MS = 86_400_000;
 const DEFAULT_MAX_ITEMS = 1_000;
 
-/** Checks a number of messages a second. */
+/** Validates a rate in messages per second. */
 export const messageRate: OptionCheck = (name, value) => {
   if (typeof value === "number" && value > 0) return;
   refuseOption(name, value, "a number of messages per second, above 0");
@@ -148,38 +151,46 @@ const CHECKS: Readonly<Record<keyof RedriveOptions, OptionCheck>> = {
   select: callable,
   bypass(name, value) {
     if (typeof value === "boolean" || typeof value === "object") return;
-    // A text in this place may be a key.
+    // A string here may be a secret key, so keep it out of the error message.
     refuseOption(name, typeof value === "string" ? "…" : value, "true, false or { keys }");
   },
   rate: messageRate,
   maxItems: integer(0),
-  limits: () => {}, // `limitsOf` checks them
+  limits: () => {}, // Validated by `limitsOf`.
   signal: abortSignal,
   onProgress: callable,
 };
 
-/** @throws {BabelQueueError} `invalid_option`, naming option, value and bound. */
+/** Validates options and applies defaults. `invalid_option` names the option, value and bound. */
 export function resolveOptions(
   queue: string,
-  given: RedriveOptions,
-  defaults: Required<BodyLimits> = DEFAULT_LIMITS,
+  userOptions: RedriveOptions,
+  defaultLimits: Required<BodyLimits> = DEFAULT_LIMITS,
 ): ResolvedOptions {
   assertQueueName(queue);
-  const options = checkOptions(given, CHECKS);
+  const options = checkOptions(userOptions, CHECKS);
   const { toQueue, max, rate = Infinity, maxItems = DEFAULT_MAX_ITEMS, bypass = false } = options;
-  // With a target, a run rescues the messages of a queue whose name has a slip.
+  // With `toQueue`, the source's name may contain stray characters such as a line break, so that
+  // messages can be rescued from a misnamed queue.
   if (toQueue === undefined) plainName("deadLetterQueue", queue);
   if (toQueue === queue) refuseOption("toQueue", toQueue, "a queue other than the source");
-  const limits = limitsOf(options.limits, defaults);
-  return { ...options, max: max || Infinity, rate, maxItems, limits, marker: markerOf(bypass) };
+  const limits = limitsOf(options.limits, defaultLimits);
+  return {
+    ...options,
+    max: max || Infinity,
+    rate,
+    maxItems,
+    limits,
+    marker: createMarkerFactory(bypass),
+  };
 }
 
-function markerOf(bypass: boolean | SignedBypassOptions): ResolvedOptions["marker"] {
+function createMarkerFactory(bypass: boolean | SignedBypassOptions): ResolvedOptions["marker"] {
   if (typeof bypass === "boolean") return bypass ? () => "1" : undefined;
   const checks = { keys: () => {}, current: text, ttlMs: duration(1) };
   const { keys, current, ttlMs = DEFAULT_TTL_MS } = checkOptions(bypass, checks, "bypass.");
-  const ring = new MarkerKeys(keys, "sign");
-  const keyId = current ?? (ring.ids.length === 1 ? ring.ids[0] : undefined);
-  oneOf(...ring.ids)("bypass.current", keyId);
-  return (fields, nowMs) => ring.sign(keyId!, nowMs + ttlMs, fields);
+  const keyRing = new MarkerKeys(keys, "sign");
+  const keyId = current ?? (keyRing.ids.length === 1 ? keyRing.ids[0] : undefined);
+  oneOf(...keyRing.ids)("bypass.current", keyId);
+  return (fields, nowMs) => keyRing.sign(keyId!, nowMs + ttlMs, fields);
 }

@@ -1,5 +1,7 @@
 /**
- * Decides for one dead letter where it goes, or why it stays. Contract: C186, C192, C193, C197.
+ * Decides which queue a dead letter is redriven to, or why it is skipped. It is skipped if no
+ * worker would dispatch it, if it is poison that `select` has not chosen, if `select` rejects it,
+ * or if it has no usable target. Contract: C186, C192, C193, C197.
  *
  * @module
  */
@@ -17,7 +19,7 @@ import type { TargetCheck } from "./targets.ts";
 import { excessOf } from "../../core/limits.ts";
 
 /**
- * Plans one message. An item without `skipped` is to be published to its `to`.
+ * Plans one message. Unless the item has `skipped`, the caller should publish it to `item.to`.
  *
  * @throws the error of `select`.
  */
@@ -27,38 +29,43 @@ export async function plan(
   { select, toQueue, dryRun, limits }: ResolvedOptions,
   checkTarget: TargetCheck,
 ): Promise<RedriveItem> {
-  const tooLarge = excessOf(message.body, limits) !== null;
-  const reading = readEnvelope(tooLarge ? "" : message.body);
+  const isTooLarge = excessOf(message.body, limits) !== null;
+  const reading = readEnvelope(isTooLarge ? "" : message.body);
   const body = reading.validate();
-  const readable = body.status === "ok" && body.versionSupported && !message.undecodable &&
+  const isReadable = body.status === "ok" && body.versionSupported && !message.undecodable &&
     versionGate(message.schemaVersion) === "pass";
-  const stored = readable ? body.envelope() : {};
+  const stored = isReadable ? body.envelope() : {};
   const record = (stored["dead_letter"] ?? {}) as Partial<DeadLetter>;
-  // The record of a worker is the later one: a copy does not keep the broker's.
-  const cause = stored["dead_letter"] ? undefined : message.original?.cause;
+  // A worker's `dead_letter` field takes precedence over the broker's cause. It is the more recent
+  // of the two, because a copy does not keep the broker's cause.
+  const brokerCause = stored["dead_letter"] ? undefined : message.original?.cause;
   const item: RedriveItem = {
-    messageId: readable ? reading.messageId : "",
-    traceId: readable ? reading.traceId ?? "" : "",
-    urn: readable ? reading.urn : "",
-    reason: nonBlank(record.reason) ?? cause?.reason ?? "",
+    messageId: isReadable ? reading.messageId : "",
+    traceId: isReadable ? reading.traceId ?? "" : "",
+    urn: isReadable ? reading.urn : "",
+    reason: nonBlank(record.reason) ?? brokerCause?.reason ?? "",
     from,
     to: "",
     redriven: false,
     bypassed: false,
   };
   const skip = (skipped: SkipReason): RedriveItem => ({ ...item, skipped });
-  if (!readable) return skip(tooLarge ? "tooLarge" : "unreadable");
+  if (!isReadable) return skip(isTooLarge ? "tooLarge" : "unreadable");
   if (item.reason === "poison" && !(select && EnvelopeCodec.accepts(stored))) return skip("poison");
-  const recorded = nonBlank(record.original_queue);
+  const recordedQueue = nonBlank(record.original_queue);
   const to = toQueue ??
-    (recorded ? queueNameOf(recorded) : homeOf(nonBlank(cause?.queue), reading.metaQueue));
+    (recordedQueue
+      ? queueNameOf(recordedQueue)
+      : homeOf(nonBlank(brokerCause?.queue), reading.metaQueue));
   if (select) {
-    // One foreign message without `data` or `meta` must not make every filter throw.
+    // Fill in `data` and `meta`, so that one foreign message without them cannot make every
+    // filter throw.
     const envelope = { ...stored, data: body.data ?? {}, meta: body.meta } as unknown as Envelope;
     if (!await select(envelope, record)) return skip("notSelected");
   }
   if (to === null || to === from) return skip("noTarget");
-  const hasOnlyExpiredThere = cause?.reason === "expired" && to !== reading.metaQueue;
+  // The message may merely have expired in a temporary queue. See `targets.ts`.
+  const hasOnlyExpiredThere = brokerCause?.reason === "expired" && to !== reading.metaQueue;
   const target = toQueue ?? await checkTarget(to, hasOnlyExpiredThere);
   if (target === null) return skip("noTarget");
   return { ...(dryRun ? skip("dryRun") : item), to: target };

@@ -1,5 +1,7 @@
 /**
- * One run over a dead-letter queue: its batches, its rate and its counts.
+ * Implements `redrive`, which sends dead letters back to their queues. It reads the dead-letter
+ * queue through `source.ts`, chooses each message's target in `plan.ts`, and moves the messages in
+ * `batch.ts`. This file chooses how to read the queue, and collects the result.
  *
  * @module
  */
@@ -27,23 +29,23 @@ import { targetCheckOf } from "./targets.ts";
 /** The finished messages of one batch. */
 interface Batch extends Omit<BatchResult<Step>, "steps" | "done" | "contested"> {
   readonly items: readonly RedriveItem[];
-  /** True when the run now starts again, and so meets the skipped messages a second time. */
+  /** True if the redrive starts over after this batch, and so sees the skipped messages again. */
   readonly restarts?: boolean;
 }
 
 /**
- * Moves the messages that wait on a dead-letter queue back to their queues, with `attempts` 0 and
- * without `dead_letter`. Key, headers and all other fields stay. Skipped messages stay byte for
- * byte, and it acknowledges a message only after the broker confirmed its copy. Plugins do not
- * run.
+ * Moves the messages on a dead-letter queue back to their original queues. Each message gets
+ * `attempts` 0 and loses its `dead_letter` field. Its key, headers and other fields are kept.
+ * Skipped messages stay on the dead-letter queue, byte for byte. A message is acknowledged only
+ * after the broker has confirmed its copy. Plugins do not run.
  *
- * @param on A client or a transport. The run opens and closes a transport that is not open yet, so pass
- * the client if the transport has one.
+ * @param on A client or a transport. A transport that is not open yet is opened and then closed, so
+ *   pass the client if the transport belongs to one.
  * @param deadLetterQueue The queue to read, for instance `orders.dlq`.
  * @param options Target, filter, dry run, replay marker, rate.
  * @returns The counts and the first items.
- * @throws {RedriveError} when the run stops early; `result` has the part that is done.
- * @throws {BabelQueueError} `invalid_option`, before the run touches a message.
+ * @throws {RedriveError} if a failure stops the redrive early; `result` has the progress so far.
+ * @throws {BabelQueueError} `invalid_option`, before any message is touched.
  *
  * @example Handle a failed message again
  * ```ts
@@ -61,7 +63,7 @@ interface Batch extends Omit<BatchResult<Step>, "steps" | "done" | "contested"> 
  * await bq.close();
  * ```
  */
-// Contract: C182–C198.
+// Follows the contract's rules for draining a dead-letter queue. Contract: C182–C198.
 export async function redrive(
   on: BabelQueue | Transport,
   deadLetterQueue: string,
@@ -76,8 +78,8 @@ export async function redrive(
   const errors: unknown[] = [];
   try {
     await source.connect();
-    await takeTurn(source, resolved, stop);
-    for await (const batch of run(source, resolved, stop)) {
+    await lockQueue(source, resolved, stop);
+    for await (const batch of redriveBatches(source, resolved, stop)) {
       errors.push(...batch.errors);
       counts.unacknowledged += batch.unacknowledged;
       // Count the whole batch first, so that the result is right when `onProgress` throws.
@@ -98,6 +100,7 @@ export async function redrive(
   }
   await source.close().catch((error) => errors.push(error));
   const result = { ...counts, items };
+  // Being stopped by the caller's signal is not a failure.
   const failures = errors.filter((error) => !stop.aborted || error !== stop.reason);
   if (failures.length > 0) throw new RedriveError(deadLetterQueue, result, failures);
   if (counts.unacknowledged > 0) {
@@ -110,10 +113,11 @@ export async function redrive(
 }
 
 /**
- * A run holds the messages that it skips, and another operator would miss them. One that moves all it can shares them
- * safely with a second run, so it goes on when it gets no turn.
+ * Takes the queue's lock against other operators, who would miss the skipped messages that this
+ * redrive holds. If that fails, a redrive that moves everything it can continues with a warning,
+ * because it can safely share the messages with a second redrive.
  */
-async function takeTurn(
+async function lockQueue(
   source: Source,
   { select, dryRun }: ResolvedOptions,
   stop: AbortSignal,
@@ -130,7 +134,7 @@ async function takeTurn(
   }
 }
 
-async function* run(
+async function* redriveBatches(
   source: Source,
   options: ResolvedOptions,
   stop: AbortSignal,
@@ -141,7 +145,7 @@ async function* run(
   if (dryRun && transport.capabilities.peek) {
     for await (const messages of source.peek(MAX_BATCH_SIZE, max)) {
       const plans = Promise.all(
-        messages.filter(isReady).map((one) => plan(one, queue, options, checkTarget)),
+        messages.filter(isReady).map((message) => plan(message, queue, options, checkTarget)),
       );
       yield {
         items: await firstOf(plans, stop),
@@ -162,12 +166,14 @@ async function* run(
       groupWarnings.noteMoved(delivery, item.to);
       return { delivery, item, action: await moveOf(item, delivery.body, source, options) };
     }));
-  // A run that picks single messages leaves the others in place. With `max`, the next run must meet other
-  // messages, so the skipped ones go to the end. Contract: C186.
-  const picks = options.select !== undefined && max === Infinity && removesInPlace(transport);
-  for (const inPlace of picks ? [true, false] : [false]) {
-    let [restarts, taken, met] = [false, 0, 0];
-    // A dry run only looks. With `max`, the next real run must meet other messages.
+  // With `select`, first try an in-place pass, which peeks and leaves unselected messages
+  // untouched. With `max`, skipped messages must instead go to the end of the queue, so that the
+  // next redrive sees different ones. Contract: C186.
+  const startsInPlace = options.select !== undefined && max === Infinity &&
+    removesInPlace(transport);
+  for (const inPlace of startsInPlace ? [true, false] : [false]) {
+    let [restarts, movedCount, examinedCount] = [false, 0, 0];
+    // Only a dry run keeps the order. A real one with `max` must bring new messages to the front.
     const pass = { decide, max, rate, stop, inPlace, keepsOrder: dryRun };
     for await (const batch of batchesOf(source, pass)) {
       const items = batch.steps.map(({ delivery, item, action }): RedriveItem =>
@@ -175,10 +181,12 @@ async function* run(
           ? { ...item, redriven: true, bypassed: (action as Move).marker !== "" }
           : { ...item, skipped: item.skipped ?? "publishFailed" }
       );
-      taken += batch.done.size;
-      met += items.length;
-      // Where another run takes the same messages, leases let both share the rest.
-      restarts = inPlace && (batch.contested || isScattered(taken, met - taken)) && !stop.aborted;
+      movedCount += batch.done.size;
+      examinedCount += items.length;
+      // Start over with a receiving pass if removing in place has become too expensive, or if
+      // another redrive is taking the same messages. Leases let the two share the rest.
+      restarts = inPlace &&
+        (batch.contested || isScattered(movedCount, examinedCount - movedCount)) && !stop.aborted;
       yield { ...batch, items, restarts };
       if (restarts) break;
     }

@@ -1,5 +1,6 @@
 /**
- * The result of a redrive, and the error that carries a partial result. Contract: C188.
+ * The result of a redrive, and the error that carries the result so far when a redrive fails
+ * midway. Contract: C188.
  *
  * @module
  */
@@ -7,32 +8,35 @@
 import { BabelQueueError } from "../../core/errors.ts";
 import { messageOf } from "../../core/thrown.ts";
 
-/** Reason why a message stays on the dead-letter queue. */
+/** Why a message stays on the dead-letter queue. */
 export type SkipReason =
-  /** No worker would dispatch the body: no JSON, no URN, another schema version. */
+  /** No worker would dispatch the body: it is not JSON, or has no URN or another schema version. */
   | "unreadable"
-  /** The record is past one of the `limits`. */
+  /** The dead letter exceeds one of the `limits`. */
   | "tooLarge"
-  /** A worker recorded it as poison, and no `select` chose it or the envelope is incomplete. */
+  /** The message was recorded as poison, and no `select` is set or the envelope is incomplete. */
   | "poison"
   /** `select` returned false. */
   | "notSelected"
-  /** Neither `toQueue` nor the message names another queue, or the message names a topic, an exchange or a delay queue. */
+  /**
+   * Neither `toQueue` nor the message names another queue, or the message names a topic, an
+   * exchange or a delay queue.
+   */
   | "noTarget"
-  /** A real run would move it to `to`. */
+  /** This is a dry run. A real redrive would move the message to `to`. */
   | "dryRun"
-  /** The target queue did not confirm it. */
+  /** The target queue did not confirm the message. */
   | "publishFailed";
 
-/** One message of a redrive. Missing values are empty strings. */
+/** The outcome for one message. Missing values are empty strings. */
 export interface RedriveItem {
-  /** `meta.id`. */
+  /** The envelope's `meta.id`. */
   readonly messageId: string;
-  /** `trace_id`. */
+  /** The envelope's `trace_id`. */
   readonly traceId: string;
-  /** The URN. */
+  /** The message's URN. */
   readonly urn: string;
-  /** `dead_letter.reason`, else the broker's own reason. */
+  /** Why the message was dead-lettered: `dead_letter.reason`, or else the broker's reason. */
   readonly reason: string;
   /** The dead-letter queue. */
   readonly from: string;
@@ -50,9 +54,9 @@ export interface RedriveItem {
 export interface RedriveCounts {
   /** Messages that a target queue confirmed. */
   readonly redriven: number;
-  /** Messages that stay on the dead-letter queue; in a dry run, all. */
+  /** Messages that stay on the dead-letter queue. A dry run skips every message. */
   readonly skipped: number;
-  /** Messages of both kinds whose acknowledgement failed or came too late: they may exist twice. */
+  /** Redriven or skipped messages that may exist twice: the acknowledgement failed or was late. */
   readonly unacknowledged: number;
 }
 
@@ -63,10 +67,10 @@ export interface RedriveResult extends RedriveCounts {
 }
 
 /**
- * A redrive stopped early. No message is lost. `cause` is the failure, or an `AggregateError` of
- * several.
+ * Thrown when a failure stops a redrive early. No message is lost. `cause` is the failure, or an
+ * `AggregateError` if there were several.
  */
-// Contract: C188, C195.
+// The error carries the partial result and every failure. Contract: C188, C195.
 export class RedriveError extends BabelQueueError {
   /** @internal */
   static override readonly bqName: string = "RedriveError";
@@ -82,11 +86,11 @@ export class RedriveError extends BabelQueueError {
    * @param errors The failures, the earliest first.
    */
   constructor(queue: string, result: RedriveResult, errors: readonly unknown[]) {
-    const why = errors.map((error) => messageOf(error)).join("; ");
+    const summary = errors.map((error) => messageOf(error)).join("; ");
     super(
       "redrive_failed",
-      `Cannot finish the redrive of '${queue}' (${result.redriven} redriven, ${result.skipped} skipped): ${why}`,
-      { cause: errors.length === 1 ? errors[0] : new AggregateError(errors, why) },
+      `Cannot finish the redrive of '${queue}' (${result.redriven} redriven, ${result.skipped} skipped): ${summary}`,
+      { cause: errors.length === 1 ? errors[0] : new AggregateError(errors, summary) },
     );
     this.name = "RedriveError";
     this.result = result;

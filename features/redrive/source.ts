@@ -1,5 +1,10 @@
 /**
- * The dead-letter queue as a redrive uses it: connection, snapshot and writes, each with a timeout.
+ * Gives a redrive or an operation access to the queue that it reads, usually a dead-letter queue.
+ * Every broker call has a timeout.
+ *
+ * A run must end even if messages keep arriving, including those that it republishes itself. So it
+ * receives from a _snapshot_: a subscription that delivers only the messages that were in the queue
+ * when it began. If the transport has no snapshots, the queue's initial length bounds the run.
  *
  * @module
  */
@@ -26,16 +31,16 @@ import type {
   TransportContext,
 } from "../../transports/kit/transport.ts";
 
-/** Longest wait for the next message of a snapshot, in milliseconds. */
+/** Maximum wait for the next message of a snapshot. */
 const RECEIVE_TIMEOUT_MS = 60_000;
-/** Longest wait for any answer, in milliseconds. A Kafka group may first wait for a dead member. */
+/** Timeout of any broker call. A Kafka group may first have to wait for a dead member. */
 const CALL_TIMEOUT_MS = 90_000;
-/** Without a snapshot, a queue that delivers nothing for so many milliseconds counts as empty. */
+/** Without a snapshot, a queue that delivers nothing for this long counts as empty. */
 const QUIET_MS = 3_000;
-/** A batch of a peek ends at so many bytes, so that large messages do not fill the memory. */
+/** A peeked batch ends at this size, so that large messages do not exhaust memory. */
 export const MAX_BATCH_BYTES = 4_194_304;
 
-/** A message that was not received: it stays in its place on the queue until it is removed. */
+/** A peeked message presented as a delivery. It has no lease, and acknowledging it removes it. */
 export class InPlace implements Delivery {
   readonly queue: string;
   readonly body: Uint8Array;
@@ -57,18 +62,18 @@ export class InPlace implements Delivery {
   }
 }
 
-/** Returns true when the transport can look at its messages for free, and remove single ones. */
+/** Returns true if the transport can peek without side effects and remove individual messages. */
 export function removesInPlace({ capabilities, remove }: Transport): boolean {
   const { peek, peekReceives, size } = capabilities;
   return remove !== undefined && peek && size && !peekReceives;
 }
 
-/** Returns true when a message waits to be received. */
+/** Returns true if a peeked message is waiting to be received. */
 export function isReady({ state }: Peeked): boolean {
   return state === "ready";
 }
 
-/** One run's access to a dead-letter queue. */
+/** One run's access to a queue. `close` releases its subscription, lock and own connection. */
 export class Source {
   readonly queue: string;
   readonly transport: Transport;
@@ -77,12 +82,13 @@ export class Source {
   readonly lost: WeakSet<Delivery> = new WeakSet();
   readonly #client: BabelQueue | undefined;
   readonly #stop: AbortSignal;
+  /** The latest subscribe call. It may resolve after the run has stopped waiting for it. */
   #subscribing: Promise<Subscription> | undefined;
   #subscription: Subscription | undefined;
-  #endTurn: (() => Promise<void>) | undefined;
+  #releaseLock: (() => Promise<void>) | undefined;
   #ownsTransport = false;
 
-  /** @param stop Ends receiving and the waits before it; writes and settles continue. */
+  /** @param stop Aborts receiving and the calls that precede it. Writes and settlements finish. */
   constructor(on: BabelQueue | Transport, queue: string, stop: AbortSignal) {
     this.#client = (on as Partial<BabelQueue> | null)?.internals && on as BabelQueue;
     this.transport = this.#client?.transport ?? on as Transport;
@@ -96,15 +102,17 @@ export class Source {
     this.#stop = stop;
   }
 
-  /** True when the order of the queue has a meaning. It is known once the first batch has been received. */
+  /** True if the queue's order matters. Reliable only after the first batch has been received. */
   get isOrdered(): boolean {
     return this.transport.capabilities.order !== "none" || this.#subscription?.ordered === true;
   }
 
-  /** Connects, unless the transport is open. */
+  /** Connects, unless the transport is already open. */
   async connect(): Promise<void> {
     const client = this.#client;
-    if (client) return await this.#wait("connect", (signal) => client.connect({ signal }));
+    if (client) {
+      return await this.#callUntilStopped("connect", (signal) => client.connect({ signal }));
+    }
     const hub = new EventHub();
     const context: TransportContext = {
       clock: this.clock,
@@ -113,55 +121,54 @@ export class Source {
       emit: (event) => event.type === "warning" && hub.emit({ level: "warn", ...event }),
     };
     try {
-      await this.#wait("connect", (signal) => this.transport.open(context, { signal }));
+      await this.#callUntilStopped("connect", (signal) => this.transport.open(context, { signal }));
       this.#ownsTransport = true;
     } catch (error) {
       if (!isOpenAlready(error)) throw error;
     }
   }
 
-  /** Waits until no other operator works on the queue, where the broker needs that. `close` ends the turn. */
+  /** Waits for the queue's lock against other operators, if the broker needs one. */
   async takeTurn(): Promise<void> {
     const { forLooks } = this.transport;
     if (forLooks?.takeTurn === undefined) return;
-    let taking: Promise<() => Promise<void>> | undefined;
+    let locking: Promise<() => Promise<void>> | undefined;
     try {
-      this.#endTurn = await this.#wait(
+      this.#releaseLock = await this.#callUntilStopped(
         "wait for other operators",
-        (signal) => taking = forLooks.takeTurn!(this.queue, signal),
+        (signal) => locking = forLooks.takeTurn!(this.queue, signal),
       );
     } catch (error) {
-      // A turn that comes after the run has ended must not block others.
-      taking?.then((end) => end()).catch(() => {});
+      // The lock may still be granted after the wait has failed, and must not block others then.
+      locking?.then((release) => release()).catch(() => {});
       throw error;
     }
   }
 
-  /** Reports a warning through the client, or else on the console. */
+  /** Emits a warning on the client, or to the console if there is no client. */
   warn(message: string): void {
     const hub = this.#client?.internals ?? new EventHub();
     hub.emit({ type: "warning", level: "warn", code: "transport", message });
   }
 
-  /** Counts the queue. */
   size(): Promise<QueueSize> {
-    return this.#wait("count", () => this.transport.size!(this.queue));
+    return this.#callUntilStopped("count", () => this.transport.size!(this.queue));
   }
 
-  /** Yields batches of `max` messages in all, whatever their state, without a write. */
-  async *peek(size: number, max: number, after?: string): AsyncGenerator<readonly Peeked[]> {
+  /** Peeks at up to `max` messages in any state, starting after the cursor `after`. */
+  async *peek(batchSize: number, max: number, after?: string): AsyncGenerator<readonly Peeked[]> {
     const options = {
       max: Math.min(max, Number.MAX_SAFE_INTEGER),
       ...(after !== undefined && { after }),
     };
     const messages = this.transport.peek!(this.queue, options)[Symbol.asyncIterator]();
     const eventLoop = new EventLoopYield(this.clock);
-    let ended = false;
+    let isExhausted = false;
     const nextBatch = async (): Promise<Peeked[]> => {
       const batch: Peeked[] = [];
-      for (let bytes = 0; !ended && batch.length < size && bytes < MAX_BATCH_BYTES;) {
+      for (let bytes = 0; !isExhausted && batch.length < batchSize && bytes < MAX_BATCH_BYTES;) {
         const { done, value } = await messages.next();
-        if (done) ended = true;
+        if (done) isExhausted = true;
         else {
           batch.push(value);
           bytes += value.body.length;
@@ -170,84 +177,87 @@ export class Source {
       return batch;
     };
     try {
-      while (!ended) {
-        yield await this.#wait("peek", nextBatch);
+      while (!isExhausted) {
+        yield await this.#callUntilStopped("peek", nextBatch);
         await eventLoop.ifOverdue();
       }
     } finally {
       eventLoop.close();
-      // After a timeout this call hangs too, and the timeout is the error to report.
-      const returned = promiseOf(async () => await messages.return?.()).catch(() => {});
-      // The messages must be back on their queue before the next step looks for them.
+      // After a timeout, `return` hangs too. Ignore its outcome, so that the timeout is reported.
+      const closing = promiseOf(async () => await messages.return?.()).catch(() => {});
+      // If peeking receives the messages, they must be requeued before the next step needs them.
       if (this.transport.capabilities.peekReceives) {
-        await this.#call("requeue the messages", () => returned).catch(() => {});
+        await this.#call("requeue the messages", () => closing).catch(() => {});
       }
     }
   }
 
-  /** Yields batches of the messages that wait now, `max` in all, and leaves them where they are. */
-  async *inPlace(size: number, max: number): AsyncGenerator<readonly Delivery[]> {
-    // The length ends the run before the messages that fail again meanwhile. Contract: C185.
-    let left = max < Infinity ? max : (await this.size()).ready;
-    if (left === 0) return;
-    for await (const batch of this.peek(size, Infinity)) {
-      const waiting = batch.filter(isReady).slice(0, left);
+  /** Yields up to `max` of the messages that are ready now, in batches, without receiving them. */
+  async *inPlace(batchSize: number, max: number): AsyncGenerator<readonly Delivery[]> {
+    // Stop at the current length, so that a redriven message that fails again is not seen twice.
+    // Contract: C185.
+    let remaining = max < Infinity ? max : (await this.size()).ready;
+    if (remaining === 0) return;
+    for await (const batch of this.peek(batchSize, Infinity)) {
+      const waiting = batch.filter(isReady).slice(0, remaining);
       if (waiting.length > 0) yield waiting.map((peeked) => new InPlace(this.queue, peeked));
-      if ((left -= waiting.length) === 0) return;
+      if ((remaining -= waiting.length) === 0) return;
     }
   }
 
   /**
-   * Yields batches of the messages that wait now, `max` in all. Contract: C185.
+   * Receives up to `max` of the messages that are ready now, in batches. A message that the run
+   * republishes to this queue is not received a second time. Contract: C185.
    *
-   * @param whole True goes on behind `max` on an ordered queue, with a new batch.
-   * @param wanted Returns the number of messages after which the next batch should end, if it is above 0.
+   * @param mayExceedMax If true, continues past `max` on an ordered queue, starting a new batch.
+   * @param wanted Limits the size of the next batch, unless it returns 0 or less.
    */
   async *batches(
-    size: number,
+    batchSize: number,
     max: number,
-    whole: boolean,
+    mayExceedMax: boolean,
     wanted: () => number,
   ): AsyncGenerator<readonly Delivery[]> {
-    // The subscription of an earlier pass has reached the end of its snapshot.
-    const earlier = this.#subscription;
-    if (earlier) await this.#call("close", (signal) => earlier.close({ signal }));
-    let waiting = Infinity;
+    // An earlier pass has used up its snapshot, so its subscription cannot be reused.
+    const previous = this.#subscription;
+    if (previous) await this.#call("close", (signal) => previous.close({ signal }));
+    // `Infinity` means that a snapshot bounds the run, so no count is needed.
+    let readyCount = Infinity;
     let waitMs = RECEIVE_TIMEOUT_MS;
     try {
-      await this.#subscribe(Math.min(size, max), true);
+      await this.#subscribe(Math.min(batchSize, max), true);
     } catch (error) {
-      const unsupported = error instanceof BabelQueueError && error.code === "unsupported";
-      if (!unsupported || !this.transport.capabilities.peek) throw error;
-      // Without a snapshot the length of the queue ends the run before the restored messages.
-      waiting = 0;
-      for await (const batch of this.peek(size, whole ? Infinity : max)) {
-        waiting += batch.filter(isReady).length;
+      const isUnsupported = error instanceof BabelQueueError && error.code === "unsupported";
+      if (!isUnsupported || !this.transport.capabilities.peek) throw error;
+      // Without a snapshot, count the messages first, in order to stop before the republished ones.
+      readyCount = 0;
+      for await (const batch of this.peek(batchSize, mayExceedMax ? Infinity : max)) {
+        readyCount += batch.filter(isReady).length;
       }
       waitMs = QUIET_MS;
-      await this.#subscribe(Math.min(size, max), false);
+      await this.#subscribe(Math.min(batchSize, max), false);
     }
-    const end = whole && this.isOrdered ? waiting : Math.min(waiting, max);
-    for (let taken = 0; taken < end && !this.#stop.aborted;) {
+    const limit = mayExceedMax && this.isOrdered ? readyCount : Math.min(readyCount, max);
+    for (let receivedCount = 0; receivedCount < limit && !this.#stop.aborted;) {
       const startMs = this.clock.elapsed();
-      const count = Math.min(size, end - taken, wanted() > 0 ? wanted() : size);
+      const count = Math.min(batchSize, limit - receivedCount, wanted() > 0 ? wanted() : batchSize);
       const batch = await this.#call("receive", () => this.#subscription!.receive(count, waitMs));
       if (batch.length === 0) {
         if (this.clock.elapsed() - startMs >= RECEIVE_TIMEOUT_MS) {
-          throw timeOut("receive the remaining messages", RECEIVE_TIMEOUT_MS);
+          throw timeoutError("receive the remaining messages", RECEIVE_TIMEOUT_MS);
         }
-        if (waiting === Infinity || this.#stop.aborted) return;
+        if (readyCount === Infinity || this.#stop.aborted) return;
         return this.warn(
-          `this run ends after ${taken} of ${end} messages of '${this.queue}', because none arrived for ${QUIET_MS} ms; ` +
+          `this run ends after ${receivedCount} of ${limit} messages of '${this.queue}', because none arrived for ${QUIET_MS} ms; ` +
             "unless another receiver has the rest, run it again",
         );
       }
-      taken += batch.length;
+      receivedCount += batch.length;
       yield batch;
     }
   }
 
-  /** Publishes messages; it reports a rejection as the outcome of each. */
+  /** Publishes messages. If the call fails as a whole, every outcome is `uncertain`. */
   publish(queue: string, messages: readonly Outgoing[]): Promise<readonly PublishOutcome[]> {
     return this.#call(
       `publish to '${queue}'`,
@@ -255,7 +265,10 @@ export class Source {
     ).catch((error) => messages.map(() => ({ status: "uncertain", error: asError(error) })));
   }
 
-  /** Settles deliveries; it returns the result or the error of each. */
+  /**
+   * Settles deliveries, and returns the result or error of each. `InPlace` messages need no
+   * requeue, so a `return` of such messages does nothing and gives an empty array.
+   */
   async settle(
     deliveries: readonly Delivery[],
     kind: "ack" | "return",
@@ -267,19 +280,19 @@ export class Source {
     const entries = deliveries.map((delivery) => ({ delivery, settlement: { kind } }));
     return await this.#call(
       "settle",
-      () => Promise.all(this.#subscription!.settle(entries).map((one) => one.catch(asError))),
+      () => Promise.all(this.#subscription!.settle(entries).map((result) => result.catch(asError))),
     ).catch((error) => deliveries.map(() => asError(error)));
   }
 
-  /** Closes the subscription, and the transport if `connect` opened it. */
+  /** Closes the subscription and releases the lock. Closes the transport if `connect` opened it. */
   async close(): Promise<void> {
-    // A subscription that arrives after the run has ended must not stay open.
+    // A subscribe call that resolves after the run has ended must not leave a subscription open.
     if (!this.#subscription) this.#subscribing?.then((late) => late.close()).catch(() => {});
     await this.#call("close", async (signal) => {
       try {
         await this.#subscription?.close({ signal });
       } finally {
-        await this.#endTurn?.();
+        await this.#releaseLock?.();
         if (this.#ownsTransport) await this.transport.close({ signal });
       }
     });
@@ -288,7 +301,7 @@ export class Source {
   #remove(messages: readonly InPlace[]): Promise<(SettleResult | Error)[]> {
     const peeked = messages.map((message) => message.peeked);
     return this.#call("remove", () => this.transport.remove!(this.queue, peeked)).then(
-      (removed) => removed.map((was) => was ? "settled" : "expired"),
+      (removed) => removed.map((wasRemoved) => wasRemoved ? "settled" : "expired"),
       (error) => messages.map(() => asError(error)),
     );
   }
@@ -296,28 +309,30 @@ export class Source {
   async #subscribe(prefetch: number, snapshot: boolean): Promise<void> {
     const lost = (delivery: Delivery): void => void this.lost.add(delivery);
     const options = { prefetch, snapshot, receiving: this.#stop, lost };
-    this.#subscription = await this.#wait(
+    this.#subscription = await this.#callUntilStopped(
       "subscribe",
       () => this.#subscribing = consumingSide(this.transport).subscribe(this.queue, options),
     );
   }
 
-  /** Makes a call that a stop interrupts; it then rejects with the reason of the signal. */
-  #wait<T>(doing: string, call: (signal: AbortSignal) => Promise<T>): Promise<T> {
+  /** Like `#call`, but the stop signal interrupts the call, which then rejects with its reason. */
+  #callUntilStopped<T>(action: string, call: (signal: AbortSignal) => Promise<T>): Promise<T> {
     this.#stop.throwIfAborted();
-    return this.#call(doing, call, this.#stop);
+    return this.#call(action, call, this.#stop);
   }
 
+  /** Calls the broker with a timeout. `action` completes the error message "Cannot …". */
   #call<T>(
-    doing: string,
+    action: string,
     call: (signal: AbortSignal) => Promise<T>,
     stop?: AbortSignal,
   ): Promise<T> {
-    const late = (): unknown => stop?.aborted ? stop.reason : timeOut(doing, CALL_TIMEOUT_MS);
-    return withTimeout(CALL_TIMEOUT_MS, this.clock, stop, call, late);
+    const abortError = (): unknown =>
+      stop?.aborted ? stop.reason : timeoutError(action, CALL_TIMEOUT_MS);
+    return withTimeout(CALL_TIMEOUT_MS, this.clock, stop, call, abortError);
   }
 }
 
-function timeOut(doing: string, ms: number): ConnectionError {
-  return new ConnectionError(`Cannot ${doing}: no answer within ${ms} ms`);
+function timeoutError(action: string, ms: number): ConnectionError {
+  return new ConnectionError(`Cannot ${action}: no answer within ${ms} ms`);
 }

@@ -1,63 +1,72 @@
 /**
- * Tells how long ready messages have waited, from the counts of a queue and from what the worker takes.
+ * Estimates how long a queue's oldest ready message has waited, for `bq_backlog_age_seconds`.
  *
- * Most brokers cannot show their first message without delivering it, and its `created_at` is far
- * too early after a delay, a retry or a redrive. But a queue gives out its oldest messages first:
- * those of one count are gone when as many have been taken, or when a later one has started.
+ * Most brokers cannot show their first message without delivering it, and after a delay, a retry or
+ * a redrive, its `created_at` is far too early. So the estimate uses _readings_ of the queue's
+ * depth. A queue delivers its oldest messages first, so the N messages of a reading are gone after
+ * N more deliveries, or once a message published after the reading has started. The age is the time
+ * since the oldest reading whose messages may still be waiting.
  *
  * @module
  */
 
 import type { Clock } from "../../core/clock.ts";
 
-/** Counts that are closer than this share of the age become one, which bounds the memory. */
+/** To bound memory, readings are merged if their gap is at most this fraction of their age. */
 const PRECISION = 0.01;
 
-/** A count of which some messages may still wait. */
-interface Count {
-  /** By `Clock.elapsed`. */
+/** A reading of the queue's depth, some of whose messages may still be waiting. */
+interface Reading {
+  /** When the reading was taken, by `Clock.elapsed`. */
   readonly atMs: number;
-  /** The number of deliveries at which all its messages are gone. */
+  /** The value of `#deliveries` at which all the reading's messages are gone. */
   readonly goneAt: number;
 }
 
-/** The age of one queue's backlog. Other workers are not seen, so it can be too high where they take most. */
+/** Tracks one queue. The estimate can be too high if other workers take most of the messages. */
 export class BacklogAge {
   readonly #clock: Clock;
   #deliveries = 0;
-  /** The latest publish of a message that has started, by `Clock.elapsed`. */
-  #newestMs = -Infinity;
-  #counts: Count[] = [];
+  /** The latest publish time of any message that has started, by `Clock.elapsed`. */
+  #newestPublishMs = -Infinity;
+  /** Oldest first. */
+  #readings: Reading[] = [];
 
   constructor(clock: Clock) {
     this.#clock = clock;
   }
 
-  /** Notes a delivery, whatever its outcome. */
+  /** Records a delivery, whatever its outcome. */
   delivered(): void {
     this.#deliveries++;
   }
 
-  /** Notes the start of a message that was published `ageMs` ago. */
+  /** Records that a handler started on a message that was published `ageMs` ago. */
   started(ageMs: number): void {
-    // A producer whose clock is ahead says nothing about the wait.
-    if (ageMs >= 0) this.#newestMs = Math.max(this.#newestMs, this.#clock.elapsed() - ageMs);
+    // A negative age means that the producer's clock is ahead, and says nothing about the wait.
+    if (ageMs >= 0) {
+      this.#newestPublishMs = Math.max(this.#newestPublishMs, this.#clock.elapsed() - ageMs);
+    }
   }
 
-  /** Notes a count of the ready messages, and returns how long the oldest has waited, in milliseconds. */
+  /** Records a reading of `ready` messages, and returns the backlog's age in milliseconds. */
   counted(ready: number): number {
     const nowMs = this.#clock.elapsed();
     const goneAt = this.#deliveries + ready;
-    const counts: Count[] = [];
-    for (const count of [...this.#counts, { atMs: nowMs, goneAt }]) {
-      // No more messages of an earlier count can wait than wait now.
-      const left = Math.min(count.goneAt, goneAt);
-      if (left <= this.#deliveries) continue;
-      const last = counts.at(-1);
-      const isClose = last && count.atMs - last.atMs <= PRECISION * (nowMs - count.atMs);
-      counts.push({ atMs: isClose ? counts.pop()!.atMs : count.atMs, goneAt: left });
+    const readings: Reading[] = [];
+    for (const reading of [...this.#readings, { atMs: nowMs, goneAt }]) {
+      // An earlier reading cannot have more messages left than the queue has now.
+      const cappedGoneAt = Math.min(reading.goneAt, goneAt);
+      if (cappedGoneAt <= this.#deliveries) continue;
+      const previous = readings.at(-1);
+      const shouldMerge = previous &&
+        reading.atMs - previous.atMs <= PRECISION * (nowMs - reading.atMs);
+      readings.push({
+        atMs: shouldMerge ? readings.pop()!.atMs : reading.atMs,
+        goneAt: cappedGoneAt,
+      });
     }
-    this.#counts = counts;
-    return nowMs - Math.max(counts[0]?.atMs ?? nowMs, this.#newestMs);
+    this.#readings = readings;
+    return nowMs - Math.max(readings[0]?.atMs ?? nowMs, this.#newestPublishMs);
   }
 }

@@ -1,5 +1,7 @@
 /**
- * Asks the broker for the depth of queues, and the companion for overdue timers and late schedules, on behalf of a scrape.
+ * Collects the metrics that need a query during a Prometheus scrape. Queue depths come from the
+ * broker. Overdue _timers_ (delayed messages) and late schedules come from the _companion_, the
+ * store that a client uses alongside its broker.
  *
  * @module
  */
@@ -13,48 +15,54 @@ import type { QueueSize } from "../../transports/kit/transport.ts";
 import type { BacklogAge } from "./backlog_age.ts";
 import type { Sample } from "./prometheus.ts";
 
-/** Time for which one count serves every scrape, in milliseconds. */
-const MAX_AGE_MS = 5_000;
-/** Wait of a scrape for the counts, in milliseconds. Prometheus gives it ten seconds. */
-const TIMEOUT_MS = 3_000;
+/** How long a finished round of queries is reused for later scrapes. */
+const CACHE_TTL_MS = 5_000;
+/** How long a scrape waits for the queries. Prometheus allows the whole scrape ten seconds. */
+const SCRAPE_WAIT_MS = 3_000;
 
-/** The counts of one moment; those that the broker has not answered yet are missing. */
-interface Counting {
+/** One round of queries. The arrays fill up as the responses arrive. */
+interface Round {
   readonly samples: Sample[];
   readonly ages: Sample[];
   readonly overdue: Sample[];
   readonly late: Sample[];
   readonly done: Promise<unknown>;
+  /** Undefined while the round is in progress. */
   endedAtMs?: number;
 }
 
-/** Counts queues, one round at a time. A count that the broker cannot tell has no sample, so that it never reads as empty. */
+/**
+ * Queries queue depths, one round at a time. A count that the broker cannot provide gets no sample,
+ * so that it is never mistaken for an empty queue.
+ */
 export class Depths {
   readonly #bq: BabelQueue;
   readonly #ageOf: (queue: string) => BacklogAge;
   readonly #warned: Once = new Once();
-  #last: Counting | undefined;
+  #lastRound: Round | undefined;
 
   constructor(bq: BabelQueue, ageOf: (queue: string) => BacklogAge) {
     this.#bq = bq;
     this.#ageOf = ageOf;
   }
 
+  /** Returns the samples of the current round, which may be incomplete if the broker is slow. */
   async samples(
     queues: readonly string[],
-  ): Promise<Pick<Counting, "samples" | "ages" | "overdue" | "late">> {
+  ): Promise<Pick<Round, "samples" | "ages" | "overdue" | "late">> {
     const { clock } = this.#bq.internals;
     if (queues.length === 0) return { samples: [], ages: [], overdue: [], late: [] };
-    const { endedAtMs = Infinity } = this.#last ?? { endedAtMs: -Infinity };
-    if (clock.elapsed() - endedAtMs >= MAX_AGE_MS) this.#last = this.#count(queues);
-    const counting = this.#last!;
-    await sleep(clock, TIMEOUT_MS, counting.done);
-    return counting;
+    // With no round yet (`-Infinity`), start one. With a round in progress (`Infinity`), share it.
+    const { endedAtMs = Infinity } = this.#lastRound ?? { endedAtMs: -Infinity };
+    if (clock.elapsed() - endedAtMs >= CACHE_TTL_MS) this.#lastRound = this.#startRound(queues);
+    const round = this.#lastRound!;
+    await sleep(clock, SCRAPE_WAIT_MS, round.done);
+    return round;
   }
 
-  async #size(queue: string): Promise<QueueSize> {
+  async #querySize(queue: string): Promise<QueueSize> {
     const { limitation: notes, ...size } = await this.#bq.size(queue, { gaps: true, cheap: true });
-    // Many timers are no fault, and need no warning.
+    // The companion reuses its count if there are many timers. That is normal, so do not warn.
     const limitation = notes?.split("; ").filter((note) => note !== REUSED_COUNT).join("; ");
     if (!limitation) return size;
     if (this.#warned.first(limitation)) {
@@ -64,53 +72,61 @@ export class Depths {
     return { ...size, limitation };
   }
 
-  /** On a fair queue new messages start before old ones, so only its line can tell the age. */
-  async #lineAgeMs(queue: string, { ready, timers }: QueueSize): Promise<number> {
+  /**
+   * Returns the age of a fair queue's backlog in the companion. A fair queue starts new messages
+   * before old ones, so `BacklogAge` cannot estimate it.
+   */
+  async #fairBacklogAgeMs(queue: string, { ready, timers }: QueueSize): Promise<number> {
     if (ready === 0 || typeof timers !== "number") return 0;
     const link = await this.#bq.internals.companion as CompanionLink;
     return await link.overdueMs(queue, true).catch(() => 0);
   }
 
-  #count(queues: readonly string[]): Counting {
+  #startRound(queues: readonly string[]): Round {
     const bq = this.#bq;
     const samples: Sample[] = [];
     const ages: Sample[] = [];
     const overdue: Sample[] = [];
-    const timers = queues.map(async (queue) => {
+    const timerQueries = queues.map(async (queue) => {
       const ms = await (await bq.internals.companion as CompanionLink | undefined)?.overdueMs(
         queue,
       );
       if (ms !== undefined) overdue.push([{ queue }, ms / 1_000]);
     });
     const late: Sample[] = [];
-    const schedules = queues.map(async (queue) => {
+    const scheduleQueries = queues.map(async (queue) => {
       const link = await bq.internals.companion as CompanionLink | undefined;
-      const found = await link?.lateSchedules(queue);
-      if (found) late.push([{ queue }, (found[0]?.lateMs ?? 0) / 1_000]);
+      const worstFirst = await link?.lateSchedules(queue);
+      if (worstFirst) late.push([{ queue }, (worstFirst[0]?.lateMs ?? 0) / 1_000]);
     });
-    const counts = (bq.transport.capabilities.size ? queues : []).flatMap((queue) => [
-      this.#size(queue).then(async (size) => {
+    const depthQueries = (bq.transport.capabilities.size ? queues : []).flatMap((queue) => [
+      this.#querySize(queue).then(async (size) => {
         for (const state of ["ready", "delayed", "inFlight"] as const) {
           // While the companion is down, the number of delayed messages is unknown.
           if (state === "delayed" && size.timers === null) continue;
-          // Its timers are a lower bound where the broker's own delays are left out.
-          const isBound = state === "delayed" && size.limitation && size.timers !== undefined;
-          if (isBound || !size.unknown?.includes(state)) {
+          // Even if the broker's own delays are not counted, the timers give a lower bound.
+          const isLowerBound = state === "delayed" && size.limitation && size.timers !== undefined;
+          if (isLowerBound || !size.unknown?.includes(state)) {
             samples.push([{ queue, state }, size[state]]);
           }
         }
         if (size.unknown?.includes("ready")) return;
-        const countedMs = this.#ageOf(queue).counted(size.ready);
-        ages.push([{ queue }, Math.max(countedMs, await this.#lineAgeMs(queue, size)) / 1_000]);
+        const estimatedAgeMs = this.#ageOf(queue).counted(size.ready);
+        ages.push([
+          { queue },
+          Math.max(estimatedAgeMs, await this.#fairBacklogAgeMs(queue, size)) / 1_000,
+        ]);
       }),
-      this.#size(bq.internals.deadLetterQueueOf(queue)).then(({ ready }) => {
+      this.#querySize(bq.internals.deadLetterQueueOf(queue)).then(({ ready }) => {
         samples.push([{ queue, state: "deadLettered" }, ready]);
       }),
     ]);
-    const done = Promise.allSettled([...counts, ...timers, ...schedules]).then(() => {
-      counting.endedAtMs = bq.internals.clock.elapsed();
-    });
-    const counting: Counting = { samples, ages, overdue, late, done };
-    return counting;
+    const done = Promise.allSettled([...depthQueries, ...timerQueries, ...scheduleQueries]).then(
+      () => {
+        round.endedAtMs = bq.internals.clock.elapsed();
+      },
+    );
+    const round: Round = { samples, ages, overdue, late, done };
+    return round;
   }
 }

@@ -1,5 +1,5 @@
 /**
- * Writes the events of a client to a logger.
+ * Writes a client's events to a logger such as `console`, pino, LogTape or winston.
  *
  * @module
  */
@@ -27,19 +27,20 @@ export interface LogEventsOptions {
 
 const LEVELS = ["debug", "info", "warn", "error"] as const;
 
-/** Events that a healthy program emits all the time. */
-const ROUTINE: readonly string[] = ["handled", "outboxPublished", "outboxBacklog"];
+/** Events that a healthy program emits constantly. They are logged at `debug` level. */
+const ROUTINE_EVENTS: readonly string[] = ["handled", "outboxPublished", "outboxBacklog"];
 
 /**
  * Creates an `onEvent` listener that logs each event as one line, with the event's fields.
  *
- * An error becomes a plain object with name, message, code, stack and causes. Its other properties
- * are omitted, because broker clients keep passwords and payloads there. Long texts are cut.
+ * An error is logged as a plain object with its name, message, code, stack and causes. Other
+ * properties are omitted, because broker clients put passwords and payloads there. Long strings are
+ * truncated.
  *
- * @param logger The logger. It may call its level `info` by the name `log`, as that of NestJS does.
- * @param options The lowest level.
+ * @param logger The logger. It may have `log` instead of `info`, as the NestJS logger does.
+ * @param options The lowest level to log.
  * @returns The listener.
- * @throws {BabelQueueError} `invalid_option` when the logger lacks a level.
+ * @throws {BabelQueueError} `invalid_option` if the logger has no method for one of the levels.
  *
  * @example Log to the console
  * ```ts
@@ -54,37 +55,37 @@ export function logEvents(
   logger: EventLogger | (Omit<EventLogger, "info"> & { readonly log: EventLogger["info"] }),
   options: LogEventsOptions = {},
 ): (event: BabelQueueEvent) => void {
-  const { level: lowest = "info" } = checkOptions(options, { level: oneOf(...LEVELS) });
+  const { level: minLevel = "info" } = checkOptions(options, { level: oneOf(...LEVELS) });
   const methods: Partial<Record<keyof EventLogger | "log", EventLogger["info"]>> = logger ?? {};
-  const methodOf = (level: keyof EventLogger): keyof typeof methods =>
+  const methodNameFor = (level: keyof EventLogger): keyof typeof methods =>
     level === "info" && methods.info === undefined ? "log" : level;
-  const missing = LEVELS.find((level) => typeof methods[methodOf(level)] !== "function");
-  if (missing !== undefined) {
+  const missingLevel = LEVELS.find((level) => typeof methods[methodNameFor(level)] !== "function");
+  if (missingLevel !== undefined) {
     throw new BabelQueueError(
       "invalid_option",
-      `Cannot log events: the logger has no ${missing}()`,
+      `Cannot log events: the logger has no ${missingLevel}()`,
     );
   }
-  const argumentsOf = callingConvention(logger);
+  const buildArguments = detectCallingConvention(logger);
   return (event) => {
-    const level = ROUTINE.includes(event.type) ? "debug" : event.level;
-    if (LEVELS.indexOf(level) < LEVELS.indexOf(lowest)) return;
-    methods[methodOf(level)]!(
-      ...argumentsOf(describeEvent(event), fieldsOf(event), event) as never[],
+    const level = ROUTINE_EVENTS.includes(event.type) ? "debug" : event.level;
+    if (LEVELS.indexOf(level) < LEVELS.indexOf(minLevel)) return;
+    methods[methodNameFor(level)]!(
+      ...buildArguments(describeEvent(event), fieldsOf(event), event) as never[],
     );
   };
 }
 
 type Fields = Readonly<Record<string, unknown>>;
 
-/** Loggers agree on the names of their methods, and differ in the arguments. */
-function callingConvention(
+/** Loggers share method names but take different arguments. Returns a builder for this logger's. */
+function detectCallingConvention(
   logger: object,
 ): (line: string, fields: Fields, event: BabelQueueEvent) => unknown[] {
   if (Symbol.for("pino.serializers") in logger) return (line, fields) => [fields, line];
-  // LogTape reads `{name}` in a message as a placeholder.
+  // LogTape treats `{name}` in a message as a placeholder, so escape the braces.
   if ("getChild" in logger) return (line, fields) => [line.replace(/[{}]/g, "$&$&"), fields];
-  // The console has no fields, and reads `%c` in its first argument as a format.
+  // The console has no structured fields, and treats `%c` in its first argument as a format.
   if ("groupCollapsed" in logger) {
     return (
       line,
@@ -98,21 +99,21 @@ function callingConvention(
   return (line, fields) => [line, fields];
 }
 
-/** `level` and `message` are the logger's own fields, and the line has both. */
+/** Omits `level` and `message`: loggers reserve those names, and the log line already has both. */
 function fieldsOf(event: BabelQueueEvent): Fields {
-  const { level: _level, message: _message, ...whole } = event as Fields & BabelQueueEvent;
-  const fields = shortFields(whole);
+  const { level: _level, message: _message, ...untruncated } = event as Fields & BabelQueueEvent;
+  const fields = truncateFields(untruncated);
   if (!("error" in event)) return fields;
   const error = outlineOfError(event.error);
-  // The error of a deferral only says why a message waits.
-  const isWait = event.type === "deferred" && typeof error === "object";
-  return { ...fields, error: isWait ? { ...error, stack: undefined } : error };
+  // A deferral's error only explains why the message waits, so its stack is omitted.
+  const isDeferral = event.type === "deferred" && typeof error === "object";
+  return { ...fields, error: isDeferral ? { ...error, stack: undefined } : error };
 }
 
-/** A producer chooses the URN and the id of a message, and so their length. */
-function shortFields(fields: object): Fields {
+/** Truncates strings, because a producer can make a message's URN and id arbitrarily long. */
+function truncateFields(fields: object): Fields {
   const entries = Object.entries(fields).map(([name, value]) => {
-    if (name === "subject" && value) return [name, shortFields(value)];
+    if (name === "subject" && value) return [name, truncateFields(value)];
     return [name, typeof value === "string" ? shortened(value, MAX_MESSAGE) : value];
   });
   return Object.fromEntries(entries);

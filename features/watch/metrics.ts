@@ -1,5 +1,6 @@
 /**
- * Counts what a worker does, from its events and its handlers.
+ * Keeps the Prometheus counters and histograms that `monitor` serves. They are fed by the client's
+ * events and by a hook around its handlers, and need no broker queries.
  *
  * @module
  */
@@ -12,7 +13,7 @@ import { OutboxMetrics } from "./outbox_metrics.ts";
 import { Counter, Histogram, LabelValues } from "./prometheus.ts";
 import { PublishFailures } from "./publish_failures.ts";
 
-/** The events of each counter. The label is the type of the event. */
+/** The event types that each counter counts. The type becomes the label's value. */
 const OUTCOMES = ["handled", "failed", "deferred", "unknown_urn", "poison", "gated"];
 const SETTLEMENTS = ["retried", "released", "returned", "left", "deadLettered", "dropped"];
 const PROBLEMS = [
@@ -24,13 +25,13 @@ const PROBLEMS = [
   "settleFailed",
 ];
 
-/** The metrics that grow with each message. As a plugin, it sees the events and the handlers. */
+/** A plugin that records metrics for each message. `text` renders them for a scrape. */
 export class WorkerMetrics implements Plugin {
   readonly name: string = "monitor";
   readonly #clock: Clock;
-  readonly #queues: LabelValues = new LabelValues();
-  readonly #urns: LabelValues = new LabelValues();
-  readonly #ages: Map<string, BacklogAge> = new Map();
+  readonly #queueLabels: LabelValues = new LabelValues();
+  readonly #urnLabels: LabelValues = new LabelValues();
+  readonly #backlogAges: Map<string, BacklogAge> = new Map();
   readonly #outbox: OutboxMetrics;
   readonly #publishFailures: PublishFailures = new PublishFailures();
   readonly #threadDeaths: Counter = new Counter(
@@ -81,19 +82,20 @@ export class WorkerMetrics implements Plugin {
     this.#threadDeaths.add({}, 0);
   }
 
-  /** Returns the age of a queue's backlog. It learns of the queue's deliveries from the first call on. */
+  /** Returns a queue's backlog tracker. It sees only the deliveries after the first such call. */
   ageOf(queue: string): BacklogAge {
-    if (!this.#ages.has(queue)) this.#ages.set(queue, new BacklogAge(this.#clock));
-    return this.#ages.get(queue)!;
+    if (!this.#backlogAges.has(queue)) this.#backlogAges.set(queue, new BacklogAge(this.#clock));
+    return this.#backlogAges.get(queue)!;
   }
 
+  /** Measures the time from publish to the start of a message's first attempt. */
   readonly handle: NonNullable<Plugin["handle"]> = (ctx, next) => {
     const createdAtMs: unknown = ctx.attempt === 1 && ctx.envelope.meta.created_at;
     if (typeof createdAtMs === "number") {
       const ageMs = this.#clock.now() - createdAtMs;
-      this.#ages.get(ctx.queue)?.started(ageMs);
+      this.#backlogAges.get(ctx.queue)?.started(ageMs);
       const seconds = Math.max(0, ageMs) / 1_000;
-      this.#queueTime.observe({ queue: this.#queues.of(ctx.queue) }, seconds);
+      this.#queueTime.observe({ queue: this.#queueLabels.of(ctx.queue) }, seconds);
     }
     return next();
   };
@@ -105,17 +107,19 @@ export class WorkerMetrics implements Plugin {
     if ("table" in event) return this.#outbox.event(event);
     if (!("queue" in event)) return;
     const { type } = event;
-    if (OUTCOMES.includes(type) || type === "tickSkipped") this.#ages.get(event.queue)?.delivered();
-    const queue = this.#queues.of(event.queue);
+    if (OUTCOMES.includes(type) || type === "tickSkipped") {
+      this.#backlogAges.get(event.queue)?.delivered();
+    }
+    const queue = this.#queueLabels.of(event.queue);
     if (SETTLEMENTS.includes(type)) this.#settlements.add({ queue, settlement: type });
     else if (PROBLEMS.includes(type)) this.#problems.add({ queue, problem: type });
     else if ("durationMs" in event) {
-      const urn = this.#urns.of(event.urn);
+      const urn = this.#urnLabels.of(event.urn);
       this.#outcomes.add({ queue, urn, outcome: type });
       this.#handlerTime.observe({ queue, urn }, event.durationMs / 1_000);
     } else if (OUTCOMES.includes(type)) {
-      // Any producer can invent a URN, so only those with a handler become a label.
-      const urn = event.type === "deferred" ? this.#urns.of(event.urn) : "";
+      // Any producer can invent a URN, so only URNs that have a handler become label values.
+      const urn = event.type === "deferred" ? this.#urnLabels.of(event.urn) : "";
       this.#outcomes.add({ queue, urn, outcome: type });
     }
   });
@@ -134,18 +138,19 @@ export class WorkerMetrics implements Plugin {
       .map((metric) => metric.text()).join("");
   }
 
-  /** Begins the count of failed publishes to a queue at 0. */
+  /** Starts a queue's failed-publish counter at 0. */
   mayPublishTo(queue: string): void {
     this.#publishFailures.expect(queue);
   }
 
   /**
-   * Begins the counters of a worker's queue at 0, since `increase()` misses a first value. The deliveries are
-   * left to the queries, because every URN on every queue would be too many series.
+   * Starts a queue's counters at 0, because PromQL's `increase()` misses a series' first value.
+   * `bq_deliveries_total` is left out, because every URN on every queue would be too many series.
+   * PromQL queries on that counter must allow for the missing 0.
    */
   startAtZero(name: string): void {
     this.mayPublishTo(name);
-    const queue = this.#queues.of(name);
+    const queue = this.#queueLabels.of(name);
     for (const settlement of SETTLEMENTS) this.#settlements.add({ queue, settlement }, 0);
     for (const problem of PROBLEMS) this.#problems.add({ queue, problem }, 0);
   }

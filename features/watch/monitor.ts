@@ -1,5 +1,5 @@
 /**
- * The fetch handler for probes and scrapes.
+ * Serves a worker's liveness and readiness probes and its Prometheus metrics over HTTP.
  *
  * @module
  */
@@ -18,20 +18,20 @@ import { metricText, type Sample } from "./prometheus.ts";
 /** Options of {@linkcode monitor}. */
 export interface MonitorOptions {
   /**
-   * The queues whose depth a scrape asks the broker for. `[]` asks nothing.
+   * The queues whose depth is fetched from the broker during a scrape. `[]` disables the queries.
    *
    * @default {the queues that the client works on}
    */
   readonly queues?: readonly string[];
   /**
-   * `/live` fails when every handler slot of a queue has been in use for this long while messages
-   * wait, in milliseconds. Set it above your longest handler, and not below `stallAfterMs`.
+   * `/live` fails when all handler slots of a queue have been busy for this long while messages
+   * wait. It should exceed your slowest handler's duration, and must be at least `stallAfterMs`.
    *
    * @default {never}
    */
   readonly maxStallMs?: number;
   /**
-   * Relays of an outbox. `/ready` also fails while one of them does not run, or cannot reach its database.
+   * Outbox relays. `/ready` also fails while any relay is not running or cannot reach its database.
    *
    * @default {[]}
    */
@@ -40,20 +40,20 @@ export interface MonitorOptions {
   }[];
 }
 
-const METRICS_TYPE = "text/plain; version=0.0.4; charset=utf-8";
+const METRICS_CONTENT_TYPE = "text/plain; version=0.0.4; charset=utf-8";
 
 /**
- * Creates a fetch handler that answers `/live`, `/ready` and `/metrics`, under any path. Call it
- * before `run`, so that it counts from the start. It has no authentication, so keep its port inside
- * your network.
+ * Creates a fetch handler that serves `/live`, `/ready` and `/metrics` under any path prefix. Call
+ * it before `run`, so that it counts from the start. It has no authentication, so keep its port
+ * inside your network.
  *
- * - `/live` is 503 only when the client is closed or a fatal error has ended its work, or by `maxStallMs`. A
- *   restart does not help against a broker that is down.
- * - `/ready` is 503 while `health().ok` is false, for the client or one of `relays`, and lists the reasons.
- * - `/metrics` is in the text format of Prometheus.
+ * - `/live` returns 503 only if the client is closed, a fatal error has stopped it, or `maxStallMs`
+ *   is exceeded. A broker outage does not fail it, because a restart would not help.
+ * - `/ready` returns 503 and the reasons while `health().ok` is false for the client or any relay.
+ * - `/metrics` returns the Prometheus text format.
  *
  * @param source The client, or the threads of `runThreads`.
- * @param options The queues to count, and the relays to ask.
+ * @param options The queues to count, and the relays to check.
  * @returns The handler, for `Deno.serve`, `Bun.serve` or a router.
  * @throws {BabelQueueError} `invalid_option`, naming the option.
  *
@@ -73,7 +73,7 @@ export function monitor(
   options: MonitorOptions = {},
 ): (request: Request) => Promise<Response> {
   const bq = "watched" in source ? source.watched as BabelQueue : source;
-  const checks = { queues: queueNames, maxStallMs: duration(1), relays: relayList };
+  const checks = { queues: checkQueueNames, maxStallMs: duration(1), relays: checkRelays };
   const { queues, maxStallMs = Infinity, relays = [] } = checkOptions(options, checks);
   const { clock, stallAfterMs } = bq.internals;
   if (maxStallMs < stallAfterMs) {
@@ -81,7 +81,7 @@ export function monitor(
   }
   const metrics = new WorkerMetrics(clock);
   const depths = new Depths(bq, (queue) => metrics.ageOf(queue));
-  const started: Sample = [{}, clock.now() / 1_000];
+  const startTime: Sample = [{}, clock.now() / 1_000];
   bq.use({ name: metrics.name, handle: metrics.handle, event: metrics.event });
   for (const { queue } of bq.health().queues) metrics.startAtZero(queue);
   // The threads of `runThreads` have no default queue.
@@ -100,7 +100,7 @@ export function monitor(
     const depth = await depths.samples([...new Set(queues ?? workers.map(({ queue }) => queue))]);
     return metricText("bq_ok", "gauge", "1 while the client is healthy.", [[{}, Number(ok)]]) +
       metricText("bq_connected", "gauge", "1 while it is connected.", [[{}, Number(connected)]]) +
-      metricText("bq_start_time_seconds", "gauge", "Unix time of the start.", [started]) +
+      metricText("bq_start_time_seconds", "gauge", "Unix time of the start.", [startTime]) +
       (companion
         ? metricText("bq_companion_up", "gauge", "1 while the companion answers.", [[
           {},
@@ -146,35 +146,45 @@ export function monitor(
 
   return async ({ method, url }) => {
     const route = /\/(live|ready|metrics)\/?$/.exec(new URL(url).pathname)?.[1];
-    if (route === undefined) return answer(404, "Ask for /live, /ready or /metrics\n");
-    if (method !== "GET" && method !== "HEAD") return answer(405, "", { allow: "GET, HEAD" });
-    if (route === "metrics") return answer(200, await scrape(), { "content-type": METRICS_TYPE });
+    if (route === undefined) return respond(404, "Ask for /live, /ready or /metrics\n");
+    if (method !== "GET" && method !== "HEAD") return respond(405, "", { allow: "GET, HEAD" });
+    if (route === "metrics") {
+      return respond(200, await scrape(), { "content-type": METRICS_CONTENT_TYPE });
+    }
     const { ok, alive, reasons, queues: workers } = bq.health();
-    const hung = route === "ready" ? [] : workers.flatMap(({ queue, stalled }) => {
-      const forMs = stalled?.reason === "handlersBusy" ? clock.now() - stalled.sinceMs : 0;
-      return forMs >= maxStallMs ? `no handler of '${queue}' has ended for ${forMs} ms` : [];
+    const stallReasons = route === "ready" ? [] : workers.flatMap(({ queue, stalled }) => {
+      const stalledMs = stalled?.reason === "handlersBusy" ? clock.now() - stalled.sinceMs : 0;
+      return stalledMs >= maxStallMs
+        ? `no handler of '${queue}' has ended for ${stalledMs} ms`
+        : [];
     });
-    const blocked = route === "live"
+    const unhealthyRelays = route === "live"
       ? []
       : relays.map((relay) => relay.health()).filter(({ ok }) => !ok);
-    const all = [...reasons, ...hung, ...blocked.flatMap(({ reasons }) => reasons)];
-    return (route === "live" ? alive && hung.length === 0 : ok && blocked.length === 0)
-      ? answer(200, "ok\n")
-      : answer(503, `${all.join("\n")}\n`);
+    const allReasons = [
+      ...reasons,
+      ...stallReasons,
+      ...unhealthyRelays.flatMap(({ reasons }) => reasons),
+    ];
+    return (route === "live"
+        ? alive && stallReasons.length === 0
+        : ok && unhealthyRelays.length === 0)
+      ? respond(200, "ok\n")
+      : respond(503, `${allReasons.join("\n")}\n`);
   };
 }
 
-function answer(status: number, text: string, headers: Record<string, string> = {}): Response {
+function respond(status: number, text: string, headers: Record<string, string> = {}): Response {
   return new Response(text, { status, headers: { "cache-control": "no-store", ...headers } });
 }
 
-function relayList(name: string, value: unknown): void {
+function checkRelays(name: string, value: unknown): void {
   if (!Array.isArray(value) || value.some((relay) => typeof relay?.health !== "function")) {
     refuseOption(name, value, "an array of OutboxRelay");
   }
 }
 
-function queueNames(name: string, value: unknown): void {
+function checkQueueNames(name: string, value: unknown): void {
   if (!Array.isArray(value)) refuseOption(name, value, "an array of names");
   for (const queue of value as unknown[]) plainName(name, queue);
 }

@@ -1,5 +1,5 @@
 /**
- * The metrics of outboxes, from the events of their relays.
+ * Derives outbox metrics from the events of _relays_, which publish an outbox table's rows.
  *
  * @module
  */
@@ -8,15 +8,17 @@ import type { Clock } from "../../core/clock.ts";
 import type { BabelQueueEvent } from "../../runtime/api/events.ts";
 import { Counter, metricText, type Sample } from "./prometheus.ts";
 
-/** A relay that has stopped counts no more. Its last count is shown for this long, in milliseconds. */
-const COUNT_LIFE_MS = 300_000;
+/** A stopped relay no longer reports its backlog, so the last report expires after this time. */
+const REPORT_TTL_MS = 300_000;
 
-type Backlog = Extract<BabelQueueEvent, { type: "outboxBacklog" }> & { readonly atMs: number };
+type BacklogReport = Extract<BabelQueueEvent, { type: "outboxBacklog" }> & {
+  readonly atMs: number;
+};
 
-/** Keeps what the relays of a client report. It asks their databases nothing. */
+/** Keeps the latest report for each outbox table. It never queries a database. */
 export class OutboxMetrics {
   readonly #clock: Clock;
-  readonly #backlogs: Map<string, Backlog> = new Map();
+  readonly #backlogs: Map<string, BacklogReport> = new Map();
   readonly #published: Counter = new Counter(
     "bq_outbox_published_total",
     "Rows that a relay has published.",
@@ -34,8 +36,8 @@ export class OutboxMetrics {
   }
 
   text(): string {
-    const sinceMs = this.#clock.elapsed() - COUNT_LIFE_MS;
-    const backlogs = [...this.#backlogs.values()].filter(({ atMs }) => atMs >= sinceMs);
+    const cutoffMs = this.#clock.elapsed() - REPORT_TTL_MS;
+    const backlogs = [...this.#backlogs.values()].filter(({ atMs }) => atMs >= cutoffMs);
     const rows = backlogs.flatMap(({ table, pending, parked }): Sample[] => [
       [{ table, state: "pending" }, pending],
       [{ table, state: "parked" }, parked],

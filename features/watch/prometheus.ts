@@ -1,12 +1,12 @@
 /**
- * Counters, gauges and histograms in the text format of Prometheus.
+ * Minimal counters, gauges and histograms that render in the Prometheus text format.
  *
  * @module
  */
 
 import { MAX_MESSAGE, shortened } from "../../core/shorten.ts";
 
-/** Most values of a label such as `queue` or `urn`. */
+/** Maximum number of distinct values for a label such as `queue` or `urn`. */
 const MAX_LABEL_VALUES = 100;
 
 /** The labels of one series. */
@@ -15,22 +15,22 @@ export type Labels = Readonly<Record<string, string>>;
 /** The value of one series. */
 export type Sample = readonly [labels: Labels, value: number];
 
-/** The text of a metric whose samples are known. */
+/** Renders a counter or a gauge from its samples. */
 export function metricText(
   name: string,
   type: "counter" | "gauge",
   help: string,
   samples: Iterable<Sample>,
 ): string {
-  const lines = Array.from(samples, ([labels, value]) => line(name, labels, value));
-  return head(name, type, help) + lines.join("");
+  const lines = Array.from(samples, ([labels, value]) => formatSample(name, labels, value));
+  return formatHeader(name, type, help) + lines.join("");
 }
 
-/** Bounds the values of a label, in number and in length. */
+/** Limits the number and the length of one label's values. */
 export class LabelValues {
   readonly #known: Set<string> = new Set();
 
-  /** Returns the label of a value. Those that find no room share `other`. */
+  /** Registers a value and returns its label. Once the limit is reached, new values get `other`. */
   of(value: string): string {
     const label = shortened(value, MAX_MESSAGE);
     if (this.#known.size < MAX_LABEL_VALUES) this.#known.add(label);
@@ -50,7 +50,7 @@ export class Counter {
   }
 
   add(labels: Labels, count: number = 1): void {
-    seriesOf(this.#series, labels, (): [Labels, number] => [labels, 0])[1] += count;
+    getOrCreateSeries(this.#series, labels, (): [Labels, number] => [labels, 0])[1] += count;
   }
 
   text(): string {
@@ -58,9 +58,9 @@ export class Counter {
   }
 }
 
-interface Observed {
+interface HistogramSeries {
   readonly labels: Labels;
-  /** The number of values up to each bound. */
+  /** For each bound, the number of values at or below it. The counts are cumulative. */
   readonly counts: number[];
   sum: number;
 }
@@ -70,7 +70,7 @@ export class Histogram {
   readonly #name: string;
   readonly #help: string;
   readonly #bounds: readonly number[];
-  readonly #series: Map<string, Observed> = new Map();
+  readonly #series: Map<string, HistogramSeries> = new Map();
 
   constructor(name: string, help: string, bounds: readonly number[]) {
     this.#name = name;
@@ -80,45 +80,54 @@ export class Histogram {
 
   observe(labels: Labels, value: number): void {
     const bounds = this.#bounds;
-    const first = (): Observed => ({ labels, counts: bounds.map(() => 0), sum: 0 });
-    const series = seriesOf(this.#series, labels, first);
+    const createSeries = (): HistogramSeries => ({ labels, counts: bounds.map(() => 0), sum: 0 });
+    const series = getOrCreateSeries(this.#series, labels, createSeries);
     series.sum += value;
-    for (let at = bounds.length - 1; at >= 0 && value <= bounds[at]!; at--) series.counts[at]!++;
+    for (let index = bounds.length - 1; index >= 0 && value <= bounds[index]!; index--) {
+      series.counts[index]!++;
+    }
   }
 
   text(): string {
     const name = this.#name;
     const lines = [...this.#series.values()].flatMap(({ labels, counts, sum }) => [
-      ...this.#bounds.map((bound, at) =>
-        line(
+      ...this.#bounds.map((bound, index) =>
+        formatSample(
           `${name}_bucket`,
           { ...labels, le: bound === Infinity ? "+Inf" : `${bound}` },
-          counts[at]!,
+          counts[index]!,
         )
       ),
-      line(`${name}_sum`, labels, sum),
-      line(`${name}_count`, labels, counts.at(-1)!),
+      formatSample(`${name}_sum`, labels, sum),
+      formatSample(`${name}_count`, labels, counts.at(-1)!),
     ]);
-    return head(name, "histogram", this.#help) + lines.join("");
+    return formatHeader(name, "histogram", this.#help) + lines.join("");
   }
 }
 
-function seriesOf<Series>(all: Map<string, Series>, labels: Labels, first: () => Series): Series {
+/** The key contains only the labels' values, so callers must always list labels in one order. */
+function getOrCreateSeries<Series>(
+  byKey: Map<string, Series>,
+  labels: Labels,
+  create: () => Series,
+): Series {
   const key = JSON.stringify(Object.values(labels));
-  let series = all.get(key);
-  if (series === undefined) all.set(key, series = first());
+  let series = byKey.get(key);
+  if (series === undefined) byKey.set(key, series = create());
   return series;
 }
 
-function head(name: string, type: string, help: string): string {
+function formatHeader(name: string, type: string, help: string): string {
   return `# HELP ${name} ${help}\n# TYPE ${name} ${type}\n`;
 }
 
-function line(name: string, labels: Labels, value: number): string {
-  const pairs = Object.entries(labels).map(([label, text]) => `${label}="${escaped(text)}"`);
+function formatSample(name: string, labels: Labels, value: number): string {
+  const pairs = Object.entries(labels).map(([label, text]) =>
+    `${label}="${escapeLabelValue(text)}"`
+  );
   return `${name}${pairs.length === 0 ? "" : `{${pairs.join(",")}}`} ${value}\n`;
 }
 
-function escaped(text: string): string {
+function escapeLabelValue(text: string): string {
   return text.replace(/["\\]/g, "\\$&").replaceAll("\n", "\\n");
 }

@@ -9,7 +9,7 @@ import { endOfContainer } from "../../core/scan.ts";
 import { decodeUtf8 } from "../../core/text.ts";
 import { checkMessage, type PushedMessage } from "./messages.ts";
 
-/** Reads the bytes of a request. Stops reading and returns undefined above `maxBytes`. */
+/** Reads a request's body. If it exceeds `maxBytes`, stops reading and returns undefined. */
 export async function readBody(
   request: Request,
   maxBytes: number,
@@ -25,27 +25,27 @@ export async function readBody(
   return new Uint8Array(await new Blob(chunks).arrayBuffer());
 }
 
-/** Returns true when a body begins as a JSON array does, also behind a byte order mark. */
+/** Returns true if the body starts with `[`, ignoring a byte order mark and whitespace. */
 export function isBatch(body: Uint8Array): boolean {
-  const hasMark = body[0] === 0xef && body[1] === 0xbb && body[2] === 0xbf;
-  return body.subarray(hasMark ? 3 : 0).find((byte) => byte > 0x20) === 0x5b;
+  const hasByteOrderMark = body[0] === 0xef && body[1] === 0xbb && body[2] === 0xbf;
+  return body.subarray(hasByteOrderMark ? 3 : 0).find((byte) => byte > 0x20) === 0x5b;
 }
 
 /**
- * Splits a body into messages. Each envelope keeps its bytes, so a large integer keeps its digits.
+ * Splits a body into messages. An array item is either an envelope or a `PushedMessage` that wraps
+ * one. An envelope is sliced from the text, not re-encoded, so large integers keep their digits.
  *
- * @param body The body of the request.
- * @param http The headers of the request. They are not signed, so only the trace context is used.
- * @throws {Error} when a batch is malformed.
+ * @param httpHeaders The request's headers. They are not signed, so only the trace context is used.
+ * @throws {Error} if a batch is malformed.
  */
-export function splitBody(body: Uint8Array, http: Headers): PushedMessage[] {
+export function splitBody(body: Uint8Array, httpHeaders: Headers): PushedMessage[] {
   const headers = sanitizeHeaders({
-    [HEADER_TRACEPARENT]: http.get(HEADER_TRACEPARENT),
-    [HEADER_TRACESTATE]: http.get(HEADER_TRACESTATE),
+    [HEADER_TRACEPARENT]: httpHeaders.get(HEADER_TRACEPARENT),
+    [HEADER_TRACESTATE]: httpHeaders.get(HEADER_TRACESTATE),
   });
   if (!isBatch(body)) return [{ body, headers }];
   const text = decodeUtf8(body);
-  // As one poison message, the batch would take its valid messages with it.
+  // Refuse the request. Treating the batch as one poison message would doom its valid messages too.
   if (text === null) throw new TypeError("it is not UTF-8");
   let end = 0;
   return (JSON.parse(text) as unknown[]).map((item, index) => {
@@ -54,8 +54,8 @@ export function splitBody(body: Uint8Array, http: Headers): PushedMessage[] {
     }
     const start = text.indexOf("{", end);
     end = endOfContainer(text, start, Infinity);
-    const wrapped = "body" in item && !("job" in item) && !("urn" in item);
-    return wrapped
+    const isWrapped = "body" in item && !("job" in item) && !("urn" in item);
+    return isWrapped
       ? checkMessage({ headers, ...item as PushedMessage }, index)
       : { body: text.slice(start, end), headers };
   });

@@ -1,6 +1,8 @@
 /**
- * Passes pushed messages through the pipeline of a client. A worker receives them from a list, and each
- * settlement becomes a result for the sender.
+ * Runs handlers on messages that a platform has pushed, such as a webhook request or a serverless
+ * batch. A short-lived worker receives them from an in-memory subscription, so they pass through
+ * the same pipeline as any other message. Each settlement becomes a `PushResult`, which tells the
+ * _sender_ (the platform) whether to delete, redeliver or keep the message.
  *
  * @module
  */
@@ -43,30 +45,31 @@ export interface PushedMessage {
    *
    * @default {{}}
    */
-  // Contract: C203.
+  // The marker is not authenticated, so it is removed at this trust boundary. Contract: C203.
   readonly headers?: Readonly<Record<string, string>>;
   /**
-   * The sender's count of deliveries, from 1. Without it, a retry does not count towards `maxAttempts`.
+   * The sender's delivery count, starting at 1. Without it, retries do not count towards
+   * `maxAttempts`.
    *
    * @default {1}
    */
   readonly attempt?: number;
   /**
    * The FIFO group, session or ordering key. Messages with the same key run one at a time. If one
-   * of them is not removed from the sender, the later ones get `retry` without running.
+   * of them has to stay with the sender, the later ones get `retry` without running.
    *
    * @default {"none: the message has no order"}
    */
   readonly key?: string;
   /**
-   * The schema version that the broker carries beside the body. A message of another version is not read.
+   * The schema version from the broker's metadata. A message of another version is not parsed.
    *
    * @default {none}
    */
   readonly schemaVersion?: string;
   /**
-   * The delivery as the client's transport has read it. A dead letter is made from it, and so keeps
-   * the broker's own attributes.
+   * The delivery as the client's transport read it. A dead letter is created from this delivery,
+   * and so keeps the broker's native attributes.
    *
    * @default {none}
    */
@@ -79,7 +82,7 @@ export type PushResult =
   | { readonly status: "done" | "deadLettered" }
   /** The sender must deliver the message again, after `delayMs` milliseconds. */
   | { readonly status: "retry"; readonly delayMs: number }
-  /** The message cannot be handled and the client has no dead-letter queue. The sender must keep it. */
+  /** The message cannot be handled, and there is no dead-letter queue. The sender must keep it. */
   | { readonly status: "rejected"; readonly reason: string };
 
 /** Options for pushed messages. */
@@ -97,9 +100,9 @@ export interface PushOptions {
    */
   readonly concurrency?: number;
   /**
-   * Timeout of the call, in milliseconds. Unfinished messages then get `retry`. The signals of
-   * running handlers abort a tenth of that time earlier, at most a second. A last attempt that has
-   * had half of the time fails then, as at the timeout of its handler.
+   * Timeout of the whole call. Messages that are unfinished by then get `retry`. The signals of
+   * running handlers abort earlier, by a tenth of the timeout or one second, whichever is less. At
+   * that point, a last attempt that has had half of the time fails as if its handler had timed out.
    *
    * @default {no limit}
    */
@@ -115,21 +118,21 @@ export interface ReceiveOptions extends PushOptions {
    */
   readonly ordered?: boolean;
   /**
-   * True when the messages come from your own queue, so that their replay markers are trusted.
+   * Set it to true if the messages come from your own queue, so that replay markers are trusted.
    *
    * @default {false}
    */
   readonly keepReplay?: boolean;
   /**
-   * Called before the result is returned, with the index of each message that gets `retry` without
-   * having failed: it only waited, or its handler asked for a delay.
+   * Called before the results are returned, with the index of each message that gets `retry`
+   * without having failed: either it only waited, or its handler asked for a delay.
    *
    * @default {none}
    */
   readonly onWaited?: (index: number) => void;
 }
 
-/** The checks of {@linkcode PushOptions}. */
+/** Validators for {@linkcode PushOptions}. */
 export const PUSH_CHECKS: Readonly<Record<keyof PushOptions, OptionCheck>> = {
   queue: plainName,
   concurrency: integer(1),
@@ -153,12 +156,12 @@ const MESSAGE_CHECKS: Readonly<Record<keyof PushedMessage, OptionCheck>> = {
   },
 };
 
-/** Timeout of the write of a dead-letter record, in milliseconds. The sender waits meanwhile. */
-const WRITE_TIMEOUT_MS = 10_000;
+/** Timeout for publishing a dead letter. The sender is waiting for the result meanwhile. */
+const DEAD_LETTER_TIMEOUT_MS = 10_000;
 const RETRY_NOW: PushResult = { status: "retry", delayMs: 0 };
 
 /**
- * Handles messages whose sender you have authenticated, for instance a batch of Cloudflare Queues.
+ * Handles messages from a sender that you have authenticated, such as a Cloudflare Queues batch.
  * Plugins, schemas, timeouts and events work as in `run()`. The client connects only to publish.
  *
  * @param bq The client with the handlers.
@@ -168,7 +171,7 @@ const RETRY_NOW: PushResult = { status: "retry", delayMs: 0 };
  *   `retry`.
  * @throws {BabelQueueError} `invalid_option` for an invalid option or message; no handler has run.
  *
- * @example Reject a body that is no envelope
+ * @example Reject a body that is not an envelope
  * ```ts
  * import { BabelQueue, memory } from "@bq/core";
  * import { receiveMessages } from "@bq/core/webhook";
@@ -188,99 +191,114 @@ export async function receiveMessages(
   return await receivePushed(bq, messages, options, () => {});
 }
 
-/** As {@linkcode receiveMessages}; `rejected` gets the cause of each rejection, fit for the sender. */
+/** Like {@linkcode receiveMessages}. `onRejected` gets a cause that is safe to show the sender. */
 export async function receivePushed(
   bq: BabelQueue,
   messages: readonly PushedMessage[],
   options: ReceiveOptions,
-  rejected: (index: number, cause: string) => void,
+  onRejected: (index: number, cause: string) => void,
 ): Promise<PushResult[]> {
   const checks = { ...PUSH_CHECKS, ordered: flag, keepReplay: flag, onWaited: callable };
-  const { onWaited, ...given } = checkOptions(options, checks);
+  const { onWaited, ...pushOptions } = checkOptions(options, checks);
   if (!Array.isArray(messages)) refuseOption("messages", messages, "an array");
   bq.internals.assertPushable?.();
   const checked = Array.from(messages, checkMessage);
   // A message that the worker does not settle stays with the sender.
   const results: PushResult[] = checked.map(() => RETRY_NOW);
   if (checked.length === 0) return results;
-  const { timeoutMs = Infinity } = given;
+  const { timeoutMs = Infinity } = pushOptions;
   const { clock } = bq.internals;
-  // The rest of the time is for hooks, and then for dead-letter records.
-  const restMs = Math.min(timeoutMs / 10, 1_000);
-  const hookMs = restMs * 0.75;
-  const endMs = clock.elapsed() + timeoutMs - restMs;
-  const force = new AbortController();
-  // Handlers that never wait for I/O let no timer fire, so each settle looks at the clock too.
-  const endIfLate = (): void => {
-    if (clock.elapsed() >= endMs) force.abort();
+  // Handlers are aborted `graceMs` before the timeout. Three quarters of that time are for
+  // `onFinalFailure` hooks, and the rest is for publishing dead letters.
+  const graceMs = Math.min(timeoutMs / 10, 1_000);
+  const hookMs = graceMs * 0.75;
+  const abortAtMs = clock.elapsed() + timeoutMs - graceMs;
+  const forceStop = new AbortController();
+  // Timers cannot fire while handlers never wait for I/O, so each settle also checks the clock.
+  const abortIfLate = (): void => {
+    if (clock.elapsed() >= abortAtMs) forceStop.abort();
   };
-  const waited = new Set(checked.keys());
-  const failed = new Set<number>();
-  const working = bq.internals.consumeFrom({
+  // Both sets hold indexes. `onlyWaited` is for `onWaited`: the messages that the worker has not
+  // received, or has postponed without a failure. Any other settlement counts as `attempted`.
+  const onlyWaited = new Set(checked.keys());
+  const attempted = new Set<number>();
+  const consuming = bq.internals.consumeFrom({
     policy: pushPolicy(bq.transport.policy, checked),
     subscribe: (queue, { lost }) => {
-      const deliveries = checked.map((message) => toDelivery(queue, message, given));
-      const list = listSubscription(bq, checked, deliveries, lost, results, rejected);
+      const deliveries = checked.map((message) => toDelivery(queue, message, pushOptions));
+      const list = createListSubscription(bq, checked, deliveries, lost, results, onRejected);
       return Promise.resolve({
         ...list,
         async receive(max, waitMs) {
-          const taken = await list.receive(max, waitMs);
-          for (const delivery of taken) waited.delete(deliveries.indexOf(delivery));
-          return taken;
+          const received = await list.receive(max, waitMs);
+          for (const delivery of received) onlyWaited.delete(deliveries.indexOf(delivery));
+          return received;
         },
         settle(batch) {
           for (const { delivery, settlement } of batch) {
             const index = deliveries.indexOf(delivery);
-            // A return also follows a handler that is cut off, and a record that cannot be written.
-            const asksToWait = settlement.kind === "return"
-              ? settlement.unstarted || !(force.signal.aborted || failed.has(index))
+            // A `return` is not always a mere wait. It also follows an aborted handler, or a dead
+            // letter that could not be written.
+            const isWait = settlement.kind === "return"
+              ? settlement.unstarted || !(forceStop.signal.aborted || attempted.has(index))
               : settlement.kind === "release";
-            (asksToWait ? waited : failed).add(index);
+            (isWait ? onlyWaited : attempted).add(index);
           }
           const settled = list.settle(batch);
-          endIfLate();
+          abortIfLate();
           return settled;
         },
       });
     },
-  }, { ...given, maxMessages: checked.length, forceSignal: force.signal, hookMs });
-  let turnMs = 0;
-  if (timeoutMs === Infinity) turnMs = await working;
+  }, { ...pushOptions, maxMessages: checked.length, forceSignal: forceStop.signal, hookMs });
+  let blockedMs = 0;
+  if (timeoutMs === Infinity) blockedMs = await consuming;
   else {
-    if (!await sleep(clock, timeoutMs - restMs, working)) force.abort();
-    if (await sleep(clock, restMs, working)) turnMs = await working;
+    if (!await sleep(clock, timeoutMs - graceMs, consuming)) forceStop.abort();
+    if (await sleep(clock, graceMs, consuming)) blockedMs = await consuming;
   }
-  for (const index of waited) if (results[index]!.status === "retry") onWaited?.(index);
-  // A message that came again before its turn would only be sent away, and the sender counts each time.
+  for (const index of onlyWaited) if (results[index]!.status === "retry") onWaited?.(index);
+  // A pause or a rate limit blocks the queue for `blockedMs`. An earlier redelivery would only be
+  // turned away again, and the sender counts every delivery.
   const paced = results.map((result): PushResult =>
-    result.status === "retry" && result.delayMs < turnMs
-      ? { status: "retry", delayMs: turnMs }
+    result.status === "retry" && result.delayMs < blockedMs
+      ? { status: "retry", delayMs: blockedMs }
       : result
   );
-  return given.ordered === false ? paced : inOrder(checked, paced);
+  return pushOptions.ordered === false ? paced : enforceKeyOrder(checked, paced);
 }
 
-/** A batch handler can finish a message behind one of its key that failed. It stays with the sender too. */
-function inOrder(messages: readonly PushedMessage[], results: readonly PushResult[]): PushResult[] {
-  const stopped = new Map<string | undefined, PushResult>();
+/**
+ * Keeps each key's results in order. A batch handler can finish a message even though an earlier
+ * message with the same key failed. The later message must then stay with the sender too.
+ */
+function enforceKeyOrder(
+  messages: readonly PushedMessage[],
+  results: readonly PushResult[],
+): PushResult[] {
+  const retryByBlockedKey = new Map<string | undefined, PushResult>();
   return results.map((result, index) => {
     const { key } = messages[index]!;
-    if (result.status === "done") return stopped.get(key) ?? result;
-    if (key !== undefined && result.status !== "deadLettered" && !stopped.has(key)) {
-      stopped.set(key, result.status === "retry" ? result : RETRY_NOW);
+    if (result.status === "done") return retryByBlockedKey.get(key) ?? result;
+    if (key !== undefined && result.status !== "deadLettered" && !retryByBlockedKey.has(key)) {
+      retryByBlockedKey.set(key, result.status === "retry" ? result : RETRY_NOW);
     }
     return result;
   });
 }
 
-/** Checks the message at an index of a batch. */
+/** Validates one message of a batch. `index` appears in the error message. */
 export function checkMessage(message: PushedMessage, index: number): PushedMessage {
   const checked = checkOptions(message, MESSAGE_CHECKS, `messages[${index}].`);
+  // `checkOptions` skips absent values, but `body` is required.
   MESSAGE_CHECKS.body(`messages[${index}].body`, checked.body);
   return checked;
 }
 
-/** The sender delays retries and keeps rejected messages. The broker names the dead-letter queue. */
+/**
+ * Returns the worker's settlement policy. The sender delays retries and keeps rejected messages,
+ * while the client's broker determines the dead-letter queue's name.
+ */
 function pushPolicy(
   broker: SettlementPolicy,
   messages: readonly PushedMessage[],
@@ -289,7 +307,7 @@ function pushPolicy(
     broker: "webhook",
     deadLetterQueue: (queue, suffix) => broker.deadLetterQueue(queue, suffix),
     originalQueue: "meta",
-    // The option `queue` may be a mere label, to which a redrive could not publish. The broker's
+    // The `queue` option may be only a label, to which a redrive could not publish. So the broker's
     // rule applies only if the messages really came from that queue, as Lambda's records can show.
     originalQueueOf: (queue) =>
       messages.every(({ from }) => from?.queue === queue)
@@ -302,7 +320,7 @@ function pushPolicy(
     gatedOff: "native",
     exhaustedOff: "native",
     writeFailed: { kind: "return", localDelayMs: 0 },
-    // The sender waits for the answer, so it does the backing off.
+    // The sender is waiting for the response, so backoff is left to the sender.
     maxHoldMs: 0,
     shutdown: "return",
     brokerCount: "none",
@@ -323,19 +341,23 @@ function toDelivery(queue: string, message: PushedMessage, options: ReceiveOptio
   };
 }
 
-function listSubscription(
+/** Creates a subscription that delivers a fixed list, and writes each settlement to `results`. */
+function createListSubscription(
   bq: BabelQueue,
   messages: readonly PushedMessage[],
   deliveries: readonly Delivery[],
   lost: SubscribeOptions["lost"],
   results: PushResult[],
-  rejected: (index: number, cause: string) => void,
+  onRejected: (index: number, cause: string) => void,
 ): Subscription {
   const indexes = new Map(deliveries.map((delivery, index) => [delivery, index]));
   const unreceived = new Set(deliveries);
   const unsettled = new Set(deliveries);
-  /** The later messages of a key must not come back before one that stays with the sender. */
-  const stopKey = (index: number, result: PushResult): void => {
+  /**
+   * When a message stays with the sender, gives `result` to the later unsettled messages of its
+   * key, so that they are not redelivered first. If the worker already has one, it is marked lost.
+   */
+  const blockKey = (index: number, result: PushResult): void => {
     const { orderingUnit } = deliveries[index]!;
     if (orderingUnit === undefined) return;
     for (const later of deliveries.slice(index + 1)) {
@@ -348,24 +370,24 @@ function listSubscription(
     maxConcurrentReceives: 1,
     lookAhead: deliveries.length,
     receive(max) {
-      const taken: Delivery[] = [];
+      const received: Delivery[] = [];
       for (const delivery of unreceived) {
-        if (taken.length === max) break;
+        if (received.length === max) break;
         unreceived.delete(delivery);
-        taken.push(delivery);
+        received.push(delivery);
       }
-      return Promise.resolve(taken);
+      return Promise.resolve(received);
     },
     settle: (batch) =>
       batch.map(async (entry) => {
         const { delivery, settlement } = entry;
         const index = indexes.get(delivery)!;
         unsettled.delete(delivery);
-        const result = results[index] = await settle(bq, entry, messages[index]!.from);
-        if (result.status === "retry") stopKey(index, result);
-        if (result.status === "rejected") stopKey(index, RETRY_NOW);
+        const result = results[index] = await applySettlement(bq, entry, messages[index]!.from);
+        if (result.status === "retry") blockKey(index, result);
+        if (result.status === "rejected") blockKey(index, RETRY_NOW);
         if (settlement.kind === "deadLetterNatively") {
-          rejected(index, causeOf(delivery, settlement.reason, settlement.description));
+          onRejected(index, describeRejection(delivery, settlement.reason, settlement.description));
         }
         return "settled" as const;
       }),
@@ -373,17 +395,21 @@ function listSubscription(
   };
 }
 
-/** The sender may know what is wrong with its own message, but not the error of a handler. */
-function causeOf({ body, queue }: Delivery, reason: string, description: string = ""): string {
+/** Explains a rejection. The sender may see faults in its message, but not a handler's error. */
+function describeRejection(
+  { body, queue }: Delivery,
+  reason: string,
+  description: string = "",
+): string {
   if (reason === "poison") return description;
   if (reason === "unsupported schema version") return reason;
   const { urn } = readEnvelope(body);
-  const isOfMessage = description.startsWith(new InvalidPayloadError(urn, "").message) ||
+  const isMessageFault = description.startsWith(new InvalidPayloadError(urn, "").message) ||
     description === new UnknownUrnError(urn, queue).message;
-  return isOfMessage ? description : `its handler failed (${reason})`;
+  return isMessageFault ? description : `its handler failed (${reason})`;
 }
 
-async function settle(
+async function applySettlement(
   bq: BabelQueue,
   { delivery, settlement }: SettleEntry,
   from: Delivery | undefined,
@@ -400,29 +426,30 @@ async function settle(
     case "deadLetterNatively":
       return { status: "rejected", reason: settlement.reason };
     case "deadLetter":
-      await writeRecord(bq, delivery, settlement.queue, settlement.record, from);
+      await publishDeadLetter(bq, delivery, settlement.queue, settlement.record, from);
       return { status: "deadLettered" };
   }
 }
 
-async function writeRecord(
+async function publishDeadLetter(
   bq: BabelQueue,
-  { queue: recordOf, body: received, headers, key }: Delivery,
+  { queue: recordOf, body: receivedBody, headers, key }: Delivery,
   queue: string,
   body: Uint8Array,
   from: Delivery | undefined,
 ): Promise<void> {
   const record = {
     recordOf,
-    ...(body === received && { verbatim: true as const }),
+    ...(body === receivedBody && { verbatim: true as const }),
     ...(from && { from }),
   };
   const message = { queue, id: "", body, headers, record, ...(key !== undefined && { key }) };
   try {
-    const result = (await bq.internals.sendEncoded([message], { timeoutMs: WRITE_TIMEOUT_MS }))[0]!;
+    const result =
+      (await bq.internals.sendEncoded([message], { timeoutMs: DEAD_LETTER_TIMEOUT_MS }))[0]!;
     if (result.status !== "confirmed") throw result.error;
   } catch (cause) {
-    const why = `Cannot write a dead letter to '${queue}': ${messageOf(cause)}`;
-    throw new SettleWriteError(why, { cause, tooLarge: isTooLargeError(cause) });
+    const errorMessage = `Cannot write a dead letter to '${queue}': ${messageOf(cause)}`;
+    throw new SettleWriteError(errorMessage, { cause, tooLarge: isTooLargeError(cause) });
   }
 }

@@ -1,5 +1,6 @@
 /**
- * Answers a webhook request: authenticates it, handles its messages and reports each result.
+ * Serves a webhook request. It verifies the signature and the timestamp, refuses a request that it
+ * has seen before, runs the handlers, and turns their results into an HTTP response.
  *
  * @module
  */
@@ -26,15 +27,18 @@ import {
 import { readSecrets, readSigned, verify } from "./signature.ts";
 import { DEFAULT_LIMITS, excessOf } from "../../core/limits.ts";
 
-/** Remembers accepted requests. Every store of `@bq/core/idempotency` is a replay cache. */
+/**
+ * Remembers accepted requests, so that a captured request cannot be replayed. Any store from
+ * `@bq/core/idempotency` can be used.
+ */
 export interface ReplayCache {
   /**
-   * Claims a key in one atomic step.
+   * Atomically claims a key.
    *
    * @param key Identifies the request.
-   * @param token A unique name of this claim.
-   * @param ttlMs The lifetime of the claim, in milliseconds.
-   * @returns The kind `claimed` when the key was free, else any other kind.
+   * @param token A unique identifier for this claim.
+   * @param ttlMs How long the claim lasts.
+   * @returns The kind `claimed` if the key was free, and any other kind if it was not.
    */
   claim(
     key: string,
@@ -45,18 +49,21 @@ export interface ReplayCache {
 
 /** Options of {@linkcode receiveWebhook}. */
 export interface WebhookOptions extends PushOptions {
-  /** At least 24 random bytes in base64, with or without the prefix `whsec_`. List several to rotate. */
+  /**
+   * At least 24 random bytes in base64, with or without the prefix `whsec_`. To rotate secrets,
+   * list several.
+   */
   readonly secret: string | readonly string[];
-  /** Remembers accepted requests. Create it once, outside the route; several servers need a shared one. */
+  /** Remembers accepted requests. Create it once, outside the route. Servers must share it. */
   readonly replayCache: ReplayCache;
   /**
-   * Maximum difference between the request's timestamp and the client's clock, in milliseconds.
+   * Maximum difference between the request's timestamp and the client's clock.
    *
    * @default {300000}
    */
   readonly toleranceMs?: number;
   /**
-   * Maximum size of the request's body, in bytes.
+   * Maximum size of the request's body.
    *
    * @default {4194304}
    */
@@ -65,7 +72,7 @@ export interface WebhookOptions extends PushOptions {
 
 const CHECKS: Readonly<Record<keyof WebhookOptions, OptionCheck>> = {
   ...PUSH_CHECKS,
-  // These two are required, so `receiveWebhook` checks them also when they are absent.
+  // These two are required, so `receiveWebhook` validates them itself, even if they are absent.
   secret: () => {},
   replayCache: () => {},
   toleranceMs: duration(1_000),
@@ -75,16 +82,16 @@ const CHECKS: Readonly<Record<keyof WebhookOptions, OptionCheck>> = {
 /**
  * Handles a signed POST that contains one envelope or a JSON array of messages.
  *
- * The response contains `{ results }`, one {@linkcode PushResult} for each message; a rejected one
- * also has a readable `cause`. The status is 503 when a message needs a retry, else 422 when one is
- * rejected, else 200. An invalid request runs no handler and gets `{ error }` with 400, 401, 405,
- * 409 or 413.
+ * The response contains `{ results }`, with one {@linkcode PushResult} per message. A rejected
+ * message also has a readable `cause`. The status is 503 if any message needs a retry, otherwise
+ * 422 if any was rejected, and otherwise 200. An invalid request runs no handler, and gets
+ * `{ error }` with status 400, 401, 405, 409 or 413.
  *
  * @param bq The client with the handlers.
  * @param request The request, with its body unread.
  * @param options The secret, the replay cache and the limits.
  * @returns The response for the sender.
- * @throws {BabelQueueError} `invalid_option` for an invalid option, or a body that was read before.
+ * @throws {BabelQueueError} `invalid_option` for an invalid option, or if the body is already read.
  * @throws the error of the replay cache or of the request's stream; no handler has run.
  *
  * @example Refuse a request without a signature
@@ -101,13 +108,13 @@ const CHECKS: Readonly<Record<keyof WebhookOptions, OptionCheck>> = {
  * await bq.close();
  * ```
  */
-// Contract: C203.
+// A webhook is a trust boundary, so replay markers are removed. Contract: C203.
 export async function receiveWebhook(
   bq: BabelQueue,
   request: Request,
   options: WebhookOptions,
 ): Promise<Response> {
-  const { secret, replayCache, toleranceMs = 300_000, maxBodyBytes = 4_194_304, ...push } =
+  const { secret, replayCache, toleranceMs = 300_000, maxBodyBytes = 4_194_304, ...pushOptions } =
     checkOptions(options, CHECKS);
   const keys = readSecrets(secret);
   if (typeof replayCache?.claim !== "function") {
@@ -130,17 +137,19 @@ export async function receiveWebhook(
   const body = await readBody(request, maxBodyBytes);
   if (body === undefined) return refuse(413, `the body is too large, limit ${maxBodyBytes} bytes`);
   if (!await verify(signed, body, keys)) return refuse(401, "the signature does not match");
-  // After the body is read: a slow upload must not outlive the entry in the replay cache.
+  // Check the time after reading the body, or a slow upload could outlast the replay cache's entry.
   const skewMs = Math.abs(bq.internals.clock.now() - Number(signed.timestamp) * 1_000);
   if (skewMs > toleranceMs) {
     return refuse(401, `the timestamp is ${skewMs} ms off, limit ${toleranceMs} ms`);
   }
-  // A timestamp is valid for two tolerances. The third covers servers whose clocks differ.
+  // A timestamp is valid for twice `toleranceMs`. The extra tolerance covers clock skew between
+  // servers.
   const ttlMs = Math.ceil(3 * toleranceMs);
   const claim = await replayCache.claim(`webhook:${signed.id}.${signed.timestamp}`, uuid(), ttlMs);
   if (claim.kind !== "claimed") return refuse(409, "it was received before; sign each try again");
 
-  // A batch is parsed as a whole. The worker applies the client's limits to each message.
+  // A batch is parsed as a whole, so limit it here. The worker then applies the client's limits to
+  // each message.
   const maxValues = Math.max(bq.internals.limits.maxValues, DEFAULT_LIMITS.maxValues);
   const limits = { maxBytes: maxBodyBytes, maxValues, maxNesting: Infinity };
   const excess = isBatch(body) ? excessOf(body, limits) : null;
@@ -153,35 +162,41 @@ export async function receiveWebhook(
     return refuse(400, `the batch is malformed: ${messageOf(error)}`);
   }
   const causes: string[] = [];
-  const results = await receivePushed(bq, messages, push, (index, cause) => causes[index] = cause);
+  const results = await receivePushed(
+    bq,
+    messages,
+    pushOptions,
+    (index, cause) => causes[index] = cause,
+  );
   return respond(bq, results, causes);
 }
 
-function refuse(status: number, why: string, headers: Record<string, string> = {}): Response {
-  return Response.json({ error: `Cannot accept the request: ${why}` }, { status, headers });
+function refuse(status: number, reason: string, headers: Record<string, string> = {}): Response {
+  return Response.json({ error: `Cannot accept the request: ${reason}` }, { status, headers });
 }
 
-/** A sender that reads only the status must not lose a message, so 200 means that all are finished. */
+/** A sender that reads only the status must not lose messages, so 200 means all are finished. */
 function respond(
   bq: BabelQueue,
-  given: readonly PushResult[],
+  pushResults: readonly PushResult[],
   causes: readonly string[],
 ): Response {
-  const results = given.map((result, index) =>
+  const results = pushResults.map((result, index) =>
     result.status === "rejected" ? { ...result, cause: causes[index] } : result
   );
   const retries = results.filter((result) => result.status === "retry");
   if (retries.length === 0) {
-    const rejected = results.some(({ status }) => status === "rejected");
-    return Response.json({ results }, { status: rejected ? 422 : 200 });
+    const hasRejection = results.some(({ status }) => status === "rejected");
+    return Response.json({ results }, { status: hasRejection ? 422 : 200 });
   }
-  // At least one second, so that a retry with the same id has another timestamp.
+  // Wait at least a second, so that a retry with the same id has a new timestamp and is not refused
+  // as a replay.
   const waitMs = retries.reduce((max, { delayMs }) => Math.max(max, delayMs), 1_000);
   const headers = { "retry-after": String(Math.ceil(waitMs / 1_000)) };
   return Response.json({ results, error: closedClientError(bq) }, { status: 503, headers });
 }
 
-/** A closed client runs no handler and emits no event, so only the response can name that cause. */
+/** A closed client runs no handler and emits no event, so only the response can explain the 503. */
 function closedClientError(bq: BabelQueue): string | undefined {
   const { state } = bq.health();
   if (state !== "closed" && state !== "stopping") return undefined;

@@ -1,5 +1,5 @@
 /**
- * Signs and verifies requests in the format of Standard Webhooks: HMAC-SHA-256 over
+ * Signs and verifies requests in the Standard Webhooks format: HMAC-SHA-256 over
  * `<id>.<timestamp>.<body>`. Most languages have a library for that format.
  *
  * @module
@@ -21,12 +21,12 @@ type Bytes = Uint8Array<ArrayBuffer>;
 /** Options of {@linkcode signWebhook}. */
 export interface SignWebhookOptions {
   /**
-   * At least 24 random bytes in base64, with or without the prefix `whsec_`. With a list, each
-   * secret adds a signature.
+   * At least 24 random bytes in base64, with or without the prefix `whsec_`. If you pass a list,
+   * the request gets one signature per secret.
    */
   readonly secret: string | readonly string[];
   /**
-   * The id of the request: 1 to 255 visible ASCII characters, without a dot.
+   * The request's id: 1 to 255 visible ASCII characters, without a dot.
    *
    * @default {a new UUID}
    */
@@ -39,7 +39,7 @@ export interface SignWebhookOptions {
   readonly nowMs?: number;
 }
 
-/** The signature headers of a request. */
+/** A request's parsed signature headers. */
 export interface Signed {
   readonly id: string;
   /** Unix seconds, as the sender wrote them. */
@@ -48,11 +48,11 @@ export interface Signed {
 }
 
 const MIN_SECRET_BYTES = 24;
-/** Each signature costs one HMAC of the body, so a sender may not choose their number. */
+/** Each signature costs an HMAC of the body, so entries beyond this number are ignored. */
 const MAX_SIGNATURES = 8;
-/** With a dot in the id, one signed text could be split into another id, time and body. */
-const ID = /^[!-\-/-~]{1,255}$/;
-const VERSION = "v1,";
+/** Excludes `.`, which would let one signed text be split into a different id, time and body. */
+const VALID_ID = /^[!-\-/-~]{1,255}$/;
+const VERSION_PREFIX = "v1,";
 
 /**
  * Signs the body of a request for `receiveWebhook`. Sign again for each retry, because the receiver
@@ -80,7 +80,7 @@ export async function signWebhook(
   const { secret, id = uuid(), nowMs = systemClock.now() } = checkOptions(options, {
     secret: () => {},
     id: (name, value) => {
-      if (typeof value !== "string" || !ID.test(value)) {
+      if (typeof value !== "string" || !VALID_ID.test(value)) {
         refuseOption(name, value, "1 to 255 visible ASCII characters, without a dot");
       }
     },
@@ -90,22 +90,22 @@ export async function signWebhook(
     refuseOption("body", body, "a string or a Uint8Array, exactly as you send it");
   }
   const timestamp = String(Math.floor(nowMs / 1_000));
-  const content = contentOf(id, timestamp, typeof body === "string" ? encodeUtf8(body) : body);
+  const content = signedContent(id, timestamp, typeof body === "string" ? encodeUtf8(body) : body);
   const signatures = await Promise.all(readSecrets(secret).map((key) => signHmac(key, content)));
   return {
     "webhook-id": id,
     "webhook-timestamp": timestamp,
-    "webhook-signature": signatures.map((bytes) => VERSION + toBase64Text(bytes)).join(" "),
+    "webhook-signature": signatures.map((bytes) => VERSION_PREFIX + toBase64Text(bytes)).join(" "),
   };
 }
 
-/** Decodes the option `secret` into keys. The error never contains a secret. */
+/** Decodes the `secret` option into keys. Its errors never contain a secret. */
 export function readSecrets(option: unknown): Bytes[] {
   const secrets: unknown[] = Array.isArray(option) && option.length > 0 ? option : [option];
-  const refuse = (why: string): never => {
+  const refuse = (reason: string): never => {
     throw new BabelQueueError(
       "invalid_option",
-      `Cannot use option 'secret': ${why}; it must be at least ${MIN_SECRET_BYTES} bytes in base64; ` +
+      `Cannot use option 'secret': ${reason}; it must be at least ${MIN_SECRET_BYTES} bytes in base64; ` +
         "'openssl rand -base64 32' makes one",
     );
   };
@@ -117,38 +117,38 @@ export function readSecrets(option: unknown): Bytes[] {
 }
 
 /**
- * Reads the signature headers, under the names of the standard or those of Svix. Returns undefined when one
- * is missing or malformed.
+ * Parses the signature headers, named either `webhook-*` as in the standard or `svix-*`. Returns
+ * undefined if a header is missing or malformed.
  */
 export function readSigned(headers: Headers): Signed | undefined {
   const prefix = headers.has("webhook-signature") ? "webhook" : "svix";
   const id = headers.get(`${prefix}-id`) ?? "";
   const timestamp = headers.get(`${prefix}-timestamp`) ?? "";
   const signatures = (headers.get(`${prefix}-signature`) ?? "").split(" ", MAX_SIGNATURES)
-    .filter((entry) => entry.startsWith(VERSION))
-    .map((entry) => fromBase64(entry.slice(VERSION.length)))
+    .filter((entry) => entry.startsWith(VERSION_PREFIX))
+    .map((entry) => fromBase64(entry.slice(VERSION_PREFIX.length)))
     .filter((bytes) => bytes !== null);
-  const complete = ID.test(id) && /^\d{1,15}$/.test(timestamp) && signatures.length > 0;
-  return complete ? { id, timestamp, signatures } : undefined;
+  const isComplete = VALID_ID.test(id) && /^\d{1,15}$/.test(timestamp) && signatures.length > 0;
+  return isComplete ? { id, timestamp, signatures } : undefined;
 }
 
-/** Returns true when one of the keys made one of the signatures. */
+/** Returns true if any of the signatures was created with any of the keys. */
 export async function verify(
   { id, timestamp, signatures }: Signed,
   body: Uint8Array,
   keys: readonly Bytes[],
 ): Promise<boolean> {
-  const content = contentOf(id, timestamp, body);
+  const content = signedContent(id, timestamp, body);
   for (const key of keys) {
     for (const signature of signatures) if (await verifyHmac(key, content, signature)) return true;
   }
   return false;
 }
 
-function contentOf(id: string, timestamp: string, body: Uint8Array): Bytes {
-  const head = encodeUtf8(`${id}.${timestamp}.`);
-  const content = new Uint8Array(head.length + body.length);
-  content.set(head);
-  content.set(body, head.length);
+function signedContent(id: string, timestamp: string, body: Uint8Array): Bytes {
+  const prefix = encodeUtf8(`${id}.${timestamp}.`);
+  const content = new Uint8Array(prefix.length + body.length);
+  content.set(prefix);
+  content.set(body, prefix.length);
   return content;
 }

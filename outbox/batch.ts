@@ -1,5 +1,12 @@
 /**
- * Publishes one batch of rows and decides the next step of each.
+ * Publishes one batch of outbox rows for `OutboxRelay`, and sorts the rows into an `Outcome`, which
+ * the relay then _marks_ (records) in the store. For a row that the broker does not confirm:
+ *
+ * - A _refusal_ counts as an attempt. The row is retried with backoff until `maxAttempts`, and is
+ *   then _parked_: kept, but no longer tried. A row that can never succeed is parked immediately.
+ * - An _outage_ is a failure of the broker as a whole. It does not count as an attempt.
+ * - An _uncertain_ publish may or may not have reached the broker. It is treated as an outage,
+ *   unless the row turns out to be the cause.
  *
  * @module
  */
@@ -9,29 +16,35 @@ import { asError } from "../core/thrown.ts";
 import type { ClientInternals } from "../runtime/api/internals.ts";
 import type { ResolvedRelayOptions } from "./relay_options.ts";
 import type { RelayStop } from "./relay_stop.ts";
-import { describeFailure, type FailureKind, failureKind, flawOf, messageOfRow } from "./rows.ts";
+import {
+  describeFailure,
+  type FailureKind,
+  failureKind,
+  messageOfRow,
+  whyUnpublishable,
+} from "./rows.ts";
 import type { OutboxClaim, OutboxFailure, OutboxRecord } from "./store.ts";
 import type { SharedTimer } from "./shared_timer.ts";
 
-/** A claim, and when it was asked for, in milliseconds of `Clock.elapsed`. */
+/** The rows that a relay has claimed, with the time of the claim. */
 export interface Batch extends OutboxClaim {
-  /** Start of the claim. */
+  /** When the claim was requested, by `Clock.elapsed`. The lease is counted from this time. */
   readonly sinceMs: number;
 }
 
-/** The known results of a batch. The relay removes each row that it marks. */
+/** The results of a batch so far. The relay removes each row from its list when it marks it. */
 export interface Outcome {
-  /** The claim. */
+  /** The token of the claim. */
   readonly token: string;
-  /** Ids of rows that the broker has. */
+  /** Ids of the rows that the broker has confirmed. */
   readonly published: string[];
-  /** Rows that it may not have. */
+  /** Rows to retry later or to park. */
   readonly failed: OutboxFailure[];
-  /** Rows that were not tried. */
+  /** Ids of the rows to release unchanged: they were not sent, or failed through no known fault. */
   readonly untried: string[];
-  /** Why the broker could not be used, where that is so. */
+  /** Set if the batch met an outage of the broker. */
   outage?: Error;
-  /** The error of a mark that failed while the batch was incomplete. */
+  /** Set if `markFinishedRows` rejected while the batch was still in flight. */
   markError?: Error;
 }
 
@@ -39,23 +52,25 @@ export interface Outcome {
 interface Unconfirmed {
   readonly record: OutboxRecord;
   readonly error: Error;
-  /** True if the broker may have it. */
+  /** True if the message may have reached the broker anyway. */
   readonly uncertain: boolean;
-  /** An uncertain publish is an outage, unless the row is known to be its cause. */
   readonly kind: FailureKind;
 }
 
 /** Publishes rows of one queue, and returns those that were not confirmed. */
 type Send = (rows: readonly OutboxRecord[]) => Promise<Unconfirmed[]>;
 
-/** After so many rows in a row that fail alone, the queue is the cause. The last of them is the smallest row. */
-const QUEUE_FAILS_AFTER = 3;
-/** Wait after an uncertain publish, in milliseconds. */
+/**
+ * When this many consecutive rows fail although each was sent alone, their queue is taken to be the
+ * cause. The last of these tries uses the smallest row, to rule out size as the cause.
+ */
+const FAILURES_TO_BLAME_QUEUE = 3;
+/** Delay before a row is retried after an uncertain publish. */
 const UNCERTAIN_RETRY_MS = 1_000;
-/** Interval at which known results are marked while a batch is incomplete, in milliseconds. */
+/** How often finished rows are marked while the rest of their batch is still in flight. */
 const MARK_INTERVAL_MS = 20;
 
-/** Publishes batches, and emits their events. */
+/** Publishes batches, and emits `outboxPublished`, `outboxFailed` and `outboxParked`. */
 export class BatchPublisher {
   readonly #client: ClientInternals;
   readonly #table: string;
@@ -75,12 +90,12 @@ export class BatchPublisher {
   }
 
   /**
-   * Publishes a batch. A claim has at most one row of each queue and key, so all rows travel together. A transport
-   * answers once for each queue, so a slow queue does not delay the results of the others.
+   * Publishes a batch. A claim has at most one row per queue and key, so all rows can be in flight
+   * together without breaking their order. Each queue gets its own call to the transport, so that a
+   * slow queue does not delay the results of the others.
    *
-   * @param batch The rows.
-   * @param markFinishedRows Called repeatedly while a queue has not answered, until it rejects.
-   * @param stop The signals of a run. A relay that is stopping sends nothing.
+   * @param markFinishedRows Called periodically while rows are in flight, until it rejects.
+   * @param stop The stop signals of the run. A relay that is stopping sends nothing more.
    * @returns The results that `markFinishedRows` has not removed.
    */
   async publish(
@@ -89,30 +104,31 @@ export class BatchPublisher {
     stop?: RelayStop,
   ): Promise<Outcome> {
     const outcome: Outcome = { token, published: [], failed: [], untried: [] };
-    const valid = records.filter((record) => this.#parkFlawed(record, outcome));
+    const publishable = records.filter((record) => this.#acceptOrPark(record, outcome));
     const { leaseMs, timeoutMs } = this.#options;
-    // Send nothing when the lease could end before the broker answers.
+    // Do not send if the lease could expire before the broker answers.
     const maySend = (): boolean =>
       !stop?.stopping.aborted && this.#client.clock.elapsed() < sinceMs + leaseMs - timeoutMs;
-    if (valid.length === 0 || !maySend()) {
-      return { ...outcome, untried: valid.map(({ id }) => id) };
+    if (publishable.length === 0 || !maySend()) {
+      return { ...outcome, untried: publishable.map(({ id }) => id) };
     }
-    const send: Send = (rows) => this.#send(rows, outcome, stop?.leavesBroker);
-    const sent = this.#sendAll(valid, outcome, send, maySend);
+    const send: Send = (rows) => this.#sendToQueue(rows, outcome, stop?.leavesBroker);
+    const allSent = this.#sendAll(publishable, outcome, send, maySend);
     try {
-      while (!await this.#timer.settledWithin(sent, MARK_INTERVAL_MS)) {
+      while (!await this.#timer.settledWithin(allSent, MARK_INTERVAL_MS)) {
         await markFinishedRows(outcome);
       }
     } catch (error) {
       outcome.markError = asError(error);
     }
-    await sent;
+    await allSent;
     return outcome;
   }
 
   /**
-   * One bad row can fail the rows that travel with it: a broker refuses the whole request, or closes the channel or
-   * the connection. So where the cause is in doubt, rows are sent again alone, while nothing else is in flight.
+   * Sends the rows of each queue together. One bad row can fail the others, because a broker may
+   * refuse the whole request, or close the channel or the connection. If it is unclear which row
+   * was the cause, the failed rows are resent one at a time, while nothing else is in flight.
    */
   async #sendAll(
     rows: readonly OutboxRecord[],
@@ -123,56 +139,72 @@ export class BatchPublisher {
     const { clock } = this.#client;
     const { timeoutMs } = this.#options;
     const startMs = clock.elapsed();
-    const queues = [...Map.groupBy(rows, ({ queue }) => queue).values()];
-    const doubts = await Promise.all(queues.map(async (ofQueue) => {
-      const failures = await send(ofQueue);
-      const shared = failures.some(({ uncertain }) => uncertain) ||
+    const rowsByQueue = [...Map.groupBy(rows, ({ queue }) => queue).values()];
+    const suspectsByQueue = await Promise.all(rowsByQueue.map(async (queueRows) => {
+      const failures = await send(queueRows);
+      const isCauseUnclear = failures.some(({ uncertain }) => uncertain) ||
         failures.filter(({ kind }) => kind !== "outage").length > 1;
-      // A slow queue would be as slow for each row.
-      if (shared && rows.length > 1 && clock.elapsed() - startMs < timeoutMs / 2) return failures;
-      for (const failure of failures) this.#note(failure, outcome);
+      // If the queue was slow to answer, it would be just as slow for each single row.
+      if (isCauseUnclear && rows.length > 1 && clock.elapsed() - startMs < timeoutMs / 2) {
+        return failures;
+      }
+      for (const failure of failures) this.#recordFailure(failure, outcome);
       return [];
     }));
-    const endMs = clock.elapsed() + timeoutMs;
-    for (const failures of doubts) {
-      await this.#sendEach(failures, outcome, send, () => maySend() && clock.elapsed() < endMs);
+    const deadlineMs = clock.elapsed() + timeoutMs;
+    for (const suspects of suspectsByQueue) {
+      await this.#resendIndividually(
+        suspects,
+        outcome,
+        send,
+        () => maySend() && clock.elapsed() < deadlineMs,
+      );
     }
   }
 
-  /** Sends the failed rows of one queue one by one. No row is parked for a failure that it shared. */
-  async #sendEach(
-    left: Unconfirmed[],
+  /**
+   * Resends the failed rows of one queue one at a time, to find the bad ones. A row is never parked
+   * here for a failure that it shared with other rows.
+   */
+  async #resendIndividually(
+    suspects: Unconfirmed[],
     outcome: Outcome,
     send: Send,
     maySend: () => boolean,
   ): Promise<void> {
     const unanswered: Unconfirmed[] = [];
-    let failures = 0;
-    while (left.length > 0 && maySend()) {
-      const shared = left.splice(failures === QUEUE_FAILS_AFTER - 1 ? smallest(left) : 0, 1)[0]!;
-      if (failures >= QUEUE_FAILS_AFTER && !this.#parks(shared)) {
-        this.#note(shared, outcome);
+    let failureStreak = 0;
+    while (suspects.length > 0 && maySend()) {
+      const suspect = suspects.splice(
+        failureStreak === FAILURES_TO_BLAME_QUEUE - 1 ? indexOfSmallest(suspects) : 0,
+        1,
+      )[0]!;
+      // The queue itself is failing, so resend only the rows that would otherwise be parked.
+      if (failureStreak >= FAILURES_TO_BLAME_QUEUE && !this.#shouldPark(suspect)) {
+        this.#recordFailure(suspect, outcome);
         continue;
       }
-      const [alone] = await send([shared.record]);
-      failures = alone === undefined ? 0 : failures + 1;
-      if (alone === undefined) {
-        // The queue works, so a row that got no answer twice is the cause itself.
-        for (const one of unanswered.splice(0)) this.#note({ ...one, kind: "refused" }, outcome);
-      } else if (alone.uncertain) unanswered.push(alone);
+      const [soloFailure] = await send([suspect.record]);
+      failureStreak = soloFailure === undefined ? 0 : failureStreak + 1;
+      if (soloFailure === undefined) {
+        // The queue works, so any row that got no answer twice is itself the cause.
+        for (const row of unanswered.splice(0)) {
+          this.#recordFailure({ ...row, kind: "refused" }, outcome);
+        }
+      } else if (soloFailure.uncertain) unanswered.push(soloFailure);
       else {
-        this.#note(alone, outcome);
-        if (alone.kind === "outage") break;
+        this.#recordFailure(soloFailure, outcome);
+        if (soloFailure.kind === "outage") break;
       }
     }
-    for (const failure of [...unanswered, ...left]) {
-      if (failure.kind === "outage") this.#note(failure, outcome);
+    for (const failure of [...unanswered, ...suspects]) {
+      if (failure.kind === "outage") this.#recordFailure(failure, outcome);
       else outcome.untried.push(failure.record.id);
     }
   }
 
-  /** Publishes rows of one queue, adds the confirmed ones to the outcome, and returns the others. */
-  async #send(
+  /** Publishes rows of one queue, adds the confirmed rows to `outcome`, and returns the rest. */
+  async #sendToQueue(
     rows: readonly OutboxRecord[],
     outcome: Outcome,
     signal: AbortSignal | undefined,
@@ -180,7 +212,8 @@ export class BatchPublisher {
     const { timeoutMs } = this.#options;
     const options = { timeoutMs, ...(signal && { signal }) };
     const results = await this.#client.sendEncoded(rows.map(messageOfRow), options).catch(asError);
-    // A closed client rejects the whole call. Its rows are released as in any outage, so that they do not wait for the lease.
+    // A closed client rejects the whole call. Treat that as an outage, so that the rows are
+    // released and need not wait for their lease to expire.
     if (results instanceof Error) {
       return rows.map((record) => ({ record, error: results, uncertain: false, kind: "outage" }));
     }
@@ -196,7 +229,7 @@ export class BatchPublisher {
       }
       const { error } = result;
       const uncertain = result.status === "uncertain";
-      // A publish that the stop has cancelled is no refusal.
+      // If the relay cancelled the publish in order to stop, the broker has not refused the row.
       const kind = uncertain || signal?.aborted ? "outage" : failureKind(error, connected);
       failures.push({ record, error, uncertain, kind });
     });
@@ -207,9 +240,9 @@ export class BatchPublisher {
     return failures;
   }
 
-  /** Checks that a row can be published at all; one that cannot is parked. */
-  #parkFlawed(record: OutboxRecord, outcome: Outcome): boolean {
-    const flaw = flawOf(record);
+  /** Returns true if a row is publishable. Otherwise parks the row and returns false. */
+  #acceptOrPark(record: OutboxRecord, outcome: Outcome): boolean {
+    const flaw = whyUnpublishable(record);
     if (flaw === undefined) return true;
     const error = new BabelQueueError(
       "invalid_envelope",
@@ -233,13 +266,13 @@ export class BatchPublisher {
     });
   }
 
-  #parks({ record, kind }: Unconfirmed): boolean {
+  #shouldPark({ record, kind }: Unconfirmed): boolean {
     return kind === "final" ||
       (kind === "refused" && record.attempts + 1 >= this.#options.maxAttempts);
   }
 
-  /** The next step of a row that was not confirmed. */
-  #note(failure: Unconfirmed, outcome: Outcome): void {
+  /** Adds an unconfirmed row to `outcome`, to be released, retried later or parked. */
+  #recordFailure(failure: Unconfirmed, outcome: Outcome): void {
     const { record, error, uncertain, kind } = failure;
     const { backoffStepMs, backoffCapMs } = this.#options;
     const counted = kind !== "outage";
@@ -249,7 +282,7 @@ export class BatchPublisher {
       return;
     }
     if (!counted) outcome.outage ??= error;
-    if (this.#parks(failure)) return this.#park(record, error, outcome);
+    if (this.#shouldPark(failure)) return this.#park(record, error, outcome);
     const attempts = record.attempts + Number(counted);
     const retryInMs = counted
       ? Math.min(backoffCapMs, backoffStepMs * 2 ** Math.min(record.attempts, 30))
@@ -269,8 +302,8 @@ export class BatchPublisher {
   }
 }
 
-/** Index of the row with the shortest body. */
-function smallest(failures: readonly Unconfirmed[]): number {
+/** Returns the index of the row with the shortest body. */
+function indexOfSmallest(failures: readonly Unconfirmed[]): number {
   const sizes = failures.map(({ record }) => record.body.length);
   return sizes.indexOf(sizes.reduce((least, size) => Math.min(least, size)));
 }

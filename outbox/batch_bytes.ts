@@ -1,18 +1,16 @@
 /**
- * The bound of a batch in bytes.
+ * Limits the size in bytes of the batch of outbox rows that a relay claims at a time.
  *
  * @module
  */
 
-/** A claim takes no further row when its bodies have reached this size. So it always takes one. */
+/** A claim stops adding rows once their bodies reach this size, so the first row always fits. */
 export const MAX_BATCH_BYTES = 4_194_304;
 
 /**
- * Returns the most rows to ask for after a batch: after large rows, as many as would have filled it.
- *
- * @param rows The rows of the last batch.
- * @param bytes The size of their bodies.
+ * Returns the row limit for the next claim: how many rows of the last batch's average size it takes
+ * to reach `MAX_BATCH_BYTES`.
  */
-export function rowsAfter(rows: number, bytes: number): number {
-  return bytes === 0 ? Infinity : Math.ceil(rows * MAX_BATCH_BYTES / bytes);
+export function nextRowLimit(lastRowCount: number, lastBytes: number): number {
+  return lastBytes === 0 ? Infinity : Math.ceil(lastRowCount * MAX_BATCH_BYTES / lastBytes);
 }

@@ -1,6 +1,7 @@
 /**
- * The clients of D1, Neon and libSQL. They commit each statement or batch by itself, so they serve a store, but are
- * no transaction to publish into.
+ * Adapts the _batch clients_ (Cloudflare D1, Neon and libSQL) to `SqlRunner`. These clients commit
+ * each statement, or batch of statements, on its own. An outbox store can use them for its own
+ * queries, but they cannot be passed to `outbox.publish` as a transaction.
  *
  * @module
  */
@@ -32,13 +33,13 @@ interface LibsqlClient {
 
 type BatchClientName = "D1" | "Neon" | "libSQL";
 
-type Run = (
+type RunStatement = (
   client: unknown,
   sql: string,
   values: SqlValue[],
 ) => Promise<{ rows: SqlRow[]; changed: number }>;
 
-const RUN: Readonly<Record<BatchClientName, Run>> = {
+const RUN_BY_CLIENT: Readonly<Record<BatchClientName, RunStatement>> = {
   async D1(client, sql, values) {
     const { results, meta } = await (client as D1Client).prepare(sql).bind(...values).all();
     return { rows: results, changed: meta.changes };
@@ -54,31 +55,38 @@ const RUN: Readonly<Record<BatchClientName, Run>> = {
   },
 };
 
-/** Recognises one of the three clients by its methods. A runner is never one, whatever else it has. */
-export function batchClientName(dialect: SqlDialect, given: unknown): BatchClientName | undefined {
-  const client: Readonly<Record<string, unknown>> = Object(given);
-  const has = (...names: string[]): boolean =>
+/** Identifies a batch client by its methods. Anything with a `dialect` is a runner instead. */
+export function batchClientName(
+  dialect: SqlDialect,
+  candidate: unknown,
+): BatchClientName | undefined {
+  const client: Readonly<Record<string, unknown>> = Object(candidate);
+  const hasMethods = (...names: string[]): boolean =>
     names.every((name) => typeof client[name] === "function");
   if (client["dialect"] !== undefined) return undefined;
   if (dialect === "postgres") {
-    // `postgres` and `Bun.sql` are template tags too, and their users may add methods.
-    const isOtherTag = typeof given === "function" && !has("begin") && !has("savepoint");
-    return isOtherTag && has("query", "unsafe", "transaction") ? "Neon" : undefined;
+    // Neon's client is a template tag. So are `postgres` and `Bun.sql`, to which users may add
+    // methods, so rule those out by `begin` and `savepoint`.
+    const isOtherTag = typeof candidate === "function" && !hasMethods("begin") &&
+      !hasMethods("savepoint");
+    return isOtherTag && hasMethods("query", "unsafe", "transaction") ? "Neon" : undefined;
   }
-  if (dialect !== "sqlite" || !has("batch")) return undefined;
+  if (dialect !== "sqlite" || !hasMethods("batch")) return undefined;
   // A synchronous database may have `batch` too, but only D1 has sessions.
-  if (has("prepare")) return has("withSession") || has("getBookmark") ? "D1" : undefined;
-  return has("execute", "executeMultiple") ? "libSQL" : undefined;
+  if (hasMethods("prepare")) {
+    return hasMethods("withSession") || hasMethods("getBookmark") ? "D1" : undefined;
+  }
+  return hasMethods("execute", "executeMultiple") ? "libSQL" : undefined;
 }
 
-/** Makes a runner of one of the three clients; returns undefined for anything else. */
-export function batchClientRunner(dialect: SqlDialect, given: unknown): SqlRunner | undefined {
-  const name = batchClientName(dialect, given);
+/** Wraps a batch client in a runner. Returns undefined for any other value. */
+export function batchClientRunner(dialect: SqlDialect, client: unknown): SqlRunner | undefined {
+  const name = batchClientName(dialect, client);
   if (name === undefined) return undefined;
-  const run = RUN[name];
+  const run = RUN_BY_CLIENT[name];
   return {
     dialect,
-    query: async (sql, values = []) => (await run(given, sql, [...values])).rows,
-    execute: async (sql, values = []) => (await run(given, sql, [...values])).changed,
+    query: async (sql, values = []) => (await run(client, sql, [...values])).rows,
+    execute: async (sql, values = []) => (await run(client, sql, [...values])).changed,
   };
 }

@@ -1,5 +1,6 @@
 /**
- * Reads what a table has from the catalogue of its database. That takes no lock on the table and needs no ownership.
+ * Reads the columns and indexes of the outbox table from the database's catalogue, for migrations
+ * and index hints. These queries do not lock the table, and do not require owning it.
  *
  * @module
  */
@@ -8,18 +9,19 @@ import { BabelQueueError } from "../core/errors.ts";
 import type { SqlRow, SqlRunner } from "../internal/sql/mod.ts";
 import { storedName, storeRows } from "../internal/sql/names.ts";
 
-/** A table, and its schema unless that is the connection's own. */
-export interface Place {
+/** Identifies a table. An undefined `schema` means the connection's current schema. */
+export interface TableLocation {
   readonly schema: string | undefined;
   readonly table: string;
 }
 
 /**
- * Refuses a client whose rows cannot be read, before a key or a delay is lost.
+ * Checks that the client returns rows as objects keyed by column name. Otherwise the relay could
+ * silently lose a message's key or delay.
  *
  * @throws {BabelQueueError} `invalid_option`.
  */
-export async function checkRows(db: SqlRunner): Promise<void> {
+export async function checkRowFormat(db: SqlRunner): Promise<void> {
   const [row] = await storeRows(db, "SELECT 1 AS message_key");
   if (Number(row?.["message_key"]) === 1) return;
   throw new BabelQueueError(
@@ -29,52 +31,59 @@ export async function checkRows(db: SqlRunner): Promise<void> {
   );
 }
 
-/** The names of the table's columns, in lower case; none if there is no such table. */
-export async function columnNames(db: SqlRunner, name: Place): Promise<Set<string>> {
+/** Returns the table's column names in lower case, or an empty set if the table does not exist. */
+export async function columnNames(db: SqlRunner, name: TableLocation): Promise<Set<string>> {
   const sql = {
     postgres: "SELECT attname::text AS name FROM pg_catalog.pg_attribute " +
-      `WHERE attrelid = (SELECT oid FROM ${POSTGRES_SCHEMA} AND relname = ?::text) AND NOT attisdropped`,
-    mysql: `SELECT column_name AS name FROM information_schema.columns ${MYSQL_TABLE}`,
+      `WHERE attrelid = (SELECT oid FROM ${POSTGRES_RELATIONS} AND relname = ?::text) AND NOT attisdropped`,
+    mysql: `SELECT column_name AS name FROM information_schema.columns ${MYSQL_TABLE_FILTER}`,
     sqlite: "SELECT name FROM pragma_table_info WHERE schema = coalesce(?, 'main') AND arg = ?",
   }[db.dialect];
-  return namesOf(await read(db, sql, name));
+  return lowerCaseNames(await queryCatalogue(db, sql, name));
 }
 
-/** The names of the table's indexes, in lower case. On PostgreSQL an index has its name in the whole schema. */
-export async function indexNames(db: SqlRunner, name: Place): Promise<Set<string>> {
+/**
+ * Returns the table's index names in lower case. On PostgreSQL, index names are unique per schema,
+ * so this returns every name in the schema that starts with the table's name.
+ */
+export async function indexNames(db: SqlRunner, name: TableLocation): Promise<Set<string>> {
   const sql = {
     postgres:
-      `SELECT relname::text AS name FROM ${POSTGRES_SCHEMA} AND starts_with(relname::text, ?::text)`,
-    mysql: `SELECT index_name AS name FROM information_schema.statistics ${MYSQL_TABLE}`,
+      `SELECT relname::text AS name FROM ${POSTGRES_RELATIONS} AND starts_with(relname::text, ?::text)`,
+    mysql: `SELECT index_name AS name FROM information_schema.statistics ${MYSQL_TABLE_FILTER}`,
     sqlite: "SELECT name FROM pragma_index_list WHERE schema = coalesce(?, 'main') AND arg = ?",
   }[db.dialect];
-  return namesOf(await read(db, sql, name));
+  return lowerCaseNames(await queryCatalogue(db, sql, name));
 }
 
-/** The indexes of a table on MySQL by their names, each with its columns, such as `status,id`. */
-export async function mysqlIndexes(db: SqlRunner, name: Place): Promise<Map<string, string>> {
-  const rows = await read(
+/** Maps the name of each index of a MySQL table to its columns, such as `status,id`. */
+export async function mysqlIndexes(
+  db: SqlRunner,
+  name: TableLocation,
+): Promise<Map<string, string>> {
+  const rows = await queryCatalogue(
     db,
     "SELECT index_name AS name, GROUP_CONCAT(column_name ORDER BY seq_in_index) AS parts " +
-      `FROM information_schema.statistics ${MYSQL_TABLE} GROUP BY index_name`,
+      `FROM information_schema.statistics ${MYSQL_TABLE_FILTER} GROUP BY index_name`,
     name,
   );
   return new Map(rows.map((row) => [String(row["name"]), String(row["parts"])]));
 }
 
-const POSTGRES_SCHEMA = "pg_catalog.pg_class WHERE relnamespace = " +
+const POSTGRES_RELATIONS = "pg_catalog.pg_class WHERE relnamespace = " +
   "(SELECT oid FROM pg_catalog.pg_namespace WHERE nspname = coalesce(?::text, current_schema()))";
-const MYSQL_TABLE = "WHERE table_schema = coalesce(?, DATABASE()) AND table_name = ?";
+const MYSQL_TABLE_FILTER = "WHERE table_schema = coalesce(?, DATABASE()) AND table_name = ?";
 
-function read(
+/** Runs a catalogue query whose two placeholders are the schema and the table. */
+function queryCatalogue(
   db: SqlRunner,
   sql: string,
-  { schema, table }: Place,
+  { schema, table }: TableLocation,
 ): Promise<readonly SqlRow[]> {
-  const stored = [schema, table].map((name) => name ? storedName(db.dialect, name) : null);
-  return storeRows(db, sql, stored);
+  const storedNames = [schema, table].map((name) => name ? storedName(db.dialect, name) : null);
+  return storeRows(db, sql, storedNames);
 }
 
-function namesOf(rows: readonly SqlRow[]): Set<string> {
+function lowerCaseNames(rows: readonly SqlRow[]): Set<string> {
   return new Set(rows.map((row) => String(row["name"]).toLowerCase()));
 }

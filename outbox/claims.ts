@@ -1,6 +1,11 @@
 /**
- * The statements that claim rows. Each reads a bounded number of rows, whatever the size of the table and the
- * statistics of the database.
+ * Builds and runs the SQL with which `SqlOutboxStore` _claims_ outbox rows: it leases them to one
+ * relay by setting `claimed_by` and `claimed_until`.
+ *
+ * `sweep.ts` chooses where to search: in a _window_ (a limited number of pending rows after an id),
+ * and among a list of ids. A row found there is a _candidate_ if it is not leased, not in backoff,
+ * and not waiting for an older row with the same queue and key. Each statement reads a bounded
+ * number of rows, whatever the size of the table and however stale the planner's statistics.
  *
  * @module
  */
@@ -8,61 +13,67 @@
 import type { SqlRow, SqlRunner } from "../internal/sql/mod.ts";
 import { storeRows } from "../internal/sql/names.ts";
 import { MAX_BATCH_BYTES } from "./batch_bytes.ts";
-import { checkRows, indexNames, mysqlIndexes } from "./catalogue.ts";
+import { checkRowFormat, indexNames, mysqlIndexes } from "./catalogue.ts";
 import { compareIds, toRecord } from "./columns.ts";
 import type { TableName } from "./schema.ts";
 import {
-  type Changes,
-  changesOf,
-  columnsOf,
+  type ChangePrefixes,
+  changePrefixes,
   type Dialect,
   DIALECTS,
   firstRows,
   idList,
   ms,
+  recordColumns,
 } from "./statements.ts";
 import type { OutboxRecord } from "./store.ts";
-import type { Found, SweepSteps, Window } from "./sweep.ts";
+import type { ClaimedRow, SweepSteps, Window } from "./sweep.ts";
 
-/** On MySQL two claims can choose the same rows; the loser tries again. */
+/** On MySQL, two relays can select the same candidates. The loser then tries again. */
 const MAX_CLAIM_TRIES = 3;
 
-/** A claimed row. */
-export interface Claimed extends Found {
+/** A claimed row with its content. */
+export interface ClaimedRecord extends ClaimedRow {
   readonly record: OutboxRecord;
 }
 
-/** What one claim wants. */
+/** The parameters of one claim. */
 export interface ClaimRequest {
   readonly token: string;
   readonly limit: number;
   readonly leaseMs: number;
-  /** On PostgreSQL, a statement that marks rows as published; it runs with the first look. */
+  /** PostgreSQL only: SQL that marks rows as published, to run within the first claim statement. */
   readonly marking: string | undefined;
 }
 
-/** Hints for the indexes of a table. Without them MySQL and SQLite choose by statistics, which a burst outdates. */
+/**
+ * Index hints, each `""` if there is none. Without hints, MySQL and SQLite choose an index by
+ * statistics, which are out of date after a burst of writes.
+ */
 interface Hints {
+  /** For the index of pending rows by id. */
   readonly due: string;
+  /** For the index by queue and key. */
   readonly key: string;
-  /** True if the index of the keys has the status, so that kept rows need not be read. */
+  /** True if the key index includes `status`, so that retained published rows need not be read. */
   readonly keyHasStatus: boolean;
 }
 
 const NO_HINTS: Hints = { due: "", key: "", keyHasStatus: false };
 
-/** The claims of one table. */
+/** Runs the claim statements for one table. */
 export class Claims {
   readonly #db: SqlRunner;
   readonly #dialect: Dialect;
   readonly #name: TableName;
   readonly #parkedStopsKey: boolean;
-  /** The condition that a row may be claimed, apart from the rows that block its key. */
-  readonly #due: string;
+  /** SQL condition: the row is pending, not leased and not in backoff. It ignores key order. */
+  readonly #isDueSql: string;
   #hints: Hints = NO_HINTS;
-  #prepared = false;
-  /** True when the last claim filled its batch, so that the next one is likely to find rows. */
-  #wasFull = false;
+  /** True once the client is checked and `#hints` is loaded. Any error resets it. */
+  #isPrepared = false;
+  /** True if the last claim filled its batch, so the next claim will probably find rows too. */
+  #wasLastClaimFull = false;
 
   constructor(db: SqlRunner, name: TableName, parkedStopsKey: boolean) {
     this.#db = db;
@@ -70,53 +81,58 @@ export class Claims {
     this.#name = name;
     this.#parkedStopsKey = parkedStopsKey;
     const { now } = this.#dialect;
-    this.#due = `status = 'pending' AND (claimed_until IS NULL OR claimed_until <= ${now}) ` +
+    this.#isDueSql = `status = 'pending' AND (claimed_until IS NULL OR claimed_until <= ${now}) ` +
       `AND (available_at IS NULL OR available_at <= ${now})`;
   }
 
-  /** The statements of one claim. */
-  steps(request: ClaimRequest): SweepSteps<Claimed> {
+  /** Returns the queries that `Sweep` calls, possibly several times, to carry out one claim. */
+  steps(request: ClaimRequest): SweepSteps<ClaimedRecord> {
     let { marking } = request;
     return {
       claim: async (window, ids, withNext) => {
         const rows = await this.#withHints(() =>
           this.#db.dialect === "mysql"
             ? this.#claimByToken(request, window, ids, withNext)
-            : this.#claimAtOnce({ ...request, marking }, window, ids, withNext)
+            : this.#claimInOneStatement({ ...request, marking }, window, ids, withNext)
         );
         marking = undefined;
-        this.#wasFull = rows.length === request.limit;
+        this.#wasLastClaimFull = rows.length === request.limit;
         return rows.map(toClaimed).sort((a, b) => compareIds(a.id, b.id));
       },
       measure: (window, margin) => this.#withHints(() => this.#measure(window, margin)),
     };
   }
 
-  /** Runs a statement that changes pending rows by their ids, and returns their number. */
-  changePending(statement: (starts: Changes) => string): Promise<number> {
+  /** Runs an UPDATE or DELETE by id, restricted to pending rows. Returns how many it changed. */
+  changePending(buildSql: (prefixes: ChangePrefixes) => string): Promise<number> {
     return this.#withHints(() =>
       this.#db.execute(
-        `${statement(changesOf(this.#db.dialect, this.#byId()))} AND status = 'pending'`,
+        `${
+          buildSql(changePrefixes(this.#db.dialect, this.#tableForIdLookup()))
+        } AND status = 'pending'`,
       )
     );
   }
 
-  /** The table, to find pending rows by their ids. SQLite scans it for them if it was small when it was analysed. */
-  #byId(alias: string = ""): string {
+  /**
+   * Returns the table reference for finding pending rows by id. SQLite needs a hint, because it
+   * scans a table that was small when it was last analysed.
+   */
+  #tableForIdLookup(alias: string = ""): string {
     return this.#name.quoted + alias + (this.#db.dialect === "sqlite" ? this.#hints.due : "");
   }
 
-  /** Checks the client and reads the indexes: before the first statement, and again after an error. */
+  /** Runs a statement. On first use and after an error, checks the client and loads hints first. */
   async #withHints<T>(statement: () => Promise<T>): Promise<T> {
     try {
-      if (!this.#prepared) {
-        await checkRows(this.#db);
-        this.#hints = await hintsOf(this.#db, this.#name);
-        this.#prepared = true;
+      if (!this.#isPrepared) {
+        await checkRowFormat(this.#db);
+        this.#hints = await loadHints(this.#db, this.#name);
+        this.#isPrepared = true;
       }
       return await statement();
     } catch (error) {
-      this.#prepared = false;
+      this.#isPrepared = false;
       throw error;
     }
   }
@@ -128,41 +144,47 @@ export class Claims {
     const [row] = await storeRows(
       this.#db,
       `SELECT ${this.#dialect.id} AS last_id, count(*) OVER () AS rows_there ` +
-        `FROM ${this.#window("id", window, "")} ORDER BY id DESC LIMIT 1 OFFSET ${margin}`,
+        `FROM ${this.#windowSql("id", window, "")} ORDER BY id DESC LIMIT 1 OFFSET ${margin}`,
     );
     return row && { id: String(row["last_id"]), rows: Number(row["rows_there"]) };
   }
 
-  async #claimAtOnce(
+  /** Claims rows with a single `UPDATE … RETURNING`, on PostgreSQL and SQLite. */
+  async #claimInOneStatement(
     request: ClaimRequest,
     window: Window,
     ids: readonly string[],
     withNext: boolean,
   ): Promise<readonly SqlRow[]> {
     const { marking, limit } = request;
-    // A statement does not see what it deletes itself, so the rows must be left out by their ids.
-    const unmarked = marking === undefined ? "" : " AND id NOT IN (SELECT id FROM marked_rows)";
-    const found = this.#candidates(window, ids, limit, unmarked);
-    // On SQLite an UPDATE takes the write lock even if it finds no row, and other connections' writes may then fail.
-    if (this.#db.dialect === "sqlite" && !this.#wasFull) {
-      const first = await storeRows(this.#db, this.#candidates(window, ids, 1, ""));
-      if (first.length === 0) return [];
+    // A statement does not see its own changes, so exclude the rows that it marks as published.
+    const excludeMarked = marking === undefined
+      ? ""
+      : " AND id NOT IN (SELECT id FROM marked_rows)";
+    const candidates = this.#candidatesSql(window, ids, limit, excludeMarked);
+    // On SQLite, an UPDATE takes the write lock even if it matches no row, which can fail the
+    // writes of other connections. So check with a read first, unless rows are likely.
+    if (this.#db.dialect === "sqlite" && !this.#wasLastClaimFull) {
+      const probe = await storeRows(this.#db, this.#candidatesSql(window, ids, 1, ""));
+      if (probe.length === 0) return [];
     }
-    // As an array the candidates are looked for once; a join could look again, and find others.
-    const these = this.#db.dialect === "postgres"
-      ? `= ANY(ARRAY(${fitting(`${found} FOR UPDATE OF o SKIP LOCKED`)}))`
-      : `IN (${fitting(found)})`;
+    // With ARRAY, PostgreSQL selects the candidates once. A join could rerun the subquery and get
+    // different rows.
+    const inCandidates = this.#db.dialect === "postgres"
+      ? `= ANY(ARRAY(${withinByteLimit(`${candidates} FOR UPDATE OF o SKIP LOCKED`)}))`
+      : `IN (${withinByteLimit(candidates)})`;
     return await storeRows(
       this.#db,
       (marking === undefined ? "" : `WITH marked_rows AS (${marking} RETURNING id) `) +
-        `${this.#taking(request)} WHERE status = 'pending' AND id ${these} ` +
+        `${this.#leaseSql(request)} WHERE status = 'pending' AND id ${inCandidates} ` +
         `RETURNING ${this.#columns(withNext)}`,
     );
   }
 
   /**
-   * Candidates are read without locks, so that a transaction that is open for long keeps no other relay waiting; then
-   * each is taken by one statement, and read back by the token.
+   * Claims rows on MySQL in three statements: select the candidates, lease those that are still
+   * due, and read back the rows that carry this claim's token. The first takes no locks, so that a
+   * long-running transaction does not keep other relays waiting.
    */
   async #claimByToken(
     request: ClaimRequest,
@@ -172,98 +194,114 @@ export class Claims {
   ): Promise<readonly SqlRow[]> {
     const { among, text } = this.#dialect;
     for (let tries = 1;; tries++) {
-      const candidates = this.#candidates(window, ids, request.limit, "");
-      const found = await storeRows(this.#db, fitting(candidates));
-      if (found.length === 0) return [];
-      const these = among(found.map((row) => String(row["id"])));
-      const taken = await this.#db.execute(
-        `${this.#taking(request)} WHERE ${these} AND ${this.#due}`,
+      const candidates = this.#candidatesSql(window, ids, request.limit, "");
+      const chosen = await storeRows(this.#db, withinByteLimit(candidates));
+      if (chosen.length === 0) return [];
+      const isChosenSql = among(chosen.map((row) => String(row["id"])));
+      const leasedCount = await this.#db.execute(
+        `${this.#leaseSql(request)} WHERE ${isChosenSql} AND ${this.#isDueSql}`,
       );
-      if (taken === 0 && tries < MAX_CLAIM_TRIES) continue;
+      if (leasedCount === 0 && tries < MAX_CLAIM_TRIES) continue;
       return await storeRows(
         this.#db,
         `SELECT ${this.#columns(withNext)} FROM ${this.#name.quoted} FORCE INDEX (PRIMARY) ` +
-          `WHERE ${these} AND claimed_by = ${text(request.token)}`,
+          `WHERE ${isChosenSql} AND claimed_by = ${text(request.token)}`,
       );
     }
   }
 
-  #taking({ token, leaseMs }: ClaimRequest): string {
+  #leaseSql({ token, leaseMs }: ClaimRequest): string {
     const { now, text } = this.#dialect;
-    return `${changesOf(this.#db.dialect, this.#byId()).update} ` +
+    return `${changePrefixes(this.#db.dialect, this.#tableForIdLookup()).update} ` +
       `SET claimed_by = ${text(token)}, claimed_until = ${now} + ${ms(leaseMs)}`;
   }
 
+  /** Returns the columns of a claimed row. `next_id` is the next pending row of the same key. */
   #columns(withNext: boolean): string {
-    const columns = `${columnsOf(this.#dialect)}, ${this.#dialect.size} AS size`;
+    const columns = `${recordColumns(this.#dialect)}, ${this.#dialect.size} AS size`;
     if (!withNext) return columns;
     const row = this.#name.quotedTable;
-    const next = this.#firstOfKey(row, this.#dialect.id, false, ` AND id > ${row}.id`);
+    const next = this.#firstOfKeySql(row, this.#dialect.id, false, ` AND id > ${row}.id`);
     return `${columns}, CASE WHEN message_key IS NOT NULL THEN ${next} END AS next_id`;
   }
 
-  #window(columns: string, { after, width }: Window, unmarked: string): string {
+  #windowSql(columns: string, { after, width }: Window, excludeMarked: string): string {
     const select = `SELECT ${columns} FROM ${this.#name.quoted}${this.#hints.due} ` +
-      `WHERE status = 'pending' AND id > ${after}${unmarked}`;
+      `WHERE status = 'pending' AND id > ${after}${excludeMarked}`;
     return firstRows(this.#db.dialect, select, width);
   }
 
   /**
-   * Ids and sizes of the rows that may be claimed, the oldest first. A row with a key must be the oldest of its key, claimed
-   * ones included: so one relay has a key at a time, whatever the others see.
+   * Returns a query for the ids and sizes of the claimable rows, oldest first. A row with a key
+   * must be the oldest of that key, counting rows that are already claimed. So only one relay works
+   * on a key at a time, whichever rows the other relays see.
    */
-  #candidates(window: Window, ids: readonly string[], limit: number, unmarked: string): string {
+  #candidatesSql(
+    window: Window,
+    ids: readonly string[],
+    limit: number,
+    excludeMarked: string,
+  ): string {
     const table = this.#name.quoted;
     const columns = "id, queue, message_key, status, claimed_until, available_at";
-    const firsts = `SELECT min(id) AS first_id FROM ${this.#window(columns, window, unmarked)} ` +
-      `WHERE ${this.#due} GROUP BY queue, message_key, CASE WHEN message_key IS NULL THEN id END`;
-    const withIds = `${firsts} UNION SELECT id FROM ${this.#byId()} ` +
+    // The oldest due row of each key in the window. Each row without a key is a group of its own.
+    const firstPerKey =
+      `SELECT min(id) AS first_id FROM ${this.#windowSql(columns, window, excludeMarked)} ` +
+      `WHERE ${this.#isDueSql} GROUP BY queue, message_key, CASE WHEN message_key IS NULL THEN id END`;
+    const withIds = `${firstPerKey} UNION SELECT id FROM ${this.#tableForIdLookup()} ` +
       `WHERE status = 'pending' AND id IN (${idList(ids)})`;
-    const rows = {
-      postgres: `${table} o WHERE id = ANY(ARRAY(${firsts})::bigint[] || '{${
+    const source = {
+      postgres: `${table} o WHERE id = ANY(ARRAY(${firstPerKey})::bigint[] || '{${
         idList(ids)
       }}'::bigint[])`,
       mysql: `(${withIds}) c STRAIGHT_JOIN ${table} o FORCE INDEX (PRIMARY) WHERE id = first_id`,
-      sqlite: `(${withIds}) c CROSS JOIN ${this.#byId(" o")} WHERE id = first_id`,
+      sqlite: `(${withIds}) c CROSS JOIN ${this.#tableForIdLookup(" o")} WHERE id = first_id`,
     }[this.#db.dialect];
-    const oldest = this.#firstOfKey("o", "id", this.#parkedStopsKey, ` AND id <= o.id${unmarked}`);
-    // The window has left the marked rows out already, and each subquery takes time to plan.
-    return `SELECT id, ${this.#dialect.size} AS size FROM ${rows} ` +
-      `AND ${this.#due}${ids.length > 0 ? unmarked : ""} ` +
-      `AND (message_key IS NULL OR id = ${oldest}) ORDER BY id LIMIT ${limit}`;
+    const oldestOfKey = this.#firstOfKeySql(
+      "o",
+      "id",
+      this.#parkedStopsKey,
+      ` AND id <= o.id${excludeMarked}`,
+    );
+    // The window already excludes the marked rows. Each subquery takes time to plan, so repeat the
+    // exclusion only if `ids` adds rows from outside the window.
+    return `SELECT id, ${this.#dialect.size} AS size FROM ${source} ` +
+      `AND ${this.#isDueSql}${ids.length > 0 ? excludeMarked : ""} ` +
+      `AND (message_key IS NULL OR id = ${oldestOfKey}) ORDER BY id LIMIT ${limit}`;
   }
 
-  /** A subquery for the first unpublished row that has the queue and key of `row`, in the index of the keys. */
-  #firstOfKey(row: string, column: string, parkedToo: boolean, condition: string): string {
+  /** Returns a subquery for the first unpublished row with the same queue and key as `row`. */
+  #firstOfKeySql(row: string, column: string, includeParked: boolean, condition: string): string {
     const { key: hint, keyHasStatus } = this.#hints;
-    // Where one key has most rows, PostgreSQL would follow the ids instead, and read all for a rare key. Only the
-    // index of the keys serves a range of keys in their order.
+    // If most rows share one key, PostgreSQL would serve `=` by walking the ids, and read every row
+    // for a rare key. With a range, only the key index returns rows in the required order.
     const sameKey = this.#db.dialect === "postgres"
       ? `BETWEEN ${row}.message_key AND ${row}.message_key`
       : `= ${row}.message_key`;
-    // With `status = 'pending'`, MariaDB sorts all rows of the key, and PostgreSQL may take the other index.
+    // Deliberately roundabout: with a plain `status = 'pending'`, MariaDB sorts all rows of the
+    // key, and PostgreSQL may choose the other index.
     const status = "status <> 'published' AND status IN ('pending', 'parked')" +
-      (parkedToo ? "" : " AND status <> 'parked'");
+      (includeParked ? "" : " AND status <> 'parked'");
     return `(SELECT ${column} AS found_id FROM ${this.#name.quoted} same_key${hint} ` +
       `WHERE queue = ${row}.queue AND message_key ${sameKey} AND ${status}${condition} ` +
       `ORDER BY queue, message_key, ${keyHasStatus ? "status, " : ""}id LIMIT 1)`;
   }
 }
 
-/** Ids of the first candidates, up to the one that fills the batch in bytes. */
-function fitting(candidates: string): string {
-  const before = "sum(size) OVER (ORDER BY id ROWS UNBOUNDED PRECEDING) - size";
-  return `SELECT id FROM (SELECT id, ${before} AS bytes_before FROM (${candidates}) sized) summed ` +
+/** Wraps a query for candidates so that it stops after the row that reaches `MAX_BATCH_BYTES`. */
+function withinByteLimit(candidates: string): string {
+  const bytesBefore = "sum(size) OVER (ORDER BY id ROWS UNBOUNDED PRECEDING) - size";
+  return `SELECT id FROM (SELECT id, ${bytesBefore} AS bytes_before FROM (${candidates}) sized) summed ` +
     `WHERE bytes_before < ${MAX_BATCH_BYTES}`;
 }
 
-function toClaimed(row: SqlRow): Claimed {
+function toClaimed(row: SqlRow): ClaimedRecord {
   const record = toRecord(row);
   return { id: record.id, nextId: row["next_id"]?.toString(), bytes: Number(row["size"]), record };
 }
 
-/** Names only indexes that exist: a migration tool may have left them out, or named them differently. */
-async function hintsOf(db: SqlRunner, name: TableName): Promise<Hints> {
+/** Hints only at indexes that exist, because a migration tool may have omitted or renamed them. */
+async function loadHints(db: SqlRunner, name: TableName): Promise<Hints> {
   if (db.dialect === "postgres") return NO_HINTS;
   if (db.dialect === "sqlite") {
     const names = await indexNames(db, name);
@@ -276,8 +314,8 @@ async function hintsOf(db: SqlRunner, name: TableName): Promise<Hints> {
     };
   }
   const indexes = [...await mysqlIndexes(db, name)];
-  const hint = (wanted: string): string => {
-    const [index] = indexes.find(([, columns]) => columns === wanted) ?? [];
+  const hint = (wantedColumns: string): string => {
+    const [index] = indexes.find(([, columns]) => columns === wantedColumns) ?? [];
     return index === undefined ? "" : ` FORCE INDEX (\`${index.replaceAll("`", "``")}\`)`;
   };
   const withStatus = hint("queue,message_key,status,id");

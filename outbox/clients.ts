@@ -1,5 +1,8 @@
 /**
- * Recognises a database client or transaction by its methods, and makes a runner or a listener of it.
+ * Adapts the database client or transaction that a user passes to the outbox. The driver is
+ * recognised by its methods, and wrapped in a `SqlRunner`, the common interface for running
+ * statements. A PostgreSQL client may also provide a `Listen` function, with which writes wake a
+ * relay.
  *
  * @module
  */
@@ -21,10 +24,10 @@ import {
 } from "../internal/sql/mod.ts";
 import { batchClientName } from "./batch_clients.ts";
 
-/** Listens to a channel of PostgreSQL; resolves when it stops listening. */
+/** Calls `wake` for notifications on a PostgreSQL channel. Resolves when it stops listening. */
 export type Listen = (channel: string, wake: () => void, signal: AbortSignal) => Promise<void>;
 
-/** Parts by which clients are recognised. */
+/** The members by which drivers are recognised. */
 interface Shape {
   readonly dialect?: unknown;
   readonly query?: unknown;
@@ -38,33 +41,36 @@ interface Shape {
 }
 
 /**
- * Makes a runner of what the user gave for a client or a transaction.
+ * Wraps a client or transaction in a runner. A runner is returned unchanged.
  *
- * @param dialect The database.
- * @param given A client, a transaction, or a runner.
- * @throws {BabelQueueError} `invalid_option` when it is none of this database, or a client of D1, Neon or libSQL.
+ * @throws {BabelQueueError} `invalid_option` if `client` does not belong to this kind of database,
+ *   or is a client of D1, Neon or libSQL.
  */
-export function runnerOf(dialect: SqlDialect, given: unknown): SqlRunner {
-  const shape = shapeOf(given);
-  const is = (part: unknown): boolean => typeof part === "function";
-  if (shape.dialect === dialect && is(shape.query) && is(shape.execute)) return given as SqlRunner;
-  const batching = batchClientName(dialect, given);
-  if (batching !== undefined) {
+export function runnerOf(dialect: SqlDialect, client: unknown): SqlRunner {
+  const shape = shapeOf(client);
+  const isFunction = (member: unknown): boolean => typeof member === "function";
+  if (shape.dialect === dialect && isFunction(shape.query) && isFunction(shape.execute)) {
+    return client as SqlRunner;
+  }
+  const batchClient = batchClientName(dialect, client);
+  if (batchClient !== undefined) {
     throw new BabelQueueError(
       "invalid_option",
-      `Cannot write to the outbox: a client of ${batching} is not supported as a transaction; ` +
+      `Cannot write to the outbox: a client of ${batchClient} is not supported as a transaction; ` +
         "put the result of outbox.statement() into your batch instead",
     );
   }
   if (shape.dialect === undefined) {
-    if (dialect === "sqlite" && is(shape.prepare)) return sqliteRunner(given as SqliteDatabase);
-    if (dialect === "mysql" && is(shape.query) && is(shape.execute)) {
-      return mysqlRunner(given as MysqlConnection);
+    if (dialect === "sqlite" && isFunction(shape.prepare)) {
+      return sqliteRunner(client as SqliteDatabase);
     }
-    if (dialect === "postgres" && is(shape.unsafe)) {
-      return postgresRunner(given as PostgresConnection);
+    if (dialect === "mysql" && isFunction(shape.query) && isFunction(shape.execute)) {
+      return mysqlRunner(client as MysqlConnection);
     }
-    if (dialect === "postgres" && is(shape.query)) return pgRunner(given as PgConnection);
+    if (dialect === "postgres" && isFunction(shape.unsafe)) {
+      return postgresRunner(client as PostgresConnection);
+    }
+    if (dialect === "postgres" && isFunction(shape.query)) return pgRunner(client as PgConnection);
   }
   return refuseTransaction(
     "use the transaction or client for the outbox",
@@ -73,49 +79,47 @@ export function runnerOf(dialect: SqlDialect, given: unknown): SqlRunner {
   );
 }
 
-function shapeOf(given: unknown): Shape {
-  const some = (typeof given === "object" && given !== null) || typeof given === "function";
-  return some ? given as Shape : {};
+function shapeOf(value: unknown): Shape {
+  const hasMembers = (typeof value === "object" && value !== null) || typeof value === "function";
+  return hasMembers ? value as Shape : {};
 }
 
-/** The part of `postgres` that listens. */
+/** The listening API of the `postgres` package. */
 interface PostgresListener {
   listen(
     channel: string,
-    heard: () => void,
-    listening: () => void,
+    onNotify: () => void,
+    onListen: () => void,
   ): Promise<{ unlisten(): Promise<void> }>;
 }
 
-/** The part of a connection of `pg` that listens. */
+/** The listening API of a pooled connection of the `pg` package. */
 interface PgListener extends PgConnection {
   on(event: "notification" | "error" | "end", listener: () => void): unknown;
   release(destroy: boolean): void;
 }
 
-/**
- * Gives the function by which a client listens to a channel.
- *
- * @param given A client of PostgreSQL.
- * @returns The function; undefined when the client cannot listen.
- */
-export function listenerOf(given: unknown): Listen | undefined {
-  const { unsafe, listen, connect, totalCount, options } = shapeOf(given);
+/** Returns the `Listen` function for a PostgreSQL client, or undefined if it cannot listen. */
+export function listenerOf(client: unknown): Listen | undefined {
+  const { unsafe, listen, connect, totalCount, options } = shapeOf(client);
   if (typeof unsafe === "function" && typeof listen === "function") {
     return (channel, wake, signal) =>
-      listenPostgres(given as PostgresListener, channel, wake, signal);
+      listenPostgres(client as PostgresListener, channel, wake, signal);
   }
-  // Listening occupies a connection of the pool, and the statements need another one.
+  // A `pg` pool needs at least two connections: listening occupies one, and queries need another.
   if (
     typeof connect === "function" && typeof totalCount === "number" && Number(options?.max) !== 1
   ) {
-    const pool = given as { connect(): Promise<PgListener> };
+    const pool = client as { connect(): Promise<PgListener> };
     return (channel, wake, signal) => listenPg(pool, channel, wake, signal);
   }
   return undefined;
 }
 
-/** The client reconnects by itself, and says when it listens again: something may have been missed. */
+/**
+ * The `postgres` package reconnects by itself, and reports each time that it starts to listen. That
+ * wakes the relay too, because a notification may have been missed in between.
+ */
 async function listenPostgres(
   client: PostgresListener,
   channel: string,
@@ -123,12 +127,12 @@ async function listenPostgres(
   signal: AbortSignal,
 ): Promise<void> {
   const { unlisten } = await client.listen(channel, wake, wake);
-  await aborted(signal);
-  // The connection may be gone by now, or the whole client.
+  await whenAborted(signal);
+  // The connection, or the whole client, may already be closed.
   await unlisten().catch(() => {});
 }
 
-/** On a connection of the pool. */
+/** Listens on a connection from a `pg` pool, and destroys that connection afterwards. */
 async function listenPg(
   pool: { connect(): Promise<PgListener> },
   channel: string,
@@ -137,20 +141,20 @@ async function listenPg(
 ): Promise<void> {
   const client = await pool.connect();
   try {
-    const lost = new Promise<void>((resolve) => {
+    const connectionLost = new Promise<void>((resolve) => {
       client.on("error", resolve);
       client.on("end", resolve);
     });
     client.on("notification", wake);
     await client.query(`LISTEN "${channel}"`, []);
     wake();
-    await Promise.race([lost, aborted(signal)]);
+    await Promise.race([connectionLost, whenAborted(signal)]);
   } finally {
     orUndefined(() => client.release(true));
   }
 }
 
-function aborted(signal: AbortSignal): Promise<void> {
+function whenAborted(signal: AbortSignal): Promise<void> {
   return new Promise((resolve) => {
     if (signal.aborted) resolve();
     else signal.addEventListener("abort", () => resolve(), { once: true });

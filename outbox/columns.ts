@@ -1,5 +1,6 @@
 /**
- * The columns of a row beside the body: key, headers and delay.
+ * Converts between a message's key, headers and delay and the columns of the outbox table, and
+ * turns the rows that a SQL client returns into `OutboxRecord`s.
  *
  * @module
  */
@@ -11,63 +12,60 @@ import { asError } from "../core/thrown.ts";
 import type { SqlRow } from "../internal/sql/mod.ts";
 import type { OutboxDetails, OutboxRecord } from "./store.ts";
 
-/** Longest key, in characters, and longest queue: both have an index, and MySQL's is the smallest. */
-const MAX_INDEXED = 255;
-/** Longest error text that a row keeps, in characters. */
-const MAX_ERROR = 500;
+/** Maximum characters in a key or queue name. Both are indexed, and MySQL has the lowest limit. */
+const MAX_INDEXED_LENGTH = 255;
+/** Maximum characters in `last_error`. */
+const MAX_ERROR_LENGTH = 500;
 
-/** Values of the columns that a row has beside its body and its queue. */
+/** A message's key, headers and delay as column values. */
 export interface DetailColumns {
-  /** A key as a text; base64 where it was bytes. */
+  /** The key as text. A binary key is encoded in base64. */
   readonly key: string | null;
-  /** `text`, `bytes` or `null`; null when there is no key. */
+  /** `"text"`, `"bytes"`, or `"null"` for an explicit `key: null`. Null if no key was given. */
   readonly keyType: string | null;
   /** Headers as JSON. */
   readonly headers: string | null;
-  /** Delay in milliseconds. */
+  /** A whole number of milliseconds, or null if there is no delay. */
   readonly delayMs: number | null;
 }
 
 /**
  * Converts key, headers and delay to column values.
  *
- * @param queue The queue, for messages.
- * @param details Key, headers and delay.
- * @throws {BabelQueueError} `unsupported` when the key or the queue is too long.
+ * @throws {BabelQueueError} `unsupported` if the key or the queue name is too long.
  */
 export function toColumns(queue: string, details: OutboxDetails): DetailColumns {
   const { key, headers, delayMs } = details;
-  const bytes = isBytes(key);
-  if (bytes && key.length > MAX_INDEXED) refuse(queue, "key", key.length, "bytes");
-  const written = bytes ? toBase64Text(key) : key ?? null;
-  for (const [what, text] of [["queue", queue], ["key", written ?? ""]] as const) {
-    if (text.length > MAX_INDEXED) refuse(queue, what, text.length, "characters");
+  const isBinary = isBytes(key);
+  if (isBinary && key.length > MAX_INDEXED_LENGTH) refuseTooLong(queue, "key", key.length, "bytes");
+  const keyText = isBinary ? toBase64Text(key) : key ?? null;
+  for (const [field, text] of [["queue", queue], ["key", keyText ?? ""]] as const) {
+    if (text.length > MAX_INDEXED_LENGTH) refuseTooLong(queue, field, text.length, "characters");
   }
   return {
-    key: written,
-    keyType: key === undefined ? null : key === null ? "null" : bytes ? "bytes" : "text",
+    key: keyText,
+    keyType: key === undefined ? null : key === null ? "null" : isBinary ? "bytes" : "text",
     headers: headers === undefined ? null : JSON.stringify(headers),
     delayMs: delayMs === undefined || delayMs <= 0 ? null : Math.ceil(delayMs),
   };
 }
 
-function refuse(queue: string, what: string, length: number, unit: string): never {
+function refuseTooLong(queue: string, field: string, length: number, unit: string): never {
   throw new BabelQueueError(
     "unsupported",
-    `Cannot write to the outbox for '${queue.slice(0, 80)}': the ${what} has ${length} ${unit}, ` +
-      `the maximum is ${MAX_INDEXED} characters, base64 for bytes`,
+    `Cannot write to the outbox for '${queue.slice(0, 80)}': the ${field} has ${length} ${unit}, ` +
+      `the maximum is ${MAX_INDEXED_LENGTH} characters, base64 for bytes`,
   );
 }
 
 /**
- * Reads a row. One that cannot be read is given with the reason, so that it can be parked.
- *
- * @param row The row, by the names of its columns.
+ * Converts a database row to a record. If the key or the headers cannot be decoded, the record has
+ * the reason in `broken`, so that the relay can park the row (set it aside).
  */
 export function toRecord(row: SqlRow): OutboxRecord {
   const id = String(row["id"]);
-  const body = text(row["body"]);
-  const queue = text(row["queue"]);
+  const body = readText(row["body"]);
+  const queue = readText(row["queue"]);
   const attempts = Number(row["attempts"] ?? 0);
   const delayMs = Math.max(0, Number(row["delay_left_ms"] ?? 0));
   const ageMs = Math.max(0, Number(row["age_ms"] ?? 0));
@@ -79,9 +77,9 @@ export function toRecord(row: SqlRow): OutboxRecord {
   }
 }
 
-/** Cuts an error to the size of its column. PostgreSQL rejects NUL in a text. */
+/** Truncates an error message to fit its column, and replaces NUL, which PostgreSQL rejects. */
 export function errorText(error: string): string {
-  return error.slice(0, MAX_ERROR).replaceAll("\0", " ");
+  return error.slice(0, MAX_ERROR_LENGTH).replaceAll("\0", " ");
 }
 
 function readKey(row: SqlRow): Pick<OutboxDetails, "key"> {
@@ -90,33 +88,33 @@ function readKey(row: SqlRow): Pick<OutboxDetails, "key"> {
     case "null":
       return { key: null };
     case "bytes": {
-      const bytes = fromBase64(text(key));
+      const bytes = fromBase64(readText(key));
       if (bytes === null) throw new Error("the key of the row is not valid base64");
       return { key: bytes };
     }
     default:
-      return key === null || key === undefined ? {} : { key: text(key) };
+      return key === null || key === undefined ? {} : { key: readText(key) };
   }
 }
 
-function readHeaders(given: unknown): Pick<OutboxDetails, "headers"> {
-  if (given === null || given === undefined || given === "") return {};
-  const headers: unknown = typeof given === "object" && !isBytes(given)
-    ? given
-    : JSON.parse(text(given));
+function readHeaders(value: unknown): Pick<OutboxDetails, "headers"> {
+  if (value === null || value === undefined || value === "") return {};
+  const headers: unknown = typeof value === "object" && !isBytes(value)
+    ? value
+    : JSON.parse(readText(value));
   if (typeof headers !== "object" || headers === null || Array.isArray(headers)) {
     throw new Error("the headers of the row are not a JSON object");
   }
   return { headers: headers as Record<string, string> };
 }
 
-/** A text column that a client gives as bytes is a text all the same. */
-function text(value: unknown): string {
+/** Reads a text column, which a client may return as bytes. NULL becomes `""`. */
+function readText(value: unknown): string {
   if (isBytes(value)) return new TextDecoder().decode(value);
   return value === null || value === undefined ? "" : String(value);
 }
 
-/** Orders ids, which are numbers of any length. */
+/** Compares row ids numerically. They are strings of digits, of any length. */
 export function compareIds(a: string, b: string): number {
   return a.length - b.length || (a < b ? -1 : Number(a > b));
 }

@@ -1,12 +1,14 @@
 /**
- * The contract's small store as a relay uses it: it knows no leases, so backoff and parking are this process's own.
+ * Lets `OutboxRelay` use the minimal `OutboxStore` that the wire contract defines. Such a store has
+ * no leases, backoff or parking (giving up on a row), so this adapter tracks them in memory. Other
+ * processes cannot see that state, so only one relay may use the store at a time.
  *
  * @module
  */
 
 import type { Clock } from "../core/clock.ts";
 import { BoundedMap } from "../internal/util/bounded_map.ts";
-import { rowsAfter } from "./batch_bytes.ts";
+import { nextRowLimit } from "./batch_bytes.ts";
 import { orderingUnitOf } from "./rows.ts";
 import type {
   LeasingOutboxStore,
@@ -17,24 +19,25 @@ import type {
   OutboxStore,
 } from "./store.ts";
 
-/** Most failing rows that are remembered; of one that is forgotten the next try comes at once. */
-const MAX_FAILING = 100_000;
-/** A claim ends its search behind so many rows that wait. */
-const MAX_WAITING = 100_000;
+/** Maximum number of due times kept. A failing row that is forgotten is retried immediately. */
+const MAX_TRACKED_ROWS = 100_000;
+/** A claim that finds no due row stops enlarging its fetch once it has asked for this many. */
+const MAX_SEARCHED_ROWS = 100_000;
 
-/** Leases for a store that has none: one relay at a time. */
+/** Adds in-memory leases to an `OutboxStore`. */
 export class ContractStore implements LeasingOutboxStore {
   readonly table: string = "outbox";
   readonly #store: OutboxStore;
   readonly #clock: Clock;
-  /** Due time of claimed and failing rows, in milliseconds of `Clock.elapsed`; never, when parked. */
-  readonly #due: Map<string, number> = new BoundedMap(MAX_FAILING);
+  /** When each leased or failed row is due again, by `Clock.elapsed`. `Infinity` means parked. */
+  readonly #dueAtMs: Map<string, number> = new BoundedMap(MAX_TRACKED_ROWS);
   /** Number of rows in the last fetch that were not due. */
-  #waiting = 0;
-  /** Most rows of the next claim. Such a store takes only a count, so it follows the size of the last rows. */
+  #notDueCount = 0;
+  /** Row limit of the next claim. The store has no byte limit, so the last batch's size sets it. */
   #maxRows = Infinity;
-  /** Fetches without an answer: the end of their lease, and the rows that were marked since their start. */
-  readonly #fetches: Set<{ readonly endMs: number; readonly marked: Set<string> }> = new Set();
+  /** Fetches in flight: when each one's lease expires, and the ids published since it started. */
+  readonly #pendingFetches: Set<{ readonly endMs: number; readonly marked: Set<string> }> =
+    new Set();
 
   constructor(store: OutboxStore, clock: Clock) {
     this.#store = store;
@@ -45,67 +48,69 @@ export class ContractStore implements LeasingOutboxStore {
     return this.#store.save(encoded, queue, details);
   }
 
-  async claim(most: number, leaseMs: number): Promise<OutboxClaim> {
-    const limit = Math.min(most, this.#maxRows);
-    // A store may claim the rows that it returns, so ask for more only when it returns rows that wait.
-    for (let wanted = limit + this.#waiting;; wanted *= 2) {
-      const open = { endMs: this.#clock.elapsed() + leaseMs, marked: new Set<string>() };
-      this.#fetches.add(open);
+  async claim(requested: number, leaseMs: number): Promise<OutboxClaim> {
+    const limit = Math.min(requested, this.#maxRows);
+    // The store may lock the rows that it returns, so fetch extra rows only to get past rows that
+    // cannot be claimed yet.
+    for (let fetchSize = limit + this.#notDueCount;; fetchSize *= 2) {
+      const pendingFetch = { endMs: this.#clock.elapsed() + leaseMs, marked: new Set<string>() };
+      this.#pendingFetches.add(pendingFetch);
       try {
-        const fetched = await this.#store.fetchUnpublished(wanted, { firstOfKey: true });
-        // The store may have read a row before its mark.
-        const fresh = open.marked.size === 0
+        const fetched = await this.#store.fetchUnpublished(fetchSize, { firstOfKey: true });
+        // The store may have read a row just before it was marked as published. Do not resend it.
+        const unpublished = pendingFetch.marked.size === 0
           ? fetched
-          : fetched.filter(({ id }) => !open.marked.has(id));
-        const records = this.#lease(fresh, limit, leaseMs);
-        if (records.length > 0 || fetched.length < wanted || wanted >= MAX_WAITING) {
-          const length = records.reduce((sum, { body }) => sum + (body?.length ?? 0), 0);
-          this.#maxRows = rowsAfter(records.length, length);
-          return { token: "", records, isCut: limit < most && records.length === limit };
+          : fetched.filter(({ id }) => !pendingFetch.marked.has(id));
+        const records = this.#lease(unpublished, limit, leaseMs);
+        if (records.length > 0 || fetched.length < fetchSize || fetchSize >= MAX_SEARCHED_ROWS) {
+          const totalLength = records.reduce((sum, { body }) => sum + (body?.length ?? 0), 0);
+          this.#maxRows = nextRowLimit(records.length, totalLength);
+          return { token: "", records, isCut: limit < requested && records.length === limit };
         }
       } finally {
-        this.#fetches.delete(open);
+        this.#pendingFetches.delete(pendingFetch);
       }
     }
   }
 
-  /** Leases the rows that are due and the oldest of their key. */
+  /** Leases up to `limit` due rows, each the oldest of its key. Also updates `#notDueCount`. */
   #lease(fetched: readonly OutboxRecord[], limit: number, leaseMs: number): OutboxRecord[] {
-    const now = this.#clock.elapsed();
+    const nowMs = this.#clock.elapsed();
     const records: OutboxRecord[] = [];
-    const blocked: Set<string> = new Set();
-    this.#waiting = 0;
+    const blockedUnits: Set<string> = new Set();
+    this.#notDueCount = 0;
     for (const record of fetched) {
       const unit = orderingUnitOf(record);
-      if ((this.#due.get(record.id) ?? 0) > now) this.#waiting++;
-      else if (!(unit !== undefined && blocked.has(unit)) && records.length < limit) {
+      if ((this.#dueAtMs.get(record.id) ?? 0) > nowMs) this.#notDueCount++;
+      else if (!(unit !== undefined && blockedUnits.has(unit)) && records.length < limit) {
         records.push(record);
-        this.#due.set(record.id, now + leaseMs);
+        this.#dueAtMs.set(record.id, nowMs + leaseMs);
       }
-      if (unit !== undefined) blocked.add(unit);
+      if (unit !== undefined) blockedUnits.add(unit);
     }
     return records;
   }
 
   async published(ids: readonly string[]): Promise<void> {
     await this.#store.markPublished([...ids]);
-    for (const open of this.#fetches) {
-      // A fetch may never answer. After its lease the relay sends none of its rows.
-      if (this.#clock.elapsed() >= open.endMs) this.#fetches.delete(open);
-      else for (const id of ids) open.marked.add(id);
+    for (const pendingFetch of this.#pendingFetches) {
+      // A fetch may hang forever. Forget it once its lease expires, because the relay would no
+      // longer send its rows.
+      if (this.#clock.elapsed() >= pendingFetch.endMs) this.#pendingFetches.delete(pendingFetch);
+      else for (const id of ids) pendingFetch.marked.add(id);
     }
-    for (const id of ids) this.#due.delete(id);
+    for (const id of ids) this.#dueAtMs.delete(id);
   }
 
   async failed(_token: string, failures: readonly OutboxFailure[]): Promise<void> {
     for (const { id, error, counted, retryInMs } of failures) {
       if (counted) await this.#store.markFailed(id, error);
-      this.#due.set(id, retryInMs === null ? Infinity : this.#clock.elapsed() + retryInMs);
+      this.#dueAtMs.set(id, retryInMs === null ? Infinity : this.#clock.elapsed() + retryInMs);
     }
   }
 
   release(_token: string, ids: readonly string[]): Promise<void> {
-    for (const id of ids) this.#due.delete(id);
+    for (const id of ids) this.#dueAtMs.delete(id);
     return Promise.resolve();
   }
 }

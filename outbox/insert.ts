@@ -1,5 +1,6 @@
 /**
- * The INSERT of a message, which a store runs itself or hands to the caller.
+ * Builds the INSERT that writes a message to the outbox table. `SqlOutboxStore` either runs it, or
+ * returns it to the caller of `outbox.statement`.
  *
  * @module
  */
@@ -14,7 +15,7 @@ import type { OutboxDetails, OutboxStatement } from "./store.ts";
 export const WRITTEN_COLUMNS =
   "queue, body, status, attempts, created_at, message_key, key_type, headers, deliver_at";
 
-/** An expression for each written column, and the values of their placeholders. */
+/** Returns a SQL expression for each of `WRITTEN_COLUMNS`, and the values of the placeholders. */
 export function newRow(
   kind: SqlDialect,
   encoded: string,
@@ -30,20 +31,22 @@ export function newRow(
   };
 }
 
-/** The INSERT of one row. */
 export function insertInto(table: string, expressions: string): string {
   return `INSERT INTO ${table} (${WRITTEN_COLUMNS}) VALUES (${expressions})`;
 }
 
-/** Extends an INSERT of PostgreSQL, so that it wakes the relays and returns the row's id. */
-export function notifying(insert: string, channel: string): string {
-  // Prisma cannot read a column of the type void.
+/** Extends a PostgreSQL INSERT so that it also wakes the relays and returns the row's id. */
+export function withNotify(insert: string, channel: string): string {
+  // `pg_notify` returns `void`, which Prisma cannot read, hence the cast.
   return `WITH written AS (${insert} RETURNING id) ` +
     `SELECT ${DIALECTS.postgres.id} AS id, pg_notify('${channel}', '')::text FROM written`;
 }
 
-/** A statement as clients take it: with the database's own placeholders, and for a template tag. */
-export function textsOf(kind: SqlDialect, sql: string): Pick<OutboxStatement, "sql" | "strings"> {
+/** Returns a statement with the database's own placeholders, and split up for a template tag. */
+export function statementTexts(
+  kind: SqlDialect,
+  sql: string,
+): Pick<OutboxStatement, "sql" | "strings"> {
   const parts = splitAtPlaceholders(sql);
   return {
     sql: kind === "postgres" ? numbered(sql) : sql,

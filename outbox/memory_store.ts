@@ -1,5 +1,7 @@
 /**
- * A store in memory, for tests and demos: it has no transactions. Contract: C233.
+ * An in-memory outbox store for tests and demos. It has no transactions.
+ *
+ * Row ids are `ob-1`, `ob-2` and so on. Contract: C233.
  *
  * @module
  */
@@ -14,18 +16,18 @@ interface Row {
   readonly details: OutboxDetails;
   attempts: number;
   error: string;
-  /** The next row of its queue and key. */
+  /** The next row with the same queue and key. */
   next?: Row;
 }
 
-/** A store in memory, with the ids and helper methods of the contract. */
+/** An outbox store that keeps its rows in memory, for tests and demos. */
 export class InMemoryOutboxStore implements OutboxStore {
   readonly #rows: Map<string, Row> = new Map();
   readonly #pending: Set<Row> = new Set();
-  /** Pending rows without an older pending row of their key, in the order in which they became so or failed. */
-  readonly #firsts: Set<Row> = new Set();
+  /** Pending rows that no older row of their key blocks, in the order they unblocked or failed. */
+  readonly #unblocked: Set<Row> = new Set();
   /** The newest row of each queue and key that has pending rows. */
-  readonly #lasts: Map<string, Row> = new Map();
+  readonly #newestByKey: Map<string, Row> = new Map();
 
   /**
    * Saves an encoded envelope.
@@ -41,10 +43,10 @@ export class InMemoryOutboxStore implements OutboxStore {
     this.#rows.set(id, row);
     this.#pending.add(row);
     const unit = orderingUnitOf({ queue, ...details });
-    const last = unit === undefined ? undefined : this.#lasts.get(unit);
-    if (last === undefined) this.#firsts.add(row);
-    else last.next = row;
-    if (unit !== undefined) this.#lasts.set(unit, row);
+    const previous = unit === undefined ? undefined : this.#newestByKey.get(unit);
+    if (previous === undefined) this.#unblocked.add(row);
+    else previous.next = row;
+    if (unit !== undefined) this.#newestByKey.set(unit, row);
     return Promise.resolve(id);
   }
 
@@ -52,15 +54,16 @@ export class InMemoryOutboxStore implements OutboxStore {
    * Returns the pending rows.
    *
    * @param limit Maximum number of rows.
-   * @param options With `firstOfKey`, it leaves out rows behind a pending row of their queue and key.
-   * @returns The rows, the oldest first; with `firstOfKey`, a row is last after it became free or failed.
+   * @param options `firstOfKey` omits rows that wait for an older row with the same queue and key.
+   * @returns The rows, oldest first. With `firstOfKey`, a row moves to the end when it is unblocked
+   *   or fails.
    */
   fetchUnpublished(
     limit: number,
     options: { readonly firstOfKey?: boolean } = {},
   ): Promise<readonly OutboxRecord[]> {
     const records: OutboxRecord[] = [];
-    const rows = options.firstOfKey ? this.#firsts : this.#pending;
+    const rows = options.firstOfKey ? this.#unblocked : this.#pending;
     for (const { id, body, queue, attempts, details } of rows) {
       if (records.length >= limit) break;
       records.push({ id, body, queue, attempts, ...details });
@@ -71,16 +74,17 @@ export class InMemoryOutboxStore implements OutboxStore {
   /**
    * Marks rows as published.
    *
-   * @param ids Their ids; unknown ones are ignored.
+   * @param ids The row ids. Unknown ids are ignored.
    */
   markPublished(ids: readonly string[]): Promise<void> {
     for (const id of ids) {
       const row = this.#rows.get(id);
-      if (!row || !this.#pending.delete(row) || !this.#firsts.delete(row)) continue;
+      if (!row || !this.#pending.delete(row) || !this.#unblocked.delete(row)) continue;
+      // The row was the oldest of its key, so unblock the next row that is still pending.
       let { next } = row;
       while (next && !this.#pending.has(next)) next = next.next;
-      if (next) this.#firsts.add(next);
-      else this.#lasts.delete(orderingUnitOf({ queue: row.queue, ...row.details }) ?? "");
+      if (next) this.#unblocked.add(next);
+      else this.#newestByKey.delete(orderingUnitOf({ queue: row.queue, ...row.details }) ?? "");
     }
     return Promise.resolve();
   }
@@ -88,21 +92,21 @@ export class InMemoryOutboxStore implements OutboxStore {
   /**
    * Counts a failure and leaves the row pending.
    *
-   * @param id The row; an unknown one is ignored.
-   * @param error Why.
+   * @param id The row id. An unknown id is ignored.
+   * @param error The reason for the failure.
    */
   markFailed(id: string, error: string): Promise<void> {
     const row = this.#rows.get(id);
     if (row) {
       row.attempts++;
       row.error = error;
-      // Behind the others, so that a relay need not read it again before each of them.
-      if (this.#firsts.delete(row)) this.#firsts.add(row);
+      // Move the row to the end, so that a relay need not reread it ahead of all the other rows.
+      if (this.#unblocked.delete(row)) this.#unblocked.add(row);
     }
     return Promise.resolve();
   }
 
-  /** Number of pending rows. */
+  /** Returns the number of pending rows. */
   pendingCount(): number {
     return this.#pending.size;
   }
@@ -110,8 +114,8 @@ export class InMemoryOutboxStore implements OutboxStore {
   /**
    * Returns the number of failures of a row.
    *
-   * @param id The row.
-   * @returns The count; 0 for an unknown row.
+   * @param id The row id.
+   * @returns The count, or 0 for an unknown row.
    */
   attemptsOf(id: string): number {
     return this.#rows.get(id)?.attempts ?? 0;
@@ -120,8 +124,8 @@ export class InMemoryOutboxStore implements OutboxStore {
   /**
    * Returns the last error of a row.
    *
-   * @param id The row.
-   * @returns The error; empty when there is none.
+   * @param id The row id.
+   * @returns The error, or `""` if there is none.
    */
   lastErrorOf(id: string): string {
     return this.#rows.get(id)?.error ?? "";

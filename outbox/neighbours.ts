@@ -1,9 +1,11 @@
 /**
- * Delays the error of a publish until its _neighbours_ have ended: those that were started in the same tick.
+ * Delays the rejection of `outbox.publish` until its _neighbours_ have settled: the other publishes
+ * that were started in the same tick.
  *
- * Under `Promise.all`, the first error makes the caller roll back. A neighbour that is still in a
- * plugin would write its row after that, where it commits alone. The transaction cannot tell
- * neighbours apart, because callers wrap it anew for each publish.
+ * Under `Promise.all`, the first error makes the caller roll back. A neighbour that is still
+ * waiting for a plugin would write its row after the rollback, and that row would commit on its
+ * own. Publishes cannot be grouped by transaction instead, because callers may wrap the transaction
+ * in a new object for each publish.
  *
  * @module
  */
@@ -11,26 +13,31 @@
 import type { Clock } from "../core/clock.ts";
 import { sleep } from "../internal/util/time_outs.ts";
 
-/** The longest delay of an error, in milliseconds. Its transaction keeps its locks meanwhile. */
+/** Maximum delay of a rejection. The caller's transaction keeps its locks during that time. */
 const MAX_WAIT_MS = 2_000;
 
 interface Tick {
   readonly publishes: Promise<unknown>[];
+  /** Set by the first failure. Resolves when all publishes have settled, or after `MAX_WAIT_MS`. */
   ended?: Promise<unknown>;
 }
 
 /** Groups the publishes of one outbox by tick. */
 export class Neighbours {
-  #current: Tick | undefined;
+  /** The group that a new publish joins. A microtask clears it, which ends the tick. */
+  #currentTick: Tick | undefined;
 
-  /** Starts a publish at once, and returns its result. It must not throw synchronously. */
+  /** Calls `publish` immediately and returns its result. `publish` must not throw synchronously. */
   async run<T>(clock: Clock, publish: () => Promise<T>): Promise<T> {
-    if (this.#current === undefined) void Promise.resolve().then(() => this.#current = undefined);
-    const tick = this.#current ?? { publishes: [] };
-    // A plugin may publish inside this call. That publish must not wait for the one around it.
-    this.#current = undefined;
+    if (this.#currentTick === undefined) {
+      void Promise.resolve().then(() => this.#currentTick = undefined);
+    }
+    const tick = this.#currentTick ?? { publishes: [] };
+    // A plugin may publish from inside this call. Keep that nested publish out of the group, or it
+    // would wait for the outer publish.
+    this.#currentTick = undefined;
     const published = publish();
-    this.#current = tick;
+    this.#currentTick = tick;
     tick.publishes.push(published);
     try {
       return await published;

@@ -1,5 +1,6 @@
 /**
- * The writer: a message becomes a row of the caller's own transaction.
+ * The writing side of the transactional outbox. `Outbox` saves a message as a row in the caller's
+ * database transaction, and `OutboxRelay` publishes the row after the commit.
  *
  * @module
  */
@@ -21,8 +22,8 @@ import type {
 } from "./store.ts";
 
 /**
- * Writes messages into the outbox. Definitions, plugins and the codec of the client apply as in
- * `publish`, so a message from the outbox is identical to one that was published directly.
+ * Writes messages to the outbox. The client's definitions, plugins and codec apply as in `publish`,
+ * so a message from the outbox is identical to one that was published directly.
  *
  * @example A message and an order, or neither
  * ```ts
@@ -53,7 +54,7 @@ export class Outbox {
    * runs.
    *
    * @param bq The client whose definitions, plugins and default queue apply.
-   * @param store The store of the rows.
+   * @param store The store that holds the rows.
    */
   constructor(bq: BabelQueue, store: OutboxWriterStore) {
     if (typeof store?.save !== "function") {
@@ -64,18 +65,18 @@ export class Outbox {
   }
 
   /**
-   * Writes one message into the caller's transaction; the caller commits it or rolls it back. Pass
-   * the transaction and not the pool, or the message survives a rollback.
+   * Writes one message in your transaction, which you then commit or roll back. Pass the
+   * transaction and not the pool, or the message survives a rollback.
    *
    * Await each publish and statement in turn. Under `Promise.all`, a row can be written after the
-   * rollback, and then commits alone.
+   * rollback, and is then committed on its own.
    *
    * @param transaction The open transaction, as the database client provides it.
    * @param message The URN, or a definition whose schema the data must satisfy.
    * @param data The payload.
-   * @param options As in `publish`. A delay begins now, not when the relay publishes.
-   * @returns `meta.id` of the message.
-   * @throws the errors that `publish` throws before it sends, and those of the database.
+   * @param options As in `publish`. A delay starts now, not when the relay publishes the row.
+   * @returns The message's `meta.id`.
+   * @throws the errors that `publish` throws before it sends, and any database error.
    */
   async publish<Input = object>(
     transaction: unknown,
@@ -96,39 +97,44 @@ export class Outbox {
     data: unknown,
     options: PublishOptions | undefined,
   ): Promise<string> {
-    let saving = false;
-    let reserved: OutboxReservation | undefined;
+    let hasSaveStarted = false;
+    let reservation: OutboxReservation | undefined;
     const published = this.#bq.internals.publishInto(
       async ({ body, queue, key, headers, delayMs }) => {
-        saving = true;
+        hasSaveStarted = true;
         const details = { key, headers, delayMs };
-        await this.#save(decoder.decode(body), queue, details, reserved ?? transaction);
+        await this.#save(decoder.decode(body), queue, details, reservation ?? transaction);
       },
       message,
       data,
       options,
     );
-    // An invalid transaction is refused by `save`, and an invalid option by `publishInto`.
-    if (!saving) reserved = orUndefined(() => this.#reserve(transaction, message, options));
-    if (reserved === undefined) return await published;
+    // If the save has not started, a schema or plugin may still be running. A synchronous SQLite
+    // transaction would end before the save, so reserve the row now. Errors can be ignored here:
+    // `save` rejects an invalid transaction, and `publishInto` an invalid option.
+    if (!hasSaveStarted) {
+      reservation = orUndefined(() => this.#reserve(transaction, message, options));
+    }
+    if (reservation === undefined) return await published;
     try {
       return await published;
     } finally {
-      // A place that cannot be given up stays as a parked row.
-      await reserved.end().catch(() => {});
-      if (reserved.late) this.#warnOfLateWrite();
+      // If an unused reservation cannot be deleted, it remains in the table as a parked row.
+      await reservation.end().catch(() => {});
+      if (reservation.late) this.#warnOfLateWrite();
     }
   }
 
   /**
-   * Returns the INSERT of one message without running it, for a batch of D1, Neon or libSQL.
-   * Schemas and plugins run in this call, and the store needs no client.
+   * Returns the INSERT for one message without running it, so that you can add it to a D1, Neon or
+   * libSQL batch. Schemas and plugins run in this call, and the store needs no client.
    *
    * @param message The URN, or a definition whose schema the data must satisfy.
    * @param data The payload.
-   * @param options As in `publish`. A delay begins when the statement runs.
-   * @returns The statement, its values, and `meta.id` of the message.
-   * @throws the errors that `publish` throws before it sends, and `unsupported` if the store has no SQL.
+   * @param options As in `publish`. A delay starts when the statement runs.
+   * @returns The statement, its values, and the message's `meta.id`.
+   * @throws the errors that `publish` throws before it sends, and `unsupported` if the store is not
+   *   a SQL store.
    */
   async statement<Input = object>(
     message: string | MessageDefinition<Input, unknown>,
@@ -142,20 +148,20 @@ export class Outbox {
         "Cannot make a statement: the store has no SQL; use postgresStore, mysqlStore or sqliteStore",
       );
     }
-    const made: Omit<OutboxStatement, "id">[] = [];
+    const statements: Omit<OutboxStatement, "id">[] = [];
     const id = await this.#bq.internals.publishInto(
       ({ body, queue, ...details }) => {
-        made.push(statementOfRow(decoder.decode(body), queue, detailsOf(details)));
+        statements.push(statementOfRow(decoder.decode(body), queue, definedDetails(details)));
         return Promise.resolve();
       },
       message as MessageDefinition<unknown, unknown>,
       data,
       options,
     );
-    if (made.length === 1) return { id, ...made[0]! };
+    if (statements.length === 1) return { id, ...statements[0]! };
     throw new BabelQueueError(
       "unsupported",
-      `Cannot make a statement: the plugins passed on ${made.length} messages, and a statement holds one`,
+      `Cannot make a statement: the plugins passed on ${statements.length} messages, and a statement holds one`,
     );
   }
 
@@ -183,12 +189,12 @@ export class Outbox {
   /**
    * Writes an existing envelope, without running schemas or plugins.
    *
-   * @param transaction The transaction that is open.
-   * @param envelope The envelope; its `meta.queue` says where it goes, else `default`.
+   * @param transaction The open transaction.
+   * @param envelope The envelope. It goes to the queue in `meta.queue`, or else to `default`.
    * @param details Key, headers and delay.
-   * @returns Id of the row.
+   * @returns The row's id.
    */
-  // Contract: C223.
+  // Encodes once, and neither opens nor commits a transaction. Contract: C223.
   write(
     transaction: unknown,
     envelope: Envelope,
@@ -196,21 +202,21 @@ export class Outbox {
   ): Promise<string> {
     const encoded = EnvelopeCodec.encode(envelope);
     const queue: unknown = envelope.meta?.queue;
-    const name = typeof queue === "string" && queue !== "" ? queue : "default";
-    return this.#save(encoded, name, details, transaction);
+    const queueName = typeof queue === "string" && queue !== "" ? queue : "default";
+    return this.#save(encoded, queueName, details, transaction);
   }
 
   #save(
     encoded: string,
     queue: string,
-    details: Loose<OutboxDetails>,
+    details: AllowUndefined<OutboxDetails>,
     transaction: unknown,
   ): Promise<string> {
-    return this.#store.save(encoded, queue, detailsOf(details), transaction);
+    return this.#store.save(encoded, queue, definedDetails(details), transaction);
   }
 }
 
-function detailsOf({ key, headers, delayMs }: Loose<OutboxDetails>): OutboxDetails {
+function definedDetails({ key, headers, delayMs }: AllowUndefined<OutboxDetails>): OutboxDetails {
   return {
     ...(key === undefined ? {} : { key }),
     ...(headers === undefined ? {} : { headers }),
@@ -218,6 +224,6 @@ function detailsOf({ key, headers, delayMs }: Loose<OutboxDetails>): OutboxDetai
   };
 }
 
-type Loose<T> = { readonly [Name in keyof T]?: T[Name] | undefined };
+type AllowUndefined<T> = { readonly [Name in keyof T]?: T[Name] | undefined };
 
 const decoder = /* @__PURE__ */ new TextDecoder();

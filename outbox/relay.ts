@@ -10,8 +10,9 @@
  * `flush` and `drain` take these steps one after another. `run` overlaps them: it claims the next
  * batch while it publishes a full one, and marks published rows together with a later claim.
  *
- * A claim can fall short in two ways. With `isCut`, its rows have reached a limit in bytes. With
- * `more`, it has no rows because the store's search for due ones is unfinished; the next goes on.
+ * A claim can return fewer rows than are due, in two ways. With `isCut`, its rows have reached a
+ * byte limit. With `more`, it is empty because the store is still searching, and the next claim
+ * continues the search.
  *
  * An _outage_ is a failure of the broker as a whole, which does not count against any row.
  *
@@ -50,28 +51,28 @@ export interface OutboxRelayResult {
   readonly published: number;
   /** Rows that were not published: refused, unconfirmed, or parked (given up on). */
   readonly failed: number;
-  /** Both together. */
+  /** The sum of `published` and `failed`. */
   readonly attempted: number;
 }
 
 /** The health of a relay's access to its database. For the broker, use the client's `health()`. */
 export interface OutboxRelayHealth {
-  /** True while it runs, and the database has answered its last claim. */
+  /** True if the relay is running and its last claim succeeded. */
   readonly ok: boolean;
   /** The reasons why `ok` is false. */
   readonly reasons: readonly string[];
 }
 
-/** The counts of one claim, and the outage of the broker that it has met. */
+/** The counts for one claim, and the broker outage that it met, if any. */
 interface BatchResult extends Omit<OutboxRelayResult, "attempted"> {
   readonly outage: Error | undefined;
 }
 
-/** A `drain` that was given no number ends after the rows of so many full batches. Contract: C231. */
+/** By default, `drain` repeats until done, up to this many full batches of rows. Contract: C231. */
 const MAX_BATCHES = 10_000;
-/** Most steps of the purge of one `drain`, because a platform may limit the queries of a call. */
+/** Maximum purge steps per `drain`, because a platform may limit the queries per invocation. */
 const MAX_PURGE_STEPS = 10;
-/** Most tries to mark the last rows of a run. */
+/** Maximum number of tries to mark the last published rows when `run` stops. */
 const MAX_MARK_TRIES = 3;
 
 /**
@@ -82,7 +83,7 @@ const MAX_MARK_TRIES = 3;
  * a failing row blocks the later ones. After a crash or an unconfirmed publish, a row is published
  * again, so consumers should deduplicate on `meta.id`.
  *
- * @example Beside the application
+ * @example Alongside the application
  * ```ts
  * import { BabelQueue, memory } from "@bq/core";
  * import { InMemoryOutboxStore, Outbox, OutboxRelay } from "@bq/core/outbox";
@@ -100,7 +101,7 @@ const MAX_MARK_TRIES = 3;
  * await bq.close();
  * ```
  */
-// Contract: C224–C231.
+// Publishes the stored bytes unchanged, oldest first, and records each result. Contract: C224–C231.
 export class OutboxRelay {
   readonly #client: ClientInternals;
   readonly #untimedStore: RelayStore;
@@ -111,9 +112,9 @@ export class OutboxRelay {
   readonly #timer: SharedTimer;
   /** Rows that are published and not yet marked. */
   readonly #unmarkedIds: string[] = [];
-  /** The signals of the present run. */
+  /** The stop signals of the current `run`, or undefined if there is none. */
   #stop: RelayStop | undefined;
-  /** Why the last claim has failed; undefined after one that worked. */
+  /** Why the last claim failed, or undefined if it succeeded. */
   #claimProblem: string | undefined;
 
   /**
@@ -121,9 +122,9 @@ export class OutboxRelay {
    * `drain`. Several relays can share a table. After a crash a row can be published twice, so make
    * handlers idempotent.
    *
-   * @param bq The client that publishes; the user closes it.
-   * @param store The store of the rows.
-   * @param options Batches, leases, backoff, parking.
+   * @param bq The client that publishes. The relay does not close it.
+   * @param store The store that holds the rows.
+   * @param options Batch size, leases, backoff and parking.
    * @throws {BabelQueueError} `invalid_option`, with the option, its value and the limit.
    */
   constructor(
@@ -134,11 +135,11 @@ export class OutboxRelay {
     this.#options = resolveRelayOptions(options);
     this.#client = bq.internals;
     const { clock } = bq.internals;
-    let leasing: LeasingOutboxStore;
-    if (typeof store === "object" && store !== null && "claim" in store) leasing = store;
+    let leasingStore: LeasingOutboxStore;
+    if (typeof store === "object" && store !== null && "claim" in store) leasingStore = store;
     else if (typeof store?.fetchUnpublished === "function") {
       // The minimal store of the wire contract has no leases. This adapter keeps them in memory.
-      leasing = new ContractStore(store, clock);
+      leasingStore = new ContractStore(store, clock);
     } else {
       throw new BabelQueueError(
         "invalid_option",
@@ -146,7 +147,7 @@ export class OutboxRelay {
       );
     }
     this.#timer = new SharedTimer(clock);
-    this.#untimedStore = leasing;
+    this.#untimedStore = leasingStore;
     this.#store = this.#timedStore();
     this.#batchPublisher = new BatchPublisher(
       bq.internals,
@@ -157,22 +158,22 @@ export class OutboxRelay {
   }
 
   /**
-   * Publishes until stopped, and survives outages of the database and the broker. When it ends,
-   * every row that it published is marked, as far as the database answers within
+   * Publishes until stopped, and survives outages of the database and the broker. Before it
+   * returns, it marks every row that it has published, provided that the database answers within
    * `databaseTimeoutMs`.
    *
-   * @param options `signal` stops it gracefully, and `forceSignal` within two seconds.
-   * @throws {BabelQueueError} `closed` at the first row after the client was closed, so stop an idle
-   *   relay by its `signal`; `invalid_option` when the relay is already running, or
-   *   when the store has no client that it can use.
+   * @param options `signal` stops the relay gracefully, and `forceSignal` within two seconds.
+   * @throws {BabelQueueError} `closed` at the first row after the client was closed. An idle relay
+   *   does not notice the close, so stop it with `signal`. `invalid_option` if the relay is already
+   *   running, or if the store has no usable client.
    * @throws {ConnectionError} when connecting fails with a fatal error, such as a wrong password.
    */
   async run(options: OutboxRunOptions = {}): Promise<void> {
-    const given = checkOptions(options, { signal: abortSignal, forceSignal: abortSignal });
+    const signals = checkOptions(options, { signal: abortSignal, forceSignal: abortSignal });
     if (this.#stop !== undefined) {
       throw new BabelQueueError("invalid_option", "Cannot run the relay: it is already running");
     }
-    const stop = relayStop(this.#client, given);
+    const stop = relayStop(this.#client, signals);
     this.#stop = stop;
     this.#claimProblem = "the database has not answered yet";
     const waker = new Waker(this.#client.clock);
@@ -208,12 +209,12 @@ export class OutboxRelay {
   /**
    * Publishes up to `batchSize` of the rows that are due now. Large rows take several claims.
    *
-   * @returns The counts of these rows.
-   * @throws what the database throws; published rows may be published again then.
-   * @throws {BabelQueueError} when the broker cannot be reached or refuses the login, or the client is
-   *   closed; the rows wait.
+   * @returns How many rows were published and how many failed.
+   * @throws any database error. Rows that were already published may then be published again.
+   * @throws {BabelQueueError} if the broker cannot be reached or refuses the login, or the client
+   *   is closed. The rows stay pending.
    */
-  // Contract: C230.
+  // Rejects if marking fails. Contract: C230.
   async flush(): Promise<OutboxRelayResult> {
     let published = 0;
     let failed = 0;
@@ -229,7 +230,7 @@ export class OutboxRelay {
     return { published, failed, attempted: published + failed };
   }
 
-  /** Publishes a batch and marks its rows. It adds the ids of those that fail to `failedIds`. */
+  /** Publishes a batch and marks its rows. Adds the ids of failed rows to `failedIds`. */
   async #publishBatch(batch: Batch, failedIds?: Set<string>): Promise<BatchResult> {
     let published = 0;
     let failed = 0;
@@ -250,13 +251,13 @@ export class OutboxRelay {
   }
 
   /**
-   * Publishes batches until every due row is published or has failed: the remaining rows wait for
-   * their next attempt. For serverless functions and tests. Without `maxPasses` it then deletes up to
-   * 10,000 rows whose `keepPublishedMs` is over.
+   * Publishes batches until every due row is published or has failed. Failed rows wait for their
+   * next attempt. Use it in serverless functions and tests. Without `maxPasses`, it then deletes up
+   * to 10,000 published rows that are older than `keepPublishedMs`.
    *
-   * @param maxPasses Maximum number of batches; 0 = as many rows as 10,000 full batches have.
-   * @returns The counts of all batches; a row that failed in several batches counts in each.
-   * @throws as `flush`.
+   * @param maxPasses Maximum number of batches. 0 allows as many rows as 10,000 full batches hold.
+   * @returns The totals of all batches. A row that failed in several batches counts in each.
+   * @throws the same errors as `flush`.
    */
   async drain(maxPasses: number = 0): Promise<OutboxRelayResult> {
     integer(0)("maxPasses", maxPasses);
@@ -265,8 +266,8 @@ export class OutboxRelay {
     let failed = 0;
     const failedIds: Set<string> = new Set();
     const held: Batch[] = [];
-    // After a batch that published nothing, failed rows that are due again stay claimed and unsent. Otherwise
-    // they would come before the rows behind them forever.
+    // After a batch has published nothing, failed rows that are due again are _held_: left claimed
+    // but not sent. Otherwise they would be claimed ahead of the later rows forever.
     let holdsFailedRows = false;
     try {
       // Large rows split one batch into several claims (`isCut`), so the budget is counted in rows.
@@ -300,17 +301,17 @@ export class OutboxRelay {
     return { published, failed, attempted: published + failed };
   }
 
-  /** Deletes the published rows that were kept long enough, step by step. */
-  async #purge(mayGoOn: (steps: number) => boolean): Promise<void> {
-    for (let steps = 0; mayGoOn(steps) && await this.#store.purge?.(); steps++) await turn();
+  /** Deletes published rows whose retention has expired, one chunk per step. */
+  async #purge(shouldContinue: (steps: number) => boolean): Promise<void> {
+    for (let steps = 0; shouldContinue(steps) && await this.#store.purge?.(); steps++) await turn();
   }
 
-  /** The loop of `run`. It backs off after a failure, and throws only a fatal one. */
+  /** The loop of `run`. It backs off after a failure, and throws only if the failure is fatal. */
   async #relayUntilStopped(waker: Waker, stop: RelayStop): Promise<void> {
     const { stopping: signal } = stop;
     const { batchSize, pollIntervalMs } = this.#options;
     const store = this.#storeForClaims(signal);
-    let failures = 0;
+    let failureStreak = 0;
     let idleMs = pollIntervalMs;
     let nextClaim: Promise<Batch> | undefined;
     let fatalError: Error | undefined;
@@ -344,25 +345,25 @@ export class OutboxRelay {
           failure = outcome.outage ?? outcome.markError;
           this.#unmarkedIds.push(...outcome.published);
           await this.#markUnpublished(outcome);
-          // Mark now: the backoff delays the next claim.
+          // Mark now, because the next claim, which would do it, comes only after a backoff.
           if (failure !== undefined) await this.#markPublished();
         }
       } catch (error) {
         failure = asError(error);
       }
-      failures = failure === undefined ? 0 : failures + 1;
+      failureStreak = failure === undefined ? 0 : failureStreak + 1;
       if (failure === undefined || signal.aborted) continue;
       if (isFatal(failure)) fatalError = failure;
       else {
         // Read-only suggests a failover, and the next try may reach the new primary.
         const maxMs = isReadOnly(failure) ? MAX_READ_ONLY_WAIT_MS : undefined;
-        const waitMs = backOffMs(failures, this.#client.random(), maxMs);
+        const waitMs = backOffMs(failureStreak, this.#client.random(), maxMs);
         this.#reportBlocked(failure, waitMs);
         await this.#client.backOff(waitMs, signal);
       }
     }
-    const unused = await nextClaim?.catch(() => undefined);
-    await Promise.all([unused && this.#release(unused), this.#markBeforeExit()]);
+    const unusedBatch = await nextClaim?.catch(() => undefined);
+    await Promise.all([unusedBatch && this.#release(unusedBatch), this.#markBeforeExit()]);
     if (fatalError !== undefined) throw fatalError;
   }
 
@@ -388,11 +389,11 @@ export class OutboxRelay {
   }
 
   async #release({ token, records }: Batch): Promise<void> {
-    // Where it fails, the lease ends by itself.
+    // If the release fails, the lease expires anyway.
     await this.#store.release(token, records.map(({ id }) => id)).catch(() => {});
   }
 
-  /** Claims the next rows; if there are none, no row is due. */
+  /** Claims until the store has finished searching, so an empty batch means that no row is due. */
   async #claimDue(limit: number): Promise<Batch> {
     for (;; await turn()) {
       const batch = await this.#claim(this.#store, limit, false);
@@ -401,7 +402,7 @@ export class OutboxRelay {
   }
 
   /**
-   * Claims the next rows, and notes for `health` whether that worked.
+   * Claims the next rows, and records for `health` whether that succeeded.
    *
    * @param maySkipBlocked True if another claim follows soon. The store may then save time by
    *   skipping rows that it found blocked before.
@@ -438,20 +439,20 @@ export class OutboxRelay {
     return { ...await store.claim(limit, leaseMs, maySkipBlocked), sinceMs };
   }
 
-  /** Marks every row whose result is known, also those of the previous batch. */
+  /** Marks every row whose result is known, including those of the previous batch. */
   readonly #markFinishedRows = async (outcome: Outcome): Promise<void> => {
     this.#unmarkedIds.push(...outcome.published.splice(0));
     await this.#markPublished();
     await this.#markUnpublished(outcome);
   };
 
-  /** Marks the rows that were not published. */
+  /** Records the failed rows in the store, and releases the untried rows. */
   async #markUnpublished({ token, failed, untried }: Outcome): Promise<void> {
     if (failed.length > 0) await this.#store.failed(token, failed.splice(0));
     if (untried.length > 0) await this.#store.release(token, untried.splice(0));
   }
 
-  /** Marks what is published without claiming more. */
+  /** Marks the published rows without a claim. On failure, keeps their ids for the next try. */
   async #markPublished(): Promise<void> {
     const ids = this.#unmarkedIds.splice(0);
     if (ids.length === 0) return;
@@ -468,14 +469,14 @@ export class OutboxRelay {
    */
   async #markBeforeExit(): Promise<void> {
     const { clock } = this.#client;
-    const endMs = clock.elapsed() + this.#options.databaseTimeoutMs;
+    const deadlineMs = clock.elapsed() + this.#options.databaseTimeoutMs;
     for (let tries = 1;; tries++) {
       try {
         return await this.#markPublished();
       } catch (error) {
         const waitMs = backOffMs(tries, this.#client.random());
         this.#reportBlocked(asError(error), waitMs);
-        if (tries === MAX_MARK_TRIES || clock.elapsed() + waitMs >= endMs) return;
+        if (tries === MAX_MARK_TRIES || clock.elapsed() + waitMs >= deadlineMs) return;
         await sleep(clock, waitMs, this.#stop?.forcedStopTimedOut);
       }
     }
@@ -487,8 +488,8 @@ export class OutboxRelay {
   }
 
   /**
-   * Wakes the relay when the database announces rows. It also polls, so a failure only adds
-   * latency.
+   * Wakes the relay when the database announces new rows. The relay also polls, so a failure here
+   * only adds latency.
    */
   async #listenForWrites(waker: Waker, signal: AbortSignal): Promise<void> {
     for (let failures = 1; this.#store.listen !== undefined && !signal.aborted; failures++) {
@@ -513,12 +514,12 @@ export class OutboxRelay {
   }
 }
 
-/** The client is closed, the store is set up wrongly, or the broker reports a fatal error: no other try can help. */
+/** Retrying cannot fix a closed client, a misconfigured store or a fatal error of the broker. */
 function isFatal(error: Error): boolean {
   const { code, fatal } = error as { code?: unknown; fatal?: unknown };
-  // The code is checked too, because a database's client may say `fatal` of a connection that
-  // recovers. `refusesAll` marks a broker over HTTP that rejects every request, as for an expired
-  // token. The relay waits that out like an outage.
+  // `fatal` alone is not enough, because a database client may set it for a connection that later
+  // recovers. `refusesAll` means that an HTTP broker rejects every request, for example because a
+  // token has expired. The relay waits that out like an outage.
   return code === "closed" || code === "invalid_option" ||
     (code === "connection" && fatal === true && !refusesAll(error));
 }

@@ -1,5 +1,5 @@
 /**
- * The options of a relay, and their checks.
+ * The options of `OutboxRelay`, with their defaults and validation.
  *
  * @module
  */
@@ -12,87 +12,91 @@ import {
   type OptionCheck,
 } from "../internal/util/option_checks.ts";
 
-/** Options of a relay. */
+/** Options of `OutboxRelay`. */
 export interface OutboxRelayOptions {
   /**
-   * Most rows that are claimed and published at a time. A batch also ends with the row that brings it to 4 MiB.
+   * Maximum number of rows that are claimed and published at a time. A batch also ends with the row
+   * that brings its size to 4 MiB.
    *
    * @default {100}
    */
   readonly batchSize?: number;
   /**
-   * Interval at which the relay polls an empty outbox, in milliseconds. On PostgreSQL it only covers
-   * missed notifications.
+   * How often the relay polls an empty outbox. On PostgreSQL, polling is only a fallback for missed
+   * notifications.
    *
    * @default {1000}
    */
   readonly pollIntervalMs?: number;
   /**
-   * Time for a batch to be published, in milliseconds.
+   * Timeout for publishing one batch.
    *
    * @default {15000}
    */
   readonly timeoutMs?: number;
   /**
-   * Time for each call of the store, in milliseconds. After it the relay emits `outboxBlocked` and tries again; it
-   * does not cancel the statement. `run` replaces a claim only after `leaseMs` minus `timeoutMs`.
+   * Timeout for each call to the store. When it expires, the relay emits `outboxBlocked` and
+   * retries, but does not cancel the statement. `run` keeps waiting for a slow claim, and retries
+   * it only after `leaseMs` minus `timeoutMs`.
    *
    * @default {10000}
    */
   readonly databaseTimeoutMs?: number;
   /**
-   * Length of a claim, in milliseconds by the database's clock: after it another relay takes the rows of one
-   * that died. It must be at least twice `timeoutMs`.
+   * How long a relay owns the rows that it has claimed, by the database's clock. If the relay dies,
+   * another relay takes over its rows after this time. Must be at least twice `timeoutMs`.
    *
    * @default {60000}
    */
   readonly leaseMs?: number;
   /**
-   * Number of rejected publishes after which a row is parked. Outages do not count. Nor do
-   * uncertain publishes, unless the broker repeatedly drops one row while it accepts others.
+   * Number of rejected publishes after which a row is parked (no longer tried). Outages do not
+   * count. Nor do uncertain publishes, unless the broker repeatedly drops one row while it accepts
+   * others.
    *
    * @default {20}
    */
   readonly maxAttempts?: number;
   /**
-   * Backoff after the first rejected publish of a row, in milliseconds. It doubles with each
-   * further one.
+   * Backoff after a row's first rejected publish. It doubles with each further rejection.
    *
    * @default {1000}
    */
   readonly backoffStepMs?: number;
   /**
-   * Maximum backoff, in milliseconds.
+   * Maximum backoff after a rejected publish.
    *
    * @default {300000}
    */
   readonly backoffCapMs?: number;
   /**
-   * Interval at which `run` counts the backlog and deletes rows that were kept long enough, in milliseconds; 0 = never.
+   * How often `run` counts the backlog and deletes published rows whose retention has expired. 0
+   * turns both off.
    *
    * @default {30000}
    */
   readonly backlogIntervalMs?: number;
 }
 
-/** Options of a relay's `run`. */
+/** Options of `OutboxRelay.run`. */
 export interface OutboxRunOptions {
   /**
-   * Stops the relay after the batch that it is publishing. While the broker is down, it does not wait for that batch.
+   * Stops the relay after its current batch. If the broker is down, the relay does not wait for
+   * that batch.
    *
    * @default {undefined}
    */
   readonly signal?: AbortSignal;
   /**
-   * Stops it within two seconds, whatever the broker and the database do. Rows that were sent and not marked are
-   * published again later.
+   * Stops the relay within two seconds, even if the broker or the database hangs. Rows that were
+   * sent but not yet marked as published are published again later.
    *
    * @default {undefined}
    */
   readonly forceSignal?: AbortSignal;
 }
 
-/** The options with their defaults. */
+/** The options with their defaults filled in. */
 export type ResolvedRelayOptions = Required<OutboxRelayOptions>;
 
 const DEFAULTS: ResolvedRelayOptions = {
@@ -122,11 +126,10 @@ const CHECKS: Readonly<Record<keyof ResolvedRelayOptions, OptionCheck>> = {
 /**
  * Checks the options and fills in the defaults.
  *
- * @param given The user's options.
- * @throws {BabelQueueError} `invalid_option`, naming option, value and bound.
+ * @throws {BabelQueueError} `invalid_option`, with the option, its value and the limit.
  */
-export function resolveRelayOptions(given: OutboxRelayOptions): ResolvedRelayOptions {
-  const options = { ...DEFAULTS, ...checkOptions(given, CHECKS) };
+export function resolveRelayOptions(userOptions: OutboxRelayOptions): ResolvedRelayOptions {
+  const options = { ...DEFAULTS, ...checkOptions(userOptions, CHECKS) };
   if (options.leaseMs < 2 * options.timeoutMs) {
     throw new BabelQueueError(
       "invalid_option",

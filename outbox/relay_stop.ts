@@ -1,5 +1,6 @@
 /**
- * The steps in which a running relay stops.
+ * Turns the `signal` and `forceSignal` of `OutboxRelay.run` into the three stages of a shutdown:
+ * start no more batches, stop waiting for the broker, and stop waiting for the database.
  *
  * @module
  */
@@ -8,66 +9,66 @@ import { firstOf, sleep } from "../internal/util/time_outs.ts";
 import type { ClientInternals } from "../runtime/api/internals.ts";
 import type { OutboxRunOptions } from "./relay_options.ts";
 
-/** Interval at which a stopping relay checks that the broker is still connected, in milliseconds. */
+/** How often a stopping relay checks that the broker is still connected. */
 const CONNECTION_CHECK_MS = 1_000;
-/** Length of a forced stop, in milliseconds. The transport has the first second to report what it has sent. */
+/** Time limit of a forced stop. The transport has the first second to report what it has sent. */
 const FORCED_STOP_MS = 2_000;
 
-/** The signals of one run, each of which ends a further kind of wait. */
+/** The stop signals of one run, one for each stage. */
 export interface RelayStop {
-  /** The relay starts no further batch. */
+  /** Aborts when the relay must start no more batches. */
   readonly stopping: AbortSignal;
-  /** It does not wait for the broker any longer: the stop is forced, or the broker is down. */
+  /** Aborts when the stop is forced, or when the broker is down while the relay is stopping. */
   readonly leavesBroker: AbortSignal;
-  /** It does not wait for the database any longer. Only a forced stop leads here. */
+  /** Aborts when the relay must stop waiting for the database. Undefined without `forceSignal`. */
   readonly forcedStopTimedOut: AbortSignal | undefined;
-  /** Aborts `stopping`, and takes the listeners and timers back once `beside` has ended. */
-  abortAndAwait(beside: Promise<unknown>): Promise<void>;
+  /** Aborts `stopping`, awaits `backgroundTasks`, and then removes all listeners and timers. */
+  abortAndAwait(backgroundTasks: Promise<unknown>): Promise<void>;
 }
 
-/** Makes the signals of a run from those that its caller gave. */
+/** Creates the stop signals for one run. The caller must finish with `abortAndAwait`. */
 export function relayStop(
   { clock, connected }: ClientInternals,
   { signal, forceSignal }: OutboxRunOptions,
 ): RelayStop {
-  const workDone = new AbortController();
+  const loopDone = new AbortController();
   const allDone = new AbortController();
   const brokerDown = new AbortController();
-  const timeOver = new AbortController();
-  const stopping = firstOf([signal, forceSignal, workDone.signal]);
+  const forcedTimeout = new AbortController();
+  const stopping = firstOf([signal, forceSignal, loopDone.signal]);
   const leavesBroker = firstOf([forceSignal, brokerDown.signal]);
-  const forced = firstOf([forceSignal, allDone.signal]);
+  const forcedOrDone = firstOf([forceSignal, allDone.signal]);
 
   async function watchBroker(): Promise<void> {
-    await abortOf(stopping.signal);
-    while (!workDone.signal.aborted) {
-      await sleep(clock, CONNECTION_CHECK_MS, workDone.signal);
+    await whenAborted(stopping.signal);
+    while (!loopDone.signal.aborted) {
+      await sleep(clock, CONNECTION_CHECK_MS, loopDone.signal);
       if (!connected()) return brokerDown.abort();
     }
   }
 
   async function limitForcedStop(): Promise<void> {
-    await abortOf(forced.signal);
+    await whenAborted(forcedOrDone.signal);
     if (allDone.signal.aborted) return;
     await sleep(clock, FORCED_STOP_MS, allDone.signal);
-    timeOver.abort();
+    forcedTimeout.abort();
   }
 
-  const watching = Promise.all([watchBroker(), limitForcedStop()]);
+  const watchers = Promise.all([watchBroker(), limitForcedStop()]);
   return {
     stopping: stopping.signal,
     leavesBroker: leavesBroker.signal,
-    forcedStopTimedOut: forceSignal && timeOver.signal,
-    async abortAndAwait(beside): Promise<void> {
-      workDone.abort();
-      await beside;
+    forcedStopTimedOut: forceSignal && forcedTimeout.signal,
+    async abortAndAwait(backgroundTasks): Promise<void> {
+      loopDone.abort();
+      await backgroundTasks;
       allDone.abort();
-      await watching;
-      for (const { end } of [stopping, leavesBroker, forced]) end();
+      await watchers;
+      for (const { end } of [stopping, leavesBroker, forcedOrDone]) end();
     },
   };
 }
 
-function abortOf(signal: AbortSignal): Promise<void> {
+function whenAborted(signal: AbortSignal): Promise<void> {
   return firstOf(new Promise<void>(() => {}), signal, () => {});
 }

@@ -1,6 +1,11 @@
 /**
- * Holds the place of a row in a transaction of SQLite. A synchronous `database.transaction(fn)` ends before a
- * schema or a plugin has answered, so an empty row is written at once, and filled if it was not rolled back.
+ * Lets `outbox.publish` work inside a synchronous SQLite transaction, `database.transaction(fn)`,
+ * which ends before an asynchronous schema or plugin has finished.
+ *
+ * An empty placeholder row is inserted immediately, so that it commits or rolls back with the
+ * transaction. When the message is ready, the row is filled in if it still exists. Until then the
+ * row is _parked_: relays skip it, it blocks later rows of its key, and it stays visible after a
+ * crash.
  *
  * @module
  */
@@ -11,10 +16,11 @@ import { storeRows } from "../internal/sql/names.ts";
 import { DIALECTS } from "./statements.ts";
 import type { OutboxReservation } from "./store.ts";
 
-/** The row is parked until it is filled, so that it stops its key, and a crash in between shows. */
-const UNFILLED = "the process ended after the transaction and before its message was written";
+/** The `last_error` of a placeholder, which explains the row if a crash leaves it behind. */
+const PLACEHOLDER_ERROR =
+  "the process ended after the transaction and before its message was written";
 
-/** The marks of a database with an open transaction, and those of our own executor and its transactions. */
+/** The members that identify a driver's database, this library's executor, or its transaction. */
 interface SqliteShape {
   readonly isTransaction?: unknown;
   readonly inTransaction?: unknown;
@@ -23,33 +29,35 @@ interface SqliteShape {
   readonly client?: unknown;
 }
 
-/** Returns true if `transaction` may be one that does not wait for a promise. */
-export function mayEndAtOnce(transaction: unknown): boolean {
+/** Returns true if `transaction` might end without waiting for a promise. */
+export function mayBeSynchronous(transaction: unknown): boolean {
   const shape: SqliteShape = Object(transaction);
-  if (typeof shape.prepare === "function") return !isOutside(shape);
+  // A driver's own database may be in a synchronous transaction, unless it reports having none.
+  if (typeof shape.prepare === "function") return !reportsNoTransaction(shape);
+  // This library's executor and its transactions wait for promises. Any other runner might not.
   return shape.client === undefined && shape.transaction === undefined;
 }
 
-function isOutside({ isTransaction, inTransaction }: SqliteShape): boolean {
+function reportsNoTransaction({ isTransaction, inTransaction }: SqliteShape): boolean {
   return (isTransaction ?? inTransaction) === false;
 }
 
-/** One reserved row. */
+/** A placeholder row. The constructor starts its INSERT. */
 export class Reservation implements OutboxReservation {
   late = false;
   readonly #db: SqlRunner;
   readonly #transaction: SqliteShape;
   readonly #table: string;
-  /** After a rollback another row gets the same id. */
+  /** Identifies the placeholder, because SQLite reuses its id for another row after a rollback. */
   readonly #token: string = uuid();
   readonly #id: Promise<string>;
-  #filled = false;
+  #isFilled = false;
 
   constructor(
     db: SqlRunner,
     transaction: unknown,
     table: string,
-    place: readonly [queue: string, key: string | null],
+    queueAndKey: readonly [queue: string, key: string | null],
   ) {
     this.#db = db;
     this.#transaction = Object(transaction);
@@ -59,12 +67,12 @@ export class Reservation implements OutboxReservation {
       db,
       `INSERT INTO ${table} (queue, message_key, body, status, attempts, created_at, last_error, claimed_by) ` +
         `VALUES (?, ?, '', 'parked', 0, ${stamp}, ?, ?) RETURNING ${id} AS id`,
-      [...place, UNFILLED, this.#token],
+      [...queueAndKey, PLACEHOLDER_ERROR, this.#token],
     ).then(([row]) => String(row?.["id"]));
     this.#id.catch(() => {});
   }
 
-  /** Sets the columns of the row, if it was not rolled back, and returns its id. */
+  /** Writes the message into the placeholder, unless it was rolled back. Returns the row's id. */
   async fill(columns: string, expressions: string, values: readonly SqlValue[]): Promise<string> {
     const id = await this.#id;
     const changed = await this.#db.execute(
@@ -72,13 +80,13 @@ export class Reservation implements OutboxReservation {
         "WHERE id = ? AND claimed_by = ?",
       [...values, id, this.#token],
     );
-    this.#filled = true;
-    this.late = changed > 0 && isOutside(this.#transaction);
+    this.#isFilled = true;
+    this.late = changed > 0 && reportsNoTransaction(this.#transaction);
     return id;
   }
 
   async end(): Promise<void> {
-    if (this.#filled) return;
+    if (this.#isFilled) return;
     const values = [await this.#id, this.#token];
     await this.#db.execute(`DELETE FROM ${this.#table} WHERE id = ? AND claimed_by = ?`, values);
   }

@@ -1,5 +1,6 @@
 /**
- * Validates a row, converts it to a message, and classifies a failed publish.
+ * Helpers for the outbox relay and its stores: they validate a row, convert it to a message, and
+ * classify a failed publish.
  *
  * @module
  */
@@ -10,21 +11,16 @@ import { encodeUtf8 } from "../core/text.ts";
 import type { EncodedMessage } from "../runtime/api/internals.ts";
 import type { OutboxRecord } from "./store.ts";
 
-/**
- * Says why a row can never be published.
- *
- * @param record The row.
- * @returns The reason; undefined for a row that can.
- */
-export function flawOf({ body, queue, broken }: OutboxRecord): string | undefined {
+/** Returns why a row can never be published, or undefined if the row is valid. */
+export function whyUnpublishable({ body, queue, broken }: OutboxRecord): string | undefined {
   if (broken !== undefined) return broken;
   if (queue.trim() === "") return "the queue is blank";
   const parsed: unknown = orUndefined(() => JSON.parse(body));
-  const object = typeof parsed === "object" && parsed !== null && !Array.isArray(parsed);
-  return object ? undefined : "the body is no JSON object";
+  const isObject = typeof parsed === "object" && parsed !== null && !Array.isArray(parsed);
+  return isObject ? undefined : "the body is no JSON object";
 }
 
-/** The message of a row, byte for byte. Contract: C224. */
+/** Converts a row to a message. The stored body is published byte for byte. Contract: C224. */
 export function messageOfRow(record: OutboxRecord): EncodedMessage {
   const { id, queue, body, key, headers, delayMs } = record;
   return {
@@ -38,10 +34,8 @@ export function messageOfRow(record: OutboxRecord): EncodedMessage {
 }
 
 /**
- * Returns the ordering unit of a row: its queue and its key.
- *
- * @param record The row.
- * @returns The name; undefined for a row without a key.
+ * Returns a string that identifies the row's queue and key. Rows that share this _ordering unit_
+ * are published one at a time, in order. A row without a key has none.
  */
 export function orderingUnitOf(
   { queue, key }: Pick<OutboxRecord, "queue" | "key">,
@@ -50,28 +44,27 @@ export function orderingUnitOf(
   return JSON.stringify([queue, typeof key === "string" ? key : [...key]]);
 }
 
-/** Codes of refusals that no other try can change. */
+/** Error codes for which a retry cannot succeed. */
 const FINAL_CODES: readonly string[] = ["unsupported", "invalid_option"];
-/** Codes that say that the broker was not reached. */
+/** Error codes that mean that the broker was not reached. */
 const OUTAGE_CODES: readonly string[] = ["connection", "closed"];
-/** Errors wrap each other no deeper than this. */
+/** Maximum number of errors to inspect in a chain of `cause`s. */
 const MAX_CAUSES = 10;
 
-/** The meaning of a failed publish. */
+/**
+ * - `final`: the row can never be published.
+ * - `refused`: the broker rejected the row, but a retry may succeed.
+ * - `outage`: the broker as a whole is unavailable, which is not the row's fault.
+ */
 export type FailureKind = "final" | "refused" | "outage";
 
-/**
- * Classifies a failed publish.
- *
- * @param error The error.
- * @param connected True when the connection is still up.
- */
-export function failureKind(error: unknown, connected: boolean): FailureKind {
-  if (!connected || refusesAll(error)) return "outage";
-  for (const at of causesOf(error)) {
-    const code: unknown = sqlCodeOf(at);
-    // The broker is up and says no, for instance to a missing queue. Other queues may work.
-    if (code === "connection" && (at as { fatal?: unknown }).fatal === true) return "refused";
+/** Classifies a failed publish. `isConnected` is whether the broker's connection is still up. */
+export function failureKind(error: unknown, isConnected: boolean): FailureKind {
+  if (!isConnected || refusesAll(error)) return "outage";
+  for (const cause of causesOf(error)) {
+    const code: unknown = sqlCodeOf(cause);
+    // The broker is up but rejects this publish, as for a missing queue. Other queues may work.
+    if (code === "connection" && (cause as { fatal?: unknown }).fatal === true) return "refused";
     if (typeof code === "string" && OUTAGE_CODES.includes(code)) return "outage";
     if (typeof code === "string" && FINAL_CODES.includes(code)) return "final";
   }
@@ -79,24 +72,25 @@ export function failureKind(error: unknown, connected: boolean): FailureKind {
 }
 
 /**
- * Returns true if the broker would refuse any row in the same way, for instance for an expired token. A transport
- * over HTTP has no login at which that would show, so it sets `refusesAll` on the cause of its error.
+ * Returns true if the broker would refuse every row in the same way, for example because a token
+ * has expired. An HTTP transport has no login step that would reveal this, so it sets `refusesAll`
+ * on the cause of its error.
  */
 export function refusesAll(error: unknown): boolean {
-  return causesOf(error).some((at) => orUndefined(() => Object(at).refusesAll) === true);
+  return causesOf(error).some((cause) => orUndefined(() => Object(cause).refusesAll) === true);
 }
 
 /** Returns an error and its causes, the outermost first. */
 function causesOf(error: unknown): unknown[] {
   const causes: unknown[] = [];
-  for (let at = error; at !== undefined && causes.length < MAX_CAUSES;) {
-    causes.push(at);
-    at = orUndefined(() => (at as { cause?: unknown }).cause);
+  for (let current = error; current !== undefined && causes.length < MAX_CAUSES;) {
+    causes.push(current);
+    current = orUndefined(() => (current as { cause?: unknown }).cause);
   }
   return causes;
 }
 
-/** An error as a row keeps it: its name and its message, no stack. Contract: C226. */
+/** Formats an error for storage in its row: name and message, without a stack. Contract: C226. */
 export function describeFailure(error: unknown): string {
   const { name, message } = asError(error);
   return `${name}: ${message}`;

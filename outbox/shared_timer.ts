@@ -1,5 +1,6 @@
 /**
- * One timer for all timeouts of a relay (bench line: `relay / bare loop`).
+ * Runs all timeouts of an outbox relay on one timer, which is cheaper than a timer for each (bench
+ * line: `relay / bare loop`).
  *
  * @module
  */
@@ -7,39 +8,40 @@
 import type { Clock } from "../core/clock.ts";
 import { Deadlines } from "../internal/util/deadlines.ts";
 
-/** Limits waits, and leaves no timer behind. */
+/** Puts timeouts on promises, and cancels its timer as soon as nothing is using it. */
 export class SharedTimer {
   readonly #clock: Clock;
   #deadlines: Deadlines;
-  #users = 0;
+  /** The number of `reuseDuring` calls in progress. */
+  #userCount = 0;
 
   constructor(clock: Clock) {
     this.#clock = clock;
     this.#deadlines = new Deadlines(clock);
   }
 
-  /** Keeps the timer between the waits of `work`. */
+  /** Keeps the timer alive until `work` settles, so that consecutive timeouts can reuse it. */
   async reuseDuring<T>(work: Promise<T>): Promise<T> {
-    this.#users++;
+    this.#userCount++;
     try {
       return await work;
     } finally {
-      if (--this.#users === 0) {
+      if (--this.#userCount === 0) {
         this.#deadlines.close();
         this.#deadlines = new Deadlines(this.#clock);
       }
     }
   }
 
-  /** Waits for `promise` at most `ms` milliseconds, and returns true if it has settled. */
+  /** Returns true as soon as `promise` resolves or rejects, or false after `ms` milliseconds. */
   settledWithin(promise: Promise<unknown>, ms: number): Promise<boolean> {
     const result = Promise.withResolvers<boolean>();
     const deadline = this.#deadlines.add(ms, () => result.resolve(false));
-    const settled = (): void => {
+    const onSettled = (): void => {
       this.#deadlines.remove(deadline);
       result.resolve(true);
     };
-    promise.then(settled, settled);
+    promise.then(onSettled, onSettled);
     return this.reuseDuring(result.promise);
   }
 }

@@ -1,5 +1,10 @@
 /**
- * A store in a table of the user's database.
+ * The outbox store for PostgreSQL, MySQL and SQLite. `Outbox` writes rows through it, and
+ * `OutboxRelay` _claims_ them (leases them for a time) and records the results.
+ *
+ * A row starts as `pending`. Once it is published, it is deleted, or kept as `published` for
+ * `keepPublishedMs`. If the relay gives up on a row, it stays `parked` until `unpark` or `discard`.
+ * `sweep.ts` decides where a claim searches, and `claims.ts` has the SQL for it.
  *
  * @module
  */
@@ -23,20 +28,20 @@ import { batchClientRunner } from "./batch_clients.ts";
 import { Claims } from "./claims.ts";
 import { type Listen, runnerOf } from "./clients.ts";
 import { errorText, toColumns, toRecord } from "./columns.ts";
-import { insertInto, newRow, notifying, textsOf, WRITTEN_COLUMNS } from "./insert.ts";
-import { mayEndAtOnce, Reservation } from "./reservation.ts";
-import { migrate, type OutboxTableOptions, type TableName, tableOf } from "./schema.ts";
+import { insertInto, newRow, statementTexts, withNotify, WRITTEN_COLUMNS } from "./insert.ts";
+import { mayBeSynchronous, Reservation } from "./reservation.ts";
+import { migrate, type OutboxTableOptions, resolveTableName, type TableName } from "./schema.ts";
 import {
-  type Changes,
-  changesOf,
-  columnsOf,
+  type ChangePrefixes,
+  changePrefixes,
   type Dialect,
   DIALECTS,
   firstRows,
   ms,
+  recordColumns,
 } from "./statements.ts";
 import { WAKE_INTERVAL_MS } from "./waker.ts";
-import { bytesOf, Sweep } from "./sweep.ts";
+import { Sweep, totalBodyBytes } from "./sweep.ts";
 import type {
   LeasingOutboxStore,
   OutboxBacklog,
@@ -48,10 +53,10 @@ import type {
   OutboxStatement,
 } from "./store.ts";
 
-/** Options of a store in a database. */
+/** Options of a SQL outbox store. */
 export interface SqlOutboxOptions extends OutboxTableOptions {
   /**
-   * Time for which published rows are kept, in milliseconds; 0 deletes them at once.
+   * How long published rows are kept. 0 deletes them immediately.
    *
    * @default {0}
    */
@@ -63,8 +68,8 @@ export interface SqlOutboxOptions extends OutboxTableOptions {
    */
   readonly parkedStopsKey?: boolean;
   /**
-   * If true, a write wakes the relays, on PostgreSQL. A store notifies at most every 10 ms,
-   * and in each result of `outbox.statement`.
+   * If true, a write on PostgreSQL wakes the relays with `NOTIFY`. A store notifies at most every
+   * 10 ms, except that every statement from `outbox.statement` notifies.
    *
    * @default {true}
    */
@@ -79,38 +84,41 @@ const CHECKS = {
   notify: flag,
 };
 
-/** Rows that one statement of the housekeeping reads or changes. */
-const STEP_ROWS = 1_000;
+/** Maximum number of rows per statement in `purge`, `unpark` and `discard`. */
+const CHUNK_ROWS = 1_000;
 
-/** A store in a table; made by {@linkcode postgresStore}, {@linkcode mysqlStore} and {@linkcode sqliteStore}. */
+/**
+ * An outbox store in a SQL table. Create it with {@linkcode postgresStore}, {@linkcode mysqlStore}
+ * or {@linkcode sqliteStore}.
+ */
 export class SqlOutboxStore implements LeasingOutboxStore {
   /** Name of the table. */
   readonly table: string;
-  /** Calls back after a write; absent where the client or the database cannot. */
+  /** Calls `wake` after a write. Absent if the client or the database cannot notify. */
   readonly listen?: (wake: () => void, signal: AbortSignal) => Promise<void>;
   readonly #kind: SqlDialect;
   readonly #dialect: Dialect;
   readonly #name: TableName;
-  readonly #change: Changes;
+  readonly #prefixes: ChangePrefixes;
   readonly #runner: SqlRunner | undefined;
   readonly #keepMs: number;
   readonly #notify: boolean;
   readonly #parkedStopsKey: boolean;
   readonly #sweep: Sweep = new Sweep();
-  #madeClaims: Claims | undefined;
-  /** Id of the last row that the purge has read. */
-  #purgedTo = "0";
+  #cachedClaims: Claims | undefined;
+  /** Id of the last row that `purge` has read, or `"0"` to start from the oldest row. */
+  #purgeCursor = "0";
   #notifiedAtMs = -Infinity;
-  /** Most candidates of the next claim. MySQL and SQLite read a body to measure it, so large rows lower this. */
+  /** Row limit of the next claim. Large rows lower it: MySQL and SQLite read a body to size it. */
   #maxRows = Infinity;
 
   /**
-   * Creates a store; use the function of the database instead.
+   * Creates a store. Prefer `postgresStore`, `mysqlStore` or `sqliteStore`.
    *
-   * @param kind The database.
-   * @param runner Runs the relay's statements; a store that only writes needs none.
-   * @param listen Listens to a channel of PostgreSQL, where the client can.
-   * @param options Table, retention, order.
+   * @param kind The kind of database.
+   * @param runner Runs the relay's statements. A store that only writes needs none.
+   * @param listen Listens on a PostgreSQL channel, if the client supports that.
+   * @param options Table name, retention, ordering and notifications.
    * @throws {BabelQueueError} `invalid_option`, with the option, its value and the limit.
    */
   constructor(
@@ -128,27 +136,28 @@ export class SqlOutboxStore implements LeasingOutboxStore {
     }
     this.#kind = kind;
     this.#dialect = DIALECTS[kind];
-    this.#name = tableOf(kind, options);
+    this.#name = resolveTableName(kind, options);
     this.#runner = runner;
     this.#keepMs = keepPublishedMs;
     this.#notify = notify && kind === "postgres";
     this.#parkedStopsKey = parkedStopsKey;
     this.table = this.#name.full;
-    this.#change = changesOf(kind, this.#name.quoted);
+    this.#prefixes = changePrefixes(kind, this.#name.quoted);
     if (listen !== undefined && this.#notify) {
       this.listen = (wake, signal) => listen(this.#channel, wake, signal);
     }
   }
 
-  /** Channel on which a write notifies relays; PostgreSQL allows 63 characters. */
+  /** The channel on which a write notifies relays. PostgreSQL allows 63 characters. */
   get #channel(): string {
     return this.#name.full.replace(".", "_").toLowerCase().slice(0, 63);
   }
 
   get #claims(): Claims {
-    return this.#madeClaims ??= new Claims(this.#db, this.#name, this.#parkedStopsKey);
+    return this.#cachedClaims ??= new Claims(this.#db, this.#name, this.#parkedStopsKey);
   }
 
+  /** The client, with retries after a deadlock or a serialization failure. */
   get #db(): SqlRunner {
     return retryingConflicts(this.#client);
   }
@@ -162,10 +171,10 @@ export class SqlOutboxStore implements LeasingOutboxStore {
   }
 
   /**
-   * Creates the table where it is missing, and adds what another SDK's table lacks. If nothing is
-   * missing, it takes no lock and needs no ownership.
+   * Creates the table, or adds the missing columns and indexes to another SDK's table. If nothing
+   * is missing, it does not lock the table and does not need to own it.
    *
-   * @param client The client for the statements; by default the store's own client.
+   * @param client The client that runs the migration. Defaults to the store's own client.
    */
   async migrate(client?: unknown): Promise<void> {
     const runner = client === undefined
@@ -180,8 +189,8 @@ export class SqlOutboxStore implements LeasingOutboxStore {
    * @param encoded The encoded envelope.
    * @param queue Queue to publish to.
    * @param details Key, headers and delay.
-   * @param transaction The client's open transaction, or a runner of it.
-   * @returns Id of the row.
+   * @param transaction The client's open transaction, or a runner that wraps it.
+   * @returns The row's id.
    * @throws {BabelQueueError} `invalid_option` when the transaction is not a client of this
    *   database.
    */
@@ -204,16 +213,16 @@ export class SqlOutboxStore implements LeasingOutboxStore {
       return String((await storeRows(runner, "SELECT LAST_INSERT_ID() AS id"))[0]?.["id"]);
     }
     const nowMs = systemClock.elapsed();
-    const notifies = this.#notify && nowMs - this.#notifiedAtMs >= WAKE_INTERVAL_MS;
-    if (notifies) this.#notifiedAtMs = nowMs;
-    const sql = notifies
-      ? notifying(insert, this.#channel)
+    const shouldNotify = this.#notify && nowMs - this.#notifiedAtMs >= WAKE_INTERVAL_MS;
+    if (shouldNotify) this.#notifiedAtMs = nowMs;
+    const sql = shouldNotify
+      ? withNotify(insert, this.#channel)
       : `${insert} RETURNING ${this.#dialect.id} AS id`;
     return String((await storeRows(runner, sql, values))[0]?.["id"]);
   }
 
   /**
-   * Returns the INSERT of one row, without running it. `Outbox` calls it.
+   * Returns the INSERT for one row without running it. Called by `Outbox`.
    *
    * @param encoded The encoded envelope.
    * @param queue Queue to publish to.
@@ -227,19 +236,19 @@ export class SqlOutboxStore implements LeasingOutboxStore {
   ): Omit<OutboxStatement, "id"> {
     const { expressions, values } = newRow(this.#kind, encoded, queue, details);
     const insert = insertInto(this.#name.quoted, expressions);
-    // The store cannot know when a statement runs, so each one notifies.
-    const sql = this.#notify ? notifying(insert, this.#channel) : insert;
-    return { ...textsOf(this.#kind, sql), params: values };
+    // The store cannot know when the statement will run, so it cannot throttle the notification.
+    const sql = this.#notify ? withNotify(insert, this.#channel) : insert;
+    return { ...statementTexts(this.#kind, sql), params: values };
   }
 
   /**
-   * Reserves a row in a transaction of SQLite that may be synchronous. `Outbox` calls it.
+   * Reserves a row in a SQLite transaction that may be synchronous. Called by `Outbox`.
    *
-   * @param transaction The client's open transaction, or a runner of it.
-   * @param queue Queue of the message.
-   * @param details Its key; the place stops later rows of the key as a parked row does.
-   * @returns The value to pass to `save` instead of the transaction; undefined if the transaction
-   *   waits.
+   * @param transaction The client's open transaction, or a runner that wraps it.
+   * @param queue The message's queue.
+   * @param details The message's key. The reserved row blocks that key as a parked row does.
+   * @returns The value to pass to `save` instead of the transaction, or undefined if the
+   *   transaction can wait for the message.
    * @throws {BabelQueueError} `invalid_option` when the transaction is not a client of this
    *   database.
    */
@@ -248,32 +257,32 @@ export class SqlOutboxStore implements LeasingOutboxStore {
     queue: string,
     details: OutboxDetails,
   ): OutboxReservation | undefined {
-    if (this.#kind !== "sqlite" || !mayEndAtOnce(transaction)) return undefined;
+    if (this.#kind !== "sqlite" || !mayBeSynchronous(transaction)) return undefined;
     const { key } = toColumns(queue, details);
     const runner = runnerOf(this.#kind, transaction);
     return new Reservation(runner, transaction, this.#name.quoted, [queue, key]);
   }
 
   /**
-   * Claims pending rows. It takes no further row when their bodies have reached 4 MiB.
+   * Claims pending rows. It stops adding rows once their bodies reach 4 MiB.
    *
    * @param limit Maximum number of rows.
-   * @param leaseMs Time for which no other relay may claim them.
-   * @param quick True if rows that were found blocked before may be left to a later claim.
-   * @returns The rows, the oldest first.
+   * @param leaseMs How long no other relay may claim the rows.
+   * @param quick If true, rows that were blocked earlier may be left for a later claim.
+   * @returns The rows, oldest first.
    */
   claim(limit: number, leaseMs: number, quick: boolean = false): Promise<OutboxClaim> {
     return this.markAndClaim([], limit, leaseMs, quick);
   }
 
   /**
-   * Marks rows as published and claims others; on PostgreSQL in one statement.
+   * Marks rows as published and claims the next rows. On PostgreSQL, one statement does both.
    *
-   * @param ids The rows that are published.
+   * @param ids Ids of the published rows.
    * @param limit Maximum number of rows to claim.
-   * @param leaseMs Time for which no other relay may claim them.
-   * @param quick True if rows that were found blocked before may be left to a later claim.
-   * @returns The rows, the oldest first.
+   * @param leaseMs How long no other relay may claim the rows.
+   * @param quick If true, rows that were blocked earlier may be left for a later claim.
+   * @returns The rows, oldest first.
    */
   async markAndClaim(
     ids: readonly string[],
@@ -283,66 +292,69 @@ export class SqlOutboxStore implements LeasingOutboxStore {
   ): Promise<OutboxClaim> {
     integer(1)("limit", limit);
     const token = uuid();
-    const marking = this.#kind === "postgres" && ids.length > 0 ? this.#marking(ids) : undefined;
+    const marking = this.#kind === "postgres" && ids.length > 0
+      ? this.#markPublishedSql(ids)
+      : undefined;
     if (marking === undefined) await this.published(ids);
     else this.#sweep.ended(ids);
-    const rows = Math.min(limit, this.#maxRows);
-    const steps = this.#claims.steps({ token, limit: rows, leaseMs, marking });
-    const found = await this.#sweep.next(rows, quick, steps);
-    if (found === undefined) return { token, records: [], more: true };
-    const isLarge = bytesOf(found) >= MAX_BATCH_BYTES;
-    this.#maxRows = isLarge ? 2 * found.length : Infinity;
-    const isCut = found.length < limit && (isLarge || found.length === rows);
-    return { token, records: found.map(({ record }) => record), ...(isCut && { isCut }) };
+    const rowLimit = Math.min(limit, this.#maxRows);
+    const steps = this.#claims.steps({ token, limit: rowLimit, leaseMs, marking });
+    const claimed = await this.#sweep.next(rowLimit, quick, steps);
+    if (claimed === undefined) return { token, records: [], more: true };
+    const isAtByteLimit = totalBodyBytes(claimed) >= MAX_BATCH_BYTES;
+    this.#maxRows = isAtByteLimit ? 2 * claimed.length : Infinity;
+    const isCut = claimed.length < limit && (isAtByteLimit || claimed.length === rowLimit);
+    return { token, records: claimed.map(({ record }) => record), ...(isCut && { isCut }) };
   }
 
   /**
-   * Deletes published rows, or marks them where they are kept.
+   * Deletes published rows, or marks them as published if `keepPublishedMs` is set.
    *
-   * @param ids Their ids.
+   * @param ids The row ids.
    */
   async published(ids: readonly string[]): Promise<void> {
     if (ids.length === 0) return;
-    // On SQLite only pending rows are sure to be found without a scan; the others are rare.
-    const pending = this.#kind === "sqlite"
-      ? await this.#claims.changePending((starts) => this.#marking(ids, starts))
+    // SQLite is only sure to avoid a table scan for pending rows, so try those first. The second
+    // statement covers rows in another state, which are rare.
+    const markedCount = this.#kind === "sqlite"
+      ? await this.#claims.changePending((prefixes) => this.#markPublishedSql(ids, prefixes))
       : 0;
-    if (pending < ids.length) await this.#db.execute(this.#marking(ids));
+    if (markedCount < ids.length) await this.#db.execute(this.#markPublishedSql(ids));
     this.#sweep.ended(ids);
   }
 
-  #marking(ids: readonly string[], starts: Changes = this.#change): string {
+  #markPublishedSql(ids: readonly string[], prefixes: ChangePrefixes = this.#prefixes): string {
     const { stamp, among } = this.#dialect;
     return this.#keepMs === 0
-      ? `${starts.delete} ${among(ids)}`
-      : `${starts.update} SET status = 'published', published_at = ${stamp}, ` +
+      ? `${prefixes.delete} ${among(ids)}`
+      : `${prefixes.update} SET status = 'published', published_at = ${stamp}, ` +
         `claimed_by = NULL, claimed_until = NULL WHERE ${among(ids)}`;
   }
 
   /**
-   * Records the failures of rows, if the claim still has them.
+   * Records the failures of rows that still belong to the claim.
    *
-   * @param token The claim.
-   * @param failures One per row.
+   * @param token The claim's token.
+   * @param failures One failure per row.
    */
   async failed(token: string, failures: readonly OutboxFailure[]): Promise<void> {
     const { now, stamp } = this.#dialect;
-    const alike = Map.groupBy(
+    const identicalFailures = Map.groupBy(
       failures,
       ({ error, counted, retryInMs }) => JSON.stringify([error, counted, retryInMs]),
     );
-    for (const rows of alike.values()) {
+    for (const rows of identicalFailures.values()) {
       const { error, counted, retryInMs } = rows[0]!;
-      const outcome = retryInMs === null
+      const setOutcome = retryInMs === null
         ? "status = 'parked', available_at = NULL"
         : `available_at = ${now} + ${ms(retryInMs)}`;
-      const count = counted ? ", attempts = attempts + 1" : "";
+      const addAttempt = counted ? ", attempts = attempts + 1" : "";
       const reason = this.#dialect.text(errorText(error));
       const ids = rows.map(({ id }) => id);
-      await this.#update(
+      await this.#updateClaimed(
         token,
         ids,
-        `last_error = ${reason}, failed_at = ${stamp}${count}, ${outcome}`,
+        `last_error = ${reason}, failed_at = ${stamp}${addAttempt}, ${setOutcome}`,
       );
       if (retryInMs === null) this.#sweep.ended(ids);
       else this.#sweep.released(ids, retryInMs);
@@ -350,21 +362,22 @@ export class SqlOutboxStore implements LeasingOutboxStore {
   }
 
   /**
-   * Releases rows unchanged, if the claim still has them.
+   * Releases, unchanged, the rows that still belong to the claim.
    *
-   * @param token The claim.
-   * @param ids Their ids.
+   * @param token The claim's token.
+   * @param ids The row ids.
    */
   async release(token: string, ids: readonly string[]): Promise<void> {
     if (ids.length === 0) return;
-    await this.#update(token, ids, "status = status");
+    await this.#updateClaimed(token, ids, "status = status");
     this.#sweep.released(ids, 0);
   }
 
-  async #update(token: string, ids: readonly string[], set: string): Promise<void> {
+  /** Applies `assignments` to the rows that still belong to the claim, and ends their lease. */
+  async #updateClaimed(token: string, ids: readonly string[], assignments: string): Promise<void> {
     const { among, text } = this.#dialect;
     await this.#claims.changePending(({ update }) =>
-      `${update} SET ${set}, claimed_by = NULL, claimed_until = NULL ` +
+      `${update} SET ${assignments}, claimed_by = NULL, claimed_until = NULL ` +
       `WHERE ${among(ids)} AND claimed_by = ${text(token)}`
     );
   }
@@ -372,50 +385,53 @@ export class SqlOutboxStore implements LeasingOutboxStore {
   /**
    * Counts the backlog.
    *
-   * @returns Pending and parked rows, and how long the oldest pending one has waited.
+   * @returns The numbers of pending and parked rows, and the age of the oldest pending row.
    */
   async backlog(): Promise<OutboxBacklog> {
-    // Each status has a partial index of its own, which a test for both at once would not use.
-    const counting = ["pending", "parked"].map((status) =>
+    // Count each status separately, because a single condition would not use their partial indexes.
+    const countColumns = ["pending", "parked"].map((status) =>
       `(SELECT count(*) FROM ${this.#name.quoted} WHERE status = '${status}') AS ${status}`
     );
-    const [counts] = await storeRows(this.#db, `SELECT ${counting.join(", ")}`);
-    const of = (status: string): number => Number(counts?.[status] ?? 0);
+    const [counts] = await storeRows(this.#db, `SELECT ${countColumns.join(", ")}`);
+    const countOf = (status: string): number => Number(counts?.[status] ?? 0);
     const [oldest] = await storeRows(
       this.#db,
       `SELECT ${this.#dialect.age} AS age_ms FROM ${this.#name.quoted} WHERE status = 'pending' ORDER BY id LIMIT 1`,
     );
     const oldestMs = Math.max(0, Number(oldest?.["age_ms"] ?? 0));
-    return { pending: of("pending"), parked: of("parked"), oldestMs };
+    return { pending: countOf("pending"), parked: countOf("parked"), oldestMs };
   }
 
-  /** Reads the next 1,000 rows and deletes those that were kept long enough; returns true if more may be left. */
+  /**
+   * Reads the next 1,000 rows, and deletes those that were published more than `keepPublishedMs`
+   * ago. Returns true if more may be left.
+   */
   async purge(): Promise<boolean> {
     if (this.#keepMs === 0) return false;
     const { id, older, among } = this.#dialect;
     const expired = `status = 'published' AND ${older("published_at", ms(this.#keepMs))}`;
     const young = `NOT (${older("created_at", ms(this.#keepMs))})`;
-    const rows = await this.#step(
+    const rows = await this.#readChunk(
       `${id} AS row_id, CASE WHEN ${expired} THEN 'expired' WHEN ${young} THEN 'young' END AS state`,
-      `id > ${this.#purgedTo}`,
+      `id > ${this.#purgeCursor}`,
     );
     const ids = rows.filter((row) => row["state"] === "expired").map(idOf);
     if (ids.length > 0) {
-      // With the range SQLite scans no more than this step, whatever its statistics say.
+      // The range keeps SQLite from scanning beyond this chunk, whatever its statistics say.
       const range = `id BETWEEN ${ids[0]} AND ${ids.at(-1)}`;
-      await this.#db.execute(`${this.#change.delete} ${among(ids)} AND ${range} AND ${expired}`);
+      await this.#db.execute(`${this.#prefixes.delete} ${among(ids)} AND ${range} AND ${expired}`);
     }
-    // Rows behind young ones are younger, so the table need not be read to its end.
-    const more = rows.length === STEP_ROWS && rows.some((row) => row["state"] !== "young");
-    this.#purgedTo = more ? idOf(rows.at(-1)!) : "0";
-    return more;
+    // Once a whole chunk is too young to have expired, stop: the rows after it are younger still.
+    const hasMore = rows.length === CHUNK_ROWS && rows.some((row) => row["state"] !== "young");
+    this.#purgeCursor = hasMore ? idOf(rows.at(-1)!) : "0";
+    return hasMore;
   }
 
-  /** Reads the first rows that meet a condition, the oldest first. */
-  #step(columns: string, condition: string): Promise<readonly SqlRow[]> {
+  /** Reads the oldest `CHUNK_ROWS` rows that meet a condition. */
+  #readChunk(columns: string, condition: string): Promise<readonly SqlRow[]> {
     const select = "SELECT id, status, created_at, published_at " +
       `FROM ${this.#name.quoted} WHERE ${condition}`;
-    const rows = firstRows(this.#kind, select, STEP_ROWS);
+    const rows = firstRows(this.#kind, select, CHUNK_ROWS);
     return storeRows(this.#db, `SELECT ${columns} FROM ${rows} ORDER BY id`);
   }
 
@@ -423,12 +439,12 @@ export class SqlOutboxStore implements LeasingOutboxStore {
    * Returns the parked rows.
    *
    * @param limit Maximum number of rows.
-   * @returns The rows, the oldest first, each with its last error.
+   * @returns The rows, oldest first, each with its last error.
    */
   async parked(limit: number = 100): Promise<(OutboxRecord & { readonly lastError: string })[]> {
     const rows = await storeRows(
       this.#db,
-      `SELECT ${columnsOf(this.#dialect)}, last_error FROM ${this.#name.quoted} o ` +
+      `SELECT ${recordColumns(this.#dialect)}, last_error FROM ${this.#name.quoted} o ` +
         "WHERE status = 'parked' ORDER BY o.id LIMIT ?",
       [limit],
     );
@@ -438,42 +454,43 @@ export class SqlOutboxStore implements LeasingOutboxStore {
   /**
    * Returns parked rows to the pending state, and resets their attempts.
    *
-   * @param ids Their ids; by default all.
-   * @returns The number of rows.
+   * @param ids The row ids. Defaults to all parked rows.
+   * @returns The number of rows that were unparked.
    */
   async unpark(ids?: readonly string[]): Promise<number> {
     const change =
-      `${this.#change.update} SET status = 'pending', attempts = 0, available_at = NULL WHERE`;
+      `${this.#prefixes.update} SET status = 'pending', attempts = 0, available_at = NULL WHERE`;
     if (ids !== undefined) return await this.#changeParked(change, ids);
     for (let count = 0, after = "0";;) {
-      const rows = await this.#step(
+      const rows = await this.#readChunk(
         `${this.#dialect.id} AS row_id`,
         `status = 'parked' AND id > ${after}`,
       );
       count += await this.#changeParked(change, rows.map(idOf));
-      if (rows.length < STEP_ROWS) return count;
+      if (rows.length < CHUNK_ROWS) return count;
       after = idOf(rows.at(-1)!);
     }
   }
 
   /**
-   * Deletes parked rows: their messages are never published.
+   * Deletes parked rows, so that their messages are never published.
    *
-   * @param ids Their ids.
-   * @returns The number of rows.
+   * @param ids The row ids.
+   * @returns The number of rows that were deleted.
    */
   async discard(ids: readonly string[]): Promise<number> {
     if (!Array.isArray(ids)) refuseOption("ids", ids, "an array");
-    return await this.#changeParked(this.#change.delete, ids);
+    return await this.#changeParked(this.#prefixes.delete, ids);
   }
 
   async #changeParked(change: string, ids: readonly string[]): Promise<number> {
-    // The caller may have begun a transaction. A deadlock ends it on MySQL, and a repeat would commit alone.
+    // Do not retry conflicts on MySQL. The caller may have begun a transaction, which a deadlock
+    // ends there, so the retried statement would be committed on its own.
     const db = this.#kind === "mysql" ? this.#client : this.#db;
     let count = 0;
-    for (let at = 0; at < ids.length; at += STEP_ROWS) {
-      const these = this.#dialect.among(ids.slice(at, at + STEP_ROWS));
-      count += await db.execute(`${change} ${these} AND status = 'parked'`);
+    for (let offset = 0; offset < ids.length; offset += CHUNK_ROWS) {
+      const inChunk = this.#dialect.among(ids.slice(offset, offset + CHUNK_ROWS));
+      count += await db.execute(`${change} ${inChunk} AND status = 'parked'`);
       this.#sweep.rewind();
     }
     return count;

@@ -1,5 +1,5 @@
 /**
- * Stores by database.
+ * The public functions that create a `SqlOutboxStore` for each supported database.
  *
  * @module
  */
@@ -17,14 +17,14 @@ import { type SqlOutboxOptions, SqlOutboxStore } from "./sql_store.ts";
 /**
  * Creates the store of an `Outbox` and its relay, in PostgreSQL 12 or newer.
  *
- * @param client The result of `postgres(url)`, `neon(url)` or `new pg.Pool()`, or an executor for another
- *   client. A store that only writes needs none, since each write is given its transaction.
- * @param options Table, retention, order, wake-up.
+ * @param client The result of `postgres(url)`, `neon(url)` or `new pg.Pool()`, or an executor for
+ *   another client. A store that only writes needs none, since each write is given its transaction.
+ * @param options Table name, retention, ordering and notifications.
  * @returns The store.
  * @throws {BabelQueueError} `invalid_option`, with the option, its value and the limit.
  */
 export function postgresStore(client?: unknown, options?: SqlOutboxOptions): SqlOutboxStore {
-  return make("postgres", client, options);
+  return createStore("postgres", client, options);
 }
 
 /**
@@ -32,12 +32,12 @@ export function postgresStore(client?: unknown, options?: SqlOutboxOptions): Sql
  *
  * @param client A pool of `mysql2/promise`, or an executor for another client. A store that only
  *   writes needs none.
- * @param options Table, retention, order.
+ * @param options Table name, retention and ordering.
  * @returns The store.
  * @throws {BabelQueueError} `invalid_option`, with the option, its value and the limit.
  */
 export function mysqlStore(client?: unknown, options?: SqlOutboxOptions): SqlOutboxStore {
-  return make("mysql", client, options);
+  return createStore("mysql", client, options);
 }
 
 /**
@@ -47,24 +47,31 @@ export function mysqlStore(client?: unknown, options?: SqlOutboxOptions): SqlOut
  *
  * @param client A `DatabaseSync` of `node:sqlite`, a `Database` of `bun:sqlite`, a client of D1 or
  *   libSQL, or an executor. A store that only writes needs none.
- * @param options Table, retention, order.
+ * @param options Table name, retention and ordering.
  * @returns The store.
  * @throws {BabelQueueError} `invalid_option`, with the option, its value and the limit.
  */
 export function sqliteStore(client?: unknown, options?: SqlOutboxOptions): SqlOutboxStore {
-  return make("sqlite", client, options);
+  return createStore("sqlite", client, options);
 }
 
-function make(dialect: SqlDialect, client: unknown, options?: SqlOutboxOptions): SqlOutboxStore {
+function createStore(
+  dialect: SqlDialect,
+  client: unknown,
+  options?: SqlOutboxOptions,
+): SqlOutboxStore {
   if (client === undefined) return new SqlOutboxStore(dialect, undefined, undefined, options);
-  const batching = batchClientRunner(dialect, client);
-  if (batching !== undefined) return new SqlOutboxStore(dialect, batching, undefined, options);
-  const given = runnerOf(dialect, client);
-  const raw = given !== client;
-  // The executors of one database wait for each other's transactions.
-  const runner: SqlRunner = raw && dialect === "sqlite"
+  const batchRunner = batchClientRunner(dialect, client);
+  if (batchRunner !== undefined) {
+    return new SqlOutboxStore(dialect, batchRunner, undefined, options);
+  }
+  const plainRunner = runnerOf(dialect, client);
+  const isDriverClient = plainRunner !== client;
+  // Executors of the same SQLite database wait for each other's transactions, so using one keeps
+  // the relay's statements out of the application's `executor.transaction()`.
+  const runner: SqlRunner = isDriverClient && dialect === "sqlite"
     ? sqliteExecutor(client as SqliteDatabase)
-    : given;
-  const listen = raw && dialect === "postgres" ? listenerOf(client) : undefined;
+    : plainRunner;
+  const listen = isDriverClient && dialect === "postgres" ? listenerOf(client) : undefined;
   return new SqlOutboxStore(dialect, runner, listen, options);
 }

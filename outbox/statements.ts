@@ -1,9 +1,10 @@
 /**
- * The parts of an outbox's statements in each dialect. Times come from the database alone, in Unix milliseconds, so
- * that the clocks of relays do not matter.
+ * SQL fragments for the outbox in each dialect. All times come from the database's clock, so the
+ * clocks of the relays do not matter. Leases, backoff and delays are stored in Unix milliseconds.
  *
- * A relay's statements have no parameters, so that no client prepares them. PostgreSQL would keep the plan that it
- * made for an empty table during a burst, and MySQL allows 16,382 prepared statements for all its clients.
+ * A relay's statements inline their values instead of using parameters, so that no client prepares
+ * them. PostgreSQL would keep using the plan for an empty table during a burst, and MySQL allows
+ * only 16,382 prepared statements across all its clients.
  *
  * @module
  */
@@ -12,49 +13,48 @@ import { toHex } from "../core/hex.ts";
 import { encodeUtf8 } from "../core/text.ts";
 import type { SqlDialect } from "../internal/sql/mod.ts";
 
-/** The differences between the databases. */
+/** The SQL expressions that differ between databases. */
 export interface Dialect {
-  /** Now, in Unix milliseconds. */
+  /** The current time in Unix milliseconds. */
   readonly now: string;
-  /** Now, for the contract's columns of time. */
+  /** The current time for timestamp columns, such as `created_at`. */
   readonly stamp: string;
-  /** Age of a row, in milliseconds. */
+  /** The row's age in milliseconds. */
   readonly age: string;
-  /** The condition that the time in a column is more than `ms` milliseconds ago. */
+  /** Returns the condition that a timestamp column is more than `ms` milliseconds in the past. */
   older(column: string, ms: number): string;
-  /** An id as a text. */
+  /** The row's id as text. */
   readonly id: string;
-  /** Size of the body, in bytes. */
+  /** The size of the row's body in bytes. */
   readonly size: string;
-  /** The condition that a row is one of some ids. */
+  /** Returns the condition that the row's id is in `ids`. */
   among(ids: readonly string[]): string;
-  /** Any text as a literal. */
+  /** Returns a safe SQL literal for any string. */
   text(value: string): string;
 }
 
-/** Lists ids for a statement. Ids that are no digits belong to no row. */
+/** Joins ids for inlining, and drops any that are not all digits. An empty list becomes `-1`. */
 export function idList(ids: readonly string[]): string {
   return ids.filter((id) => /^\d+$/.test(id)).join(",") || "-1";
 }
 
 const inList = (ids: readonly string[]): string => `id IN (${idList(ids)})`;
 
-/** Hexadecimal digits need no escaping, which would depend on settings of the server. */
+/** Hex-encodes a literal. That avoids escaping, whose rules depend on the server's settings. */
 function hex(value: string): string {
   return toHex(encodeUtf8(value));
 }
 
-/** The dialects. */
 export const DIALECTS: Readonly<Record<SqlDialect, Dialect>> = {
   postgres: {
-    // A subquery runs once a statement, and `date_part` avoids the slow type numeric.
+    // As a subquery, this runs once per statement. `date_part` avoids the slow `numeric` type.
     now: "(SELECT (date_part('epoch', statement_timestamp()) * 1000)::bigint)",
     stamp: "statement_timestamp()",
     age: "(date_part('epoch', statement_timestamp() - created_at) * 1000)::bigint",
     older: (column, ms) => `${column} < statement_timestamp() - INTERVAL '1 millisecond' * ${ms}`,
     id: "id::text",
     size: "COALESCE(octet_length(body::text), 0)",
-    // The subquery saves the planner an estimate for each id.
+    // The subquery keeps the planner from computing an estimate for each id.
     among: (ids) => `id = ANY((SELECT '{${idList(ids)}}'::bigint[])::bigint[])`,
     text: (value) =>
       /^[\w-]*$/.test(value)
@@ -83,41 +83,45 @@ export const DIALECTS: Readonly<Record<SqlDialect, Dialect>> = {
   },
 };
 
-/** The starts of an UPDATE, before its SET, and of a DELETE, before its condition. */
-export type Changes = Readonly<Record<"update" | "delete", string>>;
+/** The start of an UPDATE, up to its SET, and the start of a DELETE, up to its condition. */
+export type ChangePrefixes = Readonly<Record<"update" | "delete", string>>;
 
 /**
- * The starts of the statements that change rows by their ids. Without the hint MySQL scans a small table: it
- * waits for the row of each open transaction, and `sql_safe_updates` refuses the statement.
+ * Returns the prefixes for statements that change rows by id. MySQL needs an index hint, or it
+ * scans a small table. The scan waits for the row of every open transaction, and `sql_safe_updates`
+ * rejects it.
  */
-export function changesOf(kind: SqlDialect, table: string): Changes {
+export function changePrefixes(kind: SqlDialect, table: string): ChangePrefixes {
   if (kind !== "mysql") return { update: `UPDATE ${table}`, delete: `DELETE FROM ${table} WHERE` };
   const hinted = `${table} FORCE INDEX (PRIMARY)`;
-  // Only a DELETE for several tables takes a hint. With `sql_safe_updates` MariaDB refuses that form also when it
-  // deletes by the primary key. MySQL accepts it, and reads this as a comment.
-  const byKey = "/*M! SET STATEMENT sql_safe_updates = 0 FOR */";
-  // A DELETE that reads only the id scans the table despite the hint.
+  // Only the multi-table form of DELETE accepts a hint. Under `sql_safe_updates`, MariaDB rejects
+  // that form even by primary key, so turn the setting off. MySQL accepts the form, and reads this
+  // prefix as a comment.
+  const disableSafeUpdates = "/*M! SET STATEMENT sql_safe_updates = 0 FOR */";
+  // The condition on `status` is needed: a DELETE that reads only the id scans despite the hint.
   return {
     update: `UPDATE ${hinted}`,
-    delete: `${byKey} DELETE ${table} FROM ${hinted} WHERE status <> '' AND`,
+    delete: `${disableSafeUpdates} DELETE ${table} FROM ${hinted} WHERE status <> '' AND`,
   };
 }
 
-/** Whole milliseconds, as they stand in a statement. */
+/** Rounds a duration up to whole milliseconds, for use in a statement. */
 export function ms(value: number): number {
   return Math.ceil(value);
 }
 
-/** Columns that a relay reads. */
-export function columnsOf({ id, age, now }: Dialect): string {
+/** Returns the select list for the columns that `toRecord` reads. */
+export function recordColumns({ id, age, now }: Dialect): string {
   return `${id} AS id, queue, body, attempts, message_key, key_type, headers, ` +
     `${age} AS age_ms, deliver_at - ${now} AS delay_left_ms`;
 }
 
 /**
- * The first rows of a query by id, as a table. PostgreSQL reads and sorts all rows when old statistics say that
- * there are fewer than the limit. It cannot see the inner limit, so it follows the index; the outer one keeps its
- * estimate of the cost low.
+ * Returns a derived table with the first `count` rows of a query, ordered by id.
+ *
+ * If stale statistics suggest fewer rows than the limit, PostgreSQL reads and sorts all rows. So
+ * the inner limit is a subquery, which hides its value and makes the planner follow the index. The
+ * outer limit keeps the estimated cost low.
  */
 export function firstRows(kind: SqlDialect, select: string, count: number): string {
   return kind === "postgres"

@@ -1,53 +1,54 @@
 /**
- * The stores of an outbox: the small interface of the contract, and the one of a store that leases rows.
+ * The interfaces of an outbox store. `Outbox` writes through `OutboxWriterStore`. `OutboxRelay`
+ * reads through either `OutboxStore`, the minimal interface of the wire contract, or
+ * `LeasingOutboxStore`, which lets several relays share a table.
+ *
+ * A row is _pending_ until it is published, or _parked_: kept, but no longer tried.
  *
  * @module
  */
 
-/** The parts of a message that a row stores besides the body. */
-// Contract: C235.
+/** The parts of a message that a row stores in addition to the body. */
+// Headers have their own column, and are never put in the body. Contract: C235.
 export interface OutboxDetails {
-  /** Key, as in the publish options. */
+  /** The message's key, as in the publish options. */
   readonly key?: string | Uint8Array | null;
-  /** Headers beside the body. */
+  /** The message's headers. */
   readonly headers?: Readonly<Record<string, string>>;
-  /**
-   * Delay before the first delivery, in milliseconds. In a row that was read, it is the remaining
-   * delay.
-   */
+  /** Delay before the first delivery. In a row read from a store, this is the remaining delay. */
   readonly delayMs?: number;
 }
 
-/** A row that is to be published. */
-// Contract: C222.
+/** A row that is waiting to be published. */
+// Every record has `id`, `body`, `queue` and `attempts`. Contract: C222.
 export interface OutboxRecord extends OutboxDetails {
-  /** Id of the row, which is not `meta.id`. */
+  /** The row's id, which is not the message's `meta.id`. */
   readonly id: string;
   /** The encoded envelope, as it was saved. */
   readonly body: string;
   /** Queue to publish to. */
   readonly queue: string;
-  /** Count of its failed publishes. */
+  /** Number of failed attempts to publish the row. */
   readonly attempts: number;
-  /** The reason why the row can never be published. Such a row is parked. */
+  /** If set, why the row can never be published. The relay parks such a row. */
   readonly broken?: string;
-  /** Age of the row, in milliseconds. */
+  /** Time since the row was written. */
   readonly ageMs?: number;
 }
 
-/** The INSERT of one message, which has not run. */
+/** The INSERT for one message, for the caller to run. */
 export interface OutboxStatement {
-  /** `meta.id` of the message. */
+  /** The message's `meta.id`. */
   readonly id: string;
-  /** The statement, with `$1`, `$2` and so on for PostgreSQL, and otherwise `?`. */
+  /** The statement. Placeholders are `$1`, `$2` and so on for PostgreSQL, and otherwise `?`. */
   readonly sql: string;
   /** The values of its placeholders, in order. */
   readonly params: (string | number | null)[];
-  /** The texts around the placeholders, to call a template tag as `tag(strings, ...params)`. */
+  /** The text around the placeholders, for calling a template tag as `tag(strings, ...params)`. */
   readonly strings: TemplateStringsArray;
 }
 
-/** The part of a store that the writer needs. */
+/** The part of a store that `Outbox` needs in order to write messages. */
 export interface OutboxWriterStore {
   /**
    * Saves one encoded envelope, within the transaction that the caller has opened.
@@ -56,9 +57,9 @@ export interface OutboxWriterStore {
    * @param queue Queue to publish to.
    * @param details Key, headers and delay.
    * @param transaction The caller's transaction.
-   * @returns Id of the row.
+   * @returns The row's id.
    */
-  // Contract: C221.
+  // Every store has `save(encoded, queue)`. Contract: C221.
   save(
     encoded: string,
     queue: string,
@@ -79,13 +80,13 @@ export interface OutboxWriterStore {
     details: OutboxDetails,
   ): Omit<OutboxStatement, "id">;
   /**
-   * Reserves a row whose message is not ready yet, for a transaction that may end before it is.
+   * Reserves a row for a message that is not ready yet, in case the transaction ends first.
    *
    * @param transaction The caller's transaction.
-   * @param queue Queue of the message.
-   * @param details Its key; later rows of the key must not overtake the place.
-   * @returns The value to pass to `save` instead of the transaction; undefined if the transaction
-   *   waits.
+   * @param queue The message's queue.
+   * @param details The message's key. Later rows with that key must not overtake the reserved row.
+   * @returns The value to pass to `save` instead of the transaction, or undefined if the
+   *   transaction can wait for the message.
    */
   reserveRow?(
     transaction: unknown,
@@ -102,16 +103,17 @@ export interface OutboxReservation {
   end(): Promise<void>;
 }
 
-/** The store interface of the contract. */
-// Contract: C221–C226.
+/** The minimal store interface, as the wire contract defines it. It has no leases. */
+// A store saves, fetches and marks rows. Contract: C221–C226.
 export interface OutboxStore extends OutboxWriterStore {
   /**
-   * Returns pending rows, the oldest first; it should lock or claim them.
+   * Returns pending rows, oldest first. The store should lock or claim them.
    *
    * @param limit Maximum number of rows.
-   * @param options With `firstOfKey`, the store may leave out rows behind a pending row of their queue and key.
+   * @param options With `firstOfKey`, the store may omit rows that have an older pending row with
+   *   the same queue and key.
    */
-  // Contract: C225.
+  // Oldest first, and preferably claimed. Contract: C225.
   fetchUnpublished(
     limit: number,
     options?: { readonly firstOfKey?: boolean },
@@ -119,42 +121,42 @@ export interface OutboxStore extends OutboxWriterStore {
   /** Marks rows as published. */
   markPublished(ids: string[]): Promise<unknown>;
   /** Counts a failure of a row and leaves it pending. */
-  // Contract: C226.
+  // Increments the attempts and stores the error. Contract: C226.
   markFailed(id: string, error: string): Promise<unknown>;
 }
 
-/** Rows that a relay owns until its lease ends. */
+/** Rows that a relay owns until its lease expires. */
 export interface OutboxClaim {
   /** Identifies the claim, so that a late update cannot change the rows of another relay. */
   readonly token: string;
-  /** The rows, the oldest first. */
+  /** The rows, oldest first. */
   readonly records: readonly OutboxRecord[];
-  /** True if it has no rows because the search is not over; the next claim continues it. */
+  /** True if the claim is empty only because the search is unfinished. Claim again to resume it. */
   readonly more?: boolean;
-  /** True if a bound in bytes has ended it before its limit, so that further rows may be due. */
+  /** True if a byte limit cut the claim short of its row limit, so more rows may be due. */
   readonly isCut?: boolean;
 }
 
 /** A row that was not published. */
 export interface OutboxFailure {
-  /** Id of the row. */
+  /** The row's id. */
   readonly id: string;
   /** The reason, without a stack or secrets. */
-  // Contract: C226.
+  // Only the error's name and message are stored. Contract: C226.
   readonly error: string;
-  /** True when the failure counts. An outage does not. */
+  /** True if the failure counts as an attempt. A broker outage does not. */
   readonly counted: boolean;
-  /** Delay until the row may be claimed again, in milliseconds; null parks it. */
+  /** Delay until the row may be claimed again, or null to park the row. */
   readonly retryInMs: number | null;
 }
 
 /** The backlog of a store. */
 export interface OutboxBacklog {
-  /** Rows that wait to be published. */
+  /** Number of rows that are waiting to be published. */
   readonly pending: number;
-  /** Rows that are not tried any more. */
+  /** Number of rows that relays have given up on. */
   readonly parked: number;
-  /** Age of the oldest pending row, in milliseconds; 0 when there is none. */
+  /** Age of the oldest pending row, or 0 if there is none. */
   readonly oldestMs: number;
 }
 
@@ -163,37 +165,39 @@ export interface LeasingOutboxStore extends OutboxWriterStore {
   /** Name of the table, for events. */
   readonly table: string;
   /**
-   * Claims pending rows, the oldest first. Of rows with the same queue and key only the oldest may be claimed,
-   * so that at most one is in flight. It should return fewer rows when they are large.
+   * Claims pending rows, oldest first. Among rows with the same queue and key, only the oldest may
+   * be claimed, so that at most one is in flight. The store should return fewer rows if they are
+   * large.
    *
    * @param limit Maximum number of rows.
-   * @param leaseMs Time for which no other relay may claim them, in milliseconds by the database's clock.
-   * @param quick True if another claim follows soon, so the store may leave out rows that it found blocked before.
+   * @param leaseMs How long no other relay may claim the rows, by the database's clock.
+   * @param quick True if another claim follows soon. The store may then skip rows that it found
+   *   blocked earlier.
    */
   claim(limit: number, leaseMs: number, quick?: boolean): Promise<OutboxClaim>;
-  /** As `published` and then `claim`, in one statement; absent where it would be no faster. */
+  /** Does `published` and then `claim` in one statement. Omit it if that would be no faster. */
   markAndClaim?(
     ids: readonly string[],
     limit: number,
     leaseMs: number,
     quick?: boolean,
   ): Promise<OutboxClaim>;
-  /** Marks rows as published, also those that another relay has claimed. */
+  /** Marks rows as published, even if another relay has claimed them since. */
   published(ids: readonly string[]): Promise<void>;
-  /** Records the failures of rows, if the claim still has them. */
+  /** Records the failures of rows that still belong to the claim. */
   failed(token: string, failures: readonly OutboxFailure[]): Promise<void>;
-  /** Releases rows unchanged, if the claim still has them. */
+  /** Releases, unchanged, the rows that still belong to the claim. */
   release(token: string, ids: readonly string[]): Promise<void>;
-  /** Counts the rows; without it the relay emits no `outboxBacklog`. */
+  /** Counts the backlog. Without this method, the relay does not emit `outboxBacklog`. */
   backlog?(): Promise<OutboxBacklog>;
-  /** Deletes one chunk of the published rows that were kept long enough; returns true if more may be left. */
+  /** Deletes one chunk of published rows past their retention. Returns true if more may be left. */
   purge?(): Promise<boolean>;
   /**
-   * Calls back whenever rows may have been written; absent if the database has no notifications.
+   * Calls `wake` whenever rows may have been written. Absent if the database has no notifications.
    *
-   * @param wake Called at once and more than once.
+   * @param wake Called as soon as listening starts, and any number of times after that.
    * @param signal Stops listening.
-   * @returns Resolves when it stops listening, because of the signal or because the connection was lost.
+   * @returns Resolves when listening stops, because of the signal or a lost connection.
    */
   listen?(wake: () => void, signal: AbortSignal): Promise<void>;
 }

@@ -1,8 +1,15 @@
 /**
- * Decides where a claim looks for rows. Rows that cannot be claimed may be many: those behind the oldest row of a
- * key, and those in a backoff. So a claim reads one window of rows, and a position moves past windows that have
- * nothing to give. Rows before the position are found by their ids, where this store has freed them, or when the
- * position returns to the oldest row.
+ * Decides which part of the outbox table `SqlOutboxStore` searches when it claims rows.
+ *
+ * Many pending rows may be unclaimable, because they wait for an older row with the same key or are
+ * in backoff. To avoid rereading all of them on every claim:
+ *
+ * 1. A claim reads only a _window_: a limited number of pending rows after a _cursor_.
+ * 2. If claims keep coming back short, the search _scans_: it widens the window and moves the
+ *    cursor past the rows that it could not claim.
+ * 3. Rows that this store frees are claimed by id, even if the cursor has passed them. These are
+ *    released rows, and the _successor_ (next row with the same queue and key) of a finished row.
+ * 4. Other skipped rows are found when the cursor _rewinds_ to the oldest row.
  *
  * @module
  */
@@ -11,123 +18,127 @@ import { systemClock } from "../core/clock.ts";
 import { MAX_BATCH_BYTES } from "./batch_bytes.ts";
 import { compareIds } from "./columns.ts";
 
-/** Rows that are looked at for each that is wanted: a batch may be in flight, and one be marked. */
+/** A normal window spans three batches, because one may be in flight and one still being marked. */
 const WINDOW_FACTOR = 3;
-/** A window that does not fill a batch is followed by a wider one. */
-const GROWTH = 4;
-const MAX_WIDTH = 10_000;
-/** Windows that one claim looks at. */
+/** During a scan, the window grows by this factor each time that it fails to fill a batch. */
+const SCAN_GROWTH_FACTOR = 4;
+const MAX_WINDOW_WIDTH = 10_000;
+/** Maximum number of windows that one claim searches. */
 const MAX_WINDOWS = 10;
-/** One of so many claims that do not fill their batch checks for rows behind the window. */
-const CHECK_EVERY = 8;
-/** Passed rows that may be read again for each claim, and for each millisecond between two claims. */
+/** Once a scan has reached the last row, this many partial batches may pass before another scan. */
+const SHORT_CLAIMS_PER_SCAN = 8;
+/** The budget for rereading skipped rows, per claim and per millisecond between claims. */
 const REREAD_PER_CLAIM = 100;
 const REREAD_PER_MS = 20;
-/** Most rows in a backoff that are remembered, and most successors. */
+/** Limits how many rows in backoff, and how many successors, are remembered. */
 const MAX_REMEMBERED = 10_000;
 
-/** Stands for a successor that was not looked up. */
-const UNKNOWN = "";
+/** Stands in for the id of a successor that was not looked up. */
+const UNKNOWN_SUCCESSOR = "";
 
-/** The first `width` pending rows after an id. */
+/** The first `width` pending rows whose id is greater than `after`. */
 export interface Window {
   readonly after: string;
   readonly width: number;
 }
 
-/** A claimed row. */
-export interface Found {
+/** What the search needs to know about a claimed row. */
+export interface ClaimedRow {
   readonly id: string;
-  /** Id of the next row with the same queue and key. */
+  /** Id of the row's successor. Undefined if it has none, or if it was not looked up. */
   readonly nextId: string | undefined;
-  /** Size of its body. */
+  /** Size of the row's body. */
   readonly bytes: number;
 }
 
-/** The statements of one claim. */
+/** The database queries for one claim, which `claims.ts` implements. */
 export interface SweepSteps<T> {
   /**
-   * Claims the oldest free rows among those of a window and those with the given ids; oldest first. It looks up
-   * `nextId` only `withNext`.
+   * Claims the oldest claimable rows among those in `window` and those in `ids`, and returns them
+   * oldest first. Looks up `nextId` only if `withNext` is true.
    */
   claim(window: Window, ids: readonly string[], withNext: boolean): Promise<T[]>;
-  /** The size of a window, and the id before its last `margin` rows; undefined when it has no more than those. */
+  /**
+   * Returns the number of rows in `window`, and the id just before its last `margin` rows. Returns
+   * undefined if the window has `margin` rows or fewer.
+   */
   measure(window: Window, margin: number): Promise<{ id: string; rows: number } | undefined>;
 }
 
-/** The position of a store's claims. It only guides the search: the statement decides what may be claimed. */
+/** The search state of one store. It only guides the search: the SQL decides what is claimable. */
 export class Sweep {
-  #after = "0";
-  /** Width of the next window while the position moves; 0 while it rests. */
-  #width = 0;
-  /** Passed rows that may not be read again yet; at 0 the position returns to the oldest row. */
-  #debt = 0;
+  /** The id after which the next window starts. `"0"` starts at the oldest row. */
+  #cursor = "0";
+  /** Width of the next window during a scan, or 0 when not scanning. */
+  #scanWidth = 0;
+  /** Skipped rows that the reread budget has yet to cover. At 0 or less, the cursor rewinds. */
+  #rereadDebt = 0;
   #lastClaimMs = 0;
-  /** True when no claim has ended since the search began at the oldest row. */
-  #fresh = true;
-  /** Claims that may leave their batch unfilled before the position moves. */
-  #unchecked = 0;
-  /** Successors of claimed rows, by the id of the claimed row. */
+  /** True if no claim has completed since the search started from the oldest row. */
+  #isScanFromOldestRow = true;
+  /** How many more claims may return a partial batch before a scan starts. */
+  #shortClaimsLeft = 0;
+  /** Maps the id of each claimed row to the id of its successor. */
   readonly #successors: Map<string, string> = new Map();
-  /** False until the position first moves: each window finds the successors then, and a lookup is wasted. */
-  #withNext = false;
-  /** True when a row has ended whose successor is unknown, so that the position may have passed it. */
-  #missed = false;
-  /** Rows that this store has freed, and when they are due by `Clock.elapsed`. */
+  /** False until the cursor first moves. Before that, windows find successors without a lookup. */
+  #looksUpSuccessors = false;
+  /** True if a row with an unknown successor has finished. The cursor may be past the successor. */
+  #mayHaveMissedRow = false;
+  /** Maps the id of each row that this store has freed to its due time, by `Clock.elapsed`. */
   readonly #freed: Map<string, number> = new Map();
 
   /**
-   * Claims from the first window that has a row to give.
+   * Claims up to `limit` rows from the first window that has a claimable row.
    *
-   * @param limit Rows that are wanted.
-   * @param quick True if an empty answer need not cover the rows before the position.
-   * @param steps The statements.
-   * @returns The rows; undefined when it found none and has not reached the last row.
+   * @param quick If true, an empty result is returned without rechecking rows before the cursor.
+   * @returns The rows, or undefined if none was found and the search is still unfinished.
    */
-  async next<T extends Found>(
+  async next<T extends ClaimedRow>(
     limit: number,
     quick: boolean,
     steps: SweepSteps<T>,
   ): Promise<T[] | undefined> {
-    if (this.#missed) this.rewind();
-    if (this.#width === 0) {
-      this.#debt -= REREAD_PER_CLAIM + (systemClock.elapsed() - this.#lastClaimMs) * REREAD_PER_MS;
-      if (this.#debt <= 0) this.rewind();
+    if (this.#mayHaveMissedRow) this.rewind();
+    if (this.#scanWidth === 0) {
+      this.#rereadDebt -= REREAD_PER_CLAIM +
+        (systemClock.elapsed() - this.#lastClaimMs) * REREAD_PER_MS;
+      if (this.#rereadDebt <= 0) this.rewind();
     }
     for (let windows = 0; windows < MAX_WINDOWS; windows++) {
-      const found = await this.#look(limit, steps, windows > 0);
-      if (found.length === 0 && this.#width > 0) continue;
-      if (found.length > 0 || quick || this.#fresh) {
-        this.#fresh = false;
+      const claimed = await this.#claimFromWindow(limit, steps, windows > 0);
+      if (claimed.length === 0 && this.#scanWidth > 0) continue;
+      if (claimed.length > 0 || quick || this.#isScanFromOldestRow) {
+        this.#isScanFromOldestRow = false;
         this.#lastClaimMs = systemClock.elapsed();
-        return found;
+        return claimed;
       }
+      // Nothing is claimable after the cursor, so check the skipped rows before returning empty.
       this.rewind();
     }
     return undefined;
   }
 
-  /** Lets the next claim begin at the oldest row. */
+  /** Makes the next claim start at the oldest row. */
   rewind(): void {
-    if (this.#after !== "0") [this.#after, this.#width, this.#unchecked] = ["0", 0, 0];
-    this.#debt = 0;
-    this.#fresh = true;
-    this.#missed = false;
+    if (this.#cursor !== "0") [this.#cursor, this.#scanWidth, this.#shortClaimsLeft] = ["0", 0, 0];
+    this.#rereadDebt = 0;
+    this.#isScanFromOldestRow = true;
+    this.#mayHaveMissedRow = false;
   }
 
-  /** Notes that rows are published or parked, so that the next rows of their keys may be free. */
+  /** Records that rows were published or parked (given up on), which may free their successors. */
   ended(ids: readonly string[]): void {
     for (const id of ids) {
       const nextId = this.#successors.get(id);
-      if (nextId === UNKNOWN) this.#missed = true;
+      if (nextId === UNKNOWN_SUCCESSOR) this.#mayHaveMissedRow = true;
       else if (nextId !== undefined) this.#freed.set(nextId, 0);
       this.#successors.delete(id);
     }
   }
 
-  /** Notes that claimed rows are free again after `waitMs`. */
+  /** Records that claimed rows become claimable again after `waitMs`. */
   released(ids: readonly string[], waitMs: number): void {
-    // The database counts whole milliseconds.
+    // Add 1 ms, because the database counts in whole milliseconds.
     const dueMs = waitMs === 0 ? 0 : systemClock.elapsed() + waitMs + 1;
     for (const id of ids) {
       this.#successors.delete(id);
@@ -135,60 +146,78 @@ export class Sweep {
     }
   }
 
-  /** Claims from one window, and moves the position. `again`: the look before this one found nothing. */
-  async #look<T extends Found>(limit: number, steps: SweepSteps<T>, again: boolean): Promise<T[]> {
-    const narrow = Math.max(limit, Math.min(MAX_WIDTH, limit * WINDOW_FACTOR));
-    const moving = this.#width > 0;
-    const window = { after: this.#after, width: Math.max(narrow, this.#width) };
-    // Measured first, so that the position passes no row that the claim has not seen. The margin stays ahead
-    // of it, because transactions commit out of the order of their ids.
-    const end = moving ? await steps.measure(window, narrow) : undefined;
-    this.#withNext ||= end !== undefined;
-    const seen = again && moving && end === undefined;
-    const found = seen ? [] : await this.#claim(limit, steps, window);
-    // A claim beside this one has moved the position.
-    if (window.after !== this.#after) return found;
-    const full = found.length === limit || bytesOf(found) >= MAX_BATCH_BYTES;
-    if (end !== undefined) {
-      this.#pass(
-        full && compareIds(found.at(-1)!.id, end.id) < 0 ? found.at(-1)!.id : end.id,
-        end.rows,
+  /** Claims from one window, moves the cursor, and decides whether the next window is a scan. */
+  async #claimFromWindow<T extends ClaimedRow>(
+    limit: number,
+    steps: SweepSteps<T>,
+    previousWasEmpty: boolean,
+  ): Promise<T[]> {
+    const baseWidth = Math.max(limit, Math.min(MAX_WINDOW_WIDTH, limit * WINDOW_FACTOR));
+    const isScanning = this.#scanWidth > 0;
+    const window = { after: this.#cursor, width: Math.max(baseWidth, this.#scanWidth) };
+    // Measure before claiming, so that the cursor never passes a row that the claim has not seen.
+    // The cursor stays `baseWidth` rows short of the window's end, because transactions can commit
+    // out of id order.
+    const scanEnd = isScanning ? await steps.measure(window, baseWidth) : undefined;
+    this.#looksUpSuccessors ||= scanEnd !== undefined;
+    // If only that margin is left, the previous window has just covered it.
+    const isWindowAlreadyClaimed = previousWasEmpty && isScanning && scanEnd === undefined;
+    const claimed = isWindowAlreadyClaimed
+      ? []
+      : await this.#claimWithFreedRows(limit, steps, window);
+    // A concurrent claim has moved the cursor.
+    if (window.after !== this.#cursor) return claimed;
+    const isBatchFull = claimed.length === limit || totalBodyBytes(claimed) >= MAX_BATCH_BYTES;
+    if (scanEnd !== undefined) {
+      // A full batch may have left claimable rows in the window, so do not pass its last row.
+      this.#advanceCursor(
+        isBatchFull && compareIds(claimed.at(-1)!.id, scanEnd.id) < 0
+          ? claimed.at(-1)!.id
+          : scanEnd.id,
+        scanEnd.rows,
       );
     }
-    const behind = moving
-      ? end?.rows === window.width
-      : found.length === 0 || this.#unchecked-- <= 0;
-    this.#width = behind && !full
-      ? Math.max(2 * narrow, Math.min(MAX_WIDTH, window.width * GROWTH))
+    const mayHaveLaterRows = isScanning
+      ? scanEnd?.rows === window.width
+      : claimed.length === 0 || this.#shortClaimsLeft-- <= 0;
+    this.#scanWidth = mayHaveLaterRows && !isBatchFull
+      ? Math.max(2 * baseWidth, Math.min(MAX_WINDOW_WIDTH, window.width * SCAN_GROWTH_FACTOR))
       : 0;
-    if (moving) this.#unchecked = behind ? 0 : CHECK_EVERY;
-    return found;
+    if (isScanning) this.#shortClaimsLeft = mayHaveLaterRows ? 0 : SHORT_CLAIMS_PER_SCAN;
+    return claimed;
   }
 
-  #pass(id: string, rows: number): void {
-    if (compareIds(id, this.#after) <= 0) return;
-    this.#debt += Math.min(rows, Number(id) - Number(this.#after));
-    this.#after = id;
+  /** Moves the cursor forward to `id`, and adds the skipped rows (at most `rows`) to the debt. */
+  #advanceCursor(id: string, rows: number): void {
+    if (compareIds(id, this.#cursor) <= 0) return;
+    this.#rereadDebt += Math.min(rows, Number(id) - Number(this.#cursor));
+    this.#cursor = id;
   }
 
-  async #claim<T extends Found>(limit: number, steps: SweepSteps<T>, window: Window): Promise<T[]> {
+  /** Claims from a window and from the freed rows that are due, and remembers the successors. */
+  async #claimWithFreedRows<T extends ClaimedRow>(
+    limit: number,
+    steps: SweepSteps<T>,
+    window: Window,
+  ): Promise<T[]> {
     const nowMs = systemClock.elapsed();
-    const ids: string[] = [];
-    for (const [id, dueMs] of this.#freed) if (dueMs <= nowMs && ids.push(id) === limit) break;
-    const withNext = this.#withNext;
-    const found = await steps.claim(window, ids, withNext);
-    // The rows behind the one that has filled the batch are still free.
-    const last = bytesOf(found) >= MAX_BATCH_BYTES ? found.at(-1) : undefined;
-    for (const id of ids) if (!last || compareIds(id, last.id) <= 0) this.#freed.delete(id);
-    if (this.#successors.size > MAX_REMEMBERED + 2 * limit) this.#successors.clear();
-    for (const { id, nextId } of found) {
-      if (nextId !== undefined || !withNext) this.#successors.set(id, nextId ?? UNKNOWN);
+    const freedIds: string[] = [];
+    for (const [id, dueMs] of this.#freed) if (dueMs <= nowMs && freedIds.push(id) === limit) break;
+    const withNext = this.#looksUpSuccessors;
+    const claimed = await steps.claim(window, freedIds, withNext);
+    // If the byte limit cut the batch short, the freed rows after its last row are still free.
+    const cutoff = totalBodyBytes(claimed) >= MAX_BATCH_BYTES ? claimed.at(-1) : undefined;
+    for (const id of freedIds) {
+      if (!cutoff || compareIds(id, cutoff.id) <= 0) this.#freed.delete(id);
     }
-    return found;
+    if (this.#successors.size > MAX_REMEMBERED + 2 * limit) this.#successors.clear();
+    for (const { id, nextId } of claimed) {
+      if (nextId !== undefined || !withNext) this.#successors.set(id, nextId ?? UNKNOWN_SUCCESSOR);
+    }
+    return claimed;
   }
 }
 
-/** Returns the size of the bodies of some rows. */
-export function bytesOf(found: readonly Found[]): number {
-  return found.reduce((sum, { bytes }) => sum + bytes, 0);
+export function totalBodyBytes(rows: readonly ClaimedRow[]): number {
+  return rows.reduce((sum, { bytes }) => sum + bytes, 0);
 }

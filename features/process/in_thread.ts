@@ -1,7 +1,8 @@
 /**
- * The half of `runThreads` that runs inside each worker thread, started by `shutdownSignal`. It
- * receives stop requests from the parent, reports the health and events of the thread's clients,
- * and answers the parent's queries about queues. `thread_messages.ts` defines the protocol.
+ * The half of `runThreads` that runs inside each worker thread, once the user's module calls
+ * `shutdownSignal`. It receives stop requests from the parent, reports the health and events of the
+ * thread's clients, and answers the parent's queries about queues. `thread_messages.ts` defines the
+ * protocol.
  *
  * @module
  */
@@ -116,7 +117,7 @@ export class Parent {
     this.#scheduleReport(IDLE_REPORT_INTERVAL_MS);
   }
 
-  /** Answers a query with the client that consumes the queue or dead-letters to it, if any does. */
+  /** Uses the client that consumes the queue or dead-letters to it, or else the first client. */
   async #answerQuery(
     { is, id, queue, options }: Extract<ToThread, { queue: string }>,
   ): Promise<void> {

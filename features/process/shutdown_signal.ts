@@ -69,7 +69,8 @@ export function shutdownSignal(): ShutdownSignals {
     if (systemClock.elapsed() - lastSignalAtMs < DUPLICATE_SIGNAL_MS) return;
     lastSignalAtMs = systemClock.elapsed();
     if (stop.signal.aborted) {
-      // Hand a third signal back to the platform, but not a duplicate of this one.
+      // Stop listening, so that a third signal ends the process. Wait first, because a duplicate of
+      // the second signal may still arrive.
       setUnrefTimeout(DUPLICATE_SIGNAL_MS, dispose);
       return force.abort();
     }

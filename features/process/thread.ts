@@ -123,7 +123,8 @@ export class Thread {
 
   /**
    * Asks a client in the thread for a queue's size, the age of its oldest overdue timer
-   * (`"overdue"`), or its late schedules (`"late"`). The thread must be running.
+   * (`"overdue"`), or its late schedules (`"late"`). With the option `ofLine`, `"overdue"` measures
+   * the backlog of a fair queue instead. The thread must be running.
    */
   size(queue: string, options: object, is: "size" | "overdue" | "late" = "size"): Promise<unknown> {
     const [id, query] = [this.#nextQueryId++, Promise.withResolvers<unknown>()];
@@ -178,7 +179,7 @@ export class Thread {
         end(code === 0 ? undefined : serializeError(`the thread ended with the exit code ${code}`)),
     );
     native.on("message", (message) => {
-      // Ignore late messages from a native thread that has already been given up.
+      // Ignore late messages from a native thread that has already ended or been terminated.
       if (native !== this.#native) return;
       if (message.is === "failed") return end(message.error);
       isListening ||= message.is === "listening";

@@ -64,7 +64,7 @@ const checkers: WeakMap<SchemaProvider, Checker> = new WeakMap();
  * @returns The first violation as `<path>: <reason>`, or `null` if the data is valid or the URN has
  *   no schema.
  */
-// Every SDK offers `check`, `validate` and `wrap`. Contract: C287.
+// The contract defines three helpers: `check`, `validate` and `wrap`. Contract: C287.
 export async function check(
   provider: SchemaProvider,
   urn: string,

@@ -139,7 +139,7 @@ export type ForeignMark =
   /**
    * - `clear`: other SDKs leave the field unencrypted. They locate fields by a path string such as
    *   `a.b[]`, which cannot express nested arrays or names that contain its syntax.
-   * - `below`: the mark is inside another marked field, which other SDKs cannot decrypt.
+   * - `below`: the mark is inside another marked field. Other SDKs cannot decrypt nested marks.
    */
   | { readonly kind: "clear" | "below"; readonly path: string };
 

@@ -1,8 +1,8 @@
 /**
  * Copies encryption marks (`x-gdpr-sensitive`) from the output of a pipe or codec to its input.
  *
- * A pipe in zod or valibot has an input schema and an output schema. The library exports only the
- * input, because that is what gets published, but the author may have put the mark on the output.
+ * A pipe in zod or valibot has an input schema and an output schema. The input is what gets
+ * published, so that is the side to export, but the author may have put the mark on the output.
  *
  * @module
  */
@@ -33,7 +33,8 @@ export function withMarks(schema: JsonSchema, marks: readonly JsonSchema[]): Jso
  * Returns a minimal schema for each mark that `output` has and `input` does not.
  *
  * If the input declares the same field, the mark goes on that field. Otherwise the pipe converts
- * the value in an unknown way, so the whole input is marked.
+ * the value in an unknown way, so the whole input is marked. The whole input is also marked if the
+ * field is in a recursive schema, or is nested by anything other than `properties` and `items`.
  *
  * @param input Exports the input. Called only if `output` has a mark, valid or not.
  * @param isRoot True if the pipe is the whole payload. A mark on the root is rejected later, so it

@@ -54,8 +54,9 @@ export function plainSchema(exported: JsonSchema): JsonSchema {
 }
 
 /**
- * Merges two schemas that describe the same value. The keywords of `outer` win. If that could
- * overwrite a subschema with a mark, both schemas are also kept under `allOf`.
+ * Merges two schemas that describe the same value. The keywords of `outer` win, but no mark of
+ * `inner` is lost: if a subschema with a mark could be overwritten, both schemas are also kept
+ * under `allOf`.
  */
 function merge(inner: JsonSchema, outer: JsonSchema): Record<string, unknown> {
   const combined = { ...inner, ...outer };

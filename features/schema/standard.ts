@@ -41,7 +41,8 @@ export interface StandardJsonSchema<Input = unknown, Output = Input>
 
 /**
  * Wraps a JSON Schema as a Standard Schema that validates with {@linkcode validateSchema}. You
- * supply the type: write it by hand, or let {@linkcode contractsModule} generate it with the call.
+ * supply the type: write it by hand, or let {@linkcode contractsModule} generate the type and
+ * the definition.
  *
  * @param schema The JSON Schema.
  * @param options Where to send the warning about rules that the validator ignores.

@@ -9,7 +9,7 @@ import { escape } from "../../core/json.ts";
 import { isObject, isTypeName, type JsonSchema, TYPES, typesOf } from "./json_schema.ts";
 import { subschemasOf } from "./subschemas.ts";
 
-/** Keywords that are only annotations and need no warning, as are all that begin with `x-`. */
+/** Annotation keywords, which need no warning. Keywords that begin with `x-` need none either. */
 const ANNOTATIONS: readonly string[] = [
   "$schema",
   "$id",

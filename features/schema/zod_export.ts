@@ -66,7 +66,8 @@ export function exportZod(
     // A default such as `new Date()` would make every export differ from the last.
     if (def.defaultValue instanceof Date) delete jsonSchema["default"];
     if (!OPAQUE_TYPES.includes(def.type)) return;
-    // A recursive call only collects marks, so there a map or set with a mark is marked as a whole.
+    // A recursive call only collects marks. Instead of tagging a map or set, it marks the whole
+    // collection if the keys or values have a mark.
     if (ancestors.length === 0) jsonSchema[OPAQUE_TAG] = def.type;
     else if ([def.keyType, def.valueType].some((inner) => inner && hasMarks(exportPart(inner)))) {
       jsonSchema[MARK] ||= true;
@@ -79,7 +80,7 @@ export function exportZod(
   return converter.input({ target: TARGET_DRAFT, libraryOptions }) as JsonSchema;
 }
 
-/** A `zod/mini` schema has no converter, so it is exported as `{}`. */
+/** A nested `zod/mini` schema has no converter of its own, so the fallback exports it as `{}`. */
 function converterOf(schema: ZodSchema): Converter {
   return schema["~standard"].jsonSchema ?? { input: () => ({}) };
 }

@@ -67,12 +67,12 @@ export interface DrainOptions {
  */
 export async function drain(bq: BabelQueue, options: DrainOptions = {}): Promise<ConsumeResult> {
   const events = bq.events();
-  const handlerErrors: unknown[] = [];
+  const errors: unknown[] = [];
   const collecting = (async () => {
     for await (const event of events) {
       const isForDrainedQueue = options.queue === undefined || !("queue" in event) ||
         event.queue === options.queue;
-      if (event.type === "failed" && isForDrainedQueue) handlerErrors.push(event.error);
+      if (event.type === "failed" && isForDrainedQueue) errors.push(event.error);
     }
   })();
   let counts: ConsumeResult;
@@ -84,12 +84,10 @@ export async function drain(bq: BabelQueue, options: DrainOptions = {}): Promise
     await events.return?.();
     await collecting;
   }
-  if (handlerErrors.length === 1) throw handlerErrors[0];
-  if (handlerErrors.length > 1) {
-    const summary = `${handlerErrors.length} handler calls failed; the first: ${
-      messageOf(handlerErrors[0])
-    }`;
-    throw new AggregateError(handlerErrors, `Cannot drain: ${summary}`);
+  if (errors.length === 1) throw errors[0];
+  if (errors.length > 1) {
+    const summary = `${errors.length} handler calls failed; the first: ${messageOf(errors[0])}`;
+    throw new AggregateError(errors, `Cannot drain: ${summary}`);
   }
   return counts;
 }

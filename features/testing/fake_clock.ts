@@ -12,7 +12,8 @@ export interface FakeClock extends Clock {
   readonly pending: number;
   /**
    * Advances the time, and resolves the sleeps that become due, in order. As each sleep resolves,
-   * the clock shows its due time, and the work that it triggers runs before the next one does.
+   * the clock shows that sleep's due time. The work that it triggers runs before the next sleep
+   * resolves.
    *
    * @param ms The time to advance, in milliseconds, 0 or more. With 0, only pending work runs.
    * @throws {RangeError} when `ms` is negative or not finite.

@@ -110,9 +110,9 @@ export function recorder(): Recorder {
     const name = typeof typeOrPredicate === "function"
       ? "the event waited for"
       : `an event '${typeOrPredicate}'`;
-    const latestEvents = events.slice(-20).map((event) => `\n  ${describeEvent(event)}`).join("");
+    const last = events.slice(-20).map((event) => `\n  ${describeEvent(event)}`).join("");
     throw new Error(
-      `Cannot see ${name} within ${timeoutMs} ms; of ${events.length} events the last ones:${latestEvents}`,
+      `Cannot see ${name} within ${timeoutMs} ms; of ${events.length} events the last ones:${last}`,
     );
   };
   const of = <Type extends EventType>(type: Type): EventOf<Type>[] =>

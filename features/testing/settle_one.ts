@@ -12,7 +12,7 @@ import type {
 } from "../../transports/kit/transport.ts";
 
 /**
- * Settles a single delivery: acknowledges, retries, requeues or dead-letters it.
+ * Settles a single delivery, for example by acknowledging, retrying or dead-lettering it.
  *
  * @param subscription The subscription that received the delivery.
  * @param delivery The object that `receive` returned.

@@ -35,7 +35,7 @@ export const CONTEXT: TransportContext = {
   emit: () => {},
 };
 
-/** Sleeps in place of a handler's work, so that handlers overlap. It is never a deadline. */
+/** Simulates a handler's work, so that handlers overlap. Nothing has to finish within `ms`. */
 export function simulateWork(ms: number): Promise<void> {
   return systemClock.sleep(ms);
 }

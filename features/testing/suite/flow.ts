@@ -123,7 +123,7 @@ export const flowTests: readonly SuiteTest[] = [
       const client = fixture.client({ deadLetter: true, maxAttempts, circuitBreaker, retry });
       // The first failure opens the circuit. The later ones are probes, the trial runs that test
       // whether it can close. If failed probes counted as attempts, two would exhaust a message.
-      // For the first message of an ordered key, the second probe does count, so fail one fewer.
+      // If the broker orders by key, a message's second failed probe can count, so only one fails.
       const failures = fixture.capabilities.order === "key" ? 2 : 3;
       let calls = 0;
       client.bq.handle(URN, () => {

@@ -62,7 +62,7 @@ export const leaseTests: readonly SuiteTest[] = [
       const otherWork = fixture.work(other);
       await client.seen.waitFor("handled");
       await work.stop();
-      // The marker proves that the other worker can receive, and so could have taken the message.
+      // The marker shows that the other worker does receive from this queue.
       await client.bq.publish(URN, { marker: true });
       await eventually("the other worker gets a later message", () => hasSeenMarker);
       await otherWork.stop();

@@ -1,6 +1,6 @@
 /**
  * Transport suite tests for closing a transport, and for publishes that are very large or
- * interrupted. `defineTransport` implements these rules for the transports that are built on it.
+ * interrupted. A transport that is built on `defineTransport` inherits the rules for closing.
  *
  * @module
  */
@@ -12,7 +12,7 @@ import { bytes, envelope, text } from "./bodies.ts";
 import { CONTEXT, type Fixture, simulateWork, within } from "./fixture.ts";
 import type { SuiteTest } from "./test_function.ts";
 
-/** Exceeds every transport's _publish window_, its limit on publishes in flight. */
+/** Large enough that a transport with batch limits, such as Kafka, must split the publish. */
 const LARGE_PUBLISH_COUNT = 1_200;
 /** Long enough to publish that many messages to a slow server. */
 const LARGE_PUBLISH_TIMEOUT_MS = 120_000;

@@ -1,7 +1,7 @@
 /**
  * Transport suite tests for _poison_ messages, whose bodies are not valid envelopes. They must
- * never reach a handler. Their _route_ (dead-letter, drop, retry or leave to the broker) depends on
- * the client's options and the transport's policy.
+ * never reach a handler. Their _route_ is what happens to them instead, such as being dead-lettered
+ * or dropped. It depends on the client's options and the transport's policy.
  *
  * @module
  */

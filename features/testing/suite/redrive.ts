@@ -5,8 +5,8 @@
  *   and the run does not visit it again. A record is acknowledged only after it was published or
  *   restored. Contract: C185–C187, C196.
  * - A redriven message starts its count of attempts again. Contract: C186, C198.
- * - It has the replay marker, a header that sets `ctx.replay`, only if the run sets `bypass` and
- *   the broker carries headers. Contract: C191, C196.
+ * - A redriven message has the replay marker, a header that sets `ctx.replay`, only if the run sets
+ *   `bypass` and the broker carries headers. Contract: C191, C196.
  *
  * @module
  */

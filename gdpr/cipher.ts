@@ -1,5 +1,6 @@
 /**
- * The reference cipher of the contract: AES-GCM on WebCrypto, and a ring of keys for rotation.
+ * The `Cipher` interface of the `gdpr` plugin, and its two implementations: AES-GCM on WebCrypto,
+ * which is the BabelQueue contract's reference cipher, and a key ring for key rotation.
  *
  * @module
  */
@@ -12,13 +13,13 @@ import { withoutSecrets } from "../internal/util/secrets.ts";
 import { unwrapLines } from "../internal/util/typed_text.ts";
 import { Waves } from "./waves.ts";
 
-/** Encrypts and decrypts single values. */
-// Contract: C259.
+/** Encrypts and decrypts individual field values. */
+// `protect` and `unprotect` use it to change a payload in place. Contract: C259.
 export interface Cipher {
   /**
    * Encrypts a value.
    *
-   * @param plaintext The bytes.
+   * @param plaintext The bytes to encrypt.
    * @returns The ciphertext, as text.
    */
   encrypt(plaintext: Uint8Array<ArrayBuffer>): string | Promise<string>;
@@ -26,12 +27,15 @@ export interface Cipher {
    * Decrypts a value.
    *
    * @param ciphertext The result of `encrypt`.
-   * @returns The bytes.
+   * @returns The decrypted bytes.
    */
   decrypt(ciphertext: string): Uint8Array | Promise<Uint8Array>;
 }
 
-/** A key of 16, 24 or 32 bytes: raw, as base64 or base64url, as hex after `hex:`, or an AES-GCM key of WebCrypto. */
+/**
+ * A key of 16, 24 or 32 bytes. Pass the raw bytes, a base64 or base64url string, a hex string with
+ * the prefix `hex:`, or a WebCrypto AES-GCM key.
+ */
 export type AesKey = Uint8Array | string | CryptoKey;
 
 const NONCE_BYTES = 12;
@@ -39,9 +43,11 @@ const TAG_BYTES = 16;
 const KEY_BYTES: readonly number[] = [16, 24, 32];
 
 /**
- * AES-GCM. A ciphertext is the base64 of nonce (12 random bytes), encrypted bytes and tag (16 bytes), without
- * additional data. The PHP SDK puts the tag before the encrypted bytes. This class reads that order too, but PHP needs
- * the wrapper of the guide 'Other languages' to read ours.
+ * An AES-GCM cipher. A ciphertext is the base64 of a random nonce (12 bytes), the encrypted bytes
+ * and the authentication tag (16 bytes). No additional authenticated data is used.
+ *
+ * The PHP SDK puts the tag before the encrypted bytes. This class reads that layout too, but PHP
+ * needs the wrapper from the guide "Other languages" to read ours.
  *
  * @example Encrypt and decrypt
  * ```ts
@@ -53,50 +59,49 @@ const KEY_BYTES: readonly number[] = [16, 24, 32];
  * assert.equal(new TextDecoder().decode(await cipher.decrypt(ciphertext)), "Ada");
  * ```
  */
-// Contract: C272.
+// The layout is nonce, encrypted bytes, tag, and PHP's layout is read too. Contract: C272.
 export class AesGcmCipher implements Cipher {
   readonly #key: GcmKey;
 
   /**
-   * Creates an AES-GCM cipher for the plugin `gdpr`, from a key of 16, 24 or 32 bytes. Publishers
-   * and workers need the same key. To change it while messages are queued, use {@linkcode keyRing}.
+   * Creates a cipher for the `gdpr` plugin. Publishers and workers need the same key. To change the
+   * key while messages are queued, use {@linkcode keyRing}.
    *
-   * @param key The key.
-   * @throws {InvalidKeySizeError} when it does not have 16, 24 or 32 bytes, or is not an AES-GCM
-   *   key.
+   * @param key A key of 16, 24 or 32 bytes.
+   * @throws {InvalidKeySizeError} if the key has another length, or is not an AES-GCM key.
    */
   constructor(key: AesKey) {
     this.#key = new GcmKey(key);
   }
 
-  /** As {@linkcode Cipher.encrypt}; each call draws a new nonce. */
+  /** Encrypts a value with a new random nonce. See {@linkcode Cipher.encrypt}. */
   encrypt(plaintext: Uint8Array<ArrayBuffer>): Promise<string> {
     return this.#key.encrypt(plaintext);
   }
 
   /**
-   * As {@linkcode Cipher.decrypt}.
+   * Decrypts a value. See {@linkcode Cipher.decrypt}.
    *
-   * @param ciphertext The ciphertext.
-   * @returns The bytes.
-   * @throws {MalformedCiphertextError} when it is not base64, or shorter than nonce and tag.
-   * @throws {DecryptError} when it was written with another key, or changed.
+   * @param ciphertext The result of `encrypt`.
+   * @returns The decrypted bytes.
+   * @throws {MalformedCiphertextError} if it is not base64, or too short for a nonce and a tag.
+   * @throws {DecryptError} if it was encrypted with another key, or has been modified.
    */
   decrypt(ciphertext: string): Promise<Uint8Array<ArrayBuffer>> {
     return decryptWith([this.#key], ciphertext, "it was written with another key");
   }
 }
 
-/** One key, which is imported at its first use. */
+/** One AES-GCM key. Raw bytes are imported into WebCrypto on first use. */
 class GcmKey {
   readonly #material: Uint8Array<ArrayBuffer> | CryptoKey;
   readonly #waves: Waves = new Waves();
-  #imported: Promise<CryptoKey> | undefined;
-  /** The key once it is imported: each await that is spared counts, for there is one a field. */
+  #importing: Promise<CryptoKey> | undefined;
+  /** The result of `#importing`, cached to save an await for every field. */
   #key: CryptoKey | undefined;
 
   constructor(key: AesKey) {
-    this.#material = materialOf(key);
+    this.#material = toKeyMaterial(key);
     if (!isBytes(this.#material)) this.#key = this.#material;
   }
 
@@ -112,7 +117,7 @@ class GcmKey {
     return toBase64Text(bytes);
   }
 
-  /** Decrypts nonce, encrypted bytes and tag, in this order. */
+  /** Decrypts bytes that are laid out as nonce, encrypted bytes, tag. */
   open(bytes: Uint8Array<ArrayBuffer>): Promise<ArrayBuffer> {
     if (this.#key === undefined) return this.#import().then(() => this.open(bytes));
     const iv = bytes.subarray(0, NONCE_BYTES);
@@ -123,16 +128,19 @@ class GcmKey {
   async #import(): Promise<CryptoKey> {
     const usages: ("encrypt" | "decrypt")[] = ["encrypt", "decrypt"];
     const material = this.#material as Uint8Array<ArrayBuffer>;
-    this.#imported ??= crypto.subtle.importKey("raw", material, "AES-GCM", false, usages);
-    return this.#key = await this.#imported;
+    this.#importing ??= crypto.subtle.importKey("raw", material, "AES-GCM", false, usages);
+    return this.#key = await this.#importing;
   }
 }
 
-/** Tries our order with every key before that of PHP, so that our own values never pay for the second one. */
+/**
+ * Decrypts with the first key that fits. It tries our layout with every key before it tries PHP's,
+ * so that our own values never pay for the fallback.
+ */
 async function decryptWith(
   keys: readonly GcmKey[],
   ciphertext: string,
-  whyNot: string,
+  noKeyReason: string,
 ): Promise<Uint8Array<ArrayBuffer>> {
   const bytes = fromBase64(ciphertext);
   if (bytes === null || bytes.length < NONCE_BYTES + TAG_BYTES) {
@@ -145,13 +153,14 @@ async function decryptWith(
     );
   }
   let cause: unknown;
-  for (const isFromPhp of [false, true]) {
-    const ordered = isFromPhp ? withTagAtEnd(bytes) : bytes;
+  for (const isPhpLayout of [false, true]) {
+    const ordered = isPhpLayout ? withTagAtEnd(bytes) : bytes;
     for (const key of keys) {
       try {
         return new Uint8Array(await key.open(ordered));
       } catch (error) {
-        // A clear token or hash. The chance that a ciphertext has only these digits is below 10^-18.
+        // Pure hex is also valid base64, but is probably an unencrypted token or hash. The chance
+        // that a real ciphertext has only hex digits is below 10^-18.
         if (/^[0-9a-f]+$/i.test(ciphertext)) {
           throw new MalformedCiphertextError("Cannot decrypt a value: it is hex, not base64");
         }
@@ -159,10 +168,10 @@ async function decryptWith(
       }
     }
   }
-  throw new DecryptError(`Cannot decrypt a value: ${whyNot}, or it was changed`, { cause });
+  throw new DecryptError(`Cannot decrypt a value: ${noKeyReason}, or it was changed`, { cause });
 }
 
-/** Moves a tag that follows the nonce behind the encrypted bytes. */
+/** Converts PHP's layout (nonce, tag, encrypted bytes) to ours (nonce, encrypted bytes, tag). */
 function withTagAtEnd(bytes: Uint8Array<ArrayBuffer>): Uint8Array<ArrayBuffer> {
   const tagEnd = NONCE_BYTES + TAG_BYTES;
   const moved = new Uint8Array(bytes).copyWithin(NONCE_BYTES, tagEnd);
@@ -170,22 +179,22 @@ function withTagAtEnd(bytes: Uint8Array<ArrayBuffer>): Uint8Array<ArrayBuffer> {
   return moved;
 }
 
-/** Keys for rotation. */
+/** Options for {@linkcode keyRing}. */
 export interface KeyRingOptions {
-  /** Name of the key that new values are written with. */
+  /** The name of the key that encrypts new values. */
   readonly current: string;
-  /** All keys that values may have been written with, by name. */
+  /** All keys that values may have been encrypted with, by name. */
   readonly keys: Readonly<Record<string, AesKey>>;
 }
 
 /**
- * A cipher with several keys: it writes with the current one and reads what any of them wrote. A
- * ciphertext carries no key id, so it has the form of {@linkcode AesGcmCipher}. The current key is
- * tried first.
+ * Creates a cipher for key rotation. It encrypts with the current key and decrypts with any of the
+ * keys, trying the current key first. Ciphertexts carry no key id, so they have the same format as
+ * with {@linkcode AesGcmCipher}.
  *
- * @param options The keys.
+ * @param options The keys, and the name of the current key.
  * @returns The cipher.
- * @throws {InvalidKeySizeError} for a key of another length; the message has its name.
+ * @throws {InvalidKeySizeError} if a key has an invalid length. The message names the key.
  *
  * @example Rotate
  * ```ts
@@ -202,46 +211,53 @@ export interface KeyRingOptions {
  * );
  * ```
  */
-// Contract: C274.
+// Ciphertexts have no key id, so rotation is up to the cipher. Contract: C274.
 export function keyRing({ current, keys }: KeyRingOptions): Cipher {
-  const ciphers = new Map(Object.entries(keys).map(([name, key]) => [name, named(name, key)]));
-  const writer = ciphers.get(current);
-  if (writer === undefined) {
+  const keysByName = new Map(
+    Object.entries(keys).map(([name, key]) => [name, createNamedKey(name, key)]),
+  );
+  const currentKey = keysByName.get(current);
+  if (currentKey === undefined) {
     throw new InvalidKeySizeError(
-      `Cannot make a key ring: no key is called '${shownName(current)}', there are ${
-        [...ciphers.keys()].map((name) => `'${shownName(name)}'`).join(", ") || "none"
+      `Cannot make a key ring: no key is called '${printableName(current)}', there are ${
+        [...keysByName.keys()].map((name) => `'${printableName(name)}'`).join(", ") || "none"
       }`,
     );
   }
-  const readers = [writer, ...[...ciphers.values()].filter((cipher) => cipher !== writer)];
+  const orderedKeys = [currentKey, ...[...keysByName.values()].filter((key) => key !== currentKey)];
   return {
-    encrypt: (plaintext) => writer.encrypt(plaintext),
-    decrypt: (ciphertext) => decryptWith(readers, ciphertext, "no key of the ring fits"),
+    encrypt: (plaintext) => currentKey.encrypt(plaintext),
+    decrypt: (ciphertext) => decryptWith(orderedKeys, ciphertext, "no key of the ring fits"),
   };
 }
 
-/** A key is easily given in the place of its name, as text or as bytes. */
-function shownName(name: unknown): string {
+/** Makes a key's name safe for an error message, since it is easy to pass the key by mistake. */
+function printableName(name: unknown): string {
   return typeof name === "object" ? "***" : withoutSecrets(String(name));
 }
 
-function named(name: string, key: AesKey): GcmKey {
+/** Creates a key, and adds its name to the error if the key is invalid. */
+function createNamedKey(name: string, key: AesKey): GcmKey {
   try {
     return new GcmKey(key);
   } catch (error) {
     if (!(error instanceof InvalidKeySizeError)) throw error;
-    throw new InvalidKeySizeError(`${error.message} (key '${shownName(name)}')`);
+    throw new InvalidKeySizeError(`${error.message} (key '${printableName(name)}')`);
   }
 }
 
-function refuseKey(why: string): never {
+function refuseKey(reason: string): never {
   throw new InvalidKeySizeError(
-    `Cannot use a key: ${why}; AES-GCM takes ${KEY_BYTES.join(", ")} bytes`,
+    `Cannot use a key: ${reason}; AES-GCM takes ${KEY_BYTES.join(", ")} bytes`,
   );
 }
 
-/** As base64, 48 and 64 digits are no AES key, so they are hex. 32 digits are a key either way. */
-function bytesOf(key: string): Uint8Array<ArrayBuffer> {
+/**
+ * Decodes a key string. Even without the prefix `hex:`, 48 or 64 hex digits are read as hex,
+ * because as base64 they would not be an AES key. 32 digits are a valid key in both encodings, so
+ * they are rejected as ambiguous.
+ */
+function decodeKey(key: string): Uint8Array<ArrayBuffer> {
   const text = unwrapLines(key);
   if (/^[0-9a-f]{32}$/i.test(text)) {
     refuseKey(
@@ -252,12 +268,12 @@ function bytesOf(key: string): Uint8Array<ArrayBuffer> {
   return readKey(/^[0-9a-f]{48,}$/i.test(text) ? `hex:${text}` : text, refuseKey);
 }
 
-/** Takes a copy, so that a later change of the caller's bytes changes nothing. */
-function materialOf(key: AesKey): Uint8Array<ArrayBuffer> | CryptoKey {
+/** Validates a key. Bytes are copied, so that the caller cannot change them later. */
+function toKeyMaterial(key: AesKey): Uint8Array<ArrayBuffer> | CryptoKey {
   if (typeof key === "string" || isBytes(key)) {
-    const bytes = typeof key === "string" ? bytesOf(key) : new Uint8Array(key);
+    const bytes = typeof key === "string" ? decodeKey(key) : new Uint8Array(key);
     if (KEY_BYTES.includes(bytes.length)) return bytes;
-    // A file that is read without an encoding gives the bytes of its text.
+    // A likely mistake: reading a key file without an encoding returns the bytes of its text.
     const isText = typeof key !== "string" && /^[\s!-~]+$/.test(new TextDecoder().decode(bytes));
     refuseKey(`it has ${bytes.length} bytes${isText ? " that are text, so pass a string" : ""}`);
   }

@@ -1,28 +1,33 @@
 /**
- * Copies a payload, so that its marked members can be replaced.
+ * Deep-copies a payload, so that the `gdpr` plugin can encrypt or decrypt fields in place without
+ * changing the original.
  *
  * @module
  */
 
 import { orUndefined } from "../core/thrown.ts";
 
-/** Deeper data may have a cycle. */
+/** Deeper data may contain a cycle, so it is left to `structuredClone`. */
 const MAX_DEPTH = 64;
 
-/** A deep copy. `structuredClone` is slow, so it only gets data with more than plain objects and lists. */
+/**
+ * Returns a deep copy. `structuredClone` is slow, so it is only the fallback for data that has more
+ * than plain objects and arrays.
+ */
 export function copyOf<T extends object>(data: T): T {
-  return orUndefined(() => plainCopy(data, 0) as T) ?? structuredClone(data);
+  return orUndefined(() => copyPlainData(data, 0) as T) ?? structuredClone(data);
 }
 
-function plainCopy(value: unknown, depth: number): unknown {
+/** Copies plain objects and arrays. Throws on any other object, or at `MAX_DEPTH`. */
+function copyPlainData(value: unknown, depth: number): unknown {
   if (value === null || (typeof value !== "object" && typeof value !== "function")) return value;
   const prototype: unknown = depth < MAX_DEPTH && Object.getPrototypeOf(value);
   if (prototype === Array.prototype) {
-    return (value as unknown[]).map((item) => plainCopy(item, depth + 1));
+    return (value as unknown[]).map((item) => copyPlainData(item, depth + 1));
   }
   if (prototype !== Object.prototype) throw new TypeError("The data is not plain");
-  // After the spread, a member called `__proto__` is an own one, and is assigned like any other.
+  // The spread makes a key named `__proto__` an own property, so assigning to it below is safe.
   const copy: Record<string, unknown> = { ...value };
-  for (const name of Object.keys(copy)) copy[name] = plainCopy(copy[name], depth + 1);
+  for (const name of Object.keys(copy)) copy[name] = copyPlainData(copy[name], depth + 1);
   return copy;
 }

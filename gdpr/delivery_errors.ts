@@ -1,5 +1,6 @@
 /**
- * Keeps the decrypted values of a delivery out of its errors, and so out of its record, spans and events.
+ * Removes a delivery's decrypted values from its errors, so that they cannot leak into dead
+ * letters, spans or events. The `gdpr` plugin registers one cleaner for each delivery it decrypts.
  *
  * @module
  */
@@ -14,33 +15,43 @@ import type { Opened } from "./protect.ts";
 import { REDACTED } from "./quotes.ts";
 import { redact } from "./redact.ts";
 
-/** How valibot and arktype end a message with the value. zod names only its type there. */
-const RECEIVED =
+/**
+ * Matches the end of a valibot or arktype message, which quotes the invalid value. zod puts only
+ * the value's type there, which the lookahead excludes.
+ */
+const RECEIVED_VALUE =
   /( received |\(was )(?!(?:string|number|boolean|bigint|null|undefined|array|object)$).*/is;
 
-/** Makes the function that removes the marked values of a delivery from an error. */
-export function cleanerOf(marks: Marks, { values, recall }: Opened): ErrorCleaner {
-  let last: { readonly error: unknown } | undefined;
-  const clean = (thrown: unknown, more: readonly unknown[] = []): unknown => {
-    // An error passes each plugin on its way out.
-    if (last !== undefined && last.error === thrown && more.length === 0) return thrown;
-    const error = withoutReceived(forWorker(thrown), values);
-    last = { error: redact(error, [...recall(), ...more], (name) => marks.graph.declares(name)) };
-    return last.error;
+/** Creates the function that removes one delivery's personal values from an error. */
+export function createErrorCleaner(marks: Marks, { values, recall }: Opened): ErrorCleaner {
+  let lastCleaned: { readonly error: unknown } | undefined;
+  const clean = (thrown: unknown, extraValues: readonly unknown[] = []): unknown => {
+    // An error propagates through every plugin, so skip it if it has just been cleaned.
+    if (lastCleaned !== undefined && lastCleaned.error === thrown && extraValues.length === 0) {
+      return thrown;
+    }
+    const error = redactReceivedValue(forWorker(thrown), values);
+    lastCleaned = {
+      error: redact(error, [...recall(), ...extraValues], (name) => marks.graph.declares(name)),
+    };
+    return lastCleaned.error;
   };
   return Object.assign(clean, { values: recall });
 }
 
-/** A validator may quote the value after a transform, which no search finds. */
-function withoutReceived(error: unknown, values: readonly MarkedValue[]): unknown {
-  if (!isA(error, InvalidPayloadError) || !RECEIVED.test(error.violation)) return error;
+/**
+ * Redacts the received value in a validation error about a marked field. A validator may quote the
+ * value after transforming it, so a search for the original value would miss it.
+ */
+function redactReceivedValue(error: unknown, values: readonly MarkedValue[]): unknown {
+  if (!isA(error, InvalidPayloadError) || !RECEIVED_VALUE.test(error.violation)) return error;
   const { urn, violation } = error;
-  const marked = values.some((value) => {
+  const isAboutMarkedField = values.some((value) => {
     const path = keysOf(value).join(".");
     return violation.startsWith(`${path}:`) || violation.startsWith(`${path}.`);
   });
-  if (!marked) return error;
-  const replaced = (_: string, start: string): string =>
-    start + REDACTED + (start[0] === "(" ? ")" : "");
-  return new InvalidPayloadError(urn, violation.replace(RECEIVED, replaced));
+  if (!isAboutMarkedField) return error;
+  const replacer = (_: string, prefix: string): string =>
+    prefix + REDACTED + (prefix[0] === "(" ? ")" : "");
+  return new InvalidPayloadError(urn, violation.replace(RECEIVED_VALUE, replacer));
 }

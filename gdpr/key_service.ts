@@ -1,6 +1,10 @@
 /**
- * Tells an outage of the key service behind a cipher from a value that the cipher refuses. A cipher of the user
- * throws errors of any kind for both, so after an error it is tried on a value that is known to be good.
+ * Distinguishes an outage of a cipher's key service from a value that the cipher rejects, so that
+ * an outage does not use up a message's attempts.
+ *
+ * A user's cipher may throw any kind of error in both cases. So unless the error is conclusive, the
+ * cipher gets a _health check_: a call with a value that is known to be good. If that fails too,
+ * the service is down.
  *
  * @module
  */
@@ -10,39 +14,43 @@ import { forWorker, isInstruction, outage } from "../runtime/delivery/outage.ts"
 import type { Cipher } from "./cipher.ts";
 import { redact } from "./redact.ts";
 
-const DOING = "use the key service";
+const OUTAGE_ACTION = "use the key service";
 
-/** Codes, names, statuses and texts with which clients report a service that is away or busy. */
+/** Error codes, names, HTTP statuses and messages that indicate an unreachable or busy service. */
 const UNREACHABLE =
   /\b(ECONN\w+|ETIMEDOUT|ENOTFOUND|EAI_AGAIN|E\w+UNREACH|EPIPE|TimeoutError|ThrottlingException|fetch failed|error sending request)\b|^(429|503)$/m;
 
-/** Errors that are looked at behind an error. */
+/** Maximum number of errors examined along a `cause` chain. */
 const MAX_CAUSES = 8;
 
-/** A cipher whose outages cost a message no attempt. */
+/** Wraps a cipher, and tags the errors that are caused by an outage. */
 export class OutageAwareCipher {
   readonly #cipher: Cipher;
-  /** The last ciphertext that was read. With it, a worker that may only decrypt can try its cipher. */
-  #known: string | undefined;
+  /**
+   * The last ciphertext that was decrypted successfully. It allows a health check in a worker that
+   * has permission to decrypt but not to encrypt.
+   */
+  #lastGoodCiphertext: string | undefined;
 
   constructor(cipher: Cipher) {
     this.#cipher = cipher;
   }
 
   /**
-   * Returns the cipher for one message. Its members fail together, and share one trial. Another message needs its own,
-   * because the cipher may choose its key by the async context.
+   * Returns the cipher for one message. Its fields tend to fail together, so they share a running
+   * health check. Messages cannot share one, because the cipher may pick its key by async context.
    */
   forMessage(): Cipher {
-    let trial: Promise<boolean> | undefined;
-    const works = (): Promise<boolean> => trial ??= this.#works().finally(() => trial = undefined);
+    let pendingCheck: Promise<boolean> | undefined;
+    const checkHealth = (): Promise<boolean> =>
+      pendingCheck ??= this.#checkHealth().finally(() => pendingCheck = undefined);
     return {
       encrypt: (plaintext) => this.#encrypt(plaintext),
-      decrypt: (ciphertext) => this.#decrypt(ciphertext, works),
+      decrypt: (ciphertext) => this.#decrypt(ciphertext, checkHealth),
     };
   }
 
-  /** Rejects with the cipher's own error, without the clear value, and notes an outage. */
+  /** Rejects with the cipher's error, without the plaintext, and tagged if it is an outage. */
   async #encrypt(plaintext: Uint8Array<ArrayBuffer>): Promise<string> {
     try {
       return await this.#cipher.encrypt(plaintext);
@@ -50,37 +58,39 @@ export class OutageAwareCipher {
       const error = redact(thrown, [
         orUndefined(() => JSON.parse(new TextDecoder().decode(plaintext))),
       ]);
-      const down = isUnreachable(thrown) || !await succeeds(() => this.#cipher.encrypt(probe()));
-      throw down ? outage(error, DOING) : error;
+      const isOutage = isUnreachable(thrown) ||
+        !await succeeds(() => this.#cipher.encrypt(probeBytes()));
+      throw isOutage ? outage(error, OUTAGE_ACTION) : error;
     }
   }
 
   /** Rejects with a `DependencyError` during an outage. */
-  async #decrypt(ciphertext: string, works: () => Promise<boolean>): Promise<Uint8Array> {
-    for (let first = true;; first = false) {
+  async #decrypt(ciphertext: string, checkHealth: () => Promise<boolean>): Promise<Uint8Array> {
+    for (let isFirstTry = true;; isFirstTry = false) {
       try {
         const plaintext = await this.#cipher.decrypt(ciphertext);
-        this.#known = ciphertext;
+        this.#lastGoodCiphertext = ciphertext;
         return plaintext;
       } catch (error) {
         if (codeOf(error) === "decrypt_failed" || isInstruction(error)) throw error;
-        if (isUnreachable(error) || (first && !await works())) {
-          throw forWorker(outage(error, DOING));
+        if (isUnreachable(error) || (isFirstTry && !await checkHealth())) {
+          throw forWorker(outage(error, OUTAGE_ACTION));
         }
-        // The service may have come back between the error and the trial, so the value gets a second try.
-        if (!first) throw error;
+        // The service may have recovered between the error and the health check, so retry once.
+        if (!isFirstTry) throw error;
       }
     }
   }
 
-  async #works(): Promise<boolean> {
-    const [cipher, known] = [this.#cipher, this.#known];
-    return (known !== undefined && await succeeds(() => cipher.decrypt(known))) ||
-      await succeeds(async () => await cipher.decrypt(await cipher.encrypt(probe())));
+  /** Returns true if the cipher can decrypt the last good ciphertext, or complete a round trip. */
+  async #checkHealth(): Promise<boolean> {
+    const [cipher, lastGood] = [this.#cipher, this.#lastGoodCiphertext];
+    return (lastGood !== undefined && await succeeds(() => cipher.decrypt(lastGood))) ||
+      await succeeds(async () => await cipher.decrypt(await cipher.encrypt(probeBytes())));
   }
 }
 
-function probe(): Uint8Array<ArrayBuffer> {
+function probeBytes(): Uint8Array<ArrayBuffer> {
   return new TextEncoder().encode('"probe"');
 }
 
@@ -93,11 +103,14 @@ async function succeeds(call: () => unknown): Promise<boolean> {
   }
 }
 
-/** A cipher that caches keys passes the trial while its service is away, so these errors need none. */
+/**
+ * Returns true if the error or one of its causes shows an outage. Such errors skip the health
+ * check, which a cipher that caches keys would pass even while its service is down.
+ */
 function isUnreachable(error: unknown): boolean {
-  let at = error as { cause?: unknown; status?: unknown; statusCode?: unknown } | undefined;
-  for (let looked = 0; at && looked < MAX_CAUSES; looked++, at = at.cause as typeof at) {
-    const signs = [codeOf(at), typeNameOf(at), messageOf(at), at.status ?? at.statusCode];
+  let link = error as { cause?: unknown; status?: unknown; statusCode?: unknown } | undefined;
+  for (let depth = 0; link && depth < MAX_CAUSES; depth++, link = link.cause as typeof link) {
+    const signs = [codeOf(link), typeNameOf(link), messageOf(link), link.status ?? link.statusCode];
     if (signs.some((sign) => UNREACHABLE.test(String(sign)))) return true;
   }
   return false;

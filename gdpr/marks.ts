@@ -1,5 +1,9 @@
 /**
- * Finds the members of a payload that a schema marks as personal.
+ * Finds the personal data in a payload, for encryption, decryption and masking.
+ *
+ * A _mark_ is the keyword `x-gdpr-sensitive` on a field of a JSON Schema. A _place_ (`places.ts`)
+ * says whether one position in the payload is marked, and leads to the places below it.
+ * `markedValues` walks a payload and its places together.
  *
  * @module
  */
@@ -12,37 +16,37 @@ import { MarkGraph, markOf } from "../features/schema/marks.ts";
 import { memberPath } from "../features/schema/subschemas.ts";
 import type { Place } from "./places.ts";
 
-/** The part of a JSON Schema that is searched for marks. */
+/** A JSON Schema that may mark fields with `x-gdpr-sensitive`. */
 export type MarkedSchema = { readonly [keyword: string]: unknown };
 
-/** A marked place in a schema. */
+/** A field that a schema marks as personal data. */
 export interface SensitivePath {
   /**
-   * Fields joined by `.`, with `[]` for the items of a list, `[1]` for one of a tuple and `*` for
-   * the fields of a record; empty for the root.
+   * Field names joined by `.`, with `[]` for the items of an array, `[1]` for one item of a tuple,
+   * and `*` for the fields of a record. The path of the root is empty.
    */
   readonly path: string;
-  /** The mark's text; empty for `true`. */
+  /** The mark's value, such as `contact`. It is empty if the mark is `true`. */
   readonly category: string;
 }
 
-/** A member of a payload, at or above a mark. */
+/** A reference to a payload's field or array item that is marked, or may contain a marked value. */
 export interface MarkedValue {
-  /** The object or the list that holds it. */
+  /** The object or array that contains the value. */
   readonly holder: Record<string | number, unknown>;
-  /** Its name or index there. */
+  /** The value's name or index in `holder`. */
   readonly key: string | number;
-  /** The member that is its holder; undefined at the root. */
+  /** The reference to `holder`, or `undefined` if `holder` is the payload itself. */
   readonly parent: MarkedValue | undefined;
   readonly place: Place;
 }
 
 /**
- * Lists the marked places of a schema, below marked ones too. A recursive schema is listed down to its first
- * repetition.
+ * Lists the fields that a schema marks, including fields inside other marked fields. A recursive
+ * schema is listed down to its first repetition.
  *
- * @param schema The schema.
- * @returns The places, sorted by path.
+ * @param schema The JSON Schema.
+ * @returns The marked fields, sorted by path.
  *
  * @example
  * ```ts
@@ -61,74 +65,76 @@ export interface MarkedValue {
  * ]);
  * ```
  */
-// Contract: C256, C257.
+// Paths are sorted, and `$ref` and combinators are followed too. Contract: C256, C257.
 export function sensitivePaths(schema: MarkedSchema): SensitivePath[] {
   const graph = new MarkGraph(schema);
-  const found = new Map<string, string>();
-  graph.list((at, path) => {
-    const category = markOf(at);
-    if (category !== null && !found.has(path)) found.set(path, category);
-    return graph.leadsToMark(at);
+  const categories = new Map<string, string>();
+  graph.list((subschema, path) => {
+    const category = markOf(subschema);
+    if (category !== null && !categories.has(path)) categories.set(path, category);
+    return graph.leadsToMark(subschema);
   });
-  return [...found.keys()].sort().map((path) => ({ path, category: found.get(path)! }));
+  return [...categories.keys()].sort().map((path) => ({ path, category: categories.get(path)! }));
 }
 
 /**
- * Refuses a schema that would leave personal data in clear.
+ * Rejects a schema that has _faults_: marks that cannot be applied, and so would leave personal
+ * data unencrypted.
  *
- * @param faults The faults of the schema.
- * @param doing What cannot be done then.
- * @throws {BabelQueueError} `invalid_option`, with the first fault.
+ * @param action Completes the sentence "Cannot …" in the error message.
+ * @throws {BabelQueueError} `invalid_option`, which describes the first fault.
  */
-export function refuseFaults([fault]: readonly MarkFault[], doing: string): void {
+export function refuseFaults([fault]: readonly MarkFault[], action: string): void {
   if (fault === undefined) return;
-  throw new BabelQueueError("invalid_option", `Cannot ${doing}: in its schema, ${fault.text}`);
+  throw new BabelQueueError("invalid_option", `Cannot ${action}: in its schema, ${fault.text}`);
 }
 
 /**
- * Finds the marked values of a payload. Schema and data are walked together, so that names with dots and
- * lists in lists are reached. A member that is absent, or of another shape than the schema says, is passed
- * over. Contract: C260, C267, C268.
+ * Returns a payload's marked values, in the payload's order. Schema and data are walked together,
+ * which also reaches nested arrays and names that contain dots. A field is skipped if it is absent,
+ * or its shape differs from the schema's. Contract: C260, C267, C268.
  *
- * @param root The place of the payload.
- * @param data The payload.
- * @param inside True also finds the marked values inside a marked object or list.
- * @param onUnmarked Called for a field above a mark in which no marked value was found.
- * @returns The values, in the order of the data.
- * @throws {BabelQueueError} `invalid_data` when the way to a mark nests too deep, or leads through a `toJSON`.
+ * @param root The place of the whole payload, or `undefined` if the schema marks nothing.
+ * @param includeNested Whether to also search inside marked objects and arrays.
+ * @param onUnmarked Called for a field that could contain marked values, but had none.
+ * @throws {BabelQueueError} `invalid_data` if the path to a mark nests too deeply, or exists only
+ *   in the result of a `toJSON`.
  */
 export function markedValues(
   root: Place | undefined,
   data: unknown,
-  inside = false,
+  includeNested = false,
   onUnmarked?: (member: MarkedValue) => void,
 ): MarkedValue[] {
-  const found: MarkedValue[] = [];
-  const descend = (at: Place, value: unknown, depth: number, parent?: MarkedValue): void => {
+  const values: MarkedValue[] = [];
+  const descend = (outer: Place, value: unknown, depth: number, parent?: MarkedValue): void => {
     if (typeof value !== "object" || value === null) return;
     if (depth === MAX_NESTING) refuseNesting();
     const holder = value as MarkedValue["holder"];
-    if (typeof holder["toJSON"] === "function") refuseHidden(at, holder, parent);
+    if (typeof holder["toJSON"] === "function") refuseHiddenFields(outer, holder, parent);
     for (const key of Array.isArray(value) ? value.keys() : Object.keys(value)) {
-      const place = typeof key === "number" ? at.item(key) : at.member(key);
+      const place = typeof key === "number" ? outer.item(key) : outer.member(key);
       if (place === undefined || holder[key] === undefined) continue;
       const member = { holder, key, parent, place };
-      const foundBefore = found.length;
-      if (place.marked) found.push(member);
-      if (!place.marked || inside) descend(place, holder[key], depth + 1, member);
-      if (found.length === foundBefore) onUnmarked?.(member);
+      const countBefore = values.length;
+      if (place.marked) values.push(member);
+      if (!place.marked || includeNested) descend(place, holder[key], depth + 1, member);
+      if (values.length === countBefore) onUnmarked?.(member);
     }
   };
   if (root !== undefined) descend(root, data, 0);
-  return found;
+  return values;
 }
 
-/** The model of an ORM keeps its members elsewhere, and its `toJSON` would write them in clear. */
-function refuseHidden(at: Place, holder: object, parent: MarkedValue | undefined): void {
-  const written = applyToJson(holder, String(parent?.key ?? ""), "");
-  if (typeof written !== "object" || written === null) return;
-  for (const [key, value] of Object.entries(written)) {
-    const place = Array.isArray(written) ? at.item(Number(key)) : at.member(key);
+/**
+ * Throws if only `toJSON` exposes a field that is marked or leads to a mark. An ORM model keeps
+ * its fields elsewhere, so the walk would miss them, and `toJSON` would write them unencrypted.
+ */
+function refuseHiddenFields(outer: Place, holder: object, parent: MarkedValue | undefined): void {
+  const serialized = applyToJson(holder, String(parent?.key ?? ""), "");
+  if (typeof serialized !== "object" || serialized === null) return;
+  for (const [key, value] of Object.entries(serialized)) {
+    const place = Array.isArray(serialized) ? outer.item(Number(key)) : outer.member(key);
     if (place === undefined || value === undefined) continue;
     if (Object.prototype.propertyIsEnumerable.call(holder, key)) continue;
     throw new BabelQueueError(
@@ -141,9 +147,8 @@ function refuseHidden(at: Place, holder: object, parent: MarkedValue | undefined
 }
 
 /**
- * Refuses a value that nests deeper than an envelope may, before the engine's own code runs out of stack on it.
- *
- * @throws {BabelQueueError} `invalid_data`.
+ * Throws `invalid_data` if a value nests deeper than an envelope may. Call it before the engine's
+ * own recursive code, such as `structuredClone`, can overflow the stack on that value.
  */
 export function checkNesting(value: unknown, seen: Set<object> = new Set(), depth = 0): void {
   if (typeof value !== "object" || value === null || ArrayBuffer.isView(value) || seen.has(value)) {
@@ -161,14 +166,16 @@ function refuseNesting(): never {
   );
 }
 
-/** The names and indexes from the root to a value. */
+/** Returns the names and indexes that lead from the root to a value. */
 export function keysOf(value: MarkedValue): (string | number)[] {
   const keys: (string | number)[] = [];
-  for (let at: MarkedValue | undefined = value; at; at = at.parent) keys.push(at.key);
+  for (let current: MarkedValue | undefined = value; current; current = current.parent) {
+    keys.push(current.key);
+  }
   return keys.reverse();
 }
 
-/** The path of a value, with indexes: `addresses[0].line`. */
+/** Returns a value's path, such as `addresses[0].line`. */
 export function pathOf(value: MarkedValue): string {
   return keysOf(value).reduce<string>(
     (path, key) => typeof key === "number" ? `${path}[${key}]` : memberPath(path, key),
@@ -176,12 +183,12 @@ export function pathOf(value: MarkedValue): string {
   );
 }
 
-/** Reads a marked value. */
+/** Reads the current value from the payload. */
 export function valueOf({ holder, key }: MarkedValue): unknown {
   return holder[key];
 }
 
-/** Replaces a marked value. It is an own member, so one called `__proto__` stays an ordinary one. */
-export function replace({ holder, key }: MarkedValue, next: unknown): void {
-  holder[key] = next;
+/** Overwrites the value in the payload. The key is an own property, so `__proto__` is safe too. */
+export function replace({ holder, key }: MarkedValue, newValue: unknown): void {
+  holder[key] = newValue;
 }

@@ -1,5 +1,6 @@
 /**
- * Masks for logs, and an audit of names that sound personal.
+ * Two helpers for schemas that mark personal data with `x-gdpr-sensitive`. `mask` hides the marked
+ * fields for logging, and `audit` lists fields that may need a mark.
  *
  * @module
  */
@@ -17,18 +18,18 @@ import {
 } from "./marks.ts";
 import { Marks } from "./places.ts";
 
-/** Field names that suggest personal data, as in the contract's own audit. */
-// Contract: C276.
+/** Field names that suggest personal data, as in the BabelQueue contract's own audit. */
+// An audit lists unmarked fields whose names sound personal. Contract: C276.
 export const PERSONAL_NAMES: RegExp =
   /email|e_mail|mail|ssn|phone|msisdn|tckn|national_id|passport|iban|credit_card|card_number|cvv|address|birth|dob/i;
 
 /**
- * Copies a payload with its marked fields masked, for a log. A string keeps its first character:
- * `a***`; everything else becomes `***`. A marked root becomes `***` as a whole.
+ * Copies a payload with its marked fields masked, for logging. A string keeps its first character,
+ * as in `a***`, and any other value becomes `***`. A marked root is masked as a whole.
  *
  * @param data The unencrypted payload.
- * @param schema The schema of its URN.
- * @returns The copy.
+ * @param schema The JSON Schema of the message's URN.
+ * @returns The masked copy.
  * @throws {BabelQueueError} `invalid_option` for a mark that cannot be applied; `invalid_data` for
  *   a payload that nests deeper than an envelope may.
  *
@@ -41,32 +42,33 @@ export const PERSONAL_NAMES: RegExp =
  * assert.deepEqual(mask({ id: 7, email: "ada@example.com" }, schema), { id: 7, email: "a***" });
  * ```
  */
-// Contract: C275.
+// A mask is `***`, after the first character if the value is a string. Contract: C275.
 export function mask(data: unknown, schema: MarkedSchema): unknown {
   const { root, faults } = new Marks(schemaOf(schema, "a payload"));
-  if (root?.marked) return masked(data);
+  if (root?.marked) return maskValue(data);
   refuseFaults(faults, "mask a payload");
   checkNesting(data);
-  // The copy has no `toJSON`, so a member that hides behind one is found here.
+  // Called only for its check: it throws if a marked field is hidden behind a `toJSON`. That must
+  // happen on the original, because the clone has no `toJSON`.
   markedValues(root, data);
   const copy: unknown = structuredClone(data);
-  for (const value of markedValues(root, copy)) replace(value, masked(valueOf(value)));
+  for (const value of markedValues(root, copy)) replace(value, maskValue(valueOf(value)));
   return copy;
 }
 
-function masked(value: unknown): string {
+function maskValue(value: unknown): string {
   if (typeof value !== "string") return "***";
-  const [first = ""] = value;
-  return `${first}***`;
+  const [firstCharacter = ""] = value;
+  return `${firstCharacter}***`;
 }
 
 /**
- * Lists fields whose names suggest personal data and that no mark covers. Objects and lists are not
- * listed themselves; their fields are.
+ * Lists the fields whose names suggest personal data, but that no mark covers. An object or array
+ * is not listed itself, but its fields are checked.
  *
- * @param schema The schema.
- * @param names Names that suggest personal data.
- * @returns Their paths, sorted.
+ * @param schema The JSON Schema.
+ * @param names Matches the names that suggest personal data.
+ * @returns The paths of these fields, sorted.
  *
  * @example
  * ```ts
@@ -76,20 +78,22 @@ function masked(value: unknown): string {
  * assert.deepEqual(audit({ properties: { email: { type: "string" }, id: {} } }), ["email"]);
  * ```
  */
-// Contract: C276.
+// An audit lists unmarked fields whose names sound personal. Contract: C276.
 export function audit(schema: MarkedSchema, names: RegExp = PERSONAL_NAMES): string[] {
   const graph = new MarkGraph(schema);
-  const sounds = new RegExp(names.source, names.flags.replace(/[gy]/g, ""));
-  const [found, covered] = [new Set<string>(), new Set<string>()];
-  graph.list((at, path, steps) => {
-    const all = graph.together([at]);
-    if (all.some((one) => markOf(one) !== null)) covered.add(path);
-    const last = steps.at(-1);
-    const personal = last?.target === "member" && sounds.test(last.key as string);
-    if (personal && !all.some(isContainer)) found.add(path);
-    return !covered.has(path);
+  // The flags `g` and `y` would make `test` stateful.
+  const namePattern = new RegExp(names.source, names.flags.replace(/[gy]/g, ""));
+  const [personalPaths, markedPaths] = [new Set<string>(), new Set<string>()];
+  graph.list((subschema, path, steps) => {
+    const applicable = graph.together([subschema]);
+    if (applicable.some((candidate) => markOf(candidate) !== null)) markedPaths.add(path);
+    const lastStep = steps.at(-1);
+    const hasPersonalName = lastStep?.target === "member" &&
+      namePattern.test(lastStep.key as string);
+    if (hasPersonalName && !applicable.some(isContainer)) personalPaths.add(path);
+    return !markedPaths.has(path);
   });
-  return [...found].filter((path) => !covered.has(path)).sort();
+  return [...personalPaths].filter((path) => !markedPaths.has(path)).sort();
 }
 
 function isContainer(schema: MarkedSchema): boolean {

@@ -1,8 +1,8 @@
 /**
- * Encryption of personal data inside a payload: the fields that a schema marks with
+ * Encrypts the personal data in a payload: the fields that its schema marks with
  * `x-gdpr-sensitive`.
  *
- * @example Encrypt what is personal
+ * @example Encrypt personal data
  * ```ts
  * import { AesGcmCipher, protect } from "@bq/core/gdpr";
  * import assert from "node:assert/strict";

@@ -1,6 +1,15 @@
 /**
- * The marks of a schema, by the place in the data that they cover. Every alternative of a schema counts, so a
- * place depends on names and indexes alone, and the clear and the encrypted payload have the same places.
+ * Compiles a JSON Schema into a structure that says which parts of a payload to encrypt.
+ *
+ * A _mark_ is the keyword `x-gdpr-sensitive`. A _place_ combines all subschemas that describe one
+ * position in the payload. `markedValues` starts at the root place, and steps to a child place for
+ * each field name or array index. Places are created on demand and cached.
+ *
+ * Every alternative of a schema (`anyOf`, `if` and so on) applies, whatever the value is. A place
+ * therefore depends only on names and indexes, and is the same before and after encryption.
+ *
+ * The SDKs of other languages follow only `properties` and `items`. A subschema that can be reached
+ * in that way is _portable_.
  *
  * @module
  */
@@ -11,13 +20,14 @@ import { type MarkFault, markFaults } from "../features/schema/mark_faults.ts";
 import { MarkGraph, markOf } from "../features/schema/marks.ts";
 import { REFERENCES, type Subschema } from "../features/schema/subschemas.ts";
 
-/** A schema, prepared for walks over data. */
+/** The analysis of one schema's marks. */
 export class Marks {
   readonly graph: MarkGraph;
+  /** The marks that cannot be applied, such as a misspelt one. */
   readonly faults: readonly MarkFault[];
-  /** The place of the payload; undefined when the schema marks nothing. */
+  /** The place of the whole payload, or `undefined` if the schema marks nothing. */
   readonly root: Place | undefined;
-  readonly #ids: Map<JsonSchema, number> = new Map();
+  readonly #schemaIds: Map<JsonSchema, number> = new Map();
   readonly #places: Map<string, Place> = new Map();
 
   constructor(schema: JsonSchema) {
@@ -27,105 +37,122 @@ export class Marks {
   }
 
   /**
-   * The place that some schemas describe. A recursive schema comes back to the same object.
+   * Returns the place that `schemas` describe, or `undefined` if no mark is at or below it. The
+   * same schemas give the same object, so a recursive schema has a finite number of places.
    *
-   * @param schemas The schemas.
-   * @param portable The one that the other SDKs find there, if any.
-   * @returns The place; undefined when no mark is there or below it.
+   * @param portableCandidate The subschema that other SDKs find at this position, if any.
    */
-  placeOf(schemas: readonly JsonSchema[], portable: unknown): Place | undefined {
-    const all = this.graph.together(schemas).filter((schema) => this.graph.leadsToMark(schema));
-    if (all.length === 0) return undefined;
-    const shared = all.find((schema) => schema === portable);
-    const key = `${all.map((schema) => this.#idOf(schema)).sort()} ${shared && this.#idOf(shared)}`;
-    if (!this.#places.has(key)) this.#places.set(key, new Place(this, all, shared));
+  placeOf(schemas: readonly JsonSchema[], portableCandidate: unknown): Place | undefined {
+    const relevant = this.graph.together(schemas).filter((schema) =>
+      this.graph.leadsToMark(schema)
+    );
+    if (relevant.length === 0) return undefined;
+    const portable = relevant.find((schema) => schema === portableCandidate);
+    const key = `${relevant.map((schema) => this.#idOf(schema)).sort()} ${
+      portable && this.#idOf(portable)
+    }`;
+    if (!this.#places.has(key)) this.#places.set(key, new Place(this, relevant, portable));
     return this.#places.get(key);
   }
 
   #idOf(schema: JsonSchema): number {
-    if (!this.#ids.has(schema)) this.#ids.set(schema, this.#ids.size);
-    return this.#ids.get(schema)!;
+    if (!this.#schemaIds.has(schema)) this.#schemaIds.set(schema, this.#schemaIds.size);
+    return this.#schemaIds.get(schema)!;
   }
 }
 
-/** A schema, and a test for the names or indexes that it covers. */
+/** A subschema, and a predicate for the field names or array indexes that it applies to. */
 type Rule<Key> = readonly [schema: JsonSchema, covers: (key: Key) => boolean];
 
-/** A place in the data, at or above a mark. */
+/** A position in a payload that is marked, or has a mark below it. */
 export class Place {
-  /** True when the value here is encrypted. */
+  /** True if the value at this position is to be encrypted. */
   readonly marked: boolean;
-  /** True when the mark here is found through `properties` and `items` alone, as in the contract. */
+  /** True if the mark is on the portable subschema, so that other SDKs find it too. */
   readonly portable: boolean;
   readonly #marks: Marks;
-  readonly #shared: JsonSchema | undefined;
-  readonly #named: Map<string, JsonSchema[]> = new Map();
-  readonly #members: Rule<string>[] = [];
-  readonly #items: Rule<number>[] = [];
-  /** From this index on, all items are alike. */
+  readonly #portableSchema: JsonSchema | undefined;
+  readonly #schemasByName: Map<string, JsonSchema[]> = new Map();
+  /** Rules for fields that are matched by a pattern, or by not being declared. */
+  readonly #memberRules: Rule<string>[] = [];
+  readonly #itemRules: Rule<number>[] = [];
+  /** All items from this index on have the same place. */
   #tupleLength = 0;
-  readonly #below: Map<string | number, Place | undefined> = new Map();
+  /** The cache of child places. An `undefined` entry means that the child leads to no mark. */
+  readonly #children: Map<string | number, Place | undefined> = new Map();
 
-  constructor(marks: Marks, schemas: readonly JsonSchema[], shared: JsonSchema | undefined) {
+  constructor(marks: Marks, schemas: readonly JsonSchema[], portable: JsonSchema | undefined) {
     this.#marks = marks;
-    this.#shared = shared;
+    this.#portableSchema = portable;
     this.marked = schemas.some((schema) => markOf(schema) !== null);
-    this.portable = shared !== undefined && markOf(shared) !== null;
+    this.portable = portable !== undefined && markOf(portable) !== null;
     for (const schema of schemas) {
       for (const step of marks.graph.steps(schema)) {
-        if (marks.graph.leadsToMark(step.schema)) this.#add(schema, step);
+        if (marks.graph.leadsToMark(step.schema)) this.#addSubschema(schema, step);
       }
     }
   }
 
-  /** The place of a member; undefined when no mark is there or below it. */
+  /** Returns the place of a field, or `undefined` if no mark is at or below it. */
   member(name: string): Place | undefined {
-    const named = this.#named.get(name);
-    if (named === undefined && this.#members.length === 0) return undefined;
-    const rules = this.#members.map(([, covers]) => covers(name));
-    // The names of a record share their places, so that data does not grow this map.
-    return this.#kept(named ? `.${name}` : rules.join(), () => {
-      const covering = this.#members.filter((_, index) => rules[index]).map(([schema]) => schema);
-      const properties = this.#shared?.["properties"];
-      const shared = named && isObject(properties) ? properties[name] : undefined;
-      return this.#marks.placeOf([...named ?? [], ...covering], shared);
+    const declared = this.#schemasByName.get(name);
+    if (declared === undefined && this.#memberRules.length === 0) return undefined;
+    const matches = this.#memberRules.map(([, covers]) => covers(name));
+    // Undeclared names are cached by the rules that they match, so that a record's arbitrary keys
+    // cannot grow the cache.
+    return this.#cachedChild(declared ? `.${name}` : matches.join(), () => {
+      const covering = this.#memberRules.filter((_, index) => matches[index]).map(([schema]) =>
+        schema
+      );
+      const properties = this.#portableSchema?.["properties"];
+      const portable = declared && isObject(properties) ? properties[name] : undefined;
+      return this.#marks.placeOf([...declared ?? [], ...covering], portable);
     });
   }
 
-  /** The place of an item; undefined when no mark is there or below it. */
+  /** Returns the place of an array item, or `undefined` if no mark is at or below it. */
   item(index: number): Place | undefined {
-    return this.#kept(Math.min(index, this.#tupleLength), () => {
-      const covering = this.#items.filter(([, covers]) => covers(index)).map(([schema]) => schema);
-      return this.#marks.placeOf(covering, this.#shared?.["items"]);
+    return this.#cachedChild(Math.min(index, this.#tupleLength), () => {
+      const covering = this.#itemRules.filter(([, covers]) => covers(index)).map(([schema]) =>
+        schema
+      );
+      return this.#marks.placeOf(covering, this.#portableSchema?.["items"]);
     });
   }
 
-  #kept(key: string | number, find: () => Place | undefined): Place | undefined {
-    if (!this.#below.has(key)) this.#below.set(key, find());
-    return this.#below.get(key);
+  #cachedChild(key: string | number, compute: () => Place | undefined): Place | undefined {
+    if (!this.#children.has(key)) this.#children.set(key, compute());
+    return this.#children.get(key);
   }
 
-  #add(outer: JsonSchema, { keyword, key, target, schema }: Subschema): void {
+  /** Records which fields or items a subschema of `outer` applies to. */
+  #addSubschema(outer: JsonSchema, { keyword, key, target, schema }: Subschema): void {
     if (target === "member") {
-      this.#named.set(key as string, [...this.#named.get(key as string) ?? [], schema]);
+      this.#schemasByName.set(key as string, [
+        ...this.#schemasByName.get(key as string) ?? [],
+        schema,
+      ]);
     } else if (target === "pattern") {
-      // `^(.*)$` stands for any name, line breaks included. A pattern of another language covers every name.
-      const pattern = compiled(key as string, "s");
-      this.#members.push([schema, (name) => pattern?.test(name) ?? true]);
+      // The flag `s` lets `^(.*)$` match any name, even with line breaks. A pattern that JavaScript
+      // cannot compile, because it was written for another language, covers every name.
+      const pattern = tryCompile(key as string, "s");
+      this.#memberRules.push([schema, (name) => pattern?.test(name) ?? true]);
     } else if (target === "otherMembers") {
-      const declaring = keyword === "additionalProperties"
+      // `additionalProperties` sees only the names that `outer` itself declares, whereas
+      // `unevaluatedProperties` also sees those behind `allOf` and references.
+      const declaringSchemas = keyword === "additionalProperties"
         ? [outer]
         : this.#marks.graph.together([outer], alwaysApplies);
-      const declares = declaredBy(declaring);
-      this.#members.push([schema, (name) => !declares(name)]);
+      const isDeclared = declaredBy(declaringSchemas);
+      this.#memberRules.push([schema, (name) => !isDeclared(name)]);
     } else if (target === "item") {
       this.#tupleLength = Math.max(this.#tupleLength, key as number + 1);
-      this.#items.push([schema, (index) => index === key]);
+      this.#itemRules.push([schema, (index) => index === key]);
     } else if (target === "items" || target === "otherItems") {
       const tuple = [outer["items"], outer["prefixItems"]].find(Array.isArray);
-      const first = target === "items" ? 0 : tuple?.length ?? 0;
-      this.#tupleLength = Math.max(this.#tupleLength, first);
-      this.#items.push([schema, (index) => index >= first]);
+      const firstIndex = target === "items" ? 0 : tuple?.length ?? 0;
+      this.#tupleLength = Math.max(this.#tupleLength, firstIndex);
+      this.#itemRules.push([schema, (index) => index >= firstIndex]);
     }
   }
 }
@@ -134,15 +161,19 @@ function alwaysApplies({ keyword }: Subschema): boolean {
   return keyword === "allOf" || REFERENCES.includes(keyword);
 }
 
+/** Returns a predicate for the names that `properties` or `patternProperties` declare. */
 function declaredBy(schemas: readonly JsonSchema[]): (name: string) => boolean {
   const keysOf = (keyword: string): string[] =>
     schemas.map((schema) => schema[keyword]).filter(isObject).flatMap(Object.keys);
   const names = new Set(keysOf("properties"));
-  const patterns = keysOf("patternProperties").map((source) => compiled(source, ""));
+  const patterns = keysOf("patternProperties").map((source) => tryCompile(source, ""));
   return (name) => names.has(name) || patterns.some((pattern) => pattern?.test(name));
 }
 
-/** Without the flag `u`, JavaScript would read the `\A` of a Python pattern as a letter and match no name. */
-function compiled(source: string, flags: string): RegExp | undefined {
+/**
+ * Compiles a pattern, or returns `undefined` if JavaScript rejects it. Without the flag `u`, the
+ * `\A` of a Python pattern would be read as a letter, and the pattern would silently match no name.
+ */
+function tryCompile(source: string, flags: string): RegExp | undefined {
   return orUndefined(() => new RegExp(source, `u${flags}`));
 }

@@ -6,8 +6,8 @@
  * (`seal`) or decrypts (`open`) the marked fields of the copy in place, and passes the copy on.
  *
  * `Marks` is the analysis of one schema. Its `graph` links the subschemas. Its `root` leads to the
- * marked fields, if there are any. Its `faults` are marks that cannot be applied, such as a misspelt
- * one. A _foreign_ mark works here, but not in the SDKs of other languages, and so gets a warning.
+ * marked fields, if there are any. Its `faults` are marks that cannot be applied, such as a typo.
+ * A _foreign_ mark works here, but not in the SDKs of other languages, and so gets a warning.
  *
  * "Contract:" cites the numbered rules in `docs/contract/`.
  *
@@ -35,7 +35,7 @@ import { REFERENCES } from "../features/schema/subschemas.ts";
 import { callable, checkOptions, flag } from "../internal/util/option_checks.ts";
 import type { Cipher } from "./cipher.ts";
 import { copyOf } from "./copy.ts";
-import { cleanerOf } from "./delivery_errors.ts";
+import { createErrorCleaner } from "./delivery_errors.ts";
 import { OutageAwareCipher } from "./key_service.ts";
 import { type MarkedSchema, markedValues, pathOf, refuseFaults } from "./marks.ts";
 import { Marks } from "./places.ts";
@@ -43,25 +43,25 @@ import { acceptClearCheck, open, type Opened, seal, type UnprotectOptions } from
 import { type GdprSetup, watchRepeat } from "./repeated.ts";
 import { IS_GDPR, UnusedMarks } from "./unused_marks.ts";
 
-/** Options of {@linkcode gdpr}. `acceptClear` lets marked fields arrive unencrypted. */
+/** Options for {@linkcode gdpr}. `acceptClear` lets marked fields arrive unencrypted. */
 export interface GdprOptions<Schemas = SchemaProvider>
   extends Pick<UnprotectOptions, "acceptClear"> {
-  /** A provider, or a list of definitions. The marks of a URN's schema say what is encrypted. */
+  /** A schema provider, or a list of definitions. A URN's schema marks the fields to encrypt. */
   readonly schemas: Schemas;
   /**
    * Encrypts and decrypts the marked fields: an `AesGcmCipher`, a `keyRing`, or your own cipher.
    */
   readonly cipher: Cipher;
   /**
-   * False only decrypts, and publishes unencrypted. It is the first step of a rollout, until every
-   * worker can decrypt.
+   * If false, the plugin only decrypts, and publishes unencrypted. Use this as the first step of a
+   * rollout, until every worker can decrypt.
    *
    * @default {true}
    */
   readonly encrypt?: boolean;
   /**
-   * Called once for each mark that encrypts nothing, or whose field the other SDKs leave
-   * unencrypted or cannot decrypt, and for each marked definition that `schemas` lacks.
+   * Called once for each mark that encrypts nothing, or whose field other SDKs leave unencrypted or
+   * cannot decrypt. Also called for each definition that has marks but is missing from `schemas`.
    *
    * @default {console.warn}
    */
@@ -69,9 +69,9 @@ export interface GdprOptions<Schemas = SchemaProvider>
 }
 
 /**
- * Encrypts the fields that the URN's schema marks with `x-gdpr-sensitive`. On publish, it encrypts
- * them after every schema has validated them. On delivery, it decrypts them before validation and
- * the handler.
+ * Creates a plugin that encrypts the fields that a URN's schema marks with `x-gdpr-sensitive`. On
+ * publish, it encrypts them after every schema has validated them. On delivery, it decrypts them
+ * before validation and the handler.
  *
  * A retry or a dead letter carries the original bytes, so the fields stay encrypted. A message that
  * cannot be decrypted is retried or dead-lettered like any failure. Decrypted values are removed
@@ -79,12 +79,12 @@ export interface GdprOptions<Schemas = SchemaProvider>
  *
  * Register it last: the other plugins then see ciphertext in `handle`, and plaintext in `publish`.
  *
- * @param options Schemas and cipher.
+ * @param options The schemas, the cipher and other settings.
  * @returns The plugin.
- * @throws {BabelQueueError} `invalid_option` when one of them is missing; for definitions, the
- *   errors of `definitionProvider`.
+ * @throws {BabelQueueError} `invalid_option` if `schemas` or `cipher` is missing. For a list of
+ *   definitions, it also throws the errors of `definitionProvider`.
  *
- * @example Encrypt what is personal
+ * @example Encrypt personal data
  * ```ts
  * import { BabelQueue, memory } from "@bq/core";
  * import { AesGcmCipher, gdpr } from "@bq/core/gdpr";
@@ -108,7 +108,8 @@ export interface GdprOptions<Schemas = SchemaProvider>
  * assert.deepEqual(seen, [{ id: 7, email: "ada@example.com" }, true]);
  * ```
  */
-// Contract: C264, C269.
+// Encryption follows validation, decryption precedes it, and a `DecryptError` names the field's
+// path but never its value. Contract: C264, C269.
 export function gdpr(
   options: GdprOptions<SchemaProvider | readonly MessageDefinition<unknown, unknown>[]>,
 ): Plugin {
@@ -135,8 +136,8 @@ export function gdpr(
   const warned = new Once();
   const unusedMarks = new UnusedMarks(onWarning);
 
-  /** Returns the marks of a URN's schema, if it has a schema, and warns once of their problems. */
-  const marksOf = async (urn: string): Promise<Marks | undefined> => {
+  /** Returns the marks of a URN's schema, if there is one, and warns once about their problems. */
+  const loadMarks = async (urn: string): Promise<Marks | undefined> => {
     const schema = await lookUp(schemas, urn);
     if (schema === undefined) return undefined;
     // A definition's schema library may drop marks when it exports a JSON Schema.
@@ -175,8 +176,8 @@ export function gdpr(
     ctx: HandlerContext,
     next: (data?: unknown) => Promise<void>,
   ): Promise<void> => {
-    const marks = await marksOf(ctx.urn);
-    // Our schema may misspell a mark that the producer's own copy has right. The handler would then
+    const marks = await loadMarks(ctx.urn);
+    // Our schema may misspell a mark that is correct in the producer's copy. The handler would then
     // get ciphertext. The message is not at fault, so throw the error that costs it no attempt.
     const misspelt = marks?.faults.find(({ kind }) => kind === "misspelt");
     if (misspelt) {
@@ -186,7 +187,7 @@ export function gdpr(
     if (marks?.root === undefined || !isObject(ctx.data)) return await next();
     // The command-line tool also calls this middleware, with a minimal context and no worker.
     const workerCtx = ctx instanceof MessageContext ? ctx : undefined;
-    // The envelope's own data stays as it came.
+    // Decrypt a copy, so that `ctx.envelope.data` stays encrypted.
     const data = copyOf(ctx.data);
     const limits = workerCtx?.limits ?? DEFAULT_LIMITS;
     const opened = await open(data, marks, outageAwareCipher.forMessage(), limits, {
@@ -199,19 +200,22 @@ export function gdpr(
       // The keys for concurrency and rate limits were computed from the encrypted payload. Warn if
       // the plaintext gives other keys.
       if (hasDecrypted) workerCtx?.checkKeys(data);
-      // Keeps the decrypted values out of later errors. The command-line tool's context can do that
-      // too.
-      (ctx as Partial<Pick<MessageContext, "cleanErrors">>).cleanErrors?.(cleanerOf(marks, opened));
+      // Keep the decrypted values out of later errors. The command-line tool's context has
+      // `cleanErrors` too, so this does not use `workerCtx`.
+      (ctx as Partial<Pick<MessageContext, "cleanErrors">>).cleanErrors?.(
+        createErrorCleaner(marks, opened),
+      );
     }
     const run = workerCtx?.["~run"] as { call?: object; plaintext?: object } | undefined;
     if (run?.call === undefined) return await next(data);
-    // A batch handler may change its data and throw. The item then runs alone, with the original.
+    // `run.call` is set for a batch handler, which may modify its data and then throw. The message
+    // is then rerun alone, so keep an unmodified copy of the plaintext for that.
     run.plaintext = data;
     await next(copyOf(data));
   };
 
   const publish: NonNullable<Plugin["publish"]> = async (message, next) => {
-    const marks = await marksOf(message.urn);
+    const marks = await loadMarks(message.urn);
     if (marks === undefined) unusedMarks.warnIfDefinitionHasMarks(message);
     else refuseFaults(marks.faults, `publish '${message.urn}'`);
     if (marks?.root === undefined) return await next();
@@ -228,15 +232,15 @@ export function gdpr(
   const setup: GdprSetup = {
     cipher,
     encrypt,
-    findMarkedValues: async (urn, data) => markedValues((await marksOf(urn))?.root, data),
+    findMarkedValues: async (urn, data) => markedValues((await loadMarks(urn))?.root, data),
   };
 
   return {
     name: "gdpr",
-    // Lets other `gdpr` plugins recognise this one. It is spread because `Plugin` lacks the key.
+    // Lets other `gdpr` plugins recognize this one. Spread, because `Plugin` has no such key.
     ...{ [IS_GDPR]: true },
-    // If a client gets this plugin twice, `watchRepeat` compares the `setup` of both, and warns
-    // when they protect the same field with the same key.
+    // If a client gets this plugin twice, `watchRepeat` compares the two setups, and warns if they
+    // protect the same field with the same key.
     ...repeatCheck({ factory: "gdpr", setup, watch: watchRepeat }),
     ...(encrypt && { publish }),
     // `ownMiddleware` tells the worker that this is the library's code, and not the user's.
@@ -251,7 +255,7 @@ export function gdpr(
 }
 
 /**
- * Says why other SDKs mishandle a mark, and how to change the schema. Contract: C257, C267, C268.
+ * Explains why other SDKs mishandle a mark, and how to fix the schema. Contract: C257, C267, C268.
  */
 function foreignMarkWarning(urn: string, mark: ForeignMark): string {
   const { path } = mark;
@@ -269,13 +273,11 @@ function foreignMarkWarning(urn: string, mark: ForeignMark): string {
   }
 }
 
-/**
- * Says how to move a mark to where other SDKs find it: they follow only `properties` and `items`.
- */
+/** Explains how to move a mark so that other SDKs find it through `properties` and `items`. */
 function adviceFor({ keyword, atRoot }: UnfollowedMark): string {
   if (atRoot) return `To share the message, ${ROOT_MARK_ADVICE}`;
-  const outer = `the mark to the field that has '${keyword}'`;
+  const markToOuterField = `the mark to the field that has '${keyword}'`;
   return REFERENCES.includes(keyword)
-    ? `Replace the reference with the schema that it points to, such as a nested model of pydantic, or move ${outer}`
-    : `Move ${outer}`;
+    ? `Replace the reference with the schema that it points to, such as a nested model of pydantic, or move ${markToOuterField}`
+    : `Move ${markToOuterField}`;
 }

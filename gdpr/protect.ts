@@ -1,5 +1,9 @@
 /**
- * Encrypts and decrypts the marked members of a payload.
+ * Encrypts and decrypts, in place, the payload fields that a schema marks with `x-gdpr-sensitive`.
+ *
+ * `protect` and `unprotect` are the public functions. They analyze the schema and then call `seal`
+ * and `open`, which the `gdpr` plugin calls directly with a cached analysis. _Clear_ means
+ * unencrypted.
  *
  * @module
  */
@@ -27,50 +31,56 @@ import {
 } from "./marks.ts";
 import { Marks } from "./places.ts";
 
-/** Options of {@linkcode unprotect}. */
+/** Options for {@linkcode unprotect}. */
 export interface UnprotectOptions {
   /**
    * Accepts an unencrypted string in a marked field, for use while unencrypted messages are still
-   * queued. A string that looks like a ciphertext of another key is still refused; pass a function
-   * that returns true for those that are in fact plaintext.
+   * queued. A string that looks like ciphertext from another key is still rejected. To accept such
+   * a string, pass a function that returns true when it is in fact plaintext.
    *
    * @default {true only at the marks that other SDKs do not follow, such as those behind `$ref`}
    */
   readonly acceptClear?: boolean | ((text: string) => boolean);
   /**
-   * True gives every integer beyond 2^53 as a `bigint`; false rounds it.
+   * If true, every integer beyond 2^53 becomes a `bigint`. If false, such integers are rounded.
    *
    * @default {a `bigint` only where a number would change the digits}
    */
   readonly bigint?: boolean;
 }
 
-/** Checks {@linkcode UnprotectOptions.acceptClear}. */
+/** Validates the option {@linkcode UnprotectOptions.acceptClear}. */
 export const acceptClearCheck: OptionCheck = (name, value) => {
   if (typeof value !== "function") flag(name, value);
 };
 
-/** Most values at the cipher at a time. Each call holds memory until it ends, and a key service has a quota. */
+/**
+ * Maximum number of concurrent cipher calls for one payload. Each call uses memory until it
+ * finishes, and a key service has a quota.
+ */
 const MAX_IN_FLIGHT = 64;
 
-/** The least that any authenticated ciphertext has: a tag of 16 bytes, as base64 or hex. */
-const TAG = /[\w+/-]{22}/;
+/**
+ * Any authenticated ciphertext contains a 16-byte tag, which takes at least 22 characters in base64
+ * or hex. A string without such a run of characters cannot be ciphertext.
+ */
+const ENCODED_TAG = /[\w+/-]{22}/;
 
 const encoder = /* @__PURE__ */ new TextEncoder();
 const decoder = /* @__PURE__ */ new TextDecoder("utf-8", { fatal: true });
 
 /**
  * Encrypts the marked fields of `data`, in place. A value of any type is replaced by the ciphertext
- * of its JSON text. When one field fails, none is changed. Call it once: a second call encrypts the
- * ciphertexts.
+ * of its JSON text. If any field fails, no field is changed. Call it only once, because a second
+ * call encrypts the ciphertexts again.
  *
  * @param data The payload.
- * @param schema The schema of its URN; without one nothing is marked.
+ * @param schema The JSON Schema of the message's URN. Without a schema, nothing is encrypted.
  * @param cipher The cipher.
  * @throws {BabelQueueError} `invalid_option` for a mark that cannot be applied; `invalid_data` for
  *   a value that JSON cannot carry, or that nests deeper than an envelope may.
  *
- * @example Both ways
+ * @example Encrypt and decrypt
  * ```ts
  * import { AesGcmCipher, protect, unprotect } from "@bq/core/gdpr";
  * import assert from "node:assert/strict";
@@ -84,7 +94,7 @@ const decoder = /* @__PURE__ */ new TextDecoder("utf-8", { fatal: true });
  * assert.deepEqual(data, { order_id: 1042, email: "ada@example.com" });
  * ```
  */
-// Contract: C259–C261, C271.
+// Works in place, skips absent fields, and is not idempotent. Contract: C259–C261, C271.
 export async function protect(
   data: unknown,
   schema: MarkedSchema | null | undefined,
@@ -97,7 +107,7 @@ export async function protect(
   await seal(data, marks, cipher);
 }
 
-/** Encrypts the marked members of `data`, in place. */
+/** Encrypts the marked fields of `data`, in place. For `onUnmarked`, see `markedValues`. */
 export async function seal(
   data: unknown,
   marks: Marks,
@@ -112,41 +122,41 @@ export async function seal(
 
 /**
  * Decrypts the marked fields of `data`, in place. A value that is not a string is left unchanged.
- * When one field fails, none is changed. Call it once.
+ * If any field fails, no field is changed. Call it only once.
  *
  * @param data The payload.
- * @param schema The schema of its URN; without one nothing is marked.
+ * @param schema The JSON Schema of the message's URN. Without a schema, nothing is decrypted.
  * @param cipher The cipher.
- * @param options The handling of unencrypted values and large integers.
- * @throws {DecryptError} with the path of the field, never with its value.
+ * @param options How to handle unencrypted values and large integers.
+ * @throws {DecryptError} if a field cannot be decrypted. It names the path, but never the value.
  */
-// Contract: C262, C265.
+// Only strings are decrypted, and `acceptClear` decides about clear ones. Contract: C262, C265.
 export async function unprotect(
   data: unknown,
   schema: MarkedSchema | null | undefined,
   cipher: Cipher | null | undefined,
   options: UnprotectOptions = {},
 ): Promise<void> {
-  const checked = checkOptions(options, { acceptClear: acceptClearCheck, bigint: flag });
+  const checkedOptions = checkOptions(options, { acceptClear: acceptClearCheck, bigint: flag });
   if (!schema || !cipher) return;
-  // As `protect` does, it takes any number of values, and does not count an envelope as a level.
+  // Accept whatever `protect` does: any number of values, and no nesting level for an envelope.
   const limits = { ...DEFAULT_LIMITS, maxValues: Infinity, maxNesting: MAX_NESTING + 1 };
-  await open(data, new Marks(schemaOf(schema, "a payload")), cipher, limits, checked);
+  await open(data, new Marks(schemaOf(schema, "a payload")), cipher, limits, checkedOptions);
 }
 
-/** The marked members of a payload that was decrypted. */
+/** The result of decrypting a payload. */
 export interface Opened {
-  /** All of them, now in clear. */
+  /** All marked values, now unencrypted, except for values inside another marked value. */
   readonly values: readonly MarkedValue[];
-  /** Those that arrived in clear. */
+  /** The subset of `values` that arrived unencrypted. */
   readonly clear: readonly MarkedValue[];
-  /** Gives their values as they are now, also after a handler has changed its data. */
+  /** Returns the plaintext values for redaction, even if a handler has since changed its data. */
   readonly recall: () => unknown[];
-  /** True when an integer was rounded. */
+  /** True if an integer beyond 2^53 was rounded. */
   readonly rounded: boolean;
 }
 
-/** Decrypts the marked members of `data`, in place. The limits hold for all plaintexts together. */
+/** Decrypts the marked fields of `data`, in place. `limits` apply to all plaintexts together. */
 export async function open(
   data: unknown,
   marks: Marks,
@@ -156,12 +166,13 @@ export async function open(
     readonly [Name in keyof UnprotectOptions]?: UnprotectOptions[Name] | undefined;
   },
 ): Promise<Opened> {
-  // A marked object that arrives in clear may have encrypted members, from a time when only they were marked.
+  // Search inside marked objects too. Such an object may arrive unencrypted but with encrypted
+  // fields, if it was published when only those fields were marked.
   const values = markedValues(marks.root, data, true);
-  const decrypted = new Map<MarkedValue, string>();
-  const admit = admission(limits);
+  const decryptedJson = new Map<MarkedValue, string>();
+  const checkLimits = createLimitCheck(limits);
   let rounded = false;
-  const read = (json: string): unknown => {
+  const parse = (json: string): unknown => {
     if (!mayHoldLongInteger(`[${json}]`) || !holdsLongInteger(json)) return JSON.parse(json);
     rounded ||= bigint === false;
     return bigint === false ? JSON.parse(json) : parseExactly(json, bigint === undefined);
@@ -174,54 +185,59 @@ export async function open(
       plaintext = await cipher.decrypt(text);
     } catch (cause) {
       if (isInstruction(cause)) throw cause;
-      const clear = cause instanceof MalformedCiphertextError || !TAG.test(text);
-      if (clear && (acceptClear ?? !isEncryptedEverywhere(value))) return text;
-      const hint = clear ? "; if it was sent in clear, set the option 'acceptClear'" : "";
-      refuse(value, reasonOf(cause) + hint, { cause });
+      const looksClear = cause instanceof MalformedCiphertextError || !ENCODED_TAG.test(text);
+      // By default, accept clear text only where some producer may not encrypt the field.
+      if (looksClear && (acceptClear ?? !isEncryptedEverywhere(value))) return text;
+      const hint = looksClear ? "; if it was sent in clear, set the option 'acceptClear'" : "";
+      throwDecryptError(value, reasonOf(cause) + hint, { cause });
     }
-    admit(value, plaintext);
+    checkLimits(value, plaintext);
     try {
       const json = decoder.decode(plaintext);
-      decrypted.set(value, json);
-      return read(json);
+      decryptedJson.set(value, json);
+      return parse(json);
     } catch {
-      // The parser's own error quotes the text.
-      refuse(value, "what was encrypted is no JSON");
+      // Drop the parser's error, because it quotes the plaintext.
+      throwDecryptError(value, "what was encrypted is no JSON");
     }
   });
   const outermost = values.filter((value) => !isInsideMarked(value));
-  const clear = outermost.filter((value) => !decrypted.has(value));
-  // A text takes far less memory than a copy of its value, and only an error needs it.
-  const copies = clear.map((value) => structuredClone(valueOf(value)));
-  const recall = (): unknown[] => [...copies, ...Array.from(decrypted.values(), read)];
+  const clear = outermost.filter((value) => !decryptedJson.has(value));
+  // Only an error needs `recall`, so decrypted values are kept as JSON text and parsed again on
+  // demand. That takes far less memory than a copy. Clear values have no such text.
+  const clearCopies = clear.map((value) => structuredClone(valueOf(value)));
+  const recall = (): unknown[] => [...clearCopies, ...Array.from(decryptedJson.values(), parse)];
   return { values: outermost, clear, recall, rounded };
 }
 
-/** Makes the check that each plaintext of a payload passes before it is parsed: the body showed it as one text. */
-function admission(
+/**
+ * Creates the check that each plaintext of a payload must pass before it is parsed. When the
+ * message body was checked against the limits, each ciphertext counted as just one string.
+ */
+function createLimitCheck(
   { maxValues, maxNesting }: Required<BodyLimits>,
 ): (value: MarkedValue, plaintext: Uint8Array) => void {
-  let left = maxValues;
+  let remainingValues = maxValues;
   return (value, plaintext) => {
-    const { values, nesting } = measure(plaintext, left, maxNesting);
-    if ((left -= values) < 0) {
-      refuse(
+    const { values, nesting } = measure(plaintext, remainingValues, maxNesting);
+    if ((remainingValues -= values) < 0) {
+      throwDecryptError(
         value,
         `the encrypted members have more than ${maxValues} values, which is limits.maxValues`,
       );
     }
-    // The envelope is the first level.
+    // The 1 is the envelope, which counts as the first level.
     if (nesting > 0 && 1 + keysOf(value).length + nesting > maxNesting) {
-      refuse(value, `in its envelope it nests deeper than ${maxNesting} levels`);
+      throwDecryptError(value, `in its envelope it nests deeper than ${maxNesting} levels`);
     }
   };
 }
 
-function refuse(value: MarkedValue, why: string, options?: ErrorOptions): never {
-  throw new DecryptError(`Cannot decrypt '${pathOf(value)}': ${why}`, options);
+function throwDecryptError(value: MarkedValue, reason: string, options?: ErrorOptions): never {
+  throw new DecryptError(`Cannot decrypt '${pathOf(value)}': ${reason}`, options);
 }
 
-/** Returns true when the contract and every release encrypt a value on its own. */
+/** Returns true if the contract and every release of this library encrypt this value separately. */
 function isEncryptedEverywhere(value: MarkedValue): boolean {
   return value.place.portable && !isInsideMarked(value);
 }
@@ -230,39 +246,42 @@ function isInsideMarked({ parent }: MarkedValue): boolean {
   return parent !== undefined && (parent.place.marked || isInsideMarked(parent));
 }
 
-/** Replaces all values or none. After a failure no call starts, and those under way are awaited. */
+/**
+ * Replaces either all values or none, with limited concurrency. After a failure, it starts no more
+ * calls, and waits for the calls in flight before it throws.
+ */
 async function replaceAll(
   values: readonly MarkedValue[],
-  next: (value: MarkedValue) => unknown,
+  transform: (value: MarkedValue) => unknown,
 ): Promise<void> {
   const results: unknown[] = new Array(values.length);
   const failures: unknown[] = [];
-  let started = 0;
-  const work = async (): Promise<void> => {
+  let nextIndex = 0;
+  const processRemaining = async (): Promise<void> => {
     try {
-      while (started < values.length && failures.length === 0) {
-        const index = started++;
-        results[index] = await next(values[index]!);
+      while (nextIndex < values.length && failures.length === 0) {
+        const index = nextIndex++;
+        results[index] = await transform(values[index]!);
       }
     } catch (error) {
       failures.push(error);
     }
   };
-  await Promise.all(values.slice(0, MAX_IN_FLIGHT).map(work));
-  // During an outage, another member's failure proves nothing.
+  await Promise.all(values.slice(0, MAX_IN_FLIGHT).map(processRemaining));
+  // Prefer an outage error, because other fields' failures prove nothing during an outage.
   if (failures.length > 0) {
     throw failures.find((error) => codeOf(error) === "dependency") ?? failures[0];
   }
   values.forEach((value, index) => replace(value, results[index]));
 }
 
-/** JSON text of a value, as the codec writes it. */
+/** Serializes a value as the envelope codec would. */
 function jsonOf(value: MarkedValue): string {
-  const clear = valueOf(value);
-  // The codec's error would name members inside the value.
-  const json = typeof clear === "string"
-    ? JSON.stringify(clear)
-    : orUndefined(() => toJson(clear, ""));
+  const clearValue = valueOf(value);
+  // Drop the codec's error, because it would name fields inside the personal value.
+  const json = typeof clearValue === "string"
+    ? JSON.stringify(clearValue)
+    : orUndefined(() => toJson(clearValue, ""));
   if (json !== undefined) return json;
   throw new BabelQueueError(
     "invalid_data",
@@ -272,9 +291,9 @@ function jsonOf(value: MarkedValue): string {
   );
 }
 
-/** The part of a cipher's message that says why; a cipher of the user may say anything. */
+/** Extracts the reason from our own cipher errors. Any other message could contain anything. */
 function reasonOf(cause: unknown): string {
-  const ours = cause instanceof DecryptError || cause instanceof MalformedCiphertextError;
-  if (!ours) return "the cipher refused it";
+  const isOurError = cause instanceof DecryptError || cause instanceof MalformedCiphertextError;
+  if (!isOurError) return "the cipher refused it";
   return cause.message.replace(/^Cannot decrypt a value: /, "");
 }

@@ -1,35 +1,39 @@
 /**
- * Finds where texts quote personal values, in whole or in part, in time linear in both.
+ * Finds and redacts _quotes_: the parts of a text that repeat all or part of a personal value.
+ * `redact.ts` uses it on the strings of an error.
+ *
+ * It indexes the texts by their fixed-length substrings (_fragments_), and looks up each fragment
+ * of each value. The time is therefore linear in the size of the texts and of the values.
  *
  * @module
  */
 
 import { orUndefined } from "../core/thrown.ts";
 
-/** Stands in the place of a personal value. */
+/** The replacement for a personal value. */
 export const REDACTED = "[redacted]";
 
-/** A part of this length counts as a quote: parsers and databases quote a value cut off. */
-const PART = 8;
-/** A value below this length counts only as a whole word. */
-const WORD = 4;
+/** A match of this length counts as a quote, because parsers and databases truncate values. */
+const FRAGMENT_LENGTH = 8;
+/** A value that is shorter than this matches only as a whole word. */
+const MIN_INFIX_LENGTH = 4;
 
-/** Two characters of one word. Other scripts may have no spaces between words. */
-const JOINED = /^([a-z]{2}|\d{2})$/;
+/** Two adjacent characters of one word. Only ASCII counts: other scripts may not use spaces. */
+const SAME_WORD = /^([a-z]{2}|\d{2})$/;
 
-/** The quotes of some values in some texts. Letter case does not matter. */
+/** A case-insensitive search of fixed texts. `add` every value, then call `removeFrom`. */
 export class Quotes {
   readonly #texts: readonly string[];
-  /** The parts of the texts, by their length. */
-  readonly #parts: Map<number, ReadonlySet<string>> = new Map();
-  /** Those that a value has too. */
-  readonly #found: Map<number, Set<string>> = new Map();
+  /** All fragments of the texts, by length. Each set is built on first use. */
+  readonly #textFragments: Map<number, ReadonlySet<string>> = new Map();
+  /** The fragments that also occur in a value, by length. */
+  readonly #matches: Map<number, Set<string>> = new Map();
 
   constructor(texts: Iterable<string>) {
-    this.#texts = Array.from(texts, folded);
+    this.#texts = Array.from(texts, foldCase);
   }
 
-  /** Looks for a value: as it is, and as JSON, a URL and a form write it. */
+  /** Searches the texts for a value, both as it is and in JSON, URL and form encoding. */
   add(value: string): void {
     const forms = [
       value.trim(),
@@ -40,50 +44,58 @@ export class Quotes {
     ];
     for (const form of new Set(forms)) {
       if (!form?.trim()) continue;
-      const length = Math.min(form.length, PART);
-      const parts = this.#partsOf(length);
-      const text = folded(form);
-      for (let at = 0; at + length <= text.length; at++) {
-        const part = text.slice(at, at + length);
-        if (!parts.has(part) || part.trim() === "") continue;
-        this.#found.set(length, (this.#found.get(length) ?? new Set<string>()).add(part));
+      const length = Math.min(form.length, FRAGMENT_LENGTH);
+      const textFragments = this.#fragmentsOfLength(length);
+      const text = foldCase(form);
+      for (let start = 0; start + length <= text.length; start++) {
+        const fragment = text.slice(start, start + length);
+        if (!textFragments.has(fragment) || fragment.trim() === "") continue;
+        this.#matches.set(length, (this.#matches.get(length) ?? new Set<string>()).add(fragment));
       }
     }
   }
 
-  /** One of the texts, or a part of one, without its quotes. */
+  /** Replaces each quote with `REDACTED`. `text` must be one of the texts, or a part of one. */
   removeFrom(text: string): string {
-    const lower = folded(text);
-    const joinedAt = (at: number): boolean => JOINED.test(lower.charAt(at - 1) + lower.charAt(at));
-    const quoted = new Uint8Array(text.length);
-    for (const [length, parts] of this.#found) {
-      for (let at = 0; at + length <= text.length; at++) {
-        if (!parts.has(lower.slice(at, at + length))) continue;
-        if (length < WORD && (joinedAt(at) || joinedAt(at + length))) continue;
-        quoted.fill(1, at, at + length);
+    const lower = foldCase(text);
+    const isInsideWord = (index: number): boolean =>
+      SAME_WORD.test(lower.charAt(index - 1) + lower.charAt(index));
+    const isQuoted = new Uint8Array(text.length);
+    for (const [length, fragments] of this.#matches) {
+      for (let start = 0; start + length <= text.length; start++) {
+        if (!fragments.has(lower.slice(start, start + length))) continue;
+        if (length < MIN_INFIX_LENGTH && (isInsideWord(start) || isInsideWord(start + length))) {
+          continue;
+        }
+        isQuoted.fill(1, start, start + length);
       }
     }
-    let rest = "";
-    for (let at = 0; at < text.length; at++) {
-      if (!quoted[at]) rest += text[at];
-      else if (!quoted[at - 1]) rest += REDACTED;
+    let result = "";
+    for (let index = 0; index < text.length; index++) {
+      if (!isQuoted[index]) result += text[index];
+      else if (!isQuoted[index - 1]) result += REDACTED;
     }
-    return rest;
+    return result;
   }
 
-  #partsOf(length: number): ReadonlySet<string> {
-    const kept = this.#parts.get(length);
-    if (kept !== undefined) return kept;
-    const parts = new Set<string>();
+  #fragmentsOfLength(length: number): ReadonlySet<string> {
+    const cached = this.#textFragments.get(length);
+    if (cached !== undefined) return cached;
+    const fragments = new Set<string>();
     for (const text of this.#texts) {
-      for (let at = 0; at + length <= text.length; at++) parts.add(text.slice(at, at + length));
+      for (let start = 0; start + length <= text.length; start++) {
+        fragments.add(text.slice(start, start + length));
+      }
     }
-    this.#parts.set(length, parts);
-    return parts;
+    this.#textFragments.set(length, fragments);
+    return fragments;
   }
 }
 
-/** Lower case of the same length, which does not depend on a letter's neighbours. */
-function folded(text: string): string {
+/**
+ * Lowercases a text so that offsets and substrings still match. With `toLowerCase` alone, `İ` would
+ * become two characters, and `Σ` would depend on its position in the word.
+ */
+function foldCase(text: string): string {
   return text.replaceAll("İ", "i").toLowerCase().replaceAll("ς", "σ");
 }

@@ -1,5 +1,9 @@
 /**
- * Removes personal values from an error: from its message, its stack, its causes and its other members.
+ * Removes personal values from an error's message, stack, causes and other properties.
+ *
+ * 1. A first pass over the error collects all of its strings and numbers.
+ * 2. `Quotes` finds where these texts repeat (_quote_) a personal value.
+ * 3. A second pass copies the error, and replaces each quote with `[redacted]`.
  *
  * @module
  */
@@ -10,21 +14,21 @@ import { isA, orUndefined } from "../core/thrown.ts";
 import { isInstruction } from "../runtime/delivery/outage.ts";
 import { Quotes, REDACTED } from "./quotes.ts";
 
-/** An error may refer to a whole client with its sockets. What lies past these limits is left out unread. */
+// An error may refer to a whole client, sockets included. Anything beyond these limits is left out
+// of the copy without being read.
 const MAX_DEPTH = 12;
 const MAX_VALUES = 10_000;
 const MAX_CHARACTERS = 262_144;
 
-/** The place in a frame of a stack. Its numbers are no quotes. */
-const POSITION = /(:\d+:\d+\)?)$/m;
+/** The `:line:column` at the end of a stack frame. These numbers are never redacted. */
+const FRAME_POSITION = /(:\d+:\d+\)?)$/m;
 
 /**
- * Removes values from what was thrown.
+ * Returns a copy of `thrown`, of the same class, with `[redacted]` in place of each quote. If
+ * nothing has to be removed, it returns `thrown` itself, which is never modified.
  *
- * @param thrown Anything. It is not changed.
- * @param values The personal values; of an object or a list, everything in it.
- * @param isPublic Returns true for a member's name that is not personal.
- * @returns What was thrown, when it quotes no value. Else a copy of the same class, with `[redacted]` for each quote.
+ * @param values The personal values. For an object or array, all of its contents are personal.
+ * @param isPublic Returns true for a property name in `values` that is not itself personal.
  */
 export function redact(
   thrown: unknown,
@@ -32,94 +36,96 @@ export function redact(
   isPublic: (name: string) => boolean = () => false,
 ): unknown {
   const texts = new Set<string>();
-  new Copier((text) => (texts.add(text), text)).copy(thrown, 0);
+  new EditingCopier((text) => (texts.add(text), text)).copy(thrown, 0);
   const quotes = new Quotes(texts);
-  const open = [...values];
-  while (open.length > 0) {
-    const value = open.pop();
+  const pending = [...values];
+  while (pending.length > 0) {
+    const value = pending.pop();
     if (value === null || value === undefined) continue;
     if (typeof value !== "object") quotes.add(String(value));
-    else if (Array.isArray(value)) value.forEach((inner) => open.push(inner));
+    else if (Array.isArray(value)) value.forEach((inner) => pending.push(inner));
     else {
       for (const [name, inner] of Object.entries(value)) {
         if (!isPublic(name)) quotes.add(name);
-        open.push(inner);
+        pending.push(inner);
       }
     }
   }
-  const copier = new Copier((text) => texts.has(text) ? quotes.removeFrom(text) : REDACTED);
+  // A text that the first pass did not see has not been searched, so redact all of it.
+  const copier = new EditingCopier((text) => texts.has(text) ? quotes.removeFrom(text) : REDACTED);
   const copy = copier.copy(thrown, 0);
   return copier.changed ? copy : thrown;
 }
 
-/** Copies a value, and passes each text and number in it through a function. */
-class Copier {
-  /** True when the copy lacks something of the original. */
+/** Deep-copies a value within the limits, and passes each string and number through `edit`. */
+class EditingCopier {
+  /** True if anything was edited or left out. */
   changed = false;
   readonly #edit: (text: string) => string;
   readonly #copies: Map<object, unknown> = new Map();
-  #values = 0;
-  #characters = 0;
+  #valueCount = 0;
+  #characterCount = 0;
 
   constructor(edit: (text: string) => string) {
     this.#edit = edit;
   }
 
   copy(value: unknown, depth: number): unknown {
-    if (typeof value === "string") return this.#text(value);
+    if (typeof value === "string") return this.#copyText(value);
     if (typeof value === "number" || typeof value === "bigint") {
-      return this.#text(String(value)) === String(value) ? value : REDACTED;
+      return this.#copyText(String(value)) === String(value) ? value : REDACTED;
     }
     if (typeof value !== "object" || value === null) return value;
     if (this.#copies.has(value)) return this.#copies.get(value);
-    const copy = depth < MAX_DEPTH && this.#values < MAX_VALUES &&
-      orUndefined(() => this.#object(value, depth + 1));
+    const copy = depth < MAX_DEPTH && this.#valueCount < MAX_VALUES &&
+      orUndefined(() => this.#copyObject(value, depth + 1));
     this.changed ||= !copy;
     return copy || REDACTED;
   }
 
-  #text(text: string): string {
-    const kept = text.slice(0, Math.max(MAX_CHARACTERS - this.#characters, 0)).slice(
+  /** Edits a string, truncated to the remaining budget and to an eighth of the total budget. */
+  #copyText(text: string): string {
+    const truncated = text.slice(0, Math.max(MAX_CHARACTERS - this.#characterCount, 0)).slice(
       0,
       MAX_CHARACTERS / 8,
     );
-    this.#characters += kept.length;
-    const edited = this.#edit(kept) + (kept.length < text.length ? REDACTED : "");
+    this.#characterCount += truncated.length;
+    const edited = this.#edit(truncated) + (truncated.length < text.length ? REDACTED : "");
     this.changed ||= edited !== text;
     return edited;
   }
 
-  #object(value: object, depth: number): unknown {
-    if (isA(value, Error)) return this.#error(value, depth);
+  #copyObject(value: object, depth: number): unknown {
+    if (isA(value, Error)) return this.#copyError(value, depth);
     if (isBytes(value) || value instanceof URL || value instanceof Date) {
       const text = isBytes(value)
         ? new TextDecoder().decode(value.subarray(0, MAX_CHARACTERS))
         : String(value.toJSON());
-      return this.#text(text) === text ? value : REDACTED;
+      return this.#copyText(text) === text ? value : REDACTED;
     }
-    // These keep their content in no member.
-    const listed = [Array, Map, Set, Headers, URLSearchParams].some((type) =>
+    // Most of these do not expose their contents as properties, so copy them all as arrays.
+    const isCollection = [Array, Map, Set, Headers, URLSearchParams].some((type) =>
       value instanceof type
     );
-    const copy = listed ? [] : {};
+    const copy = isCollection ? [] : {};
     this.#copies.set(value, copy);
-    const members = Object.entries(listed ? Array.from(value as unknown[]) : value);
+    const members = Object.entries(isCollection ? Array.from(value as unknown[]) : value);
     if (value instanceof Request || value instanceof Response) members.push(["url", value.url]);
     for (const [name, inner] of members) {
-      if (this.#values++ >= MAX_VALUES) {
+      if (this.#valueCount++ >= MAX_VALUES) {
         this.changed = true;
         break;
       }
-      define(copy, listed ? name : this.#text(name), this.copy(inner, depth), true);
+      define(copy, isCollection ? name : this.#copyText(name), this.copy(inner, depth), true);
     }
     return copy;
   }
 
-  #error(error: Error, depth: number): Error {
+  #copyError(error: Error, depth: number): Error {
     const copy: Error = Object.setPrototypeOf(new Error(), Object.getPrototypeOf(error));
     this.#copies.set(error, copy);
-    // The worker reads these; they are the program's words.
-    const kept = isInstruction(error) || error instanceof BabelQueueError
+    // The worker acts on these properties, and they come from the program and not from the payload.
+    const verbatimNames = isInstruction(error) || error instanceof BabelQueueError
       ? ["name", "code", "delayMs"]
       : ["name"];
     const names = [
@@ -127,37 +133,42 @@ class Copier {
       "message",
       "stack",
       ...Object.getOwnPropertyNames(error),
-      ...gettersOf(error),
+      ...inheritedGetterNames(error),
     ];
     for (const name of new Set(names)) {
       const value = orUndefined(() => (error as unknown as Record<string, unknown>)[name]);
-      const edited = kept.includes(name)
+      const edited = verbatimNames.includes(name)
         ? value
         : name === "stack" && typeof value === "string"
-        ? this.#stack(value, String(error.message), copy.message)
+        ? this.#copyStack(value, String(error.message), copy.message)
         : this.copy(value, depth);
       define(copy, name, edited, Object.prototype.propertyIsEnumerable.call(error, name));
     }
     return copy;
   }
 
-  #stack(stack: string, message: string, edited: string): string {
+  /** Edits a stack trace, but keeps frame positions and reuses the already edited message. */
+  #copyStack(stack: string, message: string, editedMessage: string): string {
     const start = message === "" ? -1 : stack.indexOf(message);
-    const frames = stack.slice(start < 0 ? 0 : start + message.length).split(POSITION)
-      .map((part, index) => index % 2 === 1 ? part : this.#text(part)).join("");
-    return start < 0 ? frames : this.#text(stack.slice(0, start)) + edited + frames;
+    // `split` puts the captured positions at the odd indexes.
+    const frames = stack.slice(start < 0 ? 0 : start + message.length).split(FRAME_POSITION)
+      .map((part, index) => index % 2 === 1 ? part : this.#copyText(part)).join("");
+    return start < 0 ? frames : this.#copyText(stack.slice(0, start)) + editedMessage + frames;
   }
 }
 
-/** A getter of the class may read a private field, which a copy does not have. */
-function gettersOf(error: Error): string[] {
+/**
+ * Lists the getters that an error inherits. The copy needs their values as own properties, because
+ * a getter may read a private field that the copy does not have.
+ */
+function inheritedGetterNames(error: Error): string[] {
   const names: string[] = [];
   for (
-    let at = Object.getPrototypeOf(error);
-    at && at !== Error.prototype;
-    at = Object.getPrototypeOf(at)
+    let prototype = Object.getPrototypeOf(error);
+    prototype && prototype !== Error.prototype;
+    prototype = Object.getPrototypeOf(prototype)
   ) {
-    for (const [name, { get }] of Object.entries(Object.getOwnPropertyDescriptors(at))) {
+    for (const [name, { get }] of Object.entries(Object.getOwnPropertyDescriptors(prototype))) {
       if (get !== undefined) names.push(name);
     }
   }

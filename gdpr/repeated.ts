@@ -1,6 +1,6 @@
 /**
- * Finds two `gdpr` plugins of a client that protect the same field with the same key. A pair for
- * different fields works, and so do two layers with different keys.
+ * Warns when a client has two `gdpr` plugins that protect the same field with the same key. Two
+ * plugins are fine if they protect different fields, or add two layers with different keys.
  *
  * @module
  */
@@ -12,64 +12,67 @@ import type { ReportHarm, Watcher } from "../runtime/api/repeated_plugins.ts";
 import type { Cipher } from "./cipher.ts";
 import { type MarkedValue, pathOf, valueOf } from "./marks.ts";
 
-/** What one plugin protects. */
+/** What one plugin protects, for comparison with the client's other `gdpr` plugins. */
 export interface GdprSetup {
   readonly cipher: Cipher;
   readonly encrypt: boolean;
-  /** Finds the values of a payload that its schemas mark. */
+  /** Returns the values in a payload that this plugin's schemas mark. */
   findMarkedValues(urn: string, data: unknown): Promise<readonly MarkedValue[]>;
 }
 
-/** Watches for a second encryption, and for a second decryption that fails. */
+/** Returns hooks that call `report` on a second encryption, or when a second decryption fails. */
 export function watchRepeat(
-  own: GdprSetup,
+  current: GdprSetup,
   earlier: readonly GdprSetup[],
   report: ReportHarm,
 ): Watcher {
-  const isEncrypted = overlapTest(own, earlier.filter(({ encrypt }) => encrypt));
-  const isDecrypted = overlapTest(own, earlier);
+  const isAlreadyEncrypted = createOverlapTest(current, earlier.filter(({ encrypt }) => encrypt));
+  const isAlreadyDecrypted = createOverlapTest(current, earlier);
   const publish: Watcher["publish"] = async ({ urn, data }, next) => {
-    if (await isEncrypted(urn, data)) {
+    if (await isAlreadyEncrypted(urn, data)) {
       report(`it encrypts '${urn}' twice, and a worker with one gives its handler ciphertext`);
     }
     return await next();
   };
   const handle = ownMiddleware((ctx, next) =>
     next().catch(async (error) => {
-      if (isA(error, DecryptError) && await isDecrypted(ctx.urn, ctx.envelope.data)) {
+      if (isA(error, DecryptError) && await isAlreadyDecrypted(ctx.urn, ctx.envelope.data)) {
         report(`'${ctx.urn}' fails at its second decryption`);
       }
       throw error;
     })
   );
-  return { ...(own.encrypt && { publish }), handle };
+  return { ...(current.encrypt && { publish }), handle };
 }
 
-/** Makes the test for a field that another plugin marks too, and that this one can decrypt. */
-function overlapTest(
-  own: GdprSetup,
+/**
+ * Creates a predicate that is true if a payload has a field that both `current` and one of `others`
+ * mark, and `current` can decrypt it. That shows that the two plugins use the same key.
+ */
+function createOverlapTest(
+  current: GdprSetup,
   others: readonly GdprSetup[],
 ): (urn: string, data: unknown) => Promise<boolean> {
-  // The cipher may be a key service with a quota, so it is asked once for each URN.
-  const answers = new Map<string, Promise<boolean>>();
+  // The cipher may call a key service that has a quota, so it is tried only once for each URN.
+  const resultsByUrn = new Map<string, Promise<boolean>>();
   const test = async (urn: string, data: unknown): Promise<boolean> => {
-    const theirs = await Promise.all(others.map((other) => other.findMarkedValues(urn, data)));
-    const paths = new Set(theirs.flat().map(pathOf));
-    const shared = (await own.findMarkedValues(urn, data)).find((value) =>
-      paths.has(pathOf(value))
+    const otherValues = await Promise.all(others.map((other) => other.findMarkedValues(urn, data)));
+    const otherPaths = new Set(otherValues.flat().map(pathOf));
+    const sharedValue = (await current.findMarkedValues(urn, data)).find((value) =>
+      otherPaths.has(pathOf(value))
     );
-    const text = shared && valueOf(shared);
+    const text = sharedValue && valueOf(sharedValue);
     if (typeof text !== "string") return false;
-    if (!answers.has(urn)) answers.set(urn, decrypts(own.cipher, text));
-    return await answers.get(urn)!;
+    if (!resultsByUrn.has(urn)) resultsByUrn.set(urn, canDecrypt(current.cipher, text));
+    return await resultsByUrn.get(urn)!;
   };
-  // The plugin itself reports a provider that fails.
-  return (urn, data) => answers.get(urn) ?? test(urn, data).catch(() => false);
+  // Ignore a failing schema provider here, because the plugin itself reports it.
+  return (urn, data) => resultsByUrn.get(urn) ?? test(urn, data).catch(() => false);
 }
 
-async function decrypts(cipher: Cipher, text: string): Promise<boolean> {
+async function canDecrypt(cipher: Cipher, text: string): Promise<boolean> {
   try {
-    // A cipher without authentication accepts any key, but then gives no JSON.
+    // A cipher without authentication accepts a wrong key, but its output is then not valid JSON.
     JSON.parse(new TextDecoder().decode(await cipher.decrypt(text)));
     return true;
   } catch {

@@ -1,6 +1,9 @@
 /**
- * Finds data that escapes its marks by its shape. A validator may accept more than its JSON Schema says:
- * `z.preprocess` can take one address for a list of marked addresses, and that address is then not encrypted.
+ * Detects personal data that escapes encryption because its _shape_ (JSON type) is unexpected, so
+ * that `UnusedMarks` can warn about it.
+ *
+ * A validator may accept more than its JSON Schema says. For example, `z.preprocess` can accept one
+ * address where the schema has an array of marked addresses. That address is then not encrypted.
  *
  * @module
  */
@@ -9,7 +12,7 @@ import type { MarkGraph } from "../features/schema/marks.ts";
 import type { Subschema } from "../features/schema/subschemas.ts";
 import { keysOf, type MarkedValue, valueOf } from "./marks.ts";
 
-/** Returns the JSON type of a value, or undefined if it is too empty to be personal. */
+/** Returns a value's JSON type, or `undefined` if it is falsy, `true` or empty: not personal. */
 export function shapeOf(member: MarkedValue): string | undefined {
   const value = valueOf(member);
   if (!value || value === true) return undefined;
@@ -18,8 +21,9 @@ export function shapeOf(member: MarkedValue): string | undefined {
   return Array.isArray(value) ? "array" : "object";
 }
 
-/** Returns true if the schema declares types for a field, and none of its alternatives has this one. */
-export function isUndeclared(shape: string, member: MarkedValue, graph: MarkGraph): boolean {
+/** Returns true if the schema declares types for the field, and `shape` is not among them. */
+export function isUndeclaredShape(shape: string, member: MarkedValue, graph: MarkGraph): boolean {
+  // Follow the field's path from the root, collecting every subschema that may describe it.
   let schemas = graph.together([graph.root]);
   for (const key of keysOf(member)) {
     const steps = schemas.flatMap((schema) => graph.steps(schema));
@@ -32,6 +36,7 @@ export function isUndeclared(shape: string, member: MarkedValue, graph: MarkGrap
     !types.some((type) => (type === "integer" ? "number" : type) === shape);
 }
 
+/** Returns true if a subschema may describe the field or item `name`. Patterns are not tested. */
 function mayCover({ target, key }: Subschema, name: string | number): boolean {
   return target === "member" || target === "item" ? key === name : target !== "self";
 }

@@ -1,6 +1,9 @@
 /**
- * Warns of marks that never reach the plugin, or that miss their data. Their fields stay unencrypted, because
- * the workers that are running would take a ciphertext for the value.
+ * Warns about _marks_ (the schema keyword `x-gdpr-sensitive`) that have no effect, because the
+ * `gdpr` plugin never sees them or because they do not match the data.
+ *
+ * The plugin only warns, and leaves these fields unencrypted. If it encrypted them, workers that
+ * are already running would mistake the ciphertext for the value.
  *
  * @module
  */
@@ -16,46 +19,49 @@ import { originOf } from "../runtime/api/other_releases.ts";
 import type { HandlerContext } from "../runtime/api/context.ts";
 import { type MarkedValue, markedValues, pathOf, valueOf } from "./marks.ts";
 import { Marks, type Place } from "./places.ts";
-import { isUndeclared, shapeOf } from "./shapes.ts";
+import { isUndeclaredShape, shapeOf } from "./shapes.ts";
 
-/** Tells a `gdpr` plugin under any name. Registered, because it can come from another copy of this library. */
+/**
+ * Identifies a `gdpr` plugin even if it was renamed. It is a global symbol, because the plugin can
+ * come from another copy of this library.
+ */
 export const IS_GDPR: unique symbol = /* @__PURE__ */ Symbol.for("@bq/core/gdpr");
 
-const ROLL_OUT: string =
+const ROLLOUT_ADVICE: string =
   "Workers must be able to decrypt a field before it is encrypted, so follow " +
   "docs/guides/gdpr.md#turn-encryption-on-while-messages-are-queued";
 
-/** Gives the warnings of one plugin, once for each URN. */
+/** Issues these warnings for one plugin, each at most once per URN. */
 export class UnusedMarks {
   readonly #onWarning: (message: string) => void;
   readonly #warned: Once = new Once();
-  readonly #isMarked: WeakMap<StandardSchema, boolean> = new WeakMap();
-  readonly #roots: WeakMap<object, Place | undefined> = new WeakMap();
+  readonly #isMarkedBySchema: WeakMap<StandardSchema, boolean> = new WeakMap();
+  readonly #rootsByDefinition: WeakMap<object, Place | undefined> = new WeakMap();
   readonly #checkedShapes: WeakMap<Place, Set<string>> = new WeakMap();
 
   constructor(onWarning: (message: string) => void) {
     this.#onWarning = onWarning;
   }
 
-  /** Warns if the library of a definition has dropped marks from this schema. */
+  /** Warns if a definition's schema library dropped marks when it exported this JSON Schema. */
   warnIfExportLostMarks(urn: string, schema: JsonSchema): void {
     const loss = lostMarksOf(schema);
     if (loss === undefined || !this.#warned.first(urn)) return;
-    void this.#warn(`In the schema of '${urn}', ${loss}. ${ROLL_OUT}`);
+    void this.#warn(`In the schema of '${urn}', ${loss}. ${ROLLOUT_ADVICE}`);
   }
 
-  /** Warns if a message for which the plugin has no schema comes from a marked definition. */
+  /** Warns if a message's definition has marks. Called when the plugin has no schema for it. */
   warnIfDefinitionHasMarks(message: PublishContext): void {
     const { urn } = message;
     const origin = originOf<PublishOrigin>(message);
     if (origin === undefined) return;
     const { schema } = origin.definition;
-    if (!this.#isMarked.has(schema)) this.#isMarked.set(schema, isMarked(schema));
-    if (!this.#isMarked.get(schema)) return;
-    if (hasSeveralGdpr(origin) || !this.#warned.first(urn)) return;
+    if (!this.#isMarkedBySchema.has(schema)) this.#isMarkedBySchema.set(schema, isMarked(schema));
+    if (!this.#isMarkedBySchema.get(schema)) return;
+    if (hasSeveralGdprPlugins(origin) || !this.#warned.first(urn)) return;
     void this.#warn(
       `The marked fields of '${urn}' are published unencrypted, because gdpr() has no schema for it. ` +
-        `Add its definition to 'schemas'. ${ROLL_OUT}`,
+        `Add its definition to 'schemas'. ${ROLLOUT_ADVICE}`,
     );
   }
 
@@ -64,9 +70,11 @@ export class UnusedMarks {
     const origin = originOf<PublishOrigin>(ctx);
     if (origin === undefined) return;
     const { definition } = origin;
-    if (!this.#roots.has(definition)) this.#roots.set(definition, rootOf(definition));
-    const root = this.#roots.get(definition);
-    if (root === undefined || hasSeveralGdpr(origin)) return;
+    if (!this.#rootsByDefinition.has(definition)) {
+      this.#rootsByDefinition.set(definition, rootPlaceOf(definition));
+    }
+    const root = this.#rootsByDefinition.get(definition);
+    if (root === undefined || hasSeveralGdprPlugins(origin)) return;
     const encrypted = orUndefined(() => markedValues(root, ctx.data).find(looksEncrypted));
     if (encrypted === undefined || !this.#warned.first(`handler ${ctx.urn}`)) return;
     void this.#warn(
@@ -75,13 +83,13 @@ export class UnusedMarks {
     );
   }
 
-  /** Warns if a published field has another type than the one whose contents the schema marks. */
+  /** Warns if a published field has a type to which the marks on its contents do not apply. */
   warnIfShapeHidesMark(urn: string, member: MarkedValue, { graph }: Marks): void {
     const shape = shapeOf(member);
-    const checked = this.#checkedShapes.get(member.place) ?? new Set();
-    if (shape === undefined || checked.has(`${shape} ${urn}`)) return;
-    this.#checkedShapes.set(member.place, checked.add(`${shape} ${urn}`));
-    if (!isUndeclared(shape, member, graph) || !this.#warned.first(`shape ${urn}`)) return;
+    const checkedShapes = this.#checkedShapes.get(member.place) ?? new Set();
+    if (shape === undefined || checkedShapes.has(`${shape} ${urn}`)) return;
+    this.#checkedShapes.set(member.place, checkedShapes.add(`${shape} ${urn}`));
+    if (!isUndeclaredShape(shape, member, graph) || !this.#warned.first(`shape ${urn}`)) return;
     void this.#warn(
       `The field '${
         pathOf(member)
@@ -95,24 +103,27 @@ export class UnusedMarks {
     try {
       await this.#onWarning.call(undefined, text);
     } catch {
-      // These warnings must not fail a message, even where `onWarning` turns the others into errors.
+      // `onWarning` may throw to turn warnings into errors, but these must never fail a message.
     }
   }
 }
 
-/** Another plugin of the client may list the definition. */
-function hasSeveralGdpr({ plugins }: PublishOrigin): boolean {
-  return plugins.filter((one) => IS_GDPR in one || one.name === "gdpr").length > 1;
+/** With several `gdpr` plugins, another one may have the definition, so a warning may be wrong. */
+function hasSeveralGdprPlugins({ plugins }: PublishOrigin): boolean {
+  return plugins.filter((plugin) => IS_GDPR in plugin || plugin.name === "gdpr").length > 1;
 }
 
-/** Returns the place of a definition's payload, if it has marks and can be exported. */
-function rootOf(definition: PublishOrigin["definition"]): Place | undefined {
+/** Returns the root place of a definition's schema, if it has marks and exports to JSON Schema. */
+function rootPlaceOf(definition: PublishOrigin["definition"]): Place | undefined {
   return orUndefined(() =>
     new Marks(definitionProvider([definition]).schemaFor(definition.urn) as JsonSchema).root
   );
 }
 
-/** Base64 of a nonce, a value and a tag, perhaps behind the id of a key. A digest in hex has one case. */
+/**
+ * Returns true for base64 that is long enough for a nonce, a value and a tag, optionally after a
+ * key id and a colon. Both letter cases must occur, which rules out a hex digest.
+ */
 function looksEncrypted(member: MarkedValue): boolean {
   const value = valueOf(member);
   if (typeof value !== "string") return false;

@@ -1,26 +1,33 @@
 /**
- * Lets calls of WebCrypto that started together end together. A platform may report each result in its own turn of
- * the event loop, and each message would then go to the broker alone. Bench: the `gdpr` rows of
- * bench/plugins/plugins.bench.ts.
+ * Makes WebCrypto calls that started together also finish together. A platform may deliver each
+ * result in a separate event-loop turn, and each message would then go to the broker alone instead
+ * of in a batch. The `gdpr` rows of bench/plugins/plugins.bench.ts measure the effect.
  *
  * @module
  */
 
-/** Groups calls. A wave takes calls until its first one ends, so later calls cannot hold it back. */
+/**
+ * Groups concurrent calls into _waves_. A wave accepts new calls only until one of its calls
+ * finishes, so that a stream of later calls cannot delay it forever.
+ */
 export class Waves {
-  #open: { running: number; readonly ends: (() => void)[] } | undefined;
+  /** The wave that new calls join. `ends` has a callback to settle each call that has finished. */
+  #openWave: { running: number; readonly ends: (() => void)[] } | undefined;
 
-  /** Gives the call's own result or error, when all calls of its wave have ended. */
+  /** Settles with the call's own result or error, once every call of its wave has finished. */
   join<T>(call: Promise<T>): Promise<T> {
-    const wave = this.#open ??= { running: 0, ends: [] };
+    const wave = this.#openWave ??= { running: 0, ends: [] };
     const index = wave.running++;
-    const ended = (end: () => void): void => {
-      if (this.#open === wave) this.#open = undefined;
-      wave.ends[index] = end;
-      if (--wave.running === 0) wave.ends.forEach((each) => each());
+    const onFinished = (settle: () => void): void => {
+      if (this.#openWave === wave) this.#openWave = undefined;
+      wave.ends[index] = settle;
+      if (--wave.running === 0) wave.ends.forEach((settleCall) => settleCall());
     };
     return new Promise((resolve, reject) => {
-      call.then((result) => ended(() => resolve(result)), (error) => ended(() => reject(error)));
+      call.then(
+        (result) => onFinished(() => resolve(result)),
+        (error) => onFinished(() => reject(error)),
+      );
     });
   }
 }

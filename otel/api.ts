@@ -1,13 +1,14 @@
 /**
- * The part of `@opentelemetry/api` that is used, by shape: the core has no dependency. The user loads the API
- * and registers a provider; this room finds both where the API keeps them.
+ * Structural types for the parts of `@opentelemetry/api` that the plugin uses, so that the core
+ * needs no dependency. The user loads the API and registers a provider, and this file finds the
+ * provider in the API's global registry.
  *
  * @module
  */
 
 import { type Context, type ContextRegistry, registry } from "../internal/util/trace_context.ts";
 
-/** The vendors' entries of `tracestate`. */
+/** The vendor-specific entries of the W3C `tracestate` header. */
 export interface TraceState {
   /** Reads a vendor's value. */
   get(key: string): string | undefined;
@@ -15,7 +16,7 @@ export interface TraceState {
   set(key: string, value: string): TraceState;
   /** Returns a copy without this value. */
   unset(key: string): TraceState;
-  /** Returns the value of the header. */
+  /** Returns the entries as a header value. */
   serialize(): string;
 }
 
@@ -25,28 +26,28 @@ export interface SpanContext {
   readonly traceId: string;
   /** 16 hexadecimal digits. */
   readonly spanId: string;
-  /** 1: sampled. */
+  /** The W3C trace flags. The bit with the value 1 means that the trace is sampled. */
   readonly traceFlags: number;
-  /** The vendors' own part. */
+  /** Vendor-specific trace data. */
   readonly traceState?: TraceState;
-  /** True when it came from another process. */
+  /** True if the span belongs to another process. */
   readonly isRemote?: boolean;
 }
 
-/** Values of an attribute. */
+/** The value of an attribute. */
 export type AttributeValue = string | number | boolean;
 /** Attributes of a span or a measurement. */
 export type Attributes = Record<string, AttributeValue>;
 
 /** A span that has started. */
 export interface Span {
-  /** Returns its span context. */
+  /** Returns the span's ids and flags. */
   spanContext(): SpanContext;
   /** Sets one attribute. */
   setAttribute(name: string, value: AttributeValue): unknown;
   /** Records an error. */
   recordException(error: Error | string): void;
-  /** Sets the status; 2 is an error. */
+  /** Sets the status. The code 2 means an error. */
   setStatus(status: { code: number; message?: string }): unknown;
   /** Ends the span. */
   end(): void;
@@ -58,15 +59,15 @@ export interface Tracer {
   startSpan(name: string, options?: SpanOptions, context?: Context): Span;
 }
 
-/** Options of the start of a span. */
+/** Options for starting a span. */
 export interface SpanOptions {
-  /** 2: client, 3: producer, 4: consumer. */
+  /** The span kind: 2 for a client, 3 for a producer, 4 for a consumer. */
   kind?: number;
-  /** Its attributes. */
+  /** The span's initial attributes. */
   attributes?: Attributes;
   /** Links to related spans. */
   links?: { context: SpanContext; attributes?: Attributes }[];
-  /** When it began, in Unix milliseconds, where that was before the call. */
+  /** The start time in Unix milliseconds, for an operation that has already begun. */
   startTime?: number;
 }
 
@@ -92,65 +93,64 @@ export interface Meter {
   createHistogram(name: string, options?: InstrumentOptions): Histogram;
 }
 
-/** Description of an instrument. */
+/** Options for creating an instrument. */
 export interface InstrumentOptions {
-  /** A description for people. */
+  /** A human-readable description. */
   description?: string;
-  /** Unit, by UCUM. */
+  /** The unit, in UCUM notation, such as `s`. */
   unit?: string;
   /** Hints for the provider. */
   advice?: { explicitBucketBoundaries?: number[] };
 }
 
-/** Options of a tracer or a meter. */
-interface Scope {
+interface ScopeOptions {
   readonly schemaUrl: string | undefined;
 }
 
-/** The providers that are registered. */
+/** The API's global registry, including the tracer provider and the meter provider. */
 interface Providers extends ContextRegistry {
-  readonly trace?: { getTracer(name: string, version?: string, scope?: Scope): Tracer };
-  readonly metrics?: { getMeter(name: string, version?: string, scope?: Scope): Meter };
+  readonly trace?: { getTracer(name: string, version?: string, scope?: ScopeOptions): Tracer };
+  readonly metrics?: { getMeter(name: string, version?: string, scope?: ScopeOptions): Meter };
 }
 
-/** Returns the providers that are registered now. */
+/** Returns the providers that are currently registered. */
 export const providers: () => Providers = registry;
-/** The key of the API, which it makes by this name. */
-const SPAN = Symbol.for("OpenTelemetry Context Key SPAN");
-const NAME = "@bq/core";
+/** The context key of the active span. The API creates the same symbol from this name. */
+const SPAN_KEY = Symbol.for("OpenTelemetry Context Key SPAN");
+const SCOPE_NAME = "@bq/core";
 
-/** Returns true when a provider of spans or of metrics is registered. */
+/** Returns true if a tracer provider or a meter provider is registered. */
 export function isRegistered(): boolean {
   const { trace, metrics } = providers();
   return trace !== undefined || metrics !== undefined;
 }
 
-/** The registered provider's tracer; undefined when no provider is registered. */
+/** Returns this library's tracer, or `undefined` if no tracer provider is registered. */
 export function registeredTracer(schemaUrl?: string): Tracer | undefined {
-  return providers().trace?.getTracer(NAME, undefined, { schemaUrl });
+  return providers().trace?.getTracer(SCOPE_NAME, undefined, { schemaUrl });
 }
 
-/** The registered provider's meter; undefined when no provider is registered. */
+/** Returns this library's meter, or `undefined` if no meter provider is registered. */
 export function registeredMeter(schemaUrl?: string): Meter | undefined {
-  return providers().metrics?.getMeter(NAME, undefined, { schemaUrl });
+  return providers().metrics?.getMeter(SCOPE_NAME, undefined, { schemaUrl });
 }
 
-/** A context with a span. */
+/** Returns a copy of `context` whose active span is `span`. */
 export function withSpan(context: Context, span: Span): Context {
-  return context.setValue(SPAN, span);
+  return context.setValue(SPAN_KEY, span);
 }
 
-/** A context with the place of a span of another process. */
+/** Returns a copy of `context` whose active span is known only by its ids, for use as a parent. */
 export function withRemoteSpan(context: Context, spanContext: SpanContext): Context {
   return withSpan(context, new RemoteSpan(spanContext));
 }
 
-/** A context without a span. */
+/** Returns a copy of `context` that has no active span. */
 export function withoutSpan(context: Context): Context {
-  return context.deleteValue(SPAN);
+  return context.deleteValue(SPAN_KEY);
 }
 
-/** A span that is known by its place alone. */
+/** A span that only carries a span context, and records nothing. */
 class RemoteSpan implements Span {
   readonly #context: SpanContext;
 

@@ -1,5 +1,9 @@
 /**
- * The names of spans, attributes and metrics: one table for the contract up to 1.8, and one since 1.9.
+ * Builds the names and attributes of spans and metrics.
+ *
+ * The _contract_, which the BabelQueue SDKs of all languages follow, fixes these names and changed
+ * them in version 1.9. Each version has a table that maps attribute names to the source of their
+ * values. `Conventions` fills in the chosen table with the facts about a message.
  *
  * @module
  */
@@ -14,80 +18,86 @@ import type { Attributes, Span, SpanOptions } from "./api.ts";
 /** The options that choose the names of spans, attributes and metrics. */
 export interface ShapeOptions {
   /**
-   * The version of the contract whose names are used. `"1.9"` has the current ones, such as the span
-   * `send <queue>`. `"1.8"` has the earlier ones, such as `publish <urn>`.
+   * The version of the BabelQueue contract whose names are used. `"1.9"` has the current names,
+   * such as the span `send <queue>`. `"1.8"` has the earlier names, such as `publish <urn>`.
    *
    * @default {"1.8"}
    */
   readonly contract?: "1.8" | "1.9";
   /**
-   * The attribute `messaging.system`.
+   * The value of the attribute `messaging.system`.
    *
    * @default {the client's broker with contract "1.9", such as `rabbitmq`; otherwise `babelqueue`}
    */
   readonly system?: string;
   /**
-   * The attribute `messaging.consumer.group.name` of a handler's span.
+   * The value of the attribute `messaging.consumer.group.name` on a handler's span.
    *
    * @default {none}
    */
   readonly consumerGroup?: string;
 }
 
-/** The facts about a message that a span or a measurement can show. */
-export interface Facts {
+/** The facts about a message that can become attributes of a span or a measurement. */
+export interface MessageFacts {
   readonly urn: string;
   /** The queue that the message is sent to, or received from. */
   readonly queue?: string;
-  /** `meta.queue`. */
+  /** The envelope's `meta.queue`, which the producer chose. */
   readonly destination: string;
   readonly id?: string;
-  /** The id, once the broker has confirmed the message. */
+  /** The message id, set only once the broker has confirmed the publish. */
   readonly confirmedId?: string;
   readonly traceId?: string;
   readonly version?: number | undefined;
-  /** The field `attempts` of the body. */
+  /** The envelope's `attempts` field. */
   readonly attempts?: number;
-  /** The earlier attempts, with those that only the broker has counted. */
+  /** The number of earlier attempts, including attempts that only the broker has counted. */
   readonly allAttempts?: number;
 }
 
-/** The type of an operation in the semantic conventions. */
+/** An operation type of OpenTelemetry's semantic conventions for messaging. */
 type Operation = "send" | "process" | "settle";
 
-/** The source of a value. `verb` is the operation, with `publish` in place of `send`. */
-type Source = keyof Facts | "system" | "group" | "operation" | "verb";
-type Names = Readonly<Record<string, Source>>;
+/** Where an attribute gets its value. `verb` is the operation, but with `publish` for `send`. */
+type ValueSource = keyof MessageFacts | "system" | "group" | "operation" | "verb";
+/** Maps each attribute name to the source of its value. */
+type AttributeSources = Readonly<Record<string, ValueSource>>;
 
-/** The names of one version of the contract. */
-interface Table {
+/** The names and rules of one version of the contract. */
+interface ContractTable {
   readonly schemaUrl?: string;
-  /** The `messaging.system` of each transport. */
+  /** The value of `messaging.system`, by transport name. */
   readonly systems: Readonly<Record<string, string>>;
   /** The two words of a span's name. */
-  readonly spanName: readonly [Source, Source];
-  readonly send: Names;
-  readonly process: Names;
+  readonly spanName: readonly [ValueSource, ValueSource];
+  /** The attributes of a producer span. */
+  readonly send: AttributeSources;
+  /** The attributes of a consumer span. */
+  readonly process: AttributeSources;
   /** The attributes of a measurement. */
-  readonly labels: Names;
-  /** The counter of deliveries after a failed attempt. */
+  readonly labels: AttributeSources;
+  /** The name of the counter for deliveries that follow a failed attempt, if there is one. */
   readonly redeliveries?: string;
-  /** The counter of retries that are scheduled. */
+  /** The name of the counter for scheduled retries, if there is one. */
   readonly retried?: string;
   readonly deadLettered: string;
-  /** The operation of the counters of events. */
+  /** The operation reported by the counters of events, such as retries and dead letters. */
   readonly settle: Operation;
-  /** True when the counter of dead letters has their reason. */
+  /** True if the dead-letter counter has the reason as an attribute. */
   readonly hasDeadLetterReason: boolean;
-  /** True when a blank queue, id or trace id gives no attribute. */
+  /** True if the attribute is omitted for a blank queue, id or trace id. */
   readonly omitsBlank: boolean;
-  /** True when `error.type` is the code of an error that has one, and not its class. */
+  /** True if `error.type` is the error's code, where it has one, instead of its class name. */
   readonly prefersErrorCode: boolean;
-  /** True when a publish keeps a `trace_id` that is not a UUID, and a handler warns when it must hash one. */
+  /**
+   * True if a publish keeps a `trace_id` that is not a UUID. A consumer then warns when it has to
+   * hash such an id.
+   */
   readonly keepsTextIds: boolean;
 }
 
-const LABELS_1_8: Names = {
+const LABELS_1_8: AttributeSources = {
   "messaging.system": "system",
   "messaging.operation.name": "verb",
   "messaging.operation.type": "operation",
@@ -95,19 +105,19 @@ const LABELS_1_8: Names = {
   "messaging.babelqueue.queue": "queue",
 };
 
-const SEND_1_8: Names = {
+const SEND_1_8: AttributeSources = {
   ...LABELS_1_8,
   "messaging.operation": "verb",
   "messaging.message.id": "confirmedId",
 };
 
-const LABELS_1_9: Names = {
+const LABELS_1_9: AttributeSources = {
   "messaging.system": "system",
   "messaging.operation.name": "operation",
   "messaging.destination.name": "destination",
 };
 
-const SEND_1_9: Names = {
+const SEND_1_9: AttributeSources = {
   ...LABELS_1_9,
   "messaging.operation.type": "operation",
   "messaging.operation": "verb",
@@ -117,8 +127,8 @@ const SEND_1_9: Names = {
   "babelqueue.schema_version": "version",
 };
 
-// Contract: C238, C239, C239a, C239b.
-const TABLES: Readonly<Record<NonNullable<ShapeOptions["contract"]>, Table>> = {
+// The contract specifies the spans and metrics of each version. Contract: C238, C239, C239a, C239b.
+const TABLES: Readonly<Record<NonNullable<ShapeOptions["contract"]>, ContractTable>> = {
   "1.8": {
     systems: {},
     spanName: ["verb", "urn"],
@@ -170,16 +180,17 @@ const TABLES: Readonly<Record<NonNullable<ShapeOptions["contract"]>, Table>> = {
   },
 };
 
-const ANY_SYSTEM = "babelqueue";
+const GENERIC_SYSTEM = "babelqueue";
 const SPAN_KINDS = { send: 3, process: 4 } as const;
 
-/** Makes names and attributes from the table of one contract. */
+/** Builds span names and attributes according to one version of the contract. */
 export class Conventions {
-  readonly table: Table;
+  readonly table: ContractTable;
   readonly #options: ShapeOptions;
+  /** The system that all attached clients share. `undefined` until the first client attaches. */
   #systemOfClients: string | undefined;
 
-  /** @throws {BabelQueueError} `invalid_option` for another contract, or a name that is not a string. */
+  /** @throws {BabelQueueError} `invalid_option` for an unknown contract or a non-string name. */
   constructor(options: ShapeOptions) {
     const { contract = "1.8", system, consumerGroup } = options;
     oneOf("contract", contract, ...Object.keys(TABLES));
@@ -189,27 +200,30 @@ export class Conventions {
     this.#options = options;
   }
 
-  /** The attribute `messaging.system`. */
+  /** The value of the attribute `messaging.system`. */
   get system(): string {
-    return this.#options.system || (this.#systemOfClients ?? ANY_SYSTEM);
+    return this.#options.system || (this.#systemOfClients ?? GENERIC_SYSTEM);
   }
 
-  /** Takes the system from a client's transport. A plugin that serves different brokers names none of them. */
+  /**
+   * Derives `system` from a client's transport. If one plugin serves clients of different brokers,
+   * it reports the generic system instead.
+   */
   addTransport(name: string): void {
-    const system = this.table.systems[name] ?? ANY_SYSTEM;
-    this.#systemOfClients = (this.#systemOfClients ?? system) === system ? system : ANY_SYSTEM;
+    const system = this.table.systems[name] ?? GENERIC_SYSTEM;
+    this.#systemOfClients = (this.#systemOfClients ?? system) === system ? system : GENERIC_SYSTEM;
   }
 
-  /** Returns the name and the options of a span. */
-  span(operation: "send" | "process", facts: Facts): { name: string; options: SpanOptions } {
-    const words = this.table.spanName.map((source) => this.#value(source, operation, facts));
-    const attributes = this.#attributes(this.table[operation], operation, facts);
+  /** Returns the name and the options with which to start a span. */
+  span(operation: "send" | "process", facts: MessageFacts): { name: string; options: SpanOptions } {
+    const words = this.table.spanName.map((source) => this.#resolveValue(source, operation, facts));
+    const attributes = this.#buildAttributes(this.table[operation], operation, facts);
     const name = words.filter((word) => word !== undefined).join(" ");
     return { name, options: { kind: SPAN_KINDS[operation], attributes } };
   }
 
-  /** Sets the attributes of a producer span for ids that became known after its start. */
-  addIds(span: Span, ids: Partial<Record<Source, string>>): void {
+  /** Adds ids that were not yet known when a producer span started. */
+  addIds(span: Span, ids: Partial<Record<ValueSource, string>>): void {
     for (const name in this.table.send) {
       const id = ids[this.table.send[name]!];
       if (id !== undefined) span.setAttribute(name, shortened(id, MAX_MESSAGE));
@@ -217,29 +231,39 @@ export class Conventions {
   }
 
   /** Returns the attributes of a measurement. */
-  labels(operation: Operation, facts: Facts): Attributes {
-    return this.#attributes(this.table.labels, operation, facts);
+  labels(operation: Operation, facts: MessageFacts): Attributes {
+    return this.#buildAttributes(this.table.labels, operation, facts);
   }
 
-  /** Returns the attribute `error.type`. */
+  /** Returns the value of the attribute `error.type`. */
   errorType(error: unknown): string {
-    const known = asError(error);
+    const errorObject = asError(error);
     const type = this.table.prefersErrorCode
       ? codeOf(error)
-      : orUndefined(() => known.constructor.name);
-    return typeof type === "string" && type !== "" ? shortened(type, MAX_NAME) : typeNameOf(known);
+      : orUndefined(() => errorObject.constructor.name);
+    return typeof type === "string" && type !== ""
+      ? shortened(type, MAX_NAME)
+      : typeNameOf(errorObject);
   }
 
-  #attributes(names: Names, operation: Operation, facts: Facts): Attributes {
+  #buildAttributes(
+    sources: AttributeSources,
+    operation: Operation,
+    facts: MessageFacts,
+  ): Attributes {
     const attributes: Attributes = {};
-    for (const name in names) {
-      const value = this.#value(names[name]!, operation, facts);
+    for (const name in sources) {
+      const value = this.#resolveValue(sources[name]!, operation, facts);
       if (value !== undefined) attributes[name] = value;
     }
     return attributes;
   }
 
-  #value(source: Source, operation: Operation, facts: Facts): string | number | undefined {
+  #resolveValue(
+    source: ValueSource,
+    operation: Operation,
+    facts: MessageFacts,
+  ): string | number | undefined {
     if (source === "operation") return operation;
     if (source === "verb") return operation === "send" ? "publish" : operation;
     if (source === "system") return this.system;
@@ -250,8 +274,10 @@ export class Conventions {
   }
 }
 
-/** Returns the facts that the `meta` of a received envelope has. Another producer may have left out any of them. */
-export function factsOfMeta(meta: object | undefined): Pick<Facts, "destination" | "version"> {
+/** Reads the `meta` of a received envelope. Another producer may have omitted any of its fields. */
+export function factsOfMeta(
+  meta: object | undefined,
+): Pick<MessageFacts, "destination" | "version"> {
   const { queue, schema_version: version }: Record<string, unknown> = { ...meta };
   return {
     destination: typeof queue === "string" ? queue : "",
@@ -259,7 +285,7 @@ export function factsOfMeta(meta: object | undefined): Pick<Facts, "destination"
   };
 }
 
-/** Refuses a value that is not one of the allowed ones. */
+/** Throws `invalid_option` unless `value` is one of the allowed values. */
 export function oneOf(option: string, value: string, ...allowed: readonly string[]): void {
   if (allowed.includes(value)) return;
   throw new BabelQueueError(

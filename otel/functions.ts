@@ -1,5 +1,7 @@
 /**
- * The functions of the contract, for programs that publish and handle envelopes by themselves.
+ * Tracing for programs that publish and handle envelopes without a client. `publish` and
+ * `wrapHandler` are the functions that the BabelQueue contract lists for this. The `otel` plugin
+ * shares the helpers below them.
  *
  * @module
  */
@@ -15,29 +17,32 @@ import { type Span, type Tracer, withoutSpan, withSpan } from "./api.ts";
 import { digitsOf, uuidOf } from "./ids.ts";
 import { injectTraceparent, isValid } from "./traceparent.ts";
 import { activeContext, within } from "../internal/util/trace_context.ts";
-import { parentOf } from "./parent.ts";
+import { chooseParentContext } from "./parent.ts";
 import { Conventions, factsOfMeta, type ShapeOptions } from "./conventions.ts";
 
 /** Options of {@linkcode publish}. */
 export interface PublishSpanOptions extends Omit<ShapeOptions, "consumerGroup"> {
-  /** Filled in place with `traceparent` before `send` runs. */
+  /** The headers to send. `traceparent` is written into this object before `send` runs. */
   readonly headers?: Record<string, string>;
-  /** The queue. */
+  /** The queue that the message is sent to. */
   readonly queue?: string;
-  /** Id of the causal chain, where the span has none of its own. */
+  /**
+   * The `trace_id` to use if the span has no valid trace id. With contract `"1.9"`, a value that is
+   * not a UUID is used in any case.
+   */
   readonly traceId?: string;
 }
 
 /**
- * Puts a consumer span around a handler that takes an envelope.
+ * Wraps an envelope handler so that each call runs in a consumer span.
  *
  * @param tracer Starts the span.
- * @param handler The handler.
- * @param headers The message's headers, or how to get them.
- * @param names The contract, the system and the consumer group.
- * @returns The handler inside a span.
+ * @param handler The handler to wrap.
+ * @param headers The message's headers, or a function that returns them for each call.
+ * @param names The contract version, the system and the consumer group.
+ * @returns The wrapped handler.
  */
-// Contract: C239, C252.
+// The contract specifies the consumer span, and lists this function. Contract: C239, C252.
 export function wrapHandler<R>(
   tracer: Tracer,
   handler: (envelope: Envelope) => R | Promise<R>,
@@ -46,7 +51,7 @@ export function wrapHandler<R>(
 ): (envelope: Envelope) => Promise<R> {
   const conventions = new Conventions(names);
   return async (envelope) => {
-    const delivered = typeof headers === "function" ? headers() : headers;
+    const messageHeaders = typeof headers === "function" ? headers() : headers;
     const { trace_id } = envelope;
     const attempts = envelope.attempts ?? 0;
     const traceId = typeof trace_id === "string" && !isBlank(trace_id) ? trace_id : "";
@@ -59,7 +64,12 @@ export function wrapHandler<R>(
       allAttempts: attempts,
     });
     const base = withoutSpan(activeContext());
-    const parent = await parentOf(delivered, traceId, { tracer, name, options, base });
+    const parent = await chooseParentContext(messageHeaders, traceId, {
+      tracer,
+      name,
+      options,
+      base,
+    });
     const span = tracer.startSpan(name, options, parent);
     return await runAndEndSpan(
       conventions,
@@ -70,16 +80,16 @@ export function wrapHandler<R>(
 }
 
 /**
- * Creates an envelope inside a producer span and sends it.
+ * Creates an envelope and sends it, all inside a producer span.
  *
  * @param tracer Starts the span.
- * @param urn The URN.
+ * @param urn The message's URN.
  * @param data The payload.
  * @param send Sends the envelope.
- * @param options Headers, queue, trace, contract and system.
+ * @param options The headers, the queue, the trace id, the contract version and the system.
  * @returns The result of `send`.
  */
-// Contract: C238, C245, C252.
+// The producer span's trace goes into `trace_id` and `traceparent`. Contract: C238, C245, C252.
 export async function publish<R>(
   tracer: Tracer,
   urn: string,
@@ -90,78 +100,77 @@ export async function publish<R>(
   const active = activeContext();
   const conventions = new Conventions(options);
   const facts = { urn, destination: checkedQueue(options.queue), version: SCHEMA_VERSION };
-  const start = conventions.span("send", facts);
-  const span = tracer.startSpan(start.name, start.options, active);
+  const spanSpec = conventions.span("send", facts);
+  const span = tracer.startSpan(spanSpec.name, spanSpec.options, active);
   return await runAndEndSpan(conventions, span, async () => {
-    const place = span.spanContext();
-    const isKept = !isValid(place) || isCustomTraceId(conventions, options.traceId ?? "");
-    const traceId = isKept ? options.traceId : uuidOf(place.traceId);
-    if (options.headers) injectTraceparent(options.headers, place);
+    const spanContext = span.spanContext();
+    const keepsCallerTraceId = !isValid(spanContext) ||
+      isCustomTraceId(conventions, options.traceId ?? "");
+    const traceId = keepsCallerTraceId ? options.traceId : uuidOf(spanContext.traceId);
+    if (options.headers) injectTraceparent(options.headers, spanContext);
     const envelope = EnvelopeCodec.make(urn, data, {
       ...(options.queue === undefined ? {} : { queue: options.queue }),
       ...(traceId === undefined ? {} : { traceId }),
     });
     const { id } = envelope.meta;
     conventions.addIds(span, { id, traceId: envelope.trace_id });
-    const sent = await within(withSpan(active, span), async () => await send(envelope));
+    const result = await within(withSpan(active, span), async () => await send(envelope));
     conventions.addIds(span, { confirmedId: id });
-    return sent;
+    return result;
   });
 }
 
-/** Returns true for a `trace_id` that is the caller's own text, where the contract keeps such ids. Contract: C245. */
+/**
+ * Returns true if `traceId` is free text such as "order-42", and the contract version keeps such an
+ * id instead of replacing it with the span's trace id. Contract: C245.
+ */
 export function isCustomTraceId({ table }: Conventions, traceId: string): boolean {
   return table.keepsTextIds && !isBlank(traceId) && digitsOf(traceId) === undefined;
 }
 
-/**
- * Tells whether work was put off and has not failed.
- *
- * @param error What it threw.
- * @returns Whether it is a `DeferError`.
- */
+/** Returns true for a `DeferError`, which postpones a message and is not a failure. */
 export function isDeferred(error: unknown): boolean {
   return codeOf(error) === "deferred";
 }
 
-/** Marks a span as failed. */
+/** Records the error on the span, and sets the span's status to ERROR. */
 export function recordFailure(conventions: Conventions, span: Span, error: unknown): void {
-  const known = bounded(asError(error));
-  span.recordException(known);
+  const recorded = truncateError(asError(error));
+  span.recordException(recorded);
   span.setAttribute("error.type", conventions.errorType(error));
-  span.setStatus({ code: 2, message: known.message });
+  span.setStatus({ code: 2, message: recorded.message });
 }
 
-/** Returns the error, or a short copy of one whose texts could make a collector refuse the whole export. */
-function bounded(error: Error): Error {
+/**
+ * Returns the error, or a truncated copy if its message, stack, name or code is too long. A
+ * collector could otherwise reject the whole export.
+ */
+function truncateError(error: Error): Error {
   const code = codeOf(error);
-  const short = {
+  const truncated = {
     name: typeNameOf(error),
     message: shortened(messageOf(error), MAX_MESSAGE),
     stack: stackOf(error, MAX_MESSAGE),
     code: typeof code === "string" ? shortened(code, MAX_NAME) : code,
   };
-  const isShort = Object.entries(short).every(([name, value]) =>
+  const isUnchanged = Object.entries(truncated).every(([name, value]) =>
     orUndefined(() => Reflect.get(error, name)) === value
   );
-  return isShort ? error : Object.assign(new Error(), short);
+  return isUnchanged ? error : Object.assign(new Error(), truncated);
 }
 
 /**
- * Runs a call in a span, records its error and ends the span. A deferral is not an error.
- * Contract: C240.
+ * Calls `run` and then ends the span. An error is recorded and rethrown, but a deferral does not
+ * count as a failure. Contract: C240.
  *
- * @param conventions The names.
- * @param span The span.
- * @param run The call.
- * @param of A publish. If it stays unsent, the span is not ended, so that it is never exported.
- * @returns The result of the call.
+ * @param message The message, if `run` publishes one. If it turns out to be `unsent`, the span is
+ *   never ended, so that it is never exported.
  */
 export async function runAndEndSpan<T>(
   conventions: Conventions,
   span: Span,
   run: () => Promise<T>,
-  of?: { readonly unsent?: boolean },
+  message?: { readonly unsent?: boolean },
 ): Promise<T> {
   try {
     return await run();
@@ -170,6 +179,6 @@ export async function runAndEndSpan<T>(
     else recordFailure(conventions, span, error);
     throw error;
   } finally {
-    if (!of?.unsent) span.end();
+    if (!message?.unsent) span.end();
   }
 }

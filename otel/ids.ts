@@ -1,20 +1,21 @@
 /**
- * The mapping between a message's `trace_id` and the ids of OpenTelemetry, as the contract defines it.
+ * Converts between an envelope's `trace_id` and OpenTelemetry's trace and span ids. The BabelQueue
+ * contract defines this mapping, so that the SDKs of all languages derive the same ids.
  *
  * @module
  */
 
 import { toHex } from "../core/hex.ts";
 
-const ZERO_TRACE = "0".repeat(32);
-const ZERO_SPAN = "0".repeat(16);
+const ZERO_TRACE_ID = "0".repeat(32);
+const ZERO_SPAN_ID = "0".repeat(16);
 
 /**
- * The trace id of a message.
+ * Converts a message's `trace_id` to an OpenTelemetry trace id.
  *
  * @param traceId The `trace_id`.
- * @returns Its digits without dashes in lowercase when those are 32 and not all zero; otherwise the first 16
- * bytes of its SHA-256.
+ * @returns The id in lowercase and without dashes, if that gives 32 hexadecimal digits that are not
+ *   all zero. Otherwise, the first 16 bytes of its SHA-256 hash, in hexadecimal.
  *
  * @example
  * ```ts
@@ -28,42 +29,44 @@ const ZERO_SPAN = "0".repeat(16);
  * assert.equal(await traceIdOf("order-42"), "3bf8b157c4238eefe5ae4a66eca81c6b");
  * ```
  */
-// Contract: C241, C244.
+// An id of all zeros is invalid, so such a hash becomes 1. Contract: C241, C244.
 export async function traceIdOf(traceId: string): Promise<string> {
   const digits = digitsOf(traceId);
   if (digits !== undefined) return digits;
   const hash = (await sha256(traceId)).slice(0, 32);
-  return hash === ZERO_TRACE ? `${ZERO_TRACE.slice(1)}1` : hash;
+  return hash === ZERO_TRACE_ID ? `${ZERO_TRACE_ID.slice(1)}1` : hash;
 }
 
-/** Returns the trace id that a `trace_id` spells out; undefined for one that must be hashed. */
+/** Returns the trace id for a UUID-like `trace_id`, or `undefined` if it has to be hashed. */
 export function digitsOf(traceId: string): string | undefined {
   const digits = traceId.replaceAll("-", "").toLowerCase();
-  return /^[0-9a-f]{32}$/.test(digits) && digits !== ZERO_TRACE ? digits : undefined;
+  return /^[0-9a-f]{32}$/.test(digits) && digits !== ZERO_TRACE_ID ? digits : undefined;
 }
 
 /**
- * The `trace_id` of a trace: its 32 digits with dashes.
+ * Converts an OpenTelemetry trace id to a `trace_id`.
  *
- * @param otelTraceId The trace id.
- * @returns The text.
+ * @param otelTraceId The OpenTelemetry trace id.
+ * @returns The same 32 digits, formatted as a UUID.
  */
-// Contract: C242.
+// The digits are grouped 8-4-4-4-12. Contract: C242.
 export function uuidOf(otelTraceId: string): string {
   const digits = otelTraceId.toLowerCase().padStart(32, "0");
-  return [0, 8, 12, 16, 20].map((from, index, all) => digits.slice(from, all[index + 1])).join("-");
+  return [0, 8, 12, 16, 20].map((start, index, starts) => digits.slice(start, starts[index + 1]))
+    .join("-");
 }
 
 /**
- * The id of the span that stands for a message's unknown sender.
+ * Derives a span id from a `trace_id`. It stands in for the producer's span when a message has no
+ * valid `traceparent` header.
  *
  * @param traceId The `trace_id`, exactly as it is in the message.
  * @returns 16 hexadecimal digits.
  */
-// Contract: C243, C322.
+// The original text is hashed, so two spellings of a UUID give different ids. Contract: C243, C322.
 export async function spanIdOf(traceId: string): Promise<string> {
   const id = (await sha256(`babelqueue-span:${traceId}`)).slice(0, 16);
-  return id === ZERO_SPAN ? `${ZERO_SPAN.slice(1)}1` : id;
+  return id === ZERO_SPAN_ID ? `${ZERO_SPAN_ID.slice(1)}1` : id;
 }
 
 async function sha256(text: string): Promise<string> {

@@ -1,5 +1,5 @@
 /**
- * The metrics and their instruments.
+ * The metrics that the `otel` plugin records for publishes, handlers and client events.
  *
  * @module
  */
@@ -12,32 +12,44 @@ import { forWorker } from "../runtime/delivery/outage.ts";
 import type { PublishContext } from "../runtime/api/plugin.ts";
 import type { Attributes, Counter, Meter } from "./api.ts";
 import { isDeferred } from "./functions.ts";
-import { outboxInstruments } from "./outbox_metrics.ts";
+import { createOutboxRecorder } from "./outbox_metrics.ts";
 import { Labels } from "./labels.ts";
 import { type Conventions, factsOfMeta } from "./conventions.ts";
 
-/** Boundaries that the semantic conventions name for durations in seconds. */
-const SECONDS = [0.005, 0.01, 0.025, 0.05, 0.075, 0.1, 0.25, 0.5, 0.75, 1, 2.5, 5, 7.5, 10];
+/** The histogram buckets that OpenTelemetry's semantic conventions advise for durations. */
+const BUCKETS_SECONDS = [0.005, 0.01, 0.025, 0.05, 0.075, 0.1, 0.25, 0.5, 0.75, 1, 2.5, 5, 7.5, 10];
 /** A handler may run for hours. */
-const HANDLER_SECONDS = [...SECONDS, 30, 60, 120, 300, 600, 1_800, 3_600, 10_800, 28_800, 86_400];
+const HANDLER_BUCKETS_SECONDS = [
+  ...BUCKETS_SECONDS,
+  30,
+  60,
+  120,
+  300,
+  600,
+  1_800,
+  3_600,
+  10_800,
+  28_800,
+  86_400,
+];
 /** A message may wait for hours. */
-const LAG_SECONDS = [...SECONDS, 30, 60, 300, 900, 3_600, 14_400, 86_400];
+const LAG_BUCKETS_SECONDS = [...BUCKETS_SECONDS, 30, 60, 300, 900, 3_600, 14_400, 86_400];
 
-/** Maximum number of URNs, and of queues of publishes, with a series of their own. */
-const MAX_NAMES = 1_000;
+/** Maximum number of distinct URNs, or queue names, that get their own time series. */
+const MAX_DISTINCT_NAMES = 1_000;
 const MAX_ERROR_TYPES = 100;
 
-/** Measures one client. */
+/** Records a client's metrics. */
 export interface Instruments {
-  /** Measures a publish. */
+  /** Calls `send`, and counts the message as sent or failed. */
   measurePublish(message: PublishContext, send: () => Promise<string>): Promise<string>;
-  /** Measures a handler. */
+  /** Calls `work`, and records the delivery, its lag and the handler's duration. */
   measureHandler(ctx: HandlerContext, clock: Clock, work: () => Promise<void>): Promise<void>;
-  /** Counts what an event says. */
+  /** Updates the metrics for a client event, if there are any for its type. */
   count(event: BabelQueueEvent): void;
 }
 
-/** The events that are counted, with the name and the description of each counter. */
+/** Lists the counted events as `[type, counter name, description]`. No name means no counter. */
 function countedEvents(
   { table }: Conventions,
 ): [BabelQueueEvent["type"], string | undefined, string][] {
@@ -62,14 +74,8 @@ function countedEvents(
   ];
 }
 
-/**
- * Makes the instruments of a client.
- *
- * @param meter Makes each.
- * @param conventions The names.
- * @returns The instruments.
- */
-export function instrumentsOf(meter: Meter, conventions: Conventions): Instruments {
+/** Creates the counters and histograms, and returns the methods that record to them. */
+export function createInstruments(meter: Meter, conventions: Conventions): Instruments {
   const sent = meter.createCounter("messaging.client.sent.messages", {
     description: "Messages that a publish sent or failed to send",
     unit: "{message}",
@@ -81,7 +87,7 @@ export function instrumentsOf(meter: Meter, conventions: Conventions): Instrumen
   const duration = meter.createHistogram("messaging.process.duration", {
     description: "Time that a handler took",
     unit: "s",
-    advice: { explicitBucketBoundaries: HANDLER_SECONDS },
+    advice: { explicitBucketBoundaries: HANDLER_BUCKETS_SECONDS },
   });
   const inFlight = meter.createUpDownCounter("messaging.babelqueue.in_flight", {
     description: "Running handlers",
@@ -90,43 +96,46 @@ export function instrumentsOf(meter: Meter, conventions: Conventions): Instrumen
   const lag = meter.createHistogram("messaging.babelqueue.lag", {
     description: "Age of a message at its first delivery",
     unit: "s",
-    advice: { explicitBucketBoundaries: LAG_SECONDS },
+    advice: { explicitBucketBoundaries: LAG_BUCKETS_SECONDS },
   });
   const { table } = conventions;
-  const counter = (name: string | undefined, description: string): Counter | undefined =>
+  const createCounter = (name: string | undefined, description: string): Counter | undefined =>
     name === undefined ? undefined : meter.createCounter(name, { description, unit: "{message}" });
-  const redeliveries = counter(table.redeliveries, "Deliveries after a failed attempt");
-  const counters = new Map(
+  const redeliveries = createCounter(table.redeliveries, "Deliveries after a failed attempt");
+  const countersByEvent = new Map(
     countedEvents(conventions).map((
       [type, name, description],
-    ) => [type, counter(name, description)]),
+    ) => [type, createCounter(name, description)]),
   );
-  const [published, handled] = [new Labels(MAX_NAMES), new Labels(MAX_NAMES)];
-  const [targets, errors] = [new Labels(MAX_NAMES), new Labels(MAX_ERROR_TYPES)];
-  const origins = new Labels(MAX_NAMES);
-  const typeOf = (error: unknown): string => errors.add(conventions.errorType(error));
-  /** Most clients have no outbox, and need no instruments for one. */
-  let outbox: ((event: BabelQueueEvent) => void) | undefined;
+  const [publishedUrns, handledUrns] = [
+    new Labels(MAX_DISTINCT_NAMES),
+    new Labels(MAX_DISTINCT_NAMES),
+  ];
+  const [publishQueues, errorTypes] = [new Labels(MAX_DISTINCT_NAMES), new Labels(MAX_ERROR_TYPES)];
+  const metaQueues = new Labels(MAX_DISTINCT_NAMES);
+  const errorTypeLabel = (error: unknown): string => errorTypes.add(conventions.errorType(error));
+  // Created at the first outbox event, because most clients have no outbox.
+  let recordOutboxEvent: ((event: BabelQueueEvent) => void) | undefined;
   return {
     async measurePublish(message, send) {
-      const [urn, queue] = [published.add(message.urn), targets.add(message.queue)];
+      const [urn, queue] = [publishedUrns.add(message.urn), publishQueues.add(message.queue)];
       const attributes = conventions.labels("send", { urn, queue, destination: queue });
       try {
         const id = await send();
         if (!message.unsent) sent.add(1, attributes);
         return id;
       } catch (error) {
-        sent.add(1, { ...attributes, "error.type": typeOf(error) });
+        sent.add(1, { ...attributes, "error.type": errorTypeLabel(error) });
         throw error;
       }
     },
     async measureHandler(ctx, clock, work) {
       const { queue } = ctx;
-      // A producer chooses `meta.queue`, so its values are bounded too.
-      const named = factsOfMeta(ctx.envelope.meta).destination;
-      const destination = named === queue ? queue : origins.add(named);
+      // Any producer can put anything in `meta.queue`, so limit its cardinality too.
+      const metaQueue = factsOfMeta(ctx.envelope.meta).destination;
+      const destination = metaQueue === queue ? queue : metaQueues.add(metaQueue);
       const attributes = conventions.labels("process", {
-        urn: handled.add(ctx.urn),
+        urn: handledUrns.add(ctx.urn),
         queue,
         destination,
       });
@@ -136,29 +145,38 @@ export function instrumentsOf(meter: Meter, conventions: Conventions): Instrumen
       consumed.add(1, attributes);
       if (ctx.attempt > 1) redeliveries?.add(1, attributes);
       inFlight.add(1, attributes);
-      let failed: Attributes = {};
-      let runsAgain = false;
+      let errorAttributes: Attributes = {};
+      let repeatsAttempt = false;
       try {
         await work();
       } catch (error) {
-        runsAgain = isDeferred(error) || codeOf(forWorker(error)) === "dependency";
-        if (!isDeferred(error)) failed = { "error.type": typeOf(error) };
+        repeatsAttempt = isDeferred(error) || codeOf(forWorker(error)) === "dependency";
+        if (!isDeferred(error)) errorAttributes = { "error.type": errorTypeLabel(error) };
         throw error;
       } finally {
         inFlight.add(-1, attributes);
-        // After a deferral or a failed dependency, the message runs again as a first attempt.
-        if (ageMs !== undefined && !runsAgain) lag.record(Math.max(0, ageMs) / 1_000, attributes);
-        duration.record((clock.elapsed() - startedMs) / 1_000, { ...attributes, ...failed });
+        // After a deferral or a dependency's outage, the message runs again as its first attempt.
+        // Skip the lag in that case, so that it is not recorded twice.
+        if (ageMs !== undefined && !repeatsAttempt) {
+          lag.record(Math.max(0, ageMs) / 1_000, attributes);
+        }
+        duration.record((clock.elapsed() - startedMs) / 1_000, {
+          ...attributes,
+          ...errorAttributes,
+        });
       }
     },
     count(event) {
-      if ("table" in event) (outbox ??= outboxInstruments(meter, conventions.system))(event);
-      // Only a URN with a handler fails. Any other URN is a producer's choice, and has no series.
-      if (event.type === "failed") handled.add(event.urn);
-      const counter = counters.get(event.type);
+      if ("table" in event) {
+        (recordOutboxEvent ??= createOutboxRecorder(meter, conventions.system))(event);
+      }
+      // Only a URN that has a handler can fail, so it is safe to register. Other events may name
+      // any URN that a producer chose, which must not create a time series.
+      if (event.type === "failed") handledUrns.add(event.urn);
+      const counter = countersByEvent.get(event.type);
       if (counter === undefined || !("urn" in event)) return;
       const { type, queue } = event;
-      const facts = { urn: handled.of(event.urn), queue, destination: queue };
+      const facts = { urn: handledUrns.of(event.urn), queue, destination: queue };
       const attributes = conventions.labels(table.settle, facts);
       if ("reason" in event && (type !== "deadLettered" || table.hasDeadLetterReason)) {
         attributes["messaging.babelqueue.reason"] = event.reason;

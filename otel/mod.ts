@@ -1,5 +1,6 @@
 /**
- * OpenTelemetry: spans and metrics for publishes and handlers, and traces that cross to other SDKs.
+ * OpenTelemetry spans and metrics for publishes and handlers. Traces continue across services that
+ * use the BabelQueue SDKs of other languages.
  *
  * @example Trace a client
  * ```ts

@@ -1,5 +1,5 @@
 /**
- * The events of an outbox, as measurements.
+ * Turns the events of an outbox relay into metrics for the `otel` plugin.
  *
  * @module
  */
@@ -7,37 +7,46 @@
 import type { BabelQueueEvent } from "../runtime/api/events.ts";
 import type { Attributes, Meter } from "./api.ts";
 
-/** Takes the last value. */
+/** An instrument that reports the last recorded value. */
 interface Gauge {
   record(value: number, attributes?: Attributes): void;
 }
 
-/** A meter of version 1.9 of the API makes gauges, too; an older one does not. */
+/** `createGauge` exists since OpenTelemetry API 1.9. With an older API, gauges are skipped. */
 interface GaugeMeter extends Meter {
   createGauge?(name: string, options?: { description?: string; unit?: string }): Gauge;
 }
 
 /**
- * Makes the instruments of outboxes.
+ * Creates the outbox instruments, and returns a function that records an event to them. The
+ * function ignores events that are not about an outbox.
  *
- * @param meter Makes each.
- * @param system The attribute `messaging.system`.
- * @returns Measures what an event says; other events are ignored.
+ * @param system The value of the attribute `messaging.system`.
  */
-export function outboxInstruments(meter: Meter, system: string): (event: BabelQueueEvent) => void {
-  const counter = (name: string, description: string) =>
+export function createOutboxRecorder(
+  meter: Meter,
+  system: string,
+): (event: BabelQueueEvent) => void {
+  const createCounter = (name: string, description: string) =>
     meter.createCounter(`messaging.babelqueue.outbox.${name}`, { description, unit: "{row}" });
-  const gauge = (name: string, description: string, unit: string) =>
+  const createGauge = (name: string, description: string, unit: string) =>
     (meter as GaugeMeter).createGauge?.(`messaging.babelqueue.outbox.${name}`, {
       description,
       unit,
     });
-  const published = counter("published", "Rows of an outbox that were published");
-  const failed = counter("failed", "Publishes of rows of an outbox that were refused or uncertain");
-  const parked = counter("parked", "Rows of an outbox that are not tried any more");
-  const pending = gauge("pending", "Rows of an outbox that are pending", "{row}");
-  const waiting = gauge("parked_rows", "Rows of an outbox that are parked", "{row}");
-  const age = gauge("oldest_age", "How long the oldest row of an outbox has waited", "s");
+  const published = createCounter("published", "Rows of an outbox that were published");
+  const failed = createCounter(
+    "failed",
+    "Publishes of rows of an outbox that were refused or uncertain",
+  );
+  const parked = createCounter("parked", "Rows of an outbox that are not tried any more");
+  const pendingRows = createGauge("pending", "Rows of an outbox that are pending", "{row}");
+  const parkedRows = createGauge("parked_rows", "Rows of an outbox that are parked", "{row}");
+  const oldestAge = createGauge(
+    "oldest_age",
+    "How long the oldest row of an outbox has waited",
+    "s",
+  );
   return (event) => {
     if (!("table" in event)) return;
     const attributes = {
@@ -49,9 +58,9 @@ export function outboxInstruments(meter: Meter, system: string): (event: BabelQu
     else if (event.type === "outboxFailed") {
       failed.add(1, { ...attributes, "messaging.babelqueue.uncertain": event.uncertain });
     } else if (event.type === "outboxBacklog") {
-      pending?.record(event.pending, attributes);
-      waiting?.record(event.parked, attributes);
-      age?.record(event.oldestMs / 1_000, attributes);
+      pendingRows?.record(event.pending, attributes);
+      parkedRows?.record(event.parked, attributes);
+      oldestAge?.record(event.oldestMs / 1_000, attributes);
     }
   };
 }

@@ -1,5 +1,10 @@
 /**
- * Chooses the parent of a handler's span, and asks the user's sampler where no sender has decided.
+ * Chooses the parent of a handler's span:
+ *
+ * 1. If the message has a valid `traceparent` header, the parent is the producer span it names.
+ * 2. Otherwise the parent is a _stand-in_: a synthetic span whose ids derive from the envelope's
+ *    `trace_id`. No producer has passed on a sampling decision, so the user's sampler makes one.
+ * 3. Without a `trace_id` either, the span has no parent.
  *
  * @module
  */
@@ -11,61 +16,63 @@ import { spanIdOf, traceIdOf } from "./ids.ts";
 import { producerSpanOf } from "./traceparent.ts";
 
 /** A span that is about to start. */
-export interface NewSpan {
+export interface PendingSpan {
   readonly tracer: Tracer;
   readonly name: string;
   readonly options: SpanOptions;
-  /** Its context, without a span. */
+  /** The context to which the parent is added. It has no active span. */
   readonly base: Context;
 }
 
-/** The sampler of the JavaScript SDK. The API has no way to reach it. */
+/** The sampler of OpenTelemetry's JavaScript SDK, which the public API does not expose. */
 interface Sampler {
   shouldSample(context: Context, traceId: string, ...span: unknown[]): { decision: number };
 }
 
-const SAMPLED = 1;
+const SAMPLED_FLAG = 1;
+/** The value of the SDK's `SamplingDecision.RECORD_AND_SAMPLED`. */
 const RECORD_AND_SAMPLED = 2;
 
 /**
- * Makes up the span that sent a message without a `traceparent`. Contract: C249, C250.
- *
- * @param traceId The message's `trace_id`; empty when it has none.
- * @returns A span in the trace of that id; `null` without one.
+ * Returns the stand-in for the producer's span, or `null` if `traceId` is empty, which means that
+ * the message has no `trace_id`. Contract: C249, C250.
  */
 export async function standInProducerSpanOf(traceId: string): Promise<SpanContext | null> {
   if (traceId === "") return null;
   return {
     traceId: await traceIdOf(traceId),
     spanId: await spanIdOf(traceId),
-    traceFlags: SAMPLED,
+    traceFlags: SAMPLED_FLAG,
     isRemote: true,
   };
 }
 
 /**
- * Returns the context in which a handler's span starts. Contract: C249, C250.
+ * Returns the context in which to start a handler's span. It has the producer's span, a stand-in,
+ * or no span. Contract: C249, C250.
  *
- * @param headers The message's headers.
- * @param traceId The message's `trace_id`; empty when it has none.
- * @param span The handler's span.
+ * @param traceId The message's `trace_id`, or `""` if it has none.
  */
-export async function parentOf(
+export async function chooseParentContext(
   headers: Readonly<Record<string, string>>,
   traceId: string,
-  span: NewSpan,
+  span: PendingSpan,
 ): Promise<Context> {
-  const sent = producerSpanOf(headers);
-  if (sent !== null) return withRemoteSpan(span.base, sent);
-  const unknown = await standInProducerSpanOf(traceId);
-  if (unknown === null) return span.base;
-  const traceFlags = samplesRoot(span, unknown.traceId) ? SAMPLED : 0;
-  return withRemoteSpan(span.base, { ...unknown, traceFlags });
+  const producerSpan = producerSpanOf(headers);
+  if (producerSpan !== null) return withRemoteSpan(span.base, producerSpan);
+  const standIn = await standInProducerSpanOf(traceId);
+  if (standIn === null) return span.base;
+  const traceFlags = isSampledAsRoot(span, standIn.traceId) ? SAMPLED_FLAG : 0;
+  return withRemoteSpan(span.base, { ...standIn, traceFlags });
 }
 
-/** A sampler follows a parent's flag, so a made-up parent gets the decision for a root span. */
-function samplesRoot({ tracer, name, options, base }: NewSpan, traceId: string): boolean {
-  // With the real trace id, a ratio decides as it does in every other service of the trace.
+/**
+ * Returns true if the span would be sampled as a root span. A parent-based sampler just follows the
+ * parent's flag, so the stand-in has to carry this decision.
+ */
+function isSampledAsRoot({ tracer, name, options, base }: PendingSpan, traceId: string): boolean {
+  // Prefer to call the SDK's private sampler, because it accepts the real trace id. A ratio-based
+  // sampler then decides as it does in every other service of the trace.
   const decision = orUndefined(() => {
     const proxy = tracer as { _getTracer?(): unknown };
     const { _sampler } = (proxy._getTracer?.() ?? tracer) as { _sampler?: Sampler };
@@ -73,6 +80,6 @@ function samplesRoot({ tracer, name, options, base }: NewSpan, traceId: string):
       .decision;
   });
   if (decision !== undefined) return decision === RECORD_AND_SAMPLED;
-  // Any other tracer is asked with a root span, which is not exported because it never ends.
-  return (tracer.startSpan(name, options, base).spanContext().traceFlags & SAMPLED) !== 0;
+  // With any other tracer, start a root span and read its flag. It never ends, so is not exported.
+  return (tracer.startSpan(name, options, base).spanContext().traceFlags & SAMPLED_FLAG) !== 0;
 }

@@ -38,50 +38,50 @@ import {
 } from "./api.ts";
 import { isCustomTraceId, runAndEndSpan } from "./functions.ts";
 import { digitsOf, traceIdOf, uuidOf } from "./ids.ts";
-import { type Instruments, instrumentsOf } from "./metrics.ts";
+import { createInstruments, type Instruments } from "./metrics.ts";
 import { Conventions, factsOfMeta, oneOf, type ShapeOptions } from "./conventions.ts";
 import { ProcessSpans, withSubscriptionSpans } from "./subscription.ts";
 import { injectTraceparent, isValid, producerSpanOf } from "./traceparent.ts";
 import { activeContext, extract, inject, ROOT, within } from "../internal/util/trace_context.ts";
-import { parentOf, standInProducerSpanOf } from "./parent.ts";
+import { chooseParentContext, standInProducerSpanOf } from "./parent.ts";
 import { type OtelSetup, watchRepeat } from "./repeated.ts";
 import { firstOf } from "../internal/util/time_outs.ts";
 
-/** Options of {@linkcode otel}. */
+/** Options for {@linkcode otel}. */
 export interface OtelOptions extends ShapeOptions {
   /**
-   * Starts the spans.
+   * The tracer that starts the spans.
    *
    * @default {the registered provider's tracer `@bq/core`}
    */
   readonly tracer?: Tracer;
   /**
-   * Makes the instruments.
+   * The meter that creates the metrics.
    *
    * @default {the registered provider's meter `@bq/core`}
    */
   readonly meter?: Meter;
   /**
-   * The relation of a consumer's span to the producer's: its child, in one trace, or by a link, in a trace of its
-   * own.
+   * How a consumer span relates to the producer's span. With `"parent"`, it is a child in the same
+   * trace. With `"link"`, it starts its own trace and links to the producer's span.
    *
    * @default {"parent"}
    */
   readonly relation?: "parent" | "link";
   /**
-   * The operations that get a span: publishes and handlers, or also receives and settlements.
-   * Without spans, those still appear in the metrics and in the client's events.
+   * Which operations get a span. `"messages"` covers publishes and handlers, and `"all"` adds
+   * receives and settlements. Without spans, these still appear in metrics and client events.
    *
    * @default {"messages"}
    */
   readonly detail?: "messages" | "all";
 }
 
-/** Maximum number of trace ids that one plugin warns of. */
-const MAX_HASHED_IDS = 1_024;
+/** Maximum number of hashed trace ids that one plugin warns about. */
+const MAX_TRACE_ID_WARNINGS = 1_024;
 
-/** An unknown option is only a warning, because earlier releases accepted it. */
-const OPTIONS: readonly string[] = [
+/** An unknown option causes only a warning, because earlier releases accepted it. */
+const KNOWN_OPTIONS: readonly string[] = [
   "contract",
   "system",
   "consumerGroup",
@@ -92,14 +92,15 @@ const OPTIONS: readonly string[] = [
 ] satisfies (keyof OtelOptions)[];
 
 /**
- * Traces and measures a client with OpenTelemetry. You install the API and a provider. The plugin
- * finds the provider that is registered with `@opentelemetry/api`, including Deno's own
- * (`OTEL_DENO=true`). Without a provider the plugin does nothing. Use it first, so that it is
- * outermost.
+ * Creates a plugin that records a client's traces and metrics with OpenTelemetry.
  *
- * @param options Contract, tracer, meter, relation, detail.
+ * You install the API and a provider. The plugin finds the provider that is registered with
+ * `@opentelemetry/api`, including Deno's own (`OTEL_DENO=true`), and does nothing without one. Add
+ * it before other plugins, so that it is outermost.
+ *
+ * @param options The naming, the tracer and meter, and which spans to create.
  * @returns The plugin.
- * @throws {BabelQueueError} `invalid_option` for another contract, relation or detail.
+ * @throws {BabelQueueError} `invalid_option` for an unknown `contract`, `relation` or `detail`.
  *
  * @example
  * ```ts
@@ -112,14 +113,14 @@ const OPTIONS: readonly string[] = [
  * await bq.close();
  * ```
  */
-// Contract: C237–C253.
+// Implements the contract's rules for OpenTelemetry. Contract: C237–C253.
 export function otel(options: OtelOptions = {}): Plugin {
   const { relation = "parent", detail = "messages" } = options;
   oneOf("relation", relation, "parent", "link");
   oneOf("detail", detail, "messages", "all");
   const conventions = new Conventions(options);
   const { schemaUrl } = conventions.table;
-  const hasGivenTracerOrMeter = options.tracer !== undefined || options.meter !== undefined;
+  const hasExplicitTracerOrMeter = options.tracer !== undefined || options.meter !== undefined;
   const currentTracer = (): Tracer | undefined => options.tracer ?? registeredTracer(schemaUrl);
   // Remembers each handler's span, as the parent of the span that settles its message.
   const handlerSpans = detail === "all" ? new ProcessSpans() : undefined;
@@ -130,7 +131,7 @@ export function otel(options: OtelOptions = {}): Plugin {
   const currentInstruments = (): Instruments | undefined => {
     if (instruments !== undefined) return instruments;
     const meter = options.meter ?? registeredMeter(schemaUrl);
-    if (meter !== undefined) instruments = instrumentsOf(meter, conventions);
+    if (meter !== undefined) instruments = createInstruments(meter, conventions);
     return instruments;
   };
   let emit: ClientInternals["emit"] | undefined;
@@ -141,12 +142,16 @@ export function otel(options: OtelOptions = {}): Plugin {
    * once for each id. Contract: C241.
    */
   const warnIfHashed = ({ traceId, headers }: HandlerContext): void => {
-    if (warnedTraceIds.size >= MAX_HASHED_IDS || !isCustomTraceId(conventions, traceId)) return;
-    const shown = traceId.slice(0, 200);
-    if (warnedTraceIds.has(shown) || producerSpanOf(headers) !== null) return;
-    warnedTraceIds.add(shown);
+    if (warnedTraceIds.size >= MAX_TRACE_ID_WARNINGS || !isCustomTraceId(conventions, traceId)) {
+      return;
+    }
+    const truncatedId = traceId.slice(0, 200);
+    if (warnedTraceIds.has(truncatedId) || producerSpanOf(headers) !== null) return;
+    warnedTraceIds.add(truncatedId);
     const message =
-      `the trace_id ${JSON.stringify(shown)} is not a UUID, so its spans have a hash of it as ` +
+      `the trace_id ${
+        JSON.stringify(truncatedId)
+      } is not a UUID, so its spans have a hash of it as ` +
       "their trace id; search for the attribute messaging.message.conversation_id";
     emit?.({ level: "warn", type: "warning", code: "traceIdHashed", message });
   };
@@ -156,18 +161,18 @@ export function otel(options: OtelOptions = {}): Plugin {
   };
   return {
     name: "otel",
-    // If a client gets this plugin twice, `watchRepeat` compares the `setup` of both, and warns
-    // when they record to the same tracer or meter (their `targets`).
+    // If a client gets this plugin twice, `watchRepeat` compares the two setups, and warns if they
+    // record to the same tracer or meter.
     ...repeatCheck({ factory: "otel", setup, watch: watchRepeat }),
     attach(client): void {
       conventions.addTransport(client.transport);
       emit = client.emit;
-      for (const name of Object.keys(options).filter((name) => !OPTIONS.includes(name))) {
-        const message = `otel() has no option '${name}'; it has ${OPTIONS.join(", ")}`;
+      for (const name of Object.keys(options).filter((name) => !KNOWN_OPTIONS.includes(name))) {
+        const message = `otel() has no option '${name}'; it has ${KNOWN_OPTIONS.join(", ")}`;
         emit({ level: "warn", type: "warning", code: "optionIgnored", message });
       }
     },
-    active: () => hasGivenTracerOrMeter || isRegistered(),
+    active: () => hasExplicitTracerOrMeter || isRegistered(),
     publish: async (message, next) => {
       const tracer = currentTracer();
       const send = tracer === undefined
@@ -181,14 +186,15 @@ export function otel(options: OtelOptions = {}): Plugin {
       const tracer = currentTracer();
       const metrics = currentInstruments();
       if (tracer !== undefined) warnIfHashed(ctx);
-      // A timeout ends the span and the measurement, though the handler may never end.
-      let running: Promise<void> | undefined;
+      // A handler may ignore its timeout and never finish, so end the span and the measurement as
+      // soon as the handler's signal aborts.
+      let handlerResult: Promise<void> | undefined;
       const runUntilAborted = (): Promise<void> => {
-        running = next();
+        handlerResult = next();
         // A worker's context can do this without the cost of creating an `AbortSignal`.
         return ctx instanceof MessageContext
-          ? ctx.untilAborted(running)
-          : firstOf(running, ctx.signal);
+          ? ctx.untilAborted(handlerResult)
+          : firstOf(handlerResult, ctx.signal);
       };
       const work = tracer === undefined
         ? runUntilAborted
@@ -196,9 +202,9 @@ export function otel(options: OtelOptions = {}): Plugin {
       try {
         await (metrics === undefined ? work() : metrics.measureHandler(ctx, systemClock, work));
       } catch (error) {
-        if (!ctx.signal.aborted || running === undefined) throw error;
-        // The outer plugins still get the handler's own result.
-        await running;
+        if (!ctx.signal.aborted || handlerResult === undefined) throw error;
+        // The abort is for the span and the metrics only. Outer plugins get the handler's result.
+        await handlerResult;
       }
     }),
     ...(handlerSpans && {
@@ -225,7 +231,7 @@ async function publishInSpan(
   const { name, options } = conventions.span("send", facts);
   const span = tracer.startSpan(name, options, active);
   const spanContext = span.spanContext();
-  // A no-op tracer gives a span without ids, so there is nothing to pass on.
+  // A no-op tracer returns a span without valid ids, so there is no trace to propagate.
   if (!isValid(spanContext)) {
     span.end();
     return await next();
@@ -234,17 +240,17 @@ async function publishInSpan(
   const headers: Record<string, string> = { ...message.headers };
   inject(context, headers);
   injectTraceparent(headers, spanContext);
-  // A consumer that gets no headers finds the trace by `trace_id`, so set that to the span's trace.
-  // A custom id stays, and so does one that already maps to this trace. `digitsOf` maps a UUID
-  // without the await that hashing needs.
+  // A consumer that gets no headers finds the trace by `trace_id`, so set it to the span's trace.
+  // Keep a custom id, or an id that already maps to this trace. Trying `digitsOf` first saves an
+  // await for a UUID, which needs no hashing.
   const keepsTraceId = isCustomTraceId(conventions, traceId) ||
     (digitsOf(traceId) ?? await traceIdOf(traceId)) === spanContext.traceId;
-  const changed = keepsTraceId ? {} : { traceId: uuidOf(spanContext.traceId) };
-  conventions.addIds(span, changed);
+  const traceIdChange = keepsTraceId ? {} : { traceId: uuidOf(spanContext.traceId) };
+  conventions.addIds(span, traceIdChange);
   // `message` is passed so that the span is discarded if the publish proves needless (`unsent`), as
   // when another instance has already stored the same tick of a schedule.
   return await runAndEndSpan(conventions, span, async () => {
-    const confirmedId = await within(context, () => next({ headers, ...changed }));
+    const confirmedId = await within(context, () => next({ headers, ...traceIdChange }));
     // Contract 1.8 shows the message id only once the broker has confirmed the publish.
     conventions.addIds(span, { confirmedId });
     return confirmedId;
@@ -264,9 +270,9 @@ async function handleInSpan(
   handlerSpans: ProcessSpans | undefined,
 ): Promise<void> {
   const { headers, urn, queue, messageId: id, envelope: { meta, attempts } } = ctx;
-  // If the message had no `trace_id`, the worker has made one up, which leads to no producer.
+  // If the message had no `trace_id`, the worker has generated one, which identifies no producer.
   const traceId = ctx.traceIdIsNew ? "" : ctx.traceId;
-  // Not the active context: that is the one of the code that called run().
+  // Start from `ROOT`, because the active context belongs to the code that called `run()`.
   const base = withoutSpan(extract(ROOT, headers));
   const { destination, version } = factsOfMeta(meta);
   const facts = {
@@ -277,15 +283,15 @@ async function handleInSpan(
     id,
     traceId,
     attempts,
-    // Both count earlier attempts. `attempts` is the body's field, while this includes those that
-    // only the broker has counted. `ctx.attempt` starts at 1.
+    // Both fields count earlier attempts. `attempts` comes from the envelope, while `allAttempts`
+    // includes attempts that only the broker has counted. `ctx.attempt` starts at 1.
     allAttempts: ctx.attempt - 1,
   };
   const { name, options } = conventions.span("process", facts);
   let parent = base;
   if (relation === "parent") {
     // Without a `traceparent` the parent is a stand-in, and the tracer decides if it is sampled.
-    parent = await parentOf(headers, traceId, { tracer, name, options, base });
+    parent = await chooseParentContext(headers, traceId, { tracer, name, options, base });
   } else {
     // Without a `traceparent`, link to a stand-in span whose ids are derived from `trace_id`.
     const producerSpan = producerSpanOf(headers) ?? await standInProducerSpanOf(traceId);

@@ -1,6 +1,6 @@
 /**
- * Finds two `otel` plugins of a client that record the same things in the same place. A pair for
- * two back ends works, and so does one for two versions of the contract.
+ * Warns when a client has two `otel` plugins that record everything twice. Two plugins are fine if
+ * they export to different backends, or use different versions of the BabelQueue contract.
  *
  * @module
  */
@@ -8,30 +8,32 @@
 import { ownMiddleware } from "../runtime/api/plugin.ts";
 import type { ReportHarm, Watcher } from "../runtime/api/repeated_plugins.ts";
 
-/** What one plugin records, and where. */
+/** What one plugin records and where, for comparison with the client's other `otel` plugins. */
 export interface OtelSetup {
-  /** Differs between the versions of the contract. */
+  /** Identifies the contract version, because each version has a different value. */
   readonly schemaUrl: string | undefined;
-  /** Its tracer and its meter, or the providers of them. A provider may be registered late. */
+  /** Returns the tracer and meter, or their providers, which may be registered at any time. */
   targets(): readonly (object | undefined)[];
 }
 
-/** Watches for a publish or a handler that is recorded twice. */
+/** Returns hooks that call `report` when a publish or a handler is about to be recorded twice. */
 export function watchRepeat(
-  own: OtelSetup,
+  current: OtelSetup,
   earlier: readonly OtelSetup[],
   report: ReportHarm,
 ): Watcher {
-  const alike = earlier.filter(({ schemaUrl }) => schemaUrl === own.schemaUrl);
-  const watched = <T>(next: () => T): T => {
-    const theirs = alike.flatMap((other) => other.targets());
-    if (own.targets().some((target) => target !== undefined && theirs.includes(target))) {
+  const sameContract = earlier.filter(({ schemaUrl }) => schemaUrl === current.schemaUrl);
+  const checkAndContinue = <T>(next: () => T): T => {
+    const earlierTargets = sameContract.flatMap((other) => other.targets());
+    if (
+      current.targets().some((target) => target !== undefined && earlierTargets.includes(target))
+    ) {
       report("each message is traced or counted twice");
     }
     return next();
   };
   return {
-    publish: (_message, next) => watched(next),
-    handle: ownMiddleware((_ctx, next) => watched(next)),
+    publish: (_message, next) => checkAndContinue(next),
+    handle: ownMiddleware((_ctx, next) => checkAndContinue(next)),
   };
 }

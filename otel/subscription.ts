@@ -1,6 +1,7 @@
 /**
- * Spans of `detail: "all"`: one around each receive that returns messages or fails, and one around
- * each settle.
+ * Adds the extra spans of the option `detail: "all"` by wrapping a transport's subscription. Each
+ * receive that returns messages or fails gets a span. So does each _settlement_: the
+ * acknowledgement, retry, requeue or dead-lettering of a delivery.
  *
  * @module
  */
@@ -22,84 +23,79 @@ import { ROOT } from "../internal/util/trace_context.ts";
 import { recordFailure } from "./functions.ts";
 import type { Conventions } from "./conventions.ts";
 
-const CLIENT = 2;
+const CLIENT_SPAN_KIND = 2;
 
-/** The spans in which deliveries were handled, so that a settle is the child of its own. */
+/** Remembers each delivery's handler span, which becomes the parent of its settlement span. */
 export class ProcessSpans {
   readonly #spans: WeakMap<Delivery, SpanContext> = new WeakMap();
 
-  /** Remembers the span of a handler. */
+  /** Records the span in which a handler runs. */
   started(ctx: HandlerContext, span: Span): void {
     const delivery = deliveryOf(ctx);
     if (delivery !== undefined) this.#spans.set(delivery, span.spanContext());
   }
 
-  /** The span of a delivery's handler; where none ran, the one that its headers name. */
+  /** Returns the handler's span or, if no handler ran, the span in the `traceparent` header. */
   of(delivery: Delivery): SpanContext | null {
     return this.#spans.get(delivery) ?? parseTraceparent(delivery.headers[HEADER_TRACEPARENT]);
   }
 }
 
 /**
- * Puts spans around the receives and settles of a subscription.
+ * Wraps a subscription so that its receives and settlements are traced.
  *
- * @param conventions The names.
- * @param subscription The subscription.
- * @param queue Its queue.
- * @param spans The spans of handlers.
- * @param tracerNow The tracer; undefined while there is none.
- * @returns The subscription with spans.
+ * @param currentTracer Returns the tracer, or `undefined` while no provider is registered.
  */
 export function withSubscriptionSpans(
   conventions: Conventions,
   subscription: Subscription,
   queue: string,
-  spans: ProcessSpans,
-  tracerNow: () => Tracer | undefined,
+  handlerSpans: ProcessSpans,
+  currentTracer: () => Tracer | undefined,
 ): Subscription {
   const { extend } = subscription;
   return {
-    // A transport may change it while it runs.
+    // A getter, because a transport may change this value while it runs.
     get maxConcurrentReceives() {
       return subscription.maxConcurrentReceives;
     },
     receiveBatchSize: subscription.receiveBatchSize,
     receive(max, waitMs) {
       const startedMs = systemClock.now();
-      const answer = subscription.receive(max, waitMs);
-      const ended = (deliveries: readonly Delivery[], error?: unknown): void => {
-        const tracer = tracerNow();
+      const receiving = subscription.receive(max, waitMs);
+      const onReceiveFinished = (deliveries: readonly Delivery[], error?: unknown): void => {
+        const tracer = currentTracer();
         if (tracer !== undefined && (deliveries.length > 0 || error !== undefined)) {
-          received(conventions, tracer, queue, startedMs, deliveries, error);
+          recordReceiveSpan(conventions, tracer, queue, startedMs, deliveries, error);
         }
       };
-      answer.then(ended, (error) => ended([], asError(error)));
-      return answer;
+      receiving.then(onReceiveFinished, (error) => onReceiveFinished([], asError(error)));
+      return receiving;
     },
     settle(batch) {
-      const tracer = tracerNow();
+      const tracer = currentTracer();
       if (tracer === undefined) return subscription.settle(batch);
-      const settles = batch.map(({ delivery, settlement }) => {
-        const attributes = attributesOf(conventions, "settle", queue);
+      const settleSpans = batch.map(({ delivery, settlement }) => {
+        const attributes = commonAttributes(conventions, "settle", queue);
         attributes["messaging.babelqueue.settlement"] = settlement.kind;
-        const parent = spans.of(delivery);
+        const parent = handlerSpans.of(delivery);
         const context = parent === null ? ROOT : withRemoteSpan(ROOT, parent);
-        return tracer.startSpan(`settle ${queue}`, { kind: CLIENT, attributes }, context);
+        return tracer.startSpan(`settle ${queue}`, { kind: CLIENT_SPAN_KIND, attributes }, context);
       });
-      let answers: readonly Promise<SettleResult>[];
+      let results: readonly Promise<SettleResult>[];
       try {
-        answers = subscription.settle(batch);
+        results = subscription.settle(batch);
       } catch (error) {
-        for (const span of settles) end(conventions, span, error);
+        for (const span of settleSpans) endSpan(conventions, span, error);
         throw error;
       }
-      settles.forEach((span, at) => {
-        answers[at]!.then((result) => {
+      settleSpans.forEach((span, index) => {
+        results[index]!.then((result) => {
           span.setAttribute("messaging.babelqueue.settle_result", result);
           span.end();
-        }, (error) => end(conventions, span, error));
+        }, (error) => endSpan(conventions, span, error));
       });
-      return answers;
+      return results;
     },
     ...(extend && { extend: extend.bind(subscription) }),
     close: (options) => subscription.close(options),
@@ -107,10 +103,10 @@ export function withSubscriptionSpans(
 }
 
 /**
- * A span after the fact: a receive that returns nothing has none. It is linked to the spans that
- * sent the messages.
+ * Records a finished receive as a backdated span that links to the messages' producer spans. The
+ * span cannot start earlier, because a receive that returns nothing should have no span.
  */
-function received(
+function recordReceiveSpan(
   conventions: Conventions,
   tracer: Tracer,
   queue: string,
@@ -118,17 +114,17 @@ function received(
   deliveries: readonly Delivery[],
   error: unknown,
 ): void {
-  const attributes = attributesOf(conventions, "receive", queue);
+  const attributes = commonAttributes(conventions, "receive", queue);
   attributes["messaging.batch.message_count"] = deliveries.length;
   const links = deliveries.flatMap(({ headers }) => {
     const context = parseTraceparent(headers[HEADER_TRACEPARENT]);
     return context === null ? [] : [{ context }];
   });
-  const options = { kind: CLIENT, attributes, links, startTime };
-  end(conventions, tracer.startSpan(`receive ${queue}`, options, ROOT), error);
+  const options = { kind: CLIENT_SPAN_KIND, attributes, links, startTime };
+  endSpan(conventions, tracer.startSpan(`receive ${queue}`, options, ROOT), error);
 }
 
-function attributesOf({ system }: Conventions, operation: string, queue: string): Attributes {
+function commonAttributes({ system }: Conventions, operation: string, queue: string): Attributes {
   return {
     "messaging.system": system,
     "messaging.operation.name": operation,
@@ -138,8 +134,8 @@ function attributesOf({ system }: Conventions, operation: string, queue: string)
   };
 }
 
-/** Ends a span; with an error where there is one. */
-function end(conventions: Conventions, span: Span, error?: unknown): void {
+/** Ends a span, and marks it as failed if there is an error. */
+function endSpan(conventions: Conventions, span: Span, error?: unknown): void {
   if (error !== undefined) recordFailure(conventions, span, error);
   span.end();
 }

@@ -1,5 +1,6 @@
 /**
- * The header `traceparent` of W3C Trace Context.
+ * Reads and writes the W3C Trace Context header `traceparent`, which tells a consumer which span
+ * published a message.
  *
  * @module
  */
@@ -9,14 +10,15 @@ import { type SpanContext, withRemoteSpan } from "./api.ts";
 import { parseTracestate } from "./tracestate.ts";
 import { activeContext, type Context, extract } from "../internal/util/trace_context.ts";
 
-const PARTS = /^\s?([0-9a-f]{2})-([0-9a-f]{32})-([0-9a-f]{16})-([0-9a-f]{2})(-.*)?\s?$/;
+/** `version-traceId-spanId-flags`. Versions after `00` may append further fields. */
+const TRACEPARENT = /^\s?([0-9a-f]{2})-([0-9a-f]{32})-([0-9a-f]{16})-([0-9a-f]{2})(-.*)?\s?$/;
 
 /**
- * Reads a `traceparent`.
+ * Parses a `traceparent` header.
  *
- * @param text The header.
- * @returns The sender's span; `null` when the header is invalid: upper case, version `ff`, ids of
- *   zeros, or further parts in version `00`.
+ * @param text The header's value.
+ * @returns The producer's span context, or `null` if the header is invalid. That includes uppercase
+ *   digits, version `ff`, an id of all zeros, and extra fields in version `00`.
  *
  * @example
  * ```ts
@@ -28,35 +30,33 @@ const PARTS = /^\s?([0-9a-f]{2})-([0-9a-f]{32})-([0-9a-f]{16})-([0-9a-f]{2})(-.*
  * assert.equal(parseTraceparent("none"), null);
  * ```
  */
-// Contract: C248.
+// An invalid header counts as absent. Contract: C248.
 export function parseTraceparent(text: string | null | undefined): SpanContext | null {
-  const [, version, traceId = "", spanId = "", flags = "", more] = PARTS.exec(text ?? "") ?? [];
-  if (version === undefined || version === "ff" || (version === "00" && more !== undefined)) {
+  const [, version, traceId = "", spanId = "", flags = "", extraFields] =
+    TRACEPARENT.exec(text ?? "") ?? [];
+  if (
+    version === undefined || version === "ff" || (version === "00" && extraFields !== undefined)
+  ) {
     return null;
   }
   const context = { traceId, spanId, traceFlags: parseInt(flags, 16), isRemote: true };
   return isValid(context) ? context : null;
 }
 
-/**
- * Tells whether a span's place names a trace and a span.
- *
- * @param context The place.
- * @returns Whether it does.
- */
+/** Returns true if both ids are lowercase hexadecimal of the right length, and not all zeros. */
 export function isValid({ traceId, spanId }: SpanContext): boolean {
   return /^[0-9a-f]{32}$/.test(traceId) && /[1-9a-f]/.test(traceId) &&
     /^[0-9a-f]{16}$/.test(spanId) && /[1-9a-f]/.test(spanId);
 }
 
 /**
- * Writes the `traceparent` of a span, and its `tracestate` if it has one. Otherwise the valid
- * entries of an existing `tracestate` header are kept.
+ * Writes a span's `traceparent` header, and its `tracestate` if it has one. If it has none, the
+ * valid entries of an existing `tracestate` header are kept.
  *
- * @param headers Written in place; unchanged if the span context is invalid.
+ * @param headers The headers to modify in place. They are unchanged if the span context is invalid.
  * @param context The span context.
  */
-// Contract: C246.
+// The version is always `00`, and an empty `tracestate` is omitted. Contract: C246.
 export function injectTraceparent(headers: Record<string, string>, context: SpanContext): void {
   if (!isValid(context)) return;
   const flags = (context.traceFlags & 0xff).toString(16).padStart(2, "0");
@@ -67,28 +67,26 @@ export function injectTraceparent(headers: Record<string, string>, context: Span
 }
 
 /**
- * The span that sent a message, with the valid members of its `tracestate`. Contract: C248.
- *
- * @param headers The message's headers.
- * @returns The span; `null` without a valid `traceparent`.
+ * Returns the span that published a message, or `null` if there is no valid `traceparent`. Invalid
+ * members of `tracestate` are dropped. Contract: C248.
  */
 export function producerSpanOf(headers: Readonly<Record<string, string>>): SpanContext | null {
-  const sent = parseTraceparent(headers[HEADER_TRACEPARENT]);
-  const traceState = sent && parseTracestate(headers[HEADER_TRACESTATE]);
-  return traceState ? { ...sent!, traceState } : sent;
+  const producerSpan = parseTraceparent(headers[HEADER_TRACEPARENT]);
+  const traceState = producerSpan && parseTracestate(headers[HEADER_TRACESTATE]);
+  return traceState ? { ...producerSpan!, traceState } : producerSpan;
 }
 
 /**
- * Returns a context with the remote span from a message's headers.
+ * Returns a context whose active span is the producer's span, as named in a message's headers.
  *
- * @param headers The headers.
+ * @param headers The message's headers.
  * @param base The context to start from.
- * @returns The context; the base when the headers name no span.
+ * @returns The new context, or `base` if the headers have no valid `traceparent`.
  */
 export function remoteParentFromHeaders(
   headers: Readonly<Record<string, string>>,
   base: Context = activeContext(),
 ): Context {
-  const sent = producerSpanOf(headers);
-  return sent === null ? base : withRemoteSpan(extract(base, headers), sent);
+  const producerSpan = producerSpanOf(headers);
+  return producerSpan === null ? base : withRemoteSpan(extract(base, headers), producerSpan);
 }

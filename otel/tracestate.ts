@@ -1,54 +1,59 @@
 /**
- * The header `tracestate` of W3C Trace Context. Only its valid members travel on: an HTTP client
- * throws on the others.
+ * Parses the W3C Trace Context header `tracestate`, a list of `key=value` _members_. Only valid
+ * members are propagated, because an HTTP client that forwards the header throws on invalid ones.
  *
  * @module
  */
 
 import type { TraceState } from "./api.ts";
 
-const KEY = /^(?:[a-z][a-z0-9_*/-]{0,255}|[a-z0-9][a-z0-9_*/-]{0,240}@[a-z][a-z0-9_*/-]{0,13})$/;
-/** Printable ASCII without `,` and `=`, and without a space at the end. */
-const VALUE = /^[ -+\--<>-~]{0,255}[!-+\--<>-~]$/;
+/** A simple key, or `tenant@system`. */
+const VALID_KEY =
+  /^(?:[a-z][a-z0-9_*/-]{0,255}|[a-z0-9][a-z0-9_*/-]{0,240}@[a-z][a-z0-9_*/-]{0,13})$/;
+/** Printable ASCII except `,` and `=`, with no trailing space. */
+const VALID_VALUE = /^[ -+\--<>-~]{0,255}[!-+\--<>-~]$/;
 const MAX_MEMBERS = 32;
-/** The length that every system must pass on. */
+/** The header length that the standard requires every system to propagate. */
 const MAX_LENGTH = 512;
-/** Longer members are the first to be dropped from a header that is too long. */
-const LONG_MEMBER = 128;
-/** More text than 32 valid members can have is not read. */
-const MAX_READ = MAX_MEMBERS * 520;
+/** When the header is too long, members longer than this are dropped first. */
+const LONG_MEMBER_LENGTH = 128;
+/** A header that is longer than 32 valid members could be is ignored without parsing. */
+const MAX_INPUT_LENGTH = MAX_MEMBERS * 520;
 
 type Member = readonly [key: string, value: string];
 
 /**
- * Reads a `tracestate`. It drops invalid members and repeated keys, and cuts the list as the standard says.
- *
- * @param text The header.
- * @returns The state; undefined without a valid member.
+ * Parses a `tracestate` header. It drops invalid members and repeated keys, and truncates the list
+ * as the standard prescribes. Returns `undefined` if no member remains.
  */
 export function parseTracestate(text: unknown): TraceState | undefined {
-  if (typeof text !== "string" || text.length > MAX_READ) return undefined;
+  if (typeof text !== "string" || text.length > MAX_INPUT_LENGTH) return undefined;
   const state = new Members(
     text.split(",").map((member) => {
-      const [key = "", ...value] = member.trim().split("=");
-      return [key, value.join("=")];
+      const [key = "", ...valueParts] = member.trim().split("=");
+      return [key, valueParts.join("=")];
     }),
   );
   return state.serialize() === "" ? undefined : state;
 }
 
+/** An immutable list of valid members. If a key is repeated, its first valid member wins. */
 class Members implements TraceState {
   readonly #members: Map<string, string> = new Map();
 
   constructor(members: readonly Member[]) {
     for (const [key, value] of members) {
-      const isNew = !this.#members.has(key) && this.#members.size < MAX_MEMBERS;
-      if (isNew && KEY.test(key) && VALUE.test(value)) this.#members.set(key, value);
+      const isNewAndFits = !this.#members.has(key) && this.#members.size < MAX_MEMBERS;
+      if (isNewAndFits && VALID_KEY.test(key) && VALID_VALUE.test(value)) {
+        this.#members.set(key, value);
+      }
     }
     while (this.serialize().length > MAX_LENGTH) {
-      const all = [...this.#members];
-      const long = all.findLast((member) => member.join("=").length > LONG_MEMBER);
-      this.#members.delete((long ?? all.at(-1)!)[0]);
+      const entries = [...this.#members];
+      const lastLongMember = entries.findLast((member) =>
+        member.join("=").length > LONG_MEMBER_LENGTH
+      );
+      this.#members.delete((lastLongMember ?? entries.at(-1)!)[0]);
     }
   }
 
@@ -61,7 +66,7 @@ class Members implements TraceState {
   }
 
   unset(key: string): TraceState {
-    return new Members([...this.#members].filter(([other]) => other !== key));
+    return new Members([...this.#members].filter(([otherKey]) => otherKey !== key));
   }
 
   serialize(): string {

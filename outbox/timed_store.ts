@@ -1,5 +1,6 @@
 /**
- * Puts a timeout on each call of a store, so that a silent database cannot block a relay.
+ * Adds a timeout to each call of an outbox store, so that an unresponsive database cannot block the
+ * _relay_, the loop that claims outbox rows, publishes them and marks them as published.
  *
  * @module
  */
@@ -9,47 +10,52 @@ import { firstOf, promiseOf } from "../internal/util/time_outs.ts";
 import type { LeasingOutboxStore, OutboxClaim } from "./store.ts";
 import type { SharedTimer } from "./shared_timer.ts";
 
-/** The part of a store that a relay uses. */
+/** The methods of a store that a relay uses. */
 export type RelayStore = Omit<LeasingOutboxStore, "save">;
 
-/** Called at each timeout of a call, with the sum of its timeouts. If it returns true, the wait continues. */
+/**
+ * Called each time that a call's timeout expires. Returns true to wait for another timeout.
+ * `waitedMs` is the sum of the call's timeouts so far.
+ */
 export type KeepWaiting = (error: Error, waitedMs: number) => boolean;
 
 /**
- * Wraps a store. A timeout ends only the wait: the database may still run the statement. That is safe, because
- * a mark can be repeated, and a late update changes only the rows of its own claim.
+ * Wraps a store so that its calls reject with a `ConnectionError` after `timeoutMs`.
  *
- * @param store The store.
- * @param timeoutMs Time for each call, in milliseconds.
- * @param timer The timer of the relay.
- * @param abandoned Returns the signal that ends every wait at a forced stop, if there can be one.
- * @param keepWaiting Decides at each timeout.
+ * A timeout only stops the waiting, so the database may still run the statement. That is safe,
+ * because a row can be marked twice, and a late update changes only the rows of its own claim.
+ *
+ * @param getAbandonSignal Returns the signal that aborts all waiting when a forced stop runs out of
+ *   time, or `undefined` if the relay cannot be forced to stop.
  */
 export function timedStore(
   store: RelayStore,
   timeoutMs: number,
   timer: SharedTimer,
-  abandoned: () => AbortSignal | undefined,
+  getAbandonSignal: () => AbortSignal | undefined,
   keepWaiting?: KeepWaiting,
 ): RelayStore {
   const { table } = store;
 
-  async function timed<T>(
+  /** Runs one store call. `onLateResult` receives a result that arrives after we have given up. */
+  async function callWithTimeout<T>(
     verb: string,
     call: () => Promise<T>,
-    onLate?: (result: T) => Promise<void>,
+    onLateResult?: (result: T) => Promise<void>,
   ): Promise<T> {
-    const answer = promiseOf(call);
-    const forced = abandoned();
-    const awaited = forced === undefined ? answer : firstOf(answer, forced, () => {
-      answer.then(onLate).catch(() => {});
-      throw new ConnectionError(
-        `Cannot ${verb} rows of '${table}': the database did not answer before the end of a forced stop`,
-      );
-    });
+    const response = promiseOf(call);
+    const abandonSignal = getAbandonSignal();
+    const outcome = abandonSignal === undefined
+      ? response
+      : firstOf(response, abandonSignal, () => {
+        response.then(onLateResult).catch(() => {});
+        throw new ConnectionError(
+          `Cannot ${verb} rows of '${table}': the database did not answer before the end of a forced stop`,
+        );
+      });
     for (
       let waitedMs = timeoutMs;
-      !await timer.settledWithin(awaited, timeoutMs);
+      !await timer.settledWithin(outcome, timeoutMs);
       waitedMs += timeoutMs
     ) {
       const error = new ConnectionError(
@@ -57,34 +63,35 @@ export function timedStore(
           `which is ${timeoutMs}`,
       );
       if (keepWaiting?.(error, waitedMs)) continue;
-      answer.then(onLate).catch(() => {});
+      response.then(onLateResult).catch(() => {});
       throw error;
     }
-    return awaited;
+    return outcome;
   }
 
-  /** Without this, the rows of a late claim wait until their lease ends. */
-  const release = ({ token, records }: OutboxClaim): Promise<void> =>
+  /** Frees the rows of a claim that arrived too late, which would otherwise wait out the lease. */
+  const releaseLateClaim = ({ token, records }: OutboxClaim): Promise<void> =>
     store.release(token, records.map(({ id }) => id));
 
   const wrapped: RelayStore = {
     table,
-    claim: (...args) => timed("claim", () => store.claim(...args), release),
-    published: (ids) => timed("mark", () => store.published(ids)),
-    failed: (...args) => timed("mark", () => store.failed(...args)),
-    release: (...args) => timed("release", () => store.release(...args)),
+    claim: (...args) => callWithTimeout("claim", () => store.claim(...args), releaseLateClaim),
+    published: (ids) => callWithTimeout("mark", () => store.published(ids)),
+    failed: (...args) => callWithTimeout("mark", () => store.failed(...args)),
+    release: (...args) => callWithTimeout("release", () => store.release(...args)),
   };
   if (store.markAndClaim) {
-    wrapped.markAndClaim = (...args) => timed("claim", () => store.markAndClaim!(...args), release);
+    wrapped.markAndClaim = (...args) =>
+      callWithTimeout("claim", () => store.markAndClaim!(...args), releaseLateClaim);
   }
-  if (store.backlog) wrapped.backlog = () => timed("count", () => store.backlog!());
-  if (store.purge) wrapped.purge = () => timed("purge", () => store.purge!());
+  if (store.backlog) wrapped.backlog = () => callWithTimeout("count", () => store.backlog!());
+  if (store.purge) wrapped.purge = () => callWithTimeout("purge", () => store.purge!());
   if (store.listen) {
     wrapped.listen = async (wake, signal) => {
       const listening = store.listen!(wake, signal);
-      // The timeout starts at the stop.
+      // `listen` runs until `signal` aborts, so its timeout starts only then.
       await firstOf(listening, signal).catch(() => {});
-      await timer.settledWithin(firstOf(listening, abandoned()), timeoutMs);
+      await timer.settledWithin(firstOf(listening, getAbandonSignal()), timeoutMs);
     };
   }
   return wrapped;

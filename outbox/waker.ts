@@ -1,5 +1,5 @@
 /**
- * The wait of an idle relay, which a write ends early.
+ * Lets an idle outbox relay sleep between polls, and wakes it early when rows are written.
  *
  * @module
  */
@@ -8,35 +8,38 @@ import type { Clock } from "../core/clock.ts";
 import { firstOf, sleep } from "../internal/util/time_outs.ts";
 
 /**
- * Minimum interval between two notifications of a store, in milliseconds: commits with a NOTIFY wait for
- * each other (bench/outbox/outbox.bench.ts). A relay that found rows polls again after this time, then less often.
+ * Minimum interval between two notifications from one store, because PostgreSQL commits that
+ * include a NOTIFY wait for each other (see bench/outbox/outbox.bench.ts). A relay that has found
+ * rows polls again after this interval, and then less and less often.
  */
 export const WAKE_INTERVAL_MS = 10;
 
-/** Waits that a call ends. */
+/** A sleep that `wake` can interrupt, even before the sleep has begun. */
 export class Waker {
   readonly #clock: Clock;
-  #now: AbortController = new AbortController();
+  /** Aborted by `wake`, and replaced by the next `arm`. */
+  #wakeController: AbortController = new AbortController();
 
   constructor(clock: Clock) {
     this.#clock = clock;
   }
 
-  /** Ends the wait that is armed. */
-  readonly wake = (): void => this.#now.abort();
+  /** Interrupts the sleep that is currently armed. */
+  readonly wake = (): void => this.#wakeController.abort();
 
   /**
-   * Arms a wait before the look that finds nothing, so that no write falls between the two.
+   * Prepares a sleep. Call it before polling, so that a row written between an empty poll and the
+   * sleep is not missed.
    *
-   * @returns Waits, at most `ms` milliseconds; not at all when it was woken since.
+   * @returns A function that sleeps for at most `ms`, or not at all if `wake` was called meanwhile.
    */
   arm(): (ms: number, signal: AbortSignal) => Promise<void> {
-    if (this.#now.signal.aborted) this.#now = new AbortController();
-    const { signal: woken } = this.#now;
+    if (this.#wakeController.signal.aborted) this.#wakeController = new AbortController();
+    const { signal: wakeSignal } = this.#wakeController;
     return async (ms, signal) => {
-      const first = firstOf([woken, signal]);
-      await sleep(this.#clock, ms, first.signal);
-      first.end();
+      const interrupt = firstOf([wakeSignal, signal]);
+      await sleep(this.#clock, ms, interrupt.signal);
+      interrupt.end();
     };
   }
 }

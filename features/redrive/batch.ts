@@ -22,7 +22,10 @@ import type { ResolvedOptions } from "./options.ts";
 import type { RedriveItem } from "./result.ts";
 import { InPlace, type Source } from "./source.ts";
 
-/** Maximum number of messages in flight, which also bounds the duplicates after a crash. */
+/**
+ * Maximum number of messages in a batch. It also bounds the duplicates after a crash, except when
+ * `Head` restores the messages that it has held from several batches.
+ */
 export const MAX_BATCH_SIZE = 100;
 /** With a `rate`, each second's messages are spread over this many batches. */
 const BATCHES_PER_SECOND = 10;
@@ -109,6 +112,7 @@ export async function* batchesOf<S extends Step>(
       } finally {
         // This also runs if the caller leaves its loop at the `yield`.
         if (!shouldContinue && keepsOrder && !hasFailed && head.needsRest) {
+          // Stops `expectedRemaining` from limiting the size of the remaining batches.
           examinedCount = Infinity;
           await restoreAll(source, batches, pass, head);
         }

@@ -42,7 +42,8 @@ export interface Staying {
 /**
  * The messages that one pass holds at the head of the queue. For each batch, the pass calls `came`
  * and then `keep`. Holding stops permanently at a limit on count, bytes or time, or at a message
- * that has no deliveries left. From then on, all messages are restored, including the held ones.
+ * that has no deliveries left. The held messages are then restored, and so is every later message
+ * that stays.
  */
 export class Head {
   /** The number of messages chosen for restoring so far. */

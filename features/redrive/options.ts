@@ -161,7 +161,11 @@ const CHECKS: Readonly<Record<keyof RedriveOptions, OptionCheck>> = {
   onProgress: callable,
 };
 
-/** Validates options and applies defaults. `invalid_option` names the option, value and bound. */
+/**
+ * Validates the options and applies the defaults.
+ *
+ * @throws {BabelQueueError} `invalid_option`, naming the option, its value and the bound.
+ */
 export function resolveOptions(
   queue: string,
   userOptions: RedriveOptions,

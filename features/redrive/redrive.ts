@@ -113,9 +113,9 @@ export async function redrive(
 }
 
 /**
- * Takes the queue's lock against other operators, who would miss the skipped messages that this
- * redrive holds. If that fails, a redrive that moves everything it can continues with a warning,
- * because it can safely share the messages with a second redrive.
+ * Locks the queue, if the broker needs that, because other operators would miss the skipped
+ * messages that this redrive holds. If locking fails, a redrive without `select` or `dryRun`
+ * continues with a warning, because it can safely share the messages with a second redrive.
  */
 async function lockQueue(
   source: Source,
@@ -173,7 +173,8 @@ async function* redriveBatches(
     removesInPlace(transport);
   for (const inPlace of startsInPlace ? [true, false] : [false]) {
     let [restarts, movedCount, examinedCount] = [false, 0, 0];
-    // Only a dry run keeps the order. A real one with `max` must bring new messages to the front.
+    // A dry run must keep the queue's order. A real run need not, and with `max` it must bring new
+    // messages to the front.
     const pass = { decide, max, rate, stop, inPlace, keepsOrder: dryRun };
     for await (const batch of batchesOf(source, pass)) {
       const items = batch.steps.map(({ delivery, item, action }): RedriveItem =>

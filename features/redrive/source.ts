@@ -1,10 +1,11 @@
 /**
  * Gives a redrive or an operation access to the queue that it reads, usually a dead-letter queue.
- * Every broker call has a timeout.
+ * Every broker call that the run waits for has a timeout.
  *
- * A run must end even if messages keep arriving, including those that it republishes itself. So it
- * receives from a _snapshot_: a subscription that delivers only the messages that were in the queue
- * when it began. If the transport has no snapshots, the queue's initial length bounds the run.
+ * A run must end even if messages keep arriving, including those that it republishes itself. So
+ * `batches` receives from a _snapshot_: a subscription that delivers only the messages that were in
+ * the queue when it began. If the transport has no snapshots, the queue's initial length bounds the
+ * run. `inPlace` does not subscribe, and stops at `max` or else at that length.
  *
  * @module
  */

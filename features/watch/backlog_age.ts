@@ -4,8 +4,9 @@
  * Most brokers cannot show their first message without delivering it, and after a delay, a retry or
  * a redrive, its `created_at` is far too early. So the estimate uses _readings_ of the queue's
  * depth. A queue delivers its oldest messages first, so the N messages of a reading are gone after
- * N more deliveries, or once a message published after the reading has started. The age is the time
- * since the oldest reading whose messages may still be waiting.
+ * N more deliveries, or once a message published after the reading has started. The age counts from
+ * the oldest reading that deliveries have not used up, or from the latest publish time of a message
+ * that has started, whichever is later.
  *
  * @module
  */

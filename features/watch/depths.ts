@@ -62,7 +62,7 @@ export class Depths {
 
   async #querySize(queue: string): Promise<QueueSize> {
     const { limitation: notes, ...size } = await this.#bq.size(queue, { gaps: true, cheap: true });
-    // The companion reuses its count if there are many timers. That is normal, so do not warn.
+    // A SQL companion may reuse its count if there are many timers. That is normal, so do not warn.
     const limitation = notes?.split("; ").filter((note) => note !== REUSED_COUNT).join("; ");
     if (!limitation) return size;
     if (this.#warned.first(limitation)) {

@@ -78,7 +78,10 @@ export function logEvents(
 
 type Fields = Readonly<Record<string, unknown>>;
 
-/** Loggers share method names but take different arguments. Returns a builder for this logger's. */
+/**
+ * Returns a function that builds the arguments of a log call. Loggers share method names, but take
+ * different arguments.
+ */
 function detectCallingConvention(
   logger: object,
 ): (line: string, fields: Fields, event: BabelQueueEvent) => unknown[] {

@@ -41,7 +41,7 @@ export interface PushedMessage {
   /** The envelope, byte for byte. */
   readonly body: Uint8Array | string;
   /**
-   * The headers for the handler. The replay marker is removed.
+   * The headers for the handler. The replay marker is removed, unless `keepReplay` is set.
    *
    * @default {{}}
    */
@@ -214,7 +214,7 @@ export async function receivePushed(
   const hookMs = graceMs * 0.75;
   const abortAtMs = clock.elapsed() + timeoutMs - graceMs;
   const forceStop = new AbortController();
-  // Timers cannot fire while handlers never wait for I/O, so each settle also checks the clock.
+  // If the handlers never wait for I/O, no timer can fire. So each settle also checks the clock.
   const abortIfLate = (): void => {
     if (clock.elapsed() >= abortAtMs) forceStop.abort();
   };
@@ -355,7 +355,7 @@ function createListSubscription(
   const unsettled = new Set(deliveries);
   /**
    * When a message stays with the sender, gives `result` to the later unsettled messages of its
-   * key, so that they are not redelivered first. If the worker already has one, it is marked lost.
+   * key, so that they are not redelivered first. Any that the worker has received are marked lost.
    */
   const blockKey = (index: number, result: PushResult): void => {
     const { orderingUnit } = deliveries[index]!;

@@ -54,7 +54,10 @@ export interface WebhookOptions extends PushOptions {
    * list several.
    */
   readonly secret: string | readonly string[];
-  /** Remembers accepted requests. Create it once, outside the route. Servers must share it. */
+  /**
+   * Remembers accepted requests. Create it once, outside the route. If you run several servers,
+   * they must share one cache.
+   */
   readonly replayCache: ReplayCache;
   /**
    * Maximum difference between the request's timestamp and the client's clock.

@@ -40,7 +40,10 @@ export interface Outcome {
   readonly published: string[];
   /** Rows to retry later or to park. */
   readonly failed: OutboxFailure[];
-  /** Ids of the rows to release unchanged: they were not sent, or failed through no known fault. */
+  /**
+   * Ids of the rows to release unchanged. They were not sent, met an outage, or failed together
+   * with other rows and were not resent.
+   */
   readonly untried: string[];
   /** Set if the batch met an outage of the broker. */
   outage?: Error;

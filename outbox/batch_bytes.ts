@@ -4,7 +4,10 @@
  * @module
  */
 
-/** A claim stops adding rows once their bodies reach this size, so the first row always fits. */
+/**
+ * A claim stops adding rows once their bodies reach this size. It includes the row that crosses the
+ * limit, so even a larger row can be claimed.
+ */
 export const MAX_BATCH_BYTES = 4_194_304;
 
 /**

@@ -33,7 +33,10 @@ export class ContractStore implements LeasingOutboxStore {
   readonly #dueAtMs: Map<string, number> = new BoundedMap(MAX_TRACKED_ROWS);
   /** Number of rows in the last fetch that were not due. */
   #notDueCount = 0;
-  /** Row limit of the next claim. The store has no byte limit, so the last batch's size sets it. */
+  /**
+   * Row limit of the next claim. `fetchUnpublished` takes a row count but no byte limit, so this is
+   * estimated from the size of the last batch's rows.
+   */
   #maxRows = Infinity;
   /** Fetches in flight: when each one's lease expires, and the ids published since it started. */
   readonly #pendingFetches: Set<{ readonly endMs: number; readonly marked: Set<string> }> =

@@ -10,9 +10,9 @@
  * `flush` and `drain` take these steps one after another. `run` overlaps them: it claims the next
  * batch while it publishes a full one, and marks published rows together with a later claim.
  *
- * A claim can return fewer rows than are due, in two ways. With `isCut`, its rows have reached a
- * byte limit. With `more`, it is empty because the store is still searching, and the next claim
- * continues the search.
+ * Two flags tell the relay that more rows may be due although a claim came back short. With
+ * `isCut`, its rows have reached a byte limit. With `more`, it is empty because the store is still
+ * searching, and the next claim continues the search.
  *
  * An _outage_ is a failure of the broker as a whole, which does not count against any row.
  *
@@ -253,7 +253,7 @@ export class OutboxRelay {
   /**
    * Publishes batches until every due row is published or has failed. Failed rows wait for their
    * next attempt. Use it in serverless functions and tests. Without `maxPasses`, it then deletes up
-   * to 10,000 published rows that are older than `keepPublishedMs`.
+   * to 10,000 rows that were published more than `keepPublishedMs` ago.
    *
    * @param maxPasses Maximum number of batches. 0 allows as many rows as 10,000 full batches hold.
    * @returns The totals of all batches. A row that failed in several batches counts in each.

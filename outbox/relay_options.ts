@@ -22,8 +22,8 @@ export interface OutboxRelayOptions {
    */
   readonly batchSize?: number;
   /**
-   * How often the relay polls an empty outbox. On PostgreSQL, polling is only a fallback for missed
-   * notifications.
+   * How often the relay polls an empty outbox. If the store listens for PostgreSQL notifications,
+   * the relay usually finds new rows without waiting for a poll.
    *
    * @default {1000}
    */

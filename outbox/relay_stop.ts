@@ -18,7 +18,10 @@ const FORCED_STOP_MS = 2_000;
 export interface RelayStop {
   /** Aborts when the relay must start no more batches. */
   readonly stopping: AbortSignal;
-  /** Aborts when the stop is forced, or when the broker is down while the relay is stopping. */
+  /**
+   * Aborts when the relay must stop waiting for the broker: the stop is forced, or the broker is
+   * down while the relay is stopping.
+   */
   readonly leavesBroker: AbortSignal;
   /** Aborts when the relay must stop waiting for the database. Undefined without `forceSignal`. */
   readonly forcedStopTimedOut: AbortSignal | undefined;

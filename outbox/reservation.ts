@@ -4,8 +4,8 @@
  *
  * An empty placeholder row is inserted immediately, so that it commits or rolls back with the
  * transaction. When the message is ready, the row is filled in if it still exists. Until then the
- * row is _parked_: relays skip it, it blocks later rows of its key, and it stays visible after a
- * crash.
+ * row is _parked_: relays skip it, it blocks later rows of its key (unless `parkedStopsKey` is
+ * false), and it stays visible after a crash.
  *
  * @module
  */
@@ -51,7 +51,8 @@ export class Reservation implements OutboxReservation {
   /** Identifies the placeholder, because SQLite reuses its id for another row after a rollback. */
   readonly #token: string = uuid();
   readonly #id: Promise<string>;
-  #isFilled = false;
+  /** True once `fill` has run its UPDATE, which changes nothing after a rollback. */
+  #hasFillCompleted = false;
 
   constructor(
     db: SqlRunner,
@@ -80,13 +81,13 @@ export class Reservation implements OutboxReservation {
         "WHERE id = ? AND claimed_by = ?",
       [...values, id, this.#token],
     );
-    this.#isFilled = true;
+    this.#hasFillCompleted = true;
     this.late = changed > 0 && reportsNoTransaction(this.#transaction);
     return id;
   }
 
   async end(): Promise<void> {
-    if (this.#isFilled) return;
+    if (this.#hasFillCompleted) return;
     const values = [await this.#id, this.#token];
     await this.#db.execute(`DELETE FROM ${this.#table} WHERE id = ? AND claimed_by = ?`, values);
   }

@@ -63,7 +63,8 @@ export function failureKind(error: unknown, isConnected: boolean): FailureKind {
   if (!isConnected || refusesAll(error)) return "outage";
   for (const cause of causesOf(error)) {
     const code: unknown = sqlCodeOf(cause);
-    // The broker is up but rejects this publish, as for a missing queue. Other queues may work.
+    // The broker is up but rejects this publish, for example because the queue is missing. Other
+    // queues may work.
     if (code === "connection" && (cause as { fatal?: unknown }).fatal === true) return "refused";
     if (typeof code === "string" && OUTAGE_CODES.includes(code)) return "outage";
     if (typeof code === "string" && FINAL_CODES.includes(code)) return "final";

@@ -1,6 +1,6 @@
 /**
- * Defines and migrates the outbox table. It has the columns that the wire contract specifies for
- * all SDKs, plus this library's columns for keys, headers, delays, backoff and leases.
+ * Defines and migrates the outbox table. It has the columns of the wire contract's example table,
+ * plus this library's columns for keys, headers, delays, backoff and leases.
  *
  * @module
  */

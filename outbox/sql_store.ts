@@ -109,7 +109,10 @@ export class SqlOutboxStore implements LeasingOutboxStore {
   /** Id of the last row that `purge` has read, or `"0"` to start from the oldest row. */
   #purgeCursor = "0";
   #notifiedAtMs = -Infinity;
-  /** Row limit of the next claim. Large rows lower it: MySQL and SQLite read a body to size it. */
+  /**
+   * Row limit of the next claim. It is lowered after a batch of large rows, because MySQL and
+   * SQLite must read each candidate's body to get its size.
+   */
   #maxRows = Infinity;
 
   /**

@@ -25,8 +25,11 @@ const SCAN_GROWTH_FACTOR = 4;
 const MAX_WINDOW_WIDTH = 10_000;
 /** Maximum number of windows that one claim searches. */
 const MAX_WINDOWS = 10;
-/** Once a scan has reached the last row, this many partial batches may pass before another scan. */
-const SHORT_CLAIMS_PER_SCAN = 8;
+/**
+ * Once a scan has reached the last row, this many claims must pass before a partial batch starts
+ * another scan. An empty claim starts one regardless.
+ */
+const CLAIMS_BETWEEN_SCANS = 8;
 /** The budget for rereading skipped rows, per claim and per millisecond between claims. */
 const REREAD_PER_CLAIM = 100;
 const REREAD_PER_MS = 20;
@@ -76,8 +79,8 @@ export class Sweep {
   #lastClaimMs = 0;
   /** True if no claim has completed since the search started from the oldest row. */
   #isScanFromOldestRow = true;
-  /** How many more claims may return a partial batch before a scan starts. */
-  #shortClaimsLeft = 0;
+  /** Counts down non-empty claims, full or not. At 0 or less, a partial batch starts a scan. */
+  #claimsUntilScan = 0;
   /** Maps the id of each claimed row to the id of its successor. */
   readonly #successors: Map<string, string> = new Map();
   /** False until the cursor first moves. Before that, windows find successors without a lookup. */
@@ -120,7 +123,7 @@ export class Sweep {
 
   /** Makes the next claim start at the oldest row. */
   rewind(): void {
-    if (this.#cursor !== "0") [this.#cursor, this.#scanWidth, this.#shortClaimsLeft] = ["0", 0, 0];
+    if (this.#cursor !== "0") [this.#cursor, this.#scanWidth, this.#claimsUntilScan] = ["0", 0, 0];
     this.#rereadDebt = 0;
     this.#isScanFromOldestRow = true;
     this.#mayHaveMissedRow = false;
@@ -177,13 +180,13 @@ export class Sweep {
         scanEnd.rows,
       );
     }
-    const mayHaveLaterRows = isScanning
+    const shouldCheckLaterRows = isScanning
       ? scanEnd?.rows === window.width
-      : claimed.length === 0 || this.#shortClaimsLeft-- <= 0;
-    this.#scanWidth = mayHaveLaterRows && !isBatchFull
+      : claimed.length === 0 || this.#claimsUntilScan-- <= 0;
+    this.#scanWidth = shouldCheckLaterRows && !isBatchFull
       ? Math.max(2 * baseWidth, Math.min(MAX_WINDOW_WIDTH, window.width * SCAN_GROWTH_FACTOR))
       : 0;
-    if (isScanning) this.#shortClaimsLeft = mayHaveLaterRows ? 0 : SHORT_CLAIMS_PER_SCAN;
+    if (isScanning) this.#claimsUntilScan = shouldCheckLaterRows ? 0 : CLAIMS_BETWEEN_SCANS;
     return claimed;
   }
 

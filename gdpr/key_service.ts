@@ -4,7 +4,7 @@
  *
  * A user's cipher may throw any kind of error in both cases. So unless the error is conclusive, the
  * cipher gets a _health check_: a call with a value that is known to be good. If that fails too,
- * the service is down.
+ * the service is assumed to be down.
  *
  * @module
  */

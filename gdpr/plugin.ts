@@ -6,8 +6,8 @@
  * (`seal`) or decrypts (`open`) the marked fields of the copy in place, and passes the copy on.
  *
  * `Marks` is the analysis of one schema. Its `graph` links the subschemas. Its `root` leads to the
- * marked fields, if there are any. Its `faults` are marks that cannot be applied, such as a typo.
- * A _foreign_ mark works here, but not in the SDKs of other languages, and so gets a warning.
+ * marked fields, if there are any. Its `faults` are marks that cannot be applied, such as misspelt
+ * ones. A _foreign_ mark works here, but not in the SDKs of other languages, and so gets a warning.
  *
  * "Contract:" cites the numbered rules in `docs/contract/`.
  *

@@ -62,7 +62,7 @@ const MAX_IN_FLIGHT = 64;
 
 /**
  * Any authenticated ciphertext contains a 16-byte tag, which takes at least 22 characters in base64
- * or hex. A string without such a run of characters cannot be ciphertext.
+ * or hex. A string without such a run of characters is assumed to be clear if it fails to decrypt.
  */
 const ENCODED_TAG = /[\w+/-]{22}/;
 
@@ -130,7 +130,7 @@ export async function seal(
  * @param options How to handle unencrypted values and large integers.
  * @throws {DecryptError} if a field cannot be decrypted. It names the path, but never the value.
  */
-// Only strings are decrypted, and `acceptClear` decides about clear ones. Contract: C262, C265.
+// Only strings are decrypted, and `acceptClear` allows clear ones. Contract: C262, C265.
 export async function unprotect(
   data: unknown,
   schema: MarkedSchema | null | undefined,
@@ -139,14 +139,14 @@ export async function unprotect(
 ): Promise<void> {
   const checkedOptions = checkOptions(options, { acceptClear: acceptClearCheck, bigint: flag });
   if (!schema || !cipher) return;
-  // Accept whatever `protect` does: any number of values, and no nesting level for an envelope.
+  // Match `protect`, which accepts any number of values and does not count the envelope as a level.
   const limits = { ...DEFAULT_LIMITS, maxValues: Infinity, maxNesting: MAX_NESTING + 1 };
   await open(data, new Marks(schemaOf(schema, "a payload")), cipher, limits, checkedOptions);
 }
 
 /** The result of decrypting a payload. */
 export interface Opened {
-  /** All marked values, now unencrypted, except for values inside another marked value. */
+  /** The marked values, now unencrypted. A value inside another marked value is not listed. */
   readonly values: readonly MarkedValue[];
   /** The subset of `values` that arrived unencrypted. */
   readonly clear: readonly MarkedValue[];
@@ -186,7 +186,7 @@ export async function open(
     } catch (cause) {
       if (isInstruction(cause)) throw cause;
       const looksClear = cause instanceof MalformedCiphertextError || !ENCODED_TAG.test(text);
-      // By default, accept clear text only where some producer may not encrypt the field.
+      // By default, accept clear text only in a field that some producers might leave unencrypted.
       if (looksClear && (acceptClear ?? !isEncryptedEverywhere(value))) return text;
       const hint = looksClear ? "; if it was sent in clear, set the option 'acceptClear'" : "";
       throwDecryptError(value, reasonOf(cause) + hint, { cause });

@@ -187,7 +187,7 @@ const SPAN_KINDS = { send: 3, process: 4 } as const;
 export class Conventions {
   readonly table: ContractTable;
   readonly #options: ShapeOptions;
-  /** The system that all attached clients share. `undefined` until the first client attaches. */
+  /** The attached clients' system, or `GENERIC_SYSTEM` if they differ. Unset until one attaches. */
   #systemOfClients: string | undefined;
 
   /** @throws {BabelQueueError} `invalid_option` for an unknown contract or a non-string name. */

@@ -1,7 +1,7 @@
 /**
  * Tracing for programs that publish and handle envelopes without a client. `publish` and
  * `wrapHandler` are the functions that the BabelQueue contract lists for this. The `otel` plugin
- * shares the helpers below them.
+ * also uses this file's other helpers.
  *
  * @module
  */

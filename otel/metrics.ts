@@ -35,7 +35,10 @@ const HANDLER_BUCKETS_SECONDS = [
 /** A message may wait for hours. */
 const LAG_BUCKETS_SECONDS = [...BUCKETS_SECONDS, 30, 60, 300, 900, 3_600, 14_400, 86_400];
 
-/** Maximum number of distinct URNs, or queue names, that get their own time series. */
+/**
+ * Maximum number of URNs, of queues published to, and of `meta.queue` values that get their own
+ * time series. The queues that a worker consumes are not limited.
+ */
 const MAX_DISTINCT_NAMES = 1_000;
 const MAX_ERROR_TYPES = 100;
 

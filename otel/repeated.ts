@@ -1,6 +1,7 @@
 /**
- * Warns when a client has two `otel` plugins that record everything twice. Two plugins are fine if
- * they export to different backends, or use different versions of the BabelQueue contract.
+ * Warns when a client has two `otel` plugins that record the same spans or metrics to the same
+ * place. Two plugins are fine if they export to different backends, or use different versions of
+ * the BabelQueue contract.
  *
  * @module
  */

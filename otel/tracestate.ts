@@ -17,7 +17,7 @@ const MAX_MEMBERS = 32;
 const MAX_LENGTH = 512;
 /** When the header is too long, members longer than this are dropped first. */
 const LONG_MEMBER_LENGTH = 128;
-/** A header that is longer than 32 valid members could be is ignored without parsing. */
+/** Room for 32 valid members of maximum length. A longer header is ignored without parsing. */
 const MAX_INPUT_LENGTH = MAX_MEMBERS * 520;
 
 type Member = readonly [key: string, value: string];

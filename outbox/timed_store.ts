@@ -23,7 +23,7 @@ export type KeepWaiting = (error: Error, waitedMs: number) => boolean;
  * Wraps a store so that its calls reject with a `ConnectionError` after `timeoutMs`.
  *
  * A timeout only stops the waiting, so the database may still run the statement. That is safe,
- * because a row can be marked twice, and a late update changes only the rows of its own claim.
+ * because marking a row twice is harmless, and a late update changes only its own claim's rows.
  *
  * @param getAbandonSignal Returns the signal that aborts all waiting when a forced stop runs out of
  *   time, or `undefined` if the relay cannot be forced to stop.

@@ -1,6 +1,6 @@
 /**
- * The structural client interface, with its commands and replies. Any client that sends one command
- * and returns bytes fits it.
+ * Defines `RedisClient`, the interface through which the transport uses any Redis client library,
+ * and helpers for its commands and replies. A client only has to send a command and return bytes.
  *
  * @module
  */
@@ -10,7 +10,7 @@ import { isBytes } from "@bq/core/transport";
 /** One argument of a command. */
 export type RedisArgument = string | Uint8Array;
 
-/** The reply to a command. Strings are bytes; a status such as `OK` may be a string. */
+/** The reply to a command. Bulk strings arrive as bytes; a status such as `OK` may be a string. */
 export type RedisReply =
   | Uint8Array
   | string
@@ -23,8 +23,8 @@ export type RedisReply =
 export type ConnectionListener = (up: boolean, error?: Error) => void;
 
 /**
- * The part of a Redis client that the transport uses. It is structural, so any client and version
- * fits. Only `call` is required.
+ * The part of a Redis client that the transport uses. The type is structural, so it is not tied to
+ * any client library or version. Only `call` is required.
  *
  * @example Adapt a client of your own
  * ```ts ignore
@@ -34,25 +34,25 @@ export type ConnectionListener = (up: boolean, error?: Error) => void;
 export interface RedisClient {
   /**
    * Sends one command and resolves with its reply, as bytes. Rejects with the server's error text
-   * (`WRONGTYPE …`) or with the error of the connection.
+   * (`WRONGTYPE …`) or with a connection error.
    *
    * @param args The command and its arguments.
    * @param key A key of the command, used to find the node in a cluster.
-   * @param source The script of an `EVALSHA`. Most clients ignore it.
+   * @param source The script's source, if the command is `EVALSHA`. Most clients ignore it.
    */
   call(args: readonly RedisArgument[], key?: string, source?: string): Promise<RedisReply>;
   /** Connects. Absent if the client connects automatically. */
   connect?(): Promise<void>;
   /**
-   * Makes a second client for blocking commands. It must run commands in order. The transport
-   * connects and closes it. Without this method an idle worker polls.
+   * Creates a second client for blocking commands, which must run commands in order. The transport
+   * connects and closes that client. Without this method, an idle worker polls.
    */
   duplicate?(): RedisClient;
-  /** Disconnects at once; pending calls reject. */
+  /** Disconnects immediately. Pending calls reject. */
   close?(): void | Promise<void>;
   /**
    * Drops the connection and reconnects. The transport calls it when commands get no reply for 10
-   * seconds, and in the cases of `redial`.
+   * seconds, and also in every case that is listed for `redial`.
    *
    * @param cause The reason.
    */
@@ -66,7 +66,7 @@ export interface RedisClient {
   redial?(cause: Error): void;
   /** True if the client connects to a Redis Cluster. */
   readonly cluster?: boolean;
-  /** Returns a client for each master of a cluster. Without it the queues of a cluster cannot be listed. */
+  /** Returns a client for each master of a cluster. Required for listing a cluster's queues. */
   masters?(): Promise<readonly Pick<RedisClient, "call">[]>;
   /** The prefix that the client adds to every key. */
   readonly keyPrefix?: string;
@@ -83,31 +83,28 @@ export interface RedisClient {
    */
   readonly bytesRead?: number | undefined;
   /**
-   * Adds a listener for every change of the connection. Returns a function that removes the
-   * listener. Without it, `connected` is polled.
+   * Registers a listener for connects and disconnects, and returns a function that removes it.
+   * Without this method, the transport polls `connected`.
    */
   onConnection?(listener: ConnectionListener): () => void;
 }
 
-/** A Lua script as the server gets it. */
+/** A Lua script, ready to be sent to the server. */
 export interface Script {
-  /** Name of its file, without ending. */
+  /** The script's file name, without the extension. */
   readonly name: string;
   /** SHA-1 of the source, in hexadecimal. */
   readonly sha: string;
-  /** The text. */
   readonly source: string;
 }
 
-/** One run of a script. */
+/** One invocation of a Lua script. */
 export interface ScriptCall {
-  /** The script. */
   readonly script: Script;
-  /** Every key it touches; the first one routes the call in a cluster. */
+  /** Every key that the script touches. In a cluster, the first key selects the node. */
   readonly keys: readonly string[];
-  /** True when the script also works without its last key. It runs without it for a user who may not use that key. */
+  /** True if the script can run without its last key, should the server's ACL forbid that key. */
   readonly lastKeyIsOptional?: boolean;
-  /** Its arguments. */
   readonly args: readonly RedisArgument[];
 }
 
@@ -116,7 +113,7 @@ export function commandOf({ script, keys, args }: ScriptCall): RedisArgument[] {
   return ["EVALSHA", script.sha, `${keys.length}`, ...keys, ...args];
 }
 
-/** A plain command with its key. */
+/** A command to send as is, with the key that selects the node in a cluster. */
 export interface PlainCommand {
   readonly command: readonly RedisArgument[];
   readonly key: string;
@@ -128,46 +125,47 @@ export type Command = ScriptCall | PlainCommand;
 const encoder: TextEncoder = new TextEncoder();
 const decoder: TextDecoder = new TextDecoder();
 
-/** Bytes of a reply, as a plain view. */
+/** Returns a reply as a plain `Uint8Array`, never a `Buffer`. Bytes are not copied. */
 export function bytesOf(reply: RedisReply | undefined): Uint8Array {
   if (!isBytes(reply)) return encoder.encode(String(reply ?? ""));
   return new Uint8Array(reply.buffer, reply.byteOffset, reply.length);
 }
 
-/** Text of a reply. */
+/** Decodes a reply as UTF-8 text. A null or missing reply becomes `""`. */
 export function replyText(reply: RedisReply | undefined): string {
   if (!isBytes(reply)) return String(reply ?? "");
   if (reply.length === 0) return "";
-  // With one message in flight most replies have one character, and the decoder is slow to start.
+  // With one message in flight, most replies are a single character, and `TextDecoder` has a high
+  // cost per call.
   return reply.length === 1 && reply[0]! < 0x80
     ? String.fromCharCode(reply[0]!)
     : decoder.decode(reply);
 }
 
-/** A client that the transport has made. */
+/** A client that the transport created, as opposed to one that the user passed in. */
 export interface OwnClient extends RedisClient {
-  /** As `call`, and resolves only when `minReplicas` replicas have the write. */
+  /** Like `call`, but resolves only once `minReplicas` replicas have the write. */
   store(args: readonly RedisArgument[], key: string, source?: string): Promise<RedisReply>;
 }
 
-/** Hears what the client of the main connection learns about its servers. */
+/** Receives the failovers and outages that the main connection's client detects. */
 export interface ClientWatcher {
-  /** The server is about to lose its role, and must get no more writes. */
+  /** The server is about to stop being the master, and must receive no more writes. */
   leave(cause: Error): void;
-  /** A master of a cluster cannot be used. The others still can. */
+  /** One master of a cluster is unavailable. The other masters can still be used. */
   outage(cause: Error): void;
   /** The outage is over. */
   recovered(): void;
 }
 
-/** The source of the transport's own clients. */
+/** A factory for the transport's own clients. */
 export interface OwnClients {
   /**
-   * Makes the client of one dial. It may still need its `connect`.
+   * Creates the client for one connection attempt. The caller must call its `connect`, if any.
    *
    * @param watcher Absent for a blocking client, which has no command timeout.
    */
   make(signal: AbortSignal, watcher?: ClientWatcher): Promise<OwnClient>;
-  /** Ends every connection, and the work in the background. */
+  /** Closes every connection and stops all background work. */
   close(): Promise<void>;
 }

@@ -12,7 +12,7 @@ import { respellOptions } from "@bq/core/transport";
  * @deprecated Use `RedisClientOptions`.
  */
 export interface ConnectionOptions {
-  /** One option. */
+  /** Any ioredis option, by name. */
   readonly [option: string]: unknown;
 }
 
@@ -23,14 +23,14 @@ export interface ConnectionOptions {
  */
 export interface DeprecatedOptions {
   /**
-   * More options for the client that is made.
+   * Additional options for the client that the transport creates.
    *
    * @deprecated Use `clientOptions`.
    */
   readonly connection?: ConnectionOptions;
 }
 
-/** Returns the options in their current spelling. */
+/** Translates deprecated options to their current names. */
 export function currentOptions<Options extends DeprecatedOptions>(options: Options): Options {
   return respellOptions(options, { connection: (_, clientOptions) => ({ clientOptions }) });
 }

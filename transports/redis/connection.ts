@@ -1,5 +1,19 @@
 /**
- * The connection to Redis on the kit's supervised connection: dial, probe, commands and scripts.
+ * Sends the transport's non-blocking commands and Lua scripts, and keeps their connection alive.
+ * `SupervisedConnection` schedules each _dial_ (connection attempt), with timeout and backoff. What
+ * a dial does depends on who owns the client:
+ *
+ * - With the transport's _own_ clients, each dial creates a client and checks that the server
+ *   accepts writes.
+ * - The _user's_ client reconnects by itself, so a dial only waits for that, and then _probes_ the
+ *   server with a harmless command. The transport never closes this client.
+ *
+ * A connection can be useless while its socket is open, so there are three further checks:
+ *
+ * 1. `ReplyWatchdog` reconnects if pending commands get no reply.
+ * 2. If an error or a periodic check shows that a failover has demoted the server, the connection
+ *    is _drained_: it takes no new commands, waits for the pending replies, and reconnects.
+ * 3. After a long silence, `afterProbe` tests the connection before it sends a write.
  *
  * @module
  */
@@ -41,36 +55,35 @@ import {
 } from "./errors.ts";
 import { ReplyWatchdog } from "./clients/reply_watchdog.ts";
 
-/** Timeout of one dial with its probe, in milliseconds. */
+/** Timeout of one dial, including its probe. */
 export const DIAL_TIMEOUT_MS = 5_000;
-/** The same for the user's client, which has its own backoff. */
+/** The dial timeout for the user's client, which reconnects with its own backoff. */
 const USER_DIAL_TIMEOUT_MS = 10_000;
-/** Timeout of closing the sockets, in milliseconds. */
+/** How long `close` waits for the sockets to close. */
 const CLOSE_TIMEOUT_MS = 500;
-/** Longest wait for the open replies of a server that the transport leaves, in milliseconds. */
-const LEAVE_TIMEOUT_MS = 2_000;
-/** Interval of the check that the server is still the master, in milliseconds. */
-const ROLE_INTERVAL_MS = 2_500;
-/** Interval of the check of a user's client that has no events, in milliseconds. */
-const STATE_INTERVAL_MS = 250;
-/** Time without a reply after which a publish or a companion first probes the connection, in milliseconds. */
-const STALE_MS = 10_000;
+/** How long a draining connection waits for its pending replies. */
+const DRAIN_TIMEOUT_MS = 2_000;
+/** How often to check that the server is still the master. */
+const ROLE_CHECK_INTERVAL_MS = 2_500;
+/** How often to read `connected` on a user's client that emits no connection events. */
+const STATE_POLL_INTERVAL_MS = 250;
+/** After this long without a reply, `afterProbe` probes the connection. */
+const PROBE_AFTER_MS = 10_000;
 
-/** Time for which a server that has accepted the login may refuse it, in milliseconds. */
-const REFUSAL_TIMEOUT_MS = 30_000;
+/** How long reconnects may keep failing on the login before that counts as fatal. */
+const LOGIN_REFUSAL_TIMEOUT_MS = 30_000;
 
-const CLOSED = "the connection is closed";
+const CLOSED_MESSAGE = "the connection is closed";
 
-/** The source of clients. */
+/** Where the connection gets its client: from the user, or from a factory of own clients. */
 export type ClientSource =
-  /** The user's client reconnects by itself: a dial waits for that, then probes. It is never closed. */
   | { readonly user: RedisClient; readonly own?: never; readonly rotates?: never }
-  /** Each dial makes a client. `rotates` is true when the next dial may have other credentials. */
+  /** `rotates` is true if credentials come from a function, so the next dial may have new ones. */
   | { readonly user?: never; readonly own: OwnClients; readonly rotates: boolean };
 
-/** The connection for all commands that do not block. */
+/** The transport's main connection. It also dials the extra clients that blocking commands need. */
 export class BrokerConnection {
-  /** The optional keys of scripts that the server has refused. */
+  /** Optional script keys that the server's ACL has refused. Later calls leave them out. */
   readonly forbiddenKeys: Set<string> = new Set();
   readonly #source: ClientSource;
   readonly #context: Omit<TransportContext, "bytes">;
@@ -78,47 +91,52 @@ export class BrokerConnection {
   readonly #closed: AbortSignal;
   readonly #closingClients: Map<RedisClient, Promise<unknown>> = new Map();
   readonly #supervised: SupervisedConnection<RedisClient>;
-  /** True from the end of the user's client until its user connects it again. No dial runs meanwhile. */
-  #suspended = false;
-  #checkingRole = false;
-  /** True when the user's client has a state but no events, and no poll of it is running. */
-  #mustPoll: boolean;
-  /** Number of commands without a reply. */
-  #due = 0;
-  /** The client whose last replies are awaited before a reconnect. It gets no more commands. */
-  #leaving: RedisClient | undefined;
+  /** True from when the user's client ends until the user reconnects it. No dial runs meanwhile. */
+  #isSuspended = false;
+  #isCheckingRole = false;
+  /** True if the user's client has `connected` but no events, and nothing is polling it yet. */
+  #needsPoller: boolean;
+  /** The number of commands that await a reply. */
+  #pendingReplies = 0;
+  /** The client that is being drained before a reconnect. It gets no new commands. */
+  #drainingClient: RedisClient | undefined;
   #stopListening: (() => void) | undefined;
-  /** The last state that the user's client has reported. */
-  #userClientUp: boolean | undefined;
-  /** True when the user may not run `INFO`. The server logs each refusal, so one is enough. */
-  #infoRefused = false;
+  /** The state in the last event from the user's client; undefined before its first event. */
+  #isUserClientUp: boolean | undefined;
+  /** True once the server has refused `INFO`. It logs each refusal, so `INFO` is not sent again. */
+  #isInfoRefused = false;
+  /** Why the connection is down. Cleared when it comes back. */
   #lastError: Error | undefined;
-  readonly #refusals: Refusals;
-  /** True when the reconnects have been refused for too long. */
-  #refusedForGood = false;
-  /** True from the event `disconnected` to the event `connected`. */
-  #reportedDown = false;
+  readonly #loginRefusals: Refusals;
+  /** True while the server has been refusing the login for `LOGIN_REFUSAL_TIMEOUT_MS` or longer. */
+  #isLoginRefusalFatal = false;
+  /** True between a `disconnected` event and the next `connected` event. */
+  #isReportedDown = false;
   #interruptions = 0;
-  /** When the last answered command was sent. This is the time of day, which runs on while a machine sleeps. */
-  #provenAtMs = 0;
-  #probe: Promise<unknown> | undefined;
+  /**
+   * When the last successful command was sent. This uses the wall clock, because that keeps running
+   * while the machine is asleep.
+   */
+  #lastAliveAtMs = 0;
+  /** The probe of `afterProbe` that is in flight, which concurrent callers share. */
+  #pendingProbe: Promise<unknown> | undefined;
 
-  /** @param closed Aborted when the transport closes. It ends the regular checks. */
+  /** @param closed Aborted when the transport closes, which stops the periodic checks. */
   constructor(source: ClientSource, context: Omit<TransportContext, "bytes">, closed: AbortSignal) {
     const { clock } = context;
     const { user } = source;
     this.#source = source;
     this.#context = context;
     this.#closed = closed;
-    this.#mustPoll = user?.connected !== undefined && user.onConnection === undefined;
-    this.#refusals = new Refusals(clock, REFUSAL_TIMEOUT_MS);
+    this.#needsPoller = user?.connected !== undefined && user.onConnection === undefined;
+    this.#loginRefusals = new Refusals(clock, LOGIN_REFUSAL_TIMEOUT_MS);
     this.#supervised = new SupervisedConnection<RedisClient>({
       clock,
       random: () => context.random(),
       dialTimeoutMs: user ? USER_DIAL_TIMEOUT_MS : DIAL_TIMEOUT_MS,
       dial: (signal, lost) => user ? this.#awaitUserClient(user, signal) : this.dial(signal, lost),
       destroy: (client) => void (user ?? this.destroy(client)),
-      // The first dial emits no event, so `open` begins to watch after it.
+      // The first dial must not be reported as an event, so `open` starts watching only after it.
       emit: () => {},
     });
     if (user === undefined || user.reconnect !== undefined) {
@@ -131,49 +149,51 @@ export class BrokerConnection {
     }
   }
 
-  /** True when a command would be sent now. */
+  /** True if a command would be sent immediately. */
   get up(): boolean {
     const client = this.#supervised.current;
-    return client !== undefined && client !== this.#leaving && client.connected !== false;
+    return client !== undefined && client !== this.#drainingClient && client.connected !== false;
   }
 
-  /** Counts the connections that the user's client has lost. It may repeat their commands by itself. */
+  /** How often the user's client has disconnected. It may then resend commands by itself. */
   get interruptions(): number {
     return this.#interruptions;
   }
 
-  /** True when `dial` can open a second connection. */
+  /** True if `dial` can open a second connection for blocking commands. */
   get canBlock(): boolean {
     const { user } = this.#source;
     return user === undefined || user.duplicate !== undefined;
   }
 
-  /** Dials for the first time. After a failure the caller closes this connection. */
+  /** Connects for the first time. If this rejects, the caller must call `close`. */
   async open(signal: AbortSignal): Promise<void> {
     await firstOf(this.#supervised.open(), signal);
-    this.#provenAtMs = this.#context.clock.now();
-    this.#supervised.watch((event) => event && this.#changed(event));
+    this.#lastAliveAtMs = this.#context.clock.now();
+    this.#supervised.watch((event) => event && this.#onSupervisorEvent(event));
     this.#stopListening = this.#source.user?.onConnection?.((up, error) =>
-      this.#userClientChanged(up, error)
+      this.#onUserClientChange(up, error)
     );
-    void this.#checkRoleRegularly();
+    void this.#checkRolePeriodically();
   }
 
   /**
-   * Makes a client, connects it and probes it. The caller passes it to `destroy` in the end.
+   * Creates a client, connects it and probes the server. The caller must pass the client to
+   * `destroy` when it is done.
    *
-   * @param lost Listens for the loss of the main connection; absent for a blocking connection.
+   * @param lost Called if the main connection is lost. Absent for a blocking connection.
    */
   async dial(signal: AbortSignal, lost?: (cause: Error) => void): Promise<RedisClient> {
     const { user, own } = this.#source;
-    const dialled: { client?: RedisClient } = {};
-    const watcher = lost && this.#watcherOf(dialled, lost);
-    const client = dialled.client = user ? user.duplicate!() : await own.make(signal, watcher);
+    // The watcher must exist before its client does, so it finds the client through this holder.
+    const holder: { client?: RedisClient } = {};
+    const watcher = lost && this.#createWatcher(holder, lost);
+    const client = holder.client = user ? user.duplicate!() : await own.make(signal, watcher);
     const destroy = (): void => this.destroy(client);
     signal.addEventListener("abort", destroy, { once: true });
     try {
       signal.throwIfAborted();
-      client.onConnection?.((up, error) => up || lost?.(error ?? new Error(CLOSED)));
+      client.onConnection?.((up, error) => up || lost?.(error ?? new Error(CLOSED_MESSAGE)));
       await client.connect?.();
       if (this.#canReconnect) await this.#assertMaster(client);
       return client;
@@ -185,91 +205,96 @@ export class BrokerConnection {
     }
   }
 
-  /** Closes a client that `dial` made, and ignores its errors. `close` waits for it. */
+  /** Starts closing a client from `dial`, and ignores its errors. `close` waits for the result. */
   destroy(client: RedisClient): void {
     if (this.#closingClients.has(client)) return;
     const closing = (async () => await client.close?.())().catch(() => {});
     this.#closingClients.set(client, closing.then(() => this.#closingClients.delete(client)));
   }
 
-  /** Calls the watcher after every change, until the returned function is called. */
+  /** Calls `watcher` after every state change. Returns a function that unregisters it. */
   watch(watcher: () => void): () => void {
     return this.#supervised.watch(watcher);
   }
 
-  /** Reconnects when an error shows that the server is not the master. */
+  /** Drains the connection and reconnects if the error shows that the server is not the master. */
   leaveIfReplica(error: Error): void {
-    if (errorKindOf(error) === "redial") void this.#leave(error);
+    if (errorKindOf(error) === "redial") void this.#drainAndReconnect(error);
   }
 
   /** Resolves when the connection is up, the user's client has ended, or the signal aborts. */
   ready(signal: AbortSignal): Promise<void> {
-    if (this.#mustPoll) void this.#pollUserClient();
-    return this.#supervised.until(() => this.up || this.#ended, signal);
+    if (this.#needsPoller) void this.#pollUserClient();
+    return this.#supervised.until(() => this.up || this.#hasUserClientEnded, signal);
   }
 
   /**
    * Sends a command.
    *
-   * @param script The source for an `EVALSHA`, in case the server does not know it. Contract: R9.
-   * @param stores True waits for the replicas of `minReplicas`.
-   * @throws {UnsentError} when the server did not get the command.
+   * @param script For an `EVALSHA`: the script to send with `EVAL` if the server has not cached it.
+   *   Contract: R9.
+   * @param awaitsReplicas If true, resolves only once `minReplicas` replicas have the write.
+   * @throws {UnsentError} if the server did not receive the command.
    */
   call(
     args: readonly RedisArgument[],
     key?: string,
     script?: Script,
-    stores = false,
+    awaitsReplicas = false,
   ): Promise<RedisReply> {
     return new Promise((resolve, reject) =>
-      this.#send(args, key, script, stores, { resolve, reject })
+      this.#dispatch(args, key, script, awaitsReplicas, { resolve, reject })
     );
   }
 
-  /** An `EVAL` that follows answers the caller directly, so callers get their replies in the server's order. */
-  #send(
+  /**
+   * Settles `caller` directly, even after a fallback to `EVAL`, instead of chaining promises.
+   * Callers therefore get their replies in the order in which the server sent them.
+   */
+  #dispatch(
     args: readonly RedisArgument[],
     key: string | undefined,
     script: Script | undefined,
-    stores: boolean,
+    awaitsReplicas: boolean,
     caller: Omit<PromiseWithResolvers<RedisReply>, "promise">,
   ): void {
     if (!this.up) return caller.reject(this.unavailableError());
     const client = this.#supervised.current!;
-    const reply = stores && this.#source.own !== undefined
+    const reply = awaitsReplicas && this.#source.own !== undefined
       ? (client as OwnClient).store(args, key!, script?.source)
       : callClient(client, args, key, script?.source);
-    this.#due++;
+    this.#pendingReplies++;
     this.#watchdog?.sent(args);
-    if (this.#mustPoll) void this.#pollUserClient();
+    if (this.#needsPoller) void this.#pollUserClient();
     const sentAtMs = this.#context.clock.now();
     reply.then((value) => {
-      this.#provenAtMs = sentAtMs;
-      this.#answered(args);
+      this.#lastAliveAtMs = sentAtMs;
+      this.#onCommandSettled(args);
       caller.resolve(value);
     }, (error) => {
-      this.#answered(args);
+      this.#onCommandSettled(args);
       if (script !== undefined && isUnknownScript(error)) {
-        return this.#send(
+        return this.#dispatch(
           ["EVAL", script.source, ...args.slice(2)],
           key,
           undefined,
-          stores,
+          awaitsReplicas,
           caller,
         );
       }
-      // A token has expired.
-      const staleLogin = this.#source.rotates && isLoginRefused(error) &&
+      // A token has expired. The command did not run, and a new dial may get a new token.
+      const isLoginExpired = this.#source.rotates && isLoginRefused(error) &&
         errorKindOf(error) !== "lost";
-      // The server closes the connection of a command that is too large, so a next publish would be uncertain.
-      const closes = this.#source.user === undefined && isTooLarge(error);
-      const leaves = staleLogin || closes || errorKindOf(error) === "redial";
-      if (leaves && client === this.#supervised.current) void this.#leave(error);
-      caller.reject(staleLogin ? this.unavailableError() : error);
+      // Redis closes the connection after an oversized command. A publish that followed on this
+      // connection would get no reply, so its outcome would be uncertain.
+      const serverWillClose = this.#source.user === undefined && isTooLarge(error);
+      const mustReconnect = isLoginExpired || serverWillClose || errorKindOf(error) === "redial";
+      if (mustReconnect && client === this.#supervised.current) void this.#drainAndReconnect(error);
+      caller.reject(isLoginExpired ? this.unavailableError() : error);
     });
   }
 
-  /** The text that the client puts before every key. */
+  /** The prefix that the client adds to every key. */
   get keyPrefix(): string {
     return this.#supervised.current?.keyPrefix ?? "";
   }
@@ -285,21 +310,22 @@ export class BrokerConnection {
     );
   }
 
-  /** Runs a script. */
-  run(given: ScriptCall): Promise<RedisReply> {
-    const call = this.permitted(given);
+  /** Runs a script. If the ACL refuses a key and the last key is optional, retries without it. */
+  run(requested: ScriptCall): Promise<RedisReply> {
+    const call = this.permitted(requested);
     const reply = this.call(commandOf(call), call.keys[0], call.script);
     if (!call.lastKeyIsOptional) return reply;
-    // The server refuses the whole call for one key, before the script starts, and does not say which key.
+    // If any key is forbidden, Redis rejects the call before the script starts, without naming the
+    // key. So the optional key is recorded as forbidden only if the call succeeds without it.
     return reply.catch(async (error) => {
       if (!isKeyRefused(error)) throw error;
-      const second = await this.run(withoutLastKey(call));
+      const retryReply = await this.run(withoutLastKey(call));
       this.forbiddenKeys.add(call.keys.at(-1)!);
-      return second;
+      return retryReply;
     });
   }
 
-  /** Returns a call without its optional key, if the user may not use that key. */
+  /** Returns the call without its optional key if that key is known to be forbidden. */
   permitted<Call extends ScriptCall>(call: Call): Call {
     const isForbidden = call.lastKeyIsOptional && this.forbiddenKeys.has(call.keys.at(-1)!);
     return isForbidden ? withoutLastKey(call) : call;
@@ -310,7 +336,7 @@ export class BrokerConnection {
     return "script" in command ? this.run(command) : this.call(command.command, command.key);
   }
 
-  /** Sends a publish, and resolves when the replicas of `minReplicas` have it. */
+  /** Sends a write that must not be lost, and resolves once `minReplicas` replicas have it. */
   store(command: Command): Promise<RedisReply> {
     const [args, key, script] = "script" in command
       ? [commandOf(command), command.keys[0], command.script]
@@ -319,33 +345,39 @@ export class BrokerConnection {
   }
 
   /**
-   * Calls `send`, after a probe if the connection has long been silent. The connection of a frozen process may be
-   * dead. The probe reveals that, so that the command fails as unsent, and can safely be repeated.
+   * Calls `send`, but first probes the connection if it has been silent for a long time. While a
+   * process is frozen, its connection can die unnoticed, and a write sent on it would have an
+   * uncertain outcome. After a probe, the write fails as unsent instead, and is safe to retry.
    */
   afterProbe(key: string | undefined, send: () => Promise<RedisReply>): Promise<RedisReply> {
-    if (this.#probe === undefined && this.#context.clock.now() - this.#provenAtMs > STALE_MS) {
-      this.#probe = this.call(["ECHO", "role"], key).catch(() => {});
-      void this.#probe.then(() => this.#probe = undefined);
+    if (
+      this.#pendingProbe === undefined &&
+      this.#context.clock.now() - this.#lastAliveAtMs > PROBE_AFTER_MS
+    ) {
+      this.#pendingProbe = this.call(["ECHO", "role"], key).catch(() => {});
+      void this.#pendingProbe.then(() => this.#pendingProbe = undefined);
     }
-    return this.#probe?.then(send) ?? send();
+    return this.#pendingProbe?.then(send) ?? send();
   }
 
-  /** Returns the reason why no command can be sent. */
+  /** Returns an error that explains why no command can be sent. */
   unavailableError(): ConnectionError {
     const cause = this.#lastError ?? new Error("no connection");
-    if (this.#ended) {
+    if (this.#hasUserClientEnded) {
       return new UnsentError(
         "Cannot reach Redis: the given client is closed for good; give a client that reconnects",
         { fatal: true, cause },
       );
     }
     const { message, fatal } = connectionError("reach Redis", cause);
-    // A server that restarts may get its users later, and a function may give another password.
-    const passes = isLoginRefused(cause) && (this.#source.rotates || !this.#refusedForGood);
-    return new UnsentError(message, { fatal: fatal && !passes, cause });
+    // A refused login may be temporary: a restarted server may get its users only later, and a
+    // credentials function may return a new password.
+    const mayRecover = isLoginRefused(cause) &&
+      (this.#source.rotates || !this.#isLoginRefusalFatal);
+    return new UnsentError(message, { fatal: fatal && !mayRecover, cause });
   }
 
-  /** Closes the clients that `dial` made, and stops listening to the user's client. */
+  /** Closes the clients that `dial` created, and stops listening to the user's client. */
   async close(): Promise<void> {
     this.#stopListening?.();
     this.#supervised.close();
@@ -355,7 +387,7 @@ export class BrokerConnection {
     await sleep(this.#context.clock, CLOSE_TIMEOUT_MS, closing);
   }
 
-  get #ended(): boolean {
+  get #hasUserClientEnded(): boolean {
     return this.#source.user?.ended === true;
   }
 
@@ -364,48 +396,52 @@ export class BrokerConnection {
     return user === undefined || (user.reconnect ?? user.redial) !== undefined;
   }
 
-  #answered(args: readonly RedisArgument[]): void {
+  #onCommandSettled(args: readonly RedisArgument[]): void {
     this.#watchdog?.answered(args);
-    if (--this.#due === 0 && this.#leaving !== undefined) this.#supervised.notify();
+    if (--this.#pendingReplies === 0 && this.#drainingClient !== undefined) {
+      this.#supervised.notify();
+    }
   }
 
   /**
-   * Reconnects when the server has answered the open commands. It refuses them too, so a publish among
-   * them can be sent again. Without its reply it would be uncertain.
+   * Stops sending, waits for the pending replies, and reconnects. The server refuses the pending
+   * commands too, and a refused publish is safe to retry. Disconnecting before its reply arrives
+   * would leave its outcome uncertain.
    */
-  async #leave(cause: Error): Promise<void> {
+  async #drainAndReconnect(cause: Error): Promise<void> {
     if (!this.up || !this.#canReconnect) return;
-    const client = this.#leaving = this.#supervised.current;
+    const client = this.#drainingClient = this.#supervised.current;
     this.#lastError = cause;
-    const isOver = (): boolean => this.#due === 0 || client !== this.#supervised.current;
+    const isDrained = (): boolean =>
+      this.#pendingReplies === 0 || client !== this.#supervised.current;
     await withTimeout(
-      LEAVE_TIMEOUT_MS,
+      DRAIN_TIMEOUT_MS,
       this.#context.clock,
       this.#closed,
-      (over) => this.#supervised.until(isOver, over),
+      (signal) => this.#supervised.until(isDrained, signal),
     );
     if (client === this.#supervised.current) this.#reconnect(cause);
-    this.#leaving = undefined;
+    this.#drainingClient = undefined;
     this.#supervised.notify();
   }
 
-  #watcherOf(
-    dialled: { readonly client?: RedisClient },
+  #createWatcher(
+    holder: { readonly client?: RedisClient },
     lost: (cause: Error) => void,
   ): ClientWatcher {
     const isCurrent = (): boolean =>
-      dialled.client !== undefined && dialled.client === this.#supervised.current;
+      holder.client !== undefined && holder.client === this.#supervised.current;
     return {
-      leave: (cause) => void (isCurrent() ? this.#leave(cause) : lost(cause)),
-      outage: (cause) => void (isCurrent() && this.#report(cause)),
-      recovered: () => void (isCurrent() && this.#report(undefined)),
+      leave: (cause) => void (isCurrent() ? this.#drainAndReconnect(cause) : lost(cause)),
+      outage: (cause) => void (isCurrent() && this.#reportState(cause)),
+      recovered: () => void (isCurrent() && this.#reportState(undefined)),
     };
   }
 
-  /** Emits `disconnected` with the error, or `connected` without one, when the state changes. */
-  #report(error: Error | undefined): void {
-    if (this.#reportedDown === (error !== undefined)) return;
-    this.#reportedDown = error !== undefined;
+  /** Emits `disconnected` if there is an error, or else `connected`, unless nothing has changed. */
+  #reportState(error: Error | undefined): void {
+    if (this.#isReportedDown === (error !== undefined)) return;
+    this.#isReportedDown = error !== undefined;
     this.#context.emit(error ? { type: "disconnected", error } : { type: "connected" });
   }
 
@@ -413,95 +449,101 @@ export class BrokerConnection {
     const { user } = this.#source;
     if (user === undefined) this.#supervised.drop(cause);
     else (user.reconnect ?? user.redial)?.call(user, cause);
-    // The poll of a client without events could miss a quick reconnect.
-    if (user?.connected === false && !user.onConnection && this.#due > 0) this.#report(cause);
+    // If the client has no events, polling could miss a quick reconnect, so report the loss now.
+    if (user?.connected === false && !user.onConnection && this.#pendingReplies > 0) {
+      this.#reportState(cause);
+    }
   }
 
+  /** The dial for the user's client: waits until it is connected, and probes it. */
   async #awaitUserClient(client: RedisClient, signal: AbortSignal): Promise<RedisClient> {
-    if (this.#userClientUp === undefined) await client.connect?.();
-    else await this.#supervised.until(() => this.#userClientUp!, signal);
+    if (this.#isUserClientUp === undefined) await client.connect?.();
+    else await this.#supervised.until(() => this.#isUserClientUp!, signal);
     signal.throwIfAborted();
     await assertBytes(client);
     return client;
   }
 
-  #userClientChanged(up: boolean, error: Error | undefined): void {
-    this.#userClientUp = up;
+  #onUserClientChange(up: boolean, error: Error | undefined): void {
+    this.#isUserClientUp = up;
     if (!up) this.#interruptions++;
     this.#lastError = up ? undefined : error ?? this.#lastError;
-    if (up && this.#suspended) {
-      this.#suspended = false;
+    if (up && this.#isSuspended) {
+      this.#isSuspended = false;
       this.#supervised.start();
     }
     if (up) {
-      // This skips the backoff. When the probe fails, the supervised connection dials again.
+      // Dial now, without waiting for the backoff. If the probe fails, the supervisor dials again.
       this.#supervised.open().catch(() => {});
-      void this.#checkRoleRegularly();
-    } else this.#supervised.drop(error ?? new Error(CLOSED));
-    if (this.#ended) {
-      this.#suspended = true;
+      void this.#checkRolePeriodically();
+    } else this.#supervised.drop(error ?? new Error(CLOSED_MESSAGE));
+    if (this.#hasUserClientEnded) {
+      this.#isSuspended = true;
       this.#supervised.suspend();
     }
     this.#supervised.notify();
   }
 
-  /** Reports the state of the user's client, while a command is pending or the client is down. */
+  /** Polls and reports the state of the user's client while it is down or has commands pending. */
   async #pollUserClient(): Promise<void> {
-    this.#mustPoll = false;
+    this.#needsPoller = false;
     do {
-      await this.#context.clock.sleep(STATE_INTERVAL_MS, this.#closed);
+      await this.#context.clock.sleep(STATE_POLL_INTERVAL_MS, this.#closed);
       if (this.#closed.aborted) return;
-      this.#report(this.up ? undefined : this.unavailableError());
+      this.#reportState(this.up ? undefined : this.unavailableError());
       this.#supervised.notify();
-    } while (!this.#ended && (this.#due > 0 || !this.up));
-    this.#mustPoll = true;
+    } while (!this.#hasUserClientEnded && (this.#pendingReplies > 0 || !this.up));
+    this.#needsPoller = true;
   }
 
-  #changed(event: ConnectionStateEvent): void {
-    this.#refusedForGood = event.code === "dialFailed" &&
-      this.#isRefused(event.error) && this.#refusals.record("login");
+  #onSupervisorEvent(event: ConnectionStateEvent): void {
+    this.#isLoginRefusalFatal = event.code === "dialFailed" &&
+      this.#failedOnLogin(event.error) && this.#loginRefusals.record("login");
     if (event.code === "up") {
-      this.#refusals.forget("login");
+      this.#loginRefusals.forget("login");
       this.#lastError = undefined;
-      this.#report(undefined);
+      this.#reportState(undefined);
     } else if (event.code === "lost") {
       this.#lastError = event.error;
-      this.#report(event.error);
+      this.#reportState(event.error);
     } else if (this.#source.user === undefined) this.#lastError = event.error;
     else {
       this.#lastError ??= event.error;
-      // The user's client may wait forever for the first reply of a silent server.
-      if (!this.#userClientUp) this.#reconnect(event.error);
+      // The user's client may wait forever for a silent server's first reply, so make it retry.
+      if (!this.#isUserClientUp) this.#reconnect(event.error);
     }
   }
 
-  /** The user's client reports a refused login by an event, and the dial that waits for it times out. */
-  #isRefused(dialError: Error): boolean {
+  /**
+   * Returns true if a dial failed on the login. The user's client reports that in an event, which
+   * sets `#lastError`, while the dial that waits for the client merely times out.
+   */
+  #failedOnLogin(dialError: Error): boolean {
     return isLoginRefused(this.#source.user ? this.#lastError ?? dialError : dialError);
   }
 
-  /** A master can become a replica and keep its connections. An idle worker would not notice that. */
-  async #checkRoleRegularly(): Promise<void> {
-    if (this.#checkingRole || !this.#canReconnect) return;
-    this.#checkingRole = true;
+  /** A failover can demote a master and leave its connections open, unnoticed by an idle worker. */
+  async #checkRolePeriodically(): Promise<void> {
+    if (this.#isCheckingRole || !this.#canReconnect) return;
+    this.#isCheckingRole = true;
     const signal = this.#closed;
-    while (!signal.aborted && !this.#ended) {
-      await this.#context.clock.sleep(ROLE_INTERVAL_MS, signal);
+    while (!signal.aborted && !this.#hasUserClientEnded) {
+      await this.#context.clock.sleep(ROLE_CHECK_INTERVAL_MS, signal);
       const cluster = this.#supervised.current?.cluster === true;
       if (!this.up) continue;
       await this.#assertMaster({ cluster, call: (args) => this.call(args) })
         .catch((error) => this.leaveIfReplica(error));
     }
-    this.#checkingRole = false;
+    this.#isCheckingRole = false;
   }
 
   /**
-   * Probes the server, and checks its role if the user may run `INFO`.
+   * Probes the server, and checks its role unless it is a cluster or refuses `INFO`.
    *
-   * @throws {ConnectionError} when it is a replica that takes no writes.
+   * @throws {ConnectionError} if the server is a read-only replica.
    */
   async #assertMaster(client: RedisClient): Promise<void> {
-    if (client.cluster === true || this.#infoRefused) {
+    if (client.cluster === true || this.#isInfoRefused) {
       return void await client.call(["ECHO", "role"]);
     }
     let info: string;
@@ -509,7 +551,7 @@ export class BrokerConnection {
       info = replyText(await client.call(["INFO", "replication"]));
     } catch (error) {
       if (errorKindOf(error) !== "fatal" || isLoginRefused(error)) throw error;
-      this.#infoRefused = true;
+      this.#isInfoRefused = true;
       return await this.#assertMaster(client);
     }
     if (/^role:slave/m.test(info) && !/^slave_read_only:0/m.test(info)) {
@@ -518,20 +560,19 @@ export class BrokerConnection {
   }
 }
 
-/** Bytes that are invalid UTF-8. */
-const NO_TEXT: readonly number[] = [0xff, 0x00, 0xfe, 0x80, 0x0a, 0x0d];
+const INVALID_UTF8: readonly number[] = [0xff, 0x00, 0xfe, 0x80, 0x0a, 0x0d];
 
 /**
  * Checks that the client returns bytes unchanged.
  *
- * @throws {BabelQueueError} `invalid_option` when the client turns bytes into text: bodies would change
- * silently.
+ * @throws {BabelQueueError} `invalid_option` if the client converts bytes to text, which would
+ *   silently corrupt message bodies.
  */
 async function assertBytes(client: RedisClient): Promise<void> {
-  const sent = Uint8Array.from(NO_TEXT);
+  const sent = Uint8Array.from(INVALID_UTF8);
   const reply = await client.call(["ECHO", sent]);
   const echoed = isBytes(reply) ? [...reply] : null;
-  if (echoed !== null && NO_TEXT.every((byte, at) => echoed[at] === byte)) return;
+  if (echoed !== null && INVALID_UTF8.every((byte, i) => echoed[i] === byte)) return;
   throw new BabelQueueError(
     "invalid_option",
     "Cannot use option 'client': its call() " +

@@ -1,21 +1,23 @@
 /**
- * Classifies Redis errors and client errors, and turns them into errors of this library.
+ * Classifies the errors of Redis and its client libraries, so that callers can decide whether to
+ * retry, reconnect or give up. Most are recognized by their text, because each client has its own
+ * error classes. This file also converts these _native_ errors to `ConnectionError`s with advice.
  *
  * @module
  */
 
 import { ConnectionError, messageOf } from "@bq/core/transport";
 
-/** A command that was not sent, since there is no connection. */
+/** The command was not sent, because there is no usable connection. */
 export class UnsentError extends ConnectionError {}
 
-/** A write that the master has taken, and that a failover may still erase. */
+/** The master accepted a write, but replicas did not confirm it, so a failover may erase it. */
 export class UncertainError extends ConnectionError {}
 
-/** The failure of a question to a Sentinel. */
+/** A request to a Sentinel failed. */
 export class SentinelError extends Error {
   readonly sentinel: { readonly host: string; readonly port: number };
-  /** The code of the socket's error. */
+  /** The `code` of the underlying socket error, if any. */
   readonly code: unknown;
 
   constructor(sentinel: SentinelError["sentinel"], cause: unknown) {
@@ -25,16 +27,16 @@ export class SentinelError extends Error {
   }
 }
 
-/** The error of one command inside a script. The script has returned it, and has run its other parts. */
+/** One command inside a script failed. The script ran its other parts and returned this error. */
 export class ScriptRefusal extends Error {
   override readonly name: string = "ReplyError";
 }
 
-/** Replies after which a retry cannot help. */
-const FATAL =
+/** Error replies that no retry can fix. */
+const FATAL_REPLY =
   /^(WRONGPASS|NOAUTH|NOPERM|DENIED|NOPROTO|MOVED|CROSSSLOT)\b|unknown (redis )?command|DB index|invalid password|no password is set|SELECT is not allowed|ACL failure in script|user executing the script can't/i;
 
-/** Replies that refuse a login. The server did not run the command. */
+/** Error replies that reject the login. The server did not run the command. */
 const LOGIN_REFUSED = /\b(NOAUTH|WRONGPASS)\b|invalid password|no password is set/;
 
 /** Advice that is added to a native error text. */
@@ -74,16 +76,23 @@ const HINTS: readonly (readonly [answer: RegExp, hint: string])[] = [
   ],
 ];
 
-/** The position of an error code: at the start, or after a prefix of Redis 6.2 or of a client. */
-const AT = "(?:^-?|: -?|Error: )";
+/** Matches what precedes an error code: nothing, or a prefix added by Redis 6.2 or a client. */
+const BEFORE_ERROR_CODE = "(?:^-?|: -?|Error: )";
 /** Returns a pattern that matches any of the error codes. */
-const codes = (...words: string[]): RegExp => new RegExp(`${AT}(?:${words.join("|")})\\b`);
+const anyErrorCode = (...codes: string[]): RegExp =>
+  new RegExp(`${BEFORE_ERROR_CODE}(?:${codes.join("|")})\\b`);
 
 /**
- * The kind of an error. `redial`: the server is not the master, so reconnect. `moving`: a cluster
- * slot is moving, or has no master. `later`: a temporary refusal. `full`: the server has no
- * memory for writes. `fatal`: a retry cannot help. `refused`: this command is wrong. `lost`: no
- * reply arrived. `unsent`: the command was not sent.
+ * The category of an error, which decides how the transport reacts.
+ *
+ * - `redial`: the server is not the master, so reconnect.
+ * - `moving`: a cluster slot is being migrated, or has no master.
+ * - `later`: the server refuses the command temporarily.
+ * - `full`: the server is out of memory and refuses writes.
+ * - `fatal`: no retry can help.
+ * - `refused`: the server rejected this particular command.
+ * - `lost`: no reply arrived, so the command may have run.
+ * - `unsent`: the command was not sent.
  */
 export type ErrorKind =
   | "redial"
@@ -95,119 +104,122 @@ export type ErrorKind =
   | "lost"
   | "unsent";
 
-/** The `Cluster` of ioredis has repeated a command for about two seconds. It reports only the last error. */
-const GAVE_UP = /Too many Cluster redirections/;
+/** ioredis's `Cluster` gave up after resending for about 2 s. It reports only the last error. */
+const CLUSTER_GAVE_UP = /Too many Cluster redirections/;
 
-/** The first match decides. */
-const TABLE: readonly (readonly [answer: RegExp, kind: ErrorKind])[] = [
-  [GAVE_UP, "moving"],
+/** The first matching pattern wins. */
+const KINDS_BY_PATTERN: readonly (readonly [answer: RegExp, kind: ErrorKind])[] = [
+  [CLUSTER_GAVE_UP, "moving"],
   [/non local key in a cluster node/, "moving"],
-  [codes("TRYAGAIN", "ASK", "CLUSTERDOWN"), "moving"],
-  [codes("READONLY", "UNBLOCKED", "LOADING", "MASTERDOWN"), "redial"],
+  [anyErrorCode("TRYAGAIN", "ASK", "CLUSTERDOWN"), "moving"],
+  [anyErrorCode("READONLY", "UNBLOCKED", "LOADING", "MASTERDOWN"), "redial"],
   [/the server is a replica/, "redial"],
-  [codes("OOM"), "full"],
-  [codes("MISCONF", "BUSY", "NOREPLICAS"), "later"],
+  [anyErrorCode("OOM"), "full"],
+  [anyErrorCode("MISCONF", "BUSY", "NOREPLICAS"), "later"],
   [/max number of clients reached/, "later"],
-  [FATAL, "fatal"],
+  [FATAL_REPLY, "fatal"],
 ];
 
-/** Classifies an error text of the server. */
+/** Classifies the text of an error reply from the server. */
 export function errorKindOfText(text: string): ErrorKind {
-  return TABLE.find(([answer]) => answer.test(text))?.[1] ?? "refused";
+  return KINDS_BY_PATTERN.find(([pattern]) => pattern.test(text))?.[1] ?? "refused";
 }
 
-/** Classifies the rejection of a call. */
+/** Classifies the error with which a client's call rejected. */
 export function errorKindOf(error: unknown): ErrorKind {
   if (error instanceof UnsentError) return "unsent";
   if (error instanceof UncertainError) return "lost";
   const text = messageOf(error);
-  if (UNSENT.test(text)) return "unsent";
+  if (CLIENT_OFFLINE.test(text)) return "unsent";
   const kind = errorKindOfText(text);
+  // An unrecognized error is a refusal only if the server sent it. Otherwise the reply was lost.
   return kind !== "refused" || isAnswer(error) ? kind : "lost";
 }
 
-/** Texts of a client that rejects a command while it is disconnected. */
-const UNSENT = /enableOfflineQueue options is false|The client is closed|ClientOfflineError/;
+/** Error texts of clients that reject a command because they are disconnected. */
+const CLIENT_OFFLINE =
+  /enableOfflineQueue options is false|The client is closed|ClientOfflineError/;
 
-/** Returns true for an error reply of the server, and false for an error of the connection. */
+/** Returns true for an error reply from the server, and false for a connection error. */
 export function isAnswer(error: unknown): boolean {
   if (!(error instanceof Error) || error instanceof ConnectionError) return false;
   if (error.name === "ReplyError") return true;
+  // A reply starts with an upper-case code. So may a socket error, but that has a `code` property.
   return !("code" in error) && /^[A-Z][A-Z0-9]+(?: |$)/.test(error.message);
 }
 
 /** The kinds that the transport retries. */
-const TRANSIENT: readonly ErrorKind[] = ["redial", "moving", "later", "lost", "unsent"];
+const TRANSIENT_KINDS: readonly ErrorKind[] = ["redial", "moving", "later", "lost", "unsent"];
 
-/** Returns true when the command may be sent again. */
+/** Returns true if the failure is temporary, so that a retry may succeed. */
 export function isTransient(error: unknown): boolean {
-  return TRANSIENT.includes(errorKindOf(error));
+  return TRANSIENT_KINDS.includes(errorKindOf(error));
 }
 
 /**
- * Returns true when a refused settle is retried within its lease. On a full server only an
- * acknowledgement is retried: a settle that writes fails, so that the worker can decide.
+ * Returns true if a settlement that a script refused should be retried while its lease lasts. When
+ * the server is out of memory, only acknowledgements are retried. A settlement that writes a
+ * message fails instead, so that the worker can decide what to do.
  */
-export function settlesLater(text: string, writes: boolean): boolean {
+export function settlesLater(text: string, writesMessage: boolean): boolean {
   const kind = errorKindOfText(text);
-  return TRANSIENT.includes(kind) || (kind === "full" && !writes);
+  return TRANSIENT_KINDS.includes(kind) || (kind === "full" && !writesMessage);
 }
 
-/** Returns true when the client has sent the command several times. One of them may have run without a reply. */
+/** Returns true if the client resent the command by itself. An unanswered try may have run. */
 export function wasRepeated(error: unknown): boolean {
-  return GAVE_UP.test(messageOf(error));
+  return CLUSTER_GAVE_UP.test(messageOf(error));
 }
 
-/** Returns true when the publish was refused for the moment, and is retried within its timeout. */
+/** Returns true if a publish was refused temporarily, and should be retried within its timeout. */
 export function isTemporaryRefusal(error: unknown): boolean {
   const kind = errorKindOf(error);
   return kind === "redial" || kind === "moving" || kind === "unsent";
 }
 
-/** Returns true when a value is longer than `proto-max-bulk-len`, or than a hosted service allows. */
+/** Returns true if a value exceeds `proto-max-bulk-len`, or the limit of a hosted service. */
 export function isTooLarge(error: unknown): boolean {
   return /invalid bulk length|exceeds maximum allowed size|max (request|record) size exceeded/i
     .test(messageOf(error));
 }
 
-/** Returns true when the server does not know the script. */
+/** Returns true if an `EVALSHA` failed because the server has not cached the script. */
 export function isUnknownScript(error: unknown): boolean {
-  // After too many redirections a cluster client reports the last error.
+  // After too many redirections, ioredis's `Cluster` quotes the last error in its own message.
   return /^NOSCRIPT|^Too many Cluster redirections.*\bNOSCRIPT/s.test(messageOf(error));
 }
 
 /**
- * Turns a native error into a `ConnectionError`.
+ * Wraps a native error in a `ConnectionError`, unless it already is one.
  *
- * @param doing The operation, for instance `receive from 'orders'`.
- * @param error The error of the client or the server.
+ * @param doing The operation that failed, such as `receive from 'orders'`.
  */
 export function connectionError(doing: string, error: unknown): ConnectionError {
   if (error instanceof ConnectionError) return error;
-  const native = messageOf(error);
-  const fatal = errorKindOfText(native) === "fatal";
-  return new ConnectionError(`Cannot ${doing}: ${withAdvice(native)}`, { cause: error, fatal });
+  const nativeText = messageOf(error);
+  const fatal = errorKindOfText(nativeText) === "fatal";
+  return new ConnectionError(`Cannot ${doing}: ${withAdvice(nativeText)}`, { cause: error, fatal });
 }
 
-/** Returns a native error text in this library's words, with its advice. */
-export function withAdvice(native: string): string {
-  const hint = HINTS.find(([answer]) => answer.test(native))?.[1];
-  const text = CLIENT_TEXTS.find(([words]) => words.test(native))?.[1] ?? native;
+/** Rewords a native error text if it would mislead, and appends advice if there is any. */
+export function withAdvice(nativeText: string): string {
+  const hint = HINTS.find(([pattern]) => pattern.test(nativeText))?.[1];
+  const text = REWORDINGS.find(([pattern]) => pattern.test(nativeText))?.[1] ?? nativeText;
   return hint === undefined ? text : `${text}; ${hint}`;
 }
 
-/** Returns true when the user may not use a key of the command. */
+/** Returns true if the server's ACL forbids one of the command's keys. */
 export function isKeyRefused(error: unknown): boolean {
   return /^NOPERM .*\bkeys?\b/.test(messageOf(error));
 }
 
-/** Returns true when the server refused the login. */
+/** Returns true if the server rejected the login. */
 export function isLoginRefused(error: unknown): boolean {
   return LOGIN_REFUSED.test(messageOf(error));
 }
 
-/** Replacements for client texts that name options which the user did not set. */
-const CLIENT_TEXTS: readonly (readonly [native: RegExp, text: string])[] = [
+/** Replacements for ioredis messages that mention options which the user never set. */
+const REWORDINGS: readonly (readonly [native: RegExp, text: string])[] = [
   [/Reached the max retries per request limit/, "the connection was lost before the answer came"],
   [/enableOfflineQueue options is false/, "there is no connection"],
 ];

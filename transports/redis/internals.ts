@@ -1,12 +1,12 @@
 /**
- * The members of ioredis that its documentation does not name. They are tested with ioredis 5.11, 6.0 and 6.2. A user's client may
- * be of any version, so each function works without its member.
+ * Wraps the undocumented members of ioredis that the transport relies on. They are tested with
+ * ioredis 5.11, 6.0 and 6.2. The user's client may be of any version, so each function still works
+ * if the member that it reads is missing.
  *
  * @module
  */
 
-/** The members of a client. */
-interface Client {
+interface ClientInternals {
   readonly isCluster?: boolean;
   readonly nodes?: unknown;
   readonly stream?: { readonly bytesRead?: number };
@@ -17,7 +17,7 @@ interface Client {
     readonly enableAutoPipelining?: boolean;
     readonly showFriendlyErrorStack?: boolean;
   };
-  /** The `keyPrefix` of node-redis 6: of a client, a pool, a cluster or Sentinels. */
+  /** Where node-redis 6 keeps the `keyPrefix` of a client, pool, cluster or Sentinel client. */
   readonly _keyPrefix?: { readonly length: number };
   sendCommand?(command: object): Promise<unknown>;
   pipeline?(): {
@@ -26,66 +26,75 @@ interface Client {
   };
 }
 
-/** The class `Command`. */
+/** ioredis's `Command` class. */
 type CommandClass = new (name: string, args: unknown[]) => { args?: unknown };
 
-/** Sends a command, and gives its reply as bytes. */
+/** Sends a command and resolves with its reply as bytes. */
 export type Call = (name: string, args: unknown[]) => Promise<unknown>;
 
-/** Returns true for a `Cluster`. Without the flag, its documented method `nodes` tells. */
-export function isCluster(client: Client): boolean {
+/** Returns true for a `Cluster`. If the flag is missing, checks for the documented `nodes()`. */
+export function isCluster(client: ClientInternals): boolean {
   return client.isCluster ?? typeof client.nodes === "function";
 }
 
-/** Returns the text that a client puts before every key. Only the listing of queues needs it. */
-export function keyPrefixOf(client: Client): string {
+/** Returns the prefix that the client adds to the transport's keys. Only queue listing needs it. */
+export function keyPrefixOf(client: ClientInternals): string {
   return losesKeyPrefix(client) ? "" : client.options?.keyPrefix ?? "";
 }
 
 /**
- * Returns true for a client that has a `keyPrefix`, and does not apply it to the transport's commands. node-redis
- * prefixes no raw command. With automatic pipelines, the commands are written in lower case.
+ * Returns true if the client has a `keyPrefix` but does not apply it to the transport's commands.
+ * node-redis never prefixes raw commands. A client that `overlooksKeys` does not prefix them
+ * either, unless it uses auto-pipelining, where command names are sent in lower case.
  */
-export function losesKeyPrefix(client: Client): boolean {
+export function losesKeyPrefix(client: ClientInternals): boolean {
   if (client._keyPrefix?.length) return true;
   return Boolean(client.options?.keyPrefix) && !hasAutoPipelining(client) && overlooksKeys(client);
 }
 
-/** Returns true for iovalkey and ioredis before 5.9, which find no keys in a command that is written in capitals. */
-export function overlooksKeys(client: Client): boolean {
+/** Returns true for iovalkey and ioredis before 5.9, which find no keys in upper-case commands. */
+export function overlooksKeys(client: ClientInternals): boolean {
   // This pipeline is never sent. It only shows how the client builds a command.
   const pipeline = client.pipeline?.();
   pipeline?.callBuffer?.("LLEN", "key");
   return pipeline?._queue?.[0]?.getKeys?.().length === 0;
 }
 
-/** Returns true for a client that collects its commands into pipelines. */
-export function hasAutoPipelining(client: Client): boolean {
+/** Returns true if the client batches its commands into pipelines automatically. */
+export function hasAutoPipelining(client: ClientInternals): boolean {
   return Boolean(client.options?.enableAutoPipelining);
 }
 
-/** Returns the bytes that the socket of a client has received. */
-export function bytesReadOf(client: Client): number | undefined {
+/** Returns the number of bytes that the client's socket has received. */
+export function bytesReadOf(client: ClientInternals): number | undefined {
   return client.stream?.bytesRead;
 }
 
-/** Returns true for a client that asks Sentinels for its master, and does not hear of their failovers. */
-export function missesFailovers({ options }: Client): boolean {
+/** Returns true if the client uses Sentinels but ignores the failovers that they announce. */
+export function missesFailovers({ options }: ClientInternals): boolean {
   return Array.isArray(options?.sentinels) && options.failoverDetector === false;
 }
 
-/** Empties the command of an error. ioredis puts a refused login there, and a log would show the password. */
+/**
+ * Clears the arguments of the command that ioredis attaches to an error. After a rejected login
+ * they include the password, which would otherwise show up in logs.
+ */
 export function hideCommand(error: Error & { readonly command?: { args?: unknown } }): void {
   if (error.command?.args !== undefined) error.command.args = [];
 }
 
 /**
- * Returns a call that empties the command and the reply of ioredis afterwards. V8 keeps both until a full collection,
- * and with them the bodies. Bench: `redrive.bench.ts`, on Deno about 20 MB less.
+ * Returns a replacement for `callBuffer` that clears ioredis's command arguments and reply array
+ * after each successful call. Otherwise V8 retains both, including the message bodies, until a full
+ * garbage collection. In `redrive.bench.ts` this saves about 20 MB on Deno.
  *
- * @returns Nothing when a member is missing, or when the client has an option that only `callBuffer` applies.
+ * @returns Undefined if a required member is missing, or if the client has an option that only
+ *   `callBuffer` applies.
  */
-export function releasingCall(client: Client, Command: CommandClass | undefined): Call | undefined {
+export function releasingCall(
+  client: ClientInternals,
+  Command: CommandClass | undefined,
+): Call | undefined {
   const { options } = client;
   if (!options || !client.sendCommand || !Command) return undefined;
   if (options.keyPrefix || options.enableAutoPipelining || options.showFriendlyErrorStack) {

@@ -1,6 +1,12 @@
 /**
- * Converts between bodies and stored values: the Redis header frame of the legacy layout, and the
- * reserved member of the zset layout. Pure and web-standard.
+ * Converts between message bodies and the values that Redis stores, in both storage layouts:
+ *
+ * - `legacy`: a list element has no room for headers, so a message with headers is wrapped in a
+ *   JSON _frame_, `{"__bq_frame":1,"headers":{…},"body":"…"}`. Other messages are stored _bare_.
+ * - `zset`: an in-flight message is a _member_ of a sorted set, usually with `attempts` incremented
+ *   in its body. `lowered` recovers the original body.
+ *
+ * The functions do no I/O and use only web-standard APIs.
  *
  * @module
  */
@@ -17,27 +23,23 @@ import {
 export interface Unframed {
   /** The body, byte for byte. */
   readonly body: Uint8Array;
-  /** Headers; empty for a bare body. */
+  /** The headers; empty for a bare body. */
   readonly headers: Readonly<Record<string, string>>;
 }
 
-const MARK = /* @__PURE__ */ (/* @__PURE__ */ new TextEncoder()).encode('"__bq_frame"');
+const FRAME_KEY = /* @__PURE__ */ (/* @__PURE__ */ new TextEncoder()).encode('"__bq_frame"');
 const OPEN_BRACE = 0x7b;
-/** For each byte, the distance from its last place in the mark to the mark's end. */
-const SKIPS = /* @__PURE__ */ Uint8Array.from(
+/** The skip table of `containsFrameKey`: how far the search may advance after each byte value. */
+const SKIP_BY_BYTE = /* @__PURE__ */ Uint8Array.from(
   { length: 256 },
-  (_, byte) => MARK.length - 1 - MARK.lastIndexOf(byte, -2),
+  (_, byte) => FRAME_KEY.length - 1 - FRAME_KEY.lastIndexOf(byte, -2),
 );
-/** A larger body is framed outside the heap: it may be the record of a body past a limit. */
-const MAX_TEXT_BYTES = 4_194_304;
+/** A larger body, such as an oversized message's dead letter, is framed off the heap, as bytes. */
+const MAX_DECODED_BYTES = 4_194_304;
 
 /**
- * Puts headers and body into one element. Without a usable header, or with a body that is not text,
- * the element is the body itself. Contract: R80.
- *
- * @param body The body.
- * @param headers Foreign headers.
- * @returns The element.
+ * Wraps a body and its headers in a frame. Returns `body` itself if there are no usable headers, or
+ * if the body is not valid UTF-8. Contract: R80.
  */
 export function frame(
   body: Uint8Array,
@@ -45,7 +47,7 @@ export function frame(
 ): Uint8Array {
   const sanitized = sanitizeHeaders(headers);
   if (Object.keys(sanitized).length === 0) return body;
-  if (body.length > MAX_TEXT_BYTES) {
+  if (body.length > MAX_DECODED_BYTES) {
     const parts = escapedParts(body);
     const head = `{"__bq_frame":1,"headers":${JSON.stringify(sanitized)},"body":"`;
     return parts === null ? body : joinParts([head, ...parts, '"}']);
@@ -62,41 +64,41 @@ export function frame(
 }
 
 /**
- * Splits an element into body and headers. An element that is not a frame is a bare body. Contract:
- * R81.
- *
- * @param stored The element.
- * @returns Its body and its headers. A bare body is the element itself, not a copy.
+ * Splits a list element into body and headers. An element that is not a valid frame is a bare body,
+ * and is returned without copying. Contract: R81.
  */
 export function unframe(stored: Uint8Array): Unframed {
-  return (stored[0] === OPEN_BRACE && containsMark(stored) ? framed(stored) : null) ??
+  return (stored[0] === OPEN_BRACE && containsFrameKey(stored) ? parseFrame(stored) : null) ??
     { body: stored, headers: NO_HEADERS };
 }
 
-function framed(stored: Uint8Array): Unframed | null {
-  // In a frame the body is one value.
+function parseFrame(stored: Uint8Array): Unframed | null {
+  // A frame holds its body as one string, so JSON with this many values is not a frame.
   if (hasTooManyValues(stored)) return null;
-  let value: { __bq_frame?: unknown; headers?: unknown; body?: unknown };
+  let parsed: { __bq_frame?: unknown; headers?: unknown; body?: unknown };
   try {
-    value = JSON.parse(new TextDecoder("utf-8", { fatal: true, ignoreBOM: true }).decode(stored));
+    parsed = JSON.parse(new TextDecoder("utf-8", { fatal: true, ignoreBOM: true }).decode(stored));
   } catch {
     return null;
   }
-  const { __bq_frame: mark, headers, body } = value;
+  const { __bq_frame: frameMarker, headers, body } = parsed;
   // UTF-8 cannot encode a lone surrogate, so no publisher framed such a body.
-  if (!mark || typeof body !== "string" || !body.isWellFormed()) return null;
+  if (!frameMarker || typeof body !== "string" || !body.isWellFormed()) return null;
   return {
     body: new TextEncoder().encode(body),
     headers: Array.isArray(headers) ? NO_HEADERS : Object.freeze(sanitizeHeaders(headers as null)),
   };
 }
 
-/** Searches for the frame's mark. The byte at the end of each try says how far the next one may skip. */
-function containsMark(bytes: Uint8Array): boolean {
-  for (let end = MARK.length - 1; end < bytes.length; end += SKIPS[bytes[end]!]!) {
-    let back = 0;
-    while (back < MARK.length && bytes[end - back] === MARK[MARK.length - 1 - back]) back++;
-    if (back === MARK.length) return true;
+/** Searches for `FRAME_KEY` with the Boyer-Moore-Horspool algorithm. */
+function containsFrameKey(bytes: Uint8Array): boolean {
+  for (let end = FRAME_KEY.length - 1; end < bytes.length; end += SKIP_BY_BYTE[bytes[end]!]!) {
+    let matched = 0;
+    while (
+      matched < FRAME_KEY.length &&
+      bytes[end - matched] === FRAME_KEY[FRAME_KEY.length - 1 - matched]
+    ) matched++;
+    if (matched === FRAME_KEY.length) return true;
   }
   return false;
 }
@@ -104,38 +106,39 @@ function containsMark(bytes: Uint8Array): boolean {
 const ZERO = 0x30;
 const NINE = 0x39;
 
-const COUNT_MARK = ',"attempts":';
+const ATTEMPTS_KEY = ',"attempts":';
 const CLOSE_BRACE = 0x7d;
 
-/** Returns true when a body ends in `,"attempts":N}`, as every envelope of the codec does. */
+/** Returns true if a body ends in `,"attempts":N}`, like every envelope from our codec. */
 export function endsInCount(body: Uint8Array): boolean {
-  const last = body.length - 1;
-  let start = last;
-  while (isDigit(body[start - 1])) start--;
-  if (start === last || body[last] !== CLOSE_BRACE) return false;
-  for (let at = 0; at < COUNT_MARK.length; at++) {
-    if (body[start - COUNT_MARK.length + at] !== COUNT_MARK.charCodeAt(at)) return false;
+  const lastIndex = body.length - 1;
+  let digitsStart = lastIndex;
+  while (isDigit(body[digitsStart - 1])) digitsStart--;
+  if (digitsStart === lastIndex || body[lastIndex] !== CLOSE_BRACE) return false;
+  for (let i = 0; i < ATTEMPTS_KEY.length; i++) {
+    if (body[digitsStart - ATTEMPTS_KEY.length + i] !== ATTEMPTS_KEY.charCodeAt(i)) return false;
   }
   return true;
 }
 
 /**
- * Lowers the attempts at the end of a member by one, in place if the length stays the same.
+ * Returns the original body of a member, by decrementing the `attempts` at its end. The member is
+ * modified in place, and the result is a copy only if the number loses a digit.
  *
- * @param member It ends in `"attempts":N}` with N of at least 1. The caller owns the bytes.
- * @returns The job.
+ * @param member Must end in `"attempts":N}` with N of at least 1. The caller must own the bytes.
  */
 export function lowered(member: Uint8Array): Uint8Array {
-  let digit = member.length - 2;
-  for (; member[digit] === ZERO; digit--) member[digit] = NINE;
-  member[digit]!--;
-  // 100 becomes 99.
-  const first = member[digit] === ZERO && digit < member.length - 2 && !isDigit(member[digit - 1]);
-  if (!first) return member;
-  const job = new Uint8Array(member.length - 1);
-  job.set(member.subarray(0, digit));
-  job.set(member.subarray(digit + 1), digit);
-  return job;
+  let index = member.length - 2;
+  for (; member[index] === ZERO; index--) member[index] = NINE;
+  member[index]!--;
+  // A borrow can leave a leading zero, which must be removed: 100 becomes 099, and then 99.
+  const hasLeadingZero = member[index] === ZERO && index < member.length - 2 &&
+    !isDigit(member[index - 1]);
+  if (!hasLeadingZero) return member;
+  const shortened = new Uint8Array(member.length - 1);
+  shortened.set(member.subarray(0, index));
+  shortened.set(member.subarray(index + 1), index);
+  return shortened;
 }
 
 function isDigit(byte: number | undefined): boolean {

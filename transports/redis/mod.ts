@@ -1,6 +1,6 @@
 /**
- * Redis and Valkey as the broker of BabelQueue: both layouts of the contract, safe beside Laravel and
- * the Python SDK.
+ * The Redis and Valkey transport for BabelQueue. It supports both storage layouts, `legacy` and
+ * `zset`, and can safely share queues with Laravel and the Python SDK.
  *
  * @example A worker
  * ```ts ignore

@@ -1,5 +1,5 @@
 /**
- * The options of the Redis transport and its URL.
+ * Declares the Redis transport's options, validates them, and merges them with those in the URL.
  *
  * @module
  */
@@ -24,22 +24,22 @@ import { currentOptions, type DeprecatedOptions } from "./compat.ts";
 import { readUrl } from "./connecting/url.ts";
 
 /**
- * Common options of ioredis, with its defaults. They are declared here because the types of ioredis need
- * `@types/node`. For other options pass a value of ioredis' own `RedisOptions` type. The transport
- * overrides `lazyConnect` and the retry strategies.
+ * Common ioredis options, most of which keep their ioredis defaults. They are declared here because
+ * ioredis's types require `@types/node`. To set other options, pass a value of ioredis's own
+ * `RedisOptions` type. The transport overrides `lazyConnect` and the retry strategies.
  */
 export interface RedisClientOptions {
   /** Path of a Unix socket, instead of host and port. */
   readonly path?: string | undefined;
-  /** Number of the database, beside a `url` that has none. The default URL has database 0. */
+  /** The database number, used if you pass a `url` without one. The default URL has database 0. */
   readonly db?: number | undefined;
-  /** Prefix of every key, on both layouts and with `companion: true`. */
+  /** Prefix of every key. It applies to both layouts, and to the keys of `companion: true`. */
   readonly keyPrefix?: string | undefined;
   /** User name, unless the URL or `credentials` set one. */
   readonly username?: string | undefined;
-  /** Password, unless the URL or `credentials` have one. */
+  /** Password, unless the URL or `credentials` set one. */
   readonly password?: string | undefined;
-  /** Turns TLS on, and sets its options. ioredis also takes the name of one of its profiles. */
+  /** Enables TLS with these options, or with the ioredis TLS profile of this name. */
   readonly tls?: TlsOptions | "RedisCloudFixed" | "RedisCloudFlexible" | undefined;
   /** IP version of the host lookup: 4, 6, or 0 for both. */
   readonly family?: number | undefined;
@@ -48,31 +48,31 @@ export interface RedisClientOptions {
   /** Name of the connection in `CLIENT LIST`. */
   readonly connectionName?: string | undefined;
   /**
-   * Timeout of the TCP connect, in milliseconds. A connection attempt ends after 5 seconds in any
-   * case.
+   * Timeout of the TCP connect, in milliseconds. Whatever its value, a connection attempt is
+   * aborted after 5 seconds.
    */
   readonly connectTimeout?: number | undefined;
-  /** Timeout of a command that does not block, in milliseconds. */
+  /** Timeout of a non-blocking command, in milliseconds. */
   readonly commandTimeout?: number | undefined;
-  /** Timeout of a silent socket, in milliseconds. It must be above 1,000. */
+  /** How long the socket may receive no data, in milliseconds. It must be above 1,000. */
   readonly socketTimeout?: number | undefined;
   /** Idle time before TCP keep-alive probes, in milliseconds. */
   readonly keepAlive?: number | undefined;
-  /** False skips the `INFO` command that ioredis sends after a connect. */
+  /** If false, skips the `INFO` command that ioredis sends after connecting. */
   readonly enableReadyCheck?: boolean | undefined;
-  /** True lets ioredis queue commands while it connects. */
+  /** If true, ioredis queues commands while it is connecting. */
   readonly enableOfflineQueue?: boolean | undefined;
   /** Addresses of the Sentinels. */
   readonly sentinels?: readonly { readonly host?: string; readonly port?: number }[] | undefined;
   /** Name of the master that the Sentinels monitor. */
   readonly name?: string | undefined;
-  /** User on the Sentinels. */
+  /** User name for logging in to the Sentinels. */
   readonly sentinelUsername?: string | undefined;
-  /** Password on the Sentinels. */
+  /** Password for logging in to the Sentinels. */
   readonly sentinelPassword?: string | undefined;
   /** TLS options for the Sentinels. */
   readonly sentinelTLS?: TlsOptions | undefined;
-  /** True uses `tls` for a master that a Sentinel reports. */
+  /** If true, `tls` also applies to the master that the Sentinels report. */
   readonly enableTLSForSentinelMode?: boolean | undefined;
   /**
    * Follows the failovers that the Sentinels announce. The transport turns it on by default,
@@ -81,10 +81,10 @@ export interface RedisClientOptions {
   readonly failoverDetector?: boolean | undefined;
 }
 
-/** Options of {@linkcode redis}. Give a `url`, or nodes of a `cluster`, or a `client` of your own. */
+/** Options of {@linkcode redis}. Set at most one of `url`, `cluster` and `client`. */
 export interface RedisOptions extends DeprecatedOptions {
   /**
-   * URL of the server: `redis://`, or `rediss://` for TLS. Its query may have `laravel`, `prefix`,
+   * The server's URL: `redis://`, or `rediss://` for TLS. The query may set `laravel`, `prefix`,
    * `retry_after` (seconds or `null`) and `migration_batch_size`. Options override the query.
    *
    * @default {"redis://localhost:6379/0"}
@@ -98,14 +98,14 @@ export interface RedisOptions extends DeprecatedOptions {
    */
   readonly client?: RedisClientLike;
   /**
-   * URLs of some nodes of a Redis Cluster; the client finds the others. Every queue then needs a hash
-   * tag in its name, for instance `{orders}`.
+   * URLs of one or more nodes of a Redis Cluster; the client discovers the rest. Every queue name
+   * must then contain a hash tag, such as `{orders}`.
    *
    * @default {undefined}
    */
   readonly cluster?: readonly string[];
   /**
-   * More options for the client that the transport makes, which is ioredis.
+   * Additional options for the ioredis client that the transport creates.
    *
    * @default {{}}
    */
@@ -129,17 +129,18 @@ export interface RedisOptions extends DeprecatedOptions {
    */
   readonly credentialsRefreshMs?: number | null;
   /**
-   * Number of replicas that must have a message before its publish is confirmed. With 0 only the
-   * master confirms, so if it crashes, messages that were not yet replicated are lost. While
-   * replicas are missing, a publish waits until its timeout. It needs the command `WAIT`, and
-   * cannot be used with `client`.
+   * Number of replicas that must have a message before its publish is confirmed. With 0, only the
+   * master confirms, so if it crashes, messages that were not yet replicated are lost. While too
+   * few replicas are available, a publish waits until it times out. This option requires the `WAIT`
+   * command, and cannot be combined with `client`.
    *
    * @default {0}
    */
   readonly minReplicas?: number;
   /**
-   * `legacy`: two lists, the default of the Go, Python and Node SDKs. `zset`: the layout of Laravel, with delays
-   * and a count of every delivery. All services on a queue need the same layout.
+   * How queues are stored in Redis. `legacy` uses two lists, and is the default of the Go, Python
+   * and Node SDKs. `zset` is Laravel's layout, which supports delays and counts every delivery. All
+   * services that share a queue must use the same layout.
    *
    * @default {"legacy"}
    */
@@ -152,24 +153,25 @@ export interface RedisOptions extends DeprecatedOptions {
    */
   readonly prefix?: string;
   /**
-   * Length of a lease, in milliseconds: above 1,000, and rounded up to whole seconds. The worker
-   * extends it while the handler runs. With null a lease never ends, and an operator must requeue
-   * the messages of a dead worker.
+   * How long a worker owns a message (its lease), in milliseconds. It must be above 1,000, and is
+   * rounded up to whole seconds. The worker extends the lease while the handler runs. With null,
+   * leases never expire, so an operator must requeue the messages of a crashed worker.
    *
    * @default {90000}
    */
   // Contract: R16, R49, R67.
   readonly retryAfterMs?: number | null;
   /**
-   * Maximum number of due or expired messages that one call requeues. A call also stops at about a
-   * megabyte. With -1 it requeues all, as Laravel does, which can block the server for seconds.
+   * Maximum number of due delayed messages, or messages with expired leases, that one script call
+   * moves to the ready list. A call also stops at about a megabyte. With -1 it moves them all, as
+   * Laravel does, which can block the server for seconds.
    *
    * @default {1000}
    */
   // Contract: R13, R69.
   readonly migrationBatchSize?: number;
   /**
-   * Suffix of the processing list in the legacy layout.
+   * Suffix of the list that holds a queue's in-flight messages in the legacy layout.
    *
    * @default {":processing"}
    */
@@ -184,21 +186,21 @@ export interface RedisOptions extends DeprecatedOptions {
    */
   readonly reserve?: "splice" | "cjson";
   /**
-   * Maximum number of messages that one call reserves, from 1 to 1,000.
+   * Maximum number of messages that a worker receives in one script call, from 1 to 1,000.
    *
    * @default {64}
    */
   readonly batchSize?: number;
 }
 
-/** Options with every default filled in. */
+/** The validated options, merged with those in the URL, and with defaults filled in. */
 export interface ResolvedOptions {
-  /** The URL, if one was given. */
+  /** The `url` option; undefined if the user did not set it. */
   readonly url: string | undefined;
   readonly server: ServerOptions;
   readonly client: RedisClientLike | undefined;
   readonly cluster: readonly ServerOptions[] | undefined;
-  /** Keys of the URLs that have no effect. */
+  /** Query parameters in the URLs that are accepted but have no effect. */
   readonly unusedKeys: readonly string[];
   readonly clientOptions: RedisClientOptions;
   readonly credentials: CredentialsOption | undefined;
@@ -206,7 +208,7 @@ export interface ResolvedOptions {
   readonly minReplicas: number;
   readonly layout: "legacy" | "zset";
   readonly prefix: string;
-  /** Whole seconds, or null. */
+  /** The lease duration in whole seconds; null if leases never expire. */
   readonly retryAfter: number | null;
   readonly migrationBatchSize: number;
   readonly processingSuffix: string;
@@ -214,18 +216,18 @@ export interface ResolvedOptions {
   readonly batchSize: number;
 }
 
-const object: OptionCheck = (name, value) => {
+const checkObject: OptionCheck = (name, value) => {
   if (typeof value !== "object" || value === null) refuseOption(name, value, "an object");
 };
 
-const CHECKS: Record<Exclude<keyof RedisOptions, keyof DeprecatedOptions>, OptionCheck> = {
+const OPTION_CHECKS: Record<Exclude<keyof RedisOptions, keyof DeprecatedOptions>, OptionCheck> = {
   url: text,
   client: () => {},
   cluster: (name, value) => {
     if (!Array.isArray(value) || value.length === 0) refuseOption(name, value, "a list of URLs");
-    for (const [at, node] of (value as unknown[]).entries()) text(`${name}[${at}]`, node);
+    for (const [index, node] of (value as unknown[]).entries()) text(`${name}[${index}]`, node);
   },
-  clientOptions: object,
+  clientOptions: checkObject,
   credentials: (_, value) => void checkCredentials(value as CredentialsOption),
   credentialsRefreshMs: (name, value) => {
     if (value !== null && !(Number.isSafeInteger(value) && (value as number) >= 100)) {
@@ -260,15 +262,13 @@ const CHECKS: Record<Exclude<keyof RedisOptions, keyof DeprecatedOptions>, Optio
 };
 
 /**
- * Checks the options, adds what the URL's query says, and fills in the defaults.
+ * Validates the user's options, merges them with the URL's query, and fills in the defaults.
  *
- * @param given The user's options.
- * @returns Every option, set.
- * @throws {BabelQueueError} `invalid_option`, naming option, value and bound.
+ * @throws {BabelQueueError} `invalid_option`, naming the option, its value and the allowed range.
  */
-export function resolveOptions(given: RedisOptions): ResolvedOptions {
-  const options = checkOptions(currentOptions(given), CHECKS);
-  refuseTwoPlaces(options);
+export function resolveOptions(userOptions: RedisOptions): ResolvedOptions {
+  const options = checkOptions(currentOptions(userOptions), OPTION_CHECKS);
+  refuseConflictingServers(options);
   if (options.client !== undefined && options.credentials !== undefined) {
     throw new BabelQueueError(
       "invalid_option",
@@ -289,56 +289,59 @@ export function resolveOptions(given: RedisOptions): ResolvedOptions {
       "Cannot set option 'credentialsRefreshMs': 'credentials' is not a function",
     );
   }
-  const isOption = (name: string): boolean => Object.hasOwn(CHECKS, name);
+  const isOption = (name: string): boolean => Object.hasOwn(OPTION_CHECKS, name);
   const url = readUrl(options.url ?? "redis://localhost:6379/0", "url", isOption);
-  const nodes = options.cluster?.map((node, at) => readUrl(node, `cluster[${at}]`, isOption));
+  const nodes = options.cluster?.map((node, index) => readUrl(node, `cluster[${index}]`, isOption));
   const { server, fromQuery } = url;
-  checkOptions(fromQuery, CHECKS, "url.");
-  const all: RedisOptions = { ...fromQuery, ...options };
-  const layout = all.layout ?? "legacy";
-  refuseForeign(all, layout);
-  const retryAfterMs = all.retryAfterMs === undefined ? 90_000 : all.retryAfterMs;
+  checkOptions(fromQuery, OPTION_CHECKS, "url.");
+  const merged: RedisOptions = { ...fromQuery, ...options };
+  const layout = merged.layout ?? "legacy";
+  refuseOtherLayoutOptions(merged, layout);
+  const retryAfterMs = merged.retryAfterMs === undefined ? 90_000 : merged.retryAfterMs;
   return {
     url: options.url === undefined ? undefined : cleanUrl("url", options.url),
     server,
-    client: all.client,
+    client: merged.client,
     cluster: nodes?.map((node) => node.server),
     unusedKeys: [...new Set((nodes ?? [url]).flatMap(({ unused }) => unused))],
-    clientOptions: all.clientOptions ?? {},
-    credentials: all.credentials,
+    clientOptions: merged.clientOptions ?? {},
+    credentials: merged.credentials,
     credentialsRefreshMs,
-    minReplicas: all.minReplicas ?? 0,
+    minReplicas: merged.minReplicas ?? 0,
     layout,
-    prefix: all.prefix ?? "queues:",
+    prefix: merged.prefix ?? "queues:",
     retryAfter: retryAfterMs === null ? null : Math.ceil(retryAfterMs / 1_000),
-    migrationBatchSize: all.migrationBatchSize ?? 1_000,
-    processingSuffix: all.processingSuffix ?? ":processing",
-    reserve: all.reserve ?? "splice",
-    batchSize: all.batchSize ?? 64,
+    migrationBatchSize: merged.migrationBatchSize ?? 1_000,
+    processingSuffix: merged.processingSuffix ?? ":processing",
+    reserve: merged.reserve ?? "splice",
+    batchSize: merged.batchSize ?? 64,
   };
 }
 
-function refuseTwoPlaces(options: RedisOptions): void {
-  const places = (["url", "client", "cluster"] as const)
+function refuseConflictingServers(options: RedisOptions): void {
+  const serverOptions = (["url", "client", "cluster"] as const)
     .filter((name) => options[name] !== undefined);
-  if (places.length > 1) {
+  if (serverOptions.length > 1) {
     throw new BabelQueueError(
       "invalid_option",
-      `Cannot use the options ${places.map((name) => `'${name}'`).join(" and ")} together: ` +
+      `Cannot use the options ${
+        serverOptions.map((name) => `'${name}'`).join(" and ")
+      } together: ` +
         "each of them says where the server is",
     );
   }
 }
 
-function refuseForeign(options: RedisOptions, layout: "legacy" | "zset"): void {
-  const foreign = layout === "zset"
+/** Throws if an option is set that only the other layout uses. */
+function refuseOtherLayoutOptions(options: RedisOptions, layout: "legacy" | "zset"): void {
+  const inapplicable = layout === "zset"
     ? ["processingSuffix"] as const
     : ["prefix", "reserve"] as const;
-  const name = foreign.find((candidate) => options[candidate] !== undefined);
+  const name = inapplicable.find((candidate) => options[candidate] !== undefined);
   if (name === undefined) return;
-  const cure = name === "prefix" ? "; to prefix every key, set 'clientOptions.keyPrefix'" : "";
+  const advice = name === "prefix" ? "; to prefix every key, set 'clientOptions.keyPrefix'" : "";
   throw new BabelQueueError(
     "invalid_option",
-    `Cannot set option '${name}': the ${layout} layout does not use it${cure}`,
+    `Cannot set option '${name}': the ${layout} layout does not use it${advice}`,
   );
 }

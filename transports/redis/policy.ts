@@ -1,5 +1,6 @@
 /**
- * The settlement policy of Redis, for both layouts.
+ * Describes Redis to the broker-independent code: how a worker retries, requeues and dead-letters
+ * messages in each storage layout, and what the companion (the store for timers) must know.
  *
  * @module
  */
@@ -12,28 +13,29 @@ import type { CompanionSupport, SettlementPolicy } from "@bq/core/transport";
  * @internal Exported for the packages of this library.
  */
 export interface RedisPolicyOptions {
-  /** `legacy`: lists. `zset`: sorted sets, the layout of Laravel. */
+  /** The storage layout: `legacy` uses lists, and `zset` is Laravel's layout with sorted sets. */
   readonly layout: "legacy" | "zset";
 }
 
 /**
- * Returns the settlement policy of Redis. A poison message is always dead-lettered, even with
- * dead-lettering off. Queue names are logical; the transport adds the prefix of the zset layout.
+ * Returns the settlement policy for Redis. A poison message (an invalid envelope) is always
+ * dead-lettered, even if dead-lettering is off. Queue names in the policy have no key prefix; the
+ * transport adds it in the zset layout.
  *
- * @param options `layout`: `zset` delays natively and needs `attempts` in the body; in `legacy` the
- * worker delays a message locally.
+ * @param options The layout. With `zset`, Redis delays retries, and bodies must have `attempts`.
+ *   With `legacy`, the worker waits out a delay itself.
  * @returns The frozen policy.
  * @internal Exported for the packages of this library.
  */
 // Contract: the tables in docs/contract/redis.md, R50, R76, R78.
 export function redisPolicy(options: RedisPolicyOptions): SettlementPolicy {
-  const zset = options.layout === "zset";
+  const isZset = options.layout === "zset";
   return Object.freeze({
     broker: `redis-${options.layout}`,
     deadLetterQueue: (queue: string, suffix: string = ".dlq"): string => queue + suffix,
     originalQueue: "meta",
     retry: "possible",
-    retryDelay: Object.freeze({ kind: zset ? "native" : "local" }),
+    retryDelay: Object.freeze({ kind: isZset ? "native" : "local" }),
     release: "unbounded",
     poison: Object.freeze({ deletable: false, off: "deadLetter", optedOut: "deadLetter" }),
     exhaustedOff: "drop",
@@ -41,13 +43,16 @@ export function redisPolicy(options: RedisPolicyOptions): SettlementPolicy {
     returnsInPlace: true,
     maxLookAhead: 1_000,
     shutdown: "return",
-    brokerCount: zset ? "body" : "none",
-    missingAttempts: zset ? "poison" : "dispatch",
-    poisonBeyondData: zset,
+    brokerCount: isZset ? "body" : "none",
+    missingAttempts: isZset ? "poison" : "dispatch",
+    poisonBeyondData: isZset,
   });
 }
 
-/** Returns what a companion must know. With the default prefix both layouts share their timers, so that a switch strands none. */
+/**
+ * Returns the companion's settings for this transport. With the default prefix, both layouts share
+ * their timers, so that switching layouts does not strand any.
+ */
 export function companionSupport(
   { layout, prefix }: RedisPolicyOptions & { readonly prefix: string },
 ): CompanionSupport {

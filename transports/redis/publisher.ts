@@ -1,13 +1,14 @@
 /**
  * Publishes to Redis, over TCP or HTTP.
  *
- * 1. A `PublishWindow` joins the publishes of one tick to a queue into a _batch_. A message is
- *    _open_ until it _ends_ with an outcome, at the latest at its deadline: confirmed, failed (not
- *    stored) or uncertain (perhaps stored).
- * 2. `nextGroup` takes a _group_ from the batch: as many open messages as fit in one command.
+ * 1. A `PublishWindow` collects the messages published to a queue in one tick into a _batch_. Each
+ *    message is _pending_ until it gets an outcome, at the latest at its deadline: confirmed,
+ *    failed (not stored) or uncertain (possibly stored).
+ * 2. `nextGroup` takes a _group_ from the batch: as many pending messages as fit in one command.
  * 3. The _layout_ builds that command. It knows how a queue is stored in Redis keys: as Laravel
  *    does it (`zset`), or in plain lists (`legacy`).
- * 4. `sendGroup` sends it. After a temporary refusal its messages stay open, and are taken again.
+ * 4. `sendGroup` sends the command. After a temporary refusal, its messages stay pending, and
+ *    step 2 picks them up again.
  *
  * @module
  */
@@ -44,12 +45,12 @@ import {
 } from "./layouts/layout.ts";
 import { endsInCount } from "./message.ts";
 
-/** Interval between the tries of a publish that wrote nothing, in milliseconds. */
+/** The delay before retrying a command that was temporarily refused. */
 const RETRY_INTERVAL_MS = 50;
 /** Maximum number of messages in one command. Lua cannot unpack many more. */
-const MAX_MESSAGES = 1_000;
-/** Maximum size of one command, unless it has only one message. */
-const MAX_BYTES = 1_048_576;
+const MAX_GROUP_MESSAGES = 1_000;
+/** Maximum total size of the bodies in one command, unless it has only one message. */
+const MAX_GROUP_BYTES = 1_048_576;
 
 const CONFIRMED: PublishOutcome = Object.freeze({ status: "confirmed" });
 
@@ -59,23 +60,23 @@ type SendState = { readonly sent: boolean; readonly error?: Error };
 const SENT: SendState = { sent: true };
 const UNSENT: SendState = { sent: false };
 
-/** The way to the server: TCP or HTTP. */
+/** What publishing needs from a connection. The TCP and HTTP transports both implement it. */
 export interface PublishConnection {
-  /** True when a command can be sent. */
+  /** True if a command can be sent now. */
   readonly up: boolean;
-  /** Counts the lost connections of a client that may repeat their commands by itself. */
+  /** How often the client has disconnected, if it is one that may then resend commands itself. */
   readonly interruptions?: number;
-  /** Sends a publish, and resolves when it is confirmed. */
+  /** Sends a publish command, and resolves when the write is confirmed. */
   store(command: Command): Promise<unknown>;
-  /** Returns the reason why no command can be sent. */
+  /** Returns an error that explains why no command can be sent. */
   unavailableError(): ConnectionError;
   /** Resolves when `up` may have changed, or when the signal aborts. */
   ready(signal: AbortSignal): Promise<void>;
 }
 
 /**
- * Makes the publish function of a transport. Batching makes it three to four times as fast as one
- * command for each message, in the benchmark "publish, 50 in flight".
+ * Creates a transport's publish function. In the benchmark "publish, 50 in flight", batching makes
+ * it three to four times as fast as sending one command per message.
  *
  * @param closed Aborted when the transport closes.
  */
@@ -87,11 +88,11 @@ export function publisherOf(
 ): PublishFunction {
   const { clock } = context;
 
-  /** The messages that an earlier try may have stored. Whatever a later try says, they never count as failed. */
+  /** Messages that an earlier try may have stored. They are never reported as failed. */
   const possiblyStored = new WeakSet<PendingPublish<Outgoing>>();
   let hasWarnedOfHeaders = false;
 
-  /** Tells the window what to report at a deadline: uncertain if `sent`, else failed, and why. */
+  /** Sets what the window reports on a timeout: uncertain if `sent`, else failed with `error`. */
   function setSendState(batch: Batch, { sent, error }: SendState): void {
     for (const pending of batch) {
       pending.sent = sent || possiblyStored.has(pending);
@@ -99,18 +100,18 @@ export function publisherOf(
     }
   }
 
-  function warnOfHeaders(queue: string, why: string): void {
+  function warnOfDroppedHeaders(queue: string, reason: string): void {
     if (hasWarnedOfHeaders) return;
     hasWarnedOfHeaders = true;
-    const message = `headers of a message to '${queue}' were dropped, ${why}`;
+    const message = `headers of a message to '${queue}' were dropped, ${reason}`;
     context.emit({ type: "warning", code: "headersDropped", message });
   }
 
   const queuesWarnedOfUncountable = new Set<string>();
 
   /**
-   * On `zset`, a worker's script raises `attempts` inside the JSON body. This warns, once for each
-   * queue, of an _uncountable_ body: one in which the script cannot do that.
+   * On `zset`, a worker's script increments `attempts` inside the JSON body. Warns, once per queue,
+   * about an _uncountable_ body: one that the script cannot update.
    */
   function warnOfUncountable(queue: string, { body }: Outgoing): void {
     // Bodies that this library encodes end in `,"attempts":N}`, which saves parsing them.
@@ -124,9 +125,9 @@ export function publisherOf(
   }
 
   /**
-   * Sends one command. When it was refused and can work later, its messages stay open.
+   * Sends a group as one command. After a temporary refusal, its messages stay pending.
    *
-   * @param fallbackCommand Replaces the usual command, which a server out of memory has refused.
+   * @param fallbackCommand Replaces the usual command after an out-of-memory server has refused it.
    */
   async function sendGroup(
     queue: string,
@@ -140,7 +141,10 @@ export function publisherOf(
       const command = fallbackCommand ?? layout.queue(queue).publish(messages, clock.now());
       if (command.dropsHeaders) {
         // `legacy` stores headers by wrapping them and the body in one value, a _frame_.
-        warnOfHeaders(queue, "because the body is not UTF-8, and their frame holds only text");
+        warnOfDroppedHeaders(
+          queue,
+          "because the body is not UTF-8, and their frame holds only text",
+        );
       }
       await connection.store(command);
       for (const pending of group) pending.end(CONFIRMED);
@@ -162,25 +166,25 @@ export function publisherOf(
       // for scheduled messages. Once due, it must reach the workers even if the server is out of
       // memory. `publishDue` builds a script that such a server still accepts.
       const { publishDue } = layout.queue(queue);
-      const mayBypassFull = publishDue && !fallbackCommand && errorKindOf(error) === "full";
+      const mayBypassOom = publishDue && !fallbackCommand && errorKindOf(error) === "full";
       const { due = [], refused = [] } = Object.groupBy(
         group,
-        ({ message }) => mayBypassFull && message.timer && !isDelayed(message) ? "due" : "refused",
+        ({ message }) => mayBypassOom && message.timer && !isDelayed(message) ? "due" : "refused",
       );
       for (const pending of refused) {
         pending.end(possiblyStored.has(pending) ? uncertainOutcome(doing, error) : outcome);
       }
-      const open = due.filter(({ ended }) => !ended);
-      if (open.length === 0) return;
-      await sendGroup(queue, open, publishDue!(open.map(({ message }) => message)));
+      const pendingDue = due.filter(({ ended }) => !ended);
+      if (pendingDue.length === 0) return;
+      await sendGroup(queue, pendingDue, publishDue!(pendingDue.map(({ message }) => message)));
     }
   }
 
-  /** Waits for the connection, at most until every message of the batch has its outcome. */
+  /** Waits until the connection is back, or until every message in the batch has an outcome. */
   async function awaitConnection(batch: Batch, ended: Promise<void>): Promise<void> {
     const error = connection.unavailableError();
     if (error.fatal) throw error;
-    // Forget an earlier refusal, so that a timeout names the lost connection (`obstacleOf`).
+    // Clear any earlier refusal, so that a timeout reports the lost connection (see `obstacleOf`).
     setSendState(batch, UNSENT);
     const batchEnded = new AbortController();
     void ended.then(() => batchEnded.abort());
@@ -192,11 +196,18 @@ export function publisherOf(
     // Without limits, the window never splits the messages of one publish call. `send` sends their
     // groups one after the other, so a later group cannot overtake one that is retried.
     limits: { maxItems: Infinity, maxOpen: Infinity },
-    // All messages share one order: when one is not confirmed, the unsent rest of its call fails.
+    // The whole queue is one ordering unit. If a message is not confirmed, the messages from the
+    // same publish call that have not been sent yet fail too.
     unitOf: () => "the whole queue",
     async send(queue, batch, ended) {
-      for (let open = batch; open.length > 0; open = open.filter((pending) => !pending.ended)) {
-        await (connection.up ? sendGroup(queue, nextGroup(open)) : awaitConnection(open, ended));
+      for (
+        let remaining = batch;
+        remaining.length > 0;
+        remaining = remaining.filter((pending) => !pending.ended)
+      ) {
+        await (connection.up
+          ? sendGroup(queue, nextGroup(remaining))
+          : awaitConnection(remaining, ended));
       }
     },
     obstacleOf: () => connection.up ? undefined : connection.unavailableError(),
@@ -210,7 +221,7 @@ export function publisherOf(
     // Headers that cannot be stored do not fail the publish. Contract: R5
     // (`docs/contract/redis.md`).
     if (!layout.capabilities.headers && !hasWarnedOfHeaders && messages.some(hasHeaders)) {
-      warnOfHeaders(queue, "because the zset layout never stores headers");
+      warnOfDroppedHeaders(queue, "because the zset layout never stores headers");
     }
     // "poison" means that a worker cannot run a body without `attempts`.
     if (layout.policy.missingAttempts === "poison") {
@@ -220,19 +231,19 @@ export function publisherOf(
   };
 }
 
-/** Returns the messages of the next command. The immediate ones go first, and then the delayed ones. */
-function nextGroup(open: Batch): Batch {
-  const immediate = open.filter(({ message }) => !isDelayed(message));
-  const alike = immediate.length > 0 ? immediate : open;
+/** Selects the messages for the next command. Delayed ones go only after all immediate ones. */
+function nextGroup(remaining: Batch): Batch {
+  const immediate = remaining.filter(({ message }) => !isDelayed(message));
+  const candidates = immediate.length > 0 ? immediate : remaining;
   let bytes = 0;
-  const end = alike.findIndex(({ message }, at) => {
+  const end = candidates.findIndex(({ message }, index) => {
     bytes += message.body.length;
-    return at > 0 && (at === MAX_MESSAGES || bytes > MAX_BYTES);
+    return index > 0 && (index === MAX_GROUP_MESSAGES || bytes > MAX_GROUP_BYTES);
   });
-  return end < 0 ? alike : alike.slice(0, end);
+  return end < 0 ? candidates : candidates.slice(0, end);
 }
 
-/** Returns the outcome of a command that rejected. Without a reply the server may have run it. */
+/** Returns the outcome of a failed command. If no reply arrived, the server may have run it. */
 function rejectedOutcome(doing: string, cause: unknown): PublishOutcome {
   if (!isAnswer(cause)) return uncertainOutcome(doing, cause);
   if (isTooLarge(cause)) return tooLargeOutcome(doing, messageOf(cause), cause);

@@ -2,10 +2,10 @@
  * Receives and settles the messages (_jobs_) of one Redis queue.
  *
  * A Lua script _reserves_ jobs: it takes each stored _value_ off the ready list, and adds a
- * _member_ for it to a sorted set, scored by the end of its _lease_. The same script requeues jobs
- * whose lease has run out. A reserved job stays in the _book_, the list of open deliveries, until
- * it is _settled_: acknowledged, requeued, retried or dead-lettered. A member usually differs from
- * its value: on `zset`, for one, its `attempts` is raised.
+ * _member_ for it to a sorted set, scored by the time its _lease_ expires. The same script requeues
+ * jobs whose lease has expired. A reserved job stays in the _book_, the list of unsettled
+ * deliveries, until it is _settled_: acknowledged, requeued, retried or dead-lettered. A member
+ * usually differs from its value: on `zset`, for example, its `attempts` is incremented.
  *
  * A _layout_ defines the keys and builds the commands. On an empty queue, a receive blocks on a
  * second connection, or polls if it cannot have one. How it blocks depends on the layout:
@@ -14,12 +14,12 @@
  *   one.
  * - On `legacy` there is no such list, so `HeadWait` watches the head of the ready list.
  *
- * A lease that runs out counts as a crash. The counts are kept in another sorted set, under
- * _marks_. The hash of a job's value holds its present count, and the hash of its member the count
- * that applies if this lease runs out. After two crashes a job is a _suspect_, which the worker
- * runs alone, so that a further crash can be blamed on it.
+ * An expired lease counts as a crash. Crash counts are kept in another sorted set, under hashes
+ * called _marks_. The mark of a job's value holds its current count, and the mark of its member
+ * holds the count that will apply if this lease expires. After two crashes a job is a _suspect_,
+ * which the worker runs alone, so that a further crash can be blamed on it.
  *
- * A _snapshot_ is a tool's subscription, which reads only as many jobs as were there when it began.
+ * A _snapshot_ is a subscription for tools. It reads only as many jobs as were ready at its start.
  *
  * @module
  */
@@ -53,37 +53,36 @@ import { UniqueTokens } from "./layouts/legacy.ts";
 import { type Lease, Settler } from "./receiving/settler.ts";
 import { TokenWait } from "./receiving/token_wait.ts";
 
-/** Maximum number of concurrent receives. */
 const MAX_CONCURRENT_RECEIVES = 64;
-/** The minimum: the server runs one call while the worker handles the result of the other. */
+/** Two, so that the server can run one call while the worker handles the other call's result. */
 const MIN_CONCURRENT_RECEIVES = 2;
-/** Batches over which the length of a body is averaged. */
+/** The moving average of the body size spans roughly this many batches. */
 const AVERAGED_BATCHES = 4;
-/** Time for which the empty result of a receive holds for the next one, in milliseconds. */
+/** For this long after an empty receive, the next receive may assume that the queue is empty. */
 const STILL_EMPTY_MS = 100;
 /**
- * Time for which a delivery is kept after the end of its lease, in milliseconds. The server accepts a settle or an
- * extension until a reserve has recovered the message, and a late one saves a second run of the handler.
+ * How long the book keeps a delivery after its lease has expired. Redis accepts a settlement or an
+ * extension until a reserve has requeued the job, so a late one can still prevent a duplicate run.
  */
 const LEASE_GRACE_MS = 60_000;
 
-/** The parts that a source needs. */
+/** The dependencies and settings of a `RedisSource`. */
 export interface SourceSetup {
   readonly book: Book<Lease>;
   readonly layout: QueueLayout;
   readonly connection: BrokerConnection;
   readonly context: TransportContext;
-  /** True when a reservation ends by itself. */
+  /** True if reservations expire, and false with `retryAfterMs: null`. */
   readonly leases: boolean;
-  /** Maximum number of jobs in one call. */
+  /** Maximum number of jobs reserved per script call. */
   readonly batchSize: number;
   /** The backoff between polls of this queue. */
   readonly poll: PollBackOff;
-  /** The size of a snapshot. */
+  /** The number of jobs that a snapshot reads; undefined for a worker. */
   readonly maxDeliveries: number | undefined;
-  /** Called when a wait ends without a message. */
+  /** Called whenever an idle wait returns no jobs. */
   onEmpty(): void;
-  /** Warns once if a reserve has shown that the server forbids the key of the crash marks. */
+  /** Warns once if a reserve has shown that the server's ACL forbids the key of the crash marks. */
   warnIfMarksForbidden(): void;
 }
 
@@ -94,9 +93,9 @@ function needsOrder({ ordersKeys, concurrency, batchSize = 1 }: SubscribeOptions
   return ordersKeys === true || hasOneHandler;
 }
 
-/** Receives from and settles with one queue. */
+/** One subscription to a Redis queue. */
 export class RedisSource implements Source<Lease> {
-  /** It grows while the queue fills each call, so an idle worker sends few commands. */
+  /** Grows while receives come back full, and resets on an empty queue to save commands. */
   maxConcurrentReceives: number = MIN_CONCURRENT_RECEIVES;
   readonly maxDeliveries: number | undefined;
   /**
@@ -113,11 +112,10 @@ export class RedisSource implements Source<Lease> {
   readonly #blockingWait: TokenWait | HeadWait | undefined;
   /** `#blockingWait` again, if it is a `HeadWait`. */
   readonly #headWait: HeadWait | undefined;
-  /** The marks of the suspects that `runsAlone` has announced. */
+  /** The marks of the suspects for which `runsAlone` has counted a crash in advance. */
   readonly #marksOfSoloRuns: WeakSet<CrashMarks> = new WeakSet();
-  /** Time at which a receive last ended without a message, by `Clock.elapsed`. */
-  #emptyAtMs = -Infinity;
-  /** Average size of recent bodies, in bytes. */
+  /** When a receive last returned no jobs, by `Clock.elapsed`. `-Infinity` once jobs arrive. */
+  #lastEmptyAtMs = -Infinity;
   #averageBodyBytes = 1;
 
   constructor(setup: SourceSetup) {
@@ -138,8 +136,9 @@ export class RedisSource implements Source<Lease> {
         key,
         // The wait also blocks on this private list, so that a push to it can end the wait.
         cancelKey: `${key}:${uniqueSuffix}`,
-        // Pipelining a reserve behind the blocking command saves a round trip. But its reply may be
-        // lost, which only a lease repairs, or overtake a reply on the main connection.
+        // Pipelining a reserve after the blocking command saves a round trip. That needs leases,
+        // which recover the jobs if the reply is lost. It can also reorder jobs, because the reply
+        // may overtake one on the main connection.
         reserve: leases && !needsOrder(book.options)
           ? (max, extraLeaseMs) =>
             // `permitted` drops the key of the crash marks if the server's ACL forbids it.
@@ -160,7 +159,7 @@ export class RedisSource implements Source<Lease> {
     this.#idleReceives = new Idle((ms, max, signal) => this.#blockOrSleep(ms, max, signal), clock);
   }
 
-  /** What one call brings: fewer messages when they are large. */
+  /** How many jobs one script call is expected to return. Large bodies lower the number. */
   get receiveBatchSize(): number {
     return Math.min(this.#setup.batchSize, Math.ceil(MAX_BATCH_BYTES / this.#averageBodyBytes));
   }
@@ -168,55 +167,59 @@ export class RedisSource implements Source<Lease> {
   async receive(max: number, waitMs: number): Promise<readonly Delivery[]> {
     const { book, context: { clock }, batchSize, poll, connection } = this.#setup;
     const { stopped, options: { snapshot } } = book;
-    const wanted = Math.min(max, batchSize);
-    const endMs = clock.elapsed() + waitMs;
-    // If the last receive has just found nothing, skip the first reserve. `HeadWait` notices at
-    // once a job that has come since.
-    let knownEmpty = waitMs > 0 && !snapshot && this.#headWait?.watching === true &&
-      clock.elapsed() - this.#emptyAtMs < STILL_EMPTY_MS;
+    const maxJobs = Math.min(max, batchSize);
+    const deadlineMs = clock.elapsed() + waitMs;
+    // If the last receive has just found nothing, skip the first reserve. `HeadWait` immediately
+    // notices any job that has arrived since.
+    let isKnownEmpty = waitMs > 0 && !snapshot && this.#headWait?.watching === true &&
+      clock.elapsed() - this.#lastEmptyAtMs < STILL_EMPTY_MS;
     try {
       while (!stopped.aborted) {
         if (!connection.up) throw connection.unavailableError();
-        let jobs: readonly Reserved[] = knownEmpty ? [] : await this.#scriptCalls.reserve(wanted);
+        let jobs: readonly Reserved[] = isKnownEmpty
+          ? []
+          : await this.#scriptCalls.reserve(maxJobs);
         if (!snapshot) this.#setup.warnIfMarksForbidden();
         if (jobs.length === 0) {
           this.maxConcurrentReceives = MIN_CONCURRENT_RECEIVES;
-          if (!knownEmpty && (snapshot || stopped.aborted || clock.elapsed() >= endMs)) break;
-          jobs = await this.#idleReceives.wait(endMs, wanted);
+          if (!isKnownEmpty && (snapshot || stopped.aborted || clock.elapsed() >= deadlineMs)) {
+            break;
+          }
+          jobs = await this.#idleReceives.wait(deadlineMs, maxJobs);
         }
         if (jobs.length === 0) {
-          // A wait may end without reserving, so go round again even if the time is up.
+          // A wait may return without having reserved, so reserve again even if the time is up.
           if (!stopped.aborted) this.#setup.onEmpty();
-          knownEmpty = false;
+          isKnownEmpty = false;
           continue;
         }
         poll.reset();
         this.#headWait?.reset();
-        this.#emptyAtMs = -Infinity;
+        this.#lastEmptyAtMs = -Infinity;
         // A full result suggests that the queue has more for the next idle receive.
-        if (jobs.length === wanted) this.#idleReceives.wake();
-        return this.#deliver(jobs, wanted);
+        if (jobs.length === maxJobs) this.#idleReceives.wake();
+        return this.#deliver(jobs, maxJobs);
       }
     } catch (error) {
       book.ended.throwIfAborted();
       throw connectionError(`receive from '${book.queue}'`, error);
     }
-    this.#emptyAtMs = clock.elapsed();
+    this.#lastEmptyAtMs = clock.elapsed();
     return [];
   }
 
   settle({ handle }: BookEntry<Lease>, settlement: SourceSettlement): Promise<SettleResult> {
     const { marks } = handle.reserved;
     // `runsAlone` has counted a crash in advance, under the member's mark. If the reserve left the
-    // job's bytes unchanged, both marks are one, and the next worker would read that count as soon
-    // as the job is requeued. So take it back before the settlement.
+    // job's bytes unchanged, the two marks are equal, so the next worker would read that count as
+    // soon as the job is requeued. Undo the count before settling.
     if (marks && marks.ofMember === marks.ofValue && this.#marksOfSoloRuns.has(marks)) {
       this.#markAlone(marks, false).catch(() => {});
     }
-    // A shutdown returns the job of a handler that it interrupts. Returned as `UNSTARTED`, the job
-    // goes to the head of the queue, and so stays in front of the later ones of its key.
-    const keepsPlace = settlement.kind === "return" && this.#setup.book.options.ordersKeys;
-    const settled = this.#settler.settle(handle, keepsPlace ? UNSTARTED : settlement);
+    // A shutdown requeues the job of a handler that it interrupts. Settled as `UNSTARTED`, the job
+    // goes to the head of the queue, and so stays ahead of later jobs with the same key.
+    const keepsPosition = settlement.kind === "return" && this.#setup.book.options.ordersKeys;
+    const settled = this.#settler.settle(handle, keepsPosition ? UNSTARTED : settlement);
     if (settlement.kind === "retry" || settlement.kind === "release") {
       if (settlement.delayMs <= 0) settled.then(() => this.#promoteDueMessages()).catch(() => {});
     }
@@ -224,8 +227,8 @@ export class RedisSource implements Source<Lease> {
   }
 
   /**
-   * A dead worker can write nothing, so this counts a crash before a suspect runs alone. The count
-   * takes effect if the lease runs out. `isAlone` false takes it back.
+   * Counts a crash in advance before a suspect runs alone, because a crashed worker cannot record
+   * anything. The count takes effect only if the lease expires. `isAlone: false` undoes it.
    */
   async runsAlone(
     { handle: { reserved: { marks } } }: BookEntry<Lease>,
@@ -238,8 +241,8 @@ export class RedisSource implements Source<Lease> {
   }
 
   /**
-   * True when the book may forget a delivery. A snapshot forgets none, so that closing it requeues
-   * them all: its queue may have no worker that recovers expired leases.
+   * Returns true if the book may forget a delivery. A snapshot keeps every delivery and requeues
+   * them all when it closes, because its queue may have no worker to recover expired leases.
    */
   isExpired({ handle }: BookEntry<Lease>): boolean {
     const { book, context: { clock } } = this.#setup;
@@ -247,8 +250,8 @@ export class RedisSource implements Source<Lease> {
   }
 
   /**
-   * Requeues a delivery that is unsettled at the close. A value that the script could not decode is
-   * no valid job to put back, so it stays reserved.
+   * Requeues a delivery that is still unsettled when the subscription closes. A value that the
+   * script could not decode is not a valid job, so it stays reserved.
    */
   giveBack(lease: Lease): unknown {
     if (lease.reserved.delivery.undecodable) return undefined;
@@ -260,7 +263,7 @@ export class RedisSource implements Source<Lease> {
     return this.#blockingWait?.cancel();
   }
 
-  /** Calls are still open only when the deadline of the close has passed. */
+  /** Rejects the script calls in flight. There are some only if closing has passed its deadline. */
   close(): void {
     this.#scriptCalls.rejectAll(this.#setup.book.ended.reason);
     this.#blockingWait?.close();
@@ -268,7 +271,7 @@ export class RedisSource implements Source<Lease> {
 
   /**
    * On `zset`, even a retry without a delay goes to the set of delayed jobs, which wakes no idle
-   * receive. Every reserve first moves due jobs to the ready list, so this sends one for zero jobs.
+   * receive. Every reserve first moves due jobs to the ready list, so this reserves zero jobs.
    */
   async #promoteDueMessages(): Promise<void> {
     const { layout, book } = this.#setup;
@@ -293,19 +296,20 @@ export class RedisSource implements Source<Lease> {
   ): Promise<SettleResult> {
     const { connection, layout, book } = this.#setup;
     const result = await settled;
-    const clear = result === "settled" &&
+    const clearCommand = result === "settled" &&
       clearMarks(layout.crashesKey, marks, settlement, this.#marksOfSoloRuns.has(marks));
-    if (clear) await firstOf(connection.send(clear), book.ended).catch(() => {});
+    if (clearCommand) await firstOf(connection.send(clearCommand), book.ended).catch(() => {});
     return result;
   }
 
-  #deliver(jobs: readonly Reserved[], wanted: number): readonly Delivery[] {
+  /** Enters reserved jobs in the book, and adapts the size and concurrency of later receives. */
+  #deliver(jobs: readonly Reserved[], maxJobs: number): readonly Delivery[] {
     const { book, context: { clock } } = this.#setup;
-    // Converts the end of a lease from Unix time to the monotonic clock.
+    // The offset converts a lease's expiry from Unix time to the monotonic clock.
     const offsetMs = clock.elapsed() - clock.now();
     const bytes = jobs.reduce((sum, { member }) => sum + member.length, 0);
     this.#averageBodyBytes += (bytes / jobs.length - this.#averageBodyBytes) / AVERAGED_BATCHES;
-    const isFullBatch = jobs.length === wanted || bytes >= MAX_BATCH_BYTES / 2;
+    const isFullBatch = jobs.length === maxJobs || bytes >= MAX_BATCH_BYTES / 2;
     if (isFullBatch && this.maxConcurrentReceives < MAX_CONCURRENT_RECEIVES) {
       this.maxConcurrentReceives++;
     }
@@ -314,16 +318,21 @@ export class RedisSource implements Source<Lease> {
     );
   }
 
-  async #blockOrSleep(ms: number, max: number, signal: AbortSignal): Promise<readonly Reserved[]> {
+  async #blockOrSleep(
+    waitMs: number,
+    max: number,
+    signal: AbortSignal,
+  ): Promise<readonly Reserved[]> {
     const { poll, context: { clock } } = this.#setup;
     // The server may forbid the command with which `HeadWait` blocks.
     if (this.#blockingWait !== undefined && this.#headWait?.usable !== false) {
-      return await this.#blockingWait.wait(ms, max, signal);
+      return await this.#blockingWait.wait(waitMs, max, signal);
     }
-    await clock.sleep(Math.min(ms, poll.next()), signal);
+    await clock.sleep(Math.min(waitMs, poll.next()), signal);
     return [];
   }
 
+  /** Extends a lease. Returns its new expiry in Unix milliseconds, or null if it was lost. */
   async #extend(lease: Lease): Promise<number | null> {
     const { layout, connection, book, context: { clock } } = this.#setup;
     try {

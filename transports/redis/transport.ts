@@ -1,5 +1,10 @@
 /**
- * The driver of Redis: it ties connection, layout, publisher and subscriptions together.
+ * Defines `redis()`, which assembles the transport from its connection, publisher, subscriptions
+ * and admin operations, and passes them to `defineTransport` as a `Driver`.
+ *
+ * A _layout_ decides which keys hold a queue and builds the commands for them. There are two:
+ * `legacy` (plain lists) and `zset` (Laravel's). The transport works on the configured layout. It
+ * uses the other one only to warn about messages that are stranded there, and to move them.
  *
  * @module
  */
@@ -44,46 +49,46 @@ import { RedisSource } from "./subscription.ts";
 import { toolSupport } from "./admin/tool_support.ts";
 import { withOptionsOfUrl } from "./connecting/url_keys.ts";
 
-/** The transport that {@linkcode redis} makes. */
+/** The transport that {@linkcode redis} returns. */
 export interface RedisTransport extends Transport {
   /**
-   * Lists ready, delayed and in-flight messages, in this order, and removes none. In the zset
-   * layout the `attempts` of an in-flight message include the current delivery.
+   * Lists ready, delayed and in-flight messages, in that order, without removing them. In the zset
+   * layout, the `attempts` of an in-flight message includes the current delivery.
    */
   peek(queue: string, options?: PeekOptions): AsyncIterable<Peeked>;
-  /** Counts the messages of a queue, at one point in time. It also works on a dead-letter queue. */
+  /** Counts a queue's messages atomically. It also works on a dead-letter queue. */
   size(queue: string, options?: SizeOptions | number): Promise<QueueSize>;
   /**
-   * Requeues in-flight messages that have no deadline. Consumers with `retryAfterMs: null` leave
-   * such messages, and so do some other SDKs on the legacy layout. Stop every consumer of the queue
-   * first, or their messages are handled twice.
+   * Requeues in-flight messages whose lease never expires. Consumers with `retryAfterMs: null`
+   * leave such messages behind, as do some other SDKs on the legacy layout. Stop all of the queue's
+   * consumers first, or the messages that they are handling will run twice.
    *
-   * @param queue Name of the queue.
-   * @returns The number of messages without a deadline.
+   * @param queue The queue's name.
+   * @returns The number of such messages that were found.
    */
   // Contract: R70, R79.
   requeueUnexpiring(queue: string): Promise<number>;
   /**
-   * Moves the ready messages of a queue from the other layout to the end of the queue in this
-   * layout, in order. Workers may keep running. A crash can duplicate up to 100 messages. A move to
-   * the zset layout drops the headers.
+   * Moves a queue's ready messages from the other layout to the end of the queue in this layout,
+   * keeping their order. Workers may keep running. A crash can duplicate up to 100 messages. Moving
+   * to the zset layout drops the headers.
    *
-   * @param queue Name of the queue. A dead-letter queue needs a call of its own.
-   * @returns The counts. Call it again while messages are `left`.
+   * @param queue The queue's name. Its dead-letter queue needs a separate call.
+   * @returns How many messages were moved, and how many are `left`. Call again until none are left.
    */
   moveFromOtherLayout(queue: string): Promise<LayoutMove>;
 }
 
 /**
- * Makes a transport on Redis or Valkey.
+ * Creates a transport for Redis or Valkey.
  *
- * The query of the URL also takes `layout`,
- * `processing_suffix`, `min_replicas`, and `cluster=1` when the host is a node of a cluster.
+ * In addition to the parameters listed for `RedisOptions.url`, the URL's query accepts `layout`,
+ * `processing_suffix`, `min_replicas`, and `cluster=1` if the host is a node of a cluster.
  *
  * @param options A URL, your own client, or {@linkcode RedisOptions}.
- * @param more More options, when `options` is a URL or a client. They override a query.
+ * @param more Additional options, if `options` is a URL or a client. They override the URL's query.
  * @returns The transport for {@linkcode BabelQueue}.
- * @throws {BabelQueueError} `invalid_option` for an invalid option; also for a client that cannot
+ * @throws {BabelQueueError} `invalid_option` if an option is invalid, or if the client cannot
  *   return bytes.
  *
  * @example A worker on the queue of a Laravel application
@@ -105,30 +110,31 @@ export function redis(
   options: string | RedisClientLike | RedisOptions = {},
   more?: Omit<RedisOptions, "url"> | number,
 ): RedisTransport {
-  const all = isClient(options)
+  const mergedOptions = isClient(options)
     ? { ...Object(more), client: options }
     : urlAndOptions(options, more);
-  refuseUrlParts(all, "redis");
-  const resolved = resolveOptions(withOptionsOfUrl(all));
-  const given = resolved.client === undefined ? undefined : adapted(resolved.client);
-  let bytes: TransportContext["bytes"];
+  refuseUrlParts(mergedOptions, "redis");
+  const resolved = resolveOptions(withOptionsOfUrl(mergedOptions));
+  const userClient = resolved.client === undefined ? undefined : adapted(resolved.client);
+  // The source of random bytes comes with the context, so `open` assigns it.
+  let randomBytes: TransportContext["bytes"];
   const zset = zsetLayout(resolved);
-  const legacy = legacyLayout({ ...resolved, bytes: (length) => bytes(length) });
-  const [layout, other] = resolved.layout === "zset" ? [zset, legacy] : [legacy, zset];
-  // Without a prefix both layouts have the same ready list.
-  const sharesList = resolved.prefix === "";
-  const otherSettings = other === zset
+  const legacy = legacyLayout({ ...resolved, bytes: (length) => randomBytes(length) });
+  const [layout, otherLayout] = resolved.layout === "zset" ? [zset, legacy] : [legacy, zset];
+  // With an empty prefix, both layouts use the same key for the ready list.
+  const sharesReadyList = resolved.prefix === "";
+  const otherLayoutSettings = otherLayout === zset
     ? `layout 'zset' and prefix '${resolved.prefix}'`
     : "layout 'legacy'";
-  const clustered = resolved.cluster !== undefined || given?.cluster === true;
-  const layoutOf = perQueue((name) => {
+  const isCluster = resolved.cluster !== undefined || userClient?.cluster === true;
+  const layoutOf = memoizePerQueue((name) => {
     assertQueueName(name);
-    const queue = layout.queue(name);
-    if (clustered) assertOneSlot(name, queue.keys);
-    return queue;
+    const queueLayout = layout.queue(name);
+    if (isCluster) assertOneSlot(name, queueLayout.keys);
+    return queueLayout;
   });
-  const pollOf = perQueue(() => new PollBackOff());
-  const driver: Driver<Open, Lease> = {
+  const pollBackoffOf = memoizePerQueue(() => new PollBackOff());
+  const driver: Driver<OpenState, Lease> = {
     name: "redis",
     title: "Redis",
     capabilities: layout.capabilities,
@@ -139,25 +145,28 @@ export function redis(
       ownCompanion: () => Promise.resolve(resolved).then(ownCompanion),
     },
     async open(context, signals) {
-      bytes = (length) => context.bytes(length);
-      const connection = await connect(resolved, given, context, signals);
+      randomBytes = (length) => context.bytes(length);
+      const connection = await connect(resolved, userClient, context, signals);
       return {
         connection,
         context,
         publish: publisherOf({ ...layout, queue: layoutOf }, connection, context, signals.closed),
         checks: new ServerChecks(connection, context),
         lists: new KeptLists(connection, resolved, context.clock),
-        browserOf: perQueue((name) => new Browser(name, connection, layoutOf(name), layout.unpack)),
+        browserOf: memoizePerQueue((name) =>
+          new Browser(name, connection, layoutOf(name), layout.unpack)
+        ),
       };
     },
     publish: ({ publish }, queue, messages, signal) => publish(queue, messages, signal),
     async listen({ connection, context, checks }, book) {
       const { queue, options: { snapshot } } = book;
-      const keys = layoutOf(queue);
-      if (!snapshot) void checks.checkEviction(keys);
-      if (!snapshot && resolved.minReplicas === 0) void checks.checkReplicas(keys);
-      if (!snapshot && !sharesList) {
-        void checks.checkLayout(queue, other.queue(queue), otherSettings);
+      // A snapshot is a tool's one-off read of the queue. Only workers run the startup checks.
+      const queueLayout = layoutOf(queue);
+      if (!snapshot) void checks.checkEviction(queueLayout);
+      if (!snapshot && resolved.minReplicas === 0) void checks.checkReplicas(queueLayout);
+      if (!snapshot && !sharesReadyList) {
+        void checks.checkLayout(queue, otherLayout.queue(queue), otherLayoutSettings);
       }
       return new RedisSource({
         book,
@@ -166,18 +175,18 @@ export function redis(
         context,
         leases: layout.capabilities.leases,
         batchSize: resolved.batchSize,
-        poll: pollOf(queue),
+        poll: pollBackoffOf(queue),
         maxDeliveries: snapshot
-          ? await explained(
+          ? await explainFailure(
             `subscribe to '${queue}'`,
-            snapshotSize(connection, keys, context.clock),
+            snapshotSize(connection, queueLayout, context.clock),
           )
           : undefined,
         onEmpty: () => void checks.checkPrefix(queue, zsetKeys(queue, resolved.prefix).ready),
-        warnIfMarksForbidden: () => checks.checkMarks(keys),
+        warnIfMarksForbidden: () => checks.checkMarks(queueLayout),
       });
     },
-    admin: adminOf(resolved, layoutOf),
+    admin: createAdmin(resolved, layoutOf),
     close: ({ connection }) => connection.close(),
   };
   return defineTransport(driver, (use) => ({
@@ -186,20 +195,23 @@ export function redis(
     async requeueUnexpiring(queue: string): Promise<number> {
       const doing = `requeue '${queue}'`;
       const { connection } = use(doing, queue);
-      return await explained(doing, requeueUnexpiring(connection, layoutOf(queue)));
+      return await explainFailure(doing, requeueUnexpiring(connection, layoutOf(queue)));
     },
     async moveFromOtherLayout(queue: string): Promise<LayoutMove> {
       const doing = `move '${queue}' from the other layout`;
-      const open = use(doing, queue);
-      if (sharesList) return { moved: 0, left: 0 };
-      const from = other.queue(queue, true);
-      return await explained(doing, moveMessages(open, queue, from, resolved.layout === "zset"));
+      const openState = use(doing, queue);
+      if (sharesReadyList) return { moved: 0, left: 0 };
+      const source = otherLayout.queue(queue, true);
+      return await explainFailure(
+        doing,
+        moveMessages(openState, queue, source, resolved.layout === "zset"),
+      );
     },
   })) as RedisTransport;
 }
 
-/** The parts of an open transport. */
-interface Open {
+/** The state that the driver keeps while the transport is open. */
+interface OpenState {
   readonly connection: BrokerConnection;
   readonly context: TransportContext;
   readonly publish: PublishFunction;
@@ -208,11 +220,11 @@ interface Open {
   browserOf(queue: string): Browser;
 }
 
-function adminOf(options: ResolvedOptions, layoutOf: Layout["queue"]): DriverAdmin<Open> {
+function createAdmin(options: ResolvedOptions, layoutOf: Layout["queue"]): DriverAdmin<OpenState> {
   return {
     size: ({ connection }, queue) =>
-      explained(`count '${queue}'`, sizeOf(connection, layoutOf(queue))),
-    peek: ({ browserOf }, queue, given) => browserOf(queue).peek(given),
+      explainFailure(`count '${queue}'`, sizeOf(connection, layoutOf(queue))),
+    peek: ({ browserOf }, queue, peekOptions) => browserOf(queue).peek(peekOptions),
     remove: ({ browserOf, context }, queue, messages) =>
       browserOf(queue).remove(messages, context.bytes(16)),
     async *queues({ lists }, signal, cheap) {
@@ -223,27 +235,27 @@ function adminOf(options: ResolvedOptions, layoutOf: Layout["queue"]): DriverAdm
         throw connectionError("list the queues", error);
       }
     },
-    diagnose: ({ connection, context: { clock } }, given) =>
-      diagnose({ connection, options, clock, layoutOf }, given),
+    diagnose: ({ connection, context: { clock } }, diagnoseOptions) =>
+      diagnose({ connection, options, clock, layoutOf }, diagnoseOptions),
   };
 }
 
-/** Turns the native error of some work into one that says what could not be done. */
-function explained<T>(doing: string, work: Promise<T>): Promise<T> {
+/** Converts a rejection of `work` to a `ConnectionError` that names the failed operation. */
+function explainFailure<T>(doing: string, work: Promise<T>): Promise<T> {
   return work.catch((error) => Promise.reject(connectionError(doing, error)));
 }
 
-/** Makes one value for each queue, at its first use. */
-function perQueue<T>(make: (queue: string) => T): (queue: string) => T {
+/** Memoizes `create`, so that each queue's value is created once, on first use. */
+function memoizePerQueue<T>(create: (queue: string) => T): (queue: string) => T {
   const values = new Map<string, T>();
   return (queue) => {
-    if (!values.has(queue)) values.set(queue, make(queue));
+    if (!values.has(queue)) values.set(queue, create(queue));
     return values.get(queue)!;
   };
 }
 
 /**
- * Makes a transport from a URL, for the `bq` command. It takes the same URL as {@linkcode redis}.
+ * Creates a transport for the `bq` command. It accepts the same URLs as {@linkcode redis}.
  *
  * @param url The URL.
  * @returns The transport, not yet connected.

@@ -1,5 +1,8 @@
 /**
- * Size and requeue, and the warnings of a worker's start.
+ * Administrative operations of the Redis transport: counting a queue, warning a worker about risky
+ * settings, and requeuing in-flight messages whose lease never expires.
+ *
+ * A _layout_ defines which keys hold a queue: `legacy` (plain lists) or `zset` (Laravel's).
  *
  * @module
  */
@@ -20,7 +23,7 @@ import { holdsMessages } from "./listing.ts";
 import { SIZE } from "../lua/scripts.ts";
 import { evictionFaults } from "../connecting/server_checks.ts";
 
-/** Counts a queue at one moment. */
+/** Counts a queue's ready, delayed and in-flight messages atomically. */
 export async function sizeOf(
   connection: BrokerConnection,
   { places }: QueueLayout,
@@ -35,31 +38,33 @@ export async function sizeOf(
   };
 }
 
-/** Migrates all due messages, and returns the number of ready ones. */
+/**
+ * Returns how many messages a snapshot (a tool's one-off read of a queue) should read: the length
+ * of the ready list, after all due messages and those with expired leases have been moved to it.
+ */
 export async function snapshotSize(
   connection: BrokerConnection,
   layout: QueueLayout,
   clock: Clock,
 ): Promise<number> {
-  const before = await sizeOf(connection, layout);
-  let { ready } = before;
-  // One call migrates a limited number. `left` ends the loop even while others publish.
-  let left = before.delayed + before.inFlight;
+  const initial = await sizeOf(connection, layout);
+  let { ready } = initial;
+  // Reserving zero jobs only moves due messages, a limited number per call. Concurrent publishes
+  // also grow the ready list, so `maxStillToMove` bounds the loop.
+  let maxStillToMove = initial.delayed + initial.inFlight;
   for (;;) {
     await connection.run(layout.settleAndReserve(0, [], clock.now()));
-    const now = (await sizeOf(connection, layout)).ready;
-    left -= now - ready;
-    if (now <= ready || left <= 0) return now;
-    ready = now;
+    const readyNow = (await sizeOf(connection, layout)).ready;
+    maxStillToMove -= readyNow - ready;
+    if (readyNow <= ready || maxStillToMove <= 0) return readyNow;
+    ready = readyNow;
   }
 }
 
-/**
- * Laravel's default key prefixes, without `REDIS_PREFIX` and `APP_NAME`. Newer versions use dashes.
- */
+/** Laravel's key prefixes if `REDIS_PREFIX` and `APP_NAME` are unset. Newer versions use dashes. */
 const LARAVEL_PREFIXES: readonly string[] = ["laravel_database_", "laravel-database-"];
 
-/** Returns a fault when the server has refused the key with the marks of crashes. */
+/** Returns a fault if the server's ACL has refused the key in which workers count crashes. */
 export function unmarkedFaults(connection: BrokerConnection, { crashesKey }: QueueLayout): Fault[] {
   if (!connection.forbiddenKeys.has(crashesKey)) return [];
   return [{
@@ -70,30 +75,30 @@ export function unmarkedFaults(connection: BrokerConnection, { crashesKey }: Que
   }];
 }
 
-/** Warns of settings that lose or hide messages. Each check runs once. */
+/** Warns about settings that can lose or hide messages. No warning is repeated. */
 export class ServerChecks {
   readonly #connection: BrokerConnection;
   readonly #context: TransportContext;
-  readonly #checked: Set<string> = new Set();
+  readonly #startedChecks: Set<string> = new Set();
 
   constructor(connection: BrokerConnection, context: TransportContext) {
     this.#connection = connection;
     this.#context = context;
   }
 
-  /** Warns when the server may evict any key. Does nothing if the user may not run `INFO`. */
+  /** Warns if the server may evict any key. Does nothing if the ACL forbids `INFO`. */
   async checkEviction({ keys }: QueueLayout): Promise<void> {
-    if (!this.#once("eviction")) return;
-    const info = await this.#ask(["INFO", "memory"], keys[0]);
+    if (!this.#claimCheck("eviction")) return;
+    const info = await this.#tryCommand(["INFO", "memory"], keys[0]);
     for (const { message, cure } of evictionFaults(info ?? "")) {
       this.#warn("eviction", `${message}: ${cure}`);
     }
   }
 
-  /** Warns when a replica can take the place of the server, for a transport whose publishes do not wait for it. */
+  /** Warns if the server has replicas. Call it only if publishes do not wait for them. */
   async checkReplicas({ keys }: QueueLayout): Promise<void> {
-    if (!this.#once("replicas")) return;
-    const info = await this.#ask(["INFO", "replication"], keys[0]);
+    if (!this.#claimCheck("replicas")) return;
+    const info = await this.#tryCommand(["INFO", "replication"], keys[0]);
     if (!/^connected_slaves:[1-9]/m.test(info ?? "")) return;
     this.#warn(
       "promiseLimited",
@@ -104,20 +109,21 @@ export class ServerChecks {
   }
 
   /**
-   * Warns when a queue has messages in the other layout.
+   * Warns if a queue has messages in the layout that this transport does not use.
    *
-   * @param other Its keys there.
-   * @param settings The options with which a worker would see them.
+   * @param otherLayout The queue's keys in that layout.
+   * @param settings The options that a worker would need to see those messages, as text.
    */
-  async checkLayout(queue: string, other: QueueLayout, settings: string): Promise<void> {
-    if (!this.#once(`layout ${queue}`)) return;
-    for (const key of Object.values(other.places)) {
+  async checkLayout(queue: string, otherLayout: QueueLayout, settings: string): Promise<void> {
+    if (!this.#claimCheck(`layout ${queue}`)) return;
+    for (const key of Object.values(otherLayout.places)) {
       if (key === null) continue;
-      // The keys of the legacy layout have plain names, which another program may use.
-      const isUsed = other.wakeKey === undefined
+      // Only `legacy` has no `wakeKey`. Its key names are so plain that another program may use
+      // them, so check the contents too.
+      const hasMessages = otherLayout.wakeKey === undefined
         ? await holdsMessages(this.#connection, key, "list").catch(() => false)
-        : await this.#ask(["EXISTS", key], key) === "1";
-      if (!isUsed) continue;
+        : await this.#tryCommand(["EXISTS", key], key) === "1";
+      if (!hasMessages) continue;
       return this.#warn(
         "foreignPrefix",
         `'${key}' holds messages of '${queue}' in the other layout, which this worker never ` +
@@ -128,17 +134,16 @@ export class ServerChecks {
   }
 
   /**
-   * Warns when an empty queue has messages under a key that Laravel would use.
+   * Warns if a queue that appears empty has messages under one of Laravel's default prefixes.
    *
-   * @param queue Name of the queue.
-   * @param zsetReady The name of its ready list in Laravel's layout, without Laravel's own prefix.
+   * @param zsetReady The key of the queue's ready list in the zset layout, without that prefix.
    */
   async checkPrefix(queue: string, zsetReady: string): Promise<void> {
-    if (!this.#once(`prefix ${queue}`)) return;
-    for (const place of LARAVEL_PREFIXES.map((prefix) => prefix + zsetReady)) {
-      for (const key of [place, `${place}:delayed`]) {
-        if (await this.#ask(["EXISTS", key], key) !== "1") continue;
-        const prefix = place.slice(0, place.length - queue.length);
+    if (!this.#claimCheck(`prefix ${queue}`)) return;
+    for (const laravelReady of LARAVEL_PREFIXES.map((prefix) => prefix + zsetReady)) {
+      for (const key of [laravelReady, `${laravelReady}:delayed`]) {
+        if (await this.#tryCommand(["EXISTS", key], key) !== "1") continue;
+        const prefix = laravelReady.slice(0, laravelReady.length - queue.length);
         return this.#warn(
           "foreignPrefix",
           `'${queue}' is empty, and '${key}' holds messages: Laravel's keys have the prefix ` +
@@ -148,21 +153,22 @@ export class ServerChecks {
     }
   }
 
-  /** Warns when a worker goes on without the marks of crashes. */
+  /** Warns if the worker is running without crash counts, because the ACL forbids their key. */
   checkMarks(layout: QueueLayout): void {
     for (const { message, cure } of unmarkedFaults(this.#connection, layout)) {
-      if (this.#once(`marks ${layout.crashesKey}`)) {
+      if (this.#claimCheck(`marks ${layout.crashesKey}`)) {
         this.#warn("promiseLimited", `${message}: ${cure}`, "redisCrashMarks");
       }
     }
   }
 
-  #once(what: string): boolean {
-    return !this.#checked.has(what) && this.#checked.add(what) !== undefined;
+  /** Records that a check has run, and returns true only the first time. */
+  #claimCheck(checkId: string): boolean {
+    return !this.#startedChecks.has(checkId) && this.#startedChecks.add(checkId) !== undefined;
   }
 
   /** Returns the reply as text, or undefined after any error. */
-  #ask(command: readonly string[], key: string | undefined): Promise<string | undefined> {
+  #tryCommand(command: readonly string[], key: string | undefined): Promise<string | undefined> {
     return this.#connection.call(command, key).then(replyText, () => undefined);
   }
 
@@ -171,64 +177,71 @@ export class ServerChecks {
   }
 }
 
-/** Maximum number of members in one call, so that other clients do not wait long. */
-const BATCH = 500;
-/** Values of one page; each may be large. */
-const REQUEUE_PAGE = 100;
+/** Maximum number of messages requeued per script call, so that other clients do not wait long. */
+const REQUEUE_BATCH_SIZE = 500;
+/** The page size for reading in-flight values, each of which may be large. */
+const VALUES_PER_PAGE = 100;
 
-/** Requeues all in-flight messages without a deadline, and returns their number. */
+/** Requeues all in-flight messages whose lease never expires, and returns their number. */
 export async function requeueUnexpiring(
   connection: BrokerConnection,
   layout: QueueLayout,
 ): Promise<number> {
   let total = 0;
-  for (let moved = BATCH; moved === BATCH;) {
-    moved = Number(await connection.run(layout.requeue(BATCH)));
+  for (let moved = REQUEUE_BATCH_SIZE; moved === REQUEUE_BATCH_SIZE;) {
+    moved = Number(await connection.run(layout.requeue(REQUEUE_BATCH_SIZE)));
     total += moved;
   }
   return layout.values === undefined
     ? total
-    : total + await requeueValues(connection, layout.places.inFlight, layout.values);
+    : total + await requeueUntrackedValues(connection, layout.places.inFlight, layout.values);
 }
 
-/** Requeues values that have no entry in the deadlines. Equal values need one entry each. */
-async function requeueValues(
+/**
+ * Requeues the values in the legacy layout's processing list that have no entry in the sorted set
+ * of deadlines. Some other SDKs write no such entries. If several values are equal, each entry
+ * accounts for only one of them.
+ */
+async function requeueUntrackedValues(
   connection: BrokerConnection,
-  key: string,
+  processingKey: string,
   { deadlines, requeue }: InFlightValues,
 ): Promise<number> {
-  const pageOf = async (command: string, of: string, start: number): Promise<Uint8Array[]> => {
+  const readPage = async (command: string, key: string, start: number): Promise<Uint8Array[]> => {
     const reply = await connection.call(
-      [command, of, `${start}`, `${start + REQUEUE_PAGE - 1}`],
-      of,
+      [command, key, `${start}`, `${start + VALUES_PER_PAGE - 1}`],
+      key,
     );
     return (reply as readonly RedisReply[]).map(bytesOf);
   };
-  const reserved = new Map<string, number>();
-  for (let start = 0;; start += REQUEUE_PAGE) {
-    const members = await pageOf("ZRANGE", deadlines, start);
+  const entriesByValue = new Map<string, number>();
+  for (let start = 0;; start += VALUES_PER_PAGE) {
+    const members = await readPage("ZRANGE", deadlines, start);
     for (const member of members) {
+      // A member is a token of 32 hex digits, a colon, and the value.
       const value = latin1(member.subarray(33));
-      reserved.set(value, (reserved.get(value) ?? 0) + 1);
+      entriesByValue.set(value, (entriesByValue.get(value) ?? 0) + 1);
     }
-    if (members.length < REQUEUE_PAGE) break;
+    if (members.length < VALUES_PER_PAGE) break;
   }
   let total = 0;
   for (let start = 0;;) {
-    const page = await pageOf("LRANGE", key, start);
-    const strays = page.filter((value) => {
+    const page = await readPage("LRANGE", processingKey, start);
+    const untracked = page.filter((value) => {
       const text = latin1(value);
-      const left = reserved.get(text) ?? 0;
-      if (left > 0) reserved.set(text, left - 1);
-      return left === 0;
+      const entries = entriesByValue.get(text) ?? 0;
+      if (entries > 0) entriesByValue.set(text, entries - 1);
+      return entries === 0;
     });
-    const moved = strays.length === 0 ? 0 : Number(await connection.run(requeue(strays)));
+    const moved = untracked.length === 0 ? 0 : Number(await connection.run(requeue(untracked)));
     total += moved;
-    if (page.length < REQUEUE_PAGE) return total;
+    if (page.length < VALUES_PER_PAGE) return total;
+    // Requeued values have left the list, so the later ones have shifted towards its head.
     start += page.length - moved;
   }
 }
 
+/** Maps each byte to one character, so that any bytes can serve as a `Map` key. */
 function latin1(bytes: Uint8Array): string {
   return Buffer.from(bytes.buffer, bytes.byteOffset, bytes.length).toString("latin1");
 }

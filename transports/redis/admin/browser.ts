@@ -1,6 +1,15 @@
 /**
- * Reads one queue page by page, and removes messages that were read. A list knows its messages only by
- * their index, so this file follows how removals and workers move them.
+ * Implements `peek` and `remove` for one Redis queue. Ready messages are in a list, where they have
+ * only an index, and indexes shift whenever an earlier message is removed. There are two causes:
+ *
+ * - This browser's own removals are known exactly. Each one starts a new _revision_ of the list,
+ *   and `updatePosition` translates an index from an older revision to the current one.
+ * - Workers and other clients remove messages unannounced. To detect that, a peek reads one extra
+ *   message after each page: the _anchor_. If the next page does not begin with the anchor, the
+ *   peek searches for it. If it cannot be identified, the peek steps back and skips the messages in
+ *   its _trail_, the fingerprints of the messages that it has already yielded.
+ *
+ * Delayed and in-flight messages are paged by index alone, and cannot be removed.
  *
  * @module
  */
@@ -14,72 +23,80 @@ import type { Layout, QueueLayout } from "../layouts/layout.ts";
 import { REMOVE } from "../lua/scripts.ts";
 import { Trail } from "./trail.ts";
 
-/** Number of messages in the first page of a peek. */
-const PEEK_PAGE = 16;
-/** Pages double while they have fewer bytes: Redis walks the list for each one (bench/operations). */
-const PEEK_PAGE_BYTES = 262_144;
-/** The distances, in pages, at which a peek looks for its place in a list that has moved. */
-const PAGES_BACK: readonly number[] = [0.25, 2, 8];
-/** Limits of one call that removes, so that other clients do not wait long. */
-const REMOVE_BATCH = 1_000;
-const REMOVE_BYTES = 1_048_576;
+const FIRST_PAGE_SIZE = 16;
+/**
+ * The page size doubles while pages are smaller than this, because Redis walks the list to find
+ * each page. Measured in `bench/operations`.
+ */
+const TARGET_PAGE_BYTES = 262_144;
+/** How far back a peek searches for an anchor that has moved, in pages, on successive tries. */
+const LOOKBACK_PAGES: readonly number[] = [0.25, 2, 8];
+/** Limits for one call of the remove script, so that other clients do not wait long. */
+const MAX_REMOVE_MESSAGES = 1_000;
+const MAX_REMOVE_BYTES = 1_048_576;
 
 const STATES = ["ready", "delayed", "inFlight"] as const;
-/** The index of the state, and the index of the message. */
-const CURSOR = /^([012])_(\d{1,15})$/;
+/** A cursor has the form `<index in STATES>_<index of the message>`. */
+const CURSOR_PATTERN = /^([012])_(\d{1,15})$/;
 
-/** A moment between two removals. It links only forward, so old moments are collected. */
-interface Moment {
-  /** The indexes that the next removal took, in ascending order. */
+/**
+ * The state of the ready list between two of this browser's removals. Revisions link only forward,
+ * so that old ones can be garbage-collected. The current revision has neither field.
+ */
+interface Revision {
+  /** The indexes that were removed to reach `next`, in ascending order. */
   removed?: readonly number[];
-  next?: Moment;
+  next?: Revision;
 }
 
-/** An index of the ready list at a moment. */
+/** An index into the ready list, which is valid for the revision in `moment`. */
 interface Position {
   index: number;
-  moment: Moment;
+  moment: Revision;
 }
 
-/** A ready message that a peek gave. */
-interface Place extends Position {
+/** Where a peek found a ready message, so that `remove` can find it again. */
+interface Origin extends Position {
   readonly browser: Browser;
-  /** True once the server has answered its removal. A second one must not take an equal message. */
+  /** True once the server has answered a removal. A retry could remove an identical message. */
   tried: boolean;
   readonly stored: Uint8Array;
 }
 
-/** A constructor that returns its argument, so that a subclass adds its private field to that object. */
+/** Its constructor returns its argument, so a subclass adds its private fields to that object. */
 class Existing {
   constructor(object: object) {
     return object;
   }
 }
 
-/** Keeps the place on the message itself, unseen. A WeakMap slows the groups line of bench/operations. */
+/**
+ * Attaches an `Origin` to a peeked message as a private field, which callers cannot see. A
+ * `WeakMap` would also work, but slows the `groups` benchmark in `bench/operations`.
+ */
 class Placed extends Existing {
-  readonly #place: Place;
+  readonly #origin: Origin;
 
-  constructor(message: Peeked, place: Place) {
+  constructor(message: Peeked, origin: Origin) {
     super(message);
-    this.#place = place;
+    this.#origin = origin;
   }
 
-  static of(message: object): Place | undefined {
-    return #place in message ? message.#place : undefined;
+  static of(message: object): Origin | undefined {
+    return #origin in message ? message.#origin : undefined;
   }
 }
 
-/** The next message of a peek. It is read ahead, and read again to see whether the list has moved. */
+/** The next message that a peek expects. `stored` is undefined before the first page. */
 interface Anchor extends Position {
   readonly stored: Uint8Array | undefined;
 }
 
-/** A part of the ready list. */
+/** Consecutive stored messages, beginning at index `start`. */
 interface Page {
   readonly start: number;
   readonly members: Uint8Array[];
-  /** True when it may begin with messages that the peek has given already. */
+  /** True if the page may begin with messages that the peek has already yielded. */
   readonly overlaps?: boolean;
 }
 
@@ -89,8 +106,9 @@ export class Browser {
   readonly #connection: BrokerConnection;
   readonly #layout: QueueLayout;
   readonly #unpack: Layout["unpack"];
-  #moment: Moment = {};
-  #turn: Promise<unknown> = Promise.resolve();
+  #revision: Revision = {};
+  /** Resolves when the last queued read or removal has finished. It never rejects. */
+  #lastOperation: Promise<unknown> = Promise.resolve();
 
   constructor(
     queue: string,
@@ -106,175 +124,205 @@ export class Browser {
 
   /** Lists messages: ready, then delayed, then in flight. */
   async *peek({ max = 100, after }: PeekOptions): AsyncGenerator<Peeked> {
-    const [from = 0, last = -1] = after === undefined
+    const [firstStateIndex = 0, cursorIndex = -1] = after === undefined
       ? []
-      : readCursor(this.#queue, after, CURSOR).map(Number);
-    let left = max;
-    for (const [number, state] of STATES.entries()) {
+      : readCursor(this.#queue, after, CURSOR_PATTERN).map(Number);
+    let remaining = max;
+    for (const [stateIndex, state] of STATES.entries()) {
       const key = this.#layout.places[state];
-      if (key === null || number < from) continue;
-      const index = number === from ? last + 1 : 0;
-      let anchor: Anchor = { index, moment: this.#moment, stored: undefined };
+      if (key === null || stateIndex < firstStateIndex) continue;
+      const index = stateIndex === firstStateIndex ? cursorIndex + 1 : 0;
+      let anchor: Anchor = { index, moment: this.#revision, stored: undefined };
       const trail = new Trail();
-      for (let size = PEEK_PAGE; left > 0;) {
-        const count = Math.min(size, left);
-        const { start, members, moment, overlaps } = await this.#inTurn("peek at", async () => {
+      for (let pageSize = FIRST_PAGE_SIZE; remaining > 0;) {
+        const count = Math.min(pageSize, remaining);
+        const { start, members, moment, overlaps } = await this.#withLock("peek at", async () => {
           const page: Page = state === "ready"
-            ? await this.#readyPage(anchor, trail, count + 1)
-            : { start: anchor.index, members: await this.#page(key, anchor.index, count + 1) };
-          return { ...page, moment: this.#moment };
+            ? await this.#readFromAnchor(anchor, trail, count + 1)
+            : { start: anchor.index, members: await this.#readRange(key, anchor.index, count + 1) };
+          return { ...page, moment: this.#revision };
         });
-        const ahead = members.length > count ? members.pop() : undefined;
-        let bytes = size;
+        const nextMember = members.length > count ? members.pop() : undefined;
+        let bytes = pageSize;
         if (overlaps) trail.rewind();
-        for (let at = 0; at < members.length; at++) {
-          const member = members[at]!;
+        for (let i = 0; i < members.length; i++) {
+          const member = members[i]!;
           bytes += member.length;
+          // `add` records the message, and returns false if it was yielded before stepping back.
           if (state === "ready" && !trail.add(member)) continue;
           const { body, headers } = this.#unpack(member);
-          const peeked = { body, headers, state, cursor: `${number}_${start + at}` };
+          const peeked = { body, headers, state, cursor: `${stateIndex}_${start + i}` };
           if (state === "ready") {
-            // A member is a view that would keep its whole page in memory.
+            // `member` is a view that would keep its whole page in memory, so keep a copy. `body`
+            // is already one, unless a header frame was stripped from it.
             const stored = body.length === member.length ? body : new Uint8Array(member);
-            new Placed(peeked, { browser: this, index: start + at, moment, tried: false, stored });
+            new Placed(peeked, { browser: this, index: start + i, moment, tried: false, stored });
           }
-          left--;
+          remaining--;
           yield peeked;
         }
-        if (ahead === undefined) break;
-        anchor = { index: start + count, moment, stored: ahead };
-        if (bytes < PEEK_PAGE_BYTES) size *= 2;
+        if (nextMember === undefined) break;
+        anchor = { index: start + count, moment, stored: nextMember };
+        if (bytes < TARGET_PAGE_BYTES) pageSize *= 2;
       }
     }
   }
 
   /**
-   * Removes ready messages.
+   * Removes ready messages that `peek` yielded, and returns for each whether it was removed.
    *
-   * @param mark A value that no message has.
+   * @param tombstone A value that equals no message. Redis cannot remove by index, so the script
+   *   overwrites the messages with this value, and then removes every element that has it.
    */
-  async remove(messages: readonly Peeked[], mark: Uint8Array): Promise<boolean[]> {
-    const places = messages.map((message) => {
-      const place = Placed.of(message);
-      if (place?.browser === this) return place;
+  async remove(messages: readonly Peeked[], tombstone: Uint8Array): Promise<boolean[]> {
+    const origins = messages.map((message) => {
+      const origin = Placed.of(message);
+      if (origin?.browser === this) return origin;
       if (message.state !== "ready") return undefined;
       throw new BabelQueueError(
         "invalid_option",
         `Cannot remove from '${this.#queue}': a message is not an object that peek() of this transport gave for it`,
       );
     });
-    const removed = new Set<Place | undefined>();
-    const open = [...new Set(places)].filter((place) => place !== undefined);
-    while (open.length > 0) {
-      await this.#inTurn("remove from", async () => {
-        const batch = open.splice(0, batchLength(open)).map(follow).filter(({ tried }) => !tried);
-        const indexes = batch.length === 0 ? [] : await this.#removeBatch(batch, mark);
-        for (const [at, index] of indexes.entries()) {
-          batch[at]!.tried = true;
-          if (index >= 0) removed.add(batch[at]);
+    const removed = new Set<Origin | undefined>();
+    const pending = [...new Set(origins)].filter((origin) => origin !== undefined);
+    while (pending.length > 0) {
+      await this.#withLock("remove from", async () => {
+        const batch = pending.splice(0, nextBatchLength(pending)).map(updatePosition)
+          .filter(({ tried }) => !tried);
+        const indexes = batch.length === 0 ? [] : await this.#removeBatch(batch, tombstone);
+        for (const [i, index] of indexes.entries()) {
+          batch[i]!.tried = true;
+          if (index >= 0) removed.add(batch[i]);
         }
-        open.unshift(...batch.slice(indexes.length));
+        // The script limits its running time, so it may have handled only the start of the batch.
+        pending.unshift(...batch.slice(indexes.length));
       });
     }
-    return places.map((place) => removed.delete(place));
+    // `delete` is true only once, so a message that was passed twice is reported as removed once.
+    return origins.map((origin) => removed.delete(origin));
   }
 
-  async #removeBatch(batch: readonly Place[], mark: Uint8Array): Promise<number[]> {
+  /** Runs the script and starts a new revision. Returns each message's index, or -1 if gone. */
+  async #removeBatch(batch: readonly Origin[], tombstone: Uint8Array): Promise<number[]> {
     const { places: { ready }, wakeKey } = this.#layout;
     const reply = await this.#connection.run({
       script: REMOVE,
       keys: wakeKey === undefined ? [ready] : [ready, wakeKey],
-      args: [mark, ...batch.flatMap(({ index, stored }) => [String(index), stored])],
+      args: [tombstone, ...batch.flatMap(({ index, stored }) => [String(index), stored])],
     });
     const indexes = (reply as readonly RedisReply[]).map(Number);
-    this.#moment.removed = indexes.filter((index) => index >= 0).sort((left, right) =>
-      left - right
-    );
-    this.#moment = this.#moment.next = {};
+    this.#revision.removed = indexes.filter((index) => index >= 0).sort((a, b) => a - b);
+    this.#revision = this.#revision.next = {};
     return indexes;
   }
 
-  /** Reads the ready messages from the anchor on, wherever it is now, or from an earlier message. */
-  async #readyPage(anchor: Anchor, trail: Trail, count: number, tries: number = 8): Promise<Page> {
+  /** Reads a page of ready messages from the anchor's current index, or from before that. */
+  async #readFromAnchor(
+    anchor: Anchor,
+    trail: Trail,
+    count: number,
+    triesLeft: number = 8,
+  ): Promise<Page> {
     const { ready } = this.#layout.places;
-    const { index, stored } = follow(anchor);
-    const members = await this.#page(ready, index, count);
-    if (stored === undefined || isSame(members[0], stored)) return { start: index, members };
-    // Workers move the list towards its head. LPOS walks all of it, so look nearby first.
-    for (const pages of PAGES_BACK) {
+    const { index, stored } = updatePosition(anchor);
+    const members = await this.#readRange(ready, index, count);
+    if (stored === undefined || bytesEqual(members[0], stored)) return { start: index, members };
+    // Workers shift messages towards the head. `LPOS` walks the whole list, so search nearby first.
+    for (const pages of LOOKBACK_PAGES) {
       const start = Math.max(0, index - Math.ceil(pages * count));
-      const nearby = await this.#page(ready, start, index - start + count);
+      const nearby = await this.#readRange(ready, start, index - start + count);
       const beginsBeforeAnchor = start === 0 || trail.hasOnce(nearby[0]);
       if (!beginsBeforeAnchor) continue;
-      const [at, twin] = nearby.flatMap((member, at) => isSame(member, stored) ? at : []);
-      // If the anchor is gone, an equal message further on must not pass for it.
-      const isAnchor = at !== undefined && twin === undefined && start + at <= index &&
-        trail.hasAll(nearby.slice(0, at));
-      if (isAnchor) return { start: start + at, members: nearby.slice(at, at + count) };
-      // A peek that began at a cursor has not given the messages before it, so only LPOS can tell.
-      if (at !== undefined && start + at < index) break;
-      return await this.#overlappingPage(index, trail, count);
+      const [offset, secondMatch] = nearby.flatMap((member, i) =>
+        bytesEqual(member, stored) ? i : []
+      );
+      // If the anchor is gone, an identical message later in the list must not be mistaken for it.
+      const isAnchor = offset !== undefined && secondMatch === undefined &&
+        start + offset <= index && trail.hasAll(nearby.slice(0, offset));
+      if (isAnchor) return { start: start + offset, members: nearby.slice(offset, offset + count) };
+      // A peek that resumed from a cursor has no trail for earlier messages, so it needs `LPOS`.
+      if (offset !== undefined && start + offset < index) break;
+      return await this.#readOverlappingPage(index, trail, count);
     }
-    const found = (await this.#list(["LPOS", ready, stored, "COUNT", "0"], ready)).map(Number);
-    // The list may move once more before the next read. Of equal values, none is known to be the anchor.
-    if (found.length === 1 && found[0]! < index && tries > 1) {
-      return await this.#readyPage({ ...anchor, index: found[0]! }, trail, count, tries - 1);
+    const matches = (await this.#callArray(["LPOS", ready, stored, "COUNT", "0"], ready))
+      .map(Number);
+    // With several matches, any could be the anchor. With one, check it again, because the list may
+    // shift once more before the next read.
+    if (matches.length === 1 && matches[0]! < index && triesLeft > 1) {
+      return await this.#readFromAnchor(
+        { ...anchor, index: matches[0]! },
+        trail,
+        count,
+        triesLeft - 1,
+      );
     }
-    return await this.#overlappingPage(index, trail, count);
+    return await this.#readOverlappingPage(index, trail, count);
   }
 
-  /** Others may have removed the anchor, and any number around it. What is left of the trail lies before all the rest. */
-  async #overlappingPage(index: number, trail: Trail, count: number): Promise<Page> {
+  /**
+   * Steps back until a page begins with an already yielded message, or at the head. Other clients
+   * may have removed the anchor and any number of its neighbours, but whatever remains of the trail
+   * still precedes every unread message.
+   */
+  async #readOverlappingPage(index: number, trail: Trail, count: number): Promise<Page> {
     const { ready } = this.#layout.places;
-    for (let back = count;; back *= 2) {
-      const start = Math.max(0, index - back);
-      const members = await this.#page(ready, start, count);
+    for (let distance = count;; distance *= 2) {
+      const start = Math.max(0, index - distance);
+      const members = await this.#readRange(ready, start, count);
       if (start === 0 || trail.hasOnce(members[0])) return { start, members, overlaps: true };
     }
   }
 
-  async #page(key: string, start: number, count: number): Promise<Uint8Array[]> {
-    return (await this.#list(this.#layout.page(key, start, start + count - 1), key)).map(bytesOf);
+  async #readRange(key: string, start: number, count: number): Promise<Uint8Array[]> {
+    return (await this.#callArray(this.#layout.page(key, start, start + count - 1), key)).map(
+      bytesOf,
+    );
   }
 
-  async #list(command: readonly RedisArgument[], key: string): Promise<readonly RedisReply[]> {
+  async #callArray(
+    command: readonly RedisArgument[],
+    key: string,
+  ): Promise<readonly RedisReply[]> {
     return await this.#connection.call(command, key) as readonly RedisReply[];
   }
 
-  /** Runs one read or removal at a time, so that each index belongs to a known moment. */
-  #inTurn<T>(verb: string, work: () => Promise<T>): Promise<T> {
-    const result = this.#turn.then(work).catch((error) => {
+  /** Runs one read or removal at a time, so that every index belongs to a known revision. */
+  #withLock<T>(verb: string, work: () => Promise<T>): Promise<T> {
+    const result = this.#lastOperation.then(work).catch((error) => {
       throw connectionError(`${verb} '${this.#queue}'`, error);
     });
-    this.#turn = result.then(() => {}, () => {});
+    this.#lastOperation = result.then(() => {}, () => {});
     return result;
   }
 }
 
-/** Moves a position to the present, past the removals since its moment. */
-function follow<T extends Position>(position: T): T {
+/** Updates a position in place to the current revision, and returns it. */
+function updatePosition<T extends Position>(position: T): T {
   for (; position.moment.next !== undefined; position.moment = position.moment.next) {
     const removed = position.moment.removed!;
-    let before = 0;
-    for (let high = removed.length; before < high;) {
-      const middle = (before + high) >>> 1;
-      if (removed[middle]! < position.index) before = middle + 1;
+    // Binary search for the number of removed indexes below the position.
+    let removedBefore = 0;
+    for (let high = removed.length; removedBefore < high;) {
+      const middle = (removedBefore + high) >>> 1;
+      if (removed[middle]! < position.index) removedBefore = middle + 1;
       else high = middle;
     }
-    position.index -= before;
+    position.index -= removedBefore;
   }
   return position;
 }
 
-function batchLength(places: readonly Place[]): number {
-  const most = Math.min(places.length, REMOVE_BATCH);
+/** Returns how many of the leading messages go into one call of the remove script. */
+function nextBatchLength(origins: readonly Origin[]): number {
+  const maxLength = Math.min(origins.length, MAX_REMOVE_MESSAGES);
   let length = 0;
-  for (let bytes = 0; length < most && bytes < REMOVE_BYTES;) {
-    bytes += places[length++]!.stored.length;
+  for (let bytes = 0; length < maxLength && bytes < MAX_REMOVE_BYTES;) {
+    bytes += origins[length++]!.stored.length;
   }
   return length;
 }
 
-function isSame(left: Uint8Array | undefined, right: Uint8Array | undefined): boolean {
+function bytesEqual(left: Uint8Array | undefined, right: Uint8Array | undefined): boolean {
   return left !== undefined && right !== undefined && Buffer.compare(left, right) === 0;
 }

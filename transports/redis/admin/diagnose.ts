@@ -1,5 +1,6 @@
 /**
- * Checks a Redis server for what loses or stalls messages. It only reads.
+ * Implements the transport's `diagnose`: read-only checks for anything on a Redis server that could
+ * lose or stall messages. Each check returns _faults_, which `runCheck` turns into findings.
  *
  * @module
  */
@@ -21,8 +22,11 @@ import { FORBIDDEN } from "../lua/scripts.ts";
 import type { ResolvedOptions } from "../options.ts";
 import { checkServer } from "../connecting/server_checks.ts";
 
-/** The commands with which workers move messages. The server checks their number of arguments too. */
-const COMMANDS = [
+/**
+ * The commands that workers use to move messages, for testing against the server's ACL. They have
+ * dummy arguments because the test also checks the argument count. `key` stands for each queue key.
+ */
+const WORKER_COMMANDS = [
   "RPUSH key 0",
   "LRANGE key 0 0",
   "LTRIM key 0 0",
@@ -32,10 +36,10 @@ const COMMANDS = [
   "ZSCORE key 0",
   "ZRANGEBYSCORE key 0 0",
 ];
-const GRANT =
+const GRANT_ADVICE =
   "give the user +@read +@write +@scripting on the keys of the queue and of its dead-letter queue";
 
-/** The parts that the checks work with. */
+/** The dependencies of the checks. */
 export interface DiagnoseSetup {
   readonly connection: BrokerConnection;
   readonly options: ResolvedOptions;
@@ -44,15 +48,16 @@ export interface DiagnoseSetup {
 }
 
 /** Checks the server, or each master of a cluster, and then each queue. */
-export async function diagnose(setup: DiagnoseSetup, given: DiagnoseOptions): Promise<Finding[]> {
+export async function diagnose(setup: DiagnoseSetup, request: DiagnoseOptions): Promise<Finding[]> {
   const { connection, clock, layoutOf } = setup;
-  const onEach =
-    (command: readonly string[], find: (reply: RedisReply, askedMs: number) => Fault[]) =>
+  // Builds a check that runs a command on every server, and reports identical faults only once.
+  const checkEachServer =
+    (command: readonly string[], findFaults: (reply: RedisReply, sentAtMs: number) => Fault[]) =>
     async () => {
       const faults = new Map<string, Fault>();
       for (const server of await connection.servers()) {
-        const askedMs = clock.now();
-        for (const fault of find(await server.call(command), askedMs)) {
+        const sentAtMs = clock.now();
+        for (const fault of findFaults(await server.call(command), sentAtMs)) {
           faults.set(fault.message, fault);
         }
       }
@@ -62,13 +67,15 @@ export async function diagnose(setup: DiagnoseSetup, given: DiagnoseOptions): Pr
   const findings = [
     ...await checkServer(async (section) => {
       const servers = await connection.servers();
-      return await Promise.all(servers.map((one) => one.call(["INFO", section]).then(replyText)));
+      return await Promise.all(
+        servers.map((server) => server.call(["INFO", section]).then(replyText)),
+      );
     }, "queues"),
     ...await runCheck(
       { check: "clock", ok: "the clocks of the server and of this machine agree", needs },
-      onEach(["INFO", "server"], (info, askedMs) => {
+      checkEachServer(["INFO", "server"], (info, sentAtMs) => {
         const micros = /^server_time_usec:(\d+)/m.exec(replyText(info))?.[1];
-        return skewFaults(Number(micros) / 1_000, askedMs, clock.now());
+        return skewFaults(Number(micros) / 1_000, sentAtMs, clock.now());
       }),
     ),
     ...await runCheck(
@@ -77,11 +84,11 @@ export async function diagnose(setup: DiagnoseSetup, given: DiagnoseOptions): Pr
         ok: "no messages wait in another layout or under another prefix",
         needs: "give the user +scan",
       },
-      () => layoutFaults(setup, given),
+      () => layoutFaults(setup, request),
     ),
   ];
-  for (const { queue, deadLetterQueue } of given.queues) {
-    given.signal?.throwIfAborted();
+  for (const { queue, deadLetterQueue } of request.queues) {
+    request.signal?.throwIfAborted();
     const ok = `'${queue}' and '${deadLetterQueue}' can be used`;
     findings.push(
       ...await runCheck(
@@ -97,7 +104,7 @@ export async function diagnose(setup: DiagnoseSetup, given: DiagnoseOptions): Pr
         ],
       ),
       ...await runCheck(
-        { check: "permissions", queue, ok, needs: GRANT, failure: "error" },
+        { check: "permissions", queue, ok, needs: GRANT_ADVICE, failure: "error" },
         async () => [
           ...await accessFaults(connection, layoutOf(queue)),
           ...await accessFaults(connection, layoutOf(deadLetterQueue)),
@@ -107,33 +114,39 @@ export async function diagnose(setup: DiagnoseSetup, given: DiagnoseOptions): Pr
       ),
     );
   }
-  given.signal?.throwIfAborted();
+  request.signal?.throwIfAborted();
   return findings;
 }
 
-/** The transport gives no key a time to live. Another program may, and a `volatile-` policy then evicts it too. */
+/**
+ * Reports keys that have a time to live. The transport sets none on keys that hold messages, but
+ * another program may. A `volatile-*` eviction policy can then evict the key as well.
+ */
 async function expiryFaults(connection: BrokerConnection, layout: QueueLayout): Promise<Fault[]> {
   const faults: Fault[] = [];
   for (const key of layout.keys.filter((key) => key !== layout.crashesKey)) {
-    const leftMs = Number(await connection.call(["PTTL", key], key));
-    if (leftMs < 0) continue;
+    const ttlMs = Number(await connection.call(["PTTL", key], key));
+    if (ttlMs < 0) continue;
     faults.push({
       level: "error",
-      message: `the key '${key}' expires in ${leftMs} ms, with all its messages`,
+      message: `the key '${key}' expires in ${ttlMs} ms, with all its messages`,
       cure: "run PERSIST on it, and find the program that sets its time to live",
     });
   }
   return faults;
 }
 
-/** Asks for the command itself, because `INFO` may be forbidden. Without arguments, it moves nothing. */
+/**
+ * Reports a server that is too old for the legacy layout. `INFO` may be forbidden, so this tries
+ * `LMOVE` itself. Without arguments the command moves nothing.
+ */
 async function versionFaults(
   { connection, options }: DiagnoseSetup,
   layout: QueueLayout,
 ): Promise<Fault[]> {
   if (options.layout !== "legacy") return [];
-  const refusal = await connection.call(["LMOVE"], layout.keys[0]).then(() => "", String);
-  if (!/unknown command/i.test(refusal)) return [];
+  const errorText = await connection.call(["LMOVE"], layout.keys[0]).then(() => "", String);
+  if (!/unknown command/i.test(errorText)) return [];
   return [{
     level: "error",
     message: "the server lacks the command LMOVE, which a worker on the legacy layout needs",
@@ -141,6 +154,7 @@ async function versionFaults(
   }];
 }
 
+/** Reports queue keys of the wrong type, and worker commands that the server's ACL forbids. */
 async function accessFaults(connection: BrokerConnection, layout: QueueLayout): Promise<Fault[]> {
   try {
     await sizeOf(connection, layout);
@@ -152,32 +166,49 @@ async function accessFaults(connection: BrokerConnection, layout: QueueLayout): 
       cure: "use another name or prefix for the queue",
     }];
   }
-  const call = { script: FORBIDDEN, keys: layout.keys, lastKeyIsOptional: true, args: COMMANDS };
+  const call = {
+    script: FORBIDDEN,
+    keys: layout.keys,
+    lastKeyIsOptional: true,
+    args: WORKER_COMMANDS,
+  };
   const reply = await connection.run(call);
   const refused = (reply as readonly RedisReply[] | null ?? []).map(replyText);
   if (refused.length === 0) return [];
-  return [{ level: "error", message: `the user may not run ${refused.join(", ")}`, cure: GRANT }];
+  return [{
+    level: "error",
+    message: `the user may not run ${refused.join(", ")}`,
+    cure: GRANT_ADVICE,
+  }];
 }
 
-/** Finds messages that workers with these options never see: of the given queues, or of any if none is in this layout. */
+/**
+ * Reports messages that workers never see, because they are stored in another layout or under
+ * another prefix. Only the requested queues are reported, unless the configured layout and prefix
+ * have no messages at all. Then every queue is reported.
+ */
 async function layoutFaults(
   { connection, options }: DiagnoseSetup,
   { queues, signal }: DiagnoseOptions,
 ): Promise<Fault[]> {
   const stored = await Array.fromAsync(storedQueues(connection, options, "all", signal));
-  const names = new Set(queues.map(({ queue }) => queue));
-  const anyOwn = stored.some(({ own }) => own);
-  return stored.flatMap(({ queue: name, prefix: known, own }): Fault[] => {
-    const queue = known === "" ? [...names].find((given) => name.endsWith(given)) ?? name : name;
-    const prefix = known === "" ? name.slice(0, -queue.length) : known;
-    if (own || (anyOwn && !names.has(queue))) return [];
-    const where = prefix === undefined
+  const requested = new Set(queues.map(({ queue }) => queue));
+  const hasOwnQueue = stored.some(({ own }) => own);
+  return stored.flatMap(({ queue: name, prefix: knownPrefix, own }): Fault[] => {
+    // If the listing could not tell where the prefix ends, try splitting at a requested queue name.
+    const queue = knownPrefix === ""
+      ? [...requested].find((candidate) => name.endsWith(candidate)) ?? name
+      : name;
+    const prefix = knownPrefix === "" ? name.slice(0, -queue.length) : knownPrefix;
+    if (own || (hasOwnQueue && !requested.has(queue))) return [];
+    const location = prefix === undefined
       ? "the legacy layout"
       : `the zset layout with the prefix '${prefix}'`;
     const query = prefix === undefined ? "layout=legacy" : `layout=zset&prefix=${prefix}`;
     return [{
-      level: names.has(queue) ? "error" : "warning",
-      message: `'${queue}' has messages in ${where}, which workers with these settings never see`,
+      level: requested.has(queue) ? "error" : "warning",
+      message:
+        `'${queue}' has messages in ${location}, which workers with these settings never see`,
       cure: `use the same layout and prefix in all services; these messages need ${query}`,
     }];
   });

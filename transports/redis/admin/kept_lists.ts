@@ -1,6 +1,7 @@
 /**
- * Keeps the list of queues for callers that poll, because finding them takes a pass over all keys.
- * On a small server that pass is cheap, so nothing is kept, and a new queue shows at once.
+ * Caches the list of queues for callers that poll, because listing queues scans every key on the
+ * server. On a small server the scan is cheap, so nothing is cached, and a new queue appears
+ * immediately.
  *
  * @module
  */
@@ -10,17 +11,17 @@ import type { BrokerConnection } from "../connection.ts";
 import type { ResolvedOptions } from "../options.ts";
 import { type StoredQueue, storedQueues } from "./listing.ts";
 
-/** A list is kept if it took more SCANs than this. */
+/** A list is cached only if it took more `SCAN` calls than this. */
 const MAX_CHEAP_SCANS = 10;
-const KEEP_MS_PER_SCAN = 500;
-const MAX_KEEP_MS = 60_000;
+const TTL_MS_PER_SCAN = 500;
+const MAX_TTL_MS = 60_000;
 
-/** The last lists of one open transport. */
+/** The most recent queue listings of one open transport, one for each `scope`. */
 export class KeptLists {
   readonly #connection: BrokerConnection;
   readonly #options: ResolvedOptions;
   readonly #clock: Clock;
-  readonly #kept: Map<string, { queues: readonly StoredQueue[]; untilMs: number }> = new Map();
+  readonly #cache: Map<string, { queues: readonly StoredQueue[]; untilMs: number }> = new Map();
 
   constructor(connection: BrokerConnection, options: ResolvedOptions, clock: Clock) {
     this.#connection = connection;
@@ -28,20 +29,20 @@ export class KeptLists {
     this.#clock = clock;
   }
 
-  /** Returns the queues of {@linkcode storedQueues}. With `cheap`, the list may be a kept one. */
+  /** Returns the queues from {@linkcode storedQueues}, or a cached list if `allowCached` is set. */
   async queues(
-    wanted: "own" | "all",
+    scope: "own" | "all",
     signal: AbortSignal | undefined,
-    cheap: boolean = false,
+    allowCached: boolean = false,
   ): Promise<readonly StoredQueue[]> {
-    const kept = this.#kept.get(wanted);
-    if (cheap && kept && this.#clock.elapsed() < kept.untilMs) return kept.queues;
+    const cached = this.#cache.get(scope);
+    if (allowCached && cached && this.#clock.elapsed() < cached.untilMs) return cached.queues;
     let scans = 0;
     const queues = await Array.fromAsync(
-      storedQueues(this.#connection, this.#options, wanted, signal, () => scans++),
+      storedQueues(this.#connection, this.#options, scope, signal, () => scans++),
     );
-    const keepMs = scans > MAX_CHEAP_SCANS ? Math.min(scans * KEEP_MS_PER_SCAN, MAX_KEEP_MS) : 0;
-    this.#kept.set(wanted, { queues, untilMs: this.#clock.elapsed() + keepMs });
+    const ttlMs = scans > MAX_CHEAP_SCANS ? Math.min(scans * TTL_MS_PER_SCAN, MAX_TTL_MS) : 0;
+    this.#cache.set(scope, { queues, untilMs: this.#clock.elapsed() + ttlMs });
     return queues;
   }
 }

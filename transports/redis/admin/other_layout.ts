@@ -1,5 +1,6 @@
 /**
- * Finds and moves the messages that a change of the layout has left behind.
+ * Implements `moveFromOtherLayout`. A queue has different keys in the two storage layouts, `legacy`
+ * and `zset`, so switching layouts strands its messages until they are moved.
  *
  * @module
  */
@@ -10,8 +11,8 @@ import type { BrokerConnection } from "../connection.ts";
 import { FusedCalls } from "../receiving/fused_calls.ts";
 import type { QueueLayout } from "../layouts/layout.ts";
 
-/** Messages that are moved at a time. A crash can duplicate as many. */
-const PAGE = 100;
+/** The number of messages moved at a time, and so the most that a crash can duplicate. */
+const BATCH_SIZE = 100;
 
 /** The result of a move between the layouts. */
 export interface LayoutMove {
@@ -21,7 +22,7 @@ export interface LayoutMove {
   readonly left: number;
 }
 
-/** The parts of an open transport that a move needs. */
+/** The dependencies of `moveMessages`, taken from the open transport. */
 export interface MoveSetup {
   readonly connection: BrokerConnection;
   readonly context: { readonly clock: Clock };
@@ -29,19 +30,26 @@ export interface MoveSetup {
 }
 
 /**
- * Publishes the ready messages of `from` in order, and removes each when its copy is confirmed.
+ * Republishes the ready messages of `source` in order. Each batch is reserved like a worker's, and
+ * a message is acknowledged only once its copy is confirmed. If a copy is not confirmed, its
+ * original is requeued and the move rejects.
  *
- * @param needsAttempts True for a move to `zset`, where a message without `attempts` would no longer run.
+ * @param needsAttempts True when moving to `zset`, where a message without `attempts` would not
+ *   run. The copy of such an envelope gets `"attempts":0`.
  */
 export async function moveMessages(
   { connection, context: { clock }, publish }: MoveSetup,
   queue: string,
-  from: QueueLayout,
+  source: QueueLayout,
   needsAttempts: boolean,
 ): Promise<LayoutMove> {
-  const calls = new FusedCalls(from, connection, clock);
+  const calls = new FusedCalls(source, connection, clock);
   let moved = 0;
-  for (let jobs = await calls.reserve(PAGE); jobs.length > 0; jobs = await calls.reserve(PAGE)) {
+  for (
+    let jobs = await calls.reserve(BATCH_SIZE);
+    jobs.length > 0;
+    jobs = await calls.reserve(BATCH_SIZE)
+  ) {
     const copies = jobs.map(({ delivery: { body, headers } }) => ({
       body: (needsAttempts && countFaultOf(body, queue)?.mended) || body,
       headers,
@@ -50,14 +58,14 @@ export async function moveMessages(
       await calls.requeue(jobs);
       throw error;
     });
-    const copied = jobs.filter((_, at) => outcomes[at]!.status === "confirmed");
+    const copied = jobs.filter((_, index) => outcomes[index]!.status === "confirmed");
     await Promise.all([
       calls.requeue(jobs.filter((job) => !copied.includes(job))),
-      ...copied.map((job) => calls.settle(from.settle(job, { kind: "ack" }, clock.now()))),
+      ...copied.map((job) => calls.settle(source.settle(job, { kind: "ack" }, clock.now()))),
     ]);
     for (const outcome of outcomes) if (outcome.status !== "confirmed") throw outcome.error;
     moved += copied.length;
   }
-  const { delayed, inFlight } = await sizeOf(connection, from);
+  const { delayed, inFlight } = await sizeOf(connection, source);
   return { moved, left: delayed + inFlight };
 }

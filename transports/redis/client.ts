@@ -44,8 +44,8 @@ export interface RedisClient {
   /** Connects. Absent if the client connects automatically. */
   connect?(): Promise<void>;
   /**
-   * Creates a second client for blocking commands, which must run commands in order. The transport
-   * connects and closes that client. Without this method, an idle worker polls.
+   * Creates a second client for blocking commands. That client must run commands in order, and the
+   * transport connects and closes it. Without this method, an idle worker polls.
    */
   duplicate?(): RedisClient;
   /** Disconnects immediately. Pending calls reject. */

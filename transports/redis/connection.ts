@@ -3,12 +3,14 @@
  * `SupervisedConnection` schedules each _dial_ (connection attempt), with timeout and backoff. What
  * a dial does depends on who owns the client:
  *
- * - With the transport's _own_ clients, each dial creates a client and checks that the server
- *   accepts writes.
- * - The _user's_ client reconnects by itself, so a dial only waits for that, and then _probes_ the
- *   server with a harmless command. The transport never closes this client.
+ * - With the transport's _own_ clients, each dial creates a client and _probes_ the server with a
+ *   harmless command. Where possible, it also checks that the server is not a read-only replica.
+ *   A user's `Bun.redis` takes this path too, because the transport uses only duplicates of it.
+ * - The _user's_ client reconnects by itself, so a dial only waits for that, and then probes the
+ *   server. The transport never closes this client.
  *
- * A connection can be useless while its socket is open, so there are three further checks:
+ * A connection can be useless while its socket is open, so there are three further checks. With
+ * the user's client, the first needs its `reconnect` method, and the second that or `redial`.
  *
  * 1. `ReplyWatchdog` reconnects if pending commands get no reply.
  * 2. If an error or a periodic check shows that a failover has demoted the server, the connection
@@ -70,7 +72,7 @@ const STATE_POLL_INTERVAL_MS = 250;
 /** After this long without a reply, `afterProbe` probes the connection. */
 const PROBE_AFTER_MS = 10_000;
 
-/** How long reconnects may keep failing on the login before that counts as fatal. */
+/** How long reconnects may fail on the login before that is fatal, unless credentials rotate. */
 const LOGIN_REFUSAL_TIMEOUT_MS = 30_000;
 
 const CLOSED_MESSAGE = "the connection is closed";
@@ -109,7 +111,7 @@ export class BrokerConnection {
   #lastError: Error | undefined;
   readonly #loginRefusals: Refusals;
   /** True while the server has been refusing the login for `LOGIN_REFUSAL_TIMEOUT_MS` or longer. */
-  #isLoginRefusalFatal = false;
+  #hasLoginRefusalPersisted = false;
   /** True between a `disconnected` event and the next `connected` event. */
   #isReportedDown = false;
   #interruptions = 0;
@@ -155,7 +157,7 @@ export class BrokerConnection {
     return client !== undefined && client !== this.#drainingClient && client.connected !== false;
   }
 
-  /** How often the user's client has disconnected. It may then resend commands by itself. */
+  /** The number of times that the user's client has disconnected. It may then resend commands. */
   get interruptions(): number {
     return this.#interruptions;
   }
@@ -347,7 +349,8 @@ export class BrokerConnection {
   /**
    * Calls `send`, but first probes the connection if it has been silent for a long time. While a
    * process is frozen, its connection can die unnoticed, and a write sent on it would have an
-   * uncertain outcome. After a probe, the write fails as unsent instead, and is safe to retry.
+   * uncertain outcome. The probe reveals the dead connection, so the write fails as unsent instead,
+   * and is safe to retry.
    */
   afterProbe(key: string | undefined, send: () => Promise<RedisReply>): Promise<RedisReply> {
     if (
@@ -373,7 +376,7 @@ export class BrokerConnection {
     // A refused login may be temporary: a restarted server may get its users only later, and a
     // credentials function may return a new password.
     const mayRecover = isLoginRefused(cause) &&
-      (this.#source.rotates || !this.#isLoginRefusalFatal);
+      (this.#source.rotates || !this.#hasLoginRefusalPersisted);
     return new UnsentError(message, { fatal: fatal && !mayRecover, cause });
   }
 
@@ -404,21 +407,21 @@ export class BrokerConnection {
   }
 
   /**
-   * Stops sending, waits for the pending replies, and reconnects. The server refuses the pending
-   * commands too, and a refused publish is safe to retry. Disconnecting before its reply arrives
-   * would leave its outcome uncertain.
+   * Stops sending, waits for the pending replies, and reconnects. A server that has just refused
+   * one command, for example because it was demoted, is likely to refuse the pending ones too. A
+   * refused publish is safe to retry, but disconnecting before its reply would leave it uncertain.
    */
   async #drainAndReconnect(cause: Error): Promise<void> {
     if (!this.up || !this.#canReconnect) return;
     const client = this.#drainingClient = this.#supervised.current;
     this.#lastError = cause;
-    const isDrained = (): boolean =>
+    const isDrainedOrReplaced = (): boolean =>
       this.#pendingReplies === 0 || client !== this.#supervised.current;
     await withTimeout(
       DRAIN_TIMEOUT_MS,
       this.#context.clock,
       this.#closed,
-      (signal) => this.#supervised.until(isDrained, signal),
+      (signal) => this.#supervised.until(isDrainedOrReplaced, signal),
     );
     if (client === this.#supervised.current) this.#reconnect(cause);
     this.#drainingClient = undefined;
@@ -497,7 +500,7 @@ export class BrokerConnection {
   }
 
   #onSupervisorEvent(event: ConnectionStateEvent): void {
-    this.#isLoginRefusalFatal = event.code === "dialFailed" &&
+    this.#hasLoginRefusalPersisted = event.code === "dialFailed" &&
       this.#failedOnLogin(event.error) && this.#loginRefusals.record("login");
     if (event.code === "up") {
       this.#loginRefusals.forget("login");

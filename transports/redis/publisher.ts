@@ -64,7 +64,7 @@ const UNSENT: SendState = { sent: false };
 export interface PublishConnection {
   /** True if a command can be sent now. */
   readonly up: boolean;
-  /** How often the client has disconnected, if it is one that may then resend commands itself. */
+  /** The number of disconnects of a client that may then resend commands by itself. */
   readonly interruptions?: number;
   /** Sends a publish command, and resolves when the write is confirmed. */
   store(command: Command): Promise<unknown>;

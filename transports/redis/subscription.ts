@@ -80,7 +80,7 @@ export interface SourceSetup {
   readonly poll: PollBackOff;
   /** The number of jobs that a snapshot reads; undefined for a worker. */
   readonly maxDeliveries: number | undefined;
-  /** Called whenever an idle wait returns no jobs. */
+  /** Called when an idle wait returns no jobs, unless the subscription has stopped. */
   onEmpty(): void;
   /** Warns once if a reserve has shown that the server's ACL forbids the key of the crash marks. */
   warnIfMarksForbidden(): void;

@@ -59,9 +59,9 @@ export interface RedisTransport extends Transport {
   /** Counts a queue's messages atomically. It also works on a dead-letter queue. */
   size(queue: string, options?: SizeOptions | number): Promise<QueueSize>;
   /**
-   * Requeues in-flight messages whose lease never expires. Consumers with `retryAfterMs: null`
-   * leave such messages behind, as do some other SDKs on the legacy layout. Stop all of the queue's
-   * consumers first, or the messages that they are handling will run twice.
+   * Requeues in-flight messages that have no lease, or one that never expires. Consumers with
+   * `retryAfterMs: null` leave such messages behind, as do some other SDKs on the legacy layout.
+   * Stop all of the queue's consumers first, or the messages that they are handling will run twice.
    *
    * @param queue The queue's name.
    * @returns The number of such messages that were found.
@@ -161,8 +161,8 @@ export function redis(
     publish: ({ publish }, queue, messages, signal) => publish(queue, messages, signal),
     async listen({ connection, context, checks }, book) {
       const { queue, options: { snapshot } } = book;
-      // A snapshot is a tool's one-off read of the queue. Only workers run the startup checks.
       const queueLayout = layoutOf(queue);
+      // A snapshot is a tool's one-off read of the queue. Only workers run the startup checks.
       if (!snapshot) void checks.checkEviction(queueLayout);
       if (!snapshot && resolved.minReplicas === 0) void checks.checkReplicas(queueLayout);
       if (!snapshot && !sharesReadyList) {
@@ -201,7 +201,8 @@ export function redis(
       const doing = `move '${queue}' from the other layout`;
       const openState = use(doing, queue);
       if (sharesReadyList) return { moved: 0, left: 0 };
-      const source = otherLayout.queue(queue, true);
+      // Like a snapshot, the move reserves messages without incrementing their `attempts`.
+      const source = otherLayout.queue(queue, /* snapshot */ true);
       return await explainFailure(
         doing,
         moveMessages(openState, queue, source, resolved.layout === "zset"),
@@ -226,7 +227,7 @@ function createAdmin(options: ResolvedOptions, layoutOf: Layout["queue"]): Drive
       explainFailure(`count '${queue}'`, sizeOf(connection, layoutOf(queue))),
     peek: ({ browserOf }, queue, peekOptions) => browserOf(queue).peek(peekOptions),
     remove: ({ browserOf, context }, queue, messages) =>
-      browserOf(queue).remove(messages, context.bytes(16)),
+      browserOf(queue).remove(messages, /* tombstone */ context.bytes(16)),
     async *queues({ lists }, signal, cheap) {
       try {
         for (const { queue } of await lists.queues("own", signal, cheap)) yield queue;

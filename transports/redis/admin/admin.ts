@@ -1,6 +1,6 @@
 /**
  * Administrative operations of the Redis transport: counting a queue, warning a worker about risky
- * settings, and requeuing in-flight messages whose lease never expires.
+ * settings, and requeuing in-flight messages that would never be recovered otherwise.
  *
  * A _layout_ defines which keys hold a queue: `legacy` (plain lists) or `zset` (Laravel's).
  *
@@ -49,8 +49,9 @@ export async function snapshotSize(
 ): Promise<number> {
   const initial = await sizeOf(connection, layout);
   let { ready } = initial;
-  // Reserving zero jobs only moves due messages, a limited number per call. Concurrent publishes
-  // also grow the ready list, so `maxStillToMove` bounds the loop.
+  // Reserving zero jobs only moves due messages, a limited number per call, so repeat it until the
+  // ready list stops growing. Concurrent publishes could keep it growing forever, so also stop once
+  // it has grown by as many messages as were delayed or in flight.
   let maxStillToMove = initial.delayed + initial.inFlight;
   for (;;) {
     await connection.run(layout.settleAndReserve(0, [], clock.now()));
@@ -182,7 +183,7 @@ const REQUEUE_BATCH_SIZE = 500;
 /** The page size for reading in-flight values, each of which may be large. */
 const VALUES_PER_PAGE = 100;
 
-/** Requeues all in-flight messages whose lease never expires, and returns their number. */
+/** Requeues in-flight messages with no lease or one that never expires. Returns their number. */
 export async function requeueUnexpiring(
   connection: BrokerConnection,
   layout: QueueLayout,

@@ -143,6 +143,7 @@ export class Browser {
           return { ...page, moment: this.#revision };
         });
         const nextMember = members.length > count ? members.pop() : undefined;
+        // One extra byte per message limits the page size even if all messages are empty.
         let bytes = pageSize;
         if (overlaps) trail.rewind();
         for (let i = 0; i < members.length; i++) {
@@ -154,7 +155,7 @@ export class Browser {
           const peeked = { body, headers, state, cursor: `${stateIndex}_${start + i}` };
           if (state === "ready") {
             // `member` is a view that would keep its whole page in memory, so keep a copy. `body`
-            // is already one, unless a header frame was stripped from it.
+            // is such a copy, unless `#unpack` had to separate it from headers.
             const stored = body.length === member.length ? body : new Uint8Array(member);
             new Placed(peeked, { browser: this, index: start + i, moment, tried: false, stored });
           }
@@ -203,7 +204,10 @@ export class Browser {
     return origins.map((origin) => removed.delete(origin));
   }
 
-  /** Runs the script and starts a new revision. Returns each message's index, or -1 if gone. */
+  /**
+   * Runs the remove script and starts a new revision. For each message that the script handled,
+   * returns the index that it had, or -1 if it was already gone.
+   */
   async #removeBatch(batch: readonly Origin[], tombstone: Uint8Array): Promise<number[]> {
     const { places: { ready }, wakeKey } = this.#layout;
     const reply = await this.#connection.run({
@@ -232,12 +236,14 @@ export class Browser {
     for (const pages of LOOKBACK_PAGES) {
       const start = Math.max(0, index - Math.ceil(pages * count));
       const nearby = await this.#readRange(ready, start, index - start + count);
+      // A message that the peek has yielded exactly once is taken to precede the anchor.
       const beginsBeforeAnchor = start === 0 || trail.hasOnce(nearby[0]);
       if (!beginsBeforeAnchor) continue;
       const [offset, secondMatch] = nearby.flatMap((member, i) =>
         bytesEqual(member, stored) ? i : []
       );
       // If the anchor is gone, an identical message later in the list must not be mistaken for it.
+      // So the match must be unique, no later than `index`, and preceded only by yielded messages.
       const isAnchor = offset !== undefined && secondMatch === undefined &&
         start + offset <= index && trail.hasAll(nearby.slice(0, offset));
       if (isAnchor) return { start: start + offset, members: nearby.slice(offset, offset + count) };

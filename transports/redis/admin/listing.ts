@@ -6,7 +6,7 @@
  * - `zset`: the list `<prefix><queue>`, the sorted sets `…:delayed` and `…:reserved`, and
  *   `…:notify`, a list of tokens that wake up idle workers.
  *
- * A key counts only if its contents look like messages, which excludes other programs' lists.
+ * To exclude other programs' lists, a key counts only if `holdsMessages` accepts it.
  *
  * @module
  */
@@ -150,7 +150,8 @@ export async function hasTokens(connection: BrokerConnection, readyKey: string):
 
 /**
  * Returns true if a key's first or last element looks like a message envelope. A dead-letter queue
- * only has to be non-empty, because a poison message can consist of any bytes.
+ * is recognized by its `.dlq` suffix instead, and only has to be non-empty, because a poison
+ * message can consist of any bytes.
  */
 export async function holdsMessages(
   connection: BrokerConnection,

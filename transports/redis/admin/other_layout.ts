@@ -30,9 +30,9 @@ export interface MoveSetup {
 }
 
 /**
- * Republishes the ready messages of `source` in order. Each batch is reserved like a worker's, and
- * a message is acknowledged only once its copy is confirmed. If a copy is not confirmed, its
- * original is requeued and the move rejects.
+ * Republishes the ready messages of `source` in order. It reserves them in batches, and
+ * acknowledges each only once its copy is confirmed. If a copy is not confirmed, its original is
+ * requeued and the move rejects.
  *
  * @param needsAttempts True when moving to `zset`, where a message without `attempts` would not
  *   run. The copy of such an envelope gets `"attempts":0`.

@@ -19,10 +19,12 @@ it("a worker warns once if messages of its own subscription have expired", async
   const { place, queue } = fixture;
   for (const name of ["babelqueue", "other"]) await fixture.createSubscription(name);
   for (let n = 0; n < 2; n++) await fixture.send(B0);
-  // This does what the broker's periodic TTL check does. It is refused while another one runs.
+  // This does what the broker's periodic TTL check does. The expiry finishes after the request has
+  // returned, and the broker refuses another request while it runs or once the backlog is empty.
   await eventually(async () => {
+    if (await backlog(place, queue) === 0) return true;
     await admin(place, "POST", `${topicPath(queue)}/subscription/babelqueue/expireMessages/1`);
-    assert.equal(await backlog(place, queue), 0);
+    return false;
   });
 
   const worker = fixture.client({ deadLetter: true });

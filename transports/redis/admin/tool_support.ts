@@ -1,5 +1,6 @@
 /**
- * What a tool must know of Redis: the server, the layout, and where else the messages of a queue can lie.
+ * Implements `ToolSupport` for Redis, so that tools such as the CLI can show the server in use,
+ * and point to messages that are stored in another key layout, prefix or database.
  *
  * @module
  */
@@ -11,35 +12,40 @@ import type { KeptLists } from "./kept_lists.ts";
 import { hasTokens, type StoredQueue } from "./listing.ts";
 import type { ResolvedOptions } from "../options.ts";
 
-/** Makes the answers for tools. `open` returns the parts of the open transport. */
+/** Creates the `ToolSupport`. `getParts` returns the parts of the connected transport. */
 export function toolSupport(
   options: ResolvedOptions,
-  open: () => { readonly connection: BrokerConnection; readonly lists: KeptLists },
+  getParts: () => { readonly connection: BrokerConnection; readonly lists: KeptLists },
 ): ToolSupport {
   return {
     location: () => locationOf(options),
     async elsewhere(queues, signal) {
-      const sentences = new Set<string>();
-      let isBare = true;
-      for (const stored of await open().lists.queues("all", signal, true)) {
-        isBare = false;
-        // The dead letters of a queue are often all that it has.
+      const hints = new Set<string>();
+      let hasNoQueues = true;
+      for (const stored of await getParts().lists.queues("all", signal, true)) {
+        hasNoQueues = false;
+        // Also search for the dead-letter queue, because it is often all that is left of a queue.
         const wanted = queues.flatMap((queue) => [queue, `${queue}.dlq`]);
         for (const queue of wanted.length > 0 ? wanted : [stored.queue]) {
-          const query = queryOf(stored, queue);
+          const query = urlQueryToReach(stored, queue);
           if (query) {
-            sentences.add(
+            hints.add(
               `'${queue}' has messages in another layout or under another prefix: use ${query}.`,
             );
           }
         }
       }
-      return isBare ? await otherDatabases(open().connection, options) : [...sentences];
+      return hasNoQueues ? await databaseHints(getParts().connection, options) : [...hints];
     },
     async settingsBehind(name, queue) {
       const prefix = name.slice(0, -queue.length);
       const isLegacy = options.layout === "legacy";
-      if (!prefix.endsWith("queues:") && !(isLegacy && await hasTokens(open().connection, name))) {
+      // A prefix points to the zset layout if it ends like Laravel's, or if the list has the
+      // wake-up tokens that only that layout keeps.
+      if (
+        !prefix.endsWith("queues:") &&
+        !(isLegacy && await hasTokens(getParts().connection, name))
+      ) {
         return undefined;
       }
       return `layout=zset&prefix=${isLegacy ? "" : options.prefix}${prefix}`;
@@ -47,16 +53,16 @@ export function toolSupport(
   };
 }
 
-/** The URL overrules the options of the client. */
-function serverOf({ server, clientOptions }: ResolvedOptions): Readonly<Record<string, unknown>> {
+/** Merges the connection settings. The URL takes precedence over `clientOptions`. */
+function settingsOf({ server, clientOptions }: ResolvedOptions): Readonly<Record<string, unknown>> {
   return { ...clientOptions, ...server };
 }
 
 function locationOf(options: ResolvedOptions): BrokerLocation {
   const { client, cluster, layout, prefix } = options;
-  const ofLayout = { layout, ...(layout === "zset" && { prefix }) };
-  if (client !== undefined) return { host: null, settings: ofLayout };
-  const server = serverOf(options);
+  const layoutSettings = { layout, ...(layout === "zset" && { prefix }) };
+  if (client !== undefined) return { host: null, settings: layoutSettings };
+  const server = settingsOf(options);
   const { db = 0, keyPrefix, sentinels, name } = server;
   const nodes = (cluster ?? sentinels ?? [server]) as readonly Readonly<Record<string, unknown>>[];
   return {
@@ -67,33 +73,39 @@ function locationOf(options: ResolvedOptions): BrokerLocation {
       ...(sentinels !== undefined && { master: `${name}` }),
       ...(cluster === undefined && { database: `${db}` }),
       ...(keyPrefix ? { keyPrefix: `${keyPrefix}` } : {}),
-      ...ofLayout,
+      ...layoutSettings,
     },
   };
 }
 
-/** Returns the query of a URL under which a stored queue has this name, unless this transport finds it so. */
-function queryOf(
-  { queue: name, prefix: known, own }: StoredQueue,
+/**
+ * Returns the URL query with which a transport would find the stored queue under the name `queue`.
+ * Returns undefined if no query would, or if this transport already does.
+ */
+function urlQueryToReach(
+  { queue: storedName, prefix: storedPrefix, own }: StoredQueue,
   queue: string,
 ): string | undefined {
-  const key = (known ?? "") + name;
-  if ((own && name === queue) || !key.endsWith(queue)) return undefined;
+  const key = (storedPrefix ?? "") + storedName;
+  if ((own && storedName === queue) || !key.endsWith(queue)) return undefined;
   const prefix = key.slice(0, -queue.length);
-  if (prefix === "" && known === undefined) return "layout=legacy";
-  return prefix === known || prefix.endsWith(":") ? `layout=zset&prefix=${prefix}` : undefined;
+  if (prefix === "" && storedPrefix === undefined) return "layout=legacy";
+  return prefix === storedPrefix || prefix.endsWith(":")
+    ? `layout=zset&prefix=${prefix}`
+    : undefined;
 }
 
-async function otherDatabases(
+/** Returns a hint if the selected database is empty while others on the server have keys. */
+async function databaseHints(
   connection: BrokerConnection,
   options: ResolvedOptions,
 ): Promise<string[]> {
   const [server] = await connection.servers();
   if (options.client !== undefined || options.cluster !== undefined) return [];
-  // A user without the right to ask has no use for this hint.
+  // Skip the hint if the Redis user may not run `INFO`.
   const info = await server!.call(["INFO", "keyspace"]).then(replyText, () => "");
-  const used = [...info.matchAll(/^db(\d+):/gm)].map(([, number]) => number);
-  const { db = 0 } = serverOf(options);
-  if (used.length === 0 || used.includes(`${db}`)) return [];
-  return [`The database ${db} is empty; these databases have keys: ${used.join(", ")}.`];
+  const usedDbs = [...info.matchAll(/^db(\d+):/gm)].map(([, number]) => number);
+  const { db = 0 } = settingsOf(options);
+  if (usedDbs.length === 0 || usedDbs.includes(`${db}`)) return [];
+  return [`The database ${db} is empty; these databases have keys: ${usedDbs.join(", ")}.`];
 }

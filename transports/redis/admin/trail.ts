@@ -1,54 +1,58 @@
 /**
- * The messages that a peek has given, so that it finds its place again when others have removed some.
+ * Remembers which messages a peek has returned. `browser.ts` reads a list by index, and indexes
+ * shift when other clients remove messages. It then steps back, and uses this _trail_ to find its
+ * position and to skip the messages that it has already returned.
  *
  * @module
  */
 
-/** Keeps a fingerprint of 8 bytes for each message, in the order of the list. */
+/** Keeps an 8-byte fingerprint of each message, in list order. */
 export class Trail {
-  readonly #prints: number[] = [];
-  /** While the peek reads known messages again: the place from which the next one is looked for. */
-  #again: number | undefined;
+  readonly #fingerprints: number[] = [];
+  /** While known messages are being reread, the index from which to search for the next one. */
+  #rereadIndex: number | undefined;
 
-  /** Returns true when exactly one message of the trail has this value. */
+  /** Returns true if exactly one message in the trail has this value. */
   hasOnce(member: Uint8Array | undefined): boolean {
     if (member === undefined) return false;
-    const print = fingerprintOf(member);
-    const first = this.#prints.indexOf(print);
-    return first >= 0 && first === this.#prints.lastIndexOf(print);
+    const fingerprint = fingerprintOf(member);
+    const first = this.#fingerprints.indexOf(fingerprint);
+    return first >= 0 && first === this.#fingerprints.lastIndexOf(fingerprint);
   }
 
-  /** Returns true when the peek has given all of these in this order. Others between them may have been removed. */
+  /** Returns true if the trail has all `members` in this order, possibly with others between. */
   hasAll(members: readonly Uint8Array[]): boolean {
-    let at = this.#prints.length;
+    let index = this.#fingerprints.length;
     return members.toReversed().every((member) => {
-      at = at > 0 ? this.#prints.lastIndexOf(fingerprintOf(member), at - 1) : -1;
-      return at >= 0;
+      index = index > 0 ? this.#fingerprints.lastIndexOf(fingerprintOf(member), index - 1) : -1;
+      return index >= 0;
     });
   }
 
-  /** Says that the peek has stepped back. */
+  /** Notes that the peek has stepped back, so the next messages may already be in the trail. */
   rewind(): void {
-    this.#again = 0;
+    this.#rereadIndex = 0;
   }
 
-  /** Adds the next message of the list. It returns false for one that is only read again. */
+  /** Adds the list's next message. Returns false, and adds nothing, if it is only being reread. */
   add(member: Uint8Array): boolean {
-    const print = fingerprintOf(member);
-    const known = this.#again === undefined ? -1 : this.#prints.indexOf(print, this.#again);
-    this.#again = known < 0 ? undefined : known + 1;
-    if (known < 0) this.#prints.push(print);
-    return known < 0;
+    const fingerprint = fingerprintOf(member);
+    const knownIndex = this.#rereadIndex === undefined
+      ? -1
+      : this.#fingerprints.indexOf(fingerprint, this.#rereadIndex);
+    this.#rereadIndex = knownIndex < 0 ? undefined : knownIndex + 1;
+    if (knownIndex < 0) this.#fingerprints.push(fingerprint);
+    return knownIndex < 0;
   }
 }
 
-/** A hash of 53 bits. It reads four bytes at a time, because every message of a peek needs one. */
+/** Computes a 53-bit hash. It runs on every peeked message, so it reads four bytes at a time. */
 function fingerprintOf(bytes: Uint8Array): number {
   const { length } = bytes;
   let [high, low] = [0x811c9dc5 ^ length, 0x9e3779b9 | 0];
-  for (let at = 0; at < length; at += 4) {
-    // Behind the end a byte is undefined, which counts as 0.
-    const word = bytes[at]! | bytes[at + 1]! << 8 | bytes[at + 2]! << 16 | bytes[at + 3]! << 24;
+  for (let i = 0; i < length; i += 4) {
+    // Bytes past the end are undefined, which the bitwise operators treat as 0.
+    const word = bytes[i]! | bytes[i + 1]! << 8 | bytes[i + 2]! << 16 | bytes[i + 3]! << 24;
     high = Math.imul(high ^ word, 0x85ebca6b);
     high ^= high >>> 15;
     low = Math.imul(low ^ word, 0xc2b2ae35) + high | 0;

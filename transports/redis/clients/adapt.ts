@@ -1,5 +1,6 @@
 /**
- * Recognises the user's client by its shape and picks its adapter.
+ * Detects which Redis library the user's client comes from, by the methods that it has, and wraps
+ * the client in that library's adapter.
  *
  * @module
  */
@@ -11,7 +12,7 @@ import { denoRedisClient, type DenoRedisLike } from "./deno_redis.ts";
 import { ioredisClient, type IoredisLike } from "./ioredis.ts";
 import { nodeRedisClient, type NodeRedisLike } from "./node_redis.ts";
 
-/** A client that `redis({ client })` takes. */
+/** A client that can be passed to `redis({ client })`. */
 export type RedisClientLike =
   | RedisClient
   | IoredisLike
@@ -19,44 +20,46 @@ export type RedisClientLike =
   | DenoRedisLike
   | BunRedisLike;
 
-/** The user's client, or the source of duplicates of it. */
+/** The user's client in its adapter or, for Bun, a factory that duplicates the client. */
 export type AdaptedClient = RedisClient | BunClients;
 
 /**
- * Adapts a client.
+ * Wraps the user's client in the adapter for its library.
  *
- * @throws {BabelQueueError} `invalid_option` when the client cannot give replies as bytes, or is none.
+ * @throws {BabelQueueError} `invalid_option` if it is no Redis client, or cannot return bytes.
  */
 export function adapted(client: unknown): AdaptedClient {
   if (typeof client !== "object" || client === null) refuse("it must be a Redis client");
-  const has = (name: string): boolean =>
+  const hasMethod = (name: string): boolean =>
     typeof (client as Record<string, unknown>)[name] === "function";
-  if (has("callBuffer")) return ioredisClient(client as IoredisLike);
-  if (has("withTypeMapping")) return nodeRedisClient(client as NodeRedisLike);
+  if (hasMethod("callBuffer")) return ioredisClient(client as IoredisLike);
+  if (hasMethod("withTypeMapping")) return nodeRedisClient(client as NodeRedisLike);
   // node-redis 4 has sendCommand() too, but no close().
-  if (has("sendCommand") && has("close")) return denoRedisClient(client as DenoRedisLike);
-  if (has("sendCommand")) {
+  if (hasMethod("sendCommand") && hasMethod("close")) {
+    return denoRedisClient(client as DenoRedisLike);
+  }
+  if (hasMethod("sendCommand")) {
     refuse("this version of node-redis turns replies into text; version 5 or newer is needed");
   }
-  if (has("send") && has("duplicate")) {
+  if (hasMethod("send") && hasMethod("duplicate")) {
     return new BunClients(client as BunRedisLike);
   }
-  if (has("call")) return client as RedisClient;
+  if (hasMethod("call")) return client as RedisClient;
   refuse("it has neither callBuffer(), sendCommand() nor call()");
 }
 
-/** Tells a client from a URL and from options. */
+/** Distinguishes a client from a URL or an options object. */
 export function isClient(value: unknown): value is RedisClientLike {
   return ["call", "callBuffer", "sendCommand", "send"].some((method) =>
     typeof Object(value)[method] === "function"
   );
 }
 
-function refuse(why: string): never {
-  throw new BabelQueueError("invalid_option", `Cannot use option 'client': ${why}`);
+function refuse(reason: string): never {
+  throw new BabelQueueError("invalid_option", `Cannot use option 'client': ${reason}`);
 }
 
-/** Sends a command. A user's client may throw; this function always rejects instead. */
+/** Sends a command. If a user's client throws synchronously, the error becomes a rejection. */
 export function callClient(
   client: RedisClient,
   args: readonly RedisArgument[],

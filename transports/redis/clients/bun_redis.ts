@@ -1,6 +1,10 @@
 /**
  * The adapter for `Bun.redis` and other instances of `Bun.RedisClient`.
  *
+ * Bun decodes every reply as UTF-8, which corrupts binary messages. So commands that can return a
+ * message run inside a Lua wrapper, which encodes each byte above 127 as the character with that
+ * code point. Converting the decoded text to Latin-1 then restores the original bytes.
+ *
  * @module
  */
 
@@ -17,28 +21,29 @@ import { isAnswer, UnsentError } from "../errors.ts";
 
 declare const Bun: { SHA1: { hash(text: string, encoding: "hex"): string } };
 
-/** More than the protocol adds to a word of a command. */
-const FRAME_BYTES = 20;
+/** An upper bound on the framing bytes that the Redis protocol adds to each argument. */
+const MAX_FRAMING_BYTES = 20;
 
-/** The part of a `Bun.RedisClient` that the transport uses. It is structural, so it needs none of Bun's types. */
+/** The part of `Bun.RedisClient` that the transport uses. It does not depend on Bun's types. */
 export interface BunRedisLike {
-  /** True when a command would be sent now. */
+  /** True if a command would be sent immediately. */
   readonly connected: boolean;
-  /** The bytes of an incomplete reply, plus those that wait to be written. */
+  /** The bytes of a partly received reply, plus the bytes that are waiting to be written. */
   readonly bufferedAmount?: number;
-  /** Sends a command. Its arguments may be bytes, but the strings of its reply are text. */
+  /** Sends a command. Arguments may be bytes, but strings in the reply are decoded as text. */
   send(command: string, args: never[]): Promise<unknown>;
-  /** Makes a client with the same address and options. */
+  /** Creates a client with the same address and options. */
   duplicate(): Promise<BunRedisLike>;
-  /** Connects. */
+  /** Connects to the server. */
   connect(): Promise<unknown>;
-  /** Disconnects at once. */
+  /** Disconnects immediately. */
   close(): void;
 }
 
 /**
- * Makes each connection as a duplicate of the user's client, and never uses that client itself. Bun reports no
- * lost connection, and stops reconnecting after some tries, so the transport replaces a duplicate that has failed.
+ * Creates each connection as a duplicate of the user's client, which is never used directly. Bun
+ * does not report a lost connection, and stops reconnecting after a number of attempts, so the
+ * transport has to be able to replace a failed client.
  */
 export class BunClients implements OwnClients {
   declare readonly cluster?: never;
@@ -58,26 +63,27 @@ export class BunClients implements OwnClients {
 class BunClient implements OwnClient {
   readonly #client: BunRedisLike;
   #listener: ConnectionListener | undefined;
-  /** The most that Bun's buffers can hold, unless bytes have arrived since the last look. */
-  #explained = 0;
+  /** The most that Bun's buffers can hold if no bytes have arrived since `bytesRead` was read. */
+  #maxExpectedBuffered = 0;
   #bytesRead = 0;
-  /** The option `minReplicas` is refused beside a client. */
+  /** Never waits for replicas, because `minReplicas` cannot be combined with `client`. */
   readonly store: OwnClient["store"] = this.call;
 
   constructor(client: BunRedisLike) {
     this.#client = client;
   }
 
+  /** An estimate: growth of Bun's buffers counts as received, unless sent commands explain it. */
   get bytesRead(): number {
     const buffered = this.#client.bufferedAmount ?? 0;
-    this.#bytesRead += Math.max(0, buffered - this.#explained);
-    this.#explained = buffered;
+    this.#bytesRead += Math.max(0, buffered - this.#maxExpectedBuffered);
+    this.#maxExpectedBuffered = buffered;
     return this.#bytesRead;
   }
 
   async connect(): Promise<void> {
     const connecting = this.#client.connect();
-    // Only a waiting command gets the reason of a refused login.
+    // If the login is refused, Bun passes the reason only to a pending command, so send one.
     const probe = this.#client.send("ECHO", ["role"] as never[]).catch((error) => error);
     await connecting.catch(async (error) => Promise.reject(await probe ?? error));
     // Bun selects the database after `connect` has resolved, and disconnects if that is refused.
@@ -86,15 +92,18 @@ class BunClient implements OwnClient {
   }
 
   async call(args: readonly RedisArgument[], _key?: string, source?: string): Promise<RedisReply> {
-    const scripted = asScript(args, source);
-    const [command, ...rest] = scripted ?? args;
-    for (const word of scripted ?? args) this.#explained += Buffer.byteLength(word) + FRAME_BYTES;
+    const wrappedCommand = wrapCommand(args, source);
+    const [command, ...rest] = wrappedCommand ?? args;
+    for (const word of wrappedCommand ?? args) {
+      this.#maxExpectedBuffered += Buffer.byteLength(word) + MAX_FRAMING_BYTES;
+    }
     try {
       if (!this.#client.connected) throw new UnsentError("the connection is closed");
       const reply = await this.#client.send(command as string, rest as never[]);
-      return replyOf(reply, scripted ? "latin1" : "utf8");
+      return toRedisReply(reply, wrappedCommand ? "latin1" : "utf8");
     } catch (cause) {
-      // Bun gives every error a code, which would mark an error reply as an error of the connection.
+      // Bun sets `code` on every error, so `isAnswer` would mistake an error reply from the server
+      // for a connection error. Test a copy that has no code.
       const error = new Error(messageOf(cause), { cause });
       if (isAnswer(error)) throw error;
       this.#listener?.(false, error);
@@ -112,11 +121,8 @@ class BunClient implements OwnClient {
   }
 }
 
-/**
- * Bun decodes every reply as UTF-8, which destroys other bytes. So this wraps a script, and the server sends each
- * byte above 127 as the character of that number. Text in ASCII is only scanned.
- */
-function wrapped(source: RedisArgument): string {
+/** Wraps a script so that its reply survives UTF-8 decoding. ASCII strings are only scanned. */
+function wrapScript(source: RedisArgument): string {
   return String.raw`local function run() ${source}
 end
 local wide
@@ -135,28 +141,28 @@ end
 return encode(run())`;
 }
 
-/** The SHA-1 of each wrapped script, by that of the script. */
+/** Maps each script's SHA-1 to the SHA-1 of its wrapped version. */
 const WRAPPED_SHAS: Record<string, string> = {};
 
-/** Returns a command whose reply can hold a message as the call of a wrapped script, and nothing for any other. */
-function asScript(args: readonly RedisArgument[], source?: string): RedisArgument[] | undefined {
+/** Rewrites a command that can return a message as a wrapped script. Undefined for all others. */
+function wrapCommand(args: readonly RedisArgument[], source?: string): RedisArgument[] | undefined {
   const [command, first, ...rest] = args as [string, RedisArgument, ...RedisArgument[]];
-  if (command === "EVAL") return [command, wrapped(first), ...rest];
+  if (command === "EVAL") return [command, wrapScript(first), ...rest];
   if (command === "LRANGE" || command === "ZRANGE") {
-    return ["EVAL", wrapped("return redis.pcall(unpack(ARGV))"), "1", first, ...args];
+    return ["EVAL", wrapScript("return redis.pcall(unpack(ARGV))"), "1", first, ...args];
   }
   if (source === undefined) return undefined;
   return [
     command,
-    WRAPPED_SHAS[first as string] ??= Bun.SHA1.hash(wrapped(source), "hex"),
+    WRAPPED_SHAS[first as string] ??= Bun.SHA1.hash(wrapScript(source), "hex"),
     ...rest,
   ];
 }
 
-/** Turns strings into bytes, and a map of RESP3 into the flat list of RESP2. */
-function replyOf(reply: unknown, encoding: "latin1" | "utf8"): RedisReply {
+/** Converts strings to bytes, and a RESP3 map to the flat list that RESP2 would return. */
+function toRedisReply(reply: unknown, encoding: "latin1" | "utf8"): RedisReply {
   if (typeof reply === "string") return Buffer.from(reply, encoding);
   if (typeof reply !== "object" || reply === null) return reply as RedisReply;
   const items = Array.isArray(reply) ? reply : Object.entries(reply).flat();
-  return items.map((item) => replyOf(item, encoding));
+  return items.map((item) => toRedisReply(item, encoding));
 }

@@ -1,8 +1,13 @@
 /**
- * The transport's client for a Redis Cluster: it sends each command to the master of its slot.
+ * The transport's own Redis Cluster client. It sends each command to the master that owns the key's
+ * hash slot, and follows `MOVED` and `ASK` redirects.
  *
- * The `Cluster` of ioredis repeats a command whose connection was lost, and reports a command that never left with the
- * same error. This one repeats only what a node has refused, so the transport knows what may have been written.
+ * The `Cluster` class of ioredis resends a command whose connection was lost, and uses the same
+ * error for a command that was never sent. This client resends only commands that a node has
+ * refused, so the transport knows which writes may have happened.
+ *
+ * If a slot's master is unusable, the slot has an _outage_. Its commands fail as unsent, while
+ * `#recover` reloads the slot map until the slot has a working master. Other slots keep working.
  *
  * @module
  */
@@ -21,21 +26,23 @@ import { connectionError, isAnswer, UnsentError } from "../errors.ts";
 import { firstAnswer } from "./first_answer.ts";
 import { type Address, addressText, distinct, type ServerClient } from "./server.ts";
 
-/** Maximum number of tries of a command that nodes redirect, or refuse while its slot moves. */
+/** Maximum attempts for a command that nodes redirect, or refuse while its slot migrates. */
 const MAX_TRIES = 16;
-/** Pause after `TRYAGAIN`, and the first pause between two looks for a new master, in milliseconds. */
+/** The pause after `TRYAGAIN`, and the initial pause between checks for a new master. */
 const PAUSE_MS = 100;
-/** Longest pause between two looks for a new master, in milliseconds. */
+/** The longest pause between checks for a new master. */
 const MAX_PAUSE_MS = 500;
-/** Timeout of a connect to one node, in milliseconds. */
-const NODE_TIMEOUT_MS = 5_000;
+const CONNECT_TIMEOUT_MS = 5_000;
 const REDIRECT = /^(MOVED|ASK) \d+ (.*):(\d+)$/;
 
-/** The parts of a {@linkcode ClusterClient}. */
+/** The settings and dependencies of a {@linkcode ClusterClient}. */
 export interface ClusterSetup {
-  /** The nodes that the user has named. */
+  /** The nodes that the user configured. */
   readonly seeds: readonly Address[];
-  /** The masters and replicas that the cluster has named last. All clients of a transport share it, because a seed may die. */
+  /**
+   * The masters and replicas that the cluster last reported. All of a transport's clients share
+   * this object, because the seeds may go down.
+   */
   readonly known: { members: readonly Address[] };
   readonly keyPrefix: string;
   readonly clock: Clock;
@@ -44,22 +51,23 @@ export interface ClusterSetup {
   dial(address: Address, signal: AbortSignal): Promise<ServerClient>;
 }
 
-/** Connects to a node when a command needs it. It is lost only when no node answers. */
+/** Connects to nodes on demand. It reports a lost connection only if no node answers. */
 export class ClusterClient implements OwnClient {
   readonly cluster = true;
   readonly keyPrefix: string;
   readonly #setup: ClusterSetup;
   readonly #closing: AbortController = new AbortController();
-  readonly #dials: Map<string, Promise<ServerClient>> = new Map();
-  readonly #open: Set<ServerClient> = new Set();
-  /** The slots whose master cannot be used, each with the reason. */
+  /** The pending or open connection to each node, by `host:port`. */
+  readonly #connections: Map<string, Promise<ServerClient>> = new Map();
+  readonly #openNodes: Set<ServerClient> = new Set();
+  /** The slots that have an outage, each with its latest error. */
   readonly #outages: Map<number, Error> = new Map();
-  /** The master of each slot. */
-  #owners: (Address | undefined)[] = [];
-  /** Counts the reads of the slots. Each begins at another node, because one node may be cut off from the others. */
-  #reads = 0;
-  #reading: Promise<void> | undefined;
-  #recovering = false;
+  /** The slot map: the master's address, indexed by slot. */
+  #slotOwners: (Address | undefined)[] = [];
+  /** Each load of the slot map starts at the next node, because any node may be isolated. */
+  #slotLoadCount = 0;
+  #slotLoad: Promise<void> | undefined;
+  #isRecovering = false;
   #listener: ConnectionListener | undefined;
 
   constructor(setup: ClusterSetup) {
@@ -68,26 +76,26 @@ export class ClusterClient implements OwnClient {
   }
 
   get bytesRead(): number {
-    return [...this.#open].reduce((sum, { bytesRead = 0 }) => sum + bytesRead, 0);
+    return [...this.#openNodes].reduce((sum, { bytesRead = 0 }) => sum + bytesRead, 0);
   }
 
   connect(): Promise<void> {
-    return this.#readSlots();
+    return this.#loadSlots();
   }
 
   call(args: readonly RedisArgument[], key?: string): Promise<RedisReply> {
-    return key === undefined ? this.#callAny(args) : this.#route(args, key, false);
+    return key === undefined ? this.#callAnyNode(args) : this.#route(args, key, false);
   }
 
   store(args: readonly RedisArgument[], key: string): Promise<RedisReply> {
     return this.#route(args, key, true);
   }
 
-  /** Rejects when a master cannot be reached, because the answers of the others would be incomplete. */
+  /** Rejects if any master is unreachable, because results from the others would be incomplete. */
   async masters(): Promise<readonly ServerClient[]> {
-    await this.#readSlots();
-    const owners = [...new Set(this.#owners)].filter((owner) => owner !== undefined);
-    return [...new Set(await Promise.all(owners.map((owner) => this.#node(owner))))];
+    await this.#loadSlots();
+    const owners = [...new Set(this.#slotOwners)].filter((owner) => owner !== undefined);
+    return [...new Set(await Promise.all(owners.map((owner) => this.#connectionTo(owner))))];
   }
 
   onConnection(listener: ConnectionListener): () => void {
@@ -97,46 +105,48 @@ export class ClusterClient implements OwnClient {
 
   async close(): Promise<void> {
     this.#closing.abort(new Error("the connection is closed"));
-    await Promise.all([...this.#open].map((node) => node.close()));
+    await Promise.all([...this.#openNodes].map((node) => node.close()));
   }
 
-  async #callAny(args: readonly RedisArgument[]): Promise<RedisReply> {
-    if (this.#open.size === 0) await this.#readSlots();
-    const [node] = this.#open;
-    if (node === undefined) throw unsent(new Error("no node of the cluster is connected"));
+  async #callAnyNode(args: readonly RedisArgument[]): Promise<RedisReply> {
+    if (this.#openNodes.size === 0) await this.#loadSlots();
+    const [node] = this.#openNodes;
+    if (node === undefined) throw unsentError(new Error("no node of the cluster is connected"));
     return await node.call(args);
   }
 
-  async #route(args: readonly RedisArgument[], key: string, stores: boolean): Promise<RedisReply> {
+  async #route(args: readonly RedisArgument[], key: string, isStore: boolean): Promise<RedisReply> {
     const slot = slotOf(this.keyPrefix + key);
-    /** The node that takes over the slot, after an `ASK`. */
+    // After an `ASK` redirect, the node that is importing the slot.
     let importer: Address | undefined;
     for (let tries = 1;; tries++) {
       const outage = this.#outages.get(slot);
-      if (outage !== undefined) throw unsent(outage);
-      const address = importer ?? this.#owners[slot];
-      const node = await this.#node(address).catch((error) => {
-        this.#failed(slot, error);
-        throw unsent(error);
+      if (outage !== undefined) throw unsentError(outage);
+      const address = importer ?? this.#slotOwners[slot];
+      const node = await this.#connectionTo(address).catch((error) => {
+        this.#recordOutage(slot, error);
+        throw unsentError(error);
       });
       const send = (): Promise<RedisReply> => {
         if (importer !== undefined) node.call(["ASKING"]).catch(() => {});
         return node.call(args);
       };
       try {
-        return await (stores ? node.replicated(send) : send());
+        return await (isStore ? node.replicated(send) : send());
       } catch (error) {
         const text = isAnswer(error) ? messageOf(error) : "";
         const [, redirect, host, port] = REDIRECT.exec(text) ?? [];
-        if (!node.connected || text.startsWith("CLUSTERDOWN")) this.#failed(slot, error);
-        // A master without its replicas may have been replaced.
-        else if (redirect === "MOVED" || error instanceof UnsentError) this.#refresh();
+        if (!node.connected || text.startsWith("CLUSTERDOWN")) this.#recordOutage(slot, error);
+        // `UnsentError` means that the master is missing replicas, so it may have been replaced.
+        else if (redirect === "MOVED" || error instanceof UnsentError) {
+          this.#refreshSlots();
+        }
         if (redirect === undefined && !text.startsWith("TRYAGAIN")) throw error;
-        if (tries === MAX_TRIES) throw unsent(asError(error));
-        const named = redirect ? { host: host || address!.host, port: Number(port) } : undefined;
-        importer = redirect === "ASK" ? named : undefined;
-        if (redirect === "MOVED") this.#owners[slot] = named;
-        // Two nodes can name each other for a moment.
+        if (tries === MAX_TRIES) throw unsentError(asError(error));
+        const target = redirect ? { host: host || address!.host, port: Number(port) } : undefined;
+        importer = redirect === "ASK" ? target : undefined;
+        if (redirect === "MOVED") this.#slotOwners[slot] = target;
+        // Pause after `TRYAGAIN` or repeated redirects. Two nodes may briefly point to each other.
         if (redirect === undefined || tries > 2) {
           await this.#setup.clock.sleep(PAUSE_MS, this.#closing.signal);
         }
@@ -144,67 +154,76 @@ export class ClusterClient implements OwnClient {
     }
   }
 
-  /** Returns the connection to a node. Calls for one node resolve in their order. */
-  #node(address: Address | undefined): Promise<ServerClient> {
+  /** Returns a node's connection, opening it if needed. Calls for one node resolve in order. */
+  #connectionTo(address: Address | undefined): Promise<ServerClient> {
     if (address === undefined) return Promise.reject(new Error("no master serves the slot"));
     const name = addressText(address);
-    let dial = this.#dials.get(name);
-    if (dial === undefined) {
-      this.#dials.set(name, dial = this.#dial(address));
-      void dial.then((node) => node.untilEnded().then(() => this.#open.delete(node)), () => {})
-        .then(() => this.#dials.delete(name));
+    let connection = this.#connections.get(name);
+    if (connection === undefined) {
+      this.#connections.set(name, connection = this.#dial(address));
+      void connection.then(
+        (node) => node.untilEnded().then(() => this.#openNodes.delete(node)),
+        () => {},
+      )
+        .then(() => this.#connections.delete(name));
     }
-    return dial;
+    return connection;
   }
 
   async #dial(address: Address): Promise<ServerClient> {
     const { clock, dial } = this.#setup;
     const { signal } = this.#closing;
-    const late = (): Error =>
-      new Error(`no answer from ${addressText(address)} within ${NODE_TIMEOUT_MS} ms`);
+    const timeoutError = (): Error =>
+      new Error(`no answer from ${addressText(address)} within ${CONNECT_TIMEOUT_MS} ms`);
     signal.throwIfAborted();
-    const node = await withTimeout(NODE_TIMEOUT_MS, clock, signal, (o) => dial(address, o), late);
+    const node = await withTimeout(
+      CONNECT_TIMEOUT_MS,
+      clock,
+      signal,
+      (dialSignal) => dial(address, dialSignal),
+      timeoutError,
+    );
     if (signal.aborted) void node.close();
-    this.#open.add(node);
+    this.#openNodes.add(node);
     return node;
   }
 
-  #refresh(): void {
-    this.#readSlots().catch(() => {});
+  #refreshSlots(): void {
+    this.#loadSlots().catch(() => {});
   }
 
-  #readSlots(): Promise<void> {
-    return this.#reading ??= this.#askForSlots().finally(() => this.#reading = undefined);
+  #loadSlots(): Promise<void> {
+    return this.#slotLoad ??= this.#fetchSlots().finally(() => this.#slotLoad = undefined);
   }
 
-  async #askForSlots(): Promise<void> {
+  async #fetchSlots(): Promise<void> {
     const { seeds, known, clock } = this.#setup;
-    const all = distinct([...seeds, ...known.members]);
-    const first = this.#reads++ % all.length;
-    const nodes = [...all.slice(first), ...all.slice(0, first)];
-    const ask = async (address: Address): Promise<SlotRange[]> =>
-      rangesOf(await (await this.#node(address)).call(["CLUSTER", "SLOTS"]), address);
-    const ranges = await firstAnswer(nodes, ask, clock, this.#closing.signal);
-    this.#owners = new Array(SLOTS);
-    for (const { from, to, nodes } of ranges) this.#owners.fill(nodes[0], from, to + 1);
+    const addresses = distinct([...seeds, ...known.members]);
+    const startIndex = this.#slotLoadCount++ % addresses.length;
+    const nodes = [...addresses.slice(startIndex), ...addresses.slice(0, startIndex)];
+    const queryNode = async (address: Address): Promise<SlotRange[]> =>
+      parseRanges(await (await this.#connectionTo(address)).call(["CLUSTER", "SLOTS"]), address);
+    const ranges = await firstAnswer(nodes, queryNode, clock, this.#closing.signal);
+    this.#slotOwners = new Array(SLOTS);
+    for (const { from, to, nodes } of ranges) this.#slotOwners.fill(nodes[0], from, to + 1);
     known.members = distinct(ranges.flatMap(({ nodes }) => nodes));
   }
 
-  #failed(slot: number, error: unknown): void {
+  #recordOutage(slot: number, error: unknown): void {
     if (this.#closing.signal.aborted) return;
     this.#outages.set(slot, asError(error));
-    if (!this.#recovering) void this.#recover(asError(error));
+    if (!this.#isRecovering) void this.#recover(asError(error));
   }
 
-  /** Reads the slots until each one with an outage has a master that works. */
+  /** Reloads the slot map until every slot with an outage has a working master. */
   async #recover(cause: Error): Promise<void> {
     const { clock, watcher } = this.#setup;
     const { signal } = this.#closing;
-    this.#recovering = true;
+    this.#isRecovering = true;
     watcher?.outage(cause);
     for (let round = 1; this.#outages.size > 0; round++) {
       try {
-        await this.#readSlots();
+        await this.#loadSlots();
       } catch (error) {
         return this.#listener?.(false, asError(error));
       }
@@ -215,14 +234,15 @@ export class ClusterClient implements OwnClient {
       }
       if (signal.aborted) return;
     }
-    this.#recovering = false;
+    this.#isRecovering = false;
     watcher?.recovered();
   }
 
+  /** Clears the slot's outage if its master answers, and does not report the cluster as down. */
   async #probe(slot: number): Promise<void> {
     try {
-      const node = await this.#node(this.#owners[slot]);
-      // Where the user may not ask, the next command tells.
+      const node = await this.#connectionTo(this.#slotOwners[slot]);
+      // If the Redis user may not run `CLUSTER INFO`, the next command will show the state instead.
       const info = await node.call(["CLUSTER", "INFO"])
         .catch((error) => isAnswer(error) ? "" : Promise.reject(error));
       if (replyText(info).includes("cluster_state:fail")) throw new Error("the cluster is down");
@@ -233,28 +253,31 @@ export class ClusterClient implements OwnClient {
   }
 }
 
-/** Slots with their master, and then its replicas. */
+/** An inclusive range of slots. `nodes` lists the master first, and then its replicas. */
 interface SlotRange {
   readonly from: number;
   readonly to: number;
   readonly nodes: readonly Address[];
 }
 
-/** Reads the reply to `CLUSTER SLOTS`. A node without a host is at the host that was asked. */
-function rangesOf(reply: RedisReply, asked: Address): SlotRange[] {
+/** Parses a `CLUSTER SLOTS` reply. A node with an empty host is on the host that was queried. */
+function parseRanges(reply: RedisReply, queried: Address): SlotRange[] {
   const ranges = (reply as readonly (readonly RedisReply[])[]).map(([from, to, ...nodes]) => ({
     from: Number(from),
     to: Number(to),
     nodes: (nodes as readonly (readonly RedisReply[])[]).map(([host, port]) => ({
-      host: replyText(host) || asked.host,
+      host: replyText(host) || queried.host,
       port: Number(port),
     })),
   }));
-  if (ranges.length === 0) throw new Error(`the node ${addressText(asked)} knows no slots`);
+  if (ranges.length === 0) throw new Error(`the node ${addressText(queried)} knows no slots`);
   return ranges;
 }
 
-function unsent(cause: Error): UnsentError {
-  const plain = /^MOVED\b/.test(cause.message) ? new Error("the slot has no stable master") : cause;
-  return new UnsentError(connectionError("reach Redis", plain).message, { cause });
+/** Hides the text of a `MOVED` error, which would get the advice to set the `cluster` option. */
+function unsentError(cause: Error): UnsentError {
+  const reason = /^MOVED\b/.test(cause.message)
+    ? new Error("the slot has no stable master")
+    : cause;
+  return new UnsentError(connectionError("reach Redis", reason).message, { cause });
 }

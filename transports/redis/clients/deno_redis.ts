@@ -8,11 +8,11 @@ import { messageOf } from "@bq/core/transport";
 import type { RedisArgument, RedisClient, RedisReply } from "../client.ts";
 
 /**
- * The part of a client of `@db/redis` that the transport uses. It is structural, so this package does
+ * The part of an `@db/redis` client that the transport uses. It is structural, so this package does
  * not depend on that module. The client cannot open a second connection, so an idle worker polls.
  */
 export interface DenoRedisLike {
-  /** Sends a command. With `returnUint8Arrays` the strings of the reply are bytes. */
+  /** Sends a command. With `returnUint8Arrays`, strings in the reply are returned as bytes. */
   sendCommand(
     command: string,
     args: RedisArgument[],
@@ -20,65 +20,70 @@ export interface DenoRedisLike {
   ): Promise<unknown>;
   /** Disconnects. The transport calls it only before `connect`, to replace a broken connection. */
   close(): void;
-  /** Connects again. */
+  /** Reconnects after `close()`. */
   connect?(): Promise<unknown>;
   /** True after `close()`, while the client reconnects, and after it gave up reconnecting. */
   readonly isClosed?: boolean;
 }
 
-/** A pooled client has no single connection, so its `isClosed` throws. */
-function isClosed(client: DenoRedisLike, ifPooled: boolean = false): boolean {
+/** Reads `isClosed`, which throws on a pooled client because it has no single connection. */
+function isClosed(client: DenoRedisLike, resultIfPooled: boolean = false): boolean {
   try {
     return client.isClosed === true;
   } catch {
-    return ifPooled;
+    return resultIfPooled;
   }
 }
 
 /**
- * Adapts a client of `@db/redis`. The client reconnects by itself, inside the command that failed. It repeats that
- * command until it succeeds, also after an error reply, and its other commands wait.
+ * Adapts an `@db/redis` client. The client reconnects by itself, inside the command that failed. It
+ * repeats that command until it succeeds, even after an error reply, while other commands wait.
  */
 export function denoRedisClient(client: DenoRedisLike): RedisClient {
-  let ended = false;
-  let pending = 0;
-  let interrupted = false;
-  let reconnecting = false;
+  let hasEnded = false;
+  let pendingCommands = 0;
+  let isInterrupted = false;
+  let isReconnecting = false;
   function reconnect(): void {
-    // A pool cannot be opened again.
+    // A closed pool cannot be reopened, so leave pooled clients alone too.
     if (isClosed(client, true)) return;
-    reconnecting = true;
+    isReconnecting = true;
     client.close();
-    void client.connect!().catch(() => ended = true).then(() => reconnecting = false);
+    void client.connect!().catch(() => hasEnded = true).then(() => isReconnecting = false);
   }
   return {
     ...client.connect && { reconnect },
     get ended(): boolean {
-      // `isClosed` alone does not show the end: it is also true during a reconnect.
-      return ended &&= isClosed(client);
+      // `isClosed` is also true during a reconnect, so only a failed command or connect sets
+      // `hasEnded`. The flag is cleared here if the client has been connected again.
+      return hasEnded &&= isClosed(client);
     },
     get connected(): boolean {
-      // Only a command finds out if a closed client has ended, so one must be pending.
-      interrupted ||= pending > 0 && isClosed(client);
-      return !reconnecting && !interrupted && !this.ended;
+      // Only a command can reveal whether a closed client has given up. So the client counts as
+      // interrupted only while a command is pending. Otherwise the transport would never send one.
+      isInterrupted ||= pendingCommands > 0 && isClosed(client);
+      return !isReconnecting && !isInterrupted && !this.ended;
     },
-    async call(given, _key, source): Promise<RedisReply> {
-      // After a restart of Redis, a repeated `EVALSHA` would get `NOSCRIPT` forever.
-      const [command, ...args] = source === undefined ? given : ["EVAL", source, ...given.slice(2)];
-      pending++;
+    async call(originalArgs, _key, source): Promise<RedisReply> {
+      // Always use `EVAL`. After Redis restarts, the client would repeat an `EVALSHA` and get
+      // `NOSCRIPT` forever.
+      const [command, ...args] = source === undefined
+        ? originalArgs
+        : ["EVAL", source, ...originalArgs.slice(2)];
+      pendingCommands++;
       try {
         const options = { returnUint8Arrays: true } as const;
         return await client.sendCommand(command as string, args, options) as RedisReply;
       } catch (cause) {
         const text = messageOf(cause);
-        // The text of an error reply is the protocol's whole line, with its minus sign.
+        // For an error reply, the message is the raw protocol line, including its leading "-".
         if (text.startsWith("-")) throw new Error(text.slice(1).trimEnd(), { cause });
-        ended = !reconnecting && isClosed(client);
-        // The client's EOFError has no text.
+        hasEnded = !isReconnecting && isClosed(client);
+        // The client's `EOFError` has no message.
         throw (cause as Error).message ? cause : new Error("the connection is closed", { cause });
       } finally {
-        pending--;
-        interrupted = false;
+        pendingCommands--;
+        isInterrupted = false;
       }
     },
   };

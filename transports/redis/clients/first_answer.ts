@@ -1,5 +1,6 @@
 /**
- * Asks several servers for the same thing, so that a dead or silent one delays the answer only briefly.
+ * Sends the same request to several Sentinels or cluster nodes at staggered times, so that a dead
+ * or unresponsive server delays the answer only briefly.
  *
  * @module
  */
@@ -7,37 +8,38 @@
 import { asError, type Clock, sleep, tlsFailure } from "@bq/core/transport";
 import { isLoginRefused } from "../errors.ts";
 
-/** Time after which the next server is asked too, in milliseconds. */
+/** How long to wait for one server before also querying the next. */
 const STAGGER_MS = 500;
 
 /**
- * Asks the servers in their order: the next one when the last has failed or is slow.
+ * Queries the servers in order, and returns the first successful answer. The next request starts
+ * when the previous one fails or is slow. Earlier requests stay in the race.
  *
- * @param ended No further server is asked after it.
- * @returns The first answer.
- * @throws When all fail: the error that points to a setting, or else that of the first server.
+ * @param signal Once it aborts, no more servers are queried.
+ * @throws If all fail: an error that suggests a wrong setting, or else the first server's error.
  */
 export async function firstAnswer<Server, Answer>(
   servers: readonly Server[],
-  ask: (server: Server) => Promise<Answer>,
+  query: (server: Server) => Promise<Answer>,
   clock: Clock,
-  ended: AbortSignal,
+  signal: AbortSignal,
 ): Promise<Answer> {
-  const asked: Promise<Answer>[] = [];
+  const requests: Promise<Answer>[] = [];
   for (const server of servers) {
-    ended.throwIfAborted();
-    const answer = ask(server);
-    asked.push(answer);
-    let answered = false;
-    const any = Promise.any(asked).then(() => answered = true);
-    await sleep(clock, STAGGER_MS, Promise.race([any, answer.then(() => any)]));
-    if (answered) break;
+    signal.throwIfAborted();
+    const request = query(server);
+    requests.push(request);
+    let hasAnswer = false;
+    const anySuccess = Promise.any(requests).then(() => hasAnswer = true);
+    // Wake early if any request succeeds, or if the latest one fails.
+    await sleep(clock, STAGGER_MS, Promise.race([anySuccess, request.then(() => anySuccess)]));
+    if (hasAnswer) break;
   }
-  return await Promise.any(asked).catch(({ errors }: AggregateError) => {
-    throw errors.find(pointsToSetting) ?? errors[0];
+  return await Promise.any(requests).catch(({ errors }: AggregateError) => {
+    throw errors.find(suggestsWrongSetting) ?? errors[0];
   });
 }
 
-function pointsToSetting(error: unknown): boolean {
+function suggestsWrongSetting(error: unknown): boolean {
   return isLoginRefused(error) || tlsFailure(asError(error)) !== undefined;
 }

@@ -1,5 +1,5 @@
 /**
- * The adapter for ioredis and iovalkey.
+ * Adapts ioredis and iovalkey clients to the transport's `RedisClient` interface.
  *
  * @module
  */
@@ -14,50 +14,50 @@ import { autoPipelinedCall } from "./auto_pipelines.ts";
  * so any version fits.
  */
 export interface IoredisLike {
-  /** `wait`, `connecting`, `ready`, `reconnecting`, `end` … */
+  /** The connection state, such as `wait`, `connecting`, `ready`, `reconnecting` or `end`. */
   readonly status: string;
   /** True on a `Cluster`. */
   readonly isCluster?: boolean;
-  /** Returns the clients of the nodes of a `Cluster`. */
+  /** On a `Cluster`, returns a client for each node. */
   nodes?(): readonly Pick<IoredisLike, "status" | "on">[];
   /** Sends any command and returns its reply as bytes. */
   callBuffer(command: string, ...args: never[]): Promise<unknown>;
   /** Connects a client that was created with `lazyConnect`. */
   connect(): Promise<unknown>;
-  /** Disconnects at once. */
+  /** Disconnects immediately. */
   disconnect(reconnect?: boolean): void;
-  /** Makes a client with the same options. A `Cluster` takes nodes first. */
+  /** Creates a client with the same options. A `Cluster` takes its nodes as the first argument. */
   duplicate(...args: unknown[]): unknown;
-  /** Listens to `ready`, `close`, `end` and `error`. */
+  /** Adds a listener. The transport listens for `ready`, `close`, `end` and `error`. */
   on(event: string, listener: (...args: unknown[]) => void): unknown;
-  /** Stops listening. */
+  /** Removes a listener. */
   off(event: string, listener: (...args: unknown[]) => void): unknown;
 }
 
-/** Address and login from a URL, as options of ioredis. */
+/** The address and login from a URL, as ioredis options. */
 export type ServerOptions = Readonly<Record<string, string | number | boolean | undefined>>;
 
-/** The states in which a client has a socket. Only such a client emits `end` after a disconnect. */
-const WITH_SOCKET: ReadonlySet<string> = new Set(["connecting", "connect", "ready"]);
+/** Only in these states does a client have a socket, and so emit `end` after `disconnect()`. */
+const STATES_WITH_SOCKET: ReadonlySet<string> = new Set(["connecting", "connect", "ready"]);
 
-/** Options of a blocking connection. It does not reconnect: the transport replaces it. */
+/** Options for a connection that runs blocking commands. The transport replaces it if it fails. */
 export const BLOCKING = {
   lazyConnect: true,
-  // Commands wait for the connection.
+  // Queue commands until the connection is ready.
   enableOfflineQueue: true,
   retryStrategy: (): null => null,
-  // After this time ioredis asks the next Sentinel.
+  // After this long, ioredis tries the next Sentinel.
   sentinelCommandTimeout: 1_000,
   sentinelRetryStrategy: (): null => null,
   maxRetriesPerRequest: 0,
   autoResendUnfulfilledCommands: false,
-  // A command blocks for up to a second.
+  // No timeout, because a command blocks for up to a second.
   commandTimeout: undefined,
   disconnectTimeout: 200,
 };
 
 /**
- * Adapts a client of `ioredis` or `iovalkey`. You own the client: the transport does not close it.
+ * Adapts an `ioredis` or `iovalkey` client. You own the client: the transport does not close it.
  *
  * @param client A `Redis` or a `Cluster`.
  * @returns The adapted client.
@@ -66,12 +66,13 @@ export function ioredisClient(client: IoredisLike): RedisClient {
   return isCluster(client) ? new Ioredis(client) : new SingleServer(client);
 }
 
-/** The adapter. */
+/** Wraps a `Redis` or a `Cluster`. It is also the base class of the transport's own connections. */
 export class Ioredis implements RedisClient {
   readonly cluster: boolean;
   protected readonly client: IoredisLike;
+  /** Records an error, to report as the reason when the connection fails or closes. */
   protected readonly failed = (error: unknown): void => {
-    // A cluster wraps the reason, such as a wrong password, in an error about its slots.
+    // A `Cluster` wraps the real cause, such as a wrong password, in an error about its slots.
     this.#lastError = (error as { lastNodeError?: Error }).lastNodeError ?? error as Error;
     hideCommand(this.#lastError);
   };
@@ -115,19 +116,19 @@ export class Ioredis implements RedisClient {
   async connect(): Promise<void> {
     const { status } = this.client;
     if (status === "ready") return;
-    // Without a listener the client prints every failed attempt to connect.
+    // Without an error listener, ioredis prints every failed connection attempt.
     this.client.on("error", this.failed);
     try {
       if (status === "wait") await this.client.connect();
-      else await this.#becomesReady();
-      // ioredis continues on database 0 when the server refuses the database.
+      else await this.#waitUntilReady();
+      // If the server refuses `SELECT`, ioredis carries on with database 0, so fail instead.
       if (/DB index|\bselect\b/i.test(this.#lastError?.message ?? "")) throw this.#lastError;
-      // ioredis 5 is ready for a moment after a refused login, if the default user needs no password.
+      // ioredis 5 is briefly ready after a refused login, if the default user needs no password.
       if (status === "wait" && /^WRONGPASS/.test(this.#lastError?.message ?? "")) {
         throw this.#lastError;
       }
     } catch (error) {
-      // The rejection only says "closed". The last error event has the reason.
+      // The rejection only says that the connection closed. The last error event has the reason.
       throw this.#lastError ?? error;
     } finally {
       this.client.off("error", this.failed);
@@ -152,48 +153,48 @@ export class Ioredis implements RedisClient {
   }
 
   onConnection(listener: ConnectionListener): () => void {
-    const up = (): void => listener(true);
-    const down = (): void => listener(false, this.#lastError);
+    const onUp = (): void => listener(true);
+    const onDown = (): void => listener(false, this.#lastError);
     this.client.on("error", this.failed);
-    this.client.on("ready", up);
-    this.client.on("close", down);
-    this.client.on("end", down);
+    this.client.on("ready", onUp);
+    this.client.on("close", onDown);
+    this.client.on("end", onDown);
     return () => {
       this.client.off("error", this.failed);
-      this.client.off("ready", up);
-      this.client.off("close", down);
-      this.client.off("end", down);
+      this.client.off("ready", onUp);
+      this.client.off("close", onDown);
+      this.client.off("end", onDown);
     };
   }
 
   async close(): Promise<void> {
     const { client } = this;
     if (this.ended) return;
-    // A cluster emits `end` as soon as its first node has ended.
-    const ends = [client, ...client.nodes?.() ?? []]
-      .filter(({ status }) => WITH_SOCKET.has(status))
-      .map((open) => new Promise((resolve) => open.on("end", resolve)));
+    // A `Cluster` emits `end` as soon as its first node has closed, so wait for every node too.
+    const endEvents = [client, ...client.nodes?.() ?? []]
+      .filter(({ status }) => STATES_WITH_SOCKET.has(status))
+      .map((openClient) => new Promise((resolve) => openClient.on("end", resolve)));
     client.disconnect();
-    await Promise.all(ends);
+    await Promise.all(endEvents);
   }
 
-  async #becomesReady(): Promise<void> {
+  async #waitUntilReady(): Promise<void> {
     const { promise, resolve, reject } = Promise.withResolvers<void>();
-    const failed = (): void => reject(this.#lastError ?? new Error("Connection is closed."));
-    const ready = (): void => resolve();
-    this.client.on("ready", ready);
-    this.client.on("end", failed);
+    const onEnd = (): void => reject(this.#lastError ?? new Error("Connection is closed."));
+    const onReady = (): void => resolve();
+    this.client.on("ready", onReady);
+    this.client.on("end", onEnd);
     try {
-      if (this.client.status === "end") failed();
+      if (this.client.status === "end") onEnd();
       await promise;
     } finally {
-      this.client.off("ready", ready);
-      this.client.off("end", failed);
+      this.client.off("ready", onReady);
+      this.client.off("end", onEnd);
     }
   }
 }
 
-/** The user's client for one server. It reconnects by its own strategy. */
+/** The user's client for a single server. After `redial`, its own retry strategy reconnects it. */
 class SingleServer extends Ioredis {
   redial(cause: Error): void {
     if (this.ended) return;

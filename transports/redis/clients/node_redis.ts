@@ -8,9 +8,9 @@ import { Buffer } from "node:buffer";
 import type { ConnectionListener, RedisArgument, RedisClient, RedisReply } from "../client.ts";
 import { writable } from "./ioredis.ts";
 
-/** Options of one command of node-redis. */
+/** The options that the transport passes with each node-redis command. */
 export interface NodeRedisCommandOptions {
-  /** The class for each type of reply. */
+  /** Maps a protocol reply type to the class that represents it. */
   readonly typeMapping: Readonly<Record<number, unknown>>;
 }
 
@@ -19,9 +19,9 @@ export interface NodeRedisCommandOptions {
  * structural, so this package does not depend on node-redis.
  */
 export interface NodeRedisLike {
-  /** True when a command would be sent now; absent on a cluster. */
+  /** True if a command would be sent immediately. Absent on a cluster. */
   readonly isReady?: boolean;
-  /** True when `connect` was called. */
+  /** True once `connect` has been called, until the client closes. */
   readonly isOpen?: boolean;
   /** Present on a cluster. */
   readonly masters?: unknown;
@@ -29,40 +29,41 @@ export interface NodeRedisLike {
   withTypeMapping(mapping: never): unknown;
   /** Sends a command. A cluster takes a key and a read-only flag before the arguments. */
   sendCommand(...args: never[]): Promise<unknown>;
-  /** Connects. */
+  /** Connects to the server. */
   connect(): Promise<unknown>;
-  /** Makes a client with the same options. */
+  /** Creates a client with the same options. */
   duplicate(overrides?: never): unknown;
-  /** Disconnects at once. */
+  /** Disconnects immediately. */
   destroy(): void;
-  /** Listens to `ready`, `error` and `end`. */
+  /** Adds a listener. The transport listens for `ready`, `error` and `end`. */
   on(event: string, listener: (...args: unknown[]) => void): unknown;
-  /** Stops listening. */
+  /** Removes a listener. */
   off(event: string, listener: (...args: unknown[]) => void): unknown;
 }
 
-/** `$`, the protocol's type of a bulk string. */
+/** The type byte of a bulk string in the Redis protocol: `$`. */
 const BLOB_STRING = 0x24;
 
-/** Made once: the client compares it by identity. */
-const BYTES: NodeRedisCommandOptions = Object.freeze({
+/** Requests strings as bytes. Created once, because the client compares it by identity. */
+const REPLY_AS_BYTES: NodeRedisCommandOptions = Object.freeze({
   typeMapping: Object.freeze({ [BLOB_STRING]: Buffer }),
 });
 
 /**
- * Adapts a client or a cluster of node-redis, version 5 or newer. You own the client: the transport
- * does not close it.
+ * Adapts a node-redis client or cluster, version 5 or newer. You own the client: the transport does
+ * not close it.
  *
  * @param client The result of `createClient` or `createCluster`.
  * @returns The adapted client.
  */
 export function nodeRedisClient(client: NodeRedisLike): RedisClient {
-  // A companion listens only from its first use, and an error without a listener ends the process.
+  // An `error` event without a listener crashes the process, and a companion store adds its
+  // listener only when it is first used.
   if (client.isOpen && Object(client).listenerCount?.("error") === 0) client.on("error", () => {});
   return new NodeRedis(client);
 }
 
-type Send = (...args: unknown[]) => Promise<RedisReply>;
+type SendCommand = (...args: unknown[]) => Promise<RedisReply>;
 
 class NodeRedis implements RedisClient {
   readonly cluster: boolean;
@@ -84,9 +85,9 @@ class NodeRedis implements RedisClient {
   }
 
   call(args: readonly RedisArgument[], key?: string): Promise<RedisReply> {
-    const words = args.map(writable);
-    const send = this.#client.sendCommand.bind(this.#client) as unknown as Send;
-    return this.cluster ? send(key, false, words, BYTES) : send(words, BYTES);
+    const command = args.map(writable);
+    const send = this.#client.sendCommand.bind(this.#client) as unknown as SendCommand;
+    return this.cluster ? send(key, false, command, REPLY_AS_BYTES) : send(command, REPLY_AS_BYTES);
   }
 
   async masters(): Promise<readonly RedisClient[]> {
@@ -109,31 +110,32 @@ class NodeRedis implements RedisClient {
 
   duplicate(): RedisClient {
     const copy = this.#client.duplicate() as NodeRedisLike;
-    // Without a listener an error of the connection would end the process.
+    // Without a listener, a connection error would crash the process.
     copy.on("error", () => {});
     return new NodeRedis(copy);
   }
 
   onConnection(listener: ConnectionListener): () => void {
-    const up = (): void => listener(true);
-    const down = (error?: unknown): void => {
+    const onUp = (): void => listener(true);
+    const onDown = (error?: unknown): void => {
       if (error instanceof Error) this.#lastError = error;
       listener(false, this.#lastError);
     };
-    this.#client.on("ready", up);
-    this.#client.on("error", down);
-    this.#client.on("end", down);
+    this.#client.on("ready", onUp);
+    this.#client.on("error", onDown);
+    this.#client.on("end", onDown);
     return () => {
-      this.#client.off("ready", up);
-      this.#client.off("error", down);
-      this.#client.off("end", down);
+      this.#client.off("ready", onUp);
+      this.#client.off("error", onDown);
+      this.#client.off("end", onDown);
     };
   }
 
   async close(): Promise<void> {
     if (this.#client.isOpen) this.#client.destroy();
     if (!this.cluster || this.#connecting === undefined) return;
-    // A cluster that is destroyed while it asks for its nodes still connects to them, and would reconnect forever.
+    // A cluster that is destroyed while discovering its nodes still connects to them, and would
+    // reconnect forever. So destroy it again once `connect` has settled.
     await this.#connecting.catch(() => {});
     this.#client.destroy();
   }

@@ -1,5 +1,6 @@
 /**
- * Makes the transport's own clients on ioredis: for one server, for the master that Sentinels name, or for a cluster.
+ * Creates the transport's _own_ clients, which it uses unless the user passes in a client. They
+ * are built on ioredis, and connect to a single server, a Sentinel-managed master, or a cluster.
  *
  * @module
  */
@@ -24,44 +25,44 @@ import { renewLogins } from "./renewal.ts";
 import { Sentinels } from "./sentinels.ts";
 import { type Address, addressText, ServerClient } from "./server.ts";
 
-/** The options that concern the clients. */
+/** The transport options that affect its clients. */
 export type OwnSetup = Pick<
   ResolvedOptions,
   "server" | "cluster" | "clientOptions" | "credentials" | "credentialsRefreshMs" | "minReplicas"
 >;
 
-/** The types of ioredis 5 lack `protocol`, and a project's type check may read this file. */
+/** Adds `protocol`, which ioredis 5's types omit, as a user's type check may read this file. */
 type RedisOptions = IoredisOptions & { protocol?: 2 | 3 | undefined };
 type Context = Pick<TransportContext, "clock" | "emit">;
-type Ioredis = Pick<typeof import("ioredis"), "Command" | "Redis">;
+type IoredisModule = Pick<typeof import("ioredis"), "Command" | "Redis">;
 
-/** Timeout of a connect, in milliseconds. */
 const CONNECT_TIMEOUT_MS = 10_000;
 /** The default of `sentinelMaxConnections` in ioredis. */
 const MAX_SENTINELS = 10;
 
-const DEFAULTS: RedisOptions = {
+const DEFAULT_OPTIONS: RedisOptions = {
   connectTimeout: CONNECT_TIMEOUT_MS,
   disconnectTimeout: BLOCKING.disconnectTimeout,
   sentinelCommandTimeout: BLOCKING.sentinelCommandTimeout,
   maxRetriesPerRequest: 0,
   enableOfflineQueue: false,
   autoResendUnfulfilledCommands: false,
-  // ioredis loses a refusal that answers CLIENT SETINFO or HELLO, such as "max number of clients reached".
+  // Send neither `CLIENT SETINFO` nor `HELLO`. If the server refuses the connection in reply to
+  // them, for instance with "max number of clients reached", ioredis loses that error.
   disableClientInfo: true,
   protocol: 2,
 };
 
-/** The options that the user cannot change. */
-const FIXED: RedisOptions = {
+/** Options that the user cannot override. */
+const FIXED_OPTIONS: RedisOptions = {
   retryStrategy: (): null => null,
   sentinelRetryStrategy: (): null => null,
   lazyConnect: true,
 };
 
 /**
- * Loads ioredis and returns the source of the transport's own clients. They do not reconnect, do not
- * resend a command, and reject commands while they are disconnected.
+ * Loads ioredis and returns a factory for the transport's own clients. These clients do not
+ * reconnect, do not resend commands, and reject commands while disconnected.
  */
 export async function ownClients(setup: OwnSetup, context: Context): Promise<OwnClients> {
   return new Clients(
@@ -71,52 +72,54 @@ export async function ownClients(setup: OwnSetup, context: Context): Promise<Own
   );
 }
 
-/** Returns the options of ioredis for the server of the URL. The URL wins, except for the options of TLS. */
+/** Merges the ioredis options for one server. The URL overrides `clientOptions`, except `tls`. */
 export function serverOptions(
   { server, clientOptions }: Pick<OwnSetup, "server" | "clientOptions">,
 ): RedisOptions {
   return {
-    ...DEFAULTS,
+    ...DEFAULT_OPTIONS,
     ...clientOptions,
     ...server,
-    ...defined({ tls: clientOptions.tls }),
+    ...omitUndefined({ tls: clientOptions.tls }),
   } as never;
 }
 
-/** Returns the address in options of ioredis, with its defaults. */
+/** Fills in the default host and port. All other options are kept in the result. */
 export function addressOf(options: object, defaultPort = 6379): Address {
   const { host, port } = options as Partial<Address>;
   return { ...options, host: host || "localhost", port: Number(port || defaultPort) };
 }
 
 class Clients implements OwnClients {
-  readonly #ioredis: Ioredis;
+  readonly #ioredis: IoredisModule;
   readonly #setup: OwnSetup;
   readonly #context: Context;
   readonly #closing: AbortController = new AbortController();
-  readonly #servers: Set<ServerClient> = new Set();
-  readonly #known: ClusterSetup["known"] = { members: [] };
+  /** Every connection that has not closed yet, including those to Sentinels and cluster nodes. */
+  readonly #connections: Set<ServerClient> = new Set();
+  readonly #knownNodes: ClusterSetup["known"] = { members: [] };
   readonly #options: RedisOptions;
   readonly #sentinels: Sentinels | undefined;
 
-  constructor(ioredis: Ioredis, setup: OwnSetup, context: Context) {
+  constructor(ioredis: IoredisModule, setup: OwnSetup, context: Context) {
     this.#ioredis = ioredis;
     this.#setup = setup;
     this.#context = context;
     this.#options = serverOptions(setup);
-    this.#sentinels = this.#sentinelsOf(this.#options);
+    this.#sentinels = this.#createSentinels(this.#options);
     const { credentials, credentialsRefreshMs: intervalMs } = setup;
     if (typeof credentials === "function" && intervalMs !== null) {
       const closed = this.#closing.signal;
-      void renewLogins({ credentials, intervalMs, servers: this.#servers, context, closed });
+      void renewLogins({ credentials, intervalMs, servers: this.#connections, context, closed });
     }
   }
 
   async make(signal: AbortSignal, watcher?: ClientWatcher): Promise<OwnClient> {
-    const timeout = watcher === undefined ? { commandTimeout: undefined } : {};
+    // Only the main connection has a watcher. The others run blocking commands, so have no timeout.
+    const timeoutOverride = watcher === undefined ? { commandTimeout: undefined } : {};
     const { cluster } = this.#setup;
-    if (cluster !== undefined) return this.#cluster(cluster, timeout, watcher);
-    const options = { ...this.#options, ...timeout };
+    if (cluster !== undefined) return this.#createClusterClient(cluster, timeoutOverride, watcher);
+    const options = { ...this.#options, ...timeoutOverride };
     if (this.#sentinels === undefined) return await this.#logIn(options, signal);
     let master: ServerClient | undefined = undefined;
     const leave = watcher && ((cause: Error): void => {
@@ -131,51 +134,58 @@ class Clients implements OwnClients {
 
   async close(): Promise<void> {
     this.#closing.abort(new Error("the connection is closed"));
-    await Promise.all([...this.#servers].map((server) => server.close()));
+    await Promise.all([...this.#connections].map((server) => server.close()));
   }
 
-  #cluster(
+  #createClusterClient(
     urls: readonly ServerOptions[],
-    timeout: object,
+    timeoutOverride: object,
     watcher: ClientWatcher | undefined,
   ): ClusterClient {
     const clientOptions = this.#setup.clientOptions as RedisOptions;
     const seeds = urls.map(({ tls: _, keyPrefix: __, ...url }) => addressOf(url));
-    // The nodes that the cluster names have no URL.
+    // Nodes that are discovered later have no URL, so they use the first URL's login and TLS.
     const { username, password, tls } = urls[0]!;
-    const shared = {
-      ...DEFAULTS,
-      ...defined({ username, password }),
+    const sharedOptions = {
+      ...DEFAULT_OPTIONS,
+      ...omitUndefined({ username, password }),
       ...clientOptions,
-      ...defined({ tls: clientOptions.tls ?? tls }),
+      ...omitUndefined({ tls: clientOptions.tls ?? tls }),
     };
     const servername = seeds.find(({ host }) => isIP(host) === 0)?.host;
     const dial = async (address: Address, signal: AbortSignal): Promise<ServerClient> => {
-      const seed = seeds.find((one) => addressText(one) === addressText(address));
-      const options = { ...shared, ...seed ?? address, ...timeout, db: 0 };
+      const seed = seeds.find((candidate) => addressText(candidate) === addressText(address));
+      const options = { ...sharedOptions, ...seed ?? address, ...timeoutOverride, db: 0 };
       try {
         return await this.#logIn(options, signal);
       } catch (error) {
-        // A cluster may name its nodes by address, while their certificate has only the name in the URL.
-        const byAddress = isIP(address.host) !== 0 && tlsFailure(asError(error)) === "certificate";
-        const given = typeof options.tls === "string" ? undefined : options.tls;
-        if (!byAddress || servername === undefined || !given || given.servername) throw error;
-        return await this.#logIn({ ...options, tls: { ...given, servername } }, signal);
+        // A cluster may announce its nodes by IP address, while their certificate covers only the
+        // host name in the URL. In that case, retry and verify against that name.
+        const isIpCertError = isIP(address.host) !== 0 &&
+          tlsFailure(asError(error)) === "certificate";
+        const tlsOptions = typeof options.tls === "string" ? undefined : options.tls;
+        if (!isIpCertError || servername === undefined || !tlsOptions || tlsOptions.servername) {
+          throw error;
+        }
+        return await this.#logIn({ ...options, tls: { ...tlsOptions, servername } }, signal);
       }
     };
     const { clock } = this.#context;
     return new ClusterClient({
       seeds,
-      known: this.#known,
-      keyPrefix: shared.keyPrefix ?? "",
+      known: this.#knownNodes,
+      keyPrefix: sharedOptions.keyPrefix ?? "",
       clock,
       watcher,
       dial: async (address, signal) => (await dial(address, signal)).endWhenSilent(),
     });
   }
 
-  /** Returns nothing where ioredis does the work: it looks for a replica, or it names the missing option. */
-  #sentinelsOf(options: RedisOptions): Sentinels | undefined {
+  /**
+   * Returns undefined if no Sentinels are configured, and in two cases that are left to ioredis:
+   * the options ask for a replica, or `name` is missing, which ioredis reports.
+   */
+  #createSentinels(options: RedisOptions): Sentinels | undefined {
     const { sentinels, name, natMap } = options;
     if (!sentinels?.length || !name || options.role === "slave") return undefined;
     if (options.tls && !options.enableTLSForSentinelMode) {
@@ -183,8 +193,8 @@ class Clients implements OwnClients {
         "'clientOptions.enableTLSForSentinelMode'";
       this.#context.emit({ type: "warning", code: "setting", message });
     }
-    const common = defined({
-      ...DEFAULTS,
+    const sharedOptions = omitUndefined({
+      ...DEFAULT_OPTIONS,
       username: options.sentinelUsername,
       password: options.sentinelPassword,
       tls: options.sentinelTLS,
@@ -206,15 +216,15 @@ class Clients implements OwnClients {
         const key = addressText(address);
         return (typeof natMap === "function" ? natMap(key) : natMap?.[key]) ?? address;
       },
-      dial: (address, signal) => this.#connect({ ...common, ...address }, undefined, signal),
+      dial: (address, signal) => this.#connect({ ...sharedOptions, ...address }, undefined, signal),
     });
   }
 
   async #logIn(options: object, signal: AbortSignal): Promise<ServerClient> {
     const { credentials } = this.#setup;
     const login = credentials && await askCredentials(credentials, signal);
-    const given = defined({ username: login?.username, password: login?.password });
-    return await this.#connect({ ...options, ...given }, login && { ...login }, signal);
+    const loginOptions = omitUndefined({ username: login?.username, password: login?.password });
+    return await this.#connect({ ...options, ...loginOptions }, login && { ...login }, signal);
   }
 
   async #connect(
@@ -225,8 +235,8 @@ class Clients implements OwnClients {
     signal.throwIfAborted();
     this.#closing.signal.throwIfAborted();
     const { Command, Redis } = this.#ioredis;
-    const redis = new Redis({ ...withServerName(options), ...FIXED } as never);
-    // Without a listener ioredis prints every error.
+    const redis = new Redis({ ...withServerName(options), ...FIXED_OPTIONS } as never);
+    // Without a listener, ioredis prints every error.
     redis.on("error", () => {});
     const call = releasingCall(redis as never, Command as never);
     const { minReplicas } = this.#setup;
@@ -237,8 +247,8 @@ class Clients implements OwnClients {
       minReplicas,
       login,
     });
-    this.#servers.add(server);
-    void server.untilEnded().then(() => this.#servers.delete(server));
+    this.#connections.add(server);
+    void server.untilEnded().then(() => this.#connections.delete(server));
     const close = (): void => void server.close();
     signal.addEventListener("abort", close, { once: true });
     try {
@@ -253,18 +263,21 @@ class Clients implements OwnClients {
   }
 }
 
-/** Node sends the name of the host in a TLS handshake (SNI) only when told to, and a shared front chooses by it. */
+/** Sets the TLS server name (SNI). Node omits it by default, but shared proxies route by it. */
 function withServerName(options: RedisOptions): object {
   const { tls, path, sentinels } = options;
   const { host } = addressOf(options);
   if (!tls || path || sentinels?.length || isIP(host) !== 0) return options;
-  const given: { servername?: string | undefined; host?: string | undefined; profile?: string } =
-    typeof tls === "string" ? { profile: tls } : { ...tls };
-  // ioredis lets `tls.host` replace the host.
-  if (given.host !== undefined) return options;
-  return { ...options, tls: { ...given, servername: given.servername ?? host } };
+  const tlsOptions: {
+    servername?: string | undefined;
+    host?: string | undefined;
+    profile?: string;
+  } = typeof tls === "string" ? { profile: tls } : { ...tls };
+  // ioredis connects to `tls.host` instead of `host` if it is set.
+  if (tlsOptions.host !== undefined) return options;
+  return { ...options, tls: { ...tlsOptions, servername: tlsOptions.servername ?? host } };
 }
 
-function defined(options: object): object {
+function omitUndefined(options: object): object {
   return Object.fromEntries(Object.entries(options).filter(([, value]) => value !== undefined));
 }

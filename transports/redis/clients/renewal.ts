@@ -1,5 +1,6 @@
 /**
- * Renews the login of open connections. A service that takes tokens closes a connection whose token has expired.
+ * Periodically logs open connections in again with fresh credentials, because services with
+ * token-based logins close a connection when its token expires.
  *
  * @module
  */
@@ -13,10 +14,10 @@ import {
 } from "@bq/core/transport";
 import type { ServerClient } from "./server.ts";
 
-/** Timeout of one renewal, and the longest pause after a failed one, in milliseconds. */
+/** The timeout of one renewal, and also the longest pause after a failed renewal. */
 const RENEWAL_TIMEOUT_MS = 10_000;
 
-/** The parts that the renewal needs. */
+/** The settings and dependencies of {@linkcode renewLogins}. */
 export interface RenewalSetup {
   readonly credentials: CredentialsOption;
   readonly intervalMs: number;
@@ -26,28 +27,28 @@ export interface RenewalSetup {
   readonly closed: AbortSignal;
 }
 
-/** Asks for the credentials at intervals, until the transport closes. It warns once of failures in a row. */
+/** Renews logins until `closed` aborts. Consecutive failures produce only one warning. */
 export async function renewLogins(setup: RenewalSetup): Promise<void> {
   const { credentials, intervalMs, servers, context, closed } = setup;
   const renew = async (signal: AbortSignal): Promise<void> => {
-    // A connection that opens meanwhile may have a newer token than this answer.
-    const open = [...servers].filter(({ connected }) => connected);
-    if (open.length === 0) return;
+    // List the connections first. Any that open during the request may get a newer token.
+    const connectedServers = [...servers].filter(({ connected }) => connected);
+    if (connectedServers.length === 0) return;
     const login = await askCredentials(credentials, signal);
-    const results = await Promise.allSettled(open.map((server) => server.renew(login)));
+    const results = await Promise.allSettled(connectedServers.map((server) => server.renew(login)));
     for (const result of results) if (result.status === "rejected") throw result.reason;
   };
-  const late = (): Error => new Error(`no answer within ${RENEWAL_TIMEOUT_MS} ms`);
-  for (let failed = false;;) {
-    const pauseMs = failed ? Math.min(intervalMs, RENEWAL_TIMEOUT_MS) : intervalMs;
+  const timeoutError = (): Error => new Error(`no answer within ${RENEWAL_TIMEOUT_MS} ms`);
+  for (let isFailing = false;;) {
+    const pauseMs = isFailing ? Math.min(intervalMs, RENEWAL_TIMEOUT_MS) : intervalMs;
     await context.clock.sleep(pauseMs, closed);
     if (closed.aborted) return;
     try {
-      await withTimeout(RENEWAL_TIMEOUT_MS, context.clock, closed, renew, late);
-      failed = false;
+      await withTimeout(RENEWAL_TIMEOUT_MS, context.clock, closed, renew, timeoutError);
+      isFailing = false;
     } catch (error) {
-      if (failed || closed.aborted) continue;
-      failed = true;
+      if (isFailing || closed.aborted) continue;
+      isFailing = true;
       const reason = messageOf(error).replace(/^Cannot connect: /, "");
       context.emit({
         type: "warning",

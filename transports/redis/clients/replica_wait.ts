@@ -1,5 +1,6 @@
 /**
- * Waits until replicas have the writes of one connection.
+ * Uses the `WAIT` command to confirm that a connection's writes have reached enough replicas. This
+ * implements the `minReplicas` option.
  *
  * @module
  */
@@ -8,55 +9,56 @@ import { type Clock, messageOf } from "@bq/core/transport";
 import type { RedisClient, RedisReply } from "../client.ts";
 import { isAnswer, UncertainError, UnsentError } from "../errors.ts";
 
-/** Timeout of one `WAIT`, in milliseconds. It is short, because the commands behind it wait too. */
-const ROUND_MS = 100;
-/** Longest wait for the replicas after a write, in milliseconds. */
+/** The timeout of one `WAIT`. It is short, because `WAIT` blocks all later commands. */
+const WAIT_TIMEOUT_MS = 100;
+/** How long to keep repeating `WAIT` after a write. */
 const REPLICA_TIMEOUT_MS = 5_000;
 
-/** `WAIT` knows only the writes of its own connection, so the client must never reconnect. */
+/** `WAIT` covers only writes made on the same connection, so the client must never reconnect. */
 export class ReplicaWait {
   readonly #client: Pick<RedisClient, "call">;
-  readonly #needed: number;
+  readonly #minReplicas: number;
   readonly #clock: Clock;
-  /** True when the last `WAIT` found enough replicas. */
-  #enough = false;
-  #current: Promise<unknown> = Promise.resolve();
-  /** The `WAIT` that is not sent yet. All who need one share it. */
-  #next: Promise<number> | undefined;
+  /** True if the last `WAIT` found enough replicas. If not, they are checked before a write. */
+  #hadEnoughReplicas = false;
+  /** Resolves when the last `WAIT` that was sent has finished. Only one is in flight at a time. */
+  #lastWait: Promise<unknown> = Promise.resolve();
+  /** The next `WAIT`, until it is sent. All callers in the meantime share it. */
+  #queuedWait: Promise<number> | undefined;
 
-  constructor(client: Pick<RedisClient, "call">, needed: number, clock: Clock) {
+  constructor(client: Pick<RedisClient, "call">, minReplicas: number, clock: Clock) {
     this.#client = client;
-    this.#needed = needed;
+    this.#minReplicas = minReplicas;
     this.#clock = clock;
   }
 
   /**
-   * Runs a write, and resolves when the replicas have it.
+   * Runs a write, and resolves once enough replicas have it.
    *
-   * @throws {UnsentError} when replicas are missing before the write.
-   * @throws {UncertainError} when only the master is known to have it.
+   * @throws {UnsentError} if too few replicas answer beforehand, so that nothing is written.
+   * @throws {UncertainError} if only the master is known to have the write.
    */
   async confirmed(write: () => Promise<RedisReply>): Promise<RedisReply> {
-    if (!this.#enough) await this.#assertReplicas();
+    if (!this.#hadEnoughReplicas) await this.#assertReplicas();
     const reply = await write();
     await this.caughtUp();
     return reply;
   }
 
   /**
-   * Resolves when the replicas have the writes so far.
+   * Resolves once enough replicas have all writes made so far.
    *
-   * @throws {UncertainError} when only the master is known to have them.
+   * @throws {UncertainError} if only the master is known to have the writes.
    */
   async caughtUp(): Promise<void> {
-    const endMs = this.#clock.elapsed() + REPLICA_TIMEOUT_MS;
+    const deadlineMs = this.#clock.elapsed() + REPLICA_TIMEOUT_MS;
     for (;;) {
-      const count = await this.#count().catch((cause) => {
-        const why = `the master took it, but its replicas did not confirm: ${messageOf(cause)}`;
-        throw new UncertainError(why, { cause });
+      const count = await this.#countReplicas().catch((cause) => {
+        const message = `the master took it, but its replicas did not confirm: ${messageOf(cause)}`;
+        throw new UncertainError(message, { cause });
       });
-      if (count >= this.#needed) return;
-      if (this.#clock.elapsed() < endMs) continue;
+      if (count >= this.#minReplicas) return;
+      if (this.#clock.elapsed() < deadlineMs) continue;
       throw new UncertainError(
         `the master took it, but ${this.#shortfall(count)} within ${REPLICA_TIMEOUT_MS} ms`,
       );
@@ -66,30 +68,32 @@ export class ReplicaWait {
   async #assertReplicas(): Promise<void> {
     let count: number;
     try {
-      count = await this.#count();
+      count = await this.#countReplicas();
     } catch (cause) {
-      // The server has become a replica. Its refusal of the write says where to go.
+      // The server has become a replica. Send the write anyway: its refusal shows where to go next.
       if (/replica instances|^UNBLOCKED/.test(messageOf(cause))) return;
       if (isAnswer(cause)) throw cause;
       throw new UnsentError(`Cannot reach Redis: ${messageOf(cause)}`, { cause });
     }
-    if (count < this.#needed) {
+    if (count < this.#minReplicas) {
       throw new UnsentError(`Cannot write to Redis: ${this.#shortfall(count)} ('minReplicas')`);
     }
   }
 
   #shortfall(count: number): string {
-    return `${count} of the ${this.#needed} required replicas answered`;
+    return `${count} of the ${this.#minReplicas} required replicas answered`;
   }
 
-  /** Returns the number of replicas that have every write which was sent before this call. */
-  #count(): Promise<number> {
-    return this.#next ??= this.#current.then(() => {
-      this.#next = undefined;
-      const count = this.#client.call(["WAIT", `${this.#needed}`, `${ROUND_MS}`]).then(Number);
-      this.#current = count.then(
-        (replicas) => this.#enough = replicas >= this.#needed,
-        () => this.#enough = false,
+  /** Returns how many replicas have every write that was sent before this call. */
+  #countReplicas(): Promise<number> {
+    return this.#queuedWait ??= this.#lastWait.then(() => {
+      this.#queuedWait = undefined;
+      const count = this.#client.call(["WAIT", `${this.#minReplicas}`, `${WAIT_TIMEOUT_MS}`]).then(
+        Number,
+      );
+      this.#lastWait = count.then(
+        (replicas) => this.#hadEnoughReplicas = replicas >= this.#minReplicas,
+        () => this.#hadEnoughReplicas = false,
       );
       return count;
     });

@@ -1,5 +1,8 @@
 /**
- * Detects a Redis connection on which no reply arrives.
+ * Detects a frozen Redis server or network: commands are pending, but no bytes arrive.
+ *
+ * The watchdog checks at fixed intervals, and times out after a number of silent checks in a row.
+ * So commands need no timers of their own, and a blocked event loop counts as only one interval.
  *
  * @module
  */
@@ -7,85 +10,87 @@
 import { type Clock, ConnectionError } from "@bq/core/transport";
 import type { RedisArgument } from "../client.ts";
 
-/** Timeout for any byte of a reply while commands are pending, in milliseconds. */
+/** How long a connection with pending commands may stay silent. */
 const REPLY_TIMEOUT_MS = 10_000;
-/** Number of checks within that time. */
 const CHECKS_PER_TIMEOUT = 4;
 const CHECK_INTERVAL_MS = REPLY_TIMEOUT_MS / CHECKS_PER_TIMEOUT;
-/** A socket does not show how much of a command has arrived, so a command gets one more check for so many bytes. */
-const BYTES_PER_CHECK = 100_000;
-/** For this long a timeout doubles the next one, where a large reply looks like silence. In milliseconds. */
-const PATIENCE_MS = 600_000;
-
+/** A socket does not show upload progress, so a command gets an extra check per this many bytes. */
+const BYTES_PER_EXTRA_CHECK = 100_000;
 /**
- * Detects a frozen server or network: commands are pending and no byte arrives. It checks at
- * intervals, so a command needs no timer, and a blocked event loop counts as one interval.
+ * If a client does not count received bytes, a large reply looks like silence. So each of its
+ * timeouts doubles the time allowed, for this long.
  */
+const TIMEOUT_MEMORY_MS = 600_000;
+
+/** Watches one connection. For each command, call `sent` and later `answered`. */
 export class ReplyWatchdog {
   readonly #clock: Clock;
-  readonly #silent: (cause: Error) => void;
-  readonly #ended: AbortSignal;
+  readonly #onSilence: (cause: Error) => void;
+  readonly #stopSignal: AbortSignal;
   readonly #bytesRead: () => number | undefined;
-  /** The additional checks of each large pending command, oldest first. */
-  readonly #large: Map<readonly RedisArgument[], number> = new Map();
-  #timeouts: number[] = [];
-  #due = 0;
-  #answers = 0;
-  #watching = false;
+  /** The number of extra checks for each large pending command, oldest first. */
+  readonly #extraChecks: Map<readonly RedisArgument[], number> = new Map();
+  #timeoutsAtMs: number[] = [];
+  #pendingCount = 0;
+  #answerCount = 0;
+  #isWatching = false;
 
   /**
-   * @param ended Stops the checks.
-   * @param silent Called when the connection counts as broken.
-   * @param bytesRead As `RedisClient.bytesRead`. Without it, only a whole reply counts.
+   * @param stopSignal Stops the checks.
+   * @param onSilence Called when the connection is considered broken.
+   * @param bytesRead See `RedisClient.bytesRead`. Without it, only complete replies are progress.
    */
   constructor(
     clock: Clock,
-    ended: AbortSignal,
-    silent: (cause: Error) => void,
+    stopSignal: AbortSignal,
+    onSilence: (cause: Error) => void,
     bytesRead: () => number | undefined = () => undefined,
   ) {
     this.#clock = clock;
-    this.#ended = ended;
-    this.#silent = silent;
+    this.#stopSignal = stopSignal;
+    this.#onSilence = onSilence;
     this.#bytesRead = bytesRead;
   }
 
-  /** Counts a sent command. */
+  /** Records that a command was sent, and starts the checks if they are not running. */
   sent(args: readonly RedisArgument[] = []): void {
     let bytes = 0;
     for (const argument of args) bytes += argument.length;
-    if (bytes >= BYTES_PER_CHECK) this.#large.set(args, Math.floor(bytes / BYTES_PER_CHECK));
-    this.#due++;
-    if (!this.#watching) void this.#run();
-  }
-
-  /** Counts a command that resolved or rejected. */
-  answered(args?: readonly RedisArgument[]): void {
-    if (this.#large.size > 0 && args) this.#large.delete(args);
-    this.#due--;
-    this.#answers++;
-  }
-
-  async #run(): Promise<void> {
-    const signal = this.#ended;
-    this.#watching = true;
-    let quiet = 0;
-    while (this.#due > 0 && !signal.aborted) {
-      const [answers, bytes] = [this.#answers, this.#bytesRead()];
-      await this.#clock.sleep(CHECK_INTERVAL_MS, signal);
-      const isQuiet = answers === this.#answers && bytes === this.#bytesRead();
-      quiet = isQuiet && this.#due > 0 ? quiet + 1 : 0;
-      const nowMs = this.#clock.elapsed();
-      this.#timeouts = this.#timeouts.filter((atMs) => nowMs - atMs < PATIENCE_MS);
-      // Redis answers in order, so later commands cannot delay the next reply.
-      const checks = CHECKS_PER_TIMEOUT * 2 ** this.#timeouts.length +
-        (this.#large.values().next().value ?? 0);
-      if (quiet < checks || signal.aborted) continue;
-      quiet = 0;
-      if (bytes === undefined) this.#timeouts.push(nowMs);
-      const why = `no answer within ${checks * CHECK_INTERVAL_MS} ms`;
-      this.#silent(new ConnectionError(`Cannot reach Redis: ${why}`));
+    if (bytes >= BYTES_PER_EXTRA_CHECK) {
+      this.#extraChecks.set(args, Math.floor(bytes / BYTES_PER_EXTRA_CHECK));
     }
-    this.#watching = false;
+    this.#pendingCount++;
+    if (!this.#isWatching) void this.#watchWhilePending();
+  }
+
+  /** Records that a command resolved or rejected. Pass the same array as to `sent`. */
+  answered(args?: readonly RedisArgument[]): void {
+    if (this.#extraChecks.size > 0 && args) this.#extraChecks.delete(args);
+    this.#pendingCount--;
+    this.#answerCount++;
+  }
+
+  async #watchWhilePending(): Promise<void> {
+    const signal = this.#stopSignal;
+    this.#isWatching = true;
+    let silentChecks = 0;
+    while (this.#pendingCount > 0 && !signal.aborted) {
+      const [answersBefore, bytesBefore] = [this.#answerCount, this.#bytesRead()];
+      await this.#clock.sleep(CHECK_INTERVAL_MS, signal);
+      const isSilent = answersBefore === this.#answerCount && bytesBefore === this.#bytesRead();
+      silentChecks = isSilent && this.#pendingCount > 0 ? silentChecks + 1 : 0;
+      const nowMs = this.#clock.elapsed();
+      this.#timeoutsAtMs = this.#timeoutsAtMs.filter((atMs) => nowMs - atMs < TIMEOUT_MEMORY_MS);
+      // Only the oldest large command counts. Redis answers in order, so later commands cannot
+      // delay the next reply.
+      const maxSilentChecks = CHECKS_PER_TIMEOUT * 2 ** this.#timeoutsAtMs.length +
+        (this.#extraChecks.values().next().value ?? 0);
+      if (silentChecks < maxSilentChecks || signal.aborted) continue;
+      silentChecks = 0;
+      if (bytesBefore === undefined) this.#timeoutsAtMs.push(nowMs);
+      const reason = `no answer within ${maxSilentChecks * CHECK_INTERVAL_MS} ms`;
+      this.#onSilence(new ConnectionError(`Cannot reach Redis: ${reason}`));
+    }
+    this.#isWatching = false;
   }
 }

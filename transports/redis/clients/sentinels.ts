@@ -1,8 +1,13 @@
 /**
- * Finds the master through its Sentinels, and follows their failovers.
+ * Finds the current master through Redis Sentinel, and tracks failovers.
  *
- * In a planned failover the old master goes on confirming writes for about 10 seconds, and then erases them. So the
- * transport leaves it when a Sentinel begins the failover, which is before the replica is promoted.
+ * In a planned failover, the old master keeps confirming writes for about 10 seconds, and then
+ * discards them. So the transport _leaves_ it (stops writing) before a replica is promoted:
+ *
+ * 1. It _follows_ the Sentinels, which means that it subscribes to their failover events.
+ * 2. When a Sentinel begins a failover, the main connection (the one for non-blocking commands)
+ *    leaves the master. New connections wait until the failover finishes, aborts or times out.
+ * 3. In case an event is missed, it also polls the Sentinels for the master's address.
  *
  * @module
  */
@@ -20,55 +25,56 @@ import { isAnswer, SentinelError } from "../errors.ts";
 import { firstAnswer } from "./first_answer.ts";
 import { type Address, addressText, distinct, type ServerClient } from "./server.ts";
 
-/** A Sentinel has the votes for a failover. */
-const BEGUN = "+elected-leader";
-/** This Sentinel names the new master from now on. */
-const SWITCHED: readonly string[] = ["+failover-state-reconf-slaves", "+switch-master"];
-const ABORTED: readonly string[] = [
+/** Published by a Sentinel that has won the vote to run a failover. */
+const FAILOVER_BEGUN = "+elected-leader";
+/** After one of these events, the Sentinel that published it reports the new master. */
+const MASTER_SWITCHED: readonly string[] = ["+failover-state-reconf-slaves", "+switch-master"];
+const FAILOVER_ABORTED: readonly string[] = [
   "-failover-abort-no-good-slave",
   "-failover-abort-slave-timeout",
 ];
-/** Longest wait for the end of a failover, in milliseconds. Its Sentinel may have died. */
+/** The longest wait for a failover to finish. The Sentinel that runs it may have died. */
 const FAILOVER_TIMEOUT_MS = 10_000;
-/** Interval of the question for the master, which makes up for a missed event, in milliseconds. */
 const POLL_INTERVAL_MS = 2_000;
-/** Timeout of a connect to a Sentinel, in milliseconds. */
-const SENTINEL_TIMEOUT_MS = 3_000;
+const CONNECT_TIMEOUT_MS = 3_000;
 
-/** The parts of {@linkcode Sentinels}. */
+/** The settings and dependencies of {@linkcode Sentinels}. */
 export interface SentinelsSetup {
-  /** The Sentinels that the user has named. */
+  /** The Sentinels that the user configured. */
   readonly seeds: readonly Address[];
-  /** The name of the master. */
+  /** The name under which the Sentinels monitor the master. */
   readonly name: string;
-  /** True adds the Sentinels that the named ones know. */
+  /** Whether to also use the other Sentinels that the seeds know about. */
   readonly discovers: boolean;
-  /** Maximum number of Sentinels whose events are followed. */
+  /** Maximum number of Sentinels to follow. 0 also turns polling off. */
   readonly maxFollowed: number;
   readonly context: Pick<TransportContext, "clock" | "emit">;
   readonly closed: AbortSignal;
-  /** Translates an address that a Sentinel names. */
+  /** Applies `natMap` to an address that a Sentinel reports. */
   translate(address: Address): Address;
   /** Connects to a Sentinel. */
   dial(address: Address, signal: AbortSignal): Promise<ServerClient>;
 }
 
-/** The Sentinels of one master. */
+/** Queries and follows the Sentinels that monitor one master. */
 export class Sentinels {
   readonly #setup: SentinelsSetup;
-  /** The connections for questions. */
-  readonly #dials: Map<string, Promise<ServerClient>> = new Map();
+  /** Connections for queries, by `host:port`. Subscriptions have separate connections. */
+  readonly #connections: Map<string, Promise<ServerClient>> = new Map();
   readonly #followed: Set<string> = new Set();
   #discovered: readonly Address[] = [];
-  /** The Sentinel that is asked first: the last to announce a master or to answer. Others learn of a failover later. */
+  /**
+   * The Sentinel to query first: the last one that announced a master or answered. The others learn
+   * of a failover later.
+   */
   #preferred: Address | undefined;
-  /** Counts the announcements. An answer from before the last one may be outdated. */
-  #announcements = 0;
-  /** Present while a failover is under way. */
+  /** Counts failover events, to detect that a query's answer may be outdated. */
+  #eventCount = 0;
+  /** Set while a failover is in progress. */
   #failover: PromiseWithResolvers<void> | undefined;
-  /** The master of the main connection. */
-  #used: { readonly address: Address; leave(cause: Error): void } | undefined;
-  #polling = false;
+  /** The master that the main connection uses. */
+  #masterInUse: { readonly address: Address; leave(cause: Error): void } | undefined;
+  #isPolling = false;
   readonly #warned: Once = new Once();
 
   constructor(setup: SentinelsSetup) {
@@ -76,29 +82,29 @@ export class Sentinels {
   }
 
   /**
-   * Returns the address of the master. During a failover it waits for the new one.
+   * Returns the master's address. During a failover, it waits for the new master.
    *
-   * @param leave Called when this master must get no more writes. Only the main connection gives it.
-   * @throws {SentinelError} when no Sentinel names a master.
+   * @param leave Called when writes to this master must stop. Only the main connection passes it.
+   * @throws {SentinelError} if no Sentinel reports a master.
    */
   async master(signal: AbortSignal, leave?: (cause: Error) => void): Promise<Address> {
     for (;;) {
       if (this.#failover !== undefined) await firstOf(this.#failover.promise, signal);
-      const address = await this.#ask(signal);
+      const address = await this.#queryMaster(signal);
       if (address === undefined) continue;
       if (leave === undefined) return address;
-      this.#used = { address, leave };
-      if (!this.#polling) void this.#poll();
+      this.#masterInUse = { address, leave };
+      if (!this.#isPolling) void this.#poll();
       void this.#discover();
       return address;
     }
   }
 
-  /** Returns undefined when an announcement has overtaken the answer. */
-  async #ask(signal: AbortSignal): Promise<Address | undefined> {
+  /** Returns undefined if a failover event arrived during the query. */
+  async #queryMaster(signal: AbortSignal): Promise<Address | undefined> {
     const { name, context: { clock }, translate } = this.#setup;
-    const announcements = this.#announcements;
-    const ask = async (sentinel: Address): Promise<[sentinel: Address, master: Address]> => {
+    const eventCountBefore = this.#eventCount;
+    const query = async (sentinel: Address): Promise<[sentinel: Address, master: Address]> => {
       try {
         const reply = await this.#call(sentinel, "GET-MASTER-ADDR-BY-NAME");
         if (!Array.isArray(reply)) {
@@ -112,25 +118,27 @@ export class Sentinels {
         throw new SentinelError(sentinel, cause);
       }
     };
-    const [sentinel, master] = await firstAnswer(this.#all(), ask, clock, signal);
-    if (announcements !== this.#announcements) return undefined;
+    const [sentinel, master] = await firstAnswer(this.#knownSentinels(), query, clock, signal);
+    if (eventCountBefore !== this.#eventCount) return undefined;
     this.#preferred = sentinel;
     return master;
   }
 
-  #all(): Address[] {
+  #knownSentinels(): Address[] {
     return distinct([this.#preferred ?? [], this.#setup.seeds, this.#discovered].flat());
   }
 
-  async #call(sentinel: Address, question: string): Promise<RedisReply> {
+  async #call(sentinel: Address, subcommand: string): Promise<RedisReply> {
     const key = addressText(sentinel);
-    let dial = this.#dials.get(key);
-    if (dial === undefined) {
-      this.#dials.set(key, dial = this.#dial(sentinel));
-      void dial.then((client) => client.untilEnded(), () => {}).then(() => this.#dials.delete(key));
+    let connection = this.#connections.get(key);
+    if (connection === undefined) {
+      this.#connections.set(key, connection = this.#dial(sentinel));
+      void connection.then((client) => client.untilEnded(), () => {}).then(() =>
+        this.#connections.delete(key)
+      );
     }
-    const client = await dial;
-    return await client.call(["SENTINEL", question, this.#setup.name]).catch((error) => {
+    const client = await connection;
+    return await client.call(["SENTINEL", subcommand, this.#setup.name]).catch((error) => {
       if (!isAnswer(error)) void client.close();
       throw error;
     });
@@ -138,11 +146,11 @@ export class Sentinels {
 
   #dial(sentinel: Address): Promise<ServerClient> {
     const { context: { clock }, closed, dial } = this.#setup;
-    const late = (): Error => new Error(`no answer within ${SENTINEL_TIMEOUT_MS} ms`);
-    return withTimeout(SENTINEL_TIMEOUT_MS, clock, closed, (over) => dial(sentinel, over), late);
+    const timeoutError = (): Error => new Error(`no answer within ${CONNECT_TIMEOUT_MS} ms`);
+    return withTimeout(CONNECT_TIMEOUT_MS, clock, closed, (s) => dial(sentinel, s), timeoutError);
   }
 
-  /** Any Sentinel may lead a failover, also one that the user has not named. */
+  /** Finds and follows the other Sentinels, because any of them may lead a failover. */
   async #discover(): Promise<void> {
     const { discovers, translate } = this.#setup;
     this.#followAll();
@@ -159,69 +167,70 @@ export class Sentinels {
 
   async #poll(): Promise<void> {
     const { context: { clock }, closed, maxFollowed } = this.#setup;
-    this.#polling = true;
+    this.#isPolling = true;
     while (maxFollowed > 0) {
       await clock.sleep(POLL_INTERVAL_MS, closed);
       if (closed.aborted) return;
       this.#followAll();
-      await this.#check();
+      await this.#leaveIfMasterChanged();
     }
   }
 
-  /** Leaves the master if the Sentinels name another. Without an answer it stays. */
-  async #check(): Promise<void> {
-    const used = this.#used;
-    const master = await this.#ask(this.#setup.closed).catch(() => undefined);
-    if (used === undefined || master === undefined) return;
-    if (addressText(master) === addressText(used.address)) return;
-    used.leave(new Error(`the Sentinels report another master, ${addressText(master)}`));
+  /** Leaves the master if the Sentinels report a different one. Stays if none answers. */
+  async #leaveIfMasterChanged(): Promise<void> {
+    const inUse = this.#masterInUse;
+    const master = await this.#queryMaster(this.#setup.closed).catch(() => undefined);
+    if (inUse === undefined || master === undefined) return;
+    if (addressText(master) === addressText(inUse.address)) return;
+    inUse.leave(new Error(`the Sentinels report another master, ${addressText(master)}`));
   }
 
   #followAll(): void {
-    for (const sentinel of this.#all().slice(0, this.#setup.maxFollowed)) {
+    for (const sentinel of this.#knownSentinels().slice(0, this.#setup.maxFollowed)) {
       if (!this.#followed.has(addressText(sentinel))) void this.#follow(sentinel);
     }
   }
 
-  /** Listens to a Sentinel until its connection ends. The next poll connects again. */
+  /** Subscribes to a Sentinel's events until the connection closes. The next poll reconnects. */
   async #follow(sentinel: Address): Promise<void> {
     this.#followed.add(addressText(sentinel));
     const client = await this.#dial(sentinel).catch(() => undefined);
     try {
       await client?.subscribe(
-        [BEGUN, ...SWITCHED, ...ABORTED],
-        (channel, message) => this.#announced(sentinel, channel, message),
+        [FAILOVER_BEGUN, ...MASTER_SWITCHED, ...FAILOVER_ABORTED],
+        (channel, message) => this.#onFailoverEvent(sentinel, channel, message),
       );
       await client?.untilEnded();
     } catch (error) {
       await client?.close();
-      // The Sentinel logs each refusal, so one is enough.
-      if (isAnswer(error)) return this.#warn(sentinel, error);
+      // The Sentinel logs every refused subscription. Stay in `#followed`, so as not to try again.
+      if (isAnswer(error)) return this.#warnCannotFollow(sentinel, error);
     }
     this.#followed.delete(addressText(sentinel));
   }
 
-  #announced(sentinel: Address, channel: string, message: string): void {
+  #onFailoverEvent(sentinel: Address, channel: string, message: string): void {
     const { name, context: { clock }, closed } = this.#setup;
+    // Ignore events about other masters that the same Sentinels monitor.
     if (!message.startsWith(channel === "+switch-master" ? `${name} ` : `master ${name} `)) return;
-    this.#announcements++;
+    this.#eventCount++;
     this.#failover?.resolve();
     this.#failover = undefined;
-    if (channel === BEGUN) {
+    if (channel === FAILOVER_BEGUN) {
       const failover = this.#failover = Promise.withResolvers<void>();
-      const over = firstOf(failover.promise, closed, () => {});
-      void sleep(clock, FAILOVER_TIMEOUT_MS, over).then(() => {
+      const finishedOrClosed = firstOf(failover.promise, closed, () => {});
+      void sleep(clock, FAILOVER_TIMEOUT_MS, finishedOrClosed).then(() => {
         if (this.#failover === failover) this.#failover = undefined;
         failover.resolve();
       });
-      this.#used?.leave(new Error(`a Sentinel has begun a failover of '${name}'`));
-    } else if (SWITCHED.includes(channel)) {
+      this.#masterInUse?.leave(new Error(`a Sentinel has begun a failover of '${name}'`));
+    } else if (MASTER_SWITCHED.includes(channel)) {
       this.#preferred = sentinel;
-      void this.#check();
+      void this.#leaveIfMasterChanged();
     }
   }
 
-  #warn(sentinel: Address, error: unknown): void {
+  #warnCannotFollow(sentinel: Address, error: unknown): void {
     if (!this.#warned.first()) return;
     this.#setup.context.emit({
       type: "warning",

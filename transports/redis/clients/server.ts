@@ -1,5 +1,6 @@
 /**
- * One connection of the transport to one server: a master, a node of a cluster, or a Sentinel.
+ * A connection that the transport itself opens to one server: a master, a cluster node or a
+ * Sentinel. It extends the ioredis adapter with waiting for replicas and with login renewal.
  *
  * @module
  */
@@ -24,34 +25,34 @@ export function addressText({ host, port }: Address): string {
   return `${host}:${port}`;
 }
 
-/** Returns each address once, in the order of their first mention. */
+/** Removes duplicate addresses, keeping the order in which they first appear. */
 export function distinct(addresses: readonly Address[]): Address[] {
   return [...new Map(addresses.map((address) => [addressText(address), address])).values()];
 }
 
-/** The parts of a {@linkcode ServerClient}. */
+/** The settings and dependencies of a {@linkcode ServerClient}. */
 export interface ServerSetup {
   readonly redis: Redis;
   /** Replaces `callBuffer`. */
   readonly call: Call | undefined;
   readonly clock: Clock;
   readonly minReplicas: number;
-  /** The answer of `credentials` with which it connects. */
+  /** The login that the `credentials` option supplied for this connection, if any. */
   readonly login: Credentials | undefined;
 }
 
-/** It never reconnects and never repeats a command, so a command runs once at most. */
+/** Never reconnects and never resends, so each command runs at most once. */
 export class ServerClient extends Ioredis implements OwnClient {
   readonly #redis: Redis;
-  readonly #replicas: ReplicaWait | undefined;
+  readonly #replicaWait: ReplicaWait | undefined;
   readonly #clock: Clock;
   #login: Credentials | undefined;
-  /** The reply to the last command, where the login can be renewed. */
-  #last: Promise<unknown> | undefined;
-  /** Present while an `AUTH` waits for its turn: the commands that follow it. */
-  #held: (() => void)[] | undefined;
-  /** Present when the server is about to be replaced, and `minReplicas` is 0. */
-  #lastWrites: ReplicaWait | undefined;
+  /** The reply to the most recent command. Tracked only if there is a `#login` to renew. */
+  #lastReply: Promise<unknown> | undefined;
+  /** Set while an `AUTH` waits for earlier replies. It holds the commands to send after `AUTH`. */
+  #deferredSends: (() => void)[] | undefined;
+  /** Set by `distrust` if `minReplicas` is 0. */
+  #failoverWait: ReplicaWait | undefined;
   #watchdog: ReplyWatchdog | undefined;
 
   constructor({ redis, call, clock, minReplicas, login }: ServerSetup) {
@@ -59,71 +60,79 @@ export class ServerClient extends Ioredis implements OwnClient {
     this.#redis = redis;
     this.#clock = clock;
     this.#login = login;
-    this.#replicas = minReplicas > 0 ? new ReplicaWait(this, minReplicas, clock) : undefined;
+    this.#replicaWait = minReplicas > 0 ? new ReplicaWait(this, minReplicas, clock) : undefined;
   }
 
-  /** Ends the connection when it falls silent. In a cluster, the replies of other nodes would hide that. */
+  /**
+   * Closes this connection if it stops answering. Each cluster node needs this, because replies
+   * from the other nodes would hide its silence from the watchdog for the whole cluster.
+   */
   endWhenSilent(): this {
     const ended = new AbortController();
     void this.untilEnded().then(() => ended.abort());
-    const end = (cause: Error): void => {
+    const onSilence = (cause: Error): void => {
       this.failed(cause);
       void this.close();
     };
-    this.#watchdog = new ReplyWatchdog(this.#clock, ended.signal, end, () => this.bytesRead);
+    this.#watchdog = new ReplyWatchdog(this.#clock, ended.signal, onSilence, () => this.bytesRead);
     return this;
   }
 
   override call(args: readonly RedisArgument[]): Promise<RedisReply> {
     const watchdog = this.#watchdog;
-    if (watchdog === undefined) return this.#callInTurn(args);
+    if (watchdog === undefined) return this.#sendOrDefer(args);
     watchdog.sent(args);
-    const reply = this.#callInTurn(args);
-    const answered = (): void => watchdog.answered(args);
-    reply.then(answered, answered);
+    const reply = this.#sendOrDefer(args);
+    const onSettled = (): void => watchdog.answered(args);
+    reply.then(onSettled, onSettled);
     return reply;
   }
 
-  #callInTurn(args: readonly RedisArgument[]): Promise<RedisReply> {
+  #sendOrDefer(args: readonly RedisArgument[]): Promise<RedisReply> {
     if (this.#login === undefined) return super.call(args);
-    const held = this.#held;
-    if (held === undefined) return this.#last = super.call(args);
-    return new Promise((resolve) => held.push(() => resolve(this.#callInTurn(args))));
+    const deferredSends = this.#deferredSends;
+    if (deferredSends === undefined) return this.#lastReply = super.call(args);
+    return new Promise((resolve) => deferredSends.push(() => resolve(this.#sendOrDefer(args))));
   }
 
   async store(args: readonly RedisArgument[]): Promise<RedisReply> {
     const reply = await this.replicated(() => this.call(args));
-    if (this.#lastWrites !== undefined) await this.#lastWrites.caughtUp();
+    if (this.#failoverWait !== undefined) await this.#failoverWait.caughtUp();
     return reply;
   }
 
-  /** A failover may erase the writes that are under way, so from now on they need a replica too. */
+  /**
+   * Marks this master as about to be replaced. The failover may erase writes that are in flight, so
+   * from now on `store` waits for a replica even if `minReplicas` is 0.
+   */
   distrust(): void {
-    if (this.#replicas === undefined) this.#lastWrites ??= new ReplicaWait(this, 1, this.#clock);
+    if (this.#replicaWait === undefined) {
+      this.#failoverWait ??= new ReplicaWait(this, 1, this.#clock);
+    }
   }
 
-  /** Runs a write on this connection, and resolves when `minReplicas` replicas have it. */
+  /** Runs a write on this connection, and resolves once `minReplicas` replicas have it. */
   replicated(write: () => Promise<RedisReply>): Promise<RedisReply> {
-    return this.#replicas === undefined ? write() : this.#replicas.confirmed(write);
+    return this.#replicaWait === undefined ? write() : this.#replicaWait.confirmed(write);
   }
 
-  /** Logs in again, if it has logged in with other `credentials`. After a refusal the old login holds. */
+  /** Logs in again if `credentials` has changed. If that is refused, the old login stays valid. */
   async renew(login: Credentials): Promise<void> {
-    const old = this.#login;
-    if (old === undefined || !this.connected || this.#held !== undefined) return;
-    if (old.password === login.password && old.username === login.username) return;
+    const oldLogin = this.#login;
+    if (oldLogin === undefined || !this.connected || this.#deferredSends !== undefined) return;
+    if (oldLogin.password === login.password && oldLogin.username === login.username) return;
     const username = login.username ?? this.#redis.options.username;
     try {
-      await this.#callAlone(["AUTH", ...(username ? [username] : []), login.password]);
+      await this.#sendWhenIdle(["AUTH", ...(username ? [username] : []), login.password]);
       this.#login = login;
     } catch (error) {
       hideCommand(asError(error));
-      // The next connection logs in afresh.
+      // Ignore a lost connection, because its replacement logs in from scratch.
       if (this.connected) throw error;
     }
   }
 
-  /** Passes the messages of the channels to the listener, until the connection ends. */
+  /** Passes the channels' messages to the listener until the connection closes. */
   async subscribe(
     channels: readonly string[],
     listener: (channel: string, message: string) => void,
@@ -132,23 +141,24 @@ export class ServerClient extends Ioredis implements OwnClient {
     await this.#redis.subscribe(...channels);
   }
 
-  /** Resolves when the connection has ended. */
+  /** Resolves once the connection has closed. */
   untilEnded(): Promise<void> {
     return new Promise((resolve) => this.ended ? resolve() : this.#redis.once("end", resolve));
   }
 
   /**
-   * Sends a command when all earlier ones have their replies. Redis does not answer a wrong `AUTH` while it has other
-   * replies to write, and every later reply would then be taken for that of another command.
+   * Sends a command only after all earlier commands have been answered. Redis does not answer a
+   * failed `AUTH` while it has other replies to write, and every later reply would then be matched
+   * to the wrong command.
    */
-  async #callAlone(args: readonly RedisArgument[]): Promise<RedisReply> {
-    const held: (() => void)[] = this.#held = [];
+  async #sendWhenIdle(args: readonly RedisArgument[]): Promise<RedisReply> {
+    const deferredSends: (() => void)[] = this.#deferredSends = [];
     try {
-      await this.#last?.catch((error) => isAnswer(error) || Promise.reject(error));
-      return this.#last = super.call(args);
+      await this.#lastReply?.catch((error) => isAnswer(error) || Promise.reject(error));
+      return this.#lastReply = super.call(args);
     } finally {
-      this.#held = undefined;
-      for (const send of held) send();
+      this.#deferredSends = undefined;
+      for (const send of deferredSends) send();
     }
   }
 }

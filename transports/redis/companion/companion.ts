@@ -1,5 +1,6 @@
 /**
- * A companion on Redis, and its options.
+ * Creates a Redis-backed _companion_ from its options. A companion is a store next to the broker
+ * that holds delayed messages (_timers_), schedules, jobs, pauses and the list of workers.
  *
  * @module
  */
@@ -29,37 +30,37 @@ export interface RedisCompanionOptions extends
     | "minReplicas"
   > {
   /**
-   * The prefix of every key. It is also the hash tag of the keys, unless it contains one. In a URL,
-   * set it as `key_prefix`.
+   * The prefix of every key. Unless it contains a hash tag, the whole prefix is used as the tag. In
+   * a URL, set it as `key_prefix`.
    *
    * @default {"bq:companion"}
    */
   readonly keyPrefix?: string;
 }
 
-/** For an option that the transport or the companion checks. */
-const later: OptionCheck = () => {};
+/** Accepts any value, for options that `resolveOptions` or `defineCompanion` checks. */
+const checkedLater: OptionCheck = () => {};
 
-const CHECKS: Record<keyof RedisCompanionOptions, OptionCheck> = {
-  url: later,
-  client: later,
-  cluster: later,
-  clientOptions: later,
-  credentials: later,
-  credentialsRefreshMs: later,
-  minReplicas: later,
-  name: later,
+const OPTION_CHECKS: Record<keyof RedisCompanionOptions, OptionCheck> = {
+  url: checkedLater,
+  client: checkedLater,
+  cluster: checkedLater,
+  clientOptions: checkedLater,
+  credentials: checkedLater,
+  credentialsRefreshMs: checkedLater,
+  minReplicas: checkedLater,
+  name: checkedLater,
   keyPrefix: checkKeyPrefix,
 };
 
 /**
- * Makes a companion on Redis or Valkey, for a transport on any broker. It connects at its first use.
+ * Creates a companion on Redis or Valkey, for a transport on any broker. It connects on first use.
  *
- * Given the URL of a Redis transport, it uses the same data as that transport's `companion: true`.
+ * Given a Redis transport's URL, it uses the same data as `companion: true` on that transport.
  *
  * @param server A URL as for `redis()`, your own client (which stays open), or options.
- * @param more More options, when `server` is a URL or a client.
- * @returns The value for the option `companion`.
+ * @param more Additional options, if `server` is a URL or a client.
+ * @returns The value for the `companion` option.
  * @throws {BabelQueueError} `invalid_option` for an invalid option.
  *
  * @example Delays of any length on a broker that has none
@@ -80,26 +81,26 @@ export function redisCompanion(
   return defineCompanion(store, name === undefined ? {} : { name });
 }
 
-/** Returns the store that the arguments of {@linkcode redisCompanion} name, and the name of the process. */
+/** Validates {@linkcode redisCompanion}'s arguments, and returns the store and the process name. */
 export function storeOf(
   server: string | RedisClientLike | RedisCompanionOptions,
   more?: Omit<RedisCompanionOptions, "url" | "client">,
 ): { store: RedisCompanionStore; name: string | undefined } {
-  const given = isClient(server)
-    ? { ...checkOptions(more ?? {}, CHECKS), client: server }
+  const argumentOptions = isClient(server)
+    ? { ...checkOptions(more ?? {}, OPTION_CHECKS), client: server }
     : urlAndOptions<RedisCompanionOptions>(server, more);
-  refuseUrlParts(given, "redisCompanion");
-  const all = withUrlKeys<RedisCompanionOptions>(given, {
+  refuseUrlParts(argumentOptions, "redisCompanion");
+  const mergedOptions = withUrlKeys<RedisCompanionOptions>(argumentOptions, {
     key_prefix: (keyPrefix) => ({ keyPrefix }),
   });
-  const { name, keyPrefix = KEY_PREFIX, ...options } = checkOptions(all, CHECKS);
+  const { name, keyPrefix = KEY_PREFIX, ...options } = checkOptions(mergedOptions, OPTION_CHECKS);
   const resolved = resolveOptions(withOptionsOfUrl(options));
-  // A client that cannot be used is refused now, and not at the first timer.
+  // `adapted` throws for an unusable client. Fail now, rather than when the first timer is stored.
   if (resolved.client !== undefined) adapted(resolved.client);
   return { store: new RedisCompanionStore(resolved, keyPrefix, true), name };
 }
 
-/** Makes the companion of `companion: true`, on the server of a transport. */
+/** Creates the companion for `companion: true`, which uses the transport's own server. */
 export function ownCompanion(options: ResolvedOptions): Companion {
   return defineCompanion(new RedisCompanionStore(options, KEY_PREFIX, false));
 }

@@ -1,5 +1,8 @@
 /**
- * The keys of a companion on Redis, and the record of a timer. Both are the stored form.
+ * Defines how the companion store lays out its data in Redis: the key names, and the _record_ that
+ * holds a timer (a delayed message). Both are persisted, so later releases must still read them.
+ *
+ * A record is one line of JSON, called its _head_, followed by the timer's data.
  *
  * @module
  */
@@ -8,10 +11,10 @@ import type { StoredTimer, TimerVersion } from "@bq/core/companion";
 import { plainName, refuseOption } from "@bq/core/transport";
 import { bytesOf, type RedisReply, replyText } from "../client.ts";
 
-/** The prefix of `companion: true`, and the default of `redisCompanion`. */
+/** The key prefix for `companion: true`, and the default for `redisCompanion`. */
 export const KEY_PREFIX = "bq:companion";
 
-/** Checks the option `keyPrefix`. */
+/** Validates the `keyPrefix` option. */
 export function checkKeyPrefix(name: string, value: unknown): void {
   plainName(name, value);
   if (!/^[^{}]+$|^[^{}]*\{[^{}]+\}/.test(value as string)) {
@@ -19,54 +22,54 @@ export function checkKeyPrefix(name: string, value: unknown): void {
   }
 }
 
-/** The keys of one prefix. They share a hash tag. */
+/** The keys under one prefix. They share a hash tag, so a cluster keeps them in one slot. */
 export interface CompanionKeys {
-  /** A hash: the record of each timer, by id. */
+  /** A hash from timer id to record. */
   readonly timers: string;
-  /** A set: the ids of the claimed timers. */
+  /** A set of the ids of timers that a worker has claimed. */
   readonly claimed: string;
-  /** A set: the queues that have a timer. */
+  /** A set of the queues that have at least one timer. */
   readonly queues: string;
-  /** A hash: the row of each worker, by id. */
+  /** A hash from worker id to the worker's _row_, which is its serialized status. */
   readonly workers: string;
-  /** A sorted set: the ids of workers, by the end of their rows. */
+  /** A sorted set of worker ids, scored by the time at which their row expires. */
   readonly workerEnds: string;
-  /** A hash: the note of each pause, by queue. */
+  /** A hash from the name of a paused queue to the details of the pause. */
   readonly pauses: string;
-  /** A sorted set: the ids of a queue's timers, by time. */
+  /** A sorted set of a queue's timer ids, scored by due time. */
   due(queue: string): string;
-  /** A sorted set: `minute handled failed`, by minute. */
+  /** A sorted set of a queue's message counts, as `minute handled failed`, scored by minute. */
   minutes(queue: string): string;
-  /** A number. */
+  /** A string that holds an integer. */
   counter(key: string): string;
 }
 
-/** Returns the keys of a prefix. One without a hash tag becomes the tag. */
+/** Returns the keys under a prefix. A prefix that has no hash tag is itself used as the tag. */
 export function companionKeys(prefix: string): CompanionKeys {
-  const start = prefix.includes("{") ? `${prefix}:` : `{${prefix}}:`;
+  const base = prefix.includes("{") ? `${prefix}:` : `{${prefix}}:`;
   return {
-    timers: `${start}timers`,
-    claimed: `${start}claimed`,
-    queues: `${start}queues`,
-    workers: `${start}workers`,
-    workerEnds: `${start}worker_ends`,
-    pauses: `${start}pauses`,
-    due: (queue) => `${start}due:${queue}`,
-    minutes: (queue) => `${start}minutes:${queue}`,
-    counter: (key) => `${start}counter:${key}`,
+    timers: `${base}timers`,
+    claimed: `${base}claimed`,
+    queues: `${base}queues`,
+    workers: `${base}workers`,
+    workerEnds: `${base}worker_ends`,
+    pauses: `${base}pauses`,
+    due: (queue) => `${base}due:${queue}`,
+    minutes: (queue) => `${base}minutes:${queue}`,
+    counter: (key) => `${base}counter:${key}`,
   };
 }
 
 const LINE_FEED = 10;
 const encoder: TextEncoder = /* @__PURE__ */ new TextEncoder();
 
-/** Returns the first line of a record: the queue, and the version unless it is the id. */
+/** Returns a record's head: `[queue, version]`, or just `[queue]` if the version equals the id. */
 export function headOf({ id, version, queue }: TimerVersion): string {
   const name = queue.toWellFormed();
   return `${JSON.stringify(version === id ? [name] : [name, version])}\n`;
 }
 
-/** Returns the record of a timer: its first line, and its data. */
+/** Encodes a timer as a record. */
 export function recordOf(timer: StoredTimer): Uint8Array {
   const head = encoder.encode(headOf(timer));
   const record = new Uint8Array(head.length + timer.data.length);
@@ -75,7 +78,7 @@ export function recordOf(timer: StoredTimer): Uint8Array {
   return record;
 }
 
-/** Reads a record. */
+/** Decodes a record. The id and the due time are stored outside it. */
 export function timerOf(id: string, dueAtMs: number, reply: RedisReply | undefined): StoredTimer {
   const record = bytesOf(reply);
   const end = record.indexOf(LINE_FEED);

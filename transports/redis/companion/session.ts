@@ -1,5 +1,6 @@
 /**
- * The connection of a companion, from its first call to its `close`.
+ * Manages the Redis connection of a companion store (`tcp_store.ts`), from the store's first call
+ * until it closes. It connects on demand, and retries scripts that are temporarily refused.
  *
  * @module
  */
@@ -25,27 +26,30 @@ import type { BrokerConnection } from "../connection.ts";
 import { connectionError, errorKindOf, isTemporaryRefusal, wasRepeated } from "../errors.ts";
 import type { ResolvedOptions } from "../options.ts";
 
-/** The wait before a further try of a first connect, or of a command that the server has put off, in milliseconds. */
-const AGAIN_MS = 200;
+/** The delay before retrying the initial connection, or a temporarily refused command. */
+const RETRY_DELAY_MS = 200;
 
-/** Sends a script only while the connection is up, so nothing waits in a client beyond its signal. */
+/**
+ * Sends scripts only while the connection is up, so that none stays queued inside a client after
+ * its signal has aborted. Once open, `#connection` is never replaced: it reconnects by itself.
+ */
 export class Session {
   readonly #options: ResolvedOptions;
   readonly #context: Omit<TransportContext, "bytes">;
   readonly #closing: AbortController = new AbortController();
-  readonly #key: string;
+  readonly #routingKey: string;
   #connection: BrokerConnection | undefined;
   #opening: Promise<void> | undefined;
-  /** The reason why the last first connect has failed. */
+  /** Why the last attempt to open the connection failed. Cleared on success. */
   #openError: Error | undefined;
 
   /**
-   * @param key A key of the companion, which finds its node in a cluster.
-   * @param emit Gets the events of the connection.
+   * @param routingKey Any of the companion's keys. In a cluster, it selects the node.
+   * @param emit Receives the connection's events.
    */
-  constructor(options: ResolvedOptions, key: string, emit: TransportContext["emit"]) {
+  constructor(options: ResolvedOptions, routingKey: string, emit: TransportContext["emit"]) {
     this.#options = options;
-    this.#key = key;
+    this.#routingKey = routingKey;
     this.#context = {
       clock: systemClock,
       random: systemRandom,
@@ -54,31 +58,33 @@ export class Session {
   }
 
   /**
-   * Runs a script, and waits for the connection until the signal aborts.
+   * Runs a script. It waits for the connection, and retries, until the signal aborts.
    *
-   * @param stores True waits for the replicas of `minReplicas`.
-   * @throws {PublishUncertainError} when a script that stores may have run.
+   * @param mustConfirm True for a write that waits for `minReplicas` replicas.
+   * @throws {PublishUncertainError} if such a write failed, but may have been applied.
    */
-  async run(call: ScriptCall, signal: AbortSignal, stores: boolean): Promise<RedisReply> {
-    const { signal: over, end } = firstOf([signal, this.#closing.signal]);
+  async run(call: ScriptCall, signal: AbortSignal, mustConfirm: boolean): Promise<RedisReply> {
+    const { signal: callSignal, end } = firstOf([signal, this.#closing.signal]);
     try {
-      for (let obstacle: unknown;; await sleep(systemClock, AGAIN_MS, over)) {
-        const connection = await this.#ready(over, obstacle);
+      for (let lastRefusal: unknown;; await sleep(systemClock, RETRY_DELAY_MS, callSignal)) {
+        const connection = await this.#waitForConnection(callSignal, lastRefusal);
         try {
-          const reply = stores ? connection.store(call) : connection.afterProbe(this.#key, () => {
-            over.throwIfAborted();
-            return connection.run(call);
-          });
-          return await firstOf(reply, over, () => {
+          const reply = mustConfirm
+            ? connection.store(call)
+            : connection.afterProbe(this.#routingKey, () => {
+              callSignal.throwIfAborted();
+              return connection.run(call);
+            });
+          return await firstOf(reply, callSignal, () => {
             throw new Error("the server has not answered");
           });
         } catch (error) {
-          if (stores && mayHaveRun(error)) {
+          if (mustConfirm && mayHaveRun(error)) {
             throw new PublishUncertainError(messageOf(error), { cause: error });
           }
           if (errorKindOf(error) === "full") throw markFull(connectionError("use Redis", error));
           if (!isTemporaryRefusal(error)) throw connectionError("use Redis", error);
-          obstacle = error;
+          lastRefusal = error;
         }
       }
     } finally {
@@ -86,69 +92,73 @@ export class Session {
     }
   }
 
-  /** Reads a section of `INFO` on the server that has the companion's keys. */
+  /** Reads a section of `INFO` from the server that has the companion's keys. */
   async info(section: string, signal: AbortSignal): Promise<string> {
-    const connection = await this.#ready(signal, undefined);
-    return replyText(await firstOf(connection.call(["INFO", section], this.#key), signal));
+    const connection = await this.#waitForConnection(signal, undefined);
+    return replyText(await firstOf(connection.call(["INFO", section], this.#routingKey), signal));
   }
 
-  /** Ends the calls that wait, and the connection. */
+  /** Rejects pending calls and closes the connection. */
   async close(): Promise<void> {
     this.#closing.abort(new ConnectionError("the companion is closed"));
     await this.#opening;
     await this.#connection?.close();
   }
 
-  /** @param obstacle The error of the call's last try. */
-  async #ready(over: AbortSignal, obstacle: unknown): Promise<BrokerConnection> {
-    while (this.#connection === undefined && !over.aborted) {
-      await firstOf(this.#opening ??= this.#open(), over, () => {});
+  /** @param lastRefusal The previous attempt's error, which is reported if the signal aborts. */
+  async #waitForConnection(signal: AbortSignal, lastRefusal: unknown): Promise<BrokerConnection> {
+    while (this.#connection === undefined && !signal.aborted) {
+      await firstOf(this.#opening ??= this.#open(), signal, () => {});
       if (this.#openError === undefined) continue;
-      if (!passes(this.#openError)) throw this.#openError;
-      await sleep(systemClock, AGAIN_MS, over);
+      if (!isRetryable(this.#openError)) throw this.#openError;
+      await sleep(systemClock, RETRY_DELAY_MS, signal);
     }
     const connection = this.#connection;
     if (connection?.up === false && !connection.unavailableError().fatal) {
-      await connection.ready(over);
+      await connection.ready(signal);
     }
     this.#closing.signal.throwIfAborted();
     if (connection === undefined) {
       throw this.#openError ?? new ConnectionError("Cannot connect to Redis: it has not answered");
     }
     if (!connection.up) throw connection.unavailableError();
-    if (over.aborted) throw connectionError("use Redis", obstacle ?? "the wait was ended");
+    if (signal.aborted) throw connectionError("use Redis", lastRefusal ?? "the wait was ended");
     return connection;
   }
 
-  /** It never rejects. */
+  /** Never rejects: a failure is stored in `#openError`. */
   async #open(): Promise<void> {
     const { signal } = this.#closing;
     const { client } = this.#options;
     try {
-      const given = client === undefined ? undefined : adapted(client);
+      const userClient = client === undefined ? undefined : adapted(client);
       const signals = { signal, closed: signal };
-      this.#connection = await connect(this.#options, given, this.#context, signals);
+      this.#connection = await connect(this.#options, userClient, this.#context, signals);
       this.#openError = undefined;
-      void this.#checkEviction(this.#connection);
+      void this.#warnOfEviction(this.#connection);
     } catch (error) {
       this.#openError = asError(error);
     }
     this.#opening = undefined;
   }
 
-  async #checkEviction(connection: BrokerConnection): Promise<void> {
-    const info = await connection.call(["INFO", "memory"], this.#key).then(replyText, () => "");
+  async #warnOfEviction(connection: BrokerConnection): Promise<void> {
+    const info = await connection.call(["INFO", "memory"], this.#routingKey).then(
+      replyText,
+      () => "",
+    );
     for (const { message, cure } of evictionFaults(info, "all timers")) {
       this.#context.emit({ type: "warning", code: "eviction", message: `${message}: ${cure}` });
     }
   }
 }
 
-/** Returns true when a later connect may succeed. */
-function passes(error: Error): boolean {
+/** Returns true if a later attempt to connect may succeed. */
+function isRetryable(error: Error): boolean {
   return error instanceof ConnectionError ? !error.fatal : !(error instanceof BabelQueueError);
 }
 
+/** `PARTLY` is how `put.lua` marks an error that occurred after it had begun to write. */
 function mayHaveRun(error: unknown): boolean {
   return errorKindOf(error) === "lost" || wasRepeated(error) || /^PARTLY /.test(messageOf(error));
 }

@@ -1,7 +1,9 @@
 /**
- * The store of a companion on Redis. Each call is one script, which names every key that it touches.
+ * Implements `CompanionStore` on Redis: the store for delayed messages (_timers_), worker reports,
+ * pauses and counters. Each operation is one Lua script, which declares every key that it touches.
+ * The files in `lua/` document the arguments and replies, and `keys.ts` the data layout.
  *
- * Edge bundles load this file, so it must not reach a module of Node.
+ * Edge bundles load this file, so it must not import a Node module, even indirectly.
  *
  * @module
  */
@@ -31,10 +33,10 @@ import {
 import { type CompanionKeys, companionKeys, headOf, recordOf, timerOf } from "./keys.ts";
 import * as scripts from "./lua/scripts.ts";
 
-/** Minutes, counters and rows outlive `KEPT_MS` by so many milliseconds. */
+/** How much longer than `KEPT_MS` the keys for minute counts, counters and worker rows live. */
 const GRACE_MS = 60_000;
 
-/** Keeps a companion under one key prefix. A subclass takes the scripts to the server. */
+/** Stores a companion's data under one key prefix. Subclasses send the scripts over TCP or HTTP. */
 export abstract class ScriptStore implements CompanionStore {
   readonly name = "Redis";
   readonly processName: string | undefined = processName();
@@ -47,13 +49,13 @@ export abstract class ScriptStore implements CompanionStore {
   /**
    * Runs a script.
    *
-   * @param stores True for a write whose caller must know whether it was made.
-   * @throws {PublishUncertainError} when such a write may have been made.
+   * @param mustConfirm True for a write whose caller must know whether it was applied.
+   * @throws {PublishUncertainError} if such a write failed, but may have been applied.
    */
   protected abstract run(
     call: ScriptCall,
     signal: AbortSignal,
-    stores?: boolean,
+    mustConfirm?: boolean,
   ): Promise<RedisReply>;
 
   async now(signal: AbortSignal): Promise<number> {
@@ -80,8 +82,8 @@ export abstract class ScriptStore implements CompanionStore {
       `${timers.length}`,
     ]);
     const timers = swaps.flatMap(({ timers }) => timers);
-    const held = await this.#put([`${swaps.length}`, ...conditions], timers, signal, evenIfFull);
-    return [...replyText(held)].map((one) => one === "1");
+    const applied = await this.#put([`${swaps.length}`, ...conditions], timers, signal, evenIfFull);
+    return [...replyText(applied)].map((flag) => flag === "1");
   }
 
   async find(
@@ -89,47 +91,55 @@ export abstract class ScriptStore implements CompanionStore {
     signal: AbortSignal,
   ): Promise<readonly (Omit<StoredTimer, "dueAtMs"> | undefined)[]> {
     const call = { script: scripts.READ, keys: [this.keys.timers], args: ["HMGET", ...ids] };
-    const records = await this.#list(call, signal);
-    return ids.map((id, at) => records[at] ? timerOf(id, 0, records[at]) : undefined);
+    const records = await this.#runList(call, signal);
+    return ids.map((id, index) => records[index] ? timerOf(id, 0, records[index]) : undefined);
   }
 
+  /** @param conditions The number of swap conditions, followed by three arguments for each. */
   #put(
     conditions: readonly string[],
     timers: readonly StoredTimer[],
     signal: AbortSignal,
     evenIfFull: boolean | undefined,
   ): Promise<RedisReply> {
-    const { queues, numberOf } = queuesOf(timers);
-    const args = timers.flatMap((one) => [one.id, numberOf(one), `${one.dueAtMs}`, recordOf(one)]);
-    return this.#replace(
-      scripts.PUT,
-      queues,
-      [evenIfFull ? "1" : "0", ...conditions, ...args],
-      signal,
-    );
+    const { queues, numberOf } = numberQueues(timers);
+    const args = timers.flatMap((timer) => [
+      timer.id,
+      numberOf(timer),
+      `${timer.dueAtMs}`,
+      recordOf(timer),
+    ]);
+    return this.#runAddingMissingQueues(scripts.PUT, queues, [
+      evenIfFull ? "1" : "0",
+      ...conditions,
+      ...args,
+    ], signal);
   }
 
   async claim(claim: TimerClaim, signal: AbortSignal): Promise<ClaimedTimers> {
     const { queues, nowMs, untilMs, max, maxBytes } = claim;
     const args = [nowMs, untilMs, max, maxBytes].map(String);
-    const call = this.#onTimers(scripts.CLAIM, queues, args);
-    const [next, ...found] = await this.#list(call, signal);
-    const timers = groupsOf(found, 2).map(([id, record]) =>
+    const call = this.#timerCall(scripts.CLAIM, queues, args);
+    const [nextAt, ...idsAndRecords] = await this.#runList(call, signal);
+    const timers = chunk(idsAndRecords, 2).map(([id, record]) =>
       timerOf(replyText(id), untilMs, record)
     );
-    return { timers, ...(replyText(next) !== "" && { nextDueAtMs: Number(replyText(next)) }) };
+    return {
+      timers,
+      ...(replyText(nextAt) !== "" && { nextDueAtMs: Number(replyText(nextAt)) }),
+    };
   }
 
   remove(timers: readonly TimerVersion[], signal: AbortSignal): Promise<void> {
-    return this.#settle(timers, "", signal);
+    return this.#postponeOrRemove(timers, "", signal);
   }
 
   postpone(timers: readonly TimerVersion[], dueAtMs: number, signal: AbortSignal): Promise<void> {
-    return this.#settle(timers, `${dueAtMs}`, signal);
+    return this.#postponeOrRemove(timers, `${dueAtMs}`, signal);
   }
 
   async cancel(id: string, signal: AbortSignal): Promise<boolean> {
-    return Number(await this.#replace(scripts.CANCEL, [], [id], signal)) === 1;
+    return Number(await this.#runAddingMissingQueues(scripts.CANCEL, [], [id], signal)) === 1;
   }
 
   async count(queue: string, signal: AbortSignal): Promise<TimerCount> {
@@ -138,9 +148,9 @@ export abstract class ScriptStore implements CompanionStore {
 
   async countEach(queues: readonly string[], signal: AbortSignal): Promise<readonly TimerCount[]> {
     const call = { script: scripts.COUNT, keys: queues.map(this.keys.due), args: [] };
-    return groupsOf(await this.#list(call, signal), 2).map(([count, next]) => ({
+    return chunk(await this.#runList(call, signal), 2).map(([count, nextAt]) => ({
       count: Number(count),
-      ...(Number(count) > 0 && { nextDueAtMs: Number(replyText(next)) }),
+      ...(Number(count) > 0 && { nextDueAtMs: Number(replyText(nextAt)) }),
     }));
   }
 
@@ -149,7 +159,7 @@ export abstract class ScriptStore implements CompanionStore {
     range: Parameters<CompanionStore["list"]>[1],
     signal: AbortSignal,
   ): Promise<readonly StoredTimer[]> {
-    return this.#inOrder(queue, range, signal, false);
+    return this.#listTimers(queue, range, signal, false);
   }
 
   listBack(
@@ -157,29 +167,29 @@ export abstract class ScriptStore implements CompanionStore {
     range: Parameters<CompanionStore["list"]>[1],
     signal: AbortSignal,
   ): Promise<readonly StoredTimer[]> {
-    return this.#inOrder(queue, range, signal, true);
+    return this.#listTimers(queue, range, signal, true);
   }
 
-  async #inOrder(
+  async #listTimers(
     queue: string,
     { max, maxBytes = Number.MAX_SAFE_INTEGER, after }: Parameters<CompanionStore["list"]>[1],
     signal: AbortSignal,
-    backwards: boolean,
+    isReversed: boolean,
   ): Promise<readonly StoredTimer[]> {
     const keys = [this.keys.timers, this.keys.due(queue)];
     const args = [
-      `${backwards ? -max : max}`,
+      `${isReversed ? -max : max}`,
       `${maxBytes}`,
       ...(after ? [`${after.dueAtMs}`, after.id] : []),
     ];
-    const found = await this.#list({ script: scripts.LIST, keys, args }, signal);
-    return groupsOf(found, 3).map(([id, dueAtMs, record]) =>
+    const reply = await this.#runList({ script: scripts.LIST, keys, args }, signal);
+    return chunk(reply, 3).map(([id, dueAtMs, record]) =>
       timerOf(replyText(id), Number(replyText(dueAtMs)), record)
     );
   }
 
   queues(signal: AbortSignal): Promise<readonly string[]> {
-    return this.#read(this.keys.queues, ["SMEMBERS"], signal);
+    return this.#readKey(this.keys.queues, ["SMEMBERS"], signal);
   }
 
   async report(report: WorkerReport, signal: AbortSignal): Promise<readonly string[]> {
@@ -190,13 +200,13 @@ export abstract class ScriptStore implements CompanionStore {
       ...[id, row ?? "", row === null ? "" : untilMs, nowMs, nowMs - KEPT_MS, KEPT_MS + GRACE_MS],
       ...counts.flatMap(({ minuteMs, handled, failed }) => [minuteMs, handled, failed]),
     ].map(String);
-    return (await this.#list({ script: scripts.REPORT, keys, args }, signal)).map(replyText);
+    return (await this.#runList({ script: scripts.REPORT, keys, args }, signal)).map(replyText);
   }
 
   async workers(nowMs: number, signal: AbortSignal): Promise<readonly string[]> {
     const keys = [this.keys.workers, this.keys.workerEnds];
     const call = { script: scripts.WORKERS, keys, args: [`${nowMs}`] };
-    return (await this.#list(call, signal)).map(replyText);
+    return (await this.#runList(call, signal)).map(replyText);
   }
 
   async minutes(
@@ -205,7 +215,7 @@ export abstract class ScriptStore implements CompanionStore {
     signal: AbortSignal,
   ): Promise<readonly MinuteCount[]> {
     const command = ["ZRANGEBYSCORE", `${sinceMs}`, "+inf"];
-    return (await this.#read(this.keys.minutes(queue), command, signal)).map((member) => {
+    return (await this.#readKey(this.keys.minutes(queue), command, signal)).map((member) => {
       const [minuteMs, handled, failed] = member.split(" ").map(Number) as [number, number, number];
       return { minuteMs, handled, failed };
     });
@@ -218,8 +228,8 @@ export abstract class ScriptStore implements CompanionStore {
   }
 
   async pauses(signal: AbortSignal): Promise<readonly StoredPause[]> {
-    const texts = await this.#read(this.keys.pauses, ["HGETALL"], signal);
-    return groupsOf(texts, 2).map(([queue, note]) => ({ queue: queue!, note: note! }));
+    const texts = await this.#readKey(this.keys.pauses, ["HGETALL"], signal);
+    return chunk(texts, 2).map(([queue, note]) => ({ queue: queue!, note: note! }));
   }
 
   async change(
@@ -230,59 +240,78 @@ export abstract class ScriptStore implements CompanionStore {
     if (changes.length === 0) return [];
     const keys = changes.map(({ key }) => this.keys.counter(key));
     const args = [`${KEPT_MS + GRACE_MS}`, ...changes.map(({ by }) => `${by ?? ""}`)];
-    return (await this.#list({ script: scripts.CHANGE, keys, args }, signal)).map(Number);
+    return (await this.#runList({ script: scripts.CHANGE, keys, args }, signal)).map(Number);
   }
 
-  async #settle(timers: readonly TimerVersion[], due: string, signal: AbortSignal): Promise<void> {
-    const { queues, numberOf } = queuesOf(timers);
-    const args = [due, ...timers.flatMap((one) => [one.id, numberOf(one), headOf(one)])];
-    await this.run(this.#onTimers(scripts.SETTLE, queues, args), signal);
+  /** Gives timers a new due time, or removes them if `newDueAt` is "". */
+  async #postponeOrRemove(
+    timers: readonly TimerVersion[],
+    newDueAt: string,
+    signal: AbortSignal,
+  ): Promise<void> {
+    const { queues, numberOf } = numberQueues(timers);
+    const args = [
+      newDueAt,
+      ...timers.flatMap((timer) => [timer.id, numberOf(timer), headOf(timer)]),
+    ];
+    await this.run(this.#timerCall(scripts.SETTLE, queues, args), signal);
   }
 
-  /** Runs a script that takes timers out of their queues. It names the queues that it lacks, and then runs again. */
-  async #replace(
+  /**
+   * Runs a script that replaces or removes timers by id. An existing timer may be in a queue whose
+   * key was not declared. The script then writes nothing and returns the missing queues, and is run
+   * again with their keys.
+   */
+  async #runAddingMissingQueues(
     script: Script,
     queues: readonly string[],
     args: readonly RedisArgument[],
     signal: AbortSignal,
   ): Promise<RedisReply> {
     for (;;) {
-      const reply = await this.run(this.#onTimers(script, queues, args), signal, true);
+      const reply = await this.run(this.#timerCall(script, queues, args), signal, true);
       if (!Array.isArray(reply)) return reply;
       queues = [...queues, ...new Set(reply.map(replyText))];
     }
   }
 
-  #onTimers(script: Script, queues: readonly string[], args: readonly RedisArgument[]): ScriptCall {
-    const { timers, claimed, queues: names, due } = this.keys;
+  /** Builds a call with the leading keys and arguments that `lua/parts/lines.lua` expects. */
+  #timerCall(
+    script: Script,
+    queues: readonly string[],
+    args: readonly RedisArgument[],
+  ): ScriptCall {
+    const { timers, claimed, queues: queueNames, due } = this.keys;
     return {
       script,
-      keys: [timers, claimed, names, ...queues.map(due)],
+      keys: [timers, claimed, queueNames, ...queues.map(due)],
       args: [...queues, ...args],
     };
   }
 
-  async #read(key: string, args: readonly string[], signal: AbortSignal): Promise<string[]> {
-    return (await this.#list({ script: scripts.READ, keys: [key], args }, signal)).map(replyText);
+  async #readKey(key: string, args: readonly string[], signal: AbortSignal): Promise<string[]> {
+    return (await this.#runList({ script: scripts.READ, keys: [key], args }, signal)).map(
+      replyText,
+    );
   }
 
-  #list(call: ScriptCall, signal: AbortSignal): Promise<readonly RedisReply[]> {
+  #runList(call: ScriptCall, signal: AbortSignal): Promise<readonly RedisReply[]> {
     return this.run(call, signal) as Promise<readonly RedisReply[]>;
   }
 }
 
-/** Returns the queues of timers, and the number by which a script knows the queue of each. */
-function queuesOf(
+/** Returns the timers' distinct queues. Scripts refer to a queue by its 1-based position there. */
+function numberQueues(
   timers: readonly TimerVersion[],
 ): { queues: string[]; numberOf(timer: TimerVersion): string } {
   const queues = [...new Set(timers.map(({ queue }) => queue))];
-  const numbers = new Map(queues.map((queue, at) => [queue, `${at + 1}`]));
+  const numbers = new Map(queues.map((queue, index) => [queue, `${index + 1}`]));
   return { queues, numberOf: ({ queue }) => numbers.get(queue)! };
 }
 
-function groupsOf<T>(items: readonly T[], size: number): (readonly T[])[] {
+function chunk<T>(items: readonly T[], size: number): (readonly T[])[] {
   return Array.from(
     { length: items.length / size },
-    (_, at) => items.slice(at * size, (at + 1) * size),
+    (_, index) => items.slice(index * size, (index + 1) * size),
   );
 }

@@ -1,5 +1,6 @@
 /**
- * The store of a companion that reaches Redis through a client.
+ * The companion store that reaches Redis over TCP, through a Redis client. `store.ts` has the
+ * operations, and this file adds the connection, warnings and server checks.
  *
  * @module
  */
@@ -12,8 +13,11 @@ import type { ResolvedOptions } from "../options.ts";
 import { Session } from "./session.ts";
 import { ScriptStore } from "./store.ts";
 
-/** The clients of the libraries. A cluster also has one place, because all keys of a companion have one hash tag. */
-const CLIENTS: ClientKind = {
+/**
+ * Identifies the unwrapped clients of the supported libraries. A cluster client qualifies too: all
+ * of a companion's keys share one hash tag, so they are on one server.
+ */
+const PLAIN_CLIENTS: ClientKind = {
   methods: ["callBuffer", "sendCommand", "send"],
   signs: [
     ...["silentEmit", "refreshSlotsCache"], // ioredis and iovalkey
@@ -23,35 +27,36 @@ const CLIENTS: ClientKind = {
   ],
 };
 
-/** Keeps a companion on a connection, which it opens at its first call. */
+/** Opens its connection on the first call, and again on the first call after `close`. */
 export class RedisCompanionStore extends ScriptStore {
   readonly #options: ResolvedOptions;
-  readonly #warns: boolean;
+  readonly #reportsWarnings: boolean;
   readonly #listeners: Set<(warning: StoreWarning) => void> = new Set();
   readonly #warned: Once = new Once();
   #session: Session | undefined;
 
-  /** @param warns False where a transport has the same server and settings, and so the same warnings. */
-  constructor(options: ResolvedOptions, keyPrefix: string, warns: boolean) {
+  /** @param reportsWarnings False if a transport with the same server and settings warns. */
+  constructor(options: ResolvedOptions, keyPrefix: string, reportsWarnings: boolean) {
     super(keyPrefix);
     this.#options = options;
-    this.#warns = warns;
+    this.#reportsWarnings = reportsWarnings;
   }
 
+  /** Undefined for a wrapped client, which may send each caller's commands to another server. */
   get place(): object | undefined {
     const { client } = this.#options;
-    return client === undefined || isPlainClient(client, CLIENTS) ? this : undefined;
+    return client === undefined || isPlainClient(client, PLAIN_CLIENTS) ? this : undefined;
   }
 
   onWarning(listener: (warning: StoreWarning) => void): () => void {
-    if (this.#warns) this.#listeners.add(listener);
+    if (this.#reportsWarnings) this.#listeners.add(listener);
     return () => void this.#listeners.delete(listener);
   }
 
   async diagnose(signal: AbortSignal): Promise<readonly Finding[]> {
-    if (!this.#warns) return [];
+    if (!this.#reportsWarnings) return [];
     return await checkServer(
-      async (section) => [await this.#opened().info(section, signal)],
+      async (section) => [await this.#ensureSession().info(section, signal)],
       "timers",
     );
   }
@@ -65,15 +70,15 @@ export class RedisCompanionStore extends ScriptStore {
   protected run(
     call: ScriptCall,
     signal: AbortSignal,
-    stores: boolean = false,
+    mustConfirm: boolean = false,
   ): Promise<RedisReply> {
-    return this.#opened().run(call, signal, stores);
+    return this.#ensureSession().run(call, signal, mustConfirm);
   }
 
-  #opened(): Session {
+  #ensureSession(): Session {
     return this.#session ??= new Session(this.#options, this.keys.timers, (event) => {
       if (event.type !== "warning") return;
-      // While the server is down, each attempt to connect finds the same settings.
+      // While the server is down, every attempt to connect repeats the same setting warnings.
       if (event.code === "setting" && !this.#warned.first(event.message)) return;
       const warning = { code: event.code, message: `the companion (Redis): ${event.message}` };
       for (const listener of this.#listeners) listener(warning);

@@ -1,5 +1,6 @@
 /**
- * Opens the connection that the options name.
+ * Opens the Redis connection for a transport or a companion store, and warns about settings that
+ * are ineffective or unsafe.
  *
  * @module
  */
@@ -22,13 +23,14 @@ import { openError } from "./open_error.ts";
 import type { ResolvedOptions } from "../options.ts";
 
 /**
- * Connects for the first time. `signal` ends that, and `closed` the regular checks of the connection.
+ * Connects for the first time. `signal` aborts this attempt, and `closed` stops the connection's
+ * periodic checks later on.
  *
- * @param given The user's client, adapted.
+ * @param userClient The user's client in its adapter. If undefined, the transport creates clients.
  */
 export async function connect(
   options: ResolvedOptions,
-  given: AdaptedClient | undefined,
+  userClient: AdaptedClient | undefined,
   context: Omit<TransportContext, "bytes">,
   { signal, closed }: { readonly signal: AbortSignal; readonly closed: AbortSignal },
 ): Promise<BrokerConnection> {
@@ -42,11 +44,11 @@ export async function connect(
       "about 10 s of confirmed publishes: set its option 'failoverDetector'";
     context.emit({ type: "warning", code: "setting", message });
   }
-  const source = given === undefined
-    ? await ownSource(options, context)
-    : given instanceof BunClients
-    ? { own: given, rotates: false }
-    : { user: given };
+  const source = userClient === undefined
+    ? await createOwnClientSource(options, context)
+    : userClient instanceof BunClients
+    ? { own: userClient, rotates: false }
+    : { user: userClient };
   const connection = new BrokerConnection(source, context, closed);
   try {
     await connection.open(signal);
@@ -54,17 +56,17 @@ export async function connect(
   } catch (error) {
     await connection.close();
     if (error instanceof BabelQueueError || signal.aborted) throw error;
-    throw given === undefined
+    throw userClient === undefined
       ? await openError(error, options, context.clock)
       : connectionError("connect to Redis", error);
   }
 }
 
-async function ownSource(
+async function createOwnClientSource(
   options: ResolvedOptions,
   context: Omit<TransportContext, "bytes">,
 ): Promise<ClientSource> {
-  // A user in the URL still counts when `credentials` name none, so only its password is surely ignored.
+  // Warn only about the URL's password. Its username still applies if `credentials` has none.
   const password = (options.cluster?.[0] ?? options.server)["password"] as string | undefined;
   warnOfTwoLogins(options.credentials, { password }, context);
   const credentials = watchCredentials(options.credentials, context);

@@ -1,5 +1,6 @@
 /**
- * Explains a failed first connect, where a wrong setting is the likely cause.
+ * Builds the error for a failed first connection, whose likely cause is a wrong setting. If the
+ * failure looks like a TLS problem, the message says which setting to change.
  *
  * @module
  */
@@ -18,40 +19,40 @@ import type { Address } from "../clients/server.ts";
 import { connectionError, isLoginRefused, SentinelError } from "../errors.ts";
 import type { ResolvedOptions } from "../options.ts";
 
-/** Symptoms of a connection on which only one side speaks TLS. Redis often just closes it, or waits. */
+/** Errors seen when only one side uses TLS. Redis often just closes the connection, or hangs. */
 const TLS_MISMATCH =
   /before secure TLS|handshake|ECONNRESET|EPIPE|connection is closed|RESP type 21|no answer|timeout/i;
-/** Timeout of the question whether a port speaks plain text, in milliseconds. */
+/** How long `speaksPlainText` waits for a reply. */
 const PROBE_TIMEOUT_MS = 1_000;
 
-/** The server that could not be reached, and the settings that concern it. */
+/** The server that could not be reached, and its TLS settings. */
 interface Peer {
-  /** Undefined for a master that a Sentinel has named. */
+  /** Undefined for a master that was found through Sentinel, and for a Unix socket. */
   readonly address: Address | undefined;
   readonly tls: boolean;
-  /** The option that holds its TLS options. */
+  /** The name of the option that configures TLS for this server. */
   readonly option: string;
-  /** How to turn TLS on, and off. */
+  /** Advice on how to turn TLS on, and how to turn it off. */
   readonly on: string;
   readonly off: string;
 }
 
-/** Returns the error of a first connect of the transport's own client. */
+/** Returns the error to throw when the first connection fails and the user passed in no client. */
 export async function openError(
   cause: unknown,
   options: ResolvedOptions,
   clock: Clock,
 ): Promise<ConnectionError> {
-  const native = messageOf(cause).trim();
-  const failure = tlsFailure(asError(cause));
-  if (failure === undefined && !TLS_MISMATCH.test(native)) {
+  const detail = messageOf(cause).trim();
+  const tlsProblem = tlsFailure(asError(cause));
+  if (tlsProblem === undefined && !TLS_MISMATCH.test(detail)) {
     const error = connectionError("connect to Redis", cause);
-    const refused = cause instanceof SentinelError && isLoginRefused(cause);
-    return refused ? new ConnectionError(error.message, { cause, fatal: true }) : error;
+    const isBadLogin = cause instanceof SentinelError && isLoginRefused(cause);
+    return isBadLogin ? new ConnectionError(error.message, { cause, fatal: true }) : error;
   }
-  const { address, tls, option, on, off } = peerOf(cause, options);
+  const { address, tls, option, on, off } = failedPeer(cause, options);
   let hint: string;
-  if (failure === "certificate") {
+  if (tlsProblem === "certificate") {
     hint = `a certificate is not trusted: give the server's authority as '${option}.ca', ` +
       "and check 'servername', 'cert' and 'key' there";
   } else if (!tls) hint = `if this port needs TLS, ${on}`;
@@ -61,12 +62,12 @@ export async function openError(
     hint = "check host and port, and whether the server asks for a client certificate " +
       `('cert' and 'key' in '${option}')`;
   }
-  // A symptom alone is not fatal: a server that restarts has the same ones.
-  const fatal = failure !== undefined;
-  return new ConnectionError(`Cannot connect to Redis: ${native}; ${hint}`, { cause, fatal });
+  // A match of `TLS_MISMATCH` alone is not fatal, because a restarting server fails the same way.
+  const fatal = tlsProblem !== undefined;
+  return new ConnectionError(`Cannot connect to Redis: ${detail}; ${hint}`, { cause, fatal });
 }
 
-function peerOf(cause: unknown, { server, cluster, clientOptions }: ResolvedOptions): Peer {
+function failedPeer(cause: unknown, { server, cluster, clientOptions }: ResolvedOptions): Peer {
   const options = serverOptions({ server: cluster?.[0] ?? server, clientOptions });
   if (cause instanceof SentinelError) {
     const option = "clientOptions.sentinelTLS";
@@ -96,18 +97,18 @@ function peerOf(cause: unknown, { server, cluster, clientOptions }: ResolvedOpti
   };
 }
 
-/** Returns true when Redis answers a `PING` without TLS. No login is sent. */
+/** Returns true if Redis answers a `PING` without TLS. No credentials are sent. */
 async function speaksPlainText({ host, port }: Address, clock: Clock): Promise<boolean> {
-  let plain = false;
+  let gotPlainReply = false;
   const socket = connect({ host, port }, () => socket.write("PING\r\n"));
   const closed = new Promise((resolve) => socket.once("close", resolve));
   socket.on("error", () => {});
   socket.once("data", (reply) => {
-    plain = /^(\+PONG|-[A-Z]+ )/.test(String(reply));
+    gotPlainReply = /^(\+PONG|-[A-Z]+ )/.test(String(reply));
     socket.destroy();
   });
   await sleep(clock, PROBE_TIMEOUT_MS, closed);
   socket.destroy();
   await closed;
-  return plain;
+  return gotPlainReply;
 }

@@ -1,6 +1,7 @@
--- Removes a timer that is not claimed.
--- ARGV    id
--- Returns 1 or 0; or, without a write, the queue whose key it needs.
+-- Removes a timer, unless a worker has claimed it.
+-- ARGV    after the arguments of parts/lines.lua: the timer's id
+-- Returns 1 if it was removed, else 0. If the key of the timer's queue is not in KEYS, it writes
+--         nothing and returns { queue }, so that the caller can try again with that key.
 
 --@include parts/lines.lua
 --@include parts/queue_of.lua

@@ -1,9 +1,10 @@
--- Changes counters.
--- KEYS    the counter of each change
--- ARGV    life of a counter, then for each change the number to add, or '' to remove the counter
--- Returns the new values.
+-- Adds to counters or removes them.
+-- KEYS    the counter for each change
+-- ARGV    the counters' TTL in ms, then for each change the amount to add, or '' to remove it
+-- Returns the new values. A counter that drops to 0 or less is removed, and returned as 0.
 
--- After a write that needs no memory a full server runs the others too.
+-- At maxmemory, Redis refuses a script's write only if it is the first one and needs memory.
+-- So start with a write that needs none.
 redis.pcall('PEXPIRE', KEYS[1], ARGV[1])
 local values = {}
 for i, key in ipairs(KEYS) do

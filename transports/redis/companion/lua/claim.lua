@@ -1,6 +1,6 @@
--- Takes due timers, and moves them to the end of their lease.
--- ARGV    now, end of the lease, most timers, most bytes
--- Returns the earliest time that is left or '', then id and record of each timer.
+-- Claims due timers, and sets their due time to the end of the lease.
+-- ARGV    after those of parts/lines.lua: now, end of the lease, maximum timers, maximum data bytes
+-- Returns the earliest due time after the claim or '', then the id and record of each timer.
 
 --@include parts/lines.lua
 
@@ -14,7 +14,8 @@ for i = 4, #KEYS do
   local is_due = earliest and tonumber(earliest) <= tonumber(now)
   local due = is_due and left > 0 and room > 0 and redis.call('ZRANGEBYSCORE', line, '-inf', now, 'LIMIT', 0, left) or {}
   if due[1] then
-    -- After a write that needs no memory a full server runs the others too, so its timers can leave.
+    -- At maxmemory, Redis refuses a script's write only if it is the first one and needs memory.
+    -- So start with a write that needs none, which lets a full server drain its timers.
     redis.call('SREM', claimed, due[1])
   end
   for _, id in ipairs(due) do
@@ -30,7 +31,7 @@ for i = 4, #KEYS do
       left = left - 1
       room = room - #record + string.find(record, '\n', 1, true)
     else
-      -- The server has evicted the hash.
+      -- The id has no record, because the server has evicted the hash of timers.
       redis.call('ZREM', line, id)
     end
   end

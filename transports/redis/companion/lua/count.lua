@@ -1,6 +1,6 @@
--- Counts the timers of queues.
--- KEYS    the sorted set of each
--- Returns for each the count, and the earliest time or ''.
+-- Counts the timers of several queues.
+-- KEYS    each queue's sorted set of timer ids
+-- Returns for each queue the count, and the earliest due time or ''.
 
 local reply = {}
 for i, line in ipairs(KEYS) do

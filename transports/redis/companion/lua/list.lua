@@ -1,9 +1,10 @@
--- Reads the timers of a queue that follow a position.
--- KEYS    1 hash of timers, 2 sorted set of the queue
--- ARGV    most timers (negative to read backwards), most bytes, and optionally the time and the id of the position
--- Returns id, time and record of each timer.
+-- Reads a page of a queue's timers, ordered by due time and then id.
+-- KEYS    1 hash of timers, 2 the queue's sorted set of timer ids
+-- ARGV    maximum timers (negative to read backwards), maximum data bytes, and optionally a cursor:
+--         the due time and id after which to continue
+-- Returns the id, due time and record of each timer.
 
--- Lua compares texts by the server's locale, and a sorted set by bytes.
+-- True if `one` sorts after `other` by bytes, as in a sorted set. Lua's `>` uses the locale.
 local function is_behind(one, other)
   for i = 1, math.min(#one, #other) do
     local difference = string.byte(one, i) - string.byte(other, i)
@@ -18,6 +19,8 @@ local back = tonumber(ARGV[1]) < 0
 local size = redis.call('ZCARD', KEYS[2])
 local low = back and size or 0
 if ARGV[3] then
+  -- Binary search among the timers with the cursor's due time. `low` becomes the rank of the first
+  -- timer after the cursor or, when reading backwards, the first at or after it.
   low = redis.call('ZCOUNT', KEYS[2], '-inf', '(' .. ARGV[3])
   local high = redis.call('ZCOUNT', KEYS[2], '-inf', ARGV[3])
   while low < high do
@@ -44,7 +47,7 @@ for n = 1, #found, 2 do
     reply[#reply + 1] = found[i]
     reply[#reply + 1] = found[i + 1]
     reply[#reply + 1] = record
-    -- Only the data counts, which follows the first line.
+    -- Count only the data, which follows the record's first line.
     room = room - (#record - string.find(record, '\n', 1, true))
     if room <= 0 then
       break

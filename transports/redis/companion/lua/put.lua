@@ -1,13 +1,18 @@
--- Stores timers, each in the place of the one with its id.
--- ARGV    '1' when a full server must take them too, else '0';
---         the number of conditions; for each: an id, the first line that its record must have or '' for none, and
---         the number of timers that depend on it; then for each timer: id, number of its queue, time, record
--- Returns '1' or '0' for each condition, in one text; or, without a write, the further queues whose keys it needs.
--- Atomic  An error after the first write begins with PARTLY.
+-- Stores timers, replacing any that have the same id.
+-- ARGV    after the arguments of parts/lines.lua:
+--         - '1' to write even if the server is at maxmemory, else '0'
+--         - the number of compare-and-swap conditions
+--         - for each condition: an id, the first line that its record must have ('' if it must not
+--           exist), and how many of the timers, in order, are stored only if the condition holds
+--         - for each timer: id, 1-based number of its queue, due time, record
+-- Returns a string with '1' (holds) or '0' for each condition. If existing timers are in queues
+--         whose keys are not in KEYS, it writes nothing and returns a list of those queues.
+-- Atomic  An error after the first write starts with PARTLY, because Redis does not roll back.
 
 --@include parts/lines.lua
 --@include parts/queue_of.lua
 
+-- Check the conditions. From here on, a timer is identified by the index of its id in ARGV.
 local start = first + 2 + 3 * ARGV[first + 1]
 local held, skipped, place = {}, {}, start
 for at = first + 2, start - 1, 3 do
@@ -20,6 +25,7 @@ for at = first + 2, start - 1, 3 do
   end
 end
 
+-- Find the queue that each timer is in now (`before`), and the undeclared queues (`needed`).
 local before, needed, written = {}, {}, {}
 for at = start, #ARGV, 4 do
   if not skipped[at] then
@@ -37,11 +43,11 @@ if #needed > 0 then
   return needed
 end
 
--- A key of another type fails here.
+-- If a key has the wrong type, fail here, before anything is written.
 for _, line in pairs(lines) do
   redis.call('ZCARD', line)
 end
--- A full server refuses only the first write, and only if that needs memory.
+-- At maxmemory, Redis refuses a script's write only if it is the first one and needs memory.
 if ARGV[first] == '1' then
   redis.pcall('SREM', claimed, '')
 end

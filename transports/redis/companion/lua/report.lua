@@ -1,13 +1,15 @@
--- Writes the row and the counts of a worker.
--- KEYS    1 hash of rows, 2 sorted set of their ends, 3 hash of pauses, then the minutes of each count's queue
--- ARGV    id, row, end of the row or '' to remove it, now, the oldest minute to keep, life of the keys,
---         then for each count: minute, handled, failed
+-- Stores a worker's status (its row), and adds its message counts to the per-minute totals.
+-- KEYS    1 hash of rows, 2 sorted set of their expiry times, 3 hash of pauses, then for each count
+--         its queue's sorted set of minutes
+-- ARGV    worker id, row, the row's expiry time or '' to remove it, now, the oldest minute to keep,
+--         the keys' TTL in ms, then for each count: minute, handled, failed
 -- Returns the paused queues.
 
 local rows, ends = KEYS[1], KEYS[2]
 local id, life = ARGV[1], ARGV[6]
 
--- After a write that needs no memory a full server runs the others too, so pauses still arrive.
+-- At maxmemory, Redis refuses a script's write only if it is the first one and needs memory.
+-- So start with a write that needs none, and workers still learn of pauses on a full server.
 redis.call('ZREM', ends, id)
 for _, expired in ipairs(redis.call('ZRANGEBYSCORE', ends, '-inf', ARGV[4], 'LIMIT', 0, 100)) do
   redis.call('HDEL', rows, expired)

@@ -6,7 +6,7 @@
 
 import type { Script } from "../../client.ts";
 
-/** Removes a timer that is not claimed. See cancel.lua. */
+/** Removes a timer, unless a worker has claimed it. See cancel.lua. */
 export const CANCEL: Script = {
   name: "cancel",
   sha: "4e7307e2ca8a4266c0c3adc5388339eb9eee2f67",
@@ -14,7 +14,7 @@ export const CANCEL: Script = {
     "local timers, claimed, queues = KEYS[1], KEYS[2], KEYS[3]\nlocal first = #KEYS - 2\nlocal lines = {}\nfor i = 1, first - 1 do\nlines[ARGV[i]] = KEYS[i + 3]\nend\nlocal function queue_of(record)\nreturn cjson.decode(string.sub(record, 1, string.find(record, '\\n', 1, true)))[1]\nend\nlocal id = ARGV[first]\nlocal record = redis.call('HGET', timers, id)\nif not record or redis.call('SISMEMBER', claimed, id) == 1 then\nreturn 0\nend\nlocal own = queue_of(record)\nif not lines[own] then\nreturn { own }\nend\nredis.call('HDEL', timers, id)\nredis.call('ZREM', lines[own], id)\nfor queue, line in pairs(lines) do\nif redis.call('EXISTS', line) == 0 then\nredis.call('SREM', queues, queue)\nend\nend\nreturn 1",
 };
 
-/** Changes counters. See change.lua. */
+/** Adds to counters or removes them. See change.lua. */
 export const CHANGE: Script = {
   name: "change",
   sha: "e23bbca11d1ac54c20257eec8a9e985e5a441d72",
@@ -22,7 +22,7 @@ export const CHANGE: Script = {
     "redis.pcall('PEXPIRE', KEYS[1], ARGV[1])\nlocal values = {}\nfor i, key in ipairs(KEYS) do\nlocal by = ARGV[i + 1]\nvalues[i] = by == '' and 0 or math.max(0, redis.call('INCRBY', key, by))\nif values[i] == 0 then\nredis.call('DEL', key)\nelse\nredis.call('PEXPIRE', key, ARGV[1])\nend\nend\nreturn values",
 };
 
-/** Takes due timers, and moves them to the end of their lease. See claim.lua. */
+/** Claims due timers, and sets their due time to the end of the lease. See claim.lua. */
 export const CLAIM: Script = {
   name: "claim",
   sha: "fc19e452f4a5f531168edfdd02b849fc7bbddf9f",
@@ -30,7 +30,7 @@ export const CLAIM: Script = {
     "local timers, claimed, queues = KEYS[1], KEYS[2], KEYS[3]\nlocal first = #KEYS - 2\nlocal lines = {}\nfor i = 1, first - 1 do\nlines[ARGV[i]] = KEYS[i + 3]\nend\nlocal now, lease = ARGV[first], ARGV[first + 1]\nlocal left, room = tonumber(ARGV[first + 2]), tonumber(ARGV[first + 3])\nlocal reply = { '' }\nfor i = 4, #KEYS do\nlocal line = KEYS[i]\nlocal earliest = redis.call('ZRANGE', line, 0, 0, 'WITHSCORES')[2]\nlocal is_due = earliest and tonumber(earliest) <= tonumber(now)\nlocal due = is_due and left > 0 and room > 0 and redis.call('ZRANGEBYSCORE', line, '-inf', now, 'LIMIT', 0, left) or {}\nif due[1] then\nredis.call('SREM', claimed, due[1])\nend\nfor _, id in ipairs(due) do\nif room <= 0 then\nbreak\nend\nlocal record = redis.call('HGET', timers, id)\nif record then\nredis.call('SADD', claimed, id)\nredis.call('ZADD', line, lease, id)\nreply[#reply + 1] = id\nreply[#reply + 1] = record\nleft = left - 1\nroom = room - #record + string.find(record, '\\n', 1, true)\nelse\nredis.call('ZREM', line, id)\nend\nend\nif due[1] then\nearliest = redis.call('ZRANGE', line, 0, 0, 'WITHSCORES')[2]\nend\nif earliest and (reply[1] == '' or tonumber(earliest) < tonumber(reply[1])) then\nreply[1] = earliest\nend\nend\nreturn reply",
 };
 
-/** Counts the timers of queues. See count.lua. */
+/** Counts the timers of several queues. See count.lua. */
 export const COUNT: Script = {
   name: "count",
   sha: "727e5e5f417f187159ac0ca4a98394d7a9288b64",
@@ -38,7 +38,7 @@ export const COUNT: Script = {
     "local reply = {}\nfor i, line in ipairs(KEYS) do\nlocal count = redis.call('ZCARD', line)\nreply[2 * i - 1] = count\nreply[2 * i] = count > 0 and redis.call('ZRANGE', line, 0, 0, 'WITHSCORES')[2] or ''\nend\nreturn reply",
 };
 
-/** Reads the timers of a queue that follow a position. See list.lua. */
+/** Reads a page of a queue's timers, ordered by due time and then id. See list.lua. */
 export const LIST: Script = {
   name: "list",
   sha: "300fe8fd68c19bff0e69e9034401940bdefa7576",
@@ -54,7 +54,7 @@ export const NOW: Script = {
     "local ends = redis.pcall('PEXPIRETIME', KEYS[1])\nif type(ends) == 'number' and ends > 0 then\nreturn ends - redis.call('PTTL', KEYS[1])\nend\nlocal time = redis.call('TIME')\nreturn time[1] * 1000 + math.floor(time[2] / 1000)",
 };
 
-/** Sets or ends the pause of a queue. See pause.lua. */
+/** Pauses or resumes a queue. See pause.lua. */
 export const PAUSE: Script = {
   name: "pause",
   sha: "05df2b79ef932708ed32c10c30a8fc588f9c59ee",
@@ -62,7 +62,7 @@ export const PAUSE: Script = {
     "local had = redis.call('HDEL', KEYS[1], ARGV[1])\nif ARGV[2] then\nredis.call('HSET', KEYS[1], ARGV[1], ARGV[2])\nend\nreturn had",
 };
 
-/** Stores timers, each in the place of the one with its id. See put.lua. */
+/** Stores timers, replacing any that have the same id. See put.lua. */
 export const PUT: Script = {
   name: "put",
   sha: "5ef2bc89d50dacbf168263d6cfb25d7805f75e8e",
@@ -70,14 +70,14 @@ export const PUT: Script = {
     "local timers, claimed, queues = KEYS[1], KEYS[2], KEYS[3]\nlocal first = #KEYS - 2\nlocal lines = {}\nfor i = 1, first - 1 do\nlines[ARGV[i]] = KEYS[i + 3]\nend\nlocal function queue_of(record)\nreturn cjson.decode(string.sub(record, 1, string.find(record, '\\n', 1, true)))[1]\nend\nlocal start = first + 2 + 3 * ARGV[first + 1]\nlocal held, skipped, place = {}, {}, start\nfor at = first + 2, start - 1, 3 do\nlocal record = redis.call('HGET', timers, ARGV[at])\nlocal head = record and string.sub(record, 1, string.find(record, '\\n', 1, true)) or ''\nheld[#held + 1] = head == ARGV[at + 1] and '1' or '0'\nfor _ = 1, tonumber(ARGV[at + 2]) do\nskipped[place] = head ~= ARGV[at + 1]\nplace = place + 4\nend\nend\nlocal before, needed, written = {}, {}, {}\nfor at = start, #ARGV, 4 do\nif not skipped[at] then\nwritten[#written + 1] = at\nend\nlocal record = redis.call('HGET', timers, ARGV[at])\nif record then\nbefore[at] = queue_of(record)\nif not lines[before[at]] then\nneeded[#needed + 1] = before[at]\nend\nend\nend\nif #needed > 0 then\nreturn needed\nend\nfor _, line in pairs(lines) do\nredis.call('ZCARD', line)\nend\nif ARGV[first] == '1' then\nredis.pcall('SREM', claimed, '')\nend\nfor i = 1, first - 1 do\nredis.call('SADD', queues, ARGV[i])\nend\nlocal done, problem = pcall(function()\nfor _, at in ipairs(written) do\nlocal id, line = ARGV[at], KEYS[3 + ARGV[at + 1]]\nredis.call('ZADD', line, ARGV[at + 2], id)\nredis.call('HSET', timers, id, ARGV[at + 3])\nif before[at] then\nredis.call('SREM', claimed, id)\nif lines[before[at]] ~= line then\nredis.call('ZREM', lines[before[at]], id)\nend\nend\nend\nfor queue, line in pairs(lines) do\nif redis.call('EXISTS', line) == 0 then\nredis.call('SREM', queues, queue)\nend\nend\nend)\nif not done then\nreturn redis.error_reply('PARTLY ' .. (type(problem) == 'table' and problem.err or tostring(problem)))\nend\nreturn table.concat(held)",
 };
 
-/** Runs a command that reads one key. See read.lua. */
+/** Runs a read command on one key. See read.lua. */
 export const READ: Script = {
   name: "read",
   sha: "e37f7037162793f02adfba24e985e272b5b6e79c",
   source: "return redis.call(ARGV[1], KEYS[1], unpack(ARGV, 2))",
 };
 
-/** Writes the row and the counts of a worker. See report.lua. */
+/** Stores a worker's status (its row), and adds its message counts to the per-minute totals. See report.lua. */
 export const REPORT: Script = {
   name: "report",
   sha: "0bf2fda36697166491e495554024c26d9fefdd00",
@@ -85,7 +85,7 @@ export const REPORT: Script = {
     "local rows, ends = KEYS[1], KEYS[2]\nlocal id, life = ARGV[1], ARGV[6]\nredis.call('ZREM', ends, id)\nfor _, expired in ipairs(redis.call('ZRANGEBYSCORE', ends, '-inf', ARGV[4], 'LIMIT', 0, 100)) do\nredis.call('HDEL', rows, expired)\nredis.call('ZREM', ends, expired)\nend\nif ARGV[3] == '' then\nredis.call('HDEL', rows, id)\nelse\nredis.call('HSET', rows, id, ARGV[2])\nredis.call('ZADD', ends, ARGV[3], id)\nredis.call('PEXPIRE', rows, life)\nredis.call('PEXPIRE', ends, life)\nend\nfor i = 4, #KEYS do\nlocal minutes, at = KEYS[i], 3 * i - 5\nlocal minute = ARGV[at]\nlocal before = redis.call('ZRANGEBYSCORE', minutes, minute, minute)[1]\nlocal handled, failed = string.match(before or '0 0 0', ' (%d+) (%d+)$')\nredis.call('ZREMRANGEBYSCORE', minutes, minute, minute)\nredis.call('ZADD', minutes, minute, string.format('%s %.0f %.0f', minute, handled + ARGV[at + 1], failed + ARGV[at + 2]))\nredis.call('ZREMRANGEBYSCORE', minutes, '-inf', '(' .. ARGV[5])\nredis.call('PEXPIRE', minutes, life)\nend\nreturn redis.call('HKEYS', KEYS[3])",
 };
 
-/** Removes timers or gives them a new time, but none that has another version. See settle.lua. */
+/** Removes or postpones timers, except those whose version has changed. See settle.lua. */
 export const SETTLE: Script = {
   name: "settle",
   sha: "0ae6432370e0db2b761e5ca62254b96a2bdcaaa1",
@@ -93,7 +93,7 @@ export const SETTLE: Script = {
     "local timers, claimed, queues = KEYS[1], KEYS[2], KEYS[3]\nlocal first = #KEYS - 2\nlocal lines = {}\nfor i = 1, first - 1 do\nlines[ARGV[i]] = KEYS[i + 3]\nend\nlocal due = ARGV[first]\nif due ~= '' then\nredis.pcall('SREM', claimed, '')\nend\nfor at = first + 1, #ARGV, 3 do\nlocal id, line, head = ARGV[at], KEYS[3 + ARGV[at + 1]], ARGV[at + 2]\nlocal record = redis.call('HGET', timers, id)\nif record and string.sub(record, 1, #head) == head then\nif due == '' then\nredis.call('SREM', claimed, id)\nredis.call('HDEL', timers, id)\nredis.call('ZREM', line, id)\nelse\nredis.call('ZADD', line, due, id)\nend\nend\nend\nfor queue, line in pairs(lines) do\nif redis.call('EXISTS', line) == 0 then\nredis.call('SREM', queues, queue)\nend\nend\nreturn 1",
 };
 
-/** Reads the rows that have not expired. See workers.lua. */
+/** Returns the workers' status rows that have not expired. See workers.lua. */
 export const WORKERS: Script = {
   name: "workers",
   sha: "7925e684180c94a9fa47a6e581a16f6e46bce9fa",

@@ -1,11 +1,13 @@
--- Removes timers or gives them a new time, but none that has another version.
--- ARGV    the new time or '', then for each timer: id, number of its queue, first line of its record
+-- Removes or postpones timers, except those whose version has changed.
+-- ARGV    after those of parts/lines.lua: the new due time or '' to remove, then for each timer its
+--         id, the 1-based number of its queue, and its record's first line (queue and version)
 
 --@include parts/lines.lua
 
 local due = ARGV[first]
 if due ~= '' then
-  -- After a write that changes nothing, a full server runs the others too.
+  -- At maxmemory, Redis refuses a script's write only if it is the first one and needs memory.
+  -- So start with a write that changes nothing.
   redis.pcall('SREM', claimed, '')
 end
 for at = first + 1, #ARGV, 3 do

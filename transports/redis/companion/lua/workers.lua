@@ -1,5 +1,5 @@
--- Reads the rows that have not expired.
--- KEYS    1 hash of rows, 2 sorted set of their ends
+-- Returns the workers' status rows that have not expired.
+-- KEYS    1 hash of rows, 2 sorted set of their expiry times
 -- ARGV    now
 
 local reply = {}

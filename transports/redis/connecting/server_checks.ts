@@ -1,5 +1,7 @@
 /**
- * The checks of a Redis server that hold for queues and for a companion: eviction, memory and persistence.
+ * Checks whether a Redis server could lose or refuse data, by reading its eviction policy, memory
+ * use and persistence from `INFO`. The diagnostics of both the transport and the companion (the
+ * store for timers and jobs) use these checks.
  *
  * @module
  */
@@ -9,80 +11,93 @@ import { type Fault, type Finding, notChecked, runCheck } from "@bq/core/transpo
 /** Reads a section of `INFO` on each server that holds data. */
 export type ReadInfo = (section: string) => Promise<readonly string[]>;
 
-/** The share of `maxmemory` from which a server is nearly full, in percent. */
-const NEARLY_FULL = 90;
+/** A server counts as nearly full from this share of its `maxmemory`. */
+const NEARLY_FULL_PERCENT = 90;
 
-const BY_HAND = "check the documentation or the console of the service";
+const MANUAL_CHECK_ADVICE = "check the documentation or the console of the service";
 
 /**
- * Checks that a server keeps what it has confirmed.
+ * Runs the eviction, memory and persistence checks. The memory check is omitted unless a server
+ * reports a `maxmemory`.
  *
- * @param holds What it keeps. The checks of a companion have names of their own.
+ * @param storedData `timers` for a companion's server, whose checks have their own names.
  */
 export async function checkServer(
-  read: ReadInfo,
-  holds: "queues" | "timers",
+  readInfo: ReadInfo,
+  storedData: "queues" | "timers",
 ): Promise<Finding[]> {
-  const [eviction, memory, persistence] = holds === "queues"
+  const [eviction, memory, persistence] = storedData === "queues"
     ? ["eviction", "memory", "persistence"] as const
     : ["companionEviction", "companionMemory", "companionPersistence"] as const;
-  const onEach =
-    (infos: Promise<readonly string[]>, find: (info: string) => Fault[]) => async () => {
-      const faults = (await infos).flatMap(find);
+  // Several servers may have the same fault, so duplicate messages are dropped.
+  const onEachServer =
+    (infos: Promise<readonly string[]>, findFaults: (info: string) => Fault[]) => async () => {
+      const faults = (await infos).flatMap(findFaults);
       return [...new Map(faults.map((fault) => [fault.message, fault])).values()];
     };
   const needs = "give the user +info";
-  const ofMemory = read("memory");
-  const isLimited = (await ofMemory.catch(() => [])).some((info) =>
-    numberIn(info, "maxmemory") > 0
+  const memoryInfos = readInfo("memory");
+  const hasLimit = (await memoryInfos.catch(() => [])).some((info) =>
+    infoNumber(info, "maxmemory") > 0
   );
   return [
     ...await runCheck(
-      { check: eviction, ok: `the server evicts no ${holds}`, needs },
-      onEach(
-        ofMemory,
-        (info) => policyFaults(info, holds === "queues" ? "whole queues" : "all timers"),
+      { check: eviction, ok: `the server evicts no ${storedData}`, needs },
+      onEachServer(
+        memoryInfos,
+        (info) => policyFaults(info, storedData === "queues" ? "whole queues" : "all timers"),
       ),
     ),
-    ...isLimited
+    ...hasLimit
       ? await runCheck(
-        { check: memory, ok: `the server uses less than ${NEARLY_FULL} % of its maxmemory`, needs },
-        onEach(ofMemory, memoryFaults),
+        {
+          check: memory,
+          ok: `the server uses less than ${NEARLY_FULL_PERCENT} % of its maxmemory`,
+          needs,
+        },
+        onEachServer(memoryInfos, memoryFaults),
       )
       : [],
     ...await runCheck(
       { check: persistence, ok: "the server writes an append-only file", needs },
-      onEach(
-        read("persistence"),
-        (info) => persistenceFaults(info, holds === "queues" ? "messages" : holds),
+      onEachServer(
+        readInfo("persistence"),
+        (info) => persistenceFaults(info, storedData === "queues" ? "messages" : storedData),
       ),
     ),
   ];
 }
 
-function policyFaults(info: string, what: string): Fault[] {
+function policyFaults(info: string, dataAtRisk: string): Fault[] {
   const policy = /^maxmemory_policy:(\S+)/m.exec(info)?.[1];
-  if (/^(noeviction$|volatile-|allkeys-)/.test(policy ?? "")) return evictionFaults(info, what);
-  const why = policy === undefined
+  if (/^(noeviction$|volatile-|allkeys-)/.test(policy ?? "")) {
+    return evictionFaults(info, dataAtRisk);
+  }
+  const reason = policy === undefined
     ? "INFO has no maxmemory_policy"
     : `its maxmemory_policy '${policy}' is not known`;
   return [
-    notChecked(`whether the server evicts ${what}; ${why}`, `${BY_HAND}; it must evict nothing`),
+    notChecked(
+      `whether the server evicts ${dataAtRisk}; ${reason}`,
+      `${MANUAL_CHECK_ADVICE}; it must evict nothing`,
+    ),
   ];
 }
 
 function memoryFaults(info: string): Fault[] {
-  const limit = numberIn(info, "maxmemory");
+  const limit = infoNumber(info, "maxmemory");
   if (limit === 0) return [];
-  // The buffers of replicas and of the append-only file do not count towards the limit.
-  const used = numberIn(info, "used_memory") - numberIn(info, "mem_not_counted_for_evict");
+  // Replication and append-only file buffers do not count towards the limit.
+  const used = infoNumber(info, "used_memory") - infoNumber(info, "mem_not_counted_for_evict");
   const percent = Math.floor(100 * used / limit);
-  if (percent < NEARLY_FULL) return [];
-  const refuses = /^maxmemory_policy:noeviction/m.test(info);
-  const isFull = refuses && used >= limit;
+  if (percent < NEARLY_FULL_PERCENT) return [];
+  const neverEvicts = /^maxmemory_policy:noeviction/m.test(info);
+  const isFull = neverEvicts && used >= limit;
   const effect = isFull
     ? "so it refuses publishes"
-    : `and at the limit it ${refuses ? "refuses publishes" : "evicts keys or refuses publishes"}`;
+    : `and at the limit it ${
+      neverEvicts ? "refuses publishes" : "evicts keys or refuses publishes"
+    }`;
   return [{
     level: isFull ? "error" : "warning",
     message: `the server is ${isFull ? "full" : "nearly full"}: it uses ${percent} % of its ` +
@@ -92,12 +107,12 @@ function memoryFaults(info: string): Fault[] {
   }];
 }
 
-/** Returns 0 for a field that `INFO` lacks. */
-function numberIn(info: string, field: string): number {
+/** Reads a numeric field of `INFO`, or returns 0 if the field is missing. */
+function infoNumber(info: string, field: string): number {
   return Number(new RegExp(`^${field}:(\\d+)`, "m").exec(info)?.[1] ?? 0);
 }
 
-function persistenceFaults(info: string, what: string): Fault[] {
+function persistenceFaults(info: string, dataAtRisk: string): Fault[] {
   if (/^(aof_last_write|rdb_last_bgsave)_status:err/m.test(info)) {
     const message = "the server's last write to its disk has failed, so it may refuse all writes";
     return [{
@@ -108,22 +123,27 @@ function persistenceFaults(info: string, what: string): Fault[] {
   }
   if (/^aof_enabled:1/m.test(info)) return [];
   if (!/^aof_enabled:0/m.test(info)) {
-    return [notChecked(`whether ${what} survive a crash; INFO has no aof_enabled`, BY_HAND)];
+    return [
+      notChecked(
+        `whether ${dataAtRisk} survive a crash; INFO has no aof_enabled`,
+        MANUAL_CHECK_ADVICE,
+      ),
+    ];
   }
   const message =
-    `the server has no append-only file, so a crash loses all ${what} since its last snapshot`;
+    `the server has no append-only file, so a crash loses all ${dataAtRisk} since its last snapshot`;
   return [{ level: "warning", message, cure: "set 'appendonly yes'" }];
 }
 
-/** Finds a policy that evicts queues, in the text of `INFO memory`. */
-export function evictionFaults(info: string, what = "whole queues"): Fault[] {
+/** Returns a fault if the text of `INFO memory` shows a policy that may evict any key. */
+export function evictionFaults(info: string, dataAtRisk = "whole queues"): Fault[] {
   const policy = /^maxmemory_policy:(\S+)/m.exec(info)?.[1];
   // The volatile policies evict only keys that expire, and queues do not.
   if (policy === undefined || !policy.startsWith("allkeys-")) return [];
   return [{
     level: "error",
     message:
-      `the server's maxmemory-policy is '${policy}', so it may evict ${what} when its memory is full`,
+      `the server's maxmemory-policy is '${policy}', so it may evict ${dataAtRisk} when its memory is full`,
     cure: "set it to 'noeviction'",
   }];
 }

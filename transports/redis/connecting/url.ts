@@ -1,5 +1,8 @@
 /**
- * Reads a Redis URL: the server, the options of its query, and the keys that have no effect here.
+ * Parses a Redis URL into connection options for ioredis and options for the transport.
+ *
+ * A URL may be shared with programs that use other Redis clients. Their query keys are accepted and
+ * reported as unused, so that the caller can warn. Any other unknown key is an error.
  *
  * @module
  */
@@ -13,7 +16,7 @@ import {
 } from "@bq/core/transport";
 import type { ServerOptions } from "../clients/ioredis.ts";
 
-/** The transport's options that a URL can hold. */
+/** The transport options that `readUrl` takes from the query. */
 export interface QueryOptions {
   readonly layout?: "zset";
   readonly prefix?: string;
@@ -21,17 +24,17 @@ export interface QueryOptions {
   readonly migrationBatchSize?: number;
 }
 
-/** A URL, read. */
+/** A parsed Redis URL. */
 export interface RedisUrl {
-  /** The server, as options of the client. */
+  /** The server's address, login and connection settings, as ioredis options. */
   readonly server: ServerOptions;
   readonly fromQuery: QueryOptions;
-  /** Keys of the query that are accepted and have no effect. */
+  /** Query keys that are accepted but have no effect. */
   readonly unused: readonly string[];
 }
 
-/** The keys of the transport. Contract: R90. */
-export const OWN_KEYS: readonly string[] = [
+/** The query keys that configure the transport rather than ioredis. Contract: R90. */
+export const TRANSPORT_KEYS: readonly string[] = [
   "laravel",
   "laravel_compat",
   "prefix",
@@ -39,16 +42,16 @@ export const OWN_KEYS: readonly string[] = [
   "migration_batch_size",
 ];
 
-/** The options of ioredis that a text can set, by their types. */
-const CLIENT_TEXT =
+// The ioredis options that a query can set, grouped by type.
+const CLIENT_STRING_KEYS =
   /^(host|path|username|password|connectionName|clientInfoTag|keyPrefix|name|role|sentinel(Username|Password))$/;
-const CLIENT_NUMBER =
+const CLIENT_NUMBER_KEYS =
   /^(db|port|family|protocol|keepAlive|(connect|command|socket|disconnect|blocking|sentinelCommand)Timeout|blockingTimeoutGrace|maxLoadingRetryTime|sentinelMaxConnections)$/;
-const CLIENT_SWITCH =
+const CLIENT_BOOLEAN_KEYS =
   /^(tls|noDelay|readOnly|stringNumbers|disableClientInfo|showFriendlyErrorStack|enable(ReadyCheck|OfflineQueue|AutoPipelining|TLSForSentinelMode)|auto(Resubscribe|ResendUnfulfilledCommands)|updateSentinels|failoverDetector)$/;
 
-/** Keys of other clients, which a shared URL may hold. */
-const FOREIGN: readonly RegExp[] = [
+/** Query keys of other Redis clients, which are accepted but ignored. */
+const OTHER_CLIENT_KEYS: readonly RegExp[] = [
   /^(\w+_)?timeout$/,
   // redis-py
   /^(ssl(_.+)?|socket_\w+|retry_on_\w+|health_check_interval|max_connections|decode_responses|encoding(_errors)?|legacy_responses|client_name|lib_(name|version))$/,
@@ -63,12 +66,11 @@ const FOREIGN: readonly RegExp[] = [
 ];
 
 /**
- * Reads a URL.
+ * Parses a Redis URL.
  *
- * @param text The URL.
- * @param option The option that holds it, for messages.
- * @param isOption Returns true for the name of an option of the transport.
- * @throws {BabelQueueError} `invalid_option` for a path that is not a number, and for an unknown key.
+ * @param option The option that the URL came from, such as `url` or `cluster[0]`. Errors name it.
+ * @param isOption Recognizes the transport's option names, which get a more helpful error.
+ * @throws {BabelQueueError} `invalid_option` for a non-numeric path or an unknown query key.
  */
 export function readUrl(
   text: string,
@@ -86,19 +88,20 @@ export function readUrl(
     );
   }
   const fromQuery = queryOptions(query, option);
-  const forClient: Record<string, string | number | boolean> = {};
+  const clientOptions: Record<string, string | number | boolean> = {};
   const unused: string[] = [];
   for (const [key, value] of query) {
     const name = `${option} ${key}`;
-    if (OWN_KEYS.includes(key)) {
-      // Only the zset layout has a prefix, and the nodes of a cluster say only where they are.
+    if (TRANSPORT_KEYS.includes(key)) {
+      // A cluster node's URL cannot configure the transport, and only the zset layout has a prefix.
       if (option !== "url" || (key === "prefix" && !fromQuery.layout)) unused.push(key);
-    } else if (CLIENT_TEXT.test(key)) forClient[key] = value;
-    else if (CLIENT_NUMBER.test(key)) {
+    } else if (CLIENT_STRING_KEYS.test(key)) clientOptions[key] = value;
+    else if (CLIENT_NUMBER_KEYS.test(key)) {
       if (!/^[0-9]*$/.test(value)) refuseOption(name, value, "a whole number");
-      if (value !== "") forClient[key] = Number(value);
-    } else if (CLIENT_SWITCH.test(key)) forClient[key] = value !== "" && switchOf(name, value);
-    else if (FOREIGN.some((keys) => keys.test(key))) unused.push(key);
+      if (value !== "") clientOptions[key] = Number(value);
+    } else if (CLIENT_BOOLEAN_KEYS.test(key)) {
+      clientOptions[key] = value !== "" && parseBoolean(name, value);
+    } else if (OTHER_CLIENT_KEYS.some((pattern) => pattern.test(key))) unused.push(key);
     else if (isOption(key)) refuseOption(name, value, "given as an option, not in the URL");
     else {
       throw new BabelQueueError(
@@ -109,28 +112,29 @@ export function readUrl(
       );
     }
   }
-  const server = { ...forClient, ...serverOf(url) };
-  const overridden = Object.keys(forClient).filter((key) =>
-    forClient[key] && forClient[key] !== server[key]
+  // The URL's own scheme, login, host, port and database override the same settings in its query.
+  const server = { ...clientOptions, ...toServerOptions(url) };
+  const overridden = Object.keys(clientOptions).filter((key) =>
+    clientOptions[key] && clientOptions[key] !== server[key]
   );
   return { server, fromQuery, unused: [...unused, ...overridden] };
 }
 
 function queryOptions(query: BrokerUrl["query"], option: string): QueryOptions {
-  const [prefix, retryAfter, batch] = ["prefix", "retry_after", "migration_batch_size"]
+  const [prefix, retryAfter, batchSize] = ["prefix", "retry_after", "migration_batch_size"]
     .map((key) => query.get(key));
-  const zset = ["laravel", "laravel_compat"]
-    .map((key) => switchOf(`${option} laravel`, query.get(key) ?? "0")).includes(true);
+  const isZset = ["laravel", "laravel_compat"]
+    .map((key) => parseBoolean(`${option} laravel`, query.get(key) ?? "0")).includes(true);
   return {
-    ...(zset ? { layout: "zset" } : {}),
-    ...(prefix === undefined || !zset ? {} : { prefix }),
-    ...(retryAfter === undefined ? {} : { retryAfterMs: secondsIn(retryAfter) }),
-    ...(batch === undefined ? {} : { migrationBatchSize: Number(batch || NaN) }),
+    ...(isZset ? { layout: "zset" } : {}),
+    ...(prefix === undefined || !isZset ? {} : { prefix }),
+    ...(retryAfter === undefined ? {} : { retryAfterMs: parseRetryAfter(retryAfter) }),
+    ...(batchSize === undefined ? {} : { migrationBatchSize: Number(batchSize || NaN) }),
   };
 }
 
 /** Converts a URL to options of ioredis, whose own URL parser decodes some parts wrongly. */
-function serverOf({ scheme, username, password, hosts, path }: BrokerUrl): ServerOptions {
+function toServerOptions({ scheme, username, password, hosts, path }: BrokerUrl): ServerOptions {
   const [{ host, port }] = hosts;
   return {
     ...(username ? { username } : {}),
@@ -142,12 +146,12 @@ function serverOf({ scheme, username, password, hosts, path }: BrokerUrl): Serve
   };
 }
 
-function switchOf(name: string, text: string): boolean {
+function parseBoolean(name: string, text: string): boolean {
   return readSwitch(text) ?? refuseOption(name, text, "one of 1, true, yes, on, 0, false, no, off");
 }
 
-/** Reads `retry_after`, in seconds, as milliseconds. */
-function secondsIn(text: string): number | null {
+/** Converts `retry_after` from seconds to milliseconds. `null` means that leases never expire. */
+function parseRetryAfter(text: string): number | null {
   if (text === "null") return null;
   const seconds = Number(text || NaN);
   if (!(seconds > 1)) refuseOption("url retry_after", text, "null, or a number of seconds above 1");

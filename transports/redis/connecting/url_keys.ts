@@ -1,16 +1,20 @@
 /**
- * The options that a URL can name.
+ * Turns query keys such as `layout` and `cluster` into options of `redis()`. This happens before
+ * `url.ts` parses the rest of the URL.
  *
  * @module
  */
 
 import { optionsOfUrl, type UrlKeys, urlSwitch, withUrlKeys } from "@bq/core/transport";
 import type { RedisOptions } from "../options.ts";
-import { OWN_KEYS, readUrl } from "./url.ts";
+import { readUrl, TRANSPORT_KEYS } from "./url.ts";
 
-const OF_TRANSPORT: UrlKeys<object> = Object.fromEntries(OWN_KEYS.map((key) => [key, () => ({})]));
+/** Maps keys to no option, so that `optionsOfUrl` only removes them from the URL. */
+const KEYS_TO_STRIP: UrlKeys<object> = Object.fromEntries(
+  TRANSPORT_KEYS.map((key) => [key, () => ({})]),
+);
 
-const KEYS: UrlKeys<RedisOptions & { readonly clustered?: boolean }> = {
+const QUERY_KEYS: UrlKeys<RedisOptions & { readonly clustered?: boolean }> = {
   layout: (layout) => ({ layout: layout as "zset" }),
   prefix: (prefix) => ({ prefix }),
   processing_suffix: (processingSuffix) => ({ processingSuffix }),
@@ -18,14 +22,18 @@ const KEYS: UrlKeys<RedisOptions & { readonly clustered?: boolean }> = {
   cluster: (value) => ({ clustered: urlSwitch("cluster", value) }),
 };
 
-/** Returns the options, with those that their URL names. */
-export function withOptionsOfUrl(given: RedisOptions): RedisOptions {
-  const options = withUrlKeys<RedisOptions & { readonly clustered?: boolean }>(given, KEYS);
-  if (options === given) return given;
+/** Merges the options from the URL's query into `userOptions`, which take precedence. */
+export function withOptionsOfUrl(userOptions: RedisOptions): RedisOptions {
+  const options = withUrlKeys<RedisOptions & { readonly clustered?: boolean }>(
+    userOptions,
+    QUERY_KEYS,
+  );
+  if (options === userOptions) return userOptions;
   const { clustered, ...rest } = options;
   if (!clustered || rest.cluster !== undefined) return rest;
-  // The URL of a node says only where the node is.
-  const { url, ...others } = rest;
+  // With `cluster=1` the URL becomes the address of a node. A node's URL cannot configure the
+  // transport, so move those settings from its query to the options.
+  const { url, ...withoutUrl } = rest;
   const { fromQuery } = readUrl(url!, "url", () => false);
-  return { ...fromQuery, ...others, cluster: [optionsOfUrl(url!, OF_TRANSPORT).url] };
+  return { ...fromQuery, ...withoutUrl, cluster: [optionsOfUrl(url!, KEYS_TO_STRIP).url] };
 }

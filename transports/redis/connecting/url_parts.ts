@@ -1,5 +1,6 @@
 /**
- * Refuses the options that Redis clients take, and that belong in the URL here.
+ * Rejects options such as `host` and `port`, which Redis clients take but this library expects in
+ * the URL.
  *
  * @module
  */
@@ -8,9 +9,9 @@ import { BabelQueueError } from "@bq/core/transport";
 
 const URL_PARTS: readonly string[] = ["host", "port", "username", "password", "db"];
 
-/** The example has none of the given values, because one may be a secret. */
+/** Throws for such an option. The error quotes none of the user's values, which may be secret. */
 export function refuseUrlParts(options: unknown, factory: "redis" | "redisCompanion"): void {
-  const name = Object.keys(Object(options)).find((one) => URL_PARTS.includes(one));
+  const name = Object.keys(Object(options)).find((key) => URL_PARTS.includes(key));
   if (name === undefined) return;
   throw new BabelQueueError(
     "invalid_option",

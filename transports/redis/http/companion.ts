@@ -1,5 +1,5 @@
 /**
- * A companion on Redis over HTTP, and its options.
+ * Creates a companion (the store for delayed messages and jobs) that reaches Redis over HTTP.
  *
  * @module
  */
@@ -11,12 +11,13 @@ import { type RedisHttpOptions, resolveHttpOptions } from "./options.ts";
 import { HttpCompanionStore } from "./store.ts";
 
 /**
- * Options of {@linkcode redisHttpCompanion}. They include those of `redisHttp`, so that one object serves both. The
- * transport's `layout` and `prefix` decide where a message goes.
+ * Options of {@linkcode redisHttpCompanion}. They include the options of `redisHttp`, so you can
+ * pass the same object to both. The transport's `layout` and `prefix` decide where a message goes.
  */
 export interface RedisHttpCompanionOptions extends RedisHttpOptions, CompanionOptions {
   /**
-   * The prefix of every key, as in the workers' `redisCompanion`. The default is that of `companion: true`.
+   * The prefix of every key. It must match the workers' `redisCompanion`. The default matches
+   * `companion: true`.
    *
    * @default {"bq:companion"}
    */
@@ -24,13 +25,14 @@ export interface RedisHttpCompanionOptions extends RedisHttpOptions, CompanionOp
 }
 
 /**
- * Makes a companion on Redis over HTTP, for delays and jobs on a platform without TCP.
+ * Creates a companion on Redis over HTTP, for delays and jobs on a platform without TCP.
  *
- * It uses the same data as `redisCompanion`. The workers release its timers, so they need `companion: true`. A queue
- * that only other SDKs read needs `bq timers run`.
+ * It uses the same data as `redisCompanion`. Workers send its delayed messages to the queue when
+ * they are due, so the workers need `companion: true`. If only other SDKs consume the queue, run
+ * `bq timers run` instead.
  *
- * @param server The address and the token, as for `redisHttp`.
- * @returns The value for the option `companion`.
+ * @param server The URL and the token, as for `redisHttp`.
+ * @returns The value for the `companion` option.
  * @throws {BabelQueueError} `invalid_option` for an invalid option.
  *
  * @example Delay a message from an edge function
@@ -45,10 +47,10 @@ export interface RedisHttpCompanionOptions extends RedisHttpOptions, CompanionOp
  * ```
  */
 export function redisHttpCompanion(server: RedisHttpCompanionOptions): Companion {
-  const given = urlAndOptions<RedisHttpCompanionOptions>(server, undefined);
-  // `defineCompanion` checks the name.
-  const options = resolveHttpOptions(given, { keyPrefix: checkKeyPrefix, name: () => {} });
-  const { name, keyPrefix = KEY_PREFIX } = given;
+  const userOptions = urlAndOptions<RedisHttpCompanionOptions>(server, undefined);
+  // `name` needs no check here, because `defineCompanion` validates it.
+  const options = resolveHttpOptions(userOptions, { keyPrefix: checkKeyPrefix, name: () => {} });
+  const { name, keyPrefix = KEY_PREFIX } = userOptions;
   return defineCompanion(
     new HttpCompanionStore(options, keyPrefix),
     name === undefined ? {} : { name },

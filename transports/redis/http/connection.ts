@@ -1,5 +1,5 @@
 /**
- * Sends the commands of a publisher over HTTP.
+ * Adapts a Redis HTTP service to the connection interface that `publisher.ts` uses.
  *
  * @module
  */
@@ -22,7 +22,7 @@ const MAX_BACK_OFF_MS = 2_000;
 const utf8: TextDecoder = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
 
 /**
- * Converts an argument for JSON, which cannot carry other bytes than UTF-8.
+ * Decodes a command argument to a string, because a JSON request cannot carry arbitrary bytes.
  *
  * @throws {TypeError} for invalid UTF-8.
  */
@@ -30,14 +30,21 @@ export function argumentText(argument: RedisArgument): string {
   return typeof argument === "string" ? argument : utf8.decode(argument);
 }
 
-/** The HTTP service. It counts as down during the backoff after a request that ran no command. */
+/**
+ * Sends each publish command as one HTTP request.
+ *
+ * There is no socket whose state could be watched. Instead, the connection counts as down during a
+ * backoff, which starts when a request is throttled or the `credentials` function fails. In both
+ * cases no command has run, so the publisher can safely retry.
+ */
 export class HttpConnection implements PublishConnection {
   readonly #options: RedisHttpOptions;
   readonly #context: TransportContext;
   readonly #closing: AbortSignal;
-  #failures = 0;
+  #consecutiveBackoffs = 0;
+  /** End of the current backoff, by `Clock.elapsed`. */
   #downUntilMs = -Infinity;
-  #reason = "";
+  #downReason = "";
 
   constructor(options: RedisHttpOptions, context: TransportContext, closing: AbortSignal) {
     this.#options = options;
@@ -50,7 +57,7 @@ export class HttpConnection implements PublishConnection {
   }
 
   unavailableError(): ConnectionError {
-    return new UnsentError(`Cannot reach Redis: ${this.#reason}`);
+    return new UnsentError(`Cannot reach Redis: ${this.#downReason}`);
   }
 
   async ready(signal: AbortSignal): Promise<void> {
@@ -59,7 +66,7 @@ export class HttpConnection implements PublishConnection {
   }
 
   async store(command: Command): Promise<RedisReply> {
-    // EVAL, because the script is short and a miss of EVALSHA costs a second request.
+    // Use `EVAL`: the script is short, and an `EVALSHA` cache miss would cost a second request.
     const args = "script" in command
       ? ["EVAL", command.script.source, `${command.keys.length}`, ...command.keys, ...command.args]
       : command.command;
@@ -69,13 +76,13 @@ export class HttpConnection implements PublishConnection {
       this.#context.clock,
       this.#closing,
       async (signal) => {
-        const answer = await post(this.#options.url, await this.#token(signal), body, signal);
-        return this.#reply(answer);
+        const answer = await post(this.#options.url, await this.#getToken(signal), body, signal);
+        return this.#countOrThrow(answer);
       },
     );
   }
 
-  async #token(signal: AbortSignal): Promise<string> {
+  async #getToken(signal: AbortSignal): Promise<string> {
     const { credentials } = this.#options;
     try {
       return tokenOf(typeof credentials === "function" ? await credentials(signal) : credentials);
@@ -84,23 +91,27 @@ export class HttpConnection implements PublishConnection {
     }
   }
 
-  #reply(answer: HttpAnswer): number {
+  #countOrThrow(answer: HttpAnswer): number {
     const { status, result, text } = answer;
-    // Each publish command answers with a count. Any other answer confirms nothing.
+    // Every publish command returns a count, so any other result is not a confirmation.
     if (status === 200 && typeof result === "number") {
-      this.#failures = 0;
+      this.#consecutiveBackoffs = 0;
       return result;
     }
     throw status === 429 ? this.#backOff(text) : failureOf(answer);
   }
 
-  /** Requests that fail during a backoff share it. */
+  /** Starts a backoff unless one is already running, and returns the error to throw. */
   #backOff(reason: string): ConnectionError {
     if (this.up) {
-      const waitMs = backOffMs(++this.#failures, this.#context.random(), MAX_BACK_OFF_MS);
+      const waitMs = backOffMs(
+        ++this.#consecutiveBackoffs,
+        this.#context.random(),
+        MAX_BACK_OFF_MS,
+      );
       this.#downUntilMs = this.#context.clock.elapsed() + waitMs;
     }
-    this.#reason = reason;
+    this.#downReason = reason;
     return this.unavailableError();
   }
 }

@@ -1,6 +1,6 @@
 /**
- * Publishes to Redis over HTTP, in the format of Upstash and serverless-redis-http, and keeps timers
- * and jobs there. It needs only `fetch`, so it runs on platforms without TCP.
+ * Publishes to Redis, and stores timers and jobs there, through the HTTP API of Upstash and
+ * serverless-redis-http. It needs only `fetch`, so it runs on platforms without TCP.
  *
  * @module
  */

@@ -1,5 +1,5 @@
 /**
- * The options of Redis over HTTP.
+ * Defines and validates the options shared by `redisHttp` and `redisHttpCompanion`.
  *
  * @module
  */
@@ -15,17 +15,17 @@ import {
   unwrap,
 } from "@bq/core/transport";
 
-/** The login at the HTTP service. */
+/** The credentials for the HTTP service. */
 export interface RedisHttpCredentials {
-  /** The bearer token; at Upstash the REST token. */
+  /** The bearer token. Upstash calls it the REST token. */
   readonly token: string;
 }
 
 /** Options of {@linkcode redisHttp}. */
 export interface RedisHttpOptions {
-  /** The address of the HTTP service, for instance `https://example.upstash.io`. */
+  /** The URL of the HTTP service, such as `https://example.upstash.io`. */
   readonly url: string;
-  /** The token, or a function that returns the current one. Every request calls the function. */
+  /** The token, or a function that returns the current token and is called for every request. */
   readonly credentials:
     | RedisHttpCredentials
     | ((signal: AbortSignal) => RedisHttpCredentials | Promise<RedisHttpCredentials>);
@@ -40,26 +40,26 @@ export interface RedisHttpOptions {
    *
    * @default {"queues:"}
    */
-  // Contract: R1.
+  // Key names are this prefix followed by the queue's name. Contract: R1.
   readonly prefix?: string;
 }
 
 /**
- * Checks the options and fills in the defaults. No error contains the URL or the token.
+ * Validates the options and fills in the defaults. Errors never contain the URL or the token.
  *
- * @param more The checks of further options.
+ * @param extraChecks Validators for any additional options that the caller accepts.
  */
 export function resolveHttpOptions(
-  given: RedisHttpOptions,
-  more?: Record<string, OptionCheck>,
+  userOptions: RedisHttpOptions,
+  extraChecks?: Record<string, OptionCheck>,
 ): Required<RedisHttpOptions> {
-  const options = checkOptions(given, {
-    ...more,
+  const options = checkOptions(userOptions, {
+    ...extraChecks,
     url: () => {},
     credentials: () => {},
     layout: oneOf("legacy", "zset"),
     prefix: (name, value) => {
-      if (typeof value !== "string" || given.layout !== "zset") {
+      if (typeof value !== "string" || userOptions.layout !== "zset") {
         refuseOption(name, value, "a string, and 'layout' must be zset");
       }
       namePart(name, value);
@@ -76,11 +76,11 @@ export function resolveHttpOptions(
   return { layout: "legacy", prefix: "queues:", ...options, url };
 }
 
-/** Returns the token of credentials. `fetch` would quote an invalid one in its error. */
+/** Extracts and validates the token. `fetch` would leak an invalid token in its error message. */
 export function tokenOf(credentials: unknown): string {
   const { token } = Object(credentials);
-  const clean = typeof token === "string" ? unwrap(token) : "";
-  if (/^[!-~]+$/.test(clean)) return clean;
+  const trimmed = typeof token === "string" ? unwrap(token) : "";
+  if (/^[!-~]+$/.test(trimmed)) return trimmed;
   throw new BabelQueueError(
     "invalid_option",
     "Cannot use 'credentials': { token } is needed, of visible ASCII characters",

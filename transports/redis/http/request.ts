@@ -1,5 +1,6 @@
 /**
- * One Redis command over HTTP: a POST of a JSON array, answered by `{ result }` or `{ error }`.
+ * Sends one Redis command over HTTP, and classifies failures. The request is a POST of the command
+ * as a JSON array, and the response is `{ result }` or `{ error }`.
  *
  * @module
  */
@@ -7,22 +8,22 @@
 import { ConnectionError, messageOf } from "@bq/core/transport";
 import { isKeyRefused, isLoginRefused } from "../errors.ts";
 
-/** Upstash reports a spent quota as the failure of a command, with the status 400. */
-const QUOTA_SPENT =
+/** Upstash reports an exhausted quota as a failed command, with status 400. */
+const QUOTA_EXCEEDED =
   /\b(requests?|bandwidth) limit exceeded|quota exceeded|database has been (suspended|temporarily)/i;
-/** A token that may not run the commands of a publish at all, such as a read-only one. */
+/** The error for a token that may not run the publish commands, such as a read-only token. */
 const CANNOT_PUBLISH = /^NOPERM .* '(rpush|eval)' command/i;
 
-/** What the HTTP service has answered. */
+/** The parsed response of the HTTP service. */
 export interface HttpAnswer {
   readonly status: number;
   readonly result: unknown;
   readonly hasError: boolean;
-  /** The error without the token, or else the status. */
+  /** The error message with the token masked, or the HTTP status if there is no message. */
   readonly text: string;
 }
 
-/** @throws {ConnectionError} when no answer comes. The command may have run. */
+/** @throws {ConnectionError} if no response arrives. The command may still have run. */
 export async function post(
   url: string,
   token: string,
@@ -40,26 +41,32 @@ export async function post(
   });
   const { status } = response;
   const { result, error } = Object(await response.json().catch(() => {}));
-  const text = typeof error === "string" ? masked(error, token) : `HTTP status ${status}`;
+  const text = typeof error === "string" ? maskToken(error, token) : `HTTP status ${status}`;
   return { status, result, hasError: error !== undefined, text };
 }
 
-/** A gateway may quote the token. One of a few letters would also match inside the words of Redis. */
-function masked(text: string, token: string): string {
+/** A gateway may quote the token. A very short token is left, as it would match ordinary words. */
+function maskToken(text: string, token: string): string {
   return token.length < 4 ? text : text.replaceAll(token, "***");
 }
 
-/** Returns the error of an answer without a valid result. After a `ConnectionError` the command may have run. */
+/**
+ * Returns the error for a response that has no valid result. A `ConnectionError` means that the
+ * command may have run. A refusal is named `ReplyError`, like an error reply in ioredis.
+ */
 export function failureOf({ status, hasError, text }: HttpAnswer): Error {
   // A gateway can fail after Redis has run the command.
   if (status >= 500 || (status < 300 && !hasError)) {
     return new ConnectionError(`no reply from Redis: ${text}`);
   }
-  const denied = status === 401 || status === 403;
-  const reply = denied ? `DENIED by HTTP status ${status}: check the token in 'credentials'` : text;
-  // The outbox reads this mark, and waits instead of counting the refusal against each row.
-  const refusesAll = denied
+  const isDenied = status === 401 || status === 403;
+  const message = isDenied
+    ? `DENIED by HTTP status ${status}: check the token in 'credentials'`
+    : text;
+  // `refusesAll` tells the outbox that every publish would fail. The outbox then waits, instead of
+  // counting the refusal against each row.
+  const refusesAll = isDenied
     ? !isKeyRefused(text)
-    : isLoginRefused(text) || CANNOT_PUBLISH.test(text) || QUOTA_SPENT.test(text);
-  return Object.assign(new Error(reply), { name: "ReplyError", refusesAll });
+    : isLoginRefused(text) || CANNOT_PUBLISH.test(text) || QUOTA_EXCEEDED.test(text);
+  return Object.assign(new Error(message), { name: "ReplyError", refusesAll });
 }

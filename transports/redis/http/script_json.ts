@@ -1,5 +1,7 @@
 /**
- * The scripts of a companion and their replies, as JSON carries them.
+ * Encodes the companion's Lua script calls as JSON, and decodes their replies, for
+ * `HttpCompanionStore`. JSON cannot carry arbitrary bytes, so binary arguments are sent as one
+ * character per byte, and the strings in a reply arrive in Base64.
  *
  * @module
  */
@@ -14,23 +16,26 @@ import {
 } from "../client.ts";
 import { argumentText } from "./connection.ts";
 
-/** Lua that turns each character from U+0080 to U+00FF in the arguments back into one byte. */
-const RESTORE_BYTES = `for i = 1, #ARGV do
+/**
+ * A Lua prelude that undoes `characterPerByte`. The characters U+0080 to U+00FF reach Redis as two
+ * UTF-8 bytes, starting with 194 or 195. The prelude turns each pair back into one byte.
+ */
+const RESTORE_BYTES_LUA = `for i = 1, #ARGV do
   ARGV[i] = string.gsub(ARGV[i], '([\\194\\195])(.)', function(lead, rest)
     return string.char((string.byte(lead) - 194) * 64 + string.byte(rest))
   end)
 end
 `;
 
-/** Returns the command of a call. It is `EVAL`, because a miss of `EVALSHA` would cost a second request. */
-export function evalOf({ script, keys, args }: ScriptCall): string[] {
-  const command = (source: string, texts: string[]): string[] =>
-    ["EVAL", source, `${keys.length}`, ...keys, ...texts].map((text) => text.toWellFormed());
+/** Builds an `EVAL` command, because an `EVALSHA` cache miss would cost a second request. */
+export function toEvalCommand({ script, keys, args }: ScriptCall): string[] {
+  const buildEval = (source: string, textArgs: string[]): string[] =>
+    ["EVAL", source, `${keys.length}`, ...keys, ...textArgs].map((text) => text.toWellFormed());
   try {
-    return command(script.source, args.map(argumentText));
+    return buildEval(script.source, args.map(argumentText));
   } catch {
-    // A raw body is not UTF-8. It must not fail the other timers of its call.
-    return command(RESTORE_BYTES + script.source, args.map(characterPerByte));
+    // A raw message body is not valid UTF-8. That must not fail the other timers in the same call.
+    return buildEval(RESTORE_BYTES_LUA + script.source, args.map(characterPerByte));
   }
 }
 
@@ -38,38 +43,43 @@ function characterPerByte(argument: RedisArgument): string {
   return Array.from(bytesOf(argument), (byte) => String.fromCharCode(byte)).join("");
 }
 
-/** Returns the reply in a result, or undefined if the script cannot have given it. */
+/** Decodes a response's `result`, or returns undefined if the script cannot have produced it. */
 export function replyOf(call: ScriptCall, result: unknown): RedisReply | undefined {
   try {
-    const reply = decoded(result);
-    return fits(call, reply) ? reply : undefined;
+    const reply = decodeResult(result);
+    return hasExpectedShape(call, reply) ? reply : undefined;
   } catch {
     return undefined;
   }
 }
 
-/** Texts arrive in Base64, except `OK`. */
-function decoded(result: unknown): RedisReply {
-  if (Array.isArray(result)) return result.map(decoded);
+/** The service encodes every string in Base64, except `OK`. */
+function decodeResult(result: unknown): RedisReply {
+  if (Array.isArray(result)) return result.map(decodeResult);
   if (result === null || result === "OK" || typeof result === "number") return result;
   if (typeof result !== "string") throw new TypeError("not a reply");
   const text = atob(result);
-  return new Uint8Array(text.length).map((_, at) => text.charCodeAt(at));
+  return new Uint8Array(text.length).map((_, index) => text.charCodeAt(index));
 }
 
-/** A result of another shape would read as a stored timer, or as a job that does not exist. */
-function fits({ script, keys, args }: ScriptCall, reply: RedisReply): boolean {
-  // The arguments of a script on timers begin with one queue for each key after the third.
+/**
+ * Checks that a reply has the shape that its script returns. An unexpected result could otherwise
+ * be mistaken for a stored timer, or for a job that does not exist.
+ */
+function hasExpectedShape({ script, keys, args }: ScriptCall, reply: RedisReply): boolean {
+  // A timer script has three fixed keys, then one key per queue. Its arguments start with the names
+  // of those queues. `put` and `cancel` may reply with more queues whose keys they need.
   const queueCount = keys.length - 3;
-  const isFurtherQueue = (one: RedisReply): boolean =>
-    (isBytes(one) || one === "OK") &&
-    !args.slice(0, queueCount).includes(replyText(one));
+  const isMissingQueue = (item: RedisReply): boolean =>
+    (isBytes(item) || item === "OK") &&
+    !args.slice(0, queueCount).includes(replyText(item));
   const asksForQueues = (): boolean =>
-    Array.isArray(reply) && reply.length > 0 && reply.every(isFurtherQueue);
+    Array.isArray(reply) && reply.length > 0 && reply.every(isMissingQueue);
   switch (script.name) {
     case "put": {
-      const conditions = Number(args[queueCount + 1]);
-      return isBytes(reply) ? reply.length === conditions : asksForQueues();
+      // The normal reply has one character per condition.
+      const conditionCount = Number(args[queueCount + 1]);
+      return isBytes(reply) ? reply.length === conditionCount : asksForQueues();
     }
     case "cancel":
       return typeof reply === "number" || asksForQueues();

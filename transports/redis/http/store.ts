@@ -1,5 +1,6 @@
 /**
- * The store of a companion that reaches Redis over HTTP.
+ * The companion store that reaches Redis over HTTP. `ScriptStore` turns each operation into a Lua
+ * script call, and this subclass sends the call as a request.
  *
  * @module
  */
@@ -20,11 +21,11 @@ import { ScriptStore } from "../companion/store.ts";
 import { connectionError, errorKindOf, isTemporaryRefusal, UnsentError } from "../errors.ts";
 import { type RedisHttpOptions, tokenOf } from "./options.ts";
 import { failureOf, post } from "./request.ts";
-import { evalOf, replyOf } from "./script_json.ts";
+import { replyOf, toEvalCommand } from "./script_json.ts";
 
 const MAX_BACK_OFF_MS = 2_000;
 
-/** Its calls share no state, because on workerd they may belong to different requests. */
+/** Calls share no state, because on workerd they may belong to different incoming requests. */
 export class HttpCompanionStore extends ScriptStore {
   readonly isAtEdge = true;
   readonly #options: RedisHttpOptions;
@@ -34,39 +35,52 @@ export class HttpCompanionStore extends ScriptStore {
     this.#options = options;
   }
 
-  /** A gateway can choose the database by the token, and a function can choose the token by tenant. */
+  /**
+   * Calls with the same `place` may be batched. That is unsafe with a `credentials` function: it
+   * may pick a token per tenant, and a gateway may pick the database by token.
+   */
   get place(): object | undefined {
     return typeof this.#options.credentials === "function" ? undefined : this;
   }
 
-  /** Repeats a request that is known to have run no command, until the signal aborts. */
+  /**
+   * Runs a script. Until the signal aborts, it retries requests that are known not to have run.
+   *
+   * @param isWrite True if the caller must know whether the write happened. If that is unknown, a
+   *   `PublishUncertainError` is thrown.
+   */
   protected async run(
     call: ScriptCall,
     signal: AbortSignal,
-    stores: boolean = false,
+    isWrite: boolean = false,
   ): Promise<RedisReply> {
-    let obstacle: unknown = "the wait was ended";
+    let lastFailure: unknown = "the wait was ended";
     for (let tries = 1; !signal.aborted; tries++) {
       try {
         return await this.#request(call, signal);
       } catch (error) {
-        if (stores && mayHaveRun(error)) {
+        if (isWrite && mayHaveRun(error)) {
           throw new PublishUncertainError(messageOf(error), { cause: error });
         }
         if (errorKindOf(error) === "full") throw markFull(connectionError("use Redis", error));
         if (!isTemporaryRefusal(error)) throw connectionError("use Redis", error);
-        obstacle = error;
+        lastFailure = error;
       }
       await sleep(systemClock, backOffMs(tries, systemRandom(), MAX_BACK_OFF_MS), signal);
     }
-    throw connectionError("use Redis", obstacle);
+    throw connectionError("use Redis", lastFailure);
   }
 
   async #request(call: ScriptCall, signal: AbortSignal): Promise<RedisReply> {
-    const token = await firstOf(this.#token(signal), signal, () => {
+    const token = await firstOf(this.#getToken(signal), signal, () => {
       throw new UnsentError("'credentials' has not answered");
     });
-    const answer = await post(this.#options.url, token, JSON.stringify(evalOf(call)), signal);
+    const answer = await post(
+      this.#options.url,
+      token,
+      JSON.stringify(toEvalCommand(call)),
+      signal,
+    );
     const { status, result, text } = answer;
     if (status === 429) throw new UnsentError(`the HTTP service throttles requests: ${text}`);
     if (status !== 200 || result === undefined) throw failureOf(answer);
@@ -75,7 +89,7 @@ export class HttpCompanionStore extends ScriptStore {
     throw new ConnectionError("the HTTP service's result is not the reply of Redis in Base64");
   }
 
-  async #token(signal: AbortSignal): Promise<string> {
+  async #getToken(signal: AbortSignal): Promise<string> {
     const { credentials } = this.#options;
     try {
       return tokenOf(typeof credentials === "function" ? await credentials(signal) : credentials);
@@ -87,5 +101,6 @@ export class HttpCompanionStore extends ScriptStore {
 
 function mayHaveRun(error: unknown): boolean {
   if (error instanceof UnsentError) return false;
+  // A script starts its error with `PARTLY` if it failed after its first write.
   return error instanceof ConnectionError || /^PARTLY /.test(messageOf(error));
 }

@@ -1,5 +1,6 @@
 /**
- * The Redis transport that only publishes. It shares layouts, publisher and errors with `redis()`.
+ * A publish-only Redis transport over HTTP. It shares its key layouts, publisher and error handling
+ * with `redis()`.
  *
  * @module
  */
@@ -22,11 +23,11 @@ import { argumentText, HttpConnection } from "./connection.ts";
 import { type RedisHttpOptions, resolveHttpOptions } from "./options.ts";
 
 /**
- * Makes a transport that publishes to Redis over HTTP. Opening it sends nothing, so the first publish
- * reports a wrong token.
+ * Creates a transport that publishes to Redis over HTTP. Opening it sends no request, so a wrong
+ * token is only reported by the first publish.
  *
- * @param options The address, or the options: the address, the token and the layout.
- * @param more More options, when `options` is an address.
+ * @param options The URL, or an object with the URL, the credentials and the layout.
+ * @param more The remaining options, when `options` is a URL.
  * @returns The transport. It cannot subscribe, count or peek.
  * @throws {BabelQueueError} `invalid_option`.
  *
@@ -41,7 +42,7 @@ import { type RedisHttpOptions, resolveHttpOptions } from "./options.ts";
  * await bq.close();
  * ```
  */
-// Contract: R4, R6, R80.
+// It stores wake-up tokens, delays and headers just as `redis()` does. Contract: R4, R6, R80.
 export function redisHttp(
   options: string | RedisHttpOptions,
   more?: Omit<RedisHttpOptions, "url"> | number,
@@ -51,28 +52,29 @@ export function redisHttp(
     ? zsetPublishLayout(resolved.prefix, false)
     : legacyPublishLayout(false);
   const { capabilities, policy } = layout;
-  const facts = {
+  const description = {
     name: "redis",
     subpath: "@bq/redis/http",
     capabilities,
     policy,
     forCompanion: companionSupport(resolved),
   };
-  return publishOnlyTransport(facts, (context, closing) => {
+  return publishOnlyTransport(description, (context, closing) => {
     const connection = new HttpConnection(resolved, context, closing);
     const publish = publisherOf(layout, connection, context, closing);
     return async (queue, messages, signal) => {
       assertQueueName(queue);
       refuseDelays(queue, messages, capabilities.publishDelay);
-      const refusals = messages.map((message) => refusalOf(queue, message));
-      const texts = messages.filter((_, index) => refusals[index] === undefined);
-      const outcomes = (await publish(queue, texts, signal)).values();
+      // Publish only the UTF-8 bodies, then merge their outcomes with the refusals in input order.
+      const refusals = messages.map((message) => refuseIfNotUtf8(queue, message));
+      const sendable = messages.filter((_, index) => refusals[index] === undefined);
+      const outcomes = (await publish(queue, sendable, signal)).values();
       return refusals.map((refusal) => refusal ?? outcomes.next().value!);
     };
   });
 }
 
-function refusalOf(queue: string, { body }: Outgoing): PublishOutcome | undefined {
+function refuseIfNotUtf8(queue: string, { body }: Outgoing): PublishOutcome | undefined {
   try {
     return void argumentText(body);
   } catch (error) {

@@ -1,6 +1,11 @@
 /**
- * The interface of a layout, and the parts that both layouts share: script replies and scores.
- * A layout builds commands and sends none. It is web-standard.
+ * The interface of a _layout_, which defines how a queue is stored in Redis keys, and the helpers
+ * that both layouts (`legacy.ts` and `zset.ts`) share. A layout builds commands but never sends
+ * them, and uses only web-standard APIs.
+ *
+ * A queue's messages (_jobs_) wait in its _ready list_. To _reserve_ a job, a Lua script takes its
+ * stored _value_ off that list and adds a _member_ for it to a sorted set, scored by the end of its
+ * lease. To _settle_ a job is to acknowledge, requeue, retry or dead-letter it.
  *
  * @module
  */
@@ -24,68 +29,71 @@ import {
 } from "../client.ts";
 
 /**
- * A reserved message and its member in the sorted set. The member always comes from the script's
- * reply, never from the parsed message. Contract: R18.
+ * A reserved message. Its member is always taken from the script's reply, never rebuilt from the
+ * parsed message. Contract: R18.
  */
 export interface Reserved {
-  /** The delivery for the worker. */
   readonly delivery: Delivery;
   /** End of the lease, in Unix milliseconds; Infinity without a lease. */
   readonly endsAtMs: number;
-  /** The member. A string is ASCII, so its length is that of its bytes. */
+  /** Its member in the sorted set. A string is always ASCII, so `length` is the size in bytes. */
   readonly member: RedisArgument;
-  /** Present when the lease of an earlier reservation of this message has run out. */
+  /** Present if an earlier lease on this message expired, which counts as a crash. */
   readonly marks?: CrashMarks;
 }
 
-/** The members of the set of crashes that belong to one reservation. */
+/** A reservation's _marks_: the hashes under which `lua/parts/crashes.lua` counts its crashes. */
 export interface CrashMarks {
-  /** 0 after one shared crash. From the second on it is 1, plus the crashes while it ran alone. */
+  /**
+   * 0 after a first crash, which any message in that worker may have caused. From the second crash
+   * on it is 1, plus the number of crashes while the message ran alone.
+   */
   readonly count: number;
-  /** The mark of the stored value, which has that count. */
+  /** The hash of the stored value, under which `count` is recorded. */
   readonly ofValue: string;
-  /** The mark of the reservation. Its count replaces the other when the lease runs out. */
+  /** The hash of the member. A count recorded under it replaces `count` if this lease expires. */
   readonly ofMember: string;
 }
 
-/** One settle as the script takes it. */
+/** One settlement, encoded for the work script (`lua/legacy_work.lua` or `lua/zset_work.lua`). */
 export interface SettlePart {
-  /** The reservation. */
   readonly reserved: Reserved;
-  /** `a` acknowledges, `u` releases unchanged, `r` releases with a new value, `h` returns to the head. */
+  /** `a` acknowledge, `u` requeue unchanged, `r` requeue with a new value, `h` return to head. */
   readonly kind: "a" | "u" | "r" | "h";
-  /** For `h`: a message with a lower number must end up nearer to the head. */
+  /** For `h` only: a message with a lower number must end up nearer the head of the ready list. */
   readonly place?: number;
-  /** The arguments that follow the member. */
+  /** The script arguments that follow the member. */
   readonly rest: readonly RedisArgument[];
 }
 
-/** One call that settles and reserves. */
+/** A call of the work script, which settles jobs and then reserves more. */
 export interface WorkCall extends ScriptCall {
-  /** Makes the reservations from the reply to this call. */
+  /** Builds the reservations from the `WorkReply` to this call. */
   reserved(bodies: readonly Uint8Array[], kinds: string): Reserved[];
 }
 
-/** The command of a publish. `dropsHeaders` is true when a body is not UTF-8, so that no frame can hold it. */
+/** `dropsHeaders` is true if a message loses its headers because its body is not UTF-8. */
 export type PublishCommand = Command & { readonly dropsHeaders?: boolean };
 
 /** The keys and commands of one queue. */
 export interface QueueLayout {
   /** Every key of the queue. The last one is `crashesKey`. */
   readonly keys: readonly string[];
-  /** The sorted set with the evidence of crashes. */
+  /** The sorted set that counts crashes. */
   readonly crashesKey: string;
-  /** True when a crash would use the only attempt of each prefetched message. */
+  /** True disables prefetch, because a crash would use each prefetched message's only attempt. */
   readonly fixedWindow?: boolean;
-  /** The list of wake-up tokens. Without one a consumer blocks on the ready list. */
+  /** The list of wake-up tokens for idle workers. If absent, they block on the ready list. */
   readonly wakeKey?: string;
-  /** Returns the command that publishes messages of which all are delayed, or none. */
+  /** Builds a publish command. Either all of the messages must be delayed, or none. */
   publish(messages: readonly Outgoing[], nowMs: number): PublishCommand;
-  /** Returns the call that publishes the messages of due timers on a full server. None is delayed. */
+  /** Publishes due timers' messages to a server that is out of memory. None may be delayed. */
   publishDue(messages: readonly Outgoing[]): ScriptCall;
   /**
-   * Settles, and reserves up to `max` jobs. With -1 it only settles, with 0 it also migrates.
-   * `withinMs` is added to the lease of a call that waits behind a blocking command.
+   * Builds a call that applies `settles`, _migrates_ due and expired jobs to the ready list, and
+   * reserves up to `max` jobs. A `max` of 0 skips the last step, and -1 the last two.
+   *
+   * @param withinMs Added to the lease, for a call that is pipelined after a blocking command.
    */
   settleAndReserve(
     max: number,
@@ -93,24 +101,24 @@ export interface QueueLayout {
     nowMs: number,
     withinMs?: number,
   ): WorkCall;
-  /** A settle for `settleAndReserve`. */
+  /** Encodes a settlement for `settleAndReserve`. */
   settle(
     reserved: Reserved,
     settlement: Extract<Settlement, { kind: "ack" | "retry" | "release" | "return" }>,
     nowMs: number,
   ): SettlePart;
   /**
-   * Acknowledges with a plain command, because Lua would copy a large member again. Bench: "zset,
-   * 50 handlers / BullMQ, 64 KB" gains about 7 % on Bun, which it needs to keep up with BullMQ.
-   * Contract: R40.
+   * Acknowledges a large member by removing it with a plain command, because Lua would copy it
+   * again. This gains about 7 % on Bun in the benchmark "zset, 50 handlers / BullMQ, 64 KB", which
+   * Bun needs to keep up with BullMQ. Contract: R40.
    */
   acknowledge?(reserved: Reserved): PlainCommand;
-  /** Writes a record and ends the reservation. */
+  /** Writes a dead-letter record and removes the reservation. */
   deadLetter(
     reserved: Reserved,
     settlement: Extract<Settlement, { kind: "deadLetter" }>,
   ): ScriptCall;
-  /** Extends a lease. */
+  /** Renews a lease for its full length, starting at `nowMs`. */
   extend(reserved: Reserved, nowMs: number): ScriptCall;
   /** The keys of ready, delayed and in-flight messages. */
   readonly places: {
@@ -118,35 +126,32 @@ export interface QueueLayout {
     readonly delayed: string | null;
     readonly inFlight: string;
   };
-  /** Reads a page of members of a place. */
+  /** Builds the command that reads a range of entries from one of `places`. */
   page(place: string, start: number, stop: number): readonly RedisArgument[];
-  /** Requeues up to `max` messages that have no deadline. Contract: R79. */
+  /** Requeues up to `max` messages whose lease never expires, for an operator. Contract: R79. */
   requeue(max: number): ScriptCall;
-  /** Present when values can be in flight without a reservation. */
+  /** Present on the legacy layout, where other SDKs may leave values in flight with no deadline. */
   readonly values?: InFlightValues;
 }
 
-/** The values of the processing list. */
+/** Access to the values in the legacy layout's processing list. */
 export interface InFlightValues {
   /** The sorted set of their deadlines. Each member is `token:value`. */
   readonly deadlines: string;
-  /** Requeues values. */
+  /** Moves these values back to the ready list. */
   requeue(values: readonly Uint8Array[]): ScriptCall;
 }
 
-/** What a publisher needs of a layout. It stands apart, so that an edge bundle has no script of a worker. */
+/** The publishing half of a layout, kept separate so that edge bundles omit worker scripts. */
 export interface PublishLayout {
-  /** Its capabilities. */
   readonly capabilities: Capabilities;
-  /** Its settlement policy. */
   readonly policy: SettlementPolicy;
-  /** Returns one queue. */
   queue(name: string): Pick<QueueLayout, "publish"> & Partial<Pick<QueueLayout, "publishDue">>;
 }
 
-/** One of the two layouts, as configured. */
+/** A complete layout, for both publishing and consuming. */
 export interface Layout extends PublishLayout {
-  /** Returns one queue. A `snapshot` reserves messages unchanged, so a crash cannot alter them. */
+  /** A `snapshot` (a tool's subscription) reserves messages unchanged, so a crash alters none. */
   queue(name: string, snapshot?: boolean, maxAttempts?: number): QueueLayout;
   /** Splits a stored element into body and headers. */
   unpack(stored: Uint8Array): {
@@ -155,76 +160,74 @@ export interface Layout extends PublishLayout {
   };
 }
 
-/** Options of both layouts. */
+/** Options that both layouts share. */
 export interface LayoutOptions {
-  /** Length of a lease, in whole seconds; null for no lease. */
+  /** Length of a lease, in whole seconds, or null if leases never expire. */
   readonly retryAfter: number | null;
-  /** Maximum number of members in one migration or sweep; -1 for all. */
+  /** Maximum number of due or expired members moved per migration or sweep, or -1 for no limit. */
   readonly migrationBatchSize: number;
 }
 
-/** Approximate limit of the bytes that one call reserves. It always takes the first job. */
+/** Approximate limit on the bytes that one call reserves. The first job is taken at any size. */
 export const MAX_BATCH_BYTES = 262_144;
 
-/** Returns true when the message has a delay. */
 export function isDelayed({ delayMs = 0 }: Outgoing): boolean {
   return delayMs > 0;
 }
 
-/** Returns true when the message has a header. */
 export function hasHeaders(message: Outgoing): boolean {
   return Object.keys(outgoingHeaders(message) ?? {}).length > 0;
 }
 
-/** The reply of the script that settles and reserves. */
+/** The parsed reply of the work script. */
 export interface WorkReply {
-  /** One character for each settle: `1` done, `0` gone, `e` failed. */
+  /** One character per settlement: `1` done, `0` the reservation was gone, `e` failed. */
   readonly settles: string;
-  /** The error text of the reserve; empty when it worked. */
+  /** Why reserving failed, or `""` if it succeeded. */
   readonly problem: string;
-  /** One character for each job, and then the marks of crashes. */
+  /** One letter per job, then ` index:count:ofValue:ofMember` for each job with crash marks. */
   readonly kinds: string;
-  /** The bodies, in the order of the jobs. */
+  /** The reserved values, in job order. A zset job of kind `c` has two. */
   readonly bodies: readonly Uint8Array[];
-  /** The texts of the settles that failed. */
+  /** One error message per failed settlement. */
   readonly errors: readonly string[];
 }
 
-/** Reads the reply of the work script. */
+/** Parses the work script's reply: `[settles, problem, kinds, ...bodies, ...errors]`. */
 export function readWork(reply: RedisReply): WorkReply {
   const parts = reply as readonly RedisReply[];
   const settles = replyText(parts[0]);
   const kinds = replyText(parts[2]);
-  let errorsAt = parts.length;
-  for (let at = 0; at < settles.length; at++) if (settles[at] === "e") errorsAt--;
+  let errorsStart = parts.length;
+  for (let i = 0; i < settles.length; i++) if (settles[i] === "e") errorsStart--;
   const bodies: Uint8Array[] = [];
   const errors: string[] = [];
-  for (let at = 3; at < parts.length; at++) {
-    if (at < errorsAt) bodies.push(bytesOf(parts[at]));
-    else errors.push(replyText(parts[at]));
+  for (let i = 3; i < parts.length; i++) {
+    if (i < errorsStart) bodies.push(bytesOf(parts[i]));
+    else errors.push(replyText(parts[i]));
   }
   return { settles, problem: replyText(parts[1]), kinds, bodies, errors };
 }
 
 /**
- * Makes the reservations of a reply, with their evidence of crashes.
+ * Builds the reservations of a reply, and attaches their crash marks.
  *
- * @param kinds As in a {@linkcode WorkReply}.
- * @param make Makes them from one character for each job.
+ * @param kinds The `kinds` of a {@linkcode WorkReply}.
+ * @param buildJobs Builds the reservations, given one letter per job.
  */
-export function withMarks(kinds: string, make: (kinds: string) => Reserved[]): Reserved[] {
+export function withMarks(kinds: string, buildJobs: (kinds: string) => Reserved[]): Reserved[] {
   const [letters = "", ...marks] = kinds.split(" ");
-  const jobs = make(letters);
+  const jobs = buildJobs(letters);
   for (const mark of marks) {
-    const [index, crashes, ofValue = "", ofMember = ""] = mark.split(":");
-    const [at, count] = [Number(index), Number(crashes)];
-    const delivery = { ...jobs[at]!.delivery, ...(count > 0 && { crashes: count }) };
-    jobs[at] = { ...jobs[at]!, delivery, marks: { count, ofValue, ofMember } };
+    const [indexText, countText, ofValue = "", ofMember = ""] = mark.split(":");
+    const [index, count] = [Number(indexText), Number(countText)];
+    const delivery = { ...jobs[index]!.delivery, ...(count > 0 && { crashes: count }) };
+    jobs[index] = { ...jobs[index]!, delivery, marks: { count, ofValue, ofMember } };
   }
   return jobs;
 }
 
-/** Appends settles to the arguments of a script: their kinds in one string, then the arguments of each. */
+/** Appends settlements to `args`: one string with all their kinds, then each one's arguments. */
 export function appendSettles(
   args: RedisArgument[],
   parts: readonly SettlePart[],
@@ -245,22 +248,22 @@ export function appendSettles(
  * @returns Unix seconds: now rounded down, plus the delay rounded up.
  * @internal Exported for the packages of this library.
  */
-// Contract: R6.
+// A delayed publish has this score in the delayed set. Contract: R6.
 export function delayedScore(nowMs: number, delayMs: number): number {
   return secondsOf(nowMs) + Math.ceil(delayMs / 1_000);
 }
 
-/** Now in whole seconds. Contract: R11. */
+/** Rounds down to whole seconds. A job is due once its score is at most this. Contract: R11. */
 export function secondsOf(nowMs: number): number {
   return Math.floor(nowMs / 1_000);
 }
 
-/** Formats a score. */
+/** Formats a sorted-set score for Redis, which writes infinity as `+inf`. */
 export function scoreText(score: number): string {
   return score === Infinity ? "+inf" : String(score);
 }
 
-/** Parses a score. */
+/** Parses a score from Redis, including `inf` and `+inf`. */
 export function scoreOf(text: string): number {
   return /^\+?inf$/i.test(text) ? Infinity : Number(text);
 }

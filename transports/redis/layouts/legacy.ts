@@ -1,5 +1,10 @@
 /**
- * The legacy layout: a ready list, a processing list, and a sorted set of deadlines.
+ * The legacy layout, which stores a queue in plain lists as the Go, Python and Node SDKs do.
+ *
+ * Reserving a message moves it from the _ready list_ to the _processing list_, and records the end
+ * of its lease in a sorted set of _deadlines_. The _member_ of that set is `token:value`. The
+ * random token keeps a late acknowledgement from removing another worker's identical value. A
+ * message with headers is stored as a _frame_: a JSON object that wraps the headers and the body.
  *
  * @module
  */
@@ -38,7 +43,7 @@ import {
 import { argumentsOf, copiesOf, type Copy } from "./values.ts";
 
 /** The keys of one queue in the legacy layout. */
-// Contract: R60.
+// The key names are fixed by the layout. Contract: R60.
 export interface LegacyKeys {
   /** List of ready messages. */
   readonly ready: string;
@@ -55,34 +60,33 @@ export interface LegacyKeys {
  * @param processingSuffix Suffix of the processing list.
  * @returns The names.
  */
-// Contract: R60.
+// The key names are fixed by the layout. Contract: R60.
 export function legacyKeys(queue: string, processingSuffix: string = ":processing"): LegacyKeys {
   const processing = queue + processingSuffix;
   return { ready: queue, processing, deadlines: `${processing}:deadlines` };
 }
 
-/** Options of the legacy layout. */
 export interface LegacyOptions extends LayoutOptions {
   /** Suffix of the processing list. */
   readonly processingSuffix: string;
-  /** Random bytes fit for a token. */
+  /** Returns random bytes that are suitable for unique tokens. */
   bytes(length: number): Uint8Array;
 }
 
-/** The count of this layout is the one in the body. Contract: R77. */
+/** Redis keeps no delivery count, so only `attempts` in the body counts. Contract: R77. */
 const NOT_COUNTED: Counting = /* @__PURE__ */ Object.freeze({});
 
-/** Makes the legacy layout. Contract: R60–R85. */
+/** Creates the legacy layout, for publishing and consuming. Contract: R60–R85. */
 export function legacyLayout(options: LegacyOptions): Layout {
-  const pool = new UniqueTokens(options.bytes);
+  const tokenPool = new UniqueTokens(options.bytes);
   return {
     ...legacyPublishLayout(options.retryAfter !== null),
-    queue: (name) => legacyQueue(name, options, pool),
+    queue: (name) => legacyQueue(name, options, tokenPool),
     unpack: (stored) => unframe(new Uint8Array(stored)),
   };
 }
 
-/** Makes the part of the legacy layout that publishes. */
+/** Creates the publishing half of the legacy layout. */
 export function legacyPublishLayout(leases: boolean): PublishLayout {
   const capabilities: Capabilities = Object.freeze({
     headers: true,
@@ -102,32 +106,33 @@ export function legacyPublishLayout(leases: boolean): PublishLayout {
   return {
     capabilities,
     policy: redisPolicy({ layout: "legacy" }),
-    queue: (name) => ({ publish: publishingTo(legacyKeys(name).ready) }),
+    queue: (name) => ({ publish: createPublish(legacyKeys(name).ready) }),
   };
 }
 
-function elementOf(message: Outgoing): Uint8Array {
+function toListElement(message: Outgoing): Uint8Array {
   return frame(message.body, outgoingHeaders(message));
 }
 
-function publishingTo(ready: string): QueueLayout["publish"] {
+function createPublish(ready: string): QueueLayout["publish"] {
   return (messages) => {
-    const elements = messages.map(elementOf);
-    const dropsHeaders = messages.some((message, at) =>
-      elements[at] === message.body && hasHeaders(message)
+    const elements = messages.map(toListElement);
+    // `frame` returns the body itself if it cannot wrap it.
+    const dropsHeaders = messages.some((message, index) =>
+      elements[index] === message.body && hasHeaders(message)
     );
     return { key: ready, command: ["RPUSH", ready, ...argumentsOf(elements)], dropsHeaders };
   };
 }
 
-function legacyQueue(name: string, options: LegacyOptions, pool: UniqueTokens): QueueLayout {
+function legacyQueue(name: string, options: LegacyOptions, tokenPool: UniqueTokens): QueueLayout {
   const { retryAfter } = options;
   const { ready, processing, deadlines } = legacyKeys(name, options.processingSuffix);
   const crashesKey = `${processing}:crashes`;
   const keys = [ready, processing, deadlines, crashesKey];
-  const batch = String(options.migrationBatchSize);
-  const cap = String(MAX_BATCH_BYTES);
-  let returns = 0;
+  const sweepLimit = String(options.migrationBatchSize);
+  const maxBytes = String(MAX_BATCH_BYTES);
+  let returnCount = 0;
 
   return {
     keys,
@@ -135,32 +140,39 @@ function legacyQueue(name: string, options: LegacyOptions, pool: UniqueTokens): 
     places: { ready, delayed: null, inFlight: processing },
     page: (place, start, stop) => ["LRANGE", place, `${start}`, `${stop}`],
 
-    publish: publishingTo(ready),
+    publish: createPublish(ready),
 
     publishDue: (messages) => ({
       script: PUSH_DUE,
       keys: [ready],
-      args: argumentsOf(messages.map(elementOf)),
+      args: argumentsOf(messages.map(toListElement)),
     }),
 
     settleAndReserve(max, settles, nowMs, withinMs = 0): WorkCall {
       const now = secondsOf(nowMs);
-      // Computes the Redis deadline; lua/legacy_work.lua writes it.
+      // The Redis deadline is the end of the lease. `lua/legacy_work.lua` stores it.
       const deadline = secondsOf(nowMs + withinMs) + (retryAfter ?? Infinity);
-      const tokens = pool.take(Math.max(0, max));
-      const head = [String(max), String(now), scoreText(deadline), batch, cap, tokens.join("")];
+      const tokens = tokenPool.take(Math.max(0, max));
+      const fixedArgs = [
+        String(max),
+        String(now),
+        scoreText(deadline),
+        sweepLimit,
+        maxBytes,
+        tokens.join(""),
+      ];
       return {
         script: LEGACY_WORK,
         keys,
         lastKeyIsOptional: true,
-        args: appendSettles(head, settles),
+        args: appendSettles(fixedArgs, settles),
         reserved(stored, kinds) {
-          pool.keepUnused(tokens.slice(stored.length));
+          tokenPool.keepUnused(tokens.slice(stored.length));
           return withMarks(
             kinds,
             () =>
               copiesOf(stored).map((element, index) =>
-                reservedOf(name, element, tokens[index]!, deadline * 1_000)
+                toReservation(name, element, tokens[index]!, deadline * 1_000)
               ),
           );
         },
@@ -170,9 +182,9 @@ function legacyQueue(name: string, options: LegacyOptions, pool: UniqueTokens): 
     settle(reserved, settlement) {
       if (settlement.kind === "ack") return { reserved, kind: "a", rest: [] };
       if (settlement.kind === "return" && settlement.unstarted) {
-        return { reserved, kind: "h", rest: [], place: returns++ };
+        return { reserved, kind: "h", rest: [], place: returnCount++ };
       }
-      // The script requeues the stored element with its frame. Contract: R43, R83.
+      // The script requeues the stored element unchanged, with its frame. Contract: R43, R83.
       if (settlement.kind !== "retry") return { reserved, kind: "u", rest: [] };
       return { reserved, kind: "r", rest: [frame(settlement.body, reserved.delivery.headers)] };
     },
@@ -205,38 +217,38 @@ function legacyQueue(name: string, options: LegacyOptions, pool: UniqueTokens): 
   };
 }
 
-/** Makes a reservation, whose member is a token and the stored element, frame included. Contract: R67, R82. */
-function reservedOf(queue: string, element: Copy, token: string, endsAtMs: number): Reserved {
+/** The member is the token plus the whole stored element, frame included. Contract: R67, R82. */
+function toReservation(queue: string, element: Copy, token: string, endsAtMs: number): Reserved {
   const { bytes, text } = element;
-  const member = text === undefined ? prefixed(`${token}:`, bytes) : `${token}:${text}`;
+  const member = text === undefined ? prependAscii(`${token}:`, bytes) : `${token}:${text}`;
   const { body, headers } = unframe(bytes);
   const lease = endsAtMs < Infinity ? { leaseUntilMs: endsAtMs } : {};
   return { delivery: { queue, body, headers, counting: NOT_COUNTED, ...lease }, endsAtMs, member };
 }
 
-/** Puts an ASCII text before bytes. */
-function prefixed(text: string, bytes: Uint8Array): Uint8Array {
-  const whole = new Uint8Array(text.length + bytes.length);
-  for (let at = 0; at < text.length; at++) whole[at] = text.charCodeAt(at);
-  whole.set(bytes, text.length);
-  return whole;
+/** Prepends an ASCII string to bytes. */
+function prependAscii(text: string, bytes: Uint8Array): Uint8Array {
+  const result = new Uint8Array(text.length + bytes.length);
+  for (let i = 0; i < text.length; i++) result[i] = text.charCodeAt(i);
+  result.set(bytes, text.length);
+  return result;
 }
 
 /** Number of random bytes in a token. Contract: R66. */
 const TOKEN_BYTES = 16;
-const HEX: readonly string[] = /* @__PURE__ */ Array.from(
+const HEX_BY_BYTE: readonly string[] = /* @__PURE__ */ Array.from(
   { length: 256 },
   (_, byte) => byte.toString(16).padStart(2, "0"),
 );
 
-/** Makes unique tokens, one for each reservation. */
+/** Generates random hexadecimal tokens, one per reservation. */
 export class UniqueTokens {
-  readonly #bytes: (length: number) => Uint8Array;
+  readonly #randomBytes: (length: number) => Uint8Array;
   #unused: string[] = [];
 
-  /** @param bytes Random bytes fit for a token. */
+  /** @param bytes Returns random bytes that are suitable for unique tokens. */
   constructor(bytes: (length: number) => Uint8Array) {
-    this.#bytes = bytes;
+    this.#randomBytes = bytes;
   }
 
   /** Returns `count` unused tokens. */
@@ -244,17 +256,17 @@ export class UniqueTokens {
     const taken = this.#unused.splice(0, count);
     const missing = count - taken.length;
     if (missing > 0) {
-      const random = this.#bytes(TOKEN_BYTES * missing);
+      const random = this.#randomBytes(TOKEN_BYTES * missing);
       for (let i = 0; i < missing; i++) {
         let token = "";
-        for (let j = 0; j < TOKEN_BYTES; j++) token += HEX[random[i * TOKEN_BYTES + j]!];
+        for (let j = 0; j < TOKEN_BYTES; j++) token += HEX_BY_BYTE[random[i * TOKEN_BYTES + j]!];
         taken.push(token);
       }
     }
     return taken;
   }
 
-  /** Keeps tokens that the server did not use, so that polls of an empty queue need no new ones. */
+  /** Takes back tokens that the server did not use, so that empty polls need no new tokens. */
   keepUnused(tokens: readonly string[]): void {
     this.#unused.unshift(...tokens);
   }

@@ -1,65 +1,69 @@
 /**
- * Copies the values of a call, and makes strings of them where that is exact. ioredis encodes a command faster when all
- * its arguments are strings.
+ * Converts message bytes to strings where that loses nothing, because ioredis encodes a command
+ * faster when all of its arguments are strings. Both layouts use this for the bodies that they
+ * publish, and for the reserved values that they later send back to settle them.
  *
  * @module
  */
 
 import type { RedisArgument } from "../client.ts";
 
-/** A copied value. */
+/** A value copied out of a Redis reply. */
 export interface Copy {
-  /** Its bytes, which the caller owns. */
+  /** The copied bytes, which the caller may modify. */
   readonly bytes: Uint8Array;
-  /** The same value as a string, when all values of its call are ASCII and small. */
+  /** The same value as a string, if the reply's values are all ASCII and small on average. */
   readonly text: string | undefined;
 }
 
-/** Values that are larger on average stay bytes, because a string is a further copy. */
-const MAX_TEXT_BYTES = 4_096;
+/** Above this average size, values stay as bytes, because a string would be one more copy. */
+const MAX_AVERAGE_TEXT_BYTES = 4_096;
 const DECODER = new TextDecoder();
 
-/** Copies the values of a reply into one buffer, which is faster than a buffer for each. */
+/** Copies a reply's values into one shared buffer, which is faster than one buffer per value. */
 export function copiesOf(values: readonly Uint8Array[]): Copy[] {
   if (values.length === 0) return [];
-  const all = joined(values);
-  const text = areSmall(values) ? asciiOf(all) : undefined;
+  const buffer = concatBytes(values);
+  const text = areSmallOnAverage(values) ? decodeAscii(buffer) : undefined;
   let end = 0;
   return values.map(({ length }) => {
     const start = end;
     end += length;
-    return { bytes: all.subarray(start, end), text: text?.slice(start, end) };
+    return { bytes: buffer.subarray(start, end), text: text?.slice(start, end) };
   });
 }
 
-/** Returns values as strings when they are ASCII and small, and otherwise as they are. */
+/** Returns the values as strings if they are all ASCII and small on average, or else unchanged. */
 export function argumentsOf(values: readonly Uint8Array[]): readonly RedisArgument[] {
-  const text = areSmall(values) ? asciiOf(joined(values)) : undefined;
+  const text = areSmallOnAverage(values) ? decodeAscii(concatBytes(values)) : undefined;
   if (text === undefined) return values;
   let end = 0;
   return values.map(({ length }) => text.slice(end, end += length));
 }
 
-function sizeOf(values: readonly Uint8Array[]): number {
+function totalBytes(values: readonly Uint8Array[]): number {
   return values.reduce((sum, { length }) => sum + length, 0);
 }
 
-function areSmall(values: readonly Uint8Array[]): boolean {
-  return sizeOf(values) <= values.length * MAX_TEXT_BYTES;
+function areSmallOnAverage(values: readonly Uint8Array[]): boolean {
+  return totalBytes(values) <= values.length * MAX_AVERAGE_TEXT_BYTES;
 }
 
-function joined(values: readonly Uint8Array[]): Uint8Array {
-  const all = new Uint8Array(sizeOf(values));
+function concatBytes(values: readonly Uint8Array[]): Uint8Array {
+  const buffer = new Uint8Array(totalBytes(values));
   let end = 0;
   for (const value of values) {
-    all.set(value, end);
+    buffer.set(value, end);
     end += value.length;
   }
-  return all;
+  return buffer;
 }
 
-/** Any other character has several bytes, and a malformed byte becomes U+FFFD. */
-function asciiOf(bytes: Uint8Array): string | undefined {
+/**
+ * Returns undefined unless the bytes are pure ASCII. A multi-byte character makes the text shorter
+ * than the bytes, and a malformed byte decodes to U+FFFD.
+ */
+function decodeAscii(bytes: Uint8Array): string | undefined {
   const text = DECODER.decode(bytes);
   return text.length === bytes.length && !text.includes("\uFFFD") ? text : undefined;
 }

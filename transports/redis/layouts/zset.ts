@@ -1,5 +1,10 @@
 /**
- * The zset layout of Laravel: a ready list, and sorted sets for delayed and reserved messages.
+ * The zset layout, which stores a queue as Laravel does: a _ready list_, sorted sets of delayed and
+ * reserved messages (_jobs_), and a list of wake-up tokens on which idle workers block.
+ *
+ * Reserving a job adds a _member_ to the reserved set, scored by the end of its lease. The member
+ * is normally the job with `attempts` raised by one. If the lease expires, the member is what gets
+ * requeued, so a crash uses up an attempt.
  *
  * @module
  */
@@ -34,7 +39,7 @@ import {
 import { argumentsOf, copiesOf } from "./values.ts";
 
 /** The keys of one queue in the zset layout. */
-// Contract: R1.
+// The key names are fixed by the layout. Contract: R1.
 export interface ZsetKeys {
   /** List of ready messages. */
   readonly ready: string;
@@ -54,7 +59,7 @@ export interface ZsetKeys {
  * @param prefix Prefix of every key.
  * @returns The names.
  */
-// Contract: R1, R3.
+// The key names are fixed by the layout, and hash tags are left alone. Contract: R1, R3.
 export function zsetKeys(queue: string, prefix: string = "queues:"): ZsetKeys {
   const ready = prefix + queue;
   return {
@@ -65,18 +70,17 @@ export function zsetKeys(queue: string, prefix: string = "queues:"): ZsetKeys {
   };
 }
 
-/** The count of this layout is the one in the body. Contract: R17. */
+/** Redis keeps no delivery count, so only `attempts` in the body counts. Contract: R17. */
 const NOT_COUNTED: Counting = /* @__PURE__ */ Object.freeze({});
 
-/** Options of the zset layout. */
 export interface ZsetOptions extends LayoutOptions {
   /** Prefix of every key. */
   readonly prefix: string;
-  /** The method that raises `attempts` in the reserved member. */
+  /** How a member's `attempts` is raised: by replacing the digits, or by re-encoding the JSON. */
   readonly reserve: "splice" | "cjson";
 }
 
-/** Makes the zset layout. Contract: R1–R49. */
+/** Creates the zset layout, for publishing and consuming. Contract: R1–R49. */
 export function zsetLayout(options: ZsetOptions): Layout {
   return {
     ...zsetPublishLayout(options.prefix, options.retryAfter !== null),
@@ -86,7 +90,7 @@ export function zsetLayout(options: ZsetOptions): Layout {
   };
 }
 
-/** Makes the part of the zset layout that publishes. */
+/** Creates the publishing half of the zset layout. */
 export function zsetPublishLayout(prefix: string, leases: boolean): PublishLayout {
   const capabilities: Capabilities = Object.freeze({
     headers: false,
@@ -102,27 +106,27 @@ export function zsetPublishLayout(prefix: string, leases: boolean): PublishLayou
   return {
     capabilities,
     policy: redisPolicy({ layout: "zset" }),
-    queue: (name) => ({ publish: publishingTo(zsetKeys(name, prefix)) }),
+    queue: (name) => ({ publish: createPublish(zsetKeys(name, prefix)) }),
   };
 }
 
-function publishingTo({ ready, delayed, notify }: ZsetKeys): QueueLayout["publish"] {
+function createPublish({ ready, delayed, notify }: ZsetKeys): QueueLayout["publish"] {
   return (messages, nowMs): Command => {
     if (!isDelayed(messages[0]!)) {
       const args = argumentsOf(messages.map(({ body }) => body));
       return { script: ZSET_PUSH, keys: [ready, notify], args };
     }
-    const scored = messages.flatMap((
+    const scoresAndBodies = messages.flatMap((
       { body, delayMs = 0 },
     ) => [String(delayedScore(nowMs, delayMs)), body]);
-    return { key: delayed, command: ["ZADD", delayed, ...scored] };
+    return { key: delayed, command: ["ZADD", delayed, ...scoresAndBodies] };
   };
 }
 
 function zsetQueue(
   name: string,
   options: ZsetOptions,
-  mode: "splice" | "cjson" | "keep",
+  reserveMode: "splice" | "cjson" | "keep",
   maxAttempts: number | undefined,
 ): QueueLayout {
   const { prefix, retryAfter } = options;
@@ -130,11 +134,11 @@ function zsetQueue(
   const crashesKey = `${reserved}:crashes`;
   // The scratch key exists only while the script runs.
   const keys = [ready, reserved, notify, delayed, `${reserved}:scratch`, crashesKey];
-  const batch = String(options.migrationBatchSize);
-  const recover = retryAfter === null ? "0" : "1";
-  const cap = String(MAX_BATCH_BYTES);
-  const limit = String(maxAttempts ?? "");
-  let returns = 0;
+  const migrationLimit = String(options.migrationBatchSize);
+  const recoversExpired = retryAfter === null ? "0" : "1";
+  const maxBytes = String(MAX_BATCH_BYTES);
+  const attemptLimit = String(maxAttempts ?? "");
+  let returnCount = 0;
 
   return {
     keys,
@@ -149,7 +153,7 @@ function zsetQueue(
       `${stop}`,
     ],
 
-    publish: publishingTo({ ready, delayed, reserved, notify }),
+    publish: createPublish({ ready, delayed, reserved, notify }),
 
     publishDue: (messages) => ({
       script: PUSH_DUE,
@@ -159,35 +163,35 @@ function zsetQueue(
 
     settleAndReserve(max, settles, nowMs, withinMs = 0): WorkCall {
       const now = secondsOf(nowMs);
-      // Computes the Redis deadline; lua/zset_work.lua writes it.
+      // The Redis deadline is the end of the lease. `lua/zset_work.lua` stores it.
       const deadline = secondsOf(nowMs + withinMs) + (retryAfter ?? Infinity);
-      const head = [
+      const fixedArgs = [
         String(max),
         String(now),
         scoreText(deadline),
-        batch,
-        recover,
-        cap,
-        mode,
-        limit,
+        migrationLimit,
+        recoversExpired,
+        maxBytes,
+        reserveMode,
+        attemptLimit,
       ];
       return {
         script: ZSET_WORK,
         keys,
         lastKeyIsOptional: true,
-        args: appendSettles(head, settles),
+        args: appendSettles(fixedArgs, settles),
         reserved: (bodies, kinds) =>
-          withMarks(kinds, (letters) => reservedOf(name, bodies, letters, deadline * 1_000)),
+          withMarks(kinds, (letters) => toReservations(name, bodies, letters, deadline * 1_000)),
       };
     },
 
-    // A release writes the original job, because cjson may have changed the member. Contract: R42,
-    // R43.
+    // A requeue writes the original job rather than the member, which cjson may have altered. It
+    // goes through the delayed set even with no delay, unless it is unstarted. Contract: R42, R43.
     settle(reservation, settlement, nowMs) {
       const { delivery } = reservation;
       if (settlement.kind === "ack") return { reserved: reservation, kind: "a", rest: [] };
       if (settlement.kind === "return" && settlement.unstarted) {
-        return { reserved: reservation, kind: "h", rest: [delivery.body], place: returns++ };
+        return { reserved: reservation, kind: "h", rest: [delivery.body], place: returnCount++ };
       }
       const score = delayedScore(nowMs, settlement.kind === "return" ? 0 : settlement.delayMs);
       const payload = settlement.kind === "retry" ? settlement.body : delivery.body;
@@ -200,10 +204,10 @@ function zsetQueue(
     }),
 
     deadLetter(reservation, { record, queue }) {
-      const dead = zsetKeys(queue, prefix);
+      const deadLetterKeys = zsetKeys(queue, prefix);
       return {
         script: ZSET_DEAD_LETTER,
-        keys: [reserved, dead.ready, dead.notify],
+        keys: [reserved, deadLetterKeys.ready, deadLetterKeys.notify],
         args: [reservation.member, record],
       };
     },
@@ -222,26 +226,33 @@ function zsetQueue(
   };
 }
 
-function reservedOf(
+/**
+ * Builds the reservations from a reply. Each job's letter in `kinds` says what `bodies` has for it:
+ *
+ * - `s` (spliced): only the member. Lowering its `attempts` restores the job.
+ * - `c` (re-encoded by cjson): the job, then the member.
+ * - `k` (kept unchanged) or `p` (poison): one value, which is both the job and the member.
+ */
+function toReservations(
   queue: string,
   bodies: readonly Uint8Array[],
   kinds: string,
   endsAtMs: number,
 ): Reserved[] {
-  const deliveryOf = (body: Uint8Array): Delivery =>
+  const toDelivery = (body: Uint8Array): Delivery =>
     endsAtMs < Infinity
       ? { queue, body, headers: NO_HEADERS, counting: NOT_COUNTED, leaseUntilMs: endsAtMs }
       : { queue, body, headers: NO_HEADERS, counting: NOT_COUNTED };
   const jobs: Reserved[] = [];
   const copies = copiesOf(bodies);
-  let next = 0;
+  let bodyIndex = 0;
   for (const kind of kinds) {
-    // `s`: the reply has only the member, whose count is raised. `c`: it has the job, and then the member.
-    const body = kind === "s" ? lowered(copies[next]!.bytes) : copies[next]!.bytes;
-    if (kind === "c") next++;
-    const member = copies[next]!.text ?? bodies[next]!;
-    next++;
-    const delivery = kind === "p" ? { ...deliveryOf(body), undecodable: true } : deliveryOf(body);
+    const body = kind === "s" ? lowered(copies[bodyIndex]!.bytes) : copies[bodyIndex]!.bytes;
+    if (kind === "c") bodyIndex++;
+    // `lowered` may have modified the copied bytes, so the fallback is the reply's own bytes.
+    const member = copies[bodyIndex]!.text ?? bodies[bodyIndex]!;
+    bodyIndex++;
+    const delivery = kind === "p" ? { ...toDelivery(body), undecodable: true } : toDelivery(body);
     jobs.push({ delivery, endsAtMs, member });
   }
   return jobs;

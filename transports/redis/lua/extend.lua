@@ -1,8 +1,8 @@
--- Moves the deadline of a reservation forward, never back.
--- KEYS    1 zset of reservations: the reserved set, or the deadlines of the processing list
--- ARGV    1 member, 2 new deadline in whole seconds
--- Returns the deadline that holds now, as text, or 0 when the reservation is gone.
--- Atomic  A reservation that is gone is not made again.
+-- Extends a lease by moving its deadline forward, never back.
+-- KEYS    1 sorted set of reservations (zset layout: the reserved set; legacy: the deadlines)
+-- ARGV    1 the reservation's member, 2 new deadline in whole seconds
+-- Returns the deadline now in effect, as a string, or 0 if the reservation is gone.
+-- Atomic  A reservation that is gone is never recreated.
 local deadline = redis.call('ZSCORE', KEYS[1], ARGV[1])
 if not deadline then
   return 0
@@ -10,8 +10,8 @@ end
 if tonumber(deadline) >= tonumber(ARGV[2]) then
   return deadline
 end
--- After a write that changes nothing, a full server runs the others too.
+-- A no-op write. A server that is out of memory refuses only a script's first write.
 redis.pcall('ZREM', KEYS[1], '')
--- Writes the Redis deadline of an extended lease.
+-- Store the new Redis deadline: the end of the extended lease.
 redis.call('ZADD', KEYS[1], ARGV[2], ARGV[1])
 return ARGV[2]

@@ -1,7 +1,8 @@
--- Names the commands that the user may not run on the keys of a queue.
--- KEYS    the keys
--- ARGV    commands
--- Returns "command key" for each refusal; nil on a server before Redis 7, which cannot tell.
+-- Lists the commands that the current user's ACL forbids on a queue's keys.
+-- KEYS    the keys to check
+-- ARGV    sample commands such as 'ZREM key 0', in which the word `key` stands for each key
+-- Returns "COMMAND key" for each forbidden command, with the first key on which it is refused.
+--         Returns nil before Redis 7, which cannot check.
 -- Atomic  Reads only.
 if not redis.acl_check_cmd then
   return nil

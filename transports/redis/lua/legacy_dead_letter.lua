@@ -1,8 +1,9 @@
--- Writes a record to the dead-letter queue and ends the reservation. Contract: R75, R76.
+-- Dead-letters a reserved message on the legacy layout. Contract: R75, R76.
 -- KEYS    1 processing list, 2 deadlines zset, 3 dead-letter list
--- ARGV    1 token:raw member, 2 record
--- Returns 1, or 0 when the reservation is gone and nothing was written.
--- Atomic  When the record cannot be written the error is returned and the reservation stands as before.
+-- ARGV    1 the reservation's member (a 32-character token, ':' and the stored value)
+--         2 the dead-letter record
+-- Returns 1, or 0 if the reservation is gone, in which case nothing is written.
+-- Atomic  If the record cannot be written, the reservation is restored and the error is returned.
 local deadline = redis.call('ZSCORE', KEYS[2], ARGV[1])
 if not deadline then
   return 0
@@ -10,7 +11,7 @@ end
 
 --@include parts/failed.lua
 
--- A full server takes further writes of a script that has begun to write.
+-- Remove first, because a server that is out of memory refuses only a script's first write.
 redis.call('ZREM', KEYS[2], ARGV[1])
 local moved = redis.pcall('RPUSH', KEYS[3], ARGV[2])
 if not failed(moved) then

@@ -1,16 +1,17 @@
--- Requeues in-flight messages whose deadline never ends. Every consumer of the queue must be
--- stopped. Contract: R79.
--- KEYS    1 ready list, 2 processing list, 3 deadlines zset
+-- Requeues the legacy layout's in-flight messages whose lease never expires. Every consumer of the
+-- queue must be stopped first. Contract: R79.
+-- KEYS    1 ready list, 2 processing list, 3 deadlines zset, whose members are a 32-character
+--         token, ':' and the stored value
 -- ARGV    1 maximum number of members
--- Returns how many members had no deadline; one whose message is gone is counted and removed. When they
---         are as many as the limit there may be more.
--- Atomic  Each member in one step.
+-- Returns the number of members removed, including any whose message was already gone. If it
+--         equals the limit, there may be more.
+-- Atomic  For each member separately.
 local endless = redis.call('ZRANGEBYSCORE', KEYS[3], '+inf', '+inf', 'LIMIT', 0, ARGV[1])
 
 --@include parts/failed.lua
 --@include parts/requeue.lua
 
--- After a write that changes nothing, a full server runs the others too.
+-- A no-op write. A server that is out of memory refuses only a script's first write.
 redis.pcall('ZREM', KEYS[3], '')
 for _, member in ipairs(endless) do
   requeue(KEYS[1], KEYS[2], string.sub(member, 34))

@@ -1,18 +1,24 @@
--- Settles deliveries and reserves the next jobs, in one call.
--- KEYS    1 ready list, 2 processing list, 3 deadlines zset of token:raw members, 4 zset of crashes, optional
--- ARGV    1 maximum number of jobs to reserve (-1 none and no sweep, 0 sweep alone)
---         2 now and 3 deadline, in whole seconds (the deadline may be +inf)
---         4 maximum number of members of one sweep (-1 all; else about a megabyte of them, and a bounded search)
---         5 approximate limit of body bytes; the first job is always taken
---         6 tokens of 32 characters, one a job, put together
---         7 the settles, one character each: `a` acknowledges, `u` releases unchanged, `r` releases with a
---         new value, `h` returns to the head
---         8 and so on: for each its token:raw member, for `r` the value behind it
--- Returns { settles, problem, kinds, raw…, error… }: settles has one character each, '1' done, '0' the
---         reservation is gone, 'e' failed, for which the text of the error follows at the end; problem
---         is '' or why nothing was reserved; kinds has an 'l' a job, and then the marks of crashes.
--- Atomic  A settle that fails changes nothing. Jobs leave the ready list in the same step as they
---         enter the processing list and get their deadline. Contract: R64–R69, R73, R74.
+-- Settles deliveries and reserves the next jobs on the legacy layout, in one call. Before
+-- reserving, it sweeps: it requeues jobs whose lease has expired. A reserved job's stored value
+-- (`raw`) is in the processing list, and its member in the deadlines zset is `token:raw`. Tokens
+-- have 32 characters, so `raw` starts at position 34.
+-- KEYS    1 ready list, 2 processing list, 3 deadlines zset, 4 zset of crash counts (optional)
+-- ARGV    1 maximum number of jobs to reserve (0: settle and sweep only; -1: settle only)
+--         2 current time and 3 new deadline, in whole seconds (the deadline may be +inf)
+--         4 maximum number of members per sweep, which also stops at about a megabyte or after a
+--           long search (-1: no limits)
+--         5 approximate limit on body bytes; the first job is always taken
+--         6 the tokens, one per job, concatenated
+--         7 one letter per settlement: `a` acknowledge, `u` requeue unchanged, `r` requeue with a
+--           new value, `h` return to the head
+--         8… for each settlement, its member, followed for `r` by the new value
+-- Returns { settles, problem, kinds, raw…, error… }
+--         settles: one character per settlement: '1' done, '0' reservation gone, 'e' failed
+--         problem: why nothing was reserved, or ''
+--         kinds: one 'l' per job, followed by the crash marks (see parts/crashes.lua)
+--         error: one message per failed settlement
+-- Atomic  A failed settlement changes nothing. A job leaves the ready list, enters the processing
+--         list and gets its deadline in one step. Contract: R64–R69, R73, R74.
 local ready, processing, deadlines, crashes = KEYS[1], KEYS[2], KEYS[3], KEYS[4]
 
 --@include parts/failed.lua
@@ -20,8 +26,9 @@ local ready, processing, deadlines, crashes = KEYS[1], KEYS[2], KEYS[3], KEYS[4]
 --@include parts/requeue.lua
 --@include parts/head.lua
 
--- Returns the end of the processing list from which LREM searches. The tail has the newest
--- reservations, and stale ones gather at the head. But a worker that looks ahead acknowledges its oldest.
+-- Chooses where LREM starts to search the processing list: '1' for the head, '-1' for the tail.
+-- The tail is the default, because new reservations are there and stale ones collect at the head.
+-- But a prefetching worker acknowledges its oldest jobs, so a batch probes the head of a long list.
 local function nearer_end(raw)
   local length = #ARGV[7] > 1 and redis.pcall('LLEN', processing)
   if type(length) ~= 'number' or length < 128 then
@@ -42,7 +49,7 @@ local function acknowledge(member)
   from_end = from_end or nearer_end(raw)
   local ended = redis.pcall('LREM', processing, from_end, raw)
   if failed(ended) then
-    -- Without a deadline no sweep would find it again.
+    -- Restore a deadline, or no sweep would ever find the value again.
     redis.call('ZADD', deadlines, ARGV[2], member)
     return ended
   end
@@ -65,7 +72,7 @@ if ARGV[7] ~= '' then
       return deadline
     end
     local raw = string.sub(member, 34)
-    -- A full server takes further writes of a script that has begun to write.
+    -- Remove first, because a server that is out of memory refuses only a script's first write.
     redis.call('ZREM', deadlines, member)
     local moved = redis.pcall('RPUSH', ready, kind == 'r' and value or raw)
     if not failed(moved) then
@@ -79,7 +86,7 @@ if ARGV[7] ~= '' then
       return moved
     end
     if kind == 'h' then
-      -- With RPUSH it does what LPUSH does, which an ACL may lack.
+      -- RPUSH followed by this rotation equals LPUSH, which the user's ACL may not allow.
       redis.pcall('LMOVE', ready, ready, 'RIGHT', 'LEFT')
     end
     return 1
@@ -96,10 +103,11 @@ end
 
 --@include parts/crashes.lua
 
--- Approximate limit of the bytes that a bounded sweep searches in the processing list.
+-- A bounded sweep stops after searching about this many bytes of the processing list.
 local SEARCHED = 8388608
 
--- A member that is no token:raw pair, or whose raw value is not in flight, only loses its deadline.
+-- Requeues the jobs whose lease has expired. A member that is not `token:raw` (58 is ':'), or whose
+-- value is no longer in flight, only loses its deadline.
 local function sweep(now, batch)
   local searched = 0
   pages(deadlines, now, batch, function(expired)
@@ -137,8 +145,8 @@ local function reserve()
     members[2 * i - 1] = ARGV[3]
     members[2 * i] = string.sub(ARGV[6], 32 * i - 31, 32 * i) .. ':' .. jobs[i]
   end
-  -- The writes that can fail come first, so that no job is lost.
-  -- Writes the Redis deadline of each received message: the end of its lease.
+  -- Store each job's Redis deadline, the end of its lease. The writes that can fail come before the
+  -- removal from the ready list, so that no job is lost.
   redis.call('ZADD', deadlines, unpack(members))
   local moved
   if count == 1 then

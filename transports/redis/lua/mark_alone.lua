@@ -1,9 +1,10 @@
--- Sets the count of crashes that a reservation gets when its lease runs out.
--- KEYS    1 zset of crashes
--- ARGV    1 the count, 2 the mark of the reservation
--- Returns 1 when the mark is new, else 0.
+-- Records the crash count that a message gets if its current lease expires. A worker calls this
+-- before it runs a suspected message alone, because after a crash it can write nothing.
+-- KEYS    1 zset of crash counts (see parts/crashes.lua)
+-- ARGV    1 the count, 2 the reservation's mark (the SHA-1 of its member)
+-- Returns 1 if the mark is new, otherwise 0.
 -- Atomic  One write.
 
--- After a write that changes nothing, a full server runs the others too.
+-- A no-op write. A server that is out of memory refuses only a script's first write.
 redis.pcall('ZREM', KEYS[1], '')
 return redis.call('ZADD', KEYS[1], ARGV[1], ARGV[2])

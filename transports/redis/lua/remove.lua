@@ -1,17 +1,19 @@
--- Removes messages from the ready list, and leaves the others in order.
--- KEYS    1 ready list, 2 notify list if the layout has one
--- ARGV    1 a value that no message has, then for each message its likely index and its value
--- Returns the index that each message had, or -1 when it is gone. After a few searches of the whole
---         list, or many walks into a long one, it answers for the first messages only, so that other
---         clients do not wait long.
--- Atomic  When a write fails, the list is as before and the error is returned.
+-- Removes given messages from the ready list, keeping the others in order. Redis cannot remove by
+-- index, so the script overwrites each message with a marker, then removes all markers with LREM.
+-- KEYS    1 ready list, 2 list of wake-up tokens, if the layout has one
+-- ARGV    1 the marker, which must differ from every message
+--         2… for each message, its likely index and its value
+-- Returns each message's former index, or -1 if it was gone. To avoid blocking other clients, the
+--         script stops after a few searches of the whole list, or many lookups deep in a long
+--         list. The reply then covers only the first messages.
+-- Atomic  If a write fails, the list is restored and the error is returned.
 
 --@include parts/failed.lua
 
 local ready, mark = KEYS[1], ARGV[1]
 local found, taken, count, shift, searches = {}, {}, 0, 0, 0
 local low, high = math.huge, -1
--- Redis walks to an index from the nearer end.
+-- `walked` estimates the cost of the lookups. Redis walks to an index from the list's nearer end.
 local length, walked = redis.call('LLEN', ready), 0
 for i = 2, #ARGV, 2 do
   local likely, value = tonumber(ARGV[i]), ARGV[i + 1]
@@ -21,7 +23,8 @@ for i = 2, #ARGV, 2 do
       break
     end
     searches = searches + 1
-    -- Workers have moved the list. Of equal values the nearest is taken.
+    -- Workers have shifted the list, so search it. Among equal values, take the nearest. `shift`
+    -- then applies the same offset to the next message.
     local expected = index
     index = -1
     for _, at in ipairs(redis.call('LPOS', ready, value, 'COUNT', 0)) do
@@ -44,7 +47,7 @@ if count == 0 then
   return found
 end
 
--- It changes nothing. After this first write, a server whose memory is full allows LSET too.
+-- A no-op write. A server that is out of memory refuses only a script's first write.
 redis.call('LTRIM', ready, 0, -1)
 local fromHead = high < length - low
 for index in pairs(taken) do

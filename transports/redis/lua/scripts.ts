@@ -6,7 +6,7 @@
 
 import type { Script } from "../client.ts";
 
-/** Moves the deadline of a reservation forward, never back. See extend.lua. */
+/** Extends a lease by moving its deadline forward, never back. See extend.lua. */
 export const EXTEND: Script = {
   name: "extend",
   sha: "fc86a398b20cc00b53ce4b636c221421189a53fb",
@@ -14,7 +14,7 @@ export const EXTEND: Script = {
     "local deadline = redis.call('ZSCORE', KEYS[1], ARGV[1])\nif not deadline then\nreturn 0\nend\nif tonumber(deadline) >= tonumber(ARGV[2]) then\nreturn deadline\nend\nredis.pcall('ZREM', KEYS[1], '')\nredis.call('ZADD', KEYS[1], ARGV[2], ARGV[1])\nreturn ARGV[2]",
 };
 
-/** Names the commands that the user may not run on the keys of a queue. See forbidden.lua. */
+/** Lists the commands that the current user's ACL forbids on a queue's keys. See forbidden.lua. */
 export const FORBIDDEN: Script = {
   name: "forbidden",
   sha: "a826ba8fe97ab42de6d5df4ce736f4107243e19e",
@@ -22,7 +22,7 @@ export const FORBIDDEN: Script = {
     "if not redis.acl_check_cmd then\nreturn nil\nend\nlocal refused = {}\nfor _, words in ipairs(ARGV) do\nfor _, key in ipairs(KEYS) do\nlocal command = {}\nfor word in string.gmatch(words, '%S+') do\ncommand[#command + 1] = word == 'key' and key or word\nend\nif not redis.acl_check_cmd(unpack(command)) then\nrefused[#refused + 1] = command[1] .. ' ' .. key\nbreak\nend\nend\nend\nreturn refused",
 };
 
-/** Writes a record to the dead-letter queue and ends the reservation. See legacy_dead_letter.lua. */
+/** Dead-letters a reserved message on the legacy layout. See legacy_dead_letter.lua. */
 export const LEGACY_DEAD_LETTER: Script = {
   name: "legacy_dead_letter",
   sha: "2a1d5628883bf788441eb9be52cd8eac4b91578d",
@@ -30,7 +30,7 @@ export const LEGACY_DEAD_LETTER: Script = {
     "local deadline = redis.call('ZSCORE', KEYS[2], ARGV[1])\nif not deadline then\nreturn 0\nend\nlocal function failed(reply)\nreturn type(reply) == 'table' and reply.err or false\nend\nredis.call('ZREM', KEYS[2], ARGV[1])\nlocal moved = redis.pcall('RPUSH', KEYS[3], ARGV[2])\nif not failed(moved) then\nmoved = redis.pcall('LREM', KEYS[1], -1, string.sub(ARGV[1], 34))\nif failed(moved) then\nredis.call('RPOP', KEYS[3])\nend\nend\nif failed(moved) then\nredis.call('ZADD', KEYS[2], deadline, ARGV[1])\nreturn moved\nend\nreturn 1",
 };
 
-/** Requeues in-flight messages whose deadline never ends. See legacy_requeue.lua. */
+/** Requeues the legacy layout's in-flight messages whose lease never expires. See legacy_requeue.lua. */
 export const LEGACY_REQUEUE: Script = {
   name: "legacy_requeue",
   sha: "d7173245cdf4adc05bdc89d8efe7235679c79a9c",
@@ -38,7 +38,7 @@ export const LEGACY_REQUEUE: Script = {
     "local endless = redis.call('ZRANGEBYSCORE', KEYS[3], '+inf', '+inf', 'LIMIT', 0, ARGV[1])\nlocal function failed(reply)\nreturn type(reply) == 'table' and reply.err or false\nend\nlocal function requeue(ready, processing, raw)\nlocal at = redis.call('LPOS', processing, raw)\nif not at then\nreturn redis.call('LLEN', processing)\nend\nredis.call('RPUSH', ready, raw)\nlocal taken = redis.pcall('LREM', processing, 1, raw)\nif failed(taken) then\nredis.call('RPOP', ready)\nerror(taken)\nend\nreturn at\nend\nredis.pcall('ZREM', KEYS[3], '')\nfor _, member in ipairs(endless) do\nrequeue(KEYS[1], KEYS[2], string.sub(member, 34))\nredis.call('ZREM', KEYS[3], member)\nend\nreturn #endless",
 };
 
-/** Requeues in-flight values of consumers that write no deadlines. See legacy_requeue_values.lua. */
+/** Requeues values that were left in the processing list by consumers that record no deadlines. See legacy_requeue_values.lua. */
 export const LEGACY_REQUEUE_VALUES: Script = {
   name: "legacy_requeue_values",
   sha: "bf852acced959b2406178ee31f60c2cde5100e17",
@@ -46,7 +46,7 @@ export const LEGACY_REQUEUE_VALUES: Script = {
     "local function failed(reply)\nreturn type(reply) == 'table' and reply.err or false\nend\nlocal function requeue(ready, processing, raw)\nlocal at = redis.call('LPOS', processing, raw)\nif not at then\nreturn redis.call('LLEN', processing)\nend\nredis.call('RPUSH', ready, raw)\nlocal taken = redis.pcall('LREM', processing, 1, raw)\nif failed(taken) then\nredis.call('RPOP', ready)\nerror(taken)\nend\nreturn at\nend\nlocal before = redis.call('LLEN', KEYS[2])\nredis.pcall('LTRIM', KEYS[2], 0, -1)\nfor _, raw in ipairs(ARGV) do\nrequeue(KEYS[1], KEYS[2], raw)\nend\nreturn before - redis.call('LLEN', KEYS[2])",
 };
 
-/** Settles deliveries and reserves the next jobs, in one call. See legacy_work.lua. */
+/** Settles deliveries and reserves the next jobs on the legacy layout, in one call. See legacy_work.lua. */
 export const LEGACY_WORK: Script = {
   name: "legacy_work",
   sha: "927778a2ce377dddb95a8c9ce3dc2c904620c934",
@@ -54,14 +54,14 @@ export const LEGACY_WORK: Script = {
     "local ready, processing, deadlines, crashes = KEYS[1], KEYS[2], KEYS[3], KEYS[4]\nlocal function failed(reply)\nreturn type(reply) == 'table' and reply.err or false\nend\nlocal MOVED = 1048576\nlocal function pages(from, now, batch, move)\nlocal left = tonumber(batch)\nlocal bounded = left >= 0\nlocal size, bytes = bounded and 1 or 100, 0\nwhile left ~= 0 and bytes < MOVED do\nlocal due = redis.call('ZRANGEBYSCORE', from, '-inf', now, 'LIMIT', 0, size)\nlocal count = #due\nif count == 0 or move(due) or count < size then\nreturn\nend\nif bounded then\nfor i = 1, count do\nbytes = bytes + #due[i]\nend\nleft = left - count\nsize = math.min(2 * size, left, 100)\nend\nend\nend\nlocal function requeue(ready, processing, raw)\nlocal at = redis.call('LPOS', processing, raw)\nif not at then\nreturn redis.call('LLEN', processing)\nend\nredis.call('RPUSH', ready, raw)\nlocal taken = redis.pcall('LREM', processing, 1, raw)\nif failed(taken) then\nredis.call('RPOP', ready)\nerror(taken)\nend\nreturn at\nend\nlocal function head(max, cap)\nlocal jobs = redis.call('LRANGE', ready, 0, 0)\nif not jobs[1] or max == 1 then\nreturn jobs, #jobs\nend\nlocal count, bytes = 1, #jobs[1]\nwhile count < max and bytes < cap do\nlocal room = math.floor((cap - bytes) * count / math.max(bytes, 1)) + 1\nlocal size = math.min(max - count, room, 64)\nlocal page = redis.call('LRANGE', ready, count, count + size - 1)\nlocal got = #page\nfor i = 1, got do\nlocal job = page[i]\nbytes = bytes + #job\nif bytes > cap * 1.25 then\nreturn jobs, count\nend\ncount = count + 1\njobs[count] = job\nend\nif got < size then\nbreak\nend\nend\nreturn jobs, count\nend\nlocal function nearer_end(raw)\nlocal length = #ARGV[7] > 1 and redis.pcall('LLEN', processing)\nif type(length) ~= 'number' or length < 128 then\nreturn '-1'\nend\nlocal at = redis.pcall('LPOS', processing, raw, 'MAXLEN', math.min(math.floor(length / 2), 4096))\nreturn type(at) == 'number' and '1' or '-1'\nend\nlocal from_end\nlocal function acknowledge(member)\nlocal removed = redis.pcall('ZREM', deadlines, member)\nif removed ~= 1 then\nreturn removed\nend\nlocal raw = string.sub(member, 34)\nfrom_end = from_end or nearer_end(raw)\nlocal ended = redis.pcall('LREM', processing, from_end, raw)\nif failed(ended) then\nredis.call('ZADD', deadlines, ARGV[2], member)\nreturn ended\nend\nreturn 1\nend\nlocal settles, errors = '', {}\nif ARGV[7] ~= '' then\nlocal function settle(kinds, at, rest, run)\nlocal results, errors = {}, {}\nfor i = 1, #kinds do\nlocal kind = string.sub(kinds, i, i)\nlocal result = run(kind, ARGV[at], ARGV[at + 1], ARGV[at + 2])\nif failed(result) then\nerrors[#errors + 1] = result.err\nresult = 'e'\nend\nresults[i] = result\nat = at + 1 + rest[kind]\nend\nreturn table.concat(results), errors\nend\nlocal function run(kind, member, value)\nif kind == 'a' then\nreturn acknowledge(member)\nend\nlocal deadline = redis.pcall('ZSCORE', deadlines, member)\nif not deadline then\nreturn 0\nend\nif failed(deadline) then\nreturn deadline\nend\nlocal raw = string.sub(member, 34)\nredis.call('ZREM', deadlines, member)\nlocal moved = redis.pcall('RPUSH', ready, kind == 'r' and value or raw)\nif not failed(moved) then\nmoved = redis.pcall('LREM', processing, -1, raw)\nif failed(moved) then\nredis.call('RPOP', ready)\nend\nend\nif failed(moved) then\nredis.call('ZADD', deadlines, deadline, member)\nreturn moved\nend\nif kind == 'h' then\nredis.pcall('LMOVE', ready, ready, 'RIGHT', 'LEFT')\nend\nreturn 1\nend\nsettles, errors = settle(ARGV[7], 8, { a = 0, u = 0, h = 0, r = 1 }, run)\nend\nlocal reply = { settles, '', '' }\nlocal max = tonumber(ARGV[1])\nif max < 0 then\nfor _, text in ipairs(errors) do\nreply[#reply + 1] = text\nend\nreturn reply\nend\nlocal function score_of(mark)\nreturn tonumber(redis.pcall('ZSCORE', crashes, mark))\nend\nlocal function note_crash(member, value)\nif not crashes then\nreturn\nend\nlocal mark, of_member = redis.sha1hex(value), redis.sha1hex(member)\nlocal alone, shared = score_of(of_member), score_of('+' .. mark)\nif alone then\nredis.pcall('ZREM', crashes, of_member)\nredis.pcall('ZADD', crashes, alone, mark)\nelseif shared then\nredis.pcall('ZADD', crashes, 'NX', shared, mark)\nelse\nredis.pcall('ZADD', crashes, 1, '+' .. mark)\nend\nredis.pcall('EXPIRE', crashes, 604800)\nend\nlocal function counts_of(jobs, count, leases)\nlocal counts = {}\nlocal size = crashes and redis.pcall('ZCARD', crashes)\nif type(size) ~= 'number' or size == 0 then\nreturn counts\nend\nif count == 0 and redis.pcall('ZCARD', leases) == 0 then\nredis.pcall('ZREMRANGEBYRANK', crashes, 0, -1)\nend\nfor i = 1, count do\nlocal mark = redis.sha1hex(jobs[i])\ncounts[i] = score_of(mark) or (score_of('+' .. mark) and 0)\nend\nreturn counts\nend\nlocal function marks_of(counts, jobs, members, passes_on)\nlocal marks = {}\nfor i, count in pairs(counts) do\nlocal of_member = redis.sha1hex(members[2 * i])\nif passes_on then\nredis.pcall('ZADD', crashes, math.max(1, count), '+' .. of_member)\nend\nmarks[#marks + 1] = ' ' .. table.concat({ i - 1, count, redis.sha1hex(jobs[i]), of_member }, ':')\nend\nreturn table.concat(marks)\nend\nlocal SEARCHED = 8388608\nlocal function sweep(now, batch)\nlocal searched = 0\npages(deadlines, now, batch, function(expired)\nfor _, member in ipairs(expired) do\nredis.call('ZREM', deadlines, member)\nif #member >= 34 and string.byte(member, 33) == 58 then\nlocal raw = string.sub(member, 34)\nlocal moved, answer = pcall(requeue, ready, processing, raw)\nif not moved then\nredis.call('ZADD', deadlines, now, member)\nerror(answer)\nend\nnote_crash(member, raw)\nsearched = searched + (answer + 1) * #member\nif searched > SEARCHED and batch ~= '-1' then\nreturn true\nend\nend\nend\nend)\nend\nlocal function reserve()\nsweep(ARGV[2], ARGV[4])\nif max == 0 then\nreturn\nend\nlocal jobs, count = head(max, tonumber(ARGV[5]))\nlocal counts = counts_of(jobs, count, deadlines)\nif count == 0 then\nreturn\nend\nlocal members = {}\nfor i = 1, count do\nmembers[2 * i - 1] = ARGV[3]\nmembers[2 * i] = string.sub(ARGV[6], 32 * i - 31, 32 * i) .. ':' .. jobs[i]\nend\nredis.call('ZADD', deadlines, unpack(members))\nlocal moved\nif count == 1 then\nmoved = redis.pcall('LMOVE', ready, processing, 'LEFT', 'RIGHT')\nelse\nmoved = redis.pcall('RPUSH', processing, unpack(jobs))\nend\nif failed(moved) then\nfor i = 1, count do\nredis.call('ZREM', deadlines, members[2 * i])\nend\nerror(moved)\nend\nif count > 1 then\nlocal trimmed = redis.pcall('LTRIM', ready, count, -1)\nif failed(trimmed) then\nfor i = 1, count do\nredis.call('RPOP', processing)\nredis.call('ZREM', deadlines, members[2 * i])\nend\nerror(trimmed)\nend\nend\nreply[3] = string.rep('l', count) .. marks_of(counts, jobs, members)\nfor i = 1, count do\nreply[i + 3] = jobs[i]\nend\nend\nlocal reservations = deadlines\nlocal done, problem = pcall(reserve)\nif not done and string.find(failed(problem) or tostring(problem), 'OOM ', 1, true) then\nredis.pcall('ZREM', reservations, '')\nreply = { settles, '', '' }\ndone, problem = pcall(reserve)\nend\nif not done then\nreply = { settles, failed(problem) or tostring(problem), '' }\nend\nfor _, text in ipairs(errors) do\nreply[#reply + 1] = text\nend\nreturn reply",
 };
 
-/** Sets the count of crashes that a reservation gets when its lease runs out. See mark_alone.lua. */
+/** Records the crash count that a message gets if its current lease expires. See mark_alone.lua. */
 export const MARK_ALONE: Script = {
   name: "mark_alone",
   sha: "ca468ba01100d9d8dd8cd2c55002d7e52be61c0f",
   source: "redis.pcall('ZREM', KEYS[1], '')\nreturn redis.call('ZADD', KEYS[1], ARGV[1], ARGV[2])",
 };
 
-/** Appends the messages of due timers to the ready list of a full server. See push_due.lua. */
+/** Appends the messages of due timers to the ready list of a server that is out of memory. See push_due.lua. */
 export const PUSH_DUE: Script = {
   name: "push_due",
   sha: "d150e41e2cfec8800fdcdd7297984f94801b18ca",
@@ -69,7 +69,7 @@ export const PUSH_DUE: Script = {
     "local BACKLOG = 1000\nif redis.call('LLEN', KEYS[1]) < BACKLOG then\nredis.pcall('LTRIM', KEYS[1], 0, -1)\nend\nlocal length = redis.call('RPUSH', KEYS[1], unpack(ARGV))\nif KEYS[2] then\nlocal tokens = {}\nfor i = 1, #ARGV do\ntokens[i] = '1'\nend\nredis.pcall('RPUSH', KEYS[2], unpack(tokens))\nend\nreturn length",
 };
 
-/** Removes messages from the ready list, and leaves the others in order. See remove.lua. */
+/** Removes given messages from the ready list, keeping the others in order. See remove.lua. */
 export const REMOVE: Script = {
   name: "remove",
   sha: "ee25debfc6caeb943a53bd9eca711884d31013c3",
@@ -77,7 +77,7 @@ export const REMOVE: Script = {
     "local function failed(reply)\nreturn type(reply) == 'table' and reply.err or false\nend\nlocal ready, mark = KEYS[1], ARGV[1]\nlocal found, taken, count, shift, searches = {}, {}, 0, 0, 0\nlocal low, high = math.huge, -1\nlocal length, walked = redis.call('LLEN', ready), 0\nfor i = 2, #ARGV, 2 do\nlocal likely, value = tonumber(ARGV[i]), ARGV[i + 1]\nlocal index = likely + shift\nif index < 0 or taken[index] or redis.call('LINDEX', ready, index) ~= value then\nif searches == 4 then\nbreak\nend\nsearches = searches + 1\nlocal expected = index\nindex = -1\nfor _, at in ipairs(redis.call('LPOS', ready, value, 'COUNT', 0)) do\nif not taken[at] and (index < 0 or math.abs(at - expected) < math.abs(index - expected)) then\nindex = at\nend\nend\nend\nfound[#found + 1] = index\nif index >= 0 then\ntaken[index], count, shift = value, count + 1, index - likely\nlow, high = math.min(low, index), math.max(high, index)\nwalked = walked + math.min(index, length - index)\nif walked > 25000000 then\nbreak\nend\nend\nend\nif count == 0 then\nreturn found\nend\nredis.call('LTRIM', ready, 0, -1)\nlocal fromHead = high < length - low\nfor index in pairs(taken) do\nredis.call('LSET', ready, index, mark)\nend\nlocal removed = redis.pcall('LREM', ready, fromHead and count or -count, mark)\nif failed(removed) then\nfor index, value in pairs(taken) do\nredis.call('LSET', ready, index, value)\nend\nreturn removed\nend\nif KEYS[2] then\nredis.pcall('LTRIM', KEYS[2], count, -1)\nend\nreturn found",
 };
 
-/** Counts lists and sorted sets, as they are at one moment. See size.lua. */
+/** Counts the entries of several lists and sorted sets at a single point in time. See size.lua. */
 export const SIZE: Script = {
   name: "size",
   sha: "6e9155c526d2060ed77473008c943a201918896c",
@@ -85,7 +85,7 @@ export const SIZE: Script = {
     "local counts = {}\nfor i, key in ipairs(KEYS) do\nlocal kind = redis.call('TYPE', key).ok\ncounts[i] = kind == 'none' and 0 or redis.call(kind == 'zset' and 'ZCARD' or 'LLEN', key)\nend\nreturn counts",
 };
 
-/** Writes a record to the dead-letter queue and ends the reservation. See zset_dead_letter.lua. */
+/** Dead-letters a reserved message on the zset layout. See zset_dead_letter.lua. */
 export const ZSET_DEAD_LETTER: Script = {
   name: "zset_dead_letter",
   sha: "7c819b72b8ff97e583418b6de68d74b56e5ab7b7",
@@ -93,7 +93,7 @@ export const ZSET_DEAD_LETTER: Script = {
     "local deadline = redis.call('ZSCORE', KEYS[1], ARGV[1])\nif not deadline then\nreturn 0\nend\nlocal function failed(reply)\nreturn type(reply) == 'table' and reply.err or false\nend\nredis.call('ZREM', KEYS[1], ARGV[1])\nlocal written = redis.pcall('RPUSH', KEYS[2], ARGV[2])\nif failed(written) then\nredis.call('ZADD', KEYS[1], deadline, ARGV[1])\nreturn written\nend\nredis.pcall('RPUSH', KEYS[3], '1')\nreturn 1",
 };
 
-/** Appends messages to the ready list, with a wake-up token each. See zset_push.lua. */
+/** Publishes messages on the zset layout, with one wake-up token each. See zset_push.lua. */
 export const ZSET_PUSH: Script = {
   name: "zset_push",
   sha: "5ab708ef1b2c405f48af58a0187f44e2a642fe51",
@@ -101,7 +101,7 @@ export const ZSET_PUSH: Script = {
     "local function failed(reply)\nreturn type(reply) == 'table' and reply.err or false\nend\nlocal length = redis.call('RPUSH', KEYS[1], unpack(ARGV))\nlocal tokens = {}\nfor i = 1, #ARGV do\ntokens[i] = '1'\nend\nlocal woken = redis.pcall('RPUSH', KEYS[2], unpack(tokens))\nif failed(woken) then\nredis.call('LTRIM', KEYS[1], 0, -1 - #ARGV)\nreturn woken\nend\nreturn length",
 };
 
-/** Requeues reserved messages whose deadline never ends. See zset_requeue.lua. */
+/** Requeues the zset layout's reserved messages whose lease never expires. See zset_requeue.lua. */
 export const ZSET_REQUEUE: Script = {
   name: "zset_requeue",
   sha: "708879fe392dbe6a6695970359c5b276fb754826",
@@ -109,7 +109,7 @@ export const ZSET_REQUEUE: Script = {
     "local endless = redis.call('ZRANGEBYSCORE', KEYS[2], '+inf', '+inf', 'LIMIT', 0, ARGV[1])\nredis.pcall('ZREM', KEYS[2], '')\nfor _, member in ipairs(endless) do\nredis.call('RPUSH', KEYS[3], '1')\nredis.call('RPUSH', KEYS[1], member)\nredis.call('ZREM', KEYS[2], member)\nend\nreturn #endless",
 };
 
-/** Settles deliveries and reserves the next jobs, in one call. See zset_work.lua. */
+/** Settles deliveries and reserves the next jobs on the zset layout, in one call. See zset_work.lua. */
 export const ZSET_WORK: Script = {
   name: "zset_work",
   sha: "49fbb8d86660b95527316826196da3e483834331",

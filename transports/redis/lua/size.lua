@@ -1,6 +1,6 @@
--- Counts lists and sorted sets, as they are at one moment.
--- KEYS    any lists and sorted sets; one that does not exist counts 0
--- Returns a count each.
+-- Counts the entries of several lists and sorted sets at a single point in time.
+-- KEYS    any lists and sorted sets; a missing key counts as 0
+-- Returns one count per key.
 -- Atomic  Reads only.
 local counts = {}
 for i, key in ipairs(KEYS) do

@@ -1,8 +1,8 @@
--- Appends messages to the ready list, with a wake-up token each. Contract: R4.
--- KEYS    1 ready list, 2 notify list
--- ARGV    payloads, at most 1,000
+-- Publishes messages on the zset layout, with one wake-up token each. Contract: R4.
+-- KEYS    1 ready list, 2 list of wake-up tokens, on which idle workers block
+-- ARGV    the message bodies, at most 1,000
 -- Returns the length of the ready list.
--- Atomic  When the tokens cannot be written the messages are taken back and the error is returned.
+-- Atomic  If the tokens cannot be written, the messages are removed and the error is returned.
 
 --@include parts/failed.lua
 

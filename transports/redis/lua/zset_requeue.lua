@@ -1,11 +1,11 @@
--- Requeues reserved messages whose deadline never ends. Every consumer of the queue must be
--- stopped. Contract: R16.
--- KEYS    1 ready list, 2 reserved zset, 3 notify list
+-- Requeues the zset layout's reserved messages whose lease never expires. Every consumer of the
+-- queue must be stopped first. Contract: R16.
+-- KEYS    1 ready list, 2 reserved zset, 3 list of wake-up tokens
 -- ARGV    1 maximum number of members
--- Returns how many members had no deadline; when they are as many as the limit there may be more.
--- Atomic  Each member in one step.
+-- Returns the number of members moved. If it equals the limit, there may be more.
+-- Atomic  For each member separately.
 local endless = redis.call('ZRANGEBYSCORE', KEYS[2], '+inf', '+inf', 'LIMIT', 0, ARGV[1])
--- After a write that changes nothing, a full server runs the others too.
+-- A no-op write. A server that is out of memory refuses only a script's first write.
 redis.pcall('ZREM', KEYS[2], '')
 for _, member in ipairs(endless) do
   -- Push before removing, so that a refused command loses nothing.

@@ -1,22 +1,28 @@
--- Settles deliveries and reserves the next jobs, in one call.
--- KEYS    1 ready list, 2 reserved zset, 3 notify list, 4 delayed zset, 5 a key that is there only while
---         the script runs, 6 zset of crashes, optional
--- ARGV    1 maximum number of jobs to reserve (-1 none and no migration, 0 migration alone)
---         2 now and 3 deadline, in whole seconds (the deadline may be +inf)
---         4 maximum number of members of one migration (-1 all; else about a megabyte of them)
---         5 '1' when expired reservations are taken back
---         6 approximate limit of body bytes; the first job is always taken
---         7 'splice', 'cjson' or 'keep': how the reserved member is made
+-- Settles deliveries and reserves the next jobs on the zset layout, in one call. Before reserving,
+-- it migrates: it moves due and expired jobs to the ready list. A reserved job's member in the
+-- reserved zset is normally the job with `attempts` raised by one.
+-- KEYS    1 ready list, 2 reserved zset, 3 list of wake-up tokens, 4 delayed zset
+--         5 scratch key, which exists only while the script runs, 6 zset of crash counts (optional)
+-- ARGV    1 maximum number of jobs to reserve (0: settle and migrate only; -1: settle only)
+--         2 current time and 3 new deadline, in whole seconds (the deadline may be +inf)
+--         4 maximum number of members per migration, up to about a megabyte (-1: no limits)
+--         5 '1' to requeue jobs whose lease has expired
+--         6 approximate limit on body bytes; the first job is always taken
+--         7 how to build a member: 'splice', 'cjson' or 'keep' (see parts/raise.lua)
 --         8 the worker's maxAttempts, or ''
---         9 the settles, one character each: `a` acknowledges, `r` releases, `h` returns to the head
---         10 and so on: for `a` the member, for `r` the member, a score and a payload,
---         for `h` the member and the job
--- Returns { settles, problem, kinds, body…, error… }: settles has one character each, '1' done, '0' the
---         reservation is gone, 'e' failed, for which the text of the error follows at the end; problem
---         is '' or why nothing was reserved; kinds has one character for each job: 's' one body, the member; 'c' two,
---         the job and the member; 'p' and 'k' one, both of them. The marks of crashes follow in kinds.
--- Atomic  A settle that fails changes nothing. Jobs leave the ready list in the same step as they
---         enter the reserved set. Contract: R10–R16, R40, R41.
+--         9 one letter per settlement: `a` acknowledge, `r` requeue through the delayed zset,
+--           `h` return to the head
+--         10… for each settlement, its member, followed for `r` by a score and a payload, and for
+--           `h` by the job
+-- Returns { settles, problem, kinds, body…, error… }
+--         settles: one character per settlement: '1' done, '0' reservation gone, 'e' failed
+--         problem: why nothing was reserved, or ''
+--         kinds: one letter per job, followed by the crash marks (see parts/crashes.lua)
+--         body: for kind 's' the member; for 'c' the job, then the member; for 'p' and 'k' one
+--           value that is both
+--         error: one message per failed settlement
+-- Atomic  A failed settlement changes nothing. A job leaves the ready list and enters the reserved
+--         zset in one step. Contract: R10–R16, R40, R41.
 local ready, reserved, notify = KEYS[1], KEYS[2], KEYS[3]
 local delayed, scratch, crashes = KEYS[4], KEYS[5], KEYS[6]
 
@@ -52,7 +58,7 @@ if ARGV[9] ~= '' then
       return added
     end
     if kind == 'h' then
-      -- With RPUSH it does what LPUSH does, which an ACL may lack.
+      -- RPUSH followed by this rotation equals LPUSH, which the user's ACL may not allow.
       redis.pcall('LMOVE', ready, ready, 'RIGHT', 'LEFT')
       redis.pcall('RPUSH', notify, '1')
     end
@@ -70,8 +76,9 @@ end
 
 --@include parts/crashes.lua
 
--- Returns how the member of a job is made. A job that has shared a crash may only wait in the next worker, so
--- its reservation does not use its last attempt. One with no attempt left is a suspect at once. Contract: R98.
+-- Chooses how to build a job's member. A job that was in a crash but has not been blamed for it may
+-- merely wait in the next worker too, so reserving it must not use up its last attempt. If it has
+-- no attempt left, this sets `counts[i]` to 1, which makes it a suspect immediately. Contract: R98.
 local function mode_of(job, counts, i)
   if not counts[i] or counts[i] > 1 then
     return ARGV[7]
@@ -85,7 +92,7 @@ local function mode_of(job, counts, i)
   return left == 1 and 'keep' or ARGV[7]
 end
 
--- The write that can fail comes first, so that no job is lost.
+-- The ZADD, which can fail, comes before the removal from the ready list, so that no job is lost.
 local function reserve()
   migrate(delayed, ARGV[2], ARGV[4])
   if ARGV[5] == '1' then
@@ -96,9 +103,9 @@ local function reserve()
     local counts = counts_of({ job }, job and 1 or 0, reserved)
     if job then
       local member, kind = raise(job, mode_of(job, counts, 1))
-      -- Writes the Redis deadline of a single received message.
+      -- Store the job's Redis deadline, the end of its lease.
       redis.call('ZADD', reserved, ARGV[3], member)
-      -- LPOP would copy the job once more.
+      -- Use LTRIM, because LPOP would copy the job again.
       local taken = redis.pcall('LTRIM', ready, 1, -1)
       if failed(taken) then
         redis.call('ZREM', reserved, member)
@@ -132,7 +139,7 @@ local function reserve()
     end
     reply[#reply + 1] = member
   end
-  -- Writes the Redis deadline of each received message: the end of its lease.
+  -- Store each job's Redis deadline, the end of its lease.
   redis.call('ZADD', reserved, unpack(members))
   local taken = redis.pcall('LTRIM', ready, count, -1)
   if failed(taken) then

@@ -1,5 +1,6 @@
 /**
- * The second connection of a Redis worker, on which it blocks while it is idle.
+ * A Redis worker's second connection, on which `TokenWait` and `HeadWait` run their blocking
+ * commands. On the main connection, such a command would hold up every command sent after it.
  *
  * @module
  */
@@ -17,29 +18,32 @@ import type { RedisClient } from "../client.ts";
 import { type BrokerConnection, DIAL_TIMEOUT_MS } from "../connection.ts";
 import { ReplyWatchdog } from "../clients/reply_watchdog.ts";
 
-/** The parts that a blocking connection needs. */
 export interface BlockingSetup {
+  /** The subscription's queue, and the signal that aborts when it must stop waiting for Redis. */
   readonly book: Pick<Book<unknown>, "queue" | "ended">;
   readonly context: TransportContext;
   /** The main connection. */
   readonly connection: BrokerConnection;
 }
 
-/** Formats the timeout of a blocking command. Redis reads 0 as "no timeout". */
+/** Formats a blocking command's timeout. It is at least 1 ms, because 0 means "no timeout". */
 export function timeoutSeconds(ms: number): string {
   return (Math.max(1, Math.ceil(ms)) / 1_000).toString();
 }
 
-/** Dials at the first wait, and again after each failure. Contract: R91. */
+/**
+ * Gives blocking waits their own connection, which is dialed on first use and again after each
+ * failure. Contract: R91.
+ */
 export class BlockingConnection {
   readonly #setup: BlockingSetup;
   readonly #supervised: SupervisedConnection<RedisClient>;
   readonly #watchdog: ReplyWatchdog;
   readonly #stopListening: () => void;
-  #started = false;
-  /** Ends the current wait. There is at most one. */
+  #hasStarted = false;
+  /** Ends the pending `connect` or `result` early. Only one of them may be pending at a time. */
   #interrupt: () => void = () => {};
-  /** Failed dials and waits since the last wait that worked. */
+  /** Number of failed dials and waits since the last successful wait. */
   #failures = 0;
 
   constructor(setup: BlockingSetup) {
@@ -49,7 +53,7 @@ export class BlockingConnection {
       clock: context.clock,
       random: () => context.random(),
       dialTimeoutMs: DIAL_TIMEOUT_MS,
-      // Failed waits count too: a server may accept every dial and refuse the command.
+      // Failed waits also lengthen the backoff: a server may accept dials but refuse the command.
       reconnectDelayMs: (dials, random) =>
         reconnectDelayMs(Math.max(dials, this.#failures), random),
       dial: async (signal) => {
@@ -59,7 +63,7 @@ export class BlockingConnection {
       },
       destroy: (client) => connection.destroy(client),
       emit: (event) => {
-        if (event.code !== "up" && connection.up) this.#failed(event.error);
+        if (event.code !== "up" && connection.up) this.#recordFailure(event.error);
         this.#interrupt();
       },
     });
@@ -69,35 +73,35 @@ export class BlockingConnection {
       (cause) => this.#supervised.drop(cause),
       () => this.current?.bytesRead,
     );
-    // Both connections go to the same server, so they are lost together.
+    // Both connections go to the same server, so drop this one whenever the main one is lost.
     this.#stopListening = connection.watch(() => {
       if (!connection.up) this.#supervised.drop(connection.unavailableError());
     });
   }
 
-  /** The client; undefined while the connection is down. */
+  /** The connected client, or undefined while the connection is down. */
   get current(): RedisClient | undefined {
     return this.#supervised.current;
   }
 
-  /** Waits at most `ms` milliseconds for a connection that is down. */
+  /** Starts dialing if necessary, and waits up to `ms` for the connection's state to change. */
   async connect(ms: number, signal: AbortSignal): Promise<void> {
-    if (!this.#started) this.#supervised.start();
-    this.#started = true;
-    await sleep(this.#setup.context.clock, ms, firstOf(this.#interrupted(), signal));
+    if (!this.#hasStarted) this.#supervised.start();
+    this.#hasStarted = true;
+    await sleep(this.#setup.context.clock, ms, firstOf(this.#nextInterrupt(), signal));
     this.#interrupt();
   }
 
   /**
-   * Awaits a blocking command of the current client. When it fails, the connection is replaced.
+   * Awaits a blocking command that was sent on `current`. If it fails, the connection is replaced.
    *
-   * @returns Its result; undefined when it failed or the connection ended.
+   * @returns The command's result, or undefined if it failed or the connection was lost or closed.
    */
   async result<T>(command: Promise<T>): Promise<T | undefined> {
     const client = this.current;
     this.#watchdog.sent();
     try {
-      const result = await Promise.race([command, this.#interrupted()]);
+      const result = await Promise.race([command, this.#nextInterrupt()]);
       if (this.current === client) this.#failures = 0;
       return result;
     } catch (error) {
@@ -115,7 +119,7 @@ export class BlockingConnection {
     this.#interrupt();
   }
 
-  /** Warns that the worker polls. `until` says what ends that. */
+  /** Warns that the worker has fallen back to polling. `until` completes "polls … until". */
   warn(error: Error, until: string): void {
     const { context, book: { queue } } = this.#setup;
     context.emit({
@@ -126,12 +130,12 @@ export class BlockingConnection {
     });
   }
 
-  #interrupted(): Promise<undefined> {
+  #nextInterrupt(): Promise<undefined> {
     return new Promise((resolve) => this.#interrupt = () => resolve(undefined));
   }
 
-  /** Warns at the second failure in a row. One failure is normal during a restart. */
-  #failed(error: Error): void {
+  /** Warns on the second consecutive failure, because one failure is normal during a restart. */
+  #recordFailure(error: Error): void {
     if (++this.#failures === 2) this.warn(error, "it reconnects");
   }
 }

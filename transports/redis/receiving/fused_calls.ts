@@ -1,5 +1,6 @@
 /**
- * Sends the settles and the reserve of one tick as one script call.
+ * Saves round trips by combining a subscription's settlements (acknowledgements, retries and
+ * requeues) and its next reserve (a request for more jobs) into one Lua script call.
  *
  * @module
  */
@@ -10,42 +11,41 @@ import type { BrokerConnection } from "../connection.ts";
 import { ScriptRefusal } from "../errors.ts";
 import { type QueueLayout, readWork, type Reserved, type SettlePart } from "../layouts/layout.ts";
 
-/** Maximum number of settles in one call. */
-const MAX_SETTLES = 256;
+const MAX_SETTLEMENTS_PER_CALL = 256;
 
-/** The return of a message that no handler has seen. */
+/** The settlement that returns a message which no handler has seen to the head of its queue. */
 export const UNSTARTED: Extract<Settlement, { kind: "return" }> = {
   kind: "return",
   unstarted: true,
 };
 
-/** A part of a call that waits for its answer. */
+/** A settlement or reserve whose caller is waiting for the result. */
 interface Pending<Request, Answer> {
   readonly request: Request;
   resolve(answer: Answer): void;
   reject(error: unknown): void;
 }
 
-/** The parts of one script call. */
+/** Everything that one script call carries. */
 interface Call {
   readonly settles: readonly Pending<SettlePart, SettleResult>[];
-  /** Its request is the maximum number of jobs. */
+  /** `request` is the maximum number of jobs to reserve. */
   readonly reserve?: Pending<number, Reserved[]> | undefined;
 }
 
 /**
- * The script calls of one subscription. Settles travel with the first reserve of their tick, or
- * alone when there is none. Each is tried once, and rejects with the native error.
+ * Sends the script calls of one subscription. A settlement is queued until a microtask flushes it,
+ * unless a reserve comes first and takes it along. Nothing is retried here, and a failure rejects
+ * with the native Redis error.
  */
 export class FusedCalls {
   readonly #layout: QueueLayout;
   readonly #connection: BrokerConnection;
   readonly #clock: Clock;
-  readonly #open: Set<Call> = new Set();
-  readonly #yield: BatchYield = new BatchYield();
-  /** The settles that wait for the next call. */
-  readonly #settles: Pending<SettlePart, SettleResult>[] = [];
-  #openReserves = 0;
+  readonly #callsInFlight: Set<Call> = new Set();
+  readonly #batchYield: BatchYield = new BatchYield();
+  readonly #queuedSettles: Pending<SettlePart, SettleResult>[] = [];
+  #reservesInFlight = 0;
 
   constructor(layout: QueueLayout, connection: BrokerConnection, clock: Clock) {
     this.#layout = layout;
@@ -53,28 +53,33 @@ export class FusedCalls {
     this.#clock = clock;
   }
 
-  /** Sends a settle with the next call. */
+  /** Queues a settlement for the next call. The first one in the queue schedules the flush. */
   settle(request: SettlePart): Promise<SettleResult> {
     return new Promise((resolve, reject) => {
-      if (this.#settles.push({ request, resolve, reject }) > 1) return;
+      if (this.#queuedSettles.push({ request, resolve, reject }) > 1) return;
       void Promise.resolve().then(() => {
-        while (this.#settles.length > 0) void this.#send(undefined);
+        while (this.#queuedSettles.length > 0) void this.#send(undefined);
       });
     });
   }
 
-  /** Reserves up to `max` jobs. */
+  /** Immediately sends a call that reserves up to `max` jobs and carries queued settlements. */
   reserve(max: number): Promise<Reserved[]> {
     return new Promise((resolve, reject) => void this.#send({ request: max, resolve, reject }));
   }
 
-  /** Rejects every pending settle and reserve. */
+  /** Rejects every pending settlement and reserve. Jobs that arrive afterwards are requeued. */
   rejectAll(error: unknown): void {
-    for (const call of [...this.#open, { settles: this.#settles.splice(0) }]) reject(call, error);
-    this.#open.clear();
+    for (const call of [...this.#callsInFlight, { settles: this.#queuedSettles.splice(0) }]) {
+      rejectCall(call, error);
+    }
+    this.#callsInFlight.clear();
   }
 
-  /** Requeues jobs that no receive waits for. Without a lease they would stay reserved forever. */
+  /**
+   * Requeues jobs that no receive is waiting for. Without leases, they would otherwise stay
+   * reserved forever. Jobs that the script could not decode are left reserved.
+   */
   requeue(jobs: readonly Reserved[]): Promise<unknown> {
     return Promise.allSettled(
       jobs.filter(({ delivery }) => !delivery.undecodable)
@@ -83,78 +88,83 @@ export class FusedCalls {
   }
 
   async #send(reserve: Call["reserve"]): Promise<void> {
-    // Each return to the head goes in front of the one before it, so the last one is sent first.
-    this.#settles.sort(({ request: a }, { request: b }) => (b.place ?? -1) - (a.place ?? -1));
-    const settles = this.#settles.splice(0, MAX_SETTLES);
+    // Each job returned to the head lands in front of the previous one, so send them in reverse.
+    this.#queuedSettles.sort(({ request: a }, { request: b }) => (b.place ?? -1) - (a.place ?? -1));
+    const settles = this.#queuedSettles.splice(0, MAX_SETTLEMENTS_PER_CALL);
     const call = { settles, reserve };
-    this.#open.add(call);
-    if (reserve) this.#openReserves++;
+    this.#callsInFlight.add(call);
+    if (reserve) this.#reservesInFlight++;
     try {
       const parts = settles.map(({ request }) => request);
       const work = this.#layout.settleAndReserve(reserve?.request ?? -1, parts, this.#clock.now());
       const reply = readWork(await this.#connection.run(work));
-      let failures = 0;
-      settles.forEach((settle, at) => {
-        if (reply.settles[at] === "e") settle.reject(this.#refusal(reply.errors[failures++] ?? ""));
-        else settle.resolve(reply.settles[at] === "1" ? "settled" : "expired");
+      let errorIndex = 0;
+      settles.forEach((settle, i) => {
+        if (reply.settles[i] === "e") {
+          settle.reject(this.#noteRefusal(reply.errors[errorIndex++] ?? ""));
+        } else settle.resolve(reply.settles[i] === "1" ? "settled" : "expired");
       });
-      if (reply.problem !== "") throw this.#refusal(reply.problem);
+      if (reply.problem !== "") throw this.#noteRefusal(reply.problem);
       if (reserve === undefined) return;
       const jobs = work.reserved(reply.bodies, reply.kinds);
-      const turn = jobs.length > 0 ? this.#yield.next(this.#openReserves > 1) : undefined;
-      if (turn !== undefined) await turn;
-      if (this.#open.has(call)) reserve.resolve(jobs);
+      const nextTurn = jobs.length > 0
+        ? this.#batchYield.next(this.#reservesInFlight > 1)
+        : undefined;
+      if (nextTurn !== undefined) await nextTurn;
+      // `rejectAll` may have abandoned this call in the meantime.
+      if (this.#callsInFlight.has(call)) reserve.resolve(jobs);
       else void this.requeue(jobs);
     } catch (error) {
-      reject(call, error);
+      rejectCall(call, error);
     } finally {
-      this.#open.delete(call);
-      if (reserve) this.#openReserves--;
+      this.#callsInFlight.delete(call);
+      if (reserve) this.#reservesInFlight--;
     }
   }
 
-  #refusal(text: string): ScriptRefusal {
+  /** Wraps an error from the script, and reconnects if the server is no longer the master. */
+  #noteRefusal(text: string): ScriptRefusal {
     const refusal = new ScriptRefusal(text);
     this.#connection.leaveIfReplica(refusal);
     return refusal;
   }
 }
 
-/** Rejects the parts of a call that have no answer yet. */
-function reject({ settles, reserve }: Call, error: unknown): void {
+/** Rejects every part of a call that is still pending. */
+function rejectCall({ settles, reserve }: Call, error: unknown): void {
   reserve?.reject(error);
   for (const settle of settles) settle.reject(error);
 }
 
 /**
- * Delivers one batch in each turn of the event loop. Two replies may arrive together. If the worker
- * handled both before it sent the next call, worker and server would never work at the same time.
- * Bench line: `zset, 50 handlers`, 0.3 KB, which gains 23 % on Bun and Node and 9 % on Deno.
+ * Hands the worker one batch per event-loop turn. Two replies may arrive together. If the worker
+ * handled both before sending its next call, it and the server would never work concurrently. In
+ * the benchmark `zset, 50 handlers` at 0.3 KB, this gains 23 % on Bun and Node and 9 % on Deno.
  */
 class BatchYield {
   readonly #waiting: (() => void)[] = [];
-  #taken = false;
+  #isTurnTaken = false;
 
   /**
-   * Returns a promise of the next turn, or nothing when the current turn is free.
+   * Returns a promise to await before delivering a batch, or undefined if this turn is still free.
    *
-   * @param more True when another batch may arrive in the same turn.
+   * @param expectsMore True if another batch may arrive in this turn, and should then wait.
    */
-  next(more: boolean): Promise<void> | undefined {
-    if (this.#taken) return new Promise((resolve) => this.#waiting.push(resolve));
-    if (more) this.#take();
+  next(expectsMore: boolean): Promise<void> | undefined {
+    if (this.#isTurnTaken) return new Promise((resolve) => this.#waiting.push(resolve));
+    if (expectsMore) this.#takeTurn();
     return undefined;
   }
 
-  #take(): void {
-    this.#taken = true;
+  #takeTurn(): void {
+    this.#isTurnTaken = true;
     // deno-lint-ignore house/time -- this yields to the event loop; a timer would take a millisecond
     setImmediate(() => {
       const next = this.#waiting.shift();
-      if (next === undefined) this.#taken = false;
+      if (next === undefined) this.#isTurnTaken = false;
       else {
         next();
-        this.#take();
+        this.#takeTurn();
       }
     });
   }

@@ -1,5 +1,6 @@
 /**
- * The blocking wait of an idle Redis worker on the legacy layout: it watches the head of the ready list.
+ * Lets an idle Redis worker wait for messages on the legacy layout. That layout has no wake-up
+ * tokens, so the worker watches the head of the ready list, on a second connection.
  *
  * @module
  */
@@ -12,64 +13,63 @@ import type { PollBackOff } from "./idle_wait.ts";
 import type { Reserved } from "../layouts/layout.ts";
 
 /**
- * Maximum time of one wait, in milliseconds. A reserve follows it and sweeps expired leases, so an
- * idle worker sends two commands in this time, as many as one that polls.
+ * Maximum duration of one wait. Each wait is followed by a reserve, which also sweeps expired
+ * leases. An idle worker thus sends two commands in this time, the same as a polling worker.
  */
 const MAX_WAIT_MS = 2_000;
-/** First and longest rest of a worker that woke in vain, in milliseconds. */
-const INITIAL_REST_MS = 5;
-const MAX_REST_MS = 1_000;
-/** A worker that woke in vain rests at least one millisecond for this many bytes of the reply. */
-const BYTES_PER_REST_MS = 1_000;
-/** Replies of a server that will never run the command for this user. */
-const FORBIDDEN = /\bNOPERM\b|unknown command|unsupported command/i;
+/** The first and the longest backoff after a wake-up that yielded no job. */
+const INITIAL_BACKOFF_MS = 5;
+const MAX_BACKOFF_MS = 1_000;
+/** A large head lengthens the backoff, to at least one millisecond per this many bytes. */
+const BYTES_PER_BACKOFF_MS = 1_000;
+/** Errors which mean that the server will never run the command for this user. */
+const COMMAND_FORBIDDEN = /\bNOPERM\b|unknown command|unsupported command/i;
 
-/** The parts that the wait for a head needs. */
 export interface HeadWaitSetup extends BlockingSetup {
   /** The ready list. */
   readonly key: string;
-  /** The pace while the second connection is down. */
+  /** The polling interval to use while the second connection is down. */
   readonly poll: PollBackOff;
   /** Reserves up to `max` jobs on the main connection. */
   reserve(max: number): Promise<readonly Reserved[]>;
 }
 
 /**
- * Blocks in `BLMOVE q q LEFT LEFT`, which puts the head back where it was. It takes nothing, so the order
- * stays, consumers of other SDKs get their turn, and a stop can simply disconnect.
+ * Blocks in `BLMOVE q q LEFT LEFT`, which puts the head back where it was. Because the command
+ * removes nothing, order is preserved, other SDKs' consumers get their share, and a stopping worker
+ * can simply disconnect.
  *
- * Every waiting worker wakes and gets a copy of the head, but only one can reserve it. The others rest
- * before they block again: longer after each such wake, and longer for a large copy. Contract: R72.
+ * Every waiting worker wakes and receives a copy of the head, but only one can reserve it. The
+ * others back off before blocking again, for longer each time and for a large copy. Contract: R72.
  */
 export class HeadWait {
   readonly #setup: HeadWaitSetup;
   readonly #blocking: BlockingConnection;
-  #usable = true;
-  #restMs: number = INITIAL_REST_MS;
-  /** End of the current rest, by `Clock.elapsed`. */
-  #restUntilMs = -Infinity;
+  #isUsable = true;
+  #nextBackoffMs: number = INITIAL_BACKOFF_MS;
+  /** End of the current backoff, by `Clock.elapsed`. */
+  #backoffUntilMs = -Infinity;
 
   constructor(setup: HeadWaitSetup) {
     this.#setup = setup;
     this.#blocking = new BlockingConnection(setup);
   }
 
-  /** False when it is closed, or the server forbids the command. Then the worker polls. */
+  /** False once this is closed or the server has forbidden `BLMOVE`. The worker must then poll. */
   get usable(): boolean {
-    return this.#usable;
+    return this.#isUsable;
   }
 
-  /** True when a wait would notice a message at once. */
+  /** True if a wait would notice a message immediately: it is connected and not backing off. */
   get watching(): boolean {
     return this.#blocking.current !== undefined &&
-      this.#restUntilMs <= this.#setup.context.clock.elapsed();
+      this.#backoffUntilMs <= this.#setup.context.clock.elapsed();
   }
 
   /**
-   * Waits for messages and reserves them, for at most `ms` milliseconds. Never rejects.
+   * Waits up to `ms` for messages, and reserves up to `max` of them. Never rejects.
    *
-   * @param signal Ends a sleep, but not a blocking command.
-   * @returns Up to `max` jobs.
+   * @param signal Aborts a sleep, but not a blocking command.
    */
   async wait(ms: number, max: number, signal: AbortSignal): Promise<readonly Reserved[]> {
     const { context: { clock }, poll, reserve } = this.#setup;
@@ -78,27 +78,30 @@ export class HeadWait {
       await this.#blocking.connect(Math.min(ms, poll.next()), signal);
     }
     for (;;) {
-      const restMs = Math.min(this.#restUntilMs, endMs) - clock.elapsed();
-      if (restMs > 0) await clock.sleep(restMs, signal);
+      const backoffMs = Math.min(this.#backoffUntilMs, endMs) - clock.elapsed();
+      if (backoffMs > 0) await clock.sleep(backoffMs, signal);
       const client = this.#blocking.current;
-      const leftMs = endMs - clock.elapsed();
-      if (client === undefined || leftMs <= 0 || this.#restUntilMs >= endMs || signal.aborted) {
+      const remainingMs = endMs - clock.elapsed();
+      if (
+        client === undefined || remainingMs <= 0 || this.#backoffUntilMs >= endMs || signal.aborted
+      ) {
         return [];
       }
-      const head = await this.#blocking.result(this.#block(client, leftMs));
+      const head = await this.#blocking.result(this.#blockForHead(client, remainingMs));
+      // `null` means that the wait timed out, and `undefined` that the connection failed.
       if (head === null) this.reset();
       if (head === null || head === undefined || signal.aborted) return [];
-      // The next reserve of the receive reports an error.
+      // An error can be ignored here, because the caller's next reserve reports it.
       const jobs = await reserve(max).catch(() => undefined);
       if (jobs === undefined || jobs.length > 0) return jobs ?? [];
-      this.#rest(bytesOf(head).length);
+      this.#backOff(bytesOf(head).length);
     }
   }
 
-  /** Ends the rests, because the worker got a message or the queue is quiet. */
+  /** Resets the backoff, because the worker has received a message or the queue is quiet. */
   reset(): void {
-    this.#restMs = INITIAL_REST_MS;
-    this.#restUntilMs = -Infinity;
+    this.#nextBackoffMs = INITIAL_BACKOFF_MS;
+    this.#backoffUntilMs = -Infinity;
   }
 
   /** Ends the blocking command when receiving stops. */
@@ -106,20 +109,22 @@ export class HeadWait {
     this.close();
   }
 
-  /** Disconnects. */
   close(): void {
-    this.#usable = false;
+    this.#isUsable = false;
     this.#blocking.close();
   }
 
-  #rest(copiedBytes: number): void {
-    const ms = Math.min(MAX_REST_MS, Math.max(this.#restMs, copiedBytes / BYTES_PER_REST_MS));
-    this.#restUntilMs = this.#setup.context.clock.elapsed() + ms;
-    this.#restMs = 2 * ms;
+  #backOff(copiedBytes: number): void {
+    const ms = Math.min(
+      MAX_BACKOFF_MS,
+      Math.max(this.#nextBackoffMs, copiedBytes / BYTES_PER_BACKOFF_MS),
+    );
+    this.#backoffUntilMs = this.#setup.context.clock.elapsed() + ms;
+    this.#nextBackoffMs = 2 * ms;
   }
 
-  /** Resolves with the head of the list, or with null after the timeout. */
-  async #block(client: RedisClient, ms: number): Promise<RedisReply> {
+  /** Resolves with the list's head, or with null after the timeout or if `BLMOVE` is forbidden. */
+  async #blockForHead(client: RedisClient, ms: number): Promise<RedisReply> {
     const { key } = this.#setup;
     try {
       return await callClient(
@@ -128,8 +133,8 @@ export class HeadWait {
         key,
       );
     } catch (error) {
-      if (!FORBIDDEN.test(messageOf(error))) throw error;
-      // The server logs each refusal, so one is enough.
+      if (!COMMAND_FORBIDDEN.test(messageOf(error))) throw error;
+      // The server logs every refusal, so do not try again.
       this.close();
       this.#blocking.warn(asError(error), "it restarts with the permission for BLMOVE");
       return null;

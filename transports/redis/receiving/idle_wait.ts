@@ -1,12 +1,13 @@
 /**
- * The idle receives of a Redis worker, and its backoff where it has to poll.
+ * Coordinates the concurrent receives of a Redis worker while its queue is empty, and provides the
+ * backoff for a worker that has to poll.
  *
  * @module
  */
 
 import type { Clock } from "@bq/core/transport";
 
-/** A receive that found nothing. */
+/** A receive that found the queue empty and is waiting. */
 interface Waiter<T> {
   readonly untilMs: number;
   readonly max: number;
@@ -14,97 +15,100 @@ interface Waiter<T> {
 }
 
 /**
- * One pause of an idle subscription, at most `ms` milliseconds. It may return up to `max` items.
- * The signal ends it early, unless that could lose items.
+ * Blocks or sleeps for up to `ms`, and may return up to `max` items. The signal ends the pause
+ * early, unless that could lose items.
  */
 export type Pause<T> = (ms: number, max: number, signal: AbortSignal) => Promise<readonly T[]>;
 
 /**
- * The idle receives of one subscription. They share one pause, and the first of them gets its
- * result. A full batch wakes the next receive.
+ * Makes the idle receives of one subscription share one _pause_ (a blocking command or a sleep).
+ *
+ * The oldest receive leaves `#waiters` and runs the pause, which lasts at most until the earliest
+ * deadline of any waiter. That receive gets the result, and a full batch also wakes the next
+ * receive. The oldest remaining waiter then runs the next pause.
  */
 export class Idle<T> {
   readonly #pause: Pause<T>;
   readonly #clock: Clock;
-  /** The receives that wait behind the current pause. */
+  /** The receives that are queued after the one running the current pause. */
   readonly #waiters: Waiter<T>[] = [];
-  /** Ends the current pause. */
-  #pausing: AbortController | undefined;
+  /** Aborts the current pause. It is defined exactly while `#runPauses` is running. */
+  #pauseController: AbortController | undefined;
 
   constructor(pause: Pause<T>, clock: Clock) {
     this.#pause = pause;
     this.#clock = clock;
   }
 
-  /** True while a receive waits. */
+  /** True while any receive is waiting. */
   get isWaiting(): boolean {
-    return this.#pausing !== undefined;
+    return this.#pauseController !== undefined;
   }
 
   /**
-   * Resolves when the receive should reserve again, at the latest at `untilMs` of `Clock.elapsed`.
+   * Resolves when the receive should try again, at the latest at `untilMs` (by `Clock.elapsed`).
    *
-   * @returns Up to `max` items from the pause.
+   * @returns Up to `max` items, if the pause received any.
    */
   wait(untilMs: number, max: number): Promise<readonly T[]> {
     return new Promise((resolve) => {
       this.#waiters.push({ untilMs, max, resolve });
-      if (this.#pausing === undefined) void this.#run();
+      if (this.#pauseController === undefined) void this.#runPauses();
     });
   }
 
-  /** Wakes the next receive, because the queue may have more messages. */
+  /** Wakes a queued receive, or else aborts the pause, because there may be more messages. */
   wake(): void {
-    if (!this.#next()) this.#pausing?.abort();
+    if (!this.#wakeNextWaiter()) this.#pauseController?.abort();
   }
 
-  /** Ends every wait. */
+  /** Aborts the pause and wakes every queued receive. */
   end(): void {
-    this.#pausing?.abort();
+    this.#pauseController?.abort();
     for (const waiter of this.#waiters.splice(0)) waiter.resolve([]);
   }
 
-  #next(): boolean {
+  #wakeNextWaiter(): boolean {
     const next = this.#waiters.shift();
     next?.resolve([]);
     return next !== undefined;
   }
 
-  async #run(): Promise<void> {
-    for (let first = this.#waiters.shift(); first; first = this.#waiters.shift()) {
-      const { signal } = this.#pausing = new AbortController();
+  async #runPauses(): Promise<void> {
+    for (let oldest = this.#waiters.shift(); oldest; oldest = this.#waiters.shift()) {
+      const { signal } = this.#pauseController = new AbortController();
       const nowMs = this.#clock.elapsed();
-      const untilMs = Math.min(first.untilMs, ...this.#waiters.map((waiter) => waiter.untilMs));
-      const { max, resolve } = first;
+      const untilMs = Math.min(oldest.untilMs, ...this.#waiters.map((waiter) => waiter.untilMs));
+      const { max, resolve } = oldest;
       const received = untilMs > nowMs ? await this.#pause(untilMs - nowMs, max, signal) : [];
       resolve(received);
-      if (received.length === max) this.#next();
-      const lateMs = this.#clock.elapsed();
-      for (const late of this.#waiters.filter((waiter) => waiter.untilMs <= lateMs)) {
-        this.#waiters.splice(this.#waiters.indexOf(late), 1);
-        late.resolve([]);
+      if (received.length === max) this.#wakeNextWaiter();
+      const afterPauseMs = this.#clock.elapsed();
+      for (const expired of this.#waiters.filter((waiter) => waiter.untilMs <= afterPauseMs)) {
+        this.#waiters.splice(this.#waiters.indexOf(expired), 1);
+        expired.resolve([]);
       }
     }
-    this.#pausing = undefined;
+    this.#pauseController = undefined;
   }
 }
 
-/** Initial and maximum interval between polls, in milliseconds. Contract: R72. */
+/** The polling interval doubles from the first value up to the second. Contract: R72. */
 const INITIAL_POLL_MS = 100;
 const MAX_POLL_MS = 1_000;
 
-/** The backoff between polls of one queue. It outlives a subscription. */
+/** The backoff between polls of one queue. It is kept across subscriptions to that queue. */
 export class PollBackOff {
   #nextMs: number = INITIAL_POLL_MS;
 
-  /** Returns the next interval, and doubles the one after it. */
+  /** Returns the interval to wait now, and doubles the next one. */
   next(): number {
     const ms = this.#nextMs;
     this.#nextMs = Math.min(2 * ms, MAX_POLL_MS);
     return ms;
   }
 
-  /** Resets the interval after a message arrived. */
+  /** Restores the shortest interval, after a message has arrived. */
   reset(): void {
     this.#nextMs = INITIAL_POLL_MS;
   }

@@ -1,5 +1,6 @@
 /**
- * Settles the deliveries of one Redis subscription, and repeats a settle while its lease runs.
+ * Settles the deliveries of one Redis subscription: it acknowledges, requeues or dead-letters them.
+ * After a temporary failure, it retries for as long as the delivery's lease lasts.
  *
  * @module
  */
@@ -29,26 +30,26 @@ import {
 import type { FusedCalls } from "./fused_calls.ts";
 import type { QueueLayout, Reserved } from "../layouts/layout.ts";
 
-/** A plain command acknowledges members of at least this size, in bytes. */
-const LARGE_BYTES = 16_384;
-/** Interval between tries after a failed call, in milliseconds. */
+/** A reservation this large is acknowledged with a plain command, so that Lua need not copy it. */
+const LARGE_MEMBER_BYTES = 16_384;
+/** Delay before a retry when the whole call failed. */
 const RETRY_INTERVAL_MS = 50;
-/** Interval between tries after a temporary refusal inside the script, in milliseconds. */
+/** Delay before a retry when a command inside the script was temporarily refused. */
 const REFUSED_INTERVAL_MS = 250;
-/** The settings of the server that limit the size of a value. */
+/** The server settings that limit the size of a value. */
 const SIZE_SETTINGS: readonly string[] = ["proto-max-bulk-len", "client-query-buffer-limit"];
-/** The lowest value of those settings, in bytes. A smaller record needs no check. */
-const MIN_SIZE_LIMIT = 1_048_576;
+/** The lowest value that those settings can have. A smaller dead letter needs no size check. */
+const MIN_SIZE_LIMIT_BYTES = 1_048_576;
 
-/** The handle of an unsettled delivery. */
+/** The transport's state for one unsettled delivery. */
 export interface Lease {
   readonly reserved: Reserved;
-  /** Its end, by `Clock.elapsed`. */
+  /** End of the lease, by `Clock.elapsed`. */
   untilMs: number;
 }
 
-/** The parts that a settler needs. */
 export interface SettlerSetup {
+  /** Tracks the unsettled deliveries. `enter` registers one again after a failed write. */
   readonly book: Book<Lease>;
   readonly layout: QueueLayout;
   readonly connection: BrokerConnection;
@@ -56,34 +57,38 @@ export interface SettlerSetup {
   readonly calls: FusedCalls;
 }
 
-/** A script writes the copy or the record and ends the reservation in one step, so no settle needs `book.write`. */
+/**
+ * Applies settlements. A script writes the requeued copy or the dead letter and removes the
+ * reservation atomically, so the two-step `book.write` is never needed.
+ */
 export class Settler {
   readonly #setup: SettlerSetup;
-  /** Settles that fail together share one pause, so that they travel together again. */
-  #pause: Promise<void> | undefined;
+  /** Settlements that fail together share one delay, so that their retries are batched again. */
+  #sharedDelay: Promise<void> | undefined;
 
   constructor(setup: SettlerSetup) {
     this.#setup = setup;
   }
 
-  /** @throws {SettleWriteError} when the server refuses the write. The delivery is unsettled again. */
+  /** @throws {SettleWriteError} if the server refuses the write. The delivery stays unsettled. */
   settle(lease: Lease, settlement: SourceSettlement): Promise<SettleResult> {
     if (settlement.kind === "deadLetter") return this.#deadLetter(lease, settlement);
     const { book, layout, calls, clock } = this.#setup;
     const { reserved } = lease;
-    const writes = settlement.kind !== "ack";
-    const plain = !writes && reserved.member.length >= LARGE_BYTES &&
+    const writesCopy = settlement.kind !== "ack";
+    const plainAck = !writesCopy && reserved.member.length >= LARGE_MEMBER_BYTES &&
       layout.acknowledge?.(reserved);
     const part = layout.settle(reserved, settlement, clock.now());
-    const send = (): Promise<SettleResult> => plain ? this.#sendAlone(plain) : calls.settle(part);
-    return send().catch(async (first) => {
+    const send = (): Promise<SettleResult> =>
+      plainAck ? this.#sendAlone(plainAck) : calls.settle(part);
+    return send().catch(async (firstError) => {
       try {
-        return await this.#repeat(lease, send, first, writes);
+        return await this.#retry(lease, send, firstError, writesCopy);
       } catch (error) {
         book.ended.throwIfAborted();
-        if (!writes || !(error instanceof ScriptRefusal)) {
+        if (!writesCopy || !(error instanceof ScriptRefusal)) {
           throw connectionError(
-            `${writes ? "settle" : "acknowledge"} a message of '${book.queue}'`,
+            `${writesCopy ? "settle" : "acknowledge"} a message of '${book.queue}'`,
             error,
           );
         }
@@ -104,13 +109,13 @@ export class Settler {
     const { queue, record: { length } } = settlement;
     const send = (): Promise<SettleResult> =>
       this.#sendAlone(layout.deadLetter(lease.reserved, settlement));
-    let excess: string | undefined;
+    let sizeProblem: string | undefined;
     try {
-      if (length > MIN_SIZE_LIMIT) {
-        excess = await firstOf(exceededLimit(connection, length), book.ended);
+      if (length > MIN_SIZE_LIMIT_BYTES) {
+        sizeProblem = await firstOf(findExceededLimit(connection, length), book.ended);
       }
-      if (excess !== undefined) throw new Error(excess);
-      return await send().catch((error) => this.#repeat(lease, send, error, true));
+      if (sizeProblem !== undefined) throw new Error(sizeProblem);
+      return await send().catch((error) => this.#retry(lease, send, error, true));
     } catch (cause) {
       book.enter(lease.reserved.delivery, lease);
       const hint = messageOf(cause).startsWith("CROSSSLOT")
@@ -120,61 +125,64 @@ export class Settler {
         `Cannot write a dead letter to '${queue}': ${messageOf(cause)}${hint}`,
         {
           cause,
-          tooLarge: excess !== undefined || isTooLarge(cause),
+          tooLarge: sizeProblem !== undefined || isTooLarge(cause),
         },
       );
     }
   }
 
+  /** Sends a command by itself, rather than batched with other settlements. */
   async #sendAlone(command: Command): Promise<SettleResult> {
     const { connection, book } = this.#setup;
     const reply = await firstOf(connection.send(command), book.ended);
     return Number(reply) === 1 ? "settled" : "expired";
   }
 
-  /** Repeats a failed settle until its lease ends. That is safe, because the command checks the reservation. */
-  async #repeat(
+  /** Retries until the lease ends. That is safe because the command checks the reservation. */
+  async #retry(
     lease: Lease,
     send: () => Promise<SettleResult>,
     error: unknown,
-    writes: boolean,
+    writesCopy: boolean,
   ): Promise<SettleResult> {
     const { book, clock } = this.#setup;
-    let uncertain = false;
+    let mayHaveSettled = false;
     for (;;) {
-      const refused = error instanceof ScriptRefusal;
-      const fatal = error instanceof ConnectionError && error.fatal;
-      const passes = refused
-        ? settlesLater(messageOf(error), writes)
-        : isTransient(error) && !fatal;
-      const waitMs = refused ? REFUSED_INTERVAL_MS : RETRY_INTERVAL_MS;
-      if (!passes || clock.elapsed() + waitMs >= lease.untilMs) throw error;
-      uncertain ||= errorKindOf(error) === "lost";
-      await (this.#pause ??= this.#wait(waitMs));
+      const isRefusal = error instanceof ScriptRefusal;
+      const isFatal = error instanceof ConnectionError && error.fatal;
+      const isTemporary = isRefusal
+        ? settlesLater(messageOf(error), writesCopy)
+        : isTransient(error) && !isFatal;
+      const waitMs = isRefusal ? REFUSED_INTERVAL_MS : RETRY_INTERVAL_MS;
+      if (!isTemporary || clock.elapsed() + waitMs >= lease.untilMs) throw error;
+      mayHaveSettled ||= errorKindOf(error) === "lost";
+      await (this.#sharedDelay ??= this.#waitBeforeRetry(waitMs));
       if (book.ended.aborted || clock.elapsed() >= lease.untilMs) throw error;
       try {
         const result = await send();
-        // The lease still runs, so a reservation that is gone was settled by the try whose reply was lost.
-        return uncertain ? "settled" : result;
-      } catch (next) {
-        error = next;
+        // The lease has not expired, so if the reservation is gone, the earlier try whose reply was
+        // lost must have settled it.
+        return mayHaveSettled ? "settled" : result;
+      } catch (nextError) {
+        error = nextError;
       }
     }
   }
 
-  async #wait(ms: number): Promise<void> {
+  async #waitBeforeRetry(ms: number): Promise<void> {
     const { book, clock, connection } = this.#setup;
     await clock.sleep(ms, book.ended);
     await connection.ready(book.ended);
-    this.#pause = undefined;
+    this.#sharedDelay = undefined;
   }
 }
 
 /**
- * Returns the limit of the server that a value of that size is beyond. Redis closes the connection of a command that
- * is too large, and its reason often gets lost. A server that refuses `CONFIG` is taken to have no limit.
+ * Describes the server limit that a value of this size exceeds, if any. Checking first is necessary
+ * because Redis closes the connection after an oversized command, and its error is often lost. A
+ * server that refuses `CONFIG` is assumed to have no limit.
  */
-async function exceededLimit(
+async function findExceededLimit(
   connection: BrokerConnection,
   bytes: number,
 ): Promise<string | undefined> {

@@ -1,5 +1,6 @@
 /**
- * The blocking wait of an idle Redis worker on the zset layout: it takes a wake-up token.
+ * Lets an idle Redis worker wait for messages on the zset layout. Publishers push a _wake-up token_
+ * to a separate list for each message, and the worker blocks until it can pop one.
  *
  * @module
  */
@@ -11,22 +12,22 @@ import { callClient } from "../clients/adapt.ts";
 import { errorKindOf } from "../errors.ts";
 import { readWork, type Reserved, type WorkCall } from "../layouts/layout.ts";
 
-/** Maximum time of one blocking command, in milliseconds. Contract: R19. */
+/** An idle worker blocks for at most this long before it reserves again. Contract: R19. */
 const MAX_BLOCK_MS = 1_000;
-/** Timeout of a cancelled wait, in milliseconds. After it the connection is closed. */
+/** How long `cancel` waits for the blocking command to return before it disconnects. */
 const CANCEL_TIMEOUT_MS = 2 * MAX_BLOCK_MS;
-/** Lifetime of the wake key, in seconds: the wait may reach the server after the wake. */
-const CANCEL_KEY_SECONDS = "10";
+/** Lifetime of `cancelKey`. The `BLPOP` may reach the server after the push that cancels it. */
+const CANCEL_KEY_TTL_SECONDS = "10";
 
-/** The parts that the wait for a token needs. */
 export interface TokenWaitSetup extends BlockingSetup {
   /** The list of wake-up tokens. */
   readonly key: string;
-  /** A private list. An entry in it ends the wait. */
+  /** A list that only this subscription uses. Pushing to it ends the wait. */
   readonly cancelKey: string;
   /**
-   * Returns the call that reserves up to `max` jobs within `withinMs` milliseconds. Absent without
-   * leases, because a job whose reply is lost would stay reserved forever, and where the order must hold.
+   * Builds the call that reserves up to `max` jobs after a wait of up to `withinMs`. It is
+   * undefined where order must be preserved. It is also undefined without leases, because a job
+   * whose reply was lost would then stay reserved forever.
    */
   readonly reserve: ((max: number, withinMs: number) => WorkCall) | undefined;
   /** Requeues jobs that arrived after the wait ended. */
@@ -34,15 +35,15 @@ export interface TokenWaitSetup extends BlockingSetup {
 }
 
 /**
- * Blocks on the list of wake-up tokens, on a second connection. The reserve call follows the blocking
- * command at once, which saves a round trip (bench: "idle pick-up"). A token is only a hint: a lost
- * one delays a message by a second at most. Contract: R19.
+ * Blocks in `BLPOP` on a second connection. The reserve call is pipelined directly after it, which
+ * saves a round trip (benchmark "idle pick-up"). A token is only a hint: losing one delays a
+ * message by at most a second. Contract: R19.
  */
 export class TokenWait {
   readonly #setup: TokenWaitSetup;
   readonly #blocking: BlockingConnection;
-  /** The blocking command that is under way. */
-  #blocked: Promise<readonly Reserved[] | undefined> | undefined;
+  /** The result of the blocking command that is in flight, if any. */
+  #pendingWait: Promise<readonly Reserved[] | undefined> | undefined;
 
   constructor(setup: TokenWaitSetup) {
     this.#setup = setup;
@@ -50,80 +51,82 @@ export class TokenWait {
   }
 
   /**
-   * Waits for a token, at most `ms` milliseconds and at most one second. Sleeps while the connection is
-   * down, so the worker polls. Never rejects.
+   * Waits up to `ms` for a token, but never more than one second. While the connection is down it
+   * sleeps instead, so the worker polls. Never rejects.
    *
-   * @param signal Ends the sleep, but not a blocking command.
-   * @returns Up to `max` jobs.
+   * @param signal Aborts the sleep, but not a blocking command.
+   * @returns Up to `max` jobs from the pipelined reserve.
    */
   async wait(ms: number, max: number, signal: AbortSignal): Promise<readonly Reserved[]> {
     const { clock } = this.#setup.context;
-    let leftMs = Math.min(ms, MAX_BLOCK_MS);
+    let remainingMs = Math.min(ms, MAX_BLOCK_MS);
     if (this.#blocking.current === undefined) {
       const startMs = clock.elapsed();
-      await this.#blocking.connect(leftMs, signal);
-      leftMs -= clock.elapsed() - startMs;
+      await this.#blocking.connect(remainingMs, signal);
+      remainingMs -= clock.elapsed() - startMs;
     }
     const client = this.#blocking.current;
-    if (client === undefined || leftMs <= 0 || signal.aborted) return [];
-    this.#blocked = this.#blocking.result(this.#block(client, leftMs, max));
-    const jobs = await this.#blocked;
-    this.#blocked = undefined;
+    if (client === undefined || remainingMs <= 0 || signal.aborted) return [];
+    this.#pendingWait = this.#blocking.result(this.#blockAndReserve(client, remainingMs, max));
+    const jobs = await this.#pendingWait;
+    this.#pendingWait = undefined;
     return jobs ?? [];
   }
 
   /**
-   * Ends the blocking command when receiving stops. It uses the wake key, because closing the connection could lose a
-   * reply with jobs. It disconnects only when that does not help.
+   * Ends the blocking command when receiving stops. Disconnecting could lose a reply that carries
+   * reserved jobs, so if a reserve is pipelined, this first tries a push to `cancelKey`.
    */
   async cancel(): Promise<void> {
     const { connection, key, cancelKey, reserve, context: { clock } } = this.#setup;
-    const blocked = this.#blocked;
-    if (blocked !== undefined && reserve !== undefined) {
-      const woken = connection.call(["RPUSH", cancelKey, "1"], key).catch((error) => {
-        // A full server refuses the wake. The command then ends by its own timeout.
+    const pending = this.#pendingWait;
+    if (pending !== undefined && reserve !== undefined) {
+      const pushed = connection.call(["RPUSH", cancelKey, "1"], key).catch((error) => {
+        // A server that is out of memory refuses the push. `BLPOP` then ends at its own timeout.
         if (errorKindOf(error) !== "full") throw error;
       });
-      void connection.call(["EXPIRE", cancelKey, CANCEL_KEY_SECONDS], key).catch(() => {});
-      // Any other failure of the wake ends this wait too.
-      await sleep(clock, CANCEL_TIMEOUT_MS, Promise.race([blocked, woken.then(() => blocked)]));
+      void connection.call(["EXPIRE", cancelKey, CANCEL_KEY_TTL_SECONDS], key).catch(() => {});
+      // Wait for the blocking command to return, unless the push fails for any other reason.
+      await sleep(clock, CANCEL_TIMEOUT_MS, Promise.race([pending, pushed.then(() => pending)]));
     }
-    if (this.#blocked !== undefined) this.close();
+    if (this.#pendingWait !== undefined) this.close();
   }
 
-  /** Disconnects. Jobs whose reply is on its way may stay reserved until their lease ends. */
+  /** Disconnects. Jobs whose reply is in transit may stay reserved until their lease expires. */
   close(): void {
     this.#blocking.close();
   }
 
-  async #block(
+  async #blockAndReserve(
     client: RedisClient,
     blockMs: number,
     max: number,
   ): Promise<readonly Reserved[]> {
     const { key, cancelKey, reserve, requeue } = this.#setup;
-    const woken = callClient(client, ["BLPOP", key, cancelKey, timeoutSeconds(blockMs)], key);
+    const popReply = callClient(client, ["BLPOP", key, cancelKey, timeoutSeconds(blockMs)], key);
     if (reserve === undefined) {
-      await woken;
+      await popReply;
       return [];
     }
     const call = reserve(max, blockMs);
-    const replied = callClient(client, commandOf(call), key, call.script.source);
+    const reserveReply = callClient(client, commandOf(call), key, call.script.source);
     // The server runs the reserve even when BLPOP fails.
-    const [waited, reserved] = await Promise.allSettled([woken, replied]);
-    const jobs = reserved.status === "fulfilled" ? jobsOf(call, reserved.value) : [];
+    const [popResult, reserveResult] = await Promise.allSettled([popReply, reserveReply]);
+    const jobs = reserveResult.status === "fulfilled"
+      ? readReservedJobs(call, reserveResult.value)
+      : [];
     if (this.#blocking.current !== client) {
       // The connection was dropped, so no receive waits for these jobs.
       if (jobs.length > 0) requeue(jobs);
       return [];
     }
-    if (jobs.length === 0 && waited.status === "rejected") throw waited.reason;
+    if (jobs.length === 0 && popResult.status === "rejected") throw popResult.reason;
     return jobs;
   }
 }
 
-/** Returns the reserved jobs. It ignores an error, because the next reserve reports it. */
-function jobsOf(call: WorkCall, answer: RedisReply): readonly Reserved[] {
-  const { bodies, kinds } = readWork(answer);
+/** Extracts the reserved jobs. An error in the reply is ignored, as the next reserve reports it. */
+function readReservedJobs(call: WorkCall, reply: RedisReply): readonly Reserved[] {
+  const { bodies, kinds } = readWork(reply);
   return call.reserved(bodies, kinds);
 }

@@ -1,16 +1,21 @@
--- Keeps the evidence of crashes in a sorted set. The SHA-1 of a value marks a suspect, and its score is 1 plus
--- the crashes while it ran alone. With '+' in front, it marks a value that has been in a crash, and its score is
--- the count that the next crash gives it. Version 0.4.0 reads only the first kind.
--- Every command here may be refused, and the key is left out for a user who may not use it. The queue
--- then works without the evidence.
+-- Counts crashes, in order to find a message that keeps killing its worker. An expired lease counts
+-- as a crash. After two crashes a message is a suspect, which workers run alone so that another
+-- crash can be blamed on it. The zset `crashes` holds three kinds of mark:
+--
+--   sha1(value)     A suspect. The score is 1 plus the number of crashes while it ran alone.
+--   '+'sha1(value)  A value that has been in a crash. The score is its count after the next crash.
+--   sha1(member)    A reservation that runs alone. The score is its count if this lease expires.
+--
+-- Version 0.4.0 does not read the '+' marks. Any command here may be refused, and `crashes` is nil
+-- if the user may not access the key. The queue then works without counting crashes.
 -- needs: crashes
 
 local function score_of(mark)
   return tonumber(redis.pcall('ZSCORE', crashes, mark))
 end
 
--- Notes that the lease of `member` ran out, and that `value` is ready again. A worker that ran the message
--- alone has written its new count for this reservation.
+-- Records that the lease on `member` has expired and that `value` is back in the ready list. If the
+-- message ran alone, its worker has already stored the new count (see mark_alone.lua).
 local function note_crash(member, value)
   if not crashes then
     return
@@ -25,12 +30,12 @@ local function note_crash(member, value)
   else
     redis.pcall('ZADD', crashes, 1, '+' .. mark)
   end
-  -- A consumer of another SDK leaves the mark of its message behind.
+  -- Consumers of other SDKs do not clear marks, so let the set expire after a week.
   redis.pcall('EXPIRE', crashes, 604800)
 end
 
--- Returns the count of each job that has been in a crash, by its index: 0 after one crash.
--- Without jobs and without a reservation in `leases`, it drops all marks.
+-- Returns the crash counts by job index: nil with no crash, 0 after one, and otherwise the score.
+-- If there are no jobs and `leases` holds no reservations, it also deletes all marks.
 local function counts_of(jobs, count, leases)
   local counts = {}
   local size = crashes and redis.pcall('ZCARD', crashes)
@@ -47,8 +52,9 @@ local function counts_of(jobs, count, leases)
   return counts
 end
 
--- Returns " index:count:mark:mark of the member" for each job that has a count. `members` holds a score
--- and a member for each job. Where a crash requeues the member, `passes_on` gives it the count of its job.
+-- Returns " index:count:sha1(job):sha1(member)" for each job that has a count, with indexes from 0.
+-- `members` alternates scores and members. Set `passes_on` if a crash requeues the member rather
+-- than the job, as on the zset layout, so that the member inherits the job's count.
 local function marks_of(counts, jobs, members, passes_on)
   local marks = {}
   for i, count in pairs(counts) do

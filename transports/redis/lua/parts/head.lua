@@ -1,5 +1,6 @@
--- Reads the first jobs of the ready list without removing them: at most `max`, and about `cap`
--- bytes, but at least one. The sizes so far decide how many jobs the next page reads.
+-- Reads the first jobs of the ready list without removing them, and returns them with their count.
+-- It reads at most `max` jobs and about `cap` bytes, but always the first job. Each page is sized
+-- from the average job size so far.
 -- needs: ready
 local function head(max, cap)
   local jobs = redis.call('LRANGE', ready, 0, 0)

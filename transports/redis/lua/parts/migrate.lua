@@ -1,7 +1,7 @@
--- Moves the due members of a sorted set to the ready list, one wake-up token each. Contract: R12.
--- At most `batch` of them and about a megabyte, so that the server answers other clients meanwhile; with
--- a batch of -1 all of them. Each page is moved as a whole. `moved`, if given, gets each member twice:
--- as it was, and as the value that it is now.
+-- Moves a sorted set's due members to the ready list, with one wake-up token each. Contract: R12.
+-- To keep the server responsive, it moves at most `batch` members and about a megabyte, unless
+-- `batch` is -1. Each page is moved as a whole. The optional callback `moved(member, value)` is
+-- called for each member; here the requeued value is the member itself.
 -- needs: ready, notify, failed, pages
 local function migrate(from, now, batch, moved)
   -- Usually nothing is due, and ZCOUNT is the cheapest check.

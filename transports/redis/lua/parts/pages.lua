@@ -1,9 +1,9 @@
--- Approximate limit of the bytes in one bounded move.
+-- Approximate limit on the bytes that one bounded call of `pages` moves.
 local MOVED = 1048576
 
--- Passes the due members of a sorted set to `move`, page by page. `move` removes them, and returns
--- true to stop. The limit is `batch` members and about `MOVED` bytes; -1 means no limit. A bounded
--- move starts with one member, because members may be large.
+-- Passes a sorted set's due members to `move`, page by page. `move` must remove them, and may
+-- return true to stop. The call is bounded by `batch` members and about `MOVED` bytes, unless
+-- `batch` is -1. Members may be large, so a bounded call starts with a page of one and doubles it.
 local function pages(from, now, batch, move)
   local left = tonumber(batch)
   local bounded = left >= 0

@@ -1,10 +1,10 @@
--- Length of a job, in bytes, from which its count is raised in a key and not in Lua.
+-- From this size in bytes, a job is edited in a scratch key rather than in Lua.
 local LARGE = 2048
 
 -- Returns the first `keep` bytes of the job, followed by `rest`. Lua hashes every new string, so
--- this makes only one. A large job is joined in a scratch key, which is not replicated or
--- persisted. Lua joins it when that key is in use or forbidden. Bench: "splice / cjson in the
--- script".
+-- this creates only one. A large job is edited in a scratch key, which is neither replicated nor
+-- persisted. If that key is in use or forbidden, it falls back to Lua concatenation. See the
+-- benchmark "splice / cjson in the script".
 -- needs: scratch
 local function exchanged(job, keep, rest)
   if keep < LARGE then
@@ -27,16 +27,19 @@ local function exchanged(job, keep, rest)
   return member or string.sub(job, 1, keep) .. rest
 end
 
--- Counts a delivery in the job. A body with the canonical end gets its last digits raised and keeps
--- every other byte. cjson decodes and encodes any other body. A body that cjson rejects stays
--- unchanged. Returns the member and its kind: 's' spliced, 'c' by cjson, 'p' unchanged poison.
--- Contract: R15, R36.
+-- Raises a job's `attempts` by one. Returns the result, which is the reservation's member, and a
+-- letter that says how it was built. Contract: R15, R36.
+--   's' In 'splice' mode, if the job ends in `,"attempts":N}`, only those digits are replaced.
+--   'c' Any other job is decoded and re-encoded with cjson.
+--   'p' A job that cjson rejects, or whose `attempts` is not a number, is poison and is unchanged.
+--   'k' In 'keep' mode the job is unchanged.
 local function raise(job, mode)
-  -- A snapshot is not a delivery to a handler, so it counts nothing: kind 'k'.
+  -- For example, a tool's snapshot is not a delivery to a handler, so it must not count as one.
   if mode == 'keep' then
     return job, 'k'
   end
   if mode == 'splice' then
+    -- Fast path for a single digit from 0 to 8 (bytes 48 to 56). Byte 125 is the closing brace.
     local digit = string.byte(job, -2)
     if digit and digit >= 48 and digit < 57 and string.sub(job, -14, -3) == ',"attempts":'
       and string.byte(job, -1) == 125

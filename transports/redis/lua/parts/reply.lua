@@ -1,4 +1,4 @@
--- The reply, with the texts of the settles that failed at its end.
+-- Appends the error messages of failed settlements to the reply, and returns from the script.
 -- needs: reply, errors
 for _, text in ipairs(errors) do
   reply[#reply + 1] = text

@@ -1,5 +1,5 @@
 -- Moves one value from the processing list to the tail of the ready list, if it is there. Returns
--- the number of values searched. It pushes before it removes, so a refused command loses nothing.
+-- how many values were searched. It pushes before removing, so a refused command loses nothing.
 -- needs: failed
 local function requeue(ready, processing, raw)
   local at = redis.call('LPOS', processing, raw)

@@ -1,5 +1,6 @@
--- Calls reserve, and puts its error into the reply. A server that is out of memory refuses only a script's first
--- write, and only one that needs memory. Its queues must still drain, so a write that removes nothing then goes first.
+-- Calls `reserve`, and reports any error in the reply. A server that is out of memory refuses only
+-- a script's first write, and only if that write needs memory. Queues must still drain on such a
+-- server, so after an OOM error this makes a no-op write and tries again.
 -- needs: reserve, reservations, reply, settles, failed
 local done, problem = pcall(reserve)
 if not done and string.find(failed(problem) or tostring(problem), 'OOM ', 1, true) then

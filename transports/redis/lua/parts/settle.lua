@@ -1,7 +1,7 @@
--- Runs the settles in order.
--- `kinds` has one character for each settle. The arguments start at `at`: the member, then
--- `rest[kind]` more. Returns one character for each ('1', '0', or 'e' for an error), and the error
--- texts.
+-- Calls `run` for each settlement, in order. `kinds` has one letter per settlement. The arguments
+-- start at ARGV[at], and each settlement has its member followed by `rest[kind]` more. Returns a
+-- string with one result per settlement ('1' done, '0' reservation gone, 'e' failed), and the list
+-- of error messages.
 local function settle(kinds, at, rest, run)
   local results, errors = {}, {}
   for i = 1, #kinds do

@@ -1,14 +1,17 @@
 /**
- * The part of amqplib that the transport uses. The interfaces are structural, so that they fit a connection
- * of any version of amqplib, with recovery or without.
+ * Declares the part of amqplib's API that the transport uses. The interfaces are structural, so
+ * they match a connection from any amqplib version, with or without the `recovery` option.
  *
  * @module
  */
 
-/** Native headers: strings, numbers, booleans, null, lists, tables, bytes, and what amqplib writes as `{ "!": type, value }`. */
+/**
+ * An AMQP header table. A value is a string, number, boolean, null, array, nested table or byte
+ * array, or amqplib's typed form `{ "!": type, value }`.
+ */
 export type RabbitHeaders = { readonly [name: string]: unknown };
 
-/** Properties of a message, by the names of amqplib. An absent one is undefined. */
+/** A message's AMQP properties, under amqplib's names. An absent property is undefined. */
 export interface RabbitProperties {
   /** Media type of the body. */
   readonly contentType?: string | undefined;
@@ -16,37 +19,37 @@ export interface RabbitProperties {
   readonly contentEncoding?: string | undefined;
   /** The header table. */
   readonly headers?: RabbitHeaders | undefined;
-  /** 2 for a message that survives a restart of the broker. */
+  /** 2 makes the message persistent, so that it survives a broker restart. */
   readonly deliveryMode?: number | undefined;
   /** Priority, on a priority queue. */
   readonly priority?: number | undefined;
   /** Correlation id; the transport puts the trace id here. */
   readonly correlationId?: string | undefined;
-  /** The queue for a reply. */
+  /** The queue to send a reply to. */
   readonly replyTo?: string | undefined;
-  /** Time to live, in milliseconds, as text. */
+  /** Time to live in milliseconds, as a string. */
   readonly expiration?: string | undefined;
-  /** Id of the message. */
+  /** The message's id. */
   readonly messageId?: string | undefined;
-  /** Seconds since 1970. */
+  /** Unix time in seconds. */
   readonly timestamp?: number | undefined;
   /** Type of the message; the transport puts the URN here. */
   readonly type?: string | undefined;
-  /** User that published it; the broker checks that. */
+  /** The user who published the message. The broker verifies it. */
   readonly userId?: string | undefined;
-  /** Application that published it. */
+  /** The application that published the message. */
   readonly appId?: string | undefined;
 }
 
-/** A message as it was delivered, or returned because no queue took it. */
+/** A message that the broker delivered, or returned to its publisher as unroutable. */
 export interface RabbitMessage {
   /** The body. */
   readonly content: Uint8Array;
-  /** Fields of the delivery; a returned message has a reply code. */
+  /** Delivery metadata. Only a returned message has `replyCode` and `replyText`. */
   readonly fields: {
-    /** Number of the delivery on its channel. */
+    /** Identifies the delivery within its channel. */
     readonly deliveryTag: number;
-    /** The consumer that got it; absent for a fetched message. */
+    /** The consumer that received the message. Absent if it was fetched with `get`. */
     readonly consumerTag?: string;
     readonly exchange: string;
     readonly routingKey: string;
@@ -54,13 +57,13 @@ export interface RabbitMessage {
     readonly replyCode?: number;
     readonly replyText?: string;
   };
-  /** Properties of the message. */
+  /** The message's properties, including its headers. */
   readonly properties: RabbitProperties;
 }
 
 /**
- * Called with the values of an event. It is declared as a method, so that a listener can narrow its
- * parameter types.
+ * An event listener. The type is derived from a method, because TypeScript then lets a listener
+ * declare narrower parameter types.
  */
 export type RabbitListener = { listen(...values: readonly unknown[]): void }["listen"];
 
@@ -72,9 +75,9 @@ export interface RabbitEmitter {
   removeListener(event: string, listener: RabbitListener): unknown;
 }
 
-/** State of a queue. */
+/** The broker's reply when a queue is declared or checked. */
 export interface RabbitQueueState {
-  /** Messages that are ready. */
+  /** Number of messages that are ready for delivery. */
   readonly messageCount: number;
 }
 
@@ -92,16 +95,16 @@ export interface RabbitChannel extends RabbitEmitter {
   checkExchange(exchange: string): Promise<unknown>;
   /** Binds a queue to an exchange. */
   bindQueue(queue: string, exchange: string, key: string): Promise<unknown>;
-  /** Limits how many messages are unacknowledged at a time. */
+  /** Limits how many deliveries may be unacknowledged at a time. */
   prefetch(count: number): Promise<unknown>;
-  /** Starts a consumer; it receives null when the broker cancels it. */
+  /** Starts a consumer. `received` is called with null if the broker cancels the consumer. */
   consume(
     queue: string,
     received: (message: RabbitMessage | null) => void,
   ): Promise<{ readonly consumerTag: string }>;
   /** Cancels a consumer. */
   cancel(consumerTag: string): Promise<unknown>;
-  /** Fetches one message, if there is one. */
+  /** Fetches one message, or resolves to false if the queue is empty. */
   get(queue: string): Promise<RabbitMessage | false>;
   /** Acknowledges a message. */
   ack(message: RabbitMessage, upTo?: boolean): void;
@@ -111,9 +114,9 @@ export interface RabbitChannel extends RabbitEmitter {
   close(): Promise<void>;
 }
 
-/** A channel for publishing with confirmations. */
+/** A channel with publisher confirms. */
 export interface RabbitConfirmChannel extends RabbitChannel {
-  /** Publishes; the callback gets the confirmation. */
+  /** Publishes a message. `confirmed` is called with null on a confirm, or else with an error. */
   publish(
     exchange: string,
     routingKey: string,
@@ -124,7 +127,8 @@ export interface RabbitConfirmChannel extends RabbitChannel {
 }
 
 /**
- * A connection of amqplib, made by `connect`; with its option `recovery` it reconnects by itself.
+ * A connection returned by amqplib's `connect`. With the `recovery` option, it reconnects by
+ * itself.
  *
  * @example Use a connection of your own
  * ```ts ignore
@@ -137,10 +141,10 @@ export interface RabbitConfirmChannel extends RabbitChannel {
 export interface RabbitConnection extends RabbitEmitter {
   /** Opens a channel. */
   createChannel(): Promise<RabbitChannel>;
-  /** Opens a channel with confirmations. */
+  /** Opens a channel with publisher confirms. */
   createConfirmChannel(): Promise<RabbitConfirmChannel>;
   /** Disconnects. */
   close(): Promise<void>;
-  /** Present only on a connection that reconnects by itself. */
+  /** Waits for the first connect. Present only on a connection that reconnects by itself. */
   waitForConnect?(): Promise<unknown>;
 }

@@ -1,5 +1,5 @@
 /**
- * The deprecated names and options of `@bq/rabbitmq`.
+ * Keeps the deprecated types and options of `@bq/rabbitmq` working.
  *
  * @module
  */
@@ -8,45 +8,45 @@ import { checkOptions, flag, plainName, refuseOption, respellOptions } from "@bq
 import type { RabbitConnection } from "./client.ts";
 
 /**
- * Options of the sockets.
+ * Socket options.
  *
  * @deprecated Use `RabbitmqClientOptions`.
  */
 export interface ConnectionOptions {
-  /** One option. */
+  /** Any socket option. */
   readonly [option: string]: unknown;
 }
 
 /**
- * The declaration of work queues.
+ * Options for declaring work queues.
  *
  * @deprecated Use the option `arguments`.
  */
 export interface QueueOptions {
-  /** Arguments of the declaration. */
+  /** The queue arguments to declare with. */
   readonly arguments?: Readonly<Record<string, unknown>>;
 }
 
 /**
- * The deprecated options of the transport.
+ * The transport's deprecated options.
  *
  * @internal
  */
 export interface DeprecatedOptions {
   /**
-   * A ready connection of amqplib.
+   * An existing amqplib connection.
    *
    * @deprecated Use `client`.
    */
   readonly connection?: RabbitConnection;
   /**
-   * Further options of the sockets.
+   * Additional socket options.
    *
    * @deprecated Use `clientOptions`.
    */
   readonly socket?: ConnectionOptions;
   /**
-   * Preparation of a queue before its first use.
+   * How the transport prepares a queue before its first use.
    *
    * @deprecated Use `queues: "leave"`, `queues: "passive"` or `arguments`.
    */
@@ -58,14 +58,14 @@ export interface DeprecatedOptions {
    */
   readonly delayExchange?: string;
   /**
-   * True delays publishes through the delay queues.
+   * If true, publishes are delayed through the delay queues.
    *
    * @deprecated Use `delay: "queues"`.
    */
   readonly delayQueues?: boolean;
 }
 
-/** Returns the options in their current spelling. */
+/** Returns the options with each deprecated option translated to its replacement. */
 export function currentOptions<Options extends DeprecatedOptions>(options: Options): Options {
   return respellOptions(options, {
     connection: (_, client) => ({ client }),
@@ -76,7 +76,7 @@ export function currentOptions<Options extends DeprecatedOptions>(options: Optio
       if (typeof value !== "object" || value === null) {
         refuseOption(name, value, "false, 'passive' or an object");
       }
-      // An object declares the work queues even without arguments.
+      // Even `declare: {}` means "always declare work queues", which `arguments` now selects.
       return { arguments: {}, ...checkOptions(value, { arguments: () => {} }, `${name}.`) };
     },
     delayExchange(name, exchange) {

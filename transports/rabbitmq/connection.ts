@@ -1,5 +1,12 @@
 /**
- * A connection to RabbitMQ: one that the transport dials and keeps up, or a ready one that the user gave.
+ * Manages a connection to RabbitMQ, and records why it is unavailable so that errors can name the
+ * real cause. There are three kinds of connection:
+ *
+ * - The transport's own. A `SupervisedConnection` _dials_ it (connects and logs in), and redials
+ *   with backoff after a loss.
+ * - A user's plain connection (the `client` option). Losing it is fatal.
+ * - A user's _recovering_ connection, created with amqplib's `recovery` option and recognized by
+ *   its `waitForConnect` method. It reconnects by itself until it gives up or the user closes it.
  *
  * @module
  */
@@ -23,9 +30,9 @@ import type { RabbitConnection } from "./client.ts";
 import { connectionError, isRefusedLogin } from "./errors.ts";
 import {
   cut,
+  isChannelGone,
   isClosedByOwner,
   isForeignProtocol,
-  isGone,
   isRefusedVhost,
   watchHeartbeats,
 } from "./internals.ts";
@@ -33,64 +40,65 @@ import { loginOf, type Node, type ResolvedOptions, targetOf } from "./options.ts
 import { refusalOf } from "./connecting/refusal_probe.ts";
 import type { RenewableConnection } from "./connecting/token_renewal.ts";
 
-/** Longest backoff between two dials, in milliseconds. Contract: Q15. */
+/** Maximum backoff between dials. A lost connection must be reopened. Contract: Q15. */
 const MAX_RECONNECT_DELAY_MS = 5_000;
-/** Longest wait for the broker's answer to a close, in milliseconds. */
+/** How long to wait for the broker to acknowledge a close. */
 const CLOSE_TIMEOUT_MS = 2_000;
-/** The same for a probe. */
+/** How long to wait for the broker to answer a liveness probe. */
 const PROBE_TIMEOUT_MS = 5_000;
 
 /** Options of a {@linkcode BrokerConnection}. */
 export interface BrokerConnectionOptions {
-  /** Dials, and gives up when the signal is aborted. */
+  /** Opens a connection. It must give up when the signal aborts. */
   dial(signal: AbortSignal): Promise<RabbitConnection>;
-  /** Timeout of one dial, the broker's first answers included, in milliseconds. */
+  /** Timeout for one dial, including the handshake. */
   readonly dialTimeoutMs: number;
-  /** Host and port, for the text of a timeout. */
+  /** Host and port, for the message of a timeout error. */
   readonly peer: string;
-  /** The ready connection of the user; the transport neither dials nor closes it. */
+  /** The user's existing connection. The transport neither dials nor closes it. */
   readonly given?: RabbitConnection | undefined;
-  /** Reads the time and waits. */
   readonly clock: Clock;
-  /** Jitter: a number of at least 0 and below 1. */
+  /** Returns a random number for jitter, at least 0 and below 1. */
   random(): number;
   /**
-   * Returns true when the next dial may use other credentials than a refused one, so that the refusal is
-   * not fatal.
+   * Returns true if the next dial may use fresh credentials, so that a refused login is not fatal.
    *
    * @default {"false"}
    */
   mayRelogin?(): boolean;
-  /** Called when the connection is up, and when it is lost. */
+  /** Called when the connection comes up, and when it is lost. */
   changed(up: boolean, error?: Error): void;
-  /** Called when the broker stops taking publishes, with its reason. */
+  /** Called when the broker starts to block publishes. */
   blocked(reason: string): void;
 }
 
-/** One connection, with the reason of its loss. */
+/** One connection to the broker, across all its reconnects. */
 export class BrokerConnection {
-  /** Returns true once after the process has stood still for so long that the connection may be dead. */
+  /**
+   * Returns true if the process was frozen for so long that the connection may have died unnoticed.
+   * The call resets the check, so each freeze is reported only once.
+   */
   hasThawed: () => boolean = () => false;
   readonly #options: BrokerConnectionOptions;
   readonly #supervised: SupervisedConnection<RabbitConnection>;
-  /** Lost connections whose sockets are still to be destroyed. */
+  /** Lost connections whose sockets will be destroyed after the next dial, or by `close`. */
   readonly #lostConnections: Set<RabbitConnection> = new Set();
+  /** The pending check of the user's connection, which concurrent calls of `open` share. */
   #opening: Promise<void> | undefined;
+  /** The latest connection error. It is cleared when the connection comes up. */
   #lastError: Error | undefined;
-  #blockedBecause: string | undefined;
-  /** True when the last dial failed for a reason that another dial does not change. */
+  #blockedReason: string | undefined;
+  /** True if the latest failure is one that retrying cannot fix. Cleared on a connect. */
   #isFatal = false;
-  /** True when a dial since the last loss failed in that way. */
-  #wasFatal = false;
-  /** True when the user's connection, which recovers by itself, does not any more. */
-  #ended = false;
-  /** True when the connection was up once. */
-  #wasUp = false;
-  /** The connection that close() is closing. */
+  /** True if any background redial since the last loss failed fatally. */
+  #hadFatalRedial = false;
+  /** True once the user's recovering connection has stopped reconnecting for good. */
+  #hasRecoveryStopped = false;
+  #hasEverConnected = false;
+  /** The connection that `close` is closing gracefully, which `#destroy` must leave alone. */
   #closing: RabbitConnection | undefined;
-  #unlisten: () => void = () => {};
+  #removeListeners: () => void = () => {};
 
-  /** @param options The dial and the listeners. */
   constructor(options: BrokerConnectionOptions) {
     this.#options = options;
     this.#supervised = new SupervisedConnection<RabbitConnection>({
@@ -98,114 +106,126 @@ export class BrokerConnection {
       random: () => options.random(),
       dialTimeoutMs: options.dialTimeoutMs,
       peer: options.peer,
-      // An operator has to correct the reason of a fatal refusal; calls fail at once meanwhile.
+      // Only an operator can fix a fatal refusal, so redial at the slowest rate. Meanwhile, calls
+      // fail immediately.
       reconnectDelayMs: (failures, random) =>
-        backOffMs(this.#wasFatal ? Infinity : failures + 1, random, MAX_RECONNECT_DELAY_MS),
+        backOffMs(this.#hadFatalRedial ? Infinity : failures + 1, random, MAX_RECONNECT_DELAY_MS),
       dial: (signal, lost) => this.#dial(signal, lost),
       destroy: (connection) => this.#destroy(connection),
-      emit: (event) => this.#onState(event),
+      emit: (event) => this.#onStateChange(event),
     });
   }
 
-  /** The connection that is up. */
+  /** The current connection, or undefined while it is down. */
   get connection(): RabbitConnection | undefined {
     return this.#supervised.current;
   }
 
-  /** Why the broker takes no publishes at the moment: it is short of memory or disk. */
+  /** Why the broker is blocking publishes (low memory or disk space), or undefined if it is not. */
   get blocked(): string | undefined {
-    return this.#blockedBecause;
+    return this.#blockedReason;
   }
 
-  /** Why there is no connection. */
+  /** An error that explains why there is no connection. */
   get outageError(): ConnectionError {
     return connectionError("reach RabbitMQ", this.#lastError ?? new Error("no connection"));
   }
 
-  /** True when there is no connection and another dial does not help. */
+  /** True if the connection is down for a reason that retrying cannot fix. */
   get lost(): boolean {
     return this.connection === undefined && this.#isFatal;
   }
 
-  /** The reason of an error: where it only says that its channel is gone, the reason of the lost connection. */
+  /**
+   * Returns the real cause of a failed call. When a connection is lost, amqplib may only report
+   * that the channel is closed, so such an error is replaced with the connection's own error.
+   *
+   * As a side effect, if the error shows that the user's recovering connection has stopped for
+   * good, the connection is marked as lost.
+   */
   explain(error: unknown): unknown {
-    if (this.connection !== undefined && this.#isOver(error)) {
-      this.#ended = true;
-      this.#givenLost(undefined);
+    if (this.connection !== undefined && this.#isRecoveryOver(error)) {
+      this.#hasRecoveryStopped = true;
+      this.#onUserConnectionLost(undefined);
     }
-    return isGone(error) && this.#lastError !== undefined ? this.#lastError : error;
+    return isChannelGone(error) && this.#lastError !== undefined ? this.#lastError : error;
   }
 
-  /** Calls the watcher at every change. */
+  /** Calls `watcher` whenever the connection's state changes, including blocked and unblocked. */
   watch(watcher: () => void): void {
     this.#supervised.watch(watcher);
   }
 
   /**
-   * Connects unless the connection is up.
+   * Connects, unless the connection is already up.
    *
-   * @throws {ConnectionError} when that fails; at once when the user's connection is lost for good.
+   * @throws {ConnectionError} if connecting fails, or immediately if the user's connection is lost
+   *   for good.
    */
   async open(): Promise<void> {
     if (this.connection !== undefined) return;
-    const { given } = this.#options;
-    if (given !== undefined) {
+    const { given: userConnection } = this.#options;
+    if (userConnection !== undefined) {
       if (this.#isFatal) throw this.outageError;
-      this.#opening ??= this.#openGiven(given).finally(() => this.#opening = undefined);
+      this.#opening ??= this.#adoptUserConnection(userConnection).finally(() =>
+        this.#opening = undefined
+      );
       return await this.#opening;
     }
     try {
       await this.#supervised.open();
     } catch (error) {
-      throw this.#failed(asError(error));
+      throw this.#recordDialFailure(asError(error));
     }
   }
 
-  /** Resolves when the connection has answered, or has been dropped. */
+  /**
+   * Checks that the connection is alive by opening and closing a channel, and drops it if there is
+   * no reply in time. A blocked connection is kept, because the broker has stopped reading from it.
+   */
   async probe(): Promise<void> {
     const { connection } = this;
     if (connection === undefined) return;
-    let isOver = false;
-    const asked = connection.createChannel().then((channel) => channel.close());
-    await sleep(this.#options.clock, PROBE_TIMEOUT_MS, asked.finally(() => isOver = true));
-    if (isOver || this.blocked !== undefined || connection !== this.connection) return;
+    let hasFinished = false;
+    const roundTrip = connection.createChannel().then((channel) => channel.close());
+    await sleep(this.#options.clock, PROBE_TIMEOUT_MS, roundTrip.finally(() => hasFinished = true));
+    if (hasFinished || this.blocked !== undefined || connection !== this.connection) return;
     this.#supervised.drop(new Error("no answer after the process had stood still"));
-    await asked.catch(() => {});
+    await roundTrip.catch(() => {});
   }
 
-  /** Disconnects; at the latest when `signal` is aborted, without the broker's answer. */
+  /** Disconnects. It stops waiting for the broker's reply on a timeout or when `signal` aborts. */
   async close(signal: AbortSignal | undefined): Promise<void> {
     const connection = this.#closing = this.#supervised.current;
-    this.#unlisten();
+    this.#removeListeners();
     this.#supervised.close();
-    this.#destroyLost();
+    this.#destroyLostConnections();
     if (connection === undefined || connection === this.#options.given) return;
     const closed = connection.close();
     const { clock } = this.#options;
-    // It rejects when the connection was lost in this moment.
-    await withTimeout(CLOSE_TIMEOUT_MS, clock, signal, (over) => firstOf(closed, over)).catch(
-      () => {},
-    );
+    // `closed` rejects if the connection is lost at this very moment.
+    await withTimeout(CLOSE_TIMEOUT_MS, clock, signal, (deadline) => firstOf(closed, deadline))
+      .catch(() => {});
     cut(connection);
   }
 
-  async #dial(signal: AbortSignal, lost: (cause: Error) => void): Promise<RabbitConnection> {
+  async #dial(signal: AbortSignal, onLost: (cause: Error) => void): Promise<RabbitConnection> {
     try {
       const connection = await this.#options.dial(signal);
       this.hasThawed = watchHeartbeats(connection);
-      this.#listen(connection, (error) => {
+      this.#addListeners(connection, (error) => {
         this.#lostConnections.add(connection);
-        lost(error ?? this.#lastError ?? new Error("the connection was closed"));
+        onLost(error ?? this.#lastError ?? new Error("the connection was closed"));
       });
       return connection;
     } finally {
-      // They have sent their last by now. The client ends its half of the socket alone, and a peer that
-      // does not answer never ends the other.
-      this.#destroyLost();
+      // By now, the lost connections have flushed their last frames. amqplib closes only its half
+      // of the socket, and an unresponsive peer would never close the other half.
+      this.#destroyLostConnections();
     }
   }
 
-  #destroyLost(): void {
+  #destroyLostConnections(): void {
     for (const connection of this.#lostConnections) cut(connection);
     this.#lostConnections.clear();
   }
@@ -214,122 +234,129 @@ export class BrokerConnection {
     if (connection !== this.#closing && !this.#lostConnections.has(connection)) cut(connection);
   }
 
-  #onState(event: ConnectionStateEvent): void {
+  #onStateChange(event: ConnectionStateEvent): void {
     if (event.code === "up") {
       this.#lastError = undefined;
       this.#isFatal = false;
-      this.#wasUp = true;
+      this.#hasEverConnected = true;
       this.#options.changed(true);
     } else if (event.code === "lost") {
-      this.#blockedBecause = undefined;
+      this.#blockedReason = undefined;
       this.#lastError = event.error;
-      this.#wasFatal = false;
+      this.#hadFatalRedial = false;
       this.#options.changed(false, event.error);
-    } else if (this.#failed(event.error).fatal) this.#wasFatal = true;
+    } else if (this.#recordDialFailure(event.error).fatal) this.#hadFatalRedial = true;
   }
 
-  /** Keeps the reason of a failed dial. */
-  #failed(error: Error): ConnectionError {
-    const failure = this.#failureOf(error);
+  /** Records a failed dial as the reason for the outage, and returns the classified error. */
+  #recordDialFailure(error: Error): ConnectionError {
+    const failure = this.#classifyDialError(error);
     this.#lastError = failure;
     this.#isFatal = failure.fatal;
     return failure;
   }
 
   /**
-   * A mistake in the name of the virtual host or in the rights on it shows at the first dial; later it is
-   * more likely that the virtual host is just coming up. The same holds for the handshake: a load
-   * balancer may answer while the broker is down, and a certificate can be renewed. A refused login is no
-   * mistake where the next dial asks for fresh credentials.
+   * Classifies a dial error. Some errors that are normally fatal count as temporary:
+   *
+   * - Virtual host, TLS and protocol errors, if the connection has been up before. A wrong setting
+   *   would have failed the first dial. It is now more likely that the virtual host is starting,
+   *   that a load balancer answers while the broker is down, or that a certificate needs renewing.
+   * - A refused login, if the next dial fetches fresh credentials.
    */
-  #failureOf(error: Error): ConnectionError {
+  #classifyDialError(error: Error): ConnectionError {
     const failure = connectionError("connect to RabbitMQ", error);
-    const passesLater = /\bvhost\b|does not speak/.test(failure.message) ||
+    const isTemporaryOnRedial = /\bvhost\b|does not speak/.test(failure.message) ||
       tlsFailure(asError(failure.cause)) !== undefined;
-    const passes = (this.#wasUp && passesLater) ||
+    const isTemporary = (this.#hasEverConnected && isTemporaryOnRedial) ||
       (isRefusedLogin(failure.message) && this.#options.mayRelogin?.() === true);
-    if (!failure.fatal || !passes) return failure;
+    if (!failure.fatal || !isTemporary) return failure;
     return new ConnectionError(failure.message, { cause: error, fatal: false });
   }
 
-  async #openGiven(given: RabbitConnection): Promise<void> {
+  async #adoptUserConnection(userConnection: RabbitConnection): Promise<void> {
     try {
-      if (given.waitForConnect !== undefined) await this.#firstConnect(given.waitForConnect());
-      // It may have ended before it got its listeners.
-      await (await given.createChannel()).close();
+      if (userConnection.waitForConnect !== undefined) {
+        await this.#awaitFirstConnect(userConnection.waitForConnect());
+      }
+      // The connection may have closed before our listeners are attached, so check that it works.
+      await (await userConnection.createChannel()).close();
     } catch (error) {
       this.#lastError = asError(error);
-      if (given.waitForConnect === undefined || this.#isOver(error)) this.#endGiven();
-      throw this.#failed(this.#lastError);
+      if (userConnection.waitForConnect === undefined || this.#isRecoveryOver(error)) {
+        this.#markUserConnectionDead();
+      }
+      throw this.#recordDialFailure(this.#lastError);
     }
-    this.#supervised.adopt(given);
+    this.#supervised.adopt(userConnection);
     if (this.connection === undefined) {
       throw new ConnectionError("Cannot connect to RabbitMQ: the transport is closed");
     }
-    this.#listen(given, (error) => this.#givenLost(error));
+    this.#addListeners(userConnection, (error) => this.#onUserConnectionLost(error));
   }
 
-  /** A client recovers by itself after its first connect; where that fails, it does not. */
-  async #firstConnect(connected: Promise<unknown>): Promise<void> {
+  /** A recovering connection only recovers after it has connected once, so a failure is final. */
+  async #awaitFirstConnect(connected: Promise<unknown>): Promise<void> {
     try {
       await connected;
     } catch (error) {
-      this.#ended = true;
+      this.#hasRecoveryStopped = true;
       throw error;
     }
   }
 
-  /** Returns true when a recovering client does not recover any more: its owner closed it, or it gave up. */
-  #isOver(error: unknown): boolean {
+  /** Returns true if the user has closed their recovering connection, or if it has given up. */
+  #isRecoveryOver(error: unknown): boolean {
     if (this.#options.given?.waitForConnect === undefined) return false;
-    return this.#ended || isClosedByOwner(error);
+    return this.#hasRecoveryStopped || isClosedByOwner(error);
   }
 
-  /** The user's connection does not recover. */
-  #endGiven(): void {
+  /** Records that the user's connection is lost for good, with an error that says why. */
+  #markUserConnectionDead(): void {
     this.#isFatal = true;
-    const why = messageOf(this.#lastError ?? "it was closed");
-    const hint = this.#ended ? "" : "; one made with 'recovery: true' reconnects";
+    const reason = messageOf(this.#lastError ?? "it was closed");
+    const hint = this.#hasRecoveryStopped ? "" : "; one made with 'recovery: true' reconnects";
     this.#lastError = new ConnectionError(
-      `Cannot use the connection that was given: ${why}${hint}`,
+      `Cannot use the connection that was given: ${reason}${hint}`,
       { fatal: true, cause: this.#lastError },
     );
   }
 
-  #listen(connection: RabbitConnection, close: (error?: Error) => void): void {
-    const error = (error: Error): void => void (this.#lastError = asError(error));
-    const blocked = (reason: string): void => {
-      this.#blockedBecause = reason;
+  #addListeners(connection: RabbitConnection, onClose: (error?: Error) => void): void {
+    const onError = (error: Error): void => void (this.#lastError = asError(error));
+    const onBlocked = (reason: string): void => {
+      this.#blockedReason = reason;
       this.#options.blocked(reason);
       this.#supervised.notify();
     };
-    const unblocked = (): void => {
-      this.#blockedBecause = undefined;
+    const onUnblocked = (): void => {
+      this.#blockedReason = undefined;
       this.#supervised.notify();
     };
-    const failed = (error: Error): void => {
+    const onReconnectFailed = (error: Error): void => {
       this.#lastError = asError(error);
-      this.#ended = true;
-      this.#endGiven();
+      this.#hasRecoveryStopped = true;
+      this.#markUserConnectionDead();
       this.#supervised.notify();
     };
     const listeners = {
-      error,
-      close,
-      blocked,
-      unblocked,
-      // Events of a client that recovers by itself.
+      error: onError,
+      close: onClose,
+      blocked: onBlocked,
+      unblocked: onUnblocked,
+      // Only a recovering connection emits these events.
       ...(this.#options.given?.waitForConnect === undefined ? {} : {
         connect: () => this.#supervised.adopt(connection),
-        disconnect: close,
-        "reconnect-failed": failed,
+        disconnect: onClose,
+        "reconnect-failed": onReconnectFailed,
       }),
     } as const;
-    this.#unlisten();
+    this.#removeListeners();
     for (const [event, listener] of Object.entries(listeners)) connection.on(event, listener);
-    this.#unlisten = (): void => {
+    this.#removeListeners = (): void => {
       for (const [event, listener] of Object.entries(listeners)) {
-        // A destroyed connection may emit one more error, which would end the process without a listener.
+        // Keep the error listener on our own connection. Once destroyed, it may emit one more
+        // error, which would crash the process if nothing listened.
         if (event !== "error" || this.#options.given !== undefined) {
           connection.removeListener(event, listener);
         }
@@ -337,24 +364,23 @@ export class BrokerConnection {
     };
   }
 
-  /** The user's connection is lost. */
-  #givenLost(error: Error | undefined): void {
+  #onUserConnectionLost(error: Error | undefined): void {
     const { connection } = this;
     if (connection === undefined) return;
     if (error !== undefined) this.#lastError = asError(error);
-    if (connection.waitForConnect === undefined || this.#ended) this.#endGiven();
+    if (connection.waitForConnect === undefined || this.#hasRecoveryStopped) {
+      this.#markUserConnectionDead();
+    }
     this.#supervised.drop(this.#lastError ?? new Error("the connection was closed"));
   }
 }
 
 /**
- * Dials. Without `noDelay` a small write that follows another waits 40 ms for the answer to the first on
- * Deno and Node.
+ * Connects to one node and logs in. It always sets `noDelay`, because otherwise, on Deno and Node,
+ * a small write waits 40 ms for the previous write to be acknowledged.
  *
- * @param options The login and the sockets.
- * @param node The peer.
- * @param signal Destroys the socket when it is aborted during the dial.
- * @param onLogin Gets the open connection, and the password that the broker accepted.
+ * @param signal Destroys the socket if it aborts during the dial.
+ * @param onLogin Called with the open connection and the password that the broker accepted.
  */
 export async function dial(
   options: ResolvedOptions,
@@ -370,8 +396,8 @@ export async function dial(
   const login = await loginOf(options, signal);
   const target = targetOf(options, node, login);
   const { hostname, port } = target;
-  // The client's types do not know the signal; it hands the socket whatever it gets.
-  const socket = {
+  // amqplib's types do not include `signal`, but it passes all these options on to the socket.
+  const socketOptions = {
     keepAlive: true,
     ...options.clientOptions,
     noDelay: true,
@@ -380,11 +406,11 @@ export async function dial(
   };
   const connecting: Promise<RabbitConnection & RenewableConnection> = amqp.connect(
     target as never,
-    socket as never,
+    socketOptions as never,
   );
   try {
     const connection = await firstOf(connecting, signal, () => {
-      // It may be up after its timeout.
+      // The connection may still come up after the abort, and nobody would use it.
       connecting.then(cut, () => {});
       throw new Error(`no answer from ${hostname}:${port}`);
     });
@@ -393,12 +419,13 @@ export async function dial(
   } catch (error) {
     const cause = asError(error ?? new Error("the connection ended while it was opened"));
     if (isRefusedVhost(cause)) {
-      // A failure of the probe must not take the place of the broker's refusal.
-      const why = await refusalOf(options, target, signal).catch(() => undefined);
-      throw new Error(why ?? "it did not open the virtual host", { cause });
+      // amqplib discards the broker's reason, so repeat the handshake to read it. If that fails,
+      // its error must not replace the broker's refusal.
+      const refusal = await refusalOf(options, target, signal).catch(() => undefined);
+      throw new Error(refusal ?? "it did not open the virtual host", { cause });
     }
     if (!isForeignProtocol(cause)) throw cause;
-    const why = `the server at ${hostname}:${port} does not speak AMQP 0-9-1: ${cause.message}`;
-    throw new Error(why, { cause });
+    const message = `the server at ${hostname}:${port} does not speak AMQP 0-9-1: ${cause.message}`;
+    throw new Error(message, { cause });
   }
 }

@@ -1,34 +1,33 @@
 /**
- * Classifies RabbitMQ errors, client errors and socket errors: transient or fatal, with a hint.
+ * Classifies errors from the broker, amqplib and the socket as temporary or fatal, and adds a hint
+ * on how to fix them. It also extracts details, such as limits, from the broker's error messages.
  *
  * @module
  */
 
 import { asError, ConnectionError, messageOf, tlsFailure } from "@bq/core/transport";
 
-/** One class of errors. */
-interface Known {
-  /** Matches name and text of the error. */
+interface ErrorRule {
+  /** Tested against the error's name, message and code. */
   readonly error: RegExp;
-  /** True when a retry does not help. Every other error passes, and is retried with backoff. */
+  /** True if retrying cannot help. Other errors are temporary, and are retried with backoff. */
   readonly fatal: boolean;
-  /** Advice to the user. */
+  /** Advice that is appended to the error message. */
   readonly hint?: string;
 }
 
-/** The broker's texts of a refused login. */
 const REFUSED_LOGIN = /Login was refused|login refused|user '.*' can only connect via localhost/i;
 
-/** The broker's texts of a queue whose node or process does not run. */
+/** Matches the broker's errors for a queue whose node or process is not running. */
 const QUEUE_DOWN =
   /home node '|is down or inaccessible|stopped by supervisor|has crashed|failed to perform operation/;
 
 /**
- * The first match counts; an error without a match passes. A lost connection is not in this table: the
- * connection emits `close`.
+ * The first matching rule wins, and an error that matches none is temporary. A lost connection
+ * needs no rule, because it is reported through the connection's `close` event.
  */
-const KNOWN: readonly Known[] = [
-  // Passing: another consumer has the queue, the broker is starting, or there are too many connections.
+const ERROR_RULES: readonly ErrorRule[] = [
+  // Temporary: the queue is in exclusive use, the broker is starting, or a limit is reached.
   {
     error: /in exclusive use|RESOURCE[-_]LOCKED/,
     fatal: false,
@@ -40,7 +39,7 @@ const KNOWN: readonly Known[] = [
     fatal: false,
     hint: "there are too many connections, channels, consumers or queues at the moment",
   },
-  // A TLS connection broke, or its peer is in trouble; the next one may work.
+  // A TLS connection broke, or the peer had an internal error. The next connection may work.
   { error: /ERR_SSL_\w*(UNEXPECTED_EOF|BAD_RECORD_MAC|INTERNAL_ERROR)/, fatal: false },
   // Fatal.
   {
@@ -93,7 +92,7 @@ const KNOWN: readonly Known[] = [
   },
   { error: /ERR_SSL/, fatal: true },
   { error: QUEUE_DOWN, fatal: false, hint: "the queue exists, and its node may be down" },
-  // Passing, and often a mistake.
+  // Often caused by a wrong setting, but mostly treated as temporary.
   {
     error: /^PermissionDenied:|\b(EPERM|EACCES)\b/,
     fatal: false,
@@ -118,78 +117,79 @@ const KNOWN: readonly Known[] = [
   },
 ];
 
-/** Advice for each failure of TLS; all are fatal before the first connection. */
+/** The hint for each kind of TLS failure. All are fatal until the first successful connect. */
 const TLS_HINTS = {
   certificate:
     "the certificate is not trusted: give its authority as 'clientOptions.ca', or the right name as 'clientOptions.servername'",
   noTls: "the port does not speak TLS: use amqp://, or the broker's TLS port, 5671 by default",
 } as const;
 
-/** The reply code of the broker; undefined where the error is not the broker's. */
+/** Returns the AMQP reply code, or undefined if the error did not come from the broker. */
 export function codeOf(error: unknown): number | undefined {
   const { code } = asError(error) as { code?: unknown };
   return typeof code === "number" ? code : undefined;
 }
 
-/** Returns true when the broker says that a queue does not exist. */
+/** Returns true if the broker reports that a queue does not exist. */
 export function isMissingQueue(error: unknown): boolean {
   return codeOf(error) === 404 && !isQueueDown(error);
 }
 
-/** Returns true when a queue exists and is out of reach. The broker gives that the code of a missing one. */
+/** Returns true if a queue exists but is unreachable. The broker reports that as a 404 too. */
 export function isQueueDown(error: unknown): boolean {
   return codeOf(error) === 404 && QUEUE_DOWN.test(asError(error).message);
 }
 
-/** Makes the error that the broker gives later for a queue that is out of reach. */
-export function queueDownError(why: string): Error {
-  return Object.assign(new Error(`the queue is down or inaccessible: ${why}`), { code: 404 });
+/** Creates an error like the one that the broker eventually sends for an unreachable queue. */
+export function queueDownError(reason: string): Error {
+  return Object.assign(new Error(`the queue is down or inaccessible: ${reason}`), { code: 404 });
 }
 
-/** Returns true when the broker has ended the connection because the type of a declared queue is turned off. */
+/** Returns true if the broker closed the connection because a declared queue type is disabled. */
 export function isDisabledType(error: unknown): boolean {
   return /Cannot declare a queue .* of type .*(disabled|not enabled)/.test(asError(error).message);
 }
 
-/** Returns true when the broker refused user and password. */
+/** Returns true if an error message says that the broker refused the login. */
 export function isRefusedLogin(text: string): boolean {
   return REFUSED_LOGIN.test(text);
 }
 
-/** The argument in which an existing queue differs from a declaration, where the error says that. */
+/** If a declaration conflicts with an existing queue, returns the argument that differs. */
 export function differingArgument(error: unknown): string | undefined {
   return /inequivalent arg '([^']+)'/.exec(asError(error).message)?.[1];
 }
 
-/** The `x-max-length` of a queue, where a declaration was refused because of it. */
+/** If a declaration conflicts with a queue's `x-max-length`, returns the queue's value. */
 export function differingMaxLength(error: unknown): number | undefined {
-  const said = /inequivalent arg 'x-max-length' .* current is (?:the value )?'(\d+)'/;
-  const limit = said.exec(asError(error).message)?.[1];
+  const pattern = /inequivalent arg 'x-max-length' .* current is (?:the value )?'(\d+)'/;
+  const limit = pattern.exec(asError(error).message)?.[1];
   return limit === undefined ? undefined : Number(limit);
 }
 
-/** The broker's `max_message_size` in bytes, where the error says that a body exceeds it. */
+/** If a body was refused as too large, returns the broker's `max_message_size` in bytes. */
 export function sizeLimitOf(error: Error | undefined): number | undefined {
-  const said = /message size \d+ is larger than (?:configured )?max size (\d+)/;
-  const limit = said.exec(error?.message ?? "")?.[1];
+  const pattern = /message size \d+ is larger than (?:configured )?max size (\d+)/;
+  const limit = pattern.exec(error?.message ?? "")?.[1];
   return limit === undefined ? undefined : Number(limit);
 }
 
 /**
- * Makes the error of a connection that cannot be used.
+ * Wraps an error in a `ConnectionError` that says whether it is fatal, and adds a hint if there is
+ * one. An existing `ConnectionError` is returned unchanged.
  *
- * @param doing The action that failed, for instance `receive from 'orders'`.
- * @param error The error of the client or the broker.
+ * @param action The action that failed, for instance `receive from 'orders'`.
+ * @param error The error from amqplib, the socket or the broker.
  */
-export function connectionError(doing: string, error: unknown): ConnectionError {
+export function connectionError(action: string, error: unknown): ConnectionError {
   if (error instanceof ConnectionError) return error;
   const cause = asError(error);
   const message = messageOf(cause).trim();
-  const said = `${cause.name}: ${message} ${(cause as { code?: unknown }).code ?? ""}`;
-  const tls = tlsFailure(cause);
-  const { fatal = false, hint } = tls !== undefined
-    ? { fatal: true, hint: TLS_HINTS[tls] }
-    : KNOWN.find((known) => known.error.test(said)) ?? {};
-  const what = hint === undefined ? message : `${message}; ${hint}`;
-  return new ConnectionError(`Cannot ${doing}: ${what}`, { cause, fatal });
+  const searchText = `${cause.name}: ${message} ${(cause as { code?: unknown }).code ?? ""}`;
+  const tlsProblem = tlsFailure(cause);
+  const { fatal = false, hint } = tlsProblem !== undefined
+    ? { fatal: true, hint: TLS_HINTS[tlsProblem] }
+    : ERROR_RULES.find((rule) => rule.error.test(searchText)) ?? {};
+  const description = hint === undefined ? message : `${message}; ${hint}`;
+  return new ConnectionError(`Cannot ${action}: ${description}`, { cause, fatal });
 }

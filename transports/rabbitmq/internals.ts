@@ -1,6 +1,7 @@
 /**
- * The members and error texts of amqplib that its makers do not document. Tested with amqplib 2.3 and 2.4. Each use
- * checks for the member and has a fallback, so other versions work too.
+ * Isolates the transport's use of amqplib's undocumented members and error messages. It is tested
+ * with amqplib 2.3 and 2.4. Each use checks that the member exists and has a fallback, so that
+ * other versions work too.
  *
  * @module
  */
@@ -9,70 +10,75 @@ import { asError, systemClock, untilSilent } from "@bq/core/transport";
 import type { Socket } from "node:net";
 import type { RabbitChannel, RabbitConnection } from "./client.ts";
 
-/** The protocol's connection inside the client's. A connection that recovers by itself does not show it. */
-interface Inner {
+/** amqplib's protocol-level connection. It is hidden if the `recovery` option is in use. */
+interface InnerConnection {
   readonly stream?: Partial<Pick<Socket, "destroy" | "once" | "bytesRead">>;
-  /** The interval that both sides have agreed on, in seconds. */
+  /** The negotiated heartbeat interval, in seconds. */
   readonly heartbeat?: number;
   readonly serverProperties?: { readonly version?: unknown };
 }
 
-function innerOf(connection: RabbitConnection | undefined): Inner {
-  return (connection as { connection?: Inner } | undefined)?.connection ?? {};
+function innerConnectionOf(connection: RabbitConnection | undefined): InnerConnection {
+  return (connection as { connection?: InnerConnection } | undefined)?.connection ?? {};
 }
 
 /**
- * Destroys the socket of a connection. A broker that does not answer a close would keep the process alive until
- * its heartbeat is missed. Where the socket cannot be reached, the connection is closed in the documented way.
+ * Destroys a connection's socket. Otherwise, a broker that does not answer a close would keep the
+ * process alive until a heartbeat is missed. Falls back to `close` if the socket is not accessible.
  */
 export function cut(connection: RabbitConnection): void {
-  const { stream } = innerOf(connection);
+  const { stream } = innerConnectionOf(connection);
   if (stream?.destroy === undefined) connection.close().catch(() => {});
   else stream.destroy(new Error("the connection was destroyed"));
 }
 
 /**
- * Destroys a socket that is silent for two heartbeat intervals. The client alone can take three to notice that.
+ * Destroys the socket once it has received nothing for two heartbeat intervals. On its own, amqplib
+ * can take three intervals to notice.
  *
- * @returns A function that tells if the process has stood still for an interval since its last call.
+ * @returns A function that reports whether the process was frozen for more than an interval, as on
+ *   a serverless platform. It returns true only once for each freeze.
  */
 export function watchHeartbeats(connection: RabbitConnection): () => boolean {
-  const { stream, heartbeat } = innerOf(connection);
+  const { stream, heartbeat } = innerConnectionOf(connection);
   if (!heartbeat || !stream?.bytesRead) return () => false;
   const closed = new AbortController();
   stream.once?.("close", () => closed.abort());
-  // The time of day runs on while a machine sleeps.
-  let awakeAtMs = systemClock.now();
-  const hasStoodStill = (): boolean => systemClock.now() - awakeAtMs > 1_000 * heartbeat;
+  // Use wall-clock time, because it keeps advancing while the machine is suspended.
+  let lastAwakeAtMs = systemClock.now();
+  const wasFrozen = (): boolean => systemClock.now() - lastAwakeAtMs > 1_000 * heartbeat;
   void untilSilent(systemClock, 2_000 * heartbeat, () => {
-    if (!hasStoodStill()) awakeAtMs = systemClock.now();
+    // This runs periodically. After a freeze, keep the old time until the caller has seen it.
+    if (!wasFrozen()) lastAwakeAtMs = systemClock.now();
     return stream.bytesRead!;
-  }, closed.signal).then((silent) => silent && stream.destroy?.(new Error("Heartbeat timeout")));
+  }, closed.signal).then((isSilent) =>
+    isSilent && stream.destroy?.(new Error("Heartbeat timeout"))
+  );
   return () => {
-    const answer = hasStoodStill();
-    if (answer) awakeAtMs = systemClock.now();
-    return answer;
+    const hasThawed = wasFrozen();
+    if (hasThawed) lastAwakeAtMs = systemClock.now();
+    return hasThawed;
   };
 }
 
-/** Returns the broker's version, or undefined where the connection does not show it. */
+/** Returns the broker's version, or undefined if the connection does not expose it. */
 export function brokerVersionOf(connection: RabbitConnection | undefined): string | undefined {
-  const version = innerOf(connection).serverProperties?.version;
+  const version = innerConnectionOf(connection).serverProperties?.version;
   return typeof version === "string" ? version : undefined;
 }
 
-/** The transactions of a channel. */
+/** A channel's AMQP transaction methods, which amqplib's public API does not offer. */
 export interface Transactions {
-  /** Makes all further settles wait for a commit. */
+  /** Starts transaction mode, in which acks and nacks take effect only at a commit. */
   select(): Promise<unknown>;
   commit(): Promise<unknown>;
 }
 
-/** The numbers of `tx.select` and `tx.commit` in the protocol. That of each answer is one more. */
+/** AMQP method ids, as `class << 16 | method`. The id of each reply is one higher. */
 const TX_SELECT = 90 << 16 | 10;
 const TX_COMMIT = 90 << 16 | 20;
 
-/** Returns the transactions of a channel, or undefined where the client cannot send a method by its number. */
+/** Returns a channel's transaction methods, or undefined if amqplib cannot send a method by id. */
 export function transactionsOf(channel: RabbitChannel): Transactions | undefined {
   const { rpc } = channel as {
     rpc?(method: number, fields: object, answer: number): Promise<unknown>;
@@ -82,34 +88,34 @@ export function transactionsOf(channel: RabbitChannel): Transactions | undefined
   return { select: () => call(TX_SELECT), commit: () => call(TX_COMMIT) };
 }
 
-/** Returns true when the broker refused a publish. Any other error of a confirmation counts as uncertain. */
+/** Returns true if the broker nacked a publish. After other errors, the outcome is uncertain. */
 export function isNack({ message }: Error): boolean {
   return /nacked/.test(message);
 }
 
-/** Returns true when the client refused a call on a closed channel or connection, so that nothing was sent. */
+/** Returns true if amqplib sent nothing, because the channel or connection was already closed. */
 export function isClosedChannelError(error: unknown): boolean {
   return asError(error).name === "IllegalOperationError";
 }
 
-/** Returns true when an error only says that its channel is closed. */
-export function isGone(error: unknown): boolean {
+/** Returns true if an error says only that the channel is closed, and not why. */
+export function isChannelGone(error: unknown): boolean {
   return isClosedChannelError(error) ||
     /^channel (ended|closed|closing)/i.test(asError(error).message);
 }
 
-/** Returns true when the owner has closed a connection that recovers by itself. */
+/** Returns true if the user has closed a connection that has the `recovery` option. */
 export function isClosedByOwner(error: unknown): boolean {
   return asError(error).message === "Connection closed";
 }
 
-/** Returns true when the first answer of a server does not follow the protocol. */
+/** Returns true if the server's first reply is not valid AMQP 0-9-1. */
 export function isForeignProtocol({ message }: Error): boolean {
   return /^(Invalid frame|Unknown frame type|Frame size \d+ exceeds|Frame on channel != 0)/
     .test(message);
 }
 
-/** Returns true when the broker accepted the login and then refused the virtual host. */
+/** Returns true if the broker accepted the login, but then refused the virtual host. */
 export function isRefusedVhost({ message }: Error): boolean {
   return /Expected ConnectionOpenOk/.test(message);
 }

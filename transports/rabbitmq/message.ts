@@ -1,6 +1,15 @@
 /**
- * The native form of a RabbitMQ message: its properties and headers, made of the body or copied from the delivery that
- * it continues.
+ * Builds the AMQP properties of outgoing messages, and converts incoming messages to deliveries.
+ *
+ * The wire contract, whose rules `Contract:` cites, copies some fields of the JSON body into
+ * properties and headers. Those fields are the body's _projection_. Headers come in three kinds:
+ *
+ * - _Contract headers_ hold the projection and the delay.
+ * - _Broker headers_ mean something to RabbitMQ, and are normally removed before a republish.
+ * - _Foreign headers_ are all others. Handlers see them, and they survive a republish.
+ *
+ * A message is republished as a _copy_ on the same queue (to retry or requeue it), as a _record_ on
+ * the dead-letter queue, or when it is moved. Each case has its own `…Properties` function.
  *
  * @module
  */
@@ -20,8 +29,8 @@ import {
 import type { RabbitHeaders, RabbitMessage, RabbitProperties } from "./client.ts";
 import { routedToOf } from "./routed_to.ts";
 
-/** Headers of the contract. Contract: Q1, Q5. */
-const CONTRACT: ReadonlySet<string> = /* @__PURE__ */ new Set([
+/** The headers that the contract defines for the projection and for delays. Contract: Q1, Q5. */
+const CONTRACT_HEADERS: ReadonlySet<string> = /* @__PURE__ */ new Set([
   "x-attempts",
   "x-schema-version",
   "x-source-lang",
@@ -29,35 +38,34 @@ const CONTRACT: ReadonlySet<string> = /* @__PURE__ */ new Set([
 ]);
 
 /**
- * Headers with a meaning for the broker. `CC` and `BCC` would send a copy to more queues. A message with the
- * broker's own `x-death` counts as a cycle, and is dropped, when a delay queue sends it to a queue of that
- * record.
- * `bq-deliveries` continues the broker's count on a copy, and is treated like that count.
- * `bq-routed-to` continues the broker's route, and is set again on each copy.
+ * Matches the broker headers. `CC` and `BCC` would route a copy to additional queues. If a copy
+ * kept `x-death`, and a delay queue then sent it to a queue listed there, the broker would drop it
+ * as a dead-letter cycle.
+ *
+ * Two of our own headers are treated alike: `bq-deliveries` carries the broker's delivery count
+ * over to a copy, and `bq-routed-to` carries the route, and is set again on each copy.
  */
-const BROKER =
+const BROKER_HEADERS =
   /^(CC|BCC|x-death|x-(first|last)-death-.*|x-delivery-count|x-acquired-count|bq-(deliveries|routed-to))$/;
 
 /** The headers in which the broker records why it has dead-lettered a message. */
-const DEATHS = /^x-(death$|(first|last)-death-)/;
-const DELAY_QUEUE = /\.delay\.[0-9]+$/;
+const DEATH_HEADERS = /^x-(death$|(first|last)-death-)/;
+const DELAY_QUEUE_SUFFIX = /\.delay\.[0-9]+$/;
 
-/** Longest text of a property, in bytes of UTF-8. */
-const MAX_PROPERTY = 255;
+/** Maximum length of a string property (an AMQP short string), in UTF-8 bytes. */
+const MAX_PROPERTY_BYTES = 255;
 
 const encoder = new TextEncoder();
 
-/** Returns true when a header is the contract's. */
-export function isContract(name: string): boolean {
-  return CONTRACT.has(name);
+export function isContractHeader(name: string): boolean {
+  return CONTRACT_HEADERS.has(name);
 }
 
-/** Returns true when a header is neither the contract's nor the broker's. */
+/** Returns true for a header name that belongs to neither the contract nor the broker. */
 export function isForeign(name: string): boolean {
-  return name !== "" && !CONTRACT.has(name) && !BROKER.test(name);
+  return name !== "" && !CONTRACT_HEADERS.has(name) && !BROKER_HEADERS.test(name);
 }
 
-/** Native headers without those of the contract and of the broker. */
 function foreignHeaders(headers: RabbitHeaders | undefined): Record<string, unknown> {
   const foreign: Record<string, unknown> = Object.create(null);
   for (const name of Object.keys(headers ?? {})) {
@@ -67,8 +75,8 @@ function foreignHeaders(headers: RabbitHeaders | undefined): Record<string, unkn
 }
 
 /**
- * Foreign headers as texts, as handlers see them. Tables, lists and null have no text; a copy carries them
- * nevertheless.
+ * Returns the foreign headers as strings, which is how handlers see them. Tables, arrays and null
+ * have no string form and are left out, though a copy of the message still carries them.
  */
 export function textHeaders(headers: RabbitHeaders | undefined): HeaderCarrier {
   let texts: Record<string, string> | undefined;
@@ -95,20 +103,20 @@ function textOf(value: unknown): string {
 }
 
 /**
- * Returns true when a message shows that its queue counts deliveries. After a `basic.nack`, RabbitMQ 4.3 sets
- * `x-acquired-count` alone.
+ * Returns true if the headers show that the message's queue counts deliveries. After a
+ * `basic.nack`, RabbitMQ 4.3 sets only `x-acquired-count`.
  */
 export function isCounted(headers: RabbitHeaders | undefined): boolean {
   return isNumber(headers?.["x-delivery-count"]) || isNumber(headers?.["x-acquired-count"]);
 }
 
-/** The broker's count towards its delivery limit; 0 where it does not count. */
+/** Returns the count that the broker compares with its delivery limit, or 0 if there is none. */
 export function deliveriesOf(headers: RabbitHeaders | undefined): number {
   const count = headers?.["x-delivery-count"];
   return isNumber(count) ? Number(count) : 0;
 }
 
-/** The count of earlier deliveries with those that ended in a `basic.nack`; 0 before RabbitMQ 4.3. */
+/** Returns the number of earlier deliveries, including nacked ones. It is 0 before RabbitMQ 4.3. */
 export function acquiredCountOf({ fields, properties }: RabbitMessage): number {
   const count = properties.headers?.["x-acquired-count"];
   return fields.redelivered && isNumber(count) ? Number(count) : 0;
@@ -118,7 +126,7 @@ function isNumber(value: unknown): boolean {
   return typeof value === "number" || typeof value === "bigint";
 }
 
-/** The count beside the body, where there is one. Contract: Q7. */
+/** Reads `x-attempts`, which stands in for the count of an undecodable body. Contract: Q7. */
 export function attemptsOf(headers: RabbitHeaders | undefined): number | undefined {
   const value = headers?.["x-attempts"];
   const count = typeof value === "string" && /^[0-9]{1,15}$/.test(value) ? Number(value) : value;
@@ -126,35 +134,35 @@ export function attemptsOf(headers: RabbitHeaders | undefined): number | undefin
 }
 
 /**
- * Header tables of new messages without foreign headers, by their values. The client makes each table the
- * prototype of another object, which is costly the first time.
+ * A cache of header tables for new messages that have no foreign headers, keyed by their values.
+ * amqplib uses each table as the prototype of another object, which is slow the first time.
  */
 export type KnownHeaders = Map<string, RabbitHeaders>;
 
-/** Most tables; there are few languages. */
-const MAX_KNOWN = 32;
+/** A small cache is enough, because there are few source languages. */
+const MAX_CACHED_TABLES = 32;
 
 /**
- * Makes properties and headers of a new message. A text that is too long for its property is in the body
- * alone. Contract: Q1, Q2, Q4, G4, G5.
+ * Builds the properties of a new message from its projection. A value that is empty or too long for
+ * its property is left out, and so is the projection of an undecodable body. Integers stay
+ * integers. Contract: Q1, Q2, Q4, G4, G5.
  *
- * @param body The body.
- * @param extraHeaders Foreign headers; the contract's win.
- * @param known Tables of earlier messages.
- * @param canonical True when this library encoded the body.
- * @returns The properties for amqplib.
+ * @param extraHeaders Foreign headers. Contract headers take precedence over them.
+ * @param canonical True if this library encoded the body.
  */
 export function newProperties(
   body: Uint8Array,
   extraHeaders: RabbitHeaders | undefined,
-  known: KnownHeaders,
+  headerCache: KnownHeaders,
   canonical: boolean = false,
 ): RabbitProperties {
   const projection = projectionOf(body, canonical);
-  const isPlain = projection !== null && (extraHeaders === undefined || isEmpty(extraHeaders));
-  return slots(
+  const isCacheable = projection !== null && (extraHeaders === undefined || isEmpty(extraHeaders));
+  return projectedProperties(
     projection,
-    isPlain ? plainHeaders(projection, known) : allHeaders(projection, extraHeaders),
+    isCacheable
+      ? cachedContractHeaders(projection, headerCache)
+      : allHeaders(projection, extraHeaders),
   );
 }
 
@@ -163,13 +171,13 @@ function isEmpty(headers: RabbitHeaders): boolean {
   return true;
 }
 
-function plainHeaders(projection: Projection, known: KnownHeaders): RabbitHeaders {
+function cachedContractHeaders(projection: Projection, headerCache: KnownHeaders): RabbitHeaders {
   const { attempts, schemaVersion, lang } = projection;
   const key = `${attempts} ${schemaVersion} ${lang}`;
-  let headers = known.get(key);
+  let headers = headerCache.get(key);
   if (headers === undefined) {
     headers = contractHeaders(projection);
-    if (known.size < MAX_KNOWN) known.set(key, headers);
+    if (headerCache.size < MAX_CACHED_TABLES) headerCache.set(key, headers);
   }
   return headers;
 }
@@ -183,13 +191,13 @@ function allHeaders(
 }
 
 /**
- * Makes properties of a copy for the same queue: every property of the original, over those that the body
- * projects; only the count changes. Contract: Q8, Q11, G9a, G50.
+ * Builds the properties of a copy that retries or releases a message on the same queue. The
+ * original's properties override the projection, and its foreign headers are kept, so only the
+ * attempt count changes. Contract: Q8, Q11, G9a, G50.
  *
- * @param original The message that is continued.
- * @param body The body of the copy.
- * @param attempts The new `x-attempts`; when absent, it stays.
- * @param user User of the connection; the broker refuses any other `user_id`.
+ * @param body The copy's body.
+ * @param attempts The new `x-attempts`, or undefined to keep the original's.
+ * @param user The connection's user. The broker refuses any other `user_id`.
  */
 export function copyProperties(
   { properties }: RabbitMessage,
@@ -198,53 +206,56 @@ export function copyProperties(
   user: string | undefined,
 ): RabbitProperties {
   const projection = projectionOf(body);
-  const old = properties.headers ?? {};
-  const headers = foreignHeaders(old);
+  const originalHeaders = properties.headers ?? {};
+  const headers = foreignHeaders(originalHeaders);
   for (const name of ["x-schema-version", "x-source-lang"]) {
-    if (Object.hasOwn(old, name)) headers[name] = old[name];
+    if (Object.hasOwn(originalHeaders, name)) headers[name] = originalHeaders[name];
   }
   if (projection !== null) Object.assign(headers, contractHeaders(projection));
-  const count = attempts ?? attemptsOf(old);
+  const count = attempts ?? attemptsOf(originalHeaders);
   if (count !== undefined) headers["x-attempts"] = count;
-  return { ...slots(projection, headers), ...carried(properties, user), headers };
+  return {
+    ...projectedProperties(projection, headers),
+    ...inheritedProperties(properties, user),
+    headers,
+  };
 }
 
 /**
- * Makes properties of a dead-letter record: the whole projection of the record over the properties of the
- * original. It does not expire, and its headers have no replay marker. Contract: Q14, G9a.
- *
- * @param original The message that failed for good.
- * @param settlement The record and its reason.
+ * Builds the properties of a dead-letter record. The record's full projection overrides the
+ * original's properties. The record never expires, and keeps every foreign header except the replay
+ * marker. Contract: Q14, G9a.
  */
 export function recordProperties(
   { properties }: RabbitMessage,
   { record, reason }: Pick<Extract<Settlement, { kind: "deadLetter" }>, "record" | "reason">,
 ): RabbitProperties {
   const projection = projectionOf(record);
-  // recordHeaders() reads names alone, so values of other types are safe.
+  // The cast is safe, because `recordHeaders` looks only at header names.
   const foreign = foreignHeaders(properties.headers) as Record<string, string>;
   const headers: Record<string, unknown> = { ...recordHeaders(foreign) };
-  const beside = attemptsOf(properties.headers);
-  const counted = reconcile(null, beside === undefined ? {} : { beside });
+  const headerAttempts = attemptsOf(properties.headers);
+  const clampedAttempts = reconcile(
+    null,
+    headerAttempts === undefined ? {} : { beside: headerAttempts },
+  );
   if (projection === null) {
-    if (beside !== undefined) headers["x-attempts"] = counted;
+    if (headerAttempts !== undefined) headers["x-attempts"] = clampedAttempts;
   } else {
-    // A poison body may claim another count, which does not count. Contract: Q11, G14.
-    const attempts = reason === "poison" ? counted : projection.attempts;
+    // A poison (invalid) body may contain a count, but only the header counts. Contract: Q11, G14.
+    const attempts = reason === "poison" ? clampedAttempts : projection.attempts;
     Object.assign(headers, contractHeaders({ ...projection, attempts }));
   }
-  const said = onlySet(slots(projection, headers));
-  return { ...carried(properties, undefined), ...said, expiration: undefined };
+  const projected = withoutUndefined(projectedProperties(projection, headers));
+  return { ...inheritedProperties(properties, undefined), ...projected, expiration: undefined };
 }
 
 /**
- * Makes properties of a message that continues another one on another queue: a new projection over the
- * properties of the original. Contract: G9a.
+ * Builds the properties of a message that is moved to another queue. The new body's projection
+ * overrides the original's properties, and foreign headers are kept. Contract: G9a.
  *
- * @param original The message that is continued.
- * @param body The new body.
- * @param extraHeaders Foreign headers over those of the original.
- * @param user User of the connection.
+ * @param extraHeaders Foreign headers that override the original's. An empty string removes one.
+ * @param user The connection's user. The broker refuses any other `user_id`.
  */
 export function continuedProperties(
   { properties }: Pick<RabbitMessage, "properties">,
@@ -254,13 +265,14 @@ export function continuedProperties(
 ): RabbitProperties {
   const foreign = { ...foreignHeaders(properties.headers), ...extraHeaders };
   for (const name in extraHeaders) if (extraHeaders[name] === "") delete foreign[name];
-  const said = onlySet(newProperties(body, foreign, new Map()));
-  return { ...carried(properties, user), ...said };
+  const projected = withoutUndefined(newProperties(body, foreign, new Map()));
+  return { ...inheritedProperties(properties, user), ...projected };
 }
 
 /**
- * Makes properties as they came, for a message that is put back unchanged and persistent. It keeps the broker's record of its
- * deaths, as it would have on its queue. Those in a delay queue alone are no record of a failure.
+ * Builds the properties of a message that is put back unchanged, except that it becomes persistent.
+ * It keeps its `x-death` headers, as if it had stayed on its queue. They are dropped if they only
+ * record a wait in a delay queue, which is not a failure.
  */
 export function verbatimProperties(
   { properties }: Pick<RabbitMessage, "properties">,
@@ -268,7 +280,7 @@ export function verbatimProperties(
 ): RabbitProperties {
   const copy = { ...returnedProperties(properties, user), deliveryMode: 2 };
   if (deathOf(properties.headers) === undefined) return copy;
-  const deaths = Object.entries(properties.headers!).filter(([name]) => DEATHS.test(name));
+  const deaths = Object.entries(properties.headers!).filter(([name]) => DEATH_HEADERS.test(name));
   return { ...copy, headers: { ...copy.headers, ...Object.fromEntries(deaths) } };
 }
 
@@ -276,15 +288,16 @@ export function verbatimProperties(
 export function deathOf(headers: RabbitHeaders | undefined): RabbitHeaders | undefined {
   const deaths = headers?.["x-death"];
   if (!Array.isArray(deaths)) return undefined;
-  return deaths.find((death) => typeof death?.queue === "string" && !DELAY_QUEUE.test(death.queue));
+  return deaths.find((death) =>
+    typeof death?.queue === "string" && !DELAY_QUEUE_SUFFIX.test(death.queue)
+  );
 }
 
 /**
- * Makes properties of a copy that is returned unhandled: every property and every header as it came, without
- * the headers with a meaning for the broker. Contract: G49.
+ * Builds the properties of a copy that requeues an unhandled message. It must go back unchanged, so
+ * it keeps its properties and all headers except the broker headers. Contract: G49.
  *
- * @param properties Properties of the message.
- * @param user User of the connection; the broker refuses any other `user_id`.
+ * @param user The connection's user. The broker refuses any other `user_id`.
  */
 export function returnedProperties(
   properties: RabbitProperties,
@@ -292,22 +305,25 @@ export function returnedProperties(
 ): RabbitProperties {
   const headers = withoutBrokerHeaders(properties);
   const { deliveryMode } = properties;
-  return onlySet({ deliveryMode, ...carried(properties, user), headers });
+  return withoutUndefined({ deliveryMode, ...inheritedProperties(properties, user), headers });
 }
 
 function withoutBrokerHeaders({ headers = {} }: RabbitProperties): RabbitHeaders {
-  return Object.fromEntries(Object.entries(headers).filter(([name]) => !BROKER.test(name)));
+  return Object.fromEntries(Object.entries(headers).filter(([name]) => !BROKER_HEADERS.test(name)));
 }
 
-function slots(projection: Projection | null, headers: RabbitHeaders): RabbitProperties {
+function projectedProperties(
+  projection: Projection | null,
+  headers: RabbitHeaders,
+): RabbitProperties {
   return {
     contentType: "application/json",
     contentEncoding: "utf-8",
     deliveryMode: 2,
     appId: "babelqueue",
-    type: short(projection?.urn),
-    correlationId: short(projection?.traceId),
-    messageId: short(projection?.messageId),
+    type: asShortString(projection?.urn),
+    correlationId: asShortString(projection?.traceId),
+    messageId: asShortString(projection?.messageId),
     headers,
   };
 }
@@ -320,75 +336,96 @@ function contractHeaders({ attempts, schemaVersion, lang }: Projection): RabbitH
   };
 }
 
-/** Properties of the original that every continuation carries. Contract: the persistent mode of Q1. */
-function carried(properties: RabbitProperties, user: string | undefined): RabbitProperties {
+/**
+ * Returns the properties that a republished message inherits from the original. `deliveryMode` is
+ * not among them, because the contract makes messages persistent. Contract: Q1.
+ */
+function inheritedProperties(
+  properties: RabbitProperties,
+  user: string | undefined,
+): RabbitProperties {
   const { priority, timestamp, userId, headers } = properties;
-  return onlySet({
-    contentType: short(properties.contentType),
-    contentEncoding: short(properties.contentEncoding),
-    type: short(properties.type),
-    correlationId: short(properties.correlationId),
-    messageId: short(properties.messageId),
-    appId: short(properties.appId),
-    replyTo: short(properties.replyTo),
-    expiration: short(properties.expiration ?? expirationBeforeDelay(headers)),
-    userId: short(userId === user ? userId : undefined),
+  return withoutUndefined({
+    contentType: asShortString(properties.contentType),
+    contentEncoding: asShortString(properties.contentEncoding),
+    type: asShortString(properties.type),
+    correlationId: asShortString(properties.correlationId),
+    messageId: asShortString(properties.messageId),
+    appId: asShortString(properties.appId),
+    replyTo: asShortString(properties.replyTo),
+    expiration: asShortString(properties.expiration ?? expirationBeforeDelay(headers)),
+    userId: asShortString(userId === user ? userId : undefined),
     priority,
-    // A larger timestamp lost digits when it was read, and the client cannot write it.
+    // A timestamp beyond the safe range lost digits when it was read, and amqplib cannot encode it.
     timestamp: Number.isSafeInteger(timestamp) ? timestamp : undefined,
   });
 }
 
-/** Removes undefined properties, so that a spread over others keeps those. */
-function onlySet(properties: RabbitProperties): RabbitProperties {
+/** Removes undefined properties, so that they do not overwrite other values in a spread. */
+function withoutUndefined(properties: RabbitProperties): RabbitProperties {
   return Object.fromEntries(
     Object.entries(properties).filter(([, value]) => value !== undefined),
   );
 }
 
-/** Reads the expiration from `x-death`, where a delay queue has moved it. */
+/** Recovers `expiration` from `x-death`, where the broker puts it on leaving a delay queue. */
 function expirationBeforeDelay(headers: RabbitHeaders | undefined): string | undefined {
   const deaths = headers?.["x-death"];
-  const last: unknown = Array.isArray(deaths) ? deaths[0] : undefined;
-  if (typeof last !== "object" || last === null) return undefined;
-  const death = last as Readonly<Record<string, unknown>>;
+  const latestEntry: unknown = Array.isArray(deaths) ? deaths[0] : undefined;
+  if (typeof latestEntry !== "object" || latestEntry === null) return undefined;
+  const death = latestEntry as Readonly<Record<string, unknown>>;
   const queue = String(death["queue"]);
-  const before = death["original-expiration"];
-  return DELAY_QUEUE.test(queue) && typeof before === "string" ? before : undefined;
+  const originalExpiration = death["original-expiration"];
+  return DELAY_QUEUE_SUFFIX.test(queue) && typeof originalExpiration === "string"
+    ? originalExpiration
+    : undefined;
 }
 
-/** Returns a text that fits into a property; undefined for an empty or a longer one. */
-function short(value: string | null | undefined): string | undefined {
+/** Returns `value` if it fits in a string property, or undefined if it is empty or too long. */
+function asShortString(value: string | null | undefined): string | undefined {
   if (value === undefined || value === null || value === "") return undefined;
-  // No character of UTF-16 takes more than three bytes.
-  if (value.length * 3 <= MAX_PROPERTY) return value;
-  return encoder.encode(value).length <= MAX_PROPERTY ? value : undefined;
+  // A UTF-16 code unit takes at most three bytes in UTF-8, so a short value needs no encoding.
+  if (value.length * 3 <= MAX_PROPERTY_BYTES) return value;
+  return encoder.encode(value).length <= MAX_PROPERTY_BYTES ? value : undefined;
 }
 
-/** Makes the delivery of a message. The count beside the body is for a body that cannot be read. Contract: Q7. */
+/**
+ * Converts a received message to a delivery. `counting.beside` reports the `x-attempts` header,
+ * which the worker uses only if the body cannot be decoded. Contract: Q7.
+ */
 export function deliveryOf(queue: string, message: RabbitMessage): Delivery {
   const { content, properties } = message;
   const routedTo = routedToOf(queue, message);
-  const beside = attemptsOf(properties.headers);
+  const headerAttempts = attemptsOf(properties.headers);
   return {
     queue,
     body: new Uint8Array(content.buffer, content.byteOffset, content.byteLength),
     headers: textHeaders(properties.headers),
-    counting: beside === undefined ? {} : { beside },
+    counting: headerAttempts === undefined ? {} : { beside: headerAttempts },
     ...(routedTo !== undefined && { routedTo }),
   };
 }
 
-/** Properties with fewer headers, for headers that cannot be written again: first all texts and those of the contract, then the contract's and `bq-routed-to` alone. */
-export function lighterProperties(properties: RabbitProperties): readonly RabbitProperties[] {
+/**
+ * Returns the fallbacks to try, in order, if amqplib cannot encode a message's headers. The first
+ * keeps contract headers and strings. The second keeps only contract headers and `bq-routed-to`.
+ */
+export function headerFallbacksOf(properties: RabbitProperties): readonly RabbitProperties[] {
   const headers = Object.entries(properties.headers ?? {});
-  const contract = headers.filter(([name]) => isContract(name) || name === HEADER_ROUTED_TO);
-  const texts = headers.filter(([name, value]) => isContract(name) || typeof value === "string");
-  return [texts, contract].map((kept) => ({ ...properties, headers: Object.fromEntries(kept) }));
+  const essentialHeaders = headers.filter(([name]) =>
+    isContractHeader(name) || name === HEADER_ROUTED_TO
+  );
+  const stringHeaders = headers.filter(([name, value]) =>
+    isContractHeader(name) || typeof value === "string"
+  );
+  return [stringHeaders, essentialHeaders].map((kept) => ({
+    ...properties,
+    headers: Object.fromEntries(kept),
+  }));
 }
 
-/** Explains a header that does not fit better than the client does; undefined where all fit. */
-export function headerErrorOf({ headers = {} }: RabbitProperties): Error | undefined {
+/** Returns a clearer error than amqplib's if a header name is too long, or else undefined. */
+export function headerNameErrorOf({ headers = {} }: RabbitProperties): Error | undefined {
   const name = Object.keys(headers).find((name) => bytesOf(name) > MAX_NAME);
   if (name === undefined) return undefined;
   return new Error(
@@ -398,10 +435,10 @@ export function headerErrorOf({ headers = {} }: RabbitProperties): Error | undef
   );
 }
 
-/** Longest name of a queue or a header, in bytes of UTF-8. */
+/** Maximum length of a queue name or header name, in UTF-8 bytes. */
 export const MAX_NAME = 255;
 
-/** Length of a text in bytes of UTF-8, as AMQP counts it. */
+/** Returns a string's length in UTF-8 bytes, which is how AMQP measures it. */
 export function bytesOf(text: string): number {
   return new TextEncoder().encode(text).length;
 }

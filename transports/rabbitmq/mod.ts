@@ -1,5 +1,5 @@
 /**
- * RabbitMQ for BabelQueue: publisher confirms, prefetch and durable delays.
+ * The RabbitMQ transport for BabelQueue, with publisher confirms, prefetch and durable delays.
  *
  * @example A worker
  * ```ts ignore

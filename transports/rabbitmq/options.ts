@@ -1,5 +1,6 @@
 /**
- * Options of the RabbitMQ transport, and the peer and the login that they give.
+ * Defines and validates the RabbitMQ transport's options, and derives from them the node addresses
+ * and the login that a connection attempt needs.
  *
  * @module
  */
@@ -25,8 +26,8 @@ import type { RabbitConnection } from "./client.ts";
 import { currentOptions, type DeprecatedOptions } from "./compat.ts";
 
 /**
- * More socket options, passed to amqplib unchanged; for instance `ca`, `cert`, `key`, `servername`,
- * `clientProperties`. The transport always sets `noDelay`, `timeout` and `signal` itself.
+ * Additional socket options, such as `ca`, `cert`, `key`, `servername` and `clientProperties`. They
+ * go to amqplib unchanged, but the transport always sets `noDelay`, `timeout` and `signal` itself.
  */
 export interface RabbitmqClientOptions extends TlsOptions {
   /** Properties that the broker shows for the connection, for instance `connection_name`. */
@@ -43,16 +44,16 @@ export interface RabbitmqClientOptions extends TlsOptions {
   readonly keepAliveDelay?: number;
 }
 
-/** Options of {@linkcode rabbitmq}. Give a `url`, or a `client` of your own. */
+/** Options of {@linkcode rabbitmq}. Pass either a `url` or your own `client`. */
 export interface RabbitmqOptions extends DeprecatedOptions {
   /**
-   * URL of the broker: `amqp://`, or `amqps://` for TLS; its path is the virtual host. Its query may hold
-   * parameters of amqplib, for instance `heartbeat` in seconds. The nodes of a cluster are a list of
-   * hosts, `amqp://user:password@one,two:5673/vhost`, or a list of URLs that differ only in host and port.
+   * The broker's URL: `amqp://`, or `amqps://` for TLS. The path is the virtual host, and the query
+   * may hold amqplib parameters, such as `heartbeat` in seconds. For a cluster, list the hosts, as
+   * in `amqp://user:password@one,two:5673/vhost`, or pass URLs that differ only in host and port.
    *
    * @default {"amqp://guest:guest@localhost:5672"}
    */
-  // Contract: Q15.
+  // The connection opens on first use, to a node that is chosen at random. Contract: Q15.
   readonly url?: string | readonly string[];
   /**
    * An existing amqplib connection. The transport does not close it. Create it with
@@ -61,27 +62,27 @@ export interface RabbitmqOptions extends DeprecatedOptions {
    *
    * @default {undefined}
    */
-  // Contract: G53.
+  // Each queue has one subscription, which `concurrency` handlers share. Contract: G53.
   readonly client?: RabbitConnection;
   /**
    * User and password, or a function that returns them before every connection attempt. Use a
    * function for rotated passwords and for tokens that expire. If the password is a JWT, the
    * function is also called before the token expires, to renew it on the open connection.
-   * `username` is `guest` by default. The option overrides a login in the URL, with the warning
-   * `setting`. Do not combine it with `clientOptions.credentials`.
+   * `username` defaults to `guest`. This option overrides a login in the URL, and the transport
+   * then emits a `setting` warning. Do not combine it with `clientOptions.credentials`.
    *
    * @default {undefined}
    */
   readonly credentials?: CredentialsOption;
   /**
-   * More options of the sockets that the transport opens.
+   * Additional options for the sockets that the transport opens.
    *
    * @default {{}}
    */
   readonly clientOptions?: RabbitmqClientOptions;
   /**
-   * Interval of heartbeats, in milliseconds; it must be whole seconds. After two intervals without
-   * one, the connection counts as lost. 0 turns heartbeats off.
+   * The heartbeat interval in milliseconds, which must be a multiple of 1000. After two intervals
+   * without a heartbeat, the connection counts as lost. 0 turns heartbeats off.
    *
    * @default {20000}
    */
@@ -93,55 +94,60 @@ export interface RabbitmqOptions extends DeprecatedOptions {
    */
   readonly connectTimeoutMs?: number;
   /**
-   * Maximum number of unconfirmed publishes; further ones wait. With 1 each publish waits for the
-   * previous one. Their bodies total at most 16 MiB, unless a single body is larger.
+   * Maximum number of unconfirmed publishes; further publishes wait. With 1, each publish waits for
+   * the previous one. Unconfirmed bodies also total at most 16 MiB, unless a single body is larger.
    *
    * @default {1000}
    */
-  // Contract: Q9.
+  // Every publish is confirmed by the broker. Contract: Q9.
   readonly maxUnconfirmed?: number;
   /**
-   * How the worker receives. With `consume` the broker pushes messages up to the worker's prefetch.
-   * With `get` the worker polls for one message at a time.
+   * How the worker receives. With `consume`, the broker pushes messages up to the worker's prefetch
+   * limit. With `get`, the worker polls for one message at a time.
    *
    * @default {"consume"}
    */
-  // Contract: Q6.
+  // A consumer is the default, and polling is optional. Contract: Q6.
   readonly receive?: "consume" | "get";
   /**
-   * Wait after an empty `get`, in milliseconds.
+   * How long to wait after a `get` finds the queue empty, in milliseconds.
    *
    * @default {1000}
    */
   readonly pollIntervalMs?: number;
   /**
-   * How the transport prepares a queue before its first use. `declare` uses an existing queue as it
-   * is, and declares a missing one: durable, not exclusive, no auto-delete. With `arguments` it
-   * always declares work queues. `passive` only checks that the queue exists; if a delay queue is
-   * missing, the worker delays the retry locally. `leave` does nothing, so the worker delays every
-   * retry locally.
+   * How the transport prepares a queue before its first use.
+   *
+   * - `declare` uses an existing queue as it is, and declares a missing queue as durable, not
+   *   exclusive and without auto-delete. If `arguments` is set, it always declares work queues.
+   * - `passive` only checks that the queue exists. If a delay queue is missing, the retry waits in
+   *   the worker.
+   * - `leave` does nothing, so every delayed retry waits in the worker.
    *
    * @default {"declare"}
    */
-  // Contract: Q3.
+  // Queues are durable, not exclusive, and never auto-deleted. Contract: Q3.
   readonly queues?: "declare" | "passive" | "leave";
   /**
    * Arguments for declaring work queues, for instance `{ "x-queue-type": "quorum" }`. The broker
-   * refuses a queue that exists with other arguments. Dead-letter queues get only `x-queue-type`.
-   * Delay queues are quorum queues, unless it is `"classic"`.
+   * refuses the declaration if the queue exists with other arguments. Dead-letter queues get only
+   * `x-queue-type`. Delay queues are quorum queues, unless `x-queue-type` is `"classic"`.
    *
    * @default {undefined}
    */
   readonly arguments?: Readonly<Record<string, unknown>>;
   /**
-   * How a publish is delayed. `"queues"` uses the delay queues of retries, and rounds the delay up
-   * to that of the next delay queue. `{ exchange }` sends publishes and retries through this
-   * exchange of the plugin `rabbitmq_delayed_message_exchange`. The option `queues` decides if the
-   * transport declares and binds it. Without `delay` a delayed publish is refused.
+   * How a publish is delayed. Without this option, a delayed publish is refused.
+   *
+   * - `"queues"` uses the same delay queues as retries. Each has a fixed delay, so the requested
+   *   delay is rounded up to the next one.
+   * - `{ exchange }` sends delayed publishes and retries through an exchange of the plugin
+   *   `rabbitmq_delayed_message_exchange`. The `queues` option decides whether the transport
+   *   declares and binds that exchange.
    *
    * @default {undefined}
    */
-  // Contract: Q5.
+  // RabbitMQ has no native delay, so it takes delay queues or the plugin. Contract: Q5.
   readonly delay?: "queues" | { readonly exchange: string };
   /**
    * URL of the management API, for instance `http://localhost:15672`. Tools need it to list the
@@ -164,7 +170,10 @@ export interface ResolvedOptions {
   readonly maxUnconfirmed: number;
   readonly receive: "consume" | "get";
   readonly pollIntervalMs: number;
-  /** Arguments, `passive`, false to do nothing, undefined to declare what is missing. */
+  /**
+   * How queues are prepared. False does nothing, and `"passive"` only checks. An object always
+   * declares work queues, with its arguments. Undefined declares only missing queues.
+   */
   readonly declare:
     | false
     | "passive"
@@ -172,48 +181,53 @@ export interface ResolvedOptions {
     | undefined;
   readonly delayExchange: string | undefined;
   readonly delayQueues: boolean;
-  /** The management API: its URL before `/api`, and the login that this URL had. */
+  /** The management API's URL up to `/api`, and the login from that URL, if it had one. */
   readonly management: { readonly base: string; readonly login?: Login } | undefined;
 }
 
-const object: OptionCheck = (name, value) => {
+const checkObject: OptionCheck = (name, value) => {
   if (typeof value !== "object" || value === null || Array.isArray(value)) {
     refuseOption(name, value, "an object");
   }
 };
 
-const ARGUMENTS: OptionCheck = (name, value) => {
-  object(name, value);
-  for (const [argument, given] of Object.entries(value as object)) {
-    const isPlain = typeof given === "number"
-      ? Number.isFinite(given)
-      : typeof given === "string" || typeof given === "boolean";
-    if (!isPlain) refuseOption(`${name}.${argument}`, given, "a string, a number or a boolean");
+const checkQueueArguments: OptionCheck = (name, value) => {
+  checkObject(name, value);
+  for (const [argument, argumentValue] of Object.entries(value as object)) {
+    const isScalar = typeof argumentValue === "number"
+      ? Number.isFinite(argumentValue)
+      : typeof argumentValue === "string" || typeof argumentValue === "boolean";
+    if (!isScalar) {
+      refuseOption(`${name}.${argument}`, argumentValue, "a string, a number or a boolean");
+    }
   }
 };
 
 /** Query parameters that amqplib reads as numbers. */
-const NUMBERS: ReadonlySet<string> = /* @__PURE__ */ new Set([
+const NUMERIC_QUERY_KEYS: ReadonlySet<string> = /* @__PURE__ */ new Set([
   "heartbeat",
   "channelMax",
   "frameMax",
   "maxFrameSize",
 ]);
 
-/** Keys of RabbitMQ's URI specification, of pika, aio-pika and PHP's clients, which a shared URL may hold. */
-const FOREIGN =
+/**
+ * Query keys that are accepted but ignored, so that a URL can be shared with other clients. They
+ * come from RabbitMQ's URI specification, pika, aio-pika and the PHP clients.
+ */
+const IGNORED_QUERY_KEYS =
   /^((cacert|cert|key|ca)file|ca(path|data|cert)|password|verify|no_verify_ssl|fail_if_no_peer_cert|server_name_indication|auth(_mechanism)?|sasl_method|(channel|frame)_max|(\w+_)?timeout|(ssl|tcp)_\w+|connection_(attempts|name)|retry_delay|client_properties|backpressure_detection|heartbeat_interval|reconnect_interval|fail_fast|name|keepalive|lazy|persist(ed|ent))$/;
 
-/** The keys of the URL that have no effect. */
+/** Returns the URL's query keys that have no effect. */
 export function unusedKeysOf({ url }: ResolvedOptions): string[] {
-  return [...url.query.keys()].filter((key) => FOREIGN.test(key));
+  return [...url.query.keys()].filter((key) => IGNORED_QUERY_KEYS.test(key));
 }
 
-/** The socket options that ask for TLS. */
+/** The socket options which show that the user expects TLS. */
 const TLS_KEYS =
   /^(ca|cert|key|pfx|passphrase|servername|rejectUnauthorized|checkServerIdentity|minVersion|ciphers|secureContext|tls|ssl)$/;
 
-/** Returns the warning of TLS options beside `amqp://`. For amqplib, only the scheme turns TLS on. */
+/** Returns a warning if TLS options are set with `amqp://`. Only the scheme turns TLS on. */
 export function ignoredTlsOf({ url, clientOptions }: ResolvedOptions): string | undefined {
   if (url.scheme === "amqps") return undefined;
   const names = Object.entries(clientOptions)
@@ -224,109 +238,110 @@ export function ignoredTlsOf({ url, clientOptions }: ResolvedOptions): string | 
     "for TLS, use a URL with amqps://";
 }
 
-/** Reads a URL, or several as one with all their hosts. */
-function readUrl(given: string | readonly string[], option: string): BrokerUrl {
+/** Parses one or more URLs, in an array or comma-separated, into one URL with all their hosts. */
+function readUrl(urlOrUrls: string | readonly string[], option: string): BrokerUrl {
   const form = "amqp://user:password@host:port/vhost";
-  const refuse = (why: string): never => {
-    throw new BabelQueueError("invalid_option", `Cannot use option '${option}': ${why}`);
+  const refuse = (reason: string): never => {
+    throw new BabelQueueError("invalid_option", `Cannot use option '${option}': ${reason}`);
   };
-  const urls = [given].flat().flatMap((url) => url.split(/,\s*(?=amqps?:\/\/)/i)).map((url) =>
+  const urls = [urlOrUrls].flat().flatMap((url) => url.split(/,\s*(?=amqps?:\/\/)/i)).map((url) =>
     readBrokerUrl(url, { option, form, schemes: ["amqp", "amqps"], manyHosts: true })
   );
   const first = urls[0] ?? refuse("its list is empty");
-  const restOf = ({ scheme, username, password, path, query }: BrokerUrl): string =>
+  const withoutHosts = ({ scheme, username, password, path, query }: BrokerUrl): string =>
     JSON.stringify([scheme, username, password, path || "/", [...query].sort()]);
-  if (urls.some((url) => restOf(url) !== restOf(first))) {
+  if (urls.some((url) => withoutHosts(url) !== withoutHosts(first))) {
     refuse("its URLs are the nodes of one cluster, so they may differ only in host and port");
   }
-  const [host, ...others] = urls.flatMap(({ hosts }) => hosts);
-  if (others.length > 0 && [host!, ...others].some(({ host }) => host === "")) {
+  const [host, ...otherHosts] = urls.flatMap(({ hosts }) => hosts);
+  if (otherHosts.length > 0 && [host!, ...otherHosts].some(({ host }) => host === "")) {
     refuse("its list of hosts has an empty entry");
   }
-  return { ...first, hosts: [host!, ...others] };
+  return { ...first, hosts: [host!, ...otherHosts] };
 }
 
-/** Reads the URL of the management API. No error shows its login. */
-function readManagementUrl(given: string): NonNullable<ResolvedOptions["management"]> {
+/** Parses the management API's URL. Its errors never reveal the login. */
+function readManagementUrl(managementUrl: string): NonNullable<ResolvedOptions["management"]> {
   const option = "managementUrl";
   const form = "http://host:15672";
-  const url = readBrokerUrl(given, { option, form, schemes: ["http", "https"] });
-  if (url.hosts[0].host === "" || url.query.size > 0 || !URL.canParse(given)) {
+  const url = readBrokerUrl(managementUrl, { option, form, schemes: ["http", "https"] });
+  if (url.hosts[0].host === "" || url.query.size > 0 || !URL.canParse(managementUrl)) {
     const message = `Cannot use option '${option}': it needs a host and takes no query, as ${form}`;
     throw new BabelQueueError("invalid_option", message);
   }
-  const { origin, pathname } = new URL(given);
+  const { origin, pathname } = new URL(managementUrl);
   const base = origin + pathname.replace(/(\/api)?\/*$/, "");
   return { base, ...((url.username || url.password) && { login: urlLogin(url) }) };
 }
 
-const CHECKS: Record<Exclude<keyof RabbitmqOptions, keyof DeprecatedOptions>, OptionCheck> = {
-  url: (name, value) => {
-    for (const url of Array.isArray(value) ? value : [value]) text(name, url);
-    for (const [option, given] of readUrl(value as string | string[], name).query) {
-      if (Object.hasOwn(CHECKS, option)) {
-        refuseOption(`${name} ${option}`, given, "given as an option, not in the URL");
+const OPTION_CHECKS: Record<Exclude<keyof RabbitmqOptions, keyof DeprecatedOptions>, OptionCheck> =
+  {
+    url: (name, value) => {
+      for (const url of Array.isArray(value) ? value : [value]) text(name, url);
+      for (const [key, queryValue] of readUrl(value as string | string[], name).query) {
+        if (Object.hasOwn(OPTION_CHECKS, key)) {
+          refuseOption(`${name} ${key}`, queryValue, "given as an option, not in the URL");
+        }
+        if (NUMERIC_QUERY_KEYS.has(key) && !/^[0-9]+$/.test(queryValue)) {
+          refuseOption(`${name} ${key}`, queryValue, "a whole number");
+        }
+        if (!NUMERIC_QUERY_KEYS.has(key) && key !== "locale" && !IGNORED_QUERY_KEYS.test(key)) {
+          throw new BabelQueueError(
+            "invalid_option",
+            `Cannot use option '${name}': its query has the unknown key '${key}'; the keys are ` +
+              `${[...NUMERIC_QUERY_KEYS].join(", ")} and locale; ` +
+              "it also takes queues, queue_type, delay, delay_exchange and management_url",
+          );
+        }
       }
-      if (NUMBERS.has(option) && !/^[0-9]+$/.test(given)) {
-        refuseOption(`${name} ${option}`, given, "a whole number");
+    },
+    client: (name, value) => {
+      const candidate = value as Partial<RabbitConnection> | null;
+      if (
+        typeof candidate?.createConfirmChannel !== "function" || typeof candidate.on !== "function"
+      ) {
+        refuseOption(name, value, "a connection of amqplib, as its connect() gives it");
       }
-      if (!NUMBERS.has(option) && option !== "locale" && !FOREIGN.test(option)) {
-        throw new BabelQueueError(
-          "invalid_option",
-          `Cannot use option '${name}': its query has the unknown key '${option}'; the keys are ` +
-            `${[...NUMBERS].join(", ")} and locale; ` +
-            "it also takes queues, queue_type, delay, delay_exchange and management_url",
-        );
+    },
+    credentials: (_name, value) => void checkCredentials(value as CredentialsOption),
+    clientOptions: checkObject,
+    heartbeatMs: (name, value) => {
+      integer(0)(name, value);
+      const ms = value as number;
+      if (ms % 1_000 !== 0 || ms > 65_535_000) {
+        refuseOption(name, value, "whole seconds, in milliseconds, up to 65535000");
       }
-    }
-  },
-  client: (name, value) => {
-    const candidate = value as Partial<RabbitConnection> | null;
-    if (
-      typeof candidate?.createConfirmChannel !== "function" || typeof candidate.on !== "function"
-    ) {
-      refuseOption(name, value, "a connection of amqplib, as its connect() gives it");
-    }
-  },
-  credentials: (_name, value) => void checkCredentials(value as CredentialsOption),
-  clientOptions: object,
-  heartbeatMs: (name, value) => {
-    integer(0)(name, value);
-    const ms = value as number;
-    if (ms % 1_000 !== 0 || ms > 65_535_000) {
-      refuseOption(name, value, "whole seconds, in milliseconds, up to 65535000");
-    }
-  },
-  connectTimeoutMs: duration(1),
-  maxUnconfirmed: integer(1),
-  receive: oneOf("consume", "get"),
-  pollIntervalMs: duration(1),
-  queues: oneOf("declare", "passive", "leave"),
-  arguments: ARGUMENTS,
-  managementUrl: text,
-  delay: (name, value) => {
-    if (value === "queues") return;
-    if (typeof value !== "object" || value === null || !("exchange" in value)) {
-      refuseOption(name, value, "'queues', or { exchange }");
-    }
-    checkOptions(value, { exchange: plainName }, `${name}.`);
-  },
-};
+    },
+    connectTimeoutMs: duration(1),
+    maxUnconfirmed: integer(1),
+    receive: oneOf("consume", "get"),
+    pollIntervalMs: duration(1),
+    queues: oneOf("declare", "passive", "leave"),
+    arguments: checkQueueArguments,
+    managementUrl: text,
+    delay: (name, value) => {
+      if (value === "queues") return;
+      if (typeof value !== "object" || value === null || !("exchange" in value)) {
+        refuseOption(name, value, "'queues', or { exchange }");
+      }
+      checkOptions(value, { exchange: plainName }, `${name}.`);
+    },
+  };
 
 /**
  * Checks the options and fills in the defaults.
  *
- * @param given The user's options.
- * @returns Every option, set.
- * @throws {BabelQueueError} `invalid_option`, naming option, value and bound.
+ * @throws {BabelQueueError} `invalid_option`, naming the option, its value and what is allowed.
  */
-export function resolveOptions(given: RabbitmqOptions): ResolvedOptions {
-  const options = checkOptions(currentOptions(given), CHECKS);
-  refuseBoth(options, "url", "client", "each of them says where the broker is");
-  for (const own of ["credentials", "clientOptions", "heartbeatMs", "connectTimeoutMs"] as const) {
-    refuseBoth(options, own, "client", "a ready connection has its own");
+export function resolveOptions(userOptions: RabbitmqOptions): ResolvedOptions {
+  const options = checkOptions(currentOptions(userOptions), OPTION_CHECKS);
+  refuseIfBothSet(options, "url", "client", "each of them says where the broker is");
+  for (
+    const dialOption of ["credentials", "clientOptions", "heartbeatMs", "connectTimeoutMs"] as const
+  ) {
+    refuseIfBothSet(options, dialOption, "client", "a ready connection has its own");
   }
-  refuseBoth(
+  refuseIfBothSet(
     options,
     "managementUrl",
     "client",
@@ -352,9 +367,9 @@ export function resolveOptions(given: RabbitmqOptions): ResolvedOptions {
       "Cannot use option 'delay: \"queues\"' with 'queues: \"leave\"': delay queues have to be declared",
     );
   }
-  const guest = options.credentials === undefined ? "guest:guest@" : "";
+  const defaultLogin = options.credentials === undefined ? "guest:guest@" : "";
   return {
-    url: readUrl(options.url ?? `amqp://${guest}localhost:5672`, "url"),
+    url: readUrl(options.url ?? `amqp://${defaultLogin}localhost:5672`, "url"),
     client: options.client,
     credentials: options.credentials,
     clientOptions: options.clientOptions ?? {},
@@ -374,29 +389,29 @@ export function resolveOptions(given: RabbitmqOptions): ResolvedOptions {
 
 function declarationOf(
   queues: "declare" | "passive" | "leave",
-  given: Readonly<Record<string, unknown>> | undefined,
+  queueArguments: Readonly<Record<string, unknown>> | undefined,
 ): ResolvedOptions["declare"] {
   if (queues === "leave") return false;
   if (queues === "passive") return "passive";
-  return given === undefined ? undefined : { arguments: given };
+  return queueArguments === undefined ? undefined : { arguments: queueArguments };
 }
 
-function refuseBoth(
+function refuseIfBothSet(
   options: RabbitmqOptions,
-  one: keyof RabbitmqOptions,
-  other: keyof RabbitmqOptions,
-  why: string,
+  first: keyof RabbitmqOptions,
+  second: keyof RabbitmqOptions,
+  reason: string,
 ): void {
-  if ([options[one], options[other]].some((value) => value === undefined)) {
+  if ([options[first], options[second]].some((value) => value === undefined)) {
     return;
   }
   throw new BabelQueueError(
     "invalid_option",
-    `Cannot use the options '${one}' and '${other}' together: ${why}`,
+    `Cannot use the options '${first}' and '${second}' together: ${reason}`,
   );
 }
 
-/** User and password of one dial. */
+/** The user and password for one connection attempt. */
 export interface Login {
   readonly username: string;
   readonly password: string;
@@ -408,7 +423,7 @@ export interface Node {
   readonly port: number;
 }
 
-/** The peer and the login of one dial, as the client takes them. */
+/** The address and login for one connection attempt, in the form that amqplib accepts. */
 export interface Target extends Login, Node {
   readonly vhost: string;
   readonly [option: string]: unknown;
@@ -416,7 +431,7 @@ export interface Target extends Login, Node {
 
 const GUEST: Login = { username: "guest", password: "guest" };
 
-/** The nodes that the URL names. */
+/** Returns the nodes that the URL lists, with the default host and port filled in. */
 export function nodesOf({ url }: ResolvedOptions): Node[] {
   return url.hosts.map(({ host, port }) => ({
     hostname: host === "" ? "localhost" : host,
@@ -424,12 +439,12 @@ export function nodesOf({ url }: ResolvedOptions): Node[] {
   }));
 }
 
-/** Host and port, for the text of an error. */
+/** Formats a node's address for an error message. */
 export function peerOf({ hostname, port }: Node): string {
   return `${hostname}:${port}`;
 }
 
-/** The client gets this instead of the URL, of which it would unescape some parts as Latin-1. */
+/** Builds what amqplib connects to. Given the URL itself, it would decode some parts as Latin-1. */
 export function targetOf(options: ResolvedOptions, node: Node, login: Login): Target {
   const { url, heartbeatMs } = options;
   return {
@@ -438,12 +453,12 @@ export function targetOf(options: ResolvedOptions, node: Node, login: Login): Ta
     protocol: url.scheme,
     ...node,
     ...login,
-    // The client unescapes this part, as UTF-8.
+    // amqplib decodes this field as percent-encoded UTF-8.
     vhost: encodeURIComponent(url.path ?? ""),
   };
 }
 
-/** User and password of a dial: those of the option `credentials`, of the URL, or the broker's default user. */
+/** Returns the login from the `credentials` option, or else from the URL, or else `guest`. */
 export async function loginOf(options: ResolvedOptions, signal: AbortSignal): Promise<Login> {
   const { credentials, url } = options;
   if (credentials === undefined) return urlLogin(url);
@@ -455,7 +470,10 @@ function urlLogin({ username = "", password = "" }: ResolvedOptions["url"]): Log
   return username === "" && password === "" ? GUEST : { username, password };
 }
 
-/** The user of the connections; undefined where only the dial or the user's own client knows it. */
+/**
+ * Returns the user that the transport logs in as. Undefined if that is not known in advance: with
+ * the user's own connection, a custom SASL mechanism or a `credentials` function.
+ */
 export function userOf(options: ResolvedOptions): string | undefined {
   const { url, client, clientOptions, credentials } = options;
   if (client !== undefined || clientOptions.credentials) return undefined;

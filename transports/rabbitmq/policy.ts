@@ -1,5 +1,6 @@
 /**
- * The settlement policy of RabbitMQ.
+ * Defines RabbitMQ's settlement policy: the rules from which the worker decides how to retry,
+ * requeue, dead-letter or drop a message on this broker.
  *
  * @module
  */
@@ -7,10 +8,13 @@
 import type { SettlementPolicy } from "@bq/core/transport";
 import { delayFor, MAX_DELAY_MS } from "./publishing/delays.ts";
 
-/** 15 minutes: the broker closes the channel of a delivery that is unsettled for 30 (`consumer_timeout`), the time of the handler included. */
+/**
+ * How long the worker may hold a delivery: 15 minutes. The broker closes the channel if a delivery
+ * stays unsettled for 30 minutes (`consumer_timeout`), and that includes the handler's run time.
+ */
 const MAX_UNSETTLED_MS = 900_000;
 
-/** The most messages that a worker takes ahead of its handlers. */
+/** Maximum number of messages that a worker receives before a handler is free. */
 const MAX_PREFETCH = 1_000;
 
 /**
@@ -20,20 +24,21 @@ const MAX_PREFETCH = 1_000;
  */
 export interface RabbitmqPolicyOptions {
   /**
-   * True when the broker can delay a message, through delay queues or an exchange. Where nothing may be
-   * declared, the worker delays locally.
+   * True if the broker can delay a message, through delay queues or a delay exchange. If the
+   * transport may not declare anything, the message waits in the worker instead.
    *
    * @default {true}
    */
   readonly brokerDelays?: boolean;
   /**
-   * True when an exchange delays, for any time, and not delay queues, which have fixed steps.
+   * True if a delay exchange applies delays of any length. Otherwise delay queues do, which have
+   * fixed steps.
    *
    * @default {false}
    */
   readonly delayExchange?: boolean;
   /**
-   * True when a worker may prefetch messages.
+   * True if a worker may prefetch messages.
    *
    * @default {true}
    */
@@ -41,16 +46,18 @@ export interface RabbitmqPolicyOptions {
 }
 
 /**
- * Returns the settlement policy of RabbitMQ. A retry is a confirmed copy, and a delayed retry waits
- * in a delay queue. If a copy or a dead letter cannot be written, the worker keeps the delivery and
- * tries again, because a requeue raises the delivery count on a quorum queue. A poison message that
- * is not dead-lettered is published again byte for byte, and counted in `x-attempts`.
+ * Returns RabbitMQ's settlement policy.
  *
- * @param options The broker's kind of delay.
+ * A retry publishes a copy and waits for its confirm, and a delayed copy waits in a delay queue. If
+ * a copy or a dead letter cannot be published, the worker keeps the delivery and tries again,
+ * because a requeue raises the delivery count on a quorum queue. A poison message that is not
+ * dead-lettered is republished byte for byte, and its attempts are counted in `x-attempts`.
+ *
+ * @param options How the broker delays messages, and whether the worker may prefetch.
  * @returns The frozen policy.
  * @internal Exported for the packages of this library.
  */
-// Contract: the table in docs/contract/rabbitmq.md, Q7–Q14.
+// This implements the decision table in docs/contract/rabbitmq.md. Contract: Q7–Q14.
 export function rabbitmqPolicy(
   { brokerDelays = true, delayExchange = false, looksAhead = true }: RabbitmqPolicyOptions = {},
 ): SettlementPolicy {

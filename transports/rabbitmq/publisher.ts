@@ -1,22 +1,23 @@
 /**
  * Publishes to all RabbitMQ queues on one confirm channel, in order.
  *
- * Callers publish through a `PublishWindow`, which watches their deadlines and hands each message
+ * Callers publish through a `PublishWindow`, which enforces their deadlines and hands each message
  * to this class as an _entry_. An entry _ends_ when it gets its outcome: confirmed, failed, or
- * _uncertain_ if the broker may have it. A deadline can end it at any time.
+ * _uncertain_ if the broker may have it. A deadline can end an entry at any time.
  *
- * Entries wait in one line. `#pump` prepares the queue of the first and sends it, and `#onAnswer`
- * turns the broker's answer into its outcome. Two cases go one message at a time:
+ * Entries wait in one FIFO list. `#pump` takes the first, _prepares_ (declares or checks) its
+ * queue and sends it. `#onAnswer` turns the broker's confirm or nack into the outcome. In two
+ * cases, messages are sent one at a time:
  *
- * - RabbitMQ closes the channel on a body that is too large, and does not announce its limit. So a
- *   size is _unproven_ until the broker has taken one as large, and such a body is sent alone.
- * - A new quorum queue refuses messages until it has a leader. Its first message is repeated
- *   meanwhile, and later ones are _parked_ so that they cannot overtake it.
+ * - RabbitMQ does not announce its size limit, and closes the channel if a body exceeds it. So a
+ *   size is _unproven_ until the broker has accepted a body that large, and such a body goes alone.
+ * - A new quorum queue nacks messages until it has a leader. Its first message is resent until
+ *   then, and later messages are _parked_ so that they cannot overtake it.
  *
  * A message has three addresses. `place` is the queue and delay that the caller wants. `routingKey`
- * names that queue, or the _delay queue_ in which the message waits first. `target` is the key
- * really used, which differs when another delay queue stands in. Its `exchange` is the default one,
- * `""`, unless a delay exchange applies the delay.
+ * names that queue, or the _delay queue_ in which the message waits first. `target` is the routing
+ * key actually sent, which differs if a substitute delay queue is in use. The message's `exchange`
+ * is the default exchange, `""`, unless a delay exchange applies the delay.
  *
  * @module
  */
@@ -40,23 +41,23 @@ import type { RabbitConfirmChannel, RabbitMessage, RabbitProperties } from "./cl
 import type { BrokerConnection } from "./connection.ts";
 import { connectionError, sizeLimitOf } from "./errors.ts";
 import { isClosedChannelError, isNack } from "./internals.ts";
-import { headerErrorOf, lighterProperties } from "./message.ts";
+import { headerFallbacksOf, headerNameErrorOf } from "./message.ts";
 import type { Publication } from "./publishing/publication.ts";
 
-/** Most bytes of bodies that are unconfirmed at a time. */
+/** Maximum total size of the unconfirmed bodies, unless a single body is larger. */
 const MAX_UNCONFIRMED_BYTES = 16 * 1_048_576;
 
-/** Size of a body that every broker is expected to take, in bytes. */
+/** A body size that every broker is expected to accept. */
 const ASSUMED_SAFE_BYTES = 4_096;
 
 /** `#unsent` drops the entries before its head once there are this many. */
 const COMPACT_AFTER_ENTRIES = 4_096;
 
-/** Connections that may be lost while the queue of one publish is prepared, before that publish fails. */
+/** A publish fails once this many connections have been lost while its queue was being prepared. */
 const MAX_FAILED_PREPARATIONS = 5;
 
-/** Wait before a queue that is starting gets its first message again, in milliseconds. */
-const START_INTERVAL_MS = 50;
+/** How long to wait before resending the first message to a quorum queue that is starting. */
+const STARTING_QUEUE_RETRY_MS = 50;
 
 const REFUSED_REASON = "the broker refused it: the queue may be full, or have no leader";
 
@@ -65,53 +66,55 @@ const QUEUE_SILENT_REASON =
 
 type Entry = PendingPublish<Publication>;
 
-/** The collaborators of a {@linkcode Publisher}. */
+/** The dependencies of a {@linkcode Publisher}. */
 export interface PublisherSetup {
   readonly broker: BrokerConnection;
   readonly queues: Queues;
   readonly context: TransportContext;
-  /** Most messages that are unconfirmed at a time, over all queues. */
+  /** Maximum number of unconfirmed messages, across all queues. */
   readonly maxUnconfirmed: number;
   /** Aborted when the transport closes. */
   readonly closed: AbortSignal;
 }
 
 /**
- * Publishes on one channel, in order. While the broker takes no messages, because there is no connection or it is
- * short of memory, they wait in line until their deadline. Contract: Q9.
+ * Publishes on one channel, in order, and waits for each confirm. While the connection is down or
+ * the broker blocks publishes, messages wait here until their deadline. Contract: Q9.
  */
 export class Publisher {
   readonly window: PublishWindow<Publication>;
   readonly #setup: PublisherSetup;
-  /** The line of messages to send. It begins at `#headIndex`. */
+  /** The entries to send, from `#headIndex` on. Entries before that index were already taken. */
   #unsent: Entry[] = [];
   #headIndex = 0;
+  /** Entries that were sent and await the broker's answer, even if their deadline has passed. */
   readonly #unconfirmed: Set<Entry> = new Set();
   #unconfirmedBytes = 0;
-  /** The first message to each quorum queue that may be starting, and those behind it. */
+  /** For each quorum queue that may be starting: the entry being tried, then the parked entries. */
   readonly #parked: Map<string, Entry[]> = new Map();
   /**
-   * A body up to this size never counts as unproven. It shrinks if the broker names a lower limit.
+   * A body up to this size never counts as unproven. It shrinks if an error reveals a lower limit.
    */
   #assumedSafeBytes = ASSUMED_SAFE_BYTES;
-  /** The largest body taken on this channel. The next channel may have another limit. */
+  /** The largest body size known to fit on this channel. The next may have another limit. */
   #provenBytes = 0;
-  /** The message of unproven size that is in flight. */
-  #sizeTrial: Entry | undefined;
+  /** The in-flight entry whose size is unproven. */
+  #sizeTrialEntry: Entry | undefined;
   #channel: RabbitConfirmChannel | undefined;
   /** Why the broker closed the channel. */
   #channelError: Error | undefined;
-  /** The message that caused it, where no other was unconfirmed. */
+  /** The entry that caused `#channelError`. Known only if no other entry was unconfirmed. */
   #channelErrorCulprit: Entry | undefined;
-  #pumping = false;
-  #wake: () => void = () => {};
+  #isPumping = false;
+  /** Resumes `#pump` if it is waiting, so that it checks its conditions again. */
+  #wakePump: () => void = () => {};
 
   constructor(setup: PublisherSetup) {
     this.#setup = setup;
-    setup.broker.watch(() => this.#wake());
+    setup.broker.watch(() => this.#wakePump());
     this.window = new PublishWindow({
       closed: setup.closed,
-      // The limits are those of the channel, which all queues share.
+      // The window needs no per-queue limits, because this class limits the shared channel.
       limits: { maxItems: Infinity, maxOpen: Infinity },
       // All messages share one ordering unit, whose name does not matter. So when one fails, the
       // unsent rest of its call fails too, and cannot overtake it.
@@ -122,17 +125,18 @@ export class Publisher {
     });
   }
 
-  /** Closes the channel without a wait. It would stay open on a connection of the user. */
+  /** Closes the channel without waiting. On a user's connection, it would otherwise stay open. */
   close(): void {
     this.#channel?.close().catch(() => {});
     this.#channel = undefined;
   }
 
   /**
-   * Sends later messages of the same delay to another delay queue, because this one has not confirmed in time. A
-   * quorum queue without a majority neither takes nor refuses a message.
+   * Called when a publish has timed out. If it went to a delay queue that has not confirmed it,
+   * later messages with that delay use another delay queue, because a quorum queue that has lost
+   * its majority neither confirms nor nacks.
    *
-   * @returns False when the delay queue is not to blame.
+   * @returns False if the delay queue is not to blame, in which case nothing changes.
    */
   avoidDelayQueueOf({ place, exchange, target }: Publication): boolean {
     const { broker, queues } = this.#setup;
@@ -142,23 +146,23 @@ export class Publisher {
     return true;
   }
 
-  async #enqueue(batch: readonly Entry[], ended: Promise<void>): Promise<void> {
+  async #enqueue(batch: readonly Entry[], allEnded: Promise<void>): Promise<void> {
     for (const entry of batch) this.#unsent.push(entry);
     void this.#pump();
-    await ended;
-    // Messages whose deadline has passed leave the line, also while there is no connection.
-    this.#wake();
+    await allEnded;
+    // Let `#pump` discard entries whose deadline has passed, even while there is no connection.
+    this.#wakePump();
   }
 
   /**
-   * Sends until the line is empty. If the process was frozen (`hasThawed`), as on a serverless
-   * platform, the connection may have died unnoticed, so it is probed first.
+   * Sends until `#unsent` is empty. Only one loop runs at a time. If the process was frozen
+   * (`hasThawed`), as on a serverless platform, the connection may be dead, so it is probed first.
    */
   async #pump(): Promise<void> {
-    if (this.#pumping) return;
-    this.#pumping = true;
+    if (this.#isPumping) return;
+    this.#isPumping = true;
     const { broker, queues } = this.#setup;
-    for (let entry = this.#head(); entry !== undefined; entry = this.#head()) {
+    for (let entry = this.#peekNextEntry(); entry !== undefined; entry = this.#peekNextEntry()) {
       if (entry.ended) this.#headIndex++;
       else if (broker.blocked !== undefined || this.#mustAwaitConfirms(entry)) {
         await this.#untilWoken();
@@ -170,30 +174,31 @@ export class Publisher {
         this.#sendOrPark(this.#channel, entry);
       }
     }
-    this.#pumping = false;
+    this.#isPumping = false;
   }
 
   #untilWoken(): Promise<void> {
-    return new Promise((resolve) => this.#wake = resolve);
+    return new Promise((resolve) => this.#wakePump = resolve);
   }
 
-  /** Says why a message could not be sent, for the error at its deadline. */
+  /** Returns the reason why a message could not be sent, for the error at its deadline. */
   #obstacleOf(queue: string): Error | undefined {
     const { broker, closed } = this.#setup;
     if (closed.aborted) return undefined;
-    const timeoutError = (why: string): Error => new Error(`its time is over: ${why}`);
+    const timeoutError = (reason: string): Error => new Error(`its time is over: ${reason}`);
     if (broker.blocked !== undefined) {
       return timeoutError(`the broker blocks publishes, ${broker.blocked}`);
     }
     if (broker.connection === undefined) return timeoutError(broker.outageError.message);
-    const firsts = [...this.#parked.values()].map(([first]) => first!.message);
-    const isRefused = firsts.some(({ place, wasRefusedAtStart }) =>
+    const trialMessages = [...this.#parked.values()].map(([first]) => first!.message);
+    const isRefused = trialMessages.some(({ place, wasRefusedAtStart }) =>
       wasRefusedAtStart && place.queue === queue
     );
     return isRefused ? timeoutError(REFUSED_REASON) : undefined;
   }
 
-  #head(): Entry | undefined {
+  /** Returns the next entry to send. As a side effect, it may compact `#unsent`. */
+  #peekNextEntry(): Entry | undefined {
     const entry = this.#unsent[this.#headIndex];
     if (entry === undefined || this.#headIndex >= COMPACT_AFTER_ENTRIES) {
       this.#unsent = this.#unsent.slice(this.#headIndex);
@@ -203,13 +208,13 @@ export class Publisher {
   }
 
   /**
-   * True when too much is unconfirmed, or when this message or the one in flight must travel alone
-   * because of its unproven size. Messages past their deadline do not count for the latter.
+   * Returns true if too much is unconfirmed, or if this entry or the one in flight must be sent
+   * alone because its size is unproven. The second check ignores entries past their deadline.
    */
   #mustAwaitConfirms({ message: { body } }: Entry): boolean {
     const unconfirmed = this.#unconfirmed;
     if (unconfirmed.size === 0) return false;
-    if (this.#sizeTrial?.ended === false) return true;
+    if (this.#sizeTrialEntry?.ended === false) return true;
     if (this.#hasUnprovenSize(body) && [...unconfirmed].some(({ ended }) => !ended)) return true;
     return unconfirmed.size >= this.#setup.maxUnconfirmed ||
       this.#unconfirmedBytes + body.length > MAX_UNCONFIRMED_BYTES;
@@ -230,17 +235,17 @@ export class Publisher {
         return await this.#untilWoken();
       }
       await queues.prepare(message.place);
-      if (this.#channel === undefined) this.#adopt(await connection.createConfirmChannel());
+      if (this.#channel === undefined) this.#adoptChannel(await connection.createConfirmChannel());
     } catch (error) {
       const failure = connectionError(operationOf(entry), broker.explain(error));
-      // After a lost connection the message waits for the next one. Any other error fails it.
+      // If the connection was lost, the entry waits for the next one. Any other error fails it.
       const mayRetry = connection !== broker.connection &&
         ++message.failedPreparations < MAX_FAILED_PREPARATIONS;
       if (failure.fatal || broker.lost || !mayRetry) fail(entry, failure);
     }
   }
 
-  #adopt(channel: RabbitConfirmChannel): void {
+  #adoptChannel(channel: RabbitConfirmChannel): void {
     this.#channel = channel;
     this.#channelError = undefined;
     this.#provenBytes = 0;
@@ -254,12 +259,12 @@ export class Publisher {
     channel.on("return", (message: RabbitMessage) => this.#onReturn(message));
     channel.on("close", () => {
       if (this.#channel === channel) this.#channel = undefined;
-      this.#wake();
+      this.#wakePump();
     });
     if (this.#setup.closed.aborted) this.close();
   }
 
-  /** A queue that may be starting gets one message at a time, so that a second try keeps the order. */
+  /** A queue that may be starting gets one message at a time, so that resending keeps the order. */
   #sendOrPark(channel: RabbitConfirmChannel, entry: Entry): void {
     const { queues } = this.#setup;
     const { message } = entry;
@@ -267,55 +272,56 @@ export class Publisher {
     const parked = this.#parked.get(target);
     if (parked !== undefined) return void parked.push(entry);
     try {
-      this.#write(channel, entry, message.properties);
+      this.#send(channel, entry, message.properties);
     } catch (error) {
-      if (isClosedChannelError(error)) this.#awaitNextChannel(entry);
-      else this.#writeWithFewerHeaders(channel, entry, asError(error));
+      if (isClosedChannelError(error)) this.#deferToNextChannel(entry);
+      else this.#sendWithFewerHeaders(channel, entry, asError(error));
     }
     if (entry.sent && message.exchange === "" && queues.mayBeStarting(target)) {
       this.#parked.set(target, [entry]);
     }
   }
 
-  /** Puts the parked messages of a queue at the front of the line. */
+  /** Moves a queue's parked entries to the front of `#unsent`. */
   #unpark(target: string): void {
     this.#unsent = this.#parked.get(target)!.concat(this.#unsent.slice(this.#headIndex));
     this.#headIndex = 0;
     this.#parked.delete(target);
-    this.#wake();
+    this.#wakePump();
     void this.#pump();
   }
 
-  #write(channel: RabbitConfirmChannel, entry: Entry, properties: RabbitProperties): void {
+  #send(channel: RabbitConfirmChannel, entry: Entry, properties: RabbitProperties): void {
     const { exchange, target, body, inheritsHeaders, traceScope } = entry.message;
     const content = Buffer.from(body.buffer, body.byteOffset, body.byteLength);
-    // A delay exchange routes later, so `mandatory` would return every message.
+    // A delay exchange routes only after the delay, so with `mandatory` every message would bounce.
     const options = { ...properties, mandatory: exchange === "" };
-    const answered = (error: Error | null): void => {
+    const onConfirmOrError = (error: Error | null): void => {
       if (error !== null && isNack(error) && exchange === "") void this.#onNack(entry, error);
       else this.#onAnswer(entry, error);
     };
-    if (traceScope === undefined) channel.publish(exchange, target, content, options, answered);
-    else {
-      // The instrumentation of amqplib writes into the table, which other messages may share.
+    if (traceScope === undefined) {
+      channel.publish(exchange, target, content, options, onConfirmOrError);
+    } else {
+      // amqplib's tracing instrumentation modifies the header table, which may be shared.
       const headers = options.headers = { ...options.headers };
       traceScope(
         headers,
         inheritsHeaders,
-        () => channel.publish(exchange, target, content, options, answered),
+        () => channel.publish(exchange, target, content, options, onConfirmOrError),
       );
     }
     entry.sent = true;
-    if (this.#hasUnprovenSize(body)) this.#sizeTrial = entry;
+    if (this.#hasUnprovenSize(body)) this.#sizeTrialEntry = entry;
     this.#unconfirmed.add(entry);
     this.#unconfirmedBytes += body.length;
   }
 
   /**
-   * The channel has closed, but its `close` event has not fired yet. The message goes first on the
-   * next channel, unless it has already had a second try.
+   * Handles a channel that has closed before its `close` event has fired. The entry is sent first
+   * on the next channel, unless this was already its second try.
    */
-  #awaitNextChannel(entry: Entry): void {
+  #deferToNextChannel(entry: Entry): void {
     this.#channel = undefined;
     if (entry.message.isSecondTry) return fail(entry, new Error("no channel"));
     entry.message.isSecondTry = true;
@@ -323,31 +329,32 @@ export class Publisher {
   }
 
   /**
-   * Called when the client cannot encode a message. If it inherits its headers from a received
-   * message, it is sent with fewer, or the original could never be retried or dead-lettered.
+   * Called if amqplib cannot encode a message. If its headers come from a received message, it is
+   * sent with fewer headers, because otherwise the original could never be retried or
+   * dead-lettered. Any other message fails.
    */
-  #writeWithFewerHeaders(channel: RabbitConfirmChannel, entry: Entry, problem: Error): void {
+  #sendWithFewerHeaders(channel: RabbitConfirmChannel, entry: Entry, encodeError: Error): void {
     const { properties, place: { queue }, inheritsHeaders } = entry.message;
-    const why = headerErrorOf(properties) ?? problem;
-    let last = why;
-    for (const lighter of inheritsHeaders ? lighterProperties(properties) : []) {
+    const cause = headerNameErrorOf(properties) ?? encodeError;
+    let lastError = cause;
+    for (const fallback of inheritsHeaders ? headerFallbacksOf(properties) : []) {
       try {
-        this.#write(channel, entry, lighter);
+        this.#send(channel, entry, fallback);
         const message =
           `a message for '${queue}' is sent without the headers that cannot be written: ` +
-          `${why.message}`;
+          `${cause.message}`;
         return this.#setup.context.emit({ type: "warning", code: "headersLost", message });
       } catch (error) {
-        last = asError(error);
+        lastError = asError(error);
       }
     }
-    const failsAlone = true; // The messages behind it are still sent.
-    entry.end(failedOutcome(operationOf(entry), last), failsAlone);
+    const failsAlone = true; // Later messages of the same call are still sent.
+    entry.end(failedOutcome(operationOf(entry), lastError), failsAlone);
   }
 
   /**
-   * Marks a message that no queue took. Its `basic.return` precedes its confirmation, and has no
-   * sequence number. So routing key and body identify it; equal messages are interchangeable.
+   * Marks a message as unroutable. The broker sends `basic.return` before the confirm, but with no
+   * sequence number, so match on routing key and body. Identical messages are interchangeable.
    */
   #onReturn({ fields, content }: RabbitMessage): void {
     for (const { message } of this.#unconfirmed) {
@@ -359,72 +366,77 @@ export class Publisher {
   }
 
   /**
-   * The broker nacks both when a queue is full and when it went down, perhaps after storing the
-   * message. So ask the queue: if it is silent, the outcome is uncertain.
+   * The broker nacks a message if its queue is full, but also if the queue went down, perhaps after
+   * storing the message. So query the queue: if it does not respond, the outcome is uncertain.
    */
   async #onNack(entry: Entry, error: Error): Promise<void> {
     const { queues } = this.#setup;
     const { place, target, routingKey } = entry.message;
     if (!await queues.answers(target)) {
-      // The next message of this delay gets another delay queue.
+      // Make the next message with this delay choose another delay queue.
       if (place.delayMs) queues.forget(routingKey);
       entry.end(uncertainOutcome(operationOf(entry), new Error(QUEUE_SILENT_REASON)));
     }
     this.#onAnswer(entry, error);
   }
 
+  /** Handles the result of a send. `error` is null on a confirm, and set on a nack or a close. */
   #onAnswer(entry: Entry, error: Error | null): void {
     const { exchange, target, body, unroutedReason } = entry.message;
     const { queues, context, closed } = this.#setup;
     this.#unconfirmed.delete(entry);
     this.#unconfirmedBytes -= body.length;
     queues.answered(target);
-    this.#wake();
+    this.#wakePump();
     const isRefused = error !== null && isNack(error);
-    if (this.#sizeTrial === entry) this.#sizeTrial = undefined;
+    if (this.#sizeTrialEntry === entry) this.#sizeTrialEntry = undefined;
     if (error === null || isRefused) this.#provenBytes = Math.max(this.#provenBytes, body.length);
-    const isFirst = this.#parked.get(target)?.[0] === entry;
-    if (isFirst && isRefused && !entry.ended && queues.mayBeStarting(target)) {
+    const isFirstParked = this.#parked.get(target)?.[0] === entry;
+    // The queue may not have a leader yet, so resend the entry after a short wait.
+    if (isFirstParked && isRefused && !entry.ended && queues.mayBeStarting(target)) {
       entry.sent = false;
       entry.message.wasRefusedAtStart = true;
-      return void sleep(context.clock, START_INTERVAL_MS, closed).then(() => this.#unpark(target));
+      return void sleep(context.clock, STARTING_QUEUE_RETRY_MS, closed).then(() =>
+        this.#unpark(target)
+      );
     }
-    if (unroutedReason !== undefined) this.#retryUnrouted(entry, unroutedReason, isFirst);
+    if (unroutedReason !== undefined) this.#retryUnrouted(entry, unroutedReason, isFirstParked);
     else if (error === null) {
       if (exchange === "") queues.started(target);
       entry.end({ status: "confirmed" });
     } else if (isRefused) fail(entry, markFull(new Error(REFUSED_REASON)));
     else entry.end(this.#outcomeAfterClose(entry));
-    // This entry rejoins the line too. It is sent again if it was returned, and skipped if it
-    // ended.
-    if (isFirst) this.#unpark(target);
+    // This also puts the entry itself back in `#unsent`. `#pump` resends it if it was unroutable,
+    // and skips it if it has ended.
+    if (isFirstParked) this.#unpark(target);
   }
 
-  /** Returns the outcome of a message whose channel was closed before its answer. */
+  /** Returns the outcome of an entry whose channel closed before the broker answered. */
   #outcomeAfterClose(entry: Entry): PublishOutcome {
     const { length } = entry.message.body;
     const cause = this.#channelError ?? this.#setup.broker.outageError;
     const limit = sizeLimitOf(this.#channelError) ?? Infinity;
-    // Of several unconfirmed messages, the broker does not say which one it refused.
+    // If several messages were unconfirmed, the broker does not say which one it refused. So the
+    // outcome is uncertain, unless this entry is known to have caused the error.
     if (length <= limit) {
       return outcomeOf(operationOf(entry), cause, this.#channelErrorCulprit !== entry);
     }
-    const why =
+    const reason =
       `its size of ${length} bytes is larger than the broker's max_message_size of ${limit} bytes`;
-    return tooLargeOutcome(operationOf(entry), why, cause);
+    return tooLargeOutcome(operationOf(entry), reason, cause);
   }
 
-  /** The queue was deleted since it was prepared, so it is prepared again, once. */
-  #retryUnrouted(entry: Entry, why: string, isParked: boolean): void {
+  /** The entry's queue was deleted after it was prepared, so prepare it again and resend, once. */
+  #retryUnrouted(entry: Entry, reason: string, isParked: boolean): void {
     const { message } = entry;
     message.unroutedReason = undefined;
     this.#setup.queues.forget(message.routingKey);
     this.#setup.queues.forget(message.place.queue);
-    if (message.isSecondTry || entry.ended) return fail(entry, new Error(why));
+    if (message.isSecondTry || entry.ended) return fail(entry, new Error(reason));
     message.isSecondTry = true;
     entry.sent = false;
     if (isParked) return;
-    // Returns come in the order of sending, so go behind the entries that were put back earlier.
+    // The broker returns messages in the order sent, so insert after the entries already put back.
     let index = this.#headIndex;
     while (this.#unsent[index]?.message.isSecondTry) index++;
     this.#unsent.splice(index, 0, entry);
@@ -440,9 +452,9 @@ function fail(entry: Entry, cause: Error): void {
   entry.end(outcomeOf(operationOf(entry), cause, false));
 }
 
-/** A fatal error stays as it is, so that the caller sees that another try cannot help. */
-function outcomeOf(operation: string, cause: unknown, sent: boolean): PublishOutcome {
-  if (sent) return uncertainOutcome(operation, cause);
+/** Passes a fatal error on unwrapped, so that the caller can see that retrying will not help. */
+function outcomeOf(operation: string, cause: unknown, mayHaveArrived: boolean): PublishOutcome {
+  if (mayHaveArrived) return uncertainOutcome(operation, cause);
   if (cause instanceof ConnectionError && cause.fatal) return { status: "failed", error: cause };
   return failedOutcome(operation, cause);
 }

@@ -1,9 +1,12 @@
 /**
  * Tracks the queue to which an exchange routed a message.
  *
- * Behind an exchange, `meta.queue` may name another service's queue, so a dead letter must name the
- * routed queue instead. Only the first delivery shows the exchange, because every copy is published
- * straight to its queue. Copies therefore carry the queue's name in the header `bq-routed-to`.
+ * A dead letter names the queue that a redrive should send it back to. That is normally the body's
+ * `meta.queue`, but after a fan-out through an exchange, `meta.queue` may be another service's
+ * queue. The dead letter must then name the _routed queue_: the queue that the exchange chose.
+ *
+ * Only the first delivery shows the exchange, because a copy (such as a retry) is published
+ * directly to its queue. Copies therefore carry the routed queue in the header `bq-routed-to`.
  * Handlers do not see that header, so they cannot pass it on to a new message.
  *
  * @module
@@ -14,7 +17,7 @@ import type { RabbitHeaders, RabbitMessage, RabbitProperties } from "./client.ts
 
 /**
  * Returns the queue to which an exchange routed a message, or undefined if it was published
- * straight to a queue. Contract: Q18.
+ * directly to a queue. A new route through an exchange overrides the header. Contract: Q18.
  *
  * @param queue The queue that the message was received from.
  */
@@ -29,17 +32,20 @@ export function routedToOf(
       : carriedRoutedTo(headers);
   }
   // The broker has dead-lettered the message, so `fields` names the dead-letter exchange. The last
-  // entry of `x-death` has the original route. A queue in which the message expired may be a mere
-  // waiting room, and a redrive to it would reach every service again.
-  const { queue: firstQueue, exchange, reason, "routing-keys": keys } = Object(deaths.at(-1));
+  // (oldest) entry of `x-death` has the original route. Ignore it if the message expired: that
+  // queue may exist only to delay messages, and a redrive to it would reach every service again.
+  const { queue: firstQueue, exchange, reason, "routing-keys": routingKeys } = Object(
+    deaths.at(-1),
+  );
   const wasRouted = typeof firstQueue === "string" && reason !== "expired" &&
-    isRouted(firstQueue, exchange, keys?.[0], headers);
+    isRouted(firstQueue, exchange, routingKeys?.[0], headers);
   return wasRouted ? firstQueue : carriedRoutedTo(headers);
 }
 
 /**
  * Returns `target` if an exchange first routed the message there, and the broker then dead-lettered
- * it. A redrive to that queue shows that it is a work queue, even if the message expired in it.
+ * it. Unlike `routedToOf`, this accepts a queue in which the message expired, because a redrive to
+ * `target` shows that it is a work queue.
  */
 export function routedToIfReturning(
   target: string,
@@ -47,13 +53,15 @@ export function routedToIfReturning(
 ): string | undefined {
   const deaths = headers?.["x-death"];
   if (!Array.isArray(deaths)) return undefined;
-  const { queue, exchange, "routing-keys": keys } = Object(deaths.at(-1));
-  return queue === target && isRouted(target, exchange, keys?.[0], headers) ? target : undefined;
+  const { queue, exchange, "routing-keys": routingKeys } = Object(deaths.at(-1));
+  return queue === target && isRouted(target, exchange, routingKeys?.[0], headers)
+    ? target
+    : undefined;
 }
 
 /** Reads the header `bq-routed-to`. */
 export function carriedRoutedTo(headers: RabbitHeaders | undefined): string | undefined {
-  return nameOf(headers?.[HEADER_ROUTED_TO]);
+  return nonBlankString(headers?.[HEADER_ROUTED_TO]);
 }
 
 /** Adds the header `bq-routed-to`, unless `routedTo` is undefined. */
@@ -65,18 +73,19 @@ export function withRoutedTo(
   return { ...properties, headers: { ...properties.headers, [HEADER_ROUTED_TO]: routedTo } };
 }
 
+/** Returns true if a route to `queue` used a named exchange for more than just a delay. */
 function isRouted(
   queue: string,
   exchange: unknown,
   routingKey: unknown,
   headers: RabbitHeaders | undefined,
 ): boolean {
-  if (nameOf(exchange) === undefined) return false;
-  // With `delay: { exchange }`, a delayed message passes that exchange on its way to one queue.
+  if (nonBlankString(exchange) === undefined) return false;
+  // With `delay: { exchange }`, the transport itself sends delayed messages through an exchange.
   const isOnlyDelayed = routingKey === queue && headers?.["x-delay"] !== undefined;
   return !isOnlyDelayed;
 }
 
-function nameOf(value: unknown): string | undefined {
+function nonBlankString(value: unknown): string | undefined {
   return typeof value === "string" && value.trim() !== "" ? value : undefined;
 }

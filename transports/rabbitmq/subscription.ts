@@ -2,22 +2,24 @@
  * Receives and settles the messages of one RabbitMQ queue.
  *
  * A `Consumer` owns the channel, and keeps arriving messages in its _buffer_ until the worker
- * receives them. The worker then settles each one:
+ * receives them. The worker then settles each message:
  *
  * - `ack` removes the message.
- * - `return` requeues it at once, usually with a `basic.nack`.
+ * - `return` requeues it immediately, usually with a `basic.nack`.
  * - `retry`, `release` (a requeue of the unchanged body, perhaps delayed) and `deadLetter` publish
- *   a replacement, and acknowledge the original once that is confirmed. The replacement is a _copy_
- *   on the same queue, or a _record_ on the dead-letter queue.
+ *   a _replacement_, and acknowledge the original once that is confirmed. The replacement is a
+ *   _copy_ on the same queue, or a _record_ on the dead-letter queue.
  *
- * Most of the rest serves quorum queues. They count every redelivery, even after a harmless
- * requeue, and drop a message beyond their delivery limit. So as its count rises, a message is
- * first returned as a copy, which the broker counts from 0. Later it becomes a _suspect_: it may be
- * crashing workers, so the worker runs it alone. Finally it is dead-lettered without a run.
+ * Most of the remaining code deals with quorum queues. They count every redelivery, even after a
+ * harmless requeue, and drop a message that exceeds their delivery limit. So as the count rises:
  *
- * A _snapshot_ is a subscription, for tools such as a redrive, to only the messages that the queue
- * had at its start. A _companion_ is an optional store beside the broker, which can count crashes
- * and hold delayed retries. `Contract:` cites rules of the BabelQueue wire contract.
+ * 1. The message is requeued as a copy, which the broker counts from 0 again.
+ * 2. It becomes a _suspect_: it may be crashing workers, so the worker runs it alone.
+ * 3. It is dead-lettered without running its handler.
+ *
+ * A _snapshot_ is a subscription for tools such as a redrive. It receives only the messages that
+ * were in the queue at its start. A _companion_ is an optional store alongside the broker, which
+ * can count crashes and hold delayed retries. `Contract:` cites the BabelQueue wire contract.
  *
  * @module
  */
@@ -77,24 +79,24 @@ import { PushConsumer } from "./receiving/push.ts";
 import { routedToOf, withRoutedTo } from "./routed_to.ts";
 
 /**
- * The longest wait in this process for a delay that the broker cannot apply. The message stays
+ * Maximum time that a retry waits in this process if the broker cannot delay it. The message stays
  * unacknowledged meanwhile, so this must be below the broker's `consumer_timeout`.
  */
 const MAX_LOCAL_DELAY_MS = 30_000;
 
-/** The time allowed for publishing the copy after such a wait. */
+/** Timeout for publishing the copy after such a local delay. */
 const WRITE_TIMEOUT_MS = 25_000;
 
 /**
- * After a stop, the buffer is held for up to this long, so that the worker can return its own,
- * older messages first. A quorum queue redelivers in the order of the returns.
+ * After a stop, buffered messages are held for up to this long, so that the worker can requeue its
+ * own, older messages first. A quorum queue redelivers messages in the order they were requeued.
  */
-const BUFFER_WAIT_MS = 1_250;
+const BUFFER_HOLD_MS = 1_250;
 
-/** Longest backoff before a refused copy is written again, in milliseconds. */
-const MAX_COPY_DELAY_MS = 5_000;
+/** Maximum backoff before a refused copy is published again. */
+const MAX_COPY_BACKOFF_MS = 5_000;
 
-/** How often a closing snapshot checks whether its messages are back on the queue. */
+/** How many times a closing snapshot checks whether its messages are back on the queue. */
 const MAX_REQUEUE_POLLS = 50;
 const REQUEUE_POLL_MS = 20;
 
@@ -104,7 +106,7 @@ export interface ConnectionWithQueues {
   readonly queues: Queues;
 }
 
-/** The collaborators of a source. */
+/** The dependencies of a {@linkcode RabbitmqSource}. */
 export interface SourceSetup {
   readonly context: TransportContext;
   readonly options: ResolvedOptions;
@@ -112,51 +114,53 @@ export interface SourceSetup {
   readonly replacementPublisher: Publisher;
   readonly guaranteeWarnings: GuaranteeWarnings;
   readonly management: Management | undefined;
-  /** Whether a queue of this transport rejects publishes at a `max-length-bytes`. */
+  /** Set once any queue of this transport is known to reject publishes at `max-length-bytes`. */
   readonly byteLimit: { isKnown: boolean };
 }
 
-/** A copy or a record that waits for its confirmation. */
-interface OpenWrite {
+/** A replacement that awaits its confirm. Aborting `withdrawn` gives up on it. */
+interface PendingReplacement {
   readonly copy: Publication;
   readonly withdrawn: AbortController;
   readonly outcome: Promise<PublishOutcome>;
 }
 
-/** Receives from and settles with one queue. */
+/** The RabbitMQ side of a subscription to one queue. */
 export class RabbitmqSource implements Source<Arrived> {
   readonly consumer: Consumer;
   readonly maxDeliveries: number | undefined;
   declare readonly resize?: (window: number) => void;
   /**
-   * The ledger of unsettled deliveries. Its signal `stopped` aborts when receiving stops, and
-   * `ended` when the subscription may no longer wait for the broker.
+   * Tracks the unsettled deliveries. Its `stopped` signal aborts when receiving stops, and `ended`
+   * aborts when the subscription may no longer wait for the broker.
    */
   readonly #book: Book<Arrived>;
-  readonly #openWrites: WeakMap<Arrived, OpenWrite> = new WeakMap();
+  readonly #pendingReplacements: WeakMap<Arrived, PendingReplacement> = new WeakMap();
   readonly #setup: SourceSetup;
   readonly #user: string | undefined;
   /**
-   * The delivery counts at which a message is returned as a copy (`copied`), runs alone
-   * (`suspect`), and is dead-lettered by the worker (`last`). `limit` is the broker's own.
+   * The delivery counts at which a message is requeued as a copy (`copied`), runs alone
+   * (`suspect`), and is dead-lettered by the worker (`last`). `limit` is the broker's own limit.
    */
   readonly #thresholds: CountThresholds;
   readonly #lengthLimit: LengthLimit;
   readonly #hasFixedPrefetch: boolean;
-  readonly #bufferWaitAbort: AbortController = new AbortController();
+  /** Cuts short the wait of `BUFFER_HOLD_MS` after a stop. */
+  readonly #bufferHoldAbort: AbortController = new AbortController();
+  /** Set by `stop`. Resolves when the buffered messages have been requeued. */
   #bufferRequeued: Promise<void> | undefined;
   #hasReturnsSinceFlush = false;
-  /** The number of messages that go back when the channel closes. */
+  /** The number of messages left unacknowledged, for the broker to requeue on channel close. */
   #requeueOnCloseCount = 0;
   #hasReceived = false;
-  /** True when the latest message received was a redelivery by a quorum queue. */
+  /** True if the latest message received was a redelivery from a quorum queue. */
   #lastWasQuorumRedelivery = false;
   readonly #warned: Once = new Once();
 
   /**
-   * @param maxDeliveries The size of a snapshot.
-   * @param hasFixedPrefetch True fixes the prefetch at one message for each handler. Otherwise it
-   *   follows `resize`, and each change replaces the AMQP consumer.
+   * @param maxDeliveries For a snapshot, the number of messages in the queue at its start.
+   * @param hasFixedPrefetch If true, the prefetch limit stays at one message per handler. Otherwise
+   *   it follows `resize`, and each change replaces the AMQP consumer.
    */
   constructor(
     book: Book<Arrived>,
@@ -175,12 +179,12 @@ export class RabbitmqSource implements Source<Arrived> {
       queues: receiving.queues,
       management: setup.management,
       clock: context.clock,
-      onByteLimit: ({ message, cure }) => {
+      onByteLimit: ({ message, cure: remedy }) => {
         setup.byteLimit.isKnown = true;
-        // `countsCrashes` means that there is a companion. It holds the delayed retries from now
-        // on, so the user needs no warning.
+        // `countsCrashes` means that there is a companion. Now that the limit is known, the
+        // companion holds the delayed retries, so the user needs no warning.
         if (book.options.countsCrashes || !this.#warned.first("byteLimit")) return;
-        context.emit({ type: "warning", code: "delayFallback", message: `${message}; ${cure}` });
+        context.emit({ type: "warning", code: "delayFallback", message: `${message}; ${remedy}` });
       },
     });
     this.#thresholds = countThresholdsOf(
@@ -190,25 +194,25 @@ export class RabbitmqSource implements Source<Arrived> {
     );
     const requeue = (arrived: Arrived): Promise<unknown> =>
       book.track(this.giveBack(arrived, this.#needsCopyForFairness(arrived)));
-    const parts = { book, context, ...receiving, requeue };
+    const consumerSetup = { book, context, ...receiving, requeue };
     // A snapshot must notice that the queue is empty, which only `basic.get` reports.
     if (options.receive === "get" || book.options.snapshot) {
-      this.consumer = new PullConsumer(parts, options.pollIntervalMs);
+      this.consumer = new PullConsumer(consumerSetup, options.pollIntervalMs);
     } else {
       const { prefetch, window = prefetch } = book.options;
-      const consumer = new PushConsumer(parts, hasFixedPrefetch ? prefetch : window);
+      const consumer = new PushConsumer(consumerSetup, hasFixedPrefetch ? prefetch : window);
       this.consumer = consumer;
       if (!hasFixedPrefetch) this.resize = (size) => consumer.resize(size);
     }
     const { declare } = options;
     const isQuorum = typeof declare === "object" && declare.arguments["x-queue-type"] === "quorum";
-    if (isQuorum) this.#warnOfOrder();
+    if (isQuorum) this.#warnOfQuorumOrder();
   }
 
   /**
-   * True forbids the worker to prefetch. With one handler, users expect the queue's order. But a
-   * quorum queue redelivers in the order of the returns: if A and B await redelivery, and A is
-   * prefetched and returned, B comes first. So prefetch waits until the redeliveries are over.
+   * True if the worker must not prefetch. With one handler, users expect messages in queue order,
+   * but a quorum queue redelivers in the order of the requeues. If A and B await redelivery, and A
+   * is prefetched and requeued, B comes first. So prefetch stays off until the redeliveries end.
    */
   get fixedWindow(): boolean {
     return this.#hasFixedPrefetch ||
@@ -220,24 +224,25 @@ export class RabbitmqSource implements Source<Arrived> {
   }
 
   async receive(max: number, waitMs: number): Promise<readonly Delivery[]> {
-    const arrived = await this.consumer.receive(max, this.#book.options.snapshot ? 0 : waitMs);
-    // The broker has requeued the messages of a channel that has died meanwhile.
-    return arrived.filter(({ consumerChannel }) => consumerChannel === this.consumer.current)
-      .map((one) => {
-        let delivery = this.#deliveryOf(one.message);
+    const arrivals = await this.consumer.receive(max, this.#book.options.snapshot ? 0 : waitMs);
+    // Skip messages whose channel has closed meanwhile, because the broker has requeued them.
+    return arrivals.filter(({ consumerChannel }) => consumerChannel === this.consumer.current)
+      .map((arrived) => {
+        let delivery = this.#buildDelivery(arrived.message);
         if (this.#book.options.snapshot) {
           // A tool that only peeks at a message requeues it, which raises its count. Tell the tool
           // how many more peeks are safe, and attach the native properties for an export.
           const { routedTo, ...rest } = delivery;
-          delivery = { ...rest, deliveriesLeft: this.#peeksLeftOf(one.message) };
-          // A message that a tool moves out of its routed queue no longer belongs there. That queue
-          // may even be a dead-letter queue, which another client fills through an exchange.
+          delivery = { ...rest, deliveriesLeft: this.#peeksLeftOf(arrived.message) };
+          // Once a tool moves a message out of the queue to which an exchange routed it, it no
+          // longer belongs there, so keep `routedTo` only if it names another queue. This queue may
+          // even be a dead-letter queue that another client fills through an exchange.
           if (routedTo !== undefined && routedTo !== delivery.queue) {
             delivery = { ...delivery, routedTo };
           }
-          withOriginal(delivery, originalOf(one.message, this.#user, routedTo));
+          withOriginal(delivery, originalOf(arrived.message, this.#user, routedTo));
         }
-        return this.#book.enter(delivery, one);
+        return this.#book.enter(delivery, arrived);
       });
   }
 
@@ -251,16 +256,22 @@ export class RabbitmqSource implements Source<Arrived> {
         consumerChannel.acks.ack(message);
         return "settled";
       case "return":
-        if (this.#returnsByClosing(message)) {
+        if (this.#shouldRequeueOnClose(message)) {
           this.#requeueOnCloseCount++;
           return "settled";
         }
         this.#hasReturnsSinceFlush = true;
-        return this.giveBack(entry.handle).then((isBack) => isBack ? "settled" : "expired");
+        return this.giveBack(entry.handle).then((wasRequeued) =>
+          wasRequeued ? "settled" : "expired"
+        );
       case "retry": {
         const { body, attempts, delayMs } = settlement;
         const properties = copyProperties(message, body, attempts, this.#user);
-        return this.#replace(entry, settlement, { place: { queue, delayMs }, body, properties });
+        return this.#replaceAndAck(entry, settlement, {
+          place: { queue, delayMs },
+          body,
+          properties,
+        });
       }
       case "release": {
         const { delayMs } = settlement;
@@ -268,35 +279,43 @@ export class RabbitmqSource implements Source<Arrived> {
           message,
           copyProperties(message, body, undefined, this.#user),
         );
-        return this.#replace(entry, settlement, { place: { queue, delayMs }, body, properties });
+        return this.#replaceAndAck(entry, settlement, {
+          place: { queue, delayMs },
+          body,
+          properties,
+        });
       }
       case "deadLetter": {
         const place = { queue: settlement.queue, deadLetters: true };
         const properties = recordProperties(message, settlement);
-        return this.#replace(entry, settlement, { place, body: settlement.record, properties });
+        return this.#replaceAndAck(entry, settlement, {
+          place,
+          body: settlement.record,
+          properties,
+        });
       }
     }
   }
 
   flush(): void {
     this.consumer.current?.acks.flush();
-    // The stopping worker has returned its messages, so the buffer may follow them.
-    if (this.#hasReturnsSinceFlush && this.#book.stopped.aborted) this.#bufferWaitAbort.abort();
+    // The stopping worker has requeued its own messages, so the buffered messages may now follow.
+    if (this.#hasReturnsSinceFlush && this.#book.stopped.aborted) this.#bufferHoldAbort.abort();
     this.#hasReturnsSinceFlush = false;
   }
 
   /**
    * Requeues a message with a `basic.nack`. A quorum queue counts that towards its limit, so a
-   * message with a high count goes to the end of the queue as a copy instead. It never rejects.
+   * message with a high count goes to the end of the queue as a copy instead. Never rejects.
    *
-   * @param asCopy True makes a copy whatever the count.
-   * @returns True when this call has requeued the message. False when the channel or subscription
-   *   ended first, so that the broker requeues the message by itself.
+   * @param asCopy True forces a copy, regardless of the count.
+   * @returns True if this call requeued the message. False if the channel or the subscription
+   *   closed first, in which case the broker requeues the message by itself.
    */
   async giveBack(arrived: Arrived, asCopy: boolean = false): Promise<boolean> {
     const { message, consumerChannel } = arrived;
     const { stopped, ended } = this.#book;
-    this.#openWrites.get(arrived)?.withdrawn.abort();
+    this.#pendingReplacements.get(arrived)?.withdrawn.abort();
     const needsCopy = asCopy || mustReturnAsCopy(this.#totalCountOf(message), this.#thresholds);
     if (!needsCopy) return consumerChannel.nack(message);
     // Wait until the consumer is cancelled, or the copy could be delivered here again.
@@ -317,113 +336,123 @@ export class RabbitmqSource implements Source<Arrived> {
   async stop(): Promise<void> {
     const { consumer } = this;
     consumer.stop();
-    const waitMs = consumer.inFlight > 0 ? BUFFER_WAIT_MS : 0;
+    const waitMs = consumer.inFlight > 0 ? BUFFER_HOLD_MS : 0;
     this.#bufferRequeued = consumer.untilArrivalsEnd().then(async () => {
       if (waitMs > 0 && consumer.buffered > 0) {
-        await sleep(this.#setup.context.clock, waitMs, this.#bufferWaitAbort.signal);
+        await sleep(this.#setup.context.clock, waitMs, this.#bufferHoldAbort.signal);
       }
       await consumer.requeueBuffer();
     });
     await consumer.untilArrivalsEnd();
   }
 
-  /** Resolves, after the end of receiving, when the queue has the buffered messages again. */
+  /** After a stop, requeues the buffered messages without further delay, and waits for that. */
   async requeueBuffer(): Promise<void> {
-    this.#bufferWaitAbort.abort();
+    this.#bufferHoldAbort.abort();
     await this.#bufferRequeued;
   }
 
   async close(): Promise<void> {
     await this.requeueBuffer();
     const { context: { clock }, receiving: { queues } } = this.#setup;
-    const count = (): Promise<number> => queues.count(this.#book.queue).catch(() => Infinity);
-    const expected = this.#requeueOnCloseCount > 0
-      ? await count() + this.#requeueOnCloseCount
+    const countReady = (): Promise<number> => queues.count(this.#book.queue).catch(() => Infinity);
+    const expectedCount = this.#requeueOnCloseCount > 0
+      ? await countReady() + this.#requeueOnCloseCount
       : Infinity;
     await this.consumer.current?.close();
-    // A quorum queue requeues a moment after the close. Wait for that, or the next snapshot would
-    // count too few messages.
-    for (let polls = MAX_REQUEUE_POLLS; expected < Infinity && polls > 0; polls--) {
-      if (await count() >= expected) return;
+    // A quorum queue requeues the messages shortly after the close. Wait for that, or the next
+    // snapshot would count too few. `Infinity` means that nothing is pending, or the count failed.
+    for (
+      let pollsLeft = MAX_REQUEUE_POLLS;
+      expectedCount < Infinity && pollsLeft > 0;
+      pollsLeft--
+    ) {
+      if (await countReady() >= expectedCount) return;
       await sleep(clock, REQUEUE_POLL_MS, this.#book.ended);
     }
   }
 
   /**
-   * With the option `fair`, the worker moves the queue's backlog into the companion, where keys
-   * take turns. It moves no redelivered message, since that would hide the broker's count. A
-   * `basic.nack` would mark excess prefetch as redelivered, so that goes back as a copy.
+   * With the `fair` option, the worker moves the queue's backlog into the companion, to schedule it
+   * fairly across keys. It never moves a redelivered message, since that would hide the broker's
+   * count. A `basic.nack` would mark excess prefetch as redelivered, so it is requeued as a copy.
    */
   #needsCopyForFairness({ message }: Arrived): boolean {
     const { options: { fair = false }, stopped } = this.#book;
-    return fair && !stopped.aborted && !this.#wasDelivered(message);
+    return fair && !stopped.aborted && !this.#wasDeliveredBefore(message);
   }
 
   /**
-   * True when a snapshot should leave a message unacknowledged until its channel closes, to keep
-   * the order. On RabbitMQ 3, a quorum queue without a limit requeues a nacked message at its tail,
-   * but the messages of a closed channel at its head.
+   * Returns true if a snapshot should leave a message unacknowledged until its channel closes, to
+   * keep the order. On RabbitMQ 3, a quorum queue without a delivery limit requeues a nacked
+   * message at its tail, but a closed channel's messages at its head.
    */
-  #returnsByClosing(message: RabbitMessage): boolean {
+  #shouldRequeueOnClose(message: RabbitMessage): boolean {
     return this.#book.options.snapshot === true && this.#thresholds.limit === Infinity &&
       this.#peeksLeftOf(message) > 0 &&
       brokerVersionOf(this.#setup.receiving.broker.connection)?.startsWith("3.") === true;
   }
 
   /**
-   * Builds a delivery, and translates the count of a quorum queue for the worker. A lost connection
-   * raises that count as a crash does, so `crashes` is an estimate: absent below `suspect`, then 1,
-   * and the whole count once the message must be dead-lettered. `deliveriesLeft` says how many more
-   * deliveries the message can afford. Contract: Q16.
+   * Builds a delivery, and translates a quorum queue's delivery count for the worker. It also
+   * updates `#lastWasQuorumRedelivery`, and may emit warnings.
+   *
+   * A lost connection raises the count just as a crash does, so `crashes` is an estimate: absent
+   * below `suspect`, then 1, and the whole count once the message must be dead-lettered, shortly
+   * before the broker's limit. `deliveriesLeft` is how many more it can afford. Contract: Q16.
    */
-  #deliveryOf(message: RabbitMessage): Delivery {
+  #buildDelivery(message: RabbitMessage): Delivery {
     const { queue, options: { maxAttempts = 0, deadLetterQueue } } = this.#book;
-    const plain = deliveryOf(queue, message);
+    const baseDelivery = deliveryOf(queue, message);
     this.#lastWasQuorumRedelivery = message.fields.redelivered === true &&
       isCounted(message.properties.headers);
     if (!this.#hasReceived) {
       this.#hasReceived = true;
-      const isUncounted = message.fields.redelivered === true && !this.#lastWasQuorumRedelivery;
-      this.#setup.guaranteeWarnings.firstMessage(queue, isUncounted, this.#book.options);
+      const isUncountedRedelivery = message.fields.redelivered === true &&
+        !this.#lastWasQuorumRedelivery;
+      this.#setup.guaranteeWarnings.firstMessage(queue, isUncountedRedelivery, this.#book.options);
     }
-    if (!this.#wasDelivered(message)) return plain;
+    if (!this.#wasDeliveredBefore(message)) return baseDelivery;
     const count = this.#totalCountOf(message);
     const { limit, suspect, last } = this.#thresholds;
     // A classic queue flags a redelivery, but does not count it.
-    if (!this.#lastWasQuorumRedelivery && count === 0) return { ...plain, redelivered: true };
-    this.#warnOfOrder();
-    // The broker's limit applies to its own count, without the part that a copy carries.
+    if (!this.#lastWasQuorumRedelivery && count === 0) {
+      return { ...baseDelivery, redelivered: true };
+    }
+    this.#warnOfQuorumOrder();
+    // The broker's limit applies only to its own count, not to the count carried over by a copy.
     const deliveriesLeft = Math.max(0, limit - brokerCountOf(message));
-    const counted: Delivery = { ...plain, redelivered: true, deliveriesLeft };
-    if (count < suspect) return counted;
-    const delivery = { ...counted, crashes: 1 };
+    const redelivery: Delivery = { ...baseDelivery, redelivered: true, deliveriesLeft };
+    if (count < suspect) return redelivery;
+    const suspectDelivery = { ...redelivery, crashes: 1 };
     if (deadLetterQueue !== undefined) {
       if (count < last) {
         // Only the deliveries before `last` can still run a handler.
-        return { ...delivery, deliveriesLeft: Math.min(deliveriesLeft, last - 1 - count) };
+        return { ...suspectDelivery, deliveriesLeft: Math.min(deliveriesLeft, last - 1 - count) };
       }
-      // `floor` is a lower bound on the attempts used. At `maxAttempts` it makes the worker
-      // dead-letter the message. The hook `onFinalFailure` may crash too, and runs only if a
-      // delivery is left. So one is offered at `last`, and none after it.
+      // `floor` is a lower bound on the attempts used. Raising it to `maxAttempts` makes the worker
+      // dead-letter the message. The `onFinalFailure` hook may crash too, and runs only if a
+      // delivery is left. So report one delivery left at `last`, and none after that.
       const floor = Math.max(count, maxAttempts);
       const cappedLeft = Math.min(deliveriesLeft, count === last ? 1 : 0);
-      const counting = { ...delivery.counting, floor };
-      return { ...delivery, crashes: floor, counting, deliveriesLeft: cappedLeft };
+      const counting = { ...suspectDelivery.counting, floor };
+      return { ...suspectDelivery, crashes: floor, counting, deliveriesLeft: cappedLeft };
     }
     // Without a dead-letter queue, the message is left to the broker, whose policy may have a
     // higher limit or a dead-letter exchange.
-    if (count < last || limit === Infinity) return delivery;
+    if (count < last || limit === Infinity) return suspectDelivery;
     const { messageId = "" } = message.properties;
     const text = `message '${messageId}' of '${queue}' was delivered ${count} times and never ` +
       "settled; at its delivery limit a quorum queue deletes it, unless it has a dead-letter " +
       "exchange; set 'deadLetter' to keep it as a dead letter";
     this.#setup.context.emit({ type: "warning", code: "deliveryLimit", message: text });
-    return delivery;
+    return suspectDelivery;
   }
 
   /**
-   * On RabbitMQ 4.3 a return does not count towards the limit. But a second one still moves the
-   * message behind the others that were returned, so the tools count it there too.
+   * Returns how many more times a tool may safely peek at a message and requeue it. On RabbitMQ
+   * 4.3, a requeue does not count towards the limit. But a second requeue still moves the message
+   * after the other requeued messages, so requeues are counted there too.
    */
   #peeksLeftOf(message: RabbitMessage): number {
     const count = Math.max(this.#totalCountOf(message), acquiredCountOf(message));
@@ -436,75 +465,75 @@ export class RabbitmqSource implements Source<Arrived> {
   }
 
   /**
-   * The broker sees a copy as new, so the copy of a suspect carries its count in a header. With a
-   * companion, the copy of any other redelivered message carries 0. That marks it as delivered
-   * before, so that the companion looks up its crashes.
+   * The broker treats a copy as a new message, so a suspect's copy carries its count in a header.
+   * With a companion, the copy of any other redelivered message carries 0. That marks it as
+   * previously delivered, so that its crashes are looked up in the companion.
    */
   #withCarriedCount(message: RabbitMessage, copy: RabbitProperties): RabbitProperties {
     const count = this.#totalCountOf(message);
     if (count >= this.#thresholds.suspect) return withCountHeader(copy, count);
-    return this.#book.options.countsCrashes && this.#wasDelivered(message)
+    return this.#book.options.countsCrashes && this.#wasDeliveredBefore(message)
       ? withCountHeader(copy, 0)
       : copy;
   }
 
-  #wasDelivered(message: RabbitMessage): boolean {
+  #wasDeliveredBefore(message: RabbitMessage): boolean {
     return message.fields.redelivered === true ||
       carriedCountOf(message, this.#thresholds) !== undefined;
   }
 
   /**
-   * Publishes a copy or record, and acknowledges the original once that is confirmed. Contract: Q8,
-   * Q9, G36.
+   * Publishes a replacement, and acknowledges the original only after the broker has confirmed it.
+   * Contract: Q8, Q9, G36.
    */
-  async #replace(
+  async #replaceAndAck(
     entry: BookEntry<Arrived>,
     settlement: Settlement,
     draft: Draft,
   ): Promise<SettleResult> {
     const { handle: arrived, handle: { consumerChannel, message } } = entry;
     const write = (deadline: AbortSignal) =>
-      this.#writeOrDelay(settlement, draft, arrived, deadline);
+      this.#publishOrDelayLocally(settlement, draft, arrived, deadline);
     const isStillHeld = await this.#book.write(entry, draft.place.queue, write);
     return isStillHeld && consumerChannel.ack(message) ? "settled" : "expired";
   }
 
   /**
-   * Publishes a replacement. During a memory or disk alarm, the broker holds a publish back without
-   * losing it. So a publish stays open past `deadline`, and the worker's next try joins it instead
-   * of making a duplicate.
+   * Publishes a replacement, or joins its pending publish. During a memory or disk alarm, the
+   * broker blocks a publish without losing it. So the publish stays pending after `deadline`, and
+   * the worker's next try waits for it instead of creating a duplicate.
    */
-  async #startOrJoinWrite(
+  async #startOrJoinPublish(
     draft: Draft,
     arrived: Arrived,
     deadline: AbortSignal,
   ): Promise<PublishOutcome> {
-    let open = this.#openWrites.get(arrived);
-    if (open === undefined) {
+    let pending = this.#pendingReplacements.get(arrived);
+    if (pending === undefined) {
       const withdrawn = new AbortController();
       const copy = this.#publicationOf(draft, arrived);
-      open = { copy, withdrawn, outcome: this.#write(copy, arrived, withdrawn.signal) };
-      this.#openWrites.set(arrived, open);
+      pending = { copy, withdrawn, outcome: this.#publishOnce(copy, arrived, withdrawn.signal) };
+      this.#pendingReplacements.set(arrived, pending);
     }
-    const { copy, withdrawn } = open;
-    const outcome = await firstOf(open.outcome, deadline, () => {
-      // If a silent delay queue is to blame, the next try starts afresh with another one.
+    const { copy, withdrawn } = pending;
+    const outcome = await firstOf(pending.outcome, deadline, () => {
+      // If an unresponsive delay queue is to blame, the next try starts over with another one.
       if (this.#setup.replacementPublisher.avoidDelayQueueOf(copy)) {
-        this.#openWrites.delete(arrived);
+        this.#pendingReplacements.delete(arrived);
         withdrawn.abort();
       }
       throw new Error("no confirmation came in time");
     });
-    this.#openWrites.delete(arrived);
+    this.#pendingReplacements.delete(arrived);
     return outcome;
   }
 
   /**
    * Publishes a replacement. A delayed copy normally waits in a _delay queue_, from which it
-   * expires into its own queue. Where the broker cannot delay it, it waits here, at most until a
-   * stop.
+   * expires into its work queue. If the broker cannot delay the copy, it waits in this process
+   * instead, and a stop cuts that wait short.
    */
-  async #writeOrDelay(
+  async #publishOrDelayLocally(
     settlement: Settlement,
     draft: Draft,
     arrived: Arrived,
@@ -512,27 +541,25 @@ export class RabbitmqSource implements Source<Arrived> {
   ): Promise<readonly PublishOutcome[]> {
     const { queue, delayMs = 0 } = draft.place;
     // A nearly full queue may have no room when the copy is due. Throwing the refusal makes the
-    // worker hold the message instead. That is no option after a stop, or once a copy is under way.
-    if (delayMs > 0 && !this.#book.stopped.aborted && !this.#openWrites.has(arrived)) {
+    // worker hold the message instead, which is not possible after a stop or with a copy in flight.
+    if (delayMs > 0 && !this.#book.stopped.aborted && !this.#pendingReplacements.has(arrived)) {
       const refusal = await this.#lengthLimit.refusalOf(arrived, settlement);
       if (refusal !== undefined && !this.#book.stopped.aborted) throw refusal;
     }
-    const outcome = await this.#startOrJoinWrite(draft, arrived, deadline);
-    const undelayable = "error" in outcome && outcome.error.cause instanceof NoDelayError;
-    if (!undelayable) return [outcome];
+    const outcome = await this.#startOrJoinPublish(draft, arrived, deadline);
+    const needsLocalDelay = "error" in outcome && outcome.error.cause instanceof NoDelayError;
+    if (!needsLocalDelay) return [outcome];
     this.#warnOfLocalDelay(outcome.error.cause as NoDelayError);
     const { clock } = this.#setup.context;
     const { signal, end } = firstOf([arrived.consumerChannel.dead, this.#book.stopped]);
     await sleep(clock, Math.min(delayMs, MAX_LOCAL_DELAY_MS), signal).finally(end);
-    // The delay may have used up the time of the first write.
+    // The local delay may have outlasted `deadline`, so this publish gets its own timeout.
     const copy = this.#publicationOf({ ...draft, place: { queue } }, arrived);
-    const write = (deadline: AbortSignal) => this.#write(copy, arrived, deadline);
+    const write = (deadline: AbortSignal) => this.#publishOnce(copy, arrived, deadline);
     return [await withTimeout(WRITE_TIMEOUT_MS, clock, this.#book.ended, write)];
   }
 
-  /**
-   * Publishes a copy until it is confirmed or `deadline` aborts. Its result is that of `giveBack`.
-   */
+  /** Publishes a copy, retrying until `deadline` aborts. Returns the same result as `giveBack`. */
   async #requeueAsCopy(arrived: Arrived, deadline: AbortSignal): Promise<boolean> {
     const { message, consumerChannel } = arrived;
     const { clock, random } = this.#setup.context;
@@ -542,13 +569,17 @@ export class RabbitmqSource implements Source<Arrived> {
     );
     const draft = { place: { queue: this.#book.queue }, body: message.content, properties };
     for (let failures = 1; !deadline.aborted; failures++) {
-      const outcome = await this.#write(this.#publicationOf(draft, arrived), arrived, deadline);
+      const outcome = await this.#publishOnce(
+        this.#publicationOf(draft, arrived),
+        arrived,
+        deadline,
+      );
       if (outcome.status === "confirmed") return consumerChannel.ack(message);
       if (deadline.aborted) break;
-      // The broker's limit was lowered since it took the message, so no copy can ever be written.
+      // The broker's size limit was lowered after it accepted the original, so no copy can succeed.
       if (isTooLargeError(outcome.error)) return consumerChannel.nack(message);
       this.#warnOfRefusedCopy(outcome.error);
-      await sleep(clock, backOffMs(failures, random(), MAX_COPY_DELAY_MS), deadline);
+      await sleep(clock, backOffMs(failures, random(), MAX_COPY_BACKOFF_MS), deadline);
     }
     return false;
   }
@@ -560,8 +591,8 @@ export class RabbitmqSource implements Source<Arrived> {
     return new Publication({ ...draft, properties }, inheritsHeaders, delayExchange);
   }
 
-  /** The write ends with the channel, because the broker then requeues the original. */
-  async #write(
+  /** Gives up if the original's channel closes, because the broker then requeues the original. */
+  async #publishOnce(
     copy: Publication,
     arrived: Arrived,
     deadline: AbortSignal,
@@ -572,7 +603,7 @@ export class RabbitmqSource implements Source<Arrived> {
     return outcome!;
   }
 
-  #warnOfOrder(): void {
+  #warnOfQuorumOrder(): void {
     const { queue, options: { ordersKeys } } = this.#book;
     if (ordersKeys) this.#setup.guaranteeWarnings.quorumOrder(queue, this.#thresholds.copied);
   }

@@ -1,5 +1,10 @@
 /**
- * The driver of RabbitMQ: it ties connections, publishers and sources together.
+ * The entry point of the RabbitMQ transport. `rabbitmq()` builds a driver for `defineTransport`,
+ * which wires together two connections, two `Publisher`s, and a `RabbitmqSource` per subscription.
+ *
+ * A _book_ is the ledger of one subscription's unsettled deliveries. A _snapshot_ is a tool's
+ * subscription to only the messages that a queue had at its start. A _companion_ is an optional
+ * store, separate from the broker, that can hold delayed messages.
  *
  * @module
  */
@@ -64,15 +69,14 @@ import { toolSupport } from "./admin/tool_support.ts";
 import { Turns } from "./admin/turns.ts";
 import { withOptionsOfUrl } from "./connecting/url_keys.ts";
 
-/** The longest time that a timer takes, in milliseconds. */
+/** The longest delay that `setTimeout` accepts. */
 const MAX_TIMER_MS = 2 ** 31 - 1;
 
 /**
- * Makes a transport on RabbitMQ.
+ * Creates a RabbitMQ transport.
  *
- * The query of the URL also takes `queues`,
- * `queue_type`, `delay=queues`, `delay_exchange` and `management_url`. The nodes of a cluster are a list of hosts:
- * `amqp://user:password@one,two,three/vhost`.
+ * The URL's query can set `queues`, `queue_type`, `delay=queues`, `delay_exchange` and
+ * `management_url`. For a cluster, list its hosts: `amqp://user:password@one,two,three/vhost`.
  *
  * @param options A URL, the URLs of the nodes of a cluster, or {@linkcode RabbitmqOptions}.
  * @param more More options, when `options` is a URL. They override its query.
@@ -95,19 +99,20 @@ export function rabbitmq(
 ): Transport {
   const resolved = resolveOptions(withOptionsOfUrl(urlAndOptions(options, more)));
   const { declare, delayExchange } = resolved;
+  // A source sets this flag later if it discovers such a limit through the management API.
   const byteLimit = { isKnown: byteLimitFault("", resolved) !== undefined };
-  const driver: Driver<Open, Arrived> = {
+  const driver: Driver<OpenTransport, Arrived> = {
     name: "rabbitmq",
     title: "RabbitMQ",
     capabilities: capabilitiesOf(resolved),
     policy: rabbitmqPolicy({
       brokerDelays: declare !== false || delayExchange !== undefined,
       delayExchange: delayExchange !== undefined,
-      // Each new consumer would pass such a queue on to another worker.
+      // Adjusting the prefetch replaces the consumer, which would hand the queue to another worker.
       looksAhead: typeof declare !== "object" || !declare.arguments["x-single-active-consumer"],
     }),
     checkName: assertName,
-    open: (context, given) => connect(resolved, context, given, byteLimit),
+    open: (context, openOptions) => connect(resolved, context, openOptions, byteLimit),
     publish(open, queue, messages, signal) {
       const publications = messages.map((message) => publicationOf(open, queue, message));
       return open.publishes.window.publish(queue, publications, signal);
@@ -116,13 +121,13 @@ export function rabbitmq(
     admin: {
       size,
       ...(resolved.management && { queues: listQueues }),
-      async diagnose({ publishing: { broker, queues }, management }, given) {
+      async diagnose({ publishing: { broker, queues }, management }, request) {
         await broker.open();
         const { last } = countThresholdsOf(resolved, broker.connection);
-        // Without arguments the marks have the broker's own limit.
+        // Ignoring the option `arguments` yields the broker's default delivery limit.
         const { limit } = countThresholdsOf({ ...resolved, declare: undefined }, broker.connection);
         const counts = { last, defaultLimit: limit };
-        return await diagnose({ admin: queues, management, options: resolved, counts }, given);
+        return await diagnose({ admin: queues, management, options: resolved, counts }, request);
       },
     },
     async close({ publishes, replacementPublisher, publishing, receiving }, signal) {
@@ -134,10 +139,11 @@ export function rabbitmq(
   return defineTransport(driver, (use) => ({
     forCompanion: {
       checkName: (queue: string) => assertName(queue),
-      // Delay queues round a delay up to their next step.
+      // The delay queues have fixed delays, so any other delay is rounded up to the next one.
       ...(resolved.delayQueues &&
         { publishDelayOf: () => ({ kind: "tiers" as const, tiersMs: DELAYS_MS }) }),
-      // A full queue would hold up a delay queue for minutes, so the companion then keeps every delay.
+      // A queue at its byte limit would stall a delay queue for minutes. If a queue has such a
+      // limit, `Infinity` makes the companion hold every delayed message instead.
       get delayStepMs(): number {
         return byteLimit.isKnown ? Infinity : 0;
       },
@@ -153,11 +159,13 @@ export function rabbitmq(
   }));
 }
 
-/** The parts of an open transport. */
-interface Open extends SourceSetup {
-  /** A broker that is short of memory stops reading a connection that publishes, so acknowledgements use another. */
+interface OpenTransport extends SourceSetup {
+  /**
+   * A broker that is short of memory stops reading from connections that publish, so
+   * acknowledgements use the separate `receiving` connection.
+   */
   readonly publishing: ConnectionWithQueues;
-  /** It has a channel of its own, so that copies and records do not wait behind publishes. */
+  /** For the user's publishes. It has its own channel, so retries and dead letters don't wait. */
   readonly publishes: Publisher;
   readonly books: ReadonlySet<Book<Arrived>>;
   readonly sources: WeakMap<Book<Arrived>, RabbitmqSource>;
@@ -185,19 +193,19 @@ function capabilitiesOf({ delayExchange, delayQueues }: ResolvedOptions): Capabi
   };
 }
 
-/** Dials the connection for publishing. The first subscription dials the other one. */
+/** Opens the publishing connection. The receiving connection opens with the first subscription. */
 async function connect(
   options: ResolvedOptions,
   context: TransportContext,
   { signal, closed, books }: OpenOptions<Arrived>,
-  byteLimit: Open["byteLimit"],
-): Promise<Open> {
+  byteLimit: OpenTransport["byteLimit"],
+): Promise<OpenTransport> {
   warnOfUnusedKeys(unusedKeysOf(options), context);
   warnOfTwoLogins(options.credentials, options.url, context);
   const ignoredTls = ignoredTlsOf(options);
   if (ignoredTls) context.emit({ type: "warning", code: "setting", message: ignoredTls });
   const guaranteeWarnings = new GuaranteeWarnings(context);
-  const [publishing, receiving] = connectionsOf(options, context, guaranteeWarnings, closed);
+  const [publishing, receiving] = createConnections(options, context, guaranteeWarnings, closed);
   try {
     await firstOf(publishing.broker.open(), signal);
   } catch (error) {
@@ -223,8 +231,11 @@ async function connect(
   };
 }
 
-/** Makes both connections, which report to the client as one. The user's own connection serves as both. */
-function connectionsOf(
+/**
+ * Creates the publishing and the receiving connection. `connected` is emitted only while neither is
+ * down. If the user supplies a connection, it serves as both.
+ */
+function createConnections(
   options: ResolvedOptions,
   context: TransportContext,
   guaranteeWarnings: GuaranteeWarnings,
@@ -232,7 +243,7 @@ function connectionsOf(
 ): [ConnectionWithQueues, ConnectionWithQueues] {
   const { clock, random, emit } = context;
   const credentials = watchCredentials(options.credentials, context);
-  const down = new Set<BrokerConnection>();
+  const lostConnections = new Set<BrokerConnection>();
   const bound: Bound = new Map();
   const addresses = nodesOf(options);
   const renewal = { credentials, timeoutMs: options.connectTimeoutMs, context, closed };
@@ -250,27 +261,27 @@ function connectionsOf(
     random,
   });
   const warn = (message: string): void => emit({ type: "warning", code: "delayFallback", message });
-  let wasUp = false;
-  const side = (): ConnectionWithQueues => {
+  let hasConnected = false;
+  const createConnection = (): ConnectionWithQueues => {
     const broker: BrokerConnection = new BrokerConnection({
       dial: (signal) => nodes.dial(signal),
       dialTimeoutMs: Math.min(options.connectTimeoutMs * addresses.length, MAX_TIMER_MS),
       peer: addresses.map(peerOf).join(", "),
-      mayRelogin: () => typeof credentials === "function" && wasUp,
+      mayRelogin: () => typeof credentials === "function" && hasConnected,
       given: options.client,
       clock,
       random,
-      changed(up, error) {
-        if (!up) {
-          down.add(broker);
+      changed(isUp, error) {
+        if (!isUp) {
+          lostConnections.add(broker);
           if (error) {
             queues.justDeclared().forEach((queue) => guaranteeWarnings.lostAfterDeclaring(queue));
           }
           return emit({ type: "disconnected", ...(error ? { error } : {}) });
         }
-        wasUp = true;
-        down.delete(broker);
-        if (down.size === 0) emit({ type: "connected" });
+        hasConnected = true;
+        lostConnections.delete(broker);
+        if (lostConnections.size === 0) emit({ type: "connected" });
       },
       blocked(reason) {
         const message = `the broker blocks publishes at the moment: ${reason}`;
@@ -280,14 +291,15 @@ function connectionsOf(
     const queues = new Queues(broker, options, clock, bound, warn);
     return { broker, queues };
   };
-  const publishing = side();
-  return [publishing, options.client === undefined ? side() : publishing];
+  const publishing = createConnection();
+  return [publishing, options.client === undefined ? createConnection() : publishing];
 }
 
-function publicationOf(open: Open, queue: string, message: Outgoing): Publication {
+function publicationOf(open: OpenTransport, queue: string, message: Outgoing): Publication {
   const { options, books, knownHeaders } = open;
   const { body, canonical, delayMs = 0, from, headers, native, verbatim } = message;
   open.omissions.check(queue, message);
+  // The message that this one derives from, as in a redrive or an import. A new message has none.
   const origin = native === undefined ? from && originOf(books, from) : fromNative(native);
   const properties = origin === undefined
     ? newProperties(body, outgoingHeaders(message), knownHeaders, canonical)
@@ -299,7 +311,10 @@ function publicationOf(open: Open, queue: string, message: Outgoing): Publicatio
   return new Publication(draft, origin !== undefined, options.delayExchange);
 }
 
-/** Returns the routed queue of a message that is imported, put back, moved, or released by a timer. */
+/**
+ * Returns the queue to which an exchange routed a message that is being imported, put back, moved,
+ * or released by a timer. `routed_to.ts` explains why that queue is tracked.
+ */
 function routedToOfOutgoing(
   target: string,
   { from, headers, timer, verbatim }: Outgoing,
@@ -315,32 +330,33 @@ function routedToOfOutgoing(
   return from.routedTo ?? routedToIfReturning(target, origin);
 }
 
-/** Returns the message of an unsettled delivery, as it came. */
-function originOf(books: Open["books"], delivery: Delivery): RabbitMessage | undefined {
+/** Returns the original AMQP message of an unsettled delivery. */
+function originOf(books: OpenTransport["books"], delivery: Delivery): RabbitMessage | undefined {
   return [...books].map((book) => book.handleOf(delivery)).find(Boolean)?.message;
 }
 
-/** The settings of a queue that the end of a consumer may delete, or give to another worker. */
-const NEEDS_ITS_CONSUMER = /^(durable|auto_delete|x-single-active-consumer)$/;
+/** Settings with which a cancel may delete the queue, or hand the queue to another worker. */
+const CANCEL_SENSITIVE_SETTING = /^(durable|auto_delete|x-single-active-consumer)$/;
 
-async function listen(open: Open, book: Book<Arrived>): Promise<RabbitmqSource> {
+async function listen(open: OpenTransport, book: Book<Arrived>): Promise<RabbitmqSource> {
   const { receiving, books, sources } = open;
   const { queue, options: { snapshot, fair, prefetch, concurrency } } = book;
   await receiving.broker.open();
   for (const earlier of books) {
     if (earlier.queue !== queue || !earlier.stopped.aborted) continue;
-    // Its messages must be back in their place, or later ones would pass them.
+    // A stopped subscription must requeue its buffer first, or newer messages would overtake it.
     await sources.get(earlier)?.requeueBuffer();
   }
-  const waiting = snapshot ? await countReady(receiving, queue) : undefined;
+  const snapshotSize = snapshot ? await countReady(receiving, queue) : undefined;
   const difference = snapshot ? undefined : await receiving.queues.differenceOf(queue);
   if (difference !== undefined) open.guaranteeWarnings.vanishing(queue, difference);
-  const widens = fair && prefetch !== concurrency && open.options.receive === "consume";
-  if (widens && !snapshot && !receiving.queues.isChecked(queue)) {
+  // Fair scheduling raises even a fixed prefetch, and that replaces the consumer.
+  const raisesPrefetch = fair && prefetch !== concurrency && open.options.receive === "consume";
+  if (raisesPrefetch && !snapshot && !receiving.queues.isChecked(queue)) {
     open.guaranteeWarnings.widensPrefetch(queue);
   }
-  const isFixed = NEEDS_ITS_CONSUMER.test(difference ?? "");
-  const source = new RabbitmqSource(book, open, waiting, isFixed);
+  const hasFixedPrefetch = CANCEL_SENSITIVE_SETTING.test(difference ?? "");
+  const source = new RabbitmqSource(book, open, snapshotSize, hasFixedPrefetch);
   sources.set(book, source);
   await source.consumer.open();
   return source;
@@ -359,9 +375,16 @@ async function countReady(
   }
 }
 
-/** AMQP does not count unacknowledged messages. Those in flight are the ones of this transport, unless the management API tells all. */
+/**
+ * Counts a queue's messages. AMQP has no count of unacknowledged messages, so `inFlight` covers
+ * only this transport, unless the management API reports the total. Messages that are buffered
+ * here, and have not reached the worker, count as `ready`.
+ *
+ * @param gaps Also report which counts are `unknown`, and whether the queue is `missing`.
+ * @param cheap Skip the delay queues, and only rarely query a missing queue that is not in use.
+ */
 async function size(
-  open: Open,
+  open: OpenTransport,
   queue: string,
   gaps?: boolean,
   cheap?: boolean,
@@ -370,36 +393,36 @@ async function size(
   try {
     await broker.open();
     const isInUse = queues.ready({ queue }) || receiving.queues.ready({ queue });
-    const [found, delays] = await Promise.all([
+    const [state, delayCounts] = await Promise.all([
       cheap && !isInUse ? queues.describeSparingly(queue) : queues.describe(queue),
       cheap || options.delayExchange !== undefined ? [undefined] : queues.countDelayed(queue),
     ]);
-    const delayed = delays.reduce((sum: number, count = 0) => sum + count, 0);
-    const counted = { ready: found?.ready ?? 0, delayed, inFlight: 0 };
+    const delayed = delayCounts.reduce((sum: number, count = 0) => sum + count, 0);
+    const counts = { ready: state?.ready ?? 0, delayed, inFlight: 0 };
     let buffered = 0;
     for (const book of books) {
       const consumer = book.queue === queue ? sources.get(book)?.consumer : undefined;
       buffered += consumer?.buffered ?? 0;
-      counted.inFlight += consumer?.inFlight ?? 0;
+      counts.inFlight += consumer?.inFlight ?? 0;
     }
-    counted.ready += buffered;
-    if (!gaps) return counted;
-    if (found === undefined && buffered === 0) return { ...counted, missing: true };
-    const unknown: ("delayed" | "inFlight")[] = delays.includes(undefined) ? ["delayed"] : [];
-    const held = await management?.unacknowledged(queue);
-    if (held === undefined) unknown.push("inFlight");
-    else counted.inFlight = Math.max(counted.inFlight, held - buffered);
+    counts.ready += buffered;
+    if (!gaps) return counts;
+    if (state === undefined && buffered === 0) return { ...counts, missing: true };
+    const unknown: ("delayed" | "inFlight")[] = delayCounts.includes(undefined) ? ["delayed"] : [];
+    const unacked = await management?.unacknowledged(queue);
+    if (unacked === undefined) unknown.push("inFlight");
+    else counts.inFlight = Math.max(counts.inFlight, unacked - buffered);
     const limitation =
       "it leaves out the messages that RabbitMQ delays, because it has no cheap count of them";
-    return { ...counted, unknown, ...(cheap && { limitation }) };
+    return { ...counts, unknown, ...(cheap && { limitation }) };
   } catch (error) {
     throw connectionError(`count '${queue}'`, broker.explain(error));
   }
 }
 
-/** Lists the queues, without delay queues and those that belong to one connection. */
+/** Lists the queues, except delay queues, exclusive queues and the broker's `amq.*` queues. */
 async function* listQueues(
-  { management }: Open,
+  { management }: OpenTransport,
   signal: AbortSignal | undefined,
 ): AsyncGenerator<string> {
   for await (const { name, exclusive } of management!.queues(signal)) {
@@ -408,7 +431,7 @@ async function* listQueues(
 }
 
 /**
- * Makes a transport from a URL, for the `bq` command. It takes the same URL as
+ * Creates a transport from a URL, for the `bq` command. It takes the same URL as
  * {@linkcode rabbitmq}.
  *
  * @param url The URL.

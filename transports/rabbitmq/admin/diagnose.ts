@@ -1,5 +1,6 @@
 /**
- * Checks RabbitMQ queues for what loses or stalls messages. It declares nothing.
+ * The RabbitMQ checks of `bq doctor`. They find settings that lose or stall messages, and never
+ * declare anything. Most need the management API, and report "not checked" without it.
  *
  * @module
  */
@@ -18,16 +19,16 @@ import type { Alarm, Management, QueueDescription } from "../connecting/manageme
 import type { ResolvedOptions } from "../options.ts";
 import { type DeliveryCounts, policyFaults } from "./policy_faults.ts";
 
-const MANAGEMENT =
+const MANAGEMENT_HINT =
   "set 'managementUrl' (management_url= in the URL of a tool), for a user with the tag 'management'";
 
-/** By the first word of the resource. */
-const ALARM_CURES: Readonly<Record<string, string>> = {
+/** Advice for an alarm, keyed by the first word of its resource. */
+const ALARM_REMEDIES: Readonly<Record<string, string>> = {
   disk: "free disk space on that node, or correct its 'disk_free_limit'",
   memory: "let workers drain the queues, add memory, or raise 'vm_memory_high_watermark'",
 };
 
-/** The parts that the checks work with. */
+/** The dependencies of {@linkcode diagnose}. */
 export interface DiagnoseSetup {
   readonly admin: Queues;
   readonly management: Management | undefined;
@@ -42,43 +43,43 @@ export async function diagnose(
 ): Promise<Finding[]> {
   const { declare, receive } = options;
   let listing: Promise<Set<string>> | undefined;
-  const names = (): Promise<Set<string>> =>
+  const queueNames = (): Promise<Set<string>> =>
     listing ??= Array.fromAsync(management!.queues(signal), ({ name }) => name)
       .then((all) => new Set(all));
   const needs = "give the user a permission on this queue in the virtual host";
-  const declares = declare !== false && declare !== "passive";
-  const missing = (queue: string): Fault => ({
-    level: declares ? "warning" : "error",
+  const mayDeclare = declare !== false && declare !== "passive";
+  const missingFault = (queue: string): Fault => ({
+    level: mayDeclare ? "warning" : "error",
     message: `the queue '${queue}' does not exist${
-      declares ? " yet" : ", and these settings declare no queue"
+      mayDeclare ? " yet" : ", and these settings declare no queue"
     }`,
-    cure: declares
+    cure: mayDeclare
       ? "check its name and the virtual host; its first use declares it"
       : "declare it",
   });
   const findings: Finding[] = [];
-  for (const { queue, deadLetterQueue: dead } of queues) {
+  for (const { queue, deadLetterQueue: dlq } of queues) {
     signal?.throwIfAborted();
-    let described: QueueDescription | undefined;
+    let workQueue: QueueDescription | undefined;
     findings.push(
       ...await runCheck(
         { check: "queue", queue, ok: `'${queue}' exists`, needs, failure: "error" },
         async () => {
-          const found = await admin.describe(queue);
-          if (found === undefined) return [missing(queue)];
-          // A worker that polls is not a consumer.
-          if (found.ready === 0 || found.consumers !== 0 || receive === "get") return [];
-          const message = `'${queue}' has no consumer, and ${found.ready} waiting`;
+          const state = await admin.describe(queue);
+          if (state === undefined) return [missingFault(queue)];
+          // A worker that polls with `basic.get` does not appear in the consumer count.
+          if (state.ready === 0 || state.consumers !== 0 || receive === "get") return [];
+          const message = `'${queue}' has no consumer, and ${state.ready} waiting`;
           return [{ level: "warning", message, cure: "start a worker" }];
         },
       ),
       ...await runCheck(
-        { check: "deadLetterQueue", queue, ok: `'${dead}' exists`, needs, failure: "error" },
+        { check: "deadLetterQueue", queue, ok: `'${dlq}' exists`, needs, failure: "error" },
         async () => {
-          if (await admin.describe(dead) !== undefined) return [];
-          if (!declares) return [missing(dead)];
+          if (await admin.describe(dlq) !== undefined) return [];
+          if (!mayDeclare) return [missingFault(dlq)];
           return [notChecked(
-            `the policy of '${dead}', which does not exist yet, and whether a worker may declare ` +
+            `the policy of '${dlq}', which does not exist yet, and whether a worker may declare ` +
               "it",
             "declare it now, or give the workers the permission 'configure' on it",
           )];
@@ -90,42 +91,48 @@ export async function diagnose(
           queue,
           ok:
             `no argument and no policy deletes messages of '${queue}', or of the dead-letter and delay queues that it has`,
-          needs: MANAGEMENT,
+          needs: MANAGEMENT_HINT,
         },
         async () => {
           if (management === undefined) {
             const what =
-              `the TTL, expiry, length limit and durability of '${queue}' and '${dead}', which ` +
+              `the TTL, expiry, length limit and durability of '${queue}' and '${dlq}', which ` +
               "AMQP does not report";
-            return [notChecked(what, MANAGEMENT)];
+            return [notChecked(what, MANAGEMENT_HINT)];
           }
-          const existing = await names();
+          const existing = await queueNames();
           if (!existing.has(queue)) {
             return [notChecked(`the policy of '${queue}', which does not exist`, "declare it")];
           }
           const faults: Fault[] = [];
-          for (const name of new Set([queue, dead, ...delayQueuesOf(queue)])) {
-            const found = existing.has(name) ? await management.queue(name) : undefined;
-            if (name === queue) described = found;
-            const role = name === queue ? "work" : name === dead ? "deadLetters" : "delay";
-            if (found !== undefined) faults.push(...policyFaults(found, role, counts));
+          for (const name of new Set([queue, dlq, ...delayQueuesOf(queue)])) {
+            const details = existing.has(name) ? await management.queue(name) : undefined;
+            if (name === queue) workQueue = details;
+            const role = name === queue ? "work" : name === dlq ? "deadLetters" : "delay";
+            if (details !== undefined) faults.push(...policyFaults(details, role, counts));
           }
           return faults;
         },
       ),
     );
-    const late = byteLimitFault(queue, options, described);
-    if (late !== undefined) findings.push({ check: "lateRetries", queue, ...late });
+    const lateRetryFault = byteLimitFault(queue, options, workQueue);
+    if (lateRetryFault !== undefined) {
+      findings.push({ check: "lateRetries", queue, ...lateRetryFault });
+    }
   }
   findings.push(
     ...await runCheck(
-      { check: "queueLimit", ok: "the virtual host has room for more queues", needs: MANAGEMENT },
+      {
+        check: "queueLimit",
+        ok: "the virtual host has room for more queues",
+        needs: MANAGEMENT_HINT,
+      },
       async () => {
         if (management === undefined) {
-          return [notChecked("the limit 'max-queues' of the virtual host", MANAGEMENT)];
+          return [notChecked("the limit 'max-queues' of the virtual host", MANAGEMENT_HINT)];
         }
         const max = await management.maxQueues();
-        if (max === Infinity || (await names()).size < max) return [];
+        if (max === Infinity || (await queueNames()).size < max) return [];
         return [{
           level: "error",
           message:
@@ -135,31 +142,32 @@ export async function diagnose(
       },
     ),
     ...await runCheck(
-      { check: "alarms", ok: "no node is short of memory or disk space", needs: MANAGEMENT },
+      { check: "alarms", ok: "no node is short of memory or disk space", needs: MANAGEMENT_HINT },
       async () =>
         (await management?.alarms())?.map(alarmFault) ??
-          [notChecked("whether a node is short of memory or disk space", MANAGEMENT)],
+          [notChecked("whether a node is short of memory or disk space", MANAGEMENT_HINT)],
     ),
   );
   if (management !== undefined) return findings;
-  const given = typeof declare === "object" ? declare.arguments : {};
-  if (given["x-queue-type"] !== "quorum" || given["x-delivery-limit"] !== undefined) {
+  // Without the API, a policy that lowers a quorum queue's delivery limit would go unnoticed.
+  const args = typeof declare === "object" ? declare.arguments : {};
+  if (args["x-queue-type"] !== "quorum" || args["x-delivery-limit"] !== undefined) {
     return findings;
   }
-  const ends = `gives up on a message after ${counts.last} deliveries`;
+  const givesUp = `gives up on a message after ${counts.last} deliveries`;
   return [...findings, {
     level: "warning",
     check: "deliveryLimit",
     unchecked: true,
     message:
-      `a client cannot read the delivery limit of a quorum queue, and a worker ${ends}; at a lower limit the broker deletes the message first`,
+      `a client cannot read the delivery limit of a quorum queue, and a worker ${givesUp}; at a lower limit the broker deletes the message first`,
     cure:
       "if a policy sets 'delivery-limit', give the same number as 'x-delivery-limit' in 'arguments'",
   }];
 }
 
 function alarmFault({ node, resource }: Alarm): Fault {
-  const cure = ALARM_CURES[resource.split(" ")[0]!];
+  const cure = ALARM_REMEDIES[resource.split(" ")[0]!];
   const message = `the node '${node}' has a ${resource} alarm`;
   return cure === undefined
     ? { level: "warning", message, cure: "read the log of that node" }

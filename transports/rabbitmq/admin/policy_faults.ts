@@ -1,6 +1,6 @@
 /**
- * Finds the arguments and policies with which RabbitMQ deletes a queue or its messages, or cuts a
- * delay short.
+ * Finds the queue arguments and policies that make RabbitMQ delete a queue or its messages, or end
+ * a delay early. `diagnose` passes in each queue as the management API describes it.
  *
  * @module
  */
@@ -9,36 +9,39 @@ import { type Fault, notChecked } from "@bq/core/transport";
 import type { QueueDescription } from "../connecting/management.ts";
 import { delayOfQueue } from "../publishing/delays.ts";
 
-/** The counts of deliveries that matter on a quorum queue. */
+/** The delivery counts against which a quorum queue's delivery limit is checked. */
 export interface DeliveryCounts {
-  /** The count at which a worker ends a message. */
+  /** The count at which a worker gives up on a message. */
   readonly last: number;
-  /** The limit of a queue that names none. */
+  /** The broker's limit for a queue that sets none; `Infinity` if there is no such limit. */
   readonly defaultLimit: number;
 }
 
 /**
- * Returns the faults of one queue.
+ * Returns the risky settings of one queue.
  *
- * @param role A delay queue ends its messages on purpose, and no worker counts the deliveries of dead letters.
+ * @param role Selects the checks. A delay queue expires its messages on purpose, and no worker
+ *   counts the deliveries of a dead-letter queue.
  */
 export function policyFaults(
   queue: QueueDescription,
   role: "work" | "deadLetters" | "delay",
   counts: DeliveryCounts,
 ): Fault[] {
-  const { name, type, arguments: given = {}, effective_policy_definition: policy } = queue;
+  const { name, type, arguments: args = {}, effective_policy_definition: policy } = queue;
   const valuesOf = (key: string): unknown[] =>
-    [given[`x-${key}`], policy?.[key]].filter((value) => value !== undefined);
-  /** Of an argument and a policy the lower number holds. */
+    [args[`x-${key}`], policy?.[key]].filter((value) => value !== undefined);
+  /** If both an argument and a policy set a limit, the lower one applies. Negative means none. */
   const limitOf = (key: string): number =>
     Math.min(...valuesOf(key).map((value) => Number(value) < 0 ? Infinity : Number(value)));
-  const [exchange] = valuesOf("dead-letter-exchange");
-  const ends = exchange === undefined || role === "delay" ? "deletes" : "dead-letters";
+  const [deadLetterExchange] = valuesOf("dead-letter-exchange");
+  const discards = deadLetterExchange === undefined || role === "delay"
+    ? "deletes"
+    : "dead-letters";
   const faults: Fault[] = [];
   const add = (level: Fault["level"], message: string, cure: string): void =>
     void faults.push({ level, message, cure });
-  const remove = (key: string): string => `remove '${key}' from its policy and its arguments`;
+  const removalHint = (key: string): string => `remove '${key}' from its policy and its arguments`;
 
   if (queue.durable === false) {
     add("error", `'${name}' is not durable, so a restart deletes it`, "declare it as durable");
@@ -52,13 +55,13 @@ export function policyFaults(
     const message = `the broker deletes '${name}' with its messages after ${
       limitOf("expires")
     } ms without a consumer`;
-    add("error", message, remove("expires"));
+    add("error", message, removalHint("expires"));
   }
   if (role !== "delay" && limitOf("message-ttl") < Infinity) {
-    const message = `the broker ${ends} messages of '${name}' that wait for ${
+    const message = `the broker ${discards} messages of '${name}' that wait for ${
       limitOf("message-ttl")
     } ms`;
-    add("warning", message, remove("message-ttl"));
+    add("warning", message, removalHint("message-ttl"));
   }
   if (role === "delay" && limitOf("message-ttl") < delayOfQueue(name)) {
     add(
@@ -69,32 +72,33 @@ export function policyFaults(
         "must equal the delay in their name",
     );
   }
-  // The argument and the policy may differ, and the types of queues do not agree on the winner.
+  // A length limit loses nothing if the queue rejects publishes. Queue types disagree on whether
+  // the argument or the policy wins, so every value that is set must reject.
   const overflows = valuesOf("overflow").map(String);
-  const refuses = type !== "stream" && overflows.length > 0 &&
+  const rejectsPublishes = type !== "stream" && overflows.length > 0 &&
     overflows.every((mode) =>
       mode === "reject-publish" || (type === "classic" && mode === "reject-publish-dlx")
     );
-  for (const key of refuses ? [] : ["max-length", "max-length-bytes"]) {
+  for (const key of rejectsPublishes ? [] : ["max-length", "max-length-bytes"]) {
     if (limitOf(key) === Infinity) continue;
-    const message = `the broker ${ends} the oldest messages of '${name}' beyond its ${key} of ${
+    const message = `the broker ${discards} the oldest messages of '${name}' beyond its ${key} of ${
       limitOf(key)
     }`;
-    add("warning", message, `set 'overflow' to 'reject-publish', or ${remove(key)}`);
+    add("warning", message, `set 'overflow' to 'reject-publish', or ${removalHint(key)}`);
   }
   if (type === "stream" && valuesOf("max-age").length > 0) {
     const message = `the broker deletes messages of '${name}' at its max-age of ${
       valuesOf("max-age")[0]
     }`;
-    add("warning", message, remove("max-age"));
+    add("warning", message, removalHint("max-age"));
   }
   if (type === "quorum" && role === "work") {
-    const named = valuesOf("delivery-limit").length > 0;
-    const limit = named ? limitOf("delivery-limit") : counts.defaultLimit;
+    const hasOwnLimit = valuesOf("delivery-limit").length > 0;
+    const limit = hasOwnLimit ? limitOf("delivery-limit") : counts.defaultLimit;
     if (limit <= counts.last) {
       add(
-        exchange === undefined ? "error" : "warning",
-        `the broker ${ends} a message of '${name}' at its delivery-limit of ${limit}, and a ` +
+        deadLetterExchange === undefined ? "error" : "warning",
+        `the broker ${discards} a message of '${name}' at its delivery-limit of ${limit}, and a ` +
           `worker gives up on one only after ${counts.last} deliveries`,
         "raise it to 20, or give the same number as 'x-delivery-limit' in 'arguments'",
       );

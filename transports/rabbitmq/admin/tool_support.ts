@@ -1,5 +1,5 @@
 /**
- * What a tool must know of RabbitMQ: the nodes, the virtual host, and the consumers of a queue.
+ * Reports the broker's nodes, the virtual host and a queue's consumer count to operator tools.
  *
  * @module
  */
@@ -8,7 +8,7 @@ import type { ToolSupport } from "@bq/core/transport";
 import type { Queues } from "../publishing/queues.ts";
 import { nodesOf, peerOf, type ResolvedOptions } from "../options.ts";
 
-/** Makes the answers for tools. `queues` returns those of the open transport. */
+/** Creates the transport's `forTools`. `queues` returns the `Queues` of the open transport. */
 export function toolSupport(options: ResolvedOptions, queues: () => Queues): ToolSupport {
   return {
     location: (): ReturnType<ToolSupport["location"]> =>
@@ -19,10 +19,10 @@ export function toolSupport(options: ResolvedOptions, queues: () => Queues): Too
         }
         : { host: null, settings: {} },
     async useOf(queue) {
-      const found = await queues().describe(queue);
-      // A worker that polls is not a consumer to the broker.
-      const consumers = options.receive === "get" ? null : found?.consumers ?? null;
-      return { exists: found !== undefined, consumers };
+      const state = await queues().describe(queue);
+      // The broker does not count workers that poll with `basic.get`, so their number is unknown.
+      const consumers = options.receive === "get" ? null : state?.consumers ?? null;
+      return { exists: state !== undefined, consumers };
     },
   };
 }

@@ -1,6 +1,10 @@
 /**
- * Lets the tools of several operators take turns on a queue. Each writes what it has read to the end of the queue,
- * so two at once would read some messages twice and others never, and AMQP has no count that shows it.
+ * A per-queue lock for operator tools. AMQP cannot browse, so a tool receives each message and
+ * republishes it at the end of the queue. Two concurrent tools would read some messages twice and
+ * miss others, and no AMQP count would reveal that.
+ *
+ * The lock, called a _turn_, is the exclusive queue `<queue>.turn`. Only one connection can own it,
+ * and the broker deletes it when that connection closes.
  *
  * @module
  */
@@ -11,19 +15,18 @@ import type { BrokerConnection } from "../connection.ts";
 import { codeOf, connectionError } from "../errors.ts";
 import { bytesOf, MAX_NAME } from "../message.ts";
 
-/** The reply code for an exclusive queue of another connection. */
+/** The reply code when another connection owns the exclusive queue. */
 const RESOURCE_LOCKED = 405;
 const ACCESS_REFUSED = 403;
 const RETRY_MS = 100;
-/** Longest wait for a turn, in milliseconds. */
 const TURN_TIMEOUT_MS = 60_000;
 
-/** The turns of one connection. A turn is the exclusive queue `<queue>.turn`, which ends with its connection. */
+/** Acquires and releases the locks of one connection. */
 export class Turns {
   readonly #broker: BrokerConnection;
   readonly #context: TransportContext;
-  /** The number of operations that share each turn. One of them may run inside the loop of another. */
-  readonly #users: Map<string, number> = new Map();
+  /** How many operations share each lock. It is reentrant, because operations may be nested. */
+  readonly #holderCounts: Map<string, number> = new Map();
   readonly #warned: Once = new Once();
 
   constructor(broker: BrokerConnection, context: TransportContext) {
@@ -31,43 +34,47 @@ export class Turns {
     this.#context = context;
   }
 
-  /** Waits for the turn, and returns the function that ends it. */
+  /** Waits for the lock, and returns the function that releases it. */
   async take(queue: string, signal: AbortSignal): Promise<() => Promise<void>> {
-    const name = `${queue}.turn`;
-    this.#users.set(name, (this.#users.get(name) ?? 0) + 1);
-    let declared = false;
-    const end = async (): Promise<void> => {
-      const others = this.#users.get(name)! - 1;
-      if (others > 0) return void this.#users.set(name, others);
-      this.#users.delete(name);
-      // Without an answer the connection is lost, and the queue with it.
-      if (declared) {
-        await this.#on(async (channel) => await channel.deleteQueue?.(name)).catch(() => {});
+    const lockName = `${queue}.turn`;
+    this.#holderCounts.set(lockName, (this.#holderCounts.get(lockName) ?? 0) + 1);
+    let isDeclared = false;
+    const release = async (): Promise<void> => {
+      const others = this.#holderCounts.get(lockName)! - 1;
+      if (others > 0) return void this.#holderCounts.set(lockName, others);
+      this.#holderCounts.delete(lockName);
+      // If the delete gets no reply, the connection is lost, and the broker drops the queue anyway.
+      if (isDeclared) {
+        await this.#withChannel(async (channel) => await channel.deleteQueue?.(lockName)).catch(
+          () => {},
+        );
       }
     };
     try {
-      declared = await this.#declare(queue, name, signal);
-      return end;
+      isDeclared = await this.#declare(queue, lockName, signal);
+      return release;
     } catch (error) {
-      await end();
+      await release();
       throw error;
     }
   }
 
-  /** Returns false where the broker allows no such queue. */
-  async #declare(queue: string, name: string, signal: AbortSignal): Promise<boolean> {
-    if (bytesOf(name) > MAX_NAME) return this.#warn(queue, "its name is too long");
+  /** Declares the lock queue. If it is not allowed, warns and returns false: no lock is held. */
+  async #declare(queue: string, lockName: string, signal: AbortSignal): Promise<boolean> {
+    if (bytesOf(lockName) > MAX_NAME) return this.#warn(queue, "its name is too long");
     const { clock } = this.#context;
-    const endMs = clock.elapsed() + TURN_TIMEOUT_MS;
+    const deadlineMs = clock.elapsed() + TURN_TIMEOUT_MS;
     const options = { exclusive: true, durable: false, arguments: { "x-queue-type": "classic" } };
-    while (clock.elapsed() < endMs) {
+    while (clock.elapsed() < deadlineMs) {
       signal.throwIfAborted();
       try {
-        await this.#on((channel) => channel.assertQueue(name, options));
+        await this.#withChannel((channel) => channel.assertQueue(lockName, options));
         return true;
       } catch (error) {
         const code = codeOf(error);
-        if (code === ACCESS_REFUSED) return this.#warn(queue, `the user may not declare '${name}'`);
+        if (code === ACCESS_REFUSED) {
+          return this.#warn(queue, `the user may not declare '${lockName}'`);
+        }
         if (code !== RESOURCE_LOCKED) {
           throw connectionError(`browse '${queue}'`, this.#broker.explain(error));
         }
@@ -77,7 +84,7 @@ export class Turns {
     throw new BabelQueueError(
       "lease_lost",
       `Cannot browse '${queue}': another operator has worked on it for ${TURN_TIMEOUT_MS} ms, ` +
-        `and holds '${name}'; try again when that run has ended`,
+        `and holds '${lockName}'; try again when that run has ended`,
     );
   }
 
@@ -89,13 +96,13 @@ export class Turns {
     return false;
   }
 
-  /** A refusal closes its channel, so each question has its own. */
-  async #on(use: (channel: RabbitChannel) => Promise<unknown>): Promise<void> {
+  /** Runs a request on its own channel, because the broker closes the channel on a refusal. */
+  async #withChannel(use: (channel: RabbitChannel) => Promise<unknown>): Promise<void> {
     await this.#broker.open();
     const { connection } = this.#broker;
     if (connection === undefined) throw this.#broker.outageError;
     const channel = await connection.createChannel();
-    // The call itself rejects with the error.
+    // The listener only prevents an unhandled event; the request rejects with the same error.
     channel.on("error", () => {});
     await use(channel);
     await channel.close();

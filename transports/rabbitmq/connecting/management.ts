@@ -1,5 +1,6 @@
 /**
- * Reads RabbitMQ's management API, which tells what AMQP cannot: the names of queues, their policies, and what is in flight.
+ * A read-only client of RabbitMQ's management HTTP API. It provides what AMQP cannot: queue names,
+ * policies, counts of unacknowledged messages, limits and alarms.
  *
  * @module
  */
@@ -14,12 +15,14 @@ import {
 } from "@bq/core/transport";
 import { loginOf, type ResolvedOptions } from "../options.ts";
 
-/** Timeout of one request, in milliseconds. */
-const TIMEOUT_MS = 10_000;
-/** The most queues that the API gives in one answer. */
-const PAGE = 500;
+const REQUEST_TIMEOUT_MS = 10_000;
+/** The largest page that the API allows. */
+const QUEUES_PER_PAGE = 500;
 
-/** A queue as the API describes it. Policy and counts are statistics: a few seconds old, and absent in a new queue. */
+/**
+ * A queue as the API describes it. The policy and the counts come from the broker's statistics, so
+ * they are a few seconds old, and absent for a new queue.
+ */
 export interface QueueDescription {
   readonly name: string;
   readonly type?: string;
@@ -27,28 +30,28 @@ export interface QueueDescription {
   readonly auto_delete?: boolean;
   readonly exclusive?: boolean;
   readonly arguments?: Readonly<Record<string, unknown>>;
-  /** Its policy, merged with the operator's. */
+  /** The queue's policy, merged with its operator policy. */
   readonly effective_policy_definition?: Readonly<Record<string, unknown>> | null;
   readonly messages_unacknowledged?: number;
 }
 
-/** A resource of which a node is short, such as `disk space` or `memory`. */
+/** A node that is short of a resource, such as `disk space` or `memory`. */
 export interface Alarm {
   readonly node: string;
   readonly resource: string;
 }
 
-/** Asks about the virtual host of a transport. A method throws `unsupported` when the API refuses the user. */
+/** Queries the transport's virtual host. Throws `unsupported` if the API refuses the user. */
 export class Management {
   readonly #options: ResolvedOptions;
   readonly #api: NonNullable<ResolvedOptions["management"]>;
   readonly #context: TransportContext;
   readonly #closed: AbortSignal;
   readonly #vhost: string;
-  /** True from a failed count until one succeeds, so that an outage is reported once. */
-  #failing = false;
+  /** True from a failed `unacknowledged` call until a success, so an outage is reported once. */
+  #isCountFailing = false;
 
-  /** @param options They have `management`. */
+  /** @param options Must include `management`. */
   constructor(options: ResolvedOptions, context: TransportContext, closed: AbortSignal) {
     this.#options = options;
     this.#api = options.management!;
@@ -57,21 +60,23 @@ export class Management {
     this.#vhost = encodeURIComponent(options.url.path || "/");
   }
 
-  /** Describes a queue; undefined when the API does not know it. */
+  /** Describes a queue, or returns undefined if the API does not know it. */
   queue(name: string): Promise<QueueDescription | undefined> {
     return this.#get(`read '${name}'`, `queues/${this.#vhost}/${encodeURIComponent(name)}`);
   }
 
-  /** Counts the unacknowledged messages of a queue; undefined when the API does not tell. A failure is a warning. */
+  /** Counts a queue's unacknowledged messages; undefined if unknown. A failure only warns. */
   async unacknowledged(name: string): Promise<number | undefined> {
     try {
-      const found = await this.queue(name);
-      this.#failing = false;
-      return found?.messages_unacknowledged;
+      const description = await this.queue(name);
+      this.#isCountFailing = false;
+      return description?.messages_unacknowledged;
     } catch (error) {
       const message = `the messages in flight are unknown: ${messageOf(error)}`;
-      if (!this.#failing) this.#context.emit({ type: "warning", code: "transport", message });
-      this.#failing = true;
+      if (!this.#isCountFailing) {
+        this.#context.emit({ type: "warning", code: "transport", message });
+      }
+      this.#isCountFailing = true;
       return undefined;
     }
   }
@@ -79,65 +84,71 @@ export class Management {
   /** Lists all queues, without statistics. */
   async *queues(signal?: AbortSignal): AsyncGenerator<QueueDescription> {
     type Page = { readonly items?: readonly QueueDescription[]; readonly page_count: number };
-    const doing = "list the queues";
+    const action = "list the queues";
     for (let page = 1;; page++) {
       signal?.throwIfAborted();
-      const query = `page=${page}&page_size=${PAGE}&disable_stats=true&columns=name,exclusive`;
-      const found = await this.#get<Page>(doing, `queues/${this.#vhost}?${query}`);
-      if (!Array.isArray(found?.items)) {
-        throw this.#refusal(doing, "does not know the virtual host; check 'managementUrl'");
+      const query =
+        `page=${page}&page_size=${QUEUES_PER_PAGE}&disable_stats=true&columns=name,exclusive`;
+      const reply = await this.#get<Page>(action, `queues/${this.#vhost}?${query}`);
+      if (!Array.isArray(reply?.items)) {
+        throw this.#unsupported(action, "does not know the virtual host; check 'managementUrl'");
       }
-      yield* found.items;
-      if (!(page < found.page_count)) return;
+      yield* reply.items;
+      if (!(page < reply.page_count)) return;
     }
   }
 
-  /** The most queues that the virtual host may have; infinite without a limit. */
+  /** Returns the virtual host's `max-queues` limit, or `Infinity` if it has none. */
   async maxQueues(): Promise<number> {
     type Limits = readonly { readonly value: { readonly "max-queues"?: number } }[];
-    const doing = "read the limits of the virtual host";
-    const limits = await this.#get<Limits>(doing, `vhost-limits/${this.#vhost}`);
-    if (limits === undefined) throw this.#refusal(doing, "does not report them");
+    const action = "read the limits of the virtual host";
+    const limits = await this.#get<Limits>(action, `vhost-limits/${this.#vhost}`);
+    if (limits === undefined) throw this.#unsupported(action, "does not report them");
     const max = limits[0]?.value["max-queues"] ?? -1;
     return max < 0 ? Infinity : max;
   }
 
-  /** Lists the alarms of all nodes. The health check that names them needs no tag beyond `management`. */
+  /** Lists the alarms of all nodes, through a health check that needs only the `management` tag. */
   async alarms(): Promise<readonly Alarm[]> {
     type Health = { readonly status?: string; readonly alarms?: readonly Alarm[] };
-    const doing = "read the alarms";
-    const health = await this.#get<Health>(doing, "health/checks/alarms", [200, 503]);
+    const action = "read the alarms";
+    const health = await this.#get<Health>(action, "health/checks/alarms", [200, 503]);
     if (health?.status === "ok") return [];
-    if (!Array.isArray(health?.alarms)) throw this.#refusal(doing, "does not report them");
+    if (!Array.isArray(health?.alarms)) throw this.#unsupported(action, "does not report them");
     return health.alarms;
   }
 
-  /** Gets a resource; undefined for status 404. */
+  /** Fetches a JSON resource, or returns undefined for status 404. */
   async #get<T>(
-    doing: string,
+    action: string,
     path: string,
-    statuses: readonly number[] = [200],
+    acceptedStatuses: readonly number[] = [200],
   ): Promise<T | undefined> {
     const { base } = this.#api;
     const failure = (why: string, cause?: unknown): Error =>
-      new ConnectionError(`Cannot ${doing}: the management API at ${base} ${why}`, { cause });
-    const ask = async (signal: AbortSignal): Promise<[number, string]> => {
+      new ConnectionError(`Cannot ${action}: the management API at ${base} ${why}`, { cause });
+    const request = async (signal: AbortSignal): Promise<[number, string]> => {
       const { username, password } = this.#api.login ?? await loginOf(this.#options, signal);
       const login = toBase64Text(new TextEncoder().encode(`${username}:${password}`));
       const headers = { authorization: `Basic ${login}`, connection: "close" };
-      // A redirect could take the login to another host.
+      // Redirects are not followed, because they could send the credentials to another host.
       const response = await fetch(`${base}/api/${path}`, { headers, signal, redirect: "manual" });
       return [response.status, await response.text()];
     };
-    const [status, text] = await withTimeout(TIMEOUT_MS, this.#context.clock, this.#closed, ask)
+    const [status, text] = await withTimeout(
+      REQUEST_TIMEOUT_MS,
+      this.#context.clock,
+      this.#closed,
+      request,
+    )
       .catch(
         (error) => Promise.reject(failure(`does not answer: ${messageOf(error)}`, error)),
       );
     if (status === 404) return undefined;
     if (status === 401 || status === 403) {
-      throw this.#refusal(doing, "refuses the user, who needs the tag 'management'");
+      throw this.#unsupported(action, "refuses the user, who needs the tag 'management'");
     }
-    if (!statuses.includes(status)) throw failure(`answers with status ${status}`);
+    if (!acceptedStatuses.includes(status)) throw failure(`answers with status ${status}`);
     try {
       return JSON.parse(text);
     } catch (error) {
@@ -145,8 +156,8 @@ export class Management {
     }
   }
 
-  #refusal(doing: string, why: string): Error {
-    const message = `Cannot ${doing}: the management API at ${this.#api.base} ${why}`;
+  #unsupported(action: string, why: string): Error {
+    const message = `Cannot ${action}: the management API at ${this.#api.base} ${why}`;
     return new BabelQueueError("unsupported", message);
   }
 }

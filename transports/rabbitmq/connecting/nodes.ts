@@ -1,5 +1,5 @@
 /**
- * The nodes of a RabbitMQ cluster, and the order in which a transport dials them.
+ * Chooses which node of a RabbitMQ cluster to dial, and fails over to the others.
  *
  * @module
  */
@@ -15,64 +15,64 @@ export interface NodesOptions {
   readonly nodes: readonly Node[];
   /** Dials one node, and gives up when the signal is aborted. */
   dial(node: Node, signal: AbortSignal): Promise<RabbitConnection>;
-  /** Timeout of the dial of one node, in milliseconds. */
+  /** The timeout for dialling a single node. */
   readonly timeoutMs: number;
   readonly clock: Clock;
-  /** A number of at least 0 and below 1. */
+  /** Returns a random number in [0, 1). */
   random(): number;
 }
 
-/** Begins at a random node, so that workers spread, and stays with a node until it fails. Contract: Q15. */
+/** Starts at a random node, so that workers spread out, and stays until it fails. Contract: Q15. */
 export class Nodes {
   readonly #options: NodesOptions;
-  /** The node that the next dial begins with. */
-  #next: number;
+  /** The node that the next dial tries first. */
+  #nextIndex: number;
 
   constructor(options: NodesOptions) {
     this.#options = options;
     const { length } = options.nodes;
-    this.#next = length === 1 ? 0 : Math.floor(options.random() * length);
+    this.#nextIndex = length === 1 ? 0 : Math.floor(options.random() * length);
   }
 
-  /** Dials one node after the other, each of them once, until one answers. */
+  /** Tries each node once, in order, until one accepts the connection. */
   async dial(signal: AbortSignal): Promise<RabbitConnection> {
     const { nodes, dial } = this.#options;
     if (nodes.length === 1) return await dial(nodes[0]!, signal);
-    const first = this.#next;
+    const first = this.#nextIndex;
     const failures = new Map<Node, Error>();
     for (let step = 0; step < nodes.length; step++) {
       const index = (first + step) % nodes.length;
       try {
-        const connection = await this.#dialInTime(nodes[index]!, signal);
-        this.#next = index;
-        // A node that hangs would cost the next dial its whole timeout.
-        connection.on("close", () => this.#leave(index));
+        const connection = await this.#dialWithTimeout(nodes[index]!, signal);
+        this.#nextIndex = index;
+        // The node may hang after a lost connection, so don't spend a whole timeout on it first.
+        connection.on("close", () => this.#movePast(index));
         return connection;
       } catch (error) {
-        // All nodes know the same users.
+        // The nodes share their users, so the other nodes would refuse the login too.
         if (signal.aborted || isRefusedLogin(asError(error).message)) throw error;
         failures.set(nodes[index]!, asError(error));
-        this.#leave(index);
+        this.#movePast(index);
       }
     }
-    throw failureOf(failures);
+    throw combineFailures(failures);
   }
 
-  #leave(index: number): void {
-    if (this.#next === index) this.#next = (index + 1) % this.#options.nodes.length;
+  #movePast(index: number): void {
+    if (this.#nextIndex === index) this.#nextIndex = (index + 1) % this.#options.nodes.length;
   }
 
-  /** An abort destroys the socket at any time, so the signal must not abort after a success. */
-  async #dialInTime(node: Node, outer: AbortSignal): Promise<RabbitConnection> {
+  /** Dials with a timeout. An abort destroys the socket, so none may follow a successful dial. */
+  async #dialWithTimeout(node: Node, callerSignal: AbortSignal): Promise<RabbitConnection> {
     const { dial, clock, timeoutMs } = this.#options;
-    const late = new AbortController();
+    const timedOut = new AbortController();
     const done = new AbortController();
-    void sleep(clock, timeoutMs, done.signal).then(() => done.signal.aborted || late.abort());
-    const { signal, end } = firstOf([outer, late.signal]);
+    void sleep(clock, timeoutMs, done.signal).then(() => done.signal.aborted || timedOut.abort());
+    const { signal, end } = firstOf([callerSignal, timedOut.signal]);
     try {
       return await dial(node, signal);
     } catch (error) {
-      throw late.signal.aborted ? new Error(`no answer within ${timeoutMs} ms`) : error;
+      throw timedOut.signal.aborted ? new Error(`no answer within ${timeoutMs} ms`) : error;
     } finally {
       done.abort();
       end();
@@ -80,8 +80,8 @@ export class Nodes {
   }
 }
 
-/** The failure is fatal only when it is so on every node. */
-function failureOf(failures: ReadonlyMap<Node, Error>): Error {
+/** Combines the errors of all nodes. The result is fatal only if every error is fatal. */
+function combineFailures(failures: ReadonlyMap<Node, Error>): Error {
   const errors = [...failures.values()];
   if (errors.every((error) => connectionError("connect", error).fatal)) return errors[0]!;
   const reasons = [...failures].map(([node, error]) =>

@@ -1,6 +1,12 @@
 /**
- * Asks RabbitMQ why it refuses a virtual host. amqplib drops the reason, and without it a wrong name, which must end
- * a worker, looks like a full limit of connections, which must not. It runs only after such a refusal.
+ * Finds out why RabbitMQ refused to open a virtual host. amqplib drops the broker's reason, so a
+ * wrong name, which must stop the worker, looks like a reached connection limit, which must not.
+ *
+ * `dial` runs this probe only after such a refusal. It repeats the AMQP handshake on a raw socket:
+ *
+ * 1. The probe sends the protocol header, and answers `connection.start` with the login.
+ * 2. It answers `connection.tune` with the broker's own values, and sends `connection.open`.
+ * 3. If the broker refuses again, its `connection.close` contains the reason.
  *
  * @module
  */
@@ -11,7 +17,7 @@ import { connect, isIP, type Socket } from "node:net";
 import { connect as connectTls } from "node:tls";
 import type { ResolvedOptions, Target } from "../options.ts";
 
-/** Class and method of the frames of an opening connection, as one number. */
+/** The handshake's methods: the class id in the high 16 bits, the method id in the low 16. */
 const START = 0x000a000a;
 const START_OK = 0x000a000b;
 const TUNE = 0x000a001e;
@@ -19,51 +25,51 @@ const TUNE_OK = 0x000a001f;
 const OPEN = 0x000a0028;
 const CLOSE = 0x000a0032;
 
-const FRAME_HEADER = 7;
+/** A frame starts with its type (1 byte), channel (2) and payload size (4), and ends with 0xce. */
+const HEADER_BYTES = 7;
 
-function method(classAndMethod: number, ...parts: Uint8Array[]): Uint8Array {
+function methodFrame(classAndMethod: number, ...parts: Uint8Array[]): Uint8Array {
   const fields = Buffer.concat(parts);
-  const frame = Buffer.alloc(FRAME_HEADER + 4 + fields.length + 1);
+  const frame = Buffer.alloc(HEADER_BYTES + 4 + fields.length + 1);
   frame.writeUInt8(1, 0);
   frame.writeUInt32BE(4 + fields.length, 3);
-  frame.writeUInt32BE(classAndMethod, FRAME_HEADER);
-  frame.set(fields, FRAME_HEADER + 4);
+  frame.writeUInt32BE(classAndMethod, HEADER_BYTES);
+  frame.set(fields, HEADER_BYTES + 4);
   frame.writeUInt8(0xce, frame.length - 1);
   return frame;
 }
 
-function shortText(text: string): Uint8Array {
+function shortString(text: string): Uint8Array {
   const bytes = Buffer.from(text);
   return Buffer.concat([Buffer.from([bytes.length]), bytes]);
 }
 
-function longText(bytes: Uint8Array): Uint8Array {
+function longString(bytes: Uint8Array): Uint8Array {
   const length = Buffer.alloc(4);
   length.writeUInt32BE(bytes.length);
   return Buffer.concat([length, bytes]);
 }
 
-/** Returns the answer to a method of the broker, or undefined where none is due. */
+/** Returns the frames that answer `connection.start` or `connection.tune`; otherwise undefined. */
 function answerTo(
   payload: Buffer,
   { url, clientOptions: { credentials } }: ResolvedOptions,
   { username, password }: Target,
 ): Uint8Array | undefined {
-  const asked = payload.readUInt32BE(0);
-  if (asked === START) {
+  const method = payload.readUInt32BE(0);
+  if (method === START) {
     const response = credentials?.response() ?? Buffer.from(`\0${username}\0${password}`);
-    const login = [shortText(credentials?.mechanism ?? "PLAIN"), longText(response)];
-    return method(START_OK, longText(Buffer.alloc(0)), ...login, shortText("en_US"));
+    const login = [shortString(credentials?.mechanism ?? "PLAIN"), longString(response)];
+    return methodFrame(START_OK, longString(Buffer.alloc(0)), ...login, shortString("en_US"));
   }
-  if (asked !== TUNE) return undefined;
-  const open = method(OPEN, shortText(url.path || "/"), Buffer.alloc(2));
-  return Buffer.concat([method(TUNE_OK, payload.subarray(4, 12)), open]);
+  if (method !== TUNE) return undefined;
+  const open = methodFrame(OPEN, shortString(url.path || "/"), Buffer.alloc(2));
+  return Buffer.concat([methodFrame(TUNE_OK, payload.subarray(4, 12)), open]);
 }
 
 /**
- * Opens a connection as far as the virtual host.
- *
- * @returns The broker's code and reason, or undefined when it opens the virtual host after all or does not answer.
+ * Runs the handshake up to `connection.open`, and returns the broker's reply code and reason.
+ * Returns undefined if the broker opens the virtual host this time, or does not answer.
  */
 export async function refusalOf(
   options: ResolvedOptions,
@@ -71,22 +77,27 @@ export async function refusalOf(
   signal: AbortSignal,
 ): Promise<string | undefined> {
   const { promise, resolve } = Promise.withResolvers<string | undefined>();
-  const tls = options.url.scheme === "amqps";
-  const where = { ...options.clientOptions as object, host: target.hostname, port: target.port };
-  // As in the first dial: a host name is sent with TLS, and an address must not be.
-  const servername = options.clientOptions.servername || (isIP(where.host) ? "" : where.host);
-  const socket: Socket = tls
-    ? connectTls({ ...where, ...(servername && { servername }) })
-    : connect(where);
-  let rest = Buffer.alloc(0);
+  const usesTls = options.url.scheme === "amqps";
+  const endpoint = { ...options.clientOptions as object, host: target.hostname, port: target.port };
+  // As in the original dial, TLS sends a host name for SNI, which must not be an IP address.
+  const servername = options.clientOptions.servername || (isIP(endpoint.host) ? "" : endpoint.host);
+  const socket: Socket = usesTls
+    ? connectTls({ ...endpoint, ...(servername && { servername }) })
+    : connect(endpoint);
+  let unread = Buffer.alloc(0);
   socket.on("error", () => resolve(undefined));
   socket.on("close", () => resolve(undefined));
-  socket.on(tls ? "secureConnect" : "connect", () => socket.write("AMQP\0\0\x09\x01", "latin1"));
+  socket.on(
+    usesTls ? "secureConnect" : "connect",
+    () => socket.write("AMQP\0\0\x09\x01", "latin1"),
+  );
   socket.on("data", (bytes: Uint8Array) => {
-    rest = Buffer.concat([rest, bytes]);
-    while (rest.length > FRAME_HEADER && rest.length >= FRAME_HEADER + rest.readUInt32BE(3) + 1) {
-      const payload = rest.subarray(FRAME_HEADER, FRAME_HEADER + rest.readUInt32BE(3));
-      rest = rest.subarray(FRAME_HEADER + payload.length + 1);
+    unread = Buffer.concat([unread, bytes]);
+    while (
+      unread.length > HEADER_BYTES && unread.length >= HEADER_BYTES + unread.readUInt32BE(3) + 1
+    ) {
+      const payload = unread.subarray(HEADER_BYTES, HEADER_BYTES + unread.readUInt32BE(3));
+      unread = unread.subarray(HEADER_BYTES + payload.length + 1);
       if (payload.length < 4) continue;
       const answer = answerTo(payload, options, target);
       if (answer !== undefined) socket.write(answer);
@@ -96,7 +107,7 @@ export async function refusalOf(
   return await firstOf(promise, signal, () => undefined).finally(() => socket.destroy());
 }
 
-/** Returns the code and the text of a `connection.close`. */
+/** Returns the reply code and text of a `connection.close`. */
 function closeText(payload: Buffer): string {
   const code = payload.readUInt16BE(4);
   return `${code} ${payload.subarray(7, 7 + payload.readUInt8(6)).toString()}`;

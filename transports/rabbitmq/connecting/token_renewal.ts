@@ -24,7 +24,7 @@ import {
 import { Buffer } from "node:buffer";
 import type { RabbitEmitter } from "../client.ts";
 
-/** The shortest wait between two calls, and the first backoff after the expiry. */
+/** The minimum wait between calls of `credentials`, and the first backoff after the expiry. */
 const MIN_WAIT_MS = 1_000;
 const MAX_BACKOFF_MS = 30_000;
 
@@ -75,7 +75,7 @@ export async function renewToken(
     if (nextExpiryMs <= clock.now()) throw new Error("'credentials' returned an expired token");
     // A function that caches its token returns the same one until shortly before the expiry.
     if (nextExpiryMs <= expiresAtMs || signal.aborted) return;
-    // There is no timeout, because during an alarm the broker answers only when the alarm clears.
+    // This has no timeout, because the broker does not reply during a memory or disk alarm.
     await firstOf(connection.updateSecret(Buffer.from(token), "token renewal"), signal);
     expiresAtMs = nextExpiryMs;
   };

@@ -1,5 +1,5 @@
 /**
- * The options that a URL can name.
+ * Maps the query keys of a RabbitMQ URL, such as `queue_type`, to transport options.
  *
  * @module
  */
@@ -15,7 +15,7 @@ const KEYS: UrlKeys<RabbitmqOptions> = {
   management_url: (managementUrl) => ({ managementUrl }),
 };
 
-/** Returns the options, with those that their URL names. */
-export function withOptionsOfUrl(given: RabbitmqOptions): RabbitmqOptions {
-  return withUrlKeys(given, KEYS);
+/** Merges the options from the URL's query into `options`. Explicit options take precedence. */
+export function withOptionsOfUrl(options: RabbitmqOptions): RabbitmqOptions {
+  return withUrlKeys(options, KEYS);
 }

@@ -1,6 +1,7 @@
 /**
- * Recognises a queue that rejects publishes at a `max-length-bytes`. AMQP does not count bytes, so a worker cannot keep
- * its retries out of the delay queues while such a queue is full.
+ * Detects a queue that rejects publishes at its `max-length-bytes`. A delayed retry that falls due
+ * while that queue is full is late or lost. `length_limit.ts` guards against this for `max-length`,
+ * but AMQP does not report a queue's size in bytes, so a byte limit cannot be watched.
  *
  * @module
  */
@@ -10,9 +11,10 @@ import type { QueueDescription } from "../connecting/management.ts";
 import type { ResolvedOptions } from "../options.ts";
 
 /**
- * Returns the fault of a queue with such a limit, if its retries wait in delay queues.
+ * Returns a warning if the queue has such a limit and its retries wait in delay queues.
  *
- * @param described The answer of the management API. Without one, the option `arguments` describes the queue.
+ * @param described The queue according to the management API. Without it, the option `arguments` is
+ *   taken to describe the queue.
  */
 export function byteLimitFault(
   queue: string,
@@ -20,21 +22,21 @@ export function byteLimitFault(
   described?: QueueDescription,
 ): Fault | undefined {
   if (declare === false || delayExchange !== undefined) return undefined;
-  const own = typeof declare === "object" ? declare.arguments : {};
-  const given = described?.arguments ?? own;
+  const configuredArgs = typeof declare === "object" ? declare.arguments : {};
+  const args = described?.arguments ?? configuredArgs;
   const policy = described?.effective_policy_definition;
-  const overflows = [given["x-overflow"], policy?.["overflow"]];
+  const overflows = [args["x-overflow"], policy?.["overflow"]];
   if (!overflows.some((mode) => String(mode).startsWith("reject-publish"))) return undefined;
-  const limits = [given["x-max-length-bytes"], policy?.["max-length-bytes"]];
+  const limits = [args["x-max-length-bytes"], policy?.["max-length-bytes"]];
   const limit = Math.min(...limits.filter((n) => typeof n === "number").filter((n) => n >= 0));
   if (limit === Infinity) return undefined;
-  const fate = own["x-queue-type"] === "classic"
+  const consequence = configuredArgs["x-queue-type"] === "classic"
     ? "is lost"
     : "is three to six minutes late or more, and no count shows it";
   return {
     level: "warning",
     message: `'${queue}' rejects publishes at its max-length-bytes of ${limit}, so a delayed ` +
-      `retry that is due while it is full ${fate}`,
+      `retry that is due while it is full ${consequence}`,
     cure: "give the workers a companion, which then keeps these retries",
   };
 }

@@ -1,6 +1,13 @@
 /**
- * Chooses the RabbitMQ delay queue of a queue and a delay. A classic queue hands a message over without a
- * confirmation, and loses it when the work queue is not there at that moment. So a quorum queue is preferred.
+ * Chooses, and declares if necessary, the delay queue for one work queue and one delay.
+ *
+ * A _delay queue_ holds messages until their TTL expires, and then dead-letters them into the _work
+ * queue_. A classic queue does that without a confirmation, and loses the message if the work queue
+ * is unavailable at that moment. So a quorum queue is preferred. There are three candidate names:
+ *
+ * - _quorum_, `<queue>.delay.00<ms>`: the default.
+ * - _plain_, `<queue>.delay.<ms>`: for a classic queue. Earlier releases use it for every type.
+ * - _spare_, `<queue>.delay.0<ms>`: replaces a delay queue that is down or has `x-expires`.
  *
  * @module
  */
@@ -8,55 +15,56 @@
 import { asError, ConnectionError } from "@bq/core/transport";
 import { delayArguments, delayQueueOf, quorumDelayQueueOf, spareQueueOf } from "./delays.ts";
 import { codeOf, differingArgument, isMissingQueue, isQueueDown } from "../errors.ts";
-import { nameTrouble } from "./names.ts";
+import { nameProblemOf } from "./names.ts";
 import type { ResolvedOptions } from "../options.ts";
 
 /** The broker cannot delay a message, so the worker has to delay it locally. */
 export class NoDelayError extends ConnectionError {}
 
-/** The questions to the broker. Each rejects with the broker's error. */
+/** Access to the broker's queues. `find` and `declare` reject with the broker's error. */
 export interface QueueCalls {
-  /** Checks that a queue exists. One that does not answer in time counts as down. */
+  /** Checks that a queue exists. A queue that does not reply in time counts as down. */
   find(queue: string): Promise<void>;
-  /** Declares a queue. */
   declare(queue: string, args: Readonly<Record<string, unknown>>): Promise<void>;
-  /** Returns true for a queue that leaves messages without a confirmation. */
+  /** Returns true if a publish to the queue has gone unconfirmed for too long. */
   isSilent(queue: string): boolean;
   /** True when the broker is known to have quorum queues turned off. */
   readonly hasNoQuorum: boolean;
 }
 
-/** The delay queue that is used. */
-export interface Chosen {
+export interface ChosenDelayQueue {
   readonly name: string;
-  /** Why it may lose messages, and the cure. */
+  /** Set if the queue may lose messages: a warning that gives the reason and the remedy. */
   readonly risk?: string;
 }
 
-/** Why one name cannot be used. */
+/** Why a candidate name cannot be used. */
 interface Obstacle {
   readonly name: string;
   readonly why: string;
-  /** True when the queue exists and is out of reach. */
+  /** True if the queue exists but is unreachable. */
   readonly isDown: boolean;
   readonly cause?: unknown;
 }
 
-/** `quorum` and `classic` have our arguments; `other` is an operator's, or cannot be compared. */
-type Kind = "quorum" | "classic" | "other";
+/** `quorum` and `classic` match our arguments. `other` is an operator's, or cannot be compared. */
+type QueueKind = "quorum" | "classic" | "other";
 
-const LOSES = "loses a message that falls due while its work queue is down or restarting";
+const LOSS_WARNING = "loses a message that falls due while its work queue is down or restarting";
 
-/** One choice. Contract: Q5. */
+/**
+ * Makes a single choice. Its checks record an `Obstacle` for each unusable name, and later steps
+ * read those, so an instance cannot be reused. A delay queue is a quorum queue unless classic is
+ * configured, and never has an expiry. Contract: Q5.
+ */
 export class DelayQueueChoice {
   readonly #calls: QueueCalls;
   readonly #declare: ResolvedOptions["declare"];
   readonly #queue: string;
   readonly #delayMs: number;
-  /** The name that earlier releases use, and that a classic queue has. */
-  readonly #plain: string;
-  readonly #spare: string;
-  readonly #quorum: string;
+  readonly #plainName: string;
+  readonly #spareName: string;
+  readonly #quorumName: string;
   readonly #obstacles: Obstacle[] = [];
 
   constructor(calls: QueueCalls, { declare }: ResolvedOptions, queue: string, delayMs: number) {
@@ -64,22 +72,22 @@ export class DelayQueueChoice {
     this.#declare = declare;
     this.#queue = queue;
     this.#delayMs = delayMs;
-    this.#plain = delayQueueOf(queue, delayMs);
-    this.#spare = spareQueueOf(queue, delayMs);
-    this.#quorum = quorumDelayQueueOf(queue, delayMs);
+    this.#plainName = delayQueueOf(queue, delayMs);
+    this.#spareName = spareQueueOf(queue, delayMs);
+    this.#quorumName = quorumDelayQueueOf(queue, delayMs);
   }
 
   /**
    * Finds or declares the delay queue.
    *
-   * @throws {NoDelayError} when no name can be used. Any other error is the connection's.
+   * @throws {NoDelayError} if no name can be used. Any other error comes from the connection.
    */
-  async make(): Promise<Chosen> {
+  async make(): Promise<ChosenDelayQueue> {
     const chosen = this.#declare === "passive"
-      ? await this.#existing()
+      ? await this.#findExisting()
       : this.#configuredType === "classic"
-      ? await this.#classic()
-      : await this.#replicated();
+      ? await this.#preferClassic()
+      : await this.#preferQuorum();
     if (chosen !== undefined) return chosen;
     const { name, why, cause } = this.#obstacles[0]!;
     throw new NoDelayError(`Cannot delay by queue '${name}': ${why}`, { cause });
@@ -89,61 +97,63 @@ export class DelayQueueChoice {
     return typeof this.#declare === "object" ? this.#declare.arguments["x-queue-type"] : undefined;
   }
 
-  async #existing(): Promise<Chosen | undefined> {
-    if (await this.#exists(this.#quorum)) return { name: this.#quorum };
+  async #findExisting(): Promise<ChosenDelayQueue | undefined> {
+    if (await this.#exists(this.#quorumName)) return { name: this.#quorumName };
     if (this.#obstacles.length === 0) {
-      this.#note(this.#quorum, "it does not exist, and 'queues' is 'passive'");
+      this.#ruleOut(this.#quorumName, "it does not exist, and 'queues' is 'passive'");
     }
-    return await this.#exists(this.#plain) ? this.#fallBack(this.#plain) : undefined;
+    return await this.#exists(this.#plainName) ? this.#classicFallback(this.#plainName) : undefined;
   }
 
-  /** A classic queue lives on one node. While that is down, the next name gets a queue on a living one. */
-  async #classic(): Promise<Chosen | undefined> {
-    for (const name of [this.#plain, this.#spare]) {
-      if (await this.#isOutOfReach(name)) continue;
+  /** A classic queue lives on one node. While that is down, a spare is declared on another. */
+  async #preferClassic(): Promise<ChosenDelayQueue | undefined> {
+    for (const name of [this.#plainName, this.#spareName]) {
+      if (await this.#isUnreachable(name)) continue;
       if (await this.#ensure(name, "classic")) {
-        const risk = `'arguments' set the type classic, so the delay queue '${name}' ${LOSES}; ` +
+        const risk =
+          `'arguments' set the type classic, so the delay queue '${name}' ${LOSS_WARNING}; ` +
           "leave the type out, or set it to quorum";
         return { name, risk };
       }
-      // A broker that refuses one name refuses the others too.
+      // If the broker refused this declaration, it would refuse the other names too.
       if (this.#obstacles.at(-1)?.cause !== undefined) return undefined;
     }
-    return await this.#ensure(this.#quorum, "quorum") ? { name: this.#quorum } : undefined;
+    return await this.#ensure(this.#quorumName, "quorum") ? { name: this.#quorumName } : undefined;
   }
 
-  async #replicated(): Promise<Chosen | undefined> {
-    if (await this.#exists(this.#quorum)) return { name: this.#quorum };
-    if (this.#isDown(this.#quorum)) {
-      if (await this.#isOutOfReach(this.#spare)) return undefined;
-      // A passing outage is no reason to risk messages in a classic queue.
-      const kind = await this.#ensure(this.#spare, "quorum");
-      return kind === "quorum" ? { name: this.#spare } : undefined;
+  async #preferQuorum(): Promise<ChosenDelayQueue | undefined> {
+    if (await this.#exists(this.#quorumName)) return { name: this.#quorumName };
+    if (this.#isDown(this.#quorumName)) {
+      if (await this.#isUnreachable(this.#spareName)) return undefined;
+      // A temporary outage does not justify the risk of a classic queue.
+      const kind = await this.#ensure(this.#spareName, "quorum");
+      return kind === "quorum" ? { name: this.#spareName } : undefined;
     }
-    const earlier = await this.#earlier();
-    if (earlier !== undefined) return earlier;
-    if (await this.#ensure(this.#quorum, "quorum")) return { name: this.#quorum };
-    if (this.#isDown(this.#quorum)) return undefined;
-    for (const name of [this.#plain, this.#spare]) {
-      if (await this.#isOutOfReach(name)) continue;
+    const legacy = await this.#findLegacy();
+    if (legacy !== undefined) return legacy;
+    if (await this.#ensure(this.#quorumName, "quorum")) return { name: this.#quorumName };
+    if (this.#isDown(this.#quorumName)) return undefined;
+    // The quorum name is unusable, so try the other names, and accept a classic queue.
+    for (const name of [this.#plainName, this.#spareName]) {
+      if (await this.#isUnreachable(name)) continue;
       const kind = await this.#ensure(name, "quorum") ?? await this.#ensure(name, "classic");
-      if (kind !== undefined) return kind === "quorum" ? { name } : this.#fallBack(name);
+      if (kind !== undefined) return kind === "quorum" ? { name } : this.#classicFallback(name);
     }
     return undefined;
   }
 
-  /** The delay queue of an earlier release stays in use when it is a quorum queue, or its work queue is none. */
-  async #earlier(): Promise<Chosen | undefined> {
-    const name = this.#plain;
+  /** Reuses an earlier release's delay queue if it is quorum, or if the work queue is classic. */
+  async #findLegacy(): Promise<ChosenDelayQueue | undefined> {
+    const name = this.#plainName;
     const kind = await this.#exists(name) ? await this.#ensure(name, "quorum") : undefined;
     if (kind === "quorum") return { name };
     if (kind === undefined || !await this.#isWorkQueueClassic()) return undefined;
-    const risk = `the existing delay queue '${name}' is used; a classic one ${LOSES}; ` +
-      `delete it when it is empty, and the quorum queue '${this.#quorum}' takes its place`;
+    const risk = `the existing delay queue '${name}' is used; a classic one ${LOSS_WARNING}; ` +
+      `delete it when it is empty, and the quorum queue '${this.#quorumName}' takes its place`;
     return { name, risk };
   }
 
-  /** AMQP cannot read a type, but the broker accepts a declaration only when the queue equals it. */
+  /** AMQP cannot read a queue's type, but a declaration succeeds only if it matches the queue. */
   async #isWorkQueueClassic(): Promise<boolean> {
     if (this.#configuredType !== undefined) return false;
     try {
@@ -151,15 +161,15 @@ export class DelayQueueChoice {
       await this.#calls.declare(this.#queue, { "x-queue-type": "classic" });
       return true;
     } catch (error) {
-      if (isAboutQueue(error)) return false;
+      if (isQueueError(error)) return false;
       throw error;
     }
   }
 
-  #fallBack(name: string): Chosen {
-    const { why } = this.#obstacles.findLast((obstacle) => obstacle.name === this.#quorum)!;
-    const risk = `the quorum queue '${this.#quorum}' cannot be used: ${why}; ` +
-      `'${name}' delays instead, and as a classic queue it ${LOSES}`;
+  #classicFallback(name: string): ChosenDelayQueue {
+    const { why } = this.#obstacles.findLast((obstacle) => obstacle.name === this.#quorumName)!;
+    const risk = `the quorum queue '${this.#quorumName}' cannot be used: ${why}; ` +
+      `'${name}' delays instead, and as a classic queue it ${LOSS_WARNING}`;
     return { name, risk };
   }
 
@@ -169,21 +179,26 @@ export class DelayQueueChoice {
       await this.#calls.find(name);
       return true;
     } catch (error) {
-      if (!isMissingQueue(error)) this.#refused(name, error);
+      if (!isMissingQueue(error)) this.#recordRefusal(name, error);
       return false;
     }
   }
 
-  /** A declaration has no time limit, so this question comes before it. */
-  async #isOutOfReach(name: string): Promise<boolean> {
+  /** Checks a queue with a timeout. Call it before `#ensure`, because a declaration has none. */
+  async #isUnreachable(name: string): Promise<boolean> {
     return !await this.#exists(name) && this.#isDown(name);
   }
 
-  /** Declares a queue unless it exists. It returns undefined when the name cannot be used. */
-  async #ensure(name: string, type: "quorum" | "classic"): Promise<Kind | undefined> {
+  /**
+   * Declares a queue unless it exists. Returns its kind, which may differ from `type`, or undefined
+   * if the name cannot be used.
+   */
+  async #ensure(name: string, type: "quorum" | "classic"): Promise<QueueKind | undefined> {
     if (!this.#isCandidate(name)) return undefined;
     if (type === "quorum" && this.#calls.hasNoQuorum) {
-      if (name === this.#quorum) return this.#note(name, "the broker has quorum queues turned off");
+      if (name === this.#quorumName) {
+        return this.#ruleOut(name, "the broker has quorum queues turned off");
+      }
       return await this.#ensure(name, "classic");
     }
     try {
@@ -191,20 +206,23 @@ export class DelayQueueChoice {
       await this.#calls.declare(name, args);
       return type;
     } catch (error) {
-      const differs = differingArgument(error);
-      // The broker deletes an expired queue with its messages, so it is left to the release that declared it.
-      if (differs === "x-expires") return this.#note(name, "it has the argument 'x-expires'");
-      // The broker names one difference. With the arguments of a classic queue, the expiry is the first.
-      if (differs !== undefined && type === "quorum") return await this.#ensure(name, "classic");
-      if (!isAboutQueue(error) || isQueueDown(error)) return this.#refused(name, error);
-      // A delay queue with other arguments, or of an operator, has the same delay: its name says so.
-      return await this.#exists(name) ? "other" : this.#refused(name, error);
+      const mismatch = differingArgument(error);
+      // The broker deletes an expired queue with its messages, so leave this queue to the release
+      // that declared it.
+      if (mismatch === "x-expires") return this.#ruleOut(name, "it has the argument 'x-expires'");
+      // The broker reports only one mismatch. With classic arguments, `x-expires` would be first.
+      if (mismatch !== undefined && type === "quorum") return await this.#ensure(name, "classic");
+      if (!isQueueError(error) || isQueueDown(error)) return this.#recordRefusal(name, error);
+      // A queue with other arguments, or an operator's, is usable, because its name states the
+      // same delay.
+      return await this.#exists(name) ? "other" : this.#recordRefusal(name, error);
     }
   }
 
+  /** Returns whether a name is worth trying, and records an obstacle if it is not. */
   #isCandidate(name: string): boolean {
     const isSilent = this.#calls.isSilent(name);
-    const why = isSilent ? "it confirms no message" : nameTrouble(name);
+    const why = isSilent ? "it confirms no message" : nameProblemOf(name);
     if (why !== undefined) this.#obstacles.push({ name, why, isDown: isSilent });
     return why === undefined;
   }
@@ -213,14 +231,14 @@ export class DelayQueueChoice {
     return this.#obstacles.some((obstacle) => obstacle.name === name && obstacle.isDown);
   }
 
-  #note(name: string, why: string): undefined {
+  #ruleOut(name: string, why: string): undefined {
     this.#obstacles.push({ name, why, isDown: false });
   }
 
-  /** Notes the broker's answer about a queue, and throws every other error. */
-  #refused(name: string, cause: unknown): undefined {
-    if (!isAboutQueue(cause)) throw cause;
-    // The broker's own text says why it refuses a declaration, for instance its limit of queues.
+  /** Records the broker's refusal as an obstacle, and rethrows any other error. */
+  #recordRefusal(name: string, cause: unknown): undefined {
+    if (!isQueueError(cause)) throw cause;
+    // Except for 403, the broker's own text explains the refusal, such as its limit on queues.
     const why = codeOf(cause) === 403
       ? "it does not exist or cannot be checked, and this user may not declare it"
       : asError(cause).message;
@@ -228,7 +246,7 @@ export class DelayQueueChoice {
   }
 }
 
-/** Returns true when the broker has ended the channel with an answer about the queue. */
-function isAboutQueue(error: unknown): boolean {
+/** Returns true for the channel errors ACCESS_REFUSED, NOT_FOUND and PRECONDITION_FAILED. */
+function isQueueError(error: unknown): boolean {
   return [403, 404, 406].includes(codeOf(error) ?? 0);
 }

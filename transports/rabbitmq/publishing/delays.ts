@@ -1,10 +1,12 @@
 /**
- * The RabbitMQ delay queues and their steps.
+ * The delays, names and arguments of delay queues. RabbitMQ has no native delay, so a delayed
+ * message waits in a _delay queue_ with a fixed TTL, and is then dead-lettered into its work queue.
+ * `delay_queues.ts` chooses among the three names that such a queue can have.
  *
  * @module
  */
 
-/** 30 days, the longest step. */
+/** The longest delay that has a delay queue: 30 days. */
 export const MAX_DELAY_MS: number = 2_592_000_000;
 
 const SECOND = 1_000;
@@ -24,10 +26,13 @@ export const DELAYS_MS: readonly number[] = [
   MAX_DELAY_MS,
 ];
 
-/** Age from which a delay queue is prepared again, in milliseconds. That renews the expiry of a classic one that has one. */
+/**
+ * How long a delay queue counts as prepared. Preparing it again resets the expiry of a classic
+ * queue that has one.
+ */
 export const RENEW_MS: number = MINUTE;
 
-/** Rounds a delay up to the next step; 0 stays 0. */
+/** Rounds a delay up to the next of `DELAYS_MS`, capped at `MAX_DELAY_MS`. 0 stays 0. */
 export function delayFor(ms: number): number {
   if (!(ms > 0)) return 0;
   return DELAYS_MS.find((delay) => delay >= ms) ?? MAX_DELAY_MS;
@@ -49,38 +54,38 @@ export function quorumDelayQueueOf(queue: string, delayMs: number): string {
   return `${queue}.delay.00${delayMs}`;
 }
 
-/** Name of the queue that stands in for a delay queue that expires or is down. */
+/** Returns the name of the queue that replaces a delay queue that is down or has `x-expires`. */
 export function spareQueueOf(queue: string, delayMs: number): string {
   return `${queue}.delay.0${delayMs}`;
 }
 
-/** Returns the delay that the name of a delay queue states. */
+/** Parses the delay, in milliseconds, from a delay queue's name. */
 export function delayOfQueue(delayQueue: string): number {
   return Number(delayQueue.slice(delayQueue.lastIndexOf(".") + 1));
 }
 
-/** Every name under which messages of a queue may wait. */
+/** Returns every name that a delay queue of `queue` can have. */
 export function delayQueuesOf(queue: string): string[] {
   const namings = [quorumDelayQueueOf, delayQueueOf, spareQueueOf];
   return DELAYS_MS.flatMap((delayMs) => namings.map((nameOf) => nameOf(queue, delayMs)));
 }
 
 /**
- * Arguments of a RabbitMQ delay queue. It names its type, so that no default of the broker applies. It never
- * expires, because the broker deletes an expired queue with its messages.
+ * Returns the arguments for declaring a delay queue. The type is explicit, so that the broker's
+ * default does not apply. There is no `x-expires`, since an expired queue loses its messages.
  */
 export function delayArguments(
   queue: string,
   delayMs: number,
-  quorum: boolean,
+  isQuorum: boolean,
 ): Record<string, unknown> {
   return {
-    "x-queue-type": quorum ? "quorum" : "classic",
+    "x-queue-type": isQuorum ? "quorum" : "classic",
     "x-message-ttl": delayMs,
     "x-dead-letter-exchange": "",
     "x-dead-letter-routing-key": queue,
     // Without these a quorum queue may lose a message on its way to the work queue.
-    ...(quorum
+    ...(isQuorum
       ? { "x-dead-letter-strategy": "at-least-once", "x-overflow": "reject-publish" }
       : {}),
   };

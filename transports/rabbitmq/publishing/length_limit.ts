@@ -1,6 +1,10 @@
 /**
- * Keeps retries out of the delay queues while their work queue is nearly full. A delay queue takes the copy, but when
- * the work queue refuses it later, RabbitMQ waits three to six minutes before each further try.
+ * Keeps delayed retries in the worker while their queue is near its `max-length`.
+ *
+ * A retry is a republished _copy_ that waits in a delay queue. If the work queue is full when the
+ * copy falls due, RabbitMQ waits three to six minutes before each further try. So `RabbitmqSource`
+ * calls `refusalOf` before it publishes a delayed copy. A refusal makes the worker _hold_ the
+ * unacknowledged message for the delay, and run the next attempt itself.
  *
  * @module
  */
@@ -11,96 +15,100 @@ import type { Management } from "../connecting/management.ts";
 import { byteLimitFault } from "./byte_limit.ts";
 import type { ResolvedOptions } from "../options.ts";
 
-/** From this share of its limit a queue counts as full, because its length swings with each receive. */
-const FULL_SHARE = 3 / 4;
+/** A queue counts as full at this fraction of its limit, as each receive changes its length. */
+const FULL_FRACTION = 3 / 4;
 
-/** The longest time for which one delivery is kept out, in milliseconds. It is far below the broker's `consumer_timeout`. */
-const MAX_KEPT_MS = 600_000;
+/** The longest total hold of one delivery. It is far below the broker's `consumer_timeout`. */
+const MAX_HOLD_MS = 600_000;
 
-/** The most copies that are kept out at a time. More would stop the worker, which is worse than a late retry. */
-const MAX_KEPT = 500;
+/** Holding more deliveries than this would stall the worker, which is worse than a late retry. */
+const MAX_HELD = 500;
 
-/** The times for which a limit and a count are used again, in milliseconds. */
-const LIMIT_AGE_MS = 60_000;
-const COUNT_AGE_MS = 1_000;
+const LIMIT_CACHE_MS = 60_000;
+const COUNT_CACHE_MS = 1_000;
 
-/** The sources of a limit and of a count. */
-export interface LengthSources {
+export interface LengthLimitSetup {
   readonly options: ResolvedOptions;
   readonly queues: Queues;
   readonly management: Management | undefined;
   readonly clock: Clock;
-  /** Reports a limit in bytes, which cannot be watched. */
+  /** Called if the queue has a limit in bytes, which this class cannot watch. */
   onByteLimit(fault: Fault): void;
 }
 
-/** The `max-length` of one queue. Without a known limit, it makes no call over AMQP. */
+/** Watches the `max-length` of one queue. It makes no AMQP request unless a limit is known. */
 export class LengthLimit {
   readonly #queue: string;
   readonly #clock: Clock;
-  readonly #limit: () => Promise<number>;
-  readonly #count: () => Promise<number>;
-  /** The deliveries that are kept out, and the time at which each is due, by `Clock.elapsed`. */
-  readonly #kept: Map<object, number> = new Map();
-  /** The first refusal of each delivery, by `Clock.elapsed`. */
-  readonly #sinceMs: WeakMap<object, number> = new WeakMap();
-  /** A worker that cannot keep a message sends the same settlement again, which then passes. */
+  readonly #getLimit: () => Promise<number>;
+  readonly #getCount: () => Promise<number>;
+  /** When each held delivery is due, by `Clock.elapsed`. */
+  readonly #heldUntilMs: Map<object, number> = new Map();
+  /** When each delivery was first held, by `Clock.elapsed`. */
+  readonly #heldSinceMs: WeakMap<object, number> = new WeakMap();
+  /** A worker that cannot hold a message repeats the settlement, so each is refused only once. */
   readonly #refused: WeakSet<Settlement> = new WeakSet();
 
-  constructor(queue: string, sources: LengthSources) {
+  constructor(queue: string, sources: LengthLimitSetup) {
     const { clock, queues } = sources;
     this.#queue = queue;
     this.#clock = clock;
-    this.#limit = remembered(LIMIT_AGE_MS, clock, () => limitOf(queue, sources));
-    this.#count = remembered(COUNT_AGE_MS, clock, () => queues.countInTime(queue).catch(() => 0));
+    this.#getLimit = cached(LIMIT_CACHE_MS, clock, () => fetchLimit(queue, sources));
+    this.#getCount = cached(COUNT_CACHE_MS, clock, () => queues.countInTime(queue).catch(() => 0));
   }
 
-  /** Returns the refusal of a delayed copy, if it had better wait in the worker. */
+  /** Returns an error if the worker should hold the delivery, and then counts it as held. */
   async refusalOf(delivery: object, settlement: Settlement): Promise<Error | undefined> {
     if (!("delayMs" in settlement) || this.#refused.has(settlement)) return undefined;
     const { delayMs } = settlement;
     const nowMs = this.#clock.elapsed();
-    const sinceMs = this.#sinceMs.get(delivery) ?? nowMs;
-    const limit = await this.#limit();
-    if (limit === Infinity || nowMs + delayMs - sinceMs > MAX_KEPT_MS) return undefined;
-    const count = await this.#count();
-    if (count < FULL_SHARE * limit) return undefined;
-    for (const [one, dueAtMs] of this.#kept) if (dueAtMs <= nowMs) this.#kept.delete(one);
-    if (this.#kept.size >= MAX_KEPT && !this.#kept.has(delivery)) return undefined;
-    this.#kept.set(delivery, nowMs + delayMs);
-    this.#sinceMs.set(delivery, sinceMs);
+    const sinceMs = this.#heldSinceMs.get(delivery) ?? nowMs;
+    const limit = await this.#getLimit();
+    if (limit === Infinity || nowMs + delayMs - sinceMs > MAX_HOLD_MS) return undefined;
+    const count = await this.#getCount();
+    if (count < FULL_FRACTION * limit) return undefined;
+    for (const [held, dueAtMs] of this.#heldUntilMs) {
+      if (dueAtMs <= nowMs) this.#heldUntilMs.delete(held);
+    }
+    if (this.#heldUntilMs.size >= MAX_HELD && !this.#heldUntilMs.has(delivery)) return undefined;
+    this.#heldUntilMs.set(delivery, nowMs + delayMs);
+    this.#heldSinceMs.set(delivery, sinceMs);
     this.#refused.add(settlement);
     const reason = `'${this.#queue}' has ${count} messages and a max-length of ${limit}`;
     return markFull(new Error(reason), true);
   }
 }
 
-/** Returns the lowest known limit at which the queue may refuse a copy. It never rejects. Only the management API shows a policy. */
-async function limitOf(
+/**
+ * Returns the lowest known length at which the queue may reject a copy, or `Infinity`. A limit in a
+ * policy is visible only through the management API. Never rejects.
+ */
+async function fetchLimit(
   queue: string,
-  { options, queues, management, onByteLimit }: LengthSources,
+  { options, queues, management, onByteLimit }: LengthLimitSetup,
 ): Promise<number> {
   const described = await management?.queue(queue).catch(() => undefined);
   const fault = byteLimitFault(queue, options, described);
   if (fault !== undefined) onByteLimit(fault);
   const { declare } = options;
-  const given = described?.arguments ?? (typeof declare === "object" ? declare.arguments : {});
+  const args = described?.arguments ?? (typeof declare === "object" ? declare.arguments : {});
   const policy = described?.effective_policy_definition;
-  // With the default, `drop-head`, the queue takes every copy. A limit that a refusal has named comes without its overflow.
-  const knowsOverflow = described !== undefined || given["x-max-length"] !== undefined;
-  const overflow = String(given["x-overflow"] ?? policy?.["overflow"]);
+  // With the default overflow, `drop-head`, the queue accepts every copy. `maxLengthOf` learns a
+  // limit from a refused declaration, which does not reveal the overflow, so that limit counts.
+  const knowsOverflow = described !== undefined || args["x-max-length"] !== undefined;
+  const overflow = String(args["x-overflow"] ?? policy?.["overflow"]);
   if (knowsOverflow && !overflow.startsWith("reject-publish")) return Infinity;
-  const limits = [given["x-max-length"], policy?.["max-length"], queues.maxLengthOf(queue)];
+  const limits = [args["x-max-length"], policy?.["max-length"], queues.maxLengthOf(queue)];
   return Math.min(...limits.filter((limit) => typeof limit === "number").filter((n) => n >= 0));
 }
 
-/** Shares the answer of `ask` for `ageMs` milliseconds. */
-function remembered<T>(ageMs: number, clock: Clock, ask: () => Promise<T>): () => Promise<T> {
+/** Wraps `load` so that callers share its result for `ttlMs`. */
+function cached<T>(ttlMs: number, clock: Clock, load: () => Promise<T>): () => Promise<T> {
   let last: { readonly answer: Promise<T>; readonly untilMs: number } | undefined;
   return () => {
     const nowMs = clock.elapsed();
     if (last === undefined || nowMs >= last.untilMs) {
-      last = { answer: ask(), untilMs: nowMs + ageMs };
+      last = { answer: load(), untilMs: nowMs + ttlMs };
     }
     return last.answer;
   };

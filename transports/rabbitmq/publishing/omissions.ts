@@ -1,5 +1,6 @@
 /**
- * Warns of the headers of a publish that RabbitMQ cannot carry.
+ * Warns when a publish sets headers that are dropped because RabbitMQ or the wire contract reserves
+ * their names.
  *
  * @module
  */
@@ -7,23 +8,24 @@
 import { HEADER_ROUTED_TO, type Outgoing, type TransportContext } from "@bq/core/transport";
 import { isForeign } from "../message.ts";
 
-/** Warns once of reserved headers. */
+/** Emits the `headersDropped` warning, at most once per transport. */
 export class Omissions {
   readonly #context: TransportContext;
-  #warned = false;
+  #hasWarned = false;
 
   constructor(context: TransportContext) {
     this.#context = context;
   }
 
-  /** Looks at a message that is about to be published. */
+  /** Checks a message that is about to be published. */
   check(queue: string, { headers, timer }: Outgoing): void {
-    if (this.#warned || headers === undefined) return;
+    if (this.#hasWarned || headers === undefined) return;
+    // A delayed message that the companion store releases (a timer) keeps its `bq-routed-to`.
     const isKept = (name: string): boolean =>
       isForeign(name) || (name === HEADER_ROUTED_TO && timer !== undefined);
     const reserved = Object.keys(headers).filter((name) => !isKept(name));
     if (reserved.length === 0) return;
-    this.#warned = true;
+    this.#hasWarned = true;
     const message = `a message for '${queue}' is published without these headers, whose names ` +
       `are reserved by the broker or the contract: ${reserved.join(", ")}`;
     this.#context.emit({ type: "warning", code: "headersDropped", message });

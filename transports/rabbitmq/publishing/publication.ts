@@ -1,5 +1,5 @@
 /**
- * A message on its way to RabbitMQ: its address, and what has happened to it so far.
+ * An outgoing message with its AMQP address, and the state that `Publisher` keeps while sending it.
  *
  * @module
  */
@@ -9,33 +9,36 @@ import type { Place } from "./queues.ts";
 import type { RabbitProperties } from "../client.ts";
 import { delayFor, delayQueueOf } from "./delays.ts";
 
-/** A message, its queue and its delay. */
+/** A message with the queue and delay that the caller wants, but no AMQP address yet. */
 export interface Draft {
   readonly place: Place;
   readonly body: Uint8Array;
   readonly properties: RabbitProperties;
 }
 
-/** A message that is addressed to its queue, or to its delay queue or exchange. Contract: Q3, Q5, G47. */
+/**
+ * A message goes through the default exchange with its queue's name as the routing key, or, if it
+ * is delayed, to a delay queue or the delay exchange. Contract: Q3, Q5, G47.
+ */
 export class Publication implements Draft {
   readonly place: Place;
   readonly body: Uint8Array;
   readonly properties: RabbitProperties;
-  /** True when its headers came with a delivery, so that it is published without them rather than not at all. */
+  /** True if the headers come from a delivery. Any that cannot be encoded are then dropped. */
   readonly inheritsHeaders: boolean;
   readonly exchange: string = "";
   readonly routingKey: string;
   /** Set when OpenTelemetry is in use. */
   readonly traceScope: TraceScope | undefined = traceScope();
-  /** The routing key that it was sent with. For a delay it names the delay queue that was chosen. */
+  /** The routing key actually used, or `""` until sent. With a delay, the chosen delay queue. */
   target = "";
-  /** Why the broker returned it, when no queue took it. */
+  /** The broker's reason, if it returned the message as unroutable. */
   unroutedReason: string | undefined;
-  /** Failed preparations of its queue. */
+  /** How often the connection was lost while the message's queue was being prepared. */
   failedPreparations = 0;
-  /** True when it was put in line a second time. */
+  /** True once the message was queued again, after a closed channel or an unroutable return. */
   isSecondTry = false;
-  /** True when a queue that may be starting has refused it. */
+  /** True if a quorum queue that may still be starting has refused the message. */
   wasRefusedAtStart = false;
 
   constructor(draft: Draft, inheritsHeaders: boolean, delayExchange: string | undefined) {

@@ -1,6 +1,6 @@
 /**
- * Asks about a RabbitMQ queue with a time limit. The broker takes a minute to say that the node of a classic queue is
- * down, and other messages wait behind the question.
+ * Counts a queue's messages with a timeout. RabbitMQ takes a minute to report that a classic
+ * queue's node is down, and other publishes would wait behind that request.
  *
  * @module
  */
@@ -8,30 +8,31 @@
 import { type Clock, withTimeout } from "@bq/core/transport";
 import { queueDownError } from "../errors.ts";
 
-/** Time after which a queue without an answer counts as down, in milliseconds. */
+/** A queue that does not reply within this time counts as down. */
 const ANSWER_TIMEOUT_MS = 5_000;
 
-/** One open question for each queue. Callers share it, and its time limit. */
+/** Keeps at most one request pending per queue. Callers share the request and its timeout. */
 export class Questions {
   readonly #count: (queue: string) => Promise<number>;
   readonly #clock: Clock;
-  readonly #open: Map<string, Promise<number>> = new Map();
+  readonly #pending: Map<string, Promise<number>> = new Map();
 
-  /** @param count Asks the broker for the number of ready messages. */
+  /** @param count Requests the number of ready messages from the broker. */
   constructor(count: (queue: string) => Promise<number>, clock: Clock) {
     this.#count = count;
     this.#clock = clock;
   }
 
-  /** Counts a queue. After the time limit it rejects at once, until the broker has answered. */
+  /** Counts ready messages. After a timeout, calls reject immediately until the broker replies. */
   count(queue: string): Promise<number> {
-    let limited = this.#open.get(queue);
-    if (limited === undefined) {
-      const answer = this.#count(queue).finally(() => this.#open.delete(queue));
-      const late = (): Error => queueDownError(`it gave no answer within ${ANSWER_TIMEOUT_MS} ms`);
-      limited = withTimeout(ANSWER_TIMEOUT_MS, this.#clock, undefined, () => answer, late);
-      this.#open.set(queue, limited);
+    let result = this.#pending.get(queue);
+    if (result === undefined) {
+      const answer = this.#count(queue).finally(() => this.#pending.delete(queue));
+      const onTimeout = (): Error =>
+        queueDownError(`it gave no answer within ${ANSWER_TIMEOUT_MS} ms`);
+      result = withTimeout(ANSWER_TIMEOUT_MS, this.#clock, undefined, () => answer, onTimeout);
+      this.#pending.set(queue, result);
     }
-    return limited;
+    return result;
   }
 }

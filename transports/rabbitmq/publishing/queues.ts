@@ -1,6 +1,14 @@
 /**
- * RabbitMQ topology and counts: declares and checks queues, delay queues and the delay exchange once for each
- * connection, and counts their messages.
+ * Declares and checks the RabbitMQ topology on one connection, and counts messages.
+ *
+ * Before a publish or a receive, the caller _prepares_ a `Place`: a queue and an optional delay.
+ *
+ * 1. The queue is declared, checked or left alone, according to the option `queues`.
+ * 2. For a delay, a delay queue is chosen, or the queue is bound to the delay exchange.
+ *
+ * The result is cached until the connection is lost or `forget` is called, and step 2 for at most
+ * `RENEW_MS`. The class also tracks which queues may be _starting_: a new quorum queue refuses
+ * messages until it has a leader, so `Publisher` retries such a refusal.
  *
  * @module
  */
@@ -18,74 +26,72 @@ import {
   isDisabledType,
   isMissingQueue,
 } from "../errors.ts";
-import { nameTrouble } from "./names.ts";
+import { nameProblemOf } from "./names.ts";
 import type { ResolvedOptions } from "../options.ts";
 import { Questions } from "./questions.ts";
 
-/** A queue that has to exist before a publish or a receive. */
+/** A queue, and the delay on the way to it, that must be prepared before a publish or receive. */
 export interface Place {
-  /** The queue. */
   readonly queue: string;
   /** True for a dead-letter queue, which does not get the arguments of work queues. */
   readonly deadLetters?: boolean;
-  /** Delay of messages before they reach it, in milliseconds; 0 for none. */
+  /** How long messages wait before they reach the queue; 0 for no delay. */
   readonly delayMs?: number;
 }
 
-/** Time when each queue was bound to the exchange, by its name. Every connection has to know that a queue was deleted. */
+/**
+ * When each queue was bound to the delay exchange, by `Clock.elapsed`. A transport's connections
+ * share this map, because all must know when a queue, and so its binding, was deleted.
+ */
 export type Bound = Map<string, number>;
 
-/** Longest time from the declaration of a quorum queue until it has a leader, in milliseconds. */
+/** The longest time from a quorum queue's declaration until it has a leader. */
 const START_TIMEOUT_MS = 10_000;
 
-/** The same for an empty queue that another client may just have declared. It is short, because a queue that takes nothing looks alike. */
+/**
+ * The time to start for an empty queue that another client may just have declared. It is shorter,
+ * because a queue that refuses every message looks the same.
+ */
 const FOUND_START_TIMEOUT_MS = 2_000;
 
-/** Time for which a refused count serves the scrapes, in milliseconds. */
-const REFUSAL_MS = 60_000;
+/** How long `describeSparingly` remembers that a queue is missing or forbidden. */
+const REFUSAL_CACHE_MS = 60_000;
 
 /**
- * Prepares queues, once each as long as the connection lasts. Every check has a channel of its own, since
- * the broker closes the channel where a queue does not exist. Contract: Q3, Q15.
+ * Prepares and counts queues. Queues are declared durable, not exclusive and without auto-delete,
+ * and are prepared again after a reconnect. Contract: Q3, Q15.
  */
 export class Queues {
   readonly #broker: BrokerConnection;
   readonly #options: ResolvedOptions;
   readonly #clock: Clock;
-  /** Time when each was prepared, by `Clock.elapsed`. */
-  readonly #seen: Map<string, number> = new Map();
-  /** Time until which each quorum queue may still be starting, by `Clock.elapsed`. */
-  readonly #starting: Map<string, number> = new Map();
-  /** Time when each empty quorum queue was first declared, by `Clock.elapsed`. */
-  readonly #declared: Map<string, number> = new Map();
-  /** The delay queue in use, by the plain name of its queue and delay. */
+  /** When each place was prepared, by `#keyOf`. All times in this class are by `Clock.elapsed`. */
+  readonly #preparedAtMs: Map<string, number> = new Map();
+  readonly #startingUntilMs: Map<string, number> = new Map();
+  /** When each empty queue that may be a quorum queue was first declared. */
+  readonly #declaredAtMs: Map<string, number> = new Map();
+  /** Maps the name that `delayQueueOf` returns to the delay queue that was chosen. */
   readonly #targets: Map<string, string> = new Map();
-  /** Delay queues that owe a confirmation for too long. */
+  /** Delay queues that have left a publish unconfirmed for too long. */
   readonly #silent: Set<string> = new Set();
-  /** Work queues whose risky delay queue was reported. */
+  /** Work queues for which a risky delay queue has been reported. */
   readonly #warned: Once = new Once();
-  /** The answers of `differenceOf`. The broker logs each refusal, so a queue is asked once. */
+  /** Caches the results of `differenceOf`, because the broker logs each refused declaration. */
   readonly #differences: Map<string, string | undefined> = new Map();
-  /** The limits that those refusals have named. */
+  /** The `x-max-length` values that those refusals revealed. */
   readonly #maxLengths: Map<string, number | undefined> = new Map();
   readonly #refusals: Map<string, { answer: ReturnType<Queues["describe"]>; untilMs: number }> =
     new Map();
   readonly #warn: (risk: string) => void;
-  readonly #bound: Bound;
-  readonly #underWay: Map<string, Promise<void>> = new Map();
-  /** The broker closes a connection that declares a type that is turned off, so that is tried once. */
+  readonly #boundAtMs: Bound;
+  readonly #preparations: Map<string, Promise<void>> = new Map();
+  /** Declaring a disabled queue type closes the connection, so quorum is tried only once. */
   #hasNoQuorum = false;
-  readonly #questions: Questions;
-  /** Why the exchange cannot be used; the broker closes a connection that declares a type that it lacks. */
-  #noExchange: { readonly error: ConnectionError; readonly untilMs: number } | undefined;
+  readonly #timedCounter: Questions;
+  /** A cached fatal error, because declaring an unknown exchange type closes the connection. */
+  #exchangeFailure: { readonly error: ConnectionError; readonly untilMs: number } | undefined;
 
-  /**
-   * @param broker The connection.
-   * @param options Options of the transport.
-   * @param clock Reads the time.
-   * @param bound Bound queues, shared by the connections of a transport.
-   * @param warn Reports a delay queue that may lose messages.
-   */
+  /** @param warn Reports a delay queue that may lose messages. */
   constructor(
     broker: BrokerConnection,
     options: ResolvedOptions,
@@ -97,104 +103,107 @@ export class Queues {
     this.#broker = broker;
     this.#options = options;
     this.#clock = clock;
-    this.#bound = bound;
-    this.#questions = new Questions((queue) => this.count(queue), clock);
+    this.#boundAtMs = bound;
+    this.#timedCounter = new Questions((queue) => this.count(queue), clock);
     broker.watch(() => {
       if (broker.connection !== undefined) return;
-      this.#seen.clear();
-      this.#bound.clear();
+      this.#preparedAtMs.clear();
+      this.#boundAtMs.clear();
       this.#silent.clear();
     });
   }
 
-  /** Returns true when the place is prepared. */
+  /** Returns true if the place is prepared, or needs no preparation. */
   ready(place: Place): boolean {
-    const seenMs = this.#isBound(place)
-      ? this.#bound.get(place.queue)
-      : this.#seen.get(this.#nameOf(place));
-    if (seenMs === undefined) return this.#options.declare === false && !this.#isDelayed(place);
-    return !this.#isDelayed(place) || this.#clock.elapsed() - seenMs < RENEW_MS;
+    const preparedAtMs = this.#usesExchange(place)
+      ? this.#boundAtMs.get(place.queue)
+      : this.#preparedAtMs.get(this.#keyOf(place));
+    if (preparedAtMs === undefined) {
+      return this.#options.declare === false && !this.#isDelayed(place);
+    }
+    return !this.#isDelayed(place) || this.#clock.elapsed() - preparedAtMs < RENEW_MS;
   }
 
-  /** The queue that takes the messages for a prepared queue: itself, or the delay queue that was chosen. */
+  /** Returns the queue to publish to: the chosen delay queue, or otherwise `queue` itself. */
   targetOf(queue: string): string {
     return this.#targets.get(queue) ?? queue;
   }
 
   /**
-   * Returns true for a queue that may be a quorum queue without a leader yet. When two clients declare one at the same
-   * time, the broker answers the second at once, and refuses its messages until the queue has started.
+   * Returns true if the queue may be a quorum queue with no leader yet. When two clients declare it
+   * concurrently, the broker replies to the second immediately, but refuses its first messages.
    */
   mayBeStarting(queue: string): boolean {
-    const untilMs = this.#starting.get(queue);
+    const untilMs = this.#startingUntilMs.get(queue);
     return untilMs !== undefined && this.#clock.elapsed() < untilMs;
   }
 
-  /** Returns the queues that may be quorum queues which the broker has not yet written to disk. */
+  /** Returns the recently declared queues that may be quorum queues and not yet on disk. */
   justDeclared(): string[] {
     const sinceMs = this.#clock.elapsed() - START_TIMEOUT_MS;
-    return [...this.#declared].filter(([, atMs]) => atMs > sinceMs).map(([queue]) => queue);
+    return [...this.#declaredAtMs].filter(([, atMs]) => atMs > sinceMs).map(([queue]) => queue);
   }
 
-  /** Notes that a queue took a message. */
+  /** Records that a queue has accepted a message, so it is no longer starting. */
   started(queue: string): void {
-    this.#starting.delete(queue);
+    this.#startingUntilMs.delete(queue);
   }
 
   /**
-   * Returns true when a queue answers in time. With messages it has started, so a refusal means that it is full. It
-   * never rejects.
+   * Returns true if a queue replies to a count in time. Never rejects. A queue that has messages is
+   * also marked as started, so that its refusals mean that it is full.
    */
   async answers(queue: string): Promise<boolean> {
-    const count = await this.#questions.count(queue).catch(() => undefined);
+    const count = await this.#timedCounter.count(queue).catch(() => undefined);
     if (count !== undefined && count > 0) this.started(queue);
     return count !== undefined;
   }
 
-  /** Uses another delay queue for a place, until `target` answers again. */
+  /** Makes the place use another delay queue until `target` responds again. */
   avoid(place: Place, target: string): void {
     this.#silent.add(target);
-    this.forget(this.#nameOf(place));
+    this.forget(this.#keyOf(place));
   }
 
-  /** Notes that a queue has answered a publish. */
+  /** Records that a queue has responded to a publish, which undoes `avoid`. */
   answered(queue: string): void {
     this.#silent.delete(queue);
   }
 
-  /** Forgets a queue that does not exist any more. */
+  /** Makes the next use prepare a queue again, for example because the queue was deleted. */
   forget(queue: string): void {
-    this.#seen.delete(queue);
-    // Declared again, it is not bound to the exchange any more.
-    this.#bound.delete(queue);
+    this.#preparedAtMs.delete(queue);
+    // A deleted queue loses its binding to the delay exchange.
+    this.#boundAtMs.delete(queue);
   }
 
   /**
-   * Prepares a place, unless it is prepared.
+   * Prepares a place if necessary. Concurrent calls share one preparation.
    *
-   * @throws {ConnectionError} when that fails; fatal when a retry does not help.
+   * @throws {ConnectionError} if that fails. The error is fatal if a retry cannot help.
    */
   async prepare(place: Place): Promise<void> {
     if (this.ready(place)) return;
-    const name = this.#nameOf(place);
-    let underWay = this.#underWay.get(name);
-    if (underWay === undefined) {
-      underWay = this.#prepare(place, name).finally(() => this.#underWay.delete(name));
-      this.#underWay.set(name, underWay);
+    const key = this.#keyOf(place);
+    let pending = this.#preparations.get(key);
+    if (pending === undefined) {
+      pending = this.#prepare(place, key).finally(() => this.#preparations.delete(key));
+      this.#preparations.set(key, pending);
     }
-    await underWay;
+    await pending;
   }
 
   /**
-   * Returns a setting in which a queue differs from a plain durable one. Only the refusal of a declaration tells that,
-   * and it names one difference. It never rejects.
+   * Returns a setting in which a queue differs from a plain durable queue, such as `auto_delete`.
+   * AMQP cannot read settings, so this tries a plain declaration, whose refusal names a single
+   * mismatch. It is skipped if `arguments` is set or `queues` is not `"declare"`. Never rejects.
    */
   async differenceOf(queue: string): Promise<string | undefined> {
     if (this.#options.declare !== undefined) return undefined;
     if (this.#differences.has(queue)) return this.#differences.get(queue);
     try {
       await this.prepare({ queue });
-      await this.#on((channel) => channel.assertQueue(queue, { durable: true }));
+      await this.#withChannel((channel) => channel.assertQueue(queue, { durable: true }));
       this.#differences.set(queue, undefined);
     } catch (error) {
       if (codeOf(error) === 406) this.#differences.set(queue, differingArgument(error));
@@ -203,97 +212,105 @@ export class Queues {
     return this.#differences.get(queue);
   }
 
-  /** Returns false when neither `differenceOf` nor a declaration has told whether a queue has auto-delete. */
+  /** Returns true if `differenceOf` or a declaration has checked the queue for auto-delete. */
   isChecked(queue: string): boolean {
     return typeof this.#options.declare === "object" || this.#differences.has(queue);
   }
 
-  /** Returns the `x-max-length` of a queue, if that was the answer of `differenceOf`. */
+  /** Returns a queue's `x-max-length`, if that is the mismatch that `differenceOf` found. */
   maxLengthOf(queue: string): number | undefined {
     return this.#maxLengths.get(queue);
   }
 
-  /** As `count`, but it rejects when the queue gives no answer within a few seconds. */
+  /** Like `count`, but rejects if the queue does not reply within a few seconds. */
   countInTime(queue: string): Promise<number> {
-    return this.#questions.count(queue);
+    return this.#timedCounter.count(queue);
   }
 
   /** Counts the ready messages of a queue. */
   async count(queue: string): Promise<number> {
-    const { messageCount } = await this.#on((channel) => channel.checkQueue(queue));
+    const { messageCount } = await this.#withChannel((channel) => channel.checkQueue(queue));
     return messageCount;
   }
 
-  /** Counts the ready messages and the consumers of a queue; undefined when it does not exist. */
+  /** Counts a queue's ready messages and consumers, or returns undefined if it does not exist. */
   async describe(
     queue: string,
   ): Promise<{ readonly ready: number; readonly consumers: number | undefined } | undefined> {
     try {
-      const found: { messageCount: number; consumerCount?: number } = await this.#on((channel) =>
-        channel.checkQueue(queue)
-      );
-      return { ready: found.messageCount, consumers: found.consumerCount };
+      const state: { messageCount: number; consumerCount?: number } = await this.#withChannel((
+        channel,
+      ) => channel.checkQueue(queue));
+      return { ready: state.messageCount, consumers: state.consumerCount };
     } catch (error) {
       if (isMissingQueue(error)) return undefined;
       throw error;
     }
   }
 
-  /** As `describe`, but a queue that is missing or forbidden is asked for once a minute, because the broker logs each refusal. */
+  /**
+   * Like `describe`, but queries a missing or forbidden queue only once a minute. Metrics scrapes
+   * use it, because the broker logs each refusal.
+   */
   async describeSparingly(queue: string): ReturnType<Queues["describe"]> {
     const nowMs = this.#clock.elapsed();
     const refused = this.#refusals.get(queue);
     if (refused !== undefined && nowMs < refused.untilMs) return await refused.answer;
     const answer = this.describe(queue);
-    if (await answer.then((found) => !found, (error) => codeOf(error) === 403)) {
-      this.#refusals.set(queue, { answer, untilMs: nowMs + REFUSAL_MS });
+    if (await answer.then((state) => !state, (error) => codeOf(error) === 403)) {
+      this.#refusals.set(queue, { answer, untilMs: nowMs + REFUSAL_CACHE_MS });
     }
     return await answer;
   }
 
-  /** Counts each delay queue that a queue can have. Newer brokers refuse a name without a permission: its count is undefined. */
+  /**
+   * Counts the messages in each delay queue that `queue` can have. A count is undefined if the user
+   * has no permission on that name, which newer brokers require.
+   */
   countDelayed(queue: string): Promise<(number | undefined)[]> {
-    const names = delayQueuesOf(queue).filter((name) => !nameTrouble(name));
+    const names = delayQueuesOf(queue).filter((name) => !nameProblemOf(name));
     return Promise.all(names.map((name) =>
       this.describe(name).then(
-        (found) => found?.ready ?? 0,
+        (state) => state?.ready ?? 0,
         (error) => codeOf(error) === 403 ? undefined : Promise.reject(error),
       )
     ));
   }
 
-  async #prepare(place: Place, name: string): Promise<void> {
+  async #prepare(place: Place, key: string): Promise<void> {
     const { queue } = place;
-    const trouble = nameTrouble(queue);
-    if (trouble !== undefined) throw new ConnectionError(`Cannot use queue '${queue}': ${trouble}`);
+    const problem = nameProblemOf(queue);
+    if (problem !== undefined) throw new ConnectionError(`Cannot use queue '${queue}': ${problem}`);
     const startedMs = this.#clock.elapsed();
     try {
-      if (!this.#seen.has(queue) && this.#options.declare !== false) await this.#work(place);
-      this.#seen.set(queue, startedMs);
+      if (!this.#preparedAtMs.has(queue) && this.#options.declare !== false) {
+        await this.#ensureQueue(place);
+      }
+      this.#preparedAtMs.set(queue, startedMs);
       if (!this.#isDelayed(place)) return;
       if (this.#options.delayExchange === undefined) {
-        await this.#delayQueue(place);
-        this.#seen.set(name, startedMs);
+        await this.#chooseDelayQueue(place);
+        this.#preparedAtMs.set(key, startedMs);
       } else {
-        await this.#exchange(queue, this.#options.delayExchange);
-        this.#bound.set(queue, startedMs);
+        await this.#prepareExchange(queue, this.#options.delayExchange);
+        this.#boundAtMs.set(queue, startedMs);
       }
     } catch (error) {
       // A queue that cannot be bound may have been deleted.
-      if (this.#isBound(place)) this.forget(queue);
+      if (this.#usesExchange(place)) this.forget(queue);
       throw connectionError(`use queue '${queue}'`, this.#broker.explain(error));
     }
   }
 
-  async #work({ queue, deadLetters = false }: Place): Promise<void> {
+  async #ensureQueue({ queue, deadLetters = false }: Place): Promise<void> {
     const { declare } = this.#options;
-    const args = this.#arguments(deadLetters);
-    // An existing dead-letter queue is used as it is: its records are older than the options of work queues.
+    const args = this.#argumentsFor(deadLetters);
+    // An existing dead-letter queue is used as it is, since its messages predate these options.
     if (typeof declare === "object" && !deadLetters) return await this.#declare(queue, args);
     try {
       await this.#find(queue);
     } catch (error) {
-      // Newer brokers answer only a user with a permission on the queue, which a publisher does not need.
+      // Newer brokers refuse the check without a permission on the queue. A publisher needs none.
       if (codeOf(error) === 403) return;
       if (!isMissingQueue(error)) throw error;
       if (declare === "passive") {
@@ -306,23 +323,23 @@ export class Queues {
     }
   }
 
-  /** Another client may declare it first, with other arguments. It is then used as it is. */
+  /** If another client declares the queue first with other arguments (406), it is used as it is. */
   async #declareMissing(queue: string, args: Readonly<Record<string, unknown>>): Promise<void> {
     try {
       await this.#declare(queue, args);
     } catch (error) {
       if (codeOf(error) !== 406) throw error;
-      await this.#findOr(queue, error);
+      await this.#findOrThrow(queue, error);
     }
   }
 
-  /** Checks that a queue exists. */
+  /** Checks that a queue exists. An empty queue may be new, so it is marked as starting. */
   async #find(queue: string, counter: Pick<Questions, "count"> = this): Promise<void> {
-    if (await counter.count(queue) === 0) this.#mayStartWithin(queue, FOUND_START_TIMEOUT_MS);
+    if (await counter.count(queue) === 0) this.#markStarting(queue, FOUND_START_TIMEOUT_MS);
   }
 
-  /** Checks that a queue exists whose declaration was refused. If it does not, the refusal is the cause. */
-  async #findOr(queue: string, refusal: unknown): Promise<void> {
+  /** Checks that a queue exists after a refused declaration. If it does not, throws `refusal`. */
+  async #findOrThrow(queue: string, refusal: unknown): Promise<void> {
     try {
       await this.#find(queue);
     } catch (error) {
@@ -330,9 +347,9 @@ export class Queues {
     }
   }
 
-  #mayStartWithin(queue: string, ms: number): void {
+  #markStarting(queue: string, ms: number): void {
     const untilMs = this.#clock.elapsed() + ms;
-    this.#starting.set(queue, Math.max(untilMs, this.#starting.get(queue) ?? 0));
+    this.#startingUntilMs.set(queue, Math.max(untilMs, this.#startingUntilMs.get(queue) ?? 0));
   }
 
   async #declare(queue: string, args: Readonly<Record<string, unknown>>): Promise<void> {
@@ -343,16 +360,18 @@ export class Queues {
       );
     }
     const options = { durable: true, exclusive: false, autoDelete: false, arguments: args };
-    const { messageCount } = await this.#on((channel) => channel.assertQueue(queue, options));
-    // A queue with messages has started, so its refusal means that it is full. Without a type, the broker's default may be quorum.
+    const { messageCount } = await this.#withChannel((channel) =>
+      channel.assertQueue(queue, options)
+    );
+    // Without a type, the broker's default may be quorum. A queue that has messages has started.
     if ((args["x-queue-type"] ?? "quorum") === "quorum" && messageCount === 0) {
-      this.#mayStartWithin(queue, START_TIMEOUT_MS);
-      if (!this.#declared.has(queue)) this.#declared.set(queue, this.#clock.elapsed());
+      this.#markStarting(queue, START_TIMEOUT_MS);
+      if (!this.#declaredAtMs.has(queue)) this.#declaredAtMs.set(queue, this.#clock.elapsed());
     }
   }
 
-  /** Arguments of a declaration. A dead-letter queue takes over the type of the work queue, and no limit or expiry. */
-  #arguments(deadLetters: boolean): Readonly<Record<string, unknown>> {
+  /** A dead-letter queue inherits only the work queue's type, and none of its limits or expiry. */
+  #argumentsFor(deadLetters: boolean): Readonly<Record<string, unknown>> {
     const { declare } = this.#options;
     const args = typeof declare === "object" ? declare.arguments ?? {} : {};
     if (!deadLetters) return args;
@@ -360,9 +379,9 @@ export class Queues {
     return type === undefined ? {} : { "x-queue-type": type };
   }
 
-  async #delayQueue({ queue, delayMs = 0 }: Place): Promise<void> {
+  async #chooseDelayQueue({ queue, delayMs = 0 }: Place): Promise<void> {
     const calls: QueueCalls = {
-      find: (name) => this.#find(name, this.#questions),
+      find: (name) => this.#find(name, this.#timedCounter),
       declare: (name, args) =>
         this.#declare(name, args).catch((error) => {
           const isQuorum = args["x-queue-type"] === "quorum";
@@ -377,13 +396,13 @@ export class Queues {
     if (risk !== undefined && this.#warned.first(queue)) this.#warn(risk);
   }
 
-  async #exchange(queue: string, exchange: string): Promise<void> {
+  async #prepareExchange(queue: string, exchange: string): Promise<void> {
     const { declare } = this.#options;
     if (declare === false) return;
-    const refused = this.#noExchange;
+    const refused = this.#exchangeFailure;
     if (refused !== undefined && this.#clock.elapsed() < refused.untilMs) throw refused.error;
     try {
-      await this.#on(async (channel) => {
+      await this.#withChannel(async (channel) => {
         if (declare === "passive") return await channel.checkExchange(exchange);
         const args = {
           durable: true,
@@ -394,27 +413,28 @@ export class Queues {
         return await channel.bindQueue(queue, exchange, queue);
       });
     } catch (error) {
-      const trouble = connectionError(`use exchange '${exchange}'`, this.#broker.explain(error));
-      // An operator may enable the plugin or give the permission later.
+      const failure = connectionError(`use exchange '${exchange}'`, this.#broker.explain(error));
+      // The cached error expires, since an operator may enable the plugin or grant the permission.
       const untilMs = this.#clock.elapsed() + RENEW_MS;
-      if (trouble.fatal) this.#noExchange = { error: trouble, untilMs };
-      throw trouble;
+      if (failure.fatal) this.#exchangeFailure = { error: failure, untilMs };
+      throw failure;
     }
   }
 
-  async #on<T>(use: (channel: RabbitChannel) => Promise<T>): Promise<T> {
+  /** Runs a request on its own channel, because the broker closes it if a queue does not exist. */
+  async #withChannel<T>(use: (channel: RabbitChannel) => Promise<T>): Promise<T> {
     const { connection } = this.#broker;
     if (connection === undefined) throw this.#broker.outageError;
     const channel = await connection.createChannel();
-    let dead = false;
-    // The call itself rejects with the error.
-    channel.on("error", () => dead = true);
-    channel.on("close", () => dead = true);
+    let isClosed = false;
+    // The request itself rejects with the error.
+    channel.on("error", () => isClosed = true);
+    channel.on("close", () => isClosed = true);
     try {
       return await use(channel);
     } finally {
-      // It may be lost with its connection, and the call has its answer.
-      if (!dead) await channel.close().catch(() => {});
+      // Closing fails if the connection was just lost, which must not replace the request's result.
+      if (!isClosed) await channel.close().catch(() => {});
     }
   }
 
@@ -422,13 +442,13 @@ export class Queues {
     return delayMs > 0;
   }
 
-  #nameOf(place: Place): string {
+  #keyOf(place: Place): string {
     const { queue, delayMs = 0 } = place;
     if (!this.#isDelayed(place)) return queue;
-    return this.#isBound(place) ? `exchange ${queue}` : delayQueueOf(queue, delayMs);
+    return this.#usesExchange(place) ? `exchange ${queue}` : delayQueueOf(queue, delayMs);
   }
 
-  #isBound(place: Place): boolean {
+  #usesExchange(place: Place): boolean {
     return this.#isDelayed(place) && this.#options.delayExchange !== undefined;
   }
 }

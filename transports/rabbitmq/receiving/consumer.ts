@@ -1,5 +1,6 @@
 /**
- * The part that both ways of receiving share: a channel that is opened again after each loss.
+ * The base class of `PushConsumer` and `PullConsumer`. It owns the channel for one queue, and
+ * reopens it after a loss. Messages that the worker has not yet received wait in a _buffer_.
  *
  * @module
  */
@@ -8,11 +9,12 @@ import type { Book, TransportContext } from "@bq/core/transport";
 import type { Queues } from "../publishing/queues.ts";
 import type { BrokerConnection } from "../connection.ts";
 import { type Arrived, ConsumerChannel } from "./consumer_channel.ts";
-import { withTimeoutCure } from "./consumer_timeout.ts";
+import { withTimeoutHint } from "./consumer_timeout.ts";
 import { connectionError } from "../errors.ts";
 
-/** The collaborators of a {@linkcode Consumer}. */
+/** The dependencies of a {@linkcode Consumer}. */
 export interface ConsumerSetup {
+  /** The ledger of unsettled deliveries. Its signal `stopped` aborts when receiving stops. */
   readonly book: Book<Arrived>;
   readonly context: TransportContext;
   readonly broker: BrokerConnection;
@@ -23,9 +25,8 @@ export interface ConsumerSetup {
 
 /** Takes the messages of one queue from the broker. */
 export abstract class Consumer {
-  /** The channel, while it lives. */
+  /** The open channel. When it dies, the broker requeues its messages, so `buffer` is cleared. */
   current: ConsumerChannel | undefined;
-  /** Messages that have arrived and were not yet received. */
   protected buffer: Arrived[] = [];
   protected readonly setup: ConsumerSetup;
   #opening: Promise<void> | undefined;
@@ -34,17 +35,16 @@ export abstract class Consumer {
     this.setup = setup;
   }
 
-  /** Number of messages that have arrived and were not yet received. */
   get buffered(): number {
     return this.buffer.length;
   }
 
-  /** Number of messages that were received and are not settled at the broker. */
+  /** The number of messages that the worker has received and not yet settled. */
   get inFlight(): number {
     return (this.current?.acks.unsettled ?? 0) - this.buffer.length;
   }
 
-  /** Opens the channel, unless it is open or receiving has ended. */
+  /** Opens the channel, unless it is already open or receiving has stopped. */
   async open(): Promise<void> {
     if (this.current !== undefined || this.setup.book.stopped.aborted) return;
     await (this.#opening ??= this.#open().finally(() => this.#opening = undefined));
@@ -53,14 +53,14 @@ export abstract class Consumer {
   /** Takes up to `max` messages, and waits up to `waitMs` for the first. */
   abstract receive(max: number, waitMs: number): Promise<readonly Arrived[]>;
 
-  /** Tells the broker that receiving has ended. The buffered messages stay until `requeueBuffer`. */
+  /** Stops receiving. Buffered messages stay here until `requeueBuffer` is called. */
   stop(): void {
     this.current?.acks.windDown(this.untilArrivalsEnd());
   }
 
-  /** Requeues the buffered messages, but for the first `kept`. */
-  async requeueBuffer(kept: number = 0): Promise<void> {
-    await Promise.all(this.buffer.splice(kept).map((arrived) => this.setup.requeue(arrived)));
+  /** Requeues the buffered messages, except for the first `keepCount`. */
+  async requeueBuffer(keepCount: number = 0): Promise<void> {
+    await Promise.all(this.buffer.splice(keepCount).map((arrived) => this.setup.requeue(arrived)));
   }
 
   /** Resolves, after `stop`, when no further message can arrive. It never rejects. */
@@ -68,7 +68,7 @@ export abstract class Consumer {
     await this.#opening?.catch(() => {});
   }
 
-  /** Makes the messages flow on a new channel. */
+  /** Called with each new channel, to start deliveries on it. */
   protected async start(_consumerChannel: ConsumerChannel): Promise<void> {}
 
   /** Called when the channel has died. */
@@ -81,25 +81,25 @@ export abstract class Consumer {
       if (connection === undefined) throw broker.outageError;
       await queues.prepare({ queue });
       const channel = await connection.createChannel();
-      this.current = new ConsumerChannel(channel, clock, () => broker.outageError, this.#died);
+      this.current = new ConsumerChannel(channel, clock, () => broker.outageError, this.#onDeath);
       if (!stopped.aborted) await this.start(this.current);
     } catch (error) {
-      const failed = this.current;
+      const failedChannel = this.current;
       this.current = undefined;
       this.buffer = [];
       queues.forget(queue);
-      await failed?.close();
+      await failedChannel?.close();
       throw connectionError(`receive from '${queue}'`, broker.explain(error));
     }
   }
 
-  readonly #died = (dead: ConsumerChannel, cause: Error, alone: boolean): void => {
+  readonly #onDeath = (dead: ConsumerChannel, cause: Error, isChannelOnly: boolean): void => {
     const { book, context } = this.setup;
     this.current = undefined;
     this.buffer = [];
     this.lost(cause);
-    if (alone) {
-      const message = `the channel of '${book.queue}' was lost: ${withTimeoutCure(cause.message)}`;
+    if (isChannelOnly) {
+      const message = `the channel of '${book.queue}' was lost: ${withTimeoutHint(cause.message)}`;
       context.emit({ type: "warning", code: "channelLost", message });
     }
     book.lose(cause, ({ consumerChannel }) => consumerChannel === dead);

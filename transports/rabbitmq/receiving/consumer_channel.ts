@@ -1,5 +1,5 @@
 /**
- * One RabbitMQ channel for receiving, and its end.
+ * Wraps the AMQP channel on which a `Consumer` receives, and tracks whether it is still alive.
  *
  * @module
  */
@@ -8,87 +8,98 @@ import { asError, type Clock } from "@bq/core/transport";
 import type { RabbitChannel, RabbitMessage } from "../client.ts";
 import { Settles } from "./settles.ts";
 
-/** A message, and the channel that it came on. */
+/** A message, and the channel on which it arrived. */
 export interface Arrived {
   readonly message: RabbitMessage;
   readonly consumerChannel: ConsumerChannel;
-  /** The time of its arrival, by `Clock.elapsed`. */
+  /** The arrival time, by `Clock.elapsed`. */
   readonly atMs: number;
 }
 
-/** Called when a channel has died. `alone` is true when its connection is still up. */
-export type Died = (consumerChannel: ConsumerChannel, cause: Error, alone: boolean) => void;
+/** Called when a channel has died. `isChannelOnly` is true if its connection is still up. */
+export type DeathListener = (
+  consumerChannel: ConsumerChannel,
+  cause: Error,
+  isChannelOnly: boolean,
+) => void;
 
 /**
- * A message can only be settled on the channel that it came on. When the channel is dead, the broker has
- * requeued the message, and the same delivery tag on the next channel means another one.
+ * A message can be settled only on the channel that delivered it. Once the channel is dead, the
+ * broker has requeued the message, and its delivery tag means another message on the next channel.
  */
 export class ConsumerChannel {
   readonly channel: RabbitChannel;
   readonly acks: Settles;
   readonly #clock: Clock;
-  readonly #died: Died;
+  readonly #onDeath: DeathListener;
   readonly #dead: AbortController = new AbortController();
 
   /**
-   * @param channel The channel, just opened.
-   * @param trouble Says why the connection ended, for a channel that emits no error of its own.
-   * @param died Called once, unless the channel was closed before.
+   * @param outageError Returns why the connection was lost, if the channel emitted no error itself.
+   * @param onDeath Called once when the channel dies, but not after `close`.
    */
-  constructor(channel: RabbitChannel, clock: Clock, trouble: () => Error, died: Died) {
+  constructor(
+    channel: RabbitChannel,
+    clock: Clock,
+    outageError: () => Error,
+    onDeath: DeathListener,
+  ) {
     this.channel = channel;
     this.acks = new Settles(channel, clock, this.dead);
     this.#clock = clock;
-    this.#died = died;
-    let own: Error | undefined;
-    channel.on("error", (error: Error) => void (own = asError(error)));
-    channel.on("close", () => this.#end(own ?? trouble(), own !== undefined));
+    this.#onDeath = onDeath;
+    let channelError: Error | undefined;
+    channel.on("error", (error: Error) => void (channelError = asError(error)));
+    channel.on(
+      "close",
+      () => this.#markDead(channelError ?? outageError(), channelError !== undefined),
+    );
   }
 
-  /** Aborted when nothing can be settled on it any more. */
+  /** Aborts when messages can no longer be settled on this channel. */
   get dead(): AbortSignal {
     return this.#dead.signal;
   }
 
-  /** Notes a message that came on it. */
+  /** Records the arrival of a message, which is now unsettled. */
   came(message: RabbitMessage): Arrived {
     this.acks.came(message);
     return { message, consumerChannel: this, atMs: this.#clock.elapsed() };
   }
 
-  /** Acknowledges a message. It returns false when the channel is dead. */
+  /** Acknowledges a message. Returns false if the channel is dead. */
   ack(message: RabbitMessage): boolean {
     this.acks.ack(message);
     this.acks.flush();
     return !this.dead.aborted;
   }
 
-  /** Returns a message to its queue. It answers false when the broker has requeued it already. */
+  /** Requeues a message. Returns false if the channel died, in which case the broker did that. */
   async nack(message: RabbitMessage): Promise<boolean> {
     this.acks.nack(message);
     await this.acks.sent();
     return !this.dead.aborted;
   }
 
-  /** Closes it because the broker does not serve it any more. */
+  /** Closes a channel that the broker no longer serves, and reports it as dead. */
   abandon(cause: Error): void {
     if (this.dead.aborted) return;
-    this.#end(cause, true);
+    this.#markDead(cause, true);
     void this.channel.close().catch(() => {});
   }
 
-  /** Closes it. When this resolves, the broker has every settle, and has requeued the other messages. */
+  /** Closes gracefully. Afterwards the broker has every settlement, and has requeued the rest. */
   async close(): Promise<void> {
     await this.acks.end();
     if (this.dead.aborted) return;
     this.#dead.abort();
-    // The connection may be lost in this moment, which has the same effect.
+    // This fails if the connection was just lost, which closes the channel too.
     await this.channel.close().catch(() => {});
   }
 
-  #end(cause: Error, alone: boolean): void {
+  #markDead(cause: Error, isChannelOnly: boolean): void {
     if (this.dead.aborted) return;
     this.#dead.abort();
-    this.#died(this, cause, alone);
+    this.#onDeath(this, cause, isChannelOnly);
   }
 }

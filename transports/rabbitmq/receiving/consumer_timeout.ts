@@ -1,38 +1,37 @@
 /**
- * RabbitMQ's `consumer_timeout`: the time after which the broker takes an unsettled message back.
+ * Makes a hung handler fail before RabbitMQ's `consumer_timeout` takes its message back.
  *
- * Its default equals that of a handler's time limit. Before 4.3 the broker looks once a minute, so
- * the handler usually fails first. From 4.3 on it keeps the time exactly and counts no delivery, so
- * a hung message would start again forever. The consumer argument `x-consumer-timeout` is no cure:
- * it replaces the operator's value, and a classic queue refuses it.
+ * Both timeouts default to 30 minutes. Before 4.3, the broker checks only once a minute, so the
+ * handler usually fails first. From 4.3 on, the broker is exact and does not count the redelivery,
+ * so a hung message would restart forever. The consumer argument `x-consumer-timeout` does not
+ * help: it overrides the operator's value, and classic queues refuse it.
  *
  * @module
  */
 
 const DEFAULT_TIMEOUT_MS = 1_800_000;
 
-/** The time that is left for writing the retry or the dead letter. */
+/** The time reserved for publishing the retry or the dead letter. */
 const SETTLE_MARGIN_MS = 25_000;
 
-/** The versions before 4.3. */
-const OLDER_VERSION = /^(3|4\.[012])\./;
+const BEFORE_4_3 = /^(3|4\.[012])\./;
 
-/** The text of the broker when it closes the channel, and ours when it cancels the consumer. */
+/** Matches the broker's error when it closes the channel, and ours when it cancels the consumer. */
 const TIMED_OUT = /acknowledgement .*timed out|consumer_timeout/;
 
 /**
- * Returns the time that a handler gets. A limit above the default ends early too, because the
- * operator may have raised the broker's timeout to the same value.
+ * Returns the handler's effective timeout. A timeout above the default is shortened too, because
+ * the operator may have raised `consumer_timeout` to the same value.
  *
- * @param version The broker's version. A client with `recovery` does not show it.
+ * @param version The broker's version. It is undefined on an amqplib connection with `recovery`.
  */
 export function handlerTimeoutOn(version: string | undefined, timeoutMs: number): number {
-  const endsEarly = timeoutMs >= DEFAULT_TIMEOUT_MS && !OLDER_VERSION.test(version ?? "");
-  return endsEarly ? timeoutMs - SETTLE_MARGIN_MS : timeoutMs;
+  const needsMargin = timeoutMs >= DEFAULT_TIMEOUT_MS && !BEFORE_4_3.test(version ?? "");
+  return needsMargin ? timeoutMs - SETTLE_MARGIN_MS : timeoutMs;
 }
 
-/** Adds the cure to the reason for a lost channel, if that is the timeout. */
-export function withTimeoutCure(reason: string): string {
+/** Appends advice to the reason for a lost channel, if the timeout caused the loss. */
+export function withTimeoutHint(reason: string): string {
   if (!TIMED_OUT.test(reason)) return reason;
   return `${reason}; the message starts again without using an attempt, so set the broker's ` +
     "'consumer_timeout' above the handler's 'timeoutMs'";

@@ -1,5 +1,12 @@
 /**
- * The delivery limit of RabbitMQ's quorum queues: what the count of deliveries says, and what a return may add to it.
+ * Keeps messages below the delivery limit of a quorum queue, at which the broker drops them.
+ *
+ * The broker's delivery count rises with a crash, but also with a harmless requeue. So
+ * `RabbitmqSource` acts at three thresholds as the count grows:
+ *
+ * 1. `copied`: the message is requeued as a republished _copy_, which the broker counts from 0.
+ * 2. `suspect`: the message may be crashing workers, so it runs alone.
+ * 3. `last`: the worker gives up, and dead-letters the message if that is enabled.
  *
  * @module
  */
@@ -9,86 +16,92 @@ import { brokerVersionOf } from "../internals.ts";
 import { deliveriesOf } from "../message.ts";
 import type { ResolvedOptions } from "../options.ts";
 
-/** The limit that RabbitMQ 4 gives a quorum queue without one. RabbitMQ 3 gives none. */
+/** RabbitMQ 4's default limit for a quorum queue. RabbitMQ 3 has no default limit. */
 const DEFAULT_LIMIT = 20;
 
-/** Deliveries that are left for writing the record, because another message may end the worker meanwhile. */
-const RESERVE = 5;
+/** Deliveries reserved for writing the dead letter, as another message may crash the worker. */
+const RESERVED_DELIVERIES = 5;
 
-/** The lowest count at which a message is ended. Below it there is room for a return, and for a run alone. */
-const MIN_COUNT = 3;
+/** The minimum for `last`. It leaves room for one requeue and one run as a suspect. */
+const MIN_LAST_COUNT = 3;
 
-/** Deliveries before the last count in which a message runs alone. */
+/** The number of deliveries before `last` in which a message is a suspect. */
 const SUSPECT_SPAN = 5;
 
-/** The count that returns may reach where the limit is not known. That is safe for every limit of two and more. */
+/** The count that requeues may reach if the limit is unknown. Any limit of 2 or more allows it. */
 const SAFE_COUNT = 2;
 
-/** The header in which the copy of a suspect keeps its count, because the broker counts a copy from 0. */
-const CARRIED = "bq-deliveries";
+/** Carries a suspect's count over to its copy, which the broker counts from 0. */
+const COUNT_HEADER = "bq-deliveries";
 
-/** The meaning of the broker's count on one queue. No return raises an ordinary message to `suspect`, or a suspect to `last`. */
+/** Requeues alone never raise an ordinary message to `suspect`, or a suspect to `last`. */
 export interface CountThresholds {
-  /** The broker's limit, as far as it is known. */
+  /** The broker's limit as far as it is known; `Infinity` for none. */
   readonly limit: number;
-  /** From this count on, a message is returned as a copy. */
+  /** From this count on, a message is requeued as a copy. */
   readonly copied: number;
   /** From this count on, a message runs alone. */
   readonly suspect: number;
-  /** From this count on, a suspect is returned as a copy. It keeps its place for a while only where keys are ordered. */
+  /** From this count on, a suspect is requeued as a copy. Above `suspect` only for ordered keys. */
   readonly suspectCopied: number;
   /** From this count on, no handler runs. */
   readonly last: number;
 }
 
 /**
- * Returns the thresholds. A client cannot read the limit of a queue or of a policy, so a message keeps its place for long only
- * where the options name the limit, or the worker promises an order. Contract: Q16.
+ * Computes the thresholds. A copy loses its position in the queue, but a client cannot read the
+ * real limit of a queue or a policy. So copying starts early, unless the options state the limit or
+ * the worker promises an order per key (`ordersKeys`). Contract: Q16.
  */
 export function countThresholdsOf(
   { declare }: ResolvedOptions,
   connection: RabbitConnection | undefined,
   ordersKeys: boolean = false,
 ): CountThresholds {
-  const given = typeof declare === "object" ? declare.arguments["x-delivery-limit"] : undefined;
+  const configured = typeof declare === "object"
+    ? declare.arguments["x-delivery-limit"]
+    : undefined;
   const isVersion3 = brokerVersionOf(connection)?.startsWith("3.");
-  const named = typeof given === "number" ? given : isVersion3 ? -1 : DEFAULT_LIMIT;
-  const last = Math.max(MIN_COUNT, (named < 0 ? DEFAULT_LIMIT : named) - RESERVE);
+  // A negative limit means that there is none.
+  const limit = typeof configured === "number" ? configured : isVersion3 ? -1 : DEFAULT_LIMIT;
+  const last = Math.max(MIN_LAST_COUNT, (limit < 0 ? DEFAULT_LIMIT : limit) - RESERVED_DELIVERIES);
   const suspect = Math.max(SAFE_COUNT, last - SUSPECT_SPAN);
-  const wanted = ordersKeys || given !== undefined ? Math.max(SAFE_COUNT, suspect - 2) : SAFE_COUNT;
-  const copied = Math.min(wanted, suspect - 1);
+  const preferred = ordersKeys || configured !== undefined
+    ? Math.max(SAFE_COUNT, suspect - 2)
+    : SAFE_COUNT;
+  const copied = Math.min(preferred, suspect - 1);
   const suspectCopied = ordersKeys ? last - 2 : suspect;
-  return { limit: named < 0 ? Infinity : named, copied, suspect, suspectCopied, last };
+  return { limit: limit < 0 ? Infinity : limit, copied, suspect, suspectCopied, last };
 }
 
 /**
- * Returns how often a peek may still put a message of this count back. A peek must never cost a message, so it
- * allows for a limit of one unless the options name another.
+ * Returns how many more times a tool may peek at (receive and requeue) a message with this count. A
+ * peek must never lose a message, so this assumes a limit of 1 unless the options state another.
  */
 export function safePeeksLeft(count: number, { copied, limit }: CountThresholds): number {
   return Math.max(0, Math.min(copied > SAFE_COUNT ? copied : 1, limit) - count);
 }
 
-/** Returns true when a message of this count goes back as a copy, which the broker counts from 0. */
+/** Returns true if a message with this count must be requeued as a copy instead of with a nack. */
 export function mustReturnAsCopy(count: number, thresholds: CountThresholds): boolean {
   return count >= (count < thresholds.suspect ? thresholds.copied : thresholds.suspectCopied);
 }
 
-/** The broker's count of earlier deliveries. On a first delivery the header is the publisher's, and does not count. */
+/** Returns the broker's count. On a first delivery the header is ignored: the publisher set it. */
 export function brokerCountOf({ fields, properties }: RabbitMessage): number {
   return fields.redelivered ? deliveriesOf(properties.headers) : 0;
 }
 
-/** Returns the count that a copy has taken over; undefined without one. It never ends a message by itself. */
+/** Returns the count that a copy carries, if any. It is capped so that it alone is below `last`. */
 export function carriedCountOf(
   { properties }: RabbitMessage,
   { last }: CountThresholds,
 ): number | undefined {
-  const count = properties.headers?.[CARRIED];
+  const count = properties.headers?.[COUNT_HEADER];
   return typeof count === "number" && count >= 0 ? Math.min(count, last - 1) : undefined;
 }
 
-/** Returns the properties of a copy that takes over a count. */
+/** Adds the header that carries a count over to a copy. */
 export function withCountHeader(properties: RabbitProperties, count: number): RabbitProperties {
-  return { ...properties, headers: { ...properties.headers, [CARRIED]: count } };
+  return { ...properties, headers: { ...properties.headers, [COUNT_HEADER]: count } };
 }

@@ -1,21 +1,22 @@
 /**
- * The warnings of the exceptions to a promise that a RabbitMQ queue forces.
+ * The `promiseLimited` warnings, for RabbitMQ queues on which one of the library's guarantees,
+ * such as order or durability, does not fully hold.
  *
  * @module
  */
 
 import type { PromiseException, SubscribeOptions, TransportContext } from "@bq/core/transport";
 
-/** Gives each warning once for each queue. One for all subscriptions of a transport. */
+/** Emits each warning once per queue. All subscriptions of a transport share one instance. */
 export class GuaranteeWarnings {
   readonly #context: TransportContext;
-  readonly #known: Set<string> = new Set();
+  readonly #seenKeys: Set<string> = new Set();
 
   constructor(context: TransportContext) {
     this.#context = context;
   }
 
-  /** @param copiedAfter The number of returns after which a message goes back as a copy. */
+  /** @param copiedAfter The number of requeues after which a message is republished instead. */
   quorumOrder(queue: string, copiedAfter: number): void {
     if (!this.#isFirst(`order ${queue}`)) return;
     this.#warn(
@@ -27,7 +28,7 @@ export class GuaranteeWarnings {
     );
   }
 
-  /** @param difference The setting in which the queue differs from a plain durable one, as the broker names it. */
+  /** Warns if `difference`, a queue setting as the broker names it, can get the queue deleted. */
   vanishing(queue: string, difference: string): void {
     if (!this.#isFirst(`vanishing ${queue}`)) return;
     const loss = "deletes it with its messages: declare it as durable, and without auto-delete";
@@ -50,7 +51,7 @@ export class GuaranteeWarnings {
     }
   }
 
-  /** A fixed `prefetch` is what protects a queue with auto-delete that the worker cannot look at. */
+  /** A fixed `prefetch` protects an undetected auto-delete queue, but `fair` overrides it. */
   widensPrefetch(queue: string): void {
     if (!this.#isFirst(`vanishing ${queue}`)) return;
     this.#warn(
@@ -60,7 +61,7 @@ export class GuaranteeWarnings {
     );
   }
 
-  /** The broker confirms the messages of a new quorum queue about a second before the queue itself is on disk. */
+  /** The broker confirms messages about a second before a new quorum queue itself is on disk. */
   lostAfterDeclaring(queue: string): void {
     if (!this.#isFirst(`new ${queue}`)) return;
     this.#warn(
@@ -72,10 +73,10 @@ export class GuaranteeWarnings {
   }
 
   /**
-   * Looks at the first message that a worker gets from a queue. A crash leaves its messages at the head, and later
-   * ones may be the worker's own returns.
+   * Warns of a possible crash loop that nothing counts. Only the worker's first message is checked:
+   * a crash leaves its messages at the head, while later ones may be this worker's own requeues.
    *
-   * @param isUncounted True when it was delivered before, and the queue has not counted that.
+   * @param isUncounted True if the message is a redelivery that the queue has not counted.
    */
   firstMessage(queue: string, isUncounted: boolean, options: SubscribeOptions): void {
     if (options.deadLetterQueue === undefined || options.countsCrashes || options.snapshot) return;
@@ -88,8 +89,9 @@ export class GuaranteeWarnings {
     );
   }
 
-  #isFirst(what: string): boolean {
-    return !this.#known.has(what) && this.#known.add(what) !== undefined;
+  /** Returns true the first time that it is called with a key. */
+  #isFirst(key: string): boolean {
+    return !this.#seenKeys.has(key) && this.#seenKeys.add(key) !== undefined;
   }
 
   #warn(exception: PromiseException, message: string): void {

@@ -1,5 +1,6 @@
 /**
- * What RabbitMQ stores beside a body, as the tools of an operator read it and write it again.
+ * Gives operator tools a message's native AMQP properties, so that they can export it, import it
+ * unchanged, and show why the broker dead-lettered it.
  *
  * @module
  */
@@ -10,13 +11,13 @@ import type { RabbitHeaders, RabbitMessage, RabbitProperties } from "../client.t
 import { deathOf, verbatimProperties } from "../message.ts";
 import { withRoutedTo } from "../routed_to.ts";
 
-/** What a look cannot keep. */
+/** Tells an operator what a message loses when a tool browses it, which republishes it. */
 export const REWRITE_CHANGES: string =
   "A copy is persistent and keeps its properties and headers, 'x-death' too, but not 'CC', its " +
   "exchange and routing key, or the 'user_id' of another user. Its time to live and the " +
   "delivery count of a quorum queue are reset.";
 
-/** The end of a sentence for each reason in `x-death`. */
+/** A description of each `reason` in the `x-death` header. */
 const REASONS: ReadonlyMap<string, string> = new Map([
   ["rejected", "a consumer rejected it"],
   ["expired", "its time to live ended"],
@@ -25,7 +26,7 @@ const REASONS: ReadonlyMap<string, string> = new Map([
 ]);
 
 /**
- * @param user User of the connection.
+ * @param user The connection's user. Another user's `user_id` is not kept.
  * @param routedTo The queue to which an exchange routed the message.
  */
 export function originalOf(
@@ -40,28 +41,28 @@ export function originalOf(
   };
 }
 
-/** Reads the native form of an export. */
+/** Converts the result of `Original.native`, as read from an export, back into properties. */
 export function fromNative(native: unknown): Pick<RabbitMessage, "properties"> {
   return { properties: withBuffers(native) as RabbitProperties };
 }
 
 function causeOf({ reason, queue, time }: RabbitHeaders): BrokerCause {
-  const word = typeof reason === "string" ? reason : "";
-  const why = REASONS.get(word);
+  const reasonCode = typeof reason === "string" ? reason : "";
+  const why = REASONS.get(reasonCode);
   // amqplib reads a timestamp as `{ "!": "timestamp", value }`, in seconds.
   const seconds: unknown = Object(time).value;
   return {
-    reason: word,
+    reason: reasonCode,
     error: `RabbitMQ dead-lettered it${why === undefined ? "" : `: ${why}`}`,
     queue: queue as string,
     atMs: typeof seconds === "number" ? seconds * 1_000 : undefined,
   };
 }
 
-/** amqplib takes other bytes than a `Buffer` for a table. */
+/** Converts all bytes to `Buffer`s, because amqplib would encode other byte arrays as tables. */
 function withBuffers(value: unknown): unknown {
   if (isBytes(value)) return Buffer.from(value);
   if (Array.isArray(value)) return value.map(withBuffers);
   if (typeof value !== "object" || value === null) return value;
-  return Object.fromEntries(Object.entries(value).map(([name, one]) => [name, withBuffers(one)]));
+  return Object.fromEntries(Object.entries(value).map(([name, item]) => [name, withBuffers(item)]));
 }

@@ -1,5 +1,6 @@
 /**
- * Fetches messages one by one, with `basic.get`.
+ * Receives by polling with `basic.get`. It serves the option `receive: "get"` (Contract: Q6), and
+ * _snapshots_: subscriptions in which a tool reads only the messages that a queue had at the start.
  *
  * @module
  */
@@ -9,21 +10,18 @@ import type { Arrived, ConsumerChannel } from "./consumer_channel.ts";
 import { connectionError } from "../errors.ts";
 import { Consumer, type ConsumerSetup } from "./consumer.ts";
 
-/** A batch of a snapshot ends at so many bytes. */
+/** A snapshot's batch is complete once its bodies reach this size. */
 const MAX_BATCH_BYTES = 4_194_304;
 
-/**
- * Fetches one message at a time. It polls an empty queue once an interval, however often it is called. A
- * receive without a wait polls at once. Contract: Q6.
- */
+/** Polls an empty queue once per interval, but immediately for a `receive` with a `waitMs` of 0. */
 export class PullConsumer extends Consumer {
   readonly #intervalMs: number;
-  /** The last poll, until its answer. */
-  #asked: Promise<unknown> | undefined;
-  /** Time of the next poll, by `Clock.elapsed`. */
+  /** The latest `basic.get`, which may still be pending. */
+  #lastGet: Promise<unknown> | undefined;
+  /** The earliest time for the next poll, by `Clock.elapsed`. */
   #nextPollMs = 0;
 
-  /** @param intervalMs Wait after an empty fetch, in milliseconds. */
+  /** @param intervalMs The wait after a poll that found no message. */
   constructor(setup: ConsumerSetup, intervalMs: number) {
     super(setup);
     this.#intervalMs = intervalMs;
@@ -31,44 +29,44 @@ export class PullConsumer extends Consumer {
 
   async receive(max: number, waitMs: number): Promise<readonly Arrived[]> {
     const { book: { stopped }, context: { clock }, requeue } = this.setup;
-    const endMs = clock.elapsed() + waitMs;
+    const deadlineMs = clock.elapsed() + waitMs;
     for (;;) {
       const nowMs = clock.elapsed();
       const pauseMs = waitMs > 0 ? this.#nextPollMs - nowMs : 0;
-      if (stopped.aborted || pauseMs > 0 && nowMs >= endMs) return [];
+      if (stopped.aborted || pauseMs > 0 && nowMs >= deadlineMs) return [];
       if (pauseMs > 0) {
-        await sleep(clock, Math.min(pauseMs, endMs - nowMs), stopped);
+        await sleep(clock, Math.min(pauseMs, deadlineMs - nowMs), stopped);
         continue;
       }
       await this.open();
       if (this.current === undefined) return [];
-      const arrived = await (this.#asked = this.#get(this.current));
+      const arrived = await (this.#lastGet = this.#get(this.current));
       if (arrived !== undefined) {
-        if (!stopped.aborted) return await this.#fill(arrived, max);
+        if (!stopped.aborted) return await this.#fillBatch(arrived, max);
         void requeue(arrived);
       }
       this.#nextPollMs = clock.elapsed() + this.#intervalMs;
-      if (clock.elapsed() >= endMs) return [];
+      if (clock.elapsed() >= deadlineMs) return [];
     }
   }
 
   override async untilArrivalsEnd(): Promise<void> {
     await super.untilArrivalsEnd();
-    await this.#asked?.catch(() => {});
+    await this.#lastGet?.catch(() => {});
   }
 
-  /** The queue may have been deleted. */
+  /** The channel may have died because the queue was deleted, so prepare the queue again. */
   protected lost(): void {
     this.setup.queues.forget(this.setup.book.queue);
   }
 
-  /** A snapshot takes a batch, so that the copies of its messages share one wait for their confirmation. */
-  async #fill(first: Arrived, max: number): Promise<readonly Arrived[]> {
+  /** Fetches more for a snapshot, so that the tool can republish a batch with one confirm wait. */
+  async #fillBatch(first: Arrived, max: number): Promise<readonly Arrived[]> {
     const { stopped, options: { snapshot } } = this.setup.book;
     const batch = [first];
     let bytes = first.message.content.length;
     while (snapshot && batch.length < max && bytes < MAX_BATCH_BYTES && !stopped.aborted) {
-      const next = await (this.#asked = this.#get(first.consumerChannel));
+      const next = await (this.#lastGet = this.#get(first.consumerChannel));
       if (next === undefined) break;
       batch.push(next);
       bytes += next.message.content.length;

@@ -1,5 +1,17 @@
 /**
- * The RabbitMQ prefetch window, into which the broker pushes messages.
+ * Receives with `basic.consume`: the broker pushes messages into a buffer, and `receive` drains it.
+ *
+ * The consumer's prefetch count follows the worker's _window_, the number of messages that it wants
+ * to hold (Contract: Q6). RabbitMQ applies a prefetch count only to new consumers, so each resize
+ * needs a new one. To keep the order, only one consumer gets messages at a time:
+ *
+ * - To grow, `#replace` waits until the old consumer is _full_: it has reached its prefetch count,
+ *   so the broker sends it nothing more. It then starts the new consumer, and cancels the old one.
+ * - To shrink, `#shrink` cancels the consumer and requeues the excess. The next consumer starts
+ *   once the buffer is empty.
+ *
+ * These _changes_ run one at a time. Replacing and cancelling hold back acknowledgements, because
+ * each would let the broker push another message to the old consumer.
  *
  * @module
  */
@@ -10,51 +22,57 @@ import type { Arrived, ConsumerChannel } from "./consumer_channel.ts";
 import { connectionError } from "../errors.ts";
 import { Consumer, type ConsumerSetup } from "./consumer.ts";
 
-/** Wait of a receive for a window whose messages are all in flight, and for a window to fill, in milliseconds. */
+/** How long a receive waits on a full consumer, and how long `#replace` waits for one to fill. */
 const FULL_WINDOW_WAIT_MS = 50;
 
-/** Longest wait for the messages of a queue that has some, in milliseconds. Another worker may take them. */
-const MAX_LOOK_MS = 1_000;
-const LOOK_INTERVAL_MS = 5;
+/** The longest wait for messages that the queue reports as ready. Another worker may take them. */
+const MAX_READY_WAIT_MS = 1_000;
+const CHECK_INTERVAL_MS = 5;
 
-/** The most questions to the queue before a cancel. A time would run out when a handler blocks the process. */
+/** Limits the checks before a cancel. A timeout would expire while a handler blocks the process. */
 const MAX_CHECKS = 100;
 
-/** Longest time in the buffer, in milliseconds. The wait in the worker follows, and both count towards `consumer_timeout`. */
+/**
+ * A message that is buffered for longer is requeued. It may still have to wait in the worker, and
+ * both waits count towards `consumer_timeout`.
+ */
 const MAX_BUFFERED_MS = 600_000;
 
-/** Largest window that the protocol has a number for. */
+/** AMQP's prefetch count is a 16-bit number. */
 const MAX_WINDOW = 65_535;
 
-/** The number of single returns that a quorum queue is sure to have before a consumer that begins after them. */
-const PROMPT_RETURNS = 32;
+/**
+ * Caps the first consumer's prefetch after a requeue. Only this many single nacks are certain to
+ * reach a quorum queue before a consumer that starts after them.
+ */
+const PREFETCH_AFTER_REQUEUE = 32;
 
-/** A consumer at the broker. */
+/** An AMQP consumer that is registered with the broker. */
 interface Registration {
   readonly tag: string;
   readonly prefetch: number;
-  /** The last delivery tag before its first message. */
+  /** The channel's last delivery tag when this consumer started. Its messages have higher tags. */
   readonly afterTag: number;
 }
 
-/**
- * Receives what the broker pushes into a window. The broker applies a prefetch only to a new consumer, so one of
- * another size takes the place of the current one. Only one gets messages at a time, which keeps their order. Contract: Q6.
- */
+/** Receives pushed messages, with a prefetch count that can be resized. */
 export class PushConsumer extends Consumer {
-  /** The size that the worker wants. */
+  /** The prefetch count that the worker wants. The current consumer may still have another. */
   #window: number;
-  /** It is absent after a shrink, until the buffer is used up. */
+  /** Undefined without a channel, and after a shrink until the buffer is empty. */
   #consumer: Registration | undefined;
-  /** Set while the consumer is replaced or cancelled. It never rejects. */
+  /** Resolves when all queued changes have finished; undefined if there are none. Never rejects. */
   #change: Promise<void> | undefined;
   #lastTag = 0;
-  /** The window grows when it is full, or once the message with this tag has come. */
+  /** After a failed attempt to grow, the next waits for this delivery tag or a full consumer. */
   #growsAtTag = 0;
-  #hasReturned = false;
-  #trouble: Error | undefined;
+  #hasRequeued = false;
+  /** An error that the next `receive` throws if it has no messages. */
+  #error: Error | undefined;
+  /** Interrupts the current `#wait`. */
   #wake: () => void = () => {};
-  #came: () => void = () => {};
+  /** Lets `#replace` check again whether the old consumer is full. Otherwise it does nothing. */
+  #checkFilled: () => void = () => {};
 
   constructor(setup: ConsumerSetup, window: number) {
     super(setup);
@@ -64,36 +82,38 @@ export class PushConsumer extends Consumer {
   async receive(max: number, waitMs: number): Promise<readonly Arrived[]> {
     const { book, context: { clock } } = this.setup;
     const nowMs = clock.elapsed();
-    const endMs = nowMs + waitMs;
+    const deadlineMs = nowMs + waitMs;
     if (this.current === undefined) await this.open();
     if (nowMs - (this.buffer[0]?.atMs ?? nowMs) > MAX_BUFFERED_MS) await this.#shrink(0);
-    if (this.buffer.length <= max) this.#supply();
-    if (this.#isIdle && waitMs <= 0) await this.#look();
-    for (let leftMs = waitMs; this.#isIdle && leftMs > 0; leftMs = endMs - clock.elapsed()) {
+    if (this.buffer.length <= max) this.#ensureConsumer();
+    if (this.#isIdle && waitMs <= 0) await this.#awaitReady();
+    for (let leftMs = waitMs; this.#isIdle && leftMs > 0; leftMs = deadlineMs - clock.elapsed()) {
       const wasFull = this.#isFull;
       await this.#wait(wasFull ? Math.min(leftMs, FULL_WINDOW_WAIT_MS) : leftMs);
-      // The broker counts messages that are delayed locally, or whose copy is being written.
-      if (this.#isIdle && wasFull && this.#isFull) this.#begin((on) => this.#replace(on));
-      else if (this.#isIdle) this.#supply();
+      // Messages that are delayed in the worker, or whose retry is being published, still count
+      // against the prefetch. If they keep the consumer full, start a new one, which counts from 0.
+      if (this.#isIdle && wasFull && this.#isFull) {
+        this.#tryChange((channel) => this.#replace(channel));
+      } else if (this.#isIdle) this.#ensureConsumer();
     }
-    const trouble = this.#trouble;
-    this.#trouble = undefined;
+    const error = this.#error;
+    this.#error = undefined;
     if (book.stopped.aborted) return [];
-    if (trouble !== undefined && this.buffer.length === 0) throw trouble;
+    if (error !== undefined && this.buffer.length === 0) throw error;
     return this.buffer.splice(0, max);
   }
 
-  /** Sets the size of the window. It grows when a receive needs that, and shrinks at once. */
+  /** Sets the window. It shrinks immediately, but grows only when a receive needs more messages. */
   resize(window: number): void {
-    const before = this.#window;
+    const previous = this.#window;
     this.#window = Math.min(window, MAX_WINDOW);
-    if (this.#window < before) void this.#shrink();
+    if (this.#window < previous) void this.#shrink();
     else if (this.#isIdle) this.#wake();
   }
 
   override stop(): void {
-    this.#came();
-    this.#enqueue((on) => this.#cancel(on));
+    this.#checkFilled();
+    this.#enqueueChange((channel) => this.#cancel(channel));
     super.stop();
     this.#wake();
   }
@@ -109,25 +129,25 @@ export class PushConsumer extends Consumer {
       await this.#consume(consumerChannel);
       if (this.setup.book.stopped.aborted) await this.#cancel(consumerChannel);
     } finally {
-      // Either the loss is over, or the caller gets a more precise error.
-      this.#trouble = undefined;
+      // Clear the old channel's error: the new channel works, or the caller gets a better error.
+      this.#error = undefined;
     }
   }
 
   protected lost(cause: Error): void {
     this.#consumer = undefined;
-    this.#trouble = connectionError(`receive from '${this.setup.book.queue}'`, cause);
-    this.#came();
+    this.#error = connectionError(`receive from '${this.setup.book.queue}'`, cause);
+    this.#checkFilled();
     this.#wake();
   }
 
-  /** True when a receive has neither a message nor an error yet. */
+  /** True if a receive has no reason to return yet: no message, no error and no stop. */
   get #isIdle(): boolean {
-    return this.buffer.length === 0 && this.#trouble === undefined &&
+    return this.buffer.length === 0 && this.#error === undefined &&
       !this.setup.book.stopped.aborted;
   }
 
-  /** True when the broker pushes nothing, because it knows a whole window as unsettled. */
+  /** True if the broker sees `prefetch` unsettled messages on the consumer, and sends no more. */
   get #isFull(): boolean {
     const [consumer, acks] = [this.#consumer, this.current?.acks];
     if (consumer === undefined || acks === undefined) return false;
@@ -135,138 +155,148 @@ export class PushConsumer extends Consumer {
       acks.owedAfter(consumer.afterTag) >= consumer.prefetch;
   }
 
-  /** Makes a consumer where there is none, or where it is too small. */
-  #supply(): void {
+  /** Starts a consumer if there is none, or replaces a consumer that is smaller than the window. */
+  #ensureConsumer(): void {
     const consumer = this.#consumer;
     if (consumer === undefined) {
-      if (this.buffer.length === 0) this.#begin((on) => this.#consume(on));
+      if (this.buffer.length === 0) this.#tryChange((channel) => this.#consume(channel));
     } else if (consumer.prefetch < this.#window) {
-      if (this.#lastTag >= this.#growsAtTag || this.#isFull) this.#begin((on) => this.#replace(on));
+      if (this.#lastTag >= this.#growsAtTag || this.#isFull) {
+        this.#tryChange((channel) => this.#replace(channel));
+      }
     }
   }
 
-  /** Begins a change, unless one is under way or receiving has ended. */
-  #begin(change: (on: ConsumerChannel) => Promise<void>): void {
-    if (this.#change === undefined && !this.setup.book.stopped.aborted) this.#enqueue(change);
+  /** Starts a change, unless another is in progress or receiving has stopped. */
+  #tryChange(change: (channel: ConsumerChannel) => Promise<void>): void {
+    if (this.#change === undefined && !this.setup.book.stopped.aborted) this.#enqueueChange(change);
   }
 
-  #enqueue(change: (on: ConsumerChannel) => Promise<void>): void {
-    const [on, before] = [this.current, this.#change];
-    if (on === undefined) return;
-    const work = before === undefined ? change(on) : before.then(() => change(on));
-    // After a failure the channel has died, which it reports itself.
-    const over: Promise<void> = work.catch(() => {}).then(() => {
-      if (this.#change === over) this.#change = undefined;
+  #enqueueChange(change: (channel: ConsumerChannel) => Promise<void>): void {
+    const [consumerChannel, previous] = [this.current, this.#change];
+    if (consumerChannel === undefined) return;
+    const work = previous === undefined
+      ? change(consumerChannel)
+      : previous.then(() => change(consumerChannel));
+    // A failure means that the channel has died, which is reported through `lost`.
+    const finished: Promise<void> = work.catch(() => {}).then(() => {
+      if (this.#change === finished) this.#change = undefined;
       this.#wake();
     });
-    this.#change = over;
+    this.#change = finished;
   }
 
-  async #consume(on: ConsumerChannel): Promise<void> {
-    const prefetch = Math.min(this.#window, this.#hasReturned ? PROMPT_RETURNS : Infinity);
-    this.#hasReturned = false;
-    await on.channel.prefetch(prefetch);
-    await this.#register(on, prefetch);
+  async #consume(consumerChannel: ConsumerChannel): Promise<void> {
+    const prefetch = Math.min(this.#window, this.#hasRequeued ? PREFETCH_AFTER_REQUEUE : Infinity);
+    this.#hasRequeued = false;
+    await consumerChannel.channel.prefetch(prefetch);
+    await this.#register(consumerChannel, prefetch);
   }
 
-  async #register(on: ConsumerChannel, prefetch: number): Promise<void> {
+  async #register(consumerChannel: ConsumerChannel, prefetch: number): Promise<void> {
     const afterTag = this.#lastTag;
-    const { consumerTag: tag } = await on.channel.consume(
+    const { consumerTag: tag } = await consumerChannel.channel.consume(
       this.setup.book.queue,
-      (message) => this.#take(message, on),
+      (message) => this.#onMessage(message, consumerChannel),
     );
-    if (on === this.current) this.#consumer = { tag, prefetch, afterTag };
+    if (consumerChannel === this.current) this.#consumer = { tag, prefetch, afterTag };
   }
 
   /**
-   * Lets the consumer fill, so that it gets nothing more, and begins the next one before it ends. A consumer that
-   * does not fill is large enough for now.
+   * Replaces the consumer once it is full, and starts the new consumer before it cancels the old.
+   * A consumer that does not fill in time is large enough for now, and stays.
    */
-  async #replace(on: ConsumerChannel): Promise<void> {
+  async #replace(consumerChannel: ConsumerChannel): Promise<void> {
     const { book: { stopped }, context: { clock } } = this.setup;
     const [old, prefetch] = [this.#consumer!, this.#window];
-    on.acks.hold();
+    consumerChannel.acks.hold();
     try {
-      await on.channel.prefetch(prefetch);
+      await consumerChannel.channel.prefetch(prefetch);
       const filled = new AbortController();
-      this.#came = (): void => {
-        if (this.#isFull || stopped.aborted || on.dead.aborted) filled.abort();
+      this.#checkFilled = (): void => {
+        if (this.#isFull || stopped.aborted || consumerChannel.dead.aborted) filled.abort();
       };
-      this.#came();
+      this.#checkFilled();
       await sleep(clock, FULL_WINDOW_WAIT_MS, filled.signal);
-      this.#came = (): void => {};
-      if (!this.#isFull || stopped.aborted || on !== this.current) {
+      this.#checkFilled = (): void => {};
+      if (!this.#isFull || stopped.aborted || consumerChannel !== this.current) {
         this.#growsAtTag = this.#lastTag + old.prefetch;
         return;
       }
-      await this.#register(on, prefetch);
-      await on.channel.cancel(old.tag);
+      await this.#register(consumerChannel, prefetch);
+      await consumerChannel.channel.cancel(old.tag);
     } finally {
-      on.acks.release();
+      consumerChannel.acks.release();
     }
   }
 
-  /** Ends the consumer, and returns the buffered messages beyond the window, or beyond the first `kept`. */
-  async #shrink(kept?: number): Promise<void> {
-    this.#enqueue(async (on) => {
-      await this.#cancel(on);
+  /** Cancels the consumer, and requeues messages beyond `keepCount` (by default, the window). */
+  async #shrink(keepCount?: number): Promise<void> {
+    this.#enqueueChange(async (consumerChannel) => {
+      await this.#cancel(consumerChannel);
       if (this.setup.book.stopped.aborted) return;
-      const stay = kept ?? Math.max(0, this.#window - this.inFlight);
+      const keep = keepCount ?? Math.max(0, this.#window - this.inFlight);
       const { concurrency, recall } = this.setup.book.options;
-      // A quorum queue would put a later return of those that stay behind these. So for a single handler all go back.
-      if (concurrency === 1 && recall && this.buffer.length > stay) return recall();
-      this.#hasReturned ||= this.buffer.length > stay;
-      // A copy that its queue refuses must not hold up the next consumer.
-      void this.requeueBuffer(stay);
+      // A quorum queue redelivers in the order of the requeues, so older messages that stay and are
+      // requeued later would be overtaken. With a single handler, `recall` requeues them all.
+      if (concurrency === 1 && recall && this.buffer.length > keep) return recall();
+      this.#hasRequeued ||= this.buffer.length > keep;
+      // Not awaited: a message may be republished, and a refusal must not delay the next consumer.
+      void this.requeueBuffer(keep);
     });
     await this.#change;
   }
 
-  async #cancel(on: ConsumerChannel): Promise<void> {
+  async #cancel(consumerChannel: ConsumerChannel): Promise<void> {
     const consumer = this.#consumer;
-    if (consumer === undefined || on !== this.current) return;
-    on.acks.hold();
+    if (consumer === undefined || consumerChannel !== this.current) return;
+    consumerChannel.acks.hold();
     try {
-      if (consumer.prefetch > 1) await this.#awaitPushed(on, consumer);
-      if (on !== this.current) return;
+      if (consumer.prefetch > 1) await this.#awaitPushed(consumerChannel, consumer);
+      if (consumerChannel !== this.current) return;
       this.#consumer = undefined;
-      await on.channel.cancel(consumer.tag);
+      await consumerChannel.channel.cancel(consumer.tag);
     } finally {
-      on.acks.release();
+      consumerChannel.acks.release();
     }
   }
 
   /**
-   * Waits for what the broker still pushes. At a cancel, a quorum queue takes back the messages that are on their way.
-   * They would then stand before the earlier ones, which the worker returns after the cancel.
+   * Waits for the messages that the broker is still pushing. On a cancel, a quorum queue takes back
+   * messages in transit, and they would overtake the older ones that the worker requeues later.
    */
-  async #awaitPushed(on: ConsumerChannel, { afterTag }: Registration): Promise<void> {
+  async #awaitPushed(consumerChannel: ConsumerChannel, { afterTag }: Registration): Promise<void> {
     const { book: { queue }, context: { clock } } = this.setup;
-    // As in `#look`, it takes two answers to know that nothing is on its way.
-    for (let [checks, calm] = [0, 0]; checks < MAX_CHECKS && calm < 2 && !this.#isFull; checks++) {
-      const { messageCount } = await on.channel.checkQueue(queue);
-      // A consumer that has never had a message stands by for another one.
-      calm = messageCount === 0 || this.#lastTag === afterTag ? calm + 1 : 0;
-      if (calm === 0 && !this.#isFull) await sleep(clock, LOOK_INTERVAL_MS, on.dead);
+    // As in `#awaitReady`, it takes two consecutive replies to know that nothing is in transit.
+    for (
+      let [checks, quiet] = [0, 0];
+      checks < MAX_CHECKS && quiet < 2 && !this.#isFull;
+      checks++
+    ) {
+      const { messageCount } = await consumerChannel.channel.checkQueue(queue);
+      // A consumer that has never had a message is on standby for another consumer.
+      quiet = messageCount === 0 || this.#lastTag === afterTag ? quiet + 1 : 0;
+      if (quiet === 0 && !this.#isFull) await sleep(clock, CHECK_INTERVAL_MS, consumerChannel.dead);
     }
   }
 
-  #take(message: RabbitMessage | null, on: ConsumerChannel): void {
-    if (on !== this.current) return;
-    if (message === null) return void this.#cancelled(on);
+  #onMessage(message: RabbitMessage | null, consumerChannel: ConsumerChannel): void {
+    if (consumerChannel !== this.current) return;
+    if (message === null) return void this.#onBrokerCancel(consumerChannel);
     this.#lastTag = message.fields.deliveryTag;
-    // The other messages of the same read arrive before the receive resolves.
-    if (this.buffer.push(on.came(message)) === 1) this.#wake();
-    this.#came();
+    // Waking once is enough: the rest of this socket read is buffered before the receive resumes.
+    if (this.buffer.push(consumerChannel.came(message)) === 1) this.#wake();
+    this.#checkFilled();
   }
 
   /**
-   * The broker has cancelled a consumer, and does not say why. RabbitMQ 4.3 does so at the `consumer_timeout`, and
-   * takes the late message back. The end of the channel frees the others, and aborts their handlers.
+   * Handles a cancel by the broker, which gives no reason. RabbitMQ 4.3 cancels at its
+   * `consumer_timeout`, and takes the overdue message back. Closing the channel requeues the other
+   * messages, and aborts their handlers.
    */
-  async #cancelled(consumerChannel: ConsumerChannel): Promise<void> {
+  async #onBrokerCancel(consumerChannel: ConsumerChannel): Promise<void> {
     const { book: { queue }, queues } = this.setup;
-    // A queue that is being deleted may still answer.
+    // The reason is a guess, because a queue that is being deleted may still reply.
     const why = consumerChannel.acks.unsettled > 0 && await queues.answers(queue)
       ? "a message was unsettled for longer than its 'consumer_timeout', unless the queue is going away"
       : "the queue was deleted or moved to another node";
@@ -275,32 +305,33 @@ export class PushConsumer extends Consumer {
   }
 
   /**
-   * Waits for the messages that the queue has. The broker answers the first check when the queue has given its
-   * messages to the channel, and the second when the channel has sent them. A quorum queue may send them
-   * later, and then its count is not 0.
+   * Lets a receive with no wait time get the messages that the queue already has. The broker
+   * replies to the first check once the queue has passed its messages to the channel, and to the
+   * second once the channel has sent them. A quorum queue may send them later, but then its count
+   * is not 0.
    */
-  async #look(): Promise<void> {
+  async #awaitReady(): Promise<void> {
     const { book: { queue }, context: { clock } } = this.setup;
-    const endMs = clock.elapsed() + MAX_LOOK_MS;
+    const deadlineMs = clock.elapsed() + MAX_READY_WAIT_MS;
     try {
       await this.#change;
       await this.current?.channel.checkQueue(queue);
       while (this.#isIdle) {
-        this.#supply();
+        this.#ensureConsumer();
         const state = await this.current?.channel.checkQueue(queue);
-        const mayCome = this.#change !== undefined ||
+        const mayArrive = this.#change !== undefined ||
           !this.#isFull && (state?.messageCount ?? 0) > 0;
-        if (!this.#isIdle || !mayCome || clock.elapsed() >= endMs) return;
-        await this.#wait(LOOK_INTERVAL_MS);
+        if (!this.#isIdle || !mayArrive || clock.elapsed() >= deadlineMs) return;
+        await this.#wait(CHECK_INTERVAL_MS);
       }
     } catch (error) {
-      this.#trouble ??= connectionError(`receive from '${queue}'`, error);
+      this.#error ??= connectionError(`receive from '${queue}'`, error);
     }
   }
 
   #wait(ms: number): Promise<void> {
     const woken = new AbortController();
-    // With a reason, an abort makes no exception object.
+    // Passing a reason saves the cost of creating a `DOMException`.
     this.#wake = (): void => woken.abort(null);
     return sleep(this.setup.context.clock, ms, woken.signal);
   }

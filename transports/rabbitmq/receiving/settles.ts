@@ -1,9 +1,13 @@
 /**
- * The acknowledgements and returns of one RabbitMQ channel, and their safe arrival before it closes.
+ * Batches a channel's settlements (acks and nacks), and delivers them safely before it closes.
  *
- * A channel has at most 32 commands under way to a quorum queue. It keeps further ones, and drops them when it closes.
- * The cancel of a consumer waits for all earlier commands. After it, settles travel in transactions, each of which the
- * broker passes on as one command, and ever fewer of them are sent. So the last one is never kept.
+ * Inside the broker, a channel has at most 32 commands in flight to a quorum queue. It buffers any
+ * further commands, and drops them when it closes. To lose no settlement at shutdown:
+ *
+ * 1. The consumer is cancelled first. The cancel waits for all earlier commands.
+ * 2. After that, settlements go out in _rounds_. Each round uses a transaction, which the broker
+ *    passes to the queue as a single command.
+ * 3. Rounds become less and less frequent, so that the last one is never buffered.
  *
  * @module
  */
@@ -12,102 +16,101 @@ import { type Clock, sleep } from "@bq/core/transport";
 import type { RabbitChannel, RabbitMessage } from "../client.ts";
 import { type Transactions, transactionsOf } from "../internals.ts";
 
-/** Rounds of settles that leave at once after the cancel. Before each further one the wait doubles. */
-const PROMPT_ROUNDS = 6;
+/** This many rounds start immediately. Each later round waits twice as long as the one before. */
+const IMMEDIATE_ROUNDS = 6;
 const MAX_ROUND_INTERVAL_MS = 1_000;
 
-/** The wait before a close, in milliseconds, with a client that has no transactions. */
+/** The wait before a close if the client library cannot use transactions. */
 const CLOSE_DELAY_MS = 500;
 
-/** Collects the settles of a channel, and sends them in few frames. */
+/** Collects the settlements of a channel, and sends them in as few frames as it can. */
 export class Settles {
   readonly #channel: RabbitChannel;
   readonly #clock: Clock;
   readonly #dead: AbortSignal;
   readonly #transactions: Transactions | undefined;
-  /** The delivery tags that are not settled, in their order. */
-  readonly #open: Set<number> = new Set();
+  /** The delivery tags of the unsettled messages, in ascending order. */
+  readonly #unsettledTags: Set<number> = new Set();
   #acks: RabbitMessage[] = [];
   #nacks: RabbitMessage[] = [];
   #isHeld = false;
-  /** Set when receiving has ended. It resolves when the last planned round is over. */
+  /** Undefined until `windDown`. It then resolves when the last scheduled round has finished. */
   #lastRound: Promise<void> | undefined;
-  /** Ends the wait of a round that has not begun. */
-  #planned: AbortController | undefined;
+  /** Set while a scheduled round has yet to send. Aborting it makes that round skip its wait. */
+  #nextRound: AbortController | undefined;
   #rounds = 0;
   #isTransacted = false;
 
-  /** @param dead Aborted when nothing can be settled on the channel any more. */
+  /** @param dead Aborts when messages can no longer be settled on the channel. */
   constructor(channel: RabbitChannel, clock: Clock, dead: AbortSignal) {
     this.#channel = channel;
     this.#clock = clock;
     this.#dead = dead;
     this.#transactions = transactionsOf(channel);
-    dead.addEventListener("abort", () => this.#planned?.abort());
+    dead.addEventListener("abort", () => this.#nextRound?.abort());
   }
 
-  /** Number of messages that came and are not settled. */
+  /** The number of messages that have arrived, and have had no `ack` or `nack`. */
   get unsettled(): number {
-    return this.#open.size;
+    return this.#unsettledTags.size;
   }
 
-  /** Number of settles that are not sent yet. */
+  /** The number of settlements that are waiting to be sent. */
   get unsent(): number {
     return this.#acks.length + this.#nacks.length;
   }
 
-  /** Notes a message that came. */
+  /** Records the arrival of a message. */
   came({ fields }: RabbitMessage): void {
-    this.#open.add(fields.deliveryTag);
+    this.#unsettledTags.add(fields.deliveryTag);
   }
 
-  /** Counts the messages after a delivery tag that the broker knows as unsettled. */
+  /** Counts the messages after `tag` that the broker still sees as unsettled. */
   owedAfter(tag: number): number {
     const unsent = [...this.#acks, ...this.#nacks].map(({ fields }) => fields.deliveryTag);
-    return [...this.#open, ...unsent].filter((one) => one > tag).length;
+    return [...this.#unsettledTags, ...unsent].filter((other) => other > tag).length;
   }
 
-  /** Keeps an acknowledgement for `flush`. */
+  /** Queues an acknowledgement until `flush`. */
   ack(message: RabbitMessage): void {
-    this.#open.delete(message.fields.deliveryTag);
+    this.#unsettledTags.delete(message.fields.deliveryTag);
     this.#acks.push(message);
   }
 
-  /** Keeps a return for `flush`. */
+  /** Queues a nack, which requeues the message, until `flush`. */
   nack(message: RabbitMessage): void {
-    this.#open.delete(message.fields.deliveryTag);
+    this.#unsettledTags.delete(message.fields.deliveryTag);
     this.#nacks.push(message);
   }
 
-  /** Sends nothing until `release`, so that the broker pushes nothing in the place of a settled message. */
+  /** Suspends sending until `release`, because each settlement lets the broker push a message. */
   hold(): void {
     this.#isHeld = true;
   }
 
-  /** Ends `hold`. */
   release(): void {
     this.#isHeld = false;
     this.flush();
   }
 
-  /** Sends all further settles in rounds, the first when `cancelled` has resolved. */
+  /** Sends all further settlements in rounds. The first round waits for `cancelled`. */
   windDown(cancelled: Promise<void>): void {
     this.#lastRound ??= cancelled;
   }
 
-  /** Sends what is collected: at once, or in the next round. */
+  /** Sends the queued settlements: immediately, or after `windDown` in the next round. */
   flush(): void {
     if (this.unsent === 0) return;
     if (this.#lastRound === undefined) return this.#isHeld ? undefined : this.#send();
-    if (this.#planned !== undefined) return;
-    const { signal } = this.#planned = new AbortController();
-    this.#lastRound = this.#lastRound.then(() => this.#round(signal));
+    if (this.#nextRound !== undefined) return;
+    const { signal } = this.#nextRound = new AbortController();
+    this.#lastRound = this.#lastRound.then(() => this.#runRound(signal));
   }
 
-  /** Sends what is collected without a wait. After `windDown` it resolves when the queue has it. It never rejects. */
+  /** Flushes now. After `windDown`, resolves once the queue has the settlements. Never rejects. */
   async sent(): Promise<void> {
     this.flush();
-    this.#planned?.abort();
+    this.#nextRound?.abort();
     await this.#lastRound;
   }
 
@@ -119,61 +122,63 @@ export class Settles {
     }
   }
 
-  async #round(hurry: AbortSignal): Promise<void> {
-    const late = ++this.#rounds - PROMPT_ROUNDS;
-    if (late > 0) await sleep(this.#clock, Math.min(2 ** late, MAX_ROUND_INTERVAL_MS), hurry);
+  async #runRound(skipWait: AbortSignal): Promise<void> {
+    const exponent = ++this.#rounds - IMMEDIATE_ROUNDS;
+    if (exponent > 0) {
+      await sleep(this.#clock, Math.min(2 ** exponent, MAX_ROUND_INTERVAL_MS), skipWait);
+    }
     try {
       if (!this.#isTransacted && this.#transactions !== undefined) {
         await this.#transactions.select();
         this.#isTransacted = true;
       }
       if (this.#isTransacted) await this.#commitEarlierConsumers();
-      this.#planned = undefined;
+      this.#nextRound = undefined;
       this.#send();
       await this.#transactions?.commit();
     } catch {
-      // The channel has died, which it reports itself.
+      // The channel has died, which `ConsumerChannel` reports.
     }
   }
 
   /**
-   * The broker sorts the returns of a transaction by the random names of their consumers, and a quorum queue delivers
-   * them in that order. So each consumer but the last gets a transaction of its own.
+   * The broker sorts a transaction's nacks by consumer tag, which is random, and a quorum queue
+   * redelivers in that order. So the nacks of each consumer but the last are committed separately.
    */
   async #commitEarlierConsumers(): Promise<void> {
     for (;;) {
-      const first = this.#nacks[0]?.fields.consumerTag;
-      const count = this.#nacks.findIndex(({ fields }) => fields.consumerTag !== first);
+      const firstConsumer = this.#nacks[0]?.fields.consumerTag;
+      const count = this.#nacks.findIndex(({ fields }) => fields.consumerTag !== firstConsumer);
       if (count < 0) return;
       for (const message of this.#nacks.splice(0, count)) this.#channel.nack(message, false, true);
       await this.#transactions?.commit();
     }
   }
 
-  /** Acknowledgements with no unsettled message before them share one frame. */
+  /** Sends everything. All acks below the oldest unsettled tag share one cumulative ack. */
   #send(): void {
     const [acks, nacks] = [this.#acks, this.#nacks];
     this.#acks = [];
     this.#nacks = [];
     if (this.#dead.aborted) return;
-    const [firstOpen = Infinity] = this.#open;
+    const [oldestUnsettled = Infinity] = this.#unsettledTags;
     let last: RabbitMessage | undefined;
-    let joined = 0;
+    let coveredCount = 0;
     try {
-      // First, or the shared frame would acknowledge them.
+      // Nacks go first, or the cumulative ack would acknowledge their messages too.
       for (const message of nacks) this.#channel.nack(message, false, true);
       for (const message of acks) {
         const { deliveryTag } = message.fields;
-        if (deliveryTag > firstOpen) {
+        if (deliveryTag > oldestUnsettled) {
           this.#channel.ack(message, false);
           continue;
         }
-        joined++;
+        coveredCount++;
         if (last === undefined || deliveryTag > last.fields.deliveryTag) last = message;
       }
-      if (last !== undefined) this.#channel.ack(last, joined > 1);
+      if (last !== undefined) this.#channel.ack(last, coveredCount > 1);
     } catch {
-      // The channel is closed, and its event is on the way.
+      // The channel is closed, and its `close` event will follow.
     }
   }
 }

@@ -22,6 +22,7 @@ export function toolSupport(
     async elsewhere(queues, signal) {
       const hints = new Set<string>();
       let hasNoQueues = true;
+      // `true` allows a cached list of queues.
       for (const stored of await getParts().lists.queues("all", signal, true)) {
         hasNoQueues = false;
         // Also search for the dead-letter queue, because it is often all that is left of a queue.
@@ -40,8 +41,8 @@ export function toolSupport(
     async settingsBehind(name, queue) {
       const prefix = name.slice(0, -queue.length);
       const isLegacy = options.layout === "legacy";
-      // A prefix points to the zset layout if it ends like Laravel's, or if the list has the
-      // wake-up tokens that only that layout keeps.
+      // The prefix belongs to the zset layout if it ends in Laravel's `queues:`. In the legacy
+      // layout there is a second sign: the list has wake-up tokens, which only zset queues keep.
       if (
         !prefix.endsWith("queues:") &&
         !(isLegacy && await hasTokens(getParts().connection, name))

@@ -1,7 +1,7 @@
 /**
  * Remembers which messages a peek has returned. `browser.ts` reads a list by index, and indexes
- * shift when other clients remove messages. It then steps back, and uses this _trail_ to find its
- * position and to skip the messages that it has already returned.
+ * shift when other clients remove messages. The peek uses this _trail_ to find its position again
+ * and, if it has to step back in the list, to skip the messages that it has already returned.
  *
  * @module
  */

@@ -26,7 +26,7 @@ export type AdaptedClient = RedisClient | BunClients;
 /**
  * Wraps the user's client in the adapter for its library.
  *
- * @throws {BabelQueueError} `invalid_option` if it is no Redis client, or cannot return bytes.
+ * @throws {BabelQueueError} `invalid_option` if it is not a Redis client, or cannot return bytes.
  */
 export function adapted(client: unknown): AdaptedClient {
   if (typeof client !== "object" || client === null) refuse("it must be a Redis client");

@@ -7,7 +7,7 @@
  * refused, so the transport knows which writes may have happened.
  *
  * If a slot's master is unusable, the slot has an _outage_. Its commands fail as unsent, while
- * `#recover` reloads the slot map until the slot has a working master. Other slots keep working.
+ * `#recover` reloads the slot map until the slot has a working master. Other slots are still used.
  *
  * @module
  */
@@ -64,7 +64,7 @@ export class ClusterClient implements OwnClient {
   readonly #outages: Map<number, Error> = new Map();
   /** The slot map: the master's address, indexed by slot. */
   #slotOwners: (Address | undefined)[] = [];
-  /** Each load of the slot map starts at the next node, because any node may be isolated. */
+  /** Makes each load of the slot map start at the next node, because any node may be cut off. */
   #slotLoadCount = 0;
   #slotLoad: Promise<void> | undefined;
   #isRecovering = false;
@@ -115,6 +115,7 @@ export class ClusterClient implements OwnClient {
     return await node.call(args);
   }
 
+  /** @param isStore True for a write from `store`, which waits for `minReplicas` replicas. */
   async #route(args: readonly RedisArgument[], key: string, isStore: boolean): Promise<RedisReply> {
     const slot = slotOf(this.keyPrefix + key);
     // After an `ASK` redirect, the node that is importing the slot.
@@ -137,7 +138,7 @@ export class ClusterClient implements OwnClient {
         const text = isAnswer(error) ? messageOf(error) : "";
         const [, redirect, host, port] = REDIRECT.exec(text) ?? [];
         if (!node.connected || text.startsWith("CLUSTERDOWN")) this.#recordOutage(slot, error);
-        // `UnsentError` means that the master is missing replicas, so it may have been replaced.
+        // `UnsentError` means that the replica check failed, so the master may have been replaced.
         else if (redirect === "MOVED" || error instanceof UnsentError) {
           this.#refreshSlots();
         }
@@ -215,7 +216,10 @@ export class ClusterClient implements OwnClient {
     if (!this.#isRecovering) void this.#recover(asError(error));
   }
 
-  /** Reloads the slot map until every slot with an outage has a working master. */
+  /**
+   * Reloads the slot map until every slot with an outage has a working master. If no node returns
+   * the map, it gives up and reports the whole connection as lost.
+   */
   async #recover(cause: Error): Promise<void> {
     const { clock, watcher } = this.#setup;
     const { signal } = this.#closing;
@@ -238,7 +242,7 @@ export class ClusterClient implements OwnClient {
     watcher?.recovered();
   }
 
-  /** Clears the slot's outage if its master answers, and does not report the cluster as down. */
+  /** Clears the slot's outage if its master answers, unless it says that the cluster is down. */
   async #probe(slot: number): Promise<void> {
     try {
       const node = await this.#connectionTo(this.#slotOwners[slot]);
@@ -274,7 +278,10 @@ function parseRanges(reply: RedisReply, queried: Address): SlotRange[] {
   return ranges;
 }
 
-/** Hides the text of a `MOVED` error, which would get the advice to set the `cluster` option. */
+/**
+ * Wraps the reason why a command was not run. The text of a `MOVED` error is replaced, because
+ * `connectionError` would advise setting the `cluster` option, which is already set.
+ */
 function unsentError(cause: Error): UnsentError {
   const reason = /^MOVED\b/.test(cause.message)
     ? new Error("the slot has no stable master")

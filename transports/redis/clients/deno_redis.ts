@@ -42,10 +42,12 @@ function isClosed(client: DenoRedisLike, resultIfPooled: boolean = false): boole
 export function denoRedisClient(client: DenoRedisLike): RedisClient {
   let hasEnded = false;
   let pendingCommands = 0;
+  // True from when the client is seen to be closed with a command pending, until one settles.
   let isInterrupted = false;
+  // True during a reconnect that the transport requested, but not during the client's own.
   let isReconnecting = false;
   function reconnect(): void {
-    // A closed pool cannot be reopened, so leave pooled clients alone too.
+    // Skip a closed client. Also skip a pooled one (`true`), because a pool cannot be reopened.
     if (isClosed(client, true)) return;
     isReconnecting = true;
     client.close();

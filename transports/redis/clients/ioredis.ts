@@ -40,7 +40,10 @@ export type ServerOptions = Readonly<Record<string, string | number | boolean | 
 /** Only in these states does a client have a socket, and so emit `end` after `disconnect()`. */
 const STATES_WITH_SOCKET: ReadonlySet<string> = new Set(["connecting", "connect", "ready"]);
 
-/** Options for a connection that runs blocking commands. The transport replaces it if it fails. */
+/**
+ * Options for a connection that runs blocking commands. It does not reconnect, because the
+ * transport replaces it if it fails.
+ */
 export const BLOCKING = {
   lazyConnect: true,
   // Queue commands until the connection is ready.
@@ -199,6 +202,7 @@ class SingleServer extends Ioredis {
   redial(cause: Error): void {
     if (this.ended) return;
     this.failed(cause);
+    // `true` lets ioredis reconnect.
     this.client.disconnect(true);
   }
 }

@@ -87,6 +87,7 @@ class NodeRedis implements RedisClient {
   call(args: readonly RedisArgument[], key?: string): Promise<RedisReply> {
     const command = args.map(writable);
     const send = this.#client.sendCommand.bind(this.#client) as unknown as SendCommand;
+    // `false` is the cluster's read-only flag.
     return this.cluster ? send(key, false, command, REPLY_AS_BYTES) : send(command, REPLY_AS_BYTES);
   }
 

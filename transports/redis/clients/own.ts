@@ -115,13 +115,15 @@ class Clients implements OwnClients {
   }
 
   async make(signal: AbortSignal, watcher?: ClientWatcher): Promise<OwnClient> {
-    // Only the main connection has a watcher. The others run blocking commands, so have no timeout.
+    // Only the main connection has a watcher. The others run blocking commands, which must not be
+    // cut short by a command timeout.
     const timeoutOverride = watcher === undefined ? { commandTimeout: undefined } : {};
     const { cluster } = this.#setup;
     if (cluster !== undefined) return this.#createClusterClient(cluster, timeoutOverride, watcher);
     const options = { ...this.#options, ...timeoutOverride };
     if (this.#sentinels === undefined) return await this.#logIn(options, signal);
     let master: ServerClient | undefined = undefined;
+    // Called when the master is being replaced. `distrust` makes pending writes wait for a replica.
     const leave = watcher && ((cause: Error): void => {
       master?.distrust();
       watcher.leave(cause);
@@ -144,7 +146,7 @@ class Clients implements OwnClients {
   ): ClusterClient {
     const clientOptions = this.#setup.clientOptions as RedisOptions;
     const seeds = urls.map(({ tls: _, keyPrefix: __, ...url }) => addressOf(url));
-    // Nodes that are discovered later have no URL, so they use the first URL's login and TLS.
+    // Discovered nodes have no URL, so the first URL supplies the default login and TLS setting.
     const { username, password, tls } = urls[0]!;
     const sharedOptions = {
       ...DEFAULT_OPTIONS,

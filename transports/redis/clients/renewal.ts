@@ -31,7 +31,8 @@ export interface RenewalSetup {
 export async function renewLogins(setup: RenewalSetup): Promise<void> {
   const { credentials, intervalMs, servers, context, closed } = setup;
   const renew = async (signal: AbortSignal): Promise<void> => {
-    // List the connections first. Any that open during the request may get a newer token.
+    // List the connections before requesting credentials. A connection that opens during the
+    // request may log in with a newer token, which must not be replaced by this one.
     const connectedServers = [...servers].filter(({ connected }) => connected);
     if (connectedServers.length === 0) return;
     const login = await askCredentials(credentials, signal);

@@ -9,7 +9,7 @@ import { type Clock, messageOf } from "@bq/core/transport";
 import type { RedisClient, RedisReply } from "../client.ts";
 import { isAnswer, UncertainError, UnsentError } from "../errors.ts";
 
-/** The timeout of one `WAIT`. It is short, because `WAIT` blocks all later commands. */
+/** The timeout of one `WAIT`. It is short, because later commands on the connection wait too. */
 const WAIT_TIMEOUT_MS = 100;
 /** How long to keep repeating `WAIT` after a write. */
 const REPLICA_TIMEOUT_MS = 5_000;

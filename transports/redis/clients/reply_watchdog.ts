@@ -17,8 +17,8 @@ const CHECK_INTERVAL_MS = REPLY_TIMEOUT_MS / CHECKS_PER_TIMEOUT;
 /** A socket does not show upload progress, so a command gets an extra check per this many bytes. */
 const BYTES_PER_EXTRA_CHECK = 100_000;
 /**
- * If a client does not count received bytes, a large reply looks like silence. So each of its
- * timeouts doubles the time allowed, for this long.
+ * If a client does not count received bytes, a large reply looks like silence and may time out on
+ * every attempt. So for such a client, each timeout within this period doubles the silence allowed.
  */
 const TIMEOUT_MEMORY_MS = 600_000;
 
@@ -30,6 +30,7 @@ export class ReplyWatchdog {
   readonly #bytesRead: () => number | undefined;
   /** The number of extra checks for each large pending command, oldest first. */
   readonly #extraChecks: Map<readonly RedisArgument[], number> = new Map();
+  /** When the recent timeouts occurred. Recorded only if the client does not count its bytes. */
   #timeoutsAtMs: number[] = [];
   #pendingCount = 0;
   #answerCount = 0;

@@ -51,7 +51,7 @@ export class ServerClient extends Ioredis implements OwnClient {
   #lastReply: Promise<unknown> | undefined;
   /** Set while an `AUTH` waits for earlier replies. It holds the commands to send after `AUTH`. */
   #deferredSends: (() => void)[] | undefined;
-  /** Set by `distrust` if `minReplicas` is 0. */
+  /** Waits for one replica during a failover. Set by `distrust` if `minReplicas` is 0. */
   #failoverWait: ReplicaWait | undefined;
   #watchdog: ReplyWatchdog | undefined;
 
@@ -71,6 +71,7 @@ export class ServerClient extends Ioredis implements OwnClient {
     const ended = new AbortController();
     void this.untilEnded().then(() => ended.abort());
     const onSilence = (cause: Error): void => {
+      // Record the cause, so that it is reported as the reason for the close.
       this.failed(cause);
       void this.close();
     };
@@ -116,7 +117,10 @@ export class ServerClient extends Ioredis implements OwnClient {
     return this.#replicaWait === undefined ? write() : this.#replicaWait.confirmed(write);
   }
 
-  /** Logs in again if `credentials` has changed. If that is refused, the old login stays valid. */
+  /**
+   * Logs in again if this connection's login came from `credentials` and differs from `login`. If
+   * the server refuses, the connection keeps its old login.
+   */
   async renew(login: Credentials): Promise<void> {
     const oldLogin = this.#login;
     if (oldLogin === undefined || !this.connected || this.#deferredSends !== undefined) return;

@@ -97,10 +97,12 @@ export function storeOf(
   const resolved = resolveOptions(withOptionsOfUrl(options));
   // `adapted` throws for an unusable client. Fail now, rather than when the first timer is stored.
   if (resolved.client !== undefined) adapted(resolved.client);
+  // `true` makes the store report warnings about its connection and server.
   return { store: new RedisCompanionStore(resolved, keyPrefix, true), name };
 }
 
 /** Creates the companion for `companion: true`, which uses the transport's own server. */
 export function ownCompanion(options: ResolvedOptions): Companion {
+  // `false` turns the store's warnings off, because the transport reports the same ones.
   return defineCompanion(new RedisCompanionStore(options, KEY_PREFIX, false));
 }

@@ -58,7 +58,8 @@ export class Session {
   }
 
   /**
-   * Runs a script. It waits for the connection, and retries, until the signal aborts.
+   * Runs a script. Until the signal aborts, it waits for the connection and retries temporary
+   * refusals, such as those during a failover.
    *
    * @param mustConfirm True for a write that waits for `minReplicas` replicas.
    * @throws {PublishUncertainError} if such a write failed, but may have been applied.

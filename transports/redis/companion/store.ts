@@ -92,6 +92,7 @@ export abstract class ScriptStore implements CompanionStore {
   ): Promise<readonly (Omit<StoredTimer, "dueAtMs"> | undefined)[]> {
     const call = { script: scripts.READ, keys: [this.keys.timers], args: ["HMGET", ...ids] };
     const records = await this.#runList(call, signal);
+    // The due time is not read and is not part of the result type, so 0 is a placeholder.
     return ids.map((id, index) => records[index] ? timerOf(id, 0, records[index]) : undefined);
   }
 
@@ -300,7 +301,7 @@ export abstract class ScriptStore implements CompanionStore {
   }
 }
 
-/** Returns the timers' distinct queues. Scripts refer to a queue by its 1-based position there. */
+/** Lists the timers' distinct queues. Scripts refer to a queue by its 1-based index in the list. */
 function numberQueues(
   timers: readonly TimerVersion[],
 ): { queues: string[]; numberOf(timer: TimerVersion): string } {

@@ -98,7 +98,10 @@ function ignoredWithCluster(clientOptions: Settings, nodes: readonly ServerOptio
   return warnings;
 }
 
-/** ioredis ignores these BullMQ and node-redis options. They are harmless if they match `used`. */
+/**
+ * Warns about BullMQ and node-redis options that ioredis does not know. Such an option is harmless
+ * if it matches `used`, the settings that are in effect.
+ */
 function foreignOptions(clientOptions: Settings, used: Settings): string[] {
   const socket: Settings = Object(clientOptions["socket"]);
   const hasTls = Boolean(used["tls"]);

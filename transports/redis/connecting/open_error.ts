@@ -47,8 +47,10 @@ export async function openError(
   const tlsProblem = tlsFailure(asError(cause));
   if (tlsProblem === undefined && !TLS_MISMATCH.test(detail)) {
     const error = connectionError("connect to Redis", cause);
-    const isBadLogin = cause instanceof SentinelError && isLoginRefused(cause);
-    return isBadLogin ? new ConnectionError(error.message, { cause, fatal: true }) : error;
+    const sentinelRefusedLogin = cause instanceof SentinelError && isLoginRefused(cause);
+    return sentinelRefusedLogin
+      ? new ConnectionError(error.message, { cause, fatal: true })
+      : error;
   }
   const { address, tls, option, on, off } = failedPeer(cause, options);
   let hint: string;

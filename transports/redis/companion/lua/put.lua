@@ -43,11 +43,12 @@ if #needed > 0 then
   return needed
 end
 
--- If a key has the wrong type, fail here, before anything is written.
+-- If a queue's key has the wrong type, fail here, before anything is written.
 for _, line in pairs(lines) do
   redis.call('ZCARD', line)
 end
 -- At maxmemory, Redis refuses a script's write only if it is the first one and needs memory.
+-- So to write even then, start with a write that changes nothing.
 if ARGV[first] == '1' then
   redis.pcall('SREM', claimed, '')
 end

@@ -76,7 +76,7 @@ export function currentOptions<Options extends DeprecatedOptions>(options: Optio
       if (typeof value !== "object" || value === null) {
         refuseOption(name, value, "false, 'passive' or an object");
       }
-      // Even `declare: {}` means "always declare work queues", which `arguments` now selects.
+      // Any object, even `{}`, means "always declare work queues", so `arguments` must be set.
       return { arguments: {}, ...checkOptions(value, { arguments: () => {} }, `${name}.`) };
     },
     delayExchange(name, exchange) {

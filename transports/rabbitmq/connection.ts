@@ -40,7 +40,7 @@ import { loginOf, type Node, type ResolvedOptions, targetOf } from "./options.ts
 import { refusalOf } from "./connecting/refusal_probe.ts";
 import type { RenewableConnection } from "./connecting/token_renewal.ts";
 
-/** Maximum backoff between dials. A lost connection must be reopened. Contract: Q15. */
+/** Maximum backoff between the dials that reopen a lost connection. Contract: Q15. */
 const MAX_RECONNECT_DELAY_MS = 5_000;
 /** How long to wait for the broker to acknowledge a close. */
 const CLOSE_TIMEOUT_MS = 2_000;
@@ -106,8 +106,8 @@ export class BrokerConnection {
       random: () => options.random(),
       dialTimeoutMs: options.dialTimeoutMs,
       peer: options.peer,
-      // Only an operator can fix a fatal refusal, so redial at the slowest rate. Meanwhile, calls
-      // fail immediately.
+      // Only an operator can fix a fatal refusal, so redial with the maximum backoff, which a
+      // failure count of `Infinity` selects. Meanwhile, calls fail immediately.
       reconnectDelayMs: (failures, random) =>
         backOffMs(this.#hadFatalRedial ? Infinity : failures + 1, random, MAX_RECONNECT_DELAY_MS),
       dial: (signal, lost) => this.#dial(signal, lost),
@@ -261,7 +261,7 @@ export class BrokerConnection {
    *
    * - Virtual host, TLS and protocol errors, if the connection has been up before. A wrong setting
    *   would have failed the first dial. It is now more likely that the virtual host is starting,
-   *   that a load balancer answers while the broker is down, or that a certificate needs renewing.
+   *   or that a load balancer answers while the broker is down. A certificate can also be renewed.
    * - A refused login, if the next dial fetches fresh credentials.
    */
   #classifyDialError(error: Error): ConnectionError {
@@ -295,7 +295,7 @@ export class BrokerConnection {
     this.#addListeners(userConnection, (error) => this.#onUserConnectionLost(error));
   }
 
-  /** A recovering connection only recovers after it has connected once, so a failure is final. */
+  /** A recovering connection does not recover from a failed first connect, so that is final. */
   async #awaitFirstConnect(connected: Promise<unknown>): Promise<void> {
     try {
       await connected;

@@ -48,7 +48,7 @@ export function watchHeartbeats(connection: RabbitConnection): () => boolean {
   let lastAwakeAtMs = systemClock.now();
   const wasFrozen = (): boolean => systemClock.now() - lastAwakeAtMs > 1_000 * heartbeat;
   void untilSilent(systemClock, 2_000 * heartbeat, () => {
-    // This runs periodically. After a freeze, keep the old time until the caller has seen it.
+    // This runs periodically. After a freeze, keep the old time until the freeze is reported.
     if (!wasFrozen()) lastAwakeAtMs = systemClock.now();
     return stream.bytesRead!;
   }, closed.signal).then((isSilent) =>

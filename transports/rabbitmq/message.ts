@@ -126,7 +126,7 @@ function isNumber(value: unknown): boolean {
   return typeof value === "number" || typeof value === "bigint";
 }
 
-/** Reads `x-attempts`, which stands in for the count of an undecodable body. Contract: Q7. */
+/** Reads `x-attempts`, the attempt count to use if the body cannot be decoded. Contract: Q7. */
 export function attemptsOf(headers: RabbitHeaders | undefined): number | undefined {
   const value = headers?.["x-attempts"];
   const count = typeof value === "string" && /^[0-9]{1,15}$/.test(value) ? Number(value) : value;
@@ -143,9 +143,9 @@ export type KnownHeaders = Map<string, RabbitHeaders>;
 const MAX_CACHED_TABLES = 32;
 
 /**
- * Builds the properties of a new message from its projection. A value that is empty or too long for
- * its property is left out, and so is the projection of an undecodable body. Integers stay
- * integers. Contract: Q1, Q2, Q4, G4, G5.
+ * Builds the properties of a new message from its projection. An empty value is omitted, and a
+ * value that is too long for its property appears only in the body. An undecodable body has no
+ * projection. Integers in headers stay integers. Contract: Q1, Q2, Q4, G4, G5.
  *
  * @param extraHeaders Foreign headers. Contract headers take precedence over them.
  * @param canonical True if this library encoded the body.
@@ -242,7 +242,7 @@ export function recordProperties(
   if (projection === null) {
     if (headerAttempts !== undefined) headers["x-attempts"] = clampedAttempts;
   } else {
-    // A poison (invalid) body may contain a count, but only the header counts. Contract: Q11, G14.
+    // For a poison (invalid) body, use the header and ignore its `attempts`. Contract: Q11, G14.
     const attempts = reason === "poison" ? clampedAttempts : projection.attempts;
     Object.assign(headers, contractHeaders({ ...projection, attempts }));
   }
@@ -270,9 +270,10 @@ export function continuedProperties(
 }
 
 /**
- * Builds the properties of a message that is put back unchanged, except that it becomes persistent.
- * It keeps its `x-death` headers, as if it had stayed on its queue. They are dropped if they only
- * record a wait in a delay queue, which is not a failure.
+ * Builds the properties of a message that is put back with its body unchanged. They are those of
+ * `returnedProperties`, but the message becomes persistent, and keeps its `x-death` headers as if
+ * it had stayed on its queue. Those headers are dropped if they only record a wait in a delay
+ * queue, which is not a failure.
  */
 export function verbatimProperties(
   { properties }: Pick<RabbitMessage, "properties">,
@@ -368,7 +369,7 @@ function withoutUndefined(properties: RabbitProperties): RabbitProperties {
   );
 }
 
-/** Recovers `expiration` from `x-death`, where the broker puts it on leaving a delay queue. */
+/** Recovers `expiration`, which the broker moves to `x-death` when a delay queue's wait ends. */
 function expirationBeforeDelay(headers: RabbitHeaders | undefined): string | undefined {
   const deaths = headers?.["x-death"];
   const latestEntry: unknown = Array.isArray(deaths) ? deaths[0] : undefined;
@@ -391,7 +392,7 @@ function asShortString(value: string | null | undefined): string | undefined {
 
 /**
  * Converts a received message to a delivery. `counting.beside` reports the `x-attempts` header,
- * which the worker uses only if the body cannot be decoded. Contract: Q7.
+ * which the worker uses if the body has no readable attempt count, or is poison. Contract: Q7.
  */
 export function deliveryOf(queue: string, message: RabbitMessage): Delivery {
   const { content, properties } = message;

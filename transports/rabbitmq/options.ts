@@ -122,7 +122,8 @@ export interface RabbitmqOptions extends DeprecatedOptions {
    *   exclusive and without auto-delete. If `arguments` is set, it always declares work queues.
    * - `passive` only checks that the queue exists. If a delay queue is missing, the retry waits in
    *   the worker.
-   * - `leave` does nothing, so every delayed retry waits in the worker.
+   * - `leave` does nothing, so delayed retries wait in the worker, unless `delay` names an
+   *   exchange.
    *
    * @default {"declare"}
    */
@@ -147,7 +148,7 @@ export interface RabbitmqOptions extends DeprecatedOptions {
    *
    * @default {undefined}
    */
-  // RabbitMQ has no native delay, so it takes delay queues or the plugin. Contract: Q5.
+  // RabbitMQ has no native delay, so a delay needs delay queues or the plugin. Contract: Q5.
   readonly delay?: "queues" | { readonly exchange: string };
   /**
    * URL of the management API, for instance `http://localhost:15672`. Tools need it to list the

@@ -14,7 +14,7 @@ import { delayFor, MAX_DELAY_MS } from "./publishing/delays.ts";
  */
 const MAX_UNSETTLED_MS = 900_000;
 
-/** Maximum number of messages that a worker receives before a handler is free. */
+/** Maximum number of messages that a worker prefetches, beyond those that its handlers run. */
 const MAX_PREFETCH = 1_000;
 
 /**
@@ -24,15 +24,15 @@ const MAX_PREFETCH = 1_000;
  */
 export interface RabbitmqPolicyOptions {
   /**
-   * True if the broker can delay a message, through delay queues or a delay exchange. If the
-   * transport may not declare anything, the message waits in the worker instead.
+   * True if the broker can delay a message, through delay queues or a delay exchange. If false,
+   * as with `queues: "leave"` and no delay exchange, the message waits in the worker instead.
    *
    * @default {true}
    */
   readonly brokerDelays?: boolean;
   /**
-   * True if a delay exchange applies delays of any length. Otherwise delay queues do, which have
-   * fixed steps.
+   * True if messages are delayed by a delay exchange, which needs no rounding. If false, they wait
+   * in delay queues, which offer only a fixed set of delays.
    *
    * @default {false}
    */

@@ -96,7 +96,7 @@ export class Publisher {
    * A body up to this size never counts as unproven. It shrinks if an error reveals a lower limit.
    */
   #assumedSafeBytes = ASSUMED_SAFE_BYTES;
-  /** The largest body size known to fit on this channel. The next may have another limit. */
+  /** The largest body size known to fit on this channel. The next channel's limit may differ. */
   #provenBytes = 0;
   /** The in-flight entry whose size is unproven. */
   #sizeTrialEntry: Entry | undefined;
@@ -190,8 +190,8 @@ export class Publisher {
       return timeoutError(`the broker blocks publishes, ${broker.blocked}`);
     }
     if (broker.connection === undefined) return timeoutError(broker.outageError.message);
-    const trialMessages = [...this.#parked.values()].map(([first]) => first!.message);
-    const isRefused = trialMessages.some(({ place, wasRefusedAtStart }) =>
+    const firstMessages = [...this.#parked.values()].map(([first]) => first!.message);
+    const isRefused = firstMessages.some(({ place, wasRefusedAtStart }) =>
       wasRefusedAtStart && place.queue === queue
     );
     return isRefused ? timeoutError(REFUSED_REASON) : undefined;
@@ -209,7 +209,7 @@ export class Publisher {
 
   /**
    * Returns true if too much is unconfirmed, or if this entry or the one in flight must be sent
-   * alone because its size is unproven. The second check ignores entries past their deadline.
+   * alone because its size is unproven. For the latter, entries past their deadline are ignored.
    */
   #mustAwaitConfirms({ message: { body } }: Entry): boolean {
     const unconfirmed = this.#unconfirmed;
@@ -386,29 +386,29 @@ export class Publisher {
     const { queues, context, closed } = this.#setup;
     this.#unconfirmed.delete(entry);
     this.#unconfirmedBytes -= body.length;
-    queues.answered(target);
+    queues.answered(target); // Undoes `avoidDelayQueueOf`.
     this.#wakePump();
     const isRefused = error !== null && isNack(error);
     if (this.#sizeTrialEntry === entry) this.#sizeTrialEntry = undefined;
     if (error === null || isRefused) this.#provenBytes = Math.max(this.#provenBytes, body.length);
-    const isFirstParked = this.#parked.get(target)?.[0] === entry;
+    const headsParkedList = this.#parked.get(target)?.[0] === entry;
     // The queue may not have a leader yet, so resend the entry after a short wait.
-    if (isFirstParked && isRefused && !entry.ended && queues.mayBeStarting(target)) {
+    if (headsParkedList && isRefused && !entry.ended && queues.mayBeStarting(target)) {
       entry.sent = false;
       entry.message.wasRefusedAtStart = true;
       return void sleep(context.clock, STARTING_QUEUE_RETRY_MS, closed).then(() =>
         this.#unpark(target)
       );
     }
-    if (unroutedReason !== undefined) this.#retryUnrouted(entry, unroutedReason, isFirstParked);
+    if (unroutedReason !== undefined) this.#retryUnrouted(entry, unroutedReason, headsParkedList);
     else if (error === null) {
-      if (exchange === "") queues.started(target);
+      if (exchange === "") queues.started(target); // Later messages need not be parked.
       entry.end({ status: "confirmed" });
     } else if (isRefused) fail(entry, markFull(new Error(REFUSED_REASON)));
     else entry.end(this.#outcomeAfterClose(entry));
     // This also puts the entry itself back in `#unsent`. `#pump` resends it if it was unroutable,
     // and skips it if it has ended.
-    if (isFirstParked) this.#unpark(target);
+    if (headsParkedList) this.#unpark(target);
   }
 
   /** Returns the outcome of an entry whose channel closed before the broker answered. */
@@ -427,7 +427,7 @@ export class Publisher {
   }
 
   /** The entry's queue was deleted after it was prepared, so prepare it again and resend, once. */
-  #retryUnrouted(entry: Entry, reason: string, isParked: boolean): void {
+  #retryUnrouted(entry: Entry, reason: string, isInParkedList: boolean): void {
     const { message } = entry;
     message.unroutedReason = undefined;
     this.#setup.queues.forget(message.routingKey);
@@ -435,7 +435,7 @@ export class Publisher {
     if (message.isSecondTry || entry.ended) return fail(entry, new Error(reason));
     message.isSecondTry = true;
     entry.sent = false;
-    if (isParked) return;
+    if (isInParkedList) return;
     // The broker returns messages in the order sent, so insert after the entries already put back.
     let index = this.#headIndex;
     while (this.#unsent[index]?.message.isSecondTry) index++;

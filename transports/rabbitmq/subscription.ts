@@ -13,9 +13,9 @@
  * Most of the remaining code deals with quorum queues. They count every redelivery, even after a
  * harmless requeue, and drop a message that exceeds their delivery limit. So as the count rises:
  *
- * 1. The message is requeued as a copy, which the broker counts from 0 again.
+ * 1. If the message has to be requeued, it goes back as a copy, which the broker counts from 0.
  * 2. It becomes a _suspect_: it may be crashing workers, so the worker runs it alone.
- * 3. It is dead-lettered without running its handler.
+ * 3. If dead-lettering is on, it is dead-lettered without running its handler.
  *
  * A _snapshot_ is a subscription for tools such as a redrive. It receives only the messages that
  * were in the queue at its start. A _companion_ is an optional store alongside the broker, which
@@ -159,8 +159,9 @@ export class RabbitmqSource implements Source<Arrived> {
 
   /**
    * @param maxDeliveries For a snapshot, the number of messages in the queue at its start.
-   * @param hasFixedPrefetch If true, the prefetch limit stays at one message per handler. Otherwise
-   *   it follows `resize`, and each change replaces the AMQP consumer.
+   * @param hasFixedPrefetch If true, the prefetch limit stays at the option `prefetch`, by default
+   *   one message per handler. Otherwise it follows `resize`, and each change replaces the AMQP
+   *   consumer.
    */
   constructor(
     book: Book<Arrived>,
@@ -234,9 +235,9 @@ export class RabbitmqSource implements Source<Arrived> {
           // how many more peeks are safe, and attach the native properties for an export.
           const { routedTo, ...rest } = delivery;
           delivery = { ...rest, deliveriesLeft: this.#peeksLeftOf(arrived.message) };
-          // Once a tool moves a message out of the queue to which an exchange routed it, it no
-          // longer belongs there, so keep `routedTo` only if it names another queue. This queue may
-          // even be a dead-letter queue that another client fills through an exchange.
+          // `routedTo` is the queue to which an exchange routed the message. Drop it if it names
+          // this queue, because a message that a tool moves out no longer belongs here. This queue
+          // may even be a dead-letter queue that another client fills through an exchange.
           if (routedTo !== undefined && routedTo !== delivery.queue) {
             delivery = { ...delivery, routedTo };
           }
@@ -399,7 +400,8 @@ export class RabbitmqSource implements Source<Arrived> {
    *
    * A lost connection raises the count just as a crash does, so `crashes` is an estimate: absent
    * below `suspect`, then 1, and the whole count once the message must be dead-lettered, shortly
-   * before the broker's limit. `deliveriesLeft` is how many more it can afford. Contract: Q16.
+   * before the broker's limit. `deliveriesLeft` is how many more deliveries the message can afford.
+   * Contract: Q16.
    */
   #buildDelivery(message: RabbitMessage): Delivery {
     const { queue, options: { maxAttempts = 0, deadLetterQueue } } = this.#book;
@@ -559,7 +561,10 @@ export class RabbitmqSource implements Source<Arrived> {
     return [await withTimeout(WRITE_TIMEOUT_MS, clock, this.#book.ended, write)];
   }
 
-  /** Publishes a copy, retrying until `deadline` aborts. Returns the same result as `giveBack`. */
+  /**
+   * Publishes a copy, retrying until it is confirmed or `deadline` aborts, and acknowledges the
+   * original after a confirm. Returns the same result as `giveBack`.
+   */
   async #requeueAsCopy(arrived: Arrived, deadline: AbortSignal): Promise<boolean> {
     const { message, consumerChannel } = arrived;
     const { clock, random } = this.#setup.context;

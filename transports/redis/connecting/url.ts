@@ -1,8 +1,9 @@
 /**
  * Parses a Redis URL into connection options for ioredis and options for the transport.
  *
- * A URL may be shared with programs that use other Redis clients. Their query keys are accepted and
- * reported as unused, so that the caller can warn. Any other unknown key is an error.
+ * A URL may be shared with programs that use other Redis clients. The query keys of well-known
+ * clients are accepted and reported as unused, so that the caller can warn. An unknown key is an
+ * error.
  *
  * @module
  */
@@ -33,7 +34,7 @@ export interface RedisUrl {
   readonly unused: readonly string[];
 }
 
-/** The query keys that configure the transport rather than ioredis. Contract: R90. */
+/** The transport's query keys that `readUrl` parses; `url_keys.ts` has the rest. Contract: R90. */
 export const TRANSPORT_KEYS: readonly string[] = [
   "laravel",
   "laravel_compat",

@@ -9,7 +9,7 @@ import { BabelQueueError } from "@bq/core/transport";
 
 const URL_PARTS: readonly string[] = ["host", "port", "username", "password", "db"];
 
-/** Throws for such an option. The error quotes none of the user's values, which may be secret. */
+/** Throws if `options` has a URL part. The error quotes no values, because they may be secret. */
 export function refuseUrlParts(options: unknown, factory: "redis" | "redisCompanion"): void {
   const name = Object.keys(Object(options)).find((key) => URL_PARTS.includes(key));
   if (name === undefined) return;

@@ -45,7 +45,10 @@ export async function post(
   return { status, result, hasError: error !== undefined, text };
 }
 
-/** A gateway may quote the token. A very short token is left, as it would match ordinary words. */
+/**
+ * Hides the token, which a gateway may quote in its error. A very short token is not masked,
+ * because it would also match parts of ordinary words.
+ */
 function maskToken(text: string, token: string): string {
   return token.length < 4 ? text : text.replaceAll(token, "***");
 }

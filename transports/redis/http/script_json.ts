@@ -1,7 +1,7 @@
 /**
  * Encodes the companion's Lua script calls as JSON, and decodes their replies, for
- * `HttpCompanionStore`. JSON cannot carry arbitrary bytes, so binary arguments are sent as one
- * character per byte, and the strings in a reply arrive in Base64.
+ * `HttpCompanionStore`. JSON cannot carry arbitrary bytes. If any argument is not UTF-8, all are
+ * therefore sent as one character per byte. The strings in a reply arrive in Base64.
  *
  * @module
  */
@@ -34,7 +34,7 @@ export function toEvalCommand({ script, keys, args }: ScriptCall): string[] {
   try {
     return buildEval(script.source, args.map(argumentText));
   } catch {
-    // A raw message body is not valid UTF-8. That must not fail the other timers in the same call.
+    // A raw message body may not be valid UTF-8. That must not fail the call's other timers.
     return buildEval(RESTORE_BYTES_LUA + script.source, args.map(characterPerByte));
   }
 }
@@ -67,8 +67,8 @@ function decodeResult(result: unknown): RedisReply {
  * be mistaken for a stored timer, or for a job that does not exist.
  */
 function hasExpectedShape({ script, keys, args }: ScriptCall, reply: RedisReply): boolean {
-  // A timer script has three fixed keys, then one key per queue. Its arguments start with the names
-  // of those queues. `put` and `cancel` may reply with more queues whose keys they need.
+  // `put` and `cancel` take three fixed keys, then one key per queue. Their arguments start with
+  // the names of those queues. They may reply with a list of other queues whose keys they need.
   const queueCount = keys.length - 3;
   const isMissingQueue = (item: RedisReply): boolean =>
     (isBytes(item) || item === "OK") &&

@@ -27,6 +27,7 @@ const MAX_BACK_OFF_MS = 2_000;
 
 /** Calls share no state, because on workerd they may belong to different incoming requests. */
 export class HttpCompanionStore extends ScriptStore {
+  /** Edge functions are short-lived, so a client without workers skips periodic maintenance. */
   readonly isAtEdge = true;
   readonly #options: RedisHttpOptions;
 
@@ -44,22 +45,23 @@ export class HttpCompanionStore extends ScriptStore {
   }
 
   /**
-   * Runs a script. Until the signal aborts, it retries requests that are known not to have run.
+   * Runs a script. Until the signal aborts, it retries after temporary failures in which the script
+   * is known not to have run, such as throttling.
    *
-   * @param isWrite True if the caller must know whether the write happened. If that is unknown, a
-   *   `PublishUncertainError` is thrown.
+   * @param mustConfirm True for a write whose caller must know whether it was applied.
+   * @throws {PublishUncertainError} if such a write failed, but may have been applied.
    */
   protected async run(
     call: ScriptCall,
     signal: AbortSignal,
-    isWrite: boolean = false,
+    mustConfirm: boolean = false,
   ): Promise<RedisReply> {
     let lastFailure: unknown = "the wait was ended";
     for (let tries = 1; !signal.aborted; tries++) {
       try {
         return await this.#request(call, signal);
       } catch (error) {
-        if (isWrite && mayHaveRun(error)) {
+        if (mustConfirm && mayHaveRun(error)) {
           throw new PublishUncertainError(messageOf(error), { cause: error });
         }
         if (errorKindOf(error) === "full") throw markFull(connectionError("use Redis", error));
@@ -101,6 +103,6 @@ export class HttpCompanionStore extends ScriptStore {
 
 function mayHaveRun(error: unknown): boolean {
   if (error instanceof UnsentError) return false;
-  // A script starts its error with `PARTLY` if it failed after its first write.
+  // `put.lua` starts its error with `PARTLY` if it failed after it had begun to write.
   return error instanceof ConnectionError || /^PARTLY /.test(messageOf(error));
 }

@@ -185,8 +185,9 @@ function zsetQueue(
       };
     },
 
-    // A requeue writes the original job rather than the member, which cjson may have altered. It
-    // goes through the delayed set even with no delay, unless it is unstarted. Contract: R42, R43.
+    // A retry writes its new body. A release or return writes the original job rather than the
+    // member, which cjson may have altered. The job goes through the delayed set even with no
+    // delay, except that an unstarted job returns to the ready list's head. Contract: R42, R43.
     settle(reservation, settlement, nowMs) {
       const { delivery } = reservation;
       if (settlement.kind === "ack") return { reserved: reservation, kind: "a", rest: [] };

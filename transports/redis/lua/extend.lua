@@ -10,7 +10,7 @@ end
 if tonumber(deadline) >= tonumber(ARGV[2]) then
   return deadline
 end
--- A no-op write. A server that is out of memory refuses only a script's first write.
+-- An out-of-memory server accepts this no-op write, and after it the script's other writes too.
 redis.pcall('ZREM', KEYS[1], '')
 -- Store the new Redis deadline: the end of the extended lease.
 redis.call('ZADD', KEYS[1], ARGV[2], ARGV[1])

@@ -11,7 +11,7 @@ end
 
 --@include parts/failed.lua
 
--- Remove first, because a server that is out of memory refuses only a script's first write.
+-- Remove first: an out-of-memory server accepts that, and after it the other writes too.
 redis.call('ZREM', KEYS[2], ARGV[1])
 local moved = redis.pcall('RPUSH', KEYS[3], ARGV[2])
 if not failed(moved) then

@@ -11,7 +11,7 @@ local endless = redis.call('ZRANGEBYSCORE', KEYS[3], '+inf', '+inf', 'LIMIT', 0,
 --@include parts/failed.lua
 --@include parts/requeue.lua
 
--- A no-op write. A server that is out of memory refuses only a script's first write.
+-- An out-of-memory server accepts this no-op write, and after it the script's other writes too.
 redis.pcall('ZREM', KEYS[3], '')
 for _, member in ipairs(endless) do
   requeue(KEYS[1], KEYS[2], string.sub(member, 34))

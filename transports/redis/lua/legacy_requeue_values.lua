@@ -9,7 +9,7 @@
 --@include parts/requeue.lua
 
 local before = redis.call('LLEN', KEYS[2])
--- A no-op write. A server that is out of memory refuses only a script's first write.
+-- An out-of-memory server accepts this no-op write, and after it the script's other writes too.
 redis.pcall('LTRIM', KEYS[2], 0, -1)
 for _, raw in ipairs(ARGV) do
   requeue(KEYS[1], KEYS[2], raw)

@@ -28,7 +28,8 @@ local ready, processing, deadlines, crashes = KEYS[1], KEYS[2], KEYS[3], KEYS[4]
 
 -- Chooses where LREM starts to search the processing list: '1' for the head, '-1' for the tail.
 -- The tail is the default, because new reservations are there and stale ones collect at the head.
--- But a prefetching worker acknowledges its oldest jobs, so a batch probes the head of a long list.
+-- But a prefetching worker acknowledges its oldest jobs. So if the call has several settlements and
+-- the list is long, this first looks for `raw` near the head.
 local function nearer_end(raw)
   local length = #ARGV[7] > 1 and redis.pcall('LLEN', processing)
   if type(length) ~= 'number' or length < 128 then
@@ -72,7 +73,7 @@ if ARGV[7] ~= '' then
       return deadline
     end
     local raw = string.sub(member, 34)
-    -- Remove first, because a server that is out of memory refuses only a script's first write.
+    -- Remove first: an out-of-memory server accepts that, and after it the other writes too.
     redis.call('ZREM', deadlines, member)
     local moved = redis.pcall('RPUSH', ready, kind == 'r' and value or raw)
     if not failed(moved) then

@@ -5,6 +5,6 @@
 -- Returns 1 if the mark is new, otherwise 0.
 -- Atomic  One write.
 
--- A no-op write. A server that is out of memory refuses only a script's first write.
+-- An out-of-memory server accepts this no-op write, and after it the script's other writes too.
 redis.pcall('ZREM', KEYS[1], '')
 return redis.call('ZADD', KEYS[1], ARGV[1], ARGV[2])

@@ -6,11 +6,11 @@
 -- Returns the length of the ready list.
 -- Atomic  If the messages are refused, nothing has changed.
 
--- Once the ready list is this long, the server is left to refuse the messages.
+-- Once the ready list is this long, skip the no-op write, so that the server refuses the messages.
 local BACKLOG = 1000
 
 if redis.call('LLEN', KEYS[1]) < BACKLOG then
-  -- A no-op write. A server that is out of memory refuses only a script's first write.
+  -- An out-of-memory server accepts this no-op write, and after it the script's other writes too.
   redis.pcall('LTRIM', KEYS[1], 0, -1)
 end
 local length = redis.call('RPUSH', KEYS[1], unpack(ARGV))

@@ -47,7 +47,7 @@ if count == 0 then
   return found
 end
 
--- A no-op write. A server that is out of memory refuses only a script's first write.
+-- An out-of-memory server accepts this no-op write, and after it the script's other writes too.
 redis.call('LTRIM', ready, 0, -1)
 local fromHead = high < length - low
 for index in pairs(taken) do

@@ -5,7 +5,7 @@
 -- Returns the number of members moved. If it equals the limit, there may be more.
 -- Atomic  For each member separately.
 local endless = redis.call('ZRANGEBYSCORE', KEYS[2], '+inf', '+inf', 'LIMIT', 0, ARGV[1])
--- A no-op write. A server that is out of memory refuses only a script's first write.
+-- An out-of-memory server accepts this no-op write, and after it the script's other writes too.
 redis.pcall('ZREM', KEYS[2], '')
 for _, member in ipairs(endless) do
   -- Push before removing, so that a refused command loses nothing.

@@ -77,8 +77,10 @@ end
 --@include parts/crashes.lua
 
 -- Chooses how to build a job's member. A job that was in a crash but has not been blamed for it may
--- merely wait in the next worker too, so reserving it must not use up its last attempt. If it has
--- no attempt left, this sets `counts[i]` to 1, which makes it a suspect immediately. Contract: R98.
+-- only have been waiting in the worker, and the next worker may also crash before running it. So if
+-- the job has one attempt left, it is reserved unchanged ('keep') and does not lose that attempt.
+-- If it has none left, this sets `counts[i]` to 1, which makes it a suspect immediately (see
+-- parts/crashes.lua). Contract: R98.
 local function mode_of(job, counts, i)
   if not counts[i] or counts[i] > 1 then
     return ARGV[7]

@@ -96,6 +96,7 @@ export class FusedCalls {
     if (reserve) this.#reservesInFlight++;
     try {
       const parts = settles.map(({ request }) => request);
+      // A maximum of -1 makes the script only settle.
       const work = this.#layout.settleAndReserve(reserve?.request ?? -1, parts, this.#clock.now());
       const reply = readWork(await this.#connection.run(work));
       let errorIndex = 0;

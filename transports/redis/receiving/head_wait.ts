@@ -40,7 +40,8 @@ export interface HeadWaitSetup extends BlockingSetup {
  * can simply disconnect.
  *
  * Every waiting worker wakes and receives a copy of the head, but only one can reserve it. The
- * others back off before blocking again, for longer each time and for a large copy. Contract: R72.
+ * others back off before blocking again. The backoff doubles each time, and is longer if the copy
+ * was large. Contract: R72.
  */
 export class HeadWait {
   readonly #setup: HeadWaitSetup;
@@ -88,7 +89,8 @@ export class HeadWait {
         return [];
       }
       const head = await this.#blocking.result(this.#blockForHead(client, remainingMs));
-      // `null` means that the wait timed out, and `undefined` that the connection failed.
+      // `null` means that the wait timed out or `BLMOVE` is forbidden. `undefined` means that the
+      // command failed, or that the connection was lost or closed.
       if (head === null) this.reset();
       if (head === null || head === undefined || signal.aborted) return [];
       // An error can be ignored here, because the caller's next reserve reports it.

@@ -93,7 +93,7 @@ export class Idle<T> {
   }
 }
 
-/** The polling interval doubles from the first value up to the second. Contract: R72. */
+/** The polling interval starts here, and doubles up to `MAX_POLL_MS`. Contract: R72. */
 const INITIAL_POLL_MS = 100;
 const MAX_POLL_MS = 1_000;
 

@@ -30,7 +30,7 @@ import {
 import type { FusedCalls } from "./fused_calls.ts";
 import type { QueueLayout, Reserved } from "../layouts/layout.ts";
 
-/** A reservation this large is acknowledged with a plain command, so that Lua need not copy it. */
+/** On `zset`, a member this large is acknowledged with a plain command, to avoid a copy in Lua. */
 const LARGE_MEMBER_BYTES = 16_384;
 /** Delay before a retry when the whole call failed. */
 const RETRY_INTERVAL_MS = 50;
@@ -115,7 +115,7 @@ export class Settler {
         sizeProblem = await firstOf(findExceededLimit(connection, length), book.ended);
       }
       if (sizeProblem !== undefined) throw new Error(sizeProblem);
-      return await send().catch((error) => this.#retry(lease, send, error, true));
+      return await send().catch((error) => this.#retry(lease, send, error, /* writesCopy */ true));
     } catch (cause) {
       book.enter(lease.reserved.delivery, lease);
       const hint = messageOf(cause).startsWith("CROSSSLOT")
@@ -138,7 +138,10 @@ export class Settler {
     return Number(reply) === 1 ? "settled" : "expired";
   }
 
-  /** Retries until the lease ends. That is safe because the command checks the reservation. */
+  /**
+   * Retries after temporary failures until the lease ends. That is safe because the command does
+   * nothing once the reservation is gone.
+   */
   async #retry(
     lease: Lease,
     send: () => Promise<SettleResult>,

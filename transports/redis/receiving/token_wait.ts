@@ -16,7 +16,7 @@ import { readWork, type Reserved, type WorkCall } from "../layouts/layout.ts";
 const MAX_BLOCK_MS = 1_000;
 /** How long `cancel` waits for the blocking command to return before it disconnects. */
 const CANCEL_TIMEOUT_MS = 2 * MAX_BLOCK_MS;
-/** Lifetime of `cancelKey`. The `BLPOP` may reach the server after the push that cancels it. */
+/** `cancelKey` lives this long, because the `BLPOP` may reach the server after the push to it. */
 const CANCEL_KEY_TTL_SECONDS = "10";
 
 export interface TokenWaitSetup extends BlockingSetup {

@@ -34,7 +34,7 @@ end
 --   'p' A job that cjson rejects, or whose `attempts` is not a number, is poison and is unchanged.
 --   'k' In 'keep' mode the job is unchanged.
 local function raise(job, mode)
-  -- For example, a tool's snapshot is not a delivery to a handler, so it must not count as one.
+  -- 'keep' is for a reservation that must not use up an attempt, such as a tool's snapshot.
   if mode == 'keep' then
     return job, 'k'
   end

@@ -1,5 +1,7 @@
 /**
- * The interface `KafkaClient`, which the transport uses. It is structural, so that any client can be adapted.
+ * Defines `KafkaClient`, the interface between the transport and a Kafka client library. The
+ * adapters in `clients/` implement it for kafkajs and `@platformatic/kafka`. The interface is
+ * structural, so users can adapt any other library.
  *
  * @module
  */
@@ -7,10 +9,13 @@
 import type { Clock, SignalOptions, TlsOptions } from "@bq/core/transport";
 import type { Compression } from "./records/codecs.ts";
 
-/** Default timeout of a request, in milliseconds: above the 20 s of Event Hubs, below the 30 s of a publish. */
+/**
+ * The default request timeout. Azure Event Hubs needs more than 20 s, and a request should time out
+ * before the whole publish does, after 30 s.
+ */
 export const REQUEST_TIMEOUT_MS: number = 25_000;
 
-/** The name that a client gives the broker, unless the user sets one. */
+/** The client id that is sent to the broker, unless the user sets another. */
 export const CLIENT_ID: string = "babelqueue";
 
 /**
@@ -21,11 +26,11 @@ export type RecordHeaders = readonly (readonly [name: string, value: Uint8Array 
 
 /** A record to be written. */
 export interface OutgoingRecord {
-  /** Topic, with its prefix. */
+  /** The topic's full name, including the prefix. */
   readonly topic: string;
-  /** The value; null for a record without a value. */
+  /** The value, or null if the record has none. */
   readonly value: Uint8Array | null;
-  /** The key; null and empty are different. */
+  /** The key, or null if the record has none. An empty key is different from null. */
   readonly key: Uint8Array | null;
   /** The headers. */
   readonly headers: RecordHeaders;
@@ -33,11 +38,11 @@ export interface OutgoingRecord {
   readonly timestampMs: number;
 }
 
-/** A record as it was read. */
+/** A record that was read from a topic. */
 export interface IncomingRecord extends OutgoingRecord {
-  /** Number of its partition. */
+  /** The number of the record's partition. */
   readonly partition: number;
-  /** Its offset in the partition. */
+  /** The record's offset in the partition. */
   readonly offset: bigint;
 }
 
@@ -45,7 +50,7 @@ export interface IncomingRecord extends OutgoingRecord {
 export interface TopicPartition {
   /** The topic. */
   readonly topic: string;
-  /** Number of the partition. */
+  /** The partition number. */
   readonly partition: number;
 }
 
@@ -55,22 +60,25 @@ export interface PartitionOffset extends TopicPartition {
   readonly offset: bigint;
 }
 
-/** A commit of one partition. */
+/** An offset commit for one partition. */
 export interface PartitionCommit extends PartitionOffset {
   /** The commit metadata, which the broker stores with the offset. */
   readonly metadata?: string;
 }
 
-/** The callbacks of a consumer. They return immediately and never throw. */
+/**
+ * The callbacks through which a consumer reports to the transport. They return immediately and
+ * never throw. A _member_ is a consumer in its consumer group.
+ */
 export interface ConsumerEvents {
   /**
-   * Called before the member joins the group. The member waits for the promise; until then it keeps
-   * its partitions and can commit.
+   * Called before the member joins the group. The member must wait for the returned promise, and
+   * meanwhile keeps its partitions and can still commit.
    */
   joining?(): Promise<void>;
   /**
    * Called when the member has joined or rejoined the group, with all the partitions that it owns
-   * from then on. A new member id means that it was out of the group in between.
+   * from then on. A changed `memberId` means that it was out of the group since the previous call.
    *
    * @returns The offsets at which to resume the partitions that the member already owned. The
    *   others start at the group's committed offset.
@@ -80,26 +88,28 @@ export interface ConsumerEvents {
     partitions: readonly TopicPartition[],
   ): readonly PartitionOffset[];
   /**
-   * Called when the fetched offset is not in the log. The next records may have lower offsets, and
-   * are new.
+   * Called when a fetch requested an offset that is not in the partition's log. The next records
+   * may then have lower offsets, and are treated as new records rather than duplicates.
    */
   outOfRange?(partition: TopicPartition): void;
   /**
-   * Called instead of `outOfRange` by a consumer that knows the offset and the range of the log.
+   * Called instead of `outOfRange` if the consumer knows both the requested offset (`place`) and
+   * the range of offsets that the log contains.
    *
-   * @returns The offset at which the consumer must go on.
+   * @returns The offset at which the consumer must resume.
    */
   outside?(place: PartitionOffset, range: PartitionRange): bigint;
   /**
-   * Called with the id of a topic after a check of its metadata.
+   * Called with a topic's id after the consumer has checked the topic's metadata.
    *
-   * @returns True when the topic was created again. The consumer must then go on at offset 0 of its partitions.
+   * @returns True if the topic was deleted and recreated. The consumer must then resume each of the
+   *   topic's partitions at offset 0.
    */
   identified?(topic: string, id: string): boolean;
   /**
-   * Called with records of one partition, in order. `nextOffset` is the next offset to fetch. If
-   * there are no records, the offsets before it have nothing to handle, as after an aborted
-   * transaction.
+   * Called with the fetched records of one partition, in order. `nextOffset` is the next offset to
+   * fetch. `records` is empty if the offsets before `nextOffset` contain nothing to handle, for
+   * example because they belong to an aborted transaction.
    *
    * @returns Optionally a promise; the consumer must pause the partition until it resolves.
    */
@@ -109,8 +119,8 @@ export interface ConsumerEvents {
     nextOffset: bigint,
   ): Promise<void> | undefined;
   /**
-   * Called after a check of a topic's metadata. `leaderless` lists the partitions that have no
-   * leader.
+   * Called after the consumer has checked a topic's metadata. `leaderless` lists the partitions
+   * that have no leader.
    */
   looked?(topic: string, leaderless: readonly number[]): void;
   /**
@@ -120,8 +130,9 @@ export interface ConsumerEvents {
    */
   undecodable?(place: PartitionOffset, message: string): void;
   /**
-   * Called with the error when the member could not read the offsets at which its partitions begin,
-   * and without one when it has them. Receives fail while such an error lasts.
+   * Called after the member has tried to read the starting offsets of its partitions: with the
+   * error if that failed, and without an argument if it succeeded. Receives fail while the error
+   * persists.
    */
   located?(error?: Error): void;
   /** Called when the consumer has failed and left the group. No callback follows. */
@@ -132,13 +143,13 @@ export interface ConsumerEvents {
 export interface ConsumerSetup {
   /** The consumer group. */
   readonly groupId: string;
-  /** Topics, with their prefix. */
+  /** The full names of the topics to subscribe to, including the prefix. */
   readonly topics: readonly string[];
   /** Time without a heartbeat after which the broker reassigns the partitions. */
   readonly sessionTimeoutMs: number;
-  /** Time that the broker gives the members to join again. */
+  /** How long the broker waits for the members to rejoin during a rebalance. */
   readonly rebalanceTimeoutMs: number;
-  /** Interval of the heartbeats. */
+  /** The interval between heartbeats. */
   readonly heartbeatIntervalMs: number;
   /** Maximum time that the broker waits for records before it answers a fetch. */
   readonly maxWaitMs: number;
@@ -146,11 +157,12 @@ export interface ConsumerSetup {
   readonly maxBytesPerPartition: number;
   /**
    * How long the broker keeps the offsets that this member commits; the broker's default if absent.
-   * It is set on dead-letter topics, where removed records come back if the offset expires. Only
-   * versions 2 to 4 of the request `OffsetCommit` can carry it.
+   * It is set for dead-letter topics. Removing a dead letter only commits past it, so removed
+   * records would reappear if the offset expired. Only versions 2 to 4 of the `OffsetCommit`
+   * request can carry this value.
    */
   readonly offsetRetentionMs?: number | undefined;
-  /** The clock. */
+  /** The clock for the consumer's waits and timeouts. */
   readonly clock: Clock;
   /** The consumer's callbacks. */
   readonly events: ConsumerEvents;
@@ -158,11 +170,11 @@ export interface ConsumerSetup {
 
 /** A member of a consumer group. It never commits automatically. */
 export interface KafkaConsumer {
-  /** Joins the group; resolves once {@linkcode ConsumerEvents.assigned} was called. */
+  /** Joins the group. Resolves after {@linkcode ConsumerEvents.assigned} has been called. */
   start(): Promise<void>;
   /**
-   * Commits offsets with the member id and generation at the time of the call, never with later
-   * ones. Rejects if the group has rebalanced since.
+   * Commits offsets, using the member id and generation that are current at the time of the call,
+   * and never those of a later join. Rejects if the group has rebalanced in the meantime.
    */
   commit(offsets: readonly PartitionCommit[]): Promise<void>;
   /** Leaves the group and disconnects. */
@@ -171,11 +183,11 @@ export interface KafkaConsumer {
 
 /** The range of offsets in a partition. */
 export interface PartitionRange {
-  /** Number of the partition. */
+  /** The partition number. */
   readonly partition: number;
-  /** Offset of its first record. */
+  /** The offset of the partition's first record. */
   readonly low: bigint;
-  /** Offset that its next record will have. */
+  /** The offset that the next record written to the partition will get. */
   readonly high: bigint;
 }
 
@@ -212,29 +224,32 @@ export interface KafkaReader {
 
 /** A topic to create. */
 export interface NewTopic {
-  /** Its name, with its prefix. */
+  /** The topic's full name, including the prefix. */
   readonly topic: string;
-  /** Number of partitions; the broker's default when it is absent. */
+  /** The number of partitions. If absent, the broker's default applies. */
   readonly partitions?: number;
-  /** Number of replicas; the broker's default when it is absent. */
+  /** The replication factor. If absent, the broker's default applies. */
   readonly replicas?: number;
-  /** Settings of the topic, for instance `retention.ms`. */
+  /** The topic's settings, such as `retention.ms`. */
   readonly configs: Readonly<Record<string, string>>;
 }
 
 /** Options of a write. */
 export interface WriteOptions {
-  /** Compression of the records; none when it is absent. */
+  /** The compression codec. If absent, the records are not compressed. */
   readonly compression?: Compression;
 }
 
 /** The part of a Kafka client that the transport uses. */
 export interface KafkaClient {
-  /** A limitation of this client. The transport emits it as the warning `setting` when it opens. */
+  /**
+   * Describes a limitation of this client. The transport emits the text as a `setting` warning when
+   * it connects.
+   */
   readonly warning?: string;
   /**
-   * Connects and waits for a broker's answer, which needs no ACL. After a failure the transport
-   * calls it again, as a probe.
+   * Connects and waits until a broker answers a request that needs no ACL. After a failure, the
+   * transport calls this method again to check whether the cluster is reachable.
    */
   connect(): Promise<void>;
   /**
@@ -244,8 +259,8 @@ export interface KafkaClient {
   onSilence?(listener: (cause: Error) => void): () => void;
   /**
    * Writes records with `acks=all`, in order within a partition. The transport sends one batch per
-   * topic at a time. After a rejection any of the records may have been written, unless the error
-   * says that the broker refused them, or lists those that were not written.
+   * topic at a time. If the promise rejects, any of the records may have been written, unless the
+   * error shows that the broker refused them, or lists the records that were not written.
    *
    * @param options Options of the write.
    */
@@ -274,8 +289,8 @@ export interface KafkaClient {
    */
   commits?(groupId: string, topic: string): Promise<readonly PartitionCommit[]>;
   /**
-   * Returns the topics of each member of a group; a member's list is empty while the group
-   * rebalances.
+   * Returns the subscribed topics of each member of a group. A member's list is empty while the
+   * group rebalances.
    */
   members?(groupId: string): Promise<readonly (readonly string[])[]>;
   /**
@@ -284,61 +299,61 @@ export interface KafkaClient {
    */
   clientIds?(groupId: string): Promise<readonly string[]>;
   /**
-   * Returns the topics that a member of a group subscribes to and of which no member has a
-   * partition, or `undefined` while the group rebalances. Without this method a member cannot
-   * report that the group's leader has left it out.
+   * Returns the topics that some member of a group subscribes to, but whose partitions are assigned
+   * to no member. Returns `undefined` while the group rebalances. Without this method, a member
+   * cannot report that the group's leader has left its topic unassigned.
    */
   unassignedTopics?(groupId: string): Promise<readonly string[] | undefined>;
   /** Reads the settings of topics that exist. */
   configs(topics: readonly string[]): Promise<ReadonlyMap<string, ReadonlyMap<string, string>>>;
   /**
-   * Creates the topics that do not exist yet. Some brokers may learn of them only after it
-   * resolves.
+   * Creates the topics that do not exist yet. Some brokers may learn of the new topics only after
+   * the promise has resolved.
    */
   createTopics(topics: readonly NewTopic[]): Promise<void>;
   /**
    * Disconnects; nothing is sent until {@linkcode connect} is called again.
    *
-   * @param options `signal` stops the wait.
+   * @param options `signal` stops waiting for the disconnect.
    */
   close(options?: SignalOptions): Promise<void>;
 }
 
 /**
- * Options of kafkajs, passed on unchanged. You can pass a `KafkaConfig` of kafkajs; that type is
- * not used here because it needs `@types/node`.
+ * Options that are passed to kafkajs unchanged. You can pass a kafkajs `KafkaConfig`. That type is
+ * not used here because it depends on `@types/node`.
  */
 export interface KafkaClientOptions {
-  /** The brokers as `host:port`, instead of those of the URL. */
+  /** The brokers, each as `host:port`. Overrides the hosts in the URL. */
   readonly brokers?: readonly string[] | (() => string[] | Promise<string[]>);
-  /** TLS: true, or its options. */
+  /** `true` to enable TLS, or the TLS options. */
   readonly ssl?: boolean | TlsOptions;
-  /** A login that `credentials` cannot express, for instance one with an `authenticationProvider`. */
+  /** SASL settings that `credentials` cannot express, such as an `authenticationProvider`. */
   readonly sasl?: { readonly mechanism: string; readonly [option: string]: unknown };
   /**
-   * Name of the client in the logs and quotas of the broker.
+   * The client's name in the broker's logs and quotas.
    *
    * @default {"babelqueue"}
    */
   readonly clientId?: string;
   /**
-   * Timeout of one socket's connect, in milliseconds.
+   * The timeout for connecting one socket, in milliseconds.
    *
    * @default {5000}
    */
   readonly connectionTimeout?: number;
-  /** Timeout of a login, in milliseconds. */
+  /** The timeout for authentication, in milliseconds. */
   readonly authenticationTimeout?: number;
   /** How long before its SASL session expires the client logs in again, in milliseconds. */
   readonly reauthenticationThreshold?: number;
   /**
-   * Timeout of a request, in milliseconds. If you do not set it, the client also drops a broker
+   * The request timeout, in milliseconds. If you do not set it, the client also drops a broker
    * that has not answered on any connection for 10 s.
    *
    * @default {25000}
    */
   readonly requestTimeout?: number;
-  /** Retries of connects and of metadata requests; times in milliseconds. */
+  /** How connection attempts and metadata requests are retried. Times are in milliseconds. */
   readonly retry?: {
     readonly retries?: number;
     readonly initialRetryTime?: number;
@@ -347,13 +362,13 @@ export interface KafkaClientOptions {
     readonly factor?: number;
   };
   /**
-   * A `logLevel` of kafkajs.
+   * A kafkajs `logLevel`.
    *
    * @default {0}
    */
   readonly logLevel?: number;
-  /** Makes the function that writes the log of kafkajs. */
+  /** Creates the function that writes kafkajs's log entries. */
   logCreator?(level: number): (entry: never) => void;
-  /** Opens a socket of `node:net` or `node:tls`, and calls `onConnect` when it is connected. */
+  /** Opens a `node:net` or `node:tls` socket, and calls `onConnect` once it is connected. */
   socketFactory?(options: { host: string; port: number; ssl: object; onConnect(): void }): unknown;
 }

@@ -1,5 +1,7 @@
 /**
- * The deprecated names, options and signatures of `@bq/kafka`.
+ * Keeps the deprecated names, options and signatures of `@bq/kafka` working. `createTopics` and
+ * `checkTopics` are declared here because each has a deprecated overload. Their implementations are
+ * in `admin/admin.ts`.
  *
  * @module
  */
@@ -22,46 +24,55 @@ export {
 } from "./tiers/choose_tier.ts";
 
 /**
- * Options of kafkajs.
+ * Options that are passed to kafkajs.
  *
  * @deprecated Use `KafkaClientOptions`.
  */
 export interface ConnectionOptions {
-  /** One option. */
+  /** Any kafkajs option, by name. */
   readonly [option: string]: unknown;
 }
 
-/** Returns the arguments of any entry point as one object: with what the URL names, and in the current spelling. */
+/**
+ * Merges the arguments of `kafka()` or another entry point into one options object. Settings in the
+ * URL's query become options, and the deprecated `connection` becomes `clientOptions`.
+ *
+ * @param first A URL, or the options.
+ * @param more The options that follow a URL. A number, as from `urls.map(kafka)`, is ignored.
+ */
 export function currentOptions<Options extends KafkaOptions>(
   first: string | Options,
   more?: Omit<Options, "url"> | number,
 ): Options {
-  const given = withUrlKeys<KafkaOptions>(urlAndOptions(first, more), URL_KEYS, ["ssl"]) as Options;
-  const { client, connection, url } = Object(given) as KafkaOptions;
-  const current = respellOptions(given, {
+  // `ssl` stays in the URL's query, where `resolveBroker` reads it.
+  const input = withUrlKeys<KafkaOptions>(urlAndOptions(first, more), URL_KEYS, ["ssl"]) as Options;
+  const { client, connection, url } = Object(input) as KafkaOptions;
+  const translated = respellOptions(input, {
     connection(name, value) {
       if (typeof value !== "object" || value === null) refuseOption(name, value, "an object");
       return client === undefined ? { clientOptions: value } : {};
     },
   });
-  if (connection?.["sasl"] === undefined || typeof url !== "string") return current;
-  return Object.assign(current, { url: url.replace(/(?<=^kafka:\/\/)[^@/?#]*@/, "") });
+  // `connection.sasl` overrides a login in the URL, but `clientOptions.sasl` conflicts with one. So
+  // remove `user:password@` from the URL.
+  if (connection?.["sasl"] === undefined || typeof url !== "string") return translated;
+  return Object.assign(translated, { url: url.replace(/(?<=^kafka:\/\/)[^@/?#]*@/, "") });
 }
 
-function isClient(given: unknown): given is KafkaClient {
-  return typeof (given as Partial<KafkaClient> | null)?.partitions === "function";
+function isClient(value: unknown): value is KafkaClient {
+  return typeof (value as Partial<KafkaClient> | null)?.partitions === "function";
 }
 
 /**
  * Creates the missing topics of queues, and waits until the broker reports them. Existing topics
  * are not changed; use {@linkcode checkTopics} to check their settings.
  *
- * @param options A URL, or the options of `kafka()`: the brokers, the login, `prefix` and
+ * @param options A URL, or the options of `kafka()`. Only the brokers, the login, `prefix` and
  *   `retryTiersMs` are used.
- * @param queues Names of the queues.
- * @param size Partitions and replicas.
- * @throws {BabelQueueError} `invalid_option` when a name is not a valid topic name.
- * @throws {ConnectionError} when the broker refuses, or does not report the topics after 30 s.
+ * @param queues The queue names.
+ * @param size The number of partitions and replicas of each new topic.
+ * @throws {BabelQueueError} `invalid_option` if a name is not a valid topic name.
+ * @throws {ConnectionError} if the broker refuses, or does not report the topics within 30 s.
  *
  * @example Before the first start
  * ```ts ignore
@@ -76,9 +87,10 @@ export function createTopics(
   size?: TopicSize,
 ): Promise<void>;
 /**
- * Creates the missing topics with a client, which stays open.
+ * Creates the missing topics using an existing client, and leaves the client open.
  *
- * @deprecated Use `createTopics({ client, retryTiersMs, prefix }, queues, size)`, which closes the client.
+ * @deprecated Use `createTopics({ client, retryTiersMs, prefix }, queues, size)`, which closes the
+ *   client.
  */
 export function createTopics(
   client: KafkaClient,
@@ -86,36 +98,37 @@ export function createTopics(
   options?: TopicOptions,
 ): Promise<void>;
 export async function createTopics(
-  on: string | KafkaOptions | KafkaClient,
+  optionsOrClient: string | KafkaOptions | KafkaClient,
   queues: readonly string[],
-  more: TopicOptions = {},
+  topicOptions: TopicOptions = {},
 ): Promise<void> {
-  if (isClient(on)) await admin.createMissing(on, queues, more);
-  else await admin.createTopics(currentOptions(on), queues, more);
+  if (isClient(optionsOrClient)) await admin.createMissing(optionsOrClient, queues, topicOptions);
+  else await admin.createTopics(currentOptions(optionsOrClient), queues, topicOptions);
 }
 
 /**
- * Checks the topics of queues. It reports topics that are missing, and settings that would end a
- * delay early or lose a record: compaction on any topic, and the timestamp type and retention of
- * the work topic and the retry tiers.
+ * Checks the topics of queues. It reports missing topics, and settings that would cut a delay short
+ * or lose a record. Compaction is checked on every topic. The timestamp type and the retention are
+ * checked on the queue's own topic and its retry tiers.
  *
  * @param options A URL, or the options of `kafka()`.
- * @param queues Names of the queues.
- * @param needs `deadLetter: false` when the queues need no dead-letter topic.
- * @returns The problems; empty if there are none.
- * @throws {BabelQueueError} `invalid_option` when a name is not a valid topic name.
- * @throws {ConnectionError} when the broker refuses or does not answer.
+ * @param queues The queue names.
+ * @param needs Pass `deadLetter: false` if the queues need no dead-letter topic.
+ * @returns The problems found, or an empty array.
+ * @throws {BabelQueueError} `invalid_option` if a name is not a valid topic name.
+ * @throws {ConnectionError} if the broker refuses or does not answer.
  */
-// Contract: K45.
+// Tier topics need `LogAppendTime`, and a retention longer than the longest tier. Contract: K45.
 export function checkTopics(
   options: string | KafkaOptions,
   queues: readonly string[],
   needs?: { readonly deadLetter?: boolean },
 ): Promise<TopicFinding[]>;
 /**
- * Checks the topics with a client, which stays open.
+ * Checks the topics using an existing client, and leaves the client open.
  *
- * @deprecated Use `checkTopics({ client, retryTiersMs, prefix }, queues, needs)`, which closes the client.
+ * @deprecated Use `checkTopics({ client, retryTiersMs, prefix }, queues, needs)`, which closes the
+ *   client.
  */
 export function checkTopics(
   client: KafkaClient,
@@ -123,10 +136,12 @@ export function checkTopics(
   options?: TopicOptions & { readonly deadLetter?: boolean },
 ): Promise<TopicFinding[]>;
 export async function checkTopics(
-  on: string | KafkaOptions | KafkaClient,
+  optionsOrClient: string | KafkaOptions | KafkaClient,
   queues: readonly string[],
-  more: TopicOptions & { readonly deadLetter?: boolean } = {},
+  topicOptions: TopicOptions & { readonly deadLetter?: boolean } = {},
 ): Promise<TopicFinding[]> {
-  if (isClient(on)) return await admin.findFaults(on, queues, more);
-  return await admin.checkTopics(currentOptions(on), queues, more);
+  if (isClient(optionsOrClient)) {
+    return await admin.findFaults(optionsOrClient, queues, topicOptions);
+  }
+  return await admin.checkTopics(currentOptions(optionsOrClient), queues, topicOptions);
 }

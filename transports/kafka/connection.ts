@@ -1,7 +1,10 @@
 /**
- * The connection to a Kafka cluster, on the kit's supervised connection. A client keeps a socket to each
- * broker and replaces a broken one by itself. So a dial is a probe through the client, and a loss
- * destroys nothing: the other brokers may still work.
+ * Tracks whether a Kafka cluster is reachable, and emits `connected` and `disconnected` events.
+ *
+ * It builds on `SupervisedConnection`, which calls a _dial_ function to connect, and redials with
+ * backoff once the connection is reported _lost_. A Kafka client, however, keeps a socket to each
+ * broker and replaces broken sockets itself. So a dial here only checks, through the same client,
+ * that some broker answers. A loss closes no sockets, because the other brokers may still work.
  *
  * @module
  */
@@ -26,17 +29,20 @@ import { connectionError } from "./errors.ts";
 import type { ResolvedBroker } from "./options.ts";
 
 /**
- * Finds out what kind of client it was given and adapts it.
+ * Returns the user's `client` option as a `KafkaClient`. A kafkajs `Kafka` is wrapped in an
+ * adapter, and a `KafkaClient` is returned unchanged.
  *
- * @throws {BabelQueueError} `invalid_option` when it is none.
+ * @throws {BabelQueueError} `invalid_option` if the client is neither.
  */
 export function adapted(client: unknown): KafkaClient {
-  const has = (name: string): boolean =>
+  const hasMethod = (name: string): boolean =>
     typeof (client as Record<string, unknown>)[name] === "function";
-  if (has("producer") && has("consumer") && has("admin")) {
+  if (hasMethod("producer") && hasMethod("consumer") && hasMethod("admin")) {
     return kafkajsClient(client as KafkajsLike);
   }
-  if (has("send") && has("consumer") && has("ranges")) return client as KafkaClient;
+  if (hasMethod("send") && hasMethod("consumer") && hasMethod("ranges")) {
+    return client as KafkaClient;
+  }
   throw new BabelQueueError(
     "invalid_option",
     "Cannot use option 'client': it must be a Kafka of kafkajs, or what kafkajsClient() or " +
@@ -44,27 +50,28 @@ export function adapted(client: unknown): KafkaClient {
   );
 }
 
-/** Timeout of a dial, in milliseconds. It leaves the client time to try several bootstrap brokers. */
+/** The timeout for a dial or a probe. It gives the client time to try several bootstrap brokers. */
 const DIAL_TIMEOUT_MS = 25_000;
-/** Timeout of the close at the end of {@linkcode withConnection}, in milliseconds. */
+/** How long {@linkcode withConnection} waits for the connection to close. */
 const CLOSE_TIMEOUT_MS = 5_000;
 
-/** Number of connections on each client; the last one closes it. */
-const users: WeakMap<KafkaClient, number> = new WeakMap();
+/** The number of connections that share each client. The last to close also closes the client. */
+const connectionCounts: WeakMap<KafkaClient, number> = new WeakMap();
 
-/** Time, jitter and the listener of events. */
+/** The clock, the random source for backoff jitter, and the event emitter. */
 export type ConnectionContext = Pick<TransportContext, "clock" | "random" | "emit">;
 
-/** A client and its state: up, or lost and probed with backoff until a broker answers. */
+/** A client and its connection state: up, or lost and redialled until a broker answers. */
 export class BrokerConnection {
-  /** The client. It takes calls while the connection is lost, too. */
+  /** The client. It can be called even while the connection is lost. */
   readonly client: KafkaClient;
   readonly #supervised: SupervisedConnection<KafkaClient>;
   readonly #clock: ConnectionContext["clock"];
-  readonly #unlisten: (() => void) | undefined;
-  #probing: AbortController | undefined;
+  readonly #removeSilenceListener: (() => void) | undefined;
+  /** Set while a probe is in progress. Aborted if the connection is lost or closed meanwhile. */
+  #activeProbe: AbortController | undefined;
 
-  /** Makes a connection that is not yet dialled, on the given client or on a new one. */
+  /** Creates a connection on the user's client, or on a new kafkajs client. It does not dial. */
   static async create(
     options: ResolvedBroker,
     context: ConnectionContext,
@@ -72,33 +79,35 @@ export class BrokerConnection {
     const { client, credentials, tlsWarning, unusedLogin = {} } = options;
     warnOfTwoLogins(credentials, unusedLogin, context);
     if (tlsWarning) context.emit({ type: "warning", code: "setting", message: tlsWarning });
-    const made = client === undefined ? await ownClient(options) : adapted(client);
-    if (made.warning) context.emit({ type: "warning", code: "setting", message: made.warning });
-    return new BrokerConnection(made, context);
+    const kafkaClient = client === undefined ? await ownClient(options) : adapted(client);
+    if (kafkaClient.warning) {
+      context.emit({ type: "warning", code: "setting", message: kafkaClient.warning });
+    }
+    return new BrokerConnection(kafkaClient, context);
   }
 
   private constructor(client: KafkaClient, context: ConnectionContext) {
     this.client = client;
     this.#clock = context.clock;
-    users.set(client, (users.get(client) ?? 0) + 1);
+    connectionCounts.set(client, (connectionCounts.get(client) ?? 0) + 1);
     this.#supervised = new SupervisedConnection({
       clock: context.clock,
       random: () => context.random(),
       dialTimeoutMs: DIAL_TIMEOUT_MS,
       dial: () => client.connect().then(() => client),
-      destroy: () => this.#probing?.abort(),
+      destroy: () => this.#activeProbe?.abort(),
       emit(event) {
         if (event.code === "up") context.emit({ type: "connected" });
         if (event.code === "lost") context.emit({ type: "disconnected", error: event.error });
       },
     });
-    this.#unlisten = client.onSilence?.((cause) => this.lost(cause));
+    this.#removeSilenceListener = client.onSilence?.((cause) => this.lost(cause));
   }
 
   /**
-   * Dials unless the connection is up.
+   * Dials, unless the connection is already up.
    *
-   * @throws {ConnectionError} `fatal` when another dial cannot help.
+   * @throws {ConnectionError} if the dial fails. The error is `fatal` if retrying cannot help.
    */
   async open(signal?: AbortSignal): Promise<void> {
     try {
@@ -108,18 +117,26 @@ export class BrokerConnection {
     }
   }
 
-  /** Probes after a failure. The connection is lost only when no broker answers. Never rejects. */
+  /**
+   * Checks whether any broker still answers after a request has failed with `cause`, and reports
+   * the connection as lost if none does. It does nothing if a probe is already in progress or the
+   * connection is down. Never rejects.
+   */
   async probe(cause: Error): Promise<void> {
-    if (this.#probing !== undefined || this.#supervised.current === undefined) return;
-    const { signal } = this.#probing = new AbortController();
-    const answer = (over: AbortSignal) => firstOf(this.client.connect(), over);
-    await withTimeout(DIAL_TIMEOUT_MS, this.#clock, signal, answer).catch(() => {
+    if (this.#activeProbe !== undefined || this.#supervised.current === undefined) return;
+    const { signal } = this.#activeProbe = new AbortController();
+    const awaitAnswer = (timeoutSignal: AbortSignal) =>
+      firstOf(this.client.connect(), timeoutSignal);
+    await withTimeout(DIAL_TIMEOUT_MS, this.#clock, signal, awaitAnswer).catch(() => {
       if (!signal.aborted) this.lost(cause);
     });
-    this.#probing = undefined;
+    this.#activeProbe = undefined;
   }
 
-  /** Probes when the work fails. Only a loss that is noticed ends with `connected`, which ends the backoffs. */
+  /**
+   * Awaits `work`, and starts a probe if it fails with a non-fatal connection error. An outage must
+   * be noticed, because only then does the recovery emit `connected`, which cuts backoffs short.
+   */
   async probeOnFailure<T>(work: Promise<T>): Promise<T> {
     try {
       return await work;
@@ -129,38 +146,46 @@ export class BrokerConnection {
     }
   }
 
-  /** Waits for a backoff, which ends early when a lost connection is up again. */
+  /** Sleeps for `ms`, but returns early if a lost connection comes back or `signal` aborts. */
   async backOff(ms: number, signal: AbortSignal): Promise<void> {
-    const up = new AbortController();
-    const unwatch = this.#supervised.watch((event) => event?.code === "up" && up.abort());
-    const over = firstOf([signal, up.signal]);
-    await this.#clock.sleep(ms, over.signal);
-    over.end();
+    const reconnected = new AbortController();
+    const unwatch = this.#supervised.watch((event) => event?.code === "up" && reconnected.abort());
+    const interrupt = firstOf([signal, reconnected.signal]);
+    await this.#clock.sleep(ms, interrupt.signal);
+    interrupt.end();
     unwatch();
   }
 
-  /** Reports a failure after the client's own retries, such as a consumer that ended. */
+  /**
+   * Marks the connection as lost and starts redialling. Use it for a failure that the client's own
+   * retries did not fix, such as a consumer that has stopped.
+   */
   lost(cause: Error): void {
     this.#supervised.drop(cause);
   }
 
   /** Stops dialling, and closes the client unless another connection uses it. */
   async close(options: SignalOptions): Promise<void> {
-    this.#unlisten?.();
+    this.#removeSilenceListener?.();
     this.#supervised.close();
-    const left = users.get(this.client)! - 1;
-    users.set(this.client, left);
-    if (left === 0) await firstOf(this.client.close(options), options.signal, () => {});
+    const remainingConnections = connectionCounts.get(this.client)! - 1;
+    connectionCounts.set(this.client, remainingConnections);
+    if (remainingConnections === 0) {
+      await firstOf(this.client.close(options), options.signal, () => {});
+    }
   }
 }
 
-/** Gives a program without a transport a connection that is not yet dialled, and closes it afterwards. */
+/**
+ * Runs `work` with a temporary connection that is not yet dialled, and closes it afterwards. It is
+ * for code that runs without a transport, such as `createTopics` and `RetryReinjector`.
+ */
 export async function withConnection<T>(
   options: ResolvedBroker,
   work: (connection: BrokerConnection, context: ConnectionContext) => Promise<T>,
-  given: Partial<ConnectionContext> = {},
+  contextOverrides: Partial<ConnectionContext> = {},
 ): Promise<T> {
-  const context = { clock: systemClock, random: systemRandom, emit: () => {}, ...given };
+  const context = { clock: systemClock, random: systemRandom, emit: () => {}, ...contextOverrides };
   const connection = await BrokerConnection.create(options, context);
   try {
     return await work(connection, context);

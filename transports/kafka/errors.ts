@@ -1,5 +1,14 @@
 /**
- * Classifies Kafka errors and client errors: refused, uncertain, fatal or transient.
+ * Classifies the errors of Kafka brokers and of both client libraries, kafkajs and
+ * `@platformatic/kafka`. Callers need to know two things:
+ *
+ * - Did a failed write store anything? A _refused_ write certainly did not. Otherwise its outcome
+ *   is _uncertain_.
+ * - Can a retry help? A _temporary_ error should clear up soon, and a _fatal_ error will not.
+ *
+ * The libraries wrap the broker's error in errors of their own, so most checks search the whole
+ * chain of causes. The sets below contain Kafka's protocol error names. This file also defines the
+ * errors that the client adapters throw, and `whenReady`, which retries temporary errors.
  *
  * @module
  */
@@ -13,26 +22,28 @@ import {
 } from "@bq/core/transport";
 import type { OutgoingRecord, TopicPartition } from "./client.ts";
 
-/** Refusals of a record that is too large. */
-const TOO_LARGE: ReadonlySet<string> = new Set(["MESSAGE_TOO_LARGE", "RECORD_LIST_TOO_LARGE"]);
+const TOO_LARGE_ERRORS: ReadonlySet<string> = new Set([
+  "MESSAGE_TOO_LARGE",
+  "RECORD_LIST_TOO_LARGE",
+]);
 
-/** Refusals that one record of a batch may be the cause of; any other is about the topic, and meets all. */
-const ABOUT_A_RECORD: ReadonlySet<string> = new Set([
-  ...TOO_LARGE,
+/** Refusals that one record may cause for its whole batch. Other refusals concern the topic. */
+const BAD_RECORD_ERRORS: ReadonlySet<string> = new Set([
+  ...TOO_LARGE_ERRORS,
   "INVALID_RECORD",
   "INVALID_TIMESTAMP",
 ]);
 
-/** Refusals of a user. The one about the cluster meets a producer that may write to no topic. */
-const NOT_AUTHORIZED: ReadonlySet<string> = new Set([
+/** A missing ACL. A producer that may not write to any topic gets the `CLUSTER_` error. */
+const AUTHORIZATION_ERRORS: ReadonlySet<string> = new Set([
   "GROUP_AUTHORIZATION_FAILED",
   "TOPIC_AUTHORIZATION_FAILED",
   "CLUSTER_AUTHORIZATION_FAILED",
 ]);
 
-/** Answers of the broker after which nothing of a batch was written to the partition that they are about. */
-const REFUSED: ReadonlySet<string> = new Set([
-  ...ABOUT_A_RECORD,
+/** Errors which prove that the affected partition stored nothing of the batch. */
+const WRITE_REFUSED_ERRORS: ReadonlySet<string> = new Set([
+  ...BAD_RECORD_ERRORS,
   "INVALID_TOPIC_EXCEPTION",
   "UNKNOWN_TOPIC_OR_PARTITION",
   "TOPIC_AUTHORIZATION_FAILED",
@@ -41,25 +52,24 @@ const REFUSED: ReadonlySet<string> = new Set([
   "UNSUPPORTED_FOR_MESSAGE_FORMAT",
 ]);
 
-/** The numbers of those answers in the protocol, and of NOT_ENOUGH_REPLICAS. */
+/** The numeric protocol codes of `WRITE_REFUSED_ERRORS`, plus 19 for `NOT_ENOUGH_REPLICAS`. */
 const REFUSED_CODES: ReadonlySet<number> = new Set([3, 10, 17, 18, 19, 29, 31, 32, 43, 44, 87]);
 
-/** Answers to a fetch of what a partition does not hold. */
-const OUT_OF_RANGE: ReadonlySet<string> = new Set(["OFFSET_OUT_OF_RANGE"]);
+const OUT_OF_RANGE_ERRORS: ReadonlySet<string> = new Set(["OFFSET_OUT_OF_RANGE"]);
 
-/** Answers after which trying again cannot help. */
-const FATAL: ReadonlySet<string> = new Set([
+/** Errors that a retry cannot fix. */
+const FATAL_ERRORS: ReadonlySet<string> = new Set([
   "SASL_AUTHENTICATION_FAILED",
   "UNSUPPORTED_SASL_MECHANISM",
   "ILLEGAL_SASL_STATE",
-  ...NOT_AUTHORIZED,
+  ...AUTHORIZATION_ERRORS,
   "INVALID_GROUP_ID",
   "INVALID_SESSION_TIMEOUT",
   "SECURITY_DISABLED",
 ]);
 
-/** Answers to a commit of a member that the group has gone on without. */
-const MOVED_ON: ReadonlySet<string> = new Set([
+/** Errors that a commit gets if the group is rebalancing, or has rebalanced without the member. */
+const REBALANCE_ERRORS: ReadonlySet<string> = new Set([
   "REBALANCE_IN_PROGRESS",
   "ILLEGAL_GENERATION",
   "UNKNOWN_MEMBER_ID",
@@ -68,8 +78,8 @@ const MOVED_ON: ReadonlySet<string> = new Set([
   "FENCED_MEMBER_EPOCH",
 ]);
 
-/** Temporary answers: the broker is starting, a topic is quite new, a leader changes. */
-const NOT_YET: ReadonlySet<string> = new Set([
+/** Errors that occur while a broker starts, a new topic propagates or a leader changes. */
+const TEMPORARY_ERRORS: ReadonlySet<string> = new Set([
   "GROUP_LOAD_IN_PROGRESS",
   "GROUP_COORDINATOR_NOT_AVAILABLE",
   "NOT_COORDINATOR_FOR_GROUP",
@@ -87,133 +97,143 @@ const NOT_YET: ReadonlySet<string> = new Set([
   "KAFKA_STORAGE_ERROR",
 ]);
 
-/** Answers about a topic that does not exist. */
-const UNKNOWN_TOPIC: ReadonlySet<string> = new Set(["UNKNOWN_TOPIC_OR_PARTITION"]);
+const UNKNOWN_TOPIC_ERRORS: ReadonlySet<string> = new Set(["UNKNOWN_TOPIC_OR_PARTITION"]);
 
-/** The answer to a member that shares no assigner with its group. */
-const NO_COMMON_ASSIGNER: ReadonlySet<string> = new Set(["INCONSISTENT_GROUP_PROTOCOL"]);
+/** A join fails with this error if the member and its group share no partition assigner. */
+const NO_COMMON_ASSIGNER_ERRORS: ReadonlySet<string> = new Set(["INCONSISTENT_GROUP_PROTOCOL"]);
 
-/** We do not offer the assigner of kafkajs, because a leader with it assigns only its own topics. */
+/**
+ * Plain kafkajs offers only its own assigner. This transport does not offer that assigner, because
+ * a group leader that uses it assigns only the topics that the leader itself subscribes to.
+ */
 const ASSIGNER_HINT =
   "; every member of the group must offer the assigner 'range' or 'roundrobin'. Plain kafkajs, " +
   "as in the official Node SDK, does not: give those consumers the 'partitionAssigners' of " +
   "docs/reference/other-languages.md#a-kafka-group-with-kafkajs";
 
-/** Deepest level of nested causes that is inspected. */
+/** Maximum number of levels of nested causes that are inspected. */
 const MAX_CAUSE_DEPTH = 8;
 
-/** The text of whatever was thrown; clients wrap the answer of the broker, so the innermost speaks. */
+/** Returns the innermost non-empty error message, because clients wrap the broker's error. */
 export function textOf(error: unknown): string {
   let text = messageOf(error);
-  for (const { message } of chain(error)) if (message !== "") text = message;
+  for (const { message } of causeChain(error)) if (message !== "") text = message;
   return text;
 }
 
-/** Returns true when the broker has refused a write, so that nothing was written. */
+/** Returns true if the error shows that the broker refused the write, or that it was never sent. */
 export function provesNothingWritten(error: unknown): boolean {
-  return has(error, REFUSED) || isUnknownTopic(error) || isNoLeader(error) ||
-    isProducerStartFailure(error) ||
-    // A codec that the client lacks: it never came to sending.
-    named(error, "KafkaJSNotImplemented");
+  return hasProtocolError(error, WRITE_REFUSED_ERRORS) || isUnknownTopic(error) ||
+    isNoLeader(error) || isProducerStartFailure(error) ||
+    // kafkajs does not have the compression codec, so it failed before sending.
+    hasErrorNamed(error, "KafkaJSNotImplemented");
 }
 
-/** Returns true for the code of an answer with which a partition has stored nothing. */
+/** Returns true if a partition's error code in a produce response means that it stored nothing. */
 export function isRefusedCode(code: number | undefined): boolean {
   return code !== undefined && REFUSED_CODES.has(code);
 }
 
-/** Returns true when a write failed because no producer could be started. */
+/** Returns true if a write failed because the client could not start a producer. */
 export function isProducerStartFailure(error: unknown): boolean {
-  return chain(error).some((one) => one instanceof UnsentError);
+  return causeChain(error).some((cause) => cause instanceof UnsentError);
 }
 
-/** Returns true when a record may be written, although the last answer about it was a refusal. */
+/**
+ * Returns true if the record may have been stored even though the error looks like a refusal. Check
+ * this first, because {@linkcode provesNothingWritten} can be true for the same error.
+ */
 export function mayBeWrittenDespite(error: unknown): boolean {
   return error instanceof InDoubtError || isLeaderLost(error);
 }
 
-/** Returns true when the broker has refused a record because of its size. */
+/** Returns true if the broker refused a record because of its size. */
 export function isTooLarge(error: unknown): boolean {
-  return has(error, TOO_LARGE);
+  return hasProtocolError(error, TOO_LARGE_ERRORS);
 }
 
-/** Returns true when a write failed because a partition has no leader. */
+/** Returns true if a write failed because a partition has no leader. */
 export function isNoLeader(error: unknown): boolean {
-  return chain(error).some((one) => one instanceof NoLeaderError) || isLeaderLost(error);
+  return causeChain(error).some((cause) => cause instanceof NoLeaderError) || isLeaderLost(error);
 }
 
-/** Returns true when a partition lost its leader during a write, so that the record may be written. */
+/** Returns true if a partition lost its leader during a write. The record may have been stored. */
 function isLeaderLost(error: unknown): boolean {
-  return chain(error).some((one) =>
-    one instanceof NoLeaderError
-      ? one.mayBeWritten
-      // @platformatic/kafka, when the leader has gone after it was found.
-      : one.message.startsWith("Cannot get a connection: the broker is not")
+  return causeChain(error).some((cause) =>
+    cause instanceof NoLeaderError
+      ? cause.mayBeWritten
+      // @platformatic/kafka throws this if the leader disappears after the client has looked it up.
+      : cause.message.startsWith("Cannot get a connection: the broker is not")
   );
 }
 
-/** Returns true when one record may be why a whole batch was refused. */
-export function isAboutARecord(error: unknown): boolean {
-  return has(error, ABOUT_A_RECORD);
+/** Returns true if a single record may have caused the broker to refuse the whole batch. */
+export function isBadRecord(error: unknown): boolean {
+  return hasProtocolError(error, BAD_RECORD_ERRORS);
 }
 
-/** Returns true when an offset is not in a partition: deleted, or of an earlier topic of that name. */
+/**
+ * Returns true if a requested offset is not in the partition. Its records may have been deleted, or
+ * the offset may belong to an earlier topic with the same name.
+ */
 export function isOutOfRange(error: unknown): boolean {
-  return has(error, OUT_OF_RANGE);
+  return hasProtocolError(error, OUT_OF_RANGE_ERRORS);
 }
 
-/** Returns true when a commit came after the group had moved on. */
+/** Returns true if the group is rebalancing, or has rebalanced without this member. */
 export function isMovedOn(error: unknown): boolean {
-  return has(error, MOVED_ON);
+  return hasProtocolError(error, REBALANCE_ERRORS);
 }
 
-/** Something is missing that is expected soon. */
+/** A temporary failure, such as a partition with no leader. {@linkcode whenReady} retries it. */
 export class NotYetError extends ConnectionError {}
 
-/** Returns true when the broker will answer otherwise soon. */
-export function isNotYet(error: unknown): boolean {
-  return error instanceof NotYetError || has(error, NOT_YET) || isUnknownTopic(error);
+/** Returns true if the same request is likely to succeed soon. */
+export function isTemporary(error: unknown): boolean {
+  return error instanceof NotYetError || hasProtocolError(error, TEMPORARY_ERRORS) ||
+    isUnknownTopic(error);
 }
 
-/** Returns true when a topic does not exist. */
+/** Returns true if the error says that a topic does not exist. */
 export function isUnknownTopic(error: unknown): boolean {
-  return has(error, UNKNOWN_TOPIC) ||
-    // @platformatic/kafka keeps only the sentence.
-    chain(error).some(({ code, message }) =>
+  return hasProtocolError(error, UNKNOWN_TOPIC_ERRORS) ||
+    // @platformatic/kafka drops the protocol error name, and keeps only a message.
+    causeChain(error).some(({ code, message }) =>
       code === "PLT_KFK_USER" && message.startsWith("Unknown topic")
     );
 }
 
 /**
- * The error of a connection that cannot be used.
+ * Wraps a client or broker error in a `ConnectionError`, with advice for common mistakes. The
+ * result is `fatal` if a retry cannot help. A `ConnectionError` is returned unchanged.
  *
- * @param doing The action that failed, for instance `receive from 'orders'`.
- * @param error The error of the client or the broker.
+ * @param doing The action that failed, for example `receive from 'orders'`.
  */
 export function connectionError(doing: string, error: unknown): ConnectionError {
   if (error instanceof ConnectionError) return error;
-  const ofTls = tlsError(doing, error);
-  if (ofTls !== undefined) return ofTls;
-  const forbidden = chain(error).some(isForbidden);
-  const refused = forbidden ? undefined : refusedBy(error);
-  if (refused !== undefined) {
+  const handshakeError = toTlsError(doing, error);
+  if (handshakeError !== undefined) return handshakeError;
+  const lacksPermission = causeChain(error).some(isDeniedByDeno);
+  const refusingBroker = lacksPermission ? undefined : findRefusingBroker(error);
+  if (refusingBroker !== undefined) {
     return new ConnectionError(
-      `Cannot ${doing}: ${refused} refused the connection; does a broker listen there?`,
+      `Cannot ${doing}: ${refusingBroker} refused the connection; does a broker listen there?`,
       { cause: error },
     );
   }
-  const fatal = forbidden || has(error, FATAL) || chain(error).some(isRefusedLogin) ||
-    chain(error).some(({ code }) => code === "PLT_KFK_AUTHENTICATION");
-  const hint = has(error, NO_COMMON_ASSIGNER) ? ASSIGNER_HINT : "";
+  const fatal = lacksPermission || hasProtocolError(error, FATAL_ERRORS) ||
+    causeChain(error).some(isRefusedLogin) ||
+    causeChain(error).some(({ code }) => code === "PLT_KFK_AUTHENTICATION");
+  const hint = hasProtocolError(error, NO_COMMON_ASSIGNER_ERRORS) ? ASSIGNER_HINT : "";
   return new ConnectionError(`Cannot ${doing}: ${textOf(error)}${hint}`, { cause: error, fatal });
 }
 
-/** Returns true when an adapter has refused an option, which no further try can mend. */
+/** Returns true if a client adapter rejected an option, which a retry cannot fix. */
 export function isRefusedOption(error: unknown): boolean {
   return error instanceof BabelQueueError && error.code === "invalid_option";
 }
 
-/** Advice for each failure of TLS. */
+/** Advice for each kind of TLS failure. */
 const TLS_HINTS = {
   certificate:
     "the certificate is not trusted: give its authority as 'ca', or its name as 'servername', " +
@@ -221,20 +241,21 @@ const TLS_HINTS = {
   noTls: "the port does not speak TLS",
 } as const;
 
-/** Returns true when a TLS handshake has failed. */
+/** Returns true if the error comes from a failed TLS handshake. */
 export function isTlsFailure(error: unknown): boolean {
-  return chain(error).some((one) => tlsFailure(one) !== undefined);
+  return causeChain(error).some((cause) => tlsFailure(cause) !== undefined);
 }
 
-/** The error of a failed TLS handshake; undefined for every other error. */
-function tlsError(doing: string, cause: unknown): ConnectionError | undefined {
-  for (const error of chain(cause)) {
+/** Returns the `ConnectionError` for a failed TLS handshake, or undefined for any other failure. */
+function toTlsError(doing: string, cause: unknown): ConnectionError | undefined {
+  for (const error of causeChain(cause)) {
     const text = `Cannot ${doing}: ${error.message}`;
     const failure = tlsFailure(error);
     if (failure !== undefined) {
       return new ConnectionError(`${text}; ${TLS_HINTS[failure]}`, { cause, fatal: true });
     }
-    // A broker that is stopping does the same as a port without TLS.
+    // A port without TLS closes the socket during the handshake. But so does a broker that is
+    // shutting down, so this error is not fatal.
     if (error.message.includes("before secure TLS connection")) {
       return new ConnectionError(`${text}; does the port speak TLS?`, { cause });
     }
@@ -242,18 +263,24 @@ function tlsError(doing: string, cause: unknown): ConnectionError | undefined {
   return undefined;
 }
 
-/** kafkajs also reports a connection that breaks during a login as a refusal. */
+/**
+ * Returns true if the broker rejected a kafkajs login. kafkajs uses the same error class when the
+ * connection merely breaks during the login, so those cases are excluded by their message.
+ */
 function isRefusedLogin({ name, message }: ClientError): boolean {
   return name === "KafkaJSSASLAuthenticationError" &&
     !/failed: (Closed connection|Connection (error|timeout)|Not connected|Request .* timed out)/
       .test(message);
 }
 
-/** The broker that refused a connection, as an address; undefined when none did. */
-function refusedBy(error: unknown): string | undefined {
-  const all = chain(error);
-  if (!all.some(({ code }) => code === "ECONNREFUSED")) return undefined;
-  for (const { broker, message } of all) {
+/**
+ * Returns the address of the broker that refused a TCP connection, or `"the broker"` if the error
+ * does not name it. Returns undefined if no connection was refused.
+ */
+function findRefusingBroker(error: unknown): string | undefined {
+  const causes = causeChain(error);
+  if (!causes.some(({ code }) => code === "ECONNREFUSED")) return undefined;
+  for (const { broker, message } of causes) {
     if (typeof broker === "string") return broker;
     const [, address] = /\b((?:\d+\.){3}\d+:\d+)\b/.exec(message) ??
       /Connection to (\S+:\d+) failed/.exec(message) ?? [];
@@ -262,99 +289,91 @@ function refusedBy(error: unknown): string | undefined {
   return "the broker";
 }
 
-/** Deno forbids the connection, which stays so. */
-function isForbidden({ name, message }: ClientError): boolean {
+/** Returns true if Deno denied network access. The permission will not change between retries. */
+function isDeniedByDeno({ name, message }: ClientError): boolean {
   return name === "NotCapable" || message.includes("--allow-net");
 }
 
+/** The fields by which errors of the runtime and the client libraries are recognized. */
 interface ClientError {
   readonly message: string;
-  /** kafkajs: the address that it is about. */
+  /** Set by kafkajs: the address of the broker involved. */
   readonly broker?: unknown;
   readonly name?: string;
-  /** kafkajs: the name of the broker's answer. */
+  /** Set by kafkajs: the protocol error name. */
   readonly type?: string;
-  /** @platformatic/kafka: the same. */
+  /** Set by `@platformatic/kafka`: the protocol error name. */
   readonly apiId?: string;
   readonly code?: string;
 }
 
-/** An error, what caused it, and what caused that. */
-function chain(error: unknown): ClientError[] {
-  const found: ClientError[] = [];
-  let next: unknown[] = [error];
-  for (let depth = 0; depth < MAX_CAUSE_DEPTH && next.length > 0; depth++) {
-    const errors = next.filter((one) => one instanceof Error);
-    found.push(...errors as unknown as ClientError[]);
-    next = errors.flatMap((one) => [
-      (one as Error).cause,
-      ...((one as { errors?: unknown[] }).errors ?? []),
+/** Lists an error and its nested `cause` and `errors`, breadth first. Skips non-`Error` values. */
+function causeChain(error: unknown): ClientError[] {
+  const causes: ClientError[] = [];
+  let level: unknown[] = [error];
+  for (let depth = 0; depth < MAX_CAUSE_DEPTH && level.length > 0; depth++) {
+    const errors = level.filter((value) => value instanceof Error);
+    causes.push(...errors as unknown as ClientError[]);
+    level = errors.flatMap((parent) => [
+      (parent as Error).cause,
+      ...((parent as { errors?: unknown[] }).errors ?? []),
     ]);
   }
-  return found;
+  return causes;
 }
 
-function has(error: unknown, answers: ReadonlySet<string>): boolean {
-  return chain(error).some(({ type, apiId }) =>
-    answers.has(type ?? "") || answers.has(apiId ?? "")
+function hasProtocolError(error: unknown, errorNames: ReadonlySet<string>): boolean {
+  return causeChain(error).some(({ type, apiId }) =>
+    errorNames.has(type ?? "") || errorNames.has(apiId ?? "")
   );
 }
 
-function named(error: unknown, name: string): boolean {
-  return chain(error).some((one) => one.name === name);
+function hasErrorNamed(error: unknown, name: string): boolean {
+  return causeChain(error).some((cause) => cause.name === name);
 }
 
-/** Time during which a question is asked again, in milliseconds. */
-const TIMEOUT_MS = 15_000;
-/** Interval between two tries, in milliseconds. */
-const RETRY_INTERVAL_MS = 100;
+const DEFAULT_READY_TIMEOUT_MS = 15_000;
+const READY_RETRY_INTERVAL_MS = 100;
 
 /** Options of {@linkcode whenReady}. */
 export interface ReadyOptions {
-  /** In milliseconds; 15,000 when it is absent. */
+  /** How long to keep retrying. The default is 15 seconds. */
   readonly timeoutMs?: number;
-  /** Ends it. */
+  /** Stops the retries. It does not cancel a request that is in flight. */
   readonly signal?: AbortSignal;
 }
 
 /**
- * Asks again while the broker is not ready: it has just come up, a partition has a new leader,
- * or a topic is quite new.
+ * Runs `request`, and retries it while the cluster is not ready: a broker has just started, a
+ * partition is changing its leader, or a topic was just created.
  *
- * @param clock The clock.
- * @param ask The question.
- * @param options `timeoutMs`: how long; `signal`: ends it.
- * @returns The first answer.
- * @throws The last error after the timeout, and any other error at once.
+ * @throws The last temporary error after the timeout or an abort, and any other error immediately.
  */
 export async function whenReady<T>(
   clock: Clock,
-  ask: () => Promise<T>,
-  { timeoutMs = TIMEOUT_MS, signal }: ReadyOptions = {},
+  request: () => Promise<T>,
+  { timeoutMs = DEFAULT_READY_TIMEOUT_MS, signal }: ReadyOptions = {},
 ): Promise<T> {
-  const untilMs = clock.elapsed() + timeoutMs;
+  const deadlineMs = clock.elapsed() + timeoutMs;
   for (;;) {
     try {
-      return await ask();
+      return await request();
     } catch (error) {
-      if (!isNotYet(error) || clock.elapsed() >= untilMs) throw error;
-      await clock.sleep(RETRY_INTERVAL_MS, signal);
+      if (!isTemporary(error) || clock.elapsed() >= deadlineMs) throw error;
+      await clock.sleep(READY_RETRY_INTERVAL_MS, signal);
       if (signal?.aborted) throw error;
     }
   }
 }
 
-/** A partition has no leader. */
+/** A read or a write failed because its partition has no leader. */
 export class NoLeaderError extends BabelQueueError {
-  /** Read by kafkajs, which would ask again for some ten seconds. */
+  /** kafkajs reads this flag. Without it, kafkajs would keep retrying for about ten seconds. */
   readonly retriable: boolean = false;
+  /** True if the leader was lost during a write, so that the record may have been stored. */
   readonly mayBeWritten: boolean;
 
-  /**
-   * @param doing The action that failed, for instance `write to`.
-   * @param place The partition.
-   * @param mayBeWritten True when the leader was lost during the write.
-   */
+  /** @param doing The action that failed, for example `write to`. */
   constructor(doing: string, { topic, partition }: TopicPartition, mayBeWritten = false) {
     super(
       "publish_failed",
@@ -371,36 +390,38 @@ export class UnsentError extends Error {
   }
 }
 
-/** A write was refused, but an earlier try of the client, or its part for this partition, may be stored. */
+/**
+ * A write was refused, but the record may still have been stored: either by an earlier attempt of
+ * the client, or because the refusal concerned another partition in the same request.
+ */
 export class InDoubtError extends Error {
   constructor(cause: unknown) {
     super("the record may be written", { cause });
   }
 }
 
-/** Returns true when the user lacks a right. */
+/** Returns true if the Kafka user is missing an ACL. */
 export function isNotAuthorized(error: unknown): boolean {
-  return has(error, NOT_AUTHORIZED);
+  return hasProtocolError(error, AUTHORIZATION_ERRORS);
 }
 
-/** Says which right a user lacks whom the broker has refused a write; undefined after every other error. */
+/** Names the ACLs that a write needs if `error` is an authorization error. Otherwise undefined. */
 export function missingAclAdvice(error: unknown, topic: string): string | undefined {
   if (!isNotAuthorized(error)) return undefined;
   return `the user needs the right Write on the topic '${topic}', and before Kafka 2.8 IdempotentWrite on the cluster`;
 }
 
-/** How to fix a topic that does not exist. */
+/** Advice for the error message about a topic that does not exist. */
 export const CREATE_TOPIC_ADVICE: string =
   "create it, for instance with createTopics() of @bq/kafka";
 
 /** Some records of a batch were not written; the others were. */
 export class PartialWriteError extends Error {
-  /** Those that were not, and why. */
+  /** The records that were not written, each with its error. */
   readonly left: ReadonlyMap<OutgoingRecord, unknown>;
 
-  /** @param left Those that were not written, and why. */
-  constructor(left: ReadonlyMap<OutgoingRecord, unknown>) {
-    super(`${left.size} records of a batch were not written`);
-    this.left = left;
+  constructor(unwritten: ReadonlyMap<OutgoingRecord, unknown>) {
+    super(`${unwritten.size} records of a batch were not written`);
+    this.left = unwritten;
   }
 }

@@ -1,5 +1,17 @@
 /**
- * Maps messages and settlements to Kafka records, records to deliveries, and queues to topics. All is pure.
+ * Converts messages to and from Kafka records, and queue names to topic names. It does no I/O.
+ *
+ * A record's value is the message body, a JSON envelope. A record has two kinds of header:
+ *
+ * - _Contract headers_, listed in `HEADER`, have a defined meaning for this library. Most are the
+ *   _projection_ of the body: copies of envelope fields such as the URN and the attempt count.
+ * - All others are _foreign headers_, such as the user's own. They travel with the message.
+ *
+ * A queue's own topic is its _work topic_. Kafka cannot delay a record, so a retry or a delayed
+ * message goes to a _retry tier_: a topic on which every record waits for the same time. The
+ * _re-injector_ then forwards the record to the work topic.
+ *
+ * `Contract:` cites the rules in `docs/contract/`.
  *
  * @module
  */
@@ -30,52 +42,55 @@ import {
   workTopicOf,
 } from "./tiers/choose_tier.ts";
 
-/** A record that another one continues. */
+/** A received record from which a retry, a dead letter or another copy is built. */
 export type Source = Omit<OutgoingRecord, "timestampMs">;
 
-/** The place that a projection needs beside the message. */
+/** What is needed to build a record, apart from the message itself. */
 export interface Place {
   /** The work topic. */
   readonly topic: string;
-  /** The retry tiers. */
+  /** The delay of each retry tier. */
   readonly tiersMs: readonly number[];
-  /** Now, in Unix milliseconds. */
+  /** The current Unix time. */
   readonly nowMs: number;
 }
 
-/** A record in an export: every header in its order, as a text where it is UTF-8. */
-interface NativeForm {
+/** What an export saves of a record besides its body and key, so that an import can restore it. */
+interface ExportedMetadata {
+  /** Every header, in order. Values that are valid UTF-8 are saved as text. */
   readonly headers: RecordHeaders;
+  /** False for a null value, which an empty body alone could not tell from an empty value. */
   readonly hasValue: boolean;
 }
 
 const encoder = new TextEncoder();
 
 /**
- * The record of a publish. Contract: K1–K3, K6, K24, K51, K56.
+ * Builds the record that publishes a message. A new message gets its envelope's creation time as
+ * the timestamp, while copies and delayed messages get the current time.
+ * Contract: K1–K3, K6, K24, K51, K56.
  *
- * @param message The message.
- * @param source The record that it continues, where that is known.
- * @param place Its topic, the tiers and the time.
- * @throws {BabelQueueError} `unsupported` when no tier is long enough for its delay.
+ * @param source The record behind `message.from`, if this transport received it.
+ * @throws {BabelQueueError} `unsupported` if no tier is long enough for the message's delay.
  */
 export function publishRecord(
   message: Outgoing,
   source: Source | undefined,
-  place: Place,
+  context: Place,
 ): OutgoingRecord {
-  const { topic, nowMs } = place;
+  const { topic, nowMs } = context;
   const key = keyOf(message, source);
+  // An import restores the exported headers exactly.
   if (message.native !== undefined) {
-    const { headers, hasValue } = message.native as NativeForm;
-    const bytes = headers.map(([name, value]) =>
+    const { headers, hasValue } = message.native as ExportedMetadata;
+    const encodedHeaders = headers.map(([name, value]) =>
       [name, typeof value === "string" ? encoder.encode(value) : value] as const
     );
     return {
       topic,
       value: hasValue ? message.body : null,
       key,
-      headers: bytes,
+      headers: encodedHeaders,
       timestampMs: nowMs,
     };
   }
@@ -90,160 +105,173 @@ export function publishRecord(
   }
   const projection = projectionOf(message.body, message.canonical);
   const contract = projection === null ? [] : contractHeaders(projection);
-  const others = extraHeaders(message, source);
-  const headers = others.length === 0 ? contract : [...contract, ...others];
+  const foreign = mergeForeignHeaders(message, source);
+  const headers = foreign.length === 0 ? contract : [...contract, ...foreign];
   const { delayMs = 0, timer } = message;
   if (timer !== undefined) {
-    const mark = timer.copyFor === undefined ? [] : [[HEADER.copyFor, timer.copyFor] as const];
-    // With the time of its making, the retention of the topic could delete it at once.
-    return { topic, value: message.body, key, headers: [...headers, ...mark], timestampMs: nowMs };
+    // The message has waited as a timer in the companion store. It gets the current time,
+    // because with its creation time the topic's retention could delete it immediately.
+    const groupHeader = timer.copyFor === undefined
+      ? []
+      : [[HEADER.copyFor, timer.copyFor] as const];
+    return {
+      topic,
+      value: message.body,
+      key,
+      headers: [...headers, ...groupHeader],
+      timestampMs: nowMs,
+    };
   }
   if (delayMs > 0) {
-    const tier = chooseDelayTier(place.tiersMs, delayMs, topic);
+    const tier = chooseDelayTier(context.tiersMs, delayMs, topic);
     return {
       topic: retryTopic(topic, tier.number),
       value: message.body,
       key,
-      headers: [...headers, ...waiting(Math.ceil(delayMs), topic)],
+      headers: [...headers, ...tierHeaders(Math.ceil(delayMs), topic)],
       timestampMs: nowMs,
     };
   }
-  const failedIn = source && !message.everyGroup && firstHeader(source.headers, HEADER.copyFor);
-  // A redrive runs only in the group that failed. Contract: K23a.
-  if (failedIn && failedIn.startsWith(`${topic}/`)) {
-    const marked = [...headers, [HEADER.copyFor, failedIn] as const];
-    return { topic, value: message.body, key, headers: marked, timestampMs: nowMs };
+  const failedGroup = source && !message.everyGroup && firstHeader(source.headers, HEADER.copyFor);
+  // A redriven dead letter must run only in the consumer group in which it failed. So it keeps the
+  // header that names that group, provided that it returns to the same topic. Contract: K23a.
+  if (failedGroup && failedGroup.startsWith(`${topic}/`)) {
+    const withGroup = [...headers, [HEADER.copyFor, failedGroup] as const];
+    return { topic, value: message.body, key, headers: withGroup, timestampMs: nowMs };
   }
   const createdAtMs = message.from === undefined ? projection?.createdAtMs : null;
   return { topic, value: message.body, key, headers, timestampMs: timestampOf(createdAtMs, nowMs) };
 }
 
 /**
- * The record of a retry, on the tier that its count picks. Contract: K23, K51.
+ * Builds the record that retries `source`. The attempt count selects the tier, and the key stays
+ * the same. Contract: K23, K51.
  *
- * @param source The record that failed.
- * @param settlement The new body, and the count in it.
- * @param place The work topic it came from, and the tiers.
- * @throws {BabelQueueError} `unsupported` without tiers. Contract: K25.
+ * @param settlement The new body and its attempt count, which includes the failed attempt.
+ * @throws {BabelQueueError} `unsupported` if no tiers are configured. Contract: K25.
  */
 export function retryRecord(
   source: Source,
   settlement: Pick<Extract<Settlement, { kind: "retry" }>, "body" | "attempts">,
-  place: Place,
+  context: Place,
 ): OutgoingRecord {
   const { body, attempts } = settlement;
-  const tier: Tier = chooseRetryTier(place.tiersMs, attempts - 1);
-  const workTopic = firstHeader(source.headers, HEADER.originalTopic) || place.topic;
+  const tier: Tier = chooseRetryTier(context.tiersMs, attempts - 1);
+  const workTopic = firstHeader(source.headers, HEADER.originalTopic) || context.topic;
   return {
     topic: retryTopic(workTopic, tier.number),
     value: valueOf(body, source),
     key: source.key,
     headers: [
-      // The count beside the body is the one that counts, whatever the body can hold.
-      ...without(slots(body, source), HEADER.attempts),
+      // Consumers trust the header over the body, so set it even if the body cannot hold the count.
+      ...without(contractHeadersForCopy(body, source), HEADER.attempts),
       [HEADER.attempts, `${attempts}`],
-      ...foreignList(source.headers),
-      ...waiting(tier.delayMs, workTopic),
+      ...rawForeignHeaders(source.headers),
+      ...tierHeaders(tier.delayMs, workTopic),
     ],
-    timestampMs: place.nowMs,
+    timestampMs: context.nowMs,
   };
 }
 
 /**
- * The record of a message that is done with and may not be lost. A body that cannot be read, or whose
- * version is another one, keeps the slots it came with. Contract: K52–K54, G9a, G25.
+ * Builds the dead letter for `source`. If the body is _poison_ (not a valid envelope) or _gated_
+ * (of an unsupported schema version), the record keeps the contract headers that it arrived with.
+ * Contract: K52–K54, G9a, G25.
  *
- * @param source The record it is made of.
- * @param settlement The body, and why.
+ * @param settlement The dead letter's body (`record`), and the reason for it.
  * @param topic The dead-letter topic.
- * @param place The work topic.
- * @param failedIn The mark of the group. Contract: K23a.
+ * @param failedGroup The `bq-copy-for` value of the group in which it failed. Contract: K23a.
  */
 export function deadLetterRecord(
   source: Source,
   settlement: Pick<Extract<Settlement, { kind: "deadLetter" }>, "record" | "reason">,
   topic: string,
-  place: Pick<Place, "topic" | "nowMs">,
-  failedIn: string,
+  context: Pick<Place, "topic" | "nowMs">,
+  failedGroup: string,
 ): OutgoingRecord {
   const { reason, record } = settlement;
-  // Unchanged bytes stand in for a record that was too large, so they get no further header.
-  const raw = reason === "gated" || reason === "poison" || record === source.value;
-  const seen = foreignHeaders(source.headers);
-  const kept = recordHeaders(seen);
-  const dropped = Object.keys(seen).filter((name) => !Object.hasOwn(kept, name));
-  const workTopic = firstHeader(source.headers, HEADER.originalTopic) || place.topic;
-  const contract = raw
+  // If a retry or a dead letter was too large for the broker, the worker falls back to the original
+  // bytes. That record must not grow, so it gets no new headers either.
+  const keepsOriginalHeaders = reason === "gated" || reason === "poison" || record === source.value;
+  // A dead letter must not carry the replay marker header, which `recordHeaders` removes.
+  const inbound = foreignHeaders(source.headers);
+  const kept = recordHeaders(inbound);
+  const droppedNames = Object.keys(inbound).filter((name) => !Object.hasOwn(kept, name));
+  const workTopic = firstHeader(source.headers, HEADER.originalTopic) || context.topic;
+  const contract = keepsOriginalHeaders
     ? without(source.headers, HEADER.delay, HEADER.copyFor).filter(([name]) => isContract(name))
     : [
-      ...slots(settlement.record, source),
+      ...contractHeadersForCopy(settlement.record, source),
       [HEADER.originalTopic, workTopic] as const,
-      [HEADER.copyFor, failedIn] as const,
+      [HEADER.copyFor, failedGroup] as const,
     ];
   return {
     topic,
     value: valueOf(settlement.record, source),
     key: source.key,
-    headers: [...contract, ...without(foreignList(source.headers), ...dropped)],
-    timestampMs: place.nowMs,
+    headers: [...contract, ...without(rawForeignHeaders(source.headers), ...droppedNames)],
+    timestampMs: context.nowMs,
   };
 }
 
 /**
- * The record that ends a wait: the same value, key and headers on the work topic, without the two that
- * say where it waited. Contract: K40, K42, K43.
- *
- * @param source The record on the tier's topic.
- * @param nowMs Now, in Unix milliseconds.
+ * Builds the record that the re-injector writes to the work topic when `source` is due on its retry
+ * tier. It has the same value, key and headers, except for `bq-delay` and `bq-original-topic`.
+ * Contract: K40, K42, K43.
  */
 export function forwardRecord(source: Source, nowMs: number): OutgoingRecord {
   const topic = firstHeader(source.headers, HEADER.originalTopic) ||
     (workTopicOf(source.topic) ?? source.topic);
   const { value, key } = source;
-  return { topic, value, key, headers: withoutWait(source.headers), timestampMs: nowMs };
+  return { topic, value, key, headers: withoutTierHeaders(source.headers), timestampMs: nowMs };
 }
 
+/** Returns the message's own key. If none was given, a copy inherits the key of its source. */
 function keyOf({ key, from }: Outgoing, source: Source | undefined): Uint8Array | null {
   if (key === undefined) return from === undefined ? null : source?.key ?? null;
   return typeof key === "string" ? encoder.encode(key) : key;
 }
 
-/** A record without a value stays one, wherever it goes. */
+/** A null value is delivered as an empty body. This turns that body back into null for a copy. */
 function valueOf(body: Uint8Array, source: Source): Uint8Array | null {
   return source.value === null && body.length === 0 ? null : body;
 }
 
-/** Foreign headers: the message's own over those that came, which keep their bytes and their repeats. */
-function extraHeaders(message: Outgoing, source: Source | undefined): RecordHeaders {
-  const own = message.headers ?? {};
+/**
+ * Returns the foreign headers to publish. The source's headers keep their exact bytes and their
+ * duplicates. A header of the message replaces those of that name, or removes them if it is empty.
+ */
+function mergeForeignHeaders(message: Outgoing, source: Source | undefined): RecordHeaders {
+  const overrides = message.headers ?? {};
   if (source === undefined) {
-    const all = outgoingHeaders(message);
-    return all === undefined ? [] : headersOf(all).filter(([name]) => !isContract(name));
+    const headers = outgoingHeaders(message);
+    return headers === undefined ? [] : headersOf(headers).filter(([name]) => !isContract(name));
   }
   return [
-    ...without(foreignList(source.headers), ...Object.keys(own)),
-    ...headersOf(own).filter(([name]) => !isContract(name) && own[name] !== ""),
+    ...without(rawForeignHeaders(source.headers), ...Object.keys(overrides)),
+    ...headersOf(overrides).filter(([name]) => !isContract(name) && overrides[name] !== ""),
   ];
 }
 
-/** The slots of a body; those that came with it when it cannot be read. */
-function slots(body: Uint8Array, source: Source): RecordHeaders {
+/** Returns the contract headers for `body`, or the source's if `body` cannot be decoded. */
+function contractHeadersForCopy(body: Uint8Array, source: Source): RecordHeaders {
   const projection = projectionOf(body);
   if (projection !== null) return contractHeaders(projection);
-  return withoutWait(source.headers).filter(([name]) => isContract(name));
+  return withoutTierHeaders(source.headers).filter(([name]) => isContract(name));
 }
 
-function waiting(delayMs: number, workTopic: string): RecordHeaders {
+function tierHeaders(delayMs: number, workTopic: string): RecordHeaders {
   return headersOf({ [HEADER.delay]: `${delayMs}`, [HEADER.originalTopic]: workTopic });
 }
 
 function timestampOf(createdAtMs: number | null | undefined, nowMs: number): number {
-  const usable = createdAtMs != null && Number.isSafeInteger(createdAtMs) && createdAtMs >= 0;
-  return usable ? createdAtMs : nowMs;
+  const isValid = createdAtMs != null && Number.isSafeInteger(createdAtMs) && createdAtMs >= 0;
+  return isValid ? createdAtMs : nowMs;
 }
 
-/** Names of the contract's headers on a record. Contract: K1, K23. */
+/** The names of the contract headers. Contract: K1, K23. */
 export const HEADER = {
+  /** The message's URN. */
   job: "bq-job",
   traceId: "bq-trace-id",
   messageId: "bq-message-id",
@@ -252,28 +280,29 @@ export const HEADER = {
   attempts: "bq-attempts",
   delay: "bq-delay",
   originalTopic: "bq-original-topic",
+  /** `<topic>/<group>`: the only consumer group on that topic that should handle the record. */
   copyFor: "bq-copy-for",
 } as const;
 
-const CONTRACT: ReadonlySet<string> = new Set(Object.values(HEADER));
-/** Headers that say where a record waits, and end with its wait. */
-const WAIT: ReadonlySet<string> = new Set([HEADER.delay, HEADER.originalTopic]);
+const CONTRACT_HEADERS: ReadonlySet<string> = new Set(Object.values(HEADER));
+/** Headers that describe a record's wait on a retry tier. They are removed when it is forwarded. */
+const TIER_HEADERS: ReadonlySet<string> = new Set([HEADER.delay, HEADER.originalTopic]);
 
 const decoder = new TextDecoder("utf-8", { ignoreBOM: true });
 
-/** The text of a header's value; bytes that are no UTF-8 become U+FFFD. */
+/** Decodes a header value. Bytes that are not valid UTF-8 become U+FFFD. */
 function headerText(value: Uint8Array | string): string {
   if (typeof value === "string") return value;
-  // The version and the count of nearly every record.
+  // Fast path: on nearly every record, the schema version and the attempt count are one digit.
   return value.length === 1 && value[0]! < 128
     ? String.fromCharCode(value[0]!)
     : decoder.decode(value);
 }
 
 /**
- * The value of the first header with that name, as text. Contract: K4.
+ * Returns a header's value as text. If the name is repeated, the first value wins. Contract: K4.
  *
- * @returns Null when it has no value, undefined when there is none.
+ * @returns Null if the header has no value, and undefined if there is no such header.
  */
 export function firstHeader(headers: RecordHeaders, name: string): string | null | undefined {
   for (const header of headers) {
@@ -282,49 +311,51 @@ export function firstHeader(headers: RecordHeaders, name: string): string | null
   return undefined;
 }
 
-/** The headers that a consumer sees: the first of each foreign header, as text. */
+/** Returns the headers that a handler sees: the first value of each foreign header, as text. */
 export function foreignHeaders(headers: RecordHeaders): HeaderCarrier {
-  if (headers.every((header) => CONTRACT.has(header[0]))) return NO_HEADERS;
+  if (headers.every((header) => CONTRACT_HEADERS.has(header[0]))) return NO_HEADERS;
   const foreign = Object.create(null) as Record<string, string>;
-  let silent: Set<string> | undefined;
+  let emptyNames: Set<string> | undefined;
   for (const [name, value] of headers) {
-    if (name === "" || CONTRACT.has(name) || name in foreign || silent?.has(name)) continue;
+    if (name === "" || CONTRACT_HEADERS.has(name) || name in foreign || emptyNames?.has(name)) {
+      continue;
+    }
     const text = value === null ? "" : headerText(value);
     if (text !== "") foreign[name] = text;
-    // The first one counts, also when there is nothing in it. Contract: K4.
-    else (silent ??= new Set()).add(name);
+    // An empty header is omitted, but still hides later headers of the same name. Contract: K4.
+    else (emptyNames ??= new Set()).add(name);
   }
   return Object.freeze(foreign);
 }
 
-/** Returns true when a header is one of the contract's. */
+/** Returns true if `name` is the name of a contract header. */
 export function isContract(name: string): boolean {
-  return CONTRACT.has(name);
+  return CONTRACT_HEADERS.has(name);
 }
 
-/** Every foreign header exactly as it came, repeated ones included. */
-export function foreignList(headers: RecordHeaders): RecordHeaders {
-  return headers.filter(([name]) => !CONTRACT.has(name));
+/** Returns the foreign headers exactly as they were received, including duplicates. */
+export function rawForeignHeaders(headers: RecordHeaders): RecordHeaders {
+  return headers.filter(([name]) => !CONTRACT_HEADERS.has(name));
 }
 
-/** Every header but those that end with a record's wait. Contract: K40. */
-export function withoutWait(headers: RecordHeaders): RecordHeaders {
-  return headers.filter(([name]) => !WAIT.has(name));
+/** Removes the headers that a record has only while it waits on a retry tier. Contract: K40. */
+export function withoutTierHeaders(headers: RecordHeaders): RecordHeaders {
+  return headers.filter(([name]) => !TIER_HEADERS.has(name));
 }
 
-/** Every header but some. */
+/** Removes every header that has one of the given names. */
 export function without(headers: RecordHeaders, ...names: readonly string[]): RecordHeaders {
   return headers.filter(([name]) => !names.includes(name));
 }
 
-/** Headers of a map. */
 export function headersOf(map: Readonly<Record<string, string>>): RecordHeaders {
   return Object.entries(map);
 }
 
 /**
- * The headers that repeat the body. A version that no reader knows gets no slot: readers validate such a
- * body by its own text, and not by a slot that came from it. Contract: K1, G4.
+ * Returns the headers that copy the envelope's fields, leaving out empty optional fields. The
+ * schema version is written only if it is 1. Readers then validate any other version from the body
+ * itself, not from a header that was derived from it. Contract: K1, G4.
  */
 export function contractHeaders(projection: Projection): [string, string][] {
   const { urn, traceId, messageId, schemaVersion, lang, attempts } = projection;
@@ -337,21 +368,18 @@ export function contractHeaders(projection: Projection): [string, string][] {
   return headers;
 }
 
-const EMPTY = new Uint8Array(0);
+const EMPTY_BODY = new Uint8Array(0);
 
 /**
- * A record as the worker sees it. A record without a value is an empty body, which is poison.
- * Contract: K4, K5, K12, K13.
- *
- * @param queue Name of the queue.
- * @param record The record.
+ * Converts a received record to a delivery for the worker. A record without a value gets an empty
+ * body, and is treated as poison (not a valid envelope). Contract: K4, K5, K12, K13.
  */
 export function deliveryOf(queue: string, record: IncomingRecord): Delivery {
   const { value, headers } = record;
   const version = firstHeader(headers, HEADER.schemaVersion);
   return {
     queue,
-    body: value ?? EMPTY,
+    body: value ?? EMPTY_BODY,
     headers: foreignHeaders(headers),
     counting: kafkaCounting(firstHeader(headers, HEADER.attempts)),
     ...(version == null ? {} : { schemaVersion: version }),
@@ -360,58 +388,56 @@ export function deliveryOf(queue: string, record: IncomingRecord): Delivery {
 }
 
 /**
- * Reads the `bq-attempts` header of a Kafka record, which stands in for the body's count even when it
- * is lower. Contract: K5, K12.
+ * Parses the `bq-attempts` header. A valid count replaces the count in the body, even if it is
+ * lower. Contract: K5, K12.
  *
- * @param header The header's value as it came, bytes or text.
- * @returns The count; nothing when it is not a decimal integer. A negative one is 0.
+ * @param header The header's value as received, in bytes or as text.
+ * @returns The count, or `{}` if the value is not a decimal integer. A negative count becomes 0.
  */
 export function kafkaCounting(header: unknown): Counting {
-  const count = readCount(isBytes(header) ? ascii(header) : header);
+  const count = readCount(isBytes(header) ? decodeCountText(header) : header);
   return count === null ? {} : { replaces: count };
 }
 
-/** Text of a short header; anything outside ASCII becomes a character that is no digit. */
-function ascii(bytes: Uint8Array): string {
+/** Decodes a count byte by byte. Non-ASCII bytes never become digits. Long input becomes "". */
+function decodeCountText(bytes: Uint8Array): string {
   return bytes.length > 64 ? "" : String.fromCharCode(...bytes);
 }
 
-/** Most characters of a topic's name. */
+/** The maximum length of a Kafka topic name. */
 export const MAX_NAME: number = 249;
-const NAME_RULE =
+const TOPIC_NAME_RULE =
   `the name of a Kafka topic has 1 to ${MAX_NAME} characters, each of a-z, A-Z, 0-9, '.', '_' and ` +
   "'-', and is not '.' or '..'";
 
 /**
- * Name of a queue's topic. Contract: K3.
+ * Returns a queue's topic name, which is the prefix followed by the queue's name. Contract: K3.
  *
- * @param prefix Text before the name of every queue.
- * @param queue Name of the queue.
- * @throws {BabelQueueError} `invalid_option` when no topic can have that name.
+ * @throws {BabelQueueError} `invalid_option` if that is not a valid topic name.
  */
 export function topicOf(prefix: string, queue: string): string {
   const topic = prefix + queue;
   if (queue !== "" && isTopicName(topic)) return topic;
-  const slip = slipOf(topic);
+  // Describes a stray quote, space or invisible character in the name, if there is one.
+  const strayCharacter = slipOf(topic);
   throw new BabelQueueError(
     "invalid_option",
     `Cannot use queue '${queue}'${prefix === "" ? "" : ` with the prefix '${prefix}'`}: ${
-      slip === undefined ? "" : `it ${slip}; `
-    }${NAME_RULE}`,
+      strayCharacter === undefined ? "" : `it ${strayCharacter}; `
+    }${TOPIC_NAME_RULE}`,
   );
 }
 
 /**
- * The name of a topic that belongs to a queue's, such as a tier's.
+ * Validates and returns a topic name that is derived from a queue's topic, such as that of a retry
+ * tier. The suffix can make a valid name too long. `queue` is used only in the error message.
  *
- * @param queue Name of the queue, for the message.
- * @param topic The name.
- * @throws {BabelQueueError} `invalid_option` when no topic can have that name.
+ * @throws {BabelQueueError} `invalid_option` if `topic` is not a valid topic name.
  */
 export function relatedTopic(queue: string, topic: string): string {
   if (isTopicName(topic)) return topic;
   const text = `Cannot use queue '${queue}', whose topic '${topic}' has ${topic.length} characters`;
-  throw new BabelQueueError("invalid_option", `${text}: ${NAME_RULE}`);
+  throw new BabelQueueError("invalid_option", `${text}: ${TOPIC_NAME_RULE}`);
 }
 
 function isTopicName(topic: string): boolean {
@@ -419,17 +445,17 @@ function isTopicName(topic: string): boolean {
     /^[a-zA-Z0-9._-]+$/.test(topic);
 }
 
-/** Returns what Kafka stores beside value and key. */
+/** Gives tools access to a record's raw metadata, so that an export can save it. */
 export function originalOf({ headers, value }: IncomingRecord): Original {
   return {
-    native: (): NativeForm => ({
-      headers: headers.map(([name, one]) => [name, textOrBytes(one)]),
+    native: (): ExportedMetadata => ({
+      headers: headers.map(([name, headerValue]) => [name, decodeIfUtf8(headerValue)]),
       hasValue: value !== null,
     }),
   };
 }
 
-function textOrBytes(value: RecordHeaders[number][1]): RecordHeaders[number][1] {
+function decodeIfUtf8(value: RecordHeaders[number][1]): RecordHeaders[number][1] {
   if (!isBytes(value)) return value;
   try {
     return new TextDecoder("utf-8", { fatal: true, ignoreBOM: true }).decode(value);

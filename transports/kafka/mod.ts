@@ -1,5 +1,7 @@
 /**
- * Kafka for BabelQueue: commits after the handler, retry tiers, and their re-injector.
+ * The Apache Kafka transport for BabelQueue. A worker commits a record's offset only after its
+ * handler has finished. Retries and delayed messages wait on _retry tiers_, which are topics with a
+ * fixed delay each, until a _re-injector_ moves them back to the queue's topic.
  *
  * @example A producer
  * ```ts ignore

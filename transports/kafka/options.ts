@@ -1,5 +1,9 @@
 /**
- * Options of the Kafka transport, and what of them a URL can say.
+ * Declares the options of the Kafka transport, validates them, and fills in their defaults. It also
+ * parses the `kafka://` URL.
+ *
+ * Kafka cannot delay a record, so retries and delayed messages wait on _retry tiers_: topics with a
+ * fixed delay each. A _re-injector_ moves them back to the queue's topic when they are due.
  *
  * @module
  */
@@ -29,27 +33,27 @@ import type { KafkajsLike } from "./clients/kafkajs/types.ts";
 import { type Compression, COMPRESSIONS, HAS_ZSTD } from "./records/codecs.ts";
 import { checkTiers } from "./tiers/choose_tier.ts";
 
-/** A SASL mechanism that works with a user and a password, or with a token as the password. */
+/** A SASL mechanism that takes a username and a password, or a token in place of the password. */
 export type SaslMechanism = "plain" | "scram-sha-256" | "scram-sha-512" | "oauthbearer";
 
-/** Settings of a member of a consumer group; all times in milliseconds. */
+/** Settings for membership in a consumer group. All times are in milliseconds. */
 export interface GroupOptions {
   /**
-   * Time without a heartbeat after which other members get the partitions. Handlers may run
-   * longer: heartbeats continue meanwhile.
+   * How long a member may go without a heartbeat before other members get its partitions. Handlers
+   * may run for longer than this, because heartbeats continue while they run.
    *
    * @default {30000}
    */
   readonly sessionTimeoutMs?: number;
   /**
-   * Time that the broker gives the members to join again when a member joins or leaves. With
+   * How long the broker waits for the members to rejoin when a member joins or leaves. With
    * `platformaticClient` it must be at least `sessionTimeoutMs`.
    *
    * @default {60000}
    */
   readonly rebalanceTimeoutMs?: number;
   /**
-   * Interval of the heartbeats. It also decides how soon this member notices a new member.
+   * The interval between heartbeats. It also determines how soon a member notices a rebalance.
    *
    * @default {3000}
    */
@@ -70,59 +74,60 @@ export interface GroupOptions {
   readonly maxBytesPerPartition?: number;
 }
 
-/** The brokers and the retry tiers. The transport and the re-injector take the same options. */
+/** The options that the transport and a standalone re-injector have in common. */
 export interface BrokerOptions extends GroupOptions {
   /**
-   * URL of the brokers: `kafka://host:port,host:port`. A user and a password in it are sent by
-   * SASL. `?ssl=true` turns TLS on. Set other connection options in `clientOptions`.
+   * The brokers' URL: `kafka://host:port,host:port`. A username and password in the URL are sent
+   * with SASL. `?ssl=true` turns TLS on. Set other connection options in `clientOptions`.
    *
    * @default {"kafka://localhost:9092"}
    */
-  // Contract: K60.
+  // The contract fixes the URL's form and its default. Contract: K60.
   readonly url?: string;
   /**
-   * An existing client: a `Kafka` of kafkajs, or the result of `platformaticClient()`. You own a
-   * `Kafka`; the transport closes only the producers and consumers that it made. A client from
-   * `kafkajsClient()` or `platformaticClient()` closes with the last transport or re-injector that
-   * uses it.
+   * An existing client: a kafkajs `Kafka`, or the result of `kafkajsClient()` or
+   * `platformaticClient()`. You keep ownership of a `Kafka`, and the transport closes only the
+   * producers and consumers that it created. The other two are closed with the last transport or
+   * re-injector that uses them.
    *
    * @default {undefined}
    */
   readonly client?: KafkaClientLike;
   /**
-   * User and password, or a function that returns them before every login: for rotated passwords
-   * and for tokens that expire. The client logs in on each of its sockets, so cache the result if
-   * it is expensive. While the function fails, its last result is used. It overrides a login in the
-   * URL, with the warning `setting`.
+   * A username and password, or a function that returns them before every login. Use a function for
+   * rotated passwords and expiring tokens. The client logs in on each of its sockets, so cache the
+   * result if it is expensive. If the function fails, its last result is used. This option
+   * overrides a login in the URL, and the transport then emits a `setting` warning.
    *
    * @default {undefined}
    */
   readonly credentials?: CredentialsOption;
   /**
-   * The mechanism for `credentials` or for the user of the URL. `oauthbearer` sends the password as the token.
+   * The SASL mechanism for `credentials`, or for the login in the URL. `oauthbearer` sends the
+   * password as the token.
    *
    * @default {"plain"}
    */
   readonly saslMechanism?: SaslMechanism;
   /**
-   * More options for the kafkajs client that the transport creates.
+   * Additional options for the kafkajs client that the transport creates.
    *
    * @default {{}}
    */
   readonly clientOptions?: KafkaClientOptions;
   /**
-   * More options for the client that the transport creates. Its `sasl` replaces a user of the URL.
-   * It has no effect together with `client`.
+   * Additional options for the client that the transport creates. Its `sasl` overrides a login in
+   * the URL. This option is ignored if `client` is set.
    *
    * @deprecated Use `clientOptions`.
    */
   readonly connection?: { readonly [option: string]: unknown };
   /**
-   * Prefix of every topic name.
+   * A prefix for every topic name.
    *
    * @default {""}
    */
-  // Contract: K3.
+  // A queue's topic is the prefix followed by the queue's name. Contract: K3.
   readonly prefix?: string;
   /**
    * The delay of each retry tier `<topic>.retry.<n>`, in milliseconds. Without tiers nothing can be
@@ -131,18 +136,20 @@ export interface BrokerOptions extends GroupOptions {
    *
    * @default {[]}
    */
-  // Contract: K20, K21, K25.
+  // Tiers are numbered from 1, never sorted, and required for a retry. Contract: K20, K21, K25.
   readonly retryTiersMs?: readonly number[];
   /**
-   * The group of the re-injectors; all must use the same group, or each one forwards every record.
+   * The consumer group of the re-injectors, which move due records from the retry tiers back to the
+   * queue. All re-injectors must use the same group, or else each one forwards every record.
    *
    * @default {"babelqueue-retry-reinject"}
    */
-  // Contract: K46.
+  // The default is the same as in the Python SDK, so that both share the work. Contract: K46.
   readonly reinjectGroupId?: string;
   /**
-   * Compression of written records. Received records are always decompressed. Without it the client
-   * writes uncompressed records, and the topic's `compression.type` decides how they are stored.
+   * The codec for compressing written records. Without it, the client writes uncompressed records,
+   * and the topic's `compression.type` decides how they are stored. Received records are always
+   * decompressed.
    *
    * @default {undefined}
    */
@@ -156,57 +163,57 @@ export interface KafkaOptions extends BrokerOptions {
    *
    * @default {"babelqueue"}
    */
-  // Contract: K10.
+  // The contract fixes the default group. Contract: K10.
   readonly groupId?: string;
   /**
-   * When a worker commits offsets. With `background` the next record does not wait: one commit is
-   * in flight at a time, and it covers all settled records. After a crash, the records that were
-   * settled during that commit are redelivered, at most 1,000 per partition. With `each`, every
-   * record waits until the one before it is committed.
+   * When a worker commits offsets. With `background`, the next record does not wait for the commit.
+   * One commit is in flight at a time, and covers all records settled so far. After a crash, the
+   * records that were settled during that commit are redelivered, at most 1,000 per partition. With
+   * `each`, every record waits until the previous record is committed.
    *
    * @default {"background"}
    */
-  // Contract: K10.
+  // In either mode, an offset is committed only after its record is handled. Contract: K10.
   readonly commit?: "background" | "each";
   /**
    * The scope of ordering: a worker handles the records of one `partition`, or of one `key`, one at
-   * a time and in order. With `key`, up to `concurrency` handlers run however many partitions there
-   * are, and records without a key have no order.
+   * a time and in order. With `key`, up to `concurrency` handlers run regardless of the number of
+   * partitions, and records without a key are not ordered.
    *
    * @default {"partition"}
    */
-  // Contract: K11.
+  // In either mode, no commit passes an unsettled record. Contract: K11.
   readonly order?: "partition" | "key";
   /**
    * Runs the re-injector for a queue's retry tiers in this process while the worker consumes the
-   * queue. With false you must run one elsewhere: the worker checks for it every
-   * `sessionTimeoutMs`, and warns (`noReinjector`) if it finds none.
+   * queue. If false, you must run a re-injector elsewhere. The worker then checks for one every
+   * `sessionTimeoutMs`, and emits a `noReinjector` warning if it finds none.
    *
    * @default {"true when there are retry tiers"}
    */
   readonly reinject?: boolean;
 }
 
-/** Options of the broker with every default filled in. */
+/** {@linkcode BrokerOptions} with the URL parsed and every default filled in. */
 export interface ResolvedBroker extends Required<GroupOptions> {
   readonly client: KafkaClientLike | undefined;
-  /** Options of kafkajs. */
+  /** The options for kafkajs: the URL's brokers and `ssl`, overridden by the user's options. */
   readonly clientOptions: KafkaClientOptions;
-  /** Those of the option or of the URL. */
+  /** The `credentials` option, or else the login from the URL. */
   readonly credentials: CredentialsOption | undefined;
-  /** The login of the URL, where the option `credentials` takes its place. */
+  /** The login from the URL, if the `credentials` option overrides it. Kept for a warning. */
   readonly unusedLogin: Credentials | undefined;
-  /** The warning about a setting of TLS that has no effect. */
+  /** The text of a warning about an ineffective TLS setting, if there is one. */
   readonly tlsWarning: string | undefined;
   readonly saslMechanism: SaslMechanism;
   readonly prefix: string;
   readonly tiersMs: readonly number[];
   readonly reinjectGroupId: string;
-  /** Options of every write. */
+  /** The options that are passed to the client with every write. */
   readonly writeOptions: WriteOptions;
 }
 
-/** Options with every default filled in. */
+/** {@linkcode KafkaOptions} with the URL parsed and every default filled in. */
 export interface ResolvedOptions extends ResolvedBroker {
   readonly groupId: string;
   readonly commit: "background" | "each";
@@ -214,37 +221,38 @@ export interface ResolvedOptions extends ResolvedBroker {
   readonly reinject: boolean;
 }
 
-const compressions = oneOf(...Object.keys(COMPRESSIONS));
-const compression: OptionCheck = (name, value) => {
-  compressions(name, value);
+const checkCodecName = oneOf(...Object.keys(COMPRESSIONS));
+const checkCompression: OptionCheck = (name, value) => {
+  checkCodecName(name, value);
   if (value === "zstd" && !HAS_ZSTD) {
     refuseOption(name, value, "another one here: Node has zstd from 22.15 on");
   }
 };
-const object: OptionCheck = (name, value) => {
+const checkObject: OptionCheck = (name, value) => {
   if (typeof value !== "object" || value === null) refuseOption(name, value, "an object");
 };
 
-/** The options that a URL can name, beside `ssl`. */
+/** Maps each key of the URL's query to the option that it sets. `readUrl` handles the key `ssl`. */
 export const URL_KEYS: UrlKeys<KafkaOptions> = {
   sasl: (mechanism) => ({ saslMechanism: mechanism as "plain" }),
   group: (groupId) => ({ groupId }),
   prefix: (prefix) => ({ prefix }),
+  // `Number("")` is 0, so an empty item is turned into NaN instead. Validation then rejects it.
   tiers: (list) => ({ retryTiersMs: list.split(",").map((ms) => Number(ms || NaN)) }),
   reinject_group: (reinjectGroupId) => ({ reinjectGroupId }),
 };
 
-/** One check for each option. */
+/** The validator of each option. The deprecated `connection` is translated before validation. */
 export const CHECKS: Record<Exclude<keyof KafkaOptions, "connection">, OptionCheck> = {
   url: text,
-  client: object,
-  clientOptions: object,
+  client: checkObject,
+  clientOptions: checkObject,
   credentials: (_name, value) => void checkCredentials(value as CredentialsOption),
   saslMechanism: oneOf("plain", "scram-sha-256", "scram-sha-512", "oauthbearer"),
   prefix: namePart,
   retryTiersMs: checkTiers,
   reinjectGroupId: plainName,
-  compression,
+  compression: checkCompression,
   sessionTimeoutMs: duration(1),
   rebalanceTimeoutMs: duration(1),
   heartbeatIntervalMs: duration(1),
@@ -257,16 +265,17 @@ export const CHECKS: Record<Exclude<keyof KafkaOptions, "connection">, OptionChe
 };
 
 /**
- * Checks the options and fills in the defaults.
+ * Validates the options and fills in the defaults.
  *
- * @throws {BabelQueueError} `invalid_option`, naming option, value and bound.
+ * @throws {BabelQueueError} `invalid_option`, naming the option, its value and what is allowed.
  */
-export function resolveOptions(given: KafkaOptions): ResolvedOptions {
-  // A client may have no member of its own, and would then pass as the default options.
-  if ("consumer" in Object(given)) {
-    refuseOption("options", given, "a URL or options; give a client as { client }");
+export function resolveOptions(userOptions: KafkaOptions): ResolvedOptions {
+  // Catches `kafka(client)`, written for `kafka({ client })`. A client may have no own properties,
+  // so it would otherwise pass validation as an empty options object.
+  if ("consumer" in Object(userOptions)) {
+    refuseOption("options", userOptions, "a URL or options; give a client as { client }");
   }
-  const options = checkOptions(given, CHECKS);
+  const options = checkOptions(userOptions, CHECKS);
   const hasTiers = (options.retryTiersMs ?? []).length > 0;
   const { groupId = "babelqueue", reinject = hasTiers } = options;
   if (reinject && !hasTiers) {
@@ -286,7 +295,7 @@ export function resolveOptions(given: KafkaOptions): ResolvedOptions {
   return { ...resolveBroker(options), groupId, commit, order, reinject };
 }
 
-/** Fills in the defaults of options that were checked. */
+/** Takes individually validated options, rejects conflicts between them, and fills in defaults. */
 export function resolveBroker(options: BrokerOptions): ResolvedBroker {
   for (const name of ["url", "credentials", "saslMechanism", "clientOptions"] as const) {
     if (options[name] === undefined || options.client === undefined) continue;
@@ -306,7 +315,7 @@ export function resolveBroker(options: BrokerOptions): ResolvedBroker {
   }
   const { maxWaitMs = 500 } = options;
   if (maxWaitMs + heartbeatIntervalMs >= sessionTimeoutMs) {
-    // Between two heartbeats there can be a whole wait.
+    // A fetch can delay the next heartbeat by its full wait, so both must fit within the session.
     refuseOption(
       "maxWaitMs",
       maxWaitMs,
@@ -332,27 +341,31 @@ export function resolveBroker(options: BrokerOptions): ResolvedBroker {
   };
 }
 
-/** A program with such a setting may work on a plain port, so it is neither applied nor refused. */
+/**
+ * Returns a warning if `clientOptions` disables the TLS that the URL asks for, or sets `tls` where
+ * kafkajs expects `ssl`. Such a program may be running successfully against a plaintext port, so
+ * the transport neither turns TLS on nor rejects the options.
+ */
 function tlsWarningOf(
-  inUrl: KafkaClientOptions,
-  given: KafkaClientOptions | undefined,
+  fromUrl: KafkaClientOptions,
+  clientOptions: KafkaClientOptions | undefined,
 ): string | undefined {
-  const { ssl, tls }: KafkaClientOptions & { tls?: unknown } = { ...inUrl, ...given };
-  if (inUrl.ssl && !ssl) {
+  const { ssl, tls }: KafkaClientOptions & { tls?: unknown } = { ...fromUrl, ...clientOptions };
+  if (fromUrl.ssl && !ssl) {
     return "the connection has no TLS, because 'clientOptions.ssl' turns off that of the URL, " +
       "even when it is undefined: leave the option out, or set it to true";
   }
-  const repeatsSsl = tls === ssl || (tls === true && Boolean(ssl));
-  if (!tls || repeatsSsl) return undefined;
+  const agreesWithSsl = tls === ssl || (tls === true && Boolean(ssl));
+  if (!tls || agreesWithSsl) return undefined;
   return "'clientOptions.tls' has no effect: the option for TLS is 'clientOptions.ssl'";
 }
 
-/** The one login that the options give. */
+/** Returns `credentials`, or else the URL's login. Throws if the other SASL options conflict. */
 function credentialsOf(
   { credentials, clientOptions, saslMechanism }: BrokerOptions,
-  inUrl: Credentials | undefined,
+  urlLogin: Credentials | undefined,
 ): CredentialsOption | undefined {
-  const login = credentials ?? inUrl;
+  const login = credentials ?? urlLogin;
   if (login !== undefined && clientOptions?.sasl !== undefined) {
     throw new BabelQueueError(
       "invalid_option",
@@ -370,9 +383,9 @@ function credentialsOf(
   return login;
 }
 
-/** The brokers, TLS and the login of a URL. */
-function readUrl(text: string): KafkaClientOptions & { readonly login?: Credentials } {
-  const { username, password = "", hosts, path = "", query } = readBrokerUrl(text, {
+/** Parses the brokers, the `ssl` switch and the login from a URL. */
+function readUrl(url: string): KafkaClientOptions & { readonly login?: Credentials } {
+  const { username, password = "", hosts, path = "", query } = readBrokerUrl(url, {
     form: "kafka://user:password@host:port,host:port",
     schemes: ["kafka"],
     manyHosts: true,
@@ -384,20 +397,21 @@ function readUrl(text: string): KafkaClientOptions & { readonly login?: Credenti
         "without a path; the queue is an option of BabelQueue",
     );
   }
+  // `ssl` is the only key left in the query, because `URL_KEYS` has turned the others into options.
   for (const [, value] of query) {
     if (readSwitch(value) === undefined) {
       refuseOption("url ssl", value, "one of 1, true, yes, on, 0, false, no, off");
     }
   }
   return {
-    brokers: hosts.map(brokerOf),
+    brokers: hosts.map(formatBroker),
     ...(readSwitch(query.get("ssl") ?? "") ? { ssl: true } : {}),
     ...(username === undefined ? {} : { login: { username, password } }),
   };
 }
 
-/** `host` or `host:port`; kafkajs cannot read the address of an IPv6 host. */
-function brokerOf({ host, port = 9_092 }: BrokerHost): string {
+/** Formats a broker as `host:port`. Rejects an IPv6 address, because kafkajs cannot parse it. */
+function formatBroker({ host, port = 9_092 }: BrokerHost): string {
   if (host !== "" && !host.includes(":")) return `${host}:${port}`;
   return refuseOption(
     "url",
@@ -406,35 +420,36 @@ function brokerOf({ host, port = 9_092 }: BrokerHost): string {
   );
 }
 
-/** A client that `kafka({ client })` takes. */
+/** The clients that `kafka({ client })` accepts. */
 export type KafkaClientLike = KafkaClient | KafkajsLike;
 
 /** Options of {@linkcode topicsFor}. */
 export interface TopicOptions extends TopicSize {
   /**
-   * The retry tiers.
+   * The delay of each retry tier, in milliseconds.
    *
    * @default {[]}
    */
   readonly retryTiersMs?: readonly number[];
   /**
-   * Prefix of every topic name.
+   * A prefix for every topic name.
    *
    * @default {""}
    */
   readonly prefix?: string;
 }
 
-/** The size of new topics; without it, the defaults of the broker. */
+/** The size of new topics. The broker's default applies to any value that is absent. */
 export interface TopicSize {
   /**
-   * Partitions of each topic. Without `order: "key"`, this limits the concurrent handlers of a queue, over all workers.
+   * The number of partitions of each topic. Unless you set `order: "key"`, this also limits how
+   * many of a queue's handlers can run concurrently, across all workers.
    *
    * @default {undefined}
    */
   readonly partitions?: number;
   /**
-   * Replicas of each topic.
+   * The replication factor of each topic.
    *
    * @default {undefined}
    */

@@ -1,5 +1,6 @@
 /**
- * Settlement on Apache Kafka as data, with and without retry tiers.
+ * Kafka's _settlement policy_: the data that tells the worker how messages are retried, requeued
+ * and dead-lettered on this broker. `SettlementPolicy` documents each field.
  *
  * @module
  */
@@ -13,22 +14,22 @@ import { chooseRetryTier } from "./tiers/choose_tier.ts";
  * @internal Exported for the packages of this library.
  */
 export interface KafkaPolicyOptions {
-  /** True when retry tiers are configured. */
+  /** True if retry tiers, the topics on which retries wait for a fixed delay, are configured. */
   readonly tiers: boolean;
-  /** Their delays in milliseconds, as reported in events. */
+  /** The delay of each tier, which events report as the delay of a retry. */
   readonly tiersMs?: readonly number[];
 }
 
 /**
- * Returns the settlement policy of Kafka. A retry is a record on a retry tier. Without tiers
- * nothing can be retried: the record stays uncommitted and blocks its partition, which is rewound
- * after a pause.
+ * Returns Kafka's settlement policy. A retry is written as a new record to a retry tier. Without
+ * tiers nothing can be retried: the failed record stays uncommitted and blocks its partition, and
+ * is delivered again after a pause.
  *
  * @param options `tiers`: whether retry tiers are configured.
  * @returns The frozen policy.
  * @internal Exported for the packages of this library.
  */
-// Contract: the table in docs/contract/kafka.md, K14, K25, K50–K54.
+// The values follow the decision table in docs/contract/kafka.md. Contract: K14, K25, K50–K54.
 export function kafkaPolicy(options: KafkaPolicyOptions): SettlementPolicy {
   const { tiersMs = [] } = options;
   return Object.freeze({
@@ -42,6 +43,7 @@ export function kafkaPolicy(options: KafkaPolicyOptions): SettlementPolicy {
     }),
     retryDelay: Object.freeze({
       kind: "tiers",
+      // `attempts` includes the attempt that failed, but the tier depends on the count before it.
       waitsMs: (attempts: number) =>
         tiersMs.length === 0 ? 0 : chooseRetryTier(tiersMs, attempts - 1).delayMs,
     }),

@@ -1,17 +1,15 @@
 /**
- * Publishes records to Kafka, in order.
+ * Publishes records to Kafka in order, for the transport and for the _re-injector_, which moves
+ * delayed records from the retry topics back to their queue when they are due.
  *
- * A `PublishWindow` groups the writes into batches, and _ends_ each write with one outcome by its
- * deadline: confirmed, failed (not stored) or uncertain (perhaps stored). One batch of a topic is
- * in flight at a time, and what comes meanwhile forms the next. So the order is kept, and under
- * load a request carries many records.
+ * A `PublishWindow` groups writes into batches, and _ends_ each write by its deadline with one
+ * outcome: confirmed, failed (not stored) or uncertain (possibly stored). Each topic has one batch
+ * in flight at a time, and the writes that arrive meanwhile form the next batch. This preserves
+ * their order, and under load it lets one request carry many records.
  *
  * A partition without a leader must not block its whole topic. So its writes are _deferred_: they
- * move to an in-memory _retry queue_ for their topic and key. Later writes of that key line up
- * behind them, while other keys go on.
- *
- * Besides the transport, the _re-injector_ publishes here. It moves delayed records from the retry
- * topics back to their work topic when they are due.
+ * move to an in-memory _retry queue_ for their topic and key. Later writes with that key join the
+ * same queue, while writes with other keys proceed.
  *
  * @module
  */
@@ -33,7 +31,7 @@ import type { KafkaClient, OutgoingRecord, WriteOptions } from "./client.ts";
 import {
   connectionError,
   CREATE_TOPIC_ADVICE,
-  isAboutARecord,
+  isBadRecord,
   isNoLeader,
   isProducerStartFailure,
   isTooLarge,
@@ -45,41 +43,44 @@ import {
   textOf,
 } from "./errors.ts";
 
-/** A broker refuses more than about a million bytes for a partition. */
+/** By default, a broker refuses a batch of more than about a million bytes for one partition. */
 export const MAX_BATCH_BYTES: number = 900_000;
-const LIMITS: BatchLimits = { maxItems: 500, maxBytes: MAX_BATCH_BYTES, maxOpen: 1 };
+/** `maxOpen: 1` allows only one batch in flight, which keeps the writes in order. */
+const BATCH_LIMITS: BatchLimits = { maxItems: 500, maxBytes: MAX_BATCH_BYTES, maxOpen: 1 };
 /** An estimate of what the protocol adds to each record. */
 const RECORD_OVERHEAD_BYTES = 80;
-/** Wait of a record for a leader of its partition, in milliseconds. */
+/** How long a write is retried while its partition has no leader. */
 const LEADER_TIMEOUT_MS = 10_000;
-/** Interval between the tries meanwhile, in milliseconds. */
-const LEADER_RETRY_MS = 500;
+const LEADER_RETRY_INTERVAL_MS = 500;
 
 const CONFIRMED: PublishOutcome = Object.freeze({ status: "confirmed" });
 
-/** Records of one topic that have one outcome. Only the re-injector writes more than one at a time. */
+/** Records for one topic that share one outcome. Only the re-injector puts several in a write. */
 interface Write {
   readonly queue: string;
   readonly records: readonly OutgoingRecord[];
   /**
-   * True for a copy of a received record, such as a retry. The original may have fitted the
-   * broker's limit only because it was compressed, so a copy that is too large is tried with gzip.
+   * True for a copy of a received record, such as a retry. The original may have fit within the
+   * broker's size limit only because it was compressed, so an oversized copy is retried with gzip.
    */
   readonly isCopy: boolean;
-  /** When it stops waiting for a leader. Set when the wait begins; -Infinity forbids a wait. */
+  /**
+   * The deadline for waiting for a leader, by `Clock.elapsed`. It is set when the wait begins.
+   * `-Infinity` makes the write fail without waiting.
+   */
   leaderUntilMs?: number;
-  /** True when an earlier try may have been stored. No later error proves that it is not written. */
+  /** True if an earlier attempt may have been stored. Any later failure is then uncertain. */
   mayBeWritten?: boolean;
 }
 
 type Pending = PendingPublish<Write>;
 
-/** The writes of a transport or a re-injector. */
+/** Batches and sends the writes of one transport or one standalone re-injector. */
 export class Publisher {
   readonly #client: KafkaClient;
   readonly #clock: Clock;
   readonly #options: WriteOptions;
-  readonly #ended: AbortController = new AbortController();
+  readonly #closed: AbortController = new AbortController();
   readonly #window: PublishWindow<Write>;
   /** The deferred writes, by `orderingKeyOf`. Each `Batcher` sends one batch at a time. */
   readonly #retryQueues: Map<string, Batcher<Pending>> = new Map();
@@ -89,22 +90,22 @@ export class Publisher {
     this.#clock = clock;
     this.#options = options;
     this.#window = new PublishWindow<Write>({
-      closed: this.#ended.signal,
-      limits: LIMITS,
+      closed: this.#closed.signal,
+      limits: BATCH_LIMITS,
       bytesOf,
-      // Each _lane_ has its own batches. A queue needs several, because it also has retry topics.
+      // Batch by topic, not by queue, because a queue's records also go to its retry topics.
       laneOf: ({ records }) => records[0]!.topic,
-      // When a write is not confirmed, the unsent ones of the same `publish` call, topic and key
-      // fail, so that they do not overtake it. Records without a key have no such order.
+      // If a write is not confirmed, the unsent writes of the same `publish` call, topic and key
+      // fail too, so that they cannot overtake it. Records without a key are not ordered this way.
       unitOf: (write) => write.records[0]!.key === null ? undefined : orderingKeyOf(write),
-      send: (_, batch) => this.#send(batch),
+      send: (_, batch) => this.#sendOrDefer(batch),
     });
   }
 
   /**
-   * Writes records in order, each with an outcome of its own.
+   * Writes records in order, and returns an outcome for each record.
    *
-   * @param isCopy True for copies of received records. One that is too large is compressed.
+   * @param isCopy True for copies of received records, which are compressed if they are too large.
    */
   publish(
     queue: string,
@@ -116,7 +117,10 @@ export class Publisher {
     return this.#window.publish(queue, writes, signal);
   }
 
-  /** Writes copies of received records to one topic in one request. The caller tries again after a failure. */
+  /**
+   * Writes copies of received records to one topic in a single request, and throws unless all are
+   * confirmed. It does not wait for a missing leader, because the re-injector retries by itself.
+   */
   async writeTogether(records: readonly OutgoingRecord[]): Promise<void> {
     const queue = records[0]!.topic;
     const write = { queue, records, isCopy: true, leaderUntilMs: -Infinity };
@@ -124,94 +128,109 @@ export class Publisher {
     if (outcome!.status !== "confirmed") throw outcome!.error;
   }
 
-  /** Waits for the open publishes until `signal` aborts, and ends what is left. */
+  /** Waits for the pending publishes until `signal` aborts, and then ends any that remain. */
   async close(signal: AbortSignal): Promise<void> {
     await firstOf(this.#window.drained(), signal, () => {});
-    this.#ended.abort();
+    this.#closed.abort();
   }
 
-  async #send(batch: readonly Pending[]): Promise<void> {
+  /** Sends a topic's batch. A write whose key has a retry queue joins it, to stay in order. */
+  async #sendOrDefer(batch: readonly Pending[]): Promise<void> {
     const sendable = this.#retryQueues.size === 0 ? batch : batch.filter((pending) => {
-      const isBehind = this.#retryQueues.has(orderingKeyOf(pending.message));
-      if (isBehind) this.#defer(pending);
-      return !isBehind;
+      const hasRetryQueue = this.#retryQueues.has(orderingKeyOf(pending.message));
+      if (hasRetryQueue) this.#defer(pending);
+      return !hasRetryQueue;
     });
-    for (const pending of await this.#write(sendable)) this.#defer(pending);
+    for (const pending of await this.#attemptWrites(sendable)) this.#defer(pending);
   }
 
-  /** Sends one request and ends its writes. Returns those that must wait for a leader instead. */
-  async #write(given: readonly Pending[], options = this.#options): Promise<Pending[]> {
-    const batch = given.filter(({ ended }) => !ended);
+  /**
+   * Sends writes in one request and ends them, resending individually where that may help. Returns
+   * the writes that are still pending because they must wait for a leader.
+   */
+  async #attemptWrites(writes: readonly Pending[], options = this.#options): Promise<Pending[]> {
+    const batch = writes.filter(({ ended }) => !ended);
     if (batch.length === 0) return [];
     for (const pending of batch) pending.sent = true;
-    const failed = new Map<Pending, unknown>();
+    const failures = new Map<Pending, unknown>();
     const startMs = this.#clock.elapsed();
     try {
       await this.#client.send(batch.flatMap(({ message }) => message.records), options);
     } catch (error) {
-      // A partial failure lists its records, each with a cause. Any other error concerns them all.
+      // A partial failure lists the unwritten records, each with its own cause. Any other error
+      // applies to every record.
       const unwritten = error instanceof PartialWriteError ? error.left : undefined;
       for (const pending of batch) {
-        const record = pending.message.records.find((one) => unwritten?.has(one) ?? true);
-        if (record !== undefined) failed.set(pending, unwritten?.get(record) ?? error);
+        const failedRecord = pending.message.records.find((record) =>
+          unwritten?.has(record) ?? true
+        );
+        if (failedRecord !== undefined) {
+          failures.set(pending, unwritten?.get(failedRecord) ?? error);
+        }
       }
     }
-    for (const pending of batch) if (!failed.has(pending)) pending.end(CONFIRMED);
+    for (const pending of batch) if (!failures.has(pending)) pending.end(CONFIRMED);
     const leaderless: Pending[] = [];
-    for (const [pending, cause] of failed) {
+    for (const [pending, cause] of failures) {
       const write = pending.message;
       write.mayBeWritten ||= mayBeWrittenDespite(cause);
-      // Before its first write, the client asks an arbitrary broker for a producer id. If that one
-      // is down, a later try may reach another, so the write waits as it would for a leader.
+      // Before its first write, the client requests a producer id from an arbitrary broker. If that
+      // broker is down, a later attempt may reach another, so wait as for a missing leader.
       const hasNoProducerYet = isProducerStartFailure(cause) &&
         !connectionError("write", cause).fatal;
       if (hasNoProducerYet) write.leaderUntilMs ??= startMs + LEADER_TIMEOUT_MS;
       const mayWait = hasNoProducerYet || isNoLeader(cause);
-      if (batch.length > 1 && isAboutARecord(cause)) {
+      if (batch.length > 1 && isBadRecord(cause)) {
         // One bad record makes the broker refuse its whole batch, so try each write by itself.
-        leaderless.push(...await this.#write([pending]));
+        leaderless.push(...await this.#attemptWrites([pending]));
       } else if (write.isCopy && !options.compression && isTooLarge(cause)) {
-        leaderless.push(...await this.#write([pending], { compression: "gzip" }));
+        leaderless.push(...await this.#attemptWrites([pending], { compression: "gzip" }));
       } else if (mayWait && this.#clock.elapsed() < this.#ensureLeaderDeadline(write)) {
-        // If the caller's deadline passes during the wait, `sent` makes the outcome uncertain.
+        // The publish may time out during the wait. `sent` then decides its outcome: uncertain if
+        // true, and failed if false.
         pending.sent = write.mayBeWritten;
         pending.error = cause;
         leaderless.push(pending);
       } else {
         const outcome = outcomeOf(write.queue, write.records[0]!, cause, write.mayBeWritten);
-        // A record that can never be written does not fail the later ones of its key.
-        const failsAlone = isAboutARecord(cause);
+        // A record that can never be written must not fail the later records with the same key.
+        const failsAlone = isBadRecord(cause);
         pending.end(outcome, failsAlone);
       }
     }
     return leaderless;
   }
 
+  /** Returns the write's deadline for finding a leader, and starts it if it is not yet set. */
   #ensureLeaderDeadline(write: Write): number {
     return write.leaderUntilMs ??= this.#clock.elapsed() + LEADER_TIMEOUT_MS;
   }
 
   /** Moves a write out of the batches of its topic, into the retry queue of its key. */
   #defer(pending: Pending): void {
-    const name = orderingKeyOf(pending.message);
-    const retryQueue = this.#retryQueues.get(name) ?? new Batcher<Pending>({
-      ...LIMITS,
+    const orderingKey = orderingKeyOf(pending.message);
+    const retryQueue = this.#retryQueues.get(orderingKey) ?? new Batcher<Pending>({
+      ...BATCH_LIMITS,
       bytesOf: ({ message }) => bytesOf(message),
       send: (batch) => this.#retryUntilEnded(batch),
-      onIdle: () => this.#retryQueues.delete(name),
+      onIdle: () => this.#retryQueues.delete(orderingKey),
     });
-    this.#retryQueues.set(name, retryQueue);
+    this.#retryQueues.set(orderingKey, retryQueue);
     this.#ensureLeaderDeadline(pending.message);
-    // Tells the window to leave this write open when `#send` returns, and to send the next batch.
+    // Tells the window that this write stays pending, and must not hold up the topic's next batch.
     pending.deferred = true;
     retryQueue.add(pending);
   }
 
   async #retryUntilEnded(batch: readonly Pending[]): Promise<void> {
-    for (let left = batch; left.length > 0; left = await this.#write(left)) {
-      // A write without an error was only queued behind failed ones, so it needs no pause.
-      if (left[0]!.error === undefined) continue;
-      await this.#clock.sleep(LEADER_RETRY_MS, this.#ended.signal);
+    for (
+      let remaining = batch;
+      remaining.length > 0;
+      remaining = await this.#attemptWrites(remaining)
+    ) {
+      // A write without an error has not failed. It was only queued after others, so send it now.
+      if (remaining[0]!.error === undefined) continue;
+      await this.#clock.sleep(LEADER_RETRY_INTERVAL_MS, this.#closed.signal);
     }
   }
 }
@@ -227,18 +246,22 @@ function bytesOf({ records }: Write): number {
 }
 
 /**
- * Estimates a record's bytes on the wire. The name of a header is a string that is not encoded yet,
- * so it counts as two bytes a character.
+ * Estimates a record's size on the wire. Header names are strings that have not been encoded yet,
+ * so each character is counted as two bytes.
  */
 export function sizeOf({ value, key, headers }: OutgoingRecord): number {
   const headerBytes = headers.reduce(
-    (sum, [name, text]) => sum + 2 * name.length + (text?.length ?? 0),
+    (sum, [name, headerValue]) => sum + 2 * name.length + (headerValue?.length ?? 0),
     0,
   );
   return RECORD_OVERHEAD_BYTES + (value?.length ?? 0) + (key?.length ?? 0) + headerBytes;
 }
 
-/** The outcome of a write that the client has rejected. */
+/**
+ * Converts the client's error for a write into a failed or an uncertain outcome, with advice.
+ *
+ * @param mayBeWritten True if an attempt may have stored the record, whatever `error` says.
+ */
 export function outcomeOf(
   queue: string,
   record: OutgoingRecord,

@@ -1,25 +1,27 @@
 /**
  * Receives and settles the records of one Kafka topic, as a member of a consumer group.
  *
- * `Membership` joins the group and buffers the fetched records. `receive` takes them from there and
- * enters them in the _book_, the list of unsettled deliveries. The book holds each as a
- * `ReceivedBatch`, which in this file always has exactly one record. To _settle_ a record is to
- * acknowledge it, to put it back in the buffer, or to replace it with a retry copy or a dead
- * letter.
+ * `Membership` joins the group and buffers the fetched records. `receive` takes records from that
+ * buffer and registers them in the _book_, the list of unsettled deliveries. The book refers to
+ * each by a `ReceivedBatch`, which in this file always has exactly one record. To _settle_ a record
+ * is to acknowledge it, put it back in the buffer, or replace it with a retry or a dead letter.
  *
  * There are two kinds of subscriber:
  *
- * - A _worker_ commits in the background, and may get a _commit window_ of records ahead of its
- *   last commit. With `order: "key"` or a batch handler, it has several records of a partition in
- *   flight. It then runs those of one _ordering unit_, a key or a partition, in order.
- * - Any other subscriber commits with each settlement. One such is a _snapshot_, with which a tool
- *   reads only the records that were there when it began.
+ * - A _worker_ commits in the background. It may run ahead of its last commit by a limited number
+ *   of records, the _commit window_. With `order: "key"` or a batch handler, several records of a
+ *   partition are in flight, and the worker runs each _ordering unit_ (key or partition) in order.
+ * - Any other subscriber commits with each settlement. An example is a _snapshot_ subscription,
+ *   with which a tool reads only the records that existed when it subscribed.
  *
- * Kafka keeps just one offset for a partition, and counts no crashes. So a worker writes a _note_
- * in the metadata of its commits: who holds the partition, and which records beyond the offset are
- * settled. A member that finds a holder there knows of a crash. A record that was in two crashes is
- * a _suspect_, and runs alone so that a further crash can be blamed on it. A `tenure` keeps this
- * state while this member holds a partition. Notes need `client.commits`, which reads them back.
+ * Kafka stores only one offset per partition, and does not count crashes. So a worker writes a
+ * _note_ in the metadata of its commits. The note names the worker as the partition's _holder_, and
+ * lists the settled records after the committed offset. A worker removes its name before it gives
+ * up a partition, so a member that finds another holder in the note knows that the holder crashed.
+ *
+ * A record that was involved in two crashes is a _suspect_. It runs alone, so that a further crash
+ * can be attributed to it. Each assigned partition has a `tenure` object that tracks this state.
+ * Notes are used only if the client has the optional method `commits`, which reads them back.
  *
  * `Contract:` cites the rules in `docs/contract/`.
  *
@@ -74,31 +76,31 @@ import type { Reinjections } from "./tiers/reinjector.ts";
 
 /** How long a receive with a `waitMs` of 0 may still wait for records that are known to exist. */
 const CATCH_UP_TIMEOUT_MS = 15_000;
-/** How often a wait checks whether the fetches have caught up, or the deliveries are settled. */
+/** The polling interval while waiting for fetches to catch up, or for deliveries to be settled. */
 const POLL_INTERVAL_MS = 50;
 /** How long an empty receive waits to learn why the member has no partitions. */
 const ASSIGNMENT_CHECK_WAIT_MS = 2_000;
-/** Interval at which an idle snapshot reads the committed offsets, in milliseconds. */
-const SNAPSHOT_INTERVAL_MS = 500;
-/** Longest time that a snapshot delays a rebalance for its active deliveries, in milliseconds. */
-const JOIN_DELAY_TIMEOUT_MS = 8_000;
+/** How often an idle snapshot rereads the group's committed offsets. */
+const SNAPSHOT_POLL_INTERVAL_MS = 500;
+/** Maximum time that a snapshot delays a rebalance so that its deliveries can be settled. */
+const SNAPSHOT_JOIN_DELAY_MS = 8_000;
 /**
- * The group drops a member that delays a rebalance beyond its timeouts. So each of a worker's two
- * waits in `#beforeJoin` gets the shorter timeout divided by this, which leaves two thirds spare.
+ * The group evicts a member that delays a rebalance beyond the session or the rebalance timeout. A
+ * worker waits twice in `#prepareForJoin`, for its handlers and then for a commit. Each wait gets a
+ * sixth of the shorter timeout, which leaves two thirds of that timeout spare.
  */
 const JOIN_TIMEOUT_DIVISOR = 6;
-/** Most records of a partition that are delivered and not committed, unless there are more handlers. */
-const COMMIT_WINDOW = 1_000;
-/**
- * The largest commit window whose settled records always fit in a note, whose length is limited.
- */
+/** The commit window of a partition, unless the worker's concurrency needs a larger one. */
+const DEFAULT_COMMIT_WINDOW = 1_000;
+/** A note's length is limited. Up to this commit window, it can always list all settled records. */
 const MAX_WINDOW_IN_NOTE = 3_800;
 /**
- * Quick handlers run in one chain of microtasks, which starves I/O. After this many records the
- * event loop gets a turn for commits and fetches. The benchmark `worker, empty handlers` shows it.
+ * Fast handlers run in one chain of microtasks, which starves I/O. So after this many records,
+ * `receive` yields to the event loop to let commits and fetches proceed. The benchmark
+ * `worker, empty handlers` shows the effect.
  */
-const RECORDS_PER_TURN = 400;
-/** About the most bytes that wait behind busy keys while others are received. */
+const RECORDS_PER_YIELD = 400;
+/** The approximate size limit for records that wait in the worker because their key is busy. */
 const MAX_LOOK_AHEAD_BYTES = 64 * 1_024 * 1_024;
 
 /** The parts of an open transport that its sources share. */
@@ -111,20 +113,21 @@ export interface SourceSetup {
   readonly reinjections: Reinjections | undefined;
   /** The sources that have started and are not closed. */
   readonly sources: Set<KafkaSource>;
-  /** Names this transport in the notes of its commits. */
+  /** The id by which this transport names itself as the holder in commit notes. */
   readonly holder: string;
-  /** The warnings of `#warnOnce` that were emitted. */
+  /** Remembers the messages that `#warnOnce` has already emitted. */
   readonly warned: Once;
 }
 
 type ReplacingSettlement = Extract<SourceSettlement, { kind: "retry" | "deadLetter" }>;
 
-/** Receives from and settles with one queue. */
+/** One subscription to one queue, with its own membership in the consumer group. */
 export class KafkaSource implements Source<ReceivedBatch> {
   readonly queue: string;
   /**
-   * Tells a stopping worker to leave no unsettled record before a settled one, which the next
-   * member would repeat. Only `order: "key"` needs that, and only if no note can list such gaps.
+   * If true, a stopping worker avoids leaving an unsettled record before a settled one. The commit
+   * would stop at that gap, and the next member would repeat the settled record. This is needed
+   * only with `order: "key"`, and only if there are no notes to list the settled records.
    */
   readonly cumulative: boolean;
   /** True when a whole partition is handled in order, and false when only each key is. */
@@ -134,20 +137,21 @@ export class KafkaSource implements Source<ReceivedBatch> {
   readonly #book: Book<ReceivedBatch>;
   readonly #setup: SourceSetup;
   readonly #groupAndTopic: Addressee;
-  /** Names the ordering unit of a record. Absent where a partition has one record in flight. */
+  /** Returns a record's ordering unit. Absent if a partition has one record in flight at a time. */
   readonly #unitOf: ((record: IncomingRecord) => string | undefined) | undefined;
   readonly #membership: Membership;
   readonly #assignmentCheck: AssignmentCheck;
-  /** Commits in the background, after a `wake`. Only a worker has one. */
+  /** Commits in the background whenever its `wake` is called. Only a worker has a committer. */
   readonly #committer: Committer | undefined;
+  /** Lets `receive` and `#prepareForJoin` sleep until records arrive or the membership changes. */
   readonly #waiters: Waiters;
-  /** Most records of a partition that are delivered and not committed. */
+  /** Maximum number of records per partition that are delivered but not yet committed. */
   readonly #commitWindow: number;
-  /** Where each partition ends for a snapshot. */
-  #snapshot: SnapshotEnds | undefined;
+  /** For a snapshot only: the end offset of each partition when the subscription started. */
+  #snapshotEnds: SnapshotEnds | undefined;
   /** The end offset of each partition at the first receive with a `waitMs` of 0. */
   #catchUpOffsets: Promise<ReadonlyMap<number, bigint>> | undefined;
-  /** The run of `#beforeJoin`. It stays set until the join ends, and blocks all deliveries. */
+  /** The pending or finished `#prepareForJoin`. Until the join clears it, nothing is delivered. */
   #joinPreparation: Promise<void> | undefined;
   #deliveredSinceYield = 0;
 
@@ -166,10 +170,10 @@ export class KafkaSource implements Source<ReceivedBatch> {
     this.cumulative = !this.ordered && client.commits === undefined;
     if (!this.ordered) this.#unitOf = keyUnitOf;
     else if (isWorker && !commitsEachRecord && batchSize > 1) this.#unitOf = partitionUnitOf;
-    const parallel = this.#unitOf !== undefined;
+    const allowsSeveralInFlight = this.#unitOf !== undefined;
     this.#commitWindow = commitsEachRecord
       ? 1
-      : Math.max(COMMIT_WINDOW, parallel ? 2 * concurrency : 0);
+      : Math.max(DEFAULT_COMMIT_WINDOW, allowsSeveralInFlight ? 2 * concurrency : 0);
     const notes = client.commits && new NoteKeeper({
       holder: setup.holder,
       topic,
@@ -198,14 +202,14 @@ export class KafkaSource implements Source<ReceivedBatch> {
           events,
         }),
       ...((snapshot || isWorker) &&
-        { joining: () => this.#joinPreparation ??= this.#beforeJoin() }),
+        { joining: () => this.#joinPreparation ??= this.#prepareForJoin() }),
       ...(isWorker && {
         // The settings for commits in the background.
         background: {
           size: this.#commitWindow,
           maxAttempts: book.options.maxAttempts,
           notes,
-          parallel,
+          parallel: allowsSeveralInFlight,
           // A partition has moved past offsets that need no handling, such as aborted records.
           skippedOffsets: () => this.#committer!.wake(),
           droppedUncommitted: (partition, count) =>
@@ -213,6 +217,7 @@ export class KafkaSource implements Source<ReceivedBatch> {
         },
       }),
       available: () => this.#waiters.wake(),
+      // The buffer sets `lost` on in-flight records that this member can no longer commit.
       lost: (cause) => book.lose(cause, ({ lost }) => lost),
       warnOfTopicChange: (message) => context.emit({ type: "warning", code: "topic", message }),
       failed: (error) => {
@@ -232,7 +237,7 @@ export class KafkaSource implements Source<ReceivedBatch> {
     this.#committer = isWorker ? new Committer(membership, topic, context, notes) : undefined;
   }
 
-  /** How many records may wait behind busy units, estimated from their average size. */
+  /** How many records may wait in the worker for a busy key, estimated from their average size. */
   get lookAhead(): number {
     return this.buffer.recordsFittingIn(MAX_LOOK_AHEAD_BYTES);
   }
@@ -240,7 +245,7 @@ export class KafkaSource implements Source<ReceivedBatch> {
   /** Joins the group. */
   async start(): Promise<void> {
     const { snapshot } = this.#book.options;
-    if (snapshot) this.#snapshot = new SnapshotEnds(await this.#fetchUnreadEnds());
+    if (snapshot) this.#snapshotEnds = new SnapshotEnds(await this.#fetchUnreadEnds());
     try {
       await this.#setup.connection.probeOnFailure(this.#membership.join());
     } catch (error) {
@@ -248,52 +253,60 @@ export class KafkaSource implements Source<ReceivedBatch> {
       throw error;
     }
     this.#setup.sources.add(this);
-    this.#warnOfLimits();
+    this.#warnOfNoteLimits();
     void this.#warnOfMixedGroup();
     // A snapshot is read by a tool, which retries nothing.
     if (!snapshot) this.#setup.reinjections?.acquire(this.queue);
   }
 
-  /** Waits until what is settled is committed, unless commits stall. */
+  /** Waits until all settled records are committed. It gives up if commits stall. */
   async committed(): Promise<void> {
     await this.#committer?.flush();
   }
 
+  /**
+   * Returns up to `max` deliveries, and rejoins the group first if necessary. With a `waitMs` of 0,
+   * it still waits for the fetches to catch up, so that a non-empty topic does not appear empty.
+   */
   async receive(max: number, waitMs: number): Promise<readonly Delivery[]> {
     const { clock } = this.#setup.context;
     const { stopped } = this.#book;
     const membership = this.#membership;
     // An injected clock, as in a simulation, does not advance with the real event loop.
-    if (this.#deliveredSinceYield >= RECORDS_PER_TURN && clock === systemClock) {
+    if (this.#deliveredSinceYield >= RECORDS_PER_YIELD && clock === systemClock) {
       this.#deliveredSinceYield = 0;
       await nextTurn();
     }
-    let endMs: number | undefined;
+    let deadlineMs: number | undefined;
     while (!stopped.aborted) {
       if (!membership.joined) {
         await firstOf(this.#setup.connection.probeOnFailure(membership.join()), stopped, () => {});
         continue;
       }
-      const deliveries = this.#take(max);
+      const deliveries = this.#takeDeliveries(max);
       if (deliveries.length > 0) return deliveries;
-      // A snapshot without partitions looks done, even if no member reads its records.
+      // A snapshot with no partitions appears done, so confirm that other members read its records.
       if (this.#isSnapshotDone && await this.#confirmSnapshotEnd()) return [];
-      const leftMs = (endMs ??= clock.elapsed() + waitMs) - clock.elapsed();
-      // A receive without a wait still polls for a while, until the fetches have caught up.
-      const skipsCatchUp = waitMs > 0 || -leftMs > CATCH_UP_TIMEOUT_MS;
-      if (leftMs > 0) {
-        await (this.#snapshot ? this.#waitInSnapshot(leftMs) : this.#waiters.wait(leftMs));
-      } else if (skipsCatchUp || !await this.#isBehind()) {
+      const remainingMs = (deadlineMs ??= clock.elapsed() + waitMs) - clock.elapsed();
+      // While catching up, `remainingMs` is negative, and its magnitude is the time spent so far.
+      const skipsCatchUp = waitMs > 0 || -remainingMs > CATCH_UP_TIMEOUT_MS;
+      if (remainingMs > 0) {
+        await (this.#snapshotEnds
+          ? this.#waitInSnapshot(remainingMs)
+          : this.#waiters.wait(remainingMs));
+      } else if (skipsCatchUp || !await this.#isCatchingUp()) {
         // The subscriber may stop after an empty receive, with little time to close. So commit now.
         await this.committed();
         if (this.buffer.partitions.length === 0) {
-          // A failed check is repeated by a later receive, and must not disturb an idle member.
+          // Check whether the topic has records that no member reads. `sleep` waits for the check,
+          // up to a limit. A failure must not disturb an idle member; a later receive checks again.
           const checked = firstOf(this.#assignmentCheck.checkRecords(), stopped, () => {});
           await sleep(clock, ASSIGNMENT_CHECK_WAIT_MS, checked);
         }
-        const late = this.#take(max);
-        if (late.length > 0) return late;
-        // A member without offsets or partitions gets no records, but its topic may not be empty.
+        const lateDeliveries = this.#takeDeliveries(max);
+        if (lateDeliveries.length > 0) return lateDeliveries;
+        // A member that cannot read its offsets, or whose topic was assigned to nobody, gets no
+        // records. Throw in those cases, so that the topic is not mistaken for empty.
         membership.assertOffsetsReadable();
         if (this.#assignmentCheck.hasStrandedRecords) throw this.#unassignedError();
         return [];
@@ -312,7 +325,7 @@ export class KafkaSource implements Source<ReceivedBatch> {
       case "ack":
         return this.#acknowledge(entry.handle);
       case "return":
-        return this.#return(entry.handle, !settlement.unstarted);
+        return this.#requeue(entry.handle, !settlement.unstarted);
       case "release":
         // The caller has already taken the delivery out of the book, but it stays unsettled.
         this.#book.enter(entry.delivery, entry.handle);
@@ -326,7 +339,10 @@ export class KafkaSource implements Source<ReceivedBatch> {
     }
   }
 
-  /** Commits a note that this suspect is about to run alone. `isAlone` false takes that back. */
+  /**
+   * Commits a note that this suspect is about to run alone, so that a crash is attributed to it. If
+   * `isAlone` is false, it withdraws that note.
+   */
   async runsAlone(
     { delivery, handle }: BookEntry<ReceivedBatch>,
     isAlone: boolean = true,
@@ -343,8 +359,9 @@ export class KafkaSource implements Source<ReceivedBatch> {
   }
 
   /**
-   * The subscriber leaves this record unsettled, which would block its partition's commits. So it
-   * goes back in the buffer, with the later ones of its unit. Contract: K14.
+   * Puts an unsettled record back in the buffer to be redelivered, because it would otherwise block
+   * its partition's commits. To keep the order, the later in-flight records of its ordering unit go
+   * back too. Contract: K14.
    */
   forget(received: ReceivedBatch): void {
     const unit = this.ordered ? "partition" : "key";
@@ -352,7 +369,7 @@ export class KafkaSource implements Source<ReceivedBatch> {
     this.buffer.rewind(received);
   }
 
-  /** A close need not requeue anything, because the next member reads all that is not committed. */
+  /** Nothing needs requeueing on close, because the next member reads every uncommitted record. */
   giveBack(): void {}
 
   stop(): void {
@@ -363,9 +380,9 @@ export class KafkaSource implements Source<ReceivedBatch> {
   async close(): Promise<void> {
     const { sources, reinjections } = this.#setup;
     sources.delete(this);
-    const released = this.#snapshot ? undefined : reinjections?.release(this.queue);
+    const released = this.#snapshotEnds ? undefined : reinjections?.release(this.queue);
     await this.#membership.drained();
-    // A holder that the last commit leaves in the notes would look like a crash.
+    // If the final commit still named a holder, the next member would assume a crash.
     this.buffer.resignAsHolder();
     await this.committed();
     if (this.#committer) this.buffer.dropPartitions("the subscription is closed");
@@ -381,14 +398,17 @@ export class KafkaSource implements Source<ReceivedBatch> {
     context.emit({ type: "warning", code: "promiseLimited", exception, message });
   };
 
-  /** Looks for other SDKs after a join, because they ignore the notes of commits. It never rejects. */
+  /**
+   * Warns if the group seems to include other SDKs. They ignore commit notes, so they would repeat
+   * the records that this worker settled out of order. Called after each join. Never rejects.
+   */
   async #warnOfMixedGroup(): Promise<void> {
     const { connection: { client }, options: { groupId } } = this.#setup;
-    const leavesGaps = this.#unitOf !== undefined;
-    if (!leavesGaps || this.#book.stopped.aborted || !this.#membership.joined) return;
-    const ids = await client.clientIds?.(groupId).catch(() => undefined) ?? [];
-    // Where the user names the clients, a name says nothing of the SDK.
-    if (!ids.includes(CLIENT_ID) || ids.every((id) => id === CLIENT_ID)) return;
+    const maySettleOutOfOrder = this.#unitOf !== undefined;
+    if (!maySettleOutOfOrder || this.#book.stopped.aborted || !this.#membership.joined) return;
+    const clientIds = await client.clientIds?.(groupId).catch(() => undefined) ?? [];
+    // If no member has the default client id, the user chose the ids, and they reveal no SDK.
+    if (!clientIds.includes(CLIENT_ID) || clientIds.every((id) => id === CLIENT_ID)) return;
     const setting = this.ordered ? "batches" : `'order: "key"'`;
     this.#warnOnce(
       "kafkaMixedGroup",
@@ -399,22 +419,22 @@ export class KafkaSource implements Source<ReceivedBatch> {
   }
 
   /** Warns a worker of the guarantees that it loses when notes are unavailable or too short. */
-  #warnOfLimits(): void {
+  #warnOfNoteLimits(): void {
     const { client } = this.#setup.connection;
     const warn = this.#warnOnce;
-    const repeats =
+    const repeatWarning =
       `with 'order: "key"' a stop or a rebalance can repeat records of '${this.queue}'`;
     if (this.#committer === undefined) return;
     if (client.commits !== undefined) {
       if (this.ordered || this.#commitWindow <= MAX_WINDOW_IN_NOTE) return;
       return warn(
         "kafkaCommitMetadata",
-        `${repeats}: the commit metadata can list the settled ones only while the handlers take ` +
+        `${repeatWarning}: the commit metadata can list the settled ones only while the handlers take ` +
           `at most ${MAX_WINDOW_IN_NOTE / 2} at a time`,
       );
     }
     const why = "the given client has no method 'commits'";
-    if (this.cumulative) warn("kafkaCommitMetadata", `${repeats}: ${why}`);
+    if (this.cumulative) warn("kafkaCommitMetadata", `${repeatWarning}: ${why}`);
     if (this.#book.options.deadLetterQueue !== undefined) {
       warn(
         "kafkaCrashLoop",
@@ -424,15 +444,16 @@ export class KafkaSource implements Source<ReceivedBatch> {
     }
   }
 
-  #take(max: number): Delivery[] {
+  /** Delivers up to `max` buffered records and registers them in the book, without waiting. */
+  #takeDeliveries(max: number): Delivery[] {
     const deliveries: Delivery[] = [];
     while (deliveries.length < max && !this.#joinPreparation) {
       const received = this.buffer.next();
       if (received === undefined) break;
       const record = received.records[0]!;
       // A record that is newer than the snapshot stays unsettled, which holds back its partition.
-      if (this.#snapshot?.isLate(record)) continue;
-      // Every group on the topic reads a retry copy, but only the one that wrote it may handle it.
+      if (this.#snapshotEnds?.isLate(record)) continue;
+      // Every group on the topic reads a retry copy, but only the group that wrote it handles it.
       if (isForAnother(record, this.#groupAndTopic)) {
         this.#skip(received);
         continue;
@@ -440,7 +461,7 @@ export class KafkaSource implements Source<ReceivedBatch> {
       const unit = this.#unitOf?.(record);
       const crashes = (received as BatchWithPartitionState).state.tenure?.crashesOf(record.offset);
       received.delivery = new RecordDelivery(this.#setup, this.queue, record, unit, crashes);
-      if (this.#snapshot) {
+      if (this.#snapshotEnds) {
         // A tool that moves the record needs its Kafka metadata, and the group that a copy is for.
         const copyFor = firstHeader(record.headers, HEADER.copyFor);
         Object.assign(withOriginal(received.delivery, originalOf(record)), copyFor && { copyFor });
@@ -451,48 +472,49 @@ export class KafkaSource implements Source<ReceivedBatch> {
     return deliveries;
   }
 
-  /** Commits a record without a delivery. */
+  /** Commits past a record without delivering it. */
   #skip(received: ReceivedBatch): void {
-    if (this.#committer === undefined) return void this.#book.track(this.#commit(received));
+    if (this.#committer === undefined) return void this.#book.track(this.#commitNow(received));
     this.buffer.skip(received);
     this.#committer.wake();
   }
 
   #acknowledge(received: ReceivedBatch): SettleResult | Promise<SettleResult> {
-    if (this.#committer === undefined) return this.#commit(received);
+    if (this.#committer === undefined) return this.#commitNow(received);
     if (received.lost) return "expired";
-    const wasAlone = endSoloRun(received, true);
+    const ranAlone = endSoloRun(received, /* hasRun */ true);
     this.buffer.done(received);
     this.#committer.wake();
     // A stopping worker allows more time for its last settlement than for `close`, so commit here.
-    const isLast = this.#book.stopped.aborted && this.buffer.inFlight === 0;
-    if (isLast) this.buffer.resignAsHolder();
-    const mustAwaitCommit = isLast || wasAlone || this.#commitWindow === 1;
+    const isLastSettlement = this.#book.stopped.aborted && this.buffer.inFlight === 0;
+    if (isLastSettlement) this.buffer.resignAsHolder();
+    const mustAwaitCommit = isLastSettlement || ranAlone || this.#commitWindow === 1;
     return mustAwaitCommit ? this.committed().then(() => "settled") : "settled";
   }
 
-  async #commit(received: ReceivedBatch): Promise<SettleResult> {
+  /** Commits one record and waits for the result. Used by subscribers other than workers. */
+  async #commitNow(received: ReceivedBatch): Promise<SettleResult> {
     try {
       return await this.#membership.commit(received);
     } catch (error) {
       throw connectionError(`acknowledge a message of '${this.queue}'`, error);
     } finally {
-      // A later commit of the partition covers one that failed.
+      // Let the partition continue even after a failure. Its next commit covers this record too.
       this.buffer.done(received);
     }
   }
 
-  async #return(received: ReceivedBatch, hasRun: boolean): Promise<SettleResult> {
-    // The worker may return later records of this unit in the same tick. Yield until they have left
-    // the book, or `forget` would report them as lost.
+  async #requeue(received: ReceivedBatch, hasRun: boolean): Promise<SettleResult> {
+    // The worker may requeue later records of this unit in the same tick. Wait one microtask until
+    // they have left the book, or else `forget` would report them as lost.
     if (this.#unitOf) await undefined;
-    const wasAlone = endSoloRun(received, hasRun);
+    const wasRunningAlone = endSoloRun(received, hasRun);
     this.forget(received);
-    if (wasAlone) await this.committed();
+    if (wasRunningAlone) await this.committed();
     return "settled";
   }
 
-  /** Writes the copy or the dead-letter record, and then acknowledges the original. */
+  /** Writes the retry copy or the dead letter, and then acknowledges the original. */
   async #replace(
     entry: BookEntry<ReceivedBatch>,
     settlement: ReplacingSettlement,
@@ -503,7 +525,8 @@ export class KafkaSource implements Source<ReceivedBatch> {
     // `tiersMs` lists the delays of the retry topics.
     const copyContext = { topic: this.#groupAndTopic.topic, tiersMs, nowMs: clock.now() };
     const isStillOurs = await this.#book.write(entry, queue, (signal) => {
-      // A record that cannot be made counts as a write that failed. Contract: K14.
+      // Build the record inside this callback, so that an error counts as a failed write. The
+      // original then stays uncommitted and is redelivered. Contract: K14.
       const record = settlement.kind === "retry"
         ? addressed(retryRecord(source, settlement, copyContext), this.#groupAndTopic)
         : deadLetterRecord(
@@ -513,26 +536,31 @@ export class KafkaSource implements Source<ReceivedBatch> {
           copyContext,
           copyForHeaderOf(this.#groupAndTopic),
         );
-      return publisher.publish(queue, [record], signal, true);
+      return publisher.publish(queue, [record], signal, /* isCopy */ true);
     });
     return isStillOurs ? await this.#acknowledge(entry.handle) : "expired";
   }
 
-  /** Puts records that wait in the worker back in their places. */
-  #revoke(all: ReceivedBatch[], why: string): void {
-    if (all.length === 0) return;
-    const taken = new Set(all);
-    // The newest goes first, because a rewind searches its place from the front.
-    for (const received of all.reverse()) this.buffer.rewind(received);
+  /** Moves delivered but unstarted records back to the buffer, and reports them as lost. */
+  #revoke(records: ReceivedBatch[], why: string): void {
+    if (records.length === 0) return;
+    const revoked = new Set(records);
+    // Rewind the newest first. `rewind` searches for a record's position from the front of the
+    // buffer, so this order keeps each search short.
+    for (const received of records.reverse()) this.buffer.rewind(received);
     const cause = new Error(`Lost a record that no handler had started: ${why}`);
-    this.#book.lose(cause, (handle) => taken.has(handle));
+    this.#book.lose(cause, (handle) => revoked.has(handle));
   }
 
-  /** Finishes and commits the active deliveries before their partitions can move, so that none is repeated. */
-  async #beforeJoin(): Promise<void> {
+  /**
+   * Runs before each join, because the rebalance may move partitions to another member. It waits
+   * for the active deliveries and commits them, so that the new owner repeats none of them.
+   */
+  async #prepareForJoin(): Promise<void> {
     const { context: { clock }, options } = this.#setup;
     const book = this.#book;
     let hasJoined = false;
+    // `buffer.joined` resolves when the next join completes, or when the membership ends.
     const untilJoined = this.buffer.joined.then(() => {
       hasJoined = true;
       this.#joinPreparation = undefined;
@@ -541,11 +569,10 @@ export class KafkaSource implements Source<ReceivedBatch> {
     });
     const stepTimeoutMs = Math.min(options.sessionTimeoutMs, options.rebalanceTimeoutMs) /
       JOIN_TIMEOUT_DIVISOR;
-    const endMs = clock.elapsed() + (this.#committer ? stepTimeoutMs : JOIN_DELAY_TIMEOUT_MS);
-    while (book.busy && !book.ended.aborted && clock.elapsed() < endMs) {
-      // `recall` makes the worker return its waiting records, which might not finish in time. It is
-      // repeated because a running one can begin to wait again, as when its handler is
-      // rate-limited.
+    const deadlineMs = clock.elapsed() + (this.#committer ? stepTimeoutMs : SNAPSHOT_JOIN_DELAY_MS);
+    while (book.busy && !book.ended.aborted && clock.elapsed() < deadlineMs) {
+      // `recall` makes the worker requeue its waiting records, which might not finish in time. It
+      // is repeated because a running record can start waiting again, for example on a rate limit.
       book.options.recall?.();
       await this.#waiters.wait(POLL_INTERVAL_MS);
     }
@@ -554,7 +581,7 @@ export class KafkaSource implements Source<ReceivedBatch> {
     if (!hasJoined) this.#committer?.pauseUntil(untilJoined);
   }
 
-  /** Returns the end of each partition that holds records which the group has not read. */
+  /** Returns the end offset of each partition that has records which the group has not read. */
   #fetchUnreadEnds(): Promise<ReadonlyMap<number, bigint>> {
     const { connection: { client }, context: { clock } } = this.#setup;
     const { groupId, topic } = this.#groupAndTopic;
@@ -564,34 +591,39 @@ export class KafkaSource implements Source<ReceivedBatch> {
   }
 
   /**
-   * Returns true while records are still to come that existed at the first receive with no wait.
-   * The first fetches take a moment, and a fetched record may have to wait for earlier ones.
+   * Returns true while records are buffered, or the fetches have not reached `#catchUpOffsets`. The
+   * first fetches take a moment, and a buffered record may have to wait for earlier records.
    */
-  async #isBehind(): Promise<boolean> {
+  async #isCatchingUp(): Promise<boolean> {
     const ends = await (this.#catchUpOffsets ??= this.#fetchUnreadEnds().catch((error) => {
       this.#catchUpOffsets = undefined;
       throw error;
     }));
+    // `position` is the next offset to fetch, and is undefined until the first fetch returns.
     return this.buffer.partitions.some(({ partition, position, waiting }) => {
       const end = ends.get(partition);
       return waiting.length > 0 || (end !== undefined && (position ?? -1n) < end);
     });
   }
 
-  /** Waits for a record of a snapshot. A finished partition sends none, so it also reads the committed offsets. */
+  /**
+   * Waits for a snapshot's next record. If another member has already read a partition to its end,
+   * no record will arrive from it, so this also rereads the group's committed offsets.
+   */
   async #waitInSnapshot(ms: number): Promise<void> {
-    await this.#waiters.wait(Math.min(ms, SNAPSHOT_INTERVAL_MS));
+    await this.#waiters.wait(Math.min(ms, SNAPSHOT_POLL_INTERVAL_MS));
     if (this.buffer.hasAvailable || this.#book.stopped.aborted) return;
-    this.#snapshot!.noteUnread(await this.#fetchUnreadEnds());
+    this.#snapshotEnds!.noteUnread(await this.#fetchUnreadEnds());
   }
 
   /**
-   * Returns false while a rebalance hides whether another member reads the snapshot's records.
+   * Checks that the snapshot has really ended. Returns false during a rebalance, when it is not yet
+   * known whether another member reads the snapshot's records.
    *
-   * @throws {ConnectionError} when no member reads them.
+   * @throws {ConnectionError} if the topic is assigned to no member.
    */
   async #confirmSnapshotEnd(): Promise<boolean> {
-    if (this.#snapshot!.isEmpty) return true;
+    if (this.#snapshotEnds!.isEmpty) return true;
     const check = whenReady(
       this.#setup.context.clock,
       () => this.#assignmentCheck.unassignedTopics(),
@@ -610,9 +642,9 @@ export class KafkaSource implements Source<ReceivedBatch> {
     return new ConnectionError(`Cannot receive from '${this.queue}': ${why}`);
   }
 
-  /** True when a snapshot has nothing left to come. */
+  /** True if a snapshot has no unsettled deliveries, and each assigned partition is at its end. */
   get #isSnapshotDone(): boolean {
-    const ends = this.#snapshot;
+    const ends = this.#snapshotEnds;
     if (ends === undefined || this.#joinPreparation || this.buffer.hasAvailable) return false;
     return this.#book.handles().length === 0 &&
       this.buffer.partitions.every(({ partition, position }) =>
@@ -622,8 +654,9 @@ export class KafkaSource implements Source<ReceivedBatch> {
 }
 
 /**
- * Records that a suspect no longer runs alone, and returns false if this record did not. After
- * true, the caller must wait for a commit, or the next crash would be blamed on this record.
+ * Records that a suspect no longer runs alone. Returns false if this record was not running alone.
+ * If it returns true, the caller must wait for a commit, or the next crash would be attributed to
+ * this record.
  */
 function endSoloRun(received: ReceivedBatch, hasRun: boolean): boolean {
   const { state: { tenure }, records, delivery } = received as BatchWithPartitionState;

@@ -99,7 +99,8 @@ export function rabbitmq(
 ): Transport {
   const resolved = resolveOptions(withOptionsOfUrl(urlAndOptions(options, more)));
   const { declare, delayExchange } = resolved;
-  // A source sets this flag later if it discovers such a limit through the management API.
+  // Whether a queue is known to reject publishes at a `max-length-bytes`. The options may say so
+  // now, or a `RabbitmqSource` may find it out later through the management API.
   const byteLimit = { isKnown: byteLimitFault("", resolved) !== undefined };
   const driver: Driver<OpenTransport, Arrived> = {
     name: "rabbitmq",
@@ -108,7 +109,8 @@ export function rabbitmq(
     policy: rabbitmqPolicy({
       brokerDelays: declare !== false || delayExchange !== undefined,
       delayExchange: delayExchange !== undefined,
-      // Adjusting the prefetch replaces the consumer, which would hand the queue to another worker.
+      // Adjusting the prefetch replaces the consumer. On a queue with a single active consumer,
+      // that would make another worker the active one.
       looksAhead: typeof declare !== "object" || !declare.arguments["x-single-active-consumer"],
     }),
     checkName: assertName,
@@ -142,8 +144,8 @@ export function rabbitmq(
       // The delay queues have fixed delays, so any other delay is rounded up to the next one.
       ...(resolved.delayQueues &&
         { publishDelayOf: () => ({ kind: "tiers" as const, tiersMs: DELAYS_MS }) }),
-      // A queue at its byte limit would stall a delay queue for minutes. If a queue has such a
-      // limit, `Infinity` makes the companion hold every delayed message instead.
+      // A queue at its byte limit would stall a delay queue for minutes. A retry whose delay is
+      // below this step waits in the companion, so `Infinity` sends every delayed retry there.
       get delayStepMs(): number {
         return byteLimit.isKnown ? Infinity : 0;
       },
@@ -165,7 +167,10 @@ interface OpenTransport extends SourceSetup {
    * acknowledgements use the separate `receiving` connection.
    */
   readonly publishing: ConnectionWithQueues;
-  /** For the user's publishes. It has its own channel, so retries and dead letters don't wait. */
+  /**
+   * For the user's publishes. It has its own channel, so that retries and dead letters do not wait
+   * behind them.
+   */
   readonly publishes: Publisher;
   readonly books: ReadonlySet<Book<Arrived>>;
   readonly sources: WeakMap<Book<Arrived>, RabbitmqSource>;
@@ -350,9 +355,10 @@ async function listen(open: OpenTransport, book: Book<Arrived>): Promise<Rabbitm
   const snapshotSize = snapshot ? await countReady(receiving, queue) : undefined;
   const difference = snapshot ? undefined : await receiving.queues.differenceOf(queue);
   if (difference !== undefined) open.guaranteeWarnings.vanishing(queue, difference);
-  // Fair scheduling raises even a fixed prefetch, and that replaces the consumer.
-  const raisesPrefetch = fair && prefetch !== concurrency && open.options.receive === "consume";
-  if (raisesPrefetch && !snapshot && !receiving.queues.isChecked(queue)) {
+  // `prefetch` differs from `concurrency` only if the user has fixed it. Fair scheduling raises
+  // even a fixed prefetch, and that replaces the consumer.
+  const overridesPrefetch = fair && prefetch !== concurrency && open.options.receive === "consume";
+  if (overridesPrefetch && !snapshot && !receiving.queues.isChecked(queue)) {
     open.guaranteeWarnings.widensPrefetch(queue);
   }
   const hasFixedPrefetch = CANCEL_SENSITIVE_SETTING.test(difference ?? "");

@@ -1,6 +1,7 @@
 /**
  * The RabbitMQ checks of `bq doctor`. They find settings that lose or stall messages, and never
- * declare anything. Most need the management API, and report "not checked" without it.
+ * declare anything. The checks of policies, the queue limit and alarms need the management API, and
+ * report "not checked" without it.
  *
  * @module
  */

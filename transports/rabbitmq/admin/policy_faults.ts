@@ -72,8 +72,8 @@ export function policyFaults(
         "must equal the delay in their name",
     );
   }
-  // A length limit loses nothing if the queue rejects publishes. Queue types disagree on whether
-  // the argument or the policy wins, so every value that is set must reject.
+  // A queue that rejects publishes at its length limit keeps its oldest messages. Queue types
+  // disagree on whether the argument or the policy wins, so every value that is set must reject.
   const overflows = valuesOf("overflow").map(String);
   const rejectsPublishes = type !== "stream" && overflows.length > 0 &&
     overflows.every((mode) =>

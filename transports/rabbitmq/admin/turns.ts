@@ -1,7 +1,7 @@
 /**
- * A per-queue lock for operator tools. AMQP cannot browse, so a tool receives each message and
- * republishes it at the end of the queue. Two concurrent tools would read some messages twice and
- * miss others, and no AMQP count would reveal that.
+ * A per-queue lock for operator tools. AMQP cannot browse, so a tool has to receive messages, and
+ * may republish them at the end of the queue. Two concurrent tools would then read some messages
+ * twice and miss others, and no AMQP count would reveal that.
  *
  * The lock, called a _turn_, is the exclusive queue `<queue>.turn`. Only one connection can own it,
  * and the broker deletes it when that connection closes.

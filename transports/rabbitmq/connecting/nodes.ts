@@ -22,7 +22,10 @@ export interface NodesOptions {
   random(): number;
 }
 
-/** Starts at a random node, so that workers spread out, and stays until it fails. Contract: Q15. */
+/**
+ * Starts at a random node, so that workers spread out, and stays with a node until that node fails.
+ * Contract: Q15.
+ */
 export class Nodes {
   readonly #options: NodesOptions;
   /** The node that the next dial tries first. */
@@ -45,7 +48,8 @@ export class Nodes {
       try {
         const connection = await this.#dialWithTimeout(nodes[index]!, signal);
         this.#nextIndex = index;
-        // The node may hang after a lost connection, so don't spend a whole timeout on it first.
+        // A lost connection may mean that the node hangs, which would cost the next dial a whole
+        // timeout. So the next dial starts at the following node.
         connection.on("close", () => this.#movePast(index));
         return connection;
       } catch (error) {
@@ -62,7 +66,10 @@ export class Nodes {
     if (this.#nextIndex === index) this.#nextIndex = (index + 1) % this.#options.nodes.length;
   }
 
-  /** Dials with a timeout. An abort destroys the socket, so none may follow a successful dial. */
+  /**
+   * Dials with a timeout. Aborting the signal destroys the socket even after the dial has
+   * succeeded, so the signal is then detached from both the timeout and `callerSignal`.
+   */
   async #dialWithTimeout(node: Node, callerSignal: AbortSignal): Promise<RabbitConnection> {
     const { dial, clock, timeoutMs } = this.#options;
     const timedOut = new AbortController();

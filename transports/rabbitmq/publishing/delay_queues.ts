@@ -34,7 +34,7 @@ export interface QueueCalls {
 
 export interface ChosenDelayQueue {
   readonly name: string;
-  /** Set if the queue may lose messages: a warning that gives the reason and the remedy. */
+  /** Set if the queue may lose messages: the text of a warning that explains why. */
   readonly risk?: string;
 }
 
@@ -54,8 +54,8 @@ const LOSS_WARNING = "loses a message that falls due while its work queue is dow
 
 /**
  * Makes a single choice. Its checks record an `Obstacle` for each unusable name, and later steps
- * read those, so an instance cannot be reused. A delay queue is a quorum queue unless classic is
- * configured, and never has an expiry. Contract: Q5.
+ * read those, so an instance cannot be reused. It declares a classic queue only if that type is
+ * configured or a quorum queue cannot be used, and never declares an expiry. Contract: Q5.
  */
 export class DelayQueueChoice {
   readonly #calls: QueueCalls;
@@ -210,7 +210,8 @@ export class DelayQueueChoice {
       // The broker deletes an expired queue with its messages, so leave this queue to the release
       // that declared it.
       if (mismatch === "x-expires") return this.#ruleOut(name, "it has the argument 'x-expires'");
-      // The broker reports only one mismatch. With classic arguments, `x-expires` would be first.
+      // The broker reports only one mismatch, which may hide an `x-expires`. So try again with the
+      // arguments of a classic queue, for which `x-expires` would be the first mismatch.
       if (mismatch !== undefined && type === "quorum") return await this.#ensure(name, "classic");
       if (!isQueueError(error) || isQueueDown(error)) return this.#recordRefusal(name, error);
       // A queue with other arguments, or an operator's, is usable, because its name states the

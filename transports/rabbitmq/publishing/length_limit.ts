@@ -46,7 +46,10 @@ export class LengthLimit {
   readonly #heldUntilMs: Map<object, number> = new Map();
   /** When each delivery was first held, by `Clock.elapsed`. */
   readonly #heldSinceMs: WeakMap<object, number> = new WeakMap();
-  /** A worker that cannot hold a message repeats the settlement, so each is refused only once. */
+  /**
+   * Settlements that were already refused. A worker that cannot hold the message sends the same
+   * settlement again, and that second try is let through.
+   */
   readonly #refused: WeakSet<Settlement> = new WeakSet();
 
   constructor(queue: string, sources: LengthLimitSetup) {
@@ -75,6 +78,7 @@ export class LengthLimit {
     this.#heldSinceMs.set(delivery, sinceMs);
     this.#refused.add(settlement);
     const reason = `'${this.#queue}' has ${count} messages and a max-length of ${limit}`;
+    // `true` marks the refusal as a precaution, so the worker does not report a failed write.
     return markFull(new Error(reason), true);
   }
 }
@@ -93,8 +97,9 @@ async function fetchLimit(
   const { declare } = options;
   const args = described?.arguments ?? (typeof declare === "object" ? declare.arguments : {});
   const policy = described?.effective_policy_definition;
-  // With the default overflow, `drop-head`, the queue accepts every copy. `maxLengthOf` learns a
-  // limit from a refused declaration, which does not reveal the overflow, so that limit counts.
+  // With the default overflow, `drop-head`, the queue accepts every copy. The limit from
+  // `maxLengthOf` comes from a refused declaration, which does not reveal the overflow. If the
+  // overflow is unknown, assume that the queue rejects publishes at that limit.
   const knowsOverflow = described !== undefined || args["x-max-length"] !== undefined;
   const overflow = String(args["x-overflow"] ?? policy?.["overflow"]);
   if (knowsOverflow && !overflow.startsWith("reject-publish")) return Infinity;

@@ -24,7 +24,10 @@ export class Publication implements Draft {
   readonly place: Place;
   readonly body: Uint8Array;
   readonly properties: RabbitProperties;
-  /** True if the headers come from a delivery. Any that cannot be encoded are then dropped. */
+  /**
+   * True if the headers come from a received message. If they cannot be encoded, the message is
+   * then published with fewer headers rather than not at all.
+   */
   readonly inheritsHeaders: boolean;
   readonly exchange: string = "";
   readonly routingKey: string;

@@ -49,8 +49,8 @@ export type Bound = Map<string, number>;
 const START_TIMEOUT_MS = 10_000;
 
 /**
- * The time to start for an empty queue that another client may just have declared. It is shorter,
- * because a queue that refuses every message looks the same.
+ * Like `START_TIMEOUT_MS`, but for an empty queue that another client may just have declared. It is
+ * shorter, because a queue that refuses every message looks like one that is starting.
  */
 const FOUND_START_TIMEOUT_MS = 2_000;
 
@@ -80,6 +80,7 @@ export class Queues {
   readonly #differences: Map<string, string | undefined> = new Map();
   /** The `x-max-length` values that those refusals revealed. */
   readonly #maxLengths: Map<string, number | undefined> = new Map();
+  /** The results that `describeSparingly` has cached for missing or forbidden queues. */
   readonly #refusals: Map<string, { answer: ReturnType<Queues["describe"]>; untilMs: number }> =
     new Map();
   readonly #warn: (risk: string) => void;

@@ -55,6 +55,7 @@ export abstract class Consumer {
 
   /** Stops receiving. Buffered messages stay here until `requeueBuffer` is called. */
   stop(): void {
+    // Once arrivals end, settlements are sent in a way that the channel's close cannot lose.
     this.current?.acks.windDown(this.untilArrivalsEnd());
   }
 

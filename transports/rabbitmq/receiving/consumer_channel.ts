@@ -29,6 +29,7 @@ export type DeathListener = (
  */
 export class ConsumerChannel {
   readonly channel: RabbitChannel;
+  /** Tracks the unsettled messages, and batches their acks and nacks. */
   readonly acks: Settles;
   readonly #clock: Clock;
   readonly #onDeath: DeathListener;

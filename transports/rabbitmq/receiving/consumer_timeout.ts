@@ -1,10 +1,11 @@
 /**
  * Makes a hung handler fail before RabbitMQ's `consumer_timeout` takes its message back.
  *
- * Both timeouts default to 30 minutes. Before 4.3, the broker checks only once a minute, so the
- * handler usually fails first. From 4.3 on, the broker is exact and does not count the redelivery,
- * so a hung message would restart forever. The consumer argument `x-consumer-timeout` does not
- * help: it overrides the operator's value, and classic queues refuse it.
+ * `consumer_timeout` and a handler's timeout both default to 30 minutes. Before RabbitMQ 4.3, the
+ * broker checks only once a minute, so the handler usually fails first. From 4.3 on, the broker's
+ * timeout is exact and the redelivery is not counted, so a hung message would restart forever. The
+ * consumer argument `x-consumer-timeout` does not help: it overrides the operator's value, and
+ * classic queues refuse it.
  *
  * @module
  */

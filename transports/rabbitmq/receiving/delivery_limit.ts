@@ -6,7 +6,7 @@
  *
  * 1. `copied`: the message is requeued as a republished _copy_, which the broker counts from 0.
  * 2. `suspect`: the message may be crashing workers, so it runs alone.
- * 3. `last`: the worker gives up, and dead-letters the message if that is enabled.
+ * 3. `last`: the worker dead-letters the message without running it, if dead-lettering is on.
  *
  * @module
  */
@@ -44,7 +44,7 @@ export interface CountThresholds {
   readonly suspect: number;
   /** From this count on, a suspect is requeued as a copy. Above `suspect` only for ordered keys. */
   readonly suspectCopied: number;
-  /** From this count on, no handler runs. */
+  /** From this count on, a message is dead-lettered without running, if dead-lettering is on. */
   readonly last: number;
 }
 

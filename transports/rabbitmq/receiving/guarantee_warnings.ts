@@ -51,7 +51,10 @@ export class GuaranteeWarnings {
     }
   }
 
-  /** A fixed `prefetch` protects an undetected auto-delete queue, but `fair` overrides it. */
+  /**
+   * Warns that `fair` overrides a fixed `prefetch`. Changing the prefetch replaces the consumer,
+   * which would delete an auto-delete queue, and the worker could not check this queue for that.
+   */
   widensPrefetch(queue: string): void {
     if (!this.#isFirst(`vanishing ${queue}`)) return;
     this.#warn(
@@ -73,8 +76,9 @@ export class GuaranteeWarnings {
   }
 
   /**
-   * Warns of a possible crash loop that nothing counts. Only the worker's first message is checked:
-   * a crash leaves its messages at the head, while later ones may be this worker's own requeues.
+   * Warns that a message could crash workers forever, because its queue does not count deliveries.
+   * Only the worker's first message is checked: a crash leaves its messages at the head, while
+   * later redeliveries may be this worker's own requeues.
    *
    * @param isUncounted True if the message is a redelivery that the queue has not counted.
    */

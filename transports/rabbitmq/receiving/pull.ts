@@ -13,7 +13,10 @@ import { Consumer, type ConsumerSetup } from "./consumer.ts";
 /** A snapshot's batch is complete once its bodies reach this size. */
 const MAX_BATCH_BYTES = 4_194_304;
 
-/** Polls an empty queue once per interval, but immediately for a `receive` with a `waitMs` of 0. */
+/**
+ * Polls an empty queue once per interval, however often `receive` is called. Only a `receive` with
+ * a `waitMs` of 0 always polls immediately.
+ */
 export class PullConsumer extends Consumer {
   readonly #intervalMs: number;
   /** The latest `basic.get`, which may still be pending. */

@@ -10,8 +10,8 @@
  * - To shrink, `#shrink` cancels the consumer and requeues the excess. The next consumer starts
  *   once the buffer is empty.
  *
- * These _changes_ run one at a time. Replacing and cancelling hold back acknowledgements, because
- * each would let the broker push another message to the old consumer.
+ * These _changes_ run one at a time. No acknowledgement is sent while a consumer is being replaced
+ * or cancelled, because it would let the broker push another message to the old consumer.
  *
  * @module
  */
@@ -29,7 +29,10 @@ const FULL_WINDOW_WAIT_MS = 50;
 const MAX_READY_WAIT_MS = 1_000;
 const CHECK_INTERVAL_MS = 5;
 
-/** Limits the checks before a cancel. A timeout would expire while a handler blocks the process. */
+/**
+ * Maximum number of times that `#awaitPushed` checks the queue before a cancel. It is a count,
+ * because a timeout could expire while a handler blocks the process.
+ */
 const MAX_CHECKS = 100;
 
 /**
@@ -66,6 +69,7 @@ export class PushConsumer extends Consumer {
   #lastTag = 0;
   /** After a failed attempt to grow, the next waits for this delivery tag or a full consumer. */
   #growsAtTag = 0;
+  /** True if a shrink has requeued messages since the last `#consume`. */
   #hasRequeued = false;
   /** An error that the next `receive` throws if it has no messages. */
   #error: Error | undefined;
@@ -274,7 +278,8 @@ export class PushConsumer extends Consumer {
       checks++
     ) {
       const { messageCount } = await consumerChannel.channel.checkQueue(queue);
-      // A consumer that has never had a message is on standby for another consumer.
+      // A consumer that has never had a message is taken to be on standby while another consumer is
+      // active, so the ready messages are not coming here.
       quiet = messageCount === 0 || this.#lastTag === afterTag ? quiet + 1 : 0;
       if (quiet === 0 && !this.#isFull) await sleep(clock, CHECK_INTERVAL_MS, consumerChannel.dead);
     }

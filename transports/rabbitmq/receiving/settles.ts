@@ -16,7 +16,7 @@ import { type Clock, sleep } from "@bq/core/transport";
 import type { RabbitChannel, RabbitMessage } from "../client.ts";
 import { type Transactions, transactionsOf } from "../internals.ts";
 
-/** This many rounds start immediately. Each later round waits twice as long as the one before. */
+/** This many rounds start immediately. After that, the wait doubles up to the maximum below. */
 const IMMEDIATE_ROUNDS = 6;
 const MAX_ROUND_INTERVAL_MS = 1_000;
 
@@ -150,6 +150,7 @@ export class Settles {
       const firstConsumer = this.#nacks[0]?.fields.consumerTag;
       const count = this.#nacks.findIndex(({ fields }) => fields.consumerTag !== firstConsumer);
       if (count < 0) return;
+      // The flags are `upTo` (false) and `requeue` (true).
       for (const message of this.#nacks.splice(0, count)) this.#channel.nack(message, false, true);
       await this.#transactions?.commit();
     }

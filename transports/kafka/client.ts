@@ -131,8 +131,8 @@ export interface ConsumerEvents {
   undecodable?(place: PartitionOffset, message: string): void;
   /**
    * Called after the member has tried to read the starting offsets of its partitions: with the
-   * error if that failed, and without an argument if it succeeded. Receives fail while the error
-   * persists.
+   * error if that failed, and without an argument if it succeeded. If the error persists for a few
+   * seconds, receives fail until the offsets can be read.
    */
   located?(error?: Error): void;
   /** Called when the consumer has failed and left the group. No callback follows. */

@@ -67,7 +67,7 @@ function isClient(value: unknown): value is KafkaClient {
  * Creates the missing topics of queues, and waits until the broker reports them. Existing topics
  * are not changed; use {@linkcode checkTopics} to check their settings.
  *
- * @param options A URL, or the options of `kafka()`. Only the brokers, the login, `prefix` and
+ * @param options A URL, or the options of `kafka()`. The connection settings, `prefix` and
  *   `retryTiersMs` are used.
  * @param queues The queue names.
  * @param size The number of partitions and replicas of each new topic.

@@ -134,8 +134,9 @@ export class BrokerConnection {
   }
 
   /**
-   * Awaits `work`, and starts a probe if it fails with a non-fatal connection error. An outage must
-   * be noticed, because only then does the recovery emit `connected`, which cuts backoffs short.
+   * Awaits `work`, and starts a probe if it fails with a non-fatal connection error. If the probe
+   * finds no broker, the connection is marked as lost, so its recovery emits `connected` and ends
+   * any backoff early. Without the probe, the outage and the recovery could go unnoticed.
    */
   async probeOnFailure<T>(work: Promise<T>): Promise<T> {
     try {

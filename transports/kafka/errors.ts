@@ -2,8 +2,8 @@
  * Classifies the errors of Kafka brokers and of both client libraries, kafkajs and
  * `@platformatic/kafka`. Callers need to know two things:
  *
- * - Did a failed write store anything? A _refused_ write certainly did not. Otherwise its outcome
- *   is _uncertain_.
+ * - Did a failed write store anything? An attempt that the broker _refused_, or that was never
+ *   sent, stored nothing. After any other failure, the outcome is _uncertain_.
  * - Can a retry help? A _temporary_ error should clear up soon, and a _fatal_ error will not.
  *
  * The libraries wrap the broker's error in errors of their own, so most checks search the whole
@@ -34,7 +34,7 @@ const BAD_RECORD_ERRORS: ReadonlySet<string> = new Set([
   "INVALID_TIMESTAMP",
 ]);
 
-/** A missing ACL. A producer that may not write to any topic gets the `CLUSTER_` error. */
+/** Errors for a missing ACL. A producer with write access to no topic gets the `CLUSTER_` error. */
 const AUTHORIZATION_ERRORS: ReadonlySet<string> = new Set([
   "GROUP_AUTHORIZATION_FAILED",
   "TOPIC_AUTHORIZATION_FAILED",
@@ -415,9 +415,9 @@ export function missingAclAdvice(error: unknown, topic: string): string | undefi
 export const CREATE_TOPIC_ADVICE: string =
   "create it, for instance with createTopics() of @bq/kafka";
 
-/** Some records of a batch were not written; the others were. */
+/** Some records of a batch failed, and the others were written. */
 export class PartialWriteError extends Error {
-  /** The records that were not written, each with its error. */
+  /** The records that failed, each with its error, which shows whether it may have been stored. */
   readonly left: ReadonlyMap<OutgoingRecord, unknown>;
 
   constructor(unwritten: ReadonlyMap<OutgoingRecord, unknown>) {

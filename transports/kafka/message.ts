@@ -59,7 +59,7 @@ export interface Place {
 interface ExportedMetadata {
   /** Every header, in order. Values that are valid UTF-8 are saved as text. */
   readonly headers: RecordHeaders;
-  /** False for a null value, which an empty body alone could not tell from an empty value. */
+  /** False for a null value. A null value and an empty value both have an empty body. */
   readonly hasValue: boolean;
 }
 
@@ -109,8 +109,9 @@ export function publishRecord(
   const headers = foreign.length === 0 ? contract : [...contract, ...foreign];
   const { delayMs = 0, timer } = message;
   if (timer !== undefined) {
-    // The message has waited as a timer in the companion store. It gets the current time,
-    // because with its creation time the topic's retention could delete it immediately.
+    // The message has waited as a timer in the companion, an external store for delayed messages.
+    // Use the current time: with its creation time, the topic's retention could delete it
+    // immediately.
     const groupHeader = timer.copyFor === undefined
       ? []
       : [[HEADER.copyFor, timer.copyFor] as const];
@@ -133,8 +134,9 @@ export function publishRecord(
     };
   }
   const failedGroup = source && !message.everyGroup && firstHeader(source.headers, HEADER.copyFor);
-  // A redriven dead letter must run only in the consumer group in which it failed. So it keeps the
-  // header that names that group, provided that it returns to the same topic. Contract: K23a.
+  // Unless `everyGroup` is set, a redriven dead letter runs only in the consumer group in which it
+  // failed. So it keeps the header that names that group, provided that it returns to the same
+  // topic. Contract: K23a.
   if (failedGroup && failedGroup.startsWith(`${topic}/`)) {
     const withGroup = [...headers, [HEADER.copyFor, failedGroup] as const];
     return { topic, value: message.body, key, headers: withGroup, timestampMs: nowMs };
@@ -175,8 +177,8 @@ export function retryRecord(
 
 /**
  * Builds the dead letter for `source`. If the body is _poison_ (not a valid envelope) or _gated_
- * (of an unsupported schema version), the record keeps the contract headers that it arrived with.
- * Contract: K52–K54, G9a, G25.
+ * (of an unsupported schema version), the record keeps the contract headers that it arrived with,
+ * except for `bq-delay` and `bq-copy-for`. Contract: K52–K54, G9a, G25.
  *
  * @param settlement The dead letter's body (`record`), and the reason for it.
  * @param topic The dead-letter topic.
@@ -338,7 +340,7 @@ export function rawForeignHeaders(headers: RecordHeaders): RecordHeaders {
   return headers.filter(([name]) => !CONTRACT_HEADERS.has(name));
 }
 
-/** Removes the headers that a record has only while it waits on a retry tier. Contract: K40. */
+/** Removes the headers that describe a record's wait on a retry tier. Contract: K40. */
 export function withoutTierHeaders(headers: RecordHeaders): RecordHeaders {
   return headers.filter(([name]) => !TIER_HEADERS.has(name));
 }
@@ -399,7 +401,7 @@ export function kafkaCounting(header: unknown): Counting {
   return count === null ? {} : { replaces: count };
 }
 
-/** Decodes a count byte by byte. Non-ASCII bytes never become digits. Long input becomes "". */
+/** Decodes a count. Non-ASCII bytes never become digits, and input over 64 bytes becomes "". */
 function decodeCountText(bytes: Uint8Array): string {
   return bytes.length > 64 ? "" : String.fromCharCode(...bytes);
 }

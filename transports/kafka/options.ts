@@ -87,8 +87,8 @@ export interface BrokerOptions extends GroupOptions {
   /**
    * An existing client: a kafkajs `Kafka`, or the result of `kafkajsClient()` or
    * `platformaticClient()`. You keep ownership of a `Kafka`, and the transport closes only the
-   * producers and consumers that it created. The other two are closed with the last transport or
-   * re-injector that uses them.
+   * producers and consumers that it created. A client from either function is closed with the last
+   * transport or re-injector that uses it.
    *
    * @default {undefined}
    */
@@ -130,9 +130,9 @@ export interface BrokerOptions extends GroupOptions {
   // A queue's topic is the prefix followed by the queue's name. Contract: K3.
   readonly prefix?: string;
   /**
-   * The delay of each retry tier `<topic>.retry.<n>`, in milliseconds. Without tiers nothing can be
-   * retried or delayed. The delays must increase, and must be the same in every program that uses
-   * the topics.
+   * The delay of each retry tier `<topic>.retry.<n>`, in milliseconds. Without tiers, retries and
+   * delays need a `companion`. The delays must increase, and must be the same in every program that
+   * uses the topics.
    *
    * @default {[]}
    */
@@ -270,8 +270,8 @@ export const CHECKS: Record<Exclude<keyof KafkaOptions, "connection">, OptionChe
  * @throws {BabelQueueError} `invalid_option`, naming the option, its value and what is allowed.
  */
 export function resolveOptions(userOptions: KafkaOptions): ResolvedOptions {
-  // Catches `kafka(client)`, written for `kafka({ client })`. A client may have no own properties,
-  // so it would otherwise pass validation as an empty options object.
+  // Catches the mistake of calling `kafka(client)` instead of `kafka({ client })`. A client may
+  // have no own properties, so it could otherwise pass validation as an empty options object.
   if ("consumer" in Object(userOptions)) {
     refuseOption("options", userOptions, "a URL or options; give a client as { client }");
   }

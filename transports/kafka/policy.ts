@@ -22,8 +22,8 @@ export interface KafkaPolicyOptions {
 
 /**
  * Returns Kafka's settlement policy. A retry is written as a new record to a retry tier. Without
- * tiers nothing can be retried: the failed record stays uncommitted and blocks its partition, and
- * is delivered again after a pause.
+ * tiers the transport cannot write a retry: the failed record stays uncommitted and blocks its
+ * partition, and is delivered again after a pause.
  *
  * @param options `tiers`: whether retry tiers are configured.
  * @returns The frozen policy.

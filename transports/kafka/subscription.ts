@@ -10,14 +10,15 @@
  *
  * - A _worker_ commits in the background. It may run ahead of its last commit by a limited number
  *   of records, the _commit window_. With `order: "key"` or a batch handler, several records of a
- *   partition are in flight, and the worker runs each _ordering unit_ (key or partition) in order.
+ *   partition can be in flight, and the worker runs each _ordering unit_ (key or partition) in
+ *   order.
  * - Any other subscriber commits with each settlement. An example is a _snapshot_ subscription,
  *   with which a tool reads only the records that existed when it subscribed.
  *
  * Kafka stores only one offset per partition, and does not count crashes. So a worker writes a
  * _note_ in the metadata of its commits. The note names the worker as the partition's _holder_, and
  * lists the settled records after the committed offset. A worker removes its name before it gives
- * up a partition, so a member that finds another holder in the note knows that the holder crashed.
+ * up a partition, so a member that finds another holder in the note assumes that it crashed.
  *
  * A record that was involved in two crashes is a _suspect_. It runs alone, so that a further crash
  * can be attributed to it. Each assigned partition has a `tenure` object that tracks this state.
@@ -100,7 +101,7 @@ const MAX_WINDOW_IN_NOTE = 3_800;
  * `worker, empty handlers` shows the effect.
  */
 const RECORDS_PER_YIELD = 400;
-/** The approximate size limit for records that wait in the worker because their key is busy. */
+/** The approximate size limit for records that wait in the worker for a busy ordering unit. */
 const MAX_LOOK_AHEAD_BYTES = 64 * 1_024 * 1_024;
 
 /** The parts of an open transport that its sources share. */
@@ -147,7 +148,7 @@ export class KafkaSource implements Source<ReceivedBatch> {
   readonly #waiters: Waiters;
   /** Maximum number of records per partition that are delivered but not yet committed. */
   readonly #commitWindow: number;
-  /** For a snapshot only: the end offset of each partition when the subscription started. */
+  /** For a snapshot only: where each partition's unread records ended when the snapshot began. */
   #snapshotEnds: SnapshotEnds | undefined;
   /** The end offset of each partition at the first receive with a `waitMs` of 0. */
   #catchUpOffsets: Promise<ReadonlyMap<number, bigint>> | undefined;
@@ -237,7 +238,10 @@ export class KafkaSource implements Source<ReceivedBatch> {
     this.#committer = isWorker ? new Committer(membership, topic, context, notes) : undefined;
   }
 
-  /** How many records may wait in the worker for a busy key, estimated from their average size. */
+  /**
+   * How many records may wait in the worker for a busy ordering unit, estimated from their average
+   * size.
+   */
   get lookAhead(): number {
     return this.buffer.recordsFittingIn(MAX_LOOK_AHEAD_BYTES);
   }
@@ -285,7 +289,8 @@ export class KafkaSource implements Source<ReceivedBatch> {
       }
       const deliveries = this.#takeDeliveries(max);
       if (deliveries.length > 0) return deliveries;
-      // A snapshot with no partitions appears done, so confirm that other members read its records.
+      // A snapshot that was assigned no partitions appears done, even if no other member reads its
+      // records. `#confirmSnapshotEnd` rules that out.
       if (this.#isSnapshotDone && await this.#confirmSnapshotEnd()) return [];
       const remainingMs = (deadlineMs ??= clock.elapsed() + waitMs) - clock.elapsed();
       // While catching up, `remainingMs` is negative, and its magnitude is the time spent so far.
@@ -553,8 +558,9 @@ export class KafkaSource implements Source<ReceivedBatch> {
   }
 
   /**
-   * Runs before each join, because the rebalance may move partitions to another member. It waits
-   * for the active deliveries and commits them, so that the new owner repeats none of them.
+   * Runs before each join, because the rebalance may move partitions to another member. It waits a
+   * limited time for the active deliveries to be settled and committed, so that the new owner does
+   * not repeat them.
    */
   async #prepareForJoin(): Promise<void> {
     const { context: { clock }, options } = this.#setup;

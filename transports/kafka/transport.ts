@@ -1,5 +1,10 @@
 /**
- * The driver of Kafka: it ties client, publisher, sources and re-injection together.
+ * Defines `kafka()`, which assembles the client, the publisher, the subscriptions and the admin
+ * functions into a transport.
+ *
+ * A queue is stored in its _work topic_. Kafka cannot delay a record, so retries and delayed
+ * messages wait in _retry tiers_: topics named `<topic>.retry.<n>`, each with one fixed delay. A
+ * _re-injector_ moves them to the work topic when they are due.
  *
  * @module
  */
@@ -33,7 +38,7 @@ import { connectionError, isProducerStartFailure, whenReady } from "./errors.ts"
 import type { ReceivedBatch } from "./groups/partition_state.ts";
 import { publishRecord, relatedTopic, topicOf } from "./message.ts";
 import { type KafkaOptions, type ResolvedOptions, resolveOptions } from "./options.ts";
-import { peekAt, positionOf } from "./admin/peek.ts";
+import { parseCursor, peekAt } from "./admin/peek.ts";
 import { kafkaPolicy } from "./policy.ts";
 import { Publisher } from "./publisher.ts";
 import { RecordDelivery } from "./records/record_delivery.ts";
@@ -43,7 +48,7 @@ import { copyForHeaderOf } from "./tiers/copy_for.ts";
 import { Reinjections } from "./tiers/reinjector.ts";
 import { toolSupport } from "./admin/tool_support.ts";
 
-/** The transport made by {@linkcode kafka}: it can count its queues and check their topics. */
+/** The transport that {@linkcode kafka} returns. It can also count queues and check topics. */
 export interface KafkaTransport extends Transport {
   /**
    * Counts the records of a queue that the group has not committed, and those on the retry tiers.
@@ -70,7 +75,7 @@ export interface KafkaTransport extends Transport {
 }
 
 /**
- * Makes a transport on Kafka.
+ * Creates a Kafka transport.
  *
  * The query of the URL takes `ssl`, `sasl` (the mechanism), `group`, `prefix`, `tiers`
  * (milliseconds, separated by commas) and `reinject_group`.
@@ -98,11 +103,11 @@ export function kafka(
   options: string | KafkaOptions = {},
   more?: Omit<KafkaOptions, "url"> | number,
 ): KafkaTransport {
-  const named = currentOptions(options, more);
-  const resolved = resolveOptions(named);
+  const givenOptions = currentOptions(options, more);
+  const resolved = resolveOptions(givenOptions);
   const { client, prefix, tiersMs } = resolved;
   const canPeek = client === undefined || adapted(client).reader !== undefined;
-  const driver: Driver<Open, ReceivedBatch> = {
+  const driver: Driver<OpenState, ReceivedBatch> = {
     name: "kafka",
     title: "Kafka",
     capabilities: capabilitiesOf(tiersMs, canPeek),
@@ -120,10 +125,11 @@ export function kafka(
       size,
       ...(canPeek && { peek }),
       queues,
-      diagnose: ({ connection }, given) => diagnose(connection.client, resolved, given),
+      diagnose: ({ connection }, request) => diagnose(connection.client, resolved, request),
     },
     async close({ publisher, connection }, signal) {
-      // A batch waits for the one before it, so a publish that nobody awaits is often still unsent here.
+      // Each batch waits for the previous one, so a publish that the caller did not await is often
+      // still unsent. Let it finish before disconnecting.
       await publisher.close(signal);
       await connection.close({ signal });
     },
@@ -134,7 +140,7 @@ export function kafka(
     },
     forTools: toolSupport(
       resolved,
-      named.groupId === undefined,
+      /* isDefaultGroup */ givenOptions.groupId === undefined,
       () => use("inspect the topics").connection.client,
     ),
     check: async (...names: readonly string[]) =>
@@ -145,9 +151,9 @@ export function kafka(
   })) as KafkaTransport;
 }
 
-/** The parts of an open transport. */
-interface Open extends SourceSetup {
-  /** The queues whose topics were checked. */
+/** The state of an open transport, which `defineTransport` passes to the driver's functions. */
+interface OpenState extends SourceSetup {
+  /** The queues whose topics `warnOfTopicFaults` has already checked. */
   readonly checked: Once;
 }
 
@@ -173,13 +179,13 @@ async function connect(
   options: ResolvedOptions,
   context: TransportContext,
   signal: AbortSignal,
-): Promise<Open> {
+): Promise<OpenState> {
   const credentials = watchCredentials(options.credentials, context);
   const connection = await BrokerConnection.create({ ...options, credentials }, context);
   try {
     await connection.open(signal);
   } catch (error) {
-    // The retries of the client would keep the process alive.
+    // Otherwise the client would go on retrying, which keeps the process alive.
     void connection.close({ signal: AbortSignal.abort() }).catch(() => {});
     throw error;
   }
@@ -200,25 +206,30 @@ async function connect(
   };
 }
 
-/** Refuses a name that is too long with a tier behind it. */
+/** Throws if the queue's topic name becomes too long with the suffix of its last retry tier. */
 function assertTierNames({ prefix, tiersMs }: ResolvedOptions, queue: string): void {
   if (tiersMs.length > 0) relatedTopic(queue, retryTopic(prefix + queue, tiersMs.length));
 }
 
 async function publish(
-  open: Open,
+  open: OpenState,
   queue: string,
   messages: readonly Outgoing[],
   signal: AbortSignal | undefined,
 ): Promise<readonly PublishOutcome[]> {
   const { options, context: { clock }, connection, publisher } = open;
   if (messages.some(({ delayMs = 0 }) => delayMs > 0)) assertTierNames(options, queue);
-  const place = { topic: options.prefix + queue, tiersMs: options.tiersMs, nowMs: clock.now() };
+  const destination = {
+    topic: options.prefix + queue,
+    tiersMs: options.tiersMs,
+    nowMs: clock.now(),
+  };
   const records = messages.map((message) =>
-    publishRecord(message, message.from && RecordDelivery.recordOf(message.from, open), place)
+    publishRecord(message, message.from && RecordDelivery.recordOf(message.from, open), destination)
   );
-  const continues = messages.every(({ from }) => from !== undefined);
-  const outcomes = await publisher.publish(queue, records, signal, continues);
+  const areAllCopies = messages.every(({ from }) => from !== undefined);
+  const outcomes = await publisher.publish(queue, records, signal, areAllCopies);
+  // If a write is in doubt or no producer could start, check whether any broker still answers.
   for (const outcome of outcomes) {
     if (outcome.status === "confirmed") continue;
     if (outcome.status === "failed" && !isProducerStartFailure(outcome.error)) continue;
@@ -228,7 +239,7 @@ async function publish(
   return outcomes;
 }
 
-async function listen(open: Open, book: Book<ReceivedBatch>): Promise<KafkaSource> {
+async function listen(open: OpenState, book: Book<ReceivedBatch>): Promise<KafkaSource> {
   const { options, connection, context: { clock } } = open;
   const { queue } = book;
   assertTierNames(options, queue);
@@ -237,31 +248,34 @@ async function listen(open: Open, book: Book<ReceivedBatch>): Promise<KafkaSourc
   );
   const source = new KafkaSource(book, open);
   await source.start();
-  // A snapshot reads a dead-letter topic, which has no retry tiers.
-  if (!book.options.snapshot) void warnOfFaults(open, queue);
+  // A snapshot subscription reads a dead-letter topic, which has no retry tiers to check.
+  if (!book.options.snapshot) void warnOfTopicFaults(open, queue);
   return source;
 }
 
-/** Says once what is wrong with the topics of a queue that is worked on. Contract: K45. */
-async function warnOfFaults(open: Open, queue: string): Promise<void> {
+/**
+ * Warns about a consumed queue's missing or misconfigured topics, once per queue. For example, a
+ * tier needs `LogAppendTime` and a retention above the longest delay. Contract: K45.
+ */
+async function warnOfTopicFaults(open: OpenState, queue: string): Promise<void> {
   const { options: { tiersMs: retryTiersMs, prefix }, connection, context, checked } = open;
   if (!checked.first(queue)) return;
-  const needs = { retryTiersMs, prefix, deadLetter: false };
-  // A worker without the right to read settings still works.
-  const findings = await findFaults(connection.client, [queue], needs).catch(() => []);
+  const topicOptions = { retryTiersMs, prefix, deadLetter: false };
+  // Errors are ignored, because a worker does not need permission to read topic settings.
+  const findings = await findFaults(connection.client, [queue], topicOptions).catch(() => []);
   for (const { message } of findings) context.emit({ type: "warning", code: "topic", message });
 }
 
-/** Returns the sources of a queue, once they have committed what is settled. */
-async function flushed({ sources }: Open, queue: string): Promise<KafkaSource[]> {
-  const own = [...sources].filter((source) => source.queue === queue);
-  await Promise.all(own.map((source) => source.committed()));
-  return own;
+/** Commits what this transport has settled on a queue, and returns the queue's subscriptions. */
+async function flushCommits({ sources }: OpenState, queue: string): Promise<KafkaSource[]> {
+  const queueSources = [...sources].filter((source) => source.queue === queue);
+  await Promise.all(queueSources.map((source) => source.committed()));
+  return queueSources;
 }
 
-async function size(open: Open, queue: string, gaps?: boolean): Promise<QueueSize> {
+async function size(open: OpenState, queue: string, gaps?: boolean): Promise<QueueSize> {
   const { options, connection: { client }, context: { clock } } = open;
-  const sources = await flushed(open, queue);
+  const sources = await flushCommits(open, queue);
   const inFlight = sources.reduce((sum, { buffer }) => sum + buffer.inFlight, 0);
   try {
     return await whenReady(
@@ -274,24 +288,25 @@ async function size(open: Open, queue: string, gaps?: boolean): Promise<QueueSiz
 }
 
 async function* peek(
-  open: Open,
+  open: OpenState,
   queue: string,
   { max = 100, after }: PeekOptions,
 ): AsyncIterable<Peeked> {
   const { options, connection: { client }, context: { clock } } = open;
-  const from = positionOf(queue, after);
+  const position = parseCursor(queue, after);
   if (max <= 0) return;
-  await flushed(open, queue);
+  await flushCommits(open, queue);
+  // `works` returns true if that subscription has the record in flight.
   const inFlight = (record: IncomingRecord): boolean =>
     [...open.sources].some(({ buffer }) => buffer.works(record));
   let reader: KafkaReader | undefined;
   try {
     reader = await whenReady(clock, () => client.reader!());
     const setup = { client, reader, options, clock, inFlight };
-    let seen = 0;
-    for await (const peeked of peekAt(setup, options.prefix + queue, from)) {
+    let count = 0;
+    for await (const peeked of peekAt(setup, options.prefix + queue, position)) {
       yield peeked;
-      if (++seen >= max) return;
+      if (++count >= max) return;
     }
   } catch (error) {
     throw connectionError(`peek at '${queue}'`, error);
@@ -300,25 +315,26 @@ async function* peek(
   }
 }
 
-async function* queues(open: Open, signal: AbortSignal | undefined): AsyncIterable<string> {
+async function* queues(open: OpenState, signal: AbortSignal | undefined): AsyncIterable<string> {
   const { options: { prefix }, connection: { client }, context: { clock } } = open;
-  const doing = "list the queues";
+  const action = "list the queues";
   if (client.topics === undefined) {
-    throw new BabelQueueError("unsupported", `Cannot ${doing}: the given client has no topics()`);
+    throw new BabelQueueError("unsupported", `Cannot ${action}: the given client has no topics()`);
   }
-  const asking = whenReady(clock, () => client.topics!()).catch((error) => {
-    throw connectionError(doing, error);
+  const listing = whenReady(clock, () => client.topics!()).catch((error) => {
+    throw connectionError(action, error);
   });
-  for (const topic of await firstOf(asking, signal)) {
-    // The topics of Kafka and of its tools begin with an underscore.
-    const own = topic.startsWith(prefix) && topic !== prefix &&
+  for (const topic of await firstOf(listing, signal)) {
+    // Without a prefix, skip the topics of Kafka and its tools, which begin with an underscore.
+    const isInNamespace = topic.startsWith(prefix) && topic !== prefix &&
       (prefix !== "" || !topic.startsWith("_"));
-    if (own && workTopicOf(topic) === null) yield topic.slice(prefix.length);
+    // `workTopicOf` returns null unless the topic is a retry tier.
+    if (isInNamespace && workTopicOf(topic) === null) yield topic.slice(prefix.length);
   }
 }
 
 /**
- * Makes a transport from a URL, for the `bq` command. It takes the same URL as {@linkcode kafka}.
+ * Creates a transport for the `bq` command. It takes the same URL as {@linkcode kafka}.
  *
  * @param url The URL.
  * @returns The transport, not yet connected.

@@ -1,6 +1,7 @@
 /**
- * Administers the Kafka topics of a queue: counts without joining a group, creates the work topic, the
- * tiers and the dead-letter topic, and checks their settings.
+ * Counts, creates and checks the topics of a queue, for the transport and for the public
+ * `createTopics` and `checkTopics`. A queue has a _work topic_ that workers consume, one topic per
+ * _retry tier_ in which records wait for a fixed delay, and a dead-letter topic.
  *
  * @module
  */
@@ -30,35 +31,45 @@ import { retryTopic } from "../tiers/choose_tier.ts";
 import { lag } from "../groups/unread.ts";
 
 /**
- * Counts a queue: the records behind what its group and the re-injectors' have committed.
+ * Counts a queue from offsets, without joining a group. Ready records are the lag of the workers'
+ * group. Delayed records are the lag of the re-injectors' group, which reads the retry tiers.
  *
  * @param topic The work topic.
- * @param inFlight Number of its unsettled deliveries.
- * @param gaps True names what Kafka cannot tell: the deliveries of other workers, and tiers that the options lack.
+ * @param inFlight The number of records that this transport has received and not settled.
+ * @param reportGaps Also reports a missing topic, and the counts that may be incomplete: `inFlight`
+ *   if other workers may have records, and `delayed` if a tier exists that `options` does not list.
  */
 export async function sizeOf(
   client: KafkaClient,
   options: ResolvedOptions,
   topic: string,
   inFlight: number,
-  gaps: boolean = false,
+  reportGaps: boolean = false,
 ): Promise<QueueSize> {
   const { groupId, reinjectGroupId, tiersMs } = options;
   const tiers = tiersMs.map((_, index) => retryTopic(topic, index + 1));
   const nextTier = retryTopic(topic, tiers.length + 1);
-  const looksFurther = gaps && nextTier.length <= MAX_NAME;
-  const there = await client.partitions([topic, ...tiers, ...(looksFurther ? [nextTier] : [])]);
-  const waiting = there.has(topic) ? await lag(client, groupId, topic) : 0;
+  const checksNextTier = reportGaps && nextTier.length <= MAX_NAME;
+  const partitionCounts = await client.partitions([
+    topic,
+    ...tiers,
+    ...(checksNextTier ? [nextTier] : []),
+  ]);
+  const uncommitted = partitionCounts.has(topic) ? await lag(client, groupId, topic) : 0;
   let delayed = 0;
   for (const tier of tiers) {
-    if (there.has(tier)) delayed += await lag(client, reinjectGroupId, tier);
+    if (partitionCounts.has(tier)) delayed += await lag(client, reinjectGroupId, tier);
   }
-  const size = { ready: Math.max(0, waiting - inFlight), delayed, inFlight };
-  if (!gaps) return size;
-  if (!there.has(topic)) return { ...size, missing: true };
-  // A worker commits behind what it has settled, so without a lag none holds a record.
-  const held = waiting > inFlight ? ["inFlight" as const] : [];
-  return { ...size, unknown: there.has(nextTier) ? ["delayed", ...held] : held };
+  const size = { ready: Math.max(0, uncommitted - inFlight), delayed, inFlight };
+  if (!reportGaps) return size;
+  if (!partitionCounts.has(topic)) return { ...size, missing: true };
+  // Workers commit only settled records, so every record in flight is uncommitted. If this
+  // transport has all the uncommitted records, no other worker can have any.
+  const inFlightGap = uncommitted > inFlight ? ["inFlight" as const] : [];
+  return {
+    ...size,
+    unknown: partitionCounts.has(nextTier) ? ["delayed", ...inFlightGap] : inFlightGap,
+  };
 }
 
 /** A problem with a topic. */
@@ -71,29 +82,30 @@ export interface TopicFinding {
   readonly message: string;
 }
 
-/** A problem with a topic, whose `message` leaves out the cure. */
+/** A finding with its remedy in a separate field, `cure`, and not in `message`. */
 export type TopicFault = TopicFinding & { readonly cure: string };
 
-/** Waits on a tier come on top of the longest time that the re-injector may be down. */
-const RETENTION_MS = 7 * 86_400_000;
+/** A tier's retention beyond its delay: the longest time that the re-injector may be down. */
+const TIER_RETENTION_MARGIN_MS = 7 * 86_400_000;
 
 /**
- * By the broker's own clock, or an old message would fall to the topic's retention as soon as it is
- * written; and never compacted, or of the messages with one key only the last would stay.
+ * The broker sets the timestamps, because with the producer's timestamp an old message could expire
+ * as soon as it is written. Compaction is off, because it keeps only the last message of each key.
  */
-const SETTINGS = { "message.timestamp.type": "LogAppendTime", "cleanup.policy": "delete" };
-/** A dead-letter record stays until an operator has looked at it. */
-const FOR_EVER = { "retention.ms": "-1" };
+const BASE_SETTINGS = { "message.timestamp.type": "LogAppendTime", "cleanup.policy": "delete" };
+/** Dead letters never expire, because they must stay until an operator has reviewed them. */
+const KEEP_FOREVER = { "retention.ms": "-1" };
 
 /**
  * Returns the topics that a queue needs, with their settings: the broker sets the timestamps, a
  * retry tier keeps a record for longer than its delay, and dead letters never expire.
  *
  * @param queue Name of the queue.
- * @param options Its tiers.
+ * @param options The retry tiers, the prefix, and the numbers of partitions and replicas.
  * @returns The work topic, the tiers in order, and the dead-letter topic.
  * @throws {BabelQueueError} `invalid_option` when the name is not a valid topic name.
  */
+// Tiers are named `<topic>.retry.<n>` and outlast their delay; dead letters go to `<topic>.dlq`.
 // Contract: K20, G34, K45.
 export function topicsFor(queue: string, options: TopicOptions = {}): NewTopic[] {
   const { retryTiersMs = [], prefix = "", partitions, replicas } = options;
@@ -101,15 +113,19 @@ export function topicsFor(queue: string, options: TopicOptions = {}): NewTopic[]
     ...(partitions === undefined ? {} : { partitions }),
     ...(replicas === undefined ? {} : { replicas }),
   };
-  const work = topicOf(prefix, queue);
+  const workTopic = topicOf(prefix, queue);
   return [
-    { topic: work, configs: SETTINGS, ...size },
+    { topic: workTopic, configs: BASE_SETTINGS, ...size },
     ...retryTiersMs.map((tierMs, index) => ({
-      topic: relatedTopic(queue, retryTopic(work, index + 1)),
-      configs: { ...SETTINGS, "retention.ms": `${tierMs + RETENTION_MS}` },
+      topic: relatedTopic(queue, retryTopic(workTopic, index + 1)),
+      configs: { ...BASE_SETTINGS, "retention.ms": `${tierMs + TIER_RETENTION_MARGIN_MS}` },
       ...size,
     })),
-    { topic: relatedTopic(queue, `${work}.dlq`), configs: { ...SETTINGS, ...FOR_EVER }, ...size },
+    {
+      topic: relatedTopic(queue, `${workTopic}.dlq`),
+      configs: { ...BASE_SETTINGS, ...KEEP_FOREVER },
+      ...size,
+    },
   ];
 }
 
@@ -123,24 +139,25 @@ export async function createTopics(
   await withClient(options, queues, checked, createMissing);
 }
 
-/** Checks options and names, connects, and disconnects after the work. */
+/** Validates the options and the queue names, then runs `work` on a temporary connection. */
 function withClient<T>(
   options: KafkaOptions,
   queues: readonly string[],
-  more: TopicSize & { readonly deadLetter?: boolean },
-  work: (client: KafkaClient, queues: readonly string[], names: TopicOptions) => Promise<T>,
+  extraOptions: TopicSize & { readonly deadLetter?: boolean },
+  work: (client: KafkaClient, queues: readonly string[], options: TopicOptions) => Promise<T>,
 ): Promise<T> {
-  const broker = resolveOptions(options);
-  const names = { retryTiersMs: broker.tiersMs, prefix: broker.prefix };
+  const resolved = resolveOptions(options);
+  const topicOptions = { retryTiersMs: resolved.tiersMs, prefix: resolved.prefix };
   if (!Array.isArray(queues)) refuseOption("queues", queues, "a list of names of queues");
-  for (const queue of queues) topicsFor(queue, names);
-  return withConnection(broker, async (connection) => {
+  // Throws for an invalid name, before anything connects.
+  for (const queue of queues) topicsFor(queue, topicOptions);
+  return withConnection(resolved, async (connection) => {
     await connection.open();
-    return await work(connection.client, queues, { ...names, ...more });
+    return await work(connection.client, queues, { ...topicOptions, ...extraOptions });
   });
 }
 
-/** The work of {@linkcode createTopics}, on a client that stays open. */
+/** Like {@linkcode createTopics}, but uses the caller's client and leaves it open. */
 export async function createMissing(
   client: KafkaClient,
   queues: readonly string[],
@@ -149,8 +166,8 @@ export async function createMissing(
   const wanted = queues.flatMap((queue) => topicsFor(queue, options));
   try {
     const names = wanted.map(({ topic }) => topic);
-    const there = await whenReady(systemClock, () => client.partitions(names));
-    const missing = wanted.filter(({ topic }) => !there.has(topic));
+    const partitionCounts = await whenReady(systemClock, () => client.partitions(names));
+    const missing = wanted.filter(({ topic }) => !partitionCounts.has(topic));
     if (missing.length === 0) return;
     await client.createTopics(missing);
     await awaitTopics(client, missing.map(({ topic }) => topic));
@@ -169,14 +186,14 @@ export async function checkTopics(
   return await withClient(options, queues, checked, findFaults);
 }
 
-/** The work of {@linkcode checkTopics}, on a client that stays open. */
+/** Like {@linkcode checkTopics}, but uses the caller's client and leaves it open. */
 export async function findFaults(...args: Parameters<typeof faultsOf>): Promise<TopicFinding[]> {
-  return (await faultsOf(...args)).map(({ cure, ...found }) =>
-    found.code === "missing" ? found : { ...found, message: `${found.message}; ${cure}` }
+  return (await faultsOf(...args)).map(({ cure, ...finding }) =>
+    finding.code === "missing" ? finding : { ...finding, message: `${finding.message}; ${cure}` }
   );
 }
 
-/** Finds what is wrong with the topics of queues. */
+/** Finds the missing topics of queues, and the settings that lose records or cut delays short. */
 export async function faultsOf(
   client: KafkaClient,
   queues: readonly string[],
@@ -186,38 +203,45 @@ export async function faultsOf(
   const wanted = queues.flatMap((queue) => topicsFor(queue, options))
     .filter(({ topic }) => deadLetter || !topic.endsWith(".dlq"))
     .map(({ topic }) => topic);
-  const [there, configs] = await whenReady(systemClock, async () => {
-    const there = await client.partitions(wanted);
-    const existing = wanted.filter((topic) => there.has(topic));
-    return [there, existing.length === 0 ? new Map() : await client.configs(existing)] as const;
+  const [partitionCounts, configs] = await whenReady(systemClock, async () => {
+    const counts = await client.partitions(wanted);
+    const existing = wanted.filter((topic) => counts.has(topic));
+    return [counts, existing.length === 0 ? new Map() : await client.configs(existing)] as const;
   }).catch((error) => {
     throw connectionError(`check the topics of '${queues.join("', '")}'`, error);
   });
-  const existing = wanted.filter((topic) => there.has(topic));
-  const tiers = new Set(
+  const existing = wanted.filter((topic) => partitionCounts.has(topic));
+  const tierTopics = new Set(
     queues.flatMap((queue) => retryTiersMs.map((_, tier) => retryTopic(prefix + queue, tier + 1))),
   );
-  const work = new Set(queues.map((queue) => prefix + queue));
-  const largestMs = retryTiersMs.at(-1) ?? 0;
+  const workTopics = new Set(queues.map((queue) => prefix + queue));
+  const longestDelayMs = retryTiersMs.at(-1) ?? 0;
   return [
-    ...wanted.filter((topic) => !there.has(topic)).map(missingTopic),
+    ...wanted.filter((topic) => !partitionCounts.has(topic)).map(missingTopic),
     ...existing.flatMap((topic) => {
       const settings: ReadonlyMap<string, string> = configs.get(topic) ?? new Map();
-      const compacted = compactions(topic, settings);
-      if (tiers.has(topic)) return [...compacted, ...findings(topic, settings, largestMs)];
-      return work.has(topic) ? [...compacted, ...outdated(topic, settings)] : compacted;
+      const compacted = compactionFaults(topic, settings);
+      if (tierTopics.has(topic)) {
+        return [...compacted, ...tierFaults(topic, settings, longestDelayMs)];
+      }
+      return workTopics.has(topic)
+        ? [...compacted, ...workTopicFaults(topic, settings)]
+        : compacted;
     }),
   ];
 }
 
-/** The fault of a topic that does not exist. */
+/** Returns the fault for a topic that does not exist. */
 export function missingTopic(topic: string): TopicFault {
   const message = `the topic '${topic}' does not exist`;
   return { topic, code: "missing", message, cure: CREATE_TOPIC_ADVICE };
 }
 
-/** Finds a policy that compacts a topic. */
-export function compactions(topic: string, configs: ReadonlyMap<string, string>): TopicFault[] {
+/** Returns a fault if the topic is compacted. */
+export function compactionFaults(
+  topic: string,
+  configs: ReadonlyMap<string, string>,
+): TopicFault[] {
   const cleanup = configs.get("cleanup.policy") ?? "delete";
   if (!cleanup.includes("compact")) return [];
   const message =
@@ -226,8 +250,11 @@ export function compactions(topic: string, configs: ReadonlyMap<string, string>)
   return [{ topic, code: "compact", message, cure: "set cleanup.policy=delete" }];
 }
 
-/** A message that is published again long after it was made would be deleted as soon as it is written. */
-function outdated(topic: string, configs: ReadonlyMap<string, string>): TopicFault[] {
+/**
+ * Returns a fault if a work topic expires records by the producer's timestamp. A message that is
+ * republished long after its creation would then be deleted as soon as it is written.
+ */
+function workTopicFaults(topic: string, configs: ReadonlyMap<string, string>): TopicFault[] {
   const retentionMs = Number(configs.get("retention.ms") ?? -1);
   if (configs.get("message.timestamp.type") !== "CreateTime" || retentionMs < 0) return [];
   const message =
@@ -237,18 +264,19 @@ function outdated(topic: string, configs: ReadonlyMap<string, string>): TopicFau
   return [{ topic, code: "createTime", message, cure: "set message.timestamp.type=LogAppendTime" }];
 }
 
-function findings(
+/** Finds the settings of a retry tier that end a delay early, or delete a waiting record. */
+function tierFaults(
   topic: string,
   configs: ReadonlyMap<string, string>,
-  largestMs: number,
+  longestDelayMs: number,
 ): TopicFault[] {
-  const found: TopicFault[] = [];
-  const timestamps = configs.get("message.timestamp.type");
-  if (timestamps !== undefined && timestamps !== "LogAppendTime") {
+  const faults: TopicFault[] = [];
+  const timestampType = configs.get("message.timestamp.type");
+  if (timestampType !== undefined && timestampType !== "LogAppendTime") {
     const message =
       `the topic '${topic}' keeps the timestamps of the producer: a delay that counts from an ` +
       "old timestamp ends at once";
-    found.push({
+    faults.push({
       topic,
       code: "createTime",
       message,
@@ -256,47 +284,48 @@ function findings(
     });
   }
   const retentionMs = Number(configs.get("retention.ms") ?? -1);
-  if (retentionMs >= 0 && retentionMs <= largestMs) {
+  if (retentionMs >= 0 && retentionMs <= longestDelayMs) {
     const message =
       `the topic '${topic}' keeps records for ${retentionMs} ms, which is no longer than the ` +
-      `largest tier of ${largestMs} ms`;
-    found.push({ topic, code: "retention", message, cure: "raise retention.ms" });
+      `largest tier of ${longestDelayMs} ms`;
+    faults.push({ topic, code: "retention", message, cure: "raise retention.ms" });
   }
-  return found;
+  return faults;
 }
 
-/** Timeout for the brokers to know of topics that were made, in milliseconds. */
+/** Time that the brokers get to learn of a new topic. */
 const CREATION_TIMEOUT_MS = 30_000;
 
 /**
- * Waits until topics that were made can be used: a controller says that they are there before the
- * brokers have heard of them, and of who leads them.
+ * Waits until new topics can be used. The controller confirms their creation before the brokers
+ * know of the topics and of their partition leaders.
  *
  * @throws {ConnectionError} when they cannot be used after 30 s.
  */
 export async function awaitTopics(client: KafkaClient, topics: readonly string[]): Promise<void> {
-  const usable = async (): Promise<void> => {
-    const there = await client.partitions(topics);
-    const unknown = topics.find((topic) => !there.has(topic));
-    if (unknown !== undefined) {
+  const assertUsable = async (): Promise<void> => {
+    const partitionCounts = await client.partitions(topics);
+    const missing = topics.find((topic) => !partitionCounts.has(topic));
+    if (missing !== undefined) {
       throw new NotYetError(
-        `Cannot use the topic '${unknown}': the broker does not know of it ` +
+        `Cannot use the topic '${missing}': the broker does not know of it ` +
           `${CREATION_TIMEOUT_MS} ms after it was created`,
       );
     }
+    // `ranges` rejects while a partition has no leader.
     for (const topic of topics) await client.ranges(topic);
   };
   try {
-    await whenReady(systemClock, usable, { timeoutMs: CREATION_TIMEOUT_MS });
+    await whenReady(systemClock, assertUsable, { timeoutMs: CREATION_TIMEOUT_MS });
   } catch (error) {
     throw connectionError(`use the topics '${topics.join("', '")}'`, error);
   }
 }
 
 /**
- * Makes sure that a topic is there. A group could be joined without it, and would wait in silence.
+ * Checks that a topic exists. Otherwise a consumer could join its group and wait silently.
  *
- * @throws {ConnectionError} when it is not; trying again helps once it is made.
+ * @throws {ConnectionError} when the topic is missing. A retry succeeds once it has been created.
  */
 export async function assertTopic(
   client: KafkaClient,
@@ -304,12 +333,12 @@ export async function assertTopic(
   topic: string,
   clock: Clock,
 ): Promise<void> {
-  const doing = `subscribe to '${queue}'`;
-  const there = await whenReady(clock, () => client.partitions([topic])).catch((error) => {
-    throw connectionError(doing, error);
+  const action = `subscribe to '${queue}'`;
+  const existing = await whenReady(clock, () => client.partitions([topic])).catch((error) => {
+    throw connectionError(action, error);
   });
-  if (there.has(topic)) return;
+  if (existing.has(topic)) return;
   throw new ConnectionError(
-    `Cannot ${doing}: the topic '${topic}' does not exist; ${CREATE_TOPIC_ADVICE}`,
+    `Cannot ${action}: the topic '${topic}' does not exist; ${CREATE_TOPIC_ADVICE}`,
   );
 }

@@ -1,5 +1,7 @@
 /**
- * Checks the Kafka topics of queues for what loses or stalls messages. It only reads.
+ * Implements the transport's `diagnose`: read-only checks for topic settings and permissions that
+ * lose or stall messages. They cover each queue's own topic (the _work topic_), the topics in which
+ * its retries wait (the _tiers_), and its dead-letter topic.
  *
  * @module
  */
@@ -11,20 +13,21 @@ import {
   notChecked,
   runCheck,
 } from "@bq/core/transport";
-import { compactions, faultsOf, missingTopic, sizeOf, type TopicFault } from "./admin.ts";
+import { compactionFaults, faultsOf, missingTopic, sizeOf, type TopicFault } from "./admin.ts";
 import type { KafkaClient } from "../client.ts";
 import { topicOf } from "../message.ts";
 import type { ResolvedOptions } from "../options.ts";
 import { retentionFaults } from "./retention.ts";
 import { retryTopic } from "../tiers/choose_tier.ts";
 
-/** Checks the topics of each queue, and that its offsets can be read. */
+/** Checks each queue's topics, and that the group's offsets can be read. */
 export async function diagnose(
   client: KafkaClient,
   options: ResolvedOptions,
   { queues, signal }: DiagnoseOptions,
 ): Promise<Finding[]> {
   const { prefix, groupId } = options;
+  // The remedy that is shown when a check itself fails.
   const needs =
     "give the user Describe and DescribeConfigs on the topics, and Describe on the group";
   const findings: Finding[] = [];
@@ -71,34 +74,45 @@ export async function diagnose(
   }];
 }
 
-/** The faults of a work topic and its tiers; without one, a sentence that names a limited retention. */
+/**
+ * Returns the faults of a work topic and its tiers. If there are none but the retention is limited,
+ * returns a sentence that says so, which `runCheck` shows in place of the `ok` text.
+ */
 async function topicFaults(
   client: KafkaClient,
   { tiersMs: retryTiersMs, prefix }: ResolvedOptions,
   queue: string,
 ): Promise<Fault[] | string> {
-  const work = topicOf(prefix, queue);
-  const found = await faultsOf(client, [queue], { retryTiersMs, prefix, deadLetter: false });
-  const existing = [work, ...retryTiersMs.map((_, index) => retryTopic(work, index + 1))]
-    .filter((topic) => !found.some((one) => one.topic === topic && one.code === "missing"));
+  const workTopic = topicOf(prefix, queue);
+  const baseFaults = await faultsOf(client, [queue], { retryTiersMs, prefix, deadLetter: false });
+  const existing = [workTopic, ...retryTiersMs.map((_, index) => retryTopic(workTopic, index + 1))]
+    .filter((topic) =>
+      !baseFaults.some((fault) => fault.topic === topic && fault.code === "missing")
+    );
   const configs = existing.length === 0 ? undefined : await client.configs(existing);
   const faults = [
-    ...found.map(faultOf),
+    ...baseFaults.map(toFault),
     ...existing.flatMap((topic) =>
-      retentionFaults(topic, configs?.get(topic) ?? new Map(), topic === work ? "work" : "tier")
+      retentionFaults(
+        topic,
+        configs?.get(topic) ?? new Map(),
+        topic === workTopic ? "work" : "tier",
+      )
     ),
-    ...await unknownTier(client, retryTopic(work, retryTiersMs.length + 1)),
+    ...await extraTierFaults(client, retryTopic(workTopic, retryTiersMs.length + 1)),
   ];
-  const days = Math.floor(Number(configs?.get(work)?.get("retention.ms")) / 86_400_000);
+  // Negative if the retention is unlimited, and NaN if the broker does not report it.
+  const days = Math.floor(Number(configs?.get(workTopic)?.get("retention.ms")) / 86_400_000);
   if (faults.length > 0 || !(days > 0)) return faults;
-  return `the topics of '${queue}' exist, and '${work}' keeps a message for ${days} days, read or not`;
+  return `the topics of '${queue}' exist, and '${workTopic}' keeps a message for ${days} days, read or not`;
 }
 
-function faultOf({ code, message, cure }: TopicFault): Fault {
+function toFault({ code, message, cure }: TopicFault): Fault {
   return { level: code === "createTime" ? "warning" : "error", message, cure };
 }
 
-async function unknownTier(client: KafkaClient, topic: string): Promise<Fault[]> {
+/** Warns if `topic`, the tier after the last configured one, exists. */
+async function extraTierFaults(client: KafkaClient, topic: string): Promise<Fault[]> {
   if (!(await client.partitions([topic])).has(topic)) return [];
   return [{
     level: "warning",
@@ -109,10 +123,10 @@ async function unknownTier(client: KafkaClient, topic: string): Promise<Fault[]>
 }
 
 async function deadLetterFaults(client: KafkaClient, topic: string): Promise<Fault[]> {
-  if (!(await client.partitions([topic])).has(topic)) return [faultOf(missingTopic(topic))];
+  if (!(await client.partitions([topic])).has(topic)) return [toFault(missingTopic(topic))];
   const settings = (await client.configs([topic])).get(topic) ?? new Map<string, string>();
   return [
-    ...compactions(topic, settings).map(faultOf),
+    ...compactionFaults(topic, settings).map(toFault),
     ...retentionFaults(topic, settings, "deadLetters"),
   ];
 }

@@ -1,5 +1,9 @@
 /**
- * Reads the records that a Kafka group has not committed, without joining the group.
+ * Implements `peek`: reads the records that a group has not committed, without joining the group.
+ *
+ * A peek runs in _stages_: first the queue's own topic, then each _retry tier_, a topic in which
+ * delayed records wait until a re-injector moves them back. Every message comes with a cursor, from
+ * which a later peek can continue.
  *
  * @module
  */
@@ -17,16 +21,17 @@ type Offsets = Map<number, bigint>;
 
 /** Where a peek continues. */
 export interface PeekPosition {
-  /** 0 for the topic itself, else the number of a tier. */
+  /** 0 for the queue's own topic, otherwise the number of a tier. */
   readonly stage: number;
+  /** The progress within that stage. */
   readonly read: Offsets;
 }
 
-/** The stage, then `_partition.offset` for each partition that was read. */
+/** The stage, then `_<partition>.<offset>` for each partition that was read: `0_0.41_2.7`. */
 const CURSOR = /^(\d+)((?:_\d+\.\d+)+)$/;
 
-/** Reads the option `after`. */
-export function positionOf(queue: string, after: string | undefined): PeekPosition {
+/** Parses the cursor in the option `after`. Without a cursor, returns the start position. */
+export function parseCursor(queue: string, after: string | undefined): PeekPosition {
   const [stage = 0, offsets = ""] = after === undefined ? [] : readCursor(queue, after, CURSOR);
   const pairs = [...offsets.matchAll(/(\d+)\.(\d+)/g)];
   return {
@@ -35,25 +40,21 @@ export function positionOf(queue: string, after: string | undefined): PeekPositi
   };
 }
 
-/** The parts that a peek works with. */
+/** The dependencies of a peek. */
 export interface PeekSetup {
-  /** The client that knows where topics begin and end. */
   readonly client: KafkaClient;
-  /** The reader of their records. */
   readonly reader: KafkaReader;
-  /** Groups, tiers, sizes. */
   readonly options: ResolvedOptions;
-  /** Times the wait for a broker that is not ready. */
   readonly clock: Clock;
-  /** Says whether this process works on a record. */
+  /** Returns true if this transport has received the record and not yet settled it. */
   inFlight(record: IncomingRecord): boolean;
 }
 
 /**
- * The messages of a queue behind what its group has committed, then those on its tiers behind what the
- * re-injectors have: a partition after the other in turn, each in its order.
+ * Yields the messages that the workers' group has not committed on `topic`, then the messages that
+ * the re-injectors' group has not committed on its tiers.
  *
- * @param topic A work topic, a tier's topic or a dead-letter topic.
+ * @param topic A queue's own topic, a tier or a dead-letter topic.
  */
 export async function* peekAt(
   setup: PeekSetup,
@@ -63,22 +64,26 @@ export async function* peekAt(
   const { client, options: { groupId, reinjectGroupId, tiersMs } } = setup;
   const isTier = tiersMs.length > 0 && workTopicOf(topic) !== null;
   const topics = [topic, ...isTier ? [] : tiersMs.map((_, index) => retryTopic(topic, index + 1))];
-  const there = await whenReady(setup.clock, () => client.partitions(topics));
+  const partitionCounts = await whenReady(setup.clock, () => client.partitions(topics));
   for (const [stage, name] of topics.entries()) {
-    if (stage < from.stage || !there.has(name)) continue;
-    const delayed = isTier || stage > 0;
-    const read: Offsets = new Map(stage === from.stage ? from.read : []);
-    for await (const record of inTurn(setup, delayed ? reinjectGroupId : groupId, name, read)) {
+    if (stage < from.stage || !partitionCounts.has(name)) continue;
+    const isDelayed = isTier || stage > 0;
+    const lastOffsets: Offsets = new Map(stage === from.stage ? from.read : []);
+    for await (
+      const record of interleave(setup, isDelayed ? reinjectGroupId : groupId, name, lastOffsets)
+    ) {
       const { key, partition, offset, timestampMs } = record;
       const { body, headers, schemaVersion } = deliveryOf(name, record);
       const copyFor = firstHeader(record.headers, HEADER.copyFor);
       let cursor = String(stage);
-      for (const [number, last] of read.set(partition, offset)) cursor += `_${number}.${last}`;
+      for (const [partitionId, last] of lastOffsets.set(partition, offset)) {
+        cursor += `_${partitionId}.${last}`;
+      }
       yield withOriginal<Peeked>({
         body,
         headers,
         schemaVersion,
-        state: delayed ? "delayed" : setup.inFlight(record) ? "inFlight" : "ready",
+        state: isDelayed ? "delayed" : setup.inFlight(record) ? "inFlight" : "ready",
         key,
         id: `${name}:${partition}:${offset}`,
         cursor,
@@ -89,47 +94,48 @@ export async function* peekAt(
   }
 }
 
-/** One unread record of each partition after the other. */
-async function* inTurn(
+/** Yields the uncommitted records after `lastOffsets`, taking one from each partition in turn. */
+async function* interleave(
   setup: PeekSetup,
   groupId: string,
   topic: string,
-  read: Offsets,
+  lastOffsets: Offsets,
 ): AsyncGenerator<IncomingRecord, void> {
-  const all = await whenReady(setup.clock, () => rangesToPeek(setup.client, groupId, topic));
-  let open = all.map((range) => {
-    const next = (read.get(range.partition) ?? -1n) + 1n;
-    return recordsOf(setup, next > range.offset ? { ...range, offset: next } : range);
+  const ranges = await whenReady(setup.clock, () => rangesToPeek(setup.client, groupId, topic));
+  let iterators = ranges.map((range) => {
+    const next = (lastOffsets.get(range.partition) ?? -1n) + 1n;
+    return readRange(setup, next > range.offset ? { ...range, offset: next } : range);
   });
-  while (open.length > 0) {
-    const still: typeof open = [];
-    for (const records of open) {
+  while (iterators.length > 0) {
+    const unfinished: typeof iterators = [];
+    for (const records of iterators) {
       const { done, value } = await records.next();
       if (done || value === undefined) continue;
       yield value;
-      still.push(records);
+      unfinished.push(records);
     }
-    open = still;
+    iterators = unfinished;
   }
 }
 
-async function* recordsOf(
+async function* readRange(
   { reader, options: { maxBytesPerPartition } }: PeekSetup,
   { topic, partition, offset, end }: OffsetRange,
 ): AsyncGenerator<IncomingRecord, void> {
-  for (let at = offset; at < end;) {
-    const from = { topic, partition, offset: at };
+  for (let position = offset; position < end;) {
+    const from = { topic, partition, offset: position };
     const { records, next } = await reader.read(from, maxBytesPerPartition);
     for (const record of records) if (record.offset < end) yield record;
-    // Nothing of it can be read any more, or for now.
-    if (next <= at) return;
-    at = next;
+    // No progress: the rest of the range is gone, or cannot be read at the moment.
+    if (next <= position) return;
+    position = next;
   }
 }
 
 /**
- * Reads the ends after the commits. Another operator writes a record again before it commits the old one, so a
- * peek then meets at least one of the two.
+ * Returns each partition's uncommitted range. Another operator may be rewriting a record, by
+ * appending a copy and then committing past the original. The commits are read before the end
+ * offsets, so that the range contains at least one of the two records.
  */
 async function rangesToPeek(
   client: KafkaClient,

@@ -1,15 +1,15 @@
 /**
- * Finds the settings with which a topic deletes unread records.
+ * Finds the topic settings that can make Kafka lose unread records, for `diagnose.ts`.
  *
  * @module
  */
 
 import { type Fault, notChecked } from "@bq/core/transport";
 
-/** Kafka's default retention, in milliseconds. A work topic with less has been shortened. */
+/** Kafka's default of 7 days. A work topic with a shorter retention gets a warning. */
 const DEFAULT_RETENTION_MS = 604_800_000;
-/** A service that speaks Kafka may leave out some of these. */
-const NEEDED = [
+/** A Kafka-compatible service may omit some of these, which are then reported as not checked. */
+const CHECKED_SETTINGS = [
   "retention.ms",
   "retention.bytes",
   "cleanup.policy",
@@ -19,7 +19,9 @@ const NEEDED = [
 /**
  * Returns the faults of one topic.
  *
- * @param role The time of a tier is compared with its delay elsewhere. Dead letters should stay forever.
+ * @param role Selects the rule for `retention.ms`. The `work` topic, which workers consume, should
+ *   keep at least the default, and dead letters should stay forever. A retry `tier` has no rule
+ *   here, because `admin.ts` compares its retention with the delays.
  */
 export function retentionFaults(
   topic: string,
@@ -27,23 +29,24 @@ export function retentionFaults(
   role: "work" | "tier" | "deadLetters",
 ): Fault[] {
   const faults: Fault[] = [];
-  const warn = (does: string, cure: string): void =>
-    void faults.push({ level: "warning", message: `the topic '${topic}' ${does}`, cure });
-  const [ms, bytes] = ["retention.ms", "retention.bytes"].map((name) =>
+  const warn = (problem: string, cure: string): void =>
+    void faults.push({ level: "warning", message: `the topic '${topic}' ${problem}`, cure });
+  // -1 means unlimited. A setting that is not reported is treated the same way.
+  const [retentionMs, retentionBytes] = ["retention.ms", "retention.bytes"].map((name) =>
     Number(settings.get(name) || -1)
   ) as [number, number];
-  if (role === "deadLetters" && ms >= 0) {
-    warn(`deletes dead letters after ${ms} ms`, "set retention.ms=-1");
+  if (role === "deadLetters" && retentionMs >= 0) {
+    warn(`deletes dead letters after ${retentionMs} ms`, "set retention.ms=-1");
   }
-  if (role === "work" && ms >= 0 && ms < DEFAULT_RETENTION_MS) {
+  if (role === "work" && retentionMs >= 0 && retentionMs < DEFAULT_RETENTION_MS) {
     warn(
-      `deletes messages after ${ms} ms, also those that no worker has read`,
+      `deletes messages after ${retentionMs} ms, also those that no worker has read`,
       `set retention.ms to ${DEFAULT_RETENTION_MS}, which is 7 days, or more`,
     );
   }
-  if (bytes >= 0) {
+  if (retentionBytes >= 0) {
     warn(
-      `deletes the oldest records of a partition beyond ${bytes} bytes, read or not`,
+      `deletes the oldest records of a partition beyond ${retentionBytes} bytes, read or not`,
       "set retention.bytes=-1",
     );
   }
@@ -53,8 +56,8 @@ export function retentionFaults(
       "set unclean.leader.election.enable=false",
     );
   }
-  const untold = NEEDED.filter((name) => !settings.get(name));
-  if (untold.length === 0) return faults;
-  const what = `${untold.join(", ")} of the topic '${topic}', which the broker does not report`;
+  const unreported = CHECKED_SETTINGS.filter((name) => !settings.get(name));
+  if (unreported.length === 0) return faults;
+  const what = `${unreported.join(", ")} of the topic '${topic}', which the broker does not report`;
   return [...faults, notChecked(what, "look them up in the console of the service")];
 }

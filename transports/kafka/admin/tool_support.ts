@@ -1,5 +1,6 @@
 /**
- * What a tool must know of Kafka: the brokers, the group, and who reads a topic.
+ * Describes a Kafka transport to operator tools such as the CLI: its brokers, its consumer group,
+ * and who reads a topic. `ToolSupport` documents each member.
  *
  * @module
  */
@@ -12,14 +13,14 @@ import type { ResolvedOptions } from "../options.ts";
 import { copyForHeaderOf } from "../tiers/copy_for.ts";
 
 /**
- * Makes the answers for tools.
+ * Creates the transport's `forTools`.
  *
- * @param isAssumed True when no option names the group.
- * @param client Returns the client of the open transport.
+ * @param isDefaultGroup True if no option names the group.
+ * @param client Returns the client. It may be called only while the transport is open.
  */
 export function toolSupport(
   options: ResolvedOptions,
-  isAssumed: boolean,
+  isDefaultGroup: boolean,
   client: () => KafkaClient,
 ): ToolSupport {
   const { prefix, groupId, clientOptions: { brokers } } = options;
@@ -33,11 +34,13 @@ export function toolSupport(
     groups: {
       noun: "group",
       own: groupId,
-      isAssumed,
+      isAssumed: isDefaultGroup,
+      // A `copyFor` header is `<topic>/<group>`, so an empty group yields the common prefix.
       markStartOf: (queue) => copyForHeaderOf({ topic: prefix + queue, groupId: "" }),
       async passedBy(group, queue) {
         const committed = await client().committed(group, topicOf(prefix, queue));
         return (id) => {
+          // The id of a peeked message is `<topic>:<partition>:<offset>`.
           const [, partition, offset] = id.split(":");
           return BigInt(offset!) < (committed.get(Number(partition)) ?? 0n);
         };
@@ -47,15 +50,16 @@ export function toolSupport(
       const topic = topicOf(prefix, queue);
       if (!await exists(topic)) return { exists: false, consumers: 0 };
       const members = await client().members?.(group);
-      // While the group rebalances, its members name no topic.
-      const isKnown = members?.every((topics) => topics.length > 0);
+      // Each member is a list of topics. The lists are empty while the group rebalances.
+      const isCountKnown = members?.every((topics) => topics.length > 0);
       const readers = members?.filter((topics) => topics.includes(topic));
-      return { exists: true, consumers: isKnown ? readers!.length : null };
+      return { exists: true, consumers: isCountKnown ? readers!.length : null };
     },
+    // Hints that the user may have chosen the wrong group: a topic has records, but all are read.
     async elsewhere(queues) {
       const sentences: string[] = [];
-      // A group with members is most likely that of the workers.
-      if (!isAssumed && (await client().members?.(groupId))?.length) return sentences;
+      // A group that the user named and that has members is most likely the workers' group.
+      if (!isDefaultGroup && (await client().members?.(groupId))?.length) return sentences;
       for (const topic of queues.map((queue) => topicOf(prefix, queue))) {
         if (!await exists(topic)) continue;
         const ranges = await client().ranges(topic);

@@ -1,5 +1,5 @@
 /**
- * Requests to the brokers about topics and groups, on admin clients of `kafkajs`.
+ * Manages the kafkajs admin clients on which `client.ts` queries topics and groups.
  *
  * @module
  */
@@ -10,27 +10,32 @@ import type { KafkajsAdmin, KafkajsLike } from "./types.ts";
 import { isUnknownTopic, NotYetError } from "../../errors.ts";
 
 /**
- * Retries of the client itself, under a second in all: it cannot recover from a topic that is gone; a new
- * client can.
+ * The retries of an admin client, under a second in total. They are short because a client cannot
+ * recover from a deleted topic, whereas a new client can.
  */
 export const RETRY = { initialRetryTime: 100, retries: 3 };
-/** Longest time that closing waits for the questions under way, in milliseconds. */
-const TIMEOUT_MS = 1_000;
+/** Maximum time that `close` waits for requests in flight. */
+const CLOSE_TIMEOUT_MS = 1_000;
 
 /**
- * Admin clients of `kafkajs`, each for one question at a time: a second question at the same time would
- * read what the first one has just loaded for another topic. One is kept for the next question, unless
- * it met an error: its metadata may be the cause, and it keeps that for minutes.
+ * Gives each request an admin client of its own. Concurrent requests cannot share a client, because
+ * one would read the metadata that the other has just loaded for a different topic.
+ *
+ * At most one idle client is kept for reuse. A client whose request failed is discarded, because
+ * its metadata may be the cause and stays cached for minutes.
  */
 export class AdminPool {
   #kafka: KafkajsLike;
   #retry: Record<string, unknown> = RETRY;
   readonly #clock: Clock;
-  /** Those with a question, and when its end is dealt with. */
+  /**
+   * The clients with a request in flight, each with a promise that resolves after the request's
+   * cleanup. If a client is removed during its request, `close` has given up waiting for it.
+   */
   readonly #busy: Map<KafkajsAdmin, Promise<void>> = new Map();
-  readonly #ending: Set<Promise<void>> = new Set();
+  readonly #disconnects: Set<Promise<void>> = new Set();
   #idle: KafkajsAdmin | undefined;
-  #closed = false;
+  #isClosed = false;
 
   constructor(kafka: KafkajsLike, clock: Clock = systemClock) {
     this.#kafka = kafka;
@@ -38,91 +43,87 @@ export class AdminPool {
   }
 
   /** Sends a request on an idle admin client, or on a new one. */
-  ask<T>(question: (admin: KafkajsAdmin) => Promise<T>): Promise<T> {
+  ask<T>(request: (admin: KafkajsAdmin) => Promise<T>): Promise<T> {
     const idle = this.#idle;
     this.#idle = undefined;
-    return this.#ask(idle, question);
+    return this.#runRequest(idle, request);
   }
 
   /**
-   * The same on a client that was asked nothing before: some questions look again at every topic that
-   * their client ever knew of, and fail with one that is gone.
+   * Like `ask`, but always on a new client. Some requests reload the metadata of every topic that
+   * their client has ever seen, and fail if one of those topics has been deleted.
    */
-  askFresh<T>(question: (admin: KafkajsAdmin) => Promise<T>): Promise<T> {
-    return this.#ask(undefined, question);
+  askFresh<T>(request: (admin: KafkajsAdmin) => Promise<T>): Promise<T> {
+    return this.#runRequest(undefined, request);
   }
 
-  /**
-   * Accepts requests again.
-   *
-   * @param kafka The `Kafka` for new clients.
-   * @param retry Their retry options.
-   */
+  /** Accepts requests again after `close`. The arguments apply to clients created from now on. */
   open(kafka: KafkajsLike = this.#kafka, retry: Record<string, unknown> = this.#retry): void {
-    this.#closed = false;
+    this.#isClosed = false;
     this.#kafka = kafka;
     this.#retry = retry;
   }
 
   /**
-   * Disconnects once the questions under way have ended, for which it waits at most a second; a later
-   * question is refused. A client that is disconnected during a question connects again for it,
-   * repeatedly, and its retries outlive the closing.
+   * Refuses further requests, waits up to a second for those in flight, and disconnects. It waits
+   * because a client that is disconnected during a request keeps reconnecting for that request, and
+   * its retries outlive the close.
    *
-   * @param signal Ends that wait.
+   * @param signal Cuts the wait short.
    */
   async close(signal?: AbortSignal): Promise<void> {
-    this.#closed = true;
+    this.#isClosed = true;
     const idle = this.#idle;
     this.#idle = undefined;
-    if (idle !== undefined) this.#end(idle);
-    const underWay = new Map(this.#busy);
-    const ended = Promise.all(underWay.values());
-    const wait = (over: AbortSignal) => firstOf(ended, over, () => {});
-    await withTimeout(TIMEOUT_MS, this.#clock, signal, wait);
-    for (const admin of underWay.keys()) if (this.#busy.delete(admin)) this.#end(admin);
-    await Promise.all(this.#ending);
+    if (idle !== undefined) this.#disconnect(idle);
+    const inFlight = new Map(this.#busy);
+    const finished = Promise.all(inFlight.values());
+    const wait = (timeout: AbortSignal) => firstOf(finished, timeout, () => {});
+    await withTimeout(CLOSE_TIMEOUT_MS, this.#clock, signal, wait);
+    for (const admin of inFlight.keys()) if (this.#busy.delete(admin)) this.#disconnect(admin);
+    await Promise.all(this.#disconnects);
   }
 
-  async #ask<T>(
+  async #runRequest<T>(
     idle: KafkajsAdmin | undefined,
-    question: (admin: KafkajsAdmin) => Promise<T>,
+    request: (admin: KafkajsAdmin) => Promise<T>,
   ): Promise<T> {
-    const closed = closedError("ask Kafka", "the client is closed");
-    if (this.#closed) throw closed;
+    const poolClosedError = closedError("ask Kafka", "the client is closed");
+    if (this.#isClosed) throw poolClosedError;
     const admin = idle ?? this.#kafka.admin({ retry: this.#retry });
-    const over = Promise.withResolvers<void>();
-    this.#busy.set(admin, over.promise);
-    let answered = false;
+    const cleanedUp = Promise.withResolvers<void>();
+    this.#busy.set(admin, cleanedUp.promise);
+    let hasSucceeded = false;
     try {
       await admin.connect();
-      if (!this.#busy.has(admin)) throw closed;
-      const answer = await question(admin);
-      answered = true;
-      return answer;
+      if (!this.#busy.has(admin)) throw poolClosedError;
+      const response = await request(admin);
+      hasSucceeded = true;
+      return response;
     } catch (error) {
-      throw this.#busy.has(admin) ? error : closed;
+      throw this.#busy.has(admin) ? error : poolClosedError;
     } finally {
-      // One that was disconnected meanwhile may have connected again behind that.
-      const free = this.#busy.delete(admin) && answered && !this.#closed;
-      if (free && this.#idle === undefined) this.#idle = admin;
-      else this.#end(admin);
-      over.resolve();
+      // If `close` has already disconnected this client, the request may have reconnected it, so it
+      // is disconnected again.
+      const isReusable = this.#busy.delete(admin) && hasSucceeded && !this.#isClosed;
+      if (isReusable && this.#idle === undefined) this.#idle = admin;
+      else this.#disconnect(admin);
+      cleanedUp.resolve();
     }
   }
 
-  #end(admin: KafkajsAdmin): void {
-    const ended = admin.disconnect().catch(() => {}).finally(() => this.#ending.delete(ended));
-    this.#ending.add(ended);
+  #disconnect(admin: KafkajsAdmin): void {
+    const done = admin.disconnect().catch(() => {}).finally(() => this.#disconnects.delete(done));
+    this.#disconnects.add(done);
   }
 }
 
 /**
- * Counts the partitions of a topic. All topics at once would be one request, but that fails with any
- * one of the cluster that has no leader.
+ * Counts the partitions of one topic. A single request could cover all topics, but it would fail if
+ * any topic in the cluster had no leader.
  *
- * @returns Undefined when it does not exist.
- * @throws {NotYetError} when no broker has an answer.
+ * @returns Undefined if the topic does not exist.
+ * @throws {NotYetError} when no broker answers.
  */
 export async function partitionsOf(
   admin: KafkajsAdmin,
@@ -130,25 +131,26 @@ export async function partitionsOf(
 ): Promise<number | undefined> {
   try {
     const { topics } = await admin.fetchTopicMetadata({ topics: [topic] });
-    // One that is quite new has none yet.
+    // A topic that was just created has no partitions yet, and counts as missing.
     return topics.find(({ name }) => name === topic)?.partitions.length || undefined;
   } catch (error) {
     if (isUnknownTopic(error)) return undefined;
-    // The client swallows what every broker said, and stumbles over the answer that it does not have.
+    // When every broker fails, kafkajs swallows their errors and then throws a `TypeError` on the
+    // missing response.
     if (!(error instanceof TypeError)) throw error;
-    // As a cause, the TypeError would count as an error of the program.
+    // The `TypeError` is not attached as the cause, because it would count as a programming error.
     throw new NotYetError(`Cannot look for the topic '${topic}': no broker answers`);
   }
 }
 
-/** Reads the commits of a group on a topic. */
-export async function commitsOf(
+/** Fetches a group's commits on a topic. Partitions without a commit (offset -1) are left out. */
+export async function fetchCommits(
   admin: KafkajsAdmin,
   groupId: string,
   topic: string,
 ): Promise<PartitionCommit[]> {
-  const [found] = await admin.fetchOffsets({ groupId, topics: [topic] });
-  return (found?.partitions ?? [])
-    .map((one) => ({ ...one, topic, offset: BigInt(one.offset), metadata: one.metadata ?? "" }))
+  const [topicOffsets] = await admin.fetchOffsets({ groupId, topics: [topic] });
+  return (topicOffsets?.partitions ?? [])
+    .map((row) => ({ ...row, topic, offset: BigInt(row.offset), metadata: row.metadata ?? "" }))
     .filter(({ offset }) => offset >= 0n);
 }

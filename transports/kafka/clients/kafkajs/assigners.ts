@@ -1,5 +1,6 @@
 /**
- * The assigners for kafkajs. Its own one has a name that no other client knows, and assigns only the leader's topics.
+ * Plugs the standard `range` and `roundrobin` assignors into kafkajs. Its built-in assigner has a
+ * name that no other client knows, and assigns only the topics that the group's leader reads.
  *
  * @module
  */
@@ -10,47 +11,51 @@ import { ASSIGNORS, topicsOf } from "../../groups/assignment.ts";
 import { encodeCounts, reportedCounts } from "../../groups/partition_counts.ts";
 import type { KafkajsCluster } from "./cluster.ts";
 
-/** The client's encoders of what members and their leader tell each other. */
+/** The kafkajs codecs for the subscriptions and assignments that a group's members exchange. */
 export type MemberFormats = typeof import("kafkajs").AssignerProtocol;
 
-const FORMAT = { version: 0, userData: Buffer.alloc(0) };
+const DEFAULT_FIELDS = { version: 0, userData: Buffer.alloc(0) };
 
-/** Makes the assigners. They call `formats` only at a join, when the client's package is loaded. */
+/**
+ * Creates the consumer option `partitionAssigners`. `formats` is a function because kafkajs is
+ * loaded lazily: it is called only during a join, by which time the package has loaded.
+ */
 export function kafkajsAssigners(
   formats: () => MemberFormats,
 ): ((options: { cluster: KafkajsCluster }) => KafkajsAssigner)[] {
-  return [...ASSIGNORS].map(([name, share]) => ({ cluster }) => ({
+  return [...ASSIGNORS].map(([name, assignPartitions]) => ({ cluster }) => ({
     name,
     version: 0,
     async assign({ members }) {
       const { MemberMetadata, MemberAssignment } = formats();
-      const wanted = members.map(({ memberId, memberMetadata }) => {
+      const subscriptions = members.map(({ memberId, memberMetadata }) => {
         const { topics, userData } = MemberMetadata.decode(memberMetadata)!;
         return { memberId, topics, userData };
       });
-      const counts = reportedCounts(wanted);
-      for (const topic of topicsOf(wanted)) {
-        // A topic that is gone or forbidden must not keep the whole group from being assigned.
+      // Members report partition counts, because the leader may not be allowed to see their topics.
+      const counts = reportedCounts(subscriptions);
+      for (const topic of topicsOf(subscriptions)) {
+        // A deleted or forbidden topic must not fail the assignment of the whole group.
         if (!counts.has(topic)) await cluster.addMultipleTargetTopics([topic]).catch(() => {});
-        counts.set(topic, Math.max(counts.get(topic) ?? 0, knownCount(cluster, topic)));
+        counts.set(topic, Math.max(counts.get(topic) ?? 0, cachedCount(cluster, topic)));
       }
-      return [...share(wanted, counts)].map(([memberId, assignment]) => ({
+      return [...assignPartitions(subscriptions, counts)].map(([memberId, assignment]) => ({
         memberId,
-        memberAssignment: MemberAssignment.encode({ ...FORMAT, assignment }),
+        memberAssignment: MemberAssignment.encode({ ...DEFAULT_FIELDS, assignment }),
       }));
     },
     protocol: ({ topics }) => ({
       name,
       metadata: formats().MemberMetadata.encode({
-        ...FORMAT,
+        ...DEFAULT_FIELDS,
         topics,
-        userData: encodeCounts(topics, (topic) => knownCount(cluster, topic)),
+        userData: encodeCounts(topics, (topic) => cachedCount(cluster, topic)),
       }),
     }),
   }));
 }
 
 /** Returns a topic's partition count in the cached metadata, or 0 if the topic is not in it. */
-function knownCount(cluster: KafkajsCluster, topic: string): number {
+function cachedCount(cluster: KafkajsCluster, topic: string): number {
   return cluster.findTopicPartitionMetadata(topic).length;
 }

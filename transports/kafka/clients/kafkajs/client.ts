@@ -1,5 +1,17 @@
 /**
- * The adapter for a `Kafka` of `kafkajs`: connecting, writing, topics.
+ * Implements the transport's `KafkaClient` on a kafkajs `Kafka`. This file connects, writes, and
+ * queries topics and groups. `consumer.ts` consumes.
+ *
+ * A _cluster_ is the kafkajs object that holds the connections and cached metadata of one producer,
+ * consumer or admin client. It is reached through undocumented members. If a `Kafka` does not have
+ * them (`hasInternals` is false), the adapter falls back to the public API.
+ *
+ * A broker drops an idempotent producer's record as a duplicate if its sequence number was used
+ * before, and kafkajs reuses numbers after a failed attempt. Three rules prevent that loss:
+ *
+ * 1. A topic has only one write in flight (`#writeExclusively`).
+ * 2. A record keeps its partition across attempts (`#assignPartition`).
+ * 3. After a failed attempt, later writes use a new producer (`#retire`).
  *
  * @module
  */
@@ -29,7 +41,7 @@ import {
 } from "../../errors.ts";
 import { LEADERLESS, Partitioner } from "../../records/partitions.ts";
 import { COMPRESSIONS } from "../../records/codecs.ts";
-import { AdminPool, commitsOf, partitionsOf, RETRY } from "./admin.ts";
+import { AdminPool, fetchCommits, partitionsOf, RETRY } from "./admin.ts";
 import type { PartitionMetadata } from "./cluster.ts";
 import { KafkajsMember } from "./consumer.ts";
 import {
@@ -48,74 +60,80 @@ import {
   UNTESTED,
 } from "./internals/mod.ts";
 import { loadKafkajs, registerCodecs } from "./load.ts";
-import { byTopic, unanswered, type Written } from "./produce.ts";
+import { messagesByTopic, unanswered, type Written } from "./produce.ts";
 import { kafkajsReader } from "./reader.ts";
 import { Session } from "./session.ts";
 import { diagnosing, type OwnSetup } from "./wrong_port.ts";
 
-/** The client's number for records as they are. */
+/** The kafkajs code for uncompressed records. */
 const NO_COMPRESSION = 0;
-/** Number of the resource type "topic". */
-const TOPIC = 2;
-/** A cluster asks for the partitions of its topics again every 30 s, and new ones are used from then on. */
-const CLUSTER = { allowAutoTopicCreation: false, metadataMaxAge: 30_000 };
+/** The resource type of a topic in a `DescribeConfigs` request. */
+const TOPIC_RESOURCE = 2;
+/** Metadata is refreshed every 30 s, so that new partitions come into use. */
+const CLUSTER_OPTIONS = { allowAutoTopicCreation: false, metadataMaxAge: 30_000 };
 
-/** A producer, and how many batches are under way on it. */
+/** A producer and its state. */
 interface Writer {
   readonly producer: KafkajsProducer;
-  /** Its cluster, where that can be reached. */
+  /** Undefined if the internals of kafkajs cannot be reached. */
   readonly cluster: InnerCluster | undefined;
   readonly connected: Promise<void>;
+  /** The number of writes in flight. */
   sending: number;
+  /** True once it takes no new writes. It is disconnected when `sending` drops to 0. */
   retired: boolean;
 }
 
-/** The adapter. */
+/** The kafkajs adapter. On a user's own `Kafka`, it can connect again after `close`. */
 export class Kafkajs implements KafkaClient {
   readonly #kafka: KafkajsLike;
-  /** Opens a reader without a group, where the client is built as expected. */
+  /** Opens a reader that joins no group. Absent if the internals of kafkajs cannot be reached. */
   readonly reader?: () => Promise<KafkaReader>;
   readonly warning?: string;
-  /** The `Kafka` that makes the producers. */
-  #publisher!: KafkajsLike;
+  /** `#kafka` with the hooks that producers need. */
+  #producerFactory!: KafkajsLike;
   #session!: Session;
-  /** Cluster of the last producer. */
-  #made: InnerCluster | undefined;
+  /** The newest producer's cluster, which a hook stores here during the call of `producer()`. */
+  #newestCluster: InnerCluster | undefined;
   readonly #idempotent: boolean;
-  readonly #own: OwnSetup | undefined;
+  /** Set if the transport created the `Kafka`, and undefined if the user passed it in. */
+  readonly #ownSetup: OwnSetup | undefined;
   readonly #partitioner: Partitioner = new Partitioner();
   readonly #admins: AdminPool;
-  readonly #closing: Set<Promise<void>> = new Set();
-  /** The end of the last write to each topic that has one under way. */
-  readonly #writes: Map<string, Promise<unknown>> = new Map();
-  /** The messages of failed tries that a broker may have stored. */
+  readonly #disconnects: Set<Promise<void>> = new Set();
+  /** For each topic with pending writes, a promise that resolves when the last one has finished. */
+  readonly #lastWrites: Map<string, Promise<unknown>> = new Map();
+  /** The messages that a broker may have stored during a failed attempt. */
   readonly #inDoubt: WeakSet<KafkajsMessage> = new WeakSet();
   readonly #silenceListeners: Set<(cause: Error) => void> = new Set();
-  #codecs: Promise<void> | undefined;
-  #closed = false;
+  #codecsRegistered: Promise<void> | undefined;
+  #isClosed = false;
+  /** The writer for new writes. It is created on demand. */
   #writer: Writer | undefined;
-  /** The partitions of the topic that was written to last, as known. */
-  #placed: Placed = { partitions: [], leaderless: new Set() };
+  /** Caches the leaderless partitions of the metadata that `#assignPartition` saw last. */
+  #leaderlessCache: LeaderlessCache = { partitions: [], leaderless: new Set() };
 
-  constructor(kafka: KafkajsLike, idempotent: boolean, own?: OwnSetup) {
-    this.#own = own;
+  constructor(kafka: KafkajsLike, idempotent: boolean, ownSetup?: OwnSetup) {
+    this.#ownSetup = ownSetup;
     this.#kafka = kafka;
     this.#idempotent = idempotent;
     this.#admins = new AdminPool(kafka);
-    this.#begin();
-    if (hasInternals(kafka)) this.reader = () => this.#read();
+    this.#startSession();
+    if (hasInternals(kafka)) this.reader = () => this.#openReader();
     else this.warning = UNTESTED;
   }
 
   async connect(): Promise<void> {
-    this.#closed = false;
-    if (this.#session.over) this.#begin();
+    this.#isClosed = false;
+    if (this.#session.over) this.#startSession();
     this.#admins.open();
-    // A new connection shows that a broker answers now. The first write starts the producer, which needs rights.
-    const answered = hasInternals(this.#kafka)
-      ? this.#onCluster({}, (one) => one.refreshMetadata())
+    // Only a new connection proves that a broker answers now. The producer needs permissions, so it
+    // is not started until the first write.
+    const probe = hasInternals(this.#kafka)
+      ? this.#withCluster({}, (cluster) => cluster.refreshMetadata())
       : this.#admins.askFresh(async (admin) => void await admin.describeCluster?.());
-    await (this.#own ? diagnosing(this.#own, answered) : answered);
+    // `diagnosing` fails early if the TLS or login options do not match the broker's port.
+    await (this.#ownSetup ? diagnosing(this.#ownSetup, probe) : probe);
   }
 
   onSilence(listener: (cause: Error) => void): () => void {
@@ -123,74 +141,80 @@ export class Kafkajs implements KafkaClient {
     return () => void this.#silenceListeners.delete(listener);
   }
 
-  /** Asks a question on connections of its own. */
-  async #onCluster<T>(hooks: ClusterHooks, ask: (cluster: InnerCluster) => Promise<T>): Promise<T> {
-    const cluster = makeCluster(this.#session.kafka(this.#kafka, hooks), CLUSTER);
+  /** Runs a request on a temporary cluster, which has connections of its own. */
+  async #withCluster<T>(
+    hooks: ClusterHooks,
+    request: (cluster: InnerCluster) => Promise<T>,
+  ): Promise<T> {
+    const cluster = makeCluster(this.#session.kafka(this.#kafka, hooks), CLUSTER_OPTIONS);
     try {
       await cluster.connect();
-      return await ask(cluster);
+      return await request(cluster);
     } finally {
       await cluster.disconnect();
     }
   }
 
-  #begin(): void {
+  #startSession(): void {
     const session = this.#session = new Session((cause) => {
       for (const listener of this.#silenceListeners) listener(cause);
-    }, this.#own?.sockets);
-    this.#publisher = session.kafka(this.#kafka, {
-      made: (cluster) => this.#made = cluster,
+    }, this.#ownSetup?.sockets);
+    this.#producerFactory = session.kafka(this.#kafka, {
+      made: (cluster) => this.#newestCluster = cluster,
       mayBeStored: (message) => this.#inDoubt.add(message),
     });
-    const asking = session.kafka(this.#kafka, { skipLeaderless: true });
-    this.#admins.open(asking, session.retry(RETRY));
+    const adminFactory = session.kafka(this.#kafka, { skipLeaderless: true });
+    this.#admins.open(adminFactory, session.retry(RETRY));
   }
 
   async send(
     records: readonly OutgoingRecord[],
     { compression }: WriteOptions = {},
   ): Promise<void> {
-    if (compression !== undefined) await (this.#codecs ??= registerCodecs());
-    const number = compression === undefined ? NO_COMPRESSION : COMPRESSIONS[compression];
-    const left = new Map<OutgoingRecord, unknown>();
-    for (const [topic, all] of byTopic(records)) {
-      await this.#inTurn(
+    if (compression !== undefined) await (this.#codecsRegistered ??= registerCodecs());
+    const codec = compression === undefined ? NO_COMPRESSION : COMPRESSIONS[compression];
+    const failures = new Map<OutgoingRecord, unknown>();
+    for (const [topic, batch] of messagesByTopic(records)) {
+      await this.#writeExclusively(
         topic,
-        (writer) => this.#send(writer, { topic, compression: number }, all, left),
+        (writer) => this.#writeBatch(writer, { topic, compression: codec }, batch, failures),
       );
     }
-    if (left.size > 0) throw new PartialWriteError(left);
+    if (failures.size > 0) throw new PartialWriteError(failures);
   }
 
   consumer(setup: ConsumerSetup): KafkaConsumer {
     return new KafkajsMember(this.#kafka, setup, this.#session);
   }
 
-  async #read(): Promise<KafkaReader> {
-    if (this.#closed) throw closedError("read from Kafka", "the client is closed");
+  async #openReader(): Promise<KafkaReader> {
+    if (this.#isClosed) throw closedError("read from Kafka", "the client is closed");
     return await kafkajsReader((hooks) =>
-      makeCluster(this.#session.kafka(this.#kafka, hooks), CLUSTER)
+      makeCluster(this.#session.kafka(this.#kafka, hooks), CLUSTER_OPTIONS)
     );
   }
 
   async topics(): Promise<readonly string[]> {
-    if (this.#closed) throw closedError("list the topics", "the client is closed");
+    if (this.#isClosed) throw closedError("list the topics", "the client is closed");
     if (!hasInternals(this.#kafka)) {
       const { topics } = await this.#admins.askFresh((admin) => admin.fetchTopicMetadata());
       return topics.map(({ name }) => name);
     }
-    const { topicMetadata } = await this.#onCluster({ allTopics: true }, (one) => one.metadata());
+    const { topicMetadata } = await this.#withCluster(
+      { allTopics: true },
+      (cluster) => cluster.metadata(),
+    );
     return topicMetadata.map(({ topic }) => topic);
   }
 
   partitions(topics: readonly string[]): Promise<ReadonlyMap<string, number>> {
     return this.#admins.ask(async (admin) => {
-      const found = new Map<string, number>();
+      const counts = new Map<string, number>();
       for (const topic of new Set(topics)) {
         const count = await partitionsOf(admin, topic);
-        if (count !== undefined) found.set(topic, count);
+        if (count !== undefined) counts.set(topic, count);
       }
-      return found;
+      return counts;
     });
   }
 
@@ -199,49 +223,51 @@ export class Kafkajs implements KafkaClient {
     { skipLeaderless = false }: RangeOptions = {},
   ): Promise<readonly PartitionRange[]> {
     return this.#admins.ask(async (admin) => {
-      const found = (await admin.fetchTopicOffsets(topic)).map(({ partition, low, high }) => ({
+      const ranges = (await admin.fetchTopicOffsets(topic)).map(({ partition, low, high }) => ({
         partition,
         low: BigInt(low),
         high: BigInt(high),
       }));
-      if (skipLeaderless) return found;
-      const there = await partitionsOf(admin, topic) ?? 0;
-      for (let partition = 0; found.length < there && partition < there; partition++) {
-        if (found.some((one) => one.partition === partition)) continue;
+      if (skipLeaderless) return ranges;
+      // The admin clients are patched to omit leaderless partitions, so look for a missing one.
+      const count = await partitionsOf(admin, topic) ?? 0;
+      for (let partition = 0; ranges.length < count && partition < count; partition++) {
+        if (ranges.some((range) => range.partition === partition)) continue;
         throw new NotYetError(
           `Cannot inspect partition ${partition} of '${topic}': it has no leader`,
         );
       }
-      return found;
+      return ranges;
     });
   }
 
   async committed(groupId: string, topic: string): Promise<ReadonlyMap<number, bigint>> {
-    const commits = await this.#admins.ask((admin) => commitsOf(admin, groupId, topic));
+    const commits = await this.#admins.ask((admin) => fetchCommits(admin, groupId, topic));
     return new Map(commits.map(({ partition, offset }) => [partition, offset]));
   }
 
   commits(groupId: string, topic: string): Promise<readonly PartitionCommit[]> {
-    // The topic may have got more partitions.
-    return this.#admins.askFresh((admin) => commitsOf(admin, groupId, topic));
+    // A reused client could miss partitions that were added after it cached the topic's metadata.
+    return this.#admins.askFresh((admin) => fetchCommits(admin, groupId, topic));
   }
 
   async members(groupId: string): Promise<readonly (readonly string[])[]> {
-    return (await this.#describe(groupId)).map(({ topics }) => topics);
+    return (await this.#describeMembers(groupId)).map(({ topics }) => topics);
   }
 
   async clientIds(groupId: string): Promise<readonly string[]> {
-    return (await this.#describe(groupId)).flatMap(({ clientId }) => clientId ?? []);
+    return (await this.#describeMembers(groupId)).flatMap(({ clientId }) => clientId ?? []);
   }
 
   async unassignedTopics(groupId: string): Promise<readonly string[] | undefined> {
     return unassignedTopicsOf(await this.#describeClassic(groupId));
   }
 
-  async #describe(groupId: string): Promise<readonly GroupMember[]> {
+  async #describeMembers(groupId: string): Promise<readonly GroupMember[]> {
     const { state, members } = await this.#describeClassic(groupId);
+    // `DescribeGroups` shows a group that uses the KIP-848 protocol as dead, without members.
     if (state === NOT_A_CLASSIC_GROUP && hasInternals(this.#kafka)) {
-      return await this.#onCluster({}, async (cluster) => {
+      return await this.#withCluster({}, async (cluster) => {
         await cluster.refreshMetadata();
         return await newProtocolMembers(cluster, groupId);
       });
@@ -251,8 +277,8 @@ export class Kafkajs implements KafkaClient {
 
   async #describeClassic(groupId: string): Promise<ClassicGroup> {
     const { MemberMetadata, MemberAssignment } = (await loadKafkajs()).AssignerProtocol;
-    const answer = await this.#admins.ask(async (admin) => await admin.describeGroups?.([groupId]));
-    const { state, members = [] } = answer?.groups[0] ?? {};
+    const result = await this.#admins.ask(async (admin) => await admin.describeGroups?.([groupId]));
+    const { state, members = [] } = result?.groups[0] ?? {};
     return {
       state,
       members: members.map(({ clientId, memberMetadata, memberAssignment = [] }) => {
@@ -272,7 +298,7 @@ export class Kafkajs implements KafkaClient {
     return this.#admins.askFresh(async (admin) => {
       const { resources } = await admin.describeConfigs({
         includeSynonyms: false,
-        resources: topics.map((name) => ({ type: TOPIC, name })),
+        resources: topics.map((name) => ({ type: TOPIC_RESOURCE, name })),
       });
       return new Map(resources.map(({ resourceName, configEntries }) => [
         resourceName,
@@ -284,7 +310,7 @@ export class Kafkajs implements KafkaClient {
   async createTopics(topics: readonly NewTopic[]): Promise<void> {
     await this.#admins.askFresh((admin) =>
       admin.createTopics({
-        // The client waits for leaders, but not for a broker that has not heard of the topic.
+        // kafkajs would wait for leaders, but not for a broker that does not know the topic yet.
         waitForLeaders: false,
         topics: topics.map(({ topic, partitions, replicas, configs }) => ({
           topic,
@@ -297,196 +323,222 @@ export class Kafkajs implements KafkaClient {
   }
 
   async close({ signal }: SignalOptions = {}): Promise<void> {
-    this.#closed = true;
+    this.#isClosed = true;
     const writer = this.#writer;
     this.#writer = undefined;
-    if (writer !== undefined) this.#end(writer.producer);
-    const ended = Promise.allSettled([this.#admins.close(signal), ...this.#closing]);
-    await firstOf(ended, signal, () => {});
+    if (writer !== undefined) this.#disconnect(writer.producer);
+    const disconnected = Promise.allSettled([this.#admins.close(signal), ...this.#disconnects]);
+    await firstOf(disconnected, signal, () => {});
     this.#session.end();
   }
 
   /**
-   * Runs one write to a topic at a time. Between two tries of a batch, kafkajs gives its sequence numbers
-   * to the next one, which the broker would drop as a duplicate.
+   * Runs `write` after the topic's earlier writes have finished. Between two attempts of a batch,
+   * kafkajs would give its sequence numbers to the next batch, which the broker would then drop.
    */
-  async #inTurn(topic: string, write: (writer: Writer) => Promise<void>): Promise<void> {
-    const before = this.#writes.get(topic);
-    const { promise: ended, resolve } = Promise.withResolvers<void>();
-    this.#writes.set(topic, ended);
+  async #writeExclusively(topic: string, write: (writer: Writer) => Promise<void>): Promise<void> {
+    const previous = this.#lastWrites.get(topic);
+    const { promise: finished, resolve } = Promise.withResolvers<void>();
+    this.#lastWrites.set(topic, finished);
     let writer: Writer | undefined;
     try {
-      if (before !== undefined) await before;
-      writer = this.#writing();
+      if (previous !== undefined) await previous;
+      writer = this.#getOrCreateWriter();
       writer.sending++;
       await writer.connected;
       await write(writer);
     } finally {
-      if (writer && --writer.sending === 0 && writer.retired) this.#end(writer.producer);
-      if (this.#writes.get(topic) === ended) this.#writes.delete(topic);
+      if (writer && --writer.sending === 0 && writer.retired) this.#disconnect(writer.producer);
+      if (this.#lastWrites.get(topic) === finished) this.#lastWrites.delete(topic);
       resolve();
     }
   }
 
-  /** One request for each leader, so that one that is gone fails no record of another. */
-  async #send(
+  /**
+   * Writes one topic's batch, with one request per leader so that a leader that is down fails only
+   * its own records. Adds failed records to `failures`, but throws if a single request fails the
+   * whole batch with one error.
+   */
+  async #writeBatch(
     writer: Writer,
     { topic, compression }: { readonly topic: string; readonly compression: number },
-    all: readonly Written[],
-    left: Map<OutgoingRecord, unknown>,
+    batch: readonly Written[],
+    failures: Map<OutgoingRecord, unknown>,
   ): Promise<void> {
     const { producer, cluster } = writer;
-    const shares = cluster === undefined ? [all] : await this.#shares(cluster, topic, all, left);
-    const sent = await Promise.allSettled(shares.map((share) => {
-      const messages = share.map(({ message }) => message);
+    const groups = cluster === undefined
+      ? [batch]
+      : await this.#groupByLeader(cluster, topic, batch, failures);
+    const results = await Promise.allSettled(groups.map((group) => {
+      const messages = group.map(({ message }) => message);
+      // `acks: -1` waits for all in-sync replicas.
       return producer.send({ topic, acks: -1, compression, messages });
     }));
-    sent.forEach((result, index) => {
-      const share = shares[index]!;
+    results.forEach((result, index) => {
+      const group = groups[index]!;
       const failed = result.status === "rejected"
-        ? this.#rejected(share, result.reason)
-        : unanswered(share, result.value);
+        ? this.#recordErrors(group, result.reason)
+        : unanswered(group, result.value);
       if (failed.length === 0) return;
       this.#retire(writer);
-      const [, first] = failed[0]!;
-      if (failed.length === all.length && failed.every(([, error]) => error === first)) throw first;
-      for (const [record, error] of failed) left.set(record, error);
+      const [, cause] = failed[0]!;
+      if (failed.length === batch.length && failed.every(([, error]) => error === cause)) {
+        throw cause;
+      }
+      for (const [record, error] of failed) failures.set(record, error);
     });
   }
 
-  /** Gives each record of a rejected request its error. A refusal says nothing about an earlier try. */
-  #rejected(share: readonly Written[], error: unknown): (readonly [OutgoingRecord, unknown])[] {
+  /**
+   * Pairs each record of a rejected request with its error. A refusal proves only that the last
+   * attempt wrote nothing, so a record that an earlier attempt may have stored is in doubt.
+   */
+  #recordErrors(group: readonly Written[], error: unknown): (readonly [OutgoingRecord, unknown])[] {
     const doubt = provesNothingWritten(error) ? new InDoubtError(error) : error;
-    return share.map(({ record, message }) => [record, this.#inDoubt.has(message) ? doubt : error]);
+    return group.map(({ record, message }) => [record, this.#inDoubt.has(message) ? doubt : error]);
   }
 
-  /** Records by the node that leads their partition; `left` takes those that no node does. */
-  async #shares(
+  /** Groups records by their partition's leader. Records without a leader go to `failures`. */
+  async #groupByLeader(
     cluster: InnerCluster,
     topic: string,
-    all: readonly Written[],
-    left: Map<OutgoingRecord, unknown>,
+    batch: readonly Written[],
+    failures: Map<OutgoingRecord, unknown>,
   ): Promise<(readonly Written[])[]> {
-    for (let look = 1;; look++) {
-      const known = knownPartitions(cluster, topic);
-      const leaders = new Set(known.map(({ leader }) => leader));
-      if (leaders.size < 2 && !leaders.has(LEADERLESS)) return [all];
-      const shares = new Map<number, Written[]>();
-      const without = new Map<OutgoingRecord, unknown>();
-      for (const written of all) {
+    for (let attempt = 1;; attempt++) {
+      const partitions = knownPartitions(cluster, topic);
+      const leaders = new Set(partitions.map(({ leader }) => leader));
+      // There is nothing to split with a single leader, or before the metadata is loaded.
+      if (leaders.size < 2 && !leaders.has(LEADERLESS)) return [batch];
+      const groups = new Map<number, Written[]>();
+      const leaderless = new Map<OutgoingRecord, unknown>();
+      for (const entry of batch) {
         try {
-          const partition = this.#place(topic, written.message, known);
-          const leader = known.find(({ partitionId }) => partitionId === partition)!.leader;
-          const share = shares.get(leader);
-          if (share === undefined) shares.set(leader, [written]);
-          else share.push(written);
+          const partition = this.#assignPartition(topic, entry.message, partitions);
+          const leader = partitions.find(({ partitionId }) => partitionId === partition)!.leader;
+          const group = groups.get(leader);
+          if (group === undefined) groups.set(leader, [entry]);
+          else group.push(entry);
         } catch (error) {
-          without.set(written.record, error);
+          leaderless.set(entry.record, error);
         }
       }
-      // What is known may be old by now.
-      if (without.size > 0 && look === 1) {
+      // The cached metadata may be stale, so refresh it once before failing any record.
+      if (leaderless.size > 0 && attempt === 1) {
         await cluster.refreshMetadata().catch(() => {});
         continue;
       }
-      for (const [record, error] of without) left.set(record, error);
-      return [...shares.values()];
+      for (const [record, error] of leaderless) failures.set(record, error);
+      return [...groups.values()];
     }
   }
 
   /**
-   * A record keeps its partition. The broker may have it there, and would drop the next record that gets
-   * its sequence number as a duplicate.
+   * Chooses a message's partition and stores it in the message, so that a retry uses the same one.
+   * The broker may already have the record there. If the record moved, the next record would get
+   * its sequence number and be dropped as a duplicate.
    *
-   * @param mayBeWritten True when kafkajs tries the record again.
-   * @throws {NoLeaderError} when its partition has no leader.
+   * @param mayBeWritten True if kafkajs is retrying the message.
+   * @throws {NoLeaderError} when the partition has no leader.
    */
-  #place(
+  #assignPartition(
     topic: string,
     message: KafkajsMessage,
     partitions: readonly PartitionMetadata[],
     mayBeWritten = false,
   ): number {
-    if (this.#placed.partitions !== partitions) {
-      this.#placed = {
+    if (this.#leaderlessCache.partitions !== partitions) {
+      this.#leaderlessCache = {
         partitions,
         leaderless: new Set(
-          partitions.filter(({ leader }) => leader === LEADERLESS).map((one) => one.partitionId),
+          partitions.filter(({ leader }) => leader === LEADERLESS).map((info) => info.partitionId),
         ),
       };
     }
-    const { leaderless } = this.#placed;
-    const led = (partition: number): boolean => !leaderless.has(partition);
+    const { leaderless } = this.#leaderlessCache;
+    const hasLeader = (partition: number): boolean => !leaderless.has(partition);
     const partition = message.partition ??= this.#partitioner.pick(
       topic,
       message.key,
       partitions.length,
-      led,
+      hasLeader,
     );
-    if (!led(partition)) throw new NoLeaderError("write to", { topic, partition }, mayBeWritten);
+    if (!hasLeader(partition)) {
+      throw new NoLeaderError("write to", { topic, partition }, mayBeWritten);
+    }
     return partition;
   }
 
-  #writing(): Writer {
-    // A retry under way may end here after the close, and would connect again.
-    if (this.#closed) throw closedError("write to Kafka", "the client is closed");
+  #getOrCreateWriter(): Writer {
+    // A pending retry may get here after `close`, and a new producer would connect again.
+    if (this.#isClosed) throw closedError("write to Kafka", "the client is closed");
     if (this.#writer !== undefined) return this.#writer;
-    this.#made = undefined;
-    const tried = new WeakSet<KafkajsMessage>();
-    const producer = this.#publisher.producer({
+    this.#newestCluster = undefined;
+    const attempted = new WeakSet<KafkajsMessage>();
+    const producer = this.#producerFactory.producer({
       idempotent: this.#idempotent,
-      ...CLUSTER,
+      ...CLUSTER_OPTIONS,
       retry: this.#session.retry(),
-      createPartitioner: () => ({ topic, message, partitionMetadata }: Place) => {
-        const mayBeWritten = tried.has(message);
+      // kafkajs partitions each message on every attempt, so a repeated call reveals a retry.
+      createPartitioner: () => ({ topic, message, partitionMetadata }: PartitionerArgs) => {
+        const mayBeWritten = attempted.has(message);
         if (mayBeWritten) this.#retire(writer);
+        // Without the cluster's hooks, there is no way to tell what the failed attempt stored.
         if (mayBeWritten && writer.cluster === undefined) this.#inDoubt.add(message);
         if (mayBeWritten && partitionMetadata.every(({ leader }) => leader === LEADERLESS)) {
           throw new LeaderLostError(`topic '${topic}' has no leader`);
         }
-        tried.add(message);
-        return this.#place(topic, message, partitionMetadata, mayBeWritten);
+        attempted.add(message);
+        return this.#assignPartition(topic, message, partitionMetadata, mayBeWritten);
       },
     });
     const connected = producer.connect().catch((error) => Promise.reject(new UnsentError(error)));
-    const writer: Writer = { producer, cluster: this.#made, connected, sending: 0, retired: false };
+    const writer: Writer = {
+      producer,
+      cluster: this.#newestCluster,
+      connected,
+      sending: 0,
+      retired: false,
+    };
     connected.catch(() => {
       if (this.#writer === writer) this.#writer = undefined;
-      this.#end(producer);
+      this.#disconnect(producer);
     });
     return this.#writer = writer;
   }
 
   /**
-   * Lets later writes use a new producer. After a failed try, even one whose retry succeeds, its sequence
-   * numbers may not be the broker's any more.
+   * Makes later writes use a new producer. After a failed attempt, even if the retry succeeds, the
+   * producer's sequence numbers may no longer match the broker's.
    */
   #retire(writer: Writer): void {
     writer.retired = true;
     if (this.#writer === writer) this.#writer = undefined;
   }
 
-  #end(producer: KafkajsProducer): void {
-    const ended = producer.disconnect().catch(() => {}).finally(() => this.#closing.delete(ended));
-    this.#closing.add(ended);
+  #disconnect(producer: KafkajsProducer): void {
+    const done = producer.disconnect().catch(() => {}).finally(() =>
+      this.#disconnects.delete(done)
+    );
+    this.#disconnects.add(done);
   }
 }
 
 /**
- * A topic lost all its leaders during a write. By this name kafkajs loads the metadata and tries again with
- * the same producer, so the broker recognises records that it has written already.
+ * Thrown when a topic has lost all its leaders during a write. This `name` makes kafkajs reload the
+ * metadata and retry on the same producer, so the broker recognises records that it already has.
  */
 class LeaderLostError extends Error {
   override readonly name: string = "KafkaJSMetadataNotLoaded";
 }
 
-interface Place {
+interface PartitionerArgs {
   readonly topic: string;
   readonly message: KafkajsMessage;
   readonly partitionMetadata: readonly PartitionMetadata[];
 }
 
-interface Placed {
+interface LeaderlessCache {
   readonly partitions: readonly PartitionMetadata[];
   readonly leaderless: ReadonlySet<number>;
 }

@@ -1,5 +1,7 @@
 /**
- * The `Cluster` below each producer, consumer and admin client of kafkajs, as far as the client's types declare it.
+ * Types and helpers for the kafkajs `Cluster`, which holds the connections and cached metadata of
+ * one producer, consumer or admin client. Members that kafkajs's own types do not declare are in
+ * `internals/shapes.ts`.
  *
  * @module
  */
@@ -9,17 +11,17 @@ import { LEADERLESS } from "../../records/partitions.ts";
 
 /** A partition in a broker's metadata. */
 export interface PartitionMetadata {
-  /** An error unless it is 0. */
+  /** 0 means no error. */
   readonly partitionErrorCode: number;
   readonly partitionId: number;
-  /** The node that leads it; -1 where none does. */
+  /** The leader's node id, or -1 if there is no leader. */
   readonly leader: number;
 }
 
 /** A topic in a broker's metadata. */
 export interface TopicMetadata {
   readonly topic: string;
-  /** Absent unless the request was one of `newer_requests.ts`. */
+  /** Present only in the response to `metadataWithIds` of `newer_requests.ts`. */
   readonly topicId?: string;
   readonly partitionMetadata: readonly PartitionMetadata[];
 }
@@ -29,7 +31,7 @@ export interface Metadata {
   readonly topicMetadata: readonly TopicMetadata[];
 }
 
-/** One node. */
+/** A client for one node of the cluster. */
 export interface KafkajsBroker {
   connect(): Promise<void>;
   metadata(topics?: readonly string[]): Promise<Metadata>;
@@ -39,21 +41,21 @@ export interface KafkajsBroker {
 interface TopicOffsets {
   readonly topic: string;
   readonly partitions: readonly { readonly partition: number; readonly offset?: string }[];
-  /** In a request: the first offset instead of the next one. */
+  /** In a request: true queries the first offset of the log, and false its end offset. */
   readonly fromBeginning?: boolean;
 }
 
-/** The connections to the nodes, and their metadata. */
+/** The connections to the nodes, and the cached metadata. */
 export interface KafkajsCluster {
   connect(): Promise<void>;
   disconnect(): Promise<void>;
-  /** Loads the metadata of topics, unless it is known. */
+  /** Loads the metadata of topics, unless the cluster already tracks them. */
   addMultipleTargetTopics(topics: readonly string[]): Promise<void>;
   metadata(): Promise<Metadata>;
   refreshMetadata(): Promise<void>;
   /** The nodes that a consumer fetches from. */
   getNodeIds(): readonly (number | string)[];
-  /** The partitions of a topic, as they were loaded. */
+  /** Returns a topic's partitions from the cache. */
   findTopicPartitionMetadata(topic: string): readonly PartitionMetadata[];
   findBroker(which: { readonly nodeId: number | string }): Promise<KafkajsBroker>;
   findGroupCoordinator(group: { readonly groupId: string }): Promise<KafkajsBroker>;
@@ -61,21 +63,21 @@ export interface KafkajsCluster {
   fetchTopicsOffset(topics: readonly TopicOffsets[]): Promise<readonly TopicOffsets[]>;
 }
 
-/** The offsets of a partition; undefined while it has no leader. */
-export async function rangeOf(
+/** Fetches a partition's offset range. Returns undefined while the partition has no leader. */
+export async function fetchRange(
   cluster: KafkajsCluster,
   { topic, partition }: TopicPartition,
 ): Promise<PartitionRange | undefined> {
-  const at = async (fromBeginning: boolean): Promise<string | undefined> => {
-    const asked = { topic, partitions: [{ partition }], fromBeginning };
-    return (await cluster.fetchTopicsOffset([asked]))[0]?.partitions[0]?.offset;
+  const fetchOffset = async (fromBeginning: boolean): Promise<string | undefined> => {
+    const request = { topic, partitions: [{ partition }], fromBeginning };
+    return (await cluster.fetchTopicsOffset([request]))[0]?.partitions[0]?.offset;
   };
-  const [low, high] = [await at(true), await at(false)];
+  const [low, high] = [await fetchOffset(true), await fetchOffset(false)];
   if (low === undefined || high === undefined) return undefined;
   return { partition, low: BigInt(low), high: BigInt(high) };
 }
 
-/** Numbers of the partitions that no broker leads. */
+/** Returns the ids of a topic's partitions that have no leader, in ascending order. */
 export function leaderlessOf({ partitionMetadata }: TopicMetadata): number[] {
   return partitionMetadata.filter(({ leader }) => leader === LEADERLESS)
     .map(({ partitionId }) => partitionId).sort((a, b) => a - b);

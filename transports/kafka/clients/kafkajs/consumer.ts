@@ -1,5 +1,14 @@
 /**
- * A member of a consumer group on a consumer of `kafkajs`.
+ * Implements the transport's `KafkaConsumer`, one member of a consumer group, on kafkajs.
+ *
+ * kafkajs joins, sends heartbeats and fetches. The member passes assignments and records on to
+ * `setup.events`, and commits only on request. It also:
+ *
+ * - pauses a partition whose buffer is full, or whose next batch cannot be decoded;
+ * - moves a partition whose offset is outside its log, or whose topic was recreated;
+ * - runs a watchdog, because kafkajs can hang or drop out of its group without an error.
+ *
+ * A member runs once. After a failure, `groups/membership.ts` starts a new one.
  *
  * @module
  */
@@ -30,21 +39,22 @@ import {
 } from "../../records/batches.ts";
 import { loadCodecs } from "../../records/codecs.ts";
 import { kafkajsAssigners, type MemberFormats } from "./assigners.ts";
-import { type KafkajsCluster, leaderlessOf, rangeOf, type TopicMetadata } from "./cluster.ts";
+import { fetchRange, type KafkajsCluster, leaderlessOf, type TopicMetadata } from "./cluster.ts";
 import { followCoordinator, type GroupCoordinator } from "./internals/coordinator.ts";
 import { fetchUntil } from "./internals/mod.ts";
 import type { Session } from "./session.ts";
 import { loadKafkajs, registerCodecs } from "./load.ts";
 
 /**
- * Time that a batch may keep the client from fetching before its partition is paused instead, in
- * milliseconds. The client fetches from a paused partition only after the fetch that is under way, which can take
- * `maxWaitMs`. So a large batch gets a millisecond for each record, up to that time: a fast worker never runs dry.
+ * Minimum time to wait for room in a full buffer, holding up fetches, before pausing the partition.
+ * Pausing is costly: a resumed partition is fetched only after the fetch in flight, which can take
+ * `maxWaitMs`. So that a fast worker never runs dry, a large batch waits longer: 1 ms per record,
+ * up to `maxWaitMs`.
  */
-const GRACE_MS = 20;
-/** Age at which it asks again for the partitions of a topic: the member joins again when there are more. */
+const MIN_GRACE_MS = 20;
+/** How long metadata is cached. The member rejoins when a refresh shows new partitions. */
 const METADATA_MAX_AGE_MS = 30_000;
-/** Wait for a member that could not be started, in milliseconds. */
+/** Maximum wait for the disconnect of a member that failed to start. */
 const LEAVE_TIMEOUT_MS = 10_000;
 
 interface JoinEvent {
@@ -52,42 +62,44 @@ interface JoinEvent {
   readonly memberAssignment: Readonly<Record<string, readonly number[]>>;
 }
 
-/** A member of a group, on `kafkajs`. */
+/** A member of a consumer group, on kafkajs. */
 export class KafkajsMember implements KafkaConsumer {
   readonly #setup: ConsumerSetup;
   readonly #consumer: Consumer;
-  readonly #closed: AbortSignal;
-  /** Which partitions wait for room, by name; this object's own, since the client forgets it or keeps it too long. */
-  readonly #full: Map<string, Promise<void>> = new Map();
+  readonly #clientClosed: AbortSignal;
+  /**
+   * The paused partitions by `keyOf`, each with the promise that ends its pause. kafkajs's own list
+   * is unreliable: it forgets a pause, or keeps it too long.
+   */
+  readonly #paused: Map<string, Promise<void>> = new Map();
   #cluster: KafkajsCluster | undefined;
   #coordinator: GroupCoordinator | undefined;
-  #partitions: readonly TopicPartition[] = [];
-  /** How often a topic was found to be a new one. */
-  #renewals = 0;
+  #assigned: readonly TopicPartition[] = [];
+  /** Counts the times that a topic was found to be recreated. */
+  #recreations = 0;
   #reader: BatchReader | undefined;
   #formats: MemberFormats | undefined;
-  #commit: ((offsets: KafkajsOffsets) => Promise<void>) | undefined;
-  readonly #committing: Set<Promise<void>> = new Set();
+  /** The commit function of the latest batch. Undefined until a batch has arrived. */
+  #commitOnce: ((offsets: KafkajsOffsets) => Promise<void>) | undefined;
+  readonly #pendingCommits: Set<Promise<void>> = new Set();
+  /** Resolved by the first join, or rejected by an earlier failure. */
   #started: PromiseWithResolvers<void> | undefined;
-  /** True while it waits for the group, which can take longer than a session and needs no heartbeat. */
+  /** True during a join, which needs no heartbeats and can outlast the session timeout. */
   #isJoining = true;
-  /** True from a join until a fetch has ended. The client reads the offsets as the first step of that fetch. */
-  #isLocating = false;
+  /** True from a join until a fetch has finished. That fetch first reads the starting offsets. */
+  #isReadingOffsets = false;
+  /** Aborted when the member stops or fails. */
   readonly #ended: AbortController = new AbortController();
 
-  /**
-   * @param kafka The `Kafka`.
-   * @param setup Group, topics and callbacks.
-   * @param session Ends its connections.
-   */
+  /** @param session The client's session, which closes the member's connections when it ends. */
   constructor(kafka: KafkajsLike, setup: ConsumerSetup, session: Session) {
     this.#setup = setup;
-    this.#closed = session.ended;
-    const hooked = session.kafka(kafka, {
-      read: (from, raw) => this.#read(from, raw),
-      outOfRange: (place) => this.#relocate(place),
+    this.#clientClosed = session.ended;
+    const hookedKafka = session.kafka(kafka, {
+      read: (from, raw) => this.#decode(from, raw),
+      outOfRange: (position) => this.#onOutOfRange(position),
       topicIds: true,
-      refreshed: (topics) => this.#looked(topics),
+      refreshed: (topics) => this.#onMetadata(topics),
       skipLeaderless: true,
       offsetRetentionMs: setup.offsetRetentionMs,
       made: (cluster) => {
@@ -104,7 +116,7 @@ export class KafkajsMember implements KafkaConsumer {
         });
       },
     });
-    this.#consumer = hooked.consumer({
+    this.#consumer = hookedKafka.consumer({
       metadataMaxAge: METADATA_MAX_AGE_MS,
       groupId: setup.groupId,
       partitionAssigners: kafkajsAssigners(() => this.#formats!),
@@ -114,22 +126,22 @@ export class KafkajsMember implements KafkaConsumer {
       maxWaitTimeInMs: setup.maxWaitMs,
       maxBytesPerPartition: setup.maxBytesPerPartition,
       allowAutoTopicCreation: false,
-      // The membership starts another consumer; a restart by the client itself is never in time.
+      // kafkajs would restart the consumer too late. The membership starts a new one instead.
       retry: { ...session.retry(), restartOnFailure: () => Promise.resolve(false) },
     });
-    this.#consumer.on("consumer.group_join", ({ payload }) => this.#joined(payload as JoinEvent));
+    this.#consumer.on("consumer.group_join", ({ payload }) => this.#onJoin(payload as JoinEvent));
     this.#consumer.on("consumer.rebalancing", () => this.#isJoining = true);
     this.#consumer.on("consumer.fetch", () => {
-      if (this.#isLocating && !this.#over) setup.events.located?.();
-      this.#isLocating = false;
+      if (this.#isReadingOffsets && !this.#hasEnded) setup.events.located?.();
+      this.#isReadingOffsets = false;
     });
     this.#consumer.on(
       "consumer.crash",
-      ({ payload }) => this.#failed((payload as { error: Error }).error),
+      ({ payload }) => this.#fail((payload as { error: Error }).error),
     );
   }
 
-  get #over(): boolean {
+  get #hasEnded(): boolean {
     return this.#ended.signal.aborted;
   }
 
@@ -137,9 +149,10 @@ export class KafkajsMember implements KafkaConsumer {
     const started = Promise.withResolvers<void>();
     started.promise.catch(() => {});
     this.#started = started;
-    void this.#watch();
+    void this.#runWatchdog();
     try {
-      await Promise.race([started.promise, this.#run().then(() => started.promise)]);
+      // Wait for the setup and the first join, but reject as soon as the member fails.
+      await Promise.race([started.promise, this.#connectAndRun().then(() => started.promise)]);
     } catch (error) {
       this.#ended.abort();
       await sleep(this.#setup.clock, LEAVE_TIMEOUT_MS, this.#consumer.disconnect());
@@ -148,10 +161,10 @@ export class KafkajsMember implements KafkaConsumer {
     }
   }
 
-  async #run(): Promise<void> {
+  async #connectAndRun(): Promise<void> {
     this.#reader = new BatchReader(this.#setup, await loadCodecs());
     this.#formats = (await loadKafkajs()).AssignerProtocol;
-    // For what the client reads by itself.
+    // kafkajs needs the codecs for the records that it decodes without `BatchReader`.
     await registerCodecs();
     await this.#consumer.connect();
     await this.#consumer.subscribe({ topics: [...this.#setup.topics], fromBeginning: true });
@@ -159,31 +172,35 @@ export class KafkajsMember implements KafkaConsumer {
       autoCommit: false,
       eachBatchAutoResolve: false,
       partitionsConsumedConcurrently: 64,
-      eachBatch: (payload) => this.#batch(payload),
+      eachBatch: (payload) => this.#onBatch(payload),
     });
   }
 
   async commit(offsets: readonly PartitionCommit[]): Promise<void> {
-    // The client's other way to commit tries again by itself, as whatever member it is by then.
-    const committing = (this.#commit ?? this.#commitMove)({
+    // Prefer the batch's commit function. `consumer.commitOffsets` retries by itself, and would do
+    // so with whatever member id and generation the consumer has by then.
+    const committing = (this.#commitOnce ?? this.#commitWithRetries)({
       topics: offsets.map(({ topic, partition, offset, metadata }) => ({
         topic,
         partitions: [{ partition, offset: `${offset}`, metadata: metadata || null }],
       })),
     });
-    this.#committing.add(committing);
+    this.#pendingCommits.add(committing);
     try {
       await committing;
     } finally {
-      this.#committing.delete(committing);
+      this.#pendingCommits.delete(committing);
     }
   }
 
-  /** Before the first batch only the new place in a changed log is committed, and a late commit of it loses nothing. */
-  readonly #commitMove = async ({ topics }: KafkajsOffsets): Promise<void> => {
+  /**
+   * The fallback until a batch has arrived. The only commit at that stage is the new position in a
+   * log that has changed, and nothing is lost if kafkajs retries it late.
+   */
+  readonly #commitWithRetries = async ({ topics }: KafkajsOffsets): Promise<void> => {
     if (!this.#consumer.commitOffsets) throw new Error("nothing was received yet");
     await this.#consumer.commitOffsets(
-      topics.flatMap(({ topic, partitions }) => partitions.map((one) => ({ topic, ...one }))),
+      topics.flatMap(({ topic, partitions }) => partitions.map((commit) => ({ topic, ...commit }))),
     );
   };
 
@@ -193,129 +210,144 @@ export class KafkajsMember implements KafkaConsumer {
     void this.#disconnectAgain();
   }
 
-  /** A commit or a lookup under way connects again although the consumer was disconnected. */
+  /** A pending commit or coordinator lookup can reconnect, so disconnect again after it settles. */
   async #disconnectAgain(): Promise<void> {
     const lookup = this.#coordinator?.lookup;
-    if (this.#committing.size === 0 && lookup === undefined) return;
-    await Promise.allSettled([...this.#committing, lookup]);
+    if (this.#pendingCommits.size === 0 && lookup === undefined) return;
+    await Promise.allSettled([...this.#pendingCommits, lookup]);
     await this.#consumer.disconnect().catch(() => {});
   }
 
-  /** A client that is no longer a member is given up; when it answers later, it leaves the group. */
-  async #watch(): Promise<void> {
-    // A start that hangs is never stopped, so only the close of the client ends these timers.
-    const { signal: over, end } = firstOf([this.#ended.signal, this.#closed]);
-    const fault = await faultOf({
+  /** Fails a member that hangs or has lost its session. If it recovers, it leaves the group. */
+  async #runWatchdog(): Promise<void> {
+    // Nobody calls `stop` while `start` hangs, so closing the client must also stop the watchdog.
+    const { signal: stopSignal, end: stopListening } = firstOf([
+      this.#ended.signal,
+      this.#clientClosed,
+    ]);
+    const fault = await watchLiveness({
       consumer: this.#consumer,
       setup: this.#setup,
-      over,
+      over: stopSignal,
       isJoining: () => this.#isJoining,
       isGone: (nodeId) => this.#cluster?.getNodeIds().every((id) => id !== nodeId) ?? false,
     });
-    end();
+    stopListening();
     if (fault === undefined) return;
-    this.#failed(new Error(fault));
+    this.#fail(new Error(fault));
     await this.#consumer.disconnect().catch(() => {});
   }
 
-  #joined({ memberId, memberAssignment }: JoinEvent): void {
+  #onJoin({ memberId, memberAssignment }: JoinEvent): void {
     this.#isJoining = false;
     this.#coordinator?.finishJoin();
-    if (this.#over) return;
-    this.#isLocating = true;
-    const partitions = this.#partitions = Object.entries(memberAssignment).flatMap((
-      [topic, numbers],
-    ) => numbers.map((partition): TopicPartition => ({ topic, partition })));
-    for (const key of this.#full.keys()) this.#consumer.resume([selection(key)]);
-    const goOn = this.#setup.events.assigned(memberId, partitions);
-    for (const { topic, partition, offset } of goOn) {
+    if (this.#hasEnded) return;
+    this.#isReadingOffsets = true;
+    const partitions = this.#assigned = Object.entries(memberAssignment).flatMap((
+      [topic, ids],
+    ) => ids.map((partition): TopicPartition => ({ topic, partition })));
+    // Lift every pause in kafkajs, and restore it below if the partition is still assigned.
+    for (const key of this.#paused.keys()) this.#consumer.resume([toSelector(key)]);
+    const resumeOffsets = this.#setup.events.assigned(memberId, partitions);
+    for (const { topic, partition, offset } of resumeOffsets) {
       this.#consumer.seek({ topic, partition, offset: `${offset}` });
     }
-    const own = new Set(partitions.map(keyOf));
-    for (const key of [...this.#full.keys()]) {
-      if (own.has(key)) this.#consumer.pause([selection(key)]);
-      else this.#full.delete(key);
+    const assignedKeys = new Set(partitions.map(keyOf));
+    for (const key of [...this.#paused.keys()]) {
+      if (assignedKeys.has(key)) this.#consumer.pause([toSelector(key)]);
+      else this.#paused.delete(key);
     }
     this.#started?.resolve();
   }
 
-  #looked(topics: readonly TopicMetadata[]): void {
-    if (this.#over) return;
-    const { events, topics: own } = this.#setup;
-    for (const one of topics) {
-      if (!own.includes(one.topic)) continue;
-      events.looked?.(one.topic, leaderlessOf(one));
-      if (!events.identified?.(one.topic, one.topicId ?? "")) continue;
-      this.#renewals++;
-      for (const place of this.#partitions) {
-        if (place.topic === one.topic) this.#consumer.seek({ ...place, offset: "0" });
+  /** Reports refreshed metadata, and restarts the partitions of a recreated topic at offset 0. */
+  #onMetadata(topics: readonly TopicMetadata[]): void {
+    if (this.#hasEnded) return;
+    const { events, topics: subscribed } = this.#setup;
+    for (const metadata of topics) {
+      if (!subscribed.includes(metadata.topic)) continue;
+      events.looked?.(metadata.topic, leaderlessOf(metadata));
+      // `identified` returns true if the id shows that the topic was deleted and created again.
+      if (!events.identified?.(metadata.topic, metadata.topicId ?? "")) continue;
+      this.#recreations++;
+      for (const assigned of this.#assigned) {
+        if (assigned.topic === metadata.topic) this.#consumer.seek({ ...assigned, offset: "0" });
       }
     }
   }
 
-  #failed(error: Error): void {
-    if (this.#over) return;
+  #fail(error: Error): void {
+    if (this.#hasEnded) return;
     this.#ended.abort();
     this.#started?.reject(error);
-    if (this.#isLocating) this.#setup.events.located?.(error);
+    // `located` with an error reports that the starting offsets could not be read.
+    if (this.#isReadingOffsets) this.#setup.events.located?.(error);
     this.#setup.events.failed(error);
     void this.#disconnectAgain();
   }
 
-  async #batch(payload: KafkajsBatchPayload): Promise<void> {
+  async #onBatch(payload: KafkajsBatchPayload): Promise<void> {
     const { batch, resolveOffset, commitOffsetsIfNecessary } = payload;
     const { topic, partition } = batch;
-    this.#commit = commitOffsetsIfNecessary;
-    if (this.#over) return;
+    this.#commitOnce = commitOffsetsIfNecessary;
+    if (this.#hasEnded) return;
     const lastOffset = batch.lastOffset();
+    // If `#decode` ran, kafkajs has only a placeholder message, which carries the decoded records.
     const records = batch.messages.flatMap((message) =>
       message.carried ?? [recordOf(topic, partition, message)]
     );
     const { events, clock, maxWaitMs } = this.#setup;
-    const full = events.records({ topic, partition }, records, BigInt(lastOffset) + 1n);
+    // A promise means that the partition's buffer is full. It resolves when there is room again.
+    const roomAvailable = events.records({ topic, partition }, records, BigInt(lastOffset) + 1n);
     resolveOffset(lastOffset);
-    if (full === undefined) return;
-    const graceMs = Math.max(GRACE_MS, Math.min(records.length, maxWaitMs));
-    const room = (over: AbortSignal) => firstOf(full.then(() => true), over, () => false);
-    const hasRoom = await withTimeout(graceMs, clock, this.#ended.signal, room);
-    if (!hasRoom && !this.#over) this.#pause({ topic, partition }, full);
+    if (roomAvailable === undefined) return;
+    const graceMs = Math.max(MIN_GRACE_MS, Math.min(records.length, maxWaitMs));
+    const waitForRoom = (timeout: AbortSignal) =>
+      firstOf(roomAvailable.then(() => true), timeout, () => false);
+    const hasRoom = await withTimeout(graceMs, clock, this.#ended.signal, waitForRoom);
+    if (!hasRoom && !this.#hasEnded) this.#pause({ topic, partition }, roomAvailable);
   }
 
-  #read(from: PartitionOffset, raw: RawRecords): FetchedRecords {
-    const read = this.#reader!.read(from, raw);
-    if (read.blocked && !this.#over && !this.#full.has(keyOf(from))) {
+  /** Decodes fetched records. An unreadable first batch pauses the partition for a while. */
+  #decode(from: PartitionOffset, raw: RawRecords): FetchedRecords {
+    const decoded = this.#reader!.read(from, raw);
+    if (decoded.blocked && !this.#hasEnded && !this.#paused.has(keyOf(from))) {
       this.#pause(from, this.#setup.clock.sleep(LOOK_INTERVAL_MS, this.#ended.signal));
     }
-    return read;
+    return decoded;
   }
 
-  /** Moves a partition whose offset is outside its log. Where it does nothing, the next fetch shows whether it must. */
-  async #relocate(place: PartitionOffset): Promise<void> {
-    const renewals = this.#renewals;
-    const range = await rangeOf(this.#cluster!, place);
-    // The id is read after the range, so that the range of a new topic is never taken for a truncation.
+  /**
+   * Moves a partition whose offset is outside its log to the offset that `events.outside` chooses.
+   * Returning early is safe, because the next fetch fails again if the move is still needed.
+   */
+  async #onOutOfRange(position: PartitionOffset): Promise<void> {
+    const recreationsBefore = this.#recreations;
+    const range = await fetchRange(this.#cluster!, position);
+    // The refresh checks the topic's id in `#onMetadata`. It comes after the range is read, so that
+    // the range of a recreated topic is never mistaken for a truncated log.
     await this.#cluster!.refreshMetadata();
-    if (range === undefined || this.#over || renewals !== this.#renewals) return;
-    if (place.offset >= range.low && place.offset <= range.high) return;
-    const offset = this.#setup.events.outside?.(place, range) ?? range.low;
-    this.#consumer.seek({ ...place, offset: `${offset}` });
+    if (range === undefined || this.#hasEnded || recreationsBefore !== this.#recreations) return;
+    if (position.offset >= range.low && position.offset <= range.high) return;
+    const offset = this.#setup.events.outside?.(position, range) ?? range.low;
+    this.#consumer.seek({ ...position, offset: `${offset}` });
   }
 
-  /** Fetches nothing of a partition until then. */
-  #pause(place: TopicPartition, until: Promise<void>): void {
-    const key = keyOf(place);
-    this.#full.set(key, until);
-    this.#consumer.pause([selection(key)]);
+  /** Stops fetching from a partition until the promise resolves. */
+  #pause(partition: TopicPartition, until: Promise<void>): void {
+    const key = keyOf(partition);
+    this.#paused.set(key, until);
+    this.#consumer.pause([toSelector(key)]);
     void until.then(() => {
-      // Another member may have had it meanwhile.
-      if (this.#full.get(key) !== until) return;
-      this.#full.delete(key);
-      if (!this.#over) this.#consumer.resume([selection(key)]);
+      // A rebalance may have taken the partition away since, and it may have a newer pause by now.
+      if (this.#paused.get(key) !== until) return;
+      this.#paused.delete(key);
+      if (!this.#hasEnded) this.#consumer.resume([toSelector(key)]);
     });
   }
 }
 
-function selection(key: string): { topic: string; partitions: number[] } {
+function toSelector(key: string): { topic: string; partitions: number[] } {
   const { topic, partition } = partitionOf(key);
   return { topic, partitions: [partition] };
 }
@@ -332,107 +364,117 @@ function recordOf(topic: string, partition: number, message: KafkajsRecord): Inc
   };
 }
 
-/** The client gives a repeated header as a list, and mixes in what objects inherit under such a name. */
+/**
+ * kafkajs returns a repeated header as an array. For a name such as `constructor` it also mixes in
+ * the value inherited from `Object.prototype`, so only bytes and null are kept.
+ */
 function headersOf(headers: Readonly<Record<string, unknown>>): RecordHeaders {
-  return Object.entries(headers).flatMap(([name, given]) =>
-    (Array.isArray(given) ? given : [given])
+  return Object.entries(headers).flatMap(([name, values]) =>
+    (Array.isArray(values) ? values : [values])
       .filter((value) => value === null || isBytes(value))
       .map((value) => [name, value as Uint8Array | null] as const)
   );
 }
 
-/** Silence of the client beyond the longest wait that the group may ask of it, in milliseconds. */
-const SILENCE_MS = 10_000;
-/** Steps of waiting after which it hangs: a process that was asleep has missed one, however long it was. */
-const STEPS = 10;
-/** Answers that lead to a membership. Others say nothing: commits go on beside a consumer that hangs. */
-const JOINING: ReadonlySet<unknown> = new Set(["JoinGroup", "SyncGroup"]);
+/** Added to the longest wait that the group may impose, to give the time that counts as a hang. */
+const HANG_MARGIN_MS = 10_000;
+/** That time is counted in steps, so that a suspended process loses one step at most. */
+const HANG_STEPS = 10;
+/** The requests that show progress in a join. Others, such as commits, continue during a hang. */
+const JOIN_REQUESTS: ReadonlySet<unknown> = new Set(["JoinGroup", "SyncGroup"]);
 
-/** Options of {@linkcode faultOf}. */
+/** Options of {@linkcode watchLiveness}. */
 interface LivenessCheck {
-  /** The consumer. */
   readonly consumer: Pick<Consumer, "on">;
-  /** Its times. */
   readonly setup: Pick<ConsumerSetup, "sessionTimeoutMs" | "rebalanceTimeoutMs" | "clock">;
-  /** True while it waits for the answer to a join. */
+  /** True while the member is joining the group. */
   isJoining(): boolean;
   /** True for a node that has left the cluster. */
   isGone(nodeId: unknown): boolean;
-  /** Ends the watch. */
+  /** Stops the watchdog. */
   readonly over: AbortSignal;
 }
 
-interface Payload {
-  /** Name of the request. */
+interface EventPayload {
+  /** The name of the request. */
   readonly apiName: string;
   /** The broker that is fetched from. */
   readonly nodeId: unknown;
 }
 
 /**
- * Waits until a consumer has silently left its group. kafkajs hangs when a request meets the end of its
- * connection, and does not notice that its session has ended while packets are dropped.
+ * Detects the failures that kafkajs does not report:
  *
- * @returns The reason; undefined when the signal ends the wait.
+ * - While packets are dropped, it does not notice that its session has expired. `watchSession`
+ *   reports that after a session timeout without a confirmed heartbeat.
+ * - It hangs if a connection closes during a request. The main loop reports a consumer that shows
+ *   no sign of membership, or whose fetch does not return, for `limitMs`.
+ *
+ * @returns A description of the failure, or undefined if `over` aborts first.
  */
-async function faultOf(
+async function watchLiveness(
   { consumer, setup, over, isJoining, isGone }: LivenessCheck,
 ): Promise<string | undefined> {
   const { sessionTimeoutMs, rebalanceTimeoutMs, clock } = setup;
-  const limitMs = Math.max(sessionTimeoutMs, rebalanceTimeoutMs) + SILENCE_MS;
-  const ended = new AbortController();
+  const limitMs = Math.max(sessionTimeoutMs, rebalanceTimeoutMs) + HANG_MARGIN_MS;
+  const faultFound = new AbortController();
   let fault: string | undefined;
-  const end = (why: string): void => {
-    fault ??= why;
-    ended.abort();
+  const reportFault = (reason: string): void => {
+    fault ??= reason;
+    faultFound.abort();
   };
-  const watching = firstOf([over, ended.signal]);
+  const watching = firstOf([over, faultFound.signal]);
 
-  /** Since it was a member last, or was on its way to be: in steps, and when that was. */
-  let silent = 0;
-  let memberAtMs = clock.elapsed();
-  const member = (): void => {
-    silent = 0;
-    memberAtMs = clock.elapsed();
+  // The steps since, and the time of, the last sign that the consumer is a member or is joining.
+  let silentSteps = 0;
+  let aliveAtMs = clock.elapsed();
+  const markAlive = (): void => {
+    silentSteps = 0;
+    aliveAtMs = clock.elapsed();
   };
-  /** Time that fetches are under way, in steps, by the broker. */
-  const fetching = new Map<unknown, number>();
-  const signs: Readonly<Record<string, (payload: Partial<Payload>) => void>> = {
-    "consumer.connect": member,
-    "consumer.heartbeat": member,
+  /** The age in steps of each fetch in flight, by node id. */
+  const fetchAges = new Map<unknown, number>();
+  const listeners: Readonly<Record<string, (payload: Partial<EventPayload>) => void>> = {
+    "consumer.connect": markAlive,
+    "consumer.heartbeat": markAlive,
     "consumer.network.request": ({ apiName }) => {
-      if (JOINING.has(apiName)) member();
+      if (JOIN_REQUESTS.has(apiName)) markAlive();
     },
     "consumer.group_join": () => {
-      member();
-      fetching.clear();
+      markAlive();
+      fetchAges.clear();
     },
-    "consumer.fetch_start": ({ nodeId }) => fetching.set(nodeId, 0),
-    "consumer.fetch": ({ nodeId }) => fetching.delete(nodeId),
+    "consumer.fetch_start": ({ nodeId }) => fetchAges.set(nodeId, 0),
+    "consumer.fetch": ({ nodeId }) => fetchAges.delete(nodeId),
   };
-  const listening = Object.entries(signs).map(([name, sign]) =>
-    consumer.on(name, ({ payload }) => sign(payload as Partial<Payload>))
+  const unsubscribes = Object.entries(listeners).map(([name, listener]) =>
+    consumer.on(name, ({ payload }) => listener(payload as Partial<EventPayload>))
   );
   const watchSession = async (): Promise<void> => {
     while (!watching.signal.aborted) {
-      const leftMs = sessionTimeoutMs - (isJoining() ? 0 : clock.elapsed() - memberAtMs);
-      if (leftMs > 0) await clock.sleep(leftMs, watching.signal);
-      else end(`the group has confirmed no heartbeat for its session of ${sessionTimeoutMs} ms`);
+      const remainingMs = sessionTimeoutMs - (isJoining() ? 0 : clock.elapsed() - aliveAtMs);
+      if (remainingMs > 0) await clock.sleep(remainingMs, watching.signal);
+      else {reportFault(
+          `the group has confirmed no heartbeat for its session of ${sessionTimeoutMs} ms`,
+        );}
     }
   };
   void watchSession();
   for (;;) {
-    await clock.sleep(limitMs / STEPS, watching.signal);
+    await clock.sleep(limitMs / HANG_STEPS, watching.signal);
     if (watching.signal.aborted) break;
-    silent++;
-    for (const [broker, steps] of fetching) {
-      // The client reports no end of a fetch that has failed, and starts no other at a node that is gone.
-      if (isGone(broker)) fetching.delete(broker);
-      else fetching.set(broker, steps + 1);
+    silentSteps++;
+    for (const [nodeId, steps] of fetchAges) {
+      // kafkajs emits no event for a failed fetch, and starts no new fetch on a node that has left.
+      // Such an entry would age forever and look like a hang.
+      if (isGone(nodeId)) fetchAges.delete(nodeId);
+      else fetchAges.set(nodeId, steps + 1);
     }
-    if (Math.max(silent, ...fetching.values()) > STEPS) end(`the client hangs for ${limitMs} ms`);
+    if (Math.max(silentSteps, ...fetchAges.values()) > HANG_STEPS) {
+      reportFault(`the client hangs for ${limitMs} ms`);
+    }
   }
-  for (const endListening of listening) endListening();
+  for (const unsubscribe of unsubscribes) unsubscribe();
   watching.end();
   return fault;
 }

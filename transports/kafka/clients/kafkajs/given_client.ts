@@ -1,5 +1,6 @@
 /**
- * The adapter for a kafkajs client of the user. It stands alone, so that the public types need none of Node.
+ * The public function that adapts a user's own kafkajs client. It is separate from `client.ts` so
+ * that the package's public types do not depend on Node's types.
  *
  * @module
  */

@@ -1,8 +1,10 @@
 /**
- * Two requests that are newer than kafkajs: `Metadata` 10, which has the id of each topic, and
- * `ConsumerGroupDescribe` 0, the only one that shows a group of the protocol of KIP-848.
+ * Encodes two requests that kafkajs does not implement, for the patches in `internals/` to send:
+ * `Metadata` version 10, which returns each topic's id, and `ConsumerGroupDescribe` version 0, the
+ * only request that describes a group that uses the KIP-848 protocol.
  *
- * Both have the flexible format. Its headers end with tagged fields, which the client takes for a part of the body.
+ * Both use Kafka's _flexible_ format, whose headers end with tagged fields. kafkajs treats those as
+ * part of the body, so every request and response here begins with them.
  *
  * @module
  */
@@ -11,25 +13,29 @@ import { Buffer } from "node:buffer";
 import type { GroupMember } from "../../groups/members.ts";
 import type { Metadata } from "./cluster.ts";
 
-/** A request, and the way to read its answer. */
+/** An encoded request, and the decoder for its response. */
 export interface NewerRequest<T> {
   readonly apiKey: number;
   readonly apiVersion: number;
   readonly apiName: string;
   readonly body: Buffer;
-  decode(answer: Buffer): T;
+  decode(response: Buffer): T;
 }
 
 const NO_TAGS = 0;
 const FALSE = 0;
-const ID_BYTES = 16;
+const TOPIC_ID_BYTES = 16;
 
-/** Asks for the metadata of topics, and creates none. The answer has the form that the client knows. */
+/** Builds a metadata request that creates no topics. The result has the shape that kafkajs uses. */
 export function metadataWithIds(topics: readonly string[]): NewerRequest<Metadata> {
-  const named = topics.flatMap((topic) => [...new Uint8Array(ID_BYTES), ...text(topic), NO_TAGS]);
-  const body = [NO_TAGS, ...lengthOf(topics), ...named, FALSE, FALSE, FALSE, NO_TAGS];
-  const decode = (answer: Buffer) => {
-    const read = new Fields(answer);
+  // Each topic is selected by name, so its id is all zeros.
+  const entries = topics.flatMap((
+    topic,
+  ) => [...new Uint8Array(TOPIC_ID_BYTES), ...encodeText(topic), NO_TAGS]);
+  // The flags are: create missing topics, and list authorized operations for cluster and topics.
+  const body = [NO_TAGS, ...encodeLength(topics), ...entries, FALSE, FALSE, FALSE, NO_TAGS];
+  const decode = (response: Buffer) => {
+    const read = new Fields(response);
     const nodes = (): number[] => read.list(() => read.int32());
     const partition = () => {
       const [partitionErrorCode, partitionId, leader] = [read.int16(), read.int32(), read.int32()];
@@ -37,6 +43,7 @@ export function metadataWithIds(topics: readonly string[]): NewerRequest<Metadat
       const [replicas, isr, offlineReplicas] = [nodes(), nodes(), nodes()];
       return { partitionErrorCode, partitionId, leader, replicas, isr, offlineReplicas };
     };
+    // Each property consumes bytes, so the properties must stay in wire order.
     return {
       clientSideThrottleTime: read.int32(),
       brokers: read.structs(() => ({
@@ -50,7 +57,7 @@ export function metadataWithIds(topics: readonly string[]): NewerRequest<Metadat
       topicMetadata: read.structs(() => ({
         topicErrorCode: read.int16(),
         topic: read.text() ?? "",
-        topicId: read.bytes(ID_BYTES).toString("hex"),
+        topicId: read.bytes(TOPIC_ID_BYTES).toString("hex"),
         isInternal: read.bytes(1)[0] !== FALSE,
         partitionMetadata: read.structs(partition),
         authorizedOperations: read.int32(),
@@ -60,20 +67,26 @@ export function metadataWithIds(topics: readonly string[]): NewerRequest<Metadat
   return { apiKey: 3, apiVersion: 10, apiName: "Metadata", body: Buffer.from(body), decode };
 }
 
-/** The description of one group. */
+/** One group in a `ConsumerGroupDescribe` response. */
 export interface DescribedGroup {
   readonly errorCode: number;
   readonly members: readonly GroupMember[];
 }
 
-/** Asks the coordinator of a group for its members. */
+/** Builds the request that lists a group's members. It must go to the group's coordinator. */
 export function describeConsumerGroup(groupId: string): NewerRequest<{ groups: DescribedGroup[] }> {
-  const body = Buffer.from([NO_TAGS, ...lengthOf([groupId]), ...text(groupId), FALSE, NO_TAGS]);
-  const decode = (answer: Buffer): { groups: DescribedGroup[] } => {
-    const read = new Fields(answer);
+  const body = Buffer.from([
+    NO_TAGS,
+    ...encodeLength([groupId]),
+    ...encodeText(groupId),
+    FALSE,
+    NO_TAGS,
+  ]);
+  const decode = (response: Buffer): { groups: DescribedGroup[] } => {
+    const read = new Fields(response);
     const assignedTopics = (): string[] => {
       const topics = read.structs(() => ({
-        id: read.bytes(ID_BYTES),
+        id: read.bytes(TOPIC_ID_BYTES),
         name: read.text() ?? "",
         partitions: read.list(() => read.int32()),
       }));
@@ -113,31 +126,31 @@ export function describeConsumerGroup(groupId: string): NewerRequest<{ groups: D
   return { apiKey: 69, apiVersion: 0, apiName: "ConsumerGroupDescribe", body, decode };
 }
 
-/** A length is stored plus one, because 0 stands for null. */
-function lengthOf({ length }: ArrayLike<unknown>): number[] {
+/** Encodes a length as an unsigned varint. It is stored plus one, because 0 stands for null. */
+function encodeLength({ length }: ArrayLike<unknown>): number[] {
   const bytes: number[] = [];
   let rest = length + 1;
   for (; rest >= 0x80; rest >>>= 7) bytes.push(rest & 0x7f | 0x80);
   return [...bytes, rest];
 }
 
-function text(value: string): number[] {
+function encodeText(value: string): number[] {
   const bytes = Buffer.from(value);
-  return [...lengthOf(bytes), ...bytes];
+  return [...encodeLength(bytes), ...bytes];
 }
 
-/** Reads the fields of an answer in their order. */
+/** Reads a response's fields in order, starting after the tagged fields of its header. */
 class Fields {
-  readonly #answer: Buffer;
-  #at = 0;
+  readonly #response: Buffer;
+  #position = 0;
 
-  constructor(answer: Buffer) {
-    this.#answer = answer;
+  constructor(response: Buffer) {
+    this.#response = response;
     this.skipTags();
   }
 
   bytes(length: number): Buffer {
-    return this.#answer.subarray(this.#at, this.#at += length);
+    return this.#response.subarray(this.#position, this.#position += length);
   }
 
   int16(): number {
@@ -153,21 +166,21 @@ class Fields {
     return length < 0 ? null : this.bytes(length).toString();
   }
 
-  list<T>(item: () => T): T[] {
-    return Array.from({ length: this.#varint() - 1 }, item);
+  list<T>(readItem: () => T): T[] {
+    return Array.from({ length: this.#varint() - 1 }, readItem);
   }
 
   /** Reads a list whose items end with tagged fields. */
-  structs<T>(item: () => T): T[] {
+  structs<T>(readItem: () => T): T[] {
     return this.list(() => {
-      const value = item();
+      const value = readItem();
       this.skipTags();
       return value;
     });
   }
 
   skipTags(): void {
-    for (let left = this.#varint(); left > 0; left--) {
+    for (let remaining = this.#varint(); remaining > 0; remaining--) {
       const _tag = this.#varint();
       this.bytes(this.#varint());
     }

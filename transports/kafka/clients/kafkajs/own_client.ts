@@ -1,5 +1,5 @@
 /**
- * Makes the client of kafkajs when the user gives none, with its logins.
+ * Creates the transport's own kafkajs client, which is used unless the user passes one in.
  *
  * @module
  */
@@ -21,20 +21,19 @@ import { loadKafkajs } from "./load.ts";
 import { type SocketFactory, Sockets } from "./sockets.ts";
 import type { KafkajsLike } from "./types.ts";
 
-/** Longest time for a connection, in milliseconds. */
 const CONNECT_TIMEOUT_MS = 5_000;
-/** Timeout of a call of `credentials`, in milliseconds. */
+/** Maximum wait for the user's `credentials` function. */
 const CREDENTIALS_TIMEOUT_MS = 5_000;
-/** kafkajs' level for no log at all: what matters comes as an error or an event. */
+/** Turns off the kafkajs log. Everything that matters surfaces as an error or an event. */
 const NO_LOG = 0;
 
-/** Makes a client of kafkajs, not yet connected. */
+/** Creates a client that is not yet connected. */
 export async function ownClient(
   { clientOptions, credentials, saslMechanism }: ResolvedBroker,
 ): Promise<KafkaClient> {
   const kafkajs = await loadKafkajs();
   const { brokers, requestTimeout, socketFactory } = clientOptions;
-  // A timeout that the user has chosen is the only one.
+  // If the user has set `requestTimeout`, a silent broker is not dropped before that timeout.
   const sockets = new Sockets(systemClock, socketFactory as SocketFactory, !requestTimeout);
   const sasl = credentials === undefined
     ? clientOptions.sasl
@@ -49,20 +48,24 @@ export async function ownClient(
     sasl,
     socketFactory: sockets.open,
   } as never);
-  return new Kafkajs(kafka as unknown as KafkajsLike, true, {
+  return new Kafkajs(kafka as unknown as KafkajsLike, /* idempotent */ true, {
     sockets,
     hasLogin: sasl !== undefined,
   });
 }
 
-/** The option `sasl` of kafkajs, with fresh credentials for each login. */
+/**
+ * The kafkajs option `sasl`. kafkajs reads the public fields during each login, and `#logIn`
+ * refreshes them just before, so that rotated passwords and new tokens take effect.
+ */
 class Login {
   readonly mechanism: SaslMechanism;
   username: string | undefined;
   password: string | undefined;
   readonly oauthBearerProvider = (): { value: string | undefined } => ({ value: this.password });
   readonly #credentials: CredentialsOption;
-  #wasAccepted = false;
+  /** True once any login has succeeded. Until then, every failure is passed on unchanged. */
+  #hasLoggedIn = false;
 
   constructor(mechanism: SaslMechanism, credentials: CredentialsOption) {
     this.mechanism = mechanism;
@@ -71,31 +74,32 @@ class Login {
   }
 
   async #logIn(authenticate: () => Promise<void>): Promise<void> {
-    let unavailable: unknown;
+    let fetchError: unknown;
     try {
-      ({ username: this.username, password: this.password } = await this.#ask());
+      ({ username: this.username, password: this.password } = await this.#fetchCredentials());
     } catch (error) {
-      if (!this.#wasAccepted) throw error;
-      // The broker waits in the middle of the login, and the last credentials may still be valid.
-      unavailable = error;
+      if (!this.#hasLoggedIn) throw error;
+      // The broker is waiting mid-login, so try the previous credentials, which may still be valid.
+      fetchError = error;
     }
     try {
       await authenticate();
-      this.#wasAccepted = true;
+      this.#hasLoggedIn = true;
     } catch (error) {
-      if (!this.#wasAccepted || typeof this.#credentials !== "function") throw error;
-      // The next answer may be accepted. After an error of this name kafkajs opens a new socket.
+      if (!this.#hasLoggedIn || typeof this.#credentials !== "function") throw error;
+      // The function may return valid credentials next time. An error with this name makes kafkajs
+      // retry on a new socket.
       const retry = { name: "KafkaJSConnectionError", retriable: true };
-      throw Object.assign(new Error(messageOf(unavailable ?? error)), retry);
+      throw Object.assign(new Error(messageOf(fetchError ?? error)), retry);
     }
   }
 
-  #ask(): Promise<Credentials> {
-    const late = (): Error =>
+  #fetchCredentials(): Promise<Credentials> {
+    const timeoutError = (): Error =>
       new ConnectionError(
         `Cannot connect: 'credentials' gave no answer within ${CREDENTIALS_TIMEOUT_MS} ms`,
       );
-    const ask = (over: AbortSignal) => askCredentials(this.#credentials, over);
-    return withTimeout(CREDENTIALS_TIMEOUT_MS, systemClock, undefined, ask, late);
+    const request = (timeout: AbortSignal) => askCredentials(this.#credentials, timeout);
+    return withTimeout(CREDENTIALS_TIMEOUT_MS, systemClock, undefined, request, timeoutError);
   }
 }

@@ -1,5 +1,5 @@
 /**
- * Turns records into the messages of a `kafkajs` producer, and checks its answer.
+ * Converts records to kafkajs messages, and checks the producer's response for skipped partitions.
  *
  * @module
  */
@@ -11,61 +11,63 @@ import { NoLeaderError } from "../../errors.ts";
 
 const EMPTY = new Uint8Array(0);
 
-/** A record, and what the client is given for it. */
+/** A record to write, paired with the kafkajs message that represents it. */
 export interface Written {
   readonly record: OutgoingRecord;
   readonly message: KafkajsMessage;
 }
 
-/** Makes the message of each record, and groups them by topic. */
-export function byTopic(records: readonly OutgoingRecord[]): Map<string, Written[]> {
+/** Converts each record to a message, and groups the pairs by topic. */
+export function messagesByTopic(records: readonly OutgoingRecord[]): Map<string, Written[]> {
   const topics = new Map<string, Written[]>();
   for (const record of records) {
-    const written = topics.get(record.topic) ?? [];
-    topics.set(record.topic, written);
+    const batch = topics.get(record.topic) ?? [];
+    topics.set(record.topic, batch);
     const message = {
-      key: record.key === null ? null : buffer(record.key),
-      value: record.value === null ? null : buffer(record.value),
+      key: record.key === null ? null : toBuffer(record.key),
+      value: record.value === null ? null : toBuffer(record.value),
       timestamp: `${record.timestampMs}`,
       headers: headersOf(record.headers),
     };
-    written.push({ record, message });
+    batch.push({ record, message });
   }
   return topics;
 }
 
+/** A repeated header becomes an array. kafkajs cannot write a null value, so it becomes empty. */
 function headersOf(headers: RecordHeaders): KafkajsMessage["headers"] {
   const map: KafkajsMessage["headers"] = Object.create(null);
   for (const [name, value] of headers) {
-    const written = typeof value === "string" ? value : buffer(value ?? EMPTY);
-    const before = map[name];
-    if (before === undefined) map[name] = written;
-    else map[name] = Array.isArray(before) ? [...before, written] : [before, written];
+    const converted = typeof value === "string" ? value : toBuffer(value ?? EMPTY);
+    const existing = map[name];
+    if (existing === undefined) map[name] = converted;
+    else map[name] = Array.isArray(existing) ? [...existing, converted] : [existing, converted];
   }
   return map;
 }
 
-/** The client writes only these as they are. */
-function buffer(bytes: Uint8Array): Buffer {
+/** Wraps bytes without copying, because kafkajs writes only a `Buffer` unchanged. */
+function toBuffer(bytes: Uint8Array): Buffer {
   return Buffer.isBuffer(bytes)
     ? bytes
     : Buffer.from(bytes.buffer, bytes.byteOffset, bytes.byteLength);
 }
 
 /**
- * Returns the records whose partition is missing in the answer of a `send`, each with its error. When a
- * partition moves to a node that has answered already, kafkajs leaves it out of its next try and resolves.
+ * Returns the records whose partition is missing from the response to a `send`, each with an error.
+ * If a partition moves to a broker that has already responded, kafkajs leaves it out of the retry
+ * and still resolves.
  */
 export function unanswered(
   sent: readonly Written[],
-  answer: unknown,
+  response: unknown,
 ): (readonly [OutgoingRecord, Error])[] {
-  if (!Array.isArray(answer)) return [];
-  const answered = new Set(answer.map(({ partition }) => partition));
+  if (!Array.isArray(response)) return [];
+  const answered = new Set(response.map(({ partition }) => partition));
   return sent.filter(({ message }) => !answered.has(message.partition)).map((
     { record, message },
   ) => {
-    const place = { topic: record.topic, partition: message.partition! };
-    return [record, new NoLeaderError("write to", place, true)];
+    const target = { topic: record.topic, partition: message.partition! };
+    return [record, new NoLeaderError("write to", target, /* mayBeWritten */ true)];
   });
 }

@@ -1,5 +1,5 @@
 /**
- * Reads partitions with kafkajs, without joining a group.
+ * Reads partitions for `peek` by fetching directly from their leaders, without joining a group.
  *
  * @module
  */
@@ -11,17 +11,17 @@ import { loadCodecs } from "../../records/codecs.ts";
 import type { KafkajsCluster } from "./cluster.ts";
 import { carriedBy, type ClusterHooks } from "./internals/mod.ts";
 
-/** Maximum time that a broker waits for records before it answers, in milliseconds. */
+/** Maximum time that a broker waits for records before it answers a fetch. */
 const MAX_WAIT_MS = 100;
-/** Number of the level at which records of aborted transactions do not count. */
+/** The isolation level that excludes the records of aborted transactions. */
 const READ_COMMITTED = 1;
 
-/** Opens a reader on a cluster of its own, which is disconnected with it. */
+/** Opens a reader with its own kafkajs `Cluster` (a set of connections), which `close` ends. */
 export async function kafkajsReader(
-  make: (hooks: ClusterHooks) => KafkajsCluster,
+  createCluster: (hooks: ClusterHooks) => KafkajsCluster,
 ): Promise<KafkaReader> {
   const codecs = await loadCodecs();
-  const cluster = make({
+  const cluster = createCluster({
     skipLeaderless: true,
     read: (from, raw) => peekBatches(from, raw, codecs),
   });
@@ -34,14 +34,15 @@ export async function kafkajsReader(
         .find(({ partitionId }) => partitionId === partition)?.leader ?? -1;
       if (leader < 0) throw new NoLeaderError("read", from);
       const broker = await cluster.findBroker({ nodeId: leader });
-      const answer = await broker.fetch({
+      const response = await broker.fetch({
         maxWaitTime: MAX_WAIT_MS,
         minBytes: 1,
         maxBytes,
         isolationLevel: READ_COMMITTED,
         topics: [{ topic, partitions: [{ partition, fetchOffset: `${offset}`, maxBytes }] }],
       });
-      return carriedBy(answer) ?? { records: [], next: offset };
+      // The `read` hook has decoded the records and attached them to the response.
+      return carriedBy(response) ?? { records: [], next: offset };
     },
     close: () => cluster.disconnect(),
   };

@@ -1,5 +1,6 @@
 /**
- * Ends the connections, retries and timers of `kafkajs` when the client closes.
+ * Stops all activity of kafkajs when the client closes. Left alone, kafkajs goes on retrying and
+ * reconnecting, and its timers and sockets keep the process alive.
  *
  * @module
  */
@@ -18,7 +19,7 @@ import {
 } from "./internals/mod.ts";
 import { Sockets } from "./sockets.ts";
 
-/** Retry options of the client; waits are short, since nothing can cancel one under way. */
+/** The retry options of kafkajs. Keep the waits short, because its timers cannot be cancelled. */
 interface RetryOptions {
   readonly initialRetryTime: number;
   readonly maxRetryTime: number;
@@ -28,101 +29,97 @@ interface RetryOptions {
 }
 
 /** About ten seconds in total. */
-const RETRY: RetryOptions = {
+const DEFAULT_RETRY: RetryOptions = {
   initialRetryTime: 300,
   maxRetryTime: 1_000,
   multiplier: 2,
   factor: 0.2,
   retries: 11,
 };
-/** Programming errors, which a retry does not mend. */
-const OF_THE_PROGRAM: ReadonlySet<string> = new Set([
+/** A retry cannot fix these errors. */
+const PROGRAMMING_ERRORS: ReadonlySet<string> = new Set([
   "RangeError",
   "ReferenceError",
   "SyntaxError",
   "TypeError",
 ]);
 
-/** The clusters between a connect and a close. It ends their retries, whose timers would keep the process alive. */
+/**
+ * The lifetime of a client from connect to close, unrelated to a consumer group's session. It
+ * tracks each kafkajs _cluster_: the connections of one producer, consumer or admin client.
+ */
 export class Session {
-  readonly #over: AbortController = new AbortController();
-  readonly #open: Set<InnerCluster> = new Set();
+  readonly #ended: AbortController = new AbortController();
+  readonly #openClusters: Set<InnerCluster> = new Set();
   readonly #sockets: Sockets;
-  readonly #dropped: (cause: Error) => void;
+  readonly #onSilence: (cause: Error) => void;
 
-  /** @param dropped Called when a connection has fallen silent. */
-  constructor(dropped: (cause: Error) => void, sockets: Sockets = new Sockets(systemClock)) {
+  /** @param onSilence Called before a connection that has stopped responding is closed. */
+  constructor(onSilence: (cause: Error) => void, sockets: Sockets = new Sockets(systemClock)) {
     this.#sockets = sockets;
-    this.#dropped = dropped;
+    this.#onSilence = onSilence;
   }
 
-  /** Aborted when it ends. */
+  /** Aborted when the session ends. */
   get ended(): AbortSignal {
-    return this.#over.signal;
+    return this.#ended.signal;
   }
 
-  /** True when it has ended. */
+  /** True once the session has ended. */
   get over(): boolean {
-    return this.#over.signal.aborted;
+    return this.#ended.signal.aborted;
   }
 
-  /**
-   * Options for a producer, a consumer or an admin client: it tries no more once this has ended.
-   *
-   * @param options Values that replace the defaults.
-   */
-  retry(options: Partial<RetryOptions> = {}): Record<string, unknown> {
-    const { retries, ...rest } = { ...RETRY, ...options };
+  /** Returns a `retry` option for kafkajs that allows no retries once the session has ended. */
+  retry(overrides: Partial<RetryOptions> = {}): Record<string, unknown> {
+    const { retries, ...rest } = { ...DEFAULT_RETRY, ...overrides };
+    // kafkajs evaluates `retryCount < retries` on each attempt, which calls `valueOf` every time.
     return { ...rest, retries: { valueOf: () => this.over ? 0 : retries } };
   }
 
-  /**
-   * A `Kafka` whose clusters end with this.
-   *
-   * @param kafka The `Kafka`.
-   * @param hooks Further hooks on them.
-   */
+  /** Returns a view of `kafka` whose clusters have the given hooks and stop with this session. */
   kafka(kafka: KafkajsLike, hooks: ClusterHooks = {}): KafkajsLike {
-    const options = { ...RETRY, ...userRetry(kafka) };
+    const options = { ...DEFAULT_RETRY, ...userRetry(kafka) };
     return withClusters(kafka, {
       ...hooks,
       connected: (socket) => this.#sockets.connected(socket),
-      timedOut: (socket, sentAtMs) => void this.#sockets.timedOut(socket, sentAtMs, this.#dropped),
+      timedOut: (socket, sentAtMs) =>
+        void this.#sockets.timedOut(socket, sentAtMs, this.#onSilence),
       made: (cluster) => {
-        setRetries(cluster, this.retry(options), (work) => this.#tried(work, options));
-        connectUntil(cluster, this.#over.signal, this.#open);
+        setRetries(cluster, this.retry(options), (work) => this.#runWithRetries(work, options));
+        connectUntil(cluster, this.#ended.signal, this.#openClusters);
         hooks.made?.(cluster);
       },
     });
   }
 
-  /** Ends every connection, with whatever waits on it, and every wait. */
+  /** Closes every connection, fails the calls that wait on them, and cancels the retry waits. */
   end(): void {
-    this.#over.abort();
-    for (const cluster of this.#open) destroy(cluster);
+    this.#ended.abort();
+    for (const cluster of this.#openClusters) destroy(cluster);
     this.#sockets.destroy();
   }
 
-  /** Retries as kafkajs does, and ends the wait when the session ends. */
-  #tried<T>(work: Retried<T>, options: RetryOptions): Promise<T> {
+  /** Replaces the retrier of kafkajs with one whose backoff is cancelled when the session ends. */
+  #runWithRetries<T>(work: Retried<T>, options: RetryOptions): Promise<T> {
     const { initialRetryTime, maxRetryTime, multiplier, retries } = options;
     const { promise, resolve, reject } = Promise.withResolvers<T>();
-    let bailed = false;
+    let hasBailed = false;
     const bail = (error?: Error): void => {
-      bailed = true;
+      hasBailed = true;
       reject(error ?? new Error("Aborted"));
     };
-    const attempt = async (count: number, waitMs: number): Promise<void> => {
+    const attempt = async (retryCount: number, waitMs: number): Promise<void> => {
       try {
-        resolve(await work(bail, count, waitMs));
+        resolve(await work(bail, retryCount, waitMs));
       } catch (error) {
-        if (bailed) return;
+        if (hasBailed) return;
         if (!isRetriable(error)) return reject(new GivenUpError(error, "KafkaJSNonRetriableError"));
-        if (count < retries) await systemClock.sleep(waitMs, this.#over.signal);
-        if (count >= retries || this.over) {
+        if (retryCount < retries) await systemClock.sleep(waitMs, this.#ended.signal);
+        if (retryCount >= retries || this.over) {
           return reject(new GivenUpError(error, "KafkaJSNumberOfRetriesExceeded"));
         }
-        await attempt(count + 1, Math.min(waitMs * multiplier, maxRetryTime));
+        await attempt(retryCount + 1, Math.min(waitMs * multiplier, maxRetryTime));
       }
     };
     void attempt(0, initialRetryTime);
@@ -130,7 +127,7 @@ export class Session {
   }
 }
 
-/** An error that kafkajs does not retry. */
+/** The final error of `#runWithRetries`. It is named like the error that kafkajs would throw. */
 class GivenUpError extends Error {
   override readonly name: string;
   readonly retriable: boolean = false;
@@ -144,5 +141,5 @@ class GivenUpError extends Error {
 
 function isRetriable(error: unknown): boolean {
   const { retriable, name } = error as { readonly retriable?: boolean; readonly name: string };
-  return retriable !== false && !OF_THE_PROGRAM.has(name);
+  return retriable !== false && !PROGRAMMING_ERRORS.has(name);
 }

@@ -1,5 +1,10 @@
 /**
- * The sockets of a kafkajs client: it closes those that fall silent, and at the end those that it has opened.
+ * Tracks the sockets of a kafkajs client, to close dead connections that kafkajs would keep using:
+ *
+ * - A broker that stops responding is _probed_ on a second socket, and dropped if the probe gets no
+ *   response either (`#monitorSilence`). This covers only sockets that were opened here.
+ * - After a request times out, the silent sockets to that broker are closed (`timedOut`).
+ * - When the client closes, every socket that was opened here is destroyed (`destroy`).
  *
  * @module
  */
@@ -8,18 +13,18 @@ import { type Clock, sleep, systemClock } from "@bq/core/transport";
 import { connect as connectPlain, isIP, type Socket } from "node:net";
 import { connect as connectTls } from "node:tls";
 
-/** Silence after which a connection is probed, in milliseconds. */
+/** Idle time after which TCP keepalive starts. */
 const KEEP_ALIVE_MS = 60_000;
-/** Wait of a socket that was ended for the other end, in milliseconds. */
+/** Time that a half-closed socket waits for the broker to close its side. */
 const LINGER_MS = 1_000;
-/** Silence is counted in steps of this many milliseconds, so that a blocked event loop counts as one. */
+/** Silence is counted in steps, so that a blocked event loop adds only one step. */
 const STEP_MS = 1_000;
-/** Steps before the node is asked, and steps that it has for its answer. */
-const STEPS = 5;
+/** The steps of silence before a broker is probed, and also the steps that it has to respond. */
+const PROBE_STEPS = 5;
 /** An ApiVersions request, version 0, which a broker answers without a login. */
-const QUESTION = Uint8Array.from([0, 0, 0, 12, 0, 18, 0, 0, 0, 0, 0, 9, 0, 2, 0x62, 0x71]);
+const PROBE_REQUEST = Uint8Array.from([0, 0, 0, 12, 0, 18, 0, 0, 0, 0, 0, 9, 0, 2, 0x62, 0x71]);
 
-/** The options with which kafkajs asks for a socket. */
+/** The argument that kafkajs passes to its `socketFactory`. */
 export interface SocketOptions {
   readonly host: string;
   readonly port: number;
@@ -29,164 +34,178 @@ export interface SocketOptions {
 
 /** Opens a socket. */
 export type SocketFactory = (options: SocketOptions) => Socket;
-/** Hears that a socket failed, or that its peer ended it. */
+/** Called when a socket fails, or without `error` when the broker closes it. */
 type SocketWatcher = (peer: SocketOptions, error?: Error) => void;
 
-interface Tracked {
-  /** Absent when the user's client has opened the socket. */
+interface SocketState {
+  /** Undefined if the socket was opened by the user's own client. */
   readonly peer: SocketOptions | undefined;
-  /** When it has connected or last received a byte, in Unix milliseconds, as kafkajs has its times. */
+  /** When it connected or last received data, in Unix time like kafkajs. `Infinity` before that. */
   heardAtMs: number;
-  /** Set while it has got nothing since its last request. `question` is a second socket to its node. */
+  /** Set from a write until data arrives. `steps` is the silence, `question` the probe's socket. */
   wait?: { steps: number; question?: Socket } | undefined;
 }
 
-/** The error of a call that is under way at the end. kafkajs cleans up a socket only after an error. */
+/** Fails the calls in flight at a close, because kafkajs cleans up a socket only on an error. */
 export class ClosedError extends Error {
   readonly retriable: boolean = false;
   override readonly message: string = "the client is closed";
 }
 
-/** Every open socket of one client. */
+/** The open sockets of one client. It cannot be used again after `destroy`. */
 export class Sockets {
   readonly #clock: Clock;
   readonly #factory: SocketFactory;
-  readonly #asksSilent: boolean;
-  readonly #open: Map<Socket, Tracked> = new Map();
+  readonly #probesSilence: boolean;
+  readonly #sockets: Map<Socket, SocketState> = new Map();
   readonly #watchers: Set<SocketWatcher> = new Set();
-  readonly #over: AbortController = new AbortController();
-  /** The address that was the last to answer on a new socket. */
-  #answering = "";
-  #counting = false;
+  readonly #destroyed: AbortController = new AbortController();
+  /** The `host:port` that most recently responded on a new socket; empty until one has. */
+  #lastResponder = "";
+  #isMonitoring = false;
 
-  /** @param asksSilent False leaves a silent node to the timeout of its request. */
-  constructor(clock: Clock, factory: SocketFactory = open, asksSilent: boolean = true) {
+  /** @param probesSilence If false, a silent broker is detected only by the request timeout. */
+  constructor(clock: Clock, factory: SocketFactory = openSocket, probesSilence: boolean = true) {
     this.#clock = clock;
     this.#factory = factory;
-    this.#asksSilent = asksSilent;
+    this.#probesSilence = probesSilence;
   }
 
-  /** The option `socketFactory` of kafkajs. */
+  /** The kafkajs option `socketFactory`. It wraps `write` to learn when a response is due. */
   readonly open: SocketFactory = (peer) => {
     const socket = this.#dial(peer);
-    const tracked = this.#open.get(socket)!;
+    const state = this.#sockets.get(socket)!;
     const write = socket.write.bind(socket) as (...args: unknown[]) => boolean;
     socket.write = (...args: unknown[]): boolean => {
-      tracked.wait ??= { steps: 0 };
-      if (this.#asksSilent && !this.#counting) void this.#countSilence();
+      state.wait ??= { steps: 0 };
+      if (this.#probesSilence && !this.#isMonitoring) void this.#monitorSilence();
       return write(...args);
     };
-    const ended = (error?: Error): void => this.#watchers.forEach((tell) => tell(peer, error));
-    socket.once("data", () => this.#answering = `${peer.host}:${peer.port}`);
-    return socket.once("error", ended).once("end", ended);
+    const notify = (error?: Error): void =>
+      this.#watchers.forEach((watcher) => watcher(peer, error));
+    socket.once("data", () => this.#lastResponder = `${peer.host}:${peer.port}`);
+    return socket.once("error", notify).once("end", notify);
   };
 
-  /** Notes that a socket has connected, whoever has opened it. */
+  /** Records that a socket has connected, and starts tracking it if the user's client opened it. */
   connected(socket: Socket): void {
     if (socket.destroyed) return;
-    (this.#open.get(socket) ?? this.#track(socket)).heardAtMs = this.#clock.now();
+    (this.#sockets.get(socket) ?? this.#track(socket)).heardAtMs = this.#clock.now();
   }
 
   /**
-   * Closes a socket that has received nothing since a request that has timed out: a NAT may have dropped it, and
-   * kafkajs would write to it for minutes. Other sockets to that node which were silent for as long are closed too,
-   * because each of them would cost another timeout. `dropped` is called first.
+   * Handles a request that has timed out. If its socket has received nothing since the request was
+   * sent, a NAT may have dropped the connection, and kafkajs would keep writing to it for minutes.
+   * So this calls `onSilence` and closes the socket. It also closes the other sockets to that
+   * broker that have been silent as long, because each would cost another timeout.
    */
-  async timedOut(socket: Socket, sentAtMs: number, dropped: (cause: Error) => void): Promise<void> {
-    // After a blocked event loop, timers run before the bytes that have arrived meanwhile are read.
-    await this.#clock.sleep(STEP_MS, this.#over.signal);
-    const silent = [...this.#open].filter(([, one]) => one.heardAtMs <= sentAtMs).map(([one]) =>
-      one
-    );
-    if (this.#over.signal.aborted || socket.destroyed || !silent.includes(socket)) return;
+  async timedOut(
+    socket: Socket,
+    sentAtMs: number,
+    onSilence: (cause: Error) => void,
+  ): Promise<void> {
+    // After a blocked event loop, timers fire before pending data is read. Let that data arrive.
+    await this.#clock.sleep(STEP_MS, this.#destroyed.signal);
+    const silent = [...this.#sockets].filter(([, state]) => state.heardAtMs <= sentAtMs)
+      .map(([other]) => other);
+    if (this.#destroyed.signal.aborted || socket.destroyed || !silent.includes(socket)) return;
     const cause = new Error(`the connection was silent for ${this.#clock.now() - sentAtMs} ms`);
     const { remoteAddress, remotePort } = socket;
-    dropped(cause);
-    for (const one of silent) {
-      if (one.remoteAddress === remoteAddress && one.remotePort === remotePort) one.destroy(cause);
+    onSilence(cause);
+    for (const other of silent) {
+      if (other.remoteAddress === remoteAddress && other.remotePort === remotePort) {
+        other.destroy(cause);
+      }
     }
   }
 
   /**
-   * Turns a list of brokers so that it begins with one that answers. Each producer, consumer and admin client of
-   * kafkajs begins with the first, and would wait for a silent one again.
+   * Rotates a broker list so that it starts with the broker that responded last. Every kafkajs
+   * producer, consumer and admin client tries the first entry, and would wait if it is silent.
    */
   fromAnswering(brokers: readonly string[]): string[] {
-    const first = Math.max(0, brokers.indexOf(this.#answering));
+    const first = Math.max(0, brokers.indexOf(this.#lastResponder));
     return [...brokers.slice(first), ...brokers.slice(0, first)];
   }
 
-  /** Calls the watcher until the returned function is called. */
+  /** Reports socket errors and closes by a broker. Returns a function that removes the watcher. */
   watch(watcher: SocketWatcher): () => void {
     this.#watchers.add(watcher);
     return () => void this.#watchers.delete(watcher);
   }
 
-  /** A request reconnects even after its consumer was disconnected, and its socket would keep the process alive. */
+  /**
+   * Destroys the sockets that were opened here. A request can reconnect even after its consumer has
+   * disconnected, and its socket would keep the process alive.
+   */
   destroy(): void {
-    this.#over.abort();
+    this.#destroyed.abort();
     this.#watchers.clear();
-    for (const [socket, { peer }] of this.#open) if (peer) socket.destroy(new ClosedError());
+    for (const [socket, { peer }] of this.#sockets) if (peer) socket.destroy(new ClosedError());
   }
 
   #dial(peer: SocketOptions): Socket {
     const socket = this.#factory(peer);
     this.#track(socket, peer);
-    // A retry after the close fails at once.
-    if (this.#over.signal.aborted) socket.destroy(new ClosedError());
+    // A retry after `destroy` must fail immediately.
+    if (this.#destroyed.signal.aborted) socket.destroy(new ClosedError());
     return socket;
   }
 
-  #track(socket: Socket, peer?: SocketOptions): Tracked {
-    const tracked: Tracked = { peer, heardAtMs: Infinity };
-    const heard = (): void => {
-      tracked.heardAtMs = this.#clock.now();
-      tracked.wait?.question?.destroy();
-      tracked.wait = undefined;
+  #track(socket: Socket, peer?: SocketOptions): SocketState {
+    const state: SocketState = { peer, heardAtMs: Infinity };
+    const endSilence = (): void => {
+      state.heardAtMs = this.#clock.now();
+      state.wait?.question?.destroy();
+      state.wait = undefined;
     };
-    this.#open.set(socket, tracked);
-    socket.on("data", heard).once("close", heard).once("close", () => this.#open.delete(socket));
-    return tracked;
+    this.#sockets.set(socket, state);
+    socket.on("data", endSilence).once("close", endSilence).once(
+      "close",
+      () => this.#sockets.delete(socket),
+    );
+    return state;
   }
 
   /**
-   * Tells a slow broker from a dead one. A hosted service can take 20 s for an answer, so a node that keeps a socket
-   * waiting is asked on a second one, and given up early only when that stays silent too.
+   * Distinguishes a slow broker from a dead one, for as long as any socket awaits a response. A
+   * hosted service can take 20 s to respond, so silence alone proves nothing. The broker is probed
+   * after 5 s: a response restarts the count, and otherwise the socket is closed after 5 s more.
    */
-  async #countSilence(): Promise<void> {
-    this.#counting = true;
-    while ([...this.#open.values()].some(({ wait }) => wait)) {
-      await this.#clock.sleep(STEP_MS, this.#over.signal);
-      if (this.#over.signal.aborted) return;
-      for (const [socket, { peer, wait }] of this.#open) {
+  async #monitorSilence(): Promise<void> {
+    this.#isMonitoring = true;
+    while ([...this.#sockets.values()].some(({ wait }) => wait)) {
+      await this.#clock.sleep(STEP_MS, this.#destroyed.signal);
+      if (this.#destroyed.signal.aborted) return;
+      for (const [socket, { peer, wait }] of this.#sockets) {
         if (wait === undefined) continue;
-        if (++wait.steps === STEPS) {
-          const question = this.#dial({ ...peer!, onConnect: () => void question.write(QUESTION) });
-          wait.question = question.on("error", () => {}).once("data", () => {
-            question.destroy();
+        if (++wait.steps === PROBE_STEPS) {
+          const probe = this.#dial({ ...peer!, onConnect: () => void probe.write(PROBE_REQUEST) });
+          wait.question = probe.on("error", () => {}).once("data", () => {
+            probe.destroy();
             wait.steps = 0;
           });
-        } else if (wait.steps === 2 * STEPS) {
+        } else if (wait.steps === 2 * PROBE_STEPS) {
           socket.destroy(new Error(`the broker was silent for ${wait.steps * STEP_MS} ms`));
         }
       }
     }
-    this.#counting = false;
+    this.#isMonitoring = false;
   }
 }
 
-function open({ host, port, ssl, onConnect }: SocketOptions): Socket {
-  // The name of a server is sent with TLS, an address is not.
-  const name = isIP(host) ? {} : { servername: host };
-  // Without TLS the client says so in more than one way.
+function openSocket({ host, port, ssl, onConnect }: SocketOptions): Socket {
+  // TLS sends the server's host name (SNI), but never an IP address.
+  const sni = isIP(host) ? {} : { servername: host };
+  // Without TLS, kafkajs may pass `false`, `null` or `undefined`.
   const socket = ssl
-    ? connectTls({ host, port, ...name, ...ssl }, onConnect)
+    ? connectTls({ host, port, ...sni, ...ssl }, onConnect)
     : connectPlain({ host, port }, onConnect);
   socket.setKeepAlive(true, KEEP_ALIVE_MS);
-  // The client disconnects from a broker that is away again and again. Each time it lets go of a socket
-  // that has ended, which then takes one more listener for a connection; no leak to be warned of.
+  // While a broker is down, kafkajs disconnects from it repeatedly, and each time adds a `connect`
+  // listener to the ended socket. That is not a leak, so turn off the warning about it.
   socket.setMaxListeners(0);
-  // The client only ends its half: a broker that does not answer would keep the other for good.
+  // kafkajs only half-closes a socket, so an unresponsive broker would keep it open forever.
   const closed = new Promise<unknown>((resolve) => socket.once("close", resolve));
   return socket.once("finish", () => {
     void sleep(systemClock, LINGER_MS, closed).then(() => socket.destroy());

@@ -1,5 +1,6 @@
 /**
- * The part of `kafkajs` that a ready client needs. It is structural, so that any version can be adapted.
+ * The part of the kafkajs API that the transport uses. The types are structural, so that users can
+ * pass in a client of any kafkajs version.
  *
  * @module
  */
@@ -15,9 +16,9 @@ export interface KafkajsMessage {
   readonly value: Buffer | null;
   /** Unix milliseconds, in decimal digits. */
   readonly timestamp: string;
-  /** Names and values. */
+  /** The headers by name. A repeated header is an array. */
   readonly headers: Record<string, Buffer | string | (Buffer | string)[]>;
-  /** Its partition, if already chosen. */
+  /** The partition, once it has been chosen. */
   partition?: number;
 }
 
@@ -31,7 +32,7 @@ export interface KafkajsRecord {
   readonly value: Buffer | null;
   /** Unix milliseconds, in decimal digits. */
   readonly timestamp: string;
-  /** Names and values. */
+  /** The headers by name. A repeated header is an array. */
   readonly headers?: Readonly<Record<string, unknown>>;
   /** Set on a placeholder message that carries records which the transport has already decoded. */
   readonly carried?: readonly IncomingRecord[];
@@ -39,7 +40,7 @@ export interface KafkajsRecord {
 
 /** Offsets to commit. */
 export interface KafkajsOffsets {
-  /** By topic and partition. */
+  /** The offsets, grouped by topic and partition. */
   topics: {
     topic: string;
     partitions: { partition: number; offset: string; metadata?: string | null }[];
@@ -88,7 +89,7 @@ export interface KafkajsConsumer {
     partitionsConsumedConcurrently: number;
     eachBatch(payload: KafkajsBatchPayload): Promise<void>;
   }): Promise<void>;
-  /** Continues from an offset. */
+  /** Sets the offset from which a partition is fetched next. */
   seek(place: { topic: string; partition: number; offset: string }): void;
   /** Commits outside a batch. */
   commitOffsets?(offsets: { topic: string; partition: number; offset: string }[]): Promise<void>;
@@ -160,26 +161,26 @@ export interface KafkajsAdmin {
   }): Promise<boolean>;
 }
 
-/** An assigner of partitions. */
+/** A strategy that assigns partitions to the members of a group. */
 export interface KafkajsAssigner {
-  /** Its name, which members agree on. */
+  /** The name by which the members agree on a strategy, such as `range`. */
   readonly name: string;
-  /** Version of its format. */
+  /** The version of the strategy's format. */
   readonly version: number;
-  /** Shares the partitions; run by the member that leads. */
+  /** Distributes the partitions. Only the group's leader runs it. */
   assign(group: {
     members: { memberId: string; memberMetadata: Buffer }[];
   }): Promise<{ memberId: string; memberAssignment: Buffer }[]>;
-  /** The protocol with which a member joins. */
+  /** Returns the name and the encoded subscription that a member sends when it joins. */
   protocol(subscription: { topics: string[] }): { name: string; metadata: Buffer };
 }
 
-/** A `Kafka` of `kafkajs`. */
+/** An instance of the kafkajs class `Kafka`. */
 export interface KafkajsLike {
-  /** Makes a producer. */
+  /** Creates a producer. */
   producer(options: Record<string, unknown>): KafkajsProducer;
-  /** Makes a consumer. */
+  /** Creates a consumer. */
   consumer(options: { groupId: string; [option: string]: unknown }): KafkajsConsumer;
-  /** Makes an admin client. */
+  /** Creates an admin client. */
   admin(options?: Record<string, unknown>): KafkajsAdmin;
 }

@@ -2,9 +2,9 @@
  * Defines `kafka()`, which assembles the client, the publisher, the subscriptions and the admin
  * functions into a transport.
  *
- * A queue is stored in its _work topic_. Kafka cannot delay a record, so retries and delayed
- * messages wait in _retry tiers_: topics named `<topic>.retry.<n>`, each with one fixed delay. A
- * _re-injector_ moves them to the work topic when they are due.
+ * A queue is stored in its _work topic_. Kafka cannot delay a record, so if `retryTiersMs` is set,
+ * retries and delayed messages wait in _retry tiers_: topics named `<topic>.retry.<n>`, each with
+ * one fixed delay. A _re-injector_ moves the records to the work topic when they are due.
  *
  * @module
  */
@@ -273,14 +273,14 @@ async function flushCommits({ sources }: OpenState, queue: string): Promise<Kafk
   return queueSources;
 }
 
-async function size(open: OpenState, queue: string, gaps?: boolean): Promise<QueueSize> {
+async function size(open: OpenState, queue: string, reportGaps?: boolean): Promise<QueueSize> {
   const { options, connection: { client }, context: { clock } } = open;
   const sources = await flushCommits(open, queue);
   const inFlight = sources.reduce((sum, { buffer }) => sum + buffer.inFlight, 0);
   try {
     return await whenReady(
       clock,
-      () => sizeOf(client, options, options.prefix + queue, inFlight, gaps),
+      () => sizeOf(client, options, options.prefix + queue, inFlight, reportGaps),
     );
   } catch (error) {
     throw connectionError(`count '${queue}'`, error);

@@ -323,7 +323,8 @@ export async function awaitTopics(client: KafkaClient, topics: readonly string[]
 }
 
 /**
- * Checks that a topic exists. Otherwise a consumer could join its group and wait silently.
+ * Checks that a topic exists, because a consumer of a missing topic could still join its group and
+ * would then wait silently.
  *
  * @throws {ConnectionError} when the topic is missing. A retry succeeds once it has been created.
  */

@@ -94,7 +94,10 @@ export async function* peekAt(
   }
 }
 
-/** Yields the uncommitted records after `lastOffsets`, taking one from each partition in turn. */
+/**
+ * Yields the uncommitted records after `lastOffsets`, taking one from each partition in turn. Each
+ * partition's records stay in order.
+ */
 async function* interleave(
   setup: PeekSetup,
   groupId: string,

@@ -55,7 +55,8 @@ export function toolSupport(
       const readers = members?.filter((topics) => topics.includes(topic));
       return { exists: true, consumers: isCountKnown ? readers!.length : null };
     },
-    // Hints that the user may have chosen the wrong group: a topic has records, but all are read.
+    // Reports each topic that has records, all of which this group has already read, because the
+    // user may have chosen the wrong group.
     async elsewhere(queues) {
       const sentences: string[] = [];
       // A group that the user named and that has members is most likely the workers' group.

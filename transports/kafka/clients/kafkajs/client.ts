@@ -9,7 +9,7 @@
  * A broker drops an idempotent producer's record as a duplicate if its sequence number was used
  * before, and kafkajs reuses numbers after a failed attempt. Three rules prevent that loss:
  *
- * 1. A topic has only one write in flight (`#writeExclusively`).
+ * 1. A topic has only one batch in flight (`#writeExclusively`).
  * 2. A record keeps its partition across attempts (`#assignPartition`).
  * 3. After a failed attempt, later writes use a new producer (`#retire`).
  *
@@ -376,6 +376,7 @@ export class Kafkajs implements KafkaClient {
     }));
     results.forEach((result, index) => {
       const group = groups[index]!;
+      // Even a `send` that resolves may have skipped a partition. `unanswered` finds those records.
       const failed = result.status === "rejected"
         ? this.#recordErrors(group, result.reason)
         : unanswered(group, result.value);

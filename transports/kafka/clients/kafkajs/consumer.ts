@@ -132,6 +132,7 @@ export class KafkajsMember implements KafkaConsumer {
     this.#consumer.on("consumer.group_join", ({ payload }) => this.#onJoin(payload as JoinEvent));
     this.#consumer.on("consumer.rebalancing", () => this.#isJoining = true);
     this.#consumer.on("consumer.fetch", () => {
+      // `located` without an error reports that the starting offsets have been read.
       if (this.#isReadingOffsets && !this.#hasEnded) setup.events.located?.();
       this.#isReadingOffsets = false;
     });
@@ -218,7 +219,10 @@ export class KafkajsMember implements KafkaConsumer {
     await this.#consumer.disconnect().catch(() => {});
   }
 
-  /** Fails a member that hangs or has lost its session. If it recovers, it leaves the group. */
+  /**
+   * Fails the member if kafkajs hangs or its group session has expired. It then disconnects the
+   * consumer, so that a consumer that recovers later leaves the group.
+   */
   async #runWatchdog(): Promise<void> {
     // Nobody calls `stop` while `start` hangs, so closing the client must also stop the watchdog.
     const { signal: stopSignal, end: stopListening } = firstOf([
@@ -376,9 +380,12 @@ function headersOf(headers: Readonly<Record<string, unknown>>): RecordHeaders {
   );
 }
 
-/** Added to the longest wait that the group may impose, to give the time that counts as a hang. */
+/**
+ * A consumer counts as hung after the session timeout or the rebalance timeout, whichever is
+ * longer, plus this margin.
+ */
 const HANG_MARGIN_MS = 10_000;
-/** That time is counted in steps, so that a suspended process loses one step at most. */
+/** The hang limit is counted in steps, so that a process suspension adds only one step. */
 const HANG_STEPS = 10;
 /** The requests that show progress in a join. Others, such as commits, continue during a hang. */
 const JOIN_REQUESTS: ReadonlySet<unknown> = new Set(["JoinGroup", "SyncGroup"]);
@@ -425,7 +432,7 @@ async function watchLiveness(
   };
   const watching = firstOf([over, faultFound.signal]);
 
-  // The steps since, and the time of, the last sign that the consumer is a member or is joining.
+  // These two track the last sign that the consumer is in the group or is joining it.
   let silentSteps = 0;
   let aliveAtMs = clock.elapsed();
   const markAlive = (): void => {
@@ -453,10 +460,13 @@ async function watchLiveness(
   const watchSession = async (): Promise<void> => {
     while (!watching.signal.aborted) {
       const remainingMs = sessionTimeoutMs - (isJoining() ? 0 : clock.elapsed() - aliveAtMs);
-      if (remainingMs > 0) await clock.sleep(remainingMs, watching.signal);
-      else {reportFault(
+      if (remainingMs > 0) {
+        await clock.sleep(remainingMs, watching.signal);
+      } else {
+        reportFault(
           `the group has confirmed no heartbeat for its session of ${sessionTimeoutMs} ms`,
-        );}
+        );
+      }
     }
   };
   void watchSession();

@@ -32,7 +32,8 @@ export function metadataWithIds(topics: readonly string[]): NewerRequest<Metadat
   const entries = topics.flatMap((
     topic,
   ) => [...new Uint8Array(TOPIC_ID_BYTES), ...encodeText(topic), NO_TAGS]);
-  // The flags are: create missing topics, and list authorized operations for cluster and topics.
+  // The three flags turn off topic creation, and the lists of authorized operations for the cluster
+  // and for each topic.
   const body = [NO_TAGS, ...encodeLength(topics), ...entries, FALSE, FALSE, FALSE, NO_TAGS];
   const decode = (response: Buffer) => {
     const read = new Fields(response);
@@ -79,7 +80,7 @@ export function describeConsumerGroup(groupId: string): NewerRequest<{ groups: D
     NO_TAGS,
     ...encodeLength([groupId]),
     ...encodeText(groupId),
-    FALSE,
+    FALSE, // Do not list authorized operations.
     NO_TAGS,
   ]);
   const decode = (response: Buffer): { groups: DescribedGroup[] } => {

@@ -44,6 +44,7 @@ export async function ownClient(
     requestTimeout: REQUEST_TIMEOUT_MS,
     logLevel: NO_LOG,
     ...clientOptions,
+    // `fromAnswering` puts the broker that responded most recently first.
     brokers: Array.isArray(brokers) ? () => sockets.fromAnswering(brokers) : brokers,
     sasl,
     socketFactory: sockets.open,

@@ -1,8 +1,8 @@
 /**
  * Tracks the sockets of a kafkajs client, to close dead connections that kafkajs would keep using:
  *
- * - A broker that stops responding is _probed_ on a second socket, and dropped if the probe gets no
- *   response either (`#monitorSilence`). This covers only sockets that were opened here.
+ * - If a socket gets no response, its broker is _probed_ on a second socket. If the probe gets none
+ *   either, the first socket is closed (`#monitorSilence`). This covers only sockets opened here.
  * - After a request times out, the silent sockets to that broker are closed (`timedOut`).
  * - When the client closes, every socket that was opened here is destroyed (`destroy`).
  *
@@ -42,7 +42,10 @@ interface SocketState {
   readonly peer: SocketOptions | undefined;
   /** When it connected or last received data, in Unix time like kafkajs. `Infinity` before that. */
   heardAtMs: number;
-  /** Set from a write until data arrives. `steps` is the silence, `question` the probe's socket. */
+  /**
+   * Set from a write until data arrives. `steps` counts the steps of silence, and `question` is the
+   * socket of the latest probe.
+   */
   wait?: { steps: number; question?: Socket } | undefined;
 }
 

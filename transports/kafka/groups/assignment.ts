@@ -1,81 +1,85 @@
 /**
- * Assigns Kafka partitions to the members of a group. The assignors have their standard names, so that programs
- * of any language share a group. The leader of a group assigns the topics of every member, not only its own.
+ * The partition assignors that a member runs when it is its group's leader. They use Kafka's
+ * standard names, so that clients in any language can share a group. The leader assigns the topics
+ * of every member, not only its own.
  *
  * @module
  */
 
-/** A member, and what it wants. */
+/** A group member and the topics that it subscribes to. */
 export interface Member {
-  /** Its id. */
   readonly memberId: string;
-  /** Its topics. */
   readonly topics: readonly string[];
 }
 
-/** The partitions of a member: topic to numbers. */
+/** A member's partition numbers, by topic. */
 export type Assignment = Readonly<Record<string, number[]>>;
 
-/** Shares partitions: from members and the partition counts of their topics to each member's share. */
+/** An assignor. Takes each topic's partition count, and returns the assignments by member id. */
 export type Assign = (
   members: readonly Member[],
   counts: ReadonlyMap<string, number>,
 ) => ReadonlyMap<string, Assignment>;
 
-/** By their standard names, the preferred one first. */
+/** The assignors by their standard names, in order of preference. */
 export const ASSIGNORS: ReadonlyMap<string, Assign> = new Map<string, Assign>([
   ["range", range],
   ["roundrobin", roundRobin],
 ]);
 
-/** Every topic that a member wants, in order. */
+/** Returns every topic that some member subscribes to, sorted. */
 export function topicsOf(members: readonly Member[]): string[] {
   return [...new Set(members.flatMap(({ topics }) => topics))].sort();
 }
 
-/** Per topic: its partitions in a row, cut into a piece for each member that wants it. */
+/**
+ * Splits each topic's partitions into consecutive ranges, one per subscriber. If they do not divide
+ * evenly, the subscribers with the lowest member ids get one more.
+ */
 export function range(
   members: readonly Member[],
   counts: ReadonlyMap<string, number>,
 ): ReadonlyMap<string, Assignment> {
-  const shares = new Shares(members);
+  const assignments = new Shares(members);
   for (const topic of topicsOf(members)) {
-    const takers = shares.sorted.filter(({ topics }) => topics.includes(topic));
+    const subscribers = assignments.sorted.filter(({ topics }) => topics.includes(topic));
     const count = counts.get(topic) ?? 0;
-    const least = Math.floor(count / takers.length);
-    const more = count % takers.length;
-    let next = 0;
-    takers.forEach(({ memberId }, place) => {
-      const until = next + least + (place < more ? 1 : 0);
-      while (next < until) shares.give(memberId, topic, next++);
+    const baseCount = Math.floor(count / subscribers.length);
+    const remainder = count % subscribers.length;
+    let nextPartition = 0;
+    subscribers.forEach(({ memberId }, index) => {
+      const end = nextPartition + baseCount + (index < remainder ? 1 : 0);
+      while (nextPartition < end) assignments.give(memberId, topic, nextPartition++);
     });
   }
-  return shares.all;
+  return assignments.all;
 }
 
-/** All partitions in turn, to the next member that wants the topic. */
+/** Deals out all partitions in turn, skipping members that do not subscribe to the topic. */
 export function roundRobin(
   members: readonly Member[],
   counts: ReadonlyMap<string, number>,
 ): ReadonlyMap<string, Assignment> {
-  const shares = new Shares(members);
-  let turn = 0;
+  const assignments = new Shares(members);
+  let cursor = 0;
   for (const topic of topicsOf(members)) {
     for (let partition = 0; partition < (counts.get(topic) ?? 0); partition++) {
-      while (!shares.sorted[turn % members.length]!.topics.includes(topic)) turn++;
-      shares.give(shares.sorted[turn++ % members.length]!.memberId, topic, partition);
+      while (!assignments.sorted[cursor % members.length]!.topics.includes(topic)) cursor++;
+      assignments.give(assignments.sorted[cursor++ % members.length]!.memberId, topic, partition);
     }
   }
-  return shares.all;
+  return assignments.all;
 }
 
+/** Collects the assignments. Every member gets an entry, even if it receives no partition. */
 class Shares {
+  /** The members, sorted by id. */
   readonly sorted: readonly Member[];
-  readonly #all: Map<string, Record<string, number[]>>;
+  readonly #byMemberId: Map<string, Record<string, number[]>>;
 
   constructor(members: readonly Member[]) {
     this.sorted = [...members].sort((a, b) => a.memberId < b.memberId ? -1 : 1);
-    this.#all = new Map(
+    this.#byMemberId = new Map(
       this.sorted.map((
         { memberId },
       ) => [memberId, Object.create(null) as Record<string, number[]>]),
@@ -83,11 +87,11 @@ class Shares {
   }
 
   get all(): ReadonlyMap<string, Assignment> {
-    return this.#all;
+    return this.#byMemberId;
   }
 
   give(memberId: string, topic: string, partition: number): void {
-    const share = this.#all.get(memberId)!;
-    (share[topic] ??= []).push(partition);
+    const assignment = this.#byMemberId.get(memberId)!;
+    (assignment[topic] ??= []).push(partition);
   }
 }

@@ -1,12 +1,12 @@
 /**
- * Finds out why a member has no partitions.
+ * Finds out why a consumer group member has no partitions, for subscriptions and the reinjector.
  *
- * Usually the group just has more members than partitions. But a leader from another SDK or an
- * earlier release assigns nothing of a topic that it may not describe. That topic is then
- * _unassigned_: no member reads it, and no request fails.
+ * Usually the group just has more members than partitions. But a group leader from another SDK or
+ * an earlier release skips any topic that its ACLs do not let it describe. That topic is then
+ * _unassigned_: no member reads it, and no request fails. Its unread records are _stranded_.
  *
- * A member with partitions sends no request here. One without them describes its group once after
- * each join, because the assignment cannot change before the next one.
+ * A member with partitions sends no request here. A member without partitions describes its group
+ * once after each join, because the assignment cannot change until the next join.
  *
  * @module
  */
@@ -16,7 +16,7 @@ import type { KafkaClient } from "../client.ts";
 import type { Membership } from "./membership.ts";
 import { unreadRanges } from "./unread.ts";
 
-/** Minimum time before a check without a final result is repeated. */
+/** Minimum time before an inconclusive check is repeated. */
 export const RECHECK_INTERVAL_MS: number = 5_000;
 
 /** The member that an {@linkcode AssignmentCheck} is for. */
@@ -29,18 +29,19 @@ export interface AssignmentCheckSetup {
   readonly clock: Clock;
 }
 
-/** What is known about the assignment of one join. */
+/** What is known about the assignment since the last join. */
 interface Findings {
-  /** Resolves at the next join, which outdates these findings. */
+  /** Resolves at the next join. The promise's identity shows whether these findings are current. */
   readonly nextJoin: Promise<void>;
+  /** The member's unassigned topics. Undefined until a stable group has been described. */
   unassigned?: readonly string[] | undefined;
   /** Once true it stays true, because no member consumes those records. */
   hasStrandedRecords: boolean;
-  /** The earliest time for the next check of the records, by `Clock.elapsed`. */
+  /** The earliest time at which `checkRecords` queries the broker again, by `Clock.elapsed`. */
   nextCheckAtMs: number;
 }
 
-/** Tells an idle member from one that its group's leader has left out. */
+/** Distinguishes a member that is merely idle from one whose topic the group leader skipped. */
 export class AssignmentCheck {
   readonly #setup: AssignmentCheckSetup;
   #findings: Findings | undefined;
@@ -49,29 +50,30 @@ export class AssignmentCheck {
     this.#setup = setup;
   }
 
-  /** True when the last {@linkcode checkRecords} since the join found records that nobody reads. */
+  /** True if {@linkcode checkRecords} has found stranded records since the last join. */
   get hasStrandedRecords(): boolean {
-    return this.#current().hasStrandedRecords;
+    return this.#currentFindings().hasStrandedRecords;
   }
 
   /**
-   * Returns the member's topics of which no member has a partition, or `undefined` during a
-   * rebalance. A member that has partitions always gets an empty list.
+   * Returns the member's unassigned topics, or `undefined` during a rebalance. The list is always
+   * empty if the member has partitions, or if the client does not support the query.
    */
   async unassignedTopics(): Promise<readonly string[] | undefined> {
     const { client, membership, groupId, topics } = this.#setup;
     if (membership.buffer.partitions.length > 0 || client.unassignedTopics === undefined) return [];
     if (!membership.joined) return undefined;
-    const findings = this.#current();
+    const findings = this.#currentFindings();
     findings.unassigned ??= (await client.unassignedTopics(groupId))
       ?.filter((topic) => topics.includes(topic));
-    return findings === this.#current() ? findings.unassigned : undefined;
+    // If the member rejoined during the request, the result may describe the old assignment.
+    return findings === this.#currentFindings() ? findings.unassigned : undefined;
   }
 
-  /** Updates {@linkcode hasStrandedRecords}, unless it was checked a moment ago. */
+  /** Updates {@linkcode hasStrandedRecords}, at most once per {@linkcode RECHECK_INTERVAL_MS}. */
   async checkRecords(): Promise<void> {
     const { client, groupId, clock } = this.#setup;
-    const findings = this.#current();
+    const findings = this.#currentFindings();
     if (findings.hasStrandedRecords || clock.elapsed() < findings.nextCheckAtMs) return;
     findings.nextCheckAtMs = clock.elapsed() + RECHECK_INTERVAL_MS;
     for (const topic of await this.unassignedTopics() ?? []) {
@@ -80,7 +82,8 @@ export class AssignmentCheck {
     }
   }
 
-  #current(): Findings {
+  /** Returns the findings, after resetting them if the member has joined since they were made. */
+  #currentFindings(): Findings {
     const nextJoin = this.#setup.membership.buffer.joined;
     if (this.#findings?.nextJoin !== nextJoin) {
       this.#findings = { nextJoin, hasStrandedRecords: false, nextCheckAtMs: -Infinity };
@@ -89,7 +92,7 @@ export class AssignmentCheck {
   }
 }
 
-/** Explains unassigned topics. `option` is the option that names the group. */
+/** Returns the explanation and remedy for unassigned topics. `option` sets the group's id. */
 export function unassignedText(
   topics: readonly string[],
   groupId: string,

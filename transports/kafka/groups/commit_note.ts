@@ -1,6 +1,15 @@
 /**
- * The note in the metadata of a commit: which later records are settled, and what a crash has left. Other clients
- * ignore it. It names its own offset, so it means nothing once somebody else has moved that.
+ * Encodes and decodes the _note_: the metadata that a worker stores with an offset commit. It tells
+ * the partition's next owner which records after the committed offset are already settled, and
+ * which were involved in a crash. `tenure.ts` decides what it says. Other clients ignore it.
+ *
+ * The format is `bq1.<offset>.<holder>.<bounds>.<crashes>.<settled>`. A note repeats its commit's
+ * offset, so that it becomes invalid if someone else moves the offset. The last three fields are
+ * pairs of varints, with offsets relative to the committed offset:
+ *
+ * - `bounds`: one pair, `reach` and `suspectsUntil`.
+ * - `crashes`: an offset and its crash count. A first pair with count 0 encodes `crashedUntil`.
+ * - `settled`: the gap since the previous range (or the commit), and the range's length.
  *
  * @module
  */
@@ -9,77 +18,87 @@
 export const MAX_NOTE_LENGTH: number = 4_096;
 
 const VERSION = "bq1";
-/** A number is written in groups of five bits, the lowest first. The second half of the digits says that more follow. */
+/**
+ * The varint alphabet. Each digit holds five bits, least significant first. A digit from the second
+ * half of the alphabet means that more digits follow.
+ */
 const DIGITS = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
-const FORM = /^bq1\.(\d+)\.(\w*)\.([\w-]*)\.([\w-]*)\.([\w-]*)$/;
-/** A note remembers a crash for this many offsets, because the dead worker may have been so far ahead of its note. */
+const NOTE_PATTERN = /^bq1\.(\d+)\.(\w*)\.([\w-]*)\.([\w-]*)\.([\w-]*)$/;
+/** A crash is remembered for this many offsets: the worker may have been that far past its note. */
 const CRASH_SPAN = 1_000n;
 
-/** The offsets from the first up to, and not including, the second. */
+/** A range of offsets that includes `from` and excludes `until`. */
 export type OffsetRange = readonly [from: bigint, until: bigint];
 
-/** What a member leaves to the next one of a partition. */
+/** What a partition's owner records for the next owner. */
 export interface CommitNote {
-  /** Names the process that works on the partition; empty once it has given it up in order. */
+  /** The process that is working on the partition. Empty once it has released it cleanly. */
   readonly holder: string;
-  /** The holder may have the records below this offset. */
+  /** The holder may have started on the records below this offset. */
   readonly reach: bigint;
-  /** The unsettled records below this offset were in a worker that died. Undefined without a recent crash. */
+  /** Unsettled records below this offset were in a worker that died. Unset if no recent crash. */
   readonly crashedUntil: bigint | undefined;
-  /** The unsettled records below this offset are suspects. */
+  /** Unsettled records below this offset are _suspects_: they may have crashed a worker. */
   readonly suspectsUntil: bigint;
-  /** The crashes of single records, if the holder dies now. They take the place of the suspicion. */
+  /** Suspects' crash counts, as they will be if the holder dies now. Other suspects count as 1. */
   readonly crashes: readonly (readonly [offset: bigint, count: number])[];
-  /** The settled offsets behind the commit, rising. */
+  /** The settled offsets after the committed offset, in ascending order. */
   readonly settled: readonly OffsetRange[];
 }
 
-/** Writes a note. Settled ranges that do not fit are left out from the end, and `isWhole` is false then. */
+/**
+ * Encodes the note for a commit at `offset`. `text` is empty if there is nothing to record, or if
+ * the note exceeds `maxLength` even without its settled ranges. Ranges that do not fit are dropped
+ * from the end, and `isWhole` is then false.
+ */
 export function writeNote(
   offset: bigint,
   { holder, reach, crashedUntil, suspectsUntil, crashes, settled }: CommitNote,
   maxLength: number,
 ): { readonly text: string; readonly isWhole: boolean } {
-  const counts = crashes.map(([at, count]) => digitsOf(at - offset) + digitsOf(BigInt(count)));
-  // Version 0.4.0 rejects a note with another field. So the end of the span is written as a record without crashes.
+  const crashPairs = crashes.map(([record, count]) =>
+    encodeVarint(record - offset) + encodeVarint(BigInt(count))
+  );
+  // Workers of version 0.4.0 reject a note with an extra field. So `crashedUntil` is written as a
+  // crash count of 0, at the offset where the crash will be forgotten.
   if (crashedUntil !== undefined && crashedUntil + CRASH_SPAN > offset) {
-    counts.unshift(digitsOf(crashedUntil + CRASH_SPAN - offset) + digitsOf(0n));
+    crashPairs.unshift(encodeVarint(crashedUntil + CRASH_SPAN - offset) + encodeVarint(0n));
   }
-  if (holder === "" && suspectsUntil <= offset && counts.length + settled.length === 0) {
+  if (holder === "" && suspectsUntil <= offset && crashPairs.length + settled.length === 0) {
     return { text: "", isWhole: true };
   }
-  const bounds = digitsOf(reach - offset) + digitsOf(suspectsUntil - offset);
-  let text = `${VERSION}.${offset}.${holder}.${bounds}.${counts.join("")}.`;
+  const bounds = encodeVarint(reach - offset) + encodeVarint(suspectsUntil - offset);
+  let text = `${VERSION}.${offset}.${holder}.${bounds}.${crashPairs.join("")}.`;
   if (text.length > maxLength) return { text: "", isWhole: settled.length === 0 };
-  let last = offset;
+  let previousEnd = offset;
   for (const [from, until] of settled) {
-    const range = digitsOf(from - last) + digitsOf(until - from);
+    const range = encodeVarint(from - previousEnd) + encodeVarint(until - from);
     if (text.length + range.length > maxLength) return { text, isWhole: false };
     text += range;
-    last = until;
+    previousEnd = until;
   }
   return { text, isWhole: true };
 }
 
-/** Reads the note of a commit. Returns undefined for any other metadata, and for a note about another offset. */
+/** Decodes a commit's note. Returns undefined for other metadata, or a note for another offset. */
 export function readNote(offset: bigint, metadata: string): CommitNote | undefined {
-  const [, own, holder = "", ...lists] = FORM.exec(metadata) ?? [];
-  if (own !== String(offset)) return undefined;
-  const [bounds, counts, ranges] = lists.map(pairsOf);
-  if (bounds?.length !== 1 || counts === undefined || ranges === undefined) return undefined;
-  const span = counts[0]?.[1] === 0n ? counts.shift() : undefined;
-  let last = offset;
+  const [, noteOffset, holder = "", ...fields] = NOTE_PATTERN.exec(metadata) ?? [];
+  if (noteOffset !== String(offset)) return undefined;
+  const [bounds, crashPairs, ranges] = fields.map(decodePairs);
+  if (bounds?.length !== 1 || crashPairs === undefined || ranges === undefined) return undefined;
+  const spanEndPair = crashPairs[0]?.[1] === 0n ? crashPairs.shift() : undefined;
+  let previousEnd = offset;
   return {
     holder,
     reach: offset + bounds[0]![0],
-    crashedUntil: span && offset + span[0] - CRASH_SPAN,
+    crashedUntil: spanEndPair && offset + spanEndPair[0] - CRASH_SPAN,
     suspectsUntil: offset + bounds[0]![1],
-    crashes: counts.map(([at, count]) => [offset + at, Number(count)]),
-    settled: ranges.map(([gap, length]) => [last + gap, last += gap + length]),
+    crashes: crashPairs.map(([delta, count]) => [offset + delta, Number(count)]),
+    settled: ranges.map(([gap, length]) => [previousEnd + gap, previousEnd += gap + length]),
   };
 }
 
-/** Returns the ranges that cover the same offsets, rising and apart from each other. */
+/** Sorts ranges, and merges those that overlap or touch. */
 export function merged(ranges: readonly OffsetRange[]): OffsetRange[] {
   const result: [bigint, bigint][] = [];
   for (const [from, until] of ranges.toSorted(([a], [b]) => Number(a - b))) {
@@ -90,15 +109,15 @@ export function merged(ranges: readonly OffsetRange[]): OffsetRange[] {
   return result;
 }
 
-/** A negative number is written as 0. */
-function digitsOf(value: bigint): string {
+/** A negative number is encoded as 0. */
+function encodeVarint(value: bigint): string {
   let [text, rest] = ["", Math.max(0, Number(value))];
   for (; rest >= 32; rest = Math.floor(rest / 32)) text += DIGITS[32 + rest % 32];
   return text + DIGITS[rest];
 }
 
-/** Returns undefined for a text that does not end with a whole pair. */
-function pairsOf(text: string): (readonly [bigint, bigint])[] | undefined {
+/** Decodes varints into pairs. Returns undefined if the text does not end with a complete pair. */
+function decodePairs(text: string): (readonly [bigint, bigint])[] | undefined {
   const numbers: bigint[] = [];
   let [value, shift] = [0n, 0n];
   for (const character of text) {
@@ -110,5 +129,5 @@ function pairsOf(text: string): (readonly [bigint, bigint])[] | undefined {
     value = shift = 0n;
   }
   if (shift > 0n || numbers.length % 2 === 1) return undefined;
-  return numbers.flatMap((first, at) => at % 2 === 0 ? [[first, numbers[at + 1]!] as const] : []);
+  return numbers.flatMap((first, i) => i % 2 === 0 ? [[first, numbers[i + 1]!] as const] : []);
 }

@@ -1,5 +1,10 @@
 /**
- * Commits in the background: one commit is in flight, and it covers all that is settled. Contract: K10.
+ * Commits a worker's offsets in the background, so that the next record does not wait for a commit.
+ * At most one commit is in flight, and it covers everything that is settled. Contract: K10.
+ *
+ * A commit may also carry a _note_: metadata for the partition's next owner (`commit_note.ts`). A
+ * failed commit that covers newly settled records is retried until the membership ends. A commit
+ * that only updates the note is abandoned after a few attempts.
  *
  * @module
  */
@@ -10,27 +15,25 @@ import { textOf } from "../errors.ts";
 import type { Membership } from "./membership.ts";
 import type { NoteKeeper } from "./note_keeper.ts";
 
-/** Interval between two tries of a commit, in milliseconds. */
 const RETRY_INTERVAL_MS = 100;
-/** Tries of a commit that covers no further record. */
+/** Maximum attempts for a commit that only updates the note. */
 const MAX_NOTE_TRIES = 3;
-/** Time after which commits count as stalled, and nothing waits for them any more, in milliseconds. */
+/** After trying for this long without success, commits are _stalled_: `flush` no longer waits. */
 const STALL_TIMEOUT_MS = 15_000;
 
-/** The commits of one member. They end with its membership. */
+/** The commit loop of one group member. It stops when the membership ends. */
 export class Committer {
   readonly #membership: Membership;
   readonly #topic: string;
   readonly #context: TransportContext;
   readonly #notes: NoteKeeper | undefined;
-  /** Resolves when the next commit has succeeded. */
-  #next: PromiseWithResolvers<void> | undefined;
-  /** Start of the oldest try since the last success, in milliseconds of `Clock.elapsed`. */
+  /** Set while a `flush` is waiting. Resolves when the next commit succeeds or is abandoned. */
+  #nextCommit: PromiseWithResolvers<void> | undefined;
+  /** When the current commit was first attempted, by `Clock.elapsed`. Retries do not reset it. */
   #tryingSinceMs: number | undefined;
-  #running = false;
-  /** The number of commits in a row that have failed. */
-  #failures = 0;
-  #paused = false;
+  #isRunning = false;
+  #consecutiveFailures = 0;
+  #isPaused = false;
 
   constructor(
     membership: Membership,
@@ -44,37 +47,40 @@ export class Committer {
     this.#context = context;
   }
 
-  /** Commits what is settled, at once or after the commit that is in flight. */
+  /** Commits the settled records, immediately or after the commit that is in flight. */
   wake(): void {
-    if (this.#running || this.#paused) return;
-    this.#running = true;
-    void this.#run();
+    if (this.#isRunning || this.#isPaused) return;
+    this.#isRunning = true;
+    void this.#runCommitLoop();
   }
 
-  /** Waits until all that is settled now is committed, unless commits stall: then it returns false. Never rejects. */
+  /**
+   * Waits until everything that is settled now has been committed. Returns false if `timeoutMs`
+   * passes, commits stall or the membership ends during the wait. Never rejects.
+   */
   async flush(timeoutMs: number = STALL_TIMEOUT_MS): Promise<boolean> {
     const { clock } = this.#context;
     const { ended, buffer } = this.#membership;
     if (ended.aborted || buffer.dueCommits().length === 0) return true;
     const triedMs = clock.elapsed() - (this.#tryingSinceMs ?? clock.elapsed());
-    const leftMs = Math.min(timeoutMs, STALL_TIMEOUT_MS - triedMs);
-    if (leftMs <= 0) return false;
-    const { promise } = this.#next ??= Promise.withResolvers();
+    const waitMs = Math.min(timeoutMs, STALL_TIMEOUT_MS - triedMs);
+    if (waitMs <= 0) return false;
+    const { promise } = this.#nextCommit ??= Promise.withResolvers();
     this.wake();
     const committed = promise.then(() => true);
-    return await withTimeout(leftMs, clock, ended, (over) => firstOf(committed, over, () => false));
+    return await withTimeout(waitMs, clock, ended, (stop) => firstOf(committed, stop, () => false));
   }
 
-  /** Sends nothing until the member has joined again: meanwhile another member may get its partitions. */
+  /** Sends no commits until the member has rejoined, because its partitions may be reassigned. */
   pauseUntil(joined: Promise<void>): void {
-    this.#paused = true;
+    this.#isPaused = true;
     void joined.then(() => {
-      this.#paused = false;
+      this.#isPaused = false;
       this.wake();
     });
   }
 
-  /** Reports that a partition was given up before a commit covered its settled records. */
+  /** Warns that a partition was given up before its settled records were committed. */
   warnOfUncommitted({ topic, partition }: TopicPartition, count: number): void {
     this.#warn(
       `Cannot commit ${count} settled records of partition ${partition} of '${topic}': the ` +
@@ -82,42 +88,44 @@ export class Committer {
     );
   }
 
-  async #run(): Promise<void> {
-    // The other settles of this tick join the commit.
+  async #runCommitLoop(): Promise<void> {
+    // Yield, so that the other records that settle in this tick are part of the same commit.
     await undefined;
     const { clock } = this.#context;
     const { ended: signal, buffer } = this.#membership;
-    while (!signal.aborted && !this.#paused) {
-      const flushed = this.#next;
-      this.#next = undefined;
+    while (!signal.aborted && !this.#isPaused) {
+      const flushed = this.#nextCommit;
+      this.#nextCommit = undefined;
       const due = buffer.dueCommits();
       this.#tryingSinceMs ??= clock.elapsed();
-      const places = due.map(({ place }) => place);
+      const offsets = due.map(({ place }) => place);
       for (const commit of due) commit.sent();
       try {
-        if (due.length > 0) await this.#membership.send(places);
+        if (due.length > 0) await this.#membership.send(offsets);
         for (const commit of due) commit.succeeded();
       } catch (error) {
-        if (!this.#notes?.shortens(error, places)) this.#failed(error);
-        if (this.#failures < MAX_NOTE_TRIES || due.some(({ advances }) => advances)) {
-          // Who has waited for this commit waits for the next one.
-          flushed?.resolve((this.#next ??= Promise.withResolvers()).promise);
+        // If the broker refused the note as too long, `shortens` lowers the limit for later notes
+        // and returns true. That does not count as a failure.
+        if (!this.#notes?.shortens(error, offsets)) this.#recordFailure(error);
+        if (this.#consecutiveFailures < MAX_NOTE_TRIES || due.some(({ advances }) => advances)) {
+          // The `flush` calls that were waiting for this attempt now wait for the retry.
+          flushed?.resolve((this.#nextCommit ??= Promise.withResolvers()).promise);
           await clock.sleep(RETRY_INTERVAL_MS, signal);
           continue;
         }
         for (const commit of due) commit.abandoned();
       }
       this.#tryingSinceMs = undefined;
-      this.#failures = 0;
+      this.#consecutiveFailures = 0;
       flushed?.resolve();
       if (due.length === 0) break;
     }
-    this.#running = false;
+    this.#isRunning = false;
   }
 
-  /** Reports the first failure in a row. */
-  #failed(error: unknown): void {
-    if (this.#membership.ended.aborted || this.#failures++ > 0) return;
+  /** Counts a failure, and warns if it is the first in a row. */
+  #recordFailure(error: unknown): void {
+    if (this.#membership.ended.aborted || this.#consecutiveFailures++ > 0) return;
     const topic = this.#topic;
     this.#warn(`Cannot commit offsets of '${topic}': ${textOf(error)}; the worker tries again`);
   }

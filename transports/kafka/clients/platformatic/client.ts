@@ -1,5 +1,6 @@
 /**
- * The adapter for `@platformatic/kafka`: connecting, writing, topics.
+ * Implements `KafkaClient` on `@platformatic/kafka`: connecting, writing, and querying topics and
+ * groups. `consumer.ts` has the group member, and `internals.ts` the patches to the library.
  *
  * @module
  */
@@ -46,18 +47,18 @@ import {
 } from "../../groups/members.ts";
 import {
   Clients,
-  fetchRaw,
+  enableRawFetches,
   followLeaders,
   load,
   newProtocolMembers,
   platformaticReader,
   watchWrites,
-  writtenPlaces,
+  writtenPartitions,
 } from "./internals.ts";
 
 /**
- * Options of `@platformatic/kafka`, passed on unchanged; for instance `sasl`, `tls`,
- * `connectTimeout`.
+ * Options for {@linkcode platformaticClient}. They are passed to `@platformatic/kafka` unchanged,
+ * for example `sasl`, `tls` and `connectTimeout`.
  */
 export interface PlatformaticOptions {
   /** The brokers, as `host:port`. */
@@ -68,28 +69,27 @@ export interface PlatformaticOptions {
    * @default {true}
    */
   readonly idempotent?: boolean;
-  /** Options of TLS; `{}` turns it on. */
+  /** The TLS options. Pass `{}` to enable TLS with the defaults. */
   readonly tls?: TlsOptions;
-  /** Any other option of the client. */
+  /** Any other option of `@platformatic/kafka`. */
   readonly [option: string]: unknown;
 }
 
-/** Number of the resource type "topic". */
-const TOPIC = 2;
-/** The client wants the name of a group of every consumer; this one is never joined. */
+const TOPIC_RESOURCE_TYPE = 2;
+/** The library requires a group id for every consumer. Readers never join this group. */
 const READER_GROUP = "babelqueue-reader";
-/** The client's default for `requestTimeout`, in milliseconds. */
-const CLIENT_TIMEOUT_MS = 30_000;
-/** A write may take as long as this many requests. */
-const REQUESTS_OF_A_WRITE = 3;
+/** The library's default for `requestTimeout`. */
+const LIBRARY_TIMEOUT_MS = 30_000;
+/** A write's timeout, as a multiple of the request timeout. */
+const WRITE_TIMEOUT_FACTOR = 3;
 
 /**
  * Creates a client that uses `@platformatic/kafka`. The transport owns it and closes it.
  *
- * @param options Its options.
+ * @param options The options for `@platformatic/kafka`.
  * @returns The value for the option `client`.
  *
- * @example The other client
+ * @example Use `@platformatic/kafka` instead of kafkajs
  * ```ts ignore
  * import { kafka, platformaticClient } from "@bq/kafka";
  *
@@ -101,14 +101,18 @@ export function platformaticClient(options: PlatformaticOptions): KafkaClient {
   return new Platformatic(options);
 }
 
+/**
+ * Creates its producer and admin client on first use. A producer whose write fails or times out is
+ * _retired_: it is closed, and the next write creates a new producer.
+ */
 class Platformatic implements KafkaClient {
   readonly #options: PlatformaticOptions;
   readonly #partitioner: Partitioner = new Partitioner();
-  readonly #closing: Set<Promise<void>> = new Set();
+  readonly #pendingCloses: Set<Promise<void>> = new Set();
   readonly #clients: Clients = new Clients();
-  /** For each write under way, the partitions that may have stored a try that failed. */
-  readonly #inDoubt: Set<Set<string>> = new Set();
-  #closed = false;
+  /** For each write in progress, the partitions that may have stored a failed attempt's records. */
+  readonly #inDoubtByWrite: Set<Set<string>> = new Set();
+  #isClosed = false;
   #producer: Promise<Producer> | undefined;
   #admin: Promise<Admin> | undefined;
 
@@ -117,114 +121,121 @@ class Platformatic implements KafkaClient {
   }
 
   async connect(): Promise<void> {
-    this.#closed = false;
-    await (await this.#administrating()).metadata({ topics: [], forceUpdate: true });
+    this.#isClosed = false;
+    await (await this.#getAdmin()).metadata({ topics: [], forceUpdate: true });
   }
 
-  /** A write that never ends would block its topic for good. So it gets a timeout, and the next one a new producer. */
+  /** Writes with a timeout, because a write that never finishes would block its topic forever. */
   async send(records: readonly OutgoingRecord[], options: WriteOptions = {}): Promise<void> {
-    if (this.#closed) throw closedError("write to Kafka", "the client is closed");
-    const using = this.#producer ??= this.#produce();
-    const producer = await using;
-    const ms = REQUESTS_OF_A_WRITE * Number(this.#options["requestTimeout"] ?? CLIENT_TIMEOUT_MS);
-    const write = (): Promise<void> => this.#write(using, producer, records, options);
-    await withTimeout(ms, systemClock, undefined, write, () => {
-      this.#retire(using, producer);
-      return new Error(`the client has not ended the write within ${ms} ms`);
+    if (this.#isClosed) throw closedError("write to Kafka", "the client is closed");
+    const producerPromise = this.#producer ??= this.#createProducer();
+    const producer = await producerPromise;
+    const timeoutMs = WRITE_TIMEOUT_FACTOR *
+      Number(this.#options["requestTimeout"] ?? LIBRARY_TIMEOUT_MS);
+    const write = (): Promise<void> => this.#write(producerPromise, producer, records, options);
+    await withTimeout(timeoutMs, systemClock, undefined, write, () => {
+      this.#retire(producerPromise, producer);
+      return new Error(`the client has not ended the write within ${timeoutMs} ms`);
     });
   }
 
+  /** Writes records. Throws a `PartialWriteError` if the outcome may differ between them. */
   async #write(
-    using: Promise<Producer>,
+    producerPromise: Promise<Producer>,
     producer: Producer,
     records: readonly OutgoingRecord[],
     { compression }: WriteOptions,
   ): Promise<void> {
-    const left = new Map<OutgoingRecord, unknown>();
+    const failed = new Map<OutgoingRecord, unknown>();
     const inDoubt = new Set<string>();
-    this.#inDoubt.add(inDoubt);
+    this.#inDoubtByWrite.add(inDoubt);
     try {
       const topics = [...new Set(records.map(({ topic }) => topic))];
-      let placed = this.#placed(records, await producer.metadata({ topics }));
-      if (placed.left.size > 0) {
-        // What is known may be old by now.
-        placed = this.#placed(records, await producer.metadata({ topics, forceUpdate: true }));
+      let batch = this.#prepareBatch(records, await producer.metadata({ topics }));
+      if (batch.left.size > 0) {
+        // The cached metadata may predate a new leader.
+        batch = this.#prepareBatch(records, await producer.metadata({ topics, forceUpdate: true }));
       }
-      for (const [record, error] of placed.left) left.set(record, error);
-      const how = compression === undefined ? {} : { compression };
-      if (placed.messages.length > 0) {
-        await producer.send({ messages: placed.messages, acks: -1, ...how } as never).catch(
+      for (const [record, error] of batch.left) failed.set(record, error);
+      const codecOption = compression === undefined ? {} : { compression };
+      if (batch.messages.length > 0) {
+        await producer.send({ messages: batch.messages, acks: -1, ...codecOption } as never).catch(
           (error) => {
-            const done = writtenPlaces(error);
-            const doubt = inDoubt.size > 0 && provesNothingWritten(error)
+            // The error may say that the broker refused the write, although an earlier attempt or
+            // another partition may have been stored. Such records get an `InDoubtError`.
+            const written = writtenPartitions(error);
+            const doubtError = inDoubt.size > 0 && provesNothingWritten(error)
               ? new InDoubtError(error)
               : error;
-            if (done.size === 0 && left.size === 0 && doubt === error) throw error;
-            placed.records.forEach((record, index) => {
-              const place = keyOf(placed.messages[index]!);
-              if (!done.has(place)) left.set(record, inDoubt.has(place) ? doubt : error);
+            // If every record failed in the same way, the plain error is enough.
+            if (written.size === 0 && failed.size === 0 && doubtError === error) throw error;
+            batch.records.forEach((record, index) => {
+              const key = keyOf(batch.messages[index]!);
+              if (!written.has(key)) failed.set(record, inDoubt.has(key) ? doubtError : error);
             });
-            // As with kafkajs: its sequence numbers may not be the broker's any more.
-            this.#retire(using, producer);
+            // After a failure, the producer's sequence numbers may no longer match the broker's.
+            this.#retire(producerPromise, producer);
           },
         );
       }
     } catch (error) {
-      this.#retire(using, producer);
+      this.#retire(producerPromise, producer);
       throw error;
     } finally {
-      this.#inDoubt.delete(inDoubt);
+      this.#inDoubtByWrite.delete(inDoubt);
     }
-    if (left.size > 0) throw new PartialWriteError(left);
+    if (failed.size > 0) throw new PartialWriteError(failed);
   }
 
-  #retire(using: Promise<Producer>, producer: Producer): void {
-    if (this.#producer === using) this.#producer = undefined;
-    this.#end(producer);
+  #retire(producerPromise: Promise<Producer>, producer: Producer): void {
+    if (this.#producer === producerPromise) this.#producer = undefined;
+    this.#closeInBackground(producer);
   }
 
-  /** Messages for the client; `left` are the records whose partition has no leader. */
-  #placed(records: readonly OutgoingRecord[], metadata: ClusterMetadata): Placed {
-    const left = new Map<OutgoingRecord, unknown>();
-    const sent: OutgoingRecord[] = [];
+  /** Picks each record's partition, and converts the record to the library's message format. */
+  #prepareBatch(records: readonly OutgoingRecord[], metadata: ClusterMetadata): PreparedBatch {
+    const leaderless = new Map<OutgoingRecord, unknown>();
+    const sendable: OutgoingRecord[] = [];
     const messages = records.flatMap((record) => {
       const { topic, key, value, headers, timestampMs } = record;
       const { partitions = [], partitionsCount = 1 } = metadata.topics.get(topic) ?? {};
-      const led = (partition: number): boolean => partitions[partition]?.leader !== LEADERLESS;
-      const partition = this.#partitioner.pick(topic, key, partitionsCount, led);
-      if (!led(partition)) {
-        left.set(record, new NoLeaderError("write to", { topic, partition }));
+      const hasLeader = (partition: number): boolean =>
+        partitions[partition]?.leader !== LEADERLESS;
+      const partition = this.#partitioner.pick(topic, key, partitionsCount, hasLeader);
+      if (!hasLeader(partition)) {
+        leaderless.set(record, new NoLeaderError("write to", { topic, partition }));
         return [];
       }
-      sent.push(record);
+      sendable.push(record);
       return [{
         topic,
         partition,
         timestamp: BigInt(timestampMs),
-        headers: new Map(headers.map(([name, text]) => [Buffer.from(name), buffer(text)])),
-        // What is left out is written as nothing at all, which an empty one is not.
-        ...(key === null ? {} : { key: buffer(key) }),
-        ...(value === null ? {} : { value: buffer(value) }),
+        headers: new Map(headers.map(([name, text]) => [Buffer.from(name), toBuffer(text)])),
+        // An omitted key or value is written as null, which differs from an empty one.
+        ...(key === null ? {} : { key: toBuffer(key) }),
+        ...(value === null ? {} : { value: toBuffer(value) }),
       }];
     });
-    return { messages, records: sent, left };
+    return { messages, records: sendable, left: leaderless };
   }
 
   consumer(setup: ConsumerSetup): KafkaConsumer {
     const { sessionTimeoutMs, rebalanceTimeoutMs } = setup;
     if (rebalanceTimeoutMs < sessionTimeoutMs) {
-      const bound = `at least sessionTimeoutMs, ${sessionTimeoutMs}, with @platformatic/kafka`;
-      refuseOption("rebalanceTimeoutMs", rebalanceTimeoutMs, bound);
+      const requirement =
+        `at least sessionTimeoutMs, ${sessionTimeoutMs}, with @platformatic/kafka`;
+      refuseOption("rebalanceTimeoutMs", rebalanceTimeoutMs, requirement);
     }
-    return new PlatformaticMember(this.#common(), setup, this.#clients);
+    return new PlatformaticMember(this.#sharedOptions(), setup, this.#clients);
   }
 
   async reader(): Promise<KafkaReader> {
-    if (this.#closed) throw closedError("read from Kafka", "the client is closed");
+    if (this.#isClosed) throw closedError("read from Kafka", "the client is closed");
     const module = await load();
-    const options = { ...this.#common(), groupId: READER_GROUP, retries: 1 };
+    const options = { ...this.#sharedOptions(), groupId: READER_GROUP, retries: 1 };
     const consumer = this.#clients.add(module, new module.Consumer(options as never));
-    fetchRaw(consumer, module);
+    enableRawFetches(consumer, module);
     return await platformaticReader(consumer, async () => {
       await consumer.close(true).catch(() => {});
       this.#clients.delete(consumer);
@@ -232,46 +243,48 @@ class Platformatic implements KafkaClient {
   }
 
   async topics(): Promise<readonly string[]> {
-    return await (await this.#administrating()).listTopics();
+    return await (await this.#getAdmin()).listTopics();
   }
 
   async partitions(topics: readonly string[]): Promise<ReadonlyMap<string, number>> {
-    const admin = await this.#administrating();
-    const found = new Map<string, number>();
-    // One request for all of them fails when one is missing.
+    const admin = await this.#getAdmin();
+    const counts = new Map<string, number>();
+    // Query the topics one by one, because a combined request fails if any topic is missing.
     for (const topic of new Set(topics)) {
-      const { length } = await this.#known(admin, topic);
-      if (length > 0) found.set(topic, length);
+      const { length } = await this.#fetchPartitions(admin, topic);
+      if (length > 0) counts.set(topic, length);
     }
-    return found;
+    return counts;
   }
 
   async ranges(
     topic: string,
     { skipLeaderless = false }: RangeOptions = {},
   ): Promise<readonly PartitionRange[]> {
-    const admin = await this.#administrating();
-    const known = await this.#known(admin, topic);
-    const leaderless = known.findIndex(({ leader }) => leader === LEADERLESS);
-    if (leaderless !== -1 && !skipLeaderless) {
+    const admin = await this.#getAdmin();
+    const layout = await this.#fetchPartitions(admin, topic);
+    const firstLeaderless = layout.findIndex(({ leader }) => leader === LEADERLESS);
+    if (firstLeaderless !== -1 && !skipLeaderless) {
       throw new NotYetError(
-        `Cannot inspect partition ${leaderless} of '${topic}': it has no leader`,
+        `Cannot inspect partition ${firstLeaderless} of '${topic}': it has no leader`,
       );
     }
-    const led = [...known.keys()].filter((partition) => known[partition]!.leader !== LEADERLESS);
-    if (led.length === 0) return [];
-    const at = async (timestamp: bigint): Promise<Map<number, bigint>> => {
-      const partitions = led.map((partitionIndex) => ({ partitionIndex, timestamp }));
-      const found = await admin.listOffsets({ topics: [{ name: topic, partitions }] });
-      // One answer a node.
+    const withLeader = [...layout.keys()].filter((partition) =>
+      layout[partition]!.leader !== LEADERLESS
+    );
+    if (withLeader.length === 0) return [];
+    const fetchOffsetsAt = async (timestamp: bigint): Promise<Map<number, bigint>> => {
+      const partitions = withLeader.map((partitionIndex) => ({ partitionIndex, timestamp }));
+      const responses = await admin.listOffsets({ topics: [{ name: topic, partitions }] });
+      // The result has one entry per node.
       return new Map(
-        found.flatMap(({ partitions }) =>
+        responses.flatMap(({ partitions }) =>
           partitions.map(({ partitionIndex, offset }) => [partitionIndex, offset] as const)
         ),
       );
     };
-    const [low, high] = [await at(EARLIEST), await at(LATEST)];
-    return led.map((partition) => {
+    const [low, high] = [await fetchOffsetsAt(EARLIEST), await fetchOffsetsAt(LATEST)];
+    return withLeader.map((partition) => {
       const [first, next] = [low.get(partition), high.get(partition)];
       if (first !== undefined && next !== undefined) return { partition, low: first, high: next };
       throw new NotYetError(
@@ -286,7 +299,7 @@ class Platformatic implements KafkaClient {
   }
 
   async commits(groupId: string, topic: string): Promise<readonly PartitionCommit[]> {
-    const admin = await this.#administrating();
+    const admin = await this.#getAdmin();
     const [group] = await admin.listConsumerGroupOffsets({ groups: [groupId] });
     const partitions = group?.topics.find(({ name }) => name === topic)?.partitions ?? [];
     return partitions
@@ -314,13 +327,13 @@ class Platformatic implements KafkaClient {
   async #describe(groupId: string): Promise<readonly GroupMember[]> {
     const { state, members } = await this.#describeClassic(groupId);
     if (state === NOT_A_CLASSIC_GROUP) {
-      return await newProtocolMembers(await this.#administrating(), groupId);
+      return await newProtocolMembers(await this.#getAdmin(), groupId);
     }
     return members.map(({ clientId, subscribed }) => ({ clientId, topics: subscribed }));
   }
 
   async #describeClassic(groupId: string): Promise<ClassicGroup> {
-    const admin = await this.#administrating();
+    const admin = await this.#getAdmin();
     const group = (await admin.describeGroups({ groups: [groupId] })).get(groupId);
     const members = [...group?.members.values() ?? []].map((
       { clientId, metadata, assignments },
@@ -337,17 +350,21 @@ class Platformatic implements KafkaClient {
   async configs(
     topics: readonly string[],
   ): Promise<ReadonlyMap<string, ReadonlyMap<string, string>>> {
-    const admin = await this.#administrating();
-    const resources = topics.map((resourceName) => ({ resourceType: TOPIC, resourceName }));
-    const found = await admin.describeConfigs({ resources } as never);
-    return new Map(found.map(({ resourceName, configs }) => [
+    const admin = await this.#getAdmin();
+    const resources = topics.map((resourceName) => ({
+      resourceType: TOPIC_RESOURCE_TYPE,
+      resourceName,
+    }));
+    const results = await admin.describeConfigs({ resources } as never);
+    return new Map(results.map(({ resourceName, configs }) => [
       resourceName,
       new Map(configs.map(({ name, value }) => [name, value ?? ""])),
     ]));
   }
 
   async createTopics(topics: readonly NewTopic[]): Promise<void> {
-    const admin = await this.#administrating();
+    const admin = await this.#getAdmin();
+    // -1 selects the broker's default.
     for (const { topic, partitions = -1, replicas = -1, configs } of topics) {
       await admin.createTopics({
         topics: [topic],
@@ -359,73 +376,79 @@ class Platformatic implements KafkaClient {
   }
 
   async close({ signal }: SignalOptions = {}): Promise<void> {
-    this.#closed = true;
+    this.#isClosed = true;
     const [producer, admin] = [this.#producer, this.#admin];
     this.#producer = this.#admin = undefined;
-    const end = async (): Promise<void> => {
-      for (const one of [producer, admin]) {
-        const client = await one?.catch(() => undefined);
-        if (client !== undefined) this.#end(client);
+    const closeGracefully = async (): Promise<void> => {
+      for (const clientPromise of [producer, admin]) {
+        const client = await clientPromise?.catch(() => undefined);
+        if (client !== undefined) this.#closeInBackground(client);
       }
-      await Promise.all(this.#closing);
+      await Promise.all(this.#pendingCloses);
     };
-    await firstOf(end(), signal, () => {});
+    await firstOf(closeGracefully(), signal, () => {});
     this.#clients.destroy();
   }
 
-  /** The partitions of a topic; none when it does not exist. */
-  async #known(admin: Admin, topic: string): Promise<readonly { readonly leader: number }[]> {
+  /** Fetches a topic's partitions, bypassing the cache. Returns `[]` if the topic is missing. */
+  async #fetchPartitions(
+    admin: Admin,
+    topic: string,
+  ): Promise<readonly { readonly leader: number }[]> {
     try {
-      const answer = await admin.metadata({ topics: [topic], forceUpdate: true, retries: 0 });
-      return answer.topics.get(topic)?.partitions ?? [];
+      const metadata = await admin.metadata({ topics: [topic], forceUpdate: true, retries: 0 });
+      return metadata.topics.get(topic)?.partitions ?? [];
     } catch (error) {
       if (isUnknownTopic(error)) return [];
       throw error;
     }
   }
 
-  #common(): Record<string, unknown> {
+  #sharedOptions(): Record<string, unknown> {
     const { idempotent: _, ...options } = this.#options;
     return { clientId: CLIENT_ID, autocreateTopics: false, ...options };
   }
 
-  async #produce(): Promise<Producer> {
+  async #createProducer(): Promise<Producer> {
     const module = await load();
     const idempotent = this.#options.idempotent ?? true;
-    // This is the time that a write gives the broker; the client's own is 5 s.
-    const options = { timeout: REQUEST_TIMEOUT_MS, ...this.#common(), idempotent };
+    // `timeout` is how long the broker may take for a write. The library's default is 5 s.
+    const options = { timeout: REQUEST_TIMEOUT_MS, ...this.#sharedOptions(), idempotent };
     const producer = new module.Producer(options as never);
-    watchWrites(module, producer, (place) => {
-      for (const places of this.#inDoubt) places.add(keyOf(place));
+    watchWrites(module, producer, (partition) => {
+      // The hook cannot tell which write a request belongs to, so mark the partition in each.
+      for (const inDoubt of this.#inDoubtByWrite) inDoubt.add(keyOf(partition));
     });
     followLeaders(module, producer);
     return this.#clients.add(module, producer);
   }
 
-  async #administrating(): Promise<Admin> {
-    if (this.#closed) throw closedError("ask Kafka", "the client is closed");
+  async #getAdmin(): Promise<Admin> {
+    if (this.#isClosed) throw closedError("ask Kafka", "the client is closed");
     return await (this.#admin ??= load().then((module) =>
-      this.#clients.add(module, new module.Admin(this.#common() as never))
+      this.#clients.add(module, new module.Admin(this.#sharedOptions() as never))
     ));
   }
 
-  #end(client: Producer | Admin): void {
-    const ended = client.close().catch(() => {}).finally(() => {
-      this.#closing.delete(ended);
+  #closeInBackground(client: Producer | Admin): void {
+    const closing = client.close().catch(() => {}).finally(() => {
+      this.#pendingCloses.delete(closing);
       this.#clients.delete(client);
     });
-    this.#closing.add(ended);
+    this.#pendingCloses.add(closing);
   }
 }
 
-/** The messages for the client, and the records that have no leader. */
-interface Placed {
+/** A batch of records whose partitions have been picked. */
+interface PreparedBatch {
   readonly messages: readonly { readonly topic: string; readonly partition: number }[];
+  /** The record behind each of `messages`, at the same index. */
   readonly records: readonly OutgoingRecord[];
+  /** The records that cannot be sent because their partition has no leader, with their errors. */
   readonly left: ReadonlyMap<OutgoingRecord, unknown>;
 }
 
-function buffer(bytes: Uint8Array | string | null): Buffer | null {
+function toBuffer(bytes: Uint8Array | string | null): Buffer | null {
   if (bytes === null) return null;
   if (typeof bytes === "string") return Buffer.from(bytes);
   return Buffer.from(bytes.buffer, bytes.byteOffset, bytes.byteLength);

@@ -1,5 +1,10 @@
 /**
- * A member of a consumer group on a consumer of `@platformatic/kafka`.
+ * Implements `KafkaConsumer` on `@platformatic/kafka`. The library handles joins and heartbeats,
+ * but this file runs its own fetch loop. Each round of the loop:
+ *
+ * 1. Checks the metadata for partition leaders, recreated topics and new partitions.
+ * 2. _Locates_ the partitions that need it: finds the offset at which to fetch.
+ * 3. Sends a fetch to each leader that has none in flight, and waits for the first response.
  *
  * @module
  */
@@ -20,41 +25,39 @@ import { keyOf, LEADERLESS } from "../../records/partitions.ts";
 import { BatchReader, LOOK_INTERVAL_MS, type RawRecords } from "../../records/batches.ts";
 import { loadCodecs } from "../../records/codecs.ts";
 import {
+  addCommitRetention,
+  addJoinUserData,
   type Clients,
   type Commit,
-  commitsMetadata,
-  commitsWithRetention,
+  createCommitWithMetadata,
   destroy,
-  fetchRaw,
-  joinsWithUserData,
+  enableRawFetches,
+  fetchOffsetsAnonymously,
   load,
-  readsOffsetsAsOutsider,
   tolerateOtherTopics,
 } from "./internals.ts";
 
-/** Wait before what failed is tried again, in milliseconds. */
 const RETRY_INTERVAL_MS = 200;
-/** Longest wait of a fetch while a partition is paused, which may soon have room, in milliseconds. */
+/** Maximum wait of a fetch while a partition is paused, because that partition may resume soon. */
 const PAUSED_WAIT_MS = 50;
-/** Timeout for leaving the group, in milliseconds. */
 const LEAVE_TIMEOUT_MS = 10_000;
-/** Failures of a fetch or a join in a row after which the member gives up. */
+/** The member gives up when more fetch rounds or joins than this fail in a row. */
 const MAX_FAILURES = 20;
-/** The client gives a request up before that, in milliseconds. */
+/** The library times out a request before this. */
 const MAX_FETCH_MS = 60_000;
-/** A call that has not ended after this time never will, in milliseconds. */
-const LOST_CALL_MS = 2 * MAX_FETCH_MS;
-/**
- * Wait before the group is joined again for new partitions, in milliseconds: the leader of the group may
- * know the old ones for five seconds.
- */
-const GROWTH_DELAY_MS = 6_000;
-/** Stand for the first and for the next offset of a partition. */
+/** A call to the library that has not finished after this long never will. */
+const HUNG_CALL_MS = 2 * MAX_FETCH_MS;
+/** Wait before rejoining for new partitions. The group leader's metadata may be 5 s out of date. */
+const REJOIN_DELAY_MS = 6_000;
+/** Special timestamps that query a partition's first offset, and the offset of its next record. */
 export const EARLIEST = -2n;
 export const LATEST = -1n;
 
-interface Place extends TopicPartition {
+/** The fetch position of an assigned partition. */
+interface Cursor extends TopicPartition {
+  /** The next offset to fetch. Undefined until the partition is located. */
   offset: bigint | undefined;
+  /** True while paused: the transport's buffer is full, or the next batch cannot be decoded. */
   full: boolean;
 }
 
@@ -63,41 +66,39 @@ interface JoinEvent {
   readonly assignments?: readonly { readonly topic: string; readonly partitions: number[] }[];
 }
 
-/** A member of a group, on `@platformatic/kafka`: joins and heartbeats are the client's, fetches are made here. */
+/** A member of a consumer group. It cannot be restarted after it stops or fails. */
 export class PlatformaticMember implements KafkaConsumer {
-  readonly #common: Record<string, unknown>;
+  readonly #sharedOptions: Record<string, unknown>;
   readonly #setup: ConsumerSetup;
   readonly #clients: Clients;
   readonly #stopping: AbortController = new AbortController();
+  /** The library consumer that joins the group, sends heartbeats and commits. */
   #member: Consumer | undefined;
   #commit: Commit | undefined;
-  /** A second one, because a fetch that waits for records would block commits on its connection. */
+  /** A second consumer, because a fetch that waits for records blocks commits on its connection. */
   #fetcher: Consumer | undefined;
   #reader: BatchReader | undefined;
-  #places: Map<string, Place> = new Map();
+  #cursors: Map<string, Cursor> = new Map();
+  /** Incremented by each join or recreated topic, to discard the responses to earlier fetches. */
   #generation = 0;
-  /** True when the broker knew no such place in some partition. */
-  #unsure = false;
-  #fetching: Promise<void> | undefined;
-  /** Ends the wait for any node's answer. */
-  #woken: AbortController | undefined;
-  /** Nodes that are asked for records. */
-  readonly #asked: Map<number, Promise<void>> = new Map();
-  /** The number of partitions of each topic at the last look. */
-  readonly #seen: Map<string, number> = new Map();
+  /** Set by an out-of-range fetch, so that the next round checks the offsets of all partitions. */
+  #mustCheckOffsets = false;
+  /** Undefined until the first join has succeeded. */
+  #fetchLoop: Promise<void> | undefined;
+  /** Interrupts the fetch loop's wait for a response. */
+  #wakeUp: AbortController | undefined;
+  readonly #fetchesByNode: Map<number, Promise<void>> = new Map();
+  /** The last known partition count of each topic. */
+  readonly #partitionCounts: Map<string, number> = new Map();
 
-  /**
-   * @param common Options of the client.
-   * @param setup Group, topics and callbacks.
-   * @param clients Takes what it works with.
-   */
+  /** @param clients Tracks the library clients that this member creates, for a forced close. */
   constructor(
-    common: Record<string, unknown>,
+    sharedOptions: Record<string, unknown>,
     setup: ConsumerSetup,
     clients: Clients,
   ) {
     this.#clients = clients;
-    this.#common = common;
+    this.#sharedOptions = sharedOptions;
     this.#setup = setup;
   }
 
@@ -105,23 +106,27 @@ export class PlatformaticMember implements KafkaConsumer {
     const module = await load();
     this.#reader = new BatchReader(this.#setup, await loadCodecs());
     const { groupId, topics, offsetRetentionMs } = this.#setup;
-    // The client's own way to try again would commit as whatever member it is by then.
-    const options = { ...this.#common, groupId, retries: 0 };
+    // Disable the library's retries, which could resend a commit under a later membership.
+    const options = { ...this.#sharedOptions, groupId, retries: 0 };
     const member: Consumer = this.#clients.add(module, new module.Consumer(options as never));
     this.#member = member;
-    if (offsetRetentionMs) commitsWithRetention(module, member, offsetRetentionMs);
-    this.#commit = commitsMetadata(module, member);
+    if (offsetRetentionMs) addCommitRetention(module, member, offsetRetentionMs);
+    this.#commit = createCommitWithMetadata(module, member);
     tolerateOtherTopics(module, member, topics);
-    const userDataOf = (): Buffer => encodeCounts(topics, (topic) => this.#countForJoin(topic));
-    joinsWithUserData(module, member, topics, userDataOf);
-    readsOffsetsAsOutsider(module, member);
+    const getUserData = (): Buffer => encodeCounts(topics, (topic) => this.#countForJoin(topic));
+    addJoinUserData(module, member, topics, getUserData);
+    fetchOffsetsAnonymously(module, member);
     this.#fetcher = this.#clients.add(module, new module.Consumer(options as never));
-    fetchRaw(this.#fetcher, module);
-    member.on("consumer:group:join" as never, ((event: JoinEvent) => this.#joined(event)) as never);
+    enableRawFetches(this.#fetcher, module);
+    member.on(
+      "consumer:group:join" as never,
+      ((event: JoinEvent) => this.#onJoined(event)) as never,
+    );
     member.on("error" as never, (() => void this.#rejoin()) as never);
-    // The client keeps a coordinator that has left the cluster. Only a new member looks for the next one.
+    // The library keeps using a coordinator that has left the cluster. Only a new member looks up
+    // the next coordinator, so fail and let the transport start one.
     member.on("consumer:heartbeat:stalled", ({ stalledFor }) => {
-      this.#failed(new Error(`the group has answered no heartbeat for ${stalledFor} ms`));
+      this.#fail(new Error(`the group has answered no heartbeat for ${stalledFor} ms`));
     });
     for (const topic of topics) {
       member.topics.track(topic);
@@ -133,7 +138,7 @@ export class PlatformaticMember implements KafkaConsumer {
       await this.stop().catch(() => {});
       throw error;
     }
-    this.#fetching = this.#fetch();
+    this.#fetchLoop = this.#runFetchLoop();
   }
 
   async commit(offsets: readonly PartitionCommit[]): Promise<void> {
@@ -142,14 +147,14 @@ export class PlatformaticMember implements KafkaConsumer {
 
   async stop(): Promise<void> {
     this.#stopping.abort();
-    // A node that does not answer is not waited for.
-    this.#woken?.abort();
-    await this.#fetching;
-    await Promise.allSettled([this.#end(this.#member), this.#end(this.#fetcher)]);
+    // Do not wait for a node that does not answer.
+    this.#wakeUp?.abort();
+    await this.#fetchLoop;
+    await Promise.allSettled([this.#closeClient(this.#member), this.#closeClient(this.#fetcher)]);
   }
 
-  /** Leaves the group, unless that takes too long, and lets go of the connections. */
-  async #end(client: Consumer | undefined): Promise<void> {
+  /** Closes a client, which leaves its group, and destroys its connections even on a timeout. */
+  async #closeClient(client: Consumer | undefined): Promise<void> {
     if (client === undefined) return;
     await sleep(this.#setup.clock, LEAVE_TIMEOUT_MS, client.close(true));
     destroy(client);
@@ -159,7 +164,7 @@ export class PlatformaticMember implements KafkaConsumer {
   async #join(): Promise<void> {
     const { sessionTimeoutMs, rebalanceTimeoutMs, heartbeatIntervalMs, clock } = this.#setup;
     const { joining } = this.#setup.events;
-    // The client waits for this hook before each join.
+    // The library awaits this hook before each join, which lets `joining` delay the join.
     const protocolsMetadata = (): Promise<Buffer> => joining!().then(() => Buffer.alloc(0));
     for (let failures = 0;; failures++) {
       try {
@@ -167,7 +172,7 @@ export class PlatformaticMember implements KafkaConsumer {
           sessionTimeout: sessionTimeoutMs,
           rebalanceTimeout: rebalanceTimeoutMs,
           heartbeatInterval: heartbeatIntervalMs,
-          // The client counts from the first heartbeat without an answer.
+          // The library counts from the first unanswered heartbeat, one interval into the session.
           heartbeatStallTimeout: sessionTimeoutMs - heartbeatIntervalMs,
           protocols: [{ name: "range", version: 0 }],
           partitionAssigner: assign,
@@ -175,91 +180,107 @@ export class PlatformaticMember implements KafkaConsumer {
         } as never);
         return;
       } catch (error) {
-        const again = isMovedOn(error) && failures < MAX_FAILURES;
-        if (!again || this.#stopping.signal.aborted) throw error;
+        // `isMovedOn` means that the group is rebalancing, or has rebalanced without this member.
+        const mayRetry = isMovedOn(error) && failures < MAX_FAILURES;
+        if (!mayRetry || this.#stopping.signal.aborted) throw error;
         await clock.sleep(RETRY_INTERVAL_MS, this.#stopping.signal);
       }
     }
   }
 
-  /** Returns the partition count to report. The first one is also the baseline for new partitions. */
+  /**
+   * Returns the partition count to report to the group leader, or 0 if it is unknown. The first
+   * count is also stored as the baseline for detecting new partitions.
+   */
   #countForJoin(topic: string): number {
     const count = this.#member!.currentMetadata?.topics.get(topic)?.partitionsCount;
-    if (count && !this.#seen.has(topic)) this.#seen.set(topic, count);
-    return count ?? this.#seen.get(topic) ?? 0;
+    if (count && !this.#partitionCounts.has(topic)) this.#partitionCounts.set(topic, count);
+    return count ?? this.#partitionCounts.get(topic) ?? 0;
   }
 
   async #rejoin(): Promise<void> {
-    if (this.#stopping.signal.aborted || this.#fetching === undefined) return;
+    if (this.#stopping.signal.aborted || this.#fetchLoop === undefined) return;
     try {
-      // As leader it shares the partitions that there are now.
+      // If this member becomes the group leader, it must assign the partitions that exist now.
       this.#member!.clearMetadata();
       await this.#join();
     } catch (error) {
-      this.#failed(error);
+      this.#fail(error);
     }
   }
 
-  #failed(error: unknown): void {
+  #fail(error: unknown): void {
     if (this.#stopping.signal.aborted) return;
     void this.stop();
     this.#setup.events.failed(error as Error);
   }
 
-  #joined({ memberId, assignments = [] }: JoinEvent): void {
+  #onJoined({ memberId, assignments = [] }: JoinEvent): void {
     if (this.#stopping.signal.aborted) return;
     this.#generation++;
     const partitions = assignments.flatMap(({ topic, partitions }) =>
       partitions.map((partition): TopicPartition => ({ topic, partition }))
     );
-    const goOn = new Map(
+    const resumeOffsets = new Map(
       this.#setup.events.assigned(memberId, partitions).map((
-        place,
-      ) => [keyOf(place), place.offset]),
+        position,
+      ) => [keyOf(position), position.offset]),
     );
-    const before = this.#places;
-    this.#places = new Map(partitions.map((place) => {
-      const key = keyOf(place);
-      const offset = goOn.get(key);
-      const kept = offset === undefined ? undefined : before.get(key);
-      return [key, kept ?? { ...place, offset, full: false }];
+    // A partition with a resume offset keeps its cursor, and so its pause. Others get a new one.
+    const previous = this.#cursors;
+    this.#cursors = new Map(partitions.map((assigned) => {
+      const key = keyOf(assigned);
+      const offset = resumeOffsets.get(key);
+      const kept = offset === undefined ? undefined : previous.get(key);
+      return [key, kept ?? { ...assigned, offset, full: false }];
     }));
   }
 
-  async #fetch(): Promise<void> {
+  async #runFetchLoop(): Promise<void> {
     const { clock, events } = this.#setup;
     const { signal } = this.#stopping;
     for (let failures = 0; !signal.aborted;) {
       let hasOffsets = false;
       try {
-        const metadata = await this.#unlessLost(this.#look());
-        await this.#unlessLost(this.#locate(metadata));
+        const metadata = await this.#failIfHung(this.#checkMetadata());
+        await this.#failIfHung(this.#locate(metadata));
         hasOffsets = true;
+        // Without an argument, `located` reports success and clears an earlier error.
         events.located?.();
         await this.#fetchOnce(metadata);
         failures = 0;
       } catch (error) {
-        const lacksOffsets = this.#unsure || ![...this.#places.values()].every(isLocated);
-        if (!hasOffsets && lacksOffsets && !signal.aborted) events.located?.(error as Error);
-        if (++failures > MAX_FAILURES) return this.#failed(error);
-        if (isOutOfRange(error)) this.#unsure = true;
+        const needsOffsets = this.#mustCheckOffsets ||
+          ![...this.#cursors.values()].every(isLocated);
+        if (!hasOffsets && needsOffsets && !signal.aborted) events.located?.(error as Error);
+        if (++failures > MAX_FAILURES) return this.#fail(error);
+        if (isOutOfRange(error)) this.#mustCheckOffsets = true;
         await clock.sleep(Math.min(RETRY_INTERVAL_MS * failures, 2_000), signal);
       }
     }
   }
 
-  /** Heartbeats go on while a call hangs, so the member would keep its partitions and never read them. */
-  #unlessLost<T>(call: Promise<T>): Promise<T> {
-    const late = (): Error => {
-      const error = new Error(`the client has not ended a call within ${LOST_CALL_MS} ms`);
-      this.#failed(error);
+  /**
+   * Fails the member if a library call hangs. Heartbeats would continue, so the member would keep
+   * its partitions without ever reading them.
+   */
+  #failIfHung<T>(call: Promise<T>): Promise<T> {
+    const onTimeout = (): Error => {
+      const error = new Error(`the client has not ended a call within ${HUNG_CALL_MS} ms`);
+      this.#fail(error);
       return error;
     };
-    return withTimeout(LOST_CALL_MS, this.#setup.clock, this.#stopping.signal, () => call, late);
+    return withTimeout(
+      HUNG_CALL_MS,
+      this.#setup.clock,
+      this.#stopping.signal,
+      () => call,
+      onTimeout,
+    );
   }
 
-  /** Looks who leads the partitions, and whether there are more of them; the client asks every five seconds. */
-  async #look(): Promise<Metadata> {
+  /** Returns the topics' metadata and reacts to changes. The library refreshes it every 5 s. */
+  async #checkMetadata(): Promise<Metadata> {
     const { topics, events } = this.#setup;
     const metadata = await this.#fetcher!.metadata({ topics: [...topics] });
     for (const topic of topics) {
@@ -267,132 +288,139 @@ export class PlatformaticMember implements KafkaConsumer {
       const leaderless = [...partitions.keys()].filter((n) => partitions[n]?.leader === LEADERLESS);
       events.looked?.(topic, leaderless);
       if (partitions.length === 0) continue;
-      if (events.identified?.(topic, id)) this.#recreated(topic);
-      if (partitions.length > (this.#seen.get(topic) ?? Infinity)) void this.#grown();
-      this.#seen.set(topic, partitions.length);
+      // `identified` returns true if the id shows that the topic was deleted and recreated.
+      if (events.identified?.(topic, id)) this.#restartTopic(topic);
+      if (partitions.length > (this.#partitionCounts.get(topic) ?? Infinity)) {
+        void this.#rejoinForNewPartitions();
+      }
+      this.#partitionCounts.set(topic, partitions.length);
     }
     return metadata;
   }
 
-  /** A topic with another id has a new log. It is read from its start, even if it is longer than the old one. */
-  #recreated(topic: string): void {
-    // The answers that are under way are about the old log.
+  /** Restarts a recreated topic at offset 0, even if its new log is longer than the old one. */
+  #restartTopic(topic: string): void {
+    // The fetches in flight refer to the old log.
     this.#generation++;
-    for (const place of this.#places.values()) {
-      if (place.topic === topic) place.offset = 0n;
+    for (const cursor of this.#cursors.values()) {
+      if (cursor.topic === topic) cursor.offset = 0n;
     }
   }
 
-  /** The group shares new partitions when it is joined again. */
-  async #grown(): Promise<void> {
+  /** Rejoins after a delay, because a group assigns new partitions only in a rebalance. */
+  async #rejoinForNewPartitions(): Promise<void> {
     const { clock } = this.#setup;
-    await clock.sleep(GROWTH_DELAY_MS, this.#stopping.signal);
+    await clock.sleep(REJOIN_DELAY_MS, this.#stopping.signal);
     await this.#rejoin();
   }
 
   /**
-   * Finds where the partitions begin that are new: at the last commit, else at their first record. The
-   * membership decides about an offset that is outside its log.
+   * Starts each newly assigned partition at the group's committed offset, or at its first record if
+   * there is no commit. For an offset outside the log, `events.outside` decides where to resume.
    */
   async #locate(metadata: Metadata): Promise<void> {
-    const fresh = [...this.#places.values()].filter((place) =>
-      (this.#unsure || !isLocated(place)) && leaderOf(metadata, place) !== undefined
+    const toLocate = [...this.#cursors.values()].filter((cursor) =>
+      (this.#mustCheckOffsets || !isLocated(cursor)) && leaderOf(metadata, cursor) !== undefined
     );
-    if (fresh.length === 0) return;
+    if (toLocate.length === 0) return;
     const member = this.#member!;
-    const topics = [...new Set(fresh.map(({ topic }) => topic))].map((topic) => ({
+    const topics = [...new Set(toLocate.map(({ topic }) => topic))].map((topic) => ({
       topic,
-      partitions: fresh.filter((place) => place.topic === topic).map(({ partition }) => partition),
+      partitions: toLocate.filter((cursor) => cursor.topic === topic).map(({ partition }) =>
+        partition
+      ),
     }));
     const committed = await member.listCommittedOffsets({ topics });
     const names = topics.map(({ topic }) => topic);
-    const partitions = Object.fromEntries(topics.map((one) => [one.topic, one.partitions]));
+    const partitions = Object.fromEntries(topics.map((entry) => [entry.topic, entry.partitions]));
     const low = await member.listOffsets({ topics: names, partitions, timestamp: EARLIEST });
-    // Read uncommitted: another SDK may have committed an offset behind an open transaction.
+    // Level 0 is read-uncommitted: another SDK may have committed past an open transaction.
     const latest = { topics: names, partitions, timestamp: LATEST, isolationLevel: 0 };
     const high = await member.listOffsets(latest);
-    for (const place of fresh) {
-      const { topic, partition } = place;
-      const known = place.offset ?? committed.get(topic)?.[partition] ?? -1n;
+    for (const cursor of toLocate) {
+      const { topic, partition } = cursor;
+      // A negative offset means that the group has no commit.
+      const wanted = cursor.offset ?? committed.get(topic)?.[partition] ?? -1n;
       const range = {
         partition,
         low: low.get(topic)?.[partition] ?? 0n,
-        high: high.get(topic)?.[partition] ?? known,
+        high: high.get(topic)?.[partition] ?? wanted,
       };
-      if (known < 0n) place.offset = range.low;
-      else if (known >= range.low && known <= range.high) place.offset = known;
+      if (wanted < 0n) cursor.offset = range.low;
+      else if (wanted >= range.low && wanted <= range.high) cursor.offset = wanted;
       else {
-        place.offset = this.#setup.events.outside?.({ topic, partition, offset: known }, range) ??
+        cursor.offset = this.#setup.events.outside?.({ topic, partition, offset: wanted }, range) ??
           range.low;
       }
     }
-    this.#unsure = false;
+    this.#mustCheckOffsets = false;
   }
 
-  /**
-   * Asks every node that is not being asked, and takes what comes first: a silent node blocks no other.
-   */
+  /** Fetches from each idle leader. Waits only for the first, so a silent node blocks no other. */
   async #fetchOnce(metadata: Metadata): Promise<void> {
     const { clock, maxWaitMs } = this.#setup;
-    const byNode = new Map<number, Place[]>();
-    for (const place of this.#places.values()) {
-      const leader = place.full || !isLocated(place) ? undefined : leaderOf(metadata, place);
-      if (leader === undefined || this.#asked.has(leader)) continue;
-      byNode.set(leader, [...byNode.get(leader) ?? [], place]);
+    const byNode = new Map<number, Cursor[]>();
+    for (const cursor of this.#cursors.values()) {
+      const leader = cursor.full || !isLocated(cursor) ? undefined : leaderOf(metadata, cursor);
+      if (leader === undefined || this.#fetchesByNode.has(leader)) continue;
+      byNode.set(leader, [...byNode.get(leader) ?? [], cursor]);
     }
-    for (const [node, places] of byNode) this.#ask(node, places, metadata);
+    for (const [node, cursors] of byNode) this.#startFetch(node, cursors, metadata);
     if (this.#stopping.signal.aborted) return;
-    // A partition that is full may have room before a node answers.
-    const woken = new AbortController();
-    this.#woken = woken;
+    // A paused partition may resume before any node responds, which must interrupt the wait.
+    const wakeUp = new AbortController();
+    this.#wakeUp = wakeUp;
     const waitMs = byNode.size > 0 ? MAX_FETCH_MS : maxWaitMs;
     try {
-      await Promise.race([...this.#asked.values(), clock.sleep(waitMs, woken.signal)]);
+      await Promise.race([...this.#fetchesByNode.values(), clock.sleep(waitMs, wakeUp.signal)]);
     } finally {
-      woken.abort();
+      wakeUp.abort();
     }
   }
 
-  #ask(node: number, places: readonly Place[], metadata: Metadata): void {
+  #startFetch(node: number, cursors: readonly Cursor[], metadata: Metadata): void {
     const generation = this.#generation;
-    const ask = async (): Promise<void> => {
+    const fetchAndDeliver = async (): Promise<void> => {
       try {
-        const answered = await this.#unlessLost(this.#fetchFrom(node, places, metadata));
-        // The member has joined again: the owner of these is unknown now.
+        const deliveries = await this.#failIfHung(this.#fetchFrom(node, cursors, metadata));
+        // Discard a stale response: after a rejoin, another member may own these partitions.
         if (generation !== this.#generation || this.#stopping.signal.aborted) return;
-        for (const deliver of answered) deliver();
+        for (const deliver of deliveries) deliver();
       } catch (error) {
-        // It may not lead them any more.
+        // The node may no longer lead these partitions.
         this.#fetcher!.clearMetadata();
         throw error;
       } finally {
-        this.#asked.delete(node);
+        this.#fetchesByNode.delete(node);
       }
     };
-    const asked = ask();
-    asked.catch(() => {});
-    this.#asked.set(node, asked);
+    const fetching = fetchAndDeliver();
+    fetching.catch(() => {});
+    this.#fetchesByNode.set(node, fetching);
   }
 
+  /** Returns a delivery callback per partition, so that the caller can discard a stale response. */
   async #fetchFrom(
     node: number,
-    places: readonly Place[],
+    cursors: readonly Cursor[],
     metadata: Metadata,
   ): Promise<(() => void)[]> {
     const { maxWaitMs, maxBytesPerPartition } = this.#setup;
-    const paused = [...this.#places.values()].some(({ full }) => full);
-    const topics = [...new Set(places.map(({ topic }) => topic))];
-    const ids = new Map(topics.map((topic) => [metadata.topics.get(topic)?.id ?? "", topic]));
+    const isAnyPaused = [...this.#cursors.values()].some(({ full }) => full);
+    const topics = [...new Set(cursors.map(({ topic }) => topic))];
+    const topicsById = new Map(
+      topics.map((topic) => [metadata.topics.get(topic)?.id ?? "", topic]),
+    );
     const response = await this.#fetcher!.fetch({
       node,
-      maxWaitTime: paused ? Math.min(maxWaitMs, PAUSED_WAIT_MS) : maxWaitMs,
+      maxWaitTime: isAnyPaused ? Math.min(maxWaitMs, PAUSED_WAIT_MS) : maxWaitMs,
       minBytes: 1,
-      topics: [...ids].map(([topicId, topic]) => ({
+      topics: [...topicsById].map(([topicId, topic]) => ({
         topicId,
-        partitions: places.filter((place) => place.topic === topic).map((place) => ({
-          partition: place.partition,
+        partitions: cursors.filter((cursor) => cursor.topic === topic).map((cursor) => ({
+          partition: cursor.partition,
           currentLeaderEpoch: -1,
-          fetchOffset: place.offset!,
+          fetchOffset: cursor.offset!,
           lastFetchedEpoch: -1,
           partitionMaxBytes: maxBytesPerPartition,
         })),
@@ -400,74 +428,79 @@ export class PlatformaticMember implements KafkaConsumer {
     });
     return response.responses.flatMap(({ topicId, partitions }) =>
       partitions.map(({ partitionIndex, records }) => (): void => {
-        const place = this.#places.get(
-          keyOf({ topic: ids.get(topicId) ?? "", partition: partitionIndex }),
+        const cursor = this.#cursors.get(
+          keyOf({ topic: topicsById.get(topicId) ?? "", partition: partitionIndex }),
         );
+        // The fetcher is patched to return each partition's undecoded bytes as its only "batch".
         const [raw] = (records ?? []) as unknown as RawRecords[];
-        if (place !== undefined && raw !== undefined) this.#deliver(place, raw);
+        if (cursor !== undefined && raw !== undefined) this.#deliver(cursor, raw);
       })
     );
   }
 
-  #deliver(place: Place, raw: RawRecords): void {
+  #deliver(cursor: Cursor, raw: RawRecords): void {
     if (raw.bytes.length === 0 && !raw.corrupt) return;
-    const { topic, partition } = place;
-    const offset = place.offset!;
+    const { topic, partition } = cursor;
+    const offset = cursor.offset!;
     const { records, next, blocked } = this.#reader!.read({ topic, partition, offset }, raw);
     if (blocked) {
-      return this.#pause(place, this.#setup.clock.sleep(LOOK_INTERVAL_MS, this.#stopping.signal));
+      // The next batch cannot be decoded. Try this partition again later.
+      return this.#pause(cursor, this.#setup.clock.sleep(LOOK_INTERVAL_MS, this.#stopping.signal));
     }
     if (next === offset) return;
-    place.offset = next;
-    const full = this.#setup.events.records({ topic, partition }, records, next);
-    if (full !== undefined) this.#pause(place, full);
+    cursor.offset = next;
+    const untilRoom = this.#setup.events.records({ topic, partition }, records, next);
+    if (untilRoom !== undefined) this.#pause(cursor, untilRoom);
   }
 
-  #pause(place: Place, until: Promise<void>): void {
-    place.full = true;
+  #pause(cursor: Cursor, until: Promise<void>): void {
+    cursor.full = true;
     void until.then(() => {
-      place.full = false;
-      this.#woken?.abort();
+      cursor.full = false;
+      this.#wakeUp?.abort();
     });
   }
 }
 
-function isLocated({ offset }: Place): boolean {
+function isLocated({ offset }: Cursor): boolean {
   return offset !== undefined;
 }
 
-/** The node that leads a partition; undefined where none does. */
+/** Returns the id of the node that leads a partition, or undefined if it has no leader. */
 function leaderOf(metadata: Metadata, { topic, partition }: TopicPartition): number | undefined {
   const leader = metadata.topics.get(topic)?.partitions[partition]?.leader;
   return leader === LEADERLESS ? undefined : leader;
 }
 
-/** The subscriptions by member id. The client calls their `userData` `metadata`. */
+/** The subscriptions by member id. `metadata` is the library's name for Kafka's `userData`. */
 type Members = ReadonlyMap<
   string,
   { readonly topics?: readonly string[]; readonly metadata?: Uint8Array | null }
 >;
 
-/** Shares as the `range` of every client does, over the topics of all members. */
+/**
+ * Runs Kafka's standard `range` assignor over the topics of all members. A topic's partition count
+ * is the highest that any member reports or that this member's metadata shows.
+ */
 function assign(
-  _own: string,
+  _ownMemberId: string,
   members: Members,
   _topics: unknown,
   metadata: Metadata,
 ): unknown {
-  const wanted = [...members].map(([memberId, { topics = [], metadata: userData }]) => ({
+  const subscriptions = [...members].map(([memberId, { topics = [], metadata: userData }]) => ({
     memberId,
     topics,
     userData,
   }));
-  const counts = reportedCounts(wanted);
+  const counts = reportedCounts(subscriptions);
   for (const [topic, { partitionsCount }] of metadata.topics) {
     counts.set(topic, Math.max(counts.get(topic) ?? 0, partitionsCount));
   }
-  return [...range(wanted, counts)].map(([memberId, share]) => ({
+  return [...range(subscriptions, counts)].map(([memberId, assignment]) => ({
     memberId,
     assignments: new Map(
-      Object.entries(share).map(([topic, partitions]) => [
+      Object.entries(assignment).map(([topic, partitions]) => [
         topic,
         { topic, partitions: [...partitions] },
       ]),

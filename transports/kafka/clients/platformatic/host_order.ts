@@ -1,6 +1,7 @@
 /**
- * Chooses the host that `@platformatic/kafka` asks about the cluster. By itself it always begins with the first one
- * that accepts a connection, and a frozen node accepts them.
+ * Chooses the host that `@platformatic/kafka` queries for cluster metadata. The library always uses
+ * the first host that accepts a connection, but a frozen node still accepts connections. So hosts
+ * that have lost a connection are tried last. A request timeout also counts as a lost connection.
  *
  * @module
  */
@@ -19,25 +20,25 @@ export interface HostChooser {
   on(event: "client:broker:disconnect", listener: (event: { broker: Address }) => void): unknown;
 }
 
-/** Puts the hosts last that have lost a connection. One serves all clients of a transport. */
+/** Sorts hosts by their last lost connection, most recent last. Shared by a transport's clients. */
 export class HostOrder {
-  /** The number of each host's last loss. A request without an answer ends its connection too. */
-  readonly #lostAt: Map<string, number> = new Map();
-  #losses = 0;
+  /** The value of `#disconnectCount` at each host's last disconnect. */
+  readonly #lastDisconnect: Map<string, number> = new Map();
+  #disconnectCount = 0;
 
-  /** Lets a client follow the order, and add to it. */
+  /** Makes a client try hosts in this order, and records its disconnects. */
   watch(client: HostChooser): void {
     const { connections } = client;
-    const first = connections.getFirstAvailable.bind(connections);
-    const rank = (address: Address): number => this.#lostAt.get(nameOf(address)) ?? 0;
+    const getFirstAvailable = connections.getFirstAvailable.bind(connections);
+    const rank = (address: Address): number => this.#lastDisconnect.get(addressKey(address)) ?? 0;
     connections.getFirstAvailable = (hosts, callback) =>
-      first(hosts.toSorted((a, b) => rank(a) - rank(b)), callback);
+      getFirstAvailable(hosts.toSorted((a, b) => rank(a) - rank(b)), callback);
     client.on("client:broker:disconnect", ({ broker }) => {
-      if (!client.closed) this.#lostAt.set(nameOf(broker), ++this.#losses);
+      if (!client.closed) this.#lastDisconnect.set(addressKey(broker), ++this.#disconnectCount);
     });
   }
 }
 
-function nameOf({ host, port }: Address): string {
+function addressKey({ host, port }: Address): string {
   return `${host}:${port}`;
 }

@@ -1,8 +1,10 @@
 /**
- * Every member of `@platformatic/kafka` that its makers do not document. The client fails a whole fetch for one
- * unreadable batch, delivers records of aborted transactions, fails on a partition without a leader, keeps
- * writing to a former leader, and keeps sockets to a silent broker. The hooks here correct that, mostly through its
- * symbol `kGetApi`.
+ * Contains every use of the undocumented members of `@platformatic/kafka`. Unpatched, the library
+ * fails a whole fetch for one unreadable batch, delivers records of aborted transactions, fails on
+ * a leaderless partition, keeps writing to a former leader, and keeps sockets to a silent broker.
+ *
+ * A library client looks up each protocol request by name, through its `kGetApi` method. Most
+ * patches here use `wrapRequest` to intercept that lookup on one client.
  *
  * @module
  */
@@ -25,16 +27,15 @@ import { peekBatches, type RawRecords, splitFetch } from "../../records/batches.
 import { loadCodecs } from "../../records/codecs.ts";
 import { type HostChooser, HostOrder } from "./host_order.ts";
 
-/** The versions that are tested. */
-const VERSIONS = "2.15";
-/** The answers of a partition to a write: no error, and NOT_LEADER_OR_FOLLOWER. */
+/** The library version that is tested. */
+const SUPPORTED = "2.15";
+/** A partition's error codes in a produce response: NONE and NOT_LEADER_OR_FOLLOWER. */
 const STORED = 0;
 const NOT_LEADER = 6;
 
-/** The module of the client. */
 export type PlatformaticModule = typeof import("@platformatic/kafka");
 
-/** Imports the client, and checks that it has the members that are used here. */
+/** Imports the library, and checks that it has the internals that this file uses. */
 export async function load(): Promise<PlatformaticModule> {
   const name = "@platformatic/kafka";
   return assertInternals(
@@ -43,16 +44,18 @@ export async function load(): Promise<PlatformaticModule> {
 }
 
 /**
- * Returns a module that has the members that are used here.
+ * Returns `module` if it has the internals that this file uses.
  *
- * @throws {ConnectionError} `fatal` for any other one, because it would deliver aborted records.
+ * @throws {ConnectionError} `fatal` otherwise, because the library would deliver aborted records.
  */
 export function assertInternals(module: PlatformaticModule): PlatformaticModule {
-  const client = module.Consumer?.prototype ?? {};
-  const members = [client[module.kGetApi], module.Reader?.from];
-  if ("connections" in client && members.every((one) => typeof one === "function")) return module;
+  const prototype = module.Consumer?.prototype ?? {};
+  const members = [prototype[module.kGetApi], module.Reader?.from];
+  if ("connections" in prototype && members.every((member) => typeof member === "function")) {
+    return module;
+  }
   throw new ConnectionError(
-    `Cannot use this version of @platformatic/kafka: it differs internally from ${VERSIONS}, ` +
+    `Cannot use this version of @platformatic/kafka: it differs internally from ${SUPPORTED}, ` +
       "which is supported",
     { fatal: true },
   );
@@ -71,34 +74,37 @@ interface Connection {
 }
 
 type Callback = (error: unknown, answer?: unknown) => void;
-/** A request of the protocol. Its last argument is a {@linkcode Callback}. */
+/** Sends one protocol request. Its last argument is a {@linkcode Callback}. */
 type Api = (connection: Connection, ...args: unknown[]) => unknown;
-type Find = (name: string, done: (error: unknown, api?: Api & { version: number }) => void) => void;
+type GetApi = (
+  name: string,
+  done: (error: unknown, api?: Api & { version: number }) => void,
+) => void;
 
-/** Replaces the request that a client looks up by `name`. */
+/** Makes a client send `wrap(api)` for the request called `name`. Later wrappers are outermost. */
 function wrapRequest(
   { kGetApi }: PlatformaticModule,
   client: object,
   name: string,
   wrap: (api: Api) => Api,
 ): void {
-  const own = client as Record<symbol, Find>;
-  const find = own[kGetApi]!.bind(client);
-  own[kGetApi] = (asked, done) =>
-    find(asked, (error, api) => {
-      if (error || asked !== name) return done(error, api);
+  const internals = client as Record<symbol, GetApi>;
+  const getApi = internals[kGetApi]!.bind(client);
+  internals[kGetApi] = (requestedName, done) =>
+    getApi(requestedName, (error, api) => {
+      if (error || requestedName !== name) return done(error, api);
       done(error, Object.assign(wrap(api!), { version: api!.version }));
     });
 }
 
-interface Answer {
+interface FetchResponse {
   readonly responses: {
     readonly partitions: { records: unknown; abortedTransactions: unknown }[];
   }[];
 }
 
-/** Lets a consumer deliver the bytes of records, as {@linkcode RawRecords} in `records`. */
-export function fetchRaw(consumer: Consumer, module: PlatformaticModule): void {
+/** Makes a consumer's fetches skip decoding: each partition's `records` is one `RawRecords`. */
+export function enableRawFetches(consumer: Consumer, module: PlatformaticModule): void {
   wrapRequest(module, consumer, "Fetch", (api) => (connection, ...args) => {
     const send: Connection["send"] = (apiKey, apiVersion, create, parse, ...rest) =>
       connection.send(apiKey, apiVersion, create, parseRaw(parse, module), ...rest);
@@ -106,20 +112,26 @@ export function fetchRaw(consumer: Consumer, module: PlatformaticModule): void {
   });
 }
 
+/** Cuts the records out of a fetch response, lets `parse` read the rest, and attaches them raw. */
 function parseRaw(parse: Parse, { Reader }: PlatformaticModule): Parse {
   return (correlationId, apiKey, apiVersion, reader) => {
-    const answer = reader.buffer.subarray(reader.position).buffer as Buffer;
-    const split = splitFetch(apiVersion, answer);
+    const bytes = reader.buffer.subarray(reader.position).buffer as Buffer;
+    const split = splitFetch(apiVersion, bytes);
     if (split === undefined) {
       throw new Error(`Cannot read an answer to a fetch of version ${apiVersion}`);
     }
-    const parsed = parse(correlationId, apiKey, apiVersion, Reader.from(split.rest)) as Answer;
+    const parsed = parse(
+      correlationId,
+      apiKey,
+      apiVersion,
+      Reader.from(split.rest),
+    ) as FetchResponse;
     let index = 0;
     for (const { partitions } of parsed.responses) {
       for (const partition of partitions) {
         const records: RawRecords = split.partitions[index++]!;
         partition.records = [records];
-        // The client would look for them among what it takes for batches.
+        // Otherwise the library would treat the raw records as batches, and search them for aborts.
         partition.abortedTransactions = [];
       }
     }
@@ -127,7 +139,7 @@ function parseRaw(parse: Parse, { Reader }: PlatformaticModule): Parse {
   };
 }
 
-/** Returns the members of a group of the protocol of KIP-848; none for any other group. */
+/** Returns the members of a group that uses the KIP-848 protocol, or `[]` for any other group. */
 export async function newProtocolMembers(
   admin: Admin,
   groupId: string,
@@ -136,9 +148,10 @@ export async function newProtocolMembers(
   const apis = await admin.listApis();
   if (!apis.some(({ apiKey }) => apiKey === api.key)) return [];
   const [coordinator] = await admin.findCoordinator({ keyType: 0, keys: [groupId] });
-  type Open = Parameters<typeof api.async>[0];
-  const connection = await new Promise<Open>((resolve, reject) => {
-    const done = (error: Error | null, open: Open): void => error ? reject(error) : resolve(open);
+  type LibraryConnection = Parameters<typeof api.async>[0];
+  const connection = await new Promise<LibraryConnection>((resolve, reject) => {
+    const done = (error: Error | null, open: LibraryConnection): void =>
+      error ? reject(error) : resolve(open);
     Reflect.get(admin, kGetConnection).call(admin, coordinator, done);
   });
   try {
@@ -154,14 +167,14 @@ export async function newProtocolMembers(
   }
 }
 
-/** Maximum time that a broker waits for records before it answers, in milliseconds. */
+/** Maximum time that a broker waits for records before it answers a reader's fetch. */
 const MAX_WAIT_MS = 100;
 
 /**
- * Opens a reader.
+ * Opens a reader, which fetches from partitions without joining a group.
  *
- * @param consumer A consumer of its own, which delivers raw records.
- * @param close Closes it.
+ * @param consumer A dedicated consumer, patched with {@linkcode enableRawFetches}.
+ * @param close Closes the consumer.
  */
 export async function platformaticReader(
   consumer: Consumer,
@@ -199,37 +212,37 @@ export async function platformaticReader(
   };
 }
 
-/** Answers about one partition that say who leads it, or that no broker does. */
-const ABOUT_A_LEADER: ReadonlySet<unknown> = new Set([
+/** Partition errors in a `Metadata` response that concern only the partition's leader. */
+const LEADER_ERRORS: ReadonlySet<unknown> = new Set([
   "LEADER_NOT_AVAILABLE",
   "LISTENER_NOT_FOUND",
   "REPLICA_NOT_AVAILABLE",
 ]);
-const OF_A_PARTITION = /^\/topics\/\d+\/partitions\/\d+$/;
-const OF_A_TOPIC = /^\/topics\/(\d+)$/;
+const PARTITION_PATH = /^\/topics\/\d+\/partitions\/\d+$/;
+const TOPIC_PATH = /^\/topics\/(\d+)$/;
 
-/** One of the errors in an answer to `Metadata`. `path` says which topic or partition it is about. */
+/** An error in a `Metadata` response. `path` locates its subject, and `apiId` is its name. */
 interface MetadataFault {
   readonly path?: string;
   readonly apiId?: unknown;
 }
 
-interface MetadataAnswer {
+interface MetadataResponse {
   readonly topics: readonly { readonly name: string }[];
 }
 
-/** Makes a client accept metadata whose errors are all harmless. It would reject the whole answer. */
+/** Makes a client accept metadata if all its errors are harmless, instead of rejecting it whole. */
 function tolerateMetadataFaults(
   module: PlatformaticModule,
   client: object,
-  isHarmless: (fault: MetadataFault, answer: MetadataAnswer) => boolean,
+  isHarmless: (fault: MetadataFault, answer: MetadataResponse) => boolean,
 ): void {
   wrapRequest(module, client, "Metadata", (api) => (connection, ...args) => {
     const callback = args.pop() as Callback;
     api(connection, ...args, (error: unknown, answer: unknown) => {
       const { errors, response } = (error ?? {}) as {
         readonly errors?: readonly MetadataFault[];
-        readonly response?: MetadataAnswer;
+        readonly response?: MetadataResponse;
       };
       if (response && errors?.every((fault) => isHarmless(fault, response))) {
         callback(null, response);
@@ -238,15 +251,15 @@ function tolerateMetadataFaults(
   });
 }
 
-/** Returns true for a partition without a leader, for which the accepted metadata then says -1. */
+/** Returns true if the fault is a leaderless partition. The metadata shows its leader as -1. */
 function isLeaderless({ path = "", apiId }: MetadataFault): boolean {
-  return OF_A_PARTITION.test(path) && ABOUT_A_LEADER.has(apiId);
+  return PARTITION_PATH.test(path) && LEADER_ERRORS.has(apiId);
 }
 
 /**
- * As its group's leader, a consumer describes the topics of all members, and fails to join if one
- * of them is forbidden or gone. This makes such a topic look like one without partitions, unless it
- * is one of `ownTopics`.
+ * As group leader, a consumer describes the topics of all members, and fails to join if any topic
+ * is forbidden or deleted. This patch makes such a topic appear to have no partitions, unless it is
+ * in `ownTopics`.
  */
 export function tolerateOtherTopics(
   module: PlatformaticModule,
@@ -254,28 +267,30 @@ export function tolerateOtherTopics(
   ownTopics: readonly string[],
 ): void {
   tolerateMetadataFaults(module, consumer, (fault, { topics }) => {
-    const topic = topics[Number(OF_A_TOPIC.exec(fault.path ?? "")?.[1])];
+    // `topic` is undefined unless the fault concerns a whole topic.
+    const topic = topics[Number(TOPIC_PATH.exec(fault.path ?? "")?.[1])];
     return topic === undefined ? isLeaderless(fault) : !ownTopics.includes(topic.name);
   });
 }
 
 /**
- * Sets the `userData` of a consumer's subscription in each join. The client's own hook for that,
- * `protocolsMetadata`, costs an extra request for metadata. `userDataOf` is called after the client
+ * Sets the `userData` of a consumer's subscription in each join. The library's own hook for this,
+ * `protocolsMetadata`, costs an extra metadata request. `getUserData` is called after the library
  * has loaded the metadata that it needs anyway.
  */
-export function joinsWithUserData(
+export function addJoinUserData(
   module: PlatformaticModule,
   consumer: Consumer,
   topics: readonly string[],
-  userDataOf: () => Buffer,
+  getUserData: () => Buffer,
 ): void {
   wrapRequest(module, consumer, "JoinGroup", (api) => (connection, ...args) => {
-    // Version 0 of the subscription, which is not in the compact format.
+    // Version 0 of the subscription. `false` turns off the compact format and tagged fields.
     const { buffer } = module.Writer.create()
       .appendInt16(0)
       .appendArray([...topics], (writer, topic) => writer.appendString(topic, false), false, false)
-      .appendBytes(userDataOf(), false);
+      .appendBytes(getUserData(), false);
+    // The request's array argument is the list of assignment protocols.
     for (const protocol of args.find(Array.isArray) as { metadata: Buffer }[]) {
       protocol.metadata = buffer;
     }
@@ -284,12 +299,12 @@ export function joinsWithUserData(
 }
 
 /**
- * Makes a consumer ask for the committed offsets as a tool does. The client sends its member id without an epoch,
- * which the broker refuses in a group that has a member of the protocol of KIP-848.
+ * Makes a consumer fetch committed offsets without a member id, as an admin tool does. The library
+ * sends its member id without an epoch, which the broker refuses if the group has a KIP-848 member.
  */
-export function readsOffsetsAsOutsider(module: PlatformaticModule, consumer: Consumer): void {
+export function fetchOffsetsAnonymously(module: PlatformaticModule, consumer: Consumer): void {
   wrapRequest(module, consumer, "OffsetFetch", (api) => (connection, groups, ...rest) => {
-    const anonymous = (groups as readonly object[]).map((one) => ({ ...one, memberId: null }));
+    const anonymous = (groups as readonly object[]).map((group) => ({ ...group, memberId: null }));
     api(connection, anonymous, ...rest);
   });
 }
@@ -297,7 +312,7 @@ export function readsOffsetsAsOutsider(module: PlatformaticModule, consumer: Con
 /** Commits offsets with their metadata. */
 export type Commit = (offsets: readonly PartitionCommit[]) => Promise<void>;
 
-/** The topics of a request `OffsetCommit`. */
+/** The topics of an `OffsetCommit` request. */
 type CommitTopics = readonly {
   readonly name: string;
   readonly partitions: readonly {
@@ -307,15 +322,16 @@ type CommitTopics = readonly {
   }[];
 }[];
 
-/** The number of the request `OffsetCommit`. */
+/** The API key of `OffsetCommit`. */
 const OFFSET_COMMIT = 8;
 
 /**
  * Gives the commits of a consumer a retention time, if the broker supports a version of the request
- * that has one. The client picks the newest version, and even in older ones writes no retention.
- * Call this before {@linkcode commitsMetadata}, because it replaces the request that that one wraps.
+ * that has the field. The library picks the newest version, and omits retention even in older ones.
+ * Call this before {@linkcode createCommitWithMetadata}, because it replaces the request and so
+ * would bypass an earlier wrapper.
  */
-export function commitsWithRetention(
+export function addCommitRetention(
   module: PlatformaticModule,
   consumer: Consumer,
   retentionMs: number,
@@ -344,13 +360,14 @@ export function commitsWithRetention(
     }
     return writer;
   };
+  // The two `false` arguments say that the request and response headers have no tagged fields.
   const withRetention = createAPI(OFFSET_COMMIT, version, encode, parseResponse, false, false);
   wrapRequest(
     module,
     consumer,
     "OffsetCommit",
     (api) => (connection, ...args) =>
-      (speaks(consumer, OFFSET_COMMIT, version) ? withRetention as unknown as Api : api)(
+      (maySupport(consumer, OFFSET_COMMIT, version) ? withRetention as unknown as Api : api)(
         connection,
         ...args,
       ),
@@ -363,29 +380,34 @@ interface VersionRange {
   readonly maxVersion: number;
 }
 
-/** Returns false if the versions that a client has cached from its broker exclude this one. */
-function speaks(client: object, apiKey: number, version: number): boolean {
+/** Returns true unless the broker's version ranges, as cached by the client, exclude `version`. */
+function maySupport(client: object, apiKey: number, version: number): boolean {
   const key = Object.getOwnPropertySymbols(client)
     .find(({ description }) => description === "plt.kafka.base.apis");
   const cached: readonly VersionRange[] = key ? Reflect.get(client, key) : [];
-  const range = cached.find((one) => one.apiKey === apiKey);
+  const range = cached.find((entry) => entry.apiKey === apiKey);
   return range === undefined || (range.minVersion <= version && version <= range.maxVersion);
 }
 
-/** Returns the commit of a consumer that writes metadata. The client's own always writes none. */
-export function commitsMetadata(module: PlatformaticModule, consumer: Consumer): Commit {
-  const latest = new Map<string, PartitionCommit>();
+/**
+ * Returns a commit function that also writes commit metadata. The library's `commit` cannot, so the
+ * metadata is stored here and patched into the outgoing request if the offsets match.
+ */
+export function createCommitWithMetadata(module: PlatformaticModule, consumer: Consumer): Commit {
+  const latestCommits = new Map<string, PartitionCommit>();
   wrapRequest(module, consumer, "OffsetCommit", (api) => (connection, ...args) => {
     for (const { name: topic, partitions } of args.find(Array.isArray) as CommitTopics) {
-      for (const one of partitions) {
-        const { offset, metadata } = latest.get(keyOf({ topic, partition: one.partitionIndex }))!;
-        if (offset === one.committedOffset) one.committedMetadata = metadata || null;
+      for (const entry of partitions) {
+        const { offset, metadata } = latestCommits.get(
+          keyOf({ topic, partition: entry.partitionIndex }),
+        )!;
+        if (offset === entry.committedOffset) entry.committedMetadata = metadata || null;
       }
     }
     api(connection, ...args);
   });
   return async (offsets) => {
-    for (const one of offsets) latest.set(keyOf(one), one);
+    for (const commit of offsets) latestCommits.set(keyOf(commit), commit);
     await consumer.commit({
       offsets: offsets.map(({ topic, partition, offset }) => ({
         topic,
@@ -397,7 +419,7 @@ export function commitsMetadata(module: PlatformaticModule, consumer: Consumer):
   };
 }
 
-/** A broker's answer to a write, inside the error that the client makes of it. */
+/** The library's error for a failed write. `response` is set if the broker responded. */
 interface ProduceError {
   readonly produced?: { readonly offsets?: readonly TopicPartition[] };
   readonly response?: {
@@ -412,28 +434,28 @@ interface ProduceError {
 }
 
 /**
- * Reports the partitions of each failed write that the node has not refused. The client may report only a later
- * try, and has one error for all partitions.
+ * Calls `mayBeStored` for each partition of a failed write attempt, unless the node refused that
+ * partition. The library may report only a later attempt, and has one error for all partitions.
  */
 export function watchWrites(
   module: PlatformaticModule,
   producer: object,
-  mayBeStored: (place: TopicPartition) => void,
+  mayBeStored: (partition: TopicPartition) => void,
 ): void {
   wrapRequest(module, producer, "Produce", (api) => (connection, ...args) => {
     const callback = args.pop() as Callback;
     const [_acks, _timeout, messages] = args as [unknown, unknown, readonly TopicPartition[]];
     api(connection, ...args, (error: ProduceError | null, answer: unknown) => {
-      for (const place of error ? messages : []) {
-        if (!isRefusedCode(codeOf(error!, place))) mayBeStored(place);
+      for (const message of error ? messages : []) {
+        if (!isRefusedCode(errorCodeOf(error!, message))) mayBeStored(message);
       }
       callback(error, answer);
     });
   });
 }
 
-/** The answer of one partition to a failed write; undefined when the node gave none. */
-function codeOf(
+/** Returns a partition's error code from a failed write, or undefined if the node sent none. */
+function errorCodeOf(
   { response }: ProduceError,
   { topic, partition }: TopicPartition,
 ): number | undefined {
@@ -442,9 +464,12 @@ function codeOf(
 }
 
 /**
- * The client repeats a request as a whole, at the leader of its first partition. When the partitions have moved to
- * different nodes, as in a rolling restart, that never succeeds. So when a node stores a part, the rest goes on to
- * the next leader. It keeps its sequence numbers, so that the broker still drops duplicates.
+ * Makes a producer's writes follow partitions to their new leaders.
+ *
+ * The library retries a whole request at the leader of its first partition. That never succeeds if
+ * the partitions have moved to different nodes, as in a rolling restart. So when a node stores only
+ * some partitions because it no longer leads the rest, the rest are sent on to the next leader.
+ * They keep their sequence numbers, so that the broker still drops duplicates.
  */
 export function followLeaders(module: PlatformaticModule, producer: Producer): void {
   wrapRequest(module, producer, "Produce", (api) =>
@@ -458,17 +483,17 @@ export function followLeaders(module: PlatformaticModule, producer: Producer): v
       ];
       api(connection, ...args, (error: ProduceError | null, answer: unknown) => {
         if (!error) return callback(error, answer);
-        const rest = messages.filter((place) => codeOf(error, place) !== STORED);
-        const hasMoved = rest.length > 0 &&
-          rest.every((place) => codeOf(error, place) === NOT_LEADER);
-        // The client forgets its leaders only once for a write, and the next answer may be as old.
+        const unstored = messages.filter((message) => errorCodeOf(error, message) !== STORED);
+        const hasMoved = unstored.length > 0 &&
+          unstored.every((message) => errorCodeOf(error, message) === NOT_LEADER);
+        // The library clears its cached leaders only once per write, and may reload stale ones.
         if (hasMoved) producer.clearMetadata();
-        if (!hasMoved || rest.length === messages.length) return callback(error, answer);
-        // The first answer names all partitions, which is what `writtenPlaces` needs.
-        const done: Callback = (failure) =>
+        if (!hasMoved || unstored.length === messages.length) return callback(error, answer);
+        // On success, pass on the first response, because `writtenPartitions` needs all partitions.
+        const onForwarded: Callback = (failure) =>
           failure ? callback(failure) : callback(null, error.response);
-        connectToLeader(producer, rest[0]!)
-          .then((leader) => write(leader, acks, timeout, rest, options, done))
+        connectToLeader(producer, unstored[0]!)
+          .then((leader) => write(leader, acks, timeout, unstored, options, onForwarded))
           .catch(() => callback(error, answer));
       });
     });
@@ -488,8 +513,8 @@ async function connectToLeader(
   return await producer.connections.get(leader);
 }
 
-/** The partitions of a batch that were written although others were not. */
-export function writtenPlaces(error: unknown): ReadonlySet<string> {
+/** Returns the `keyOf` each partition that a partly failed write did store. */
+export function writtenPartitions(error: unknown): ReadonlySet<string> {
   const { produced } = error as ProduceError;
   return new Set((produced?.offsets ?? []).map(keyOf));
 }
@@ -498,23 +523,23 @@ interface PooledConnection {
   readonly socket?: { destroy(): void };
 }
 
-/** The part of a client that is used. */
-export interface Endable {
-  /** Its connections, by address. */
+/** The members of a library client that {@linkcode destroy} uses. */
+export interface Destroyable {
+  /** The client's connections, by address. */
   readonly connections: Iterable<readonly [string, PooledConnection]> & {
     close(callback: () => void): unknown;
   };
-  /** Tells its own parts that it ends: each gives up its wait. */
+  /** Emitting this event cancels the client's internal waits. */
   emit(event: "client:close"): unknown;
 }
 
-/** Clients that may have connections. */
+/** Tracks the library clients that may have open connections, so that a close can destroy them. */
 export class Clients {
-  readonly #open: Set<Endable> = new Set();
+  readonly #open: Set<Destroyable> = new Set();
   readonly #hosts: HostOrder = new HostOrder();
 
-  /** Adds a new client, with the hooks that each one needs. */
-  add<C extends Endable & HostChooser>(module: PlatformaticModule, client: C): C {
+  /** Tracks a new client, and applies the patches that every client needs. */
+  add<C extends Destroyable & HostChooser>(module: PlatformaticModule, client: C): C {
     tolerateMetadataFaults(module, client, isLeaderless);
     this.#hosts.watch(client);
     this.#open.add(client);
@@ -522,19 +547,19 @@ export class Clients {
   }
 
   /** Removes a client that was closed gracefully. */
-  delete(client: Endable): void {
+  delete(client: Destroyable): void {
     this.#open.delete(client);
   }
 
-  /** Ends every connection at once, with whatever waits on it. */
+  /** Destroys every connection immediately, which fails the requests that are waiting on them. */
   destroy(): void {
     for (const client of this.#open) destroy(client);
     this.#open.clear();
   }
 }
 
-/** Ends the connections of one client at once. */
-export function destroy(client: Endable): void {
+/** Destroys one client's connections immediately. */
+export function destroy(client: Destroyable): void {
   const connections = [...client.connections];
   client.connections.close(() => {});
   for (const [, { socket }] of connections) socket?.destroy();

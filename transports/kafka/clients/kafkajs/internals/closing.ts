@@ -1,5 +1,6 @@
 /**
- * Stops the retries, connections and fetchers of kafkajs at a close.
+ * Stops kafkajs from retrying, connecting and fetching after a close. `../session.ts` applies these
+ * patches to each `Cluster`, the object that holds a producer's, consumer's or admin's connections.
  *
  * @module
  */
@@ -9,7 +10,7 @@ import type { KafkajsCluster } from "../cluster.ts";
 import { ClosedError } from "../sockets.ts";
 import type { Broker, InnerCluster, Retrier } from "./shapes.ts";
 
-/** Replaces the retries of a cluster, and of the clients on it. */
+/** Replaces the retry options and retry function of a cluster and of the clients that use it. */
 export function setRetries(
   cluster: InnerCluster,
   options: Record<string, unknown>,
@@ -19,26 +20,33 @@ export function setRetries(
   cluster.retrier = cluster.brokerPool.retrier = retrier;
 }
 
-/** Lets a cluster connect only until `over` aborts, and keeps it in `open` while it is connected. */
-export function connectUntil(cluster: InnerCluster, over: AbortSignal, open: Set<object>): void {
+/**
+ * Makes a cluster's connection attempts fail once `closed` aborts. Also keeps the cluster in
+ * `openClusters` from its `connect` until its `disconnect` has finished.
+ */
+export function connectUntil(
+  cluster: InnerCluster,
+  closed: AbortSignal,
+  openClusters: Set<object>,
+): void {
   const { brokerPool, connect, disconnect } = cluster;
   cluster.connect = () => {
-    open.add(cluster);
+    openClusters.add(cluster);
     return connect.call(cluster);
   };
   cluster.disconnect = async () => {
     await disconnect.call(cluster);
-    open.delete(cluster);
+    openClusters.delete(cluster);
   };
   const { createBroker } = brokerPool;
   brokerPool.createBroker = (options) => {
-    if (over.aborted) throw new ClosedError();
+    if (closed.aborted) throw new ClosedError();
     const broker = createBroker(options);
-    const connect = broker.connect.bind(broker);
+    const connectBroker = broker.connect.bind(broker);
     broker.connect = () =>
-      firstOf(connect(), over, () => {
+      firstOf(connectBroker(), closed, () => {
         destroyBroker(broker);
-        // A login whose connection broke can keep the lock forever.
+        // A login whose connection broke may never release the broker's connect lock.
         broker.lock?.release();
         throw new ClosedError();
       });
@@ -46,7 +54,7 @@ export function connectUntil(cluster: InnerCluster, over: AbortSignal, open: Set
   };
 }
 
-/** Ends every connection of a cluster, with whatever waits on it. */
+/** Destroys every connection of a cluster, which fails the requests that are waiting on them. */
 export function destroy({ brokerPool: { brokers, seedBroker } }: InnerCluster): void {
   for (const broker of Object.values(brokers)) destroyBroker(broker);
   if (seedBroker !== undefined) destroyBroker(seedBroker);
@@ -54,17 +62,19 @@ export function destroy({ brokerPool: { brokers, seedBroker } }: InnerCluster): 
 
 function destroyBroker({ connectionPool }: Broker): void {
   for (const connection of connectionPool?.pool ?? []) {
-    // A client on it would connect again, and wait for a broker that does not answer.
+    // Otherwise kafkajs would reconnect, and wait for a broker that does not answer.
     connection.connect = () => Promise.reject(new ClosedError());
     connection.socket?.destroy(new ClosedError());
   }
 }
 
 /**
- * When a node comes or goes, the client replaces its fetchers, even if it was stopped meanwhile. Those never wait,
- * and block the event loop forever. So once `over` aborts, the consumer is shown no nodes, and starts no fetcher.
+ * Hides all nodes from a consumer once `stopped` aborts, so that it starts no more fetchers.
+ *
+ * When a node joins or leaves the cluster, kafkajs replaces its fetch loops, even if the consumer
+ * was stopped meanwhile. The new loops then never wait, and would block the event loop forever.
  */
-export function fetchUntil(cluster: KafkajsCluster, over: AbortSignal): void {
+export function fetchUntil(cluster: KafkajsCluster, stopped: AbortSignal): void {
   const { getNodeIds } = cluster;
-  cluster.getNodeIds = () => over.aborted ? [] : getNodeIds.call(cluster);
+  cluster.getNodeIds = () => stopped.aborted ? [] : getNodeIds.call(cluster);
 }

@@ -1,5 +1,7 @@
 /**
- * Finds the private method with which a `Kafka` makes its clusters, and patches each cluster that it makes.
+ * Applies the patches of this directory to kafkajs. Each producer, consumer and admin client has a
+ * `Cluster`, which holds its connections and metadata. A `Kafka` creates clusters with a private,
+ * symbol-keyed method, and `withClusters` overrides that method to patch each new cluster.
  *
  * @module
  */
@@ -20,31 +22,31 @@ export const UNTESTED: string =
   "reads records by itself: it checks no checksum, a rebalance can repeat records, removed " +
   "dead letters come back when their offsets expire, and there is no peek()";
 
-const MAKER = "private:Kafka:createCluster";
-const checked: WeakMap<KafkajsLike, boolean> = new WeakMap();
+const CREATE_CLUSTER = "private:Kafka:createCluster";
+const hasInternalsCache: WeakMap<KafkajsLike, boolean> = new WeakMap();
 
-function symbolOf(kafka: object, name: string): symbol | undefined {
+function findSymbol(kafka: object, name: string): symbol | undefined {
   const key = Object.getOwnPropertySymbols(kafka).find(({ description }) => description === name);
-  const inherited = Object.getPrototypeOf(kafka);
-  return key ?? (inherited === null ? undefined : symbolOf(inherited, name));
+  const prototype = Object.getPrototypeOf(kafka);
+  return key ?? (prototype === null ? undefined : findSymbol(prototype, name));
 }
 
-function privateOf(kafka: KafkajsLike, name: string): unknown {
-  return Reflect.get(kafka, symbolOf(kafka, name) ?? Symbol());
+function getPrivateMember(kafka: KafkajsLike, name: string): unknown {
+  return Reflect.get(kafka, findSymbol(kafka, name) ?? Symbol());
 }
 
-/** Makes a cluster that is not connected. The client must have its internals. */
+/** Creates an unconnected cluster. {@linkcode hasInternals} must be true for `kafka`. */
 export function makeCluster(kafka: KafkajsLike, options: object): InnerCluster {
-  return (privateOf(kafka, MAKER) as (options: object) => InnerCluster)(options);
+  return (getPrivateMember(kafka, CREATE_CLUSTER) as (options: object) => InnerCluster)(options);
 }
 
-/** Returns true when the client has the members that the hooks need. */
+/** Returns true if the client has the undocumented members that the patches need. */
 export function hasInternals(kafka: KafkajsLike): boolean {
-  if (!checked.has(kafka)) checked.set(kafka, isBuiltAsTested(kafka));
-  return checked.get(kafka)!;
+  if (!hasInternalsCache.has(kafka)) hasInternalsCache.set(kafka, isBuiltAsTested(kafka));
+  return hasInternalsCache.get(kafka)!;
 }
 
-/** Looks at a cluster and a broker that never connect. */
+/** Inspects a throwaway cluster and broker, neither of which connects. */
 function isBuiltAsTested(kafka: KafkajsLike): boolean {
   try {
     const { brokerPool: pool, retrier } = makeCluster(kafka, {});
@@ -56,12 +58,12 @@ function isBuiltAsTested(kafka: KafkajsLike): boolean {
   }
 }
 
-/** The retry options that the user gave the client. */
+/** Returns the `retry` options that the `Kafka` was created with, or `{}` if there are none. */
 export function userRetry(kafka: KafkajsLike): object {
-  return Object(privateOf(kafka, "private:Kafka:clusterRetry"));
+  return Object(getPrivateMember(kafka, "private:Kafka:clusterRetry"));
 }
 
-/** The partitions of a topic, as far as they are loaded. */
+/** Returns a topic's partitions from the cached metadata, without sending a request. */
 export function knownPartitions(
   cluster: InnerCluster,
   topic: string,
@@ -69,12 +71,15 @@ export function knownPartitions(
   return cluster.brokerPool.metadata === null ? [] : cluster.findTopicPartitionMetadata(topic);
 }
 
-/** Returns a `Kafka` whose clusters have hooks. The given one is not changed. */
+/**
+ * Returns a view of `kafka` whose clusters are patched and call `hooks`; `kafka` is not modified.
+ * A client that does not have the expected internals is returned as it is.
+ */
 export function withClusters(kafka: KafkajsLike, hooks: ClusterHooks): KafkajsLike {
   if (!hasInternals(kafka)) return kafka;
   const value = (options: object): InnerCluster => patchCluster(makeCluster(kafka, options), hooks);
-  const hooked = Object.create(kafka, { [symbolOf(kafka, MAKER)!]: { value } });
-  checked.set(hooked, true);
+  const hooked = Object.create(kafka, { [findSymbol(kafka, CREATE_CLUSTER)!]: { value } });
+  hasInternalsCache.set(hooked, true);
   return hooked;
 }
 
@@ -92,9 +97,9 @@ function patchCluster(cluster: InnerCluster, hooks: ClusterHooks): InnerCluster 
     return broker;
   };
   refreshLeaderlessSooner(cluster, hooks);
-  keepRefusals(cluster);
-  // All clusters of a `Kafka` share this map, and at each join a member clears the offsets of its group, also those
-  // of a member on another topic. So each cluster gets its own.
+  exposeAuthorizationErrors(cluster);
+  // kafkajs shares this map among all clusters of a `Kafka`. At each join a member clears its
+  // group's offsets, even those of a member that reads another topic. So use a map per cluster.
   cluster.committedOffsetsByGroup = new Map();
   if (hooks.skipLeaderless) skipLeaderless(cluster);
   hooks.made?.(cluster);
@@ -102,18 +107,18 @@ function patchCluster(cluster: InnerCluster, hooks: ClusterHooks): InnerCluster 
 }
 
 /**
- * When access to a group is refused, the client says only that it finds no coordinator. So the refusal is thrown
- * instead.
+ * If access to a group is denied, kafkajs swallows each node's error and reports only that it found
+ * no coordinator. This patch throws the authorization error instead.
  */
-function keepRefusals({ brokerPool }: InnerCluster): void {
+function exposeAuthorizationErrors({ brokerPool }: InnerCluster): void {
   const withBroker = brokerPool.withBroker?.bind(brokerPool);
   if (withBroker === undefined) return;
-  brokerPool.withBroker = async (ask) => {
-    let last: unknown;
-    const answer = await withBroker((node) =>
-      ask(node).catch((error) => Promise.reject(last = error))
+  brokerPool.withBroker = async (request) => {
+    let lastError: unknown;
+    const response = await withBroker((node) =>
+      request(node).catch((error) => Promise.reject(lastError = error))
     );
-    if (answer === null && isNotAuthorized(last)) throw last;
-    return answer;
+    if (response === null && isNotAuthorized(lastError)) throw lastError;
+    return response;
   };
 }

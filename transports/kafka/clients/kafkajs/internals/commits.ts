@@ -1,5 +1,5 @@
 /**
- * Gives the commits of a consumer a retention time.
+ * Adds a retention time to kafkajs's offset commits. `groups/offset_retention.ts` explains why.
  *
  * @module
  */
@@ -12,7 +12,7 @@ const COMMIT_WITH_RETENTION = { apiKey: 8, apiVersion: LAST_COMMIT_VERSION_WITH_
 
 /**
  * kafkajs picks the newest version of `OffsetCommit` that it implements, which has no retention
- * time. So it is offered only the last version that has one, if the node supports that version.
+ * time. So offer it only the last version that has the field, if the node supports that version.
  */
 export function commitWithRetention(broker: Broker, retentionTime: number): void {
   const { offsetCommit } = broker;
@@ -21,9 +21,9 @@ export function commitWithRetention(broker: Broker, retentionTime: number): void
       ...definition as object,
       versions: [COMMIT_WITH_RETENTION.apiVersion],
     });
-  const view = Object.create(broker, { lookupRequest: { value } });
+  const pinnedBroker = Object.create(broker, { lookupRequest: { value } });
   broker.offsetCommit = (request) =>
-    offsetCommit.call(speaks(broker, COMMIT_WITH_RETENTION) ? view : broker, {
+    offsetCommit.call(speaks(broker, COMMIT_WITH_RETENTION) ? pinnedBroker : broker, {
       ...request,
       retentionTime,
     });

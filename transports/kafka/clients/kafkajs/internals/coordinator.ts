@@ -1,10 +1,12 @@
 /**
- * Follows the _coordinator_ of a consumer group: the node that takes its joins, heartbeats and commits.
+ * Keeps a kafkajs consumer in its group when the _coordinator_ moves. The coordinator is the node
+ * that handles a group's joins, heartbeats and commits.
  *
- * When that node restarts, another takes over the group with all its members. But kafkajs 2.2.4 looks for the
- * coordinator only in a join, and until then sends to the old node. So its consumer is given a
- * {@linkcode GroupCoordinator} in place of the node. When a request fails, that object looks the coordinator up again
- * and repeats the request there. The member keeps its partitions, and kafkajs sees only a slow answer.
+ * When that node restarts, another node takes over the group with all its members. But kafkajs
+ * 2.2.4 looks up the coordinator only during a join, and until then keeps sending to the old node.
+ * So the consumer is given a {@linkcode GroupCoordinator} in place of the node. When a request
+ * fails, that object looks up the coordinator again and retries the request there. The member keeps
+ * its partitions, and kafkajs sees only a slow response.
  *
  * @module
  */
@@ -13,12 +15,11 @@ import { type Clock, firstOf } from "@bq/core/transport";
 import { isUnknownTopic, textOf } from "../../../errors.ts";
 import type { KafkajsCluster } from "../cluster.ts";
 
-/** Interval between two tries of a request, in milliseconds. */
 const RETRY_INTERVAL_MS = 200;
-/** Time for which a request is repeated after its first failure, in milliseconds. */
+/** How long a request is retried after its first failure. Commits and heartbeats differ. */
 const RETRY_TIMEOUT_MS = 10_000;
 
-/** The requests that a consumer of kafkajs sends to its coordinator. */
+/** The requests that a kafkajs consumer sends to its coordinator. */
 type RequestName =
   | "joinGroup"
   | "syncGroup"
@@ -27,7 +28,7 @@ type RequestName =
   | "offsetFetch"
   | "leaveGroup";
 
-/** A `Broker` of kafkajs in the role of the coordinator. */
+/** A kafkajs `Broker` that acts as the coordinator. */
 interface CoordinatorNode extends Record<RequestName, (request: object) => Promise<unknown>> {
   readonly nodeId: number;
   isConnected(): boolean;
@@ -39,11 +40,11 @@ export interface CoordinatorSetup {
   readonly clock: Clock;
   /** Aborted when the member has stopped or failed. */
   readonly ended: AbortSignal;
-  /** Each join waits for it, so that the worker can finish and commit its records first. */
+  /** Awaited before each join, so that the worker can finish and commit its records first. */
   beforeJoin(): Promise<void>;
 }
 
-/** Makes the consumer on a cluster follow its coordinator. The cluster must have no other user. */
+/** Makes a cluster's consumer follow its coordinator. Nothing else may use the cluster. */
 export function followCoordinator(
   cluster: KafkajsCluster,
   setup: CoordinatorSetup,
@@ -53,34 +54,34 @@ export function followCoordinator(
   return coordinator;
 }
 
-/** Stands in for the node that coordinates the group at the moment. */
+/** Stands in for whichever node currently coordinates the group. */
 export class GroupCoordinator implements Omit<CoordinatorNode, "nodeId"> {
   readonly #cluster: KafkajsCluster;
   readonly #setup: CoordinatorSetup;
-  /** The original lookup of kafkajs, which has its own retries. */
-  readonly #find: KafkajsCluster["findGroupCoordinator"];
-  /** The node that was found last. */
+  /** kafkajs's original lookup, which has its own retries. */
+  readonly #findCoordinator: KafkajsCluster["findGroupCoordinator"];
+  /** The result of the last successful lookup. */
   #node: CoordinatorNode | undefined;
-  /** True from a failure of that node until the next successful lookup. */
+  /** True from an error that `suggestsMove` until the next successful lookup. */
   #mayHaveMoved = false;
   #lookup: Promise<CoordinatorNode> | undefined;
-  /** True if some node answered the last request for metadata. */
+  /** True if the last metadata refresh succeeded, which shows that some node is reachable. */
   #isClusterUp = false;
-  /** True from the answer to a join until the consumer has its partitions. */
+  /** True from a successful `joinGroup` until `finishJoin`. */
   #isHalfJoined = false;
 
   constructor(cluster: KafkajsCluster, setup: CoordinatorSetup) {
     this.#cluster = cluster;
     this.#setup = setup;
-    this.#find = cluster.findGroupCoordinator.bind(cluster);
+    this.#findCoordinator = cluster.findGroupCoordinator.bind(cluster);
   }
 
-  /** The lookup that is under way. It cannot be cancelled, so it may open connections after the member has ended. */
+  /** The lookup in progress. It cannot be cancelled, so it may connect after the member stops. */
   get lookup(): Promise<unknown> | undefined {
     return this.#lookup;
   }
 
-  /** Notes that the consumer has its partitions. */
+  /** Records that the join is complete. Call it when the consumer has received its assignment. */
   finishJoin(): void {
     this.#isHalfJoined = false;
   }
@@ -92,9 +93,9 @@ export class GroupCoordinator implements Omit<CoordinatorNode, "nodeId"> {
 
   async joinGroup(request: object): Promise<unknown> {
     await this.#setup.beforeJoin();
-    const answer = await this.#sendWithRetries("joinGroup", request).catch(giveUpJoin);
+    const response = await this.#sendWithRetries("joinGroup", request).catch(giveUpJoin);
     this.#isHalfJoined = true;
-    return answer;
+    return response;
   }
 
   syncGroup(request: object): Promise<unknown> {
@@ -102,8 +103,9 @@ export class GroupCoordinator implements Omit<CoordinatorNode, "nodeId"> {
   }
 
   heartbeat(request: object): Promise<unknown> {
-    // kafkajs loads metadata in the middle of a join. If that fails, it forgets the join and goes back to fetching.
-    // The coordinator would accept its heartbeats, while the whole group waits for the rest of the join.
+    // kafkajs loads metadata in the middle of a join. If that fails, it abandons the join and goes
+    // back to fetching. The coordinator would accept its heartbeats while the whole group waits for
+    // the rest of the join. So fail the heartbeat in a way that makes kafkajs rejoin.
     if (this.#isHalfJoined) return Promise.reject(new JoinAgainError());
     return this.#sendWithRetries("heartbeat", request);
   }
@@ -112,31 +114,36 @@ export class GroupCoordinator implements Omit<CoordinatorNode, "nodeId"> {
     return this.#sendWithRetries("offsetCommit", request);
   }
 
-  /** Tries once, because kafkajs repeats this request itself. */
+  /** Tries once, because kafkajs retries this request itself. */
   offsetFetch(request: object): Promise<unknown> {
     return this.#send("offsetFetch", request);
   }
 
-  /** Tries only the last known node. kafkajs leaves before it reports a crash, so a lookup would delay that report. */
+  /**
+   * Tries only the last known node. kafkajs leaves the group before it reports a crash, so a lookup
+   * would delay that report.
+   */
   async leaveGroup(request: object): Promise<unknown> {
     return await this.#node?.leaveGroup(request);
   }
 
   async #sendWithRetries(name: RequestName, request: object): Promise<unknown> {
     const { clock, ended } = this.#setup;
-    // The transport gives up on a slow commit and sends newer ones, which a late repeat would overwrite.
+    // A commit's deadline counts from now, not from its first failure. The transport gives up on a
+    // slow commit and sends newer offsets, which a late retry would overwrite.
     let deadlineMs = name === "offsetCommit" ? clock.elapsed() + RETRY_TIMEOUT_MS : undefined;
     for (;;) {
       try {
         return await this.#send(name, request);
       } catch (error) {
         deadlineMs ??= clock.elapsed() + RETRY_TIMEOUT_MS;
-        // A failed heartbeat ends the consumer, and the next one would wait for this one's session to expire.
-        // So while other nodes answer, heartbeats go on until the member ends with its session.
-        const awaitsFailover = name === "heartbeat" && this.#isClusterUp &&
+        // A failed heartbeat crashes the consumer, and its replacement would have to wait for the
+        // old session to expire. So while other nodes answer, heartbeats ignore the deadline. If
+        // none succeeds within the session timeout, `../consumer.ts` aborts `ended`.
+        const isAwaitingFailover = name === "heartbeat" && this.#isClusterUp &&
           (suggestsMove(error) || isExhausted(error));
         const mayRetry = suggestsMove(error) && clock.elapsed() < deadlineMs;
-        if (!awaitsFailover && !mayRetry) throw error;
+        if (!isAwaitingFailover && !mayRetry) throw error;
         await clock.sleep(RETRY_INTERVAL_MS, ended);
         if (ended.aborted) throw error;
       }
@@ -145,7 +152,7 @@ export class GroupCoordinator implements Omit<CoordinatorNode, "nodeId"> {
 
   async #send(name: RequestName, request: object): Promise<unknown> {
     try {
-      const node = await this.#connectedNode();
+      const node = await this.#getConnectedNode();
       return await node[name](request);
     } catch (error) {
       if (suggestsMove(error)) this.#mayHaveMoved = true;
@@ -153,23 +160,23 @@ export class GroupCoordinator implements Omit<CoordinatorNode, "nodeId"> {
     }
   }
 
-  async #connectedNode(): Promise<CoordinatorNode> {
+  async #getConnectedNode(): Promise<CoordinatorNode> {
     if (!this.#mayHaveMoved && this.#node?.isConnected()) return this.#node;
-    // In an outage a lookup takes ten seconds, so a member that has ended neither starts nor awaits one.
+    // In an outage a lookup takes ten seconds, so a stopped member neither starts nor awaits one.
     const { ended } = this.#setup;
     ended.throwIfAborted();
-    this.#lookup ??= this.#lookUp().finally(() => this.#lookup = undefined);
+    this.#lookup ??= this.#resolveNode().finally(() => this.#lookup = undefined);
     return await firstOf(this.#lookup, ended);
   }
 
-  async #lookUp(): Promise<CoordinatorNode> {
-    // kafkajs asks a random node, and backs off if that one is down. Fresh metadata no longer lists such a node.
+  async #resolveNode(): Promise<CoordinatorNode> {
+    // kafkajs queries a random node, and backs off if it is down. Fresh metadata omits such a node.
     if (this.#mayHaveMoved) await this.#refreshMetadata();
     const needsOnlyReconnect = this.#node !== undefined && !this.#mayHaveMoved;
-    const found: unknown = needsOnlyReconnect
+    const node: unknown = needsOnlyReconnect
       ? await this.#cluster.findBroker({ nodeId: this.#node!.nodeId })
-      : await this.#find({ groupId: this.#setup.groupId });
-    this.#node = found as CoordinatorNode;
+      : await this.#findCoordinator({ groupId: this.#setup.groupId });
+    this.#node = node as CoordinatorNode;
     this.#mayHaveMoved = false;
     return this.#node;
   }
@@ -185,12 +192,12 @@ export class GroupCoordinator implements Omit<CoordinatorNode, "nodeId"> {
   }
 }
 
-/** Returns true for errors such as those of a node that is down, has handed the group over, or is still loading it. */
+/** Returns true if the node may be down, have handed over the group, or still be loading it. */
 function suggestsMove(error: unknown): boolean {
   return isRetriable(error) && !isUnknownTopic(error);
 }
 
-/** Returns true for a lookup that has used up the retries of kafkajs. */
+/** Returns true if a lookup has used up kafkajs's own retries. */
 function isExhausted(error: unknown): boolean {
   return (error as Error).name === "KafkaJSNumberOfRetriesExceeded";
 }
@@ -200,15 +207,15 @@ function isRetriable(error: unknown): boolean {
 }
 
 /**
- * Throws the last error of a join. After a retriable one, kafkajs would go on fetching without being a member. So
- * the error is made final: the consumer crashes, and the transport starts another.
+ * Rethrows the last error of a join as non-retriable, so the consumer crashes and the transport
+ * starts another. After a retriable error, kafkajs would keep fetching without being a member.
  */
 function giveUpJoin(error: unknown): never {
   if (!isRetriable(error)) throw error;
   throw Object.assign(new Error(textOf(error), { cause: error }), { retriable: false });
 }
 
-/** Has the type of error after which kafkajs joins its group again. */
+/** An error whose `type` makes kafkajs rejoin its group. */
 class JoinAgainError extends Error {
   override readonly message: string = "the member has not finished joining its group";
   readonly type: string = "REBALANCE_IN_PROGRESS";

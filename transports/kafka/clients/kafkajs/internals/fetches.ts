@@ -1,5 +1,10 @@
 /**
- * Reads fetched records with this transport's own decoder, which checks their checksums.
+ * Makes kafkajs use the transport's record decoder, which verifies checksums. For each fetch:
+ *
+ * 1. `splitFetch` cuts the record batches out of the raw response, and kafkajs decodes the rest.
+ * 2. The `read` hook decodes the batches.
+ * 3. kafkajs tracks positions and pauses by the messages that it sees. So each partition gets one
+ *    _carrier_: a fake message at the last offset read, with all the records in `carried`.
  *
  * @module
  */
@@ -9,35 +14,32 @@ import type { PartitionOffset, ReadRecords } from "../../../client.ts";
 import { type RawRecords, splitFetch } from "../../../records/batches.ts";
 import type { Broker, ClusterHooks, FetchAnswer, FetchRequest, Lookup } from "./shapes.ts";
 
-/** The number of the request `Fetch`. */
-const FETCH = 1;
+const FETCH_API_KEY = 1;
 
-/**
- * Lets the hook `read` decode the records of each fetch, and the hook `outOfRange` deal with a fetch outside the
- * log.
- */
+/** Patches a broker's fetches to call the `read` hook and, if it is set, the `outOfRange` hook. */
 export function readFetches(broker: Broker, { read, outOfRange }: ClusterHooks): void {
   const { fetch } = broker;
-  let own: Lookup | undefined;
+  let patchedLookup: Lookup | undefined;
   broker.fetch = (request) => {
-    // A broker makes a new table of requests with every connection, which drops the patch. So each fetch checks it.
-    if (broker.lookupRequest !== own) {
-      broker.lookupRequest = own = withOwnReader(broker.lookupRequest, read!);
+    // The broker replaces `lookupRequest` whenever it connects, so reapply the patch if it is gone.
+    if (broker.lookupRequest !== patchedLookup) {
+      broker.lookupRequest = patchedLookup = withRecordDecoder(broker.lookupRequest, read!);
     }
     const fetching = fetch.call(broker, request);
     if (outOfRange === undefined) return fetching;
     return fetching.catch(async (error) => {
       if (error?.name !== "KafkaJSOffsetOutOfRange") throw error;
       const { topic, partition } = error as PartitionOffset;
-      const offset = askedOffset(request as FetchRequest, topic, partition);
+      const offset = requestedOffset(request as FetchRequest, topic, partition);
       if (offset === undefined) throw error;
       await outOfRange({ topic, partition, offset });
+      // The hook has handled the error, so kafkajs sees an empty fetch.
       return { responses: [] };
     });
   };
 }
 
-function askedOffset(
+function requestedOffset(
   { topics }: FetchRequest,
   topic: string,
   partition: number,
@@ -45,29 +47,29 @@ function askedOffset(
   // kafkajs shuffles the partitions of a fetch, so one topic can have several entries.
   for (const entry of topics) {
     if (entry.topic !== topic) continue;
-    const asked = entry.partitions.find((one) => one.partition === partition);
-    if (asked !== undefined) return BigInt(asked.fetchOffset);
+    const requested = entry.partitions.find((candidate) => candidate.partition === partition);
+    if (requested !== undefined) return BigInt(requested.fetchOffset);
   }
   return undefined;
 }
 
-type Read = NonNullable<ClusterHooks["read"]>;
+type ReadHook = NonNullable<ClusterHooks["read"]>;
 
-/** Takes the records out of the answer to a fetch, and lets the client decode the rest. */
-function withOwnReader(lookup: Lookup, read: Read): Lookup {
+/** Wraps a broker's request lookup, so that `read` decodes the records of `Fetch` responses. */
+function withRecordDecoder(lookup: Lookup, read: ReadHook): Lookup {
   return (apiKey, definition) => {
-    const make = lookup(apiKey, definition);
-    if (apiKey !== FETCH) return make;
+    const createProtocol = lookup(apiKey, definition);
+    if (apiKey !== FETCH_API_KEY) return createProtocol;
     return (request) => {
-      const protocol = make(request);
+      const protocol = createProtocol(request);
       const { response, request: { apiVersion } } = protocol;
-      const decode = async (answer: Buffer): Promise<FetchAnswer> => {
-        const split = splitFetch(apiVersion, answer);
+      const decode = async (bytes: Buffer): Promise<FetchAnswer> => {
+        const split = splitFetch(apiVersion, bytes);
         if (split === undefined || split.partitions.some(hasOldFormat)) {
-          return await response.decode(answer);
+          return await response.decode(bytes);
         }
         const decoded = await response.decode(split.rest);
-        carryRecords(request, decoded, split.partitions, read);
+        attachCarriers(request, decoded, split.partitions, read);
         return decoded;
       };
       return { ...protocol, response: { ...response, decode } };
@@ -75,37 +77,34 @@ function withOwnReader(lookup: Lookup, read: Read): Lookup {
   };
 }
 
-/** The client reads records from before Kafka 0.11 itself. The format of a batch is its byte 16. */
+/** Detects records from before Kafka 0.11, which kafkajs decodes. Byte 16 is the format version. */
 function hasOldFormat({ bytes }: RawRecords): boolean {
   return bytes.length > 16 && bytes.readInt8(16) < 2;
 }
 
-/**
- * The client keeps its positions and pauses by the messages that it sees, but the records were taken out of its
- * answer. So it gets one message for each partition, which stands at the last offset and carries all records that
- * were read.
- */
-function carryRecords(
+/** Adds the carriers to a decoded response. `rawPartitions` is in the response's order. */
+function attachCarriers(
   request: FetchRequest,
   { responses }: FetchAnswer,
-  raws: readonly RawRecords[],
-  read: Read,
+  rawPartitions: readonly RawRecords[],
+  read: ReadHook,
 ): void {
   let index = 0;
   for (const { topicName: topic, partitions } of responses) {
-    for (const answered of partitions) {
-      const raw = raws[index++]!;
-      const offset = askedOffset(request, topic, answered.partition);
+    for (const fetched of partitions) {
+      const raw = rawPartitions[index++]!;
+      const offset = requestedOffset(request, topic, fetched.partition);
       if (offset === undefined || (raw.bytes.length === 0 && !raw.corrupt)) continue;
-      const { records, next } = read({ topic, partition: answered.partition, offset }, raw);
-      answered.abortedTransactions = [];
-      if (next > offset) answered.messages = [{ offset: `${next - 1n}`, carried: records }];
+      const { records, next } = read({ topic, partition: fetched.partition, offset }, raw);
+      // `read` has already dropped the records of aborted transactions.
+      fetched.abortedTransactions = [];
+      if (next > offset) fetched.messages = [{ offset: `${next - 1n}`, carried: records }];
     }
   }
 }
 
-/** Returns what the hook `read` has read for a fetch of one partition; undefined when that is nothing. */
-export function carriedBy(answer: unknown): ReadRecords | undefined {
-  const [message] = (answer as FetchAnswer).responses[0]?.partitions[0]?.messages ?? [];
-  return message?.carried && { records: message.carried, next: BigInt(message.offset) + 1n };
+/** Unpacks the carrier in a single-partition fetch response. Returns undefined if it has none. */
+export function carriedBy(response: unknown): ReadRecords | undefined {
+  const [carrier] = (response as FetchAnswer).responses[0]?.partitions[0]?.messages ?? [];
+  return carrier?.carried && { records: carrier.carried, next: BigInt(carrier.offset) + 1n };
 }

@@ -1,5 +1,5 @@
 /**
- * Adds a hook around each SASL login of kafkajs.
+ * Wraps each SASL login of kafkajs, so that `../own_client.ts` can supply fresh credentials first.
  *
  * @module
  */
@@ -7,19 +7,21 @@
 type Provider = (socket: unknown) => { authenticate(): Promise<void> };
 
 /**
- * Runs each login through `logIn`. kafkajs has no hook for that. It stores the provider of its mechanism in the
- * option `sasl`, and that provider reads user and password from there.
+ * Runs each login through `logIn`. kafkajs has no hook for this. But at the first login it assigns
+ * its built-in provider to `sasl.authenticationProvider`, so an accessor can capture and wrap it.
+ * The provider reads the user and password from `sasl`.
  */
 export function aroundLogins(
   sasl: object,
   logIn: (authenticate: () => Promise<void>) => Promise<void>,
 ): void {
   let provider: Provider | undefined;
-  const around: Provider = (socket) => ({
+  const wrappedProvider: Provider = (socket) => ({
     authenticate: () => logIn(() => provider!(socket).authenticate()),
   });
   Object.defineProperty(sasl, "authenticationProvider", {
-    get: () => provider && around,
-    set: (given: Provider) => void (provider = given),
+    // Stays undefined until kafkajs assigns its provider, which it does only if none is set.
+    get: () => provider && wrappedProvider,
+    set: (builtIn: Provider) => void (provider = builtIn),
   });
 }

@@ -1,5 +1,6 @@
 /**
- * Lets kafkajs work on a topic of which some partitions have no leader.
+ * Patches kafkajs's metadata handling, mainly so that a topic stays usable while some of its
+ * partitions have no leader. `clusters.ts` applies the patches.
  *
  * @module
  */
@@ -17,13 +18,13 @@ import type { Broker, ClusterHooks, InnerCluster, Protocol } from "./shapes.ts";
 import { speaks, withNewerRequest, withProtocol } from "./requests.ts";
 
 /** LEADER_NOT_AVAILABLE, REPLICA_NOT_AVAILABLE, LISTENER_NOT_FOUND. */
-const ABOUT_A_LEADER: ReadonlySet<number> = new Set([5, 9, 72]);
-/** Age at which a partition without a leader is asked for again, in milliseconds. */
+const LEADER_ERROR_CODES: ReadonlySet<number> = new Set([5, 9, 72]);
+/** How long metadata is cached if it has a partition without a leader. */
 const LEADERLESS_MAX_AGE_MS = 2_000;
 
 /**
- * The client would not see a new leader until its metadata expires. So metadata with a partition that has no leader
- * expires early. Each refresh is also reported to the hook `refreshed`.
+ * Expires metadata early if a partition has no leader, because kafkajs would not see a new leader
+ * until the cache expires. Also reports each refresh to the `refreshed` hook.
  */
 export function refreshLeaderlessSooner({ brokerPool }: InnerCluster, hooks: ClusterHooks): void {
   const refresh = brokerPool.refreshMetadata.bind(brokerPool);
@@ -32,57 +33,59 @@ export function refreshLeaderlessSooner({ brokerPool }: InnerCluster, hooks: Clu
     const metadata = brokerPool.metadata?.topicMetadata ?? [];
     const hasLeaderless = metadata.some((topic) => leaderlessOf(topic).length > 0);
     if (hasLeaderless && brokerPool.metadataExpireAt !== null) {
-      const sooner = (brokerPool.metadataMaxAge ?? 0) - LEADERLESS_MAX_AGE_MS;
-      brokerPool.metadataExpireAt -= Math.max(0, sooner);
+      const shortenByMs = (brokerPool.metadataMaxAge ?? 0) - LEADERLESS_MAX_AGE_MS;
+      brokerPool.metadataExpireAt -= Math.max(0, shortenByMs);
     }
     hooks.refreshed?.(metadata);
   };
 }
 
-/** When one partition has no leader, the client fails to list the offsets of all. So such partitions are left out. */
+/** Omits leaderless partitions from offset queries, which kafkajs would fail entirely. */
 export function skipLeaderless(cluster: KafkajsCluster): void {
-  const find = cluster.findLeaderForPartitions.bind(cluster);
+  const findLeaders = cluster.findLeaderForPartitions.bind(cluster);
   cluster.findLeaderForPartitions = (topic, partitions) => {
-    const { [`${LEADERLESS}`]: _, ...led } = find(topic, partitions);
-    return led;
+    // The result maps node ids to partitions. Drop the entry for "no leader".
+    const { [`${LEADERLESS}`]: _, ...partitionsByLeader } = findLeaders(topic, partitions);
+    return partitionsByLeader;
   };
-  const offsets = cluster.fetchTopicsOffset.bind(cluster);
+  const fetchOffsets = cluster.fetchTopicsOffset.bind(cluster);
   cluster.fetchTopicsOffset = async (topics) => {
-    const found = await offsets(topics);
-    // A topic that is led nowhere is not in the answer, which the client does not expect.
-    const absent = topics.filter(({ topic }) => !found.some((one) => one.topic === topic));
-    return [...found, ...absent.map(({ topic }) => ({ topic, partitions: [] }))];
+    const offsets = await fetchOffsets(topics);
+    // A topic with no leader at all is now missing from the result, which kafkajs does not expect.
+    const absent = topics.filter(({ topic }) => !offsets.some((entry) => entry.topic === topic));
+    return [...offsets, ...absent.map(({ topic }) => ({ topic, partitions: [] }))];
   };
 }
 
 /**
- * Without topics, the client asks for the metadata of all, and it fails for any partition without a leader. So its
- * request and the answer are corrected. For the ids of topics, a newer request is sent if the node speaks it.
+ * Patches a broker's `Metadata` requests. Given no topics, kafkajs requests all of them, and it
+ * rejects a response in which any partition has no leader; both are corrected. With `topicIds`, a
+ * newer request version that returns topic ids is sent if the node supports it.
  */
 export function patchMetadata(broker: Broker, { allTopics, topicIds }: ClusterHooks): void {
   const { metadata } = broker;
   broker.metadata = (topics = []) => {
-    const asksForNone = topics.length === 0 && !allTopics;
+    const wantsNoTopics = topics.length === 0 && !allTopics;
     const newer = topicIds && topics.length > 0 ? metadataWithIds(topics) : undefined;
-    const change = (one: Protocol): Protocol =>
-      tolerantOfLeaderless(
-        newer && speaks(broker, newer) ? withNewerRequest(one, newer) : one,
-        asksForNone,
+    const patchProtocol = (protocol: Protocol): Protocol =>
+      ignoreLeaderErrors(
+        newer && speaks(broker, newer) ? withNewerRequest(protocol, newer) : protocol,
+        wantsNoTopics,
       );
-    return metadata.call(withProtocol(broker, change), topics);
+    return metadata.call(withProtocol(broker, patchProtocol), topics);
   };
 }
 
-/** Hides the errors about leaders in an answer with metadata, so that the client accepts the rest. */
-function tolerantOfLeaderless({ request, response }: Protocol, asksForNone: boolean): Protocol {
+/** Clears the leader errors in a `Metadata` response, so that kafkajs accepts the rest. */
+function ignoreLeaderErrors({ request, response }: Protocol, wantsNoTopics: boolean): Protocol {
   const encode = async (): Promise<{ readonly buffer: Buffer }> => {
     const encoded = await request.encode();
-    // The list is first. No list at all asks for every topic of the cluster, an empty one for none.
-    if (asksForNone) encoded.buffer.writeInt32BE(0, 0);
+    // The request starts with the topic count. A null list means every topic, and 0 means none.
+    if (wantsNoTopics) encoded.buffer.writeInt32BE(0, 0);
     return encoded;
   };
   const withoutError = (partition: PartitionMetadata): PartitionMetadata =>
-    ABOUT_A_LEADER.has(partition.partitionErrorCode)
+    LEADER_ERROR_CODES.has(partition.partitionErrorCode)
       ? { ...partition, partitionErrorCode: 0 }
       : partition;
   const parse = (data: Metadata): Promise<Metadata> =>

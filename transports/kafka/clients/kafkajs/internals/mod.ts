@@ -1,22 +1,22 @@
 /**
- * Every use of a member of kafkajs that its makers do not document. The patches are made on the clusters that this
- * transport creates, so the user's `Kafka` is not changed. A client that lacks these members is used as it is, with
- * a warning (`hasInternals`).
+ * Contains every use of kafkajs's undocumented members. The patches apply only to the clusters that
+ * this transport creates, so the user's `Kafka` is not modified. A client that does not have these
+ * members (see `hasInternals`) is used unpatched, with a warning.
  *
- * Each entry says what kafkajs 2.2.4 does by itself, and which file changes that:
+ * Each file corrects some behaviour of kafkajs 2.2.4:
  *
- * - `clusters.ts`: it hides that access to a group was refused. Its consumers share one map of offsets, and clear
- *   each other's. This file also applies the next five, as far as the `ClusterHooks` of `shapes.ts` ask for them.
- * - `metadata.ts`: one partition without a leader fails the metadata and the offsets of its whole topic, and such
- *   metadata is kept for as long as any other. It asks for all topics when it needs none.
- * - `timers.ts`: it runs timers all the time on an idle connection.
- * - `fetches.ts`: it checks no checksum of a record, and starts at the beginning after a fetch outside the log.
- * - `requests.ts`: it does not say which messages of a failed write may be stored, and cannot describe a group of
- *   the newer protocol.
- * - `commits.ts`: it commits with a version of the request that has no retention time.
- * - `coordinator.ts`: it looks for the coordinator of a group only in a join.
- * - `closing.ts`: it goes on retrying, connecting and fetching after a close.
- * - `logins.ts`: it has no hook around a login.
+ * - `clusters.ts`: kafkajs hides that access to a group was denied, and its consumers clear each
+ *   other's offsets in a shared map. Also applies the next five files, as `ClusterHooks` requires.
+ * - `metadata.ts`: one leaderless partition fails metadata and offset queries for its whole topic,
+ *   and such metadata is cached as long as any other. A request for no topics returns all of them.
+ * - `timers.ts`: timers fire constantly on an idle connection.
+ * - `fetches.ts`: checksums are not verified, and an out-of-range fetch restarts at the beginning.
+ * - `requests.ts`: a failed write does not report which messages may have been stored, and groups
+ *   that use the newer protocol (KIP-848) cannot be described.
+ * - `commits.ts`: commits use a request version that has no retention time.
+ * - `coordinator.ts`: a group's coordinator is looked up only during a join.
+ * - `closing.ts`: retries, connection attempts and fetches continue after a close.
+ * - `logins.ts`: there is no hook around a login.
  *
  * @module
  */

@@ -1,5 +1,6 @@
 /**
- * Changes how single requests are encoded or parsed, to learn what kafkajs does not report.
+ * Intercepts the encoding and parsing of single kafkajs requests, to learn what kafkajs does not
+ * report. A `Protocol` is kafkajs's request encoder and response decoder for one call.
  *
  * @module
  */
@@ -12,34 +13,35 @@ import type { KafkajsCluster, Metadata } from "../cluster.ts";
 import { describeConsumerGroup, type NewerRequest } from "../newer_requests.ts";
 import type { Broker, FetchAnswer, Lookup, ProduceAnswer, Protocol } from "./shapes.ts";
 
-/** Returns a view of a broker for one call, whose request is encoded and parsed in another way. */
-export function withProtocol(broker: Broker, change: (protocol: Protocol) => Protocol): Broker {
+/** Returns a view of `broker` for one call, whose `Protocol` is passed through `transform`. */
+export function withProtocol(broker: Broker, transform: (protocol: Protocol) => Protocol): Broker {
   const value: Lookup = (apiKey, definition) => (options) =>
-    change(broker.lookupRequest(apiKey, definition)(options));
+    transform(broker.lookupRequest(apiKey, definition)(options));
   return Object.create(broker, { lookupRequest: { value } });
 }
 
 /**
- * Of a failed write, the client reports only the last try, and only the first partition with an error. So the whole
- * answer to each try is read here, and a message counts as possibly stored unless its partition was refused.
+ * Calls `mayBeStored` for each message of a failed write, unless the node refused its partition.
+ * kafkajs reports only the last attempt and its first failed partition, so this patch captures the
+ * whole response to every attempt. It expects one topic per write.
  */
 export function watchWrites(broker: Broker, mayBeStored: (message: KafkajsMessage) => void): void {
   const { produce } = broker;
   broker.produce = async (request) => {
-    let answer: ProduceAnswer | undefined;
-    const noting = (protocol: Protocol): Protocol => {
+    let response: ProduceAnswer | undefined;
+    const captureResponse = (protocol: Protocol): Protocol => {
       const parse = (data: Metadata): Promise<Metadata> => {
-        answer = data as unknown as ProduceAnswer;
+        response = data as unknown as ProduceAnswer;
         return protocol.response.parse(data);
       };
       return { ...protocol, response: { ...protocol.response, parse } };
     };
     try {
-      return await produce.call(withProtocol(broker, noting), request);
+      return await produce.call(withProtocol(broker, captureResponse), request);
     } catch (error) {
-      const answered = answer?.topics[0]?.partitions ?? [];
+      const results = response?.topics[0]?.partitions ?? [];
       for (const { partition, messages } of request.topicData[0]?.partitions ?? []) {
-        const code = answered.find((one) => one.partition === partition)?.errorCode;
+        const code = results.find((result) => result.partition === partition)?.errorCode;
         if (!isRefusedCode(code)) messages.forEach((message) => mayBeStored(message));
       }
       throw error;
@@ -47,31 +49,32 @@ export function watchWrites(broker: Broker, mayBeStored: (message: KafkajsMessag
   };
 }
 
+/** Returns true if the node is known to support this version of a request. */
 export function speaks(
   { versions }: Broker,
   { apiKey, apiVersion }: Pick<NewerRequest<unknown>, "apiKey" | "apiVersion">,
 ): boolean {
-  const known = versions?.[apiKey];
-  return known !== undefined && known.minVersion <= apiVersion && apiVersion <= known.maxVersion;
+  const range = versions?.[apiKey];
+  return range !== undefined && range.minVersion <= apiVersion && apiVersion <= range.maxVersion;
 }
 
-/** Sends a newer request in the place of one of the client, which still looks for errors in the answer. */
+/** Substitutes a newer request for kafkajs's own. kafkajs still checks the response for errors. */
 export function withNewerRequest(
   { request, response }: Protocol,
   newer: NewerRequest<unknown>,
 ): Protocol {
   const { body, decode, ...api } = newer;
   type Encoder = new () => { writeBuffer(bytes: Buffer): { readonly buffer: Buffer } };
-  // The client accepts only an instance of its own class.
+  // kafkajs accepts only its own `Encoder` class, so take that from the original encoded request.
   const encode = async (): Promise<{ readonly buffer: Buffer }> =>
     new ((await request.encode()).constructor as Encoder)().writeBuffer(body);
   return {
     request: { ...request, ...api, encode },
-    response: { ...response, decode: (answer) => Promise.resolve(decode(answer) as FetchAnswer) },
+    response: { ...response, decode: (bytes) => Promise.resolve(decode(bytes) as FetchAnswer) },
   };
 }
 
-/** Returns the members of a group of the protocol of KIP-848; none for any other group. */
+/** Returns the members of a group that uses the KIP-848 protocol, or `[]` for any other group. */
 export async function newProtocolMembers(
   cluster: KafkajsCluster,
   groupId: string,
@@ -80,9 +83,9 @@ export async function newProtocolMembers(
   const newer = describeConsumerGroup(groupId);
   if (!speaks(broker, newer)) return [];
   try {
-    const view = withProtocol(broker, (one) => withNewerRequest(one, newer));
-    const answer = await view.describeGroups({ groupIds: [groupId] });
-    return (answer as ReturnType<typeof newer.decode>).groups[0]?.members ?? [];
+    const view = withProtocol(broker, (protocol) => withNewerRequest(protocol, newer));
+    const response = await view.describeGroups({ groupIds: [groupId] });
+    return (response as ReturnType<typeof newer.decode>).groups[0]?.members ?? [];
   } catch (error) {
     if (NO_SUCH_GROUP.has((error as { code?: number }).code)) return [];
     throw error;

@@ -1,5 +1,5 @@
 /**
- * The undocumented members of kafkajs that the patches use, and the hooks that they call.
+ * Types for the undocumented kafkajs members that the patches use, and for the patches' hooks.
  *
  * @module
  */
@@ -11,6 +11,7 @@ import type { KafkajsMessage } from "../types.ts";
 import type { RawRecords } from "../../../records/batches.ts";
 import type { KafkajsBroker, KafkajsCluster, Metadata, TopicMetadata } from "../cluster.ts";
 
+/** The codec of one call. `decode` turns bytes into data, and `parse` throws the errors in it. */
 export interface Protocol {
   readonly request: { readonly apiVersion: number; encode(): Promise<{ readonly buffer: Buffer }> };
   readonly response: {
@@ -32,6 +33,7 @@ export interface FetchAnswer {
     readonly partitions: readonly {
       readonly partition: number;
       abortedTransactions: unknown;
+      /** `carried` holds the real records behind a fake message. See `fetches.ts`. */
       messages: { readonly offset: string; readonly carried?: readonly IncomingRecord[] }[];
     }[];
   }[];
@@ -52,7 +54,7 @@ export interface ProduceAnswer {
   }[];
 }
 
-/** The requests of one connection. */
+/** The requests of one connection: `pending` ones are not sent yet, and `inflight` ones are. */
 export interface RequestQueue {
   readonly pending: readonly unknown[];
   readonly inflight: ReadonlyMap<
@@ -62,23 +64,24 @@ export interface RequestQueue {
   readonly requestTimeout: number;
   readonly enforceRequestTimeout: boolean;
   isConnected(): boolean;
-  /** Clears its timers. */
+  /** Clears the queue's timers. */
   destroy(): void;
   scheduleCheckPendingRequests?(): void;
   scheduleRequestTimeoutCheck(): void;
 }
 
+/** Picks a version of a request, and returns a factory for its {@linkcode Protocol}. */
 export type Lookup = (apiKey: number, definition: unknown) => (request: FetchRequest) => Protocol;
 
 export interface Broker extends KafkajsBroker {
   lookupRequest: Lookup;
-  /** The versions of each request that the node speaks. */
+  /** The request versions that the node supports, by API key. */
   readonly versions?: Readonly<Record<number, { minVersion: number; maxVersion: number }>> | null;
   describeGroups(request: { groupIds: string[] }): Promise<unknown>;
   joinGroup(request: unknown): Promise<unknown>;
   offsetCommit(request: object): Promise<unknown>;
   produce(request: ProduceRequest): Promise<unknown>;
-  /** Each connect waits for it with a timer. A release ends one wait. */
+  /** Each `connect` waits for this lock, with a timer. A release lets one waiter proceed. */
   readonly lock?: { release(): unknown };
   readonly connectionPool?: { readonly pool?: readonly Connection[] };
 }
@@ -89,7 +92,7 @@ export interface Connection {
   connect: unknown;
 }
 
-/** Work that the client tries again; `bail` ends that. */
+/** One attempt of an operation that kafkajs retries. Calling `bail` stops the retries. */
 export type Retried<T> = (
   bail: (error?: Error) => void,
   count: number,
@@ -100,7 +103,7 @@ export type Retrier = <T>(work: Retried<T>) => Promise<T>;
 
 /** A cluster with its undocumented members. */
 export interface InnerCluster extends KafkajsCluster {
-  /** All clusters of a `Kafka` share this map. */
+  /** By default, all clusters of a `Kafka` share this map. */
   committedOffsetsByGroup: Map<string, unknown>;
   retry?: Record<string, unknown>;
   retrier: Retrier;
@@ -108,7 +111,7 @@ export interface InnerCluster extends KafkajsCluster {
     retrier: Retrier;
     createBroker(options: unknown): Broker;
     refreshMetadata(topics: readonly string[]): Promise<unknown>;
-    /** Asks one node after the other; null when all have failed. */
+    /** Tries a request on each node until it succeeds. Returns null if it failed on all. */
     withBroker?(ask: (node: unknown) => Promise<unknown>): Promise<unknown>;
     readonly brokers: Readonly<Record<string, Broker>>;
     readonly seedBroker?: Broker;
@@ -118,28 +121,28 @@ export interface InnerCluster extends KafkajsCluster {
   };
 }
 
-/** Hooks on every cluster that a `Kafka` makes. */
+/** Options and callbacks for the clusters that a patched `Kafka` creates. */
 export interface ClusterHooks {
-  /** True lets a question without topics ask for every topic, instead of for none. */
+  /** If true, a metadata request without topics returns every topic, instead of none. */
   readonly allTopics?: boolean;
-  /** True when offsets of partitions without a leader are left out instead of failing. */
+  /** If true, offset queries omit partitions that have no leader, instead of failing. */
   readonly skipLeaderless?: boolean;
-  /** The metadata of topics has arrived. */
+  /** Called after each metadata refresh. */
   refreshed?(topics: readonly TopicMetadata[]): void;
-  /** Reads the fetched batches of a partition in the place of the client. */
+  /** Decodes a partition's fetched batches, in place of kafkajs. */
   read?(from: PartitionOffset, raw: RawRecords): ReadRecords;
-  /** True when the metadata is to have the ids of its topics, where the broker has them. */
+  /** If true, metadata includes topic ids, provided that the broker has them. */
   readonly topicIds?: boolean;
-  /** Deals with a fetch outside the log in the place of the client, which would start at the beginning. */
+  /** Handles a fetch offset outside the log. kafkajs would restart at the log's beginning. */
   outOfRange?(place: PartitionOffset): Promise<void>;
-  /** Sees each message of a failed write to one topic, unless the node has refused its partition. */
+  /** Called for each message of a failed single-topic write, unless its partition was refused. */
   mayBeStored?(message: KafkajsMessage): void;
-  /** The retention time of every commit. */
+  /** The retention time to send with every commit. */
   readonly offsetRetentionMs?: number | undefined;
-  /** A socket has connected. */
+  /** Called when a socket has connected. */
   connected?(socket: Socket): void;
-  /** A request on a socket has timed out. */
+  /** Called when a request on a socket has timed out. `sentAtMs` is a Unix time. */
   timedOut?(socket: Socket, sentAtMs: number): void;
-  /** It was made. */
+  /** Called with each new cluster, after it has been patched. */
   made?(cluster: InnerCluster): void;
 }

@@ -1,5 +1,10 @@
 /**
- * Replaces the timers of a connection, so that an idle one uses no CPU time.
+ * Replaces two timers of a kafkajs connection, so that an idle connection uses no CPU time:
+ *
+ * - After its first response, kafkajs checks for unsent requests with a timer that keeps rearming
+ *   itself with a negative delay. It fires a thousand times a second, and causes a runtime warning.
+ *   Here it is set only while there are unsent requests.
+ * - kafkajs polls for request timeouts ten times a second. `checkTimeouts` sleeps instead.
  *
  * @module
  */
@@ -7,11 +12,7 @@
 import { systemClock } from "@bq/core/transport";
 import type { ClusterHooks, Connection, RequestQueue } from "./shapes.ts";
 
-/**
- * After its first answer, a connection sets a timer with a negative delay, and that one sets the next: a thousand a
- * second, and a warning of the platform. It also looks for timeouts ten times a second. So the first timer is set
- * only while requests are pending, and `checkTimeouts` takes the place of the second.
- */
+/** Patches a connection's timers, and makes it call the `connected` and `timedOut` hooks. */
 export function replaceTimers(connection: Connection, hooks: ClusterHooks): void {
   const queue = connection.requestQueue;
   const schedule = queue?.scheduleCheckPendingRequests;
@@ -20,42 +21,42 @@ export function replaceTimers(connection: Connection, hooks: ClusterHooks): void
     if (queue.pending.length > 0) schedule.call(queue);
   };
   const destroy = queue.destroy.bind(queue);
-  let checking: AbortController | undefined;
+  let timeoutLoop: AbortController | undefined;
   queue.destroy = () => {
-    checking?.abort();
+    timeoutLoop?.abort();
     destroy();
   };
   queue.scheduleRequestTimeoutCheck = () => {
     if (!queue.enforceRequestTimeout) return;
     queue.destroy();
-    checking = new AbortController();
-    // The client calls this once for each socket, when it has connected.
+    timeoutLoop = new AbortController();
+    // kafkajs calls this method once per socket, when the socket has connected.
     const socket = connection.socket!;
     hooks.connected?.(socket);
-    void checkTimeouts(queue, checking.signal, (sentAtMs) => hooks.timedOut?.(socket, sentAtMs));
+    void checkTimeouts(queue, timeoutLoop.signal, (sentAtMs) => hooks.timedOut?.(socket, sentAtMs));
   };
 }
 
 /**
- * Ends the requests that have timed out, and sleeps until the next deadline. A request that is sent meanwhile has at
- * least the timeout of the connection, so no sleep is longer than that.
+ * Fails the requests that have timed out, then sleeps until the next deadline. No sleep exceeds the
+ * connection's timeout, because a request that is sent meanwhile has at least that timeout.
  */
 async function checkTimeouts(
   queue: RequestQueue,
-  over: AbortSignal,
-  timedOut: (sentAtMs: number) => unknown,
+  stopped: AbortSignal,
+  onTimeout: (sentAtMs: number) => unknown,
 ): Promise<void> {
-  while (!over.aborted) {
+  while (!stopped.aborted) {
     let waitMs = queue.requestTimeout;
     for (const request of queue.inflight.values()) {
-      const leftMs = request.sentAt + request.requestTimeout - systemClock.now();
-      if (leftMs > 0) waitMs = Math.min(waitMs, leftMs);
+      const remainingMs = request.sentAt + request.requestTimeout - systemClock.now();
+      if (remainingMs > 0) waitMs = Math.min(waitMs, remainingMs);
       else {
-        timedOut(request.sentAt);
+        onTimeout(request.sentAt);
         request.timeoutRequest();
       }
     }
     if (!queue.isConnected() && queue.inflight.size === 0) return;
-    await systemClock.sleep(waitMs, over);
+    await systemClock.sleep(waitMs, stopped);
   }
 }

@@ -1,6 +1,7 @@
 /**
- * The documented part of rhea that the transport uses. The types are structural, so that a user can give a
- * ready connection.
+ * Types for the documented parts of rhea, the AMQP 1.0 client, that the transport uses. They are
+ * structural, so that users can pass their own connection. `internals.ts` has the undocumented
+ * parts.
  *
  * @module
  */
@@ -13,13 +14,16 @@ import type { AmqpError } from "./errors.ts";
  * on the connection, and reopens them after rhea reconnects.
  */
 export interface AmqpConnection {
-  /** The container that made it and that encodes its messages. */
+  /** The rhea container that created the connection, and that encodes its messages. */
   readonly container: object;
-  /** Makes a session, not yet begun. */
+  /** Creates a session, but does not begin it. */
   create_session(bufferSize?: { incoming?: number; outgoing?: number }): object;
-  /** Returns true when both sides have opened it and neither has closed it. */
+  /** Returns true if both sides have opened the connection and neither has closed it. */
   is_open(): boolean;
-  /** Adds a listener for `connection_open`, `connection_close`, `connection_error` or `disconnected`. */
+  /**
+   * Adds a listener for `connection_open`, `connection_close`, `connection_error` or
+   * `disconnected`.
+   */
   on(event: string, listener: (context: AmqpConnectionEvent) => void): unknown;
   /** Removes a listener. */
   removeListener(event: string, listener: (context: AmqpConnectionEvent) => void): unknown;
@@ -33,10 +37,10 @@ export interface AmqpConnectionEvent {
   readonly reconnecting?: boolean;
 }
 
-/** A value of a map section, as rhea gives and takes it. */
+/** A message section that is a map, such as the annotations, as rhea represents it. */
 export type AmqpMap = { readonly [name: string]: unknown };
 
-/** A message, its sections as flat as rhea has them. */
+/** An AMQP message, which rhea represents with the fields of all its sections in one object. */
 export interface AmqpMessage {
   readonly body?: unknown;
   readonly durable?: boolean;
@@ -56,16 +60,16 @@ export interface AmqpMessage {
   readonly reply_to_group_id?: string;
   readonly message_annotations?: AmqpMap;
   readonly application_properties?: AmqpMap;
-  /** Its body is all of its bytes, which the client could not decode. */
+  /** Set by `wire/decode.ts` if the message cannot be decoded. `body` then has all its bytes. */
   readonly undecodable?: boolean;
 }
 
-/** A message to send, or its bytes. */
+/** A message to send, either as an object or already encoded. */
 export type AmqpOutgoing = AmqpMessage | Uint8Array;
 
-/** A message on its way, in either direction. */
+/** The handle for one sent or received message. Its methods settle a received message. */
 export interface AmqpDelivery {
-  /** Its number on its session. */
+  /** The delivery's sequence number within its session. */
   readonly id: number;
   /** The broker's outcome for a message that was sent. */
   readonly remote_state?: { readonly error?: AmqpError };
@@ -75,58 +79,59 @@ export interface AmqpDelivery {
   modified(how: { delivery_failed: boolean; undeliverable_here: boolean }): void;
 }
 
-/** The event that a listener gets. */
+/** The argument that rhea passes to every event listener. */
 export interface AmqpContext extends AmqpConnectionEvent {
-  /** Decoded; the bytes of one in another format than 0. */
+  /** The decoded message, or its raw bytes if its format is not 0, the standard format. */
   readonly message?: AmqpMessage;
-  /** The format of one that is not decoded. */
+  /** The message format, if rhea has not decoded the message. */
   readonly format?: number;
   readonly delivery?: AmqpDelivery;
 }
 
-interface Listened {
+interface Listenable {
   on(event: string, listener: (context: AmqpContext) => void): unknown;
 }
 
-interface AmqpLink extends Listened {
+interface AmqpLink extends Listenable {
   readonly error?: AmqpError;
   close(): void;
 }
 
-/** A link that sends. */
+/** A sending link. */
 export interface AmqpSender extends AmqpLink {
   readonly target?: { readonly address?: string } | null;
-  /** Largest message that the broker takes, in bytes; without a limit it is absent, 0, or 8 raw bytes. */
+  /** The broker's size limit, in bytes. If there is no limit, it is absent, 0, or 8 raw bytes. */
   readonly max_message_size?: unknown;
-  /** With a format, rhea sends bytes unchanged. 0 is the format of a message. */
+  /** If `format` is given, rhea sends the bytes unchanged. 0 is the standard message format. */
   send(message: AmqpOutgoing, tag?: undefined, format?: 0): AmqpDelivery;
 }
 
-/** A link that receives. */
+/** A receiving link. The broker sends one message for each unit of _credit_ that it is given. */
 export interface AmqpReceiver extends AmqpLink {
   readonly source?: { readonly address?: string; readonly distribution_mode?: unknown } | null;
-  /** True when the next flow asks the broker to use up the credit at once. */
+  /** If true, the next flow frame asks the broker to use up the credit immediately. */
   drain: boolean;
   add_credit(credit: number): void;
   drain_credit(): void;
 }
 
-/** Source or target of a link. */
+/** The source or the target of a link. */
 export interface Terminus {
   readonly address?: string;
   readonly capabilities?: readonly string[];
+  /** `copy` browses: the broker sends copies, and keeps the messages. */
   readonly distribution_mode?: "copy";
-  /** Symbols of what may become of a message. */
+  /** The outcomes with which a message may be settled, such as `amqp:accepted:list`. */
   readonly outcomes?: readonly string[];
   readonly dynamic?: boolean;
 }
 
-/** A session. */
-export interface AmqpSession extends Listened {
+/** An AMQP session, which groups links within a connection. */
+export interface AmqpSession extends Listenable {
   readonly error?: AmqpError;
   begin(): void;
   close(): void;
-  /** Forgets it at once, so that a reconnect does not open it again. */
+  /** Makes rhea forget the session immediately, so that a reconnect does not reopen it. */
   remove(): void;
   attach_sender(options: { source?: Terminus; target: Terminus }): AmqpSender;
   attach_receiver(options: {
@@ -136,7 +141,7 @@ export interface AmqpSession extends Listened {
   }): AmqpReceiver;
 }
 
-/** The members of rhea's connection beyond those that a ready one needs. */
+/** A rhea connection, including the members that the public `AmqpConnection` does not require. */
 export interface RheaConnection extends AmqpConnection {
   readonly offered_capabilities?: string | readonly string[] | null;
   readonly properties?: AmqpMap | null;
@@ -147,12 +152,12 @@ export interface RheaConnection extends AmqpConnection {
   close(): void;
 }
 
-/** The encoder and decoder of a client's container. */
+/** The encoder and decoder of a rhea container. */
 export interface Codec {
   readonly message: {
     decode(bytes: Uint8Array): AmqpMessage;
     encode(message: AmqpMessage): Uint8Array;
-    /** Bytes as a body; without it the client would take them for a value. */
+    /** Wraps bytes as a data section. Otherwise rhea would send them as a value section. */
     data_section(bytes: Uint8Array): unknown;
   };
   readonly types: {
@@ -166,7 +171,7 @@ interface Reader {
   read(): Typed;
 }
 
-/** A value with its type; the client writes it back as that. */
+/** A value together with its AMQP type, so that rhea encodes it as the same type again. */
 export interface Typed {
   readonly value: unknown;
   readonly descriptor?: { readonly value: unknown };

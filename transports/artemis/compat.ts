@@ -13,7 +13,7 @@ import type { AmqpConnection } from "./client.ts";
  * @deprecated Use `ArtemisClientOptions`.
  */
 export interface TlsOptions {
-  /** One option. */
+  /** Any option of `tls.connect`, by name. */
   readonly [option: string]: unknown;
 }
 
@@ -24,25 +24,25 @@ export interface TlsOptions {
  */
 export interface DeprecatedOptions {
   /**
-   * A ready connection of rhea.
+   * An existing rhea connection.
    *
    * @deprecated Use `client`.
    */
   readonly connection?: AmqpConnection;
   /**
-   * User, instead of the URL's.
+   * Overrides the user name in the URL.
    *
    * @deprecated Use `credentials`, or put the user in the URL.
    */
   readonly username?: string;
   /**
-   * Password, instead of the URL's.
+   * Overrides the password in the URL.
    *
    * @deprecated Use `credentials`.
    */
   readonly password?: string;
   /**
-   * Options of TLS, for an `artemis+ssl://` URL.
+   * TLS options, for an `artemis+ssl://` URL.
    *
    * @deprecated Use `clientOptions`.
    */
@@ -55,17 +55,17 @@ export interface DeprecatedOptions {
   readonly containerId?: string;
 }
 
-/** Returns the options in their current spelling. */
+/** Replaces each deprecated option with its current equivalent. */
 export function currentOptions<Options extends DeprecatedOptions>(options: Options): Options {
   return respellOptions(options, {
     connection: (_, client) => ({ client }),
     username(name, value) {
       text(name, value);
-      return partOfLogin(options, name);
+      return checkLoginPart(options, name);
     },
     password(name, value) {
-      if (typeof value === "string") return partOfLogin(options, name);
-      // The value is not shown.
+      if (typeof value === "string") return checkLoginPart(options, name);
+      // `refuseOption` would quote the value, which is a secret.
       throw new BabelQueueError(
         "invalid_option",
         `Cannot use option '${name}': it must be a string`,
@@ -82,21 +82,25 @@ export function currentOptions<Options extends DeprecatedOptions>(options: Optio
   });
 }
 
-/** No current option stands for half a login: {@linkcode loginOver} applies it. */
-function partOfLogin(options: object, name: string): object {
-  const other = ["credentials", "client", "connection"]
+/**
+ * Throws if the deprecated `username` or `password` is combined with another source of the login.
+ * Returns no replacement, because no current option sets only half of a login.
+ * {@linkcode mergeDeprecatedLogin} applies the value instead.
+ */
+function checkLoginPart(options: object, name: string): object {
+  const conflict = ["credentials", "client", "connection"]
     .find((other) => Reflect.get(options, other) !== undefined);
-  if (other === undefined) return {};
+  if (conflict === undefined) return {};
   throw new BabelQueueError(
     "invalid_option",
-    `Cannot use the options '${name}' and '${other}' together: both set the login`,
+    `Cannot use the options '${name}' and '${conflict}' together: both set the login`,
   );
 }
 
-/** Returns the login of the URL, in which each deprecated option replaces its own half. */
-export function loginOver(
-  inUrl: { readonly username?: string | undefined; readonly password?: string | undefined },
-  { username = inUrl.username, password = inUrl.password }: DeprecatedOptions,
+/** Returns the URL's login, with the deprecated `username` and `password` overriding its parts. */
+export function mergeDeprecatedLogin(
+  urlLogin: { readonly username?: string | undefined; readonly password?: string | undefined },
+  { username = urlLogin.username, password = urlLogin.password }: DeprecatedOptions,
 ): { readonly username: string | undefined; readonly password: string | undefined } {
   return { username, password };
 }

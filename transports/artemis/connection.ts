@@ -1,5 +1,13 @@
 /**
- * An Artemis connection: one that the transport dials and keeps up, or a ready one that the user gave.
+ * Manages the one AMQP connection that the transport's publishers and receivers share. It is
+ * obtained in one of two ways:
+ *
+ * - `open` _dials_ it: connects, logs in and exchanges AMQP open frames. If the connection is lost,
+ *   it is dialled again with backoff.
+ * - `adopt` uses the user's own rhea connection, which the transport never reconnects or closes.
+ *
+ * A _refusal_ is the broker's rejection of a login or a link. A broker that is starting up refuses
+ * valid requests too, so a refusal is fatal only once it has persisted for `REFUSAL_TIMEOUT_MS`.
  *
  * @module
  */
@@ -30,59 +38,60 @@ import { closeGracefully, type OpenConnection } from "./connecting/dial.ts";
 import {
   connectionError,
   isRefusal,
-  ofReconnect,
   REFUSAL_TIMEOUT_MS,
-  retryable,
+  toReconnectError,
+  toRetryable,
 } from "./errors.ts";
 import { assertSupported } from "./internals.ts";
 
-/** Longest backoff between two dials, in milliseconds. */
+/** Maximum backoff between two dials. */
 const MAX_RECONNECT_DELAY_MS = 5_000;
-/** Timeout of one dial, the answer to the AMQP open included, in milliseconds. */
+/** Timeout for one dial, including the wait for the broker's AMQP open frame. */
 const DIAL_TIMEOUT_MS = 10_000;
-/** The connection itself, among what a broker can refuse. */
-const LOGIN = "login";
+/** The key under which `Refusals` tracks logins. A link's key is the description of its action. */
+const LOGIN_ACTION = "login";
 
-/** The condition with which a broker closes that stops, or whose operator ends the connection. */
-const FORCED = "amqp:connection:forced";
+/** The error condition that a broker sends when it stops, or an operator closes the connection. */
+const FORCED_CLOSE = "amqp:connection:forced";
 
-/** Dials the connections of a transport that was given none. */
+/** Creates connections, unless the user has supplied one. */
 export interface Dialler {
-  /** Connects, logs in and opens; a failure is a {@linkcode ConnectionError}. */
+  /** Dials once, or rejects with a {@linkcode ConnectionError}. Calls `lost` on a later loss. */
   dial(signal: AbortSignal, lost: (cause: Error) => void): Promise<OpenConnection>;
-  /** The error of a dial that is over before the broker answers. */
+  /** Returns the error for a dial that timed out or was aborted before the broker answered. */
   unanswered(): ConnectionError;
-  /** True when each dial asks for credentials, so that the next one may not be refused. */
+  /** True if each dial fetches credentials, so that the dial after a refusal may succeed. */
   readonly asksCredentials?: boolean;
 }
 
-/** Hears that the connection is up or lost. */
+/** Is notified when the connection comes up or goes down. */
 export interface Watcher {
   up?(): void;
   down(error: ConnectionError): void;
 }
 
-/** Deliveries that a session can hold from its oldest unsettled one on, in either direction. */
+/** How many deliveries a session can buffer per direction, from its oldest unsettled delivery. */
 export const SESSION_BUFFER = 8_192;
 
-/** One connection, with its sessions and the reason of its loss. */
+/** Tracks the current connection and its sessions or, while it is down, the reason why. */
 export class BrokerConnection {
   readonly #context: TransportContext;
+  /** Undefined if the connection is adopted. */
   readonly #dialler: Dialler | undefined;
   readonly #refusals: Refusals;
   readonly #supervised: SupervisedConnection<OpenConnection>;
-  /** The connection that close() is closing. */
-  #closing: OpenConnection | undefined;
+  /** The connection that `close` is closing gracefully, so `#supervised` must not destroy it. */
+  #closingConnection: OpenConnection | undefined;
   #sessions: Set<AmqpSession> = new Set();
-  #lost: ConnectionError | undefined;
-  /** True when the connection was up once. */
-  #wasUp = false;
-  #unwatch: (() => void) | undefined;
+  /** Why the connection is down. Cleared when it comes up. */
+  #downError: ConnectionError | undefined;
+  #hasEverBeenUp = false;
+  /** Removes the listeners that `adopt` added to the user's connection. */
+  #removeListeners: (() => void) | undefined;
 
   /**
-   * @param context The clock, random numbers and the listener of events.
-   * @param dialler Dials; undefined when the user gives a connection.
-   * @param refusals The refusals of earlier attempts to open.
+   * @param dialler Required for `open`. Omit it for `adopt`.
+   * @param refusals Shared by all attempts to open the transport, so that it can time a refusal.
    */
   constructor(
     context: TransportContext,
@@ -100,13 +109,13 @@ export class BrokerConnection {
         backOffMs(failures + 1, random, MAX_RECONNECT_DELAY_MS),
       dial: (signal, lost) => dialler!.dial(signal, lost),
       destroy: (connection) => {
-        if (connection !== this.#closing) connection.destroy();
+        if (connection !== this.#closingConnection) connection.destroy();
       },
       emit: (event) => this.#onState(event),
     });
   }
 
-  /** Makes the first connection; the caller repeats a call that failed. */
+  /** Dials the first connection. It tries only once, so the caller must retry after a failure. */
   async open(signal: AbortSignal): Promise<void> {
     const abort = (): void => this.#supervised.close();
     signal.addEventListener("abort", abort, { once: true });
@@ -114,73 +123,78 @@ export class BrokerConnection {
     try {
       await this.#supervised.open();
     } catch (error) {
-      throw this.#refused(error);
+      throw this.#classifyDialFailure(error);
     } finally {
       signal.removeEventListener("abort", abort);
     }
   }
 
   /**
-   * The error of a link that cannot be used: a refusal is fatal only when it lasts.
+   * Returns the error to report for a link that the broker has closed or refused. A refusal is
+   * recorded as a side effect, and is fatal only if it has persisted.
    *
-   * @param doing The action that failed.
-   * @param error The broker's error.
+   * @param action What the link is for, such as `receive from 'orders'`.
    */
-  failure(doing: string, error: unknown): ConnectionError {
-    return this.#assess(doing, connectionError(doing, error));
+  failure(action: string, error: unknown): ConnectionError {
+    return this.#trackRefusal(action, connectionError(action, error));
   }
 
-  /** Forgets the refusals of a link that can be used now. */
-  clearRefusals(doing: string): void {
-    this.#refusals.forget(doing);
+  /** Forgets an action's refusals. Call it when the action's link has opened. */
+  clearRefusals(action: string): void {
+    this.#refusals.forget(action);
   }
 
-  /** Takes a connection that is open, or will be within the signal's time. */
-  async adopt(given: AmqpConnection, signal: AbortSignal): Promise<void> {
-    const connection = given as RheaConnection;
+  /** Uses the user's connection. Waits until it is open, and rejects if `signal` aborts first. */
+  async adopt(userConnection: AmqpConnection, signal: AbortSignal): Promise<void> {
+    const connection = userConnection as RheaConnection;
     assertSupported(connection);
     const opened = Promise.withResolvers<void>();
-    const up = (): void => {
-      const refused = refusedBroker("use the connection given", connection);
-      if (refused !== undefined) {
-        opened.reject(refused);
-        return this.#givenLost(refused);
+    const onOpen = (): void => {
+      const unsupportedError = refusedBroker("use the connection given", connection);
+      if (unsupportedError !== undefined) {
+        opened.reject(unsupportedError);
+        return this.#onAdoptedLost(unsupportedError);
       }
       opened.resolve();
       this.#supervised.adopt({ connection, destroy() {} });
     };
-    const down = ({ error, reconnecting }: AmqpContext): void => {
-      const gone = error ?? new Error("the connection is closed");
-      // A broker that forces a connection closed expects a reconnect.
-      const { condition } = gone as { condition?: string };
-      if (reconnecting || condition === FORCED) return this.#givenLost(gone);
-      const why = messageOf(gone) || condition;
-      const lost = new ConnectionError(
-        `Cannot reach the broker: ${why}; the connection given does not reconnect`,
-        { cause: gone, fatal: true },
+    const onDisconnect = ({ error, reconnecting }: AmqpContext): void => {
+      const cause = error ?? new Error("the connection is closed");
+      // The loss is temporary if rhea is reconnecting. The same goes for a forced close, after
+      // which the broker expects a reconnect.
+      const { condition } = cause as { condition?: string };
+      if (reconnecting || condition === FORCED_CLOSE) return this.#onAdoptedLost(cause);
+      const reason = messageOf(cause) || condition;
+      const fatalError = new ConnectionError(
+        `Cannot reach the broker: ${reason}; the connection given does not reconnect`,
+        { cause, fatal: true },
       );
-      opened.reject(lost);
-      this.#givenLost(lost);
+      opened.reject(fatalError);
+      this.#onAdoptedLost(fatalError);
     };
-    const listeners = { connection_open: up, disconnected: down, connection_close: down };
+    const listeners = {
+      connection_open: onOpen,
+      disconnected: onDisconnect,
+      connection_close: onDisconnect,
+    };
     for (const [event, listener] of Object.entries(listeners)) connection.on(event, listener);
-    this.#unwatch = (): void => {
+    this.#removeListeners = (): void => {
       for (const [event, listener] of Object.entries(listeners)) {
         connection.removeListener(event, listener);
       }
     };
-    if (connection.is_open()) up();
+    if (connection.is_open()) onOpen();
     try {
       await firstOf(opened.promise, signal, () => {
         throw new ConnectionError("Cannot use the connection given: it did not open in time");
       });
     } catch (error) {
-      this.#unwatch();
+      this.#removeListeners();
       throw error;
     }
   }
 
-  /** True when there is a connection. */
+  /** True while connected. */
   get up(): boolean {
     return this.#current !== undefined;
   }
@@ -195,23 +209,23 @@ export class BrokerConnection {
     return typeof offered === "string" ? [offered] : offered;
   }
 
-  /** The product name of the broker; undefined when it gives none. */
+  /** The broker's product name, or undefined if it reports none. */
   get product(): unknown {
     return this.#current?.properties?.["product"];
   }
 
-  /** The silence after which the broker may close the connection, in milliseconds. */
+  /** How long the client may be silent before the broker may disconnect. `Infinity` if no limit. */
   get idleTimeoutMs(): number {
     return this.#current?.idle_time_out || Infinity;
   }
 
-  /** Why there is no connection. */
+  /** The error that explains why the connection is down. Meaningful only while `up` is false. */
   get lost(): ConnectionError {
-    return this.#lost ?? new ConnectionError("Cannot reach the broker: no connection");
+    return this.#downError ?? new ConnectionError("Cannot reach the broker: no connection");
   }
 
   /**
-   * The codec that decodes messages.
+   * The connection's message encoder and decoder.
    *
    * @throws {ConnectionError} when there is no connection.
    */
@@ -220,7 +234,7 @@ export class BrokerConnection {
     return this.#current.container;
   }
 
-  /** A message as the client takes it: bytes become a data section. */
+  /** Prepares a message for rhea's encoder, by wrapping a binary body in a data section. */
   writable(message: AmqpMessage): AmqpMessage {
     const { body } = message;
     if (!isBytes(body) || this.#current === undefined) return message;
@@ -228,24 +242,25 @@ export class BrokerConnection {
     return { ...message, body: this.#current.container.message.data_section(bytes) };
   }
 
-  /** Calls the watcher at every change, until the returned function is called. */
+  /** Notifies `watcher` of state changes. Returns a function that unregisters it. */
   watch(watcher: Watcher): () => void {
     return this.#supervised.watch((event) => {
       if (event?.code === "up") watcher.up?.();
-      // An operator may correct the reason of a fatal refusal, so the dials continue.
+      // A failed dial is reported only if it is fatal. Dialling continues even then, because an
+      // operator may fix the cause.
       else if (event?.code !== "dialFailed" || this.lost.fatal) watcher.down(this.lost);
     });
   }
 
   /**
-   * Begins a session on the connection that there is.
+   * Begins a new session on the current connection.
    *
-   * @throws {ConnectionError} when there is none.
+   * @throws {ConnectionError} when there is no connection.
    */
   session(): AmqpSession {
     if (this.#current === undefined) throw this.lost;
-    const size = { incoming: SESSION_BUFFER, outgoing: SESSION_BUFFER };
-    const session = this.#current.create_session(size);
+    const bufferSize = { incoming: SESSION_BUFFER, outgoing: SESSION_BUFFER };
+    const session = this.#current.create_session(bufferSize);
     this.#sessions.add(session);
     const forget = (): void => void this.#sessions.delete(session);
     session.on("session_close", forget);
@@ -254,8 +269,9 @@ export class BrokerConnection {
   }
 
   /**
-   * Ends a session whose link the broker has ended. The client answers that end first, some turns
-   * later; the other way round the broker would meet a link that it does not know.
+   * Closes a session after a short wait. If the broker has just detached the session's link, rhea
+   * replies a few ticks later. That reply must go out first, or it would refer to a link that the
+   * broker no longer knows.
    */
   endSession(session: AmqpSession): void {
     void this.#context.clock.sleep(0).then(() => {
@@ -263,15 +279,16 @@ export class BrokerConnection {
     });
   }
 
-  /** Ends everything; a connection that the user gave stays. */
+  /** Notifies the watchers, and closes the connection unless it is adopted. */
   async close(signal: AbortSignal): Promise<void> {
-    const current = this.#closing = this.#supervised.current;
-    this.#unwatch?.();
+    const current = this.#closingConnection = this.#supervised.current;
+    this.#removeListeners?.();
     this.#supervised.close();
-    const closed = new BabelQueueError("closed", "the transport is closed");
-    this.#lost = connectionError("use the connection", closed);
+    const closedError = new BabelQueueError("closed", "the transport is closed");
+    this.#downError = connectionError("use the connection", closedError);
     this.#supervised.notify();
-    // The sessions of a connection that stays end with their links; others end with their connection.
+    // An adopted connection stays open, and its sessions are closed with their links. The sessions
+    // of a dialled connection close with that connection.
     if (this.#dialler === undefined) return;
     this.#sessions.clear();
     if (current !== undefined) await closeGracefully(current, signal);
@@ -279,45 +296,50 @@ export class BrokerConnection {
 
   #onState(event: ConnectionStateEvent): void {
     if (event.code === "up") {
-      this.#refusals.forget(LOGIN);
-      this.#lost = undefined;
-      this.#wasUp = true;
+      this.#refusals.forget(LOGIN_ACTION);
+      this.#downError = undefined;
+      this.#hasEverBeenUp = true;
       this.#context.emit({ type: "connected" });
     } else if (event.code === "lost") this.#onLost(event.error);
-    else this.#lost = this.#refused(event.error);
+    else this.#downError = this.#classifyDialFailure(event.error);
   }
 
   #onLost(error: Error): void {
-    this.#lost = error instanceof ConnectionError
+    this.#downError = error instanceof ConnectionError
       ? error
       : connectionError("reach the broker", error);
     const sessions = this.#sessions;
     this.#sessions = new Set();
-    // A connection that reconnects by itself would open them again, and no link would use them.
+    // An adopted connection that reconnects would reopen these sessions, and no link would use
+    // them.
     for (const session of sessions) session.remove();
     this.#context.emit({ type: "disconnected", error });
   }
 
-  #givenLost(error: Error): void {
+  #onAdoptedLost(error: Error): void {
     if (this.up) return this.#supervised.drop(error);
-    // It may try for a while before it gives up for good.
-    if (!(error instanceof ConnectionError) || !error.fatal || this.#lost?.fatal) return;
-    this.#lost = error;
+    // The connection is already down. rhea may retry for a while before it gives up, so notify the
+    // watchers again only at the first fatal error.
+    if (!(error instanceof ConnectionError) || !error.fatal || this.#downError?.fatal) return;
+    this.#downError = error;
     this.#supervised.notify();
   }
 
   /**
-   * The error of a dial that failed: a refused login is fatal only when it lasts, and never on a reconnect
-   * that asks for credentials.
+   * Returns the error to report for a failed dial. A refused login is fatal only if it persists,
+   * and never during a reconnect that fetches new credentials for each dial.
    */
-  #refused(error: unknown): ConnectionError {
+  #classifyDialFailure(error: unknown): ConnectionError {
     if (!(error instanceof ConnectionError)) return this.#dialler!.unanswered();
-    if (!this.#wasUp) return this.#assess(LOGIN, error);
-    const later = ofReconnect(error);
-    return this.#dialler?.asksCredentials ? retryable(later) : this.#assess(LOGIN, later);
+    if (!this.#hasEverBeenUp) return this.#trackRefusal(LOGIN_ACTION, error);
+    const reconnectError = toReconnectError(error);
+    return this.#dialler?.asksCredentials
+      ? toRetryable(reconnectError)
+      : this.#trackRefusal(LOGIN_ACTION, reconnectError);
   }
 
-  #assess(action: string, error: ConnectionError): ConnectionError {
-    return isRefusal(error) && !this.#refusals.record(action) ? retryable(error) : error;
+  /** If `error` is a refusal, records it, and makes it non-fatal until it has persisted. */
+  #trackRefusal(action: string, error: ConnectionError): ConnectionError {
+    return isRefusal(error) && !this.#refusals.record(action) ? toRetryable(error) : error;
   }
 }

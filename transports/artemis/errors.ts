@@ -1,57 +1,65 @@
 /**
- * Classifies and describes Artemis errors, client errors and system errors.
+ * Turns errors from the broker, from rhea (the AMQP client) and from the operating system into
+ * `ConnectionError`s. Tables of rules decide whether each error is fatal, and add advice to its
+ * message.
  *
  * @module
  */
 
 import { ConnectionError, messageOf, tlsFailure } from "@bq/core/transport";
 
-/** An error as a peer sends it. */
+/** An error as the broker sends it in an AMQP frame. */
 export interface AmqpError {
   readonly condition?: string;
   readonly description?: string;
 }
 
 /**
- * Says if a retry can help: always, only while the broker starts, only where these settings have worked before,
- * or never. In any case the transport reconnects a lost connection and reopens a lost link.
+ * Whether a retry can help. Whatever the kind, the transport reconnects a lost connection and
+ * reopens a lost link.
+ *
+ * - `transient`: always. It is the only kind that `connectionError` does not mark as fatal.
+ * - `refused` (a login or a link was denied): only if the broker is still starting up.
+ * - `handshake` (TLS or the protocol failed): only if the same settings have worked before.
+ * - `fatal`: never.
  */
-type Meaning = "transient" | "refused" | "handshake" | "fatal";
+type ErrorKind = "transient" | "refused" | "handshake" | "fatal";
 
-/** One row of the table: the first that fits an error tells what it means. */
+/** A row of a rule table. The first rule that matches an error decides its kind. */
 interface Rule {
-  readonly means: Meaning;
-  /** The field that it matches: the condition that the broker gave, a code of the system, or the text. */
+  readonly means: ErrorKind;
+  /** What `matches` is tested against: the AMQP condition, a system error code, or the message. */
   readonly by: "condition" | "code" | "text";
   readonly matches: RegExp;
-  /** Makes the text, where the one that came is not enough. */
+  /** Rewrites the error's message, if the original is not helpful enough. */
   readonly says?: (text: string, match: RegExpExecArray) => string;
 }
 
-const CREDENTIALS =
+const CREDENTIALS_HINT =
   "user and password belong in the URL, artemis://user:password@host:port, percent-encoded, or " +
   "in the option 'credentials'";
 
-const ANYCAST = "an address that others use first becomes multicast where that is the default; " +
+const ANYCAST_HINT =
+  "an address that others use first becomes multicast where that is the default; " +
   "declare it as anycast, with a queue of the same name, before anything uses it";
 
-const also = (hint: string) => (text: string): string => `${text}; ${hint}`;
+const appendHint = (hint: string) => (text: string): string => `${text}; ${hint}`;
 
-/** Errors of a broker. A queue may have any name, so the patterns of texts are anchored. */
+/** Rules for the broker's errors. Patterns are anchored, because a text may quote a queue name. */
 const BROKER_RULES: readonly Rule[] = [
   {
     means: "fatal",
     by: "text",
     matches: /^No suitable mechanism/,
-    says: also(CREDENTIALS),
+    says: appendHint(CREDENTIALS_HINT),
   },
   {
     means: "refused",
     by: "text",
     matches: /^(Failed to authenticate|(AMQ\d+: )?Unable to validate user)/,
-    says: also(CREDENTIALS),
+    says: appendHint(CREDENTIALS_HINT),
   },
-  // A missing permission comes under any condition.
+  // A missing permission can be reported with any condition, so match the text.
   {
     means: "refused",
     by: "text",
@@ -64,24 +72,24 @@ const BROKER_RULES: readonly Rule[] = [
     by: "text",
     matches:
       /^amqp:[a-z-]+: (Address .* is not configured for queue support|Incorrect Routing Type |AMQ\d+: target address .* does not exist)/s,
-    says: also(ANYCAST),
+    says: appendHint(ANYCAST_HINT),
   },
 ];
 
-/** Advice for each failure of TLS. */
+/** Advice for each kind of TLS failure. */
 const TLS_HINTS = {
   certificate:
     "give the certificate's authority as 'clientOptions.ca', or its name as 'clientOptions.servername'",
   noTls: "it does not speak TLS there; artemis:// connects without TLS",
 } as const;
 
-/** Errors of the client and the system. A host may have any name. */
+/** Rules for rhea's and the system's errors. Anchored too, because a text may quote a host name. */
 const CLIENT_RULES: readonly Rule[] = [
   {
     means: "handshake",
     by: "text",
     matches: /^Invalid (?:AMQP )?protocol(?: header)?(?: for AMQP)?(?:: ([0-9a-f]+))?/,
-    says: (_, [, hex = ""]) => `it does not speak AMQP 1.0${answered(hex)}`,
+    says: (_, [, hex = ""]) => `it does not speak AMQP 1.0${describeReply(hex)}`,
   },
   {
     means: "fatal",
@@ -93,113 +101,115 @@ const CLIENT_RULES: readonly Rule[] = [
   { means: "fatal", by: "text", matches: /^(NotCapable|Requires net access)\b/ },
 ];
 
-/** The meaning of each error that this module made. */
-const meanings: WeakMap<ConnectionError, Meaning> = new WeakMap();
+/** The kind of each error that this module has classified. */
+const errorKinds: WeakMap<ConnectionError, ErrorKind> = new WeakMap();
 
-/** An error of the broker as a JavaScript error: `condition: description`, and the condition alone. */
-export function brokerError(error: AmqpError | undefined, otherwise: string): Error {
+/** Converts an AMQP error to an `Error` with a `condition`, which is `""` if there is none. */
+export function brokerError(error: AmqpError | undefined, fallbackMessage: string): Error {
   const parts = [error?.condition, error?.description].filter((part) => part);
-  const text = parts.length === 0 ? otherwise : parts.join(": ");
+  const text = parts.length === 0 ? fallbackMessage : parts.join(": ");
   return Object.assign(new Error(text), { condition: error?.condition ?? "" });
 }
 
 /**
- * The error of a connection or a link that cannot be used.
+ * Returns the classified error for a failed connection or link. A `ConnectionError` keeps its
+ * kind, and is wrapped only if its message does not already begin with the action.
  *
- * @param doing The action that failed, for instance `receive from 'orders'`.
- * @param error The error of the client or the broker.
+ * @param action The action that failed, such as `receive from 'orders'`.
  */
-export function connectionError(doing: string, error: unknown): ConnectionError {
+export function connectionError(action: string, error: unknown): ConnectionError {
   if (error instanceof ConnectionError) {
-    if (error.message.startsWith(`Cannot ${doing}`)) return error;
-    const message = `Cannot ${doing}: ${error.message.replace(/^Cannot /, "cannot ")}`;
-    return meant(
+    if (error.message.startsWith(`Cannot ${action}`)) return error;
+    const message = `Cannot ${action}: ${error.message.replace(/^Cannot /, "cannot ")}`;
+    return recordKind(
       new ConnectionError(message, { cause: error, fatal: error.fatal }),
-      meaningOf(error),
+      kindOf(error),
     );
   }
   const { condition, code, name } = error as { condition?: string; code?: string; name?: string };
   const text = messageOf(error) || String(code ?? condition ?? "no connection");
-  const { means, says } = ruleOf({ condition, code: code ?? name, text });
-  const why = condition && !says.includes(condition) ? `${condition}: ${says}` : says;
-  const made = new ConnectionError(`Cannot ${doing}: ${why}`, {
+  const { means: kind, says: description } = classify({ condition, code: code ?? name, text });
+  const reason = condition && !description.includes(condition)
+    ? `${condition}: ${description}`
+    : description;
+  const wrapped = new ConnectionError(`Cannot ${action}: ${reason}`, {
     cause: error,
-    fatal: means !== "transient",
+    fatal: kind !== "transient",
   });
-  return meant(made, means);
+  return recordKind(wrapped, kind);
 }
 
-/** Finds the rule: an error with a condition is the broker's; others go by code and text. */
-function ruleOf(
+/** Returns an error's kind and message. An error that has a `condition` comes from the broker. */
+function classify(
   { condition, code, text }: {
     condition: string | undefined;
     code: string | undefined;
     text: string;
   },
-): { means: Meaning; says: string } {
-  const tls = condition === undefined ? tlsFailure({ message: text, code }) : undefined;
-  if (tls !== undefined) return { means: "handshake", says: `${text}; ${TLS_HINTS[tls]}` };
-  const values = { condition: condition ?? "", code: String(code ?? ""), text };
+): { means: ErrorKind; says: string } {
+  const tlsProblem = condition === undefined ? tlsFailure({ message: text, code }) : undefined;
+  if (tlsProblem !== undefined) {
+    return { means: "handshake", says: `${text}; ${TLS_HINTS[tlsProblem]}` };
+  }
+  const fields = { condition: condition ?? "", code: String(code ?? ""), text };
   for (
     const { means, by, matches, says } of condition === undefined ? CLIENT_RULES : BROKER_RULES
   ) {
-    const match = matches.exec(values[by]);
+    const match = matches.exec(fields[by]);
     if (match !== null) return { means, says: says?.(text, match) ?? text };
   }
   return { means: code === "NotCapable" ? "fatal" : "transient", says: text };
 }
 
-/** The first bytes of another protocol, as far as they can be shown. */
-function answered(hex: string): string {
+/** Quotes the printable bytes of a non-AMQP server's reply. Returns `""` if there are none. */
+function describeReply(hex: string): string {
   const bytes = hex.match(/../g)?.map((byte) => Number.parseInt(byte, 16)) ?? [];
-  const shown = bytes.filter((byte) => byte >= 0x20 && byte < 0x7f);
-  return shown.length === 0 ? "" : `, it answered '${String.fromCharCode(...shown)}'`;
+  const printable = bytes.filter((byte) => byte >= 0x20 && byte < 0x7f);
+  return printable.length === 0 ? "" : `, it answered '${String.fromCharCode(...printable)}'`;
 }
 
-function meant(error: ConnectionError, means: Meaning): ConnectionError {
-  meanings.set(error, means);
+function recordKind(error: ConnectionError, kind: ErrorKind): ConnectionError {
+  errorKinds.set(error, kind);
   return error;
 }
 
-function meaningOf(error: ConnectionError): Meaning {
-  return meanings.get(error) ?? (error.fatal ? "fatal" : "transient");
+function kindOf(error: ConnectionError): ErrorKind {
+  return errorKinds.get(error) ?? (error.fatal ? "fatal" : "transient");
 }
 
 /**
- * The error of a dial after which the next one may use other credentials: a refusal is not fatal.
- *
- * @param error The failure.
- * @returns A refusal as one that may pass; another error as it is.
+ * Returns a non-fatal copy of a refusal, for use when the next attempt may succeed. Any other error
+ * is returned unchanged.
  */
-export function retryable(error: ConnectionError): ConnectionError {
+export function toRetryable(error: ConnectionError): ConnectionError {
   if (!isRefusal(error)) return error;
   const { message, cause } = error;
-  return meant(new ConnectionError(message, { cause, fatal: false }), "refused");
+  return recordKind(new ConnectionError(message, { cause, fatal: false }), "refused");
 }
 
-/** Maximum time for which a starting broker may refuse valid requests, in milliseconds. */
+/** How long a broker that is starting up may refuse valid requests. */
 export const REFUSAL_TIMEOUT_MS = 10_000;
 
-/** Returns true when the broker refused a login or a link. */
+/** Returns true if the broker refused a login or a link. */
 export function isRefusal(error: ConnectionError): boolean {
-  return meaningOf(error) === "refused";
+  return kindOf(error) === "refused";
 }
 
 /**
- * The error of a reconnect. A failed handshake is not fatal then: a certificate can be renewed, and a load balancer
- * may answer in another protocol while the broker is away.
+ * Makes a failed handshake non-fatal, for use during a reconnect. A certificate can be renewed,
+ * and a load balancer may answer in another protocol while the broker is down.
  */
-export function ofReconnect(error: ConnectionError): ConnectionError {
-  if (meaningOf(error) !== "handshake") return error;
+export function toReconnectError(error: ConnectionError): ConnectionError {
+  if (kindOf(error) !== "handshake") return error;
   return new ConnectionError(error.message, { cause: error.cause });
 }
 
-/** Returns true when the broker has rejected a message because its address or its disk is full. */
+/** Returns true if the broker rejected a message because the address or the disk is full. */
 export function isFull(error: unknown): boolean {
   return /amqp:resource-limit-exceeded|\bAMQ229102\b/.test(messageOf(error));
 }
 
-/** Returns true when a write failed because of the size of its message. */
+/** Returns true if a publish failed because the message is too large. */
 export function isTooLarge(error: unknown): boolean {
   return /amqp:link:message-size-exceeded|\bAMQ149005\b/.test(messageOf(error));
 }

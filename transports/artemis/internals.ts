@@ -1,6 +1,7 @@
 /**
- * The members of rhea that neither its manual nor its types name. Tested with rhea 3.0. Where one of those that
- * guard against loss is missing, the transport refuses to start. The others have a fallback.
+ * Wraps the undocumented members of rhea, the AMQP client, that the transport relies on. Tested
+ * with rhea 3.0. If a member that guards against message loss is missing, `assertSupported` makes
+ * the transport refuse to start. The other members have a fallback.
  *
  * @module
  */
@@ -9,37 +10,39 @@ import { ConnectionError } from "@bq/core/transport";
 import type { Socket } from "node:net";
 import type { AmqpDelivery, AmqpSender, AmqpSession, RheaConnection, Typed } from "./client.ts";
 
-/** The versions of rhea that are tested. */
+/** The rhea version that the transport is tested with. */
 export const TESTED_VERSION = "3.0";
 
-const MAX_FORMAT = 0xffff_ffff;
+/** The message format is an unsigned 32-bit integer. */
+const MAX_MESSAGE_FORMAT = 0xffff_ffff;
 
 interface InnerConnection {
-  /** Writes all frames that wait. */
+  /** Writes all pending frames. */
   _process?(): void;
-  /** Ends the timers and removes the listeners of a socket. */
+  /** Stops a socket's timers and removes its listeners. */
   abort_socket?(socket: Socket): void;
-  /** While it is false, rhea writes nothing. */
+  /** While this is false, rhea writes nothing. */
   socket_ready?: boolean;
-  /** The timer of the idle timeout, and the field of the open frame that it follows. */
+  /** The timer for the idle timeout. */
   readonly heartbeat_in?: number;
+  /** The client's open frame. rhea restarts `heartbeat_in` unless its `idle_time_out` is 0. */
   readonly local?: { readonly open: { idle_time_out: number } };
 }
 
 interface InnerSession {
-  /** `process` writes the dispositions that wait for the end of the tick. */
+  /** `process` writes the settlements that would otherwise wait for the end of the tick. */
   readonly incoming: { process(session: AmqpSession): void };
-  /** Takes a frame of a message. */
+  /** Handles an incoming transfer frame, which carries a message or a part of it. */
   on_transfer(frame: { readonly performative: { message_format?: unknown } }): void;
 }
 
 interface InnerSender {
-  /** Messages that were written to the link. */
+  /** The number of messages written to the link so far. */
   readonly delivery_count: number;
   readonly credit: number;
 }
 
-/** The fields of a disposition. */
+/** A disposition frame: the outcome (`state`) of the deliveries with ids `first` to `last`. */
 interface Disposition {
   readonly first: number;
   readonly last?: number | undefined;
@@ -53,7 +56,8 @@ interface InnerCoordinator {
 }
 
 /**
- * Looks at a session and a link that never reach the broker.
+ * Checks that this version of rhea has the required internals. It inspects a throwaway session and
+ * link, which never reach the broker.
  *
  * @throws {ConnectionError} `fatal` when a member without a fallback is missing.
  */
@@ -62,35 +66,38 @@ export function assertSupported(connection: RheaConnection): void {
   const { incoming, on_transfer } = session as Partial<InnerSession>;
   const sender = session.attach_sender({ target: {} });
   session.remove();
-  const supported = typeof incoming?.process === "function" && typeof on_transfer === "function" &&
+  const isSupported = typeof incoming?.process === "function" &&
+    typeof on_transfer === "function" &&
     Number.isInteger(creditLimitOf(sender));
-  if (supported) return;
-  const why = `it lacks internals that the transport needs; use rhea ${TESTED_VERSION}`;
-  throw new ConnectionError(`Cannot use this version of rhea: ${why}`, { fatal: true });
+  if (isSupported) return;
+  const reason = `it lacks internals that the transport needs; use rhea ${TESTED_VERSION}`;
+  throw new ConnectionError(`Cannot use this version of rhea: ${reason}`, { fatal: true });
 }
 
-/** Ends rhea's watch for silence. It fires after a blocked event loop, and never in the middle of a frame. */
+/**
+ * Disables rhea's idle timeout, which `dial.ts` replaces. rhea's timer fires wrongly after the
+ * event loop was blocked, and never fires if the broker falls silent in the middle of a frame.
+ */
 export function stopIdleTimer(connection: RheaConnection): void {
   const { heartbeat_in, local } = connection as InnerConnection;
   clearTimeout(heartbeat_in);
   if (local) local.open.idle_time_out = 0;
 }
 
-/** Returns how many messages the broker has allowed on a link since it was attached. */
+/** Returns the total number of messages that the broker has allowed since the link was attached. */
 export function creditLimitOf(sender: AmqpSender): number {
   const { delivery_count, credit } = sender as unknown as InnerSender;
   return delivery_count + credit;
 }
 
-/** Writes the settlements that rhea would keep until the end of the tick. */
+/** Immediately writes the settlements that rhea would hold until the end of the tick. */
 export function flushSettlements(session: AmqpSession): void {
   (session as unknown as InnerSession).incoming.process(session);
 }
 
 /**
- * Lets a session hand on its messages undecoded, as rhea does with every format but 0. Each format is one higher then.
- *
- * @param session The session, before anything came on it.
+ * Makes a session deliver its messages as raw bytes. rhea decodes only the standard format, 0, so
+ * this adds 1 to the format of every incoming message. Call it before any message arrives.
  */
 export function withoutDecoding(session: AmqpSession): void {
   const inner = session as unknown as InnerSession;
@@ -99,47 +106,50 @@ export function withoutDecoding(session: AmqpSession): void {
     const { performative } = frame;
     const { message_format } = performative;
     if (typeof message_format === "number") {
-      performative.message_format = Math.min(message_format + 1, MAX_FORMAT);
+      performative.message_format = Math.min(message_format + 1, MAX_MESSAGE_FORMAT);
     }
     onTransfer(frame);
   };
 }
 
 /**
- * Joins the frames of one round of rhea into one write, because rhea makes a system call for each frame. It pays in
- * "publish, 100 unconfirmed / rhea" of bench/artemis/artemis.bench.ts. Without the field, each frame is written alone.
+ * Combines the frames of one rhea processing pass into one socket write, because rhea otherwise
+ * makes a system call for each frame. The gain shows in "publish, 100 unconfirmed / rhea" of
+ * `bench/artemis/artemis.bench.ts`. Does nothing if rhea has no `_process`.
  */
-export function joinWrites(connection: RheaConnection, socket: () => Socket | undefined): void {
+export function joinWrites(connection: RheaConnection, getSocket: () => Socket | undefined): void {
   const inner = connection as InnerConnection;
   const writeFrames = inner._process?.bind(connection);
   if (writeFrames === undefined) return;
   inner._process = (): void => {
-    socket()?.cork();
+    getSocket()?.cork();
     try {
       writeFrames();
     } finally {
-      socket()?.uncork();
+      getSocket()?.uncork();
     }
   };
 }
 
 /**
- * Attaches a link to the coordinator of transactions, on a session without another sender. rhea knows neither that
- * target nor its outcomes, and would print them. Without the field there is no link.
+ * Attaches a link to the broker's transaction coordinator. rhea knows neither this kind of target
+ * nor its outcomes, and would print them to the console, so both are hidden from it. This
+ * intercepts every outcome on the session, which must therefore have no other sender.
  *
- * @param answered Gets the outcome of each message of the link.
+ * @param onOutcome Called with the delivery id and the outcome of each message sent on the link.
+ * @returns The link, or undefined if rhea has no `on_disposition` to intercept.
  */
 export function attachCoordinator(
   session: AmqpSession,
   target: Typed,
-  answered: (id: number, outcome: Typed | undefined) => void,
+  onOutcome: (id: number, outcome: Typed | undefined) => void,
 ): AmqpSender | undefined {
   const { outgoing } = session as { outgoing?: { on_disposition?(fields: Disposition): void } };
   const onDisposition = outgoing?.on_disposition?.bind(outgoing);
   if (outgoing === undefined || onDisposition === undefined) return undefined;
   outgoing.on_disposition = ({ first, last, settled, state }): void => {
     onDisposition({ first, last, settled });
-    for (let id = first; id <= (last ?? first); id++) answered(id, state);
+    for (let id = first; id <= (last ?? first); id++) onOutcome(id, state);
   };
   const link = session.attach_sender({ target: {} });
   const inner = link as unknown as InnerCoordinator;
@@ -157,13 +167,13 @@ export function settleWith(delivery: AmqpDelivery, state: Typed): void {
   (delivery as unknown as { update(settled: boolean, state: Typed): void }).update(true, state);
 }
 
-/** Destroys a socket, and the timers that rhea keeps for it. Without the field, they run until their end. */
+/** Destroys a socket and stops rhea's timers for it. Without `abort_socket`, the timers run out. */
 export function destroySocket(connection: RheaConnection, socket: Socket): void {
   const inner = connection as InnerConnection;
   inner.abort_socket?.(socket);
-  // Frames may still wait for the next tick, and their write would start the idle timer again.
+  // Frames may still be queued for the next tick, and writing them would restart the idle timer.
   if (inner.socket_ready) inner.socket_ready = false;
-  // The listeners are gone with that, and a late error without any would end the process.
+  // `abort_socket` removed the listeners, and a late error without one would crash the process.
   socket.on("error", () => {});
   socket.destroy();
 }

@@ -1,5 +1,16 @@
 /**
- * Converts between envelopes and Artemis messages, as a JMS peer sees them: pure functions.
+ * Pure functions that convert between envelopes and AMQP messages, in a layout that JMS clients
+ * can read. `toMessage` serves every publish, and `toDelivery` every receive and peek.
+ *
+ * - _Slots_ are the AMQP fields that repeat parts of the envelope, such as the URN, the trace id
+ *   and the `bq_*` properties. The BabelQueue wire contract, which `Contract:` cites, defines them.
+ * - _Foreign_ headers and properties are the user's, as opposed to the contract's or the broker's.
+ * - A _copy_ is a message that is published from a received one, its _original_, as in a retry, a
+ *   dead letter or a redrive. A _verbatim_ copy keeps the original's metadata, and does not derive
+ *   its slots from the body.
+ *
+ * An original is read in two forms: as plain JavaScript values (`original`), and as values that
+ * keep their AMQP types (`typed`). A copy uses the typed values, so that their types do not change.
  *
  * @module
  */
@@ -21,70 +32,72 @@ import type { AmqpMap, AmqpMessage, AmqpOutgoing } from "./client.ts";
 import type { Received, TypedParts } from "./wire/decode.ts";
 import { encoded, type PlainMessage, type Texts } from "./wire/encode.ts";
 
-/** Where a JMS peer reads the URN, as JMSType. Contract: X1. */
+/** The annotation that carries the URN as `JMSType`. Contract: X1. */
 const JMS_TYPE = "x-opt-jms-type";
-/** The kind of JMS message, and its value for a BytesMessage. */
+/** The annotation that gives the JMS message class, and its value for a `BytesMessage`. */
 const JMS_KIND = "x-opt-jms-msg-type";
 const JMS_BYTES = 3;
-/** When a scheduled message is due, in Unix milliseconds. Contract: X5. */
+/** The annotation that says when a delayed message is due, in Unix milliseconds. Contract: X5. */
 const DELIVERY_TIME = "x-opt-delivery-time";
 /**
- * Annotations of the one delivery, which a copy does not keep. With its routing type, Artemis would discard a copy
- * that goes to a queue of the other type.
+ * Annotations that apply to only one delivery, so a copy drops them. If a copy kept the routing
+ * type, Artemis would discard it when it is sent to a queue of the other type.
  */
-const OF_ONE_DELIVERY = /^x-opt-(delivery-(time|delay)$|routing-type$|ORIG-|ACTUAL-EXPIRY)/;
+const PER_DELIVERY_ANNOTATION = /^x-opt-(delivery-(time|delay)$|routing-type$|ORIG-|ACTUAL-EXPIRY)/;
 
-/** The header that marks a replay, as a JMS property, whose name has no hyphen. Contract: G9. */
+/** The replay header as a JMS property, whose name cannot contain a hyphen. Contract: G9. */
 const JMS_REPLAY = "bq_replay_bypass";
 
 const SCHEMA_VERSION = "bq_schema_version";
 const DELAY = "bq_delay";
 
 /** The contract's properties that stay the same from one attempt to the next. */
-const OF_THE_PRODUCER: ReadonlySet<string> = new Set([
+const PRODUCER_PROPERTIES: ReadonlySet<string> = new Set([
   SCHEMA_VERSION,
   "bq_source_lang",
   "bq_app_id",
 ]);
 
-/** Properties that are the contract's own: never foreign headers. */
-const CONTRACT: ReadonlySet<string> = new Set([...OF_THE_PRODUCER, "bq_attempts", DELAY]);
+/** All of the contract's properties. They are never exposed as headers. */
+const CONTRACT_PROPERTIES: ReadonlySet<string> = new Set([
+  ...PRODUCER_PROPERTIES,
+  "bq_attempts",
+  DELAY,
+]);
 
-/** The priority of a message that names none. */
+/** The priority of a message that does not set one. */
 const DEFAULT_PRIORITY = 4;
 
-/** Properties that the headers decide alone. */
-const REPLAYS: ReadonlySet<string> = new Set([HEADER_REPLAY_BYPASS, JMS_REPLAY]);
+/** Both spellings of the replay marker. A copy has the marker only if its headers have it. */
+const REPLAY_MARKERS: ReadonlySet<string> = new Set([HEADER_REPLAY_BYPASS, JMS_REPLAY]);
 
-/** The broker's own properties; one of them makes it swallow a second message with the same value. */
-const OF_THE_BROKER = /^_{1,2}AMQ_/;
+/** The broker's own properties. A copy that kept `_AMQ_DUPL_ID` would be dropped as a duplicate. */
+const BROKER_PROPERTY = /^_{1,2}AMQ_/;
 
-/** The annotations and properties in which the broker says why it has moved a message. */
-const CAUSE = /^(x-opt-|_AMQ_)(ORIG[-_](QUEUE|ADDRESS)|ACTUAL[-_]EXPIRY)$/;
+/** The annotations and properties in which the broker records why it moved a message. */
+const MOVE_CAUSE = /^(x-opt-|_AMQ_)(ORIG[-_](QUEUE|ADDRESS)|ACTUAL[-_]EXPIRY)$/;
 
 /** Options of {@linkcode toMessage}. */
 export interface MessageOptions {
   /**
-   * True when it keeps an expiry of what it continues.
+   * True if a copy keeps the original's expiry.
    *
    * @default {true}
    */
   readonly expires?: boolean;
-  /** The count beside the body, where the body's own count is not the one that counts. */
+  /** The value for `bq_attempts`, if the count in the body does not apply. */
   readonly attempts?: number;
 }
 
 /**
- * Makes the message for a body. What it continues gives its foreign headers, and the properties that
- * the contract says nothing about: group, priority, expiry, reply-to, and the route that it came by.
- * The producer's own values in the contract's slots stay too, because a queue's filter may read them.
+ * Builds the AMQP message to publish. A copy inherits the original's foreign headers and route, and
+ * the fields that the contract does not cover: group, priority, expiry and reply-to. It also keeps
+ * the producer's values in the slots, because a queue's filter may read them.
  * Contract: X1, X3, X5, G9a, G50.
  *
- * @param outgoing The body, and what goes with it.
- * @param nowMs Now, in Unix milliseconds.
- * @param received The native message of the delivery that is continued.
- * @param overrides Values that replace those of the body and of that delivery.
- * @returns The message, or its bytes.
+ * @param nowMs The current Unix time, from which a delay is counted.
+ * @param received The original, if the message is a copy.
+ * @returns The message, or in the common case its encoded bytes.
  */
 export function toMessage(
   outgoing: Outgoing,
@@ -93,76 +106,83 @@ export function toMessage(
   { expires = true, attempts }: MessageOptions = {},
 ): AmqpOutgoing {
   const { body, canonical, delayMs = 0, verbatim, timer } = outgoing;
-  const delayed = delayMs > 0;
+  const isDelayed = delayMs > 0;
   const headers = outgoingHeaders(outgoing);
-  const read = projectionOf(body, canonical);
-  const slots = read === null || attempts === undefined ? read : { ...read, attempts };
-  // A body that has slots is UTF-8.
-  if (slots !== null && received === undefined && !delayed) {
-    const bytes = encoded(plain(slots, headers), body);
+  const bodySlots = projectionOf(body, canonical);
+  const slots = bodySlots === null || attempts === undefined
+    ? bodySlots
+    : { ...bodySlots, attempts };
+  // Fast path for a new message without a delay. The encoder needs a UTF-8 body, and any body
+  // with slots is one. It returns undefined if a field is too long or not ASCII.
+  if (slots !== null && received === undefined && !isDelayed) {
+    const bytes = encoded(plainMessage(slots, headers), body);
     if (bytes !== undefined) return bytes;
   }
   const section = sectionOf(body);
-  const origin = received?.message;
-  const came = received?.typed;
-  if (verbatim && origin !== undefined && came !== undefined) {
-    // A tool puts a message back where it was, so the broker's cause stays true.
+  const original = received?.message;
+  const typed = received?.typed;
+  if (verbatim && original !== undefined && typed !== undefined) {
+    // If a tool is putting the message back where it was, the broker's record of why it moved the
+    // message there is still true, so keep that record.
     const isRestored = outgoing.native !== undefined || outgoing.from?.original !== undefined;
-    const metadata = native(origin, partsOfCopy(came, isRestored), headers);
-    return withoutMarksOfBytes(
-      { ...kept(origin, came, expires), ...metadata, body: section },
-      origin,
+    const metadata = verbatimMetadata(original, partsOfCopy(typed, isRestored), headers);
+    return withoutBinaryMarkers(
+      { ...inheritedFields(original, typed, expires), ...metadata, body: section },
+      original,
     );
   }
   const annotations = {
     ...(slots === null ? {} : { [JMS_TYPE]: slots.urn }),
-    ...annotationsOf(came),
-    ...(delayed ? { [DELIVERY_TIME]: Math.ceil(nowMs + delayMs) } : {}),
+    ...inheritedAnnotations(typed),
+    ...(isDelayed ? { [DELIVERY_TIME]: Math.ceil(nowMs + delayMs) } : {}),
   };
-  const keepsSlots = came !== undefined && (timer !== undefined || slots?.schemaVersion === 1);
+  const keepsProducerSlots = typed !== undefined &&
+    (timer !== undefined || slots?.schemaVersion === 1);
   const properties = {
-    ...foreignProperties(headers, origin, came),
+    ...foreignProperties(headers, original, typed),
     ...(slots === null ? {} : contractProperties(slots)),
-    ...(keepsSlots && producerProperties(origin, came)),
-    ...(delayed ? { [DELAY]: String(Math.ceil(delayMs)) } : {}),
+    ...(keepsProducerSlots && producerProperties(original, typed)),
+    ...(isDelayed ? { [DELAY]: String(Math.ceil(delayMs)) } : {}),
   };
   const message = {
-    ...(slots === null ? {} : identityOf(slots)),
-    ...kept(origin, came, expires && !timer),
-    ...(keepsSlots &&
-      defined({ correlation_id: came.correlationId, creation_time: origin?.creation_time })),
+    ...(slots === null ? {} : identityFields(slots)),
+    // A message that waited as a timer in the companion store does not keep its expiry.
+    ...inheritedFields(original, typed, expires && !timer),
+    ...(keepsProducerSlots &&
+      omitUndefined({
+        correlation_id: typed.correlationId,
+        creation_time: original?.creation_time,
+      })),
     durable: true,
     ...(Object.keys(annotations).length > 0 ? { message_annotations: annotations } : {}),
     ...(Object.keys(properties).length > 0 ? { application_properties: properties } : {}),
     body: section,
   };
-  return withoutMarksOfBytes(message, origin);
+  return withoutBinaryMarkers(message, original);
 }
 
 /**
- * The copy of a message that came as bytes is text, because the Python SDK reads nothing else. If it kept the marks of
- * bytes, Artemis would give STOMP clients its inner UTF-16 form of that text.
+ * Removes the metadata that marks a body as binary, if the original was binary and the copy is
+ * text. UTF-8 bodies are always copied as text, because the Python SDK reads nothing else. With the
+ * markers, Artemis would give STOMP clients its internal UTF-16 form of that text.
  */
-function withoutMarksOfBytes(copy: AmqpMessage, origin: AmqpMessage | undefined): AmqpMessage {
+function withoutBinaryMarkers(copy: AmqpMessage, original: AmqpMessage | undefined): AmqpMessage {
   const { body, message_annotations: annotations = {}, application_properties = {} } = copy;
-  const wasBytes = Object(annotations[JMS_KIND]).value === JMS_BYTES ||
-    typeof origin?.body === "object";
-  if (!wasBytes || typeof body !== "string") return copy;
+  const wasBinary = Object(annotations[JMS_KIND]).value === JMS_BYTES ||
+    typeof original?.body === "object";
+  if (!wasBinary || typeof body !== "string") return copy;
   return {
     ...copy,
-    message_annotations: only(annotations, (name) => name !== JMS_KIND),
-    application_properties: only(application_properties, (name) => name !== "content-length"),
+    message_annotations: filterKeys(annotations, (name) => name !== JMS_KIND),
+    application_properties: filterKeys(application_properties, (name) => name !== "content-length"),
   };
 }
 
 /**
- * Makes the delivery of a message. It never throws: what cannot be read is marked as such.
- * Contract: X3, X4, X10, X11, G9.
+ * Converts a received message to a `Delivery`. It never throws: a message that cannot be read is
+ * marked `undecodable`. Contract: X3, X4, X10, X11, G9.
  *
- * @param queue The queue that it was received from.
- * @param received The native message.
- * @param count Earlier deliveries, where the broker's own count is not relied on.
- * @returns The delivery.
+ * @param count The number of earlier deliveries. Pass it to override the broker's count.
  */
 export function toDelivery(
   queue: string,
@@ -174,49 +194,55 @@ export function toDelivery(
     queue,
     body,
     headers: foreignHeaders(properties),
-    schemaVersion: own(properties, SCHEMA_VERSION),
+    schemaVersion: getOwn(properties, SCHEMA_VERSION),
     counting: artemisCounting(count),
     ...(undecodable ? { undecodable: true } : {}),
   };
 }
 
-/** The broker's own count of earlier deliveries. */
+/** Returns the number of earlier deliveries that the broker has counted. */
 export function deliveryCount(received: Received): number {
   return artemisCounting(received.deliveryCount).floor ?? 0;
 }
 
-/** Returns the parts of a message that a publish of its body and headers would not give. An expiry is left out. */
+/**
+ * Returns the metadata that would be lost if only the message's body and headers were published
+ * again, apart from its expiry. The companion store saves this with a delayed message.
+ */
 export function beyondHeaders({ body: { body }, message, typed }: Received): AmqpMessage {
   const slots = projectionOf(body);
-  const usual = slots === null ? undefined : plain(slots, undefined);
-  const annotations = only(
-    annotationsOf(typed),
+  const defaults = slots === null ? undefined : plainMessage(slots, undefined);
+  const annotations = filterKeys(
+    inheritedAnnotations(typed),
     (name) => name !== JMS_TYPE || message.message_annotations?.[name] !== slots?.urn,
   );
-  const properties = only(typed.properties, (name) => {
-    const value = own(message.application_properties ?? {}, name);
-    if (OF_THE_PRODUCER.has(name)) return value !== usual?.application_properties[name];
-    if (CONTRACT.has(name) || REPLAYS.has(name) || OF_THE_BROKER.test(name)) return false;
+  const properties = filterKeys(typed.properties, (name) => {
+    const value = getOwn(message.application_properties ?? {}, name);
+    if (PRODUCER_PROPERTIES.has(name)) return value !== defaults?.application_properties[name];
+    if (CONTRACT_PROPERTIES.has(name) || REPLAY_MARKERS.has(name) || BROKER_PROPERTY.test(name)) {
+      return false;
+    }
+    // A non-empty string survives as a header. Other values would lose their type or be dropped.
     return typeof value !== "string" || value === "";
   });
   const { priority, subject, correlation_id, creation_time } = message;
-  return defined({
-    ...kept(message, typed, false),
+  return omitUndefined({
+    ...inheritedFields(message, typed, false),
     priority: priority === DEFAULT_PRIORITY ? undefined : priority,
-    subject: subject === usual?.subject ? undefined : subject,
-    correlation_id: correlation_id === usual?.correlation_id ? undefined : typed.correlationId,
-    creation_time: Number(creation_time) === usual?.creation_time ? undefined : creation_time,
+    subject: subject === defaults?.subject ? undefined : subject,
+    correlation_id: correlation_id === defaults?.correlation_id ? undefined : typed.correlationId,
+    creation_time: Number(creation_time) === defaults?.creation_time ? undefined : creation_time,
     ...(Object.keys(annotations).length > 0 && { message_annotations: annotations }),
     ...(Object.keys(properties).length > 0 && { application_properties: properties }),
   });
 }
 
-/** The usual message: it continues no delivery, and its headers are strings. */
-function plain(slots: Projection, headers: HeaderCarrier | undefined): PlainMessage {
+/** Builds the metadata of an ordinary message, which is not a copy and has only string headers. */
+function plainMessage(slots: Projection, headers: HeaderCarrier | undefined): PlainMessage {
   const properties = contractProperties(slots);
   return {
     durable: true,
-    ...identityOf(slots),
+    ...identityFields(slots),
     message_annotations: { [JMS_TYPE]: slots.urn },
     application_properties: headers === undefined
       ? properties
@@ -224,14 +250,14 @@ function plain(slots: Projection, headers: HeaderCarrier | undefined): PlainMess
   };
 }
 
-function identityOf(
+function identityFields(
   { urn, traceId, createdAtMs }: Projection,
 ): Pick<PlainMessage, "subject" | "correlation_id" | "creation_time"> {
   return {
-    // The broker gives JMS clients the subject as JMSType, and not the annotation.
+    // The broker gives JMS clients the subject as `JMSType`, not the annotation.
     subject: urn,
     ...(traceId === null ? {} : { correlation_id: traceId }),
-    // A timestamp is a 64-bit integer, and the client writes none that is not an exact number.
+    // A timestamp is a 64-bit integer, and rhea cannot encode one that is not an exact number.
     ...(Number.isSafeInteger(createdAtMs) ? { creation_time: createdAtMs! } : {}),
   };
 }
@@ -240,7 +266,8 @@ function contractProperties(
   { schemaVersion, lang, attempts }: Projection,
 ): Texts {
   return {
-    // Of a body in another version the body tells: a slot that does would keep it from being read.
+    // A body with another version states that version itself. Repeating it in this property would
+    // make workers reject the message without reading the body.
     ...(schemaVersion === 1 ? { [SCHEMA_VERSION]: "1" } : {}),
     ...(lang === "" ? {} : { bq_source_lang: lang }),
     bq_attempts: String(attempts),
@@ -248,61 +275,71 @@ function contractProperties(
   };
 }
 
-/** The contract's properties as the producer wrote them, without a version that would gate a redriven message again. */
-function producerProperties(origin: AmqpMessage | undefined, came: TypedParts): AmqpMap {
-  const passes = versionGate(own(origin?.application_properties ?? {}, SCHEMA_VERSION)) === "pass";
-  return only(
-    came.properties,
-    (name) => name === SCHEMA_VERSION ? passes : OF_THE_PRODUCER.has(name),
+/**
+ * Returns the contract's properties as the original's producer wrote them. An unsupported schema
+ * version is left out, because workers would otherwise reject a redriven message again.
+ */
+function producerProperties(original: AmqpMessage | undefined, typed: TypedParts): AmqpMap {
+  const isSupported =
+    versionGate(getOwn(original?.application_properties ?? {}, SCHEMA_VERSION)) === "pass";
+  return filterKeys(
+    typed.properties,
+    (name) => name === SCHEMA_VERSION ? isSupported : PRODUCER_PROPERTIES.has(name),
   );
 }
 
-/** Headers as properties; what came goes on as the type that it was, also what has no text. */
+/**
+ * Converts headers to application properties. A header that is unchanged from the original keeps
+ * its AMQP type. The original's properties that have no text form, and so were never headers, are
+ * kept too.
+ */
 function foreignProperties(
   headers: HeaderCarrier | undefined,
-  origin?: AmqpMessage,
-  came?: TypedParts,
+  original?: AmqpMessage,
+  typedParts?: TypedParts,
 ): AmqpMap {
   const properties: Map<string, unknown> = new Map();
-  const read = origin?.application_properties ?? {};
-  const typed = came?.properties ?? {};
-  for (const [name, value] of Object.entries(typed)) {
-    if (name === "" || CONTRACT.has(name) || REPLAYS.has(name) || OF_THE_BROKER.test(name)) {
+  const plainValues = original?.application_properties ?? {};
+  const typedValues = typedParts?.properties ?? {};
+  for (const [name, value] of Object.entries(typedValues)) {
+    if (
+      name === "" || CONTRACT_PROPERTIES.has(name) || REPLAY_MARKERS.has(name) ||
+      BROKER_PROPERTY.test(name)
+    ) {
       continue;
     }
-    if (headerText(own(read, name)) === "") properties.set(name, value);
+    if (headerText(getOwn(plainValues, name)) === "") properties.set(name, value);
   }
   for (const [name, value] of Object.entries(headers ?? {})) {
-    if (CONTRACT.has(name)) continue;
-    const same = Object.hasOwn(read, name) && headerText(read[name]) === value;
+    if (CONTRACT_PROPERTIES.has(name)) continue;
+    const isUnchanged = Object.hasOwn(plainValues, name) && headerText(plainValues[name]) === value;
     properties.set(
       name === HEADER_REPLAY_BYPASS ? JMS_REPLAY : name,
-      same ? own(typed, name) : value,
+      isUnchanged ? getOwn(typedValues, name) : value,
     );
   }
-  // Each becomes a property of its own: `__proto__` is a name like any other.
+  // Unlike assignment, `fromEntries` treats `__proto__` as an ordinary name.
   return Object.fromEntries(properties);
 }
 
 function foreignHeaders(properties: AmqpMap): HeaderCarrier {
   let headers: Record<string, string> | undefined;
   for (const name in properties) {
-    if (name === "" || CONTRACT.has(name) || !Object.hasOwn(properties, name)) continue;
-    if (OF_THE_BROKER.test(name)) continue;
+    if (name === "" || CONTRACT_PROPERTIES.has(name) || !Object.hasOwn(properties, name)) continue;
+    if (BROKER_PROPERTY.test(name)) continue;
     const text = headerText(properties[name]);
     if (text !== "") {
-      (headers ??= Object.create(null) as Record<string, string>)[headerOf(name)] = text;
+      (headers ??= Object.create(null) as Record<string, string>)[toHeaderName(name)] = text;
     }
   }
   return headers === undefined ? NO_HEADERS : Object.freeze(headers);
 }
 
-/** The header that a property carries. */
-function headerOf(property: string): string {
+function toHeaderName(property: string): string {
   return property === JMS_REPLAY ? HEADER_REPLAY_BYPASS : property;
 }
 
-/** A property as a header; empty for what has no text. */
+/** Formats a property as a header value. Returns `""` if the value has no text form. */
 function headerText(value: unknown): string {
   switch (typeof value) {
     case "string":
@@ -316,17 +353,17 @@ function headerText(value: unknown): string {
   }
 }
 
-/** The properties outside the contract that a copy keeps, and its route. */
-function kept(
-  origin: AmqpMessage | undefined,
-  came: TypedParts | undefined,
-  expires: boolean,
+/** Returns the fields that a copy inherits: its route (`subject`) and the non-contract fields. */
+function inheritedFields(
+  original: AmqpMessage | undefined,
+  typed: TypedParts | undefined,
+  keepsExpiry: boolean,
 ): AmqpMessage {
-  if (origin === undefined) return {};
-  const { priority, ttl, subject, reply_to, content_type, content_encoding } = origin;
-  const { absolute_expiry_time, group_id, group_sequence, reply_to_group_id } = origin;
-  return defined({
-    message_id: came?.messageId,
+  if (original === undefined) return {};
+  const { priority, ttl, subject, reply_to, content_type, content_encoding } = original;
+  const { absolute_expiry_time, group_id, group_sequence, reply_to_group_id } = original;
+  return omitUndefined({
+    message_id: typed?.messageId,
     priority,
     subject,
     reply_to,
@@ -335,76 +372,83 @@ function kept(
     group_id,
     group_sequence,
     reply_to_group_id,
-    ...(expires ? { ttl, absolute_expiry_time } : {}),
+    ...(keepsExpiry ? { ttl, absolute_expiry_time } : {}),
   });
 }
 
-/** All the native metadata as it came, but for foreign headers that were taken away. */
-function native(origin: AmqpMessage, came: TypedParts, headers: HeaderCarrier = {}): AmqpMessage {
-  const { creation_time, application_properties = {} } = origin;
-  const properties = Object.entries(came.properties).filter(([name]) =>
-    OF_THE_BROKER.test(name) || CONTRACT.has(name) || Object.hasOwn(headers, headerOf(name)) ||
-    (headerText(own(application_properties, name)) === "" && !REPLAYS.has(name))
+/** Returns the original's metadata unchanged, except for foreign headers that `headers` omits. */
+function verbatimMetadata(
+  original: AmqpMessage,
+  typed: TypedParts,
+  headers: HeaderCarrier = {},
+): AmqpMessage {
+  const { creation_time, application_properties = {} } = original;
+  const properties = Object.entries(typed.properties).filter(([name]) =>
+    BROKER_PROPERTY.test(name) || CONTRACT_PROPERTIES.has(name) ||
+    Object.hasOwn(headers, toHeaderName(name)) ||
+    (headerText(getOwn(application_properties, name)) === "" && !REPLAY_MARKERS.has(name))
   );
-  return defined({
+  return omitUndefined({
     durable: true,
-    correlation_id: came.correlationId,
+    correlation_id: typed.correlationId,
     creation_time,
-    message_annotations: came.annotations,
+    message_annotations: typed.annotations,
     application_properties: Object.fromEntries(properties),
   });
 }
 
 /**
- * The parts that a verbatim copy takes over.
+ * Returns the parts that a verbatim copy keeps: all except the per-delivery annotations and the
+ * broker's properties.
  *
- * @param keepsCause True keeps the broker's record of where it has moved the message from.
+ * @param keepsCause If true, the broker's record of where it moved the message from is kept too.
  */
-export function partsOfCopy(came: TypedParts, keepsCause: boolean): TypedParts {
-  const without = (map: AmqpMap, names: RegExp): AmqpMap =>
+export function partsOfCopy(typed: TypedParts, keepsCause: boolean): TypedParts {
+  const without = (map: AmqpMap, pattern: RegExp): AmqpMap =>
     Object.fromEntries(
-      Object.entries(map).filter(([name]) => !names.test(name) || (keepsCause && CAUSE.test(name))),
+      Object.entries(map).filter(([name]) =>
+        !pattern.test(name) || (keepsCause && MOVE_CAUSE.test(name))
+      ),
     );
   return {
-    ...came,
-    annotations: without(came.annotations, OF_ONE_DELIVERY),
-    properties: without(came.properties, OF_THE_BROKER),
+    ...typed,
+    annotations: without(typed.annotations, PER_DELIVERY_ANNOTATION),
+    properties: without(typed.properties, BROKER_PROPERTY),
   };
 }
 
-function annotationsOf(came: TypedParts | undefined): AmqpMap {
-  return only(came?.annotations ?? {}, (name) => !OF_ONE_DELIVERY.test(name));
+function inheritedAnnotations(typed: TypedParts | undefined): AmqpMap {
+  return filterKeys(typed?.annotations ?? {}, (name) => !PER_DELIVERY_ANNOTATION.test(name));
 }
 
-function only(map: AmqpMap, takes: (name: string) => boolean): AmqpMap {
-  return Object.fromEntries(Object.entries(map).filter(([name]) => takes(name)));
+function filterKeys(map: AmqpMap, shouldKeep: (name: string) => boolean): AmqpMap {
+  return Object.fromEntries(Object.entries(map).filter(([name]) => shouldKeep(name)));
 }
 
-function own(map: AmqpMap, name: string): unknown {
+function getOwn(map: AmqpMap, name: string): unknown {
   return Object.hasOwn(map, name) ? map[name] : undefined;
 }
 
-function defined(message: { readonly [name: string]: unknown }): AmqpMessage {
+function omitUndefined(message: { readonly [name: string]: unknown }): AmqpMessage {
   return Object.fromEntries(Object.entries(message).filter(([, value]) => value !== undefined));
 }
 
-const lossy = new TextDecoder("utf-8", { ignoreBOM: true });
-const strict = new TextDecoder("utf-8", { ignoreBOM: true, fatal: true });
+const lossyDecoder = new TextDecoder("utf-8", { ignoreBOM: true });
+const strictDecoder = new TextDecoder("utf-8", { ignoreBOM: true, fatal: true });
 
 /**
- * The section for a body: a string, which JMS calls a TextMessage; bytes that are no text go as data.
- *
- * @param body The body.
- * @returns A string, or bytes to be put into a data section.
+ * Returns the body to send: a string if the body is valid UTF-8, which JMS sees as a `TextMessage`,
+ * and otherwise bytes for a data section.
  */
 export function sectionOf(body: Uint8Array): string | Uint8Array {
-  const text = lossy.decode(body);
-  // Only then it may stand for a byte that is not UTF-8; the strict decoder is the slower one.
+  const text = lossyDecoder.decode(body);
+  // Invalid UTF-8 decodes to U+FFFD, but valid text may contain that character too. Only then is
+  // the slower strict decoder needed to tell the two apart.
   if (!text.includes("\uFFFD")) return text;
   try {
-    return strict.decode(body);
+    return strictDecoder.decode(body);
   } catch {
-    // A copy, because the message is written later and the bytes belong to the caller.
+    // Copy the bytes, because they belong to the caller and the message is encoded later.
     return new Uint8Array(body);
   }
 }
@@ -413,8 +457,7 @@ export function sectionOf(body: Uint8Array): string | Uint8Array {
  * Reads the `delivery-count` of an AMQP 1.0 message, which counts earlier deliveries only.
  * Contract: X10.
  *
- * @param deliveryCount The header field as it came.
- * @returns The count as a floor; nothing when it is not an integer.
+ * @returns The count as `floor`, or an empty object if the count is 0 or not an integer.
  */
 export function artemisCounting(deliveryCount: unknown): Counting {
   return nativeCounting(deliveryCount, 0);

@@ -1,5 +1,6 @@
 /**
- * Options of the Artemis transport, and what of them a URL says.
+ * Defines the Artemis transport's options, validates them, and combines them with the URL and the
+ * defaults.
  *
  * @module
  */
@@ -22,9 +23,9 @@ import {
 } from "@bq/core/transport";
 import type { AmqpConnection } from "./client.ts";
 import type { Login, Target } from "./connecting/dial.ts";
-import { currentOptions, type DeprecatedOptions, loginOver } from "./compat.ts";
+import { currentOptions, type DeprecatedOptions, mergeDeprecatedLogin } from "./compat.ts";
 
-/** Options of a connection, with the names of rhea. Those of TLS need an `artemis+ssl://` URL. */
+/** Connection options, named as in rhea. The TLS options require an `artemis+ssl://` URL. */
 export interface ArtemisClientOptions extends TlsOptions {
   /**
    * Name under which the broker lists the connection.
@@ -42,7 +43,7 @@ export interface ArtemisClientOptions extends TlsOptions {
   readonly properties?: Readonly<Record<string, unknown>>;
 }
 
-/** Options of {@linkcode artemis}. Give a `url`, or a `client` of your own. */
+/** Options of {@linkcode artemis}. Pass either a `url` or your own `client`. */
 export interface ArtemisOptions extends DeprecatedOptions {
   /**
    * URL of the broker's AMQP acceptor: `artemis://`, or `artemis+ssl://` for TLS, with user and
@@ -50,27 +51,26 @@ export interface ArtemisOptions extends DeprecatedOptions {
    *
    * @default {"artemis://localhost:5672"}
    */
-  // Contract: X17.
+  // `artemis://` stands for `amqp://`, and `artemis+ssl://` for `amqps://`. Contract: X17.
   readonly url?: string;
   /**
-   * An existing connection of rhea. You own it: the transport does not close it and does not
-   * reconnect it.
+   * An existing rhea connection. You own it: the transport neither closes nor reconnects it.
    *
    * @default {undefined}
    */
   readonly client?: AmqpConnection;
   /**
    * User and password, or a function that returns them before every connection attempt. Use a
-   * function for rotated passwords and for tokens that expire. `username` is `anonymous` by
-   * default. It overrides a login in the URL, with the warning `setting`. With neither, the login
-   * is anonymous.
+   * function for rotated passwords and for tokens that expire. `username` defaults to `anonymous`.
+   * This option overrides a login in the URL, which emits the warning `setting`. With neither, the
+   * login is anonymous.
    *
    * @default {undefined}
    */
   readonly credentials?: CredentialsOption;
   /**
-   * More options for the connections that the transport opens: TLS, and fields of the AMQP open
-   * frame.
+   * Further options for the connections that the transport opens: TLS options, and fields of the
+   * AMQP open frame.
    *
    * @default {{}}
    */
@@ -84,7 +84,7 @@ export interface ArtemisOptions extends DeprecatedOptions {
   readonly idleTimeoutMs?: number;
   /**
    * True if the broker can schedule messages. Artemis can, ActiveMQ Classic needs its scheduler
-   * turned on, and Qpid needs `holdOnPublishEnabled` on the queue. With false a delayed publish is
+   * turned on, and Qpid needs `holdOnPublishEnabled` on the queue. If false, a delayed publish is
    * refused, and the worker delays retries locally.
    *
    * @default {true}
@@ -94,11 +94,11 @@ export interface ArtemisOptions extends DeprecatedOptions {
 
 /** Options with every default filled in. */
 export interface ResolvedOptions {
-  /** The first host of the URL, with all that a dial needs. */
+  /** The URL's first host, with all the settings needed to connect to it. */
   readonly target: Target;
-  /** The further hosts, such as the backup of that broker. */
+  /** The URL's remaining hosts, such as a backup broker. */
   readonly others: readonly Pick<Target, "host" | "port">[];
-  /** The login of the URL, where the option `credentials` replaces it. */
+  /** The URL's login if `credentials` overrides it, for the warning. Otherwise empty. */
   readonly replaced: Login;
   readonly client: AmqpConnection | undefined;
   readonly scheduler: boolean;
@@ -106,34 +106,37 @@ export interface ResolvedOptions {
 
 const PLAIN_PORT = 5672;
 const TLS_PORT = 5671;
-/** Twice that is waited, and a longer timer would fire at once. */
-const MAX_IDLE_MS = 2 ** 30 - 1;
+/** The transport waits twice the idle timeout, and a timer beyond 31 bits fires immediately. */
+const MAX_IDLE_TIMEOUT_MS = 2 ** 30 - 1;
 
-const object: OptionCheck = (name, value) => {
+const checkObject: OptionCheck = (name, value) => {
   if (typeof value !== "object" || value === null) refuseOption(name, value, "an object");
 };
 
-/** Checks of the client options that go into the open frame; all others go to TLS. */
-const OPEN_CHECKS: Readonly<Record<string, OptionCheck>> = {
+/** Checks for the `clientOptions` that go into the AMQP open frame. All others are TLS options. */
+const OPEN_FRAME_CHECKS: Readonly<Record<string, OptionCheck>> = {
   container_id: plainName,
   hostname: plainName,
   max_frame_size: integer(512),
   channel_max: integer(1),
-  properties: object,
+  properties: checkObject,
 };
 
-const CHECKS: Record<Exclude<keyof ArtemisOptions, keyof DeprecatedOptions>, OptionCheck> = {
+const OPTION_CHECKS: Record<Exclude<keyof ArtemisOptions, keyof DeprecatedOptions>, OptionCheck> = {
   url(name, value) {
     text(name, value);
     const { hosts, path = "", query } = readUrl(value as string, name);
-    const why = hosts.some(({ host }) => host === "")
+    const expected = hosts.some(({ host }) => host === "")
       ? "a URL of the form artemis://host:port or artemis+ssl://host:port"
       : path !== "" || query.size > 0
       ? "a URL that ends with the port; the queue is an option of BabelQueue"
       : undefined;
-    // The value is not shown, since it may hold a password.
-    if (why === undefined) return;
-    throw new BabelQueueError("invalid_option", `Cannot use option '${name}': it must be ${why}`);
+    if (expected === undefined) return;
+    // The message does not quote the URL, which may contain a password.
+    throw new BabelQueueError(
+      "invalid_option",
+      `Cannot use option '${name}': it must be ${expected}`,
+    );
   },
   client(name, value) {
     const { create_session, is_open, on } = (value ?? {}) as Partial<AmqpConnection>;
@@ -142,11 +145,11 @@ const CHECKS: Record<Exclude<keyof ArtemisOptions, keyof DeprecatedOptions>, Opt
     }
   },
   credentials: (_name, value) => void checkCredentials(value as CredentialsOption),
-  clientOptions: object,
+  clientOptions: checkObject,
   idleTimeoutMs: (name, value) => {
     duration(1)(name, value);
-    if ((value as number) > MAX_IDLE_MS) {
-      refuseOption(name, value, `at most ${MAX_IDLE_MS} ms, since timers take 31 bits`);
+    if ((value as number) > MAX_IDLE_TIMEOUT_MS) {
+      refuseOption(name, value, `at most ${MAX_IDLE_TIMEOUT_MS} ms, since timers take 31 bits`);
     }
   },
   scheduler: flag,
@@ -158,56 +161,54 @@ function readUrl(url: string, option: string): BrokerUrl {
 }
 
 /**
- * Checks the options, reads the URL, and fills in the defaults.
+ * Validates the user's options, parses the URL, and fills in the defaults.
  *
- * @param given The user's options.
- * @returns Every option, set.
- * @throws {BabelQueueError} `invalid_option`, naming option and bound.
+ * @throws {BabelQueueError} `invalid_option`, naming the option and the rule that it breaks.
  */
-export function resolveOptions(given: ArtemisOptions): ResolvedOptions {
-  const options = checkOptions(currentOptions(given), CHECKS);
+export function resolveOptions(userOptions: ArtemisOptions): ResolvedOptions {
+  const options = checkOptions(currentOptions(userOptions), OPTION_CHECKS);
   const { url = "artemis://localhost", client, scheduler = true } = options;
-  if (client !== undefined) refuseBeside(options);
+  if (client !== undefined) refuseConnectOptions(options);
   const { scheme, username, password, hosts } = readUrl(url, "url");
-  const inUrl: Login = { username: username || undefined, password: password || undefined };
-  const secure = scheme === "artemis+ssl";
-  const { open = [], tls = [] } = Object.groupBy(
+  const urlLogin: Login = { username: username || undefined, password: password || undefined };
+  const usesTls = scheme === "artemis+ssl";
+  const { open: openEntries = [], tls: tlsEntries = [] } = Object.groupBy(
     Object.entries(options.clientOptions ?? {}),
-    ([name]) => Object.hasOwn(OPEN_CHECKS, name) ? "open" : "tls",
+    ([name]) => Object.hasOwn(OPEN_FRAME_CHECKS, name) ? "open" : "tls",
   );
-  if (tls[0] !== undefined && !secure) {
-    const known = Object.keys(OPEN_CHECKS).join(", ");
+  if (tlsEntries[0] !== undefined && !usesTls) {
+    const allowedNames = Object.keys(OPEN_FRAME_CHECKS).join(", ");
     throw new BabelQueueError(
       "invalid_option",
-      `Cannot set option 'clientOptions.${tls[0][0]}': TLS is used with a URL of the form ` +
-        `artemis+ssl://host:port, and without TLS the options are ${known}`,
+      `Cannot set option 'clientOptions.${tlsEntries[0][0]}': TLS is used with a URL of the form ` +
+        `artemis+ssl://host:port, and without TLS the options are ${allowedNames}`,
     );
   }
   const [first, ...others] = hosts.map(({ host, port }) => ({
     host,
-    port: port ?? (secure ? TLS_PORT : PLAIN_PORT),
+    port: port ?? (usesTls ? TLS_PORT : PLAIN_PORT),
   }));
   return {
     client,
     scheduler,
     others,
-    replaced: options.credentials !== undefined && (username || password) ? inUrl : {},
+    replaced: options.credentials !== undefined && (username || password) ? urlLogin : {},
     target: {
       ...first!,
-      tls: secure ? Object.fromEntries(tls) : undefined,
-      login: options.credentials ?? loginOver(inUrl, given),
-      open: checkOptions(Object.fromEntries(open), OPEN_CHECKS, "clientOptions."),
+      tls: usesTls ? Object.fromEntries(tlsEntries) : undefined,
+      login: options.credentials ?? mergeDeprecatedLogin(urlLogin, userOptions),
+      open: checkOptions(Object.fromEntries(openEntries), OPEN_FRAME_CHECKS, "clientOptions."),
       idleTimeoutMs: options.idleTimeoutMs ?? 15_000,
     },
   };
 }
 
-/** A given connection is made already, so options of a dial are refused beside it. */
-function refuseBeside(options: ArtemisOptions): void {
-  const beside = Object.keys(options).find((name) => name !== "client" && name !== "scheduler");
-  if (beside === undefined) return;
+/** Throws if `client` is combined with an option that applies only when the transport connects. */
+function refuseConnectOptions(options: ArtemisOptions): void {
+  const conflict = Object.keys(options).find((name) => name !== "client" && name !== "scheduler");
+  if (conflict === undefined) return;
   throw new BabelQueueError(
     "invalid_option",
-    `Cannot set option '${beside}' together with 'client': that connection is already configured`,
+    `Cannot set option '${conflict}' together with 'client': that connection is already configured`,
   );
 }

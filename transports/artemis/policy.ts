@@ -1,5 +1,5 @@
 /**
- * The settlement policy of Apache ActiveMQ Artemis.
+ * Tells the worker how messages are retried, requeued and dead-lettered on Apache ActiveMQ Artemis.
  *
  * @module
  */
@@ -13,7 +13,7 @@ import type { SettlementPolicy } from "@bq/core/transport";
  */
 export interface ArtemisPolicyOptions {
   /**
-   * True when the broker can schedule messages. Without it the worker delays retries locally.
+   * True if the broker can schedule messages. If false, the worker delays retries locally.
    *
    * @default {true}
    */
@@ -21,16 +21,17 @@ export interface ArtemisPolicyOptions {
 }
 
 /**
- * Returns the settlement policy of Artemis. A retry without a delay is a `modified` outcome that
- * raises the delivery count, and a delayed retry is a scheduled copy. Poison and gated messages are
- * settled immediately. If a write fails, the worker keeps the message, for which the broker sets no
- * time limit, and writes again without running the handler again.
+ * Returns the settlement policy for Artemis. A retry without a delay is a `modified` outcome, which
+ * raises the delivery count, and a delayed retry is a scheduled copy. A message with an invalid
+ * envelope or an unsupported schema version is settled immediately. If a copy or a dead letter
+ * cannot be published, the worker keeps the message, for which the broker sets no time limit, and
+ * repeats the publish without running the handler again.
  *
- * @param options `scheduler`: the broker can delay messages.
+ * @param options Whether the broker can delay messages.
  * @returns The frozen policy.
  * @internal Exported for the packages of this library.
  */
-// Contract: the table in docs/contract/artemis.md, X12–X16.
+// The values follow the decision table in `docs/contract/artemis.md`. Contract: X12–X16.
 export function artemisPolicy(options: ArtemisPolicyOptions = {}): SettlementPolicy {
   const { scheduler = true } = options;
   return Object.freeze({
@@ -38,8 +39,9 @@ export function artemisPolicy(options: ArtemisPolicyOptions = {}): SettlementPol
     deadLetterQueue: (queue: string, suffix: string = ".dlq"): string =>
       deadLetterName(queue, suffix),
     originalQueue: "meta",
-    // `meta.queue` may name the address, which has other queues too.
-    originalQueueOf: (queue: string) => ADDRESS.test(queue) ? "received" : undefined,
+    // For `address::queue`, `meta.queue` may name only the address, which has other queues too. So
+    // a dead letter records the queue that the message was received from.
+    originalQueueOf: (queue: string) => ADDRESS_PREFIX.test(queue) ? "received" : undefined,
     retry: "possible",
     retryDelay: Object.freeze({ kind: scheduler ? "native" : "local" }),
     release: "unbounded",
@@ -50,26 +52,23 @@ export function artemisPolicy(options: ArtemisPolicyOptions = {}): SettlementPol
       kind: "again",
       localDelayMs: 1_000,
       maxLocalDelayMs: 30_000,
-      forMs: Infinity,
+      forMs: Infinity, // Keep trying until the worker stops.
     }),
     returnsInPlace: true,
-    maxLookAhead: 1_000,
+    maxLookAhead: 1_000, // The prefetch limit.
     shutdown: "return",
-    brokerCount: "beside",
+    brokerCount: "beside", // The broker counts deliveries in a header, not in the body.
     missingAttempts: "dispatch",
   });
 }
 
-/** Separates the address from the queue. */
-const ADDRESS = /^.*::/s;
+/** Matches the `address::` of `address::queue`, a queue on an address with another name. */
+const ADDRESS_PREFIX = /^.*::/s;
 
 /**
- * The dead-letter queue of a queue. It is an address of its own: a second queue on the same address
- * would get a part of the messages.
- *
- * @param queue The queue; `address::queue` for one on an address of another name.
- * @param suffix Text after the name.
+ * Returns the name of a queue's dead-letter queue. It gets an address of its own, because a second
+ * queue on the same address would receive a share of the ordinary messages.
  */
 function deadLetterName(queue: string, suffix: string): string {
-  return queue.replace(ADDRESS, "") + suffix;
+  return queue.replace(ADDRESS_PREFIX, "") + suffix;
 }

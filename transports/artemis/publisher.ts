@@ -34,39 +34,41 @@ import type { BrokerConnection } from "./connection.ts";
 import { brokerError, connectionError, isFull, isTooLarge } from "./errors.ts";
 import { creditLimitOf } from "./internals.ts";
 
-/** Most messages that are sent and not confirmed. */
+/** Maximum number of messages that are sent but not yet confirmed. */
 const MAX_UNCONFIRMED = 2_000;
 
 /**
- * A link that was idle for this many milliseconds is attached again before it sends. The process may have been
- * frozen, and a message that is written to a dead connection would be uncertain.
+ * A link that has been idle this long is reattached before it sends. The process may have been
+ * frozen meanwhile, and a message written to a dead connection would have an uncertain outcome.
  */
-const MAX_IDLE_MS = 30_000;
+const MAX_LINK_IDLE_MS = 30_000;
 
 /** The `PublishWindow` holds nothing back, because the broker's credit sets the pace. */
 export const BATCH_LIMITS: BatchLimits = { maxItems: Infinity, maxOpen: Infinity };
 
 /**
- * The outcomes that the broker may answer with. Qpid ends the whole link for a message that it does not take, unless it
- * reads here that it may be rejected.
+ * The outcomes that the broker may answer with. Unless the link lists `rejected`, Qpid closes the
+ * whole link when it refuses a message.
  */
 const OUTCOMES: readonly string[] = ["accepted", "rejected", "released", "modified"]
   .map((outcome) => `amqp:${outcome}:list`);
 
-/** One message on its way. */
 type Entry = PendingPublish<AmqpOutgoing>;
 
-/** A link that is attached, or about to be. */
-interface OpenLink {
+/** A sending link and its session, from the moment that the attach is requested. */
+interface SenderLink {
   readonly session: AmqpSession;
   readonly link: AmqpSender;
+  /** True once the broker has accepted the link. */
   open: boolean;
+  /** The number of messages sent on this link so far. */
   sentCount: number;
 }
 
 /**
- * Sends to one address, in order. It tracks unconfirmed messages itself, because the client reports
- * nothing about them after a lost connection. Contract: X16.
+ * Sends to one address, in order, and waits for the broker to accept each message. It tracks the
+ * unconfirmed messages itself, because the AMQP client (rhea) reports nothing about them after a
+ * lost connection. Contract: X16.
  */
 export class Publisher {
   readonly #address: string;
@@ -76,9 +78,9 @@ export class Publisher {
   readonly #waiting: Set<Entry> = new Set();
   readonly #clock: Clock;
   readonly #topics: Topics;
-  #attached: OpenLink | undefined;
+  #attached: SenderLink | undefined;
   #isCheckingAddress = false;
-  #usedAtMs = 0;
+  #lastUsedAtMs = 0;
 
   constructor(address: string, connection: BrokerConnection, clock: Clock, topics: Topics) {
     this.#topics = topics;
@@ -86,37 +88,37 @@ export class Publisher {
     this.#address = address;
     this.#connection = connection;
     this.#unwatch = connection.watch({
-      up: () => this.#flush(),
+      up: () => this.#sendWaiting(),
       down: (error) => this.#onConnectionLost(error),
     });
   }
 
-  /** True when nothing is on its way. */
+  /** True if no entry is waiting or unconfirmed. */
   get idle(): boolean {
     return this.#unconfirmed.size === 0 && this.#waiting.size === 0;
   }
 
-  /** Why waiting messages are not sent. */
+  /** The reason why waiting entries cannot be sent, for the error if they time out. */
   get obstacle(): Error | undefined {
     if (!this.#connection.up) return this.#connection.lost;
-    const blocked = this.#attached?.open && this.#unconfirmed.size < MAX_UNCONFIRMED;
-    return blocked ? markFull(new Error("the broker gives no credit")) : undefined;
+    const isOutOfCredit = this.#attached?.open && this.#unconfirmed.size < MAX_UNCONFIRMED;
+    return isOutOfCredit ? markFull(new Error("the broker gives no credit")) : undefined;
   }
 
-  /** Sends a batch, behind the earlier ones. `ended` resolves when all its entries have ended. */
+  /** Sends a batch after the earlier batches. `ended` resolves when all its entries have ended. */
   async send(batch: readonly Entry[], ended: Promise<void>): Promise<void> {
     const nowMs = this.#clock.now();
-    const limitMs = Math.min(this.#connection.idleTimeoutMs, MAX_IDLE_MS);
-    if (this.idle && nowMs - this.#usedAtMs >= limitMs) this.#detach();
-    this.#usedAtMs = nowMs;
+    const maxIdleMs = Math.min(this.#connection.idleTimeoutMs, MAX_LINK_IDLE_MS);
+    if (this.idle && nowMs - this.#lastUsedAtMs >= maxIdleMs) this.#detach();
+    this.#lastUsedAtMs = nowMs;
     for (const entry of batch) this.#waiting.add(entry);
-    this.#flush();
+    this.#sendWaiting();
     await ended;
     // Entries may have timed out unsent. Drop them now, or they would pile up during an outage.
     for (const entry of batch) this.#waiting.delete(entry);
   }
 
-  /** Ends the link. Its messages have their outcomes already. */
+  /** Closes the link. Every entry must already have its outcome. */
   close(): void {
     this.#unwatch();
     this.#detach();
@@ -131,7 +133,8 @@ export class Publisher {
     return `publish to '${this.#address}'`;
   }
 
-  #flush(): void {
+  /** Sends as many waiting entries as the credit allows. Attaches a link first if there is none. */
+  #sendWaiting(): void {
     if (this.#waiting.size === 0) return;
     if (!this.#connection.up) {
       if (this.#connection.lost.fatal) this.#failWaiting(this.#connection.lost);
@@ -139,7 +142,7 @@ export class Publisher {
     }
     if (this.#isCheckingAddress) return;
     // The address may be a topic (multicast), to which a link would add anycast routing and so
-    // break its subscribers. In doubt, ask the broker first.
+    // break its subscribers. If that is possible, query the broker before attaching.
     if (this.#attached === undefined && this.#topics.needsCheck(this.#address)) {
       return void this.#attachAfterCheck();
     }
@@ -148,33 +151,33 @@ export class Publisher {
     const { link } = attached;
     for (const entry of this.#waiting) {
       if (this.#unconfirmed.size >= MAX_UNCONFIRMED) return;
-      // The client lowers its credit only a tick after a send, so keep a count of our own.
+      // rhea lowers `link.credit` only a tick after a send, so compare running totals instead.
       if (attached.sentCount >= creditLimitOf(link)) return;
       this.#waiting.delete(entry);
       if (entry.ended) continue;
       try {
-        this.#unconfirmed.set(this.#transfer(link, entry.message), entry);
+        this.#unconfirmed.set(this.#encodeAndSend(link, entry.message), entry);
         entry.sent = true;
         attached.sentCount++;
       } catch (error) {
-        const failsAlone = true; // The messages behind it are still sent.
-        entry.end(failureOutcomeOf(this.#operation, error), failsAlone);
+        const failsAlone = true; // Later messages are still sent.
+        entry.end(toFailedOutcome(this.#operation, error), failsAlone);
       }
     }
   }
 
-  #transfer(link: AmqpSender, message: AmqpOutgoing): AmqpDelivery {
+  #encodeAndSend(link: AmqpSender, message: AmqpOutgoing): AmqpDelivery {
     const connection = this.#connection;
     const bytes = isBytes(message)
       ? message
       : connection.codec.message.encode(connection.writable(message));
     const limit = link.max_message_size;
-    // The broker would end the link, and every unconfirmed neighbour would be uncertain.
+    // The broker would close the link, which would make every other unconfirmed message uncertain.
     if (typeof limit === "number" && limit > 0 && bytes.length > limit) {
       const description = `the message has ${bytes.length} bytes, limit ${limit}`;
       throw brokerError({ condition: "amqp:link:message-size-exceeded", description }, "");
     }
-    // Given a message format (0 is the standard one), the client takes the bytes as encoded.
+    // Given a message format (0 is the standard one), rhea treats the bytes as already encoded.
     return link.send(bytes, undefined, 0);
   }
 
@@ -191,19 +194,20 @@ export class Publisher {
     }
   }
 
-  /** @param exists True when the queue is known to exist. */
-  #attach(exists: boolean): OpenLink {
+  /** Attaches a link on a new session. `isKnownToExist` is true if a lookup found the queue. */
+  #attach(isKnownToExist: boolean): SenderLink {
     const session = this.#connection.session();
     const address = this.#address;
-    const mayBeMissing = !exists && this.#connection.product === ARTEMIS_PRODUCT;
+    const mayBeMissing = !isKnownToExist && this.#connection.product === ARTEMIS_PRODUCT;
     if (mayBeMissing && address.includes("::")) ensureQueue(session, address);
     const link = session.attach_sender({
       source: { outcomes: OUTCOMES },
-      // `address::queue` may be a queue of a multicast address. Artemis confirms and discards what is sent to
-      // it as anycast, so that link names no routing type. Contract: X17.
+      // `address::queue` may be a queue of a multicast address. Artemis confirms but discards what
+      // is sent to it as anycast (the capability `queue`), so such a link names no routing type.
+      // Contract: X17.
       target: address.includes("::") ? { address } : { address, capabilities: ["queue"] },
     });
-    const attached: OpenLink = { session, link, open: false, sentCount: 0 };
+    const attached: SenderLink = { session, link, open: false, sentCount: 0 };
     const onLost = (): void => this.#onLinkLost(attached);
     link.on("sender_open", () => {
       // A refused link opens without a target, and its error follows.
@@ -211,8 +215,8 @@ export class Publisher {
       attached.open = true;
       this.#connection.clearRefusals(this.#operation);
     });
-    link.on("sendable", () => this.#flush());
-    link.on("accepted", (context) => this.#onAnswer(context, { status: "confirmed" }));
+    link.on("sendable", () => this.#sendWaiting());
+    link.on("accepted", (context) => this.#onOutcome(context, { status: "confirmed" }));
     link.on("rejected", (context) => this.#onRefusal(context, "the broker rejected it"));
     link.on("released", (context) => this.#onRefusal(context, "the broker released it"));
     link.on("modified", (context) => this.#onRefusal(context, "the broker returned it"));
@@ -223,24 +227,24 @@ export class Publisher {
     return attached;
   }
 
-  #onAnswer({ delivery }: AmqpContext, outcome: PublishOutcome): void {
+  #onOutcome({ delivery }: AmqpContext, outcome: PublishOutcome): void {
     const entry = delivery && this.#unconfirmed.get(delivery);
     if (entry === undefined) return;
     this.#unconfirmed.delete(delivery!);
     entry.end(outcome);
-    this.#flush();
+    this.#sendWaiting();
   }
 
   #onRefusal(context: AmqpContext, fallbackReason: string): void {
     const error = brokerError(context.delivery?.remote_state?.error, fallbackReason);
-    this.#onAnswer(
+    this.#onOutcome(
       context,
-      failureOutcomeOf(this.#operation, isFull(error) ? markFull(error) : error),
+      toFailedOutcome(this.#operation, isFull(error) ? markFull(error) : error),
     );
   }
 
-  /** The broker ended the link: the next message opens another one. */
-  #onLinkLost(attached: OpenLink): void {
+  /** Ends all entries after the broker has closed the link. The next message opens a new link. */
+  #onLinkLost(attached: SenderLink): void {
     if (this.#attached !== attached) return;
     this.#attached = undefined;
     const error = brokerError(
@@ -248,8 +252,8 @@ export class Publisher {
       "the broker ended the link",
     );
     this.#connection.endSession(attached.session);
-    // When an entry ends unconfirmed, the `PublishWindow` fails the unsent ones behind it with an
-    // error of its own. So end those first, with the broker's error.
+    // When an entry ends unconfirmed, the `PublishWindow` fails the later, unsent entries with an
+    // error of its own. So end the waiting entries first, with the broker's error.
     this.#failWaiting(this.#connection.failure(this.#operation, error));
     this.#endAsUncertain(error);
   }
@@ -268,16 +272,17 @@ export class Publisher {
   }
 
   #failWaiting(error: ConnectionError): void {
-    for (const entry of this.#waiting) entry.end(failureOutcomeOf(this.#operation, error));
+    for (const entry of this.#waiting) entry.end(toFailedOutcome(this.#operation, error));
     this.#waiting.clear();
   }
 }
 
 /**
- * Makes Artemis create the queue of `address::queue`. Our sender names no routing type, so on an
- * address with both types it would create none, and its messages would be confirmed and discarded.
- * This briefly attaches a browsing link, which creates the queue even if the user may not browse. A
- * sending link would add anycast to a multicast address even if the queue exists.
+ * Makes Artemis create the queue of `address::queue`. The publisher's link names no routing type,
+ * so on an address with both types it would create no queue, and its messages would be confirmed
+ * but discarded. This briefly attaches a browsing link, which creates the queue even if the user
+ * may not browse. A sending link would not do, because it would add anycast to a multicast address
+ * even if the queue exists.
  */
 function ensureQueue(session: AmqpSession, address: string): void {
   const link = session.attach_receiver({
@@ -290,12 +295,12 @@ function ensureQueue(session: AmqpSession, address: string): void {
   link.on("receiver_close", () => {});
 }
 
-/** Returns the outcome of a message whose time is over, or whose transport closes. */
-export function outcomeOf(operation: string, cause: unknown, sent: boolean): PublishOutcome {
-  return sent ? uncertainOutcome(operation, cause) : failureOutcomeOf(operation, cause);
+/** Returns the outcome of an unconfirmed message, such as at its deadline or at shutdown. */
+export function outcomeOf(operation: string, cause: unknown, wasSent: boolean): PublishOutcome {
+  return wasSent ? uncertainOutcome(operation, cause) : toFailedOutcome(operation, cause);
 }
 
-function failureOutcomeOf(operation: string, cause: unknown): PublishOutcome {
+function toFailedOutcome(operation: string, cause: unknown): PublishOutcome {
   if (isTooLarge(cause)) return tooLargeOutcome(operation, messageOf(cause), cause);
   if (!(cause instanceof ConnectionError)) return failedOutcome(operation, cause);
   return { status: "failed", error: connectionError(operation, cause) };

@@ -3,13 +3,13 @@
  * Qpid.
  *
  * The broker sends one message for each unit of _credit_ that a link (a `Receiver`) gives it. This
- * source gives as much credit as the waiting receives want, and buffers the arrivals until a
- * receive takes them. To _drain_ a link is to have the broker send what it has and cancel the
+ * source gives as much credit as the waiting `receive` calls want, and buffers the arrivals until a
+ * call takes them. To _drain_ a link is to have the broker send what it has and cancel the
  * remaining credit.
  *
  * A message is settled as `accepted` (removed), `released` (requeued) or `failed` (requeued with a
  * higher delivery count). None of these can delay or change it. For that, the source publishes a
- * _copy_, or a _record_ to the dead-letter queue, and then accepts the original.
+ * _copy_ to the same queue, or a dead letter, and then accepts the original.
  *
  * A _suspect_ is a message whose count suggests that it crashes workers. The worker runs it alone.
  * A _snapshot_ is a subscription, for tools such as a redrive, to only the messages that the queue
@@ -65,43 +65,43 @@ import type { Received } from "./wire/decode.ts";
 const MAX_CONCURRENT_RECEIVES = 4;
 /** A link that still has credit gets more only when this share of the wanted credit is missing. */
 const MIN_TOP_UP_SHARE = 0.25;
-/** Time after which messages that no receive asks for go back to the broker, in milliseconds. */
+/** How long buffered messages that no receive wants are kept before they are requeued. */
 const SURPLUS_AFTER_MS = 250;
-/** Longest wait for the broker to take credit back, in milliseconds. */
+/** Maximum wait for the broker to finish a drain. It also limits each round trip in `runsAlone`. */
 const DRAIN_TIMEOUT_MS = 5_000;
 
-/** The collaborators of a source. */
+/** The dependencies that all of a transport's sources share. */
 export interface SourceSetup {
   readonly connection: BrokerConnection;
   readonly context: TransportContext;
   /** The AMQP message of each delivery, so that a republish can keep its properties. */
   readonly nativeMessages: WeakMap<object, Received>;
-  /** Makes up for Artemis not counting the deliveries of large messages. */
+  /** Compensates for Artemis not counting the deliveries of large messages. */
   readonly countCorrector: CountCorrector;
   /** Finds the suspects among the messages that crashed workers have left on a queue. */
   readonly suspectDetector: SuspectDetector;
-  /** The broker's own limits of deliveries. */
+  /** Knows the broker's `max-delivery-attempts` for each queue. */
   readonly limits: DeliveryLimits;
-  /** Finds the name to which the copies of a queue are sent. */
+  /** Finds the name to which a queue's copies must be sent. */
   readonly copyTargets: CopyTargets;
-  /** Warns of a filter that may discard copies. */
+  /** Warns if a queue's filter may discard copies. */
   readonly filters: Filters;
-  /** Keeps links from changing a multicast address. */
+  /** Prevents links from changing the routing of a multicast address. */
   readonly topics: Topics;
-  /** Writes copies and records. */
+  /** Publishes copies and dead letters. */
   readonly window: PublishWindow<AmqpOutgoing>;
 }
 
-/** Receives from and settles with one queue. It opens its link again after each loss. */
+/** Receives and settles one queue's messages. After a link is lost, the next receive reopens it. */
 export class ArtemisSource implements Source<Arrival> {
   readonly maxConcurrentReceives: number = MAX_CONCURRENT_RECEIVES;
   /**
-   * So large that one receive asks for all free handler slots. Otherwise every receive could be
+   * Large enough for one receive to cover all free handler slots. Otherwise every receive could be
    * waiting while some slots have no credit. In the benchmark "worker" (Deno, 100 handlers, 2 ms of
    * latency), the worker reaches 93% of the bare client's throughput with this, and 70% without.
    */
   readonly receiveBatchSize: number = SESSION_BUFFER;
-  /** How many messages this source delivers in all: the size of a snapshot, else infinite. */
+  /** The total number of messages to deliver: the size of a snapshot, otherwise `Infinity`. */
   readonly maxDeliveries: number;
   /**
    * The ledger of unsettled deliveries. Its signal `stopped` aborts when receiving stops, and
@@ -111,16 +111,17 @@ export class ArtemisSource implements Source<Arrival> {
   readonly #setup: SourceSetup;
   readonly #listener: ReceiverListener;
   readonly #waitingReceives: Waiters<Delivery>;
-  /** Gives out deliveries in the order of `made`, whichever concurrent receive resolves first. */
+  /** Returns deliveries in the order they were created, whichever receive resolves first. */
   readonly #answerOrder: AnswerOrder = new AnswerOrder();
   /** Messages that have arrived, and that no receive has taken yet. */
   #buffer: Arrival[] = [];
   #isWatchingSurplus = false;
-  #receiver: Receiver | undefined;
-  #opening: Promise<Receiver> | undefined;
-  /** Resolves, after `stop`, when no further message arrives. */
+  /** The link that gets new credit. Undefined before it opens, and once it is lost or retired. */
+  #activeReceiver: Receiver | undefined;
+  #pendingOpen: Promise<Receiver> | undefined;
+  /** The drain that `stop` starts. It resolves when no more messages arrive, or on its timeout. */
   #finalDrain: Promise<void> | undefined;
-  /** Links that get no more credit, until all their deliveries are settled. */
+  /** Links that `#retire` has replaced. Each stays open until all its deliveries are settled. */
   readonly #retiredLinks: Set<Receiver> = new Set();
   /** How many messages a snapshot may still deliver; otherwise infinite. It bounds the credit. */
   #snapshotRemaining: number;
@@ -130,7 +131,7 @@ export class ArtemisSource implements Source<Arrival> {
     this.#setup = setup;
     this.maxDeliveries = snapshotSize;
     this.#snapshotRemaining = snapshotSize;
-    this.#waitingReceives = new Waiters(setup.context.clock, (max) => this.#take(max));
+    this.#waitingReceives = new Waiters(setup.context.clock, (max) => this.#takeDeliveries(max));
     this.#listener = {
       arrived: (arrival) => this.#onArrival(arrival),
       gone: (receiver, error) => this.#onLinkLost(receiver, error),
@@ -139,7 +140,7 @@ export class ArtemisSource implements Source<Arrival> {
 
   /** Opens the link. */
   async open(): Promise<void> {
-    await this.#activeLink();
+    await this.#ensureReceiver();
   }
 
   receive(max: number, waitMs: number): Promise<readonly Delivery[]> {
@@ -149,19 +150,19 @@ export class ArtemisSource implements Source<Arrival> {
   async #receive(max: number, waitMs: number): Promise<readonly Delivery[]> {
     const { connection } = this.#setup;
     const { queue, options, stopped } = this.#book;
-    if (this.#buffer.length > 0) return this.#take(max);
+    if (this.#buffer.length > 0) return this.#takeDeliveries(max);
     if (!connection.up) throw connectionError(`receive from '${queue}'`, connection.lost);
-    const receiver = await this.#activeLink();
+    const receiver = await this.#ensureReceiver();
     if (stopped.aborted) return [];
     const takesOnlyAvailable = waitMs <= 0 || options.snapshot;
     // A receive that takes only the available messages is ended by a drain, not by its own timer.
-    const answer = this.#waitingReceives.wait(takesOnlyAvailable ? Infinity : waitMs, max);
-    // An empty answer ends a snapshot, so it waits for a slow broker as long as the caller allows.
-    const drainMs = Math.max(DRAIN_TIMEOUT_MS, waitMs);
+    const result = this.#waitingReceives.wait(takesOnlyAvailable ? Infinity : waitMs, max);
+    // An empty result finishes a snapshot, so wait for a slow broker as long as the caller allows.
+    const drainTimeoutMs = Math.max(DRAIN_TIMEOUT_MS, waitMs);
     if (takesOnlyAvailable) {
-      void this.#fetchAvailable(receiver, drainMs).then(() => this.#endReceive(answer));
+      void this.#fetchAvailable(receiver, drainTimeoutMs).then(() => this.#finishReceive(result));
     } else this.#serveReceives();
-    return await answer;
+    return await result;
   }
 
   settle(
@@ -174,7 +175,7 @@ export class ArtemisSource implements Source<Arrival> {
       case "ack":
         return this.#settleAs(arrival, accepted);
       case "return":
-        return this.#release(entry);
+        return this.#requeueUncounted(entry);
       case "retry": {
         const { attempts, delayMs } = settlement;
         const { received, receiver } = arrival;
@@ -189,14 +190,14 @@ export class ArtemisSource implements Source<Arrival> {
           return this.#settleAs(arrival, failed);
         }
         const copy = { body: settlement.body, from: delivery, delayMs };
-        return this.#replace(entry, delivery.queue, copy);
+        return this.#publishThenAccept(entry, delivery.queue, copy);
       }
       case "release": {
         const { delayMs } = settlement;
         // No handler has failed, so this must not bring the message nearer to the delivery limit.
-        if (delayMs <= 0) return this.#release(entry);
+        if (delayMs <= 0) return this.#requeueUncounted(entry);
         const copy = { body: delivery.body, from: delivery, delayMs };
-        return this.#replace(entry, delivery.queue, copy);
+        return this.#publishThenAccept(entry, delivery.queue, copy);
       }
       case "deadLetter": {
         const { queue, reason } = settlement;
@@ -207,7 +208,7 @@ export class ArtemisSource implements Source<Arrival> {
         const overrides = reason === "poison"
           ? { expires: false, attempts: delivery.counting.floor ?? 0 }
           : { expires: false };
-        return this.#replace(entry, queue, outgoing, overrides);
+        return this.#publishThenAccept(entry, queue, outgoing, overrides);
       }
     }
   }
@@ -221,18 +222,19 @@ export class ArtemisSource implements Source<Arrival> {
   }
 
   /**
-   * Called before a suspect runs. Makes the broker count a crash for this message, and no other.
+   * Called before a suspect runs. Arranges that, if the process crashes, the broker raises the
+   * delivery count of this message and no other.
    */
   async runsAlone({ handle: arrival }: BookEntry<Arrival>): Promise<void> {
     const { connection, context: { clock } } = this.#setup;
     await this.#finalDrain;
     if (connection.product === ARTEMIS_PRODUCT) {
-      // A crash rolls the transaction back, which Artemis always counts. Given a promise, `sleep`
-      // waits for it, but no longer than the timeout.
+      // Accept the message in a transaction, which a crash rolls back. Artemis always counts a
+      // rollback. Given a promise, `sleep` waits for it, but no longer than the timeout.
       await sleep(clock, DRAIN_TIMEOUT_MS, arrival.receiver.acceptInTransaction(arrival));
     }
-    // The other messages must be settled by now, but the broker confirms no settlement. Opening a
-    // session forces a round trip, which shows that it has read them all.
+    // The other messages must be settled by now, but the broker does not confirm settlements.
+    // Opening a session forces a round trip, which shows that the broker has read them all.
     const session = connection.session();
     const opened = new Promise<void>((resolve) => session.on("session_open", () => resolve()));
     await sleep(clock, DRAIN_TIMEOUT_MS, firstOf(opened, this.#book.ended, () => {}));
@@ -240,39 +242,41 @@ export class ArtemisSource implements Source<Arrival> {
   }
 
   /**
-   * Requeues a message that no worker will settle. Closing the link would too, but Qpid counts
-   * that.
+   * Requeues a message that no worker will settle. Closing the link would requeue it too, but Qpid
+   * would then raise its delivery count.
    */
   giveBack(arrival: Arrival): unknown {
-    return this.#requeue(arrival);
+    return this.#releaseAfterDrain(arrival);
   }
 
   stop(): void {
     this.#waitingReceives.clear();
-    if (this.#receiver !== undefined) this.#finalDrain = this.#drain(this.#receiver);
+    if (this.#activeReceiver !== undefined) this.#finalDrain = this.#drain(this.#activeReceiver);
     for (const arrival of this.#buffer.splice(0)) this.giveBack(arrival);
   }
 
   async close(): Promise<void> {
     const { ended } = this.#book;
-    // A broker that has fallen silent never opens the link.
-    if (this.#opening) await firstOf(this.#opening, ended).catch(() => {});
-    // Qpid would count the messages that are still on their way.
+    // A broker that has fallen silent never opens the link, so wait only until `ended` aborts.
+    if (this.#pendingOpen) await firstOf(this.#pendingOpen, ended).catch(() => {});
+    // Finish the drain first, or Qpid would count a delivery for each message still in transit.
     if (this.#finalDrain) await firstOf(this.#finalDrain, ended, () => {});
-    const receivers = [this.#receiver, ...this.#retiredLinks].filter((one) => one !== undefined);
+    const receivers = [this.#activeReceiver, ...this.#retiredLinks].filter((link) =>
+      link !== undefined
+    );
     await Promise.all(receivers.map((receiver) => receiver.close(ended)));
   }
 
-  /** The link that gets credit. */
-  async #activeLink(): Promise<Receiver> {
-    if (this.#receiver !== undefined) return this.#receiver;
-    this.#opening ??= this.#attach().then((receiver) => {
-      this.#receiver = receiver;
+  /** Returns the link that gets credit, and opens it if there is none. */
+  async #ensureReceiver(): Promise<Receiver> {
+    if (this.#activeReceiver !== undefined) return this.#activeReceiver;
+    this.#pendingOpen ??= this.#attach().then((receiver) => {
+      this.#activeReceiver = receiver;
       return receiver;
     }).finally(() => {
-      this.#opening = undefined;
+      this.#pendingOpen = undefined;
     });
-    return await this.#opening;
+    return await this.#pendingOpen;
   }
 
   async #attach(): Promise<Receiver> {
@@ -286,28 +290,29 @@ export class ArtemisSource implements Source<Arrival> {
     return await Receiver.open(queue, connection, this.#listener);
   }
 
-  /** Gives the link the credit that the waiting receives still lack. */
+  /** Gives the link the additional credit that the waiting receives need. */
   #topUpCredit(): void {
-    const receiver = this.#receiver;
+    const receiver = this.#activeReceiver;
     if (receiver === undefined || receiver.draining) return;
     const { wanted } = this.#waitingReceives;
-    const missing = Math.min(wanted - this.#buffer.length, this.#snapshotRemaining) -
+    const missingCredit = Math.min(wanted - this.#buffer.length, this.#snapshotRemaining) -
       receiver.credit;
     // While most of the credit is outstanding, do not spend a frame on each handler that finishes.
     const hasSupply = receiver.credit + this.#buffer.length > 0;
-    if (missing <= 0 || (hasSupply && missing < wanted * MIN_TOP_UP_SHARE)) return;
-    if (receiver.freeCapacity > 0) receiver.addCredit(Math.min(missing, receiver.freeCapacity));
-    else if (receiver.credit === 0) this.#retire(receiver);
+    if (missingCredit <= 0 || (hasSupply && missingCredit < wanted * MIN_TOP_UP_SHARE)) return;
+    if (receiver.freeCapacity > 0) {
+      receiver.addCredit(Math.min(missingCredit, receiver.freeCapacity));
+    } else if (receiver.credit === 0) this.#retire(receiver);
   }
 
   /**
-   * Continues on a new link. The client frees its session buffer only in order, so one old
-   * unsettled delivery can leave a link with no room for further messages.
+   * Replaces a link with a new one. The AMQP client frees its session buffer only in order, so one
+   * old unsettled delivery can leave a link with no room for further messages.
    */
   #retire(receiver: Receiver): void {
-    this.#receiver = undefined;
+    this.#activeReceiver = undefined;
     this.#retiredLinks.add(receiver);
-    void this.#activeLink().then(
+    void this.#ensureReceiver().then(
       () => this.#topUpCredit(),
       (error) => this.#waitingReceives.clear(asError(error)),
     );
@@ -336,8 +341,8 @@ export class ArtemisSource implements Source<Arrival> {
       const newest = this.#buffer.at(-1)!;
       await this.#setup.context.clock.sleep(SURPLUS_AFTER_MS, stopped);
       if (!this.#buffer.includes(newest)) continue;
-      // With credit left, later messages would pass those that go back.
-      if (this.#receiver !== undefined) await this.#drain(this.#receiver);
+      // Drain first. With credit left, later messages would overtake the requeued messages.
+      if (this.#activeReceiver !== undefined) await this.#drain(this.#activeReceiver);
       for (const arrival of this.#buffer.splice(0)) void this.#settleAs(arrival, released);
       this.#topUpCredit();
     }
@@ -351,13 +356,14 @@ export class ArtemisSource implements Source<Arrival> {
     this.#topUpCredit();
   }
 
-  #take(max: number): readonly Delivery[] {
+  /** Removes up to `max` arrivals from the buffer, and enters them in the book as deliveries. */
+  #takeDeliveries(max: number): readonly Delivery[] {
     const { countCorrector, limits, suspectDetector } = this.#setup;
     const { queue } = this.#book;
-    const limit = limits.of(queue);
-    const taken = this.#buffer.splice(0, Math.min(max, this.#snapshotRemaining));
-    this.#snapshotRemaining -= taken.length;
-    return taken.map((arrival) => {
+    const deliveryLimit = limits.of(queue);
+    const arrivals = this.#buffer.splice(0, Math.min(max, this.#snapshotRemaining));
+    this.#snapshotRemaining -= arrivals.length;
+    return arrivals.map((arrival) => {
       const { received, receiver } = arrival;
       const count = countCorrector.correctedCount(
         queue,
@@ -365,8 +371,8 @@ export class ArtemisSource implements Source<Arrival> {
         deliveryCount(received),
         receiver,
       );
-      // The user expects a message that keeps crashing workers to be dead-lettered. That cannot
-      // happen to one that is too large for Artemis to count.
+      // With a dead-letter queue, the user expects a message that keeps crashing workers to end up
+      // there. That cannot happen if the message is too large for Artemis to count, so warn.
       if (
         this.#book.options.deadLetterQueue !== undefined &&
         !countCorrector.isCountedByBroker(received)
@@ -379,9 +385,9 @@ export class ArtemisSource implements Source<Arrival> {
       if (suspectDetector.isSuspect(queue, received, this.#book.options.maxAttempts)) {
         Object.assign(delivery, { crashes: 1 }); // The lowest value that marks a suspect.
       }
-      if (limit < Infinity) {
+      if (deliveryLimit < Infinity) {
         Object.assign(delivery, {
-          deliveriesLeft: Math.max(0, limit - deliveryCount(received) - 1),
+          deliveriesLeft: Math.max(0, deliveryLimit - deliveryCount(received) - 1),
         });
       }
       this.#setup.nativeMessages.set(delivery, received);
@@ -389,10 +395,13 @@ export class ArtemisSource implements Source<Arrival> {
     });
   }
 
-  /** Ends a receive after its drain. That cancelled the other receives' credit too, so renew it. */
-  #endReceive(answer: Promise<readonly Delivery[]>): void {
+  /**
+   * Resolves a receive after its drain, with no messages if none arrived. The drain also cancelled
+   * the credit of the other waiting receives, so renew that credit.
+   */
+  #finishReceive(result: Promise<readonly Delivery[]>): void {
     this.#serveReceives();
-    this.#waitingReceives.withdraw(answer);
+    this.#waitingReceives.withdraw(result);
     this.#topUpCredit();
   }
 
@@ -410,16 +419,16 @@ export class ArtemisSource implements Source<Arrival> {
   /** The broker requeues the deliveries of a lost link, so report them as lost. Contract: X18. */
   #onLinkLost(receiver: Receiver, error: Error): void {
     this.#retiredLinks.delete(receiver);
-    const active = receiver === this.#receiver;
-    if (active) this.#receiver = undefined;
+    const wasActive = receiver === this.#activeReceiver;
+    if (wasActive) this.#activeReceiver = undefined;
     this.#buffer = this.#buffer.filter((arrival) => arrival.receiver !== receiver);
     this.#book.lose(error, (arrival) => arrival.receiver === receiver);
-    if (active) {
+    if (wasActive) {
       this.#waitingReceives.clear(connectionError(`receive from '${this.#book.queue}'`, error));
     }
   }
 
-  /** Settles a delivery. A retired link closes after its last one. */
+  /** Settles a delivery. A retired link is closed once its last delivery is settled. */
   #settleAs(arrival: Arrival, outcome: Outcome): SettleResult | Promise<SettleResult> {
     const { receiver, transaction } = arrival;
     if (transaction !== undefined) return this.#endTransaction(arrival, outcome === accepted);
@@ -428,9 +437,9 @@ export class ArtemisSource implements Source<Arrival> {
     return "settled";
   }
 
-  async #endTransaction(arrival: Arrival, commits: boolean): Promise<SettleResult> {
+  async #endTransaction(arrival: Arrival, shouldCommit: boolean): Promise<SettleResult> {
     const isConfirmed = await firstOf(
-      arrival.receiver.endTransaction(arrival, commits),
+      arrival.receiver.endTransaction(arrival, shouldCommit),
       this.#book.ended,
     );
     this.#closeIfRetired(arrival.receiver);
@@ -441,15 +450,15 @@ export class ArtemisSource implements Source<Arrival> {
    * Requeues a message without raising its count. A suspect that has run is in a transaction (see
    * `runsAlone`), whose rollback would count, so it goes back as a copy.
    */
-  #release(entry: BookEntry<Arrival>): SettleResult | Promise<SettleResult> {
+  #requeueUncounted(entry: BookEntry<Arrival>): SettleResult | Promise<SettleResult> {
     const { delivery, handle: arrival } = entry;
-    if (arrival.transaction === undefined) return this.#requeue(arrival);
+    if (arrival.transaction === undefined) return this.#releaseAfterDrain(arrival);
     const copy = { body: delivery.body, from: delivery };
-    return this.#replace(entry, delivery.queue, copy).catch((error) => {
+    return this.#publishThenAccept(entry, delivery.queue, copy).catch((error) => {
       if (this.#book.handleOf(delivery) === undefined) throw error;
       // The copy failed, perhaps because this worker may not send, and the book lists the delivery
       // as unsettled again. Take it out, so that it is not settled twice, and roll back after all.
-      this.#book.lose(asError(error), (one) => one === arrival);
+      this.#book.lose(asError(error), (handle) => handle === arrival);
       return this.#endTransaction(arrival, false);
     });
   }
@@ -459,7 +468,7 @@ export class ArtemisSource implements Source<Arrival> {
    * it to this link again, and if the drain then cancels the credit, no consumer gets the message
    * until the link closes.
    */
-  #requeue(arrival: Arrival): SettleResult | Promise<SettleResult> {
+  #releaseAfterDrain(arrival: Arrival): SettleResult | Promise<SettleResult> {
     const release = (): SettleResult | Promise<SettleResult> => this.#settleAs(arrival, released);
     return this.#finalDrain && arrival.receiver.draining
       ? this.#finalDrain.then(release)
@@ -473,8 +482,11 @@ export class ArtemisSource implements Source<Arrival> {
     }
   }
 
-  /** Writes what takes the message's place, and then acknowledges it. Contract: G36, X13, X16. */
-  async #replace(
+  /**
+   * Publishes a copy or a dead letter, and accepts the original only after the broker has confirmed
+   * that publish. Contract: G36, X13, X16.
+   */
+  async #publishThenAccept(
     entry: BookEntry<Arrival>,
     queue: string,
     outgoing: Outgoing,
@@ -493,7 +505,7 @@ export class ArtemisSource implements Source<Arrival> {
         deadline,
       );
     });
-    // The link may have gone meanwhile: then the message comes again, beside what was written.
+    // If the link was lost meanwhile, the original is redelivered in addition to the new message.
     return isStillHeld ? this.#settleAs(arrival, accepted) : "expired";
   }
 }

@@ -1,5 +1,10 @@
 /**
- * The driver of Artemis: it ties connection, publishers and subscriptions together.
+ * Assembles the Artemis transport. All queues share one `BrokerConnection`. Each queue that is
+ * published to has a `Publisher`, and each subscription has an `ArtemisSource`.
+ *
+ * Messages are sent to an _address_, which routes them to its queues. A queue normally has an
+ * address of the same name; otherwise it is named `address::queue`. A _timer_ is a delayed message
+ * that waits in the companion store, and is published here when it is due.
  *
  * @module
  */
@@ -52,25 +57,25 @@ import { withOptionsOfUrl } from "./connecting/url_keys.ts";
 import type { Received } from "./wire/decode.ts";
 
 /**
- * Links to queues that are kept while nothing is on its way to them. Each has a session, and some
- * brokers allow 64 of these.
+ * With this many publishers, creating another first closes an idle one. Each publisher has its own
+ * session, and some brokers allow only 64 sessions.
  */
 const MAX_IDLE_SENDERS = 32;
 
-/** Longest wait for the broker's answer to a close, in milliseconds. */
+/** Maximum wait for the broker to confirm that the connection is closed. */
 const CLOSE_TIMEOUT_MS = 1_000;
 
-/** The transport made by {@linkcode artemis}: it can browse and count its queues. */
+/** The transport that {@linkcode artemis} returns. It can also browse and count its queues. */
 export interface ArtemisTransport extends Transport {
   /**
    * Browses the ready messages without removing them. Delayed and in-flight messages are not shown.
    *
-   * @throws {ConnectionError} when the connection is lost meanwhile.
+   * @throws {ConnectionError} if the connection is lost while browsing.
    */
   peek(queue: string, options?: PeekOptions): AsyncIterable<Peeked>;
   /**
-   * Counts the messages of a queue, which may be a dead-letter queue. It works only on Artemis, and
-   * needs the permission `manage`.
+   * Counts the messages in a queue, which may be a dead-letter queue. It works only on Artemis, and
+   * needs the `manage` permission.
    *
    * @throws {BabelQueueError} `unsupported` on another broker.
    */
@@ -78,9 +83,9 @@ export interface ArtemisTransport extends Transport {
 }
 
 /**
- * Makes a transport on Apache ActiveMQ Artemis, ActiveMQ Classic or Qpid Broker-J.
+ * Creates a transport for Apache ActiveMQ Artemis, ActiveMQ Classic or Qpid Broker-J.
  *
- * The query of the URL takes `scheduler`.
+ * The option `scheduler` can also be set in the URL's query string.
  *
  * @param options A URL, or {@linkcode ArtemisOptions}.
  * @param more More options, when `options` is a URL. They override its query.
@@ -103,79 +108,102 @@ export function artemis(
 ): ArtemisTransport {
   const resolved = resolveOptions(withOptionsOfUrl(urlAndOptions(options, more)));
   const { scheduler } = resolved;
-  // Both last over attempts to open.
+  // `refusals` and `dialler` are kept across attempts to open, so that a refused login becomes
+  // fatal if it persists, and so that the next attempt tries the next host.
   let refusals: Refusals | undefined;
   let dialler: Dialler | undefined;
-  let opened: Open | undefined;
+  let openState: OpenState | undefined;
+  // The AMQP message behind each delivery, so that a republished message can keep its properties.
   const nativeMessages: WeakMap<object, Received> = new WeakMap();
-  const driver: Driver<Open, Arrival> = {
+  const driver: Driver<OpenState, Arrival> = {
     name: "artemis",
     title: "Artemis",
-    capabilities: capabilitiesOf(scheduler),
+    capabilities: createCapabilities(scheduler),
     policy: artemisPolicy({ scheduler }),
     forCompanion: {
       sourceOf: (queue) => /^(.+)::/s.exec(queue)?.[1],
       propertiesOf(delivery) {
         const received = nativeMessages.get(delivery);
-        if (received) void opened?.filters.check((delivery as Delivery).queue);
+        // The message is becoming a timer. Warn if the queue's filter may discard it on release.
+        if (received) void openState?.filters.check((delivery as Delivery).queue);
         return received && encodeProperties(received);
       },
     },
     checkName: assertAddress,
     async open(context, { signal, closed }) {
       refusals ??= new Refusals(context.clock, REFUSAL_TIMEOUT_MS);
-      dialler ??= diallerOf(resolved, context);
+      dialler ??= createDialler(resolved, context);
       const connection = await connect(resolved, context, dialler, refusals, signal);
-      opened = partsOf(connection, context, nativeMessages, closed);
-      return opened;
+      openState = createOpenState(connection, context, nativeMessages, closed);
+      return openState;
     },
     publish({ window, context, connection, topics, copyTargets }, queue, messages, signal) {
       const nowMs = context.clock.now();
-      const written = messages.map((one) => {
-        const stored = one.timer?.properties;
-        if (stored) return toMessage(one, nowMs, decodeProperties(stored, connection.codec));
-        const exported = one.native === undefined
+      // A republished message inherits properties from its original. They come from a timer, from
+      // an export file (`native`), or from the delivery in `from`.
+      const amqpMessages = messages.map((message) => {
+        const timerProperties = message.timer?.properties;
+        if (timerProperties) {
+          return toMessage(message, nowMs, decodeProperties(timerProperties, connection.codec));
+        }
+        const exported = message.native === undefined
           ? undefined
-          : fromNative(one.native, connection.codec);
-        return toMessage(one, nowMs, exported ?? (one.from && nativeMessages.get(one.from)));
+          : fromNative(message.native, connection.codec);
+        return toMessage(
+          message,
+          nowMs,
+          exported ?? (message.from && nativeMessages.get(message.from)),
+        );
       });
-      const source = messages[0]?.from?.queue;
+      const sourceQueue = messages[0]?.from?.queue;
       const send = (target: string): Promise<readonly PublishOutcome[]> =>
-        window.publish(target, written, signal);
-      const refuse = (error: Error): PublishOutcome[] =>
+        window.publish(target, amqpMessages, signal);
+      const failAll = (error: Error): PublishOutcome[] =>
         messages.map(() => ({ status: "failed", error }));
       // A timer, or a message that a tool puts back, must reach the queue that it belongs to.
-      const isTimer = source === undefined && messages.some(({ timer }) => timer !== undefined);
-      if (source === queue || isTimer) {
+      // `copyTargets` finds the name to send it to, which may be `address::queue`.
+      const isTimer = sourceQueue === undefined &&
+        messages.some(({ timer }) => timer !== undefined);
+      if (sourceQueue === queue || isTimer) {
         return firstOf(copyTargets.of(queue), signal).then(
           (target) => {
-            const error = isTimer ? undefined : refusalOfPutBack(target, written);
-            return error === undefined ? send(target.name) : refuse(error);
+            const error = isTimer ? undefined : refusalOfPutBack(target, amqpMessages);
+            return error === undefined ? send(target.name) : failAll(error);
           },
+          // The lookup failed or was aborted, so nothing has been sent (`false`).
           (error) => messages.map(() => outcomeOf(`publish to '${queue}'`, error, false)),
         );
       }
-      if (source === undefined || !connection.up) return send(queue);
-      return topics.refusalOfMove(source, queue).then((error) =>
-        error === undefined ? send(queue) : refuse(error)
+      if (sourceQueue === undefined || !connection.up) return send(queue);
+      // The messages are being moved to another queue. Refuse a target that would lose them.
+      return topics.refusalOfMove(sourceQueue, queue).then((error) =>
+        error === undefined ? send(queue) : failAll(error)
       );
     },
-    async listen(open, book) {
-      const { connection, context: { clock }, topics } = open;
-      // This worker also releases the timers of the address.
+    async listen(state, book) {
+      const { connection, context: { clock }, topics } = state;
+      // This worker also publishes the timers of the queue's address, and dead letters. `watch`
+      // makes the publisher check those addresses first, because they may be multicast.
       if (book.queue.includes("::")) topics.watch(book.queue);
       if (book.options.deadLetterQueue !== undefined) topics.watch(book.options.deadLetterQueue);
+      // A snapshot, which tools use, delivers only as many messages as are ready at its start.
       const size = book.options.snapshot ? await sizeOf(connection, clock, book.queue) : undefined;
-      const source = new ArtemisSource(book, open, size?.ready ?? Infinity);
+      const source = new ArtemisSource(book, state, size?.ready ?? Infinity);
       await source.open();
-      // The worker need not wait for it: what it finds with a count at its start is a suspect anyway.
-      if (book.options.maxAttempts !== undefined) void book.track(open.limits.learn(book.queue));
+      // Look up the broker's delivery limit in the background. The worker need not wait, because
+      // `SuspectDetector` checks the delivery counts of its first messages anyway.
+      if (book.options.maxAttempts !== undefined) void book.track(state.limits.learn(book.queue));
       return source;
     },
-    admin: adminOf(scheduler),
+    admin: createAdmin(scheduler),
     close({ connection, senders, context }, signal) {
       for (const sender of senders.values()) sender.close();
-      return withTimeout(CLOSE_TIMEOUT_MS, context.clock, signal, (over) => connection.close(over));
+      return withTimeout(
+        CLOSE_TIMEOUT_MS,
+        context.clock,
+        signal,
+        (deadline) => connection.close(deadline),
+      );
     },
   };
   return defineTransport(driver, (use) => ({
@@ -184,12 +212,12 @@ export function artemis(
   })) as ArtemisTransport;
 }
 
-/** The parts of an open transport. */
-interface Open extends SourceSetup {
+/** The state of an open transport. `senders` has the publishers, by queue name. */
+interface OpenState extends SourceSetup {
   readonly senders: ReadonlyMap<string, Publisher>;
 }
 
-function capabilitiesOf(scheduler: boolean): Capabilities {
+function createCapabilities(scheduler: boolean): Capabilities {
   return Object.freeze({
     headers: true,
     publishDelay: Object.freeze(
@@ -208,48 +236,55 @@ function capabilitiesOf(scheduler: boolean): Capabilities {
   });
 }
 
-/** Stays with a host until a dial of it fails, and then takes the next one. */
-function diallerOf({ target: first, others }: ResolvedOptions, context: TransportContext): Dialler {
+/** Creates a dialler that keeps using one host until a dial fails, and then tries the next host. */
+function createDialler(
+  { target: first, others }: ResolvedOptions,
+  context: TransportContext,
+): Dialler {
   const login = watchCredentials(first.login, context);
   const targets = [first, ...others].map(({ host, port }) => ({ ...first, host, port, login }));
-  let at = -1;
-  let hasAnswered = false;
+  let hostIndex = -1; // The first dial advances this to 0.
+  let lastDialSucceeded = false;
   return {
-    async dial(end, lost) {
-      if (!hasAnswered) at = (at + 1) % targets.length;
-      hasAnswered = false;
-      const connection = await dial(targets[at]!, end, lost);
-      hasAnswered = !end.aborted;
+    async dial(signal, lost) {
+      if (!lastDialSucceeded) hostIndex = (hostIndex + 1) % targets.length;
+      lastDialSucceeded = false;
+      const connection = await dial(targets[hostIndex]!, signal, lost);
+      lastDialSucceeded = !signal.aborted;
       return connection;
     },
-    unanswered: () => unanswered(targets[at] ?? first),
+    unanswered: () => unanswered(targets[hostIndex] ?? first),
     asksCredentials: typeof login === "function",
   };
 }
 
 async function connect(
-  { client: given, target, scheduler, replaced }: ResolvedOptions,
+  { client, target, scheduler, replaced }: ResolvedOptions,
   context: TransportContext,
   dialler: Dialler,
   refusals: Refusals,
   signal: AbortSignal,
 ): Promise<BrokerConnection> {
   warnOfTwoLogins(target.login, replaced, context);
-  const broker = new BrokerConnection(context, given === undefined ? dialler : undefined, refusals);
-  if (given === undefined) await broker.open(signal);
-  else await broker.adopt(given, signal);
+  const broker = new BrokerConnection(
+    context,
+    client === undefined ? dialler : undefined,
+    refusals,
+  );
+  if (client === undefined) await broker.open(signal);
+  else await broker.adopt(client, signal);
   for (const { message, cure } of schedulerFaults(broker, scheduler)) {
     context.emit({ type: "warning", code: "noScheduler", message: `${message}; ${cure}` });
   }
   return broker;
 }
 
-function partsOf(
+function createOpenState(
   connection: BrokerConnection,
   context: TransportContext,
-  nativeMessages: Open["nativeMessages"],
+  nativeMessages: OpenState["nativeMessages"],
   closed: AbortSignal,
-): Open {
+): OpenState {
   const senders = new Map<string, Publisher>();
   const topics = new Topics(connection, context.clock);
   const limits = new DeliveryLimits(connection, context);
@@ -257,10 +292,11 @@ function partsOf(
   const window = new PublishWindow<AmqpOutgoing>({
     closed,
     limits: BATCH_LIMITS,
+    // All messages share one ordering unit: after a failure, a call's unsent messages fail too.
     unitOf: () => "the whole queue",
     send(queue, batch, ended) {
       if (!senders.has(queue)) {
-        dropIdle(senders);
+        evictIdleSender(senders);
         senders.set(queue, new Publisher(queue, connection, context.clock, topics));
       }
       return senders.get(queue)!.send(batch, ended);
@@ -283,8 +319,11 @@ function partsOf(
   };
 }
 
-/** A client that answers to ever new queues would gather links without end. */
-function dropIdle(senders: Map<string, Publisher>): void {
+/**
+ * Closes one idle publisher if there are too many. A client that keeps replying to new queues would
+ * otherwise accumulate links without limit.
+ */
+function evictIdleSender(senders: Map<string, Publisher>): void {
   if (senders.size < MAX_IDLE_SENDERS) return;
   for (const [queue, sender] of senders) {
     if (!sender.idle) continue;
@@ -294,27 +333,28 @@ function dropIdle(senders: Map<string, Publisher>): void {
   }
 }
 
-function adminOf(scheduler: boolean): DriverAdmin<Open> {
+function createAdmin(scheduler: boolean): DriverAdmin<OpenState> {
   return {
     async *peek({ connection, context: { clock } }, queue, { after, max = 100 }) {
       refuseCursor(queue, after);
-      const missing = await isMissing(connection, clock, `peek at '${queue}'`, queue).catch(
+      const isQueueMissing = await isMissing(connection, clock, `peek at '${queue}'`, queue).catch(
         (error) => {
-          // Without the management nothing tells whether the queue exists.
+          // Without the management API, there is no way to tell whether the queue exists.
           if (error.code !== "unsupported") throw error;
         },
       );
-      if (!missing) yield* browse(connection, clock, queue, max);
+      // Browsing a missing queue could create it.
+      if (!isQueueMissing) yield* browse(connection, clock, queue, max);
     },
     queues: ({ connection, context }, signal) => listQueues(connection, context.clock, signal),
-    diagnose: ({ connection, context }, given) =>
-      diagnose(connection, context.clock, scheduler, given),
+    diagnose: ({ connection, context }, options) =>
+      diagnose(connection, context.clock, scheduler, options),
     size: ({ connection, context }, queue, gaps) => sizeOf(connection, context.clock, queue, gaps),
   };
 }
 
 /**
- * Makes a transport from a URL, for the `bq` command. It takes the same URL as {@linkcode artemis}.
+ * Creates a transport for the `bq` command. It takes the same URL as {@linkcode artemis}.
  *
  * @param url The URL.
  * @returns The transport, not yet connected.

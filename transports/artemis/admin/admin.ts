@@ -1,5 +1,6 @@
 /**
- * Inspects a queue without removing a message: peeks, reads its counts, and lists the queues.
+ * Implements `peek`, `size` and `queues` for Artemis, none of which removes a message. A peek uses
+ * an AMQP link that browses. The others query the broker's management API (`management.ts`).
  *
  * @module
  */
@@ -15,25 +16,26 @@ import {
 } from "@bq/core/transport";
 import type { BrokerConnection } from "../connection.ts";
 import { connectionError } from "../errors.ts";
-import { ask, manage, unsupported } from "../connecting/management.ts";
+import { queryAll, queryOne, unsupportedError } from "../connecting/management.ts";
 import { toDelivery } from "../message.ts";
 import { originalOf } from "../receiving/original.ts";
 import { accepted, type Arrival, Receiver } from "../receiving/receiver.ts";
 
-/** Longest wait for an answer, in milliseconds. */
-const ANSWER_TIMEOUT_MS = 10_000;
-/** Most messages that a peek keeps in memory. */
-const MAX_PAGE = 1_000;
-/** The code of the answer about an address or a queue that does not exist. */
-const NO_RESOURCE = "AMQ229067";
-/** The counts that are read; the first one includes delayed and delivered messages. */
-const COUNTS = ["messageCount", "scheduledCount", "deliveringCount"] as const;
+/** How long a peek waits for one page of messages. */
+const PAGE_TIMEOUT_MS = 10_000;
+/** Maximum number of messages, or of listed queues, that are held in memory at a time. */
+const MAX_PAGE_SIZE = 1_000;
+/** The Artemis error code for an address or a queue that does not exist. */
+const NOT_FOUND_CODE = "AMQ229067";
+/** The queue attributes that `sizeOf` reads. `messageCount` includes the other two. */
+const COUNT_ATTRIBUTES = ["messageCount", "scheduledCount", "deliveringCount"] as const;
 
 /**
- * Reads the ready messages page by page. A browsing link gets copies, so the queue does not change.
+ * Reads up to `max` ready messages, page by page. The link asks for copies, so the queue does not
+ * change.
  *
- * @throws {ConnectionError} when the link is lost meanwhile.
- * @throws {BabelQueueError} `unsupported` when the broker does not browse.
+ * @throws {ConnectionError} if the link is lost, or the broker does not respond in time.
+ * @throws {BabelQueueError} `unsupported` if the broker cannot browse.
  */
 export async function* browse(
   connection: BrokerConnection,
@@ -42,11 +44,11 @@ export async function* browse(
   max: number,
 ): AsyncGenerator<Peeked, void> {
   const arrivals: Arrival[] = [];
-  let lost: ConnectionError | undefined;
+  let linkError: ConnectionError | undefined;
   const listener = {
     arrived: (arrival: Arrival): void => void arrivals.push(arrival),
     gone: (_: Receiver, error: ConnectionError): void => {
-      lost = error;
+      linkError = error;
     },
   };
   const mode = { distribution_mode: "copy" } as const;
@@ -57,21 +59,22 @@ export async function* browse(
         "the broker does not confirm that it sends copies, so browsing would remove messages";
       throw new BabelQueueError("unsupported", `Cannot peek at '${queue}': ${why}`);
     }
-    for (let left = max; left > 0;) {
-      receiver.addCredit(Math.min(left, MAX_PAGE, receiver.freeCapacity));
-      const answered = await sleep(clock, ANSWER_TIMEOUT_MS, receiver.drain());
-      if (lost !== undefined) throw connectionError(`peek at '${queue}'`, lost);
-      const page = arrivals.splice(0, left);
-      if (page.length === 0 && !answered) {
+    for (let remaining = max; remaining > 0;) {
+      receiver.addCredit(Math.min(remaining, MAX_PAGE_SIZE, receiver.freeCapacity));
+      // Waits until the broker has sent what it has available, but no longer than the timeout.
+      const isDrained = await sleep(clock, PAGE_TIMEOUT_MS, receiver.drain());
+      if (linkError !== undefined) throw connectionError(`peek at '${queue}'`, linkError);
+      const page = arrivals.splice(0, remaining);
+      if (page.length === 0 && !isDrained) {
         throw connectionError(`peek at '${queue}'`, new Error("no answer came in time"));
       }
-      // A broker that reads from its disk may send less than it has, so only an empty page is the end.
+      // A broker that reads from disk may send a short page, so only an empty page marks the end.
       if (page.length === 0) return;
-      left -= page.length;
-      // A session has room for a limited number of unsettled deliveries, so each page is settled.
-      // It is accepted, because ActiveMQ Classic would send a released copy again.
+      remaining -= page.length;
+      // A session can hold only a limited number of unsettled deliveries, so settle each page.
+      // Accept the copies, because ActiveMQ Classic would send a released copy again.
       for (const arrival of page) receiver.settle(arrival, accepted);
-      // rhea frees the places of settled messages at the end of the tick.
+      // rhea, the AMQP client, frees the buffer slots of settled messages at the end of the tick.
       await clock.sleep(0);
       for (const { received } of page) {
         const { body, headers, schemaVersion } = toDelivery(queue, received);
@@ -80,67 +83,74 @@ export async function* browse(
       }
     }
   } finally {
+    // With an aborted signal, `close` does not wait for the broker's confirmation.
     await receiver.close(AbortSignal.abort());
   }
 }
 
 /**
- * Asks the management of Artemis for the counts of a queue; they are taken one after the other.
+ * Counts a queue's messages. The counts are read one by one, so they are not an atomic snapshot.
  *
- * @throws {BabelQueueError} `unsupported` when the broker has no such management, or refuses it.
+ * @param reportsMissing Whether to set `missing` in the result if the queue does not exist.
+ * @throws {BabelQueueError} `unsupported` if the management API is absent or refuses the query.
  */
 export async function sizeOf(
   connection: BrokerConnection,
   clock: Clock,
   queue: string,
-  gaps: boolean = false,
+  reportsMissing: boolean = false,
 ): Promise<QueueSize> {
-  const doing = `count '${queue}'`;
-  // The management knows `address::queue` by the name of the queue, which is unique in a broker.
+  const action = `count '${queue}'`;
+  // Queue names are unique in a broker, so the API identifies `address::queue` by the queue alone.
   const [address, name = address] = queue.split("::");
   const resource = `queue.${name}`;
-  // Only the failure of an operation says that the queue does not exist; that of an attribute gives no cause.
-  const questions = [
+  // Call an operation first. Its error says if the queue is missing; a failed attribute read gives
+  // no cause.
+  const queries = [
     { resource, operation: "getAddress", parameters: [] },
-    ...COUNTS.map((attribute) => ({ resource, attribute })),
+    ...COUNT_ATTRIBUTES.map((attribute) => ({ resource, attribute })),
   ];
-  const { values: [itsAddress, ...counts], failure } = await manage(
+  const { values: [actualAddress, ...counts], failure } = await queryAll(
     connection,
     clock,
-    doing,
-    questions,
+    action,
+    queries,
   );
-  // A queue that does not exist is empty; the first publish creates it.
-  const isElsewhere = queue.includes("::") && itsAddress !== undefined && itsAddress !== address;
-  if (isElsewhere || failure?.includes(NO_RESOURCE)) {
-    return { ready: 0, delayed: 0, inFlight: 0, ...(gaps && { missing: true }) };
+  // A queue that does not exist counts as empty, because the first publish creates it.
+  const isOnOtherAddress = queue.includes("::") && actualAddress !== undefined &&
+    actualAddress !== address;
+  if (isOnOtherAddress || failure?.includes(NOT_FOUND_CODE)) {
+    return { ready: 0, delayed: 0, inFlight: 0, ...(reportsMissing && { missing: true }) };
   }
   if (failure !== undefined || !counts.every((count) => typeof count === "number")) {
-    throw unsupported(doing, new Error(failure ?? "its counts are not numbers"));
+    throw unsupportedError(action, new Error(failure ?? "its counts are not numbers"));
   }
-  const [all, delayed, inFlight] = counts as [number, number, number];
-  return { ready: Math.max(0, all - delayed - inFlight), delayed, inFlight };
+  const [total, delayed, inFlight] = counts as [number, number, number];
+  return { ready: Math.max(0, total - delayed - inFlight), delayed, inFlight };
 }
 
-/** Returns true when the management says that there is no such address, or no such `address::queue`. A link to it could create it. */
+/**
+ * Returns true if the broker reports that an address, or the queue of `address::queue`, does not
+ * exist. Attaching a link is no way to find out, because that could create the queue.
+ */
 export async function isMissing(
   connection: BrokerConnection,
   clock: Clock,
-  doing: string,
+  action: string,
   queue: string,
 ): Promise<boolean> {
   const [address, name] = queue.split("::");
-  const question = {
+  const query = {
     resource: name === undefined ? `address.${address}` : `queue.${name}`,
     operation: "getAddress",
     parameters: [],
   };
-  const { failure = "" } = await manage(connection, clock, doing, [question]);
-  return failure.includes(NO_RESOURCE);
+  const { failure = "" } = await queryAll(connection, clock, action, [query]);
+  return failure.includes(NOT_FOUND_CODE);
 }
 
-/** A queue as the management lists it. Its switches are texts or booleans, by the version. */
-interface Listed {
+/** A row of the `listQueues` operation. Its flags are strings or booleans, depending on version. */
+interface ListedQueue {
   readonly name: string;
   readonly address: string;
   readonly routingType: string;
@@ -148,7 +158,7 @@ interface Listed {
   readonly internalQueue?: unknown;
 }
 
-/** Lists the anycast queues, without temporary ones and those of the broker. */
+/** Lists the anycast (point-to-point) queues, except for temporary and internal queues. */
 export async function* listQueues(
   connection: BrokerConnection,
   clock: Clock,
@@ -164,21 +174,21 @@ export async function* listQueues(
   });
   for (let page = 1;; page++) {
     signal?.throwIfAborted();
-    const question = {
+    const query = {
       resource: "broker",
       operation: "listQueues",
-      parameters: [filter, page, MAX_PAGE],
+      parameters: [filter, page, MAX_PAGE_SIZE],
     };
     const { data } = JSON.parse(
-      String(await ask(connection, clock, "list the queues", question)),
-    ) as { data: Listed[] };
+      String(await queryOne(connection, clock, "list the queues", query)),
+    ) as { data: ListedQueue[] };
     for (const { name, address, routingType, temporary, internalQueue } of data) {
-      const hidden = [temporary, internalQueue].map(String).includes("true") ||
+      const isHidden = [temporary, internalQueue].map(String).includes("true") ||
         name.startsWith("$");
-      if (routingType === "ANYCAST" && !hidden) {
+      if (routingType === "ANYCAST" && !isHidden) {
         yield name === address ? name : `${address}::${name}`;
       }
     }
-    if (data.length < MAX_PAGE) return;
+    if (data.length < MAX_PAGE_SIZE) return;
   }
 }

@@ -1,5 +1,9 @@
 /**
- * Checks Artemis and its address settings for what loses or stalls messages. It only reads.
+ * Implements the transport's `diagnose`, which `bq doctor` runs. It checks the broker and its
+ * address settings for anything that would lose or stall messages, and changes nothing.
+ *
+ * Each check returns _faults_: problems, each with a suggested fix (`cure`). `runCheck` turns them
+ * into findings. It reports `ok` if there are none, and `needs` if the check could not run.
  *
  * @module
  */
@@ -18,18 +22,21 @@ import type { BrokerConnection } from "../connection.ts";
 import { lossFaults } from "./loss_faults.ts";
 import {
   type AddressSettings,
-  DEFAULT_DELIVERIES,
+  addressSettingsOf,
+  DEFAULT_DELIVERY_LIMIT,
   queueSettingsOf,
-  settingsOf,
 } from "../connecting/settings.ts";
-import { ask } from "../connecting/management.ts";
+import { queryOne } from "../connecting/management.ts";
 import { findQueueElsewhere, shortNameProblem } from "../connecting/short_names.ts";
 
-/** The capability of a broker that schedules messages. */
-const SCHEDULER = "DELAYED_DELIVERY";
-/** Finds a broker that would silently deliver delayed messages at once. */
+/** The AMQP capability that a broker offers if it can delay messages. */
+const DELAY_CAPABILITY = "DELAYED_DELIVERY";
+/**
+ * Warns if the `scheduler` option is on but the broker does not offer delays. Such a broker may
+ * silently deliver delayed messages immediately.
+ */
 export function schedulerFaults(broker: BrokerConnection, scheduler: boolean): Fault[] {
-  if (!scheduler || broker.offers.includes(SCHEDULER)) return [];
+  if (!scheduler || broker.offers.includes(DELAY_CAPABILITY)) return [];
   return [{
     level: "warning",
     message: "the broker does not offer to delay messages",
@@ -45,8 +52,8 @@ export async function diagnose(
   { queues, maxAttempts, signal }: DiagnoseOptions,
 ): Promise<Finding[]> {
   const needs = "run the check on Artemis, as a user with the permission 'manage'";
-  const read = (attribute: string): Promise<unknown> =>
-    ask(broker, clock, `read '${attribute}'`, { resource: "broker", attribute });
+  const readAttribute = (attribute: string): Promise<unknown> =>
+    queryOne(broker, clock, `read '${attribute}'`, { resource: "broker", attribute });
   const findings = [
     ...await runCheck(
       {
@@ -59,7 +66,7 @@ export async function diagnose(
     ...await runCheck(
       { check: "persistence", ok: "the broker writes messages to its disk", needs },
       async () => {
-        const enabled = await read("persistenceEnabled");
+        const enabled = await readAttribute("persistenceEnabled");
         if (typeof enabled !== "boolean") {
           throw new Error("the broker does not report persistence-enabled");
         }
@@ -75,12 +82,12 @@ export async function diagnose(
         needs: `${needs}; older versions do not report their time`,
       },
       async () => {
-        const askedMs = clock.now();
-        return skewFaults(Number(await read("currentTimeMillis")), askedMs, clock.now());
+        const sentAtMs = clock.now();
+        return skewFaults(Number(await readAttribute("currentTimeMillis")), sentAtMs, clock.now());
       },
     ),
   ];
-  for (const { queue, deadLetterQueue: dead } of queues) {
+  for (const { queue, deadLetterQueue } of queues) {
     signal?.throwIfAborted();
     findings.push(
       ...await runCheck(
@@ -90,7 +97,7 @@ export async function diagnose(
           ok: `'${queue}' allows all ${maxAttempts} attempts`,
           needs,
         },
-        async () => limitFaults(queue, await settingsOf(broker, clock, queue), maxAttempts),
+        async () => limitFaults(queue, await addressSettingsOf(broker, clock, queue), maxAttempts),
       ),
       ...await runCheck(
         { check: "queue", queue, ok: `'${queue}' exists and keeps its messages`, needs },
@@ -100,39 +107,45 @@ export async function diagnose(
         {
           check: "deadLetterQueue",
           queue,
-          ok: `'${dead}' exists and keeps its dead letters`,
+          ok: `'${deadLetterQueue}' exists and keeps its dead letters`,
           needs,
         },
-        () => addressFaults(broker, clock, dead),
+        () => addressFaults(broker, clock, deadLetterQueue),
       ),
     );
   }
   return findings;
 }
 
+/** Reports a broker that gives up on a message before the worker has used all of its attempts. */
 function limitFaults(queue: string, settings: AddressSettings, maxAttempts: number): Fault[] {
-  const { maxDeliveryAttempts: limit = DEFAULT_DELIVERIES, deadLetterAddress } = settings;
+  const { maxDeliveryAttempts: limit = DEFAULT_DELIVERY_LIMIT, deadLetterAddress } = settings;
   if (limit < 0 || limit > maxAttempts) return [];
-  const does = deadLetterAddress
+  const behavior = deadLetterAddress
     ? `moves a message of '${queue}' to '${deadLetterAddress}'`
     : `deletes a message of '${queue}'`;
   return [{
     level: deadLetterAddress ? "warning" : "error",
     message:
-      `the broker ${does} after ${limit} deliveries, and a worker has maxAttempts ${maxAttempts}`,
+      `the broker ${behavior} after ${limit} deliveries, and a worker has maxAttempts ${maxAttempts}`,
     cure: `set max-delivery-attempts above ${maxAttempts}, or to -1`,
   }];
 }
 
+/** Checks that a queue exists or can be created, and that no setting discards its messages. */
 async function addressFaults(
   broker: BrokerConnection,
   clock: Clock,
   queue: string,
 ): Promise<Fault[]> {
-  const settings = await settingsOf(broker, clock, queue);
-  const own = await queueSettingsOf(broker, clock, queue);
-  const elsewhere = own === undefined ? await findQueueElsewhere(broker, clock, queue) : undefined;
+  const settings = await addressSettingsOf(broker, clock, queue);
+  const queueSettings = await queueSettingsOf(broker, clock, queue);
+  const elsewhere = queueSettings === undefined
+    ? await findQueueElsewhere(broker, clock, queue)
+    : undefined;
   if (elsewhere !== undefined) {
+    // `queue` is a short name (see `short_names.ts`), so check the queue that it refers to. The
+    // short name is a fault too, unless a divert forwards the messages that are sent to it.
     const faults = await addressFaults(broker, clock, elsewhere.fullName);
     if (elsewhere.divertedTo.length > 0) return faults;
     const message = shortNameProblem(queue, elsewhere);
@@ -141,12 +154,12 @@ async function addressFaults(
       ...faults,
     ];
   }
-  const faults = lossFaults(queue, settings, own);
-  if (own !== undefined) return faults;
-  const refuses = settings.autoCreateQueues === false ||
+  const faults = lossFaults(queue, settings, queueSettings);
+  if (queueSettings !== undefined) return faults;
+  const cannotAutoCreate = settings.autoCreateQueues === false ||
     (settings.autoCreateAddresses === false &&
       await isMissing(broker, clock, `look for '${queue}'`, queue));
-  if (refuses) {
+  if (cannotAutoCreate) {
     const message = `'${queue}' does not exist, and the broker does not create it`;
     return [...faults, { level: "error", message, cure: "create it as a durable anycast queue" }];
   }

@@ -1,5 +1,5 @@
 /**
- * What a tool must know of Artemis: the brokers, and the consumers of a queue.
+ * Gives operator tools, such as a redrive, the broker's hosts and a queue's number of consumers.
  *
  * @module
  */
@@ -7,14 +7,14 @@
 import type { Clock, ToolSupport } from "@bq/core/transport";
 import { isMissing } from "./admin.ts";
 import type { BrokerConnection } from "../connection.ts";
-import { manage } from "../connecting/management.ts";
+import { queryAll } from "../connecting/management.ts";
 import type { Topics } from "../connecting/topics.ts";
 import type { ResolvedOptions } from "../options.ts";
 
-/** Makes the answers for tools. `open` returns the parts of the open transport. */
+/** Creates the transport's `ToolSupport`. `getOpenTransport` is called for each queue lookup. */
 export function toolSupport(
   { client, target, others }: ResolvedOptions,
-  open: () => {
+  getOpenTransport: () => {
     readonly connection: BrokerConnection;
     readonly topics: Topics;
     readonly context: { readonly clock: Clock };
@@ -24,16 +24,17 @@ export function toolSupport(
   return {
     location: () => ({ host: client === undefined ? hosts : null, settings: {} }),
     async useOf(queue) {
-      const { connection, context: { clock }, topics } = open();
-      // A plan asks about its targets, and may then write to them.
+      const { connection, context: { clock }, topics } = getOpenTransport();
+      // A tool inspects its target queues while it plans an operation, and may then publish to
+      // them. Have those publishes checked, in case a target is a multicast address.
       topics.watch(queue);
-      const doing = `inspect '${queue}'`;
-      if (await isMissing(connection, clock, doing, queue)) return { exists: false, consumers: 0 };
-      const question = {
+      const action = `inspect '${queue}'`;
+      if (await isMissing(connection, clock, action, queue)) return { exists: false, consumers: 0 };
+      const query = {
         resource: `queue.${queue.split("::").at(-1)}`,
         attribute: "consumerCount",
       };
-      const { values: [count] } = await manage(connection, clock, doing, [question]);
+      const { values: [count] } = await queryAll(connection, clock, action, [query]);
       return { exists: true, consumers: typeof count === "number" ? count : null };
     },
   };

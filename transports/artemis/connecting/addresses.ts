@@ -1,12 +1,12 @@
 /**
- * Refuses the names that mean something else to Artemis.
+ * Validates queue names, because some characters and names have a special meaning to Artemis.
  *
  * @module
  */
 
 import { assertQueueName, BabelQueueError } from "@bq/core/transport";
 
-/** Names that Artemis does not take for a queue, with the reason. Measured on 2.55. */
+/** Patterns that Artemis does not treat as a plain queue name. Tested on Artemis 2.55. */
 const NAME_RULES: readonly { readonly matches: RegExp; readonly why: string }[] = [
   { matches: /[*#]/, why: "'*' and '#' are wildcards for the broker" },
   { matches: /\?/, why: "'?' begins parameters for the broker, which are not part of a name" },
@@ -22,14 +22,13 @@ const NAME_RULES: readonly { readonly matches: RegExp; readonly why: string }[] 
 ];
 
 /**
- * Refuses a queue that the broker would take for something else.
+ * Checks that Artemis would treat `queue` as the name of an ordinary queue.
  *
- * @param queue The name.
- * @throws {BabelQueueError} `invalid_option`, naming the rule.
+ * @throws {BabelQueueError} `invalid_option`, with the rule that the name breaks.
  */
 export function assertAddress(queue: string): void {
   assertQueueName(queue);
-  const broken = NAME_RULES.find(({ matches }) => matches.test(queue));
-  if (broken === undefined) return;
-  throw new BabelQueueError("invalid_option", `Cannot use queue '${queue}': ${broken.why}`);
+  const brokenRule = NAME_RULES.find(({ matches }) => matches.test(queue));
+  if (brokenRule === undefined) return;
+  throw new BabelQueueError("invalid_option", `Cannot use queue '${queue}': ${brokenRule.why}`);
 }

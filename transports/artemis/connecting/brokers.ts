@@ -1,5 +1,5 @@
 /**
- * The brokers that speak AMQP 1.0, but on which the guarantees of this transport do not hold.
+ * Detects brokers that speak AMQP 1.0, but on which this transport cannot keep its guarantees.
  *
  * @module
  */
@@ -7,25 +7,28 @@
 import { ConnectionError } from "@bq/core/transport";
 import type { RheaConnection } from "../client.ts";
 
-/** The hosts of Service Bus in the public and the sovereign clouds. Its open frame names no product. */
-const SERVICE_BUS = /\.servicebus\.(windows\.net|usgovcloudapi\.net|chinacloudapi\.cn)\.?$/i;
+/**
+ * Azure Service Bus hosts in the public and sovereign clouds. The service must be recognized by its
+ * host, because it announces no product name when the connection opens.
+ */
+const SERVICE_BUS_HOST = /\.servicebus\.(windows\.net|usgovcloudapi\.net|chinacloudapi\.cn)\.?$/i;
 
 /**
- * The fatal error for such a broker; undefined for any other.
+ * Returns a fatal error if the broker is RabbitMQ or Azure Service Bus, and otherwise undefined.
  *
- * @param doing The action that fails.
- * @param connection Its properties are known once it is open, its host at any time.
+ * @param action What the caller is trying to do, for the error message.
+ * @param connection Its `properties` are known only once it is open. Its host is always known.
  */
 export function refusedBroker(
-  doing: string,
+  action: string,
   { properties, options }: Pick<RheaConnection, "properties" | "options">,
 ): ConnectionError | undefined {
   const why = /^rabbitmq/i.test(String(properties?.["product"]))
     ? "it is RabbitMQ, where this transport would lose messages; use rabbitmq() of @bq/rabbitmq"
-    : SERVICE_BUS.test(options?.host ?? "")
+    : SERVICE_BUS_HOST.test(options?.host ?? "")
     ? "it is Azure Service Bus, whose locks this transport does not renew; use @bq/azure-service-bus"
     : undefined;
   return why === undefined
     ? undefined
-    : new ConnectionError(`Cannot ${doing}: ${why}`, { fatal: true });
+    : new ConnectionError(`Cannot ${action}: ${why}`, { fatal: true });
 }

@@ -1,5 +1,7 @@
 /**
- * Opens and closes one Artemis connection with rhea; a lost one is never used again.
+ * Opens and closes a single connection with rhea, the AMQP 1.0 client. To _dial_ is to connect the
+ * socket, log in and exchange AMQP `open` frames. rhea's own reconnect is off: after a loss,
+ * `BrokerConnection` dials a new connection, and the old one is never reused.
  *
  * @module
  */
@@ -24,75 +26,73 @@ import type { AmqpContext, RheaConnection } from "../client.ts";
 import { connectionError } from "../errors.ts";
 import { assertSupported, destroySocket, joinWrites, stopIdleTimer } from "../internals.ts";
 
-/** User and password as far as the URL or the options say them; without a password the login is anonymous. */
+/** The credentials from the URL or the options. Without a password, the login is anonymous. */
 export interface Login {
   readonly username?: string | undefined;
   readonly password?: string | undefined;
 }
 
-/** Where and how a connection of this package's own is made. */
+/** The address and settings for a connection that the transport dials itself. */
 export interface Target {
   readonly host: string;
   readonly port: number;
   /** Undefined without TLS. */
   readonly tls: TlsOptions | undefined;
-  /** A login, or the function that every dial asks. */
+  /** The credentials, or a function that is called for them at every dial. */
   readonly login: Login | Exclude<CredentialsOption, Credentials>;
-  /** Fields of the open frame. */
+  /** Fields for the AMQP `open` frame, such as `container_id`. */
   readonly open: object;
+  /** Announced to the broker. The connection counts as lost after twice this much silence. */
   readonly idleTimeoutMs: number;
 }
 
 /** A connection that both sides have opened. */
 export interface OpenConnection {
   readonly connection: RheaConnection;
-  /** Ends it at once, without the closing handshake. */
+  /** Closes the socket without the AMQP closing handshake. */
   destroy(): void;
 }
 
-/** User of a login without one: rhea uses the SASL layer only with a user. */
-const ANONYMOUS = "anonymous";
+/** The default user name. rhea skips SASL unless it is given a user name. */
+const ANONYMOUS_USER = "anonymous";
 
-/** The property with which a broker opens a connection that it is about to close. */
-const REFUSED = "amqp:connection-establishment-failed";
+/** A broker sets this property in its `open` frame if it is about to close the connection. */
+const REFUSED_PROPERTY = "amqp:connection-establishment-failed";
 
-/** The reason of a dial that the peer ends in silence. */
-const ENDED = "it ended the connection without an answer";
+/** The fallback reason if the peer closes the connection during a dial. */
+const ENDED_REASON = "it ended the connection without an answer";
 
-/** The reason of a loss that neither side explains. */
-const LOST = "the connection is lost";
+/** The fallback reason if an open connection is lost. */
+const LOST_REASON = "the connection is lost";
 
-const dialling = ({ host, port }: Target): string => `connect to '${host}:${port}'`;
+const describeDial = ({ host, port }: Target): string => `connect to '${host}:${port}'`;
 
-/**
- * The error of a dial that is over before the broker answers.
- *
- * @param target The address that was dialled.
- */
+/** Creates the error for a dial that timed out or was aborted before the broker responded. */
 export function unanswered(target: Target): ConnectionError {
-  // Silence does not prove that a peer speaks plain text, so nothing here suggests to do without TLS.
+  // Silence does not prove that the peer speaks plaintext, so never suggest turning TLS off.
   const hint = target.tls === undefined ? "; one that wants TLS may give none" : "";
-  return new ConnectionError(`Cannot ${dialling(target)}: no answer in time${hint}`);
+  return new ConnectionError(`Cannot ${describeDial(target)}: no answer in time${hint}`);
 }
 
+/** rhea's hook for creating the socket. */
 type Connect = (port: number, host: string, options: unknown, connected: () => void) => Socket;
 
 /**
- * Connects, logs in and opens.
+ * Connects, logs in and waits for the broker's `open` frame.
  *
- * @param target Address, login and options.
  * @param signal Cancels the dial.
- * @param lost Called once when the open connection is lost, with the reason.
- * @throws {ConnectionError} `fatal` for a refused login, and a peer that speaks something else or is a refused broker.
+ * @param onLost Called at most once, if the connection is lost after the dial has succeeded.
+ * @throws {ConnectionError} if the dial fails. It is `fatal` if the login is refused, or the peer
+ *   speaks another protocol or is an unsupported broker (see `brokers.ts`).
  */
 export async function dial(
   target: Target,
   signal: AbortSignal,
-  lost: (cause: Error) => void,
+  onLost: (cause: Error) => void,
 ): Promise<OpenConnection> {
-  const doing = dialling(target);
-  const byHost = refusedBroker(doing, { options: target });
-  if (byHost !== undefined) throw byHost;
+  const action = describeDial(target);
+  const hostRefusal = refusedBroker(action, { options: target });
+  if (hostRefusal !== undefined) throw hostRefusal;
   const login = typeof target.login === "function"
     ? await askCredentials(target.login, signal)
     : target.login;
@@ -103,29 +103,31 @@ export async function dial(
   );
   const container = rhea.create_container();
   let socket: Socket | undefined;
+  // One failure can raise several events. The first error is kept as the cause.
   let cause: unknown;
   let state: "dialling" | "open" | "over" = "dialling";
-  const { promise, resolve, reject } = Promise.withResolvers<void>();
-  const note = (error: unknown): void => {
+  const { promise: opened, resolve, reject } = Promise.withResolvers<void>();
+  const recordCause = (error: unknown): void => {
     cause ??= error;
   };
   const isOver = (): boolean => state === "over";
-  const over = (): void => {
-    const before = state;
+  // Fails the dial, or reports the loss of the open connection. Further calls do nothing.
+  const markOver = (): void => {
+    const previousState = state;
     state = "over";
-    if (before === "dialling") {
-      reject(connectionError(doing, cause ?? new Error(ENDED)));
+    if (previousState === "dialling") {
+      reject(connectionError(action, cause ?? new Error(ENDED_REASON)));
     }
-    if (before === "open") lost(connectionError(doing, cause ?? new Error(LOST)));
+    if (previousState === "open") onLost(connectionError(action, cause ?? new Error(LOST_REASON)));
   };
   const connect: Connect = (port, host, _options, connected) => {
     socket = target.tls === undefined ? connectTcp({ port, host }, connected) : connectTls(
       { ...(isIP(host) ? {} : { servername: host }), ...target.tls as object, port, host },
       connected,
     );
-    socket.on("error", note);
-    // A destroyed socket emits nothing else.
-    socket.on("close", over);
+    socket.on("error", recordCause);
+    // A socket that is destroyed locally emits only `close`.
+    socket.on("close", markOver);
     return socket;
   };
   const connection = container.create_connection(
@@ -134,8 +136,8 @@ export async function dial(
       host: target.host,
       port: target.port,
       connect,
-      username: login.username || ANONYMOUS,
-      ...(login.password === undefined ? {} : { sasl_mechanisms: plainLogin(login) }),
+      username: login.username || ANONYMOUS_USER,
+      ...(login.password === undefined ? {} : { sasl_mechanisms: saslPlain(login) }),
       reconnect: false,
       idle_time_out: target.idleTimeoutMs,
       tcp_no_delay: true,
@@ -143,54 +145,57 @@ export async function dial(
   ) as unknown as RheaConnection & { connect(): unknown };
   assertSupported(connection);
   joinWrites(connection, () => socket);
-  let destroyed = false;
+  let isDestroyed = false;
   const destroy = (): void => {
-    if (destroyed) return;
-    destroyed = true;
-    // rhea arms a timer after each event that it emits, so the cleanup must follow its call.
+    if (isDestroyed) return;
+    isDestroyed = true;
+    // rhea starts a timer after each event that it emits. Clean up only when rhea has returned from
+    // the current event, so that this timer is cleared too.
     queueMicrotask(() => socket && destroySocket(connection, socket));
   };
   connection.on("connection_open", () => {
-    // A broker that refuses says so by its open, and why by the close that follows.
-    if (connection.properties?.[REFUSED] !== true) resolve();
+    // A broker that refuses the connection still sends `open`. Wait for its `close`, which has the
+    // reason.
+    if (connection.properties?.[REFUSED_PROPERTY] !== true) resolve();
   });
-  connection.on("connection_error", ({ error }: AmqpContext) => note(error));
-  connection.on("protocol_error", note);
-  connection.on("error", note);
+  connection.on("connection_error", ({ error }: AmqpContext) => recordCause(error));
+  connection.on("protocol_error", recordCause);
+  connection.on("error", recordCause);
   connection.on("connection_close", () => {
-    note(new Error("the broker closed the connection"));
-    over();
+    recordCause(new Error("the broker closed the connection"));
+    markOver();
     destroy();
   });
   connection.on("disconnected", ({ error }: AmqpContext) => {
-    note(error);
-    over();
+    recordCause(error);
+    markOver();
     destroy();
   });
-  // An error without any listener would end the process.
-  container.on("error" as never, note as never);
-  const abort = (): void => {
-    note(unanswered(target));
-    over();
+  // An `error` event without a listener would crash the process.
+  container.on("error" as never, recordCause as never);
+  const onAbort = (): void => {
+    recordCause(unanswered(target));
+    markOver();
   };
-  signal.addEventListener("abort", abort, { once: true });
+  signal.addEventListener("abort", onAbort, { once: true });
   try {
-    if (signal.aborted) abort();
+    if (signal.aborted) onAbort();
     else connection.connect();
-    await promise;
-    // Its close may have come in one piece with its open.
-    if (isOver()) throw connectionError(doing, cause ?? new Error(ENDED));
-    const byProduct = refusedBroker(doing, connection);
-    if (byProduct !== undefined) throw byProduct;
+    await opened;
+    // The broker's `close` frame may have arrived in the same read as its `open` frame.
+    if (isOver()) throw connectionError(action, cause ?? new Error(ENDED_REASON));
+    const productRefusal = refusedBroker(action, connection);
+    if (productRefusal !== undefined) throw productRefusal;
     state = "open";
+    // Replace rhea's idle timer, which also fires when it was only our event loop that was blocked.
     stopIdleTimer(connection);
     void destroyWhenSilent(socket!, 2 * target.idleTimeoutMs);
     return { connection, destroy };
   } catch (error) {
     destroy();
-    throw error instanceof ConnectionError ? error : connectionError(doing, error);
+    throw error instanceof ConnectionError ? error : connectionError(action, error);
   } finally {
-    signal.removeEventListener("abort", abort);
+    signal.removeEventListener("abort", onAbort);
   }
 }
 
@@ -203,21 +208,22 @@ async function destroyWhenSilent(socket: Socket, limitMs: number): Promise<void>
 }
 
 /**
- * The mechanism PLAIN, since that of rhea takes as many bytes as a name has characters and so cuts
- * whatever is beyond ASCII.
+ * Implements the SASL mechanism PLAIN. rhea's own version allocates one byte per character, so it
+ * truncates credentials that are not ASCII.
  */
-function plainLogin({ username, password = "" }: Login): object {
-  const response = Buffer.from(`\0${username || ANONYMOUS}\0${password}`);
+function saslPlain({ username, password = "" }: Login): object {
+  const response = Buffer.from(`\0${username || ANONYMOUS_USER}\0${password}`);
   return {
     PLAIN: () => ({
-      start: (answer: (error: undefined, response: Buffer) => void) => answer(undefined, response),
-      step: (_challenge: unknown, answer: (error: undefined, response: null) => void) =>
-        answer(undefined, null),
+      start: (callback: (error: undefined, response: Buffer) => void) =>
+        callback(undefined, response),
+      step: (_challenge: unknown, callback: (error: undefined, response: null) => void) =>
+        callback(undefined, null),
     }),
   };
 }
 
-/** Waits for the broker's answer to a close, then closes the socket. */
+/** Sends `close`, waits until the broker responds or `signal` aborts, then destroys the socket. */
 export async function closeGracefully(
   { connection, destroy }: OpenConnection,
   signal: AbortSignal,

@@ -1,5 +1,9 @@
 /**
- * Asks the management of Artemis, over AMQP.
+ * A client for the Artemis management API, which needs the permission `manage`.
+ *
+ * A query is an AMQP message to the address `activemq.management`. It names a resource, such as
+ * `broker` or `queue.orders`, and an attribute or operation. The broker replies to a temporary
+ * queue. Each call opens its own session and reply queue.
  *
  * @module
  */
@@ -9,15 +13,14 @@ import type { AmqpSession } from "../client.ts";
 import type { BrokerConnection } from "../connection.ts";
 import { brokerError, connectionError } from "../errors.ts";
 
-/** Longest wait for the answers, in milliseconds. */
-const ANSWER_TIMEOUT_MS = 10_000;
-/** The management address of Artemis. */
-const MANAGEMENT = "activemq.management";
-/** The product name that Artemis announces. Other brokers would only queue management requests. */
+/** Timeout for all the queries of one call together. */
+const QUERY_TIMEOUT_MS = 10_000;
+const MANAGEMENT_ADDRESS = "activemq.management";
+/** The product name that Artemis announces. Other brokers would just enqueue a management query. */
 export const ARTEMIS_PRODUCT = "apache-activemq-artemis";
 
-/** Reads an attribute of a resource, or calls one of its operations. */
-export type Question =
+/** A request to read an attribute of a resource, or to call one of its operations. */
+export type Query =
   | { readonly resource: string; readonly attribute: string }
   | {
     readonly resource: string;
@@ -25,41 +28,49 @@ export type Question =
     readonly parameters: readonly unknown[];
   };
 
-/** The answers up to the first question that has failed. */
-export interface Answers {
+/** The results of a series of queries. */
+export interface QueryResults {
+  /** One value per query, up to the first query that failed. */
   readonly values: readonly unknown[];
-  /** The broker's text about that question. */
+  /** The broker's error text for the query that failed, if any did. */
   readonly failure?: string;
 }
 
 /**
- * Asks one question after the other.
+ * Runs queries in order, and stops at the first that fails.
  *
- * @param doing The purpose, for messages.
- * @throws {BabelQueueError} `unsupported` when the broker has no such management, or refuses it.
+ * @param action What the caller is trying to do, for error messages.
+ * @throws {BabelQueueError} `unsupported` if the broker is not Artemis, or refuses access.
+ * @throws {ConnectionError} if the connection is down, or the replies do not arrive in time.
  */
-export async function manage(
+export async function queryAll(
   connection: BrokerConnection,
   clock: Clock,
-  doing: string,
-  questions: readonly Question[],
-): Promise<Answers> {
+  action: string,
+  queries: readonly Query[],
+): Promise<QueryResults> {
   const { product } = connection;
   if (connection.up && product !== ARTEMIS_PRODUCT) {
-    throw unsupported(doing, new Error(product ? `it is '${product}'` : "it reports no product"));
+    throw unsupportedError(
+      action,
+      new Error(product ? `it is '${product}'` : "it reports no product"),
+    );
   }
   const session = connection.session();
-  const down = new AbortController();
-  const unwatch = connection.watch({ down: (error) => down.abort(error) });
-  const late = (): never => {
-    throw connectionError(doing, down.signal.reason ?? new Error("no answer came in time"));
+  const disconnected = new AbortController();
+  const unwatch = connection.watch({ down: (error) => disconnected.abort(error) });
+  const throwUnanswered = (): never => {
+    throw connectionError(
+      action,
+      disconnected.signal.reason ?? new Error("no answer came in time"),
+    );
   };
   try {
     return await withTimeout(
-      ANSWER_TIMEOUT_MS,
+      QUERY_TIMEOUT_MS,
       clock,
-      down.signal,
-      (over) => firstOf(askAll(session, doing, questions), over, late),
+      disconnected.signal,
+      (deadline) => firstOf(sendInOrder(session, action, queries), deadline, throwUnanswered),
     );
   } finally {
     unwatch();
@@ -67,71 +78,78 @@ export async function manage(
   }
 }
 
-/** Asks one question. Its failure is `unsupported` too. */
-export async function ask(
+/** Runs one query and returns its value. If the query fails, this throws `unsupported` too. */
+export async function queryOne(
   connection: BrokerConnection,
   clock: Clock,
-  doing: string,
-  question: Question,
+  action: string,
+  query: Query,
 ): Promise<unknown> {
-  const { values: [value], failure } = await manage(connection, clock, doing, [question]);
+  const { values: [value], failure } = await queryAll(connection, clock, action, [query]);
   if (failure === undefined) return value;
-  throw unsupported(doing, new Error(failure));
+  throw unsupportedError(action, new Error(failure));
 }
 
-/** Each question is answered to an address that is made for them. */
-function askAll(session: AmqpSession, doing: string, all: readonly Question[]): Promise<Answers> {
+/** Sends each query once the previous one has its reply, so replies need no correlation id. */
+function sendInOrder(
+  session: AmqpSession,
+  action: string,
+  queries: readonly Query[],
+): Promise<QueryResults> {
   return new Promise((resolve, reject) => {
     const values: unknown[] = [];
-    const replies = session.attach_receiver({
+    const receiver = session.attach_receiver({
       source: { dynamic: true },
-      credit_window: all.length,
+      credit_window: queries.length,
       autoaccept: true,
     });
-    const questions = session.attach_sender({ target: { address: MANAGEMENT } });
-    let asked = 0;
-    const askNext = (): void => {
-      const question = all[values.length];
-      const to = replies.source?.address;
-      if (question === undefined || asked > values.length || !to || !questions.target?.address) {
+    const sender = session.attach_sender({ target: { address: MANAGEMENT_ADDRESS } });
+    let sentCount = 0;
+    // Sends nothing until both links are attached, or while a reply is outstanding.
+    const sendNext = (): void => {
+      const query = queries[values.length];
+      const replyTo = receiver.source?.address;
+      if (query === undefined || sentCount > values.length || !replyTo || !sender.target?.address) {
         return;
       }
-      asked++;
-      const resource = { _AMQ_ResourceName: question.resource };
-      questions.send(
-        "attribute" in question
+      sentCount++;
+      const resource = { _AMQ_ResourceName: query.resource };
+      sender.send(
+        "attribute" in query
           ? {
-            reply_to: to,
-            application_properties: { ...resource, _AMQ_Attribute: question.attribute },
+            reply_to: replyTo,
+            application_properties: { ...resource, _AMQ_Attribute: query.attribute },
           }
           : {
-            reply_to: to,
-            application_properties: { ...resource, _AMQ_OperationName: question.operation },
-            body: JSON.stringify(question.parameters),
+            reply_to: replyTo,
+            application_properties: { ...resource, _AMQ_OperationName: query.operation },
+            body: JSON.stringify(query.parameters),
           },
       );
     };
-    const refused = (): void =>
-      reject(unsupported(doing, brokerError(questions.error ?? replies.error, "it was refused")));
-    replies.on("receiver_open", askNext);
-    questions.on("sender_open", askNext);
-    replies.on("message", ({ message: { body, application_properties } = {} }) => {
-      const value = valueIn(body);
+    const onRefused = (): void =>
+      reject(
+        unsupportedError(action, brokerError(sender.error ?? receiver.error, "it was refused")),
+      );
+    receiver.on("receiver_open", sendNext);
+    sender.on("sender_open", sendNext);
+    receiver.on("message", ({ message: { body, application_properties } = {} }) => {
+      const value = parseReply(body);
       if (application_properties?.["_AMQ_OperationSucceeded"] === false) {
         return resolve({ values, failure: String(value) });
       }
-      if (values.push(value) === all.length) return resolve({ values });
-      askNext();
+      if (values.push(value) === queries.length) return resolve({ values });
+      sendNext();
     });
-    questions.on("rejected", refused);
-    for (const event of ["sender_error", "sender_close"]) questions.on(event, refused);
-    for (const event of ["receiver_error", "receiver_close"]) replies.on(event, refused);
-    for (const event of ["session_error", "session_close"]) session.on(event, refused);
+    sender.on("rejected", onRefused);
+    for (const event of ["sender_error", "sender_close"]) sender.on(event, onRefused);
+    for (const event of ["receiver_error", "receiver_close"]) receiver.on(event, onRefused);
+    for (const event of ["session_error", "session_close"]) session.on(event, onRefused);
   });
 }
 
-/** An answer is a JSON array in a string. */
-function valueIn(body: unknown): unknown {
+/** Parses a reply. Its body is a JSON array, as a string, whose first element is the value. */
+function parseReply(body: unknown): unknown {
   try {
     return JSON.parse(String(body))[0];
   } catch {
@@ -139,11 +157,11 @@ function valueIn(body: unknown): unknown {
   }
 }
 
-/** The error of a question that the management has not answered. */
-export function unsupported(doing: string, cause: Error): BabelQueueError {
+/** Creates the error for a management API that is absent, or that refused or failed a query. */
+export function unsupportedError(action: string, cause: Error): BabelQueueError {
   return new BabelQueueError(
     "unsupported",
-    `Cannot ${doing}: the broker does not answer as Artemis' management: ${cause.message}`,
+    `Cannot ${action}: the broker does not answer as Artemis' management: ${cause.message}`,
     { cause },
   );
 }

@@ -1,14 +1,15 @@
 /**
- * Reads the settings of an address and of a queue from the broker's management.
+ * Reads address and queue settings through the Artemis management API. In Artemis, messages are
+ * sent to an _address_, which routes them to its queues. `address::queue` names one such queue.
  *
  * @module
  */
 
 import type { Clock } from "@bq/core/transport";
 import type { BrokerConnection } from "../connection.ts";
-import { ask } from "./management.ts";
+import { queryOne } from "./management.ts";
 
-/** The settings of an address. The broker leaves out those that nothing sets. */
+/** The settings of an address. The broker omits any that are not configured. */
 export interface AddressSettings {
   readonly maxDeliveryAttempts?: number;
   readonly deadLetterAddress?: string;
@@ -32,21 +33,21 @@ export interface AddressSettings {
   readonly defaultLastValueKey?: string;
 }
 
-/** A queue as the management lists it. Its values are texts, or not, by the version. */
+/** A row of the `listQueues` operation. Depending on the version, its values may all be strings. */
 export type QueueSettings = Readonly<Record<string, unknown>>;
 
-/** The limit of Artemis when no address setting names one. */
-export const DEFAULT_DELIVERIES = 10;
-/** The most queues of one address that are read. */
+/** Artemis' default for `max-delivery-attempts`. */
+export const DEFAULT_DELIVERY_LIMIT = 10;
+/** Maximum number of queues that one listing returns. Only the first page is read. */
 const MAX_QUEUES = 1_000;
 
-/** Returns the `max-delivery-attempts` of a queue; infinite when it has none. */
+/** Returns a queue's `max-delivery-attempts`, or `Infinity` if deliveries are unlimited. */
 export async function deliveryLimitOf(
   broker: BrokerConnection,
   clock: Clock,
   queue: string,
 ): Promise<number> {
-  const { maxDeliveryAttempts: limit = DEFAULT_DELIVERIES } = await settingsOf(
+  const { maxDeliveryAttempts: limit = DEFAULT_DELIVERY_LIMIT } = await addressSettingsOf(
     broker,
     clock,
     queue,
@@ -54,33 +55,36 @@ export async function deliveryLimitOf(
   return limit > 0 ? limit : Infinity;
 }
 
-export async function settingsOf(
+/** Returns the settings of the address that `queue` names. */
+export async function addressSettingsOf(
   broker: BrokerConnection,
   clock: Clock,
   queue: string,
 ): Promise<AddressSettings> {
   const parameters = [queue.split("::")[0]];
-  const question = { resource: "broker", operation: "getAddressSettingsAsJSON", parameters };
-  return JSON.parse(String(await ask(broker, clock, `read the settings of '${queue}'`, question)));
+  const query = { resource: "broker", operation: "getAddressSettingsAsJSON", parameters };
+  return JSON.parse(
+    String(await queryOne(broker, clock, `read the settings of '${queue}'`, query)),
+  );
 }
 
-/** Returns the settings of the queue that a name stands for; undefined when it does not exist. */
+/** Returns the settings of the queue that a name refers to, or undefined if it does not exist. */
 export async function queueSettingsOf(
   broker: BrokerConnection,
   clock: Clock,
   queue: string,
 ): Promise<QueueSettings | undefined> {
   const [address = queue, name] = queue.split("::");
-  const data = await queuesWhere(broker, clock, queue, "address", address);
-  const named = data.find((one) => one["name"] === (name ?? address));
-  // A link to an address takes an anycast queue of any name.
-  return named ?? data.find((one) => name === undefined && one["routingType"] === "ANYCAST");
+  const queues = await queuesWhere(broker, clock, queue, "address", address);
+  const exactMatch = queues.find((row) => row["name"] === (name ?? address));
+  // A link to a plain address uses an anycast (point-to-point) queue on it, whatever its name.
+  return exactMatch ?? queues.find((row) => name === undefined && row["routingType"] === "ANYCAST");
 }
 
 /**
- * Lists the queues whose `field` has this value.
+ * Lists the queues whose `field` equals `value`.
  *
- * @param queue The name that error messages mention.
+ * @param queue Used only in error messages.
  */
 export async function queuesWhere(
   broker: BrokerConnection,
@@ -90,11 +94,11 @@ export async function queuesWhere(
   value: string,
 ): Promise<QueueSettings[]> {
   const filter = JSON.stringify({ field, operation: "EQUALS", value });
-  const question = {
+  const query = {
     resource: "broker",
     operation: "listQueues",
     parameters: [filter, 1, MAX_QUEUES],
   };
-  const answer = await ask(broker, clock, `read the settings of '${queue}'`, question);
-  return (JSON.parse(String(answer)) as { data: QueueSettings[] }).data;
+  const reply = await queryOne(broker, clock, `read the settings of '${queue}'`, query);
+  return (JSON.parse(String(reply)) as { data: QueueSettings[] }).data;
 }

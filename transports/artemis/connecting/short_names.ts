@@ -9,7 +9,7 @@
 
 import type { Clock } from "@bq/core/transport";
 import type { BrokerConnection } from "../connection.ts";
-import { manage } from "./management.ts";
+import { queryAll } from "./management.ts";
 import { type QueueSettings, queuesWhere } from "./settings.ts";
 
 /** The queue that a short name refers to. */
@@ -17,13 +17,13 @@ export interface QueueElsewhere {
   /** `address::queue`. */
   readonly fullName: string;
   readonly settings: QueueSettings;
-  /** The addresses to which diverts forward the messages that are sent to the short name. */
+  /** Where the broker's diverts (forwarding rules) send the messages for the short name. */
   readonly divertedTo: readonly string[];
 }
 
 /**
- * Returns the queue of this name if it is on another address. To spare ordinary queues the call,
- * use it only after the address of this name has turned out to have no anycast queue.
+ * Returns the queue that `queue` refers to if it is a short name, and otherwise undefined. This
+ * costs a query, so call it only after finding no anycast queue on the address of that name.
  */
 export async function findQueueElsewhere(
   connection: BrokerConnection,
@@ -43,18 +43,18 @@ async function divertTargetsOf(
   clock: Clock,
   address: string,
 ): Promise<string[]> {
-  const doing = `read the diverts of '${address}'`;
-  const { values: [names] } = await manage(connection, clock, doing, [
+  const action = `read the diverts of '${address}'`;
+  const { values: [names] } = await queryAll(connection, clock, action, [
     { resource: "broker", attribute: "divertNames" },
   ]);
   if (!Array.isArray(names) || names.length === 0) return [];
-  const questions = names.flatMap((name) =>
+  const queries = names.flatMap((name) =>
     ["address", "forwardingAddress"].map((attribute) => ({ resource: `divert.${name}`, attribute }))
   );
-  const { values } = await manage(connection, clock, doing, questions);
-  // One divert can forward to several addresses, separated by commas.
-  return names.flatMap((_, at) =>
-    values[2 * at] === address ? String(values[2 * at + 1]).trim().split(/\s*,\s*/) : []
+  const { values } = await queryAll(connection, clock, action, queries);
+  // `values` alternates between a divert's source address and its comma-separated targets.
+  return names.flatMap((_, index) =>
+    values[2 * index] === address ? String(values[2 * index + 1]).trim().split(/\s*,\s*/) : []
   );
 }
 

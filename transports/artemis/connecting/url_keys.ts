@@ -1,5 +1,5 @@
 /**
- * The options that a URL can name.
+ * Reads transport options from the query string of a URL, as in `artemis://host?scheduler=false`.
  *
  * @module
  */
@@ -7,11 +7,11 @@
 import { type UrlKeys, urlSwitch, withUrlKeys } from "@bq/core/transport";
 import type { ArtemisOptions } from "../options.ts";
 
-const KEYS: UrlKeys<ArtemisOptions> = {
+const QUERY_KEYS: UrlKeys<ArtemisOptions> = {
   scheduler: (value) => ({ scheduler: urlSwitch("scheduler", value) }),
 };
 
-/** Returns the options, with those that their URL names. */
-export function withOptionsOfUrl(given: ArtemisOptions): ArtemisOptions {
-  return withUrlKeys(given, KEYS, []);
+/** Merges the options in the query of `options.url` into `options`. Explicit options win. */
+export function withOptionsOfUrl(options: ArtemisOptions): ArtemisOptions {
+  return withUrlKeys(options, QUERY_KEYS, []);
 }

@@ -1,11 +1,12 @@
 /**
- * Decides where the copy of a message is sent, such as a delayed retry or a released timer. That is
- * normally the name from which the original was received. If that is a short name (see
- * `short_names.ts`), the broker would discard the copy, so it goes to `address::queue`.
+ * Decides where to send a _copy_: a message that is republished to its own queue, such as a delayed
+ * retry or a timer that is due. Normally that is the name from which the original was received.
+ * But the broker would discard a copy sent to a short name (`invoices` for the queue
+ * `shop.invoices::invoices`, see `short_names.ts`), so such a copy goes to the full name.
  *
- * Each queue is looked up at its first copy, so that a worker that makes none pays no call. If the
- * management does not answer, the copy goes to the unchanged name, and the next copy starts another
- * lookup, which continues in the background if it is slow.
+ * A queue is looked up at its first copy, so a worker that sends no copies makes no query. If the
+ * management API does not respond, the copy goes to the unchanged name. The next copy then starts
+ * another lookup, but waits only briefly, and the lookup continues in the background.
  *
  * @module
  */
@@ -17,8 +18,8 @@ import { findQueueElsewhere, shortNameProblem } from "../connecting/short_names.
 import type { DeliveryLimits } from "./delivery_limits.ts";
 
 /**
- * How long copies wait for a lookup after an earlier query has timed out. A management that has
- * recovered can answer within this time, so that the first copy to a short name is not lost.
+ * How long copies wait for a lookup after an earlier query has timed out. If the management API has
+ * recovered, it can respond within this time, so that the first copy to a short name is not lost.
  */
 const GRACE_MS = 250;
 
@@ -28,16 +29,18 @@ export interface CopyTarget {
   readonly name: string;
   /** Undefined if the queue does not exist, or the broker does not report it. */
   readonly settings?: QueueSettings | undefined;
-  /** True if the management has not answered, so that `name` may be a short name. */
+  /** True if the lookup has not succeeded, so `name` may still be a short name. */
   readonly isAssumed?: boolean;
 }
 
-/** Remembers the target of each queue. Without the permission `manage`, it changes no name. */
+/** Caches the target of each queue. Without the permission `manage`, it changes no name. */
 export class CopyTargets {
   readonly #connection: BrokerConnection;
   readonly #context: TransportContext;
   readonly #limits: DeliveryLimits;
+  /** Pending and successful lookups by queue. Others are removed, so that the next copy retries. */
   readonly #lookups: Map<string, Promise<CopyTarget>> = new Map();
+  /** True if the latest lookup got no reply on a working connection. */
   #hasTimedOut = false;
 
   constructor(connection: BrokerConnection, context: TransportContext, limits: DeliveryLimits) {
@@ -47,17 +50,17 @@ export class CopyTargets {
   }
 
   /**
-   * Returns the target for the copies of a queue, and warns once of a short name.
+   * Returns the target for a queue's copies. Warns once if `queue` is a short name.
    *
    * @throws if the connection is lost, or the lookup of a possible short name fails. The copy must
    * not be sent then. The next call looks the queue up again.
    */
   of(queue: string): Promise<CopyTarget> {
-    const known = this.#lookups.get(queue);
-    if (known !== undefined) return known;
+    const cached = this.#lookups.get(queue);
+    if (cached !== undefined) return cached;
     const lookup = this.#lookUp(queue);
-    const mayWait = !this.#hasTimedOut && !this.#limits.isUnanswered;
-    const target = mayWait ? lookup : this.#withinGrace(queue, lookup);
+    const isResponsive = !this.#hasTimedOut && !this.#limits.isUnanswered;
+    const target = isResponsive ? lookup : this.#withinGrace(queue, lookup);
     this.#lookups.set(queue, target);
     lookup.then(
       ({ isAssumed }) => isAssumed ? this.#lookups.delete(queue) : this.#lookups.set(queue, lookup),
@@ -74,7 +77,7 @@ export class CopyTargets {
   async #lookUp(queue: string): Promise<CopyTarget> {
     const connection = this.#connection;
     const { clock } = this.#context;
-    // The broker logs each refusal.
+    // Do not query again after a refusal, because the broker logs each one.
     if (this.#limits.isRefused) return { name: queue };
     try {
       const settings = await queueSettingsOf(connection, clock, queue);
@@ -83,13 +86,14 @@ export class CopyTargets {
     } catch (error) {
       if (!connection.up) throw error;
       if (Object(error).code === "unsupported") return { name: queue };
-      // On a working connection the failure may last, and no copy could ever be sent.
+      // The connection works, so the failure may be permanent. Throwing would block every copy.
       this.#hasTimedOut = true;
       return { name: queue, isAssumed: true };
     }
     const elsewhere = await findQueueElsewhere(connection, clock, queue);
     if (elsewhere === undefined) return { name: queue };
     const { fullName, settings, divertedTo } = elsewhere;
+    // The short name is safe if a divert (a forwarding rule) leads to the queue's own address.
     if (divertedTo.includes(String(settings["address"]))) return { name: queue, settings };
     this.#context.emit({
       type: "warning",

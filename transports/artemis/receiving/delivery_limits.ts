@@ -1,5 +1,6 @@
 /**
- * The broker's own limit of deliveries for each queue, where its management tells it.
+ * Looks up each queue's `max-delivery-attempts`, after which Artemis itself takes a message off the
+ * queue. Subscriptions use it to tell the worker how many deliveries a message has left.
  *
  * @module
  */
@@ -8,16 +9,16 @@ import { Once, sleep, type TransportContext } from "@bq/core/transport";
 import type { BrokerConnection } from "../connection.ts";
 import { deliveryLimitOf } from "../connecting/settings.ts";
 
-/** Longest time for which the close of a subscription waits for the answer, in milliseconds. */
-const WAIT_MS = 2_000;
+/** How long `learn` waits for the reply. Closing a subscription waits for `learn`. */
+const LEARN_TIMEOUT_MS = 2_000;
 
-/** Asks once for each queue, because the broker logs each refusal. */
+/** Caches the limits. A queue is queried only once, because the broker logs each refused query. */
 export class DeliveryLimits {
   readonly #connection: BrokerConnection;
   readonly #context: TransportContext;
   readonly #limits: Map<string, number> = new Map();
-  /** The queues whose large messages were warned of. */
-  readonly #withLarge: Once = new Once();
+  /** The queues for which `warnOfLarge` has already warned. */
+  readonly #largeWarnings: Once = new Once();
   #isRefused = false;
   #isUnanswered = false;
 
@@ -26,31 +27,31 @@ export class DeliveryLimits {
     this.#context = context;
   }
 
-  /** True once the management has refused this user, or the broker has none. */
+  /** True once the management API has refused this user, or turned out to be absent. */
   get isRefused(): boolean {
     return this.#isRefused;
   }
 
-  /** True if the latest query got no answer on a working connection. */
+  /** True if the latest query got no reply on a working connection. */
   get isUnanswered(): boolean {
     return this.#isUnanswered;
   }
 
-  /** Returns the limit of a queue; infinite when it has none, or when it is not known. */
+  /** Returns a queue's limit, or `Infinity` if it has none or the limit is not known. */
   of(queue: string): number {
     return this.#limits.get(queue) ?? Infinity;
   }
 
-  /** Learns the limit of a queue. It never rejects. */
+  /** Looks up a queue's limit for `of`, and warns if it is 1. It never rejects. */
   async learn(queue: string): Promise<void> {
     if (this.#limits.has(queue)) return;
     this.#limits.set(queue, Infinity);
-    await sleep(this.#context.clock, WAIT_MS, this.#ask(queue));
+    await sleep(this.#context.clock, LEARN_TIMEOUT_MS, this.#fetchLimit(queue));
   }
 
-  /** Warns once for each queue that no limit holds for a message of this size. */
+  /** Warns, once per queue, that a message is too large for Artemis to count its deliveries. */
   warnOfLarge(queue: string, bytes: number): void {
-    if (!this.#withLarge.first(queue)) return;
+    if (!this.#largeWarnings.first(queue)) return;
     this.#context.emit({
       type: "warning",
       code: "promiseLimited",
@@ -62,13 +63,14 @@ export class DeliveryLimits {
     });
   }
 
-  async #ask(queue: string): Promise<void> {
+  async #fetchLimit(queue: string): Promise<void> {
     try {
       this.#limits.set(queue, await deliveryLimitOf(this.#connection, this.#context.clock, queue));
       this.#isUnanswered = false;
     } catch (error) {
       if (Object(error).code === "unsupported") this.#isRefused = true;
       this.#isUnanswered = this.#connection.up && !this.#isRefused;
+      // After a lost connection, let the next `learn` try again.
       if (!this.#connection.up) this.#limits.delete(queue);
     }
     if (this.of(queue) > 1) return;

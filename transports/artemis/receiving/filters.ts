@@ -1,6 +1,10 @@
 /**
- * Warns of a queue's filter that a copy may fail although its original has passed. Artemis confirms and discards such
- * a copy, even one that is sent to `address::queue`.
+ * Detects queue filters that may match a message but not its _copy_, which is republished for a
+ * retry, a deferral or a move. Artemis confirms and then discards a copy that does not match, even
+ * if it is sent directly to `address::queue`.
+ *
+ * A filter is an SQL-like expression over a message's fields, in which `m.` marks an annotation.
+ * It is only scanned for field names, and not parsed.
  *
  * @module
  */
@@ -9,27 +13,27 @@ import { ConnectionError, type TransportContext } from "@bq/core/transport";
 import type { AmqpOutgoing } from "../client.ts";
 import type { CopyTarget, CopyTargets } from "./copy_targets.ts";
 
-/** A text in quotes, or a name. */
+/** A string literal, a quoted name or a plain name. */
 const TOKEN = /'[^']*'|"[^"]*"|[\p{L}_$][\p{L}\d_$]*/gu;
 
 /** Fields that the broker sets, and that a copy normally loses. */
-const OF_THE_BROKER = /^(_{1,2}AMQ_(?!GROUP_)|m\.x-opt-(ORIG-|ACTUAL-EXPIRY))/;
+const BROKER_FIELDS = /^(_{1,2}AMQ_(?!GROUP_)|m\.x-opt-(ORIG-|ACTUAL-EXPIRY))/;
 
 /** Fields that a copy changes or loses. */
-const CHANGED: readonly RegExp[] = [
+const CHANGED_FIELDS: readonly RegExp[] = [
   /^(AMQSize|AMQExpiration|AMQAddress|JMSXUserID|bq_attempts|bq_delay|bq[-_]replay[-_]bypass)$/,
   /^m\.x-opt-(delivery-|routing-type$)/,
-  OF_THE_BROKER,
+  BROKER_FIELDS,
 ];
 
-/** Fields that a copy keeps, and gains if its original has none. */
-const GAINED =
+/** Fields that a copy keeps, but that are added to the copy if the original does not have them. */
+const ADDED_FIELDS =
   /^(JMSCorrelationID|JMSType|m\.x-opt-jms-type|bq_(app_id|source_lang|schema_version))$/;
 
-/** A `NOT` that may reverse other comparisons than its own. */
+/** A `NOT` that may negate a whole expression, unlike that of `NOT NULL` or `NOT IN`. */
 const NEGATION = /\bNOT\b(?!\s+(NULL|IN|LIKE|BETWEEN)\b)/i;
 
-/** Returns the fields by which a filter may take a message and leave out its copy. */
+/** Returns the fields of a filter that may make it match a message but not its copy. */
 export function unsafeFields(filter: string): string[] {
   const isNegated = NEGATION.test(filter.replace(/'[^']*'/g, ""));
   const fields = new Set<string>();
@@ -40,31 +44,36 @@ export function unsafeFields(filter: string): string[] {
   return [...fields];
 }
 
-/** @param rest The text of the filter after the name. */
+/**
+ * @param rest The text of the filter after the field's name.
+ * @param isNegated True if the filter has a `NOT` that may invert this comparison.
+ */
 function isUnsafe(name: string, rest: string, isNegated: boolean): boolean {
+  // A copy is always durable, so a test for durable messages is safe.
   if (name === "AMQDurable") return isNegated || !/^(=\s*'DURABLE'|<>\s*'NON_DURABLE')/.test(rest);
-  // A message without a time counts as 0, so the time of a copy can only be higher.
+  // A missing timestamp counts as 0, so a copy's timestamp can only be the same or higher.
   if (name === "AMQTimestamp") return isNegated || !rest.startsWith(">");
-  if (GAINED.test(name)) return isNegated || /^IS\s+NULL\b/i.test(rest);
-  return CHANGED.some((names) => names.test(name));
+  if (ADDED_FIELDS.test(name)) return isNegated || /^IS\s+NULL\b/i.test(rest);
+  return CHANGED_FIELDS.some((pattern) => pattern.test(name));
 }
 
 /**
- * Returns an error if the filter of a queue reads a field of the broker that one of the copies does
- * not have. A tool must then leave the originals on the queue.
+ * Checks whether a tool, such as a redrive that skips messages, can put copies back on their queue.
+ * Returns an error if the queue's filter reads a field that the broker had set and that a copy does
+ * not have. The tool must then leave the originals on the queue.
  */
 export function refusalOfPutBack(
   { name, settings }: CopyTarget,
   copies: readonly AmqpOutgoing[],
 ): Error | undefined {
-  // A copy without the field passes `IS NULL`.
+  // Ignore `IS NULL` tests, which a copy without the field passes.
   const filter = String(settings?.["filter"] ?? "").replace(/[\w"]+\s+IS\s+NULL\b/gi, "TRUE");
-  const lost = unsafeFields(filter).find((field) =>
-    OF_THE_BROKER.test(field) && !copies.every((copy) => hasField(copy, field))
+  const lostField = unsafeFields(filter).find((field) =>
+    BROKER_FIELDS.test(field) && !copies.every((copy) => hasField(copy, field))
   );
-  if (lost === undefined) return undefined;
+  if (lostField === undefined) return undefined;
   return new ConnectionError(
-    `Cannot put a message back on '${name}': the queue's filter reads ${lost}, which a copy ` +
+    `Cannot put a message back on '${name}': the queue's filter reads ${lostField}, which a copy ` +
       "loses, so Artemis would discard the copy; redrive all messages, or first move them to a " +
       "queue without a filter",
   );
@@ -77,7 +86,7 @@ function hasField(message: AmqpOutgoing, field: string): boolean {
     : message.application_properties?.[field] !== undefined;
 }
 
-/** Checks the filter of a queue at its first copy. It shares that lookup with `CopyTargets`. */
+/** Checks a queue's filter at its first copy, using the settings that `CopyTargets` looks up. */
 export class Filters {
   readonly #context: TransportContext;
   readonly #targets: CopyTargets;
@@ -88,11 +97,12 @@ export class Filters {
     this.#targets = targets;
   }
 
-  /** Warns once for each queue, and is silent without the permission `manage`. It never rejects. */
+  /** Warns once per queue of an unsafe filter, given the permission `manage`. It never rejects. */
   async check(queue: string): Promise<void> {
     if (this.#checked.has(queue)) return;
     this.#checked.add(queue);
     const target = await this.#targets.of(queue).catch(() => undefined);
+    // The lookup did not succeed, so check again at the next copy.
     if (target === undefined || target.isAssumed) this.#checked.delete(queue);
     const fields = unsafeFields(String(target?.settings?.["filter"] ?? "")).join(", ");
     if (fields === "") return;

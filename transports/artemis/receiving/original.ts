@@ -1,5 +1,6 @@
 /**
- * What Artemis stores beside a body, as the tools of an operator read it and write it again.
+ * Exposes a message's AMQP metadata to operator tools. They use it to show why the broker moved a
+ * message, and to export a message and import it again with the AMQP types of its values intact.
  *
  * @module
  */
@@ -10,13 +11,16 @@ import type { AmqpMap, AmqpMessage, Codec, Typed } from "../client.ts";
 import { partsOfCopy } from "../message.ts";
 import type { Received } from "../wire/decode.ts";
 
-/** What a copy at the end of the queue cannot keep. */
+/** Tells the operator what changes when a tool puts a message back at the end of its queue. */
 export const REWRITE_CHANGES: string =
   "A copy keeps its properties and the broker's record of its source, but its delivery count is " +
   "reset.";
 
-/** Fields whose type the protocol fixes. An expiry is none of them: it would delete an imported message at once. */
-const FIELDS = [
+/**
+ * The exported fields whose type AMQP fixes, so that it need not be stored. The expiry is left out,
+ * because it would delete an imported message immediately.
+ */
+const FIXED_TYPE_FIELDS = [
   "priority",
   "subject",
   "reply_to",
@@ -28,11 +32,14 @@ const FIELDS = [
   "reply_to_group_id",
 ] as const;
 
-/** The code of an AMQP string, without the bit that gives the width of its length. */
-const STRING = 0xa1;
-const WIDE = 0x10;
+/** The AMQP type code of a string, and the bit that marks its form with a four-byte length. */
+const STRING_CODE = 0xa1;
+const WIDE_BIT = 0x10;
 
-/** A message in an export. In the maps, a string is a text, and any other value has its bytes on the wire. */
+/**
+ * A message's metadata in an export. In `ids`, `annotations` and `properties`, a string is stored
+ * as itself, and any other value as its AMQP encoding, which preserves its type.
+ */
 interface NativeForm {
   readonly fields: AmqpMessage;
   readonly ids: AmqpMap;
@@ -40,7 +47,7 @@ interface NativeForm {
   readonly properties: AmqpMap;
 }
 
-/** Returns what Artemis stores beside the body of a message. It decodes only what is asked for. */
+/** Returns a message's metadata. Each part is decoded only when it is read. */
 export function originalOf(received: Received): Original {
   return {
     get cause(): BrokerCause | undefined {
@@ -50,53 +57,61 @@ export function originalOf(received: Received): Original {
       const { message, codec } = received;
       const { annotations, properties, messageId, correlationId } = partsOfCopy(
         received.typed,
-        true,
+        true, // Keep the broker's record of where it moved the message from.
       );
-      const written = (value: unknown): unknown => {
+      const exportValue = (value: unknown): unknown => {
+        // `toRheaTyped` marks a value that rhea, the AMQP client, has wrapped with its type.
         if (!Object(value).toRheaTyped) return value;
         const writer = new codec.types.Writer();
         writer.write(value as Typed);
         const bytes = writer.toBuffer();
-        return (bytes[0]! & ~WIDE) === STRING ? (value as Typed).value : bytes;
+        return (bytes[0]! & ~WIDE_BIT) === STRING_CODE ? (value as Typed).value : bytes;
       };
       return {
-        fields: Object.fromEntries(FIELDS.map((name) => [name, message[name]])),
-        ids: mapped({ messageId, correlationId }, written),
-        annotations: mapped(annotations, written),
-        properties: mapped(properties, written),
+        fields: Object.fromEntries(FIXED_TYPE_FIELDS.map((name) => [name, message[name]])),
+        ids: mapValues({ messageId, correlationId }, exportValue),
+        annotations: mapValues(annotations, exportValue),
+        properties: mapValues(properties, exportValue),
       };
     },
   };
 }
 
-/** Reads the native form of an export. */
+/** Converts the `NativeForm` of an export back into metadata that can be published. */
 export function fromNative(native: unknown, codec: Codec): Pick<Received, "message" | "typed"> {
   const { fields, ids, annotations, properties } = native as NativeForm;
-  const read = (value: unknown): unknown =>
+  const importValue = (value: unknown): unknown =>
     isBytes(value) ? new codec.types.Reader(Buffer.from(value)).read() : value;
-  const { messageId, correlationId } = mapped(ids, read);
-  const maps = { annotations: mapped(annotations, read), properties: mapped(properties, read) };
+  const { messageId, correlationId } = mapValues(ids, importValue);
+  const maps = {
+    annotations: mapValues(annotations, importValue),
+    properties: mapValues(properties, importValue),
+  };
   return { message: fields, typed: { ...maps, messageId, correlationId } };
 }
 
-/** An AMQP message has the broker's record in its annotations, and one of another protocol in its properties. */
+/**
+ * Returns why and from where the broker moved a message, if it did. Artemis records that in the
+ * annotations of an AMQP message, and in the properties of a message from another protocol.
+ */
 function causeOf(message: AmqpMessage): BrokerCause | undefined {
-  const { message_annotations: notes = {}, application_properties: properties = {} } = message;
-  const queue = notes["x-opt-ORIG-QUEUE"] ?? properties["_AMQ_ORIG_QUEUE"];
-  const address = notes["x-opt-ORIG-ADDRESS"] ?? properties["_AMQ_ORIG_ADDRESS"] ?? queue;
+  const { message_annotations: annotations = {}, application_properties: properties = {} } =
+    message;
+  const queue = annotations["x-opt-ORIG-QUEUE"] ?? properties["_AMQ_ORIG_QUEUE"];
+  const address = annotations["x-opt-ORIG-ADDRESS"] ?? properties["_AMQ_ORIG_ADDRESS"] ?? queue;
   if (typeof queue !== "string") return undefined;
-  const expiry = notes["x-opt-ACTUAL-EXPIRY"] ?? properties["_AMQ_ACTUAL_EXPIRY"];
+  const expiry = annotations["x-opt-ACTUAL-EXPIRY"] ?? properties["_AMQ_ACTUAL_EXPIRY"];
   const source = address === queue ? queue : `${address}::${queue}`;
   if (expiry !== undefined) {
     const error = "Artemis moved it: its time to live ended";
     return { reason: "expired", error, queue: source, atMs: Number(expiry) };
   }
-  // The broker writes the same record for all three.
+  // The broker writes the same record in all three cases.
   const error =
     "Artemis moved it: it reached max-delivery-attempts, was rejected, or was moved by hand";
   return { reason: "moved", error, queue: source };
 }
 
-function mapped(map: AmqpMap, change: (value: unknown) => unknown): AmqpMap {
-  return Object.fromEntries(Object.entries(map).map(([name, value]) => [name, change(value)]));
+function mapValues(map: AmqpMap, convert: (value: unknown) => unknown): AmqpMap {
+  return Object.fromEntries(Object.entries(map).map(([name, value]) => [name, convert(value)]));
 }

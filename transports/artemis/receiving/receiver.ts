@@ -1,5 +1,9 @@
 /**
- * One receiving link: its Artemis credit, its arrivals with their delivery counts, and the receives that wait for them.
+ * `Receiver` wraps one receiving AMQP 1.0 link of rhea, the AMQP client, for a subscription or a
+ * peek. The broker sends one message for each unit of _credit_ that the link gives it. To _drain_
+ * the link is to have the broker send what it has available and cancel the remaining credit.
+ *
+ * `CountCorrector` makes up for the deliveries that Artemis does not count.
  *
  * @module
  */
@@ -14,37 +18,38 @@ import { flushSettlements, withoutDecoding } from "../internals.ts";
 import { Transactions } from "./transactions.ts";
 import { Received } from "../wire/decode.ts";
 
-/** A message that came, until it is settled. */
+/** A received message, with what is needed to settle it. */
 export interface Arrival {
   readonly received: Received;
+  /** rhea's handle for the delivery. */
   readonly native: AmqpDelivery;
   readonly receiver: Receiver;
   settled: boolean;
-  /** The transaction in which a suspect is accepted already. Its end settles it. */
+  /** The id of the transaction from `acceptInTransaction`, if any. Its end settles the message. */
   transaction?: Uint8Array;
 }
 
-/** Tells the broker what became of a message. */
+/** Settles a delivery with one of the AMQP outcomes. */
 export type Outcome = (native: AmqpDelivery) => void;
 
-/** Acknowledges it. */
+/** Acknowledges the message. */
 export const accepted: Outcome = (native) => native.accept();
-/** Returns it, and the broker counts no delivery. */
+/** Requeues the message without raising its delivery count. */
 export const released: Outcome = (native) => native.release();
-/** Returns it, and the broker counts a delivery. Contract: X12. */
+/** Requeues the message and raises its delivery count, as a retry must. Contract: X12. */
 export const failed: Outcome = (native) =>
   native.modified({ delivery_failed: true, undeliverable_here: false });
 
-/** Listens to a receiver. */
+/** The callbacks of a receiver's owner. */
 export interface ReceiverListener {
   arrived(arrival: Arrival): void;
-  /** The link is gone, and its unsettled deliveries are lost. */
+  /** Called when the link is lost or refused. Its deliveries can no longer be settled. */
   gone(receiver: Receiver, error: ConnectionError): void;
 }
 
 /**
- * One link that receives, on a session of its own. It gives the credit that it is asked for; unused
- * credit can be drained. Contract: X10.
+ * A receiving link on its own session. It is never reopened after it is closed or lost. It gives
+ * the broker only the credit that its owner asks for. Contract: X10.
  */
 export class Receiver {
   readonly #queue: string;
@@ -54,15 +59,20 @@ export class Receiver {
   readonly #listener: ReceiverListener;
   readonly #opened: PromiseWithResolvers<void> = Promise.withResolvers();
   readonly #closed: PromiseWithResolvers<void> = Promise.withResolvers();
-  readonly #unwatch: () => void;
-  /** Unsettled arrivals, and those behind them in the client's buffer; the oldest first. */
-  readonly #span: Arrival[] = [];
+  readonly #unwatchConnection: () => void;
+  /**
+   * Mirrors rhea's session buffer: the oldest unsettled arrival and all later ones, settled or not.
+   * rhea frees that buffer only in order.
+   */
+  readonly #sessionBuffer: Arrival[] = [];
   #transactions: Transactions | undefined;
-  #unsettled = 0;
+  #unsettledCount = 0;
   #lastOutcome: Outcome = accepted;
   #credit = 0;
-  #draining: PromiseWithResolvers<void> | undefined;
-  #over = false;
+  /** Set while a drain is in progress. */
+  #pendingDrain: PromiseWithResolvers<void> | undefined;
+  /** True once the link is closed or lost. */
+  #isEnded = false;
 
   private constructor(
     queue: string,
@@ -74,7 +84,7 @@ export class Receiver {
     this.#connection = connection;
     this.#listener = listener;
     this.#opened.promise.catch(() => {});
-    const doing = `receive from '${queue}'`;
+    const action = `receive from '${queue}'`;
     const { codec } = connection;
     this.#session = connection.session();
     withoutDecoding(this.#session);
@@ -83,112 +93,113 @@ export class Receiver {
       credit_window: 0,
       autoaccept: false,
     });
-    this.#unwatch = connection.watch({ down: (error) => this.#end(error) });
-    const refused = (): void => {
+    this.#unwatchConnection = connection.watch({ down: (error) => this.#onLost(error) });
+    const onEndedByBroker = (): void => {
       const { error = this.#session.error } = this.#link;
       const cause = brokerError(error, "the broker ended the link");
-      this.#end(connection.failure(doing, cause));
+      this.#onLost(connection.failure(action, cause));
     };
     this.#link.on("receiver_open", () => {
       // A refused link opens without a source, and its error follows.
       if (!this.#link.source?.address) return;
-      connection.clearRefusals(doing);
+      connection.clearRefusals(action);
       this.#opened.resolve();
     });
     this.#link.on(
       "message",
-      (context) => this.#arrived(new Received(context, codec), context.delivery!),
+      (context) => this.#onMessage(new Received(context, codec), context.delivery!),
     );
-    this.#link.on("receiver_drained", () => this.#drained());
-    this.#link.on("receiver_error", refused);
-    this.#link.on("receiver_close", refused);
-    this.#session.on("session_error", refused);
-    this.#session.on("session_close", refused);
+    this.#link.on("receiver_drained", () => this.#finishDrain());
+    this.#link.on("receiver_error", onEndedByBroker);
+    this.#link.on("receiver_close", onEndedByBroker);
+    this.#session.on("session_error", onEndedByBroker);
+    this.#session.on("session_close", onEndedByBroker);
   }
 
   /**
-   * Opens a link.
+   * Attaches a link to `queue`, and waits for the broker to confirm it.
    *
-   * @throws {ConnectionError} when there is no connection, or the broker refuses it.
+   * @throws {ConnectionError} if there is no connection, or the broker refuses the link.
    */
   static async open(
     queue: string,
     connection: BrokerConnection,
     listener: ReceiverListener,
-    more: Pick<Terminus, "distribution_mode"> = {},
+    sourceOptions: Pick<Terminus, "distribution_mode"> = {},
   ): Promise<Receiver> {
-    const source = { address: queue, capabilities: ["queue"], ...more };
+    const source = { address: queue, capabilities: ["queue"], ...sourceOptions };
     const receiver = new Receiver(queue, source, connection, listener);
     await receiver.#opened.promise;
     return receiver;
   }
 
-  /** True when the broker has confirmed that it sends copies, and keeps the messages. */
+  /** True if the broker has confirmed that the link only browses, and so removes no message. */
   get getsCopies(): boolean {
     return this.#link.source?.distribution_mode === "copy";
   }
 
-  /** Messages that may still come. */
+  /** How many more messages the broker may send. */
   get credit(): number {
     return this.#credit;
   }
 
-  /** Further messages that it can ask for: the oldest unsettled one blocks the buffer behind it. */
+  /** How much more credit can be given without overflowing rhea's session buffer. */
   get freeCapacity(): number {
-    return SESSION_BUFFER - 1 - this.#span.length - this.#credit;
+    return SESSION_BUFFER - 1 - this.#sessionBuffer.length - this.#credit;
   }
 
-  /** True when nothing is unsettled and nothing can come. */
+  /** True if every arrival is settled and no more can arrive. */
   get idle(): boolean {
-    return this.#unsettled === 0 && this.#credit === 0;
+    return this.#unsettledCount === 0 && this.#credit === 0;
   }
 
-  /** True when the broker was asked to use up the credit: only then is it known what is left of it. */
+  /** True while a drain is in progress. Until it finishes, the remaining credit is not known. */
   get draining(): boolean {
-    return this.#draining !== undefined;
+    return this.#pendingDrain !== undefined;
   }
 
-  /** Asks for that many more. */
+  /** Allows the broker to send `count` more messages. */
   addCredit(count: number): void {
-    if (count <= 0 || this.#over) return;
+    if (count <= 0 || this.#isEnded) return;
     this.#credit += count;
     this.#link.add_credit(count);
   }
 
-  /** Lets the broker send what is there for the credit given, and take back the rest. */
+  /** Drains the link. Resolves when no credit is left, or the link is closed or lost. */
   drain(): Promise<void> {
-    if (this.#credit === 0 || this.#over) return Promise.resolve();
-    if (this.#draining === undefined) {
-      this.#draining = Promise.withResolvers();
+    if (this.#credit === 0 || this.#isEnded) return Promise.resolve();
+    if (this.#pendingDrain === undefined) {
+      this.#pendingDrain = Promise.withResolvers();
       this.#link.drain_credit();
     }
-    return this.#draining.promise;
+    return this.#pendingDrain.promise;
   }
 
-  /**
-   * Settles an arrival. rhea writes the settlements of one tick together.
-   *
-   * @param arrival A message of this link.
-   * @param outcome The disposition.
-   */
+  /** Settles an arrival of this link. rhea writes the settlements of one tick together. */
   settle(arrival: Arrival, outcome: Outcome): void {
-    this.#forget(arrival);
-    if (this.#over) return;
-    // rhea joins two neighbours into one frame with the outcome of the first, even when they differ.
+    this.#markSettled(arrival);
+    if (this.#isEnded) return;
+    // rhea merges the settlements of adjacent deliveries into one frame with the first one's
+    // outcome, even if the outcomes differ. So flush whenever the outcome changes.
     if (outcome !== this.#lastOutcome) flushSettlements(this.#session);
     this.#lastOutcome = outcome;
     outcome(arrival.native);
   }
 
-  /** Accepts an arrival in a transaction, so that the broker surely counts it if this process dies. */
+  /**
+   * Accepts an arrival in a new transaction, which stays open until `endTransaction`. If this
+   * process dies first, the broker rolls back, which always counts as a delivery. Does nothing if
+   * no transaction can be started.
+   */
   async acceptInTransaction(arrival: Arrival): Promise<void> {
-    if (this.#over || arrival.transaction !== undefined) return;
+    if (this.#isEnded || arrival.transaction !== undefined) return;
     const transactions = this.#transactions ??= new Transactions(
       this.#session,
       this.#connection.codec,
     );
     const id = await transactions.begin();
-    if (id === undefined || this.#over) return;
+    if (id === undefined || this.#isEnded) return;
+    // During the `await`, the arrival may have been settled or put in another transaction.
     if (arrival.settled || arrival.transaction !== undefined) {
       return void await transactions.finish(id, false);
     }
@@ -198,59 +209,65 @@ export class Receiver {
     flushSettlements(this.#session);
   }
 
-  /** Settles an enlisted arrival: a commit acknowledges it, a rollback counts it. Returns false without a confirmation. */
+  /**
+   * Settles an arrival that is in a transaction. A commit acknowledges it, and a rollback requeues
+   * it with a higher delivery count. Returns false if the broker did not confirm that.
+   */
   async endTransaction(arrival: Arrival, commits: boolean): Promise<boolean> {
     const isConfirmed = await this.#transactions!.finish(arrival.transaction!, commits);
-    this.#forget(arrival);
+    this.#markSettled(arrival);
     return isConfirmed;
   }
 
-  #forget(arrival: Arrival): void {
+  #markSettled(arrival: Arrival): void {
     arrival.settled = true;
-    this.#unsettled--;
-    while (this.#span[0]?.settled) this.#span.shift();
+    this.#unsettledCount--;
+    while (this.#sessionBuffer[0]?.settled) this.#sessionBuffer.shift();
   }
 
-  /** Ends the link; the broker gives what is unsettled to another consumer, uncounted. */
+  /**
+   * Closes the link, and waits until the broker confirms that or `signal` aborts. Artemis gives
+   * the unsettled messages to another consumer without counting a delivery.
+   */
   async close(signal?: AbortSignal): Promise<void> {
-    if (!this.#over) {
-      this.#over = true;
-      this.#drained();
+    if (!this.#isEnded) {
+      this.#isEnded = true;
+      this.#finishDrain();
       this.#transactions?.end();
       this.#link.close();
       this.#session.close();
       this.#session.on("session_close", () => this.#closed.resolve());
-      // A connection that is lost before the answer is one, too.
-      void this.#closed.promise.then(this.#unwatch);
+      // Keep watching the connection until then, because its loss must also end the wait.
+      void this.#closed.promise.then(this.#unwatchConnection);
     }
     await firstOf(this.#closed.promise, signal, () => {});
   }
 
-  #arrived(received: Received, native: AmqpDelivery): void {
-    // The broker takes back what arrives after the end, with the link.
-    if (this.#over) return;
+  #onMessage(received: Received, native: AmqpDelivery): void {
+    // Ignore a message that arrives after `close`. The broker requeues it when the link closes.
+    if (this.#isEnded) return;
     this.#credit--;
     const arrival = { received, native, receiver: this, settled: false };
-    this.#span.push(arrival);
-    this.#unsettled++;
+    this.#sessionBuffer.push(arrival);
+    this.#unsettledCount++;
     this.#listener.arrived(arrival);
-    // When all credit is used up, the broker does not answer the drain.
-    if (this.#credit === 0 && this.draining) this.#drained();
+    // The broker does not confirm a drain if its messages have used up all the credit.
+    if (this.#credit === 0 && this.draining) this.#finishDrain();
   }
 
-  #drained(): void {
+  #finishDrain(): void {
     this.#link.drain = false;
     this.#credit = 0;
-    this.#draining?.resolve();
-    this.#draining = undefined;
+    this.#pendingDrain?.resolve();
+    this.#pendingDrain = undefined;
   }
 
-  #end(error: ConnectionError): void {
+  #onLost(error: ConnectionError): void {
     this.#closed.resolve();
-    if (this.#over) return;
-    this.#over = true;
-    this.#unwatch();
-    this.#drained();
+    if (this.#isEnded) return;
+    this.#isEnded = true;
+    this.#unwatchConnection();
+    this.#finishDrain();
     this.#transactions?.end();
     this.#connection.endSession(this.#session);
     this.#opened.reject(connectionError(`receive from '${this.#queue}'`, error));
@@ -259,72 +276,72 @@ export class Receiver {
 }
 
 /**
- * Size of a whole message from which the broker's count is not relied on, in bytes. Artemis' own limit,
- * `amqpMinLargeMessageSize`, is 102,400 by default, and it may add to a message before it looks.
+ * The message size from which the broker's delivery count is not trusted. Artemis' own threshold,
+ * `amqpMinLargeMessageSize`, defaults to 102,400, but it may add to a message before measuring it.
  */
-const LARGE_BYTES = 100_000;
-/** Failed deliveries that are remembered; the oldest are forgotten. */
+const LARGE_MESSAGE_BYTES = 100_000;
+/** Maximum number of failed deliveries to remember. The oldest are dropped first. */
 const MAX_REMEMBERED = 10_000;
-/** The end of a body holds the ids of the message, in bytes. */
+/** How much of a body's end goes into its key. The envelope's ids are there. */
 const TAIL_BYTES = 512;
 
 /** A message that was requeued as failed. */
-interface Failed {
+interface Failure {
   readonly digest: string;
-  /** The delivery count of its next delivery. */
+  /** The delivery count that its next delivery should have. */
   readonly count: number;
   /** The link on which it was settled. */
   readonly link: object;
 }
 
 /**
- * Remembers what was requeued as failed, and sees whether the broker counted it. One for all
- * subscriptions of a transport. Artemis counts no delivery of a large message: each says 0. Contract: X12.
+ * Artemis does not count the deliveries of a large message: its count is always 0. The size from
+ * which that happens is configurable, so this class remembers each message that was requeued as
+ * failed, and checks whether it comes back with a higher count. If not, it supplies the count and
+ * lowers its estimate of that size. All subscriptions of a transport share one instance.
+ *
+ * A retry that the broker would not count must be published as a copy. Contract: X12.
  */
 export class CountCorrector {
-  readonly #failed: Map<string, Failed> = new BoundedMap(MAX_REMEMBERED);
-  #countedBelow = LARGE_BYTES;
+  readonly #failures: Map<string, Failure> = new BoundedMap(MAX_REMEMBERED);
+  #largeFromBytes = LARGE_MESSAGE_BYTES;
 
-  /** Returns true when the broker counts failed deliveries of this message. */
+  /** Returns true if the message is small enough for the broker to count its failed deliveries. */
   isCountedByBroker({ size }: Received): boolean {
-    return size < this.#countedBelow;
+    return size < this.#largeFromBytes;
   }
 
   /**
    * Remembers a delivery that is requeued as failed.
    *
-   * @param queue Its queue.
-   * @param received The message.
-   * @param count The delivery count of its next delivery.
-   * @param link The link that it came on.
+   * @param count The delivery count that its next delivery should have.
+   * @param link The link on which it arrived.
    */
   recordFailure(queue: string, received: Received, count: number, link: object): void {
-    this.#failed.set(keyOf(queue, received), { digest: digestOf(received), count, link });
+    this.#failures.set(keyOf(queue, received), { digest: digestOf(received), count, link });
   }
 
   /**
-   * Corrects the broker's count of a delivery that comes again without having been counted.
+   * Returns the broker's `count` for a delivery, or the count from `recordFailure` if that is
+   * higher. It removes that record, so call it once per delivery.
    *
-   * @param queue The queue.
-   * @param received The message.
-   * @param count The broker's count.
-   * @param link The link that it came on.
-   * @returns The larger one of the broker's count and what is known here.
+   * @param link The link on which the message arrived.
    */
   correctedCount(queue: string, received: Received, count: number, link: object): number {
-    if (this.#failed.size === 0) return count;
+    if (this.#failures.size === 0) return count;
     const key = keyOf(queue, received);
-    const failed = this.#failed.get(key);
-    if (failed === undefined || failed.digest !== digestOf(received)) return count;
-    this.#failed.delete(key);
-    if (count >= failed.count) return count;
-    // On another link the broker may not have heard of the failure; on the same one it did not count.
-    if (failed.link === link) this.#countedBelow = Math.min(this.#countedBelow, received.size);
-    return failed.count;
+    const failure = this.#failures.get(key);
+    if (failure === undefined || failure.digest !== digestOf(received)) return count;
+    this.#failures.delete(key);
+    if (count >= failure.count) return count;
+    // If the link has changed, the settlement may never have reached the broker. On the same link
+    // it did, so the broker does not count messages of this size.
+    if (failure.link === link) this.#largeFromBytes = Math.min(this.#largeFromBytes, received.size);
+    return failure.count;
   }
 }
 
-/** A part of the body that is cheap to look up; the digest tells the rest. */
+/** Returns a lookup key that is cheaper than a hash. A match must be confirmed with `digestOf`. */
 function keyOf(queue: string, { body: { body } }: Received): string {
   const length = Math.min(body.length, TAIL_BYTES);
   const tail = Buffer.from(body.buffer, body.byteOffset + body.length - length, length);

@@ -1,5 +1,5 @@
 /**
- * Finds the suspects among the messages that dead workers have left at the head of a queue.
+ * Identifies _suspects_: messages that may have crashed a worker, and are therefore run alone.
  *
  * @module
  */
@@ -10,28 +10,35 @@ import { digestOf } from "./receiver.ts";
 import type { Received } from "../wire/decode.ts";
 
 /**
- * The broker's count rises with a retry as with a crash. But a retry is delivered again at once, while the messages of a
- * crash are the first that the restarted worker gets. So a count stands for crashes only until the worker has settled a
- * message without one, or has retried one itself. One for all subscriptions of a transport.
+ * The only evidence is the broker's delivery count, which a retry raises just as a crash does.
+ * Timing tells them apart. A retry is redelivered immediately, whereas the messages that a crash
+ * left behind are the first that the restarted worker receives. So a count is attributed to crashes
+ * only until the worker has settled a message whose count is 0, or has retried a message itself.
+ *
+ * All subscriptions of a transport share one instance.
  */
 export class SuspectDetector {
-  readonly #passed: Set<string> = new Set();
-  /** Later messages run past a suspect, so it must be recognised when it comes again after a requeue. */
+  /** The queues on which that point has been reached, so that no new suspects are found. */
+  readonly #queuesPastCrashes: Set<string> = new Set();
+  /** Later messages overtake a suspect, so it must be recognized if it returns after a requeue. */
   readonly #suspects: Set<string> = new Set();
 
-  /** Returns true after two crashes, or after one where a second would use the last attempt. */
+  /**
+   * Returns true for a message with two crashes, or with one if a second would use its last
+   * attempt. A new suspect is remembered as a side effect.
+   */
   isSuspect(queue: string, received: Received, maxAttempts: number = Infinity): boolean {
     if (deliveryCount(received) < (maxAttempts > 2 ? 2 : 1)) return false;
     const key = digestOf(received) + queue;
-    if (!this.#passed.has(queue)) this.#suspects.add(key);
+    if (!this.#queuesPastCrashes.has(queue)) this.#suspects.add(key);
     return this.#suspects.has(key);
   }
 
-  /** Notes the settlement of a delivery. */
+  /** Records a settlement. A suspect is forgotten unless it was only requeued unchanged. */
   settled(queue: string, received: Received, { kind }: SourceSettlement): void {
     if (kind === "return") return;
-    const isCounted = deliveryCount(received) > 0;
-    if (!isCounted || kind === "retry") this.#passed.add(queue);
-    if (isCounted && kind !== "release") this.#suspects.delete(digestOf(received) + queue);
+    const isRedelivery = deliveryCount(received) > 0;
+    if (!isRedelivery || kind === "retry") this.#queuesPastCrashes.add(queue);
+    if (isRedelivery && kind !== "release") this.#suspects.delete(digestOf(received) + queue);
   }
 }

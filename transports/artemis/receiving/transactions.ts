@@ -1,6 +1,13 @@
 /**
- * The transactions in which suspects run. Artemis counts only some of the deliveries that are unsettled when a worker
- * dies, but each one that is accepted in a transaction which then rolls back.
+ * A minimal client for AMQP 1.0 transactions, which rhea, the AMQP client, does not implement.
+ *
+ * When a worker dies, Artemis raises the delivery count of only some of its unsettled messages. But
+ * it counts every message that was accepted in a transaction that rolls back. So `Receiver` uses
+ * one for each _suspect_, a message that may crash the worker:
+ *
+ * 1. `begin` sends `declare` to the broker's transaction coordinator, which replies with an id.
+ * 2. `accept` acknowledges the message in that transaction, before its handler runs.
+ * 3. `finish` sends `discharge`, which commits or rolls back.
  *
  * @module
  */
@@ -9,7 +16,7 @@ import { Buffer } from "node:buffer";
 import type { AmqpDelivery, AmqpSender, AmqpSession, Codec, Typed } from "../client.ts";
 import { attachCoordinator, settleWith } from "../internals.ts";
 
-/** The descriptors of AMQP 1.0 that rhea does not know, and those around them. */
+/** Descriptor codes of the AMQP 1.0 types that are encoded by hand here. */
 const [ACCEPTED, COORDINATOR, DECLARE, DISCHARGE, DECLARED, TRANSACTIONAL_STATE, VALUE_SECTION] = [
   0x24,
   0x30,
@@ -21,60 +28,66 @@ const [ACCEPTED, COORDINATOR, DECLARE, DISCHARGE, DECLARED, TRANSACTIONAL_STATE,
 ] as const;
 const [TRUE, FALSE] = [0x41, 0x42] as const;
 
-/** The link to the broker's coordinator, on the session of one receiver. */
+/** A link to the broker's transaction coordinator, on the session of one receiver. */
 export class Transactions {
   readonly #codec: Codec;
+  /** Undefined if this version of rhea lacks the internals that the link needs. */
   readonly #link: AmqpSender | undefined;
-  /** Those who wait for the outcome of a command, by its delivery id. */
-  readonly #waiting: Map<number, (outcome?: Typed) => void> = new Map();
-  #ended = false;
+  /** Resolves each pending command, by its delivery id. No outcome means that the link is gone. */
+  readonly #pending: Map<number, (outcome?: Typed) => void> = new Map();
+  #isEnded = false;
 
   constructor(session: AmqpSession, codec: Codec) {
     this.#codec = codec;
-    this.#link = attachCoordinator(session, this.#typed(list(COORDINATOR)), (id, outcome) => {
-      this.#waiting.get(id)?.(outcome);
-      this.#waiting.delete(id);
+    this.#link = attachCoordinator(session, this.#decode(list(COORDINATOR)), (id, outcome) => {
+      this.#pending.get(id)?.(outcome);
+      this.#pending.delete(id);
     });
     for (const event of ["sender_error", "sender_close"]) this.#link?.on(event, () => this.end());
   }
 
-  /** Begins a transaction, and returns its id; undefined when the broker does not. */
+  /** Begins a transaction and returns its id, or undefined if none could be started. */
   async begin(): Promise<Uint8Array | undefined> {
-    const outcome = await this.#command(list(DECLARE));
+    const outcome = await this.#sendCommand(list(DECLARE));
     if (outcome?.descriptor?.value !== DECLARED) return undefined;
     return Uint8Array.from((outcome.value as Typed[])[0]!.value as Uint8Array);
   }
 
   /** Accepts a delivery in a transaction. */
   accept(id: Uint8Array, delivery: AmqpDelivery): void {
-    settleWith(delivery, this.#typed(list(TRANSACTIONAL_STATE, binary(id), list(ACCEPTED))));
+    settleWith(delivery, this.#decode(list(TRANSACTIONAL_STATE, binary(id), list(ACCEPTED))));
   }
 
-  /** Commits or rolls back. Returns false when the broker has not confirmed that. */
+  /** Commits or rolls back. Returns false if the broker did not confirm that. */
   async finish(id: Uint8Array, commits: boolean): Promise<boolean> {
-    const outcome = await this.#command(list(DISCHARGE, binary(id), [commits ? FALSE : TRUE]));
+    // The second field of `discharge` is `fail`, so false commits.
+    const outcome = await this.#sendCommand(list(DISCHARGE, binary(id), [commits ? FALSE : TRUE]));
     return outcome?.descriptor?.value === ACCEPTED;
   }
 
-  /** Answers all that wait, because the session is gone. */
+  /** Fails all pending and future commands. Call it when the link or its session is gone. */
   end(): void {
-    this.#ended = true;
-    for (const answer of this.#waiting.values()) answer();
-    this.#waiting.clear();
+    this.#isEnded = true;
+    for (const resolve of this.#pending.values()) resolve();
+    this.#pending.clear();
   }
 
-  #command(body: readonly number[]): Promise<Typed | undefined> {
-    if (this.#ended || this.#link === undefined) return Promise.resolve(undefined);
+  #sendCommand(body: readonly number[]): Promise<Typed | undefined> {
+    if (this.#isEnded || this.#link === undefined) return Promise.resolve(undefined);
+    // Given a message format (0 is the standard one), rhea sends the bytes unchanged.
     const { id } = this.#link.send(Buffer.from([0x00, 0x53, VALUE_SECTION, ...body]), undefined, 0);
-    return new Promise((resolve) => this.#waiting.set(id, resolve));
+    return new Promise((resolve) => this.#pending.set(id, resolve));
   }
 
-  #typed(bytes: readonly number[]): Typed {
+  #decode(bytes: readonly number[]): Typed {
     return new this.#codec.types.Reader(Buffer.from(bytes)).read();
   }
 }
 
-/** Encodes a described list of encoded fields, which have less than 255 bytes. */
+/**
+ * Encodes a described list from encoded fields, which must total less than 255 bytes. `0x00 0x53`
+ * introduces a one-byte descriptor, and `0xc0` a list with a one-byte size and count.
+ */
 function list(descriptor: number, ...fields: readonly (readonly number[])[]): number[] {
   const bytes = fields.flat();
   return [0x00, 0x53, descriptor, 0xc0, bytes.length + 1, fields.length, ...bytes];

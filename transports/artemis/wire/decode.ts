@@ -1,7 +1,10 @@
 /**
- * Reads messages from their bytes, with rhea's decoder. Left to itself, rhea decodes while it reads the socket. One
- * message that it cannot decode would then end the connection at every delivery, and a copy would lose the types of
- * its values.
+ * Decodes received messages from their raw bytes.
+ *
+ * By default rhea, the AMQP client, decodes while it reads the socket. A message that it cannot
+ * decode would then break the connection at every delivery, and a republished copy would lose the
+ * AMQP types of its values. So receivers turn that off (`withoutDecoding`), and wrap the bytes in a
+ * `Received`. It tries the fast path in `skim.ts`, and calls rhea's decoder only when needed.
  *
  * @module
  */
@@ -11,7 +14,7 @@ import { Buffer } from "node:buffer";
 import type { AmqpContext, AmqpMap, AmqpMessage, Codec, Typed } from "../client.ts";
 import { isReadable, skim, type Skimmed } from "./skim.ts";
 
-/** The parts of a message that a copy takes over, each value with the type that it came as. */
+/** The metadata that a republished copy inherits. Each value keeps its original AMQP type. */
 export interface TypedParts {
   readonly annotations: AmqpMap;
   readonly properties: AmqpMap;
@@ -19,8 +22,10 @@ export interface TypedParts {
   readonly correlationId: unknown;
 }
 
+/** `identity` is AMQP's "properties" section, and `properties` its "application-properties". */
 type Section = "annotations" | "properties" | "identity";
 
+/** A section's descriptor is either a number or a symbol. */
 const SECTIONS: ReadonlyMap<unknown, Section> = new Map<unknown, Section>([
   [0x72, "annotations"],
   ["amqp:message-annotations:map", "annotations"],
@@ -29,27 +34,24 @@ const SECTIONS: ReadonlyMap<unknown, Section> = new Map<unknown, Section>([
   [0x74, "properties"],
   ["amqp:application-properties:map", "properties"],
 ]);
-/** Sections of and behind the body. */
-const BODY: ReadonlySet<unknown> = new Set([0x75, 0x76, 0x77, 0x78]);
-const MESSAGE_ID = 0;
-const CORRELATION_ID = 5;
+/** The descriptors of the three kinds of body, and of the footer that follows the body. */
+const BODY_AND_FOOTER: ReadonlySet<unknown> = new Set([0x75, 0x76, 0x77, 0x78]);
+/** Positions in the `identity` section. */
+const MESSAGE_ID_INDEX = 0;
+const CORRELATION_ID_INDEX = 5;
 
 /**
- * A message that a session `withoutDecoding` has handed on. Reading it never throws. A message that cannot be
- * decoded, or has an unknown format, has all of its bytes as its body.
+ * A received message, decoded lazily. Reading it never throws. If the message cannot be decoded or
+ * has an unknown format, all of its raw bytes become the body.
  */
 export class Received {
-  /** Its body, and whether that is of a kind that carries no envelope. */
   readonly body: ReadBody;
   readonly #bytes: Buffer | undefined;
   readonly #codec: Codec;
   readonly #skimmed: Skimmed | undefined;
   #message: AmqpMessage | undefined;
 
-  /**
-   * @param context The event of the client.
-   * @param codec Decodes it.
-   */
+  /** Takes rhea's `message` event. `withoutDecoding` adds 1 to the format, so 1 means standard. */
   constructor({ message, format = 1 }: AmqpContext, codec: Codec) {
     this.#codec = codec;
     if (!isBytes(message)) this.#message = message ?? {};
@@ -60,69 +62,69 @@ export class Received {
     }
     this.body = this.#skimmed
       ? { body: this.#skimmed.body, undecodable: false }
-      : this.#decodedBody();
+      : this.#decodeBody();
   }
 
-  /** All of it, each section as flat as the client has it. */
+  /** The whole message as rhea represents it. It is decoded at the first access. */
   get message(): AmqpMessage {
-    return this.#message ??= this.#decoded(this.#bytes!);
+    return this.#message ??= this.#decode(this.#bytes!);
   }
 
-  /** The codec that reads it. */
   get codec(): Codec {
     return this.#codec;
   }
 
-  /** Its length with all sections, in bytes. */
+  /** The size of the whole message, including its metadata, in bytes. */
   get size(): number {
     return this.#bytes?.length ?? this.body.body.length;
   }
 
-  /** Its application properties. */
+  /** The application properties. */
   get properties(): AmqpMap {
     return this.#skimmed?.properties ?? this.message.application_properties ?? {};
   }
 
-  /** The broker's own count of earlier deliveries, if it is a number. */
+  /** The broker's count of earlier deliveries. It is not validated, so it may not be a number. */
   get deliveryCount(): unknown {
     return this.#skimmed ? this.#skimmed.deliveryCount : this.message.delivery_count;
   }
 
-  /** The parts that a copy takes over, read from the bytes again, so that only copies cost that. */
+  /** The metadata for a copy. It is decoded again at each access, so only copies pay for it. */
   get typed(): TypedParts {
-    if (this.#bytes === undefined || this.message.undecodable) return untyped(this.message);
-    const found: Partial<Record<Section, readonly Typed[]>> = {};
+    if (this.#bytes === undefined || this.message.undecodable) return untypedPartsOf(this.message);
+    const sections: Partial<Record<Section, readonly Typed[]>> = {};
     const reader = new this.#codec.types.Reader(this.#bytes);
     while (reader.remaining() > 0) {
       const { descriptor, value } = reader.read();
-      if (BODY.has(descriptor?.value)) break;
+      if (BODY_AND_FOOTER.has(descriptor?.value)) break;
       const section = SECTIONS.get(descriptor?.value);
-      if (section !== undefined) found[section] = value as readonly Typed[];
+      if (section !== undefined) sections[section] = value as readonly Typed[];
     }
     return {
-      annotations: mapOf(found.annotations),
-      properties: mapOf(found.properties),
-      messageId: given(found.identity?.[MESSAGE_ID]),
-      correlationId: given(found.identity?.[CORRELATION_ID]),
+      annotations: mapOf(sections.annotations),
+      properties: mapOf(sections.properties),
+      messageId: unlessNull(sections.identity?.[MESSAGE_ID_INDEX]),
+      correlationId: unlessNull(sections.identity?.[CORRELATION_ID_INDEX]),
     };
   }
 
-  #decodedBody(): ReadBody {
+  #decodeBody(): ReadBody {
     const { body, undecodable } = bodyOf(this.message.body);
     return { body, undecodable: undecodable || this.message.undecodable === true };
   }
 
-  #decoded(bytes: Buffer): AmqpMessage {
+  #decode(bytes: Buffer): AmqpMessage {
     try {
       if (isReadable(bytes)) return this.#codec.message.decode(bytes);
     } catch {
-      // Its bytes are what is left of it.
+      // Fall back to the raw bytes.
     }
     return { body: bytes, undecodable: true };
   }
 }
 
-function untyped(message: AmqpMessage): TypedParts {
+/** The fallback if there are no bytes to read the AMQP types from. */
+function untypedPartsOf(message: AmqpMessage): TypedParts {
   const { message_annotations = {}, application_properties = {} } = message;
   const { message_id, correlation_id } = message;
   return {
@@ -133,26 +135,26 @@ function untyped(message: AmqpMessage): TypedParts {
   };
 }
 
-/** Ids that the client writes as it read them: it takes other bytes for a UUID. */
+/** Returns true if rhea can write an id back unchanged. It writes any binary id as a UUID. */
 function isWritableId(id: unknown): boolean {
   return typeof id === "string" || (typeof id === "number" && Number.isSafeInteger(id)) ||
     (isBytes(id) && id.length === 16);
 }
 
-/** Keys and values follow each other. */
+/** Converts an AMQP map, in which keys and values alternate. */
 function mapOf(items: readonly Typed[] = []): AmqpMap {
   const entries: [string, Typed][] = [];
-  for (let at = 0; at + 1 < items.length; at += 2) {
-    entries.push([String(items[at]!.value), items[at + 1]!]);
+  for (let index = 0; index + 1 < items.length; index += 2) {
+    entries.push([String(items[index]!.value), items[index + 1]!]);
   }
   return Object.fromEntries(entries);
 }
 
-function given(value: Typed | undefined): Typed | undefined {
+function unlessNull(value: Typed | undefined): Typed | undefined {
   return value?.value === null || value?.value === undefined ? undefined : value;
 }
 
-/** A section of bytes or of a list as rhea reads it. */
+/** How rhea represents a body of data or sequence sections. */
 interface BodySection {
   readonly typecode: number;
   readonly content: unknown;
@@ -161,7 +163,7 @@ interface BodySection {
 /** A received body. */
 export interface ReadBody {
   readonly body: Uint8Array;
-  /** It is of a kind that carries no envelope. */
+  /** True if the body cannot hold an envelope: it is neither text nor bytes, or is malformed. */
   readonly undecodable: boolean;
 }
 
@@ -170,14 +172,12 @@ const DATA_SECTION = 0x75;
 const utf8 = new TextEncoder();
 
 /**
- * Reads a body section. What is neither text nor bytes is shown as JSON, for the record of it.
- *
- * @param section The section as rhea gives it.
- * @returns The bytes.
+ * Converts a body that rhea has decoded into bytes. A body that is neither text nor bytes is
+ * rendered as JSON, so that its dead letter can show it.
  */
 export function bodyOf(section: unknown): ReadBody {
   if (typeof section === "string") return { body: utf8.encode(section), undecodable: false };
-  if (isBytes(section)) return { body: dataOf(section), undecodable: false };
+  if (isBytes(section)) return { body: plainView(section), undecodable: false };
   if (section === undefined || section === null) {
     return { body: new Uint8Array(), undecodable: false };
   }
@@ -185,17 +185,17 @@ export function bodyOf(section: unknown): ReadBody {
   const parts: readonly unknown[] = Array.isArray(content) ? content : [content];
   if (typecode === DATA_SECTION && parts.every(isBytes)) {
     const body = parts.length === 1 ? parts[0]! : Buffer.concat(parts);
-    return { body: dataOf(body), undecodable: false };
+    return { body: plainView(body), undecodable: false };
   }
-  return { body: utf8.encode(shown(content ?? section)), undecodable: true };
+  return { body: utf8.encode(renderAsJson(content ?? section)), undecodable: true };
 }
 
-/** Not a Buffer, whose methods differ; the same memory. */
-function dataOf(bytes: Uint8Array): Uint8Array {
+/** Returns a plain `Uint8Array` over the same memory, because a `Buffer`'s methods differ. */
+function plainView(bytes: Uint8Array): Uint8Array {
   return new Uint8Array(bytes.buffer, bytes.byteOffset, bytes.byteLength);
 }
 
-function shown(value: unknown): string {
+function renderAsJson(value: unknown): string {
   try {
     return JSON.stringify(value, (_, inner) => typeof inner === "bigint" ? String(inner) : inner) ??
       String(value);

@@ -1,6 +1,11 @@
 /**
- * Encodes the usual Artemis message; rhea encodes all others. rhea first makes an object of each value. With this
- * file, "publish, 100 unconfirmed" of bench/artemis is 1.23 times as fast on Deno, and 1.21 on Bun and Node.
+ * A fast AMQP 1.0 encoder for the common case: a durable text message with short, ASCII metadata.
+ * rhea, the AMQP client, encodes all other messages. It is slower because it first wraps each value
+ * in an object. With this encoder, "publish, 100 unconfirmed" in bench/artemis is 1.23 times as
+ * fast on Deno, and 1.21 times on Bun and Node.
+ *
+ * Everything before the body is built as a string with one character per byte. It uses only AMQP's
+ * _short forms_, whose sizes and counts take one byte.
  *
  * @module
  */
@@ -21,93 +26,93 @@ export interface PlainMessage extends AmqpMessage {
   readonly application_properties: Texts;
 }
 
-// The part before the body is first built as a string, with one character for each byte.
-const ASCII = /^[\x20-\x7e]*$/;
-/** Largest byte. */
-const MAX = 0xff;
-/** Marks a value that does not fit the short form. */
-const BEYOND = "\uffff";
-/** A section is described by a small number. */
+const PRINTABLE_ASCII = /^[\x20-\x7e]*$/;
+const MAX_BYTE = 0xff;
+/** Stands in for a value that cannot be encoded here. It is not a byte, so `encoded` gives up. */
+const UNENCODABLE = "\uffff";
+/** Starts a section. One of the descriptors below follows. */
 const SECTION = "\x00\x53";
+/** `IDENTITY` is AMQP's "properties" section, and `PROPERTIES` its "application-properties". */
 const [HEADER, ANNOTATIONS, IDENTITY, PROPERTIES] = ["\x70", "\x72", "\x73", "\x74"] as const;
-const VALUE = "\x77";
-/** Constructors of values. */
+const BODY_VALUE = "\x77";
+/** AMQP type codes. Only `LONG_TEXT`, for the body, has a four-byte size. */
 const [NULL, TRUE, TIMESTAMP] = ["\x40", "\x41", "\x83"] as const;
 const [TEXT, SYMBOL, LIST, MAP] = ["\xa1", "\xa3", "\xc0", "\xc1"] as const;
 const LONG_TEXT = 0xb1;
-const DURABLE = SECTION + HEADER + LIST + counted(1, TRUE);
-/** Absent fields between the present ones. */
+const DURABLE_HEADER = SECTION + HEADER + LIST + withSize(1, TRUE);
+/** A list is positional, so an omitted field is written as null. */
 const [ABSENT_3, ABSENT] = [NULL + NULL + NULL, NULL] as const;
 
 /**
- * Encodes a message.
+ * Encodes a message. Returns undefined if its metadata is too long for the short forms, or is not
+ * printable ASCII.
  *
- * @param message All but its body.
- * @param text The body, which is UTF-8.
- * @returns Its bytes; undefined when a part is too long for the short form, or no ASCII.
+ * @param text The body, as UTF-8.
  */
 export function encoded(message: PlainMessage, text: Uint8Array): Buffer | undefined {
-  const head = headOf(message);
-  const long = text.length > MAX;
-  const bytes = Buffer.allocUnsafe(head.length + (long ? 5 : 2) + text.length);
-  let at = 0;
-  for (; at < head.length; at++) {
-    const byte = head.charCodeAt(at);
-    if (byte > MAX) return undefined;
-    bytes[at] = byte;
+  const head = encodeMetadata(message);
+  const isLong = text.length > MAX_BYTE;
+  const bytes = Buffer.allocUnsafe(head.length + (isLong ? 5 : 2) + text.length);
+  let offset = 0;
+  for (; offset < head.length; offset++) {
+    const code = head.charCodeAt(offset);
+    if (code > MAX_BYTE) return undefined;
+    bytes[offset] = code;
   }
-  bytes[at++] = long ? LONG_TEXT : TEXT.charCodeAt(0);
-  at = long ? bytes.writeUInt32BE(text.length, at) : bytes.writeUInt8(text.length, at);
-  bytes.set(text, at);
+  bytes[offset++] = isLong ? LONG_TEXT : TEXT.charCodeAt(0);
+  offset = isLong
+    ? bytes.writeUInt32BE(text.length, offset)
+    : bytes.writeUInt8(text.length, offset);
+  bytes.set(text, offset);
   return bytes;
 }
 
-function headOf(message: PlainMessage): string {
+function encodeMetadata(message: PlainMessage): string {
   const { subject, correlation_id, creation_time } = message;
-  const identity = ABSENT_3 + short(TEXT, subject) + ABSENT +
-    (correlation_id === undefined ? ABSENT : short(TEXT, correlation_id)) + ABSENT_3 +
+  // The ten fields are: message-id, user-id, to, subject, reply-to, correlation-id, content-type,
+  // content-encoding, absolute-expiry-time and creation-time.
+  const identity = ABSENT_3 + shortString(TEXT, subject) + ABSENT +
+    (correlation_id === undefined ? ABSENT : shortString(TEXT, correlation_id)) + ABSENT_3 +
     (creation_time === undefined ? ABSENT : timestamp(creation_time));
-  return DURABLE +
-    SECTION + ANNOTATIONS + MAP + texts(SYMBOL, message.message_annotations) +
-    SECTION + IDENTITY + LIST + counted(10, identity) +
-    SECTION + PROPERTIES + MAP + texts(TEXT, message.application_properties) +
-    SECTION + VALUE;
+  return DURABLE_HEADER +
+    SECTION + ANNOTATIONS + MAP + stringMap(SYMBOL, message.message_annotations) +
+    SECTION + IDENTITY + LIST + withSize(10, identity) +
+    SECTION + PROPERTIES + MAP + stringMap(TEXT, message.application_properties) +
+    SECTION + BODY_VALUE;
 }
 
-/** Elements of a list or a map with their size and number. */
-function counted(count: number, elements: string): string {
+/** Prefixes list or map elements with their size and count. The size includes the count's byte. */
+function withSize(count: number, elements: string): string {
   return byte(elements.length + 1) + byte(count) + elements;
 }
 
-function texts(kind: string, map: Texts): string {
+function stringMap(keyType: string, map: Texts): string {
   let [count, elements] = [0, ""];
   for (const name of Object.keys(map)) {
     count += 2;
-    elements += short(kind, name) + short(TEXT, map[name]!);
+    elements += shortString(keyType, name) + shortString(TEXT, map[name]!);
   }
-  return counted(count, elements);
+  return withSize(count, elements);
 }
 
-function short(kind: string, value: string): string {
-  return ASCII.test(value) ? kind + byte(value.length) + value : BEYOND;
+function shortString(type: string, value: string): string {
+  return PRINTABLE_ASCII.test(value) ? type + byte(value.length) + value : UNENCODABLE;
 }
 
-/** Encodes one byte. A larger number gives `BEYOND`. */
 function byte(value: number): string {
-  return value > MAX ? BEYOND : String.fromCharCode(value);
+  return value > MAX_BYTE ? UNENCODABLE : String.fromCharCode(value);
 }
 
-/** Unix milliseconds in eight bytes. */
+/** Encodes Unix milliseconds as a big-endian, eight-byte timestamp. */
 function timestamp(ms: number): string {
-  return ms < 0 ? BEYOND : TIMESTAMP + uint(Math.floor(ms / 2 ** 32)) + uint(ms % 2 ** 32);
+  return ms < 0 ? UNENCODABLE : TIMESTAMP + uint32(Math.floor(ms / 2 ** 32)) + uint32(ms % 2 ** 32);
 }
 
-/** A number in four bytes. */
-function uint(value: number): string {
+function uint32(value: number): string {
   return String.fromCharCode(
     value >>> 24,
-    (value >> 16) & MAX,
-    (value >> 8) & MAX,
-    value & MAX,
+    (value >> 16) & MAX_BYTE,
+    (value >> 8) & MAX_BYTE,
+    value & MAX_BYTE,
   );
 }

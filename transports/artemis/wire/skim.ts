@@ -1,9 +1,21 @@
 /**
- * Finds body, delivery count and properties in the bytes of a message, and decodes nothing else.
+ * Scans the raw bytes of an AMQP 1.0 message for `decode.ts`. `skim` extracts the body, delivery
+ * count and application properties, and decodes nothing else. `isReadable` checks that a message is
+ * safe to pass to the full decoder of rhea, the AMQP client.
  *
- * It stands beside the decoder of rhea for two reasons. A poison record needs the bytes of a text that is
- * not UTF-8, and rhea replaces them. And with it, "worker, 50 handlers" of bench/artemis is 1.43 times as
- * fast on Deno, and 1.32 on Bun.
+ * `skim` exists for two reasons. The dead letter of a poison message needs the original bytes of a
+ * text that is not valid UTF-8, which rhea replaces. And it makes "worker, 50 handlers" in
+ * bench/artemis 1.43 times as fast on Deno, and 1.32 times on Bun.
+ *
+ * A message is a series of sections, each a descriptor followed by a value. A value starts with a
+ * one-byte type _code_, whose upper four bits determine what follows:
+ *
+ * - `0x4` to `0x9`: a fixed number of bytes.
+ * - `0xa`, `0xb`: a size, then that many bytes.
+ * - `0xc`, `0xd` (list or map): a size, a count, then the elements.
+ * - `0xe`, `0xf` (array): a size, a count, one code for all elements, then the elements.
+ *
+ * In each pair, sizes and counts take one byte in the first form, and four in the second.
  *
  * @module
  */
@@ -11,27 +23,30 @@
 import type { Buffer } from "node:buffer";
 import type { AmqpMap } from "../client.ts";
 
-/** Bytes of a value behind its constructor, by the upper half of that; other values say their size. */
+/** The number of bytes after the code of a fixed-width value, by the code's upper four bits. */
 const WIDTHS: Readonly<Record<number, number>> = { 4: 0, 5: 1, 6: 2, 7: 4, 8: 8, 9: 16 };
 
-/** The parts that were found. */
+/** The parts of a message that `skim` extracts. */
 export interface Skimmed {
-  /** The body, where it lies: a text or bytes. */
+  /** The text or binary body. It shares memory with the message. */
   readonly body: Uint8Array;
-  /** The broker's own count of earlier deliveries; 0 when it does not say. */
+  /** The broker's count of earlier deliveries, or 0 if the message has none. */
   readonly deliveryCount: number;
-  /** The application properties; undefined when they are not all texts. */
+  /** The application properties, or undefined if rhea must decode them, as for a non-string. */
   readonly properties: AmqpMap | undefined;
 }
 
-/** Sections, by the small number that describes them. */
+/**
+ * Section descriptors. `IDENTITY` is AMQP's "properties" section, and `PROPERTIES` its
+ * "application-properties".
+ */
 const HEADER = 0x70;
 const IDENTITY = 0x73;
 const PROPERTIES = 0x74;
 const DATA = 0x75;
 const VALUE = 0x77;
 
-/** Constructors of values: the shorter of two has a size of one byte, the longer one of four. */
+/** Type codes. A pair holds the short form and the long form. */
 const NULL = 0x40;
 const UINT = 0x70;
 const SMALL_UINT = 0x52;
@@ -41,62 +56,60 @@ const BYTES = [0xa0, 0xb0] as const;
 const LIST = [0xc0, 0xd0] as const;
 const EMPTY_LIST = 0x45;
 const MAP = [0xc1, 0xd1] as const;
-/** Those that every reader understands alike; of the others the client decides. */
-const PLAIN: ReadonlySet<number> = new Set([
+/** The codes that all decoders interpret alike. A message with any other code is left to rhea. */
+const SKIMMABLE: ReadonlySet<number> = new Set([
   ...[NULL, 0x41, 0x42, ZERO, 0x44, EMPTY_LIST],
   ...[0x50, 0x51, SMALL_UINT, 0x53, 0x54, 0x55, 0x56],
   ...[0x60, 0x61, UINT, 0x71, 0x72, 0x73, 0x80, 0x81, 0x82, 0x83, 0x98],
   ...[...TEXT, ...BYTES, 0xa3, 0xb3, ...LIST, ...MAP],
 ]);
-/** Length of a value, by its constructor; undefined for one that is looked at further. */
-const FIXED: readonly (number | undefined)[] = Array.from(
+/** Lookup tables by code, for the skimmable types of fixed and of variable width. */
+const FIXED_WIDTH: readonly (number | undefined)[] = Array.from(
   { length: 256 },
-  (_, code) => PLAIN.has(code) ? WIDTHS[code >> 4] : undefined,
+  (_, code) => SKIMMABLE.has(code) ? WIDTHS[code >> 4] : undefined,
 );
-const SIZED: readonly boolean[] = Array.from(
+const IS_SIZED: readonly boolean[] = Array.from(
   { length: 256 },
-  (_, code) => PLAIN.has(code) && code >= 0xa0,
+  (_, code) => SKIMMABLE.has(code) && code >= 0xa0,
 );
-/** Lists and maps within each other that are looked into. */
+/** Maximum nesting of lists and maps that `skim` follows. */
 const MAX_SKIM_DEPTH = 8;
-/** Which element of the header the count is. */
-const COUNT_AT = 4;
+/** The position of `delivery-count` in the header section. */
+const DELIVERY_COUNT_INDEX = 4;
 
 /**
- * Skims a message. It finds what the client would, but for a body that should be text and is no
- * UTF-8: of that it has the bytes.
- *
- * @param bytes The message.
- * @returns The parts; undefined when the client has to decode it.
+ * Extracts the parts of a message, or returns undefined if rhea has to decode it. The result is
+ * what rhea would give, except that a text body with invalid UTF-8 keeps its original bytes.
  */
 export function skim(bytes: Buffer): Skimmed | undefined {
   let deliveryCount: number | undefined = 0;
   let properties: AmqpMap | undefined = {};
-  let previous = 0;
-  // Each section is described by a small number, and stands behind those with smaller ones.
-  for (let at = 0; bytes[at] === 0x00 && bytes[at + 1] === 0x53;) {
-    const section = bytes[at + 2]!;
-    const from = at + 3;
-    const end = endOf(bytes, from, 0);
-    if (!(end <= bytes.length) || section <= previous || section < HEADER) return undefined;
-    const code = bytes[from]!;
+  let previousSection = 0;
+  // A section starts with `0x00 0x53` and a one-byte descriptor. The descriptors must ascend.
+  for (let offset = 0; bytes[offset] === 0x00 && bytes[offset + 1] === 0x53;) {
+    const section = bytes[offset + 2]!;
+    const start = offset + 3;
+    const end = endOf(bytes, start, 0);
+    // The negated comparison also catches `NaN`.
+    if (!(end <= bytes.length) || section <= previousSection || section < HEADER) return undefined;
+    const code = bytes[start]!;
     if (section > PROPERTIES) {
-      const kind: readonly number[] = section === VALUE ? TEXT : section === DATA ? BYTES : [];
-      // What follows a body is another one, or a footer.
-      if (!kind.includes(code) || end < bytes.length) return undefined;
-      const body = from + headOf(code);
+      const bodyCodes: readonly number[] = section === VALUE ? TEXT : section === DATA ? BYTES : [];
+      // Bytes after the body would be another body section or a footer. Leave those to rhea.
+      if (!bodyCodes.includes(code) || end < bytes.length) return undefined;
+      const bodyStart = start + prefixLength(code);
       return {
-        body: new Uint8Array(bytes.buffer, bytes.byteOffset + body, end - body),
+        body: new Uint8Array(bytes.buffer, bytes.byteOffset + bodyStart, end - bodyStart),
         deliveryCount,
         properties,
       };
     }
     if (section === HEADER || section === IDENTITY ? !isList(code) : !isMap(code)) return undefined;
-    if (section === HEADER) deliveryCount = countIn(bytes, from);
+    if (section === HEADER) deliveryCount = readDeliveryCount(bytes, start);
     if (deliveryCount === undefined) return undefined;
-    if (section === PROPERTIES) properties = textsIn(bytes, from);
-    previous = section;
-    at = end;
+    if (section === PROPERTIES) properties = readStringMap(bytes, start);
+    previousSection = section;
+    offset = end;
   }
   return undefined;
 }
@@ -109,150 +122,153 @@ function isMap(code: number): boolean {
   return code === MAP[0] || code === MAP[1];
 }
 
-/** Length of a constructor and the size behind it. */
-function headOf(code: number): number {
+/** Returns the number of bytes that a variable-width value's code and size take together. */
+function prefixLength(code: number): number {
   return (code & 0x10) === 0 ? 2 : 5;
 }
 
-/** Where a value ends; not a number when it is of a kind that is not looked at, or its parts do not fit. */
-function endOf(bytes: Buffer, at: number, depth: number): number {
-  const code = bytes[at];
+/** Returns the offset after a value, or `NaN` if its type is not skimmable or it is malformed. */
+function endOf(bytes: Buffer, start: number, depth: number): number {
+  const code = bytes[start];
   if (code === undefined) return NaN;
-  const width = FIXED[code];
-  if (width !== undefined) return at + 1 + width;
-  if (!SIZED[code]) return NaN;
-  const head = headOf(code);
-  const end = at + head + sizeAt(bytes, at + 1, head - 1);
-  return code < LIST[0] || holds(bytes, at, end, depth) ? end : NaN;
+  const width = FIXED_WIDTH[code];
+  if (width !== undefined) return start + 1 + width;
+  if (!IS_SIZED[code]) return NaN;
+  const prefix = prefixLength(code);
+  const end = start + prefix + uintAt(bytes, start + 1, prefix - 1);
+  return code < LIST[0] || isWellFormed(bytes, start, end, depth) ? end : NaN;
 }
 
-/** Returns true when the elements of a list or map are what its size says. */
-function holds(bytes: Buffer, from: number, end: number, depth: number): boolean {
+/** Returns true if the elements of a list or map match its declared count and size. */
+function isWellFormed(bytes: Buffer, start: number, end: number, depth: number): boolean {
   if (end > bytes.length || depth === MAX_SKIM_DEPTH) return false;
-  let left = countOf(bytes, from);
-  if (isMap(bytes[from]!) && left % 2 !== 0) return false;
-  let at = firstOf(bytes, from);
-  for (; left > 0 && at < end; left--) at = endOf(bytes, at, depth + 1);
-  return left === 0 && at === end;
+  let remaining = elementCount(bytes, start);
+  if (isMap(bytes[start]!) && remaining % 2 !== 0) return false;
+  let offset = firstElementOffset(bytes, start);
+  for (; remaining > 0 && offset < end; remaining--) offset = endOf(bytes, offset, depth + 1);
+  return remaining === 0 && offset === end;
 }
 
-function countOf(bytes: Buffer, from: number): number {
-  const head = headOf(bytes[from]!);
-  return sizeAt(bytes, from + head, head - 1);
+function elementCount(bytes: Buffer, start: number): number {
+  const prefix = prefixLength(bytes[start]!);
+  return uintAt(bytes, start + prefix, prefix - 1);
 }
 
-function firstOf(bytes: Buffer, from: number): number {
-  return from + 2 * headOf(bytes[from]!) - 1;
+function firstElementOffset(bytes: Buffer, start: number): number {
+  return start + 2 * prefixLength(bytes[start]!) - 1;
 }
 
-/** A size or a count, of one byte or of four. */
-function sizeAt(bytes: Buffer, at: number, width: number): number {
-  return width === 1 ? bytes[at]! : bytes[at]! * 0x100_0000 +
-    ((bytes[at + 1]! << 16) | (bytes[at + 2]! << 8) | bytes[at + 3]!);
+/** Reads a big-endian, unsigned integer of one or four bytes. */
+function uintAt(bytes: Buffer, offset: number, width: number): number {
+  return width === 1 ? bytes[offset]! : bytes[offset]! * 0x100_0000 +
+    ((bytes[offset + 1]! << 16) | (bytes[offset + 2]! << 8) | bytes[offset + 3]!);
 }
 
-/** The count of earlier deliveries in a header that is whole. */
-function countIn(bytes: Buffer, from: number): number | undefined {
-  if (bytes[from] === EMPTY_LIST || countOf(bytes, from) <= COUNT_AT) return 0;
-  let at = firstOf(bytes, from);
-  for (let n = 0; n < COUNT_AT; n++) at = endOf(bytes, at, 1);
-  switch (bytes[at]) {
+/** Reads the delivery count from a validated header. Returns undefined for an unexpected type. */
+function readDeliveryCount(bytes: Buffer, start: number): number | undefined {
+  if (bytes[start] === EMPTY_LIST || elementCount(bytes, start) <= DELIVERY_COUNT_INDEX) return 0;
+  let offset = firstElementOffset(bytes, start);
+  for (let n = 0; n < DELIVERY_COUNT_INDEX; n++) offset = endOf(bytes, offset, 1);
+  switch (bytes[offset]) {
     case NULL:
     case ZERO:
       return 0;
     case SMALL_UINT:
-      return bytes[at + 1];
+      return bytes[offset + 1];
     case UINT:
-      return sizeAt(bytes, at + 1, 4);
+      return uintAt(bytes, offset + 1, 4);
   }
   return undefined;
 }
 
-/** A map that is whole, if it has only texts. */
-function textsIn(bytes: Buffer, from: number): AmqpMap | undefined {
+/** Reads a validated map. Returns undefined unless all of its keys and values are strings. */
+function readStringMap(bytes: Buffer, start: number): AmqpMap | undefined {
   const texts: Record<string, string> = {};
-  let at = firstOf(bytes, from);
-  for (let left = countOf(bytes, from); left > 0; left -= 2) {
-    const middle = endOf(bytes, at, 1);
-    const name = textAt(bytes, at, middle);
-    at = endOf(bytes, middle, 1);
-    const text = textAt(bytes, middle, at);
+  let offset = firstElementOffset(bytes, start);
+  for (let remaining = elementCount(bytes, start); remaining > 0; remaining -= 2) {
+    const keyEnd = endOf(bytes, offset, 1);
+    const name = readString(bytes, offset, keyEnd);
+    offset = endOf(bytes, keyEnd, 1);
+    const text = readString(bytes, keyEnd, offset);
     if (name === undefined || text === undefined || name === "__proto__") return undefined;
     texts[name] = text;
   }
   return texts;
 }
 
-function textAt(bytes: Buffer, from: number, end: number): string | undefined {
-  const code = bytes[from]!;
+function readString(bytes: Buffer, start: number, end: number): string | undefined {
+  const code = bytes[start]!;
   if (code !== TEXT[0] && code !== TEXT[1]) return undefined;
-  return bytes.toString("utf8", from + headOf(code), end);
+  return bytes.toString("utf8", start + prefixLength(code), end);
 }
 
-/** Most values of a message; one with more is kept as its bytes. */
+/** Maximum number of values in a message. A few bytes can declare an array of billions of nulls. */
 const MAX_VALUES = 100_000;
-/** Values inside each other that are looked into. */
+/** Maximum nesting of values in a message. */
 const MAX_DEPTH = 100;
 
-/** Where reading stands, and how many values may still come. */
+/** The state of `isReadable`. */
 interface Walk {
   readonly bytes: Buffer;
+  /** The offset of the next byte. */
   at: number;
+  /** How many more values are allowed. */
   left: number;
 }
 
-/** Returns true when a message has no more values than a message can have, and is whole. */
+/** Returns true if a message is not truncated, and is within `MAX_VALUES` and `MAX_DEPTH`. */
 export function isReadable(bytes: Buffer): boolean {
   const walk: Walk = { bytes, at: 0, left: MAX_VALUES };
   try {
-    while (walk.at < bytes.length) value(walk, 0);
+    while (walk.at < bytes.length) skipValue(walk, 0);
     return walk.at === bytes.length;
   } catch {
     return false;
   }
 }
 
-function value(walk: Walk, depth: number): void {
-  content(walk, constructor(walk, depth), depth);
+function skipValue(walk: Walk, depth: number): void {
+  skipContent(walk, readCode(walk, depth), depth);
 }
 
-/** The code of a value, behind what describes it. */
-function constructor(walk: Walk, depth: number): number {
+/** Reads a value's type code, after skipping any descriptors, which start with `0x00`. */
+function readCode(walk: Walk, depth: number): number {
   for (;;) {
-    const code = uint(walk, 1);
+    const code = readUint(walk, 1);
     if (code !== 0x00) return code;
-    value(walk, depth + 1);
+    skipValue(walk, depth + 1);
   }
 }
 
-function content(walk: Walk, code: number, depth: number): void {
+function skipContent(walk: Walk, code: number, depth: number): void {
   if (--walk.left < 0 || depth > MAX_DEPTH) throw new RangeError("too many values");
   const kind = code >> 4;
-  const size = (kind & 1) === 0 ? 1 : 4;
+  const sizeWidth = (kind & 1) === 0 ? 1 : 4;
   switch (kind) {
     case 0xa:
     case 0xb:
-      return skip(walk, uint(walk, size));
+      return skip(walk, readUint(walk, sizeWidth));
     case 0xc:
     case 0xd: {
-      skip(walk, size);
-      for (let count = uint(walk, size); count > 0; count--) value(walk, depth + 1);
+      skip(walk, sizeWidth);
+      for (let count = readUint(walk, sizeWidth); count > 0; count--) skipValue(walk, depth + 1);
       return;
     }
     case 0xe:
     case 0xf: {
-      skip(walk, size);
-      const count = uint(walk, size);
-      const element = constructor(walk, depth);
-      for (let n = 0; n < count; n++) content(walk, element, depth + 1);
+      skip(walk, sizeWidth);
+      const count = readUint(walk, sizeWidth);
+      const elementCode = readCode(walk, depth);
+      for (let n = 0; n < count; n++) skipContent(walk, elementCode, depth + 1);
       return;
     }
     default:
+      // An unknown code has no width, and `Infinity` makes `skip` throw.
       return skip(walk, WIDTHS[kind] ?? Infinity);
   }
 }
 
-function uint(walk: Walk, width: number): number {
+function readUint(walk: Walk, width: number): number {
   const { bytes, at } = walk;
   skip(walk, width);
   return bytes.readUIntBE(at, width);

@@ -1,30 +1,30 @@
 /**
- * Decides where a Kafka partition goes on when its log has changed under a member: records were deleted, the log
- * was truncated, or the topic was created again.
+ * Decides where a consumer group member resumes a partition whose log has changed under it: records
+ * were deleted, the log was truncated, or the topic was recreated. `Membership` calls it.
  *
  * @module
  */
 
 import type { PartitionOffset, PartitionRange } from "../client.ts";
 
-/** A broker without topic ids sends none, or zeros. */
-const NO_ID = /^[0-]*$/;
+/** A broker that does not support topic ids reports an empty id, or one that is all zeros. */
+const MISSING_TOPIC_ID = /^[0-]*$/;
 
-/** What one member knows of the logs of its topics. It outlives a consumer. */
+/** What one member knows about its topics' logs. It is kept when the consumer is replaced. */
 export class LogChanges {
   readonly #warn: (message: string) => void;
-  /** Every id that each topic has had. A broker that lags can report an earlier one again. */
-  readonly #ids: Map<string, Set<string>> = new Map();
+  /** Every id that each topic has had, because a lagging broker can report an earlier id again. */
+  readonly #idsByTopic: Map<string, Set<string>> = new Map();
 
   constructor(warn: (message: string) => void) {
     this.#warn = warn;
   }
 
-  /** Notes the id of a topic. Returns true, and warns, when it proves that the topic was created again. */
+  /** Records a topic's id. If it proves that the topic was recreated, warns and returns true. */
   isNewTopic(topic: string, id: string): boolean {
-    const ids = this.#ids.get(topic) ?? new Set();
-    if (NO_ID.test(id) || ids.has(id)) return false;
-    this.#ids.set(topic, ids.add(id));
+    const ids = this.#idsByTopic.get(topic) ?? new Set();
+    if (MISSING_TOPIC_ID.test(id) || ids.has(id)) return false;
+    this.#idsByTopic.set(topic, ids.add(id));
     if (ids.size === 1) return false;
     this.#warn(
       `'${topic}' was deleted and created again, so the group starts again at offset 0; records ` +
@@ -33,26 +33,27 @@ export class LogChanges {
     return true;
   }
 
-  /** Warns of an offset that is outside its log, and returns the one at which to go on. */
+  /** Warns that an offset is outside its partition's log, and returns the offset to resume at. */
   resume({ topic, partition, offset }: PartitionOffset, { low, high }: PartitionRange): bigint {
-    const place = `partition ${partition} of '${topic}'`;
+    const label = `partition ${partition} of '${topic}'`;
     if (offset < low) {
       this.#warn(
-        `Kafka has deleted offsets ${offset} to ${low - 1n} of ${place} before the group read ` +
+        `Kafka has deleted offsets ${offset} to ${low - 1n} of ${label} before the group read ` +
           "them; raise 'retention.ms' and 'retention.bytes' of the topic, or run more workers",
       );
       return low;
     }
-    const ends = `${place} ends at offset ${high}, below the group's ${offset}`;
-    // Kafka deletes the commits with their topic. So under its first id, this is the log that the group has read.
-    if (this.#ids.get(topic)?.size === 1) {
+    const problem = `${label} ends at offset ${high}, below the group's ${offset}`;
+    // Kafka deletes a topic's commits along with the topic. So if only one id has been seen, the
+    // group's offset refers to this same log, and the records before its end were already read.
+    if (this.#idsByTopic.get(topic)?.size === 1) {
       this.#warn(
-        `${ends}, as after a truncation; the group goes on at that end and skips what was ` +
+        `${problem}, as after a truncation; the group goes on at that end and skips what was ` +
           "written below it since; to read that, stop the workers and reset the group's offset",
       );
       return high;
     }
-    this.#warn(`${ends}; the group starts again at offset ${low}`);
+    this.#warn(`${problem}; the group starts again at offset ${low}`);
     return low;
   }
 }

@@ -1,30 +1,31 @@
 /**
- * The members of a group, as both clients describe them.
+ * Describes the members of a consumer group, in a form that both client adapters share. A _classic_
+ * group uses Kafka's original protocol, and a _KIP-848_ group uses the newer one.
  *
  * @module
  */
 
-/** One member. */
+/** A member of a group of either protocol. */
 export interface GroupMember {
   readonly clientId: string | undefined;
-  /** Empty while the group rebalances. */
+  /** The topics that the member subscribes to. Empty while the group rebalances. */
   readonly topics: readonly string[];
 }
 
-/** A group as `DescribeGroups` shows it. A group of KIP-848 has no members there. */
+/** A group as the `DescribeGroups` request returns it. A KIP-848 group appears to be empty. */
 export interface ClassicGroup {
   readonly state: string | undefined;
   readonly members: readonly {
     readonly clientId: string | undefined;
     readonly subscribed: readonly string[];
-    /** The topics of which the member has at least one partition. */
+    /** The topics in which the member owns at least one partition. */
     readonly assigned: readonly string[];
   }[];
 }
 
 /**
- * Returns the topics that a member subscribes to and no member has a partition of, or `undefined`
- * while the group rebalances. In a group of KIP-848 the broker assigns, and leaves no topic out.
+ * Returns the subscribed topics whose partitions are assigned to no member, or `undefined` during a
+ * rebalance. A KIP-848 group has none, because there the broker assigns and leaves no topic out.
  */
 export function unassignedTopicsOf(
   { state, members }: ClassicGroup,
@@ -36,11 +37,11 @@ export function unassignedTopicsOf(
   return [...subscribed].filter((topic) => !assigned.has(topic));
 }
 
-/** The state that `DescribeGroups` gives a missing group, and also one of the protocol of KIP-848. */
+/** The state that `DescribeGroups` reports both for a missing group and for a KIP-848 group. */
 export const NOT_A_CLASSIC_GROUP: string = "Dead";
 
 /**
- * UNSUPPORTED_VERSION and GROUP_ID_NOT_FOUND: the answers of `ConsumerGroupDescribe` where the protocol is turned
- * off, and where there is no such group.
+ * The error codes of `ConsumerGroupDescribe` that mean there is no such KIP-848 group:
+ * `UNSUPPORTED_VERSION` (35) if the protocol is disabled, and `GROUP_ID_NOT_FOUND` (69).
  */
 export const NO_SUCH_GROUP: ReadonlySet<unknown> = new Set([35, 69]);

@@ -1,6 +1,9 @@
 /**
- * A member of a group that may end and be made again: the records that it received, and commits as the
- * member of that moment.
+ * Keeps its owner, a subscription or a retry re-injector, in a Kafka consumer group.
+ *
+ * `join` starts a consumer, whose records go into `buffer`. If the consumer fails, its records are
+ * dropped, and the owner calls `join` again to start a new one. There are two ways to commit:
+ * `commit` batches and retries, while `send` makes one attempt, for an owner that retries itself.
  *
  * @module
  */
@@ -36,228 +39,239 @@ import { LogChanges } from "./log_changes.ts";
 import type { ReceivedBatch } from "./partition_state.ts";
 import { type CommitWindow, ReceivedRecords, type ReceivedRecordsEvents } from "./received.ts";
 
-/** Interval between two tries of a commit, in milliseconds. */
-const RETRY_INTERVAL_MS = 100;
-/** Longest single wait of a late commit for the member to be one again, in milliseconds. */
-const JOIN_TIMEOUT_MS = 1_000;
-/** Timeout of a commit with its tries, in milliseconds. */
-const TIMEOUT_MS = 15_000;
-/** Timeout of one answer to a commit, in milliseconds. */
-const ANSWER_TIMEOUT_MS = 30_000;
-/** Wait of leaving for a start that is under way, in milliseconds. */
-const START_TIMEOUT_MS = 1_000;
-/** Time for which a cluster that has accepted the member may refuse it, in milliseconds. */
+const COMMIT_RETRY_INTERVAL_MS = 100;
+/** How long a commit that failed because of a rebalance waits for the rejoin before each retry. */
+const REJOIN_WAIT_MS = 1_000;
+/** How long a commit is retried. */
+const COMMIT_TIMEOUT_MS = 15_000;
+/** How long a single commit request waits for its response. */
+const RESPONSE_TIMEOUT_MS = 30_000;
+/** How long `leave` waits for a join that is in progress. */
+const PENDING_JOIN_WAIT_MS = 1_000;
+/** How long a cluster that has once accepted the member may refuse it before that is fatal. */
 const REFUSAL_TIMEOUT_MS = 30_000;
-/** A coordinator that moves refuses to tell offsets for a moment. After this many milliseconds it is a fault. */
-const LOCATE_GRACE_MS = 3_000;
+/** How long reading the offsets may fail, as it briefly does while the group coordinator moves. */
+const OFFSET_READ_GRACE_MS = 3_000;
 
-/** The parts of a membership. */
+/** The settings of a {@linkcode Membership}, and its owner's callbacks. */
 export interface MembershipSetup extends Omit<ReceivedRecordsEvents, "skippedOffsets"> {
-  /** The task, for errors: `receive from 'orders'`. */
+  /** Describes the owner's task in error messages, as in `receive from 'orders'`. */
   readonly doing: string;
-  /** True when a partition may be read on while one of its records is in flight. */
+  /** Whether to keep fetching from a partition while one of its records is in flight. */
   readonly ahead: boolean;
-  /** Set when the owner commits in the background; `skippedOffsets` then tells it that a partition has gone on. */
+  /**
+   * Set if the owner commits in the background. `skippedOffsets` then notifies the owner that a
+   * partition has moved past offsets that need no handling, so that a commit is due.
+   */
   readonly background?: CommitWindow & { skippedOffsets(): void };
   readonly context: Pick<TransportContext, "clock" | "emit">;
-  /** Gives up every commit that is under way. */
+  /** Aborting this signal abandons all pending commits. */
   readonly ended: AbortSignal;
-  /** As `joining` of the consumer's events. */
+  /** Runs before each join, which waits for it. See `ConsumerEvents.joining`. */
   joining?(): Promise<void>;
-  /** Records have arrived; called before `take` returns any of them. */
+  /** Called with fetched records, before the buffer delivers any of them. */
   received?(records: readonly IncomingRecord[]): void;
-  /** Makes a member, not yet started. */
+  /** Creates a consumer, without starting it. */
   consumer(events: ConsumerEvents): KafkaConsumer;
-  /** The member has ended by itself. */
+  /** Called when the consumer has failed and left the group. */
   failed(error: Error): void;
 }
 
-interface Waiting {
+interface PendingCommit {
   readonly received: ReceivedBatch;
   readonly offset: bigint;
+  /** The deadline for retries, by `Clock.elapsed`. */
   readonly untilMs: number;
   readonly committed: PromiseWithResolvers<"settled" | "expired">;
 }
 
-/** Membership of a group. */
+/** One member of a consumer group. It has at most one current consumer. */
 export class Membership {
-  /** The records that it received. */
+  /** The records that are fetched and not yet committed. */
   readonly buffer: ReceivedRecords;
-  /** Aborted when the member leaves, or its owner waits no longer. */
+  /** Aborts when `leave` is called, or when the owner's `ended` signal aborts. */
   readonly ended: AbortSignal;
   readonly #setup: MembershipSetup;
   readonly #clock: Clock;
-  readonly #left: AbortController = new AbortController();
-  /** The last warning about partitions without a leader, by topic. */
-  readonly #leaderless: Map<string, string> = new Map();
-  /** The commits of one tick are one request. */
-  readonly #commits: Batcher<Waiting> = new Batcher({
+  readonly #leaveController: AbortController = new AbortController();
+  /** The latest warning about leaderless partitions, by topic; `""` if all have a leader. */
+  readonly #leaderWarnings: Map<string, string> = new Map();
+  /** Combines the commits of one tick into one request. */
+  readonly #commitBatcher: Batcher<PendingCommit> = new Batcher({
     maxItems: Infinity,
     maxOpen: Infinity,
-    send: (batch) => this.#send(batch),
+    send: (batch) => this.#sendBatch(batch),
     onIdle: () => {
-      this.#idle?.resolve();
-      this.#idle = undefined;
+      this.#commitsDrained?.resolve();
+      this.#commitsDrained = undefined;
     },
   });
   readonly #refusals: Refusals;
-  readonly #logs: LogChanges = new LogChanges((message) =>
+  readonly #logChanges: LogChanges = new LogChanges((message) =>
     this.#setup.warnOfTopicChange?.(message)
   );
-  #wasMember = false;
-  /** Resolves when the commits that are under way have ended. */
-  #idle: PromiseWithResolvers<void> | undefined;
+  #hasEverJoined = false;
+  /** Exists while commits are pending, and resolves when they have all finished. */
+  #commitsDrained: PromiseWithResolvers<void> | undefined;
+  /** The current consumer, from the start of its join until it fails or leaves. */
   #consumer: KafkaConsumer | undefined;
-  #starting: Promise<void> | undefined;
+  #pendingJoin: Promise<void> | undefined;
   #failure: Error | undefined;
-  /** The last failure to read the offsets, and the time of the first, by `Clock.elapsed`. It outlives a consumer. */
-  #unlocated: { readonly error: Error; readonly sinceMs: number } | undefined;
+  /**
+   * Set while the starting offsets cannot be read, even across consumers: the latest error, and the
+   * time of the first one by `Clock.elapsed`.
+   */
+  #offsetReadFailure: { readonly error: Error; readonly sinceMs: number } | undefined;
 
-  /** @param setup Its options and collaborators. */
   constructor(setup: MembershipSetup) {
     this.#setup = setup;
     this.#clock = setup.context.clock;
-    this.ended = firstOf([setup.ended, this.#left.signal]).signal;
+    this.ended = firstOf([setup.ended, this.#leaveController.signal]).signal;
     this.#refusals = new Refusals(this.#clock, REFUSAL_TIMEOUT_MS);
     const skippedOffsets = (received: ReceivedBatch, offset: bigint): void => {
       if (setup.background) return setup.background.skippedOffsets();
-      // What is not committed now is with the next record.
-      this.#commit(received, offset).catch(() => {});
+      // A failure is harmless, because the next record's commit covers this offset too.
+      this.#enqueueCommit(received, offset).catch(() => {});
     };
     this.buffer = new ReceivedRecords({ ...setup, skippedOffsets }, setup.ahead, setup.background);
   }
 
-  /** True when it is in the group, as far as it knows. */
+  /** True if the member is in the group, as far as it knows. */
   get joined(): boolean {
-    return this.#consumer !== undefined && this.#starting === undefined;
+    return this.#consumer !== undefined && this.#pendingJoin === undefined;
   }
 
-  /** The error that ended it last. */
+  /** The error with which a consumer last failed. A successful rejoin does not clear it. */
   get failure(): Error | undefined {
     return this.#failure;
   }
 
   /**
-   * Throws while the member cannot read its offsets. It has partitions then and gets no record, as on an empty topic.
+   * Throws if the member has been unable to read its starting offsets for longer than a short grace
+   * period. Such a member has partitions but gets no records, so its topic would appear empty.
    *
    * @throws {ConnectionError} with the client's error as its cause.
    */
   assertOffsetsReadable(): void {
-    if (this.#unlocated === undefined) return;
-    const { error, sinceMs } = this.#unlocated;
-    if (this.#clock.elapsed() - sinceMs < LOCATE_GRACE_MS) return;
+    if (this.#offsetReadFailure === undefined) return;
+    const { error, sinceMs } = this.#offsetReadFailure;
+    if (this.#clock.elapsed() - sinceMs < OFFSET_READ_GRACE_MS) return;
     const why = `the member cannot read its offsets: ${textOf(error)}`;
     throw new ConnectionError(`Cannot ${this.#setup.doing}: ${why}`, { cause: error });
   }
 
   /**
-   * The error of a failed join or an ended consumer. Once it was a member, its settings are known to be right: a
-   * certificate can be renewed, and a broker that restarts loads its users and permissions late. So a failure of
-   * TLS is not fatal then, and a refusal is only when it lasts.
+   * Converts the failure of a join or a consumer to a `ConnectionError`, and records any refusal.
+   *
+   * Once a join has succeeded, the settings are known to be right. From then on a TLS failure is
+   * not fatal, because the certificate can be renewed. A refusal is fatal only if it persists,
+   * because a restarting broker loads its users and permissions late.
    */
   errorOf(failure: unknown): ConnectionError {
     const { doing } = this.#setup;
     const error = connectionError(doing, failure);
-    if (!error.fatal || !this.#wasMember) return error;
+    if (!error.fatal || !this.#hasEverJoined) return error;
     if (!isTlsFailure(error) && this.#refusals.record(doing)) return error;
     return new ConnectionError(error.message, { cause: error.cause });
   }
 
   /**
-   * Joins, unless it has.
+   * Joins the group, unless the member is already in it. Concurrent calls share one join.
    *
-   * @param signal Ends the attempts.
-   * @throws {ConnectionError} when that cannot be done.
-   * @throws {BabelQueueError} `invalid_option` for times that the client does not take.
+   * @param signal Stops the attempts.
+   * @throws {ConnectionError} if the member cannot join.
+   * @throws {BabelQueueError} `invalid_option` if the client rejects the timing options.
    */
   join(signal?: AbortSignal): Promise<void> {
-    if (this.#starting !== undefined) return this.#starting;
+    if (this.#pendingJoin !== undefined) return this.#pendingJoin;
     if (this.#consumer !== undefined) return Promise.resolve();
-    const starting = this.#join(signal).finally(() => this.#starting = undefined);
-    return this.#starting = starting;
+    const pendingJoin = this.#joinWhenReady(signal).finally(() => this.#pendingJoin = undefined);
+    return this.#pendingJoin = pendingJoin;
   }
 
   /**
-   * Commits the offset behind settled records. Contract: K10, K61.
+   * Commits the offset after the first `count` records of a batch. It retries until a timeout, and
+   * then rejects. Nothing is committed for a partition that was lost. Contract: K10, K61.
    *
-   * @param received The settled records.
-   * @param count Number of its records, from the oldest.
-   * @returns `"expired"` when the partition is not this member's any more: nothing was committed.
+   * @returns `"expired"` if the member no longer owns the partition.
    */
   commit(
     received: ReceivedBatch,
     count: number = received.records.length,
   ): Promise<"settled" | "expired"> {
-    return this.#commit(received, this.buffer.behind(received, count));
+    return this.#enqueueCommit(received, this.buffer.behind(received, count));
   }
 
-  #commit(received: ReceivedBatch, offset: bigint): Promise<"settled" | "expired"> {
+  #enqueueCommit(received: ReceivedBatch, offset: bigint): Promise<"settled" | "expired"> {
     const committed = Promise.withResolvers<"settled" | "expired">();
-    const untilMs = this.#clock.elapsed() + TIMEOUT_MS;
-    this.#idle ??= Promise.withResolvers();
-    this.#commits.add({ received, offset, untilMs, committed });
+    const untilMs = this.#clock.elapsed() + COMMIT_TIMEOUT_MS;
+    this.#commitsDrained ??= Promise.withResolvers();
+    this.#commitBatcher.add({ received, offset, untilMs, committed });
     return committed.promise;
   }
 
-  /** Sends the commits of this tick now. */
+  /** Sends the batched commits immediately, without waiting for the end of the tick. */
   flushCommits(): void {
-    this.#commits.flush();
+    this.#commitBatcher.flush();
   }
 
-  /** Sends one commit, as the member of this moment. */
+  /** Sends one commit request through the current consumer, without batching or retries. */
   async send(offsets: readonly PartitionCommit[]): Promise<void> {
     if (this.#consumer === undefined) throw this.#failure ?? new Error("there is no consumer");
-    await this.#answered(this.#consumer.commit(offsets));
+    await this.#awaitResponse(this.#consumer.commit(offsets));
   }
 
-  /** Waits until no commit is under way. */
+  /** Waits until no batched commit is pending. */
   async drained(): Promise<void> {
-    await this.#idle?.promise;
+    await this.#commitsDrained?.promise;
   }
 
-  /** Leaves the group, and gives up a start that is under way. Never rejects. */
+  /** Leaves the group for good, and abandons any join in progress. Never rejects. */
   async leave(): Promise<void> {
-    this.#left.abort();
-    if (this.#starting !== undefined) {
-      // One that does not come to its end, with a broker that is away, stops by itself when it does.
-      if (!await sleep(this.#clock, START_TIMEOUT_MS, this.#starting)) return;
+    this.#leaveController.abort();
+    if (this.#pendingJoin !== undefined) {
+      // The join may hang while the broker is unreachable. There is no need to keep waiting,
+      // because `#joinOnce` stops its consumer itself when the join finally completes.
+      if (!await sleep(this.#clock, PENDING_JOIN_WAIT_MS, this.#pendingJoin)) return;
     }
     const consumer = this.#consumer;
     this.#consumer = undefined;
     await consumer?.stop().catch(() => {});
   }
 
-  /** A broker that has just come up needs a moment until it knows its groups. */
-  async #join(signal: AbortSignal | undefined): Promise<void> {
+  /** Retries temporary errors, because a broker that has just started must load its groups. */
+  async #joinWhenReady(signal: AbortSignal | undefined): Promise<void> {
     const { doing } = this.#setup;
-    const { signal: over, end } = firstOf([signal, this.ended]);
+    const { signal: stopSignal, end: stopListening } = firstOf([signal, this.ended]);
     try {
-      await whenReady(this.#clock, () => this.#joinOnce(), { signal: over });
-      this.#wasMember = true;
+      await whenReady(this.#clock, () => this.#joinOnce(), { signal: stopSignal });
+      this.#hasEverJoined = true;
     } catch (error) {
-      if (over.aborted) throw closedError(doing, "it was closed meanwhile");
+      if (stopSignal.aborted) throw closedError(doing, "it was closed meanwhile");
       throw isRefusedOption(error) ? error : this.errorOf(error);
     } finally {
-      end();
+      stopListening();
     }
   }
 
   async #joinOnce(): Promise<void> {
     const joining = async (): Promise<void> => {
-      // A consumer that was given up may still try to join.
-      if (this.#consumer === mine) await this.#setup.joining?.();
+      // An abandoned consumer may still try to join.
+      if (this.#consumer === consumer) await this.#setup.joining?.();
     };
     const events: ConsumerEvents = {
       ...(this.#setup.joining && { joining }),
       assigned: (memberId, partitions) => this.buffer.assigned(memberId, partitions),
       outOfRange: (partition) => this.buffer.outOfRange(partition),
-      outside: (place, range) => {
-        const offset = this.#logs.resume(place, range);
-        this.buffer.moveTo({ ...place, offset });
+      // A fetch asked for an offset outside the log. The consumer resumes at the returned offset.
+      outside: (requested, range) => {
+        const offset = this.#logChanges.resume(requested, range);
+        this.buffer.moveTo({ ...requested, offset });
         return offset;
       },
+      // If the topic's id shows that it was recreated, all its partitions restart at offset 0.
       identified: (topic, id) => {
-        if (!this.#logs.isNewTopic(topic, id)) return false;
+        if (!this.#logChanges.isNewTopic(topic, id)) return false;
         for (const { place } of this.buffer.partitions) {
           if (place.topic === topic) this.buffer.moveTo({ ...place, offset: 0n });
         }
@@ -268,92 +282,98 @@ export class Membership {
         this.#setup.received?.(records);
         return this.buffer.records(partition, records, next);
       },
+      // The consumer has tried to read its starting offsets. `error` is absent if that succeeded.
       located: (error) => {
-        const sinceMs = this.#unlocated?.sinceMs ?? this.#clock.elapsed();
-        this.#unlocated = error && { error, sinceMs };
+        const sinceMs = this.#offsetReadFailure?.sinceMs ?? this.#clock.elapsed();
+        this.#offsetReadFailure = error && { error, sinceMs };
       },
-      looked: (topic, leaderless) => this.#looked(topic, leaderless),
+      looked: (topic, leaderless) => this.#warnIfLeaderless(topic, leaderless),
       undecodable: (_, message) => this.#warn("undecodableBatch", message),
       failed: (error) => {
-        if (this.#consumer !== mine) return;
+        if (this.#consumer !== consumer) return;
         this.#consumer = undefined;
         this.#failure = error;
         this.buffer.dropPartitions(`the consumer has ended: ${error.message}`);
         this.#setup.failed(error);
       },
     };
-    const mine: KafkaConsumer = this.#setup.consumer(events);
-    this.#consumer = mine;
+    const consumer: KafkaConsumer = this.#setup.consumer(events);
+    this.#consumer = consumer;
     try {
-      await mine.start();
+      await consumer.start();
     } catch (error) {
-      if (this.#consumer === mine) this.#consumer = undefined;
+      if (this.#consumer === consumer) this.#consumer = undefined;
       throw error;
     }
     if (!this.ended.aborted) return;
-    await mine.stop();
+    await consumer.stop();
     throw closedError(this.#setup.doing, "it was closed meanwhile");
   }
 
-  /** Warns once for each change of the partitions that have no leader. */
-  #looked(topic: string, leaderless: readonly number[]): void {
+  /** Warns once each time that a topic's set of leaderless partitions changes. */
+  #warnIfLeaderless(topic: string, leaderless: readonly number[]): void {
     const message = leaderless.length > 0 ? noLeaderText(topic, leaderless) : "";
-    if (message !== "" && message !== this.#leaderless.get(topic)) this.#warn("noLeader", message);
-    this.#leaderless.set(topic, message);
+    if (message !== "" && message !== this.#leaderWarnings.get(topic)) {
+      this.#warn("noLeader", message);
+    }
+    this.#leaderWarnings.set(topic, message);
   }
 
   #warn(code: "noLeader" | "undecodableBatch", message: string): void {
     this.#setup.context.emit({ type: "warning", code, message });
   }
 
-  async #send(all: readonly Waiting[]): Promise<void> {
-    for (const { received, committed } of all) if (received.lost) committed.resolve("expired");
-    const ours = all.filter(({ received }) => !received.lost);
-    if (ours.length === 0) return;
-    const offsets = ours.map(({ received, offset }): PartitionOffset => ({
+  async #sendBatch(commits: readonly PendingCommit[]): Promise<void> {
+    for (const { received, committed } of commits) if (received.lost) committed.resolve("expired");
+    const stillOwned = commits.filter(({ received }) => !received.lost);
+    if (stillOwned.length === 0) return;
+    const offsets = stillOwned.map(({ received, offset }): PartitionOffset => ({
       ...received.partition,
       offset,
     }));
-    // The member may join again before the refusal arrives.
-    const { joined } = this.buffer;
+    // Capture the promise of the next join now, because that join may precede the commit's error.
+    const { joined: nextJoin } = this.buffer;
     try {
       await this.send(offsets);
-      for (const { committed } of ours) committed.resolve("settled");
+      for (const { committed } of stillOwned) committed.resolve("settled");
     } catch (error) {
-      await this.#again(ours, error, joined);
+      await this.#retryCommits(stillOwned, error, nextJoin);
     }
   }
 
-  /** A client may lose a request. One that is made again meanwhile changes nothing. */
-  async #answered(commit: Promise<void>): Promise<void> {
+  /** Times a commit out, because a client may lose a request. Repeating the commit is harmless. */
+  async #awaitResponse(commit: Promise<void>): Promise<void> {
     const { ended } = this;
-    const late = (): Error => {
-      const why = ended.aborted ? "before the end" : `within ${ANSWER_TIMEOUT_MS} ms`;
+    const timeoutError = (): Error => {
+      const why = ended.aborted ? "before the end" : `within ${RESPONSE_TIMEOUT_MS} ms`;
       return new Error(`no answer to a commit ${why}`);
     };
-    await withTimeout(ANSWER_TIMEOUT_MS, this.#clock, ended, () => commit, late);
+    await withTimeout(RESPONSE_TIMEOUT_MS, this.#clock, ended, () => commit, timeoutError);
   }
 
-  /** The group may have moved on: then the next join decides who has the partition. */
-  async #again(
-    waiting: readonly Waiting[],
+  /**
+   * Retries failed commits after a pause. If a rebalance caused the failure, it waits for the next
+   * join instead, because that join decides whether the member still owns the partitions.
+   */
+  async #retryCommits(
+    failedCommits: readonly PendingCommit[],
     error: unknown,
-    joined: Promise<void>,
+    nextJoin: Promise<void>,
   ): Promise<void> {
     const clock = this.#clock;
     const signal = this.ended;
     if (isMovedOn(error) && !signal.aborted) {
-      const join = (over: AbortSignal) => firstOf(joined, over, () => {});
-      await withTimeout(JOIN_TIMEOUT_MS, clock, signal, join);
+      const waitForJoin = (timeout: AbortSignal) => firstOf(nextJoin, timeout, () => {});
+      await withTimeout(REJOIN_WAIT_MS, clock, signal, waitForJoin);
     } else {
-      await clock.sleep(RETRY_INTERVAL_MS, signal);
+      await clock.sleep(COMMIT_RETRY_INTERVAL_MS, signal);
     }
-    const again: Waiting[] = [];
-    for (const one of waiting) {
-      if (one.received.lost) one.committed.resolve("expired");
-      else if (signal.aborted || clock.elapsed() >= one.untilMs) one.committed.reject(error);
-      else again.push(one);
+    const retries: PendingCommit[] = [];
+    for (const commit of failedCommits) {
+      if (commit.received.lost) commit.committed.resolve("expired");
+      else if (signal.aborted || clock.elapsed() >= commit.untilMs) commit.committed.reject(error);
+      else retries.push(commit);
     }
-    await this.#send(again);
+    await this.#sendBatch(retries);
   }
 }

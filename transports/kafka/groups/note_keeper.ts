@@ -1,5 +1,10 @@
 /**
- * Reads the notes of the commits of a worker's new partitions, and keeps its own within the broker's limit.
+ * Does the I/O for a worker's _notes_: the metadata in its commits, which tells a partition's
+ * next owner about crashes and settled records (see `commit_note.ts`).
+ *
+ * `ReceivedRecords` calls it to read the notes of newly assigned partitions, and to commit a note
+ * that a record is waiting for. `Committer` calls it after a failed commit, in case a note was
+ * too long.
  *
  * @module
  */
@@ -11,27 +16,28 @@ import { MAX_NOTE_LENGTH } from "./commit_note.ts";
 import type { Membership } from "./membership.ts";
 import type { NoteKeeping } from "./received.ts";
 
-/** Time for which a partition waits for its last commit, and the interval between two tries, in milliseconds. */
+/** How long a newly assigned partition waits for its last commit to be read. */
 const READ_TIMEOUT_MS = 10_000;
-const RETRY_INTERVAL_MS = 200;
-/** Time for which a record waits for the commit that notes it, in milliseconds. */
+const READ_RETRY_INTERVAL_MS = 200;
+/** How long a record waits for its note to be committed, before it is delivered regardless. */
 const NOTE_TIMEOUT_MS = 1_000;
-/** A limit below this length leaves no room for a note. */
+/** A length limit below this leaves no room for a note. */
 const MIN_NOTE_LENGTH = 128;
 
 /** The collaborators of a {@linkcode NoteKeeper}. */
 export interface NoteKeeperSetup {
+  /** The id by which this process names itself in its notes. */
   readonly holder: string;
   readonly topic: string;
   readonly context: TransportContext;
   membership(): Membership;
-  /** Reads the commits of the group. */
+  /** Reads the group's commits on the topic, with their metadata. */
   read(): Promise<readonly PartitionCommit[]>;
-  /** Commits what is due, and waits for it at most that many milliseconds. Never rejects. */
+  /** Commits whatever is due. Returns false if that times out or stalls. Never rejects. */
   commit(timeoutMs: number): Promise<boolean>;
 }
 
-/** The notes of one subscription. */
+/** Implements {@linkcode NoteKeeping} for one subscription. */
 export class NoteKeeper implements NoteKeeping {
   readonly holder: string;
   maxLength: number = MAX_NOTE_LENGTH;
@@ -42,24 +48,29 @@ export class NoteKeeper implements NoteKeeping {
     this.holder = setup.holder;
   }
 
+  /** Starts reading the notes of the newly assigned partitions. */
   unread(): void {
-    void this.#read();
+    void this.#readNotes();
   }
 
+  /** Commits a note that a record is waiting for. If that fails, the record proceeds without it. */
   requested(): void {
     void this.#setup.commit(NOTE_TIMEOUT_MS).then((isCommitted) => {
       if (!isCommitted) this.#setup.membership().buffer.allowUnnoted();
     });
   }
 
-  /** Returns true when a commit was refused for the length of a note. The next notes are shorter then. */
+  /**
+   * Returns true if a commit was refused because a note was too long. In that case it also lowers
+   * `maxLength` to half that note's length, or to 0 if too little would remain. It warns only once.
+   */
   shortens(error: unknown, refused: readonly PartitionCommit[]): boolean {
-    const length = Math.max(...refused.map(({ metadata = "" }) => metadata.length));
-    if (length === 0 || !isTooLarge(error)) return false;
+    const longest = Math.max(...refused.map(({ metadata = "" }) => metadata.length));
+    if (longest === 0 || !isMetadataTooLarge(error)) return false;
     const { topic, context } = this.#setup;
     if (this.maxLength === MAX_NOTE_LENGTH) {
       const message =
-        `the broker refuses ${length} bytes of metadata in a commit of '${topic}', so a stop or a ` +
+        `the broker refuses ${longest} bytes of metadata in a commit of '${topic}', so a stop or a ` +
         `rebalance can repeat records, and crashes may not be counted; set 'offset.metadata.max.bytes' to ${MAX_NOTE_LENGTH}`;
       context.emit({
         type: "warning",
@@ -68,40 +79,40 @@ export class NoteKeeper implements NoteKeeping {
         message,
       });
     }
-    this.maxLength = length < 2 * MIN_NOTE_LENGTH ? 0 : length >> 1;
+    this.maxLength = longest < 2 * MIN_NOTE_LENGTH ? 0 : longest >> 1;
     return true;
   }
 
-  /** Without the notes a partition still goes on, from its commit. */
-  async #read(): Promise<void> {
+  /** Retries until the timeout. After that, the partitions resume from their offsets alone. */
+  async #readNotes(): Promise<void> {
     const { topic, context, read, membership } = this.#setup;
     const { clock } = context;
     const { buffer, ended } = membership();
-    const states = buffer.unread;
-    const endMs = clock.elapsed() + READ_TIMEOUT_MS;
-    const late = (): Error => new Error("no answer in time");
+    const newPartitions = buffer.unread;
+    const deadlineMs = clock.elapsed() + READ_TIMEOUT_MS;
+    const timeoutError = (): Error => new Error("no answer in time");
     while (!ended.aborted) {
       try {
         return buffer.inherit(
-          states,
-          await withTimeout(READ_TIMEOUT_MS, clock, ended, read, late),
+          newPartitions,
+          await withTimeout(READ_TIMEOUT_MS, clock, ended, read, timeoutError),
         );
       } catch (error) {
-        await clock.sleep(RETRY_INTERVAL_MS, ended);
-        if (clock.elapsed() < endMs || ended.aborted) continue;
+        await clock.sleep(READ_RETRY_INTERVAL_MS, ended);
+        if (clock.elapsed() < deadlineMs || ended.aborted) continue;
         const message = `Cannot read the commits of '${topic}': ${textOf(error)}; ` +
           "the worker may handle settled records again";
         context.emit({ type: "warning", code: "commitFailed", message });
-        return buffer.inherit(states, []);
+        return buffer.inherit(newPartitions, []);
       }
     }
   }
 }
 
-/** Both clients wrap the broker's `OFFSET_METADATA_TOO_LARGE`, each in its own way. */
-function isTooLarge(error: unknown): boolean {
+/** Finds the broker's `OFFSET_METADATA_TOO_LARGE` error, which each client wraps differently. */
+function isMetadataTooLarge(error: unknown): boolean {
   if (typeof error !== "object" || error === null) return false;
   const { cause, errors = [] } = error as { cause?: unknown; errors?: readonly unknown[] };
   return /metadata field .* too large/i.test(messageOf(error)) ||
-    [cause, ...errors].some(isTooLarge);
+    [cause, ...errors].some(isMetadataTooLarge);
 }

@@ -13,7 +13,7 @@
 
 import type { SubscribeOptions } from "@bq/core/transport";
 
-/** The last version of the request `OffsetCommit` that has a retention time. */
+/** The last version of the `OffsetCommit` request that can carry a retention time. */
 export const LAST_COMMIT_VERSION_WITH_RETENTION: number = 4;
 
 const HUNDRED_YEARS_MS = 100 * 365 * 86_400_000;
@@ -23,9 +23,10 @@ export function offsetRetentionMsOf(
   queue: string,
   { snapshot, deadLetterQueue }: Pick<SubscribeOptions, "snapshot" | "deadLetterQueue">,
 ): number | undefined {
-  // A client with its own dead-letter suffix reveals it in the name of this queue's dead letters.
-  const hasOwnSuffix = deadLetterQueue?.startsWith(queue) &&
+  // The client may use a custom dead-letter suffix. `deadLetterQueue` is then `queue` plus that
+  // suffix, and a `queue` that already ends with the suffix is itself a dead-letter queue.
+  const hasCustomSuffix = deadLetterQueue?.startsWith(queue) &&
     queue.endsWith(deadLetterQueue.slice(queue.length));
   // Only tools read snapshots, and their dead-letter topic may have any name.
-  return snapshot || queue.endsWith(".dlq") || hasOwnSuffix ? HUNDRED_YEARS_MS : undefined;
+  return snapshot || queue.endsWith(".dlq") || hasCustomSuffix ? HUNDRED_YEARS_MS : undefined;
 }

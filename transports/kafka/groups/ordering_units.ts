@@ -1,6 +1,8 @@
 /**
- * The order where a partition has several records in flight: by key with `order: "key"`, and by partition for a
- * batch handler. A record that goes back to its place takes the later records of its unit along. Contract: K11.
+ * Keeps records in order when a partition has several in flight. An _ordering unit_ is a set of
+ * records that must be handled in order: those of one key with `order: "key"`, or those of one
+ * partition for a batch handler. If a record returns to the buffer, the subscription returns the
+ * later records of its unit too, so that none overtakes it. Contract: K11.
  *
  * @module
  */
@@ -9,24 +11,24 @@ import { Buffer } from "node:buffer";
 import type { IncomingRecord } from "../client.ts";
 import type { BatchWithPartitionState, ReceivedBatch } from "./partition_state.ts";
 
-/** The Kafka ordering unit of a record with `order: "key"`. A record without a key has none. */
+/** Returns a record's ordering unit with `order: "key"`. A record without a key has none. */
 export function keyUnitOf({ partition, key }: IncomingRecord): string | undefined {
   if (key === null) return undefined;
-  // Latin-1 keeps keys apart that are no UTF-8.
+  // Latin-1 maps each byte to its own character, so keys that are not valid UTF-8 stay distinct.
   return `${partition}:${Buffer.from(key.buffer, key.byteOffset, key.length).toString("latin1")}`;
 }
 
-/** The ordering unit of a record with `order: "partition"`. */
+/** Returns a record's ordering unit with `order: "partition"`. */
 export function partitionUnitOf({ partition }: IncomingRecord): string {
   return String(partition);
 }
 
-/** Returns the records in flight that wait behind one of their unit, the oldest first. */
+/** Returns the in-flight records that follow `received` in its ordering unit, oldest first. */
 export function laterOfUnit(received: ReceivedBatch): ReceivedBatch[] {
-  const own = received as BatchWithPartitionState;
-  const { open } = own.state;
-  const at = open.indexOf(own);
+  const batch = received as BatchWithPartitionState;
+  const { open: inFlight } = batch.state;
+  const batchIndex = inFlight.indexOf(batch);
   const unit = received.delivery?.orderingUnit;
-  if (at < 0 || unit === undefined) return [];
-  return open.filter(({ delivery }, index) => index > at && delivery?.orderingUnit === unit);
+  if (batchIndex < 0 || unit === undefined) return [];
+  return inFlight.filter(({ delivery }, i) => i > batchIndex && delivery?.orderingUnit === unit);
 }

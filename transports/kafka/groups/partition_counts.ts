@@ -17,14 +17,14 @@ import type { Member } from "./assignment.ts";
 
 const VERSION = "bq1";
 /** The limit on digits keeps a corrupt count from exhausting the leader's memory. */
-const ENTRY = /^(.+)=(\d{1,6})$/;
+const ENTRY_PATTERN = /^(.+)=(\d{1,6})$/;
 
-/** A member as its leader sees it in a join. */
+/** A member as the group's leader sees it during a join. */
 export interface ReportingMember extends Member {
   readonly userData: Uint8Array | null | undefined;
 }
 
-/** Encodes a member's `userData`. Equal counts give equal bytes, so that they start no rebalance. */
+/** Encodes a member's `userData`. Equal counts give equal bytes, so they start no rebalance. */
 export function encodeCounts(
   topics: readonly string[],
   countOf: (topic: string) => number,
@@ -43,7 +43,7 @@ export function reportedCounts(members: readonly ReportingMember[]): Map<string,
     const [version, ...entries] = Buffer.from(userData ?? []).toString().split(" ");
     if (version !== VERSION) continue;
     for (const entry of entries) {
-      const [, topic = "", digits = "0"] = ENTRY.exec(entry) ?? [];
+      const [, topic = "", digits = "0"] = ENTRY_PATTERN.exec(entry) ?? [];
       if (Number(digits) > (counts.get(topic) ?? 0)) counts.set(topic, Number(digits));
     }
   }

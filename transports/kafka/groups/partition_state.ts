@@ -1,5 +1,9 @@
 /**
- * What a member knows of one partition: the records that wait, those in flight, and how far it is committed.
+ * The state that `ReceivedRecords` keeps for each partition that a consumer group member owns.
+ *
+ * A fetched record is first _waiting_, then _open_ (delivered and in flight), and finally _settled_
+ * (finished, so that a commit may pass it). An open record can also be _rewound_ to wait again. In
+ * the names here, "behind" an offset means at or after it.
  *
  * @module
  */
@@ -9,72 +13,82 @@ import type { IncomingRecord, TopicPartition } from "../client.ts";
 import type { OffsetRange } from "./commit_note.ts";
 import type { Tenure } from "./tenure.ts";
 
-/** Records of one partition in flight; they are next to each other. */
+/** Consecutive in-flight records of one partition. Only the re-injector uses more than one. */
 export interface ReceivedBatch {
-  /** Where they came from. */
   readonly partition: TopicPartition;
-  /** The records, oldest first; none where there is nothing but what is passed over. */
+  /** Oldest first. Empty if the batch only stands for offsets that need no handling. */
   readonly records: readonly IncomingRecord[];
-  /** True when the partition belongs to another member. */
+  /** True once the batch must not be committed, as when another member has its partition. */
   readonly lost: boolean;
-  /** The delivery that a subscription has made of its one record. */
+  /** The delivery that a subscription has created for the batch's single record. */
   delivery?: Delivery | undefined;
 }
 
-/** The same, with its partition. */
+/** The full type of every batch that `ReceivedRecords` delivers. */
 export interface BatchWithPartitionState extends ReceivedBatch {
   lost: boolean;
   readonly state: PartitionState;
   readonly records: IncomingRecord[];
 }
 
-/** One partition. */
+/** The state of one assigned partition. */
 export interface PartitionState extends TopicPartition {
-  /** Its topic and number alone. */
+  /** Only the topic and the partition number, without the rest of this state. */
   readonly place: TopicPartition;
-  /** Records that wait for a handler. */
+  /** The fetched records that wait to be delivered, in offset order. */
   readonly waiting: IncomingRecord[];
-  /** Where the partition goes on behind them. */
+  /** The next offset to fetch. Undefined until the first fetch returns. */
   position: bigint | undefined;
-  /** Where it goes on behind what was settled last. */
+  /** The offset that `ReceivedRecords` last offered for a commit, by `behind` or as skipped. */
   settled: bigint | undefined;
-  /** The records in flight. */
+  /** The batches in flight, in the order of their delivery. */
   readonly open: BatchWithPartitionState[];
-  /** The bytes of the first value of each of them. */
+  /** The total size of the values in `open`, counting only the first record of each batch. */
   openBytes: number;
   progress: Progress;
-  /** Absent where commits carry no notes. */
+  /** Counts crashes through _notes_ in the commit metadata. Undefined if notes are not used. */
   tenure: Tenure | undefined;
-  /** True when what came last reached where the partition goes on; not yet when that is from before a join. */
+  /** False from a rejoin until the next fetch returns, because that fetch may repeat records. */
   caughtUp: boolean;
-  /** True from a fetch that was out of range until the next record, also across joins. */
+  /** True from an out-of-range fetch until the next record arrives, even across joins. */
   outOfRange: boolean;
-  /** Number of waiting records at which the partition is paused. */
+  /** With read-ahead, fetching pauses while more than this many records are waiting. */
   limit: number;
+  /** Exists while fetching is paused. Resolving it resumes the fetches. */
   room: PromiseWithResolvers<void> | undefined;
 }
 
-/** The way of a partition's records to a commit in the background. A partition that is lost gets a new one. */
+/** How far a partition's background commits have come. It is reset when the partition is lost. */
 export interface Progress {
-  /** The offsets that were delivered and that no commit covers, rising. */
+  /** The delivered offsets that the committed offset has not yet passed, in ascending order. */
   readonly uncommitted: bigint[];
-  /** The highest offset that is settled; -1 before the first. */
+  /** The highest settled offset, or -1 if nothing is settled yet. */
   highest: bigint;
-  /** The last commit; -1 before the first, and undefined while nothing is settled or passed over. */
+  /**
+   * The last committed offset. Before the first commit it is `undefined`, and becomes -1 once
+   * something is settled or skipped, so that a commit at any offset then counts as an advance.
+   */
   committed: bigint | undefined;
-  /** The number of records that were settled, and of those that the last commit or its note covers. */
+  /** The number of records settled so far. */
   settledCount: number;
+  /** How many of the settled records are covered by the last commit's offset or by its note. */
   savedCount: number;
 }
 
-/** Where a partition can be committed. Behind its last record, this is also behind what needs no handling. */
+/**
+ * Returns the offset that can be committed: the lowest that is waiting or open. If there is none,
+ * it returns the fetch position, which is also past any trailing offsets that need no handling.
+ */
 export function lowestUnsettled({ waiting, open, position }: PartitionState): bigint | undefined {
   let lowest = waiting[0]?.offset ?? position;
   for (const { records } of open) if (records[0]!.offset < lowest!) lowest = records[0]!.offset;
   return lowest;
 }
 
-/** The delivered offsets behind `offset` that are settled. A range also covers what needs no handling. */
+/**
+ * Returns the settled ranges from `offset` on, which a commit at `offset` does not cover.
+ * A range may span offsets that were never delivered because they need no handling.
+ */
 export function settledBehind(
   { waiting, open, progress }: PartitionState,
   offset: bigint,
@@ -86,48 +100,49 @@ export function settledBehind(
     unsettled.add(record.offset);
   }
   const ranges: [bigint, bigint][] = [];
-  let current: [bigint, bigint] | undefined;
-  for (const at of progress.uncommitted) {
-    if (at > progress.highest) break;
-    if (at < offset || unsettled.has(at)) current = undefined;
-    else if (current === undefined) ranges.push(current = [at, at + 1n]);
-    else current[1] = at + 1n;
+  let range: [bigint, bigint] | undefined;
+  for (const delivered of progress.uncommitted) {
+    if (delivered > progress.highest) break;
+    if (delivered < offset || unsettled.has(delivered)) range = undefined;
+    else if (range === undefined) ranges.push(range = [delivered, delivered + 1n]);
+    else range[1] = delivered + 1n;
   }
   return ranges;
 }
 
-/** The number of settled records behind `offset`. */
+/** Counts the settled records from `offset` on, where `offset` is the lowest unsettled offset. */
 export function countSettledBehind(
   { waiting, open, progress }: PartitionState,
   offset: bigint,
 ): number {
   if (progress.highest < offset) return 0;
   const rewound = waiting.filter((record) => !isNew(progress, record));
-  return progress.uncommitted.filter((at) => at >= offset).length - open.length - rewound.length;
+  return progress.uncommitted.filter((other) => other >= offset).length - open.length -
+    rewound.length;
 }
 
-/** Returns false for a record that was delivered before, and went back to its place. */
+/** Returns false for a waiting record that was delivered before and then rewound. */
 export function isNew({ uncommitted }: Progress, { offset }: IncomingRecord): boolean {
   return uncommitted.length === 0 || offset > uncommitted[uncommitted.length - 1]!;
 }
 
-/** Takes records out of flight. Returns false when they were not. */
+/** Removes a batch from its partition's `open` list. Returns false if it was not in flight. */
 export function removeOpen(received: ReceivedBatch): boolean {
   const { state, records } = received as BatchWithPartitionState;
   const { open } = state;
-  const at = open.indexOf(received as BatchWithPartitionState);
-  if (at === 0) open.shift();
-  else if (at > 0) open.splice(at, 1);
-  if (at >= 0) state.openBytes -= records[0]!.value?.length ?? 0;
-  return at >= 0;
+  const index = open.indexOf(received as BatchWithPartitionState);
+  if (index === 0) open.shift();
+  else if (index > 0) open.splice(index, 1);
+  if (index >= 0) state.openBytes -= records[0]!.value?.length ?? 0;
+  return index >= 0;
 }
 
-/** The progress of a partition of which nothing was delivered. */
+/** Creates the progress of a partition that has delivered nothing yet. */
 export function newProgress(): Progress {
   return { uncommitted: [], highest: -1n, committed: undefined, settledCount: 0, savedCount: 0 };
 }
 
-/** A partition that is new to its member. */
+/** Creates the state of a newly assigned partition. */
 export function newState(topic: string, partition: number): PartitionState {
   const waiting: IncomingRecord[] = [];
   return {

@@ -1,16 +1,20 @@
 /**
- * The records that a member of a group has received and not yet committed. Contract: K11, K14, K61.
+ * Buffers the records that a consumer group member has fetched, decides which to deliver next, and
+ * works out what can be committed. It does no I/O: `Membership` feeds it the consumer's events, and
+ * a subscription or the retry re-injector takes records from it and sends the commits.
  *
- * A record is first `waiting` in its partition (`records`), then `open` while the worker has it (`take`), and then
- * settled (`done`) or waiting again (`rewind`). A partition delivers its records in order, by default one at a time.
+ * A record is first _waiting_ (after `records`), then _open_ or in flight (after `next` or `take`),
+ * and then either _settled_ (`done`) or waiting again (`rewind`). Each partition delivers its
+ * records in order, by default one at a time.
  *
- * Kafka keeps one offset for a partition, and the next member goes on from there. So no commit passes an unsettled
- * record, and where commits are made in the background, a partition gets only a `CommitWindow` ahead of the last
- * one.
+ * Kafka stores one offset per partition, and the next owner resumes there. So no commit passes an
+ * unsettled record, and nothing is committed for a lost partition. A worker sends `dueCommits` in
+ * the background, and may run ahead of its last commit only by the _commit window_.
  *
- * Kafka does not count crashes either, so a commit carries a note of who holds the partition (`tenure.ts`). A crash
- * before that note would leave no trace. So a record may have to wait for a commit before it is delivered, and
- * `#prepareDelivery` asks for that commit. This class sends nothing itself: its owner sends the `dueCommits`.
+ * Kafka does not count crashes, so a worker's commits carry a _note_ that names it as the
+ * partition's _holder_. From the notes, `tenure.ts` identifies _suspects_: records that may have
+ * caused crashes. A crash before the note is committed would leave no trace, so a record may have
+ * to wait for that commit, which `#prepareDelivery` requests. Contract: K11, K14, K61.
  *
  * @module
  */
@@ -37,229 +41,240 @@ import {
 } from "./partition_state.ts";
 import { Tenure } from "./tenure.ts";
 
-/** After two crashes, one commit notes this many records of a partition that has several in flight. */
-const NOTED_AT_ONCE = 16;
+/**
+ * After two crashes, records are noted before their delivery. If a partition may have several in
+ * flight, one commit notes this many of them.
+ */
+const RECORDS_NOTED_PER_COMMIT = 16;
 
-/** A commit that would say more than the last one. */
+/** A commit that would store something new. The sender reports its outcome through the methods. */
 export interface DueCommit {
-  /** The lowest offset that is not settled, and the note. */
+  /** The partition, its lowest unsettled offset, and the note. */
   readonly place: PartitionCommit;
-  /** False when it covers no further record, and only has news of the holder. */
+  /** False if the commit covers no further records, and only updates the holder's note. */
   readonly advances: boolean;
-  /** Notes that it is on its way. */
+  /** Call when the request is sent. */
   sent(): void;
-  /** Notes that the broker has accepted it. */
+  /** Call when the broker has accepted the commit. */
   succeeded(): void;
-  /** Notes that it is not tried again. */
+  /** Call when the commit has failed and will not be retried. */
   abandoned(): void;
 }
 
-/** The use of the notes in commits. */
+/** Reads and commits notes on behalf of the buffer. `NoteKeeper` implements it. */
 export interface NoteKeeping {
-  /** The name of this process. */
+  /** The id by which this process names itself in its notes. */
   readonly holder: string;
-  /** The longest note that the broker takes. */
+  /** The longest note that the broker accepts. 0 means that no notes can be written. */
   readonly maxLength: number;
-  /** Partitions wait for {@linkcode ReceivedRecords.inherit}. */
+  /** Asks for the notes of new partitions to be read and passed to `ReceivedRecords.inherit`. */
   unread(): void;
-  /** A record waits for a commit that notes it. */
+  /** Asks for a commit, because a record cannot be delivered until a note covers it. */
   requested(): void;
 }
 
-/** How far a partition may get ahead of its commit in the background. */
+/** The settings for background commits, including how far deliveries may run ahead of them. */
 export interface CommitWindow {
-  /** Most records of a partition that are delivered and not committed. */
+  /** Maximum number of records per partition that are delivered but not yet committed. */
   readonly size: number;
-  /** True when a partition may have several records in flight. */
+  /** Whether a partition may have several records in flight. */
   readonly parallel: boolean;
   /** The worker's `maxAttempts`. */
   readonly maxAttempts?: number | undefined;
-  /** Absent with a client that cannot read them. */
+  /** Absent if the Kafka client cannot read commit metadata. */
   readonly notes?: NoteKeeping | undefined;
-  /** Settled records were given up without a commit, so the group handles them again. */
+  /** Called if settled records were dropped without a commit, so the group will repeat them. */
   droppedUncommitted(partition: TopicPartition, count: number): void;
 }
 
-/** The callbacks of received records. */
+/** The callbacks through which {@linkcode ReceivedRecords} notifies its owner. */
 export interface ReceivedRecordsEvents {
-  /** A partition has a record to deliver. */
+  /** Called when a partition may have a record to deliver. */
   available(): void;
-  /** Records in flight went to another member. They are marked as `lost`. */
+  /** Called when in-flight records can no longer be committed. Their `lost` flag is already set. */
   lost(cause: Error): void;
-  /** No record below `offset` is left to handle, so that offset can be committed. */
+  /** Called when `offset` can be committed because nothing below it is left to handle. */
   skippedOffsets(passed: ReceivedBatch, offset: bigint): void;
-  /** A log has lost records, or its topic was deleted and made again. */
+  /** Called with a warning when a log has lost records, or its topic was deleted and recreated. */
   warnOfTopicChange?(message: string): void;
 }
 
-/** The partitions of one member. */
+/** The partitions that one member owns, with their uncommitted records. */
 export class ReceivedRecords {
   readonly #events: ReceivedRecordsEvents;
   readonly #readsAhead: boolean;
   readonly #window: CommitWindow | undefined;
   readonly #partitions: Map<string, PartitionState> = new Map();
-  /** The partitions, and whose turn it is to deliver, so that none waits forever. */
-  #turns: readonly PartitionState[] = [];
-  #turn = -1;
+  /** The values of `#partitions`. `next` visits them round-robin, so that none is starved. */
+  #rotation: readonly PartitionState[] = [];
+  /** The index in `#rotation` that `next` visited last. */
+  #cursor = -1;
   #memberId: string | undefined;
-  #joined: PromiseWithResolvers<void> = Promise.withResolvers();
-  #closed = false;
-  /** True from the release of the partitions until the next join. */
-  #released = false;
-  /** False once it is known that no partition has a suspect left. */
-  #maySuspect = false;
+  #nextJoin: PromiseWithResolvers<void> = Promise.withResolvers();
+  #isStopped = false;
+  /** True from `resignAsHolder` until the next join. */
+  #hasResigned = false;
+  /** False once no partition has a suspect left, which saves `next` the search. */
+  #mayHaveSuspects = false;
 
   /**
-   * @param events Its callbacks.
-   * @param ahead True when a partition may be read on while one of its records is in flight.
-   * @param window Set when commits are made in the background.
+   * @param readsAhead Whether to keep fetching from a partition while it has a record in flight.
+   * @param window Set if the owner commits in the background.
    */
-  constructor(events: ReceivedRecordsEvents, ahead: boolean, window?: CommitWindow) {
+  constructor(events: ReceivedRecordsEvents, readsAhead: boolean, window?: CommitWindow) {
     this.#window = window;
     this.#events = events;
-    this.#readsAhead = ahead;
+    this.#readsAhead = readsAhead;
   }
 
-  /** Resolves when the group has been joined the next time, or the membership has ended. */
+  /** Resolves when the next join completes, or when the membership ends. */
   get joined(): Promise<void> {
-    return this.#joined.promise;
+    return this.#nextJoin.promise;
   }
 
-  /** The partitions of this member. */
+  /** The partitions that this member owns. */
   get partitions(): readonly PartitionState[] {
-    return this.#turns;
+    return this.#rotation;
   }
 
-  /** Number of records that a subscriber has. */
+  /** The number of batches in flight. Each of a subscription's batches is one record. */
   get inFlight(): number {
-    return this.#turns.reduce((sum, { open }) => sum + open.length, 0);
+    return this.#rotation.reduce((sum, { open }) => sum + open.length, 0);
   }
 
-  /** Returns how many records of the average size of those in flight have that many bytes. */
+  /** Estimates how many records fit in `bytes`, from the average size of the records in flight. */
   recordsFittingIn(bytes: number): number {
-    const openBytes = this.#turns.reduce((sum, state) => sum + state.openBytes, 0);
+    const openBytes = this.#rotation.reduce((sum, state) => sum + state.openBytes, 0);
     return Math.floor(bytes * this.inFlight / Math.max(1, openBytes));
   }
 
-  /** Returns true when a record is in flight. */
+  /** Returns true if the record at this offset is in flight. */
   works({ topic, partition, offset }: PartitionOffset): boolean {
     const open = this.#partitions.get(keyOf({ topic, partition }))?.open ?? [];
     return open.some(({ records }) => records.some((record) => record.offset === offset));
   }
 
   /**
-   * Takes the partitions that a join has assigned. One that the member had before keeps its records, and the result
-   * says where its fetches go on. The records of a partition that went to another member are lost.
+   * Applies the assignment of a join. A partition that the member already owned keeps its records,
+   * and the records of a partition that went to another member are lost.
+   *
+   * @returns The offsets at which to resume fetching the partitions that were kept.
    */
   assigned(memberId: string, partitions: readonly TopicPartition[]): readonly PartitionOffset[] {
-    const before = new Map(this.#partitions);
-    // A member that got a new id was out of the group, and others may have gone on from its last commit. So it keeps
-    // nothing.
-    const stayed = this.#memberId === memberId;
+    const previous = new Map(this.#partitions);
+    // A member with a new id has been out of the group, and other members may have continued from
+    // its last commit in the meantime. So it keeps nothing.
+    const isSameMember = this.#memberId === memberId;
     this.#memberId = memberId;
     this.#partitions.clear();
-    this.#released = false;
+    this.#hasResigned = false;
     const { notes, maxAttempts } = this.#window ?? {};
-    const goOn: PartitionOffset[] = [];
+    const resumeAt: PartitionOffset[] = [];
     for (const { topic, partition } of partitions) {
       const key = keyOf({ topic, partition });
-      const state = stayed ? before.get(key) : undefined;
+      const kept = isSameMember ? previous.get(key) : undefined;
       this.#partitions.set(
         key,
-        state ?? { ...newState(topic, partition), tenure: notes && new Tenure(maxAttempts) },
+        kept ?? { ...newState(topic, partition), tenure: notes && new Tenure(maxAttempts) },
       );
-      if (state === undefined) continue;
-      before.delete(key);
-      // A fetch that was under way may still return records that were taken before.
-      state.caughtUp = false;
-      if (state.position !== undefined) goOn.push({ topic, partition, offset: state.position });
+      if (kept === undefined) continue;
+      previous.delete(key);
+      // A fetch from before the join may still return records that are already buffered.
+      kept.caughtUp = false;
+      if (kept.position !== undefined) resumeAt.push({ topic, partition, offset: kept.position });
     }
-    this.#turns = [...this.#partitions.values()];
-    this.#lose(before.values(), "it was assigned to another member of the group");
+    this.#rotation = [...this.#partitions.values()];
+    this.#dropRecords(previous.values(), "it was assigned to another member of the group");
     this.#announceJoin();
     if (this.unread.length > 0) notes?.unread();
-    return goOn;
+    return resumeAt;
   }
 
-  /** The partitions whose last commit is not read yet. */
+  /** The partitions whose inherited note has not been read yet. */
   get unread(): readonly PartitionState[] {
-    return this.#turns.filter(({ tenure }) => tenure?.isRead === false);
+    return this.#rotation.filter(({ tenure }) => tenure?.isRead === false);
   }
 
-  /** Takes over the notes of commits that were read after these partitions were assigned. */
+  /**
+   * Applies the notes in `commits` to `states`, the partitions that were `unread` when the read
+   * began. A partition that was assigned later needs a fresh read, so it is left alone.
+   */
   inherit(states: readonly PartitionState[], commits: readonly PartitionCommit[]): void {
     const { size, notes } = this.#window!;
-    for (const state of this.unread.filter((one) => states.includes(one))) {
+    for (const state of this.unread.filter((unread) => states.includes(unread))) {
       const tenure = state.tenure!;
-      const { offset = 0n, metadata = "" } = commits.find((one) => keyOf(one) === keyOf(state)) ??
+      const { offset = 0n, metadata = "" } = commits.find((commit) =>
+        keyOf(commit) === keyOf(state)
+      ) ??
         {};
       const note = readNote(offset, metadata);
       tenure.isRead = true;
       if (note !== undefined) tenure.inherit(offset, note, notes!.holder, size);
-      this.#maySuspect ||= tenure.hasSuspectsFrom(offset);
+      this.#mayHaveSuspects ||= tenure.hasSuspectsFrom(offset);
+      // Drop the already fetched records that the note lists as settled.
       for (const record of tenure.unsettled(state.waiting.splice(0))) state.waiting.push(record);
-      this.#goOn(state);
+      this.#resumePartition(state);
     }
   }
 
   /**
-   * A holder that is left in the note means a crash to the next member. So before the partitions are given up in
-   * order, this lets the next commit remove it. Nothing is delivered until the next join.
+   * Makes the next commit remove this worker's name from the notes, because the next owner would
+   * take it for a crash. Call it before a clean handover. Nothing is delivered until the next join.
    */
   resignAsHolder(): void {
-    this.#released = true;
-    for (const { tenure } of this.#turns) tenure?.release();
+    this.#hasResigned = true;
+    for (const { tenure } of this.#rotation) tenure?.release();
   }
 
-  /**
-   * While commits fail or stall, the records that wait for their note would wait as long. This lets them go without
-   * it.
-   */
+  /** Releases the records that wait for their note, so that failing commits do not block them. */
   allowUnnoted(): void {
-    for (const { tenure } of this.#turns) tenure?.allow();
+    for (const { tenure } of this.#rotation) tenure?.allow();
     this.#events.available();
   }
 
   /**
-   * A fetch has asked for an offset outside the log. Lower offsets that come next are then new records, not repeats
-   * from before a join.
+   * Records that a fetch asked for an offset outside the log. If lower offsets arrive next, they
+   * are new records rather than duplicates from before a join.
    */
-  outOfRange(place: TopicPartition): void {
-    const state = this.#partitions.get(keyOf(place));
+  outOfRange(partition: TopicPartition): void {
+    const state = this.#partitions.get(keyOf(partition));
     if (state !== undefined) state.outOfRange = true;
   }
 
-  /** Lets a partition go on at an offset of a log that has changed. That offset is committed like any other. */
-  moveTo(place: PartitionOffset): void {
-    const state = this.#partitions.get(keyOf(place));
+  /** Resumes a partition at a new offset after its log has changed. The offset gets committed. */
+  moveTo(target: PartitionOffset): void {
+    const state = this.#partitions.get(keyOf(target));
     if (state === undefined) return;
-    if (place.offset < (state.position ?? 0n)) this.#forgetLog(state, place.offset);
-    void this.records(place, [], place.offset);
+    if (target.offset < (state.position ?? 0n)) this.#forgetLog(state, target.offset);
+    void this.records(target, [], target.offset);
   }
 
-  /** Adds fetched records; returns a promise when the partition is to be paused until it resolves. */
+  /** Adds fetched records. If it returns a promise, pause the partition until that resolves. */
   records(
-    place: TopicPartition,
+    partition: TopicPartition,
     records: readonly IncomingRecord[],
     nextOffset: bigint,
   ): Promise<void> | undefined {
-    const state = this.#partitions.get(keyOf(place));
-    if (state === undefined || this.#closed) return undefined;
+    const state = this.#partitions.get(keyOf(partition));
+    if (state === undefined || this.#isStopped) return undefined;
     if (state.caughtUp || state.outOfRange) this.#detectNewLog(state, records);
     if (records.length > 0) state.outOfRange = false;
     state.caughtUp = true;
-    const known = state.position;
-    const fresh = known === undefined ? records : records.filter(({ offset }) => offset >= known);
-    if (known === undefined || nextOffset > known) state.position = nextOffset;
-    for (const record of state.tenure?.unsettled(fresh) ?? fresh) state.waiting.push(record);
-    if (fresh.length > 0) state.limit = fresh.length >> 1;
-    if (fresh.length > 0 && this.#prepareDelivery(state)) this.#events.available();
-    this.#reportPassed(state);
+    const position = state.position;
+    const unseen = position === undefined
+      ? records
+      : records.filter(({ offset }) => offset >= position);
+    if (position === undefined || nextOffset > position) state.position = nextOffset;
+    for (const record of state.tenure?.unsettled(unseen) ?? unseen) state.waiting.push(record);
+    // Fetch again once half of these records have been delivered.
+    if (unseen.length > 0) state.limit = unseen.length >> 1;
+    if (unseen.length > 0 && this.#prepareDelivery(state)) this.#events.available();
+    this.#reportSkippedOffsets(state);
     if (this.#hasRoom(state)) return undefined;
     return (state.room ??= Promise.withResolvers()).promise;
   }
 
-  /** Takes up to that many records, of each partition in turn. */
+  /** Takes up to `max` records as `next` does, each in a batch of its own. */
   take(max: number): ReceivedBatch[] {
     const taken: ReceivedBatch[] = [];
     for (let next; taken.length < max && (next = this.next());) taken.push(next);
@@ -267,33 +282,33 @@ export class ReceivedRecords {
   }
 
   /**
-   * Takes one record. The worker ends its turn of isolation at the first record that is no suspect, so suspects go
-   * first.
+   * Takes one record, visiting the partitions round-robin. Suspects come first, because the worker
+   * runs them in an isolation round, which it ends at the first record that is not a suspect.
    */
   next(): ReceivedBatch | undefined {
-    const suspected = this.#maySuspect ? this.#partitionWithSuspect() : undefined;
-    if (suspected !== undefined) {
-      return this.#prepareDelivery(suspected) ? this.#open(suspected) : undefined;
+    const withSuspect = this.#mayHaveSuspects ? this.#findSuspectPartition() : undefined;
+    if (withSuspect !== undefined) {
+      return this.#prepareDelivery(withSuspect) ? this.#deliverNext(withSuspect) : undefined;
     }
-    for (let left = this.#turns.length; left > 0; left--) {
-      const state = this.#turns[this.#turn = (this.#turn + 1) % this.#turns.length]!;
-      if (this.#prepareDelivery(state)) return this.#open(state);
+    for (let remaining = this.#rotation.length; remaining > 0; remaining--) {
+      const state = this.#rotation[this.#cursor = (this.#cursor + 1) % this.#rotation.length]!;
+      if (this.#prepareDelivery(state)) return this.#deliverNext(state);
     }
     return undefined;
   }
 
-  /** Returns a partition whose next record is a suspect that waits for no other record. */
-  #partitionWithSuspect(): PartitionState | undefined {
-    this.#maySuspect = this.#turns.some((state) =>
+  /** Finds a partition whose next record is an unblocked suspect. Updates `#mayHaveSuspects`. */
+  #findSuspectPartition(): PartitionState | undefined {
+    this.#mayHaveSuspects = this.#rotation.some((state) =>
       state.tenure?.hasSuspectsFrom(lowestUnsettled(state) ?? 0n)
     );
-    return this.#turns.find((state) =>
+    return this.#rotation.find((state) =>
       this.#hasNextInWindow(state) && state.tenure!.crashesOf(state.waiting[0]!.offset) > 0
     );
   }
 
-  /** Moves the next record of a partition from `waiting` to `open`. */
-  #open(state: PartitionState): ReceivedBatch {
+  /** Moves a partition's next record from `waiting` to `open`. */
+  #deliverNext(state: PartitionState): ReceivedBatch {
     const record = state.waiting.shift()!;
     const { place: partition, progress } = state;
     const received = { partition, records: [record], lost: false, delivery: undefined, state };
@@ -307,33 +322,33 @@ export class ReceivedRecords {
     return received;
   }
 
-  /** Adds the next records of the partition, as long as they are wanted. */
-  extend(received: ReceivedBatch, max: number, wanted: (record: IncomingRecord) => boolean): void {
+  /** Grows an in-flight batch to at most `max` records, while `accepts` passes the next one. */
+  extend(received: ReceivedBatch, max: number, accepts: (record: IncomingRecord) => boolean): void {
     const { state, records } = received as BatchWithPartitionState;
     if (!state.open.includes(received as BatchWithPartitionState)) return;
-    while (records.length < max && state.waiting[0] !== undefined && wanted(state.waiting[0])) {
+    while (records.length < max && state.waiting[0] !== undefined && accepts(state.waiting[0])) {
       records.push(state.waiting.shift()!);
     }
     this.#resumeFetching(state);
   }
 
   /**
-   * Returns the offset to commit once the first `count` records of a batch are settled. Offsets that need no
-   * handling, such as aborted records, may follow the last record that was fetched. The result then lies behind
-   * those too.
+   * Returns the offset to commit once the first `count` records of a batch are settled, and stores
+   * it in `state.settled`. Offsets that need no handling, such as aborted records, may follow the
+   * last fetched record. If this is that record, the result is past those offsets too.
    */
   behind(received: ReceivedBatch, count: number): bigint {
     const { state, records } = received as BatchWithPartitionState;
-    const next = records[count - 1]!.offset + 1n;
-    const last = records.length === count && state.waiting.length === 0 && !this.#closed;
+    const nextOffset = records[count - 1]!.offset + 1n;
+    const isLast = records.length === count && state.waiting.length === 0 && !this.#isStopped;
     const { position } = state;
-    const passing = last && state.open.includes(received as BatchWithPartitionState) &&
+    const canSkipToPosition = isLast && state.open.includes(received as BatchWithPartitionState) &&
       position !== undefined &&
-      position > next;
-    return state.settled = passing ? position : next;
+      position > nextOffset;
+    return state.settled = canSkipToPosition ? position : nextOffset;
   }
 
-  /** Marks records as settled, so that their partition continues. */
+  /** Marks a batch as settled, so that its partition can continue. */
   done(received: ReceivedBatch): void {
     const { state, records } = received as BatchWithPartitionState;
     if (!removeOpen(received)) return;
@@ -341,91 +356,93 @@ export class ReceivedRecords {
     if (offset > state.progress.highest) state.progress.highest = offset;
     state.progress.settledCount++;
     state.progress.committed ??= -1n;
-    this.#goOn(state);
+    this.#resumePartition(state);
   }
 
-  /** Passes over the record that was just taken. It needs no handling, so a crash repeats nothing of it. */
+  /** Drops the record that was just taken. It needs no handling, so it leaves the commit window. */
   skip(received: ReceivedBatch): void {
     const { state } = received as BatchWithPartitionState;
     removeOpen(received);
     state.progress.uncommitted.pop();
     state.progress.committed ??= -1n;
-    this.#goOn(state);
+    this.#resumePartition(state);
   }
 
-  /** Puts a record back in its place: `take` returns it again. Contract: K14. */
+  /** Returns a batch to `waiting`, in offset order, to be delivered again. Contract: K14. */
   rewind(received: ReceivedBatch): void {
     const { state, records } = received as BatchWithPartitionState;
     if (!removeOpen(received)) return;
-    const later = state.waiting.findIndex(({ offset }) => offset > records[0]!.offset);
-    state.waiting.splice(later < 0 ? state.waiting.length : later, 0, ...records);
-    this.#goOn(state);
+    const insertAt = state.waiting.findIndex(({ offset }) => offset > records[0]!.offset);
+    state.waiting.splice(insertAt < 0 ? state.waiting.length : insertAt, 0, ...records);
+    this.#resumePartition(state);
   }
 
-  /** The commits that are due in the background. Contract: K10, K11. */
+  /** Returns the due background commits. None passes an unsettled record. Contract: K10, K11. */
   dueCommits(): DueCommit[] {
-    return this.#turns.flatMap((state) => this.#dueCommit(state) ?? []);
+    return this.#rotation.flatMap((state) => this.#dueCommitOf(state) ?? []);
   }
 
-  /** Returns a commit if it would cover further records, or change the note. */
-  #dueCommit(state: PartitionState): DueCommit | undefined {
+  /** Returns a commit for the partition if it would cover further records or change the note. */
+  #dueCommitOf(state: PartitionState): DueCommit | undefined {
     const { topic, partition, progress, tenure } = state;
     const offset = lowestUnsettled(state);
     if (offset === undefined || tenure?.isRead === false) return undefined;
     const { holder = "", maxLength = 0 } = this.#window!.notes ?? {};
     const note = tenure?.note(offset, holder, settledBehind(state, offset));
     const { text = "", isWhole = false } = note ? writeNote(offset, note, maxLength) : {};
+    // Settled records after `offset` count as saved only if the note has room to list them all.
     const savedCount = progress.settledCount - (isWhole ? 0 : countSettledBehind(state, offset));
     const advances = offset > (progress.committed ?? offset) || savedCount > progress.savedCount;
-    const isUntouched = !note?.holder && tenure?.written === "";
-    if (!advances && (tenure === undefined || isUntouched || text === tenure.written)) {
+    // If this member neither holds the partition nor has written a note, it has none to update.
+    const hasNoOwnNote = !note?.holder && tenure?.written === "";
+    if (!advances && (tenure === undefined || hasNoOwnNote || text === tenure.written)) {
       return undefined;
     }
-    const wrote = (written: string | undefined): void => {
+    const setWritten = (written: string | undefined): void => {
       if (tenure !== undefined) tenure.written = written;
     };
-    // A commit that is given up must not stall the partition. So its records are allowed, as after a success.
-    const abandoned = (): void => {
-      wrote(text);
+    // An abandoned commit must not stall the partition, so it allows its records as a success does.
+    const finish = (): void => {
+      setWritten(text);
       if (note?.holder) tenure!.allow(note.reach);
       if (this.#prepareDelivery(state)) this.#events.available();
     };
     const succeeded = (): void => {
       const { uncommitted } = progress;
-      const first = uncommitted.findIndex((other) => other >= offset);
-      uncommitted.splice(0, first < 0 ? uncommitted.length : first);
+      const firstKept = uncommitted.findIndex((other) => other >= offset);
+      uncommitted.splice(0, firstKept < 0 ? uncommitted.length : firstKept);
       progress.committed = offset;
       progress.savedCount = savedCount;
-      abandoned();
+      finish();
     };
     const place = { topic, partition, offset, ...(text !== "" && { metadata: text }) };
-    return { place, advances, sent: () => wrote(undefined), succeeded, abandoned };
+    return { place, advances, sent: () => setWritten(undefined), succeeded, abandoned: finish };
   }
 
-  /** True when `take` would return a record. Like `take`, it asks for the commit that a record waits for. */
+  /** True if `take` would return a record. Like `take`, it may request the commit of a note. */
   get hasAvailable(): boolean {
     for (const state of this.#partitions.values()) if (this.#prepareDelivery(state)) return true;
     return false;
   }
 
-  /** The member is out of the group: nothing of this is its own any more. */
+  /** Drops all partitions and their records, because the member is no longer in the group. */
   dropPartitions(reason: string): void {
     const states = [...this.#partitions.values()];
     this.#partitions.clear();
-    this.#turns = [];
+    this.#rotation = [];
     this.#memberId = undefined;
-    this.#lose(states, reason);
+    this.#dropRecords(states, reason);
     this.#announceJoin();
   }
 
-  /** Stops receiving and delivering. Records in flight can still be settled. */
+  /** Stops accepting and delivering records. The records in flight can still be settled. */
   stopDelivering(): void {
-    this.#closed = true;
+    this.#isStopped = true;
   }
 
   /**
-   * When a topic is deleted and made again, its offsets start anew. So if records come below the position of their
-   * partition, the old log is forgotten.
+   * Detects a topic that was deleted and recreated, and forgets its old log. The offsets of such a
+   * topic start over, so its records arrive below the partition's fetch position.
    */
   #detectNewLog(state: PartitionState, records: readonly IncomingRecord[]): void {
     const { topic, partition, position } = state;
@@ -438,9 +455,9 @@ export class ReceivedRecords {
     );
   }
 
-  /** The commit of a record of the old log would move the offset of the new one. So all such records are lost. */
+  /** Drops all records of the old log, because committing one would move the new log's offset. */
   #forgetLog(state: PartitionState, offset: bigint): void {
-    this.#lose([state], `it starts again at offset ${offset}`);
+    this.#dropRecords([state], `it starts again at offset ${offset}`);
     if (state.tenure?.isRead) {
       state.tenure = Object.assign(new Tenure(this.#window?.maxAttempts), { isRead: true });
     }
@@ -450,92 +467,91 @@ export class ReceivedRecords {
   }
 
   /**
-   * A fetch may pass offsets that hold nothing to handle, such as aborted records, and no settlement commits those.
-   * So an idle partition whose position is past its last settled record reports that position.
+   * A fetch may skip offsets that need no handling, such as aborted records, and no settlement
+   * commits them. So an idle partition reports its fetch position, if that is past `state.settled`.
    */
-  #reportPassed(state: PartitionState): void {
+  #reportSkippedOffsets(state: PartitionState): void {
     const { topic, partition, position, settled } = state;
-    if (this.#closed || state.open.length > 0 || state.waiting.length > 0) return;
+    if (this.#isStopped || state.open.length > 0 || state.waiting.length > 0) return;
     if (position === undefined || (settled !== undefined && position <= settled)) return;
     state.settled = position;
     state.tenure?.drained(position);
     state.progress.committed ??= -1n;
-    const current = (): boolean =>
-      this.#partitions.get(keyOf(state)) === state && state.settled === position && !this.#closed;
-    const passed: ReceivedBatch = {
+    const isStillCurrent = (): boolean =>
+      this.#partitions.get(keyOf(state)) === state && state.settled === position &&
+      !this.#isStopped;
+    const emptyBatch: ReceivedBatch = {
       partition: { topic, partition },
       records: [],
       get lost() {
-        return !current();
+        return !isStillCurrent();
       },
     };
-    this.#events.skippedOffsets(passed, position);
+    this.#events.skippedOffsets(emptyBatch, position);
   }
 
   /**
-   * Returns true when the next record of a partition may be delivered now. If it lacks only its note in a commit,
-   * this asks for that commit, whose end calls `available`.
+   * Returns true if the partition's next record may be delivered now. If the record is only missing
+   * its note, this also requests that commit. `available` is called when the commit finishes.
    */
   #prepareDelivery(state: PartitionState): boolean {
     if (!this.#hasNextInWindow(state)) return false;
     const { tenure, waiting } = state;
     if (tenure === undefined || tenure.allows(waiting[0]!.offset)) return true;
-    if (!tenure.isRead || this.#released) return false;
+    if (!tenure.isRead || this.#hasResigned) return false;
     return this.#requestNote(tenure, waiting);
   }
 
-  /** Asks for a commit that notes the next records. Returns true when they need not wait for it. */
+  /** Requests a commit that notes the next records. Returns true if they need not wait for it. */
   #requestNote(tenure: Tenure, waiting: readonly IncomingRecord[]): boolean {
     const { parallel, notes } = this.#window!;
-    const last = waiting[Math.min(waiting.length, parallel ? NOTED_AT_ONCE : 1) - 1]!;
-    const isNews = tenure.request(waiting[0]!.offset, last.offset);
-    // A broker may take no metadata in a commit. No note can be written then, so the records go without one.
+    const last = waiting[Math.min(waiting.length, parallel ? RECORDS_NOTED_PER_COMMIT : 1) - 1]!;
+    const needsCommit = tenure.request(waiting[0]!.offset, last.offset);
+    // A broker may accept no commit metadata. The records are then delivered without a note.
     if (notes!.maxLength === 0) tenure.allow();
-    else if (isNews) notes!.requested();
+    else if (needsCommit) notes!.requested();
     return notes!.maxLength === 0;
   }
 
-  /** True when a record waits, and neither a record in flight nor a full commit window holds it back. */
+  /** Returns true if a record is waiting, and no in-flight record or full window blocks it. */
   #hasNextInWindow({ waiting, open, progress }: PartitionState): boolean {
     const record = waiting[0];
-    if (record === undefined || this.#closed) return false;
+    if (record === undefined || this.#isStopped) return false;
     const window = this.#window;
     if (open.length > 0 && !window?.parallel) return false;
+    // A rewound record is already counted in the window, so it may proceed even if that is full.
     return !window || progress.uncommitted.length < window.size || !isNew(progress, record);
   }
 
-  /** Lets a partition fetch and deliver again, after something that held it back has ended. */
-  #goOn(state: PartitionState): void {
+  /** Lets a partition fetch and deliver again, after something that blocked it has finished. */
+  #resumePartition(state: PartitionState): void {
     this.#resumeFetching(state);
     if (state.waiting.length > 0) this.#events.available();
-    else this.#reportPassed(state);
+    else this.#reportSkippedOffsets(state);
   }
 
-  /**
-   * Drops the records of these partitions. It reports those in flight, and those that were settled but not
-   * committed.
-   */
-  #lose(states: Iterable<PartitionState>, reason: string): void {
+  /** Drops the partitions' records, and reports any that were in flight or settled uncommitted. */
+  #dropRecords(states: Iterable<PartitionState>, reason: string): void {
     for (const state of states) {
       state.room?.resolve();
-      const repeated = state.progress.settledCount - state.progress.savedCount;
+      const unsavedCount = state.progress.settledCount - state.progress.savedCount;
       const open = state.open.splice(0);
       state.openBytes = 0;
       state.waiting.length = 0;
       state.progress = newProgress();
-      const place = `partition ${state.partition} of '${state.topic}'`;
+      const label = `partition ${state.partition} of '${state.topic}'`;
       for (const received of open) received.lost = true;
-      if (open.length > 0) this.#events.lost(new Error(`Lost ${place}: ${reason}`));
-      if (repeated > 0) this.#window?.droppedUncommitted(state, repeated);
+      if (open.length > 0) this.#events.lost(new Error(`Lost ${label}: ${reason}`));
+      if (unsavedCount > 0) this.#window?.droppedUncommitted(state, unsavedCount);
     }
   }
 
   #announceJoin(): void {
-    this.#joined.resolve();
-    this.#joined = Promise.withResolvers();
+    this.#nextJoin.resolve();
+    this.#nextJoin = Promise.withResolvers();
   }
 
-  /** True when few enough records wait for the partition to be fetched again. */
+  /** Returns true if the partition has few enough buffered records to be fetched again. */
   #hasRoom(state: PartitionState): boolean {
     if (!this.#readsAhead && state.open.length > 0) return false;
     return state.waiting.length <= (this.#readsAhead ? state.limit : 0);

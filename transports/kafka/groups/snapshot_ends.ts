@@ -1,42 +1,43 @@
 /**
- * Where a snapshot ends: it delivers only the records that were there when it began.
+ * Tracks where a _snapshot_ ends. A snapshot is a subscription with which a tool reads only the
+ * records that existed when it subscribed.
  *
  * @module
  */
 
 import type { IncomingRecord } from "../client.ts";
 
-/** The end of each partition for one snapshot. */
+/** The end offset of each partition at the start of one snapshot. */
 export class SnapshotEnds {
-  readonly #ends: ReadonlyMap<number, bigint>;
-  /** Partitions that another member has read to their end. */
+  readonly #endOffsets: ReadonlyMap<number, bigint>;
+  /** Partitions that the group has read to the end since then, perhaps through another member. */
   readonly #finished: Set<number> = new Set();
 
-  /** @param ends Where each partition ends that has unread records. */
+  /** @param ends The end offset of each partition that has unread records. */
   constructor(ends: ReadonlyMap<number, bigint>) {
-    this.#ends = ends;
+    this.#endOffsets = ends;
   }
 
-  /** True when the group had no unread record when the snapshot began. */
+  /** True if the group had no unread records when the snapshot began. */
   get isEmpty(): boolean {
-    return this.#ends.size === 0;
+    return this.#endOffsets.size === 0;
   }
 
-  /** Returns true for a record that came after the snapshot began. */
+  /** Returns true if the record was written after the snapshot began. */
   isLate({ partition, offset }: IncomingRecord): boolean {
-    return offset >= (this.#ends.get(partition) ?? 0n);
+    return offset >= (this.#endOffsets.get(partition) ?? 0n);
   }
 
-  /** Notes which partitions still have records that the group has not read. */
+  /** Takes the partitions that still have unread records, and marks all others as finished. */
   noteUnread(unread: ReadonlyMap<number, bigint>): void {
-    for (const partition of this.#ends.keys()) {
+    for (const partition of this.#endOffsets.keys()) {
       if (!unread.has(partition)) this.#finished.add(partition);
     }
   }
 
-  /** Returns true when a partition that is fetched up to `position` has nothing more to come. */
+  /** Returns true if a partition that is fetched up to `position` has no more snapshot records. */
   isReached(partition: number, position: bigint | undefined): boolean {
-    const end = this.#ends.get(partition);
+    const end = this.#endOffsets.get(partition);
     return end === undefined || this.#finished.has(partition) ||
       (position !== undefined && position >= end);
   }

@@ -1,42 +1,56 @@
 /**
- * The time for which a worker has one partition: what it learns from the note of the last commit, and what it notes
- * for the next member.
+ * Counts worker crashes on one partition, which Kafka itself does not do. A _tenure_ is the period
+ * for which one worker owns the partition. Each owner leaves a _note_ for the next in the metadata
+ * of its commits (`commit_note.ts` has the format):
  *
- * Before the first delivery, a commit names the worker as the holder, and its last commit takes that back. So a member
- * that finds a holder knows of a crash, and a record within the noted reach of two crashes is a suspect. Commits follow
- * the deliveries, so the record that caused a crash may lie beyond that reach. After two crashes close together,
- * therefore, each record is noted before it is delivered, for one commit window.
+ * 1. Before its first delivery, a worker commits a note that names it as the _holder_. Each note
+ *    also gives its _reach_: the offset below which the holder may have delivered records.
+ * 2. The worker's last commit removes its name. So a holder left in the note means a crash.
+ * 3. An unsettled record within the reach of two crashed workers is a _suspect_. Before a suspect
+ *    runs alone, a note raises its own crash count, in case the worker dies during that run.
+ * 4. Commits normally lag behind deliveries, so the record that caused a crash may lie beyond the
+ *    noted reach. After two crashes close together, the next owner is therefore _careful_: it notes
+ *    each record before delivering it, until it has delivered one commit window of records.
  *
  * @module
  */
 
 import { type CommitNote, merged, type OffsetRange } from "./commit_note.ts";
 
-/** Most records whose own counts a note keeps. */
-const MAX_COUNTS = 16;
-/** With this many attempts or fewer, the third crash in a row makes suspects of all its records, which saves one crash. */
+/** Maximum number of per-record crash counts in a note. */
+const MAX_CRASH_COUNTS = 16;
+/**
+ * If `maxAttempts` is at most this, the third crash in a row makes suspects of all the records that
+ * it involved. That finds the culprit one crash earlier.
+ */
 const FEW_ATTEMPTS = 2;
 
-/** Pure: it neither reads nor commits. */
+/** The crash state of one partition. It does no I/O; `ReceivedRecords` passes notes in and out. */
 export class Tenure {
-  /** False until the note of the last commit is read. Nothing is delivered or committed before. */
+  /** False until the inherited note has been read. Until then nothing is delivered or committed. */
   isRead = false;
-  /** The metadata of the last commit of this member; undefined while that is not known. */
+  /** The metadata of this member's last commit: `""` for none, undefined while it is uncertain. */
   written: string | undefined = "";
-  /** True from the wish to deliver until the partition is given up. */
-  #holds = false;
-  /** The records below this offset may be delivered. Undefined for all. */
+  /** Whether notes name this worker as the holder: true from a `request` until `release`. */
+  #isHolder = false;
+  /** Only records below this offset may be delivered: `0n` allows none, and `undefined` all. */
   #allowedUntil: bigint | undefined = 0n;
-  /** The records below this offset were delivered, or wait to be allowed. */
+  /** The records below this offset have been delivered, or are waiting for their note. */
   #reach = 0n;
-  /** The number of records that are still noted before their delivery. */
-  #careful = 0;
-  #from = 0n;
-  #settled: readonly OffsetRange[] = [];
+  /** How many more records must be noted before their delivery. 0 unless the worker is careful. */
+  #carefulRemaining = 0;
+  /** The offset of the commit whose note was inherited. */
+  #inheritedOffset = 0n;
+  /** The offsets after that commit that earlier owners have already settled. */
+  #inheritedSettled: readonly OffsetRange[] = [];
+  /** Unsettled records below this offset were in a worker that died. Set after a recent crash. */
   #crashedUntil: bigint | undefined;
+  /** Unsettled records below this offset are suspects. */
   #suspectsUntil = 0n;
-  readonly #crashes: Map<bigint, number> = new Map();
-  #alone: bigint | undefined;
+  /** Crash counts by offset, which replace a suspect's default of 1. A 0 clears the suspect. */
+  readonly #crashCounts: Map<bigint, number> = new Map();
+  /** The offset of the suspect that is running alone, if any. */
+  #soloOffset: bigint | undefined;
   readonly #hasFewAttempts: boolean;
 
   constructor(maxAttempts: number = Infinity) {
@@ -44,134 +58,156 @@ export class Tenure {
   }
 
   /**
-   * Takes over the note of the commit at `offset`.
+   * Takes over the note of the commit at `offset`, and counts a crash if it names another holder.
    *
-   * @param self The name of this process. Its own note is left from a lost connection.
-   * @param window Most records that a member delivers beyond its commit.
+   * @param self This process's holder id. A note with that id means a lost connection, not a crash.
+   * @param window The commit window: how many records a member may deliver beyond its commit.
    */
   inherit(offset: bigint, note: CommitNote, self: string, window: number): void {
-    this.#from = offset;
-    this.#settled = note.settled;
+    this.#inheritedOffset = offset;
+    this.#inheritedSettled = note.settled;
     this.#crashedUntil = note.crashedUntil;
     this.#suspectsUntil = note.suspectsUntil;
     if (note.holder === self) return;
-    for (const [at, count] of note.crashes) this.#crashes.set(at, count);
+    for (const [suspect, count] of note.crashes) this.#crashCounts.set(suspect, count);
     if (note.holder === "") return;
+    // The holder crashed. Its records end at `reach`, and those of the crash before it, if any, at
+    // `crashedUntil`. So the records below the lower of these offsets were involved in both.
     const { reach, crashedUntil = offset } = note;
-    const [twiceUntil, onceUntil] = reach < crashedUntil
+    const [twoCrashesUntil, oneCrashUntil] = reach < crashedUntil
       ? [reach, crashedUntil]
       : [crashedUntil, reach];
-    this.#crashedUntil = onceUntil;
-    if (twiceUntil > this.#suspectsUntil) this.#suspectsUntil = twiceUntil;
-    if (note.crashedUntil !== undefined) this.#careful = window;
+    this.#crashedUntil = oneCrashUntil;
+    if (twoCrashesUntil > this.#suspectsUntil) this.#suspectsUntil = twoCrashesUntil;
+    if (note.crashedUntil !== undefined) this.#carefulRemaining = window;
   }
 
-  /** Forgets a crash once all that was fetched is settled, so that the next one counts as a first one. */
+  /**
+   * Reports that everything fetched, up to `position`, is settled. If that is past the records of
+   * the last crash, the crash is forgotten, so that the next one counts as a first crash.
+   */
   drained(position: bigint): void {
     if (position > (this.#crashedUntil ?? position)) this.#crashedUntil = undefined;
   }
 
-  /** Returns the records that no earlier member has settled. Records below its commit are of another log. */
+  /**
+   * Filters out the records that an earlier owner has settled. Records below the inherited commit
+   * must come from a different log, so they also make it discard the inherited note.
+   */
   unsettled<T extends { readonly offset: bigint }>(records: readonly T[]): readonly T[] {
-    const first = records[0]?.offset;
-    if (first === undefined) return records;
-    if (first < this.#from) {
-      this.#from = this.#suspectsUntil = 0n;
+    const firstOffset = records[0]?.offset;
+    if (firstOffset === undefined) return records;
+    if (firstOffset < this.#inheritedOffset) {
+      this.#inheritedOffset = this.#suspectsUntil = 0n;
       this.#crashedUntil = undefined;
-      this.#settled = [];
-      this.#crashes.clear();
+      this.#inheritedSettled = [];
+      this.#crashCounts.clear();
     }
-    const ranges = this.#settled;
-    if (first >= (ranges.at(-1)?.[1] ?? first)) return records;
-    let at = 0;
+    const ranges = this.#inheritedSettled;
+    if (firstOffset >= (ranges.at(-1)?.[1] ?? firstOffset)) return records;
+    let index = 0;
     return records.filter(({ offset }) => {
-      while (at < ranges.length && ranges[at]![1] <= offset) at++;
-      return at === ranges.length || offset < ranges[at]![0];
+      while (index < ranges.length && ranges[index]![1] <= offset) index++;
+      return index === ranges.length || offset < ranges[index]![0];
     });
   }
 
-  /** True when a suspect may be left from `offset` on. */
+  /** Returns true if there may be a suspect at or after `offset`. */
   hasSuspectsFrom(offset: bigint): boolean {
     return offset < this.#suspectsUntil;
   }
 
-  /** Returns 1 for a suspect, plus its crashes while it ran alone, and 0 for any other record. */
+  /** Returns 0 for an ordinary record. For a suspect, returns 1 plus its crashes while alone. */
   crashesOf(offset: bigint): number {
-    return offset < this.#suspectsUntil ? this.#crashes.get(offset) ?? 1 : 0;
+    return offset < this.#suspectsUntil ? this.#crashCounts.get(offset) ?? 1 : 0;
   }
 
-  /** True when a record may be delivered without another commit. */
+  /** Returns true if the record may be delivered without waiting for another commit. */
   allows(offset: bigint): boolean {
     return this.#allowedUntil === undefined || offset < this.#allowedUntil;
   }
 
-  /** Asks for a commit that allows the next record, and after two crashes those up to `last`. Returns false if it has. */
+  /**
+   * Makes the next note name this holder and reach past offset `next`, or past `last` if the worker
+   * is careful. Returns true if that needs a new commit, and false if it was already requested.
+   */
   request(next: bigint, last: bigint): boolean {
-    if (this.#holds && next < this.#reach) return false;
-    this.#holds = true;
-    this.#reaches(this.#careful > 0 ? last : next);
+    if (this.#isHolder && next < this.#reach) return false;
+    this.#isHolder = true;
+    this.#extendReach(this.#carefulRemaining > 0 ? last : next);
     return true;
   }
 
-  /** Allows the records below `reach`, because a commit has noted them, or cannot do so. */
+  /**
+   * Allows deliveries, because a commit has noted `reach` or cannot do so. A careful worker may
+   * then deliver the records below `reach`, and any other worker may deliver all records.
+   */
   allow(reach: bigint = this.#reach): void {
-    if (!this.#holds || this.#allowedUntil === undefined) return;
-    if (this.#careful === 0) this.#allowedUntil = undefined;
+    if (!this.#isHolder || this.#allowedUntil === undefined) return;
+    if (this.#carefulRemaining === 0) this.#allowedUntil = undefined;
     else if (reach > this.#allowedUntil) this.#allowedUntil = reach;
   }
 
-  /** Notes the first delivery of a record. */
+  /** Records the first delivery of a record. */
   delivered(offset: bigint): void {
-    this.#reaches(offset);
-    if (this.#careful > 0 && --this.#careful === 0) this.#allowedUntil = undefined;
+    this.#extendReach(offset);
+    if (this.#carefulRemaining > 0 && --this.#carefulRemaining === 0) {
+      this.#allowedUntil = undefined;
+    }
   }
 
-  /** Notes that a suspect is about to run alone. */
+  /** Records that a suspect is about to run alone, so that the next note raises its crash count. */
   runsAlone(offset: bigint): void {
-    this.#alone = offset;
+    this.#soloOffset = offset;
   }
 
-  /** Ends the turn of a suspect, and clears it if it has run. Returns false for any other record. */
+  /** Ends a suspect's solo run, and clears it if it ran. Returns false for any other record. */
   endSoloRun(offset: bigint, hasRun: boolean): boolean {
-    if (offset !== this.#alone) return false;
-    this.#alone = undefined;
-    if (hasRun) this.#crashes.set(offset, 0);
+    if (offset !== this.#soloOffset) return false;
+    this.#soloOffset = undefined;
+    if (hasRun) this.#crashCounts.set(offset, 0);
     return true;
   }
 
-  /** Gives the partition up in order. */
+  /** Gives the partition up cleanly: deliveries stop, and the next note names no holder. */
   release(): void {
-    this.#holds = false;
+    this.#isHolder = false;
     this.#allowedUntil = 0n;
-    this.#alone = undefined;
+    this.#soloOffset = undefined;
   }
 
   /**
    * Returns the note for a commit at `offset`.
    *
-   * @param settled What this member has settled behind it.
+   * @param settled The offsets after `offset` that this member has settled.
    */
   note(offset: bigint, self: string, settled: readonly OffsetRange[]): CommitNote {
-    for (const at of this.#crashes.keys()) if (at < offset) this.#crashes.delete(at);
-    const alone = this.#alone;
-    const crashes = [...this.#crashes].filter(([at, count]) => count > 1 && at !== alone);
-    if (alone !== undefined) crashes.unshift([alone, this.crashesOf(alone) + 1]);
-    const inherited = this.#settled.filter(([, until]) => until > offset)
+    for (const suspect of this.#crashCounts.keys()) {
+      if (suspect < offset) this.#crashCounts.delete(suspect);
+    }
+    const solo = this.#soloOffset;
+    // A count of 1 is implied by `suspectsUntil`, so only higher counts are written.
+    const crashes = [...this.#crashCounts].filter(([suspect, count]) =>
+      count > 1 && suspect !== solo
+    );
+    if (solo !== undefined) crashes.unshift([solo, this.crashesOf(solo) + 1]);
+    const inherited = this.#inheritedSettled.filter(([, until]) => until > offset)
       .map(([from, until]): OffsetRange => [from < offset ? offset : from, until]);
-    // The two dead workers may have had these records too, beyond what they had noted.
-    const presumesCrash = this.#hasFewAttempts && this.#careful > 0 &&
+    // The two crashed workers may have delivered these records too, beyond their noted reach. With
+    // few attempts, assume that they did, so that one more crash makes the records suspects.
+    const presumesCrash = this.#hasFewAttempts && this.#carefulRemaining > 0 &&
       this.#reach > (this.#crashedUntil ?? this.#reach);
     return {
-      holder: this.#holds ? self : "",
+      holder: this.#isHolder ? self : "",
       reach: this.#reach,
       crashedUntil: presumesCrash ? this.#reach : this.#crashedUntil,
       suspectsUntil: this.#suspectsUntil,
-      crashes: crashes.slice(0, MAX_COUNTS),
+      crashes: crashes.slice(0, MAX_CRASH_COUNTS),
       settled: inherited.length === 0 ? settled : merged([...inherited, ...settled]),
     };
   }
 
-  #reaches(offset: bigint): void {
+  #extendReach(offset: bigint): void {
     if (offset >= this.#reach) this.#reach = offset + 1n;
   }
 }

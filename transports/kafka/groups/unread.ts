@@ -1,5 +1,6 @@
 /**
- * Finds the records that a group has not read, without joining it.
+ * Finds the records that a consumer group has not read, without joining the group. It compares the
+ * group's committed offsets with each partition's offset range.
  *
  * @module
  */
@@ -9,10 +10,10 @@ import type { KafkaClient, PartitionOffset, PartitionRange, RangeOptions } from 
 import { connectionError, whenReady } from "../errors.ts";
 
 /**
- * Where the partitions of a topic end that hold something a group has not read.
+ * Returns the end offset of each partition in which the group has unread records.
  *
- * @param options `skipLeaderless`: leaves out partitions without a leader.
- * @throws {ConnectionError} when that cannot be known.
+ * @param queue The queue's name, used only in the error message.
+ * @throws {ConnectionError} if the offsets cannot be read.
  */
 export async function unread(
   client: KafkaClient,
@@ -30,17 +31,18 @@ export async function unread(
   }
 }
 
+/** Returns the group's lag on a topic: the number of uncommitted offsets in all partitions. */
 export async function lag(client: KafkaClient, groupId: string, topic: string): Promise<number> {
   const ranges = await unreadRanges(client, groupId, topic);
   return Number(ranges.reduce((sum, { offset, end }) => sum + end - offset, 0n));
 }
 
-/** A partition from where it is looked at, and its end. */
+/** A partition's offsets from `offset` up to, but not including, `end`. */
 export interface OffsetRange extends PartitionOffset {
   readonly end: bigint;
 }
 
-/** The records that a group has not committed, for each partition that has some. */
+/** Returns the range that the group has not committed, for each partition that has one. */
 export async function unreadRanges(
   client: KafkaClient,
   groupId: string,
@@ -51,14 +53,14 @@ export async function unreadRanges(
   return rangesBehind(topic, ranges, await client.committed(groupId, topic));
 }
 
-/** The part of each partition behind its commit, where there is one. */
+/** Returns each partition's range from its commit to its end. Empty ranges are left out. */
 export function rangesBehind(
   topic: string,
   ranges: readonly PartitionRange[],
   committed: ReadonlyMap<number, bigint>,
 ): OffsetRange[] {
   return ranges.map(({ partition, low, high }) => {
-    const known = committed.get(partition) ?? low;
-    return { topic, partition, offset: known > low ? known : low, end: high };
+    const commit = committed.get(partition) ?? low;
+    return { topic, partition, offset: commit > low ? commit : low, end: high };
   }).filter(({ offset, end }) => offset < end).sort((a, b) => a.partition - b.partition);
 }

@@ -1,11 +1,14 @@
 /**
- * Reads the record batches in the answer to a fetch: checks them, decompresses them, and leaves out aborted
- * transactions.
+ * Decodes the record batches in a Kafka fetch response, for both client adapters.
  *
- * The clients have readers of their own. With that of kafkajs, "worker, empty handlers" of bench/kafka/kafka.bench.ts
- * falls from 83,000 to 54,000 messages a second. It also checks no checksum, so a damaged record would be handled
- * and committed. Both clients can deliver records of aborted transactions, and fail a whole fetch for one
- * unreadable batch.
+ * 1. `splitFetch` cuts the batches out of the raw response, so the client decodes only the rest.
+ * 2. `readBatches` verifies and decompresses the batches, and drops aborted transactions.
+ *    `BatchReader` wraps it for a group member, and `peekBatches` for a peek.
+ *
+ * The clients' own decoders are not used. With the kafkajs decoder, "worker, empty handlers" in
+ * bench/kafka/kafka.bench.ts falls from 83,000 to 54,000 messages a second. It also verifies no
+ * checksum, so a damaged record would be handled and committed. Both clients can deliver records of
+ * aborted transactions, and both fail a whole fetch because of one unreadable batch.
  *
  * @module
  */
@@ -16,163 +19,169 @@ import { keyOf } from "./partitions.ts";
 import type { Codecs } from "./codecs.ts";
 import { RecordCursor } from "./record_cursor.ts";
 
-/** A transaction that was aborted. */
+/** An aborted transaction, as a fetch response lists it. */
 export interface Aborted {
-  /** Its producer. */
   readonly producerId: bigint;
-  /** Offset of its first record. */
+  /** The offset of the transaction's first record. */
   readonly firstOffset: bigint;
 }
 
-/** A batch that cannot be read. */
+/** Describes a batch that cannot be read. */
 export interface BatchFault {
-  /** First offset of it that is wanted. */
+  /** The first requested offset that could not be read. */
   readonly offset: bigint;
-  /** Its last offset; undefined when that cannot be known. */
+  /** The batch's last offset, or undefined if it cannot be determined. */
   readonly lastOffset: bigint | undefined;
-  /** Why. */
   readonly reason: string;
-  /** Its checksum as it stands there, by which it is known again. */
+  /** The checksum stored in the batch, which identifies it in later fetches; -1 if unknown. */
   readonly mark: number;
-  /** True when its checksum was right, so that it will never be read. */
+  /** True if the checksum matched. The bytes are then intact, so fetching again cannot help. */
   readonly sound: boolean;
 }
 
-/** The records that a fetch returns for a partition. */
+/** The decoded records of one partition in a fetch. */
 export interface FetchedRecords {
-  /** The records, in order. */
+  /** The records, in offset order. */
   readonly records: IncomingRecord[];
-  /** Where the partition goes on. */
+  /** The next offset to fetch. */
   readonly next: bigint;
-  /** Set when a batch cannot be read; nothing behind it was. */
+  /** Set if decoding stopped at an unreadable batch. */
   readonly fault?: BatchFault;
 }
 
-/** Bytes of a partition, as a fetch returns them. */
+/** The undecoded data of one partition in a fetch response. */
 export interface RawRecords {
-  /** The batches; the last one may be cut off. */
+  /** The batches. The last one may be truncated. */
   readonly bytes: Buffer;
-  /** Transactions that were aborted and have records in it, in any order. */
+  /** The aborted transactions that have records in `bytes`, in any order. */
   readonly aborted: readonly Aborted[];
-  /** True when the broker itself could not read what is there. */
+  /** True if the broker itself could not read the data. */
   readonly corrupt: boolean;
 }
 
-// Where the fields of a batch are. The checksum covers what is behind it.
-const LENGTH = 8;
-const COUNTED = 12;
-const MAGIC = 16;
-const CRC = 17;
-const ATTRIBUTES = 21;
-const LAST_DELTA = 23;
-const BASE_TIMESTAMP = 27;
-const MAX_TIMESTAMP = 35;
-const PRODUCER = 43;
-const COUNT = 57;
-const RECORDS = 61;
+// Byte positions in a batch. It starts with its first offset, and its length field counts the bytes
+// from `LENGTH_END` on. The checksum covers everything from `ATTRIBUTES_AT` on.
+const LENGTH_AT = 8;
+const LENGTH_END = 12;
+const MAGIC_AT = 16;
+const CRC_AT = 17;
+const ATTRIBUTES_AT = 21;
+const LAST_OFFSET_DELTA_AT = 23;
+const BASE_TIMESTAMP_AT = 27;
+const MAX_TIMESTAMP_AT = 35;
+const PRODUCER_ID_AT = 43;
+const RECORD_COUNT_AT = 57;
+const HEADER_SIZE = 61;
 
-const FORMAT = 2;
-const CODEC = 0b111;
-const LOG_APPEND_TIME = 0b1000;
-const TRANSACTIONAL = 0b1_0000;
-const CONTROL = 0b10_0000;
-/** Kind of a marker at the end of a transaction. */
-const ABORT = 0;
+const SUPPORTED_FORMAT = 2;
+// The bits of a batch's attributes.
+const CODEC_MASK = 0b111;
+const LOG_APPEND_TIME_FLAG = 0b1000;
+const TRANSACTIONAL_FLAG = 0b1_0000;
+const CONTROL_FLAG = 0b10_0000;
+/** A transaction ends with a _marker_ in a control batch. This is the type of an abort marker. */
+const ABORT_MARKER = 0;
 
 /**
- * Reads fetched batches for a peek, which cannot wait for a repair.
+ * Decodes fetched batches for a peek, which cannot wait for a damaged batch to be repaired.
  *
- * @throws {Error} when the first one cannot be read, since no record would mean that there is none.
+ * @throws {Error} if the first batch is unreadable. An empty result would mean "no records".
  */
 export function peekBatches(
   from: PartitionOffset,
   raw: RawRecords,
   codecs: Codecs,
 ): FetchedRecords {
-  const read = readBatches(from, raw, codecs);
-  if (read.fault === undefined || read.next > from.offset) return read;
-  const place = `offset ${from.offset} of partition ${from.partition} of '${from.topic}'`;
-  throw new Error(`the batch at ${place} cannot be read: ${read.fault.reason}`);
+  const result = readBatches(from, raw, codecs);
+  if (result.fault === undefined || result.next > from.offset) return result;
+  const location = `offset ${from.offset} of partition ${from.partition} of '${from.topic}'`;
+  throw new Error(`the batch at ${location} cannot be read: ${result.fault.reason}`);
 }
 
 /**
- * Reads fetched batches.
+ * Decodes one partition's batches, up to the first that cannot be read.
  *
- * @param from The partition, and from where on records are wanted.
- * @param raw The fetched bytes.
- * @param codecs The codecs.
- * @param known A batch that could not be read before: it is not decompressed again, since what fails
- * there leaves memory behind.
+ * @param from The partition, and the first offset to return.
+ * @param knownFault The fault of an earlier read. If that batch was intact, it is not decompressed
+ *   again, because a failed decompression leaks memory.
  */
 export function readBatches(
   from: PartitionOffset,
   { bytes, aborted, corrupt }: RawRecords,
   codecs: Codecs,
-  known?: BatchFault,
+  knownFault?: BatchFault,
 ): FetchedRecords {
   const records: IncomingRecord[] = [];
   let next = from.offset;
-  let sound = false;
-  const faulty = (reason: string, mark = -1, lastOffset?: bigint): FetchedRecords => ({
+  let isIntact = false;
+  const stopWithFault = (reason: string, crc = -1, lastOffset?: bigint): FetchedRecords => ({
     records,
     next,
-    fault: { offset: next, lastOffset, reason, mark, sound },
+    fault: { offset: next, lastOffset, reason, mark: crc, sound: isIntact },
   });
-  if (corrupt) return faulty("the broker finds it corrupt");
-  const still = [...aborted].sort((a, b) => a.firstOffset < b.firstOffset ? -1 : 1);
-  const open = new Set<bigint>();
-  for (let at = 0; at + RECORDS <= bytes.length;) {
-    const length = bytes.readInt32BE(at + LENGTH);
-    const end = at + COUNTED + length;
-    if (length < RECORDS - COUNTED || (at === 0 && end > bytes.length)) {
-      return faulty(`it says that it has ${length} bytes, and ${bytes.length - at} came`);
+  if (corrupt) return stopWithFault("the broker finds it corrupt");
+  // A producer is in `abortedProducers` from the first offset of its aborted transaction until the
+  // abort marker. Its transactional batches in between are dropped.
+  const upcomingAborts = [...aborted].sort((a, b) => a.firstOffset < b.firstOffset ? -1 : 1);
+  const abortedProducers = new Set<bigint>();
+  for (let start = 0; start + HEADER_SIZE <= bytes.length;) {
+    const length = bytes.readInt32BE(start + LENGTH_AT);
+    const end = start + LENGTH_END + length;
+    // The fetch's size limit may truncate a later batch, but the broker sends the first one whole.
+    if (length < HEADER_SIZE - LENGTH_END || (start === 0 && end > bytes.length)) {
+      return stopWithFault(`it says that it has ${length} bytes, and ${bytes.length - start} came`);
     }
     if (end > bytes.length) break;
-    const batch = bytes.subarray(at, end);
-    at = end;
-    const first = batch.readBigInt64BE(0);
-    const last = first + BigInt(batch.readInt32BE(LAST_DELTA));
-    const mark = batch.readUInt32BE(CRC);
-    if (last < next) continue;
-    sound = false;
+    const batch = bytes.subarray(start, end);
+    start = end;
+    const firstOffset = batch.readBigInt64BE(0);
+    const lastOffset = firstOffset + BigInt(batch.readInt32BE(LAST_OFFSET_DELTA_AT));
+    const crc = batch.readUInt32BE(CRC_AT);
+    if (lastOffset < next) continue;
+    isIntact = false;
     try {
-      assertSound(batch, mark, codecs);
-      sound = true;
-      if (known?.sound && known.mark === mark && known.offset === next) {
-        return { records, next, fault: known };
+      assertIntact(batch, crc, codecs);
+      isIntact = true;
+      if (knownFault?.sound && knownFault.mark === crc && knownFault.offset === next) {
+        return { records, next, fault: knownFault };
       }
-      while (still[0] !== undefined && still[0].firstOffset <= last) {
-        open.add(still.shift()!.producerId);
+      while (upcomingAborts[0] !== undefined && upcomingAborts[0].firstOffset <= lastOffset) {
+        abortedProducers.add(upcomingAborts.shift()!.producerId);
       }
-      const attributes = batch.readInt16BE(ATTRIBUTES);
-      const producerId = batch.readBigInt64BE(PRODUCER);
-      if ((attributes & CONTROL) !== 0) {
-        if (kindOf(batch) === ABORT) open.delete(producerId);
-      } else if ((attributes & TRANSACTIONAL) === 0 || !open.has(producerId)) {
-        for (const record of recordsOf(from, batch, codecs)) {
+      const attributes = batch.readInt16BE(ATTRIBUTES_AT);
+      const producerId = batch.readBigInt64BE(PRODUCER_ID_AT);
+      if ((attributes & CONTROL_FLAG) !== 0) {
+        if (markerTypeOf(batch) === ABORT_MARKER) abortedProducers.delete(producerId);
+      } else if ((attributes & TRANSACTIONAL_FLAG) === 0 || !abortedProducers.has(producerId)) {
+        for (const record of decodeRecords(from, batch, codecs)) {
           if (record.offset >= from.offset) records.push(record);
         }
       }
-      next = last + 1n;
+      next = lastOffset + 1n;
     } catch (error) {
-      return faulty((error as Error).message, mark, last >= first ? last : undefined);
+      return stopWithFault(
+        (error as Error).message,
+        crc,
+        lastOffset >= firstOffset ? lastOffset : undefined,
+      );
     }
   }
   return { records, next };
 }
 
-function assertSound(batch: Buffer, crc: number, codecs: Codecs): void {
-  const magic = batch.readInt8(MAGIC);
-  if (magic !== FORMAT) {
-    throw new Error(`it has the record format ${magic}, only ${FORMAT} is known`);
+function assertIntact(batch: Buffer, crc: number, codecs: Codecs): void {
+  const magic = batch.readInt8(MAGIC_AT);
+  if (magic !== SUPPORTED_FORMAT) {
+    throw new Error(`it has the record format ${magic}, only ${SUPPORTED_FORMAT} is known`);
   }
-  const counted = codecs.crc32c(batch.subarray(ATTRIBUTES));
-  if (counted !== crc) throw new Error(`its checksum is ${crc}, that of its bytes is ${counted}`);
+  const actual = codecs.crc32c(batch.subarray(ATTRIBUTES_AT));
+  if (actual !== crc) throw new Error(`its checksum is ${crc}, that of its bytes is ${actual}`);
 }
 
-/** Kind of a marker: behind a version of two bytes. */
-function kindOf(batch: Buffer): number {
-  const cursor = new RecordCursor(batch, RECORDS);
+/** Returns a control batch's marker type, which follows a two-byte version in the record's key. */
+function markerTypeOf(batch: Buffer): number {
+  const cursor = new RecordCursor(batch, HEADER_SIZE);
+  // Skip the record's length, attributes, timestamp delta and offset delta.
   cursor.varint();
   cursor.skip(1);
   cursor.varint();
@@ -180,53 +189,54 @@ function kindOf(batch: Buffer): number {
   return cursor.bytes()?.readInt16BE(2) ?? -1;
 }
 
-/** All records of a batch, or none: it throws when any of them cannot be read. */
-function recordsOf(
+/** Decodes all records of a batch, or throws if any of them cannot be read. */
+function decodeRecords(
   { topic, partition }: PartitionOffset,
   batch: Buffer,
   codecs: Codecs,
 ): IncomingRecord[] {
-  const attributes = batch.readInt16BE(ATTRIBUTES);
-  const first = batch.readBigInt64BE(0);
-  const firstMs = Number(batch.readBigInt64BE(BASE_TIMESTAMP));
-  const brokerMs = (attributes & LOG_APPEND_TIME) === 0
+  const attributes = batch.readInt16BE(ATTRIBUTES_AT);
+  const firstOffset = batch.readBigInt64BE(0);
+  const baseMs = Number(batch.readBigInt64BE(BASE_TIMESTAMP_AT));
+  const appendTimeMs = (attributes & LOG_APPEND_TIME_FLAG) === 0
     ? undefined
-    : Number(batch.readBigInt64BE(MAX_TIMESTAMP));
-  const count = batch.readInt32BE(COUNT);
-  const cursor = cursorOf(batch, attributes & CODEC, codecs);
+    : Number(batch.readBigInt64BE(MAX_TIMESTAMP_AT));
+  const count = batch.readInt32BE(RECORD_COUNT_AT);
+  const cursor = openRecords(batch, attributes & CODEC_MASK, codecs);
   const records: IncomingRecord[] = [];
   for (let index = 0; index < count; index++) {
     const length = cursor.varint();
     const end = cursor.at + length;
-    cursor.skip(1);
+    cursor.skip(1); // The record's attributes, which are unused.
     const deltaMs = cursor.varint();
-    const offset = first + BigInt(cursor.varint());
+    const offset = firstOffset + BigInt(cursor.varint());
     const key = cursor.bytes();
     const value = cursor.bytes();
     const headers = cursor.headers();
     if (cursor.at !== end) throw new Error(`record ${index} of it is not ${length} bytes long`);
-    const timestampMs = brokerMs ?? firstMs + deltaMs;
+    const timestampMs = appendTimeMs ?? baseMs + deltaMs;
     records.push({ topic, partition, offset, key, value, headers, timestampMs });
   }
   if (!cursor.ended) throw new Error(`it has more bytes than its ${count} records need`);
   return records;
 }
 
-function cursorOf(batch: Buffer, number: number, codecs: Codecs): RecordCursor {
-  if (number === 0) return new RecordCursor(batch, RECORDS);
-  const codec = codecs.byNumber.get(number);
+/** Returns a cursor at the batch's first record. A `codecId` of 0 means no compression. */
+function openRecords(batch: Buffer, codecId: number, codecs: Codecs): RecordCursor {
+  if (codecId === 0) return new RecordCursor(batch, HEADER_SIZE);
+  const codec = codecs.byNumber.get(codecId);
   if (codec === undefined) {
-    throw new Error(`it is compressed in a way that is not known, number ${number}`);
+    throw new Error(`it is compressed in a way that is not known, number ${codecId}`);
   }
-  return new RecordCursor(codec.decompress(batch.subarray(RECORDS)), 0);
+  return new RecordCursor(codec.decompress(batch.subarray(HEADER_SIZE)), 0);
 }
 
-/** Wait before a batch that could not be read is fetched again, in milliseconds. */
+/** How long a consumer waits before it fetches an unreadable batch again. */
 export const LOOK_INTERVAL_MS = 15_000;
 
 /**
- * Reads the batches of one group member. A batch that cannot be read blocks its own partition and causes
- * one warning. The member fetches it again at intervals, because an operator may delete it.
+ * Decodes the batches of one group member. An unreadable batch blocks only its own partition, and
+ * causes one warning. The member refetches it periodically, because an operator may delete it.
  */
 export class BatchReader {
   readonly #setup: Pick<ConsumerSetup, "groupId" | "events">;
@@ -238,24 +248,19 @@ export class BatchReader {
     this.#codecs = codecs;
   }
 
-  /**
-   * Reads the fetched batches of a partition.
-   *
-   * @returns The records; `blocked` when the first batch of it cannot be read, so that fetching again is of no use
-   * for now.
-   */
+  /** Decodes a partition's batches. `blocked` means that a fault prevented any progress. */
   read(from: PartitionOffset, raw: RawRecords): FetchedRecords & { readonly blocked: boolean } {
     const key = keyOf(from);
-    const before = this.#faults.get(key);
-    const read = readBatches(from, raw, this.#codecs, before);
-    const { fault, next } = read;
+    const knownFault = this.#faults.get(key);
+    const result = readBatches(from, raw, this.#codecs, knownFault);
+    const { fault, next } = result;
     const blocked = fault !== undefined && next === from.offset;
     if (!blocked) this.#faults.delete(key);
-    else if (before?.offset !== fault.offset || before.mark !== fault.mark) {
+    else if (knownFault?.offset !== fault.offset || knownFault.mark !== fault.mark) {
       this.#faults.set(key, fault);
       this.#setup.events.undecodable?.(from, faultText(from, fault, this.#setup.groupId));
     }
-    return { ...read, blocked };
+    return { ...result, blocked };
   }
 }
 
@@ -265,56 +270,57 @@ function faultText(
   group: string,
 ): string {
   const { offset, lastOffset, reason } = fault;
-  const place = `offset ${offset} of partition ${partition} of '${topic}'`;
-  const until = lastOffset === undefined ? "" : `, in a batch up to offset ${lastOffset}`;
-  const behind = lastOffset === undefined ? "behind the batch" : `to ${lastOffset + 1n}`;
-  return `Cannot read ${place}${until}: ${reason}; the partition waits there, and the others ` +
+  const location = `offset ${offset} of partition ${partition} of '${topic}'`;
+  const extent = lastOffset === undefined ? "" : `, in a batch up to offset ${lastOffset}`;
+  const skipTo = lastOffset === undefined ? "behind the batch" : `to ${lastOffset + 1n}`;
+  return `Cannot read ${location}${extent}: ${reason}; the partition waits there, and the others ` +
     `continue. To skip the batch, stop the workers of the group '${group}' and set its committed ` +
-    `offset ${behind} (kafka-consumer-groups --reset-offsets), or delete the records before it ` +
+    `offset ${skipTo} (kafka-consumer-groups --reset-offsets), or delete the records before it ` +
     "(kafka-delete-records), which a running worker notices";
 }
 
-/** An answer in two parts. */
+/** A fetch response whose record batches have been separated from the rest. */
 export interface SplitFetch {
-  /** The answer without any record. */
+  /** A valid response without any records, for the client to decode. */
   readonly rest: Buffer;
-  /** The records taken out, in the order of the answer's partitions. */
+  /** The removed batches, in the order of the response's partitions. */
   readonly partitions: readonly RawRecords[];
 }
 
+// The supported versions of the `Fetch` response, and the versions that changed its layout.
 const MIN_VERSION = 4;
 const MAX_VERSION = 18;
-/** From this version on there is the first offset of the log. */
-const LOG_START = 5;
-/** A session, and an error of the whole. */
-const SESSIONS = 7;
-/** The replica to read from. */
-const REPLICAS = 11;
-/** Lengths are of one byte or more, and every part may end with more. */
-const FLEXIBLE = 12;
-/** Topics are named by number. */
-const TOPIC_IDS = 13;
-/** The broker's answer for a batch that it cannot read. */
-const CORRUPT = 2;
-const NOTHING = Buffer.alloc(0);
+const LOG_START_VERSION = 5;
+/** Adds a top-level error code and a session id. */
+const SESSIONS_VERSION = 7;
+/** Adds the preferred read replica. */
+const READ_REPLICA_VERSION = 11;
+/** From this version on, lengths are varints, and every structure ends with tagged fields. */
+const FLEXIBLE_VERSION = 12;
+/** Identifies topics by a 16-byte id instead of a name. */
+const TOPIC_IDS_VERSION = 13;
+/** The error code with which the broker reports a batch that it cannot read. */
+const CORRUPT_MESSAGE = 2;
+const NO_BYTES = Buffer.alloc(0);
 
 /**
- * Takes the records out of the answer to a fetch, so that the client decodes only the rest.
+ * Removes the record batches from a fetch response, so that the client decodes only the rest.
  *
- * @param answer The answer, without its header.
- * @returns Undefined when the version is not known.
+ * @param response The response, without its header.
+ * @returns Undefined if the version is not supported.
  */
-export function splitFetch(version: number, answer: Buffer): SplitFetch | undefined {
+export function splitFetch(version: number, response: Buffer): SplitFetch | undefined {
   if (version < MIN_VERSION || version > MAX_VERSION) return undefined;
-  const flexible = version >= FLEXIBLE;
-  const cursor = new AnswerCursor(answer, flexible);
+  const isFlexible = version >= FLEXIBLE_VERSION;
+  const cursor = new AnswerCursor(response, isFlexible);
   const partitions: RawRecords[] = [];
-  cursor.skip(version >= SESSIONS ? 10 : 4);
+  // Skip the throttle time (4 bytes) and, if present, the error code (2) and the session id (4).
+  cursor.skip(version >= SESSIONS_VERSION ? 10 : 4);
   for (let topics = cursor.length(4); topics > 0; topics--) {
-    if (version >= TOPIC_IDS) cursor.skip(16);
+    if (version >= TOPIC_IDS_VERSION) cursor.skip(16);
     else cursor.skip(Math.max(0, cursor.length(2)));
     for (let count = cursor.length(4); count > 0; count--) {
-      partitions.push(partitionOf(cursor, version));
+      partitions.push(readPartition(cursor, version));
       cursor.tags();
     }
     cursor.tags();
@@ -322,92 +328,100 @@ export function splitFetch(version: number, answer: Buffer): SplitFetch | undefi
   return { rest: cursor.rest(), partitions };
 }
 
-function partitionOf(cursor: AnswerCursor, version: number): RawRecords {
-  cursor.skip(4);
-  const corrupt = cursor.isError(CORRUPT);
-  cursor.skip(version >= LOG_START ? 24 : 16);
+function readPartition(cursor: AnswerCursor, version: number): RawRecords {
+  cursor.skip(4); // The partition number.
+  const corrupt = cursor.isError(CORRUPT_MESSAGE);
+  // Skip the high watermark, the last stable offset and, if present, the log start offset.
+  cursor.skip(version >= LOG_START_VERSION ? 24 : 16);
   const aborted: Aborted[] = [];
   for (let count = cursor.length(4); count > 0; count--) {
     aborted.push({ producerId: cursor.int64(), firstOffset: cursor.int64() });
     cursor.tags();
   }
-  if (version >= REPLICAS) cursor.skip(4);
+  if (version >= READ_REPLICA_VERSION) cursor.skip(4);
   return { bytes: cursor.takeRecords(), aborted, corrupt };
 }
 
-/** Walks through an answer and collects what is to stay of it. */
+/** Walks through a fetch response, and builds a copy in which some parts are replaced. */
 class AnswerCursor {
   readonly #data: Buffer;
-  readonly #flexible: boolean;
-  readonly #kept: Buffer[] = [];
-  #keptTo = 0;
-  #at = 0;
+  readonly #isFlexible: boolean;
+  /** The pieces of the copy. They stand for the response's bytes before `#copiedUntil`. */
+  readonly #pieces: Buffer[] = [];
+  #copiedUntil = 0;
+  #pos = 0;
 
-  constructor(data: Buffer, flexible: boolean) {
+  constructor(data: Buffer, isFlexible: boolean) {
     this.#data = data;
-    this.#flexible = flexible;
+    this.#isFlexible = isFlexible;
   }
 
   skip(count: number): void {
-    this.#at += count;
+    this.#pos += count;
   }
 
   int64(): bigint {
-    const value = this.#data.readBigInt64BE(this.#at);
-    this.#at += 8;
+    const value = this.#data.readBigInt64BE(this.#pos);
+    this.#pos += 8;
     return value;
   }
 
-  /** A length, of so many bytes before the flexible versions; -1 is none. */
+  /** Reads a length, where -1 means null. Before the flexible versions, it takes `size` bytes. */
   length(size: 2 | 4): number {
-    if (this.#flexible) return this.#uvarint() - 1;
-    const value = size === 2 ? this.#data.readInt16BE(this.#at) : this.#data.readInt32BE(this.#at);
-    this.#at += size;
+    if (this.#isFlexible) return this.#uvarint() - 1;
+    const value = size === 2
+      ? this.#data.readInt16BE(this.#pos)
+      : this.#data.readInt32BE(this.#pos);
+    this.#pos += size;
     return value;
   }
 
-  /** Returns true when there is this error, which is taken out then. */
+  /** Reads an error code. If it is `code`, clears it in the copy and returns true. */
   isError(code: number): boolean {
-    const found = this.#data.readInt16BE(this.#at) === code;
-    if (found) this.#replace(2, Buffer.alloc(2));
-    else this.#at += 2;
-    return found;
+    const isMatch = this.#data.readInt16BE(this.#pos) === code;
+    if (isMatch) this.#replace(2, Buffer.alloc(2));
+    else this.#pos += 2;
+    return isMatch;
   }
 
+  /** Skips the tagged fields at the end of a structure. */
   tags(): void {
-    if (!this.#flexible) return;
+    if (!this.#isFlexible) return;
     for (let count = this.#uvarint(); count > 0; count--) {
       this.#uvarint();
       this.skip(this.#uvarint());
     }
   }
 
+  /** Returns a partition's batches, and leaves an empty field in the copy. */
   takeRecords(): Buffer {
-    const start = this.#at;
+    const start = this.#pos;
     const length = this.length(4);
-    if (length <= 0) return NOTHING;
-    const records = this.#data.subarray(this.#at, this.#at + length);
-    const whole = this.#at - start + length;
-    this.#at = start;
-    this.#replace(whole, this.#flexible ? Buffer.from([1]) : Buffer.alloc(4));
+    if (length <= 0) return NO_BYTES;
+    const records = this.#data.subarray(this.#pos, this.#pos + length);
+    const fieldSize = this.#pos - start + length;
+    this.#pos = start;
+    // A flexible version stores a length plus one, so both alternatives encode a length of 0.
+    this.#replace(fieldSize, this.#isFlexible ? Buffer.from([1]) : Buffer.alloc(4));
     return records;
   }
 
+  /** Completes the copy and returns it. */
   rest(): Buffer {
-    this.#kept.push(this.#data.subarray(this.#keptTo));
-    return Buffer.concat(this.#kept);
+    this.#pieces.push(this.#data.subarray(this.#copiedUntil));
+    return Buffer.concat(this.#pieces);
   }
 
-  #replace(length: number, by: Buffer): void {
-    this.#kept.push(this.#data.subarray(this.#keptTo, this.#at), by);
-    this.#at += length;
-    this.#keptTo = this.#at;
+  #replace(length: number, replacement: Buffer): void {
+    this.#pieces.push(this.#data.subarray(this.#copiedUntil, this.#pos), replacement);
+    this.#pos += length;
+    this.#copiedUntil = this.#pos;
   }
 
   #uvarint(): number {
     let value = 0;
     for (let shift = 0;; shift += 7) {
-      const byte = this.#data.readUInt8(this.#at++);
+      const byte = this.#data.readUInt8(this.#pos++);
       value += (byte & 127) * 2 ** shift;
       if (byte < 128) return value;
     }

@@ -1,6 +1,6 @@
 /**
- * Compression of batches of records: gzip and zstd come from the platform, snappy and lz4 from a package,
- * and so does the checksum of a batch.
+ * The compression codecs and the checksum for Kafka record batches. gzip and zstd come from
+ * `node:zlib`. snappy, lz4 and CRC-32C come from a WebAssembly package.
  *
  * @module
  */
@@ -12,7 +12,7 @@ import { importClient, rethrow } from "@bq/core/transport";
 /** A compression codec for the records that the transport writes. */
 export type Compression = "gzip" | "snappy" | "lz4" | "zstd";
 
-/** Every way to compress, with its number in a batch. */
+/** The number that identifies each codec in a batch's attributes. */
 export const COMPRESSIONS: Readonly<Record<Compression, number>> = {
   gzip: 1,
   snappy: 2,
@@ -20,34 +20,32 @@ export const COMPRESSIONS: Readonly<Record<Compression, number>> = {
   zstd: 4,
 };
 
-/** True when the platform has zstd. */
+/** True if this runtime's `node:zlib` supports zstd. */
 export const HAS_ZSTD: boolean = typeof zlib.zstdCompressSync === "function";
 
-/** One way to compress, both directions. */
+/** Compresses and decompresses one format. */
 export interface Codec {
-  /** Compresses. */
   compress(data: Buffer): Buffer;
-  /** Decompresses; throws on bytes that are not its own. */
+  /** Throws if the data is not in this codec's format. */
   decompress(data: Buffer): Buffer;
 }
 
 /** The codecs and the checksum that batches need. */
 export interface Codecs {
-  /** The checksum of a batch. */
   crc32c(data: Buffer): number;
-  /** Codecs by their numbers. */
+  /** The codecs, by their number in {@linkcode COMPRESSIONS}. */
   readonly byNumber: ReadonlyMap<number, Codec>;
 }
 
-/** Loads the codecs when they are needed: a member of a group does, a program that only publishes may not. */
+/** Loads the codecs on demand. A consumer needs them, but a program that only publishes may not. */
 export async function loadCodecs(): Promise<Codecs> {
   const { crc32c, lz4Compress, lz4Decompress, snappyCompress, snappyDecompress } =
     await importClient(
       "@platformatic/wasm-utils",
       () => import("@platformatic/wasm-utils/bundled").catch(rethrow),
     );
-  const lz4: Codec = { compress: lz4Compress, decompress: named("lz4", lz4Decompress) };
-  const decompress = named("snappy", (data) => unframed(data, snappyDecompress));
+  const lz4: Codec = { compress: lz4Compress, decompress: nameErrors("lz4", lz4Decompress) };
+  const decompress = nameErrors("snappy", (data) => decompressSnappy(data, snappyDecompress));
   return {
     crc32c,
     byNumber: new Map([
@@ -61,44 +59,49 @@ export async function loadCodecs(): Promise<Codecs> {
 
 const GZIP: Codec = {
   compress: (data) => zlib.gzipSync(data),
-  decompress: named("gzip", (data) => zlib.gunzipSync(data)),
+  decompress: nameErrors("gzip", (data) => zlib.gunzipSync(data)),
 };
 
 const ZSTD: Codec = {
-  compress: (data) => zstd().zstdCompressSync(data),
-  decompress: named("zstd", (data) => zstd().zstdDecompressSync(data)),
+  compress: (data) => requireZstd().zstdCompressSync(data),
+  decompress: nameErrors("zstd", (data) => requireZstd().zstdDecompressSync(data)),
 };
 
-function zstd(): Pick<typeof zlib, "zstdCompressSync" | "zstdDecompressSync"> {
+function requireZstd(): Pick<typeof zlib, "zstdCompressSync" | "zstdDecompressSync"> {
   if (HAS_ZSTD) return zlib;
   throw new Error("this platform has no zstd: Node has it from 22.15 on");
 }
 
-/** Names the codec in an error, because a WebAssembly error gives no reason. */
-function named(name: string, decompress: (data: Buffer) => Buffer): (data: Buffer) => Buffer {
+/** Wraps `decompress` so that its errors name the codec. A WebAssembly error gives no reason. */
+function nameErrors(name: string, decompress: (data: Buffer) => Buffer): (data: Buffer) => Buffer {
   return (data) => {
     try {
       return decompress(data);
     } catch (error) {
-      const said = error instanceof WebAssembly.RuntimeError ? "" : `: ${(error as Error).message}`;
-      throw new Error(`its ${name} bytes cannot be decompressed${said}`, { cause: error });
+      const detail = error instanceof WebAssembly.RuntimeError
+        ? ""
+        : `: ${(error as Error).message}`;
+      throw new Error(`its ${name} bytes cannot be decompressed${detail}`, { cause: error });
     }
   };
 }
 
-/** Java's clients cut what they compress with snappy into blocks, behind these bytes and two versions. */
-const FRAMED = Buffer.from([0x82, 0x53, 0x4e, 0x41, 0x50, 0x50, 0x59, 0x00]);
-const FRAME_HEAD = 16;
+/**
+ * Java clients frame snappy data. The header is these magic bytes and two version numbers. Blocks
+ * follow it, each preceded by its length in four bytes.
+ */
+const FRAME_MAGIC = Buffer.from([0x82, 0x53, 0x4e, 0x41, 0x50, 0x50, 0x59, 0x00]);
+const FRAME_HEADER_SIZE = 16;
 
-/** Decompresses snappy, be it one block or framed as Java does it. */
-function unframed(data: Buffer, decompress: (block: Buffer) => Buffer): Buffer {
-  if (!data.subarray(0, FRAMED.length).equals(FRAMED)) return decompress(data);
+/** Decompresses snappy data that is either a single block or in Java's framing. */
+function decompressSnappy(data: Buffer, decompress: (block: Buffer) => Buffer): Buffer {
+  if (!data.subarray(0, FRAME_MAGIC.length).equals(FRAME_MAGIC)) return decompress(data);
   const blocks: Buffer[] = [];
-  for (let at = FRAME_HEAD; at < data.length;) {
-    const end = at + 4 + data.readUInt32BE(at);
+  for (let start = FRAME_HEADER_SIZE; start < data.length;) {
+    const end = start + 4 + data.readUInt32BE(start);
     if (end > data.length) throw new Error("a block of it is cut off");
-    blocks.push(decompress(data.subarray(at + 4, end)));
-    at = end;
+    blocks.push(decompress(data.subarray(start + 4, end)));
+    start = end;
   }
   return Buffer.concat(blocks);
 }

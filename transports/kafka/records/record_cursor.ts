@@ -1,5 +1,5 @@
 /**
- * Reads the parts of the records in one batch.
+ * Reads the fields of the records in one uncompressed Kafka batch, for `batches.ts`.
  *
  * @module
  */
@@ -7,20 +7,20 @@
 import type { Buffer } from "node:buffer";
 import type { RecordHeaders } from "../client.ts";
 
-/** A header that was read, and where its name and its value stand, each with its length. */
-interface ReadHeader {
+/** A decoded header and its byte positions. The name and the value each include a length prefix. */
+interface CachedHeader {
   readonly header: RecordHeaders[number];
   readonly start: number;
   readonly valueStart: number;
   readonly end: number;
 }
 
-/** Reads the parts of records one after the other. */
+/** Each method reads one field at the current position, and moves past it. */
 export class RecordCursor {
   readonly #data: Buffer;
-  /** The last header at each place of a record. */
-  readonly #known: ReadHeader[] = [];
-  /** Where it stands. */
+  /** The header that was last decoded at each index of a record's header list. */
+  readonly #cachedHeaders: CachedHeader[] = [];
+  /** The position of the next byte to read. */
   at: number;
 
   constructor(data: Buffer, at: number) {
@@ -36,10 +36,10 @@ export class RecordCursor {
     this.at += count;
   }
 
-  /** A number of any length; what is beyond 53 bits is not exact. */
+  /** Reads a signed, zigzag-encoded varint. Values beyond 53 bits lose precision. */
   varint(): number {
     const first = this.#data[this.at];
-    // Most numbers have one byte, and need no floating point.
+    // Most varints have a single byte, which needs no floating-point arithmetic.
     if (first !== undefined && first < 128) {
       this.at++;
       return (first >> 1) ^ -(first & 1);
@@ -55,7 +55,7 @@ export class RecordCursor {
     return value % 2 === 0 ? value / 2 : -(value + 1) / 2;
   }
 
-  /** Bytes behind their length; -1 is none at all. */
+  /** Reads a length-prefixed byte string, without copying it. A length of -1 means null. */
   bytes(): Buffer | null {
     const length = this.varint();
     if (length < 0) return null;
@@ -68,28 +68,31 @@ export class RecordCursor {
   headers(): RecordHeaders {
     const count = this.varint();
     const headers: RecordHeaders[number][] = [];
-    for (let index = 0; index < count; index++) headers.push(this.#header(index));
+    for (let index = 0; index < count; index++) headers.push(this.#readHeader(index));
     return headers;
   }
 
-  /** Most headers repeat those of the record before, and to compare bytes costs far less than a view of them. */
-  #header(index: number): RecordHeaders[number] {
-    const known = this.#known[index];
+  /**
+   * Reads one header. Most headers repeat those of the previous record, and comparing bytes is far
+   * cheaper than creating a `Buffer` view. So it reuses the previous header, or its name, if equal.
+   */
+  #readHeader(index: number): RecordHeaders[number] {
+    const cached = this.#cachedHeaders[index];
     const start = this.at;
-    const sameName = known !== undefined && this.#skipSame(known.start, known.valueStart);
-    if (sameName && this.#skipSame(known.valueStart, known.end)) return known.header;
-    const name = sameName ? known.header[0] : this.bytes()?.toString("utf8") ?? "";
+    const isSameName = cached !== undefined && this.#skipIfEqual(cached.start, cached.valueStart);
+    if (isSameName && this.#skipIfEqual(cached.valueStart, cached.end)) return cached.header;
+    const name = isSameName ? cached.header[0] : this.bytes()?.toString("utf8") ?? "";
     const valueStart = this.at;
     const header = [name, this.bytes()] as const;
-    this.#known[index] = { header, start, valueStart, end: this.at };
+    this.#cachedHeaders[index] = { header, start, valueStart, end: this.at };
     return header;
   }
 
-  /** Skips the next bytes if they equal those from `start` to `end`, and returns true then. */
-  #skipSame(start: number, end: number): boolean {
+  /** If the next bytes equal the bytes from `start` to `end`, skips them and returns true. */
+  #skipIfEqual(start: number, end: number): boolean {
     const data = this.#data;
     let { at } = this;
-    for (let from = start; from < end; from++) if (data[from] !== data[at++]) return false;
+    for (let i = start; i < end; i++) if (data[i] !== data[at++]) return false;
     this.at = at;
     return true;
   }

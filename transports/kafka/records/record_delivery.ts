@@ -1,5 +1,6 @@
 /**
- * A delivery that remembers its record, for the messages that continue it.
+ * A delivery that keeps its Kafka record. When a message is published as a copy of the delivery
+ * (`Outgoing.from`), the transport looks the record up, for example to reuse its key.
  *
  * @module
  */
@@ -8,13 +9,14 @@ import type { Counting, Delivery } from "@bq/core/transport";
 import type { IncomingRecord } from "../client.ts";
 import { deliveryOf } from "../message.ts";
 
-/** A private field holds the record, because a `WeakMap` of all deliveries slows the garbage collector down. */
+/** Holds the record in a private field, because a `WeakMap` of all deliveries slows down GC. */
 export class RecordDelivery implements Delivery {
   readonly queue: string;
   readonly body: Uint8Array;
   readonly headers: Readonly<Record<string, string>>;
   readonly key: Uint8Array | null;
   readonly counting: Counting;
+  // `declare` emits no field, so these properties are absent unless the constructor sets them.
   declare readonly schemaVersion?: unknown;
   declare readonly undecodable?: boolean;
   declare readonly orderingUnit?: string;
@@ -23,11 +25,9 @@ export class RecordDelivery implements Delivery {
   readonly #record: IncomingRecord;
 
   /**
-   * @param owner The transport that has received it.
-   * @param queue Name of the queue.
-   * @param record The record.
-   * @param orderingUnit Its ordering unit, where the worker keeps the order.
-   * @param crashes The number of workers that died while they had it.
+   * @param owner Identifies the transport that received the record.
+   * @param orderingUnit The key or partition within which the worker must keep the order, if any.
+   * @param crashes The record's crash count if it is suspected of crashing workers, or else 0.
    */
   constructor(
     owner: object,
@@ -50,7 +50,7 @@ export class RecordDelivery implements Delivery {
     if (crashes > 0) this.crashes = crashes;
   }
 
-  /** Returns the record of a delivery that this transport has received. */
+  /** Returns a delivery's record, or undefined if the transport `owner` did not receive it. */
   static recordOf(delivery: Delivery, owner: object): IncomingRecord | undefined {
     return #owner in delivery && delivery.#owner === owner ? delivery.#record : undefined;
   }

@@ -1,6 +1,9 @@
 /**
- * A Kafka tier is chosen here. A tier is a topic on which every record waits for the same delay. Its number
- * is its place in the list, so every program on the topics needs the same list.
+ * Chooses the _tier_ for a retry or a delayed message. Kafka cannot delay a record, so the record
+ * waits on a tier, a topic with one fixed delay, and then returns to its queue's _work topic_.
+ *
+ * Tiers are numbered by their position in the configured list of delays, so all programs that share
+ * the topics need the same list.
  *
  * @module
  */
@@ -18,31 +21,31 @@ export const DEFAULT_RETRY_TIERS_MS: readonly number[] = Object.freeze([
 
 /** A tier of a work topic. */
 export interface Tier {
-  /** Its number, from 1. */
+  /** The tier's number, starting at 1. */
   readonly number: number;
-  /** Delay of a record on it, in milliseconds. */
+  /** How long each record waits on the tier. */
   readonly delayMs: number;
 }
 
-/** Checks a list of tiers: whole milliseconds that rise. It is never sorted. Contract: K21. */
+/** Throws unless the tiers are ascending positive integers. It never sorts them. Contract: K21. */
 export function checkTiers(name: string, value: unknown): void {
-  const bound = "a list of positive whole milliseconds, each larger than the one before";
-  if (!Array.isArray(value)) return refuseOption(name, value, bound);
-  let before = 0;
+  const expected = "a list of positive whole milliseconds, each larger than the one before";
+  if (!Array.isArray(value)) return refuseOption(name, value, expected);
+  let previousMs = 0;
   for (const delayMs of value) {
-    if (!Number.isSafeInteger(delayMs) || delayMs <= before) {
-      // The list as it is: a bare "array" would not say which one is wrong.
-      refuseOption(name, `[${value.join(", ")}]`, bound);
+    if (!Number.isSafeInteger(delayMs) || delayMs <= previousMs) {
+      // Pass the list as text, because the error would otherwise say only "an array".
+      refuseOption(name, `[${value.join(", ")}]`, expected);
     }
-    before = delayMs;
+    previousMs = delayMs;
   }
 }
 
 /**
  * Returns the topic name of a retry tier.
  *
- * @param workTopic The work topic.
- * @param tier Number of the tier, from 1.
+ * @param workTopic The queue's own topic.
+ * @param tier The tier's number, starting at 1.
  */
 // Contract: K20.
 export function retryTopic(workTopic: string, tier: number): string {
@@ -50,10 +53,10 @@ export function retryTopic(workTopic: string, tier: number): string {
 }
 
 /**
- * Returns the work topic that a tier's topic belongs to.
+ * Returns the work topic that a retry tier belongs to.
  *
  * @param topic The tier's topic.
- * @returns The name without `.retry.<n>`; null if it does not have that suffix.
+ * @returns The name without `.retry.<n>`, or null if it does not have that suffix.
  */
 // Contract: K43.
 export function workTopicOf(topic: string): string | null {
@@ -61,59 +64,55 @@ export function workTopicOf(topic: string): string | null {
 }
 
 /**
- * Chooses the Kafka tier of a retry: the next tier is chosen with every attempt, then always the last one.
+ * Chooses the tier for a retry. Each attempt moves up one tier, and then stays on the last one.
  *
- * @param tiersMs The tiers.
- * @param attemptsBefore Earlier deliveries before the one that failed, from 0.
- * @throws {BabelQueueError} `unsupported` when there are no tiers.
+ * @param attemptsBefore The number of attempts before the one that failed.
+ * @throws {BabelQueueError} `unsupported` if there are no tiers.
  */
 // Contract: K22; K25.
 export function chooseRetryTier(tiersMs: readonly number[], attemptsBefore: number): Tier {
   const index = Math.min(Math.max(0, attemptsBefore), tiersMs.length - 1);
   const delayMs = tiersMs[index];
-  if (delayMs === undefined) throw noTiers("retry a record");
+  if (delayMs === undefined) throw noTiersError("retry a record");
   return { number: index + 1, delayMs };
 }
 
 /**
- * Chooses the Kafka tier of a delayed publish: the shortest sufficient tier is chosen.
+ * Chooses the tier for a delayed publish: the shortest one that is at least `delayMs`.
  *
- * @param tiersMs The tiers.
- * @param delayMs The delay that was asked for.
- * @param topic The work topic, for the message.
- * @throws {BabelQueueError} `unsupported` when no tier is long enough, or there is none.
+ * @param topic The work topic, used only in error messages.
+ * @throws {BabelQueueError} `unsupported` if no tier is long enough, or there are no tiers.
  */
 // Contract: K22.
 export function chooseDelayTier(tiersMs: readonly number[], delayMs: number, topic: string): Tier {
   const index = tiersMs.findIndex((tierMs) => tierMs >= delayMs);
   const tierMs = tiersMs[index];
   if (tierMs !== undefined) return { number: index + 1, delayMs: tierMs };
-  const largest = tiersMs.at(-1);
-  if (largest === undefined) throw noTiers(`delay a message to '${topic}' by ${delayMs} ms`);
+  const largestMs = tiersMs.at(-1);
+  if (largestMs === undefined) throw noTiersError(`delay a message to '${topic}' by ${delayMs} ms`);
   throw new BabelQueueError(
     "unsupported",
-    `Cannot publish to '${topic}': delay ${delayMs} ms exceeds the largest retry tier of ${largest} ms`,
+    `Cannot publish to '${topic}': delay ${delayMs} ms exceeds the largest retry tier of ${largestMs} ms`,
   );
 }
 
-function noTiers(verb: string): BabelQueueError {
+function noTiersError(action: string): BabelQueueError {
   return new BabelQueueError(
     "unsupported",
-    `Cannot ${verb}: Kafka has no delays of its own, and no retry tiers are set`,
+    `Cannot ${action}: Kafka has no delays of its own, and no retry tiers are set`,
   );
 }
 
 /**
- * When a record's wait is over: its own time plus the tier's, but never longer from now than the tier
- * and never before now. A record without a time that could be used waits for the whole tier.
- * Contract: K40, K41.
+ * Returns when a record on a tier is due: its timestamp plus the tier's delay, but no earlier than
+ * now and no later than one delay from now. A record without a usable timestamp waits the full
+ * delay. Contract: K40, K41.
  *
- * @param timestampMs The record's time.
- * @param tierMs The tier's delay, from the configuration.
- * @param nowMs When it was received.
+ * @param tierMs The tier's delay from the configuration, not from the record's headers.
+ * @param nowMs When the record was received.
  */
 export function dueMs(timestampMs: number, tierMs: number, nowMs: number): number {
-  const usable = Number.isFinite(timestampMs) && timestampMs >= 0;
-  if (!usable) return nowMs + tierMs;
+  const isUsable = Number.isFinite(timestampMs) && timestampMs >= 0;
+  if (!isUsable) return nowMs + tierMs;
   return Math.min(Math.max(timestampMs + tierMs, nowMs), nowMs + tierMs);
 }

@@ -1,6 +1,7 @@
 /**
- * Keeps a retry within its group. A retry copy returns to the work topic, where every group reads it, so it
- * names the group that it is for. Contract: K23a.
+ * Keeps a retry within the consumer group that failed. A retry is a copy of the record that returns
+ * to the queue's topic, where every group reads it. So the copy's `bq-copy-for` header names the
+ * group that it is for, and the other groups skip it. Contract: K23a.
  *
  * @module
  */
@@ -8,28 +9,28 @@
 import type { IncomingRecord, OutgoingRecord } from "../client.ts";
 import { firstHeader, HEADER, without } from "../message.ts";
 
-/** A group on a topic. */
+/** The consumer group that a copy is for, and the topic on which that applies. */
 export interface Addressee {
   readonly topic: string;
   readonly groupId: string;
 }
 
-/** Returns the value of the header that names a group. */
+/** Returns the value of the `bq-copy-for` header. */
 export function copyForHeaderOf({ topic, groupId }: Addressee): string {
   return `${topic}/${groupId}`;
 }
 
-/** Marks a retry copy. */
-export function addressed(copy: OutgoingRecord, to: Addressee): OutgoingRecord {
-  const mark = [HEADER.copyFor, copyForHeaderOf(to)] as const;
-  return { ...copy, headers: [...without(copy.headers, HEADER.copyFor), mark] };
+/** Returns the copy with a `bq-copy-for` header for `addressee`, replacing any earlier one. */
+export function addressed(copy: OutgoingRecord, addressee: Addressee): OutgoingRecord {
+  const header = [HEADER.copyFor, copyForHeaderOf(addressee)] as const;
+  return { ...copy, headers: [...without(copy.headers, HEADER.copyFor), header] };
 }
 
 /**
- * Returns true for a copy that another group on this topic has made. A mark of another topic means nothing:
- * the record was moved here, for instance by a worker on its dead-letter topic.
+ * Returns true if the record is a copy for another group on this topic. A header that names another
+ * topic is ignored, because that record was moved here, for example by a dead-letter worker.
  */
 export function isForAnother({ headers }: IncomingRecord, { topic, groupId }: Addressee): boolean {
-  const mark = firstHeader(headers, HEADER.copyFor);
-  return mark != null && mark.startsWith(`${topic}/`) && mark !== `${topic}/${groupId}`;
+  const copyFor = firstHeader(headers, HEADER.copyFor);
+  return copyFor != null && copyFor.startsWith(`${topic}/`) && copyFor !== `${topic}/${groupId}`;
 }

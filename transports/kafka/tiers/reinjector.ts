@@ -1,6 +1,11 @@
 /**
- * The re-injector returns records from the retry tiers to their work topic. It runs as a program of its own,
- * or beside the subscriptions of a worker.
+ * Kafka cannot delay a record. So retries and delayed messages wait on _tiers_, which are topics
+ * with one fixed delay each. The _re-injector_ consumes the tiers, waits until each record is due,
+ * writes it back to its queue's _work topic_, and then commits it.
+ *
+ * - `Reinjection` does this work, as one member of the re-injectors' consumer group.
+ * - `RetryReinjector` is the public class that runs a `Reinjection` on a connection of its own.
+ * - `Reinjections` runs one inside a worker's transport for each queue that it subscribes to.
  *
  * @module
  */
@@ -47,10 +52,10 @@ import { dueMs, retryTopic } from "./choose_tier.ts";
  * the re-injector's group is `reinjectGroupId`.
  */
 export interface ReinjectorOptions extends KafkaOptions {
-  /** Names of the queues whose tiers are served. */
+  /** The names of the queues whose tiers the re-injector serves. */
   readonly queues: readonly string[];
   /**
-   * Receives the events of the connection, and of every record that cannot be forwarded.
+   * Receives connection events, and a warning for every record that cannot be forwarded.
    *
    * @default {undefined}
    */
@@ -67,7 +72,7 @@ const REINJECTOR_CHECKS: Record<Exclude<keyof ReinjectorOptions, "connection">, 
   ...CHECKS,
   queues(name, value) {
     const names = Array.isArray(value) ? value : [];
-    if (names.length === 0 || names.some((one) => typeof one !== "string" || one === "")) {
+    if (names.length === 0 || names.some((queue) => typeof queue !== "string" || queue === "")) {
       refuseOption(name, value, "a list of names of queues, not empty");
     }
   },
@@ -82,7 +87,7 @@ const REINJECTOR_CHECKS: Record<Exclude<keyof ReinjectorOptions, "connection">, 
  * when their delay has passed. If no re-injector runs, retried and delayed records wait forever.
  * Re-injectors in the same group share the work, including those of the other SDKs.
  *
- * @example A process of its own
+ * @example Run the re-injector in its own process
  * ```ts ignore
  * const reinjector = new RetryReinjector({
  *   url: "kafka://localhost:9092",
@@ -97,19 +102,21 @@ const REINJECTOR_CHECKS: Record<Exclude<keyof ReinjectorOptions, "connection">, 
 export class RetryReinjector {
   readonly #options: ReinjectorOptions;
   readonly #broker: ResolvedBroker;
-  #running = false;
+  #isRunning = false;
 
   /**
-   * Checks the options. It does not connect yet.
+   * Validates the options. It does not connect yet.
    *
-   * @param options Brokers, tiers and queues.
+   * @param options The brokers, the tiers and the queues.
    * @throws {BabelQueueError} `invalid_option` for an invalid option.
    */
   constructor(options: ReinjectorOptions) {
     this.#options = checkOptions(currentOptions(options), REINJECTOR_CHECKS);
+    // `queues` is required, so check it even if it was omitted.
     REINJECTOR_CHECKS.queues("queues", this.#options.queues);
     this.#broker = resolveBroker(this.#options);
     const { client, prefix, tiersMs } = this.#broker;
+    // These calls only validate: the client, and the longest tier topic name of each queue.
     if (client !== undefined) adapted(client);
     for (const queue of this.#options.queues) {
       relatedTopic(queue, retryTopic(topicOf(prefix, queue), tiersMs.length));
@@ -124,31 +131,31 @@ export class RetryReinjector {
    * reconnects.
    *
    * @param options `signal` stops the re-injector.
-   * @throws {ConnectionError} with `fatal: true` when trying again cannot help.
+   * @throws {ConnectionError} with `fatal: true` if retrying cannot help.
    */
   async run(options: { readonly signal: AbortSignal }): Promise<void> {
-    if (this.#running) {
+    if (this.#isRunning) {
       throw new BabelQueueError(
         "invalid_option",
         "Cannot run the re-injector: it is already running",
       );
     }
-    this.#running = true;
+    this.#isRunning = true;
     try {
-      await this.#run(options.signal);
+      await this.#connectAndRun(options.signal);
     } finally {
-      this.#running = false;
+      this.#isRunning = false;
     }
   }
 
-  async #run(signal: AbortSignal): Promise<void> {
+  async #connectAndRun(signal: AbortSignal): Promise<void> {
     const broker = this.#broker;
     const { queues, clock = systemClock, onEvent } = this.#options;
     const emit = (event: TransportEvent): void => {
       try {
         onEvent?.(event);
       } catch {
-        // A listener that throws must not end the work.
+        // A listener that throws must not stop the re-injector.
       }
     };
     await withConnection(broker, async (connection, context) => {
@@ -162,125 +169,121 @@ export class RetryReinjector {
   }
 }
 
-interface Running {
+interface QueueTask {
+  /** The number of subscriptions to the queue. */
   users: number;
   readonly stopping: AbortController;
   readonly ended: Promise<void>;
 }
 
-/** Runs a re-injector for each queue that a transport works on, or checks that one runs elsewhere. */
+/** Runs a re-injector for each subscribed queue, or checks that one runs elsewhere. */
 export class Reinjections {
   readonly #setup: Omit<ReinjectionSetup, "queues">;
   readonly #runsHere: boolean;
-  readonly #running: Map<string, Running> = new Map();
+  readonly #tasksByQueue: Map<string, QueueTask> = new Map();
 
-  /**
-   * @param setup Options, connection and publisher.
-   * @param runsHere The option `reinject`.
-   */
+  /** @param runsHere The `reinject` option. If false, it only warns of missing re-injectors. */
   constructor(setup: Omit<ReinjectionSetup, "queues">, runsHere: boolean) {
     this.#setup = setup;
     this.#runsHere = runsHere;
   }
 
-  /** A queue is worked on. */
+  /** Registers a subscription. A queue's first subscription starts its re-injector or the check. */
   acquire(queue: string): void {
-    const running = this.#running.get(queue);
-    if (running !== undefined) return void running.users++;
+    const task = this.#tasksByQueue.get(queue);
+    if (task !== undefined) return void task.users++;
     const stopping = new AbortController();
     const work = this.#runsHere
       ? new Reinjection({ ...this.#setup, queues: [queue] }).run(stopping.signal, "restart")
-      : this.#check(queue, stopping.signal);
+      : this.#watchForReinjector(queue, stopping.signal);
     const ended = work.catch((error) =>
       this.#setup.context.emit({ type: "warning", code: "reinject", message: messageOf(error) })
     );
-    this.#running.set(queue, { users: 1, stopping, ended });
+    this.#tasksByQueue.set(queue, { users: 1, stopping, ended });
   }
 
-  /** Warns once each time that the re-injector of a queue is missing. */
-  async #check(queue: string, signal: AbortSignal): Promise<void> {
+  /** Polls the re-injectors' group, and warns once each time that the queue becomes unserved. */
+  async #watchForReinjector(queue: string, signal: AbortSignal): Promise<void> {
     const { broker, context } = this.#setup;
     const message = `no re-injector is seen on the retry tiers of '${queue}' in the group ` +
       `'${broker.reinjectGroupId}': retried and delayed messages wait until one runs; ` +
       "start a RetryReinjector, or leave out 'reinject: false'";
     for (let wasServed = true;;) {
-      // The first wait gives a re-injector that starts with the worker time to join.
+      // The first wait gives a re-injector that starts together with the worker time to join.
       await context.clock.sleep(broker.sessionTimeoutMs, signal);
       if (signal.aborted) return;
-      const served = await firstOf(this.#isServed(queue), signal, () => undefined);
-      if (wasServed && served === false) {
+      const isServed = await firstOf(this.#isServed(queue), signal, () => undefined);
+      if (wasServed && isServed === false) {
         context.emit({ type: "warning", code: "noReinjector", message });
       }
-      wasServed = served ?? wasServed;
+      wasServed = isServed ?? wasServed;
     }
   }
 
-  /** Returns true when each tier has a member; undefined during a rebalance or an outage. */
+  /** Returns whether every tier has a subscriber, or undefined during a rebalance or an outage. */
   async #isServed(queue: string): Promise<boolean | undefined> {
     const { broker: { prefix, reinjectGroupId, tiersMs }, connection: { client } } = this.#setup;
     try {
       const members = await client.members?.(reinjectGroupId) ?? [];
       if (members.some((topics) => topics.length === 0)) return undefined;
-      const served = new Set(members.flat());
-      return tiersMs.every((_, index) => served.has(retryTopic(prefix + queue, index + 1)));
+      const subscribed = new Set(members.flat());
+      return tiersMs.every((_, index) => subscribed.has(retryTopic(prefix + queue, index + 1)));
     } catch (error) {
-      // A worker that may not describe the group never sees a re-injector.
+      // A worker without permission to describe the group can never see a re-injector.
       return connectionError("describe a group", error).fatal ? false : undefined;
     }
   }
 
-  /** A subscription of the queue has ended; resolves when its re-injector, if it was the last, has too. */
+  /** Unregisters a subscription. The queue's last one stops the re-injector and waits for that. */
   async release(queue: string): Promise<void> {
-    const running = this.#running.get(queue);
-    if (running === undefined || --running.users > 0) return;
-    this.#running.delete(queue);
-    running.stopping.abort();
-    await running.ended;
+    const task = this.#tasksByQueue.get(queue);
+    if (task === undefined || --task.users > 0) return;
+    this.#tasksByQueue.delete(queue);
+    task.stopping.abort();
+    await task.ended;
   }
 }
 
-/** Most records of a partition that are forwarded in one go. */
-const MAX_RUN = 200;
-/** Wait before a record that could not be written is tried again, in milliseconds. Contract: K14. */
+/** Maximum number of records from one partition that are forwarded in a single write. */
+const MAX_RECORDS_PER_WRITE = 200;
+/** The pause before a failed write or commit is retried. Contract: K14. */
 const RETRY_INTERVAL_MS = 1_000;
-/** Longest time for the end of what is under way, in milliseconds. */
+/** How long a shutdown waits for the pending writes to finish and the member to leave. */
 const DRAIN_TIMEOUT_MS = 10_000;
 
-/** The parts of a re-injection. */
+/** The dependencies of a {@linkcode Reinjection}. */
 export interface ReinjectionSetup {
-  /** The tiers, the group, how a member works. */
+  /** The resolved options, including the tiers, the group and the consumer's settings. */
   readonly broker: ResolvedBroker;
-  /** The queues. */
   readonly queues: readonly string[];
-  /** The connection. */
   readonly connection: Pick<
     BrokerConnection,
     "client" | "open" | "lost" | "probeOnFailure" | "backOff"
   >;
-  /** The writer. */
   readonly publisher: Publisher;
-  /** Clock, jitter and events. */
   readonly context: ConnectionContext;
 }
 
-/** Serves the tiers of some queues. */
+/** Forwards the due records on the tiers of the given queues. Each instance runs only once. */
 export class Reinjection {
   readonly #setup: ReinjectionSetup;
-  readonly #tiers: ReadonlyMap<string, number>;
+  readonly #delayMsByTopic: ReadonlyMap<string, number>;
   readonly #membership: Membership;
-  readonly #working: Set<Promise<void>> = new Set();
-  readonly #due: WeakMap<IncomingRecord, number> = new WeakMap();
+  /** The pending `#forward` calls, each of which handles one batch of a partition. */
+  readonly #forwarding: Set<Promise<void>> = new Set();
+  readonly #dueAtMs: WeakMap<IncomingRecord, number> = new WeakMap();
+  /** Aborts after the shutdown has drained or timed out, to abandon the remaining commits. */
   readonly #ended: AbortController = new AbortController();
-  #signal: AbortSignal = new AbortController().signal;
-  #wake: () => void = () => {};
-  /** The run of `#watchAssignment`, which starts after the first join. */
+  /** The signal that was passed to `run`. */
+  #stopSignal: AbortSignal = new AbortController().signal;
+  #onConsumerFailed: () => void = () => {};
+  /** The pending `#watchAssignment` call, which starts after the first join. */
   #assignmentWatch: Promise<void> | undefined;
 
-  /** @param setup Its options and collaborators. */
   constructor(setup: ReinjectionSetup) {
     this.#setup = setup;
     const { broker, queues, connection, context } = setup;
-    this.#tiers = new Map(
+    this.#delayMsByTopic = new Map(
       queues.flatMap((queue) =>
         broker.tiersMs.map((tierMs, index) =>
           [retryTopic(broker.prefix + queue, index + 1), tierMs] as const
@@ -289,7 +292,7 @@ export class Reinjection {
     );
     this.#membership = new Membership({
       doing: `serve the retry tiers of '${queues.join("', '")}'`,
-      // Its partitions are paused while a record waits.
+      // Pause a partition's fetches while its first record waits to become due.
       ahead: false,
       context,
       ended: this.#ended.signal,
@@ -297,31 +300,32 @@ export class Reinjection {
         connection.client.consumer({
           ...broker,
           groupId: broker.reinjectGroupId,
-          topics: [...this.#tiers.keys()],
+          topics: [...this.#delayMsByTopic.keys()],
           clock: context.clock,
           events,
         }),
-      received: (records) => this.#received(records),
-      available: () => this.#start(),
+      received: (records) => this.#recordDueTimes(records),
+      available: () => this.#forwardAvailable(),
+      // `#forward` checks the `lost` flag of its batch instead.
       lost: () => {},
       warnOfTopicChange: (message) => this.#warn(message),
       failed: (error) => {
-        // A broker that refuses has answered.
+        // A fatal error is a refusal by the broker, so the connection itself is not lost.
         if (!connectionError("serve the retry tiers", error).fatal) connection.lost(error);
-        this.#wake();
+        this.#onConsumerFailed();
       },
     });
   }
 
   /**
-   * Works until stopped; joins again as often as it has to.
+   * Forwards records until `signal` aborts, and rejoins the group after each failure.
    *
-   * @param signal Ends it.
-   * @param onFatal A worker restarts: its retries need the re-injector, and an operator may remove the cause.
-   * @throws {BabelQueueError} `invalid_option`, or a `ConnectionError` with `fatal: true`, unless it restarts.
+   * @param onFatal What to do after a fatal error. A worker passes `"restart"`, because its retries
+   *   depend on the re-injector, and an operator may remove the cause.
+   * @throws {BabelQueueError} `invalid_option` or a fatal `ConnectionError`, only with `"throw"`.
    */
   async run(signal: AbortSignal, onFatal: "throw" | "restart" = "throw"): Promise<void> {
-    this.#signal = signal;
+    this.#stopSignal = signal;
     const { connection, context } = this.#setup;
     try {
       for (let failures = 0, refusals = 0; !signal.aborted;) {
@@ -330,7 +334,7 @@ export class Reinjection {
           await connection.probeOnFailure(this.#membership.join(signal));
           failures = 0;
           this.#assignmentWatch ??= this.#watchAssignment();
-          await this.#untilWoken();
+          await this.#waitForFailureOrStop();
           if (!signal.aborted) {
             throw this.#membership.failure ?? new Error("the consumer has ended");
           }
@@ -340,36 +344,40 @@ export class Reinjection {
           const cause = connectionError("serve the retry tiers", error);
           if (cause.fatal && onFatal === "throw") throw cause;
           this.#warn(`${cause.message}; retried and delayed messages wait meanwhile`);
-          // A refusal can follow each successful join, so a join does not reset its backoff.
+          // Fatal errors have their own count, which a join does not reset. One can follow every
+          // successful join, and the backoff would then never grow.
           const count = cause.fatal ? ++refusals : ++failures;
           await connection.backOff(backOffMs(count, context.random()), signal);
         }
       }
     } finally {
-      await this.#end();
+      await this.#shutDown();
     }
   }
 
   /** Drains the pending writes and leaves the group, within a timeout. */
-  async #end(): Promise<void> {
-    const end = async (): Promise<void> => {
-      await Promise.all([...this.#working]);
+  async #shutDown(): Promise<void> {
+    const drainAndLeave = async (): Promise<void> => {
+      await Promise.all([...this.#forwarding]);
       await this.#membership.leave();
     };
     this.#membership.buffer.stopDelivering();
-    await sleep(this.#setup.context.clock, DRAIN_TIMEOUT_MS, end());
+    await sleep(this.#setup.context.clock, DRAIN_TIMEOUT_MS, drainAndLeave());
     this.#ended.abort();
   }
 
-  /** Warns each time that the group's leader begins to leave these tiers unassigned. Never rejects. */
+  /**
+   * Warns each time that the group's leader starts leaving these tiers assigned to no member. It
+   * checks after every join, and sooner if a check was inconclusive. Never rejects.
+   */
   async #watchAssignment(): Promise<void> {
     const { broker: { reinjectGroupId: groupId }, connection: { client }, context: { clock } } =
       this.#setup;
     const membership = this.#membership;
-    const topics = [...this.#tiers.keys()];
+    const topics = [...this.#delayMsByTopic.keys()];
     const check = new AssignmentCheck({ client, membership, groupId, topics, clock });
     let hasWarned = false;
-    while (!this.#signal.aborted && !membership.ended.aborted) {
+    while (!this.#stopSignal.aborted && !membership.ended.aborted) {
       const nextJoin = membership.buffer.joined;
       const unassigned = await check.unassignedTopics().catch(() => undefined);
       if (unassigned?.length && !hasWarned) {
@@ -384,40 +392,41 @@ export class Reinjection {
         waitMs,
         clock,
         membership.ended,
-        (over) => firstOf(nextJoin, over, () => {}),
+        (timeout) => firstOf(nextJoin, timeout, () => {}),
       );
     }
   }
 
-  async #untilWoken(): Promise<void> {
+  async #waitForFailureOrStop(): Promise<void> {
     if (!this.#membership.joined) return;
-    const failed = new Promise<void>((resolve) => this.#wake = resolve);
-    await firstOf(failed, this.#signal, () => {});
+    const failed = new Promise<void>((resolve) => this.#onConsumerFailed = resolve);
+    await firstOf(failed, this.#stopSignal, () => {});
   }
 
-  #start(): void {
+  #forwardAvailable(): void {
     for (const received of this.#membership.buffer.take(Infinity)) {
-      const work = this.#forward(received).finally(() => this.#working.delete(work));
-      this.#working.add(work);
+      const work = this.#forward(received).finally(() => this.#forwarding.delete(work));
+      this.#forwarding.add(work);
     }
   }
 
   /**
-   * Waits, writes, commits. A write that failed is tried again from its record on, one record at a
-   * time, so that nothing overtakes and nothing is written again. Contract: K44.
+   * Waits until the batch's first record is due, adds the records that can go with it, writes them
+   * and commits. After a failed write it continues from the first unwritten record, one at a time,
+   * so that no record overtakes another and no confirmed write is repeated. Contract: K44.
    */
   async #forward(received: ReceivedBatch): Promise<void> {
     const { clock } = this.#setup.context;
     const first = received.records[0]!;
-    await clock.sleep((this.#due.get(first) ?? 0) - clock.now(), this.#signal);
-    this.#extend(received);
+    await clock.sleep((this.#dueAtMs.get(first) ?? 0) - clock.now(), this.#stopSignal);
+    this.#addDueRecords(received);
     let written = 0;
     let committed = 0;
-    let together = true;
-    while (!this.#signal.aborted && !received.lost) {
+    let writesWholeBatch = true;
+    while (!this.#stopSignal.aborted && !received.lost) {
       try {
         if (written === committed) {
-          const end = together ? received.records.length : written + 1;
+          const end = writesWholeBatch ? received.records.length : written + 1;
           await this.#write(received.records.slice(written, end));
           written = end;
         }
@@ -425,25 +434,27 @@ export class Reinjection {
         committed = written;
         if (committed === received.records.length) return this.#membership.buffer.done(received);
       } catch (error) {
-        // What was written and not committed is committed, and not written again.
-        if (written === committed) together = false;
+        // Equal counts mean that the write failed. Otherwise only the commit failed, and the next
+        // pass retries it without writing again.
+        if (written === committed) writesWholeBatch = false;
         const { topic, partition, offset } = received.records[committed]!;
-        const place = `offset ${offset} of partition ${partition} of '${topic}'`;
-        this.#warn(`${place} stays and is tried again: ${textOf(error)}`);
-        await clock.sleep(RETRY_INTERVAL_MS, this.#signal);
+        const location = `offset ${offset} of partition ${partition} of '${topic}'`;
+        this.#warn(`${location} stays and is tried again: ${textOf(error)}`);
+        await clock.sleep(RETRY_INTERVAL_MS, this.#stopSignal);
       }
     }
   }
 
-  /** Adds what is due and goes to the same topic, as much as one request carries. */
-  #extend(received: ReceivedBatch): void {
+  /** Adds the next records while they are due, go to the same topic, and fit in one request. */
+  #addDueRecords(received: ReceivedBatch): void {
     const { clock } = this.#setup.context;
     const [first] = received.records;
-    const target = forwardRecord(first!, 0).topic;
+    // Only the topic is needed here, so the timestamp of 0 is a placeholder.
+    const workTopic = forwardRecord(first!, 0).topic;
     let bytes = sizeOf(first!);
-    this.#membership.buffer.extend(received, MAX_RUN, (record) => {
-      const due = this.#due.get(record) ?? 0;
-      if (due > clock.now() || forwardRecord(record, 0).topic !== target) return false;
+    this.#membership.buffer.extend(received, MAX_RECORDS_PER_WRITE, (record) => {
+      const dueAtMs = this.#dueAtMs.get(record) ?? 0;
+      if (dueAtMs > clock.now() || forwardRecord(record, 0).topic !== workTopic) return false;
       bytes += sizeOf(record);
       return bytes <= MAX_BATCH_BYTES;
     });
@@ -459,11 +470,11 @@ export class Reinjection {
     this.#setup.context.emit({ type: "warning", code: "reinject", message });
   }
 
-  #received(records: readonly IncomingRecord[]): void {
+  #recordDueTimes(records: readonly IncomingRecord[]): void {
     const nowMs = this.#setup.context.clock.now();
     for (const record of records) {
-      const tierMs = this.#tiers.get(record.topic) ?? 0;
-      this.#due.set(record, dueMs(record.timestampMs, tierMs, nowMs));
+      const tierMs = this.#delayMsByTopic.get(record.topic) ?? 0;
+      this.#dueAtMs.set(record, dueMs(record.timestampMs, tierMs, nowMs));
     }
   }
 }

@@ -70,7 +70,10 @@ export class AssignmentCheck {
     return findings === this.#currentFindings() ? findings.unassigned : undefined;
   }
 
-  /** Updates {@linkcode hasStrandedRecords}, at most once per {@linkcode RECHECK_INTERVAL_MS}. */
+  /**
+   * Updates {@linkcode hasStrandedRecords}. Between two joins, the check runs at most once
+   * per {@linkcode RECHECK_INTERVAL_MS}.
+   */
   async checkRecords(): Promise<void> {
     const { client, groupId, clock } = this.#setup;
     const findings = this.#currentFindings();
@@ -92,7 +95,7 @@ export class AssignmentCheck {
   }
 }
 
-/** Returns the explanation and remedy for unassigned topics. `option` sets the group's id. */
+/** Explains unassigned topics and the remedy. `option` names the option that sets the group id. */
 export function unassignedText(
   topics: readonly string[],
   groupId: string,

@@ -24,7 +24,10 @@ const VERSION = "bq1";
  */
 const DIGITS = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
 const NOTE_PATTERN = /^bq1\.(\d+)\.(\w*)\.([\w-]*)\.([\w-]*)\.([\w-]*)$/;
-/** A crash is remembered for this many offsets: the worker may have been that far past its note. */
+/**
+ * A note remembers a crash for this many offsets past `crashedUntil`, because the dead worker may
+ * have been that far ahead of its last note.
+ */
 const CRASH_SPAN = 1_000n;
 
 /** A range of offsets that includes `from` and excludes `until`. */

@@ -27,7 +27,10 @@ export class Committer {
   readonly #topic: string;
   readonly #context: TransportContext;
   readonly #notes: NoteKeeper | undefined;
-  /** Set while a `flush` is waiting. Resolves when the next commit succeeds or is abandoned. */
+  /**
+   * Resolves when the next commit succeeds or is abandoned. `flush` creates it, and the commit loop
+   * takes it when an attempt starts, so that a later `flush` waits for a later attempt.
+   */
   #nextCommit: PromiseWithResolvers<void> | undefined;
   /** When the current commit was first attempted, by `Clock.elapsed`. Retries do not reset it. */
   #tryingSinceMs: number | undefined;
@@ -107,6 +110,7 @@ export class Committer {
         // If the broker refused the note as too long, `shortens` lowers the limit for later notes
         // and returns true. That does not count as a failure.
         if (!this.#notes?.shortens(error, offsets)) this.#recordFailure(error);
+        // `advances` is true if the commit covers newly settled records.
         if (this.#consecutiveFailures < MAX_NOTE_TRIES || due.some(({ advances }) => advances)) {
           // The `flush` calls that were waiting for this attempt now wait for the retry.
           flushed?.resolve((this.#nextCommit ??= Promise.withResolvers()).promise);

@@ -102,8 +102,8 @@ export function platformaticClient(options: PlatformaticOptions): KafkaClient {
 }
 
 /**
- * Creates its producer and admin client on first use. A producer whose write fails or times out is
- * _retired_: it is closed, and the next write creates a new producer.
+ * Creates its producer and admin client on first use. If a call to the producer fails or a write
+ * times out, the producer is _retired_: it is closed, and the next write creates a new producer.
  */
 class Platformatic implements KafkaClient {
   readonly #options: PlatformaticOptions;
@@ -159,10 +159,12 @@ class Platformatic implements KafkaClient {
       for (const [record, error] of batch.left) failed.set(record, error);
       const codecOption = compression === undefined ? {} : { compression };
       if (batch.messages.length > 0) {
+        // `acks: -1` waits for all in-sync replicas.
         await producer.send({ messages: batch.messages, acks: -1, ...codecOption } as never).catch(
           (error) => {
-            // The error may say that the broker refused the write, although an earlier attempt or
-            // another partition may have been stored. Such records get an `InDoubtError`.
+            // Even if the error reports a refusal, a record may have been stored: an earlier
+            // attempt may have succeeded, or the refusal may concern another partition. Such
+            // records get an `InDoubtError`.
             const written = writtenPartitions(error);
             const doubtError = inDoubt.size > 0 && provesNothingWritten(error)
               ? new InDoubtError(error)

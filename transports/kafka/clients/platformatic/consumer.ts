@@ -43,7 +43,7 @@ const PAUSED_WAIT_MS = 50;
 const LEAVE_TIMEOUT_MS = 10_000;
 /** The member gives up when more fetch rounds or joins than this fail in a row. */
 const MAX_FAILURES = 20;
-/** The library times out a request before this. */
+/** Maximum time that a round waits for a fetch. The library's request timeout expires sooner. */
 const MAX_FETCH_MS = 60_000;
 /** A call to the library that has not finished after this long never will. */
 const HUNG_CALL_MS = 2 * MAX_FETCH_MS;
@@ -286,10 +286,12 @@ export class PlatformaticMember implements KafkaConsumer {
     for (const topic of topics) {
       const { id = "", partitions = [] } = metadata.topics.get(topic) ?? {};
       const leaderless = [...partitions.keys()].filter((n) => partitions[n]?.leader === LEADERLESS);
+      // `looked` reports which of the topic's partitions have no leader.
       events.looked?.(topic, leaderless);
       if (partitions.length === 0) continue;
       // `identified` returns true if the id shows that the topic was deleted and recreated.
       if (events.identified?.(topic, id)) this.#restartTopic(topic);
+      // `Infinity` prevents a rejoin when there is no earlier count to compare with.
       if (partitions.length > (this.#partitionCounts.get(topic) ?? Infinity)) {
         void this.#rejoinForNewPartitions();
       }
@@ -316,7 +318,8 @@ export class PlatformaticMember implements KafkaConsumer {
 
   /**
    * Starts each newly assigned partition at the group's committed offset, or at its first record if
-   * there is no commit. For an offset outside the log, `events.outside` decides where to resume.
+   * there is no commit. After an out-of-range fetch, also rechecks the partitions that already have
+   * an offset. For an offset outside the log, `events.outside` decides where to resume.
    */
   async #locate(metadata: Metadata): Promise<void> {
     const toLocate = [...this.#cursors.values()].filter((cursor) =>
@@ -356,7 +359,10 @@ export class PlatformaticMember implements KafkaConsumer {
     this.#mustCheckOffsets = false;
   }
 
-  /** Fetches from each idle leader. Waits only for the first, so a silent node blocks no other. */
+  /**
+   * Sends a fetch to each leader that has none in flight. Waits only for the first response, so
+   * that a silent node does not block the others.
+   */
   async #fetchOnce(metadata: Metadata): Promise<void> {
     const { clock, maxWaitMs } = this.#setup;
     const byNode = new Map<number, Cursor[]>();

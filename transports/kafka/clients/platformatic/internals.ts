@@ -4,7 +4,8 @@
  * a leaderless partition, keeps writing to a former leader, and keeps sockets to a silent broker.
  *
  * A library client looks up each protocol request by name, through its `kGetApi` method. Most
- * patches here use `wrapRequest` to intercept that lookup on one client.
+ * patches here use `wrapRequest` to intercept that lookup on one client. The patch for the choice
+ * of host is in `host_order.ts`, and `Clients` applies it.
  *
  * @module
  */
@@ -103,7 +104,7 @@ interface FetchResponse {
   }[];
 }
 
-/** Makes a consumer's fetches skip decoding: each partition's `records` is one `RawRecords`. */
+/** Makes a consumer's fetches skip decoding: each `records` array holds one `RawRecords`. */
 export function enableRawFetches(consumer: Consumer, module: PlatformaticModule): void {
   wrapRequest(module, consumer, "Fetch", (api) => (connection, ...args) => {
     const send: Connection["send"] = (apiKey, apiVersion, create, parse, ...rest) =>
@@ -147,6 +148,7 @@ export async function newProtocolMembers(
   const { consumerGroupDescribeV0: { api }, kGetConnection } = await load();
   const apis = await admin.listApis();
   if (!apis.some(({ apiKey }) => apiKey === api.key)) return [];
+  // Key type 0 means that the key is a group id.
   const [coordinator] = await admin.findCoordinator({ keyType: 0, keys: [groupId] });
   type LibraryConnection = Parameters<typeof api.async>[0];
   const connection = await new Promise<LibraryConnection>((resolve, reject) => {
@@ -328,8 +330,8 @@ const OFFSET_COMMIT = 8;
 /**
  * Gives the commits of a consumer a retention time, if the broker supports a version of the request
  * that has the field. The library picks the newest version, and omits retention even in older ones.
- * Call this before {@linkcode createCommitWithMetadata}, because it replaces the request and so
- * would bypass an earlier wrapper.
+ * Call this before {@linkcode createCommitWithMetadata}: this patch replaces the request, so it
+ * would bypass a wrapper that was added earlier.
  */
 export function addCommitRetention(
   module: PlatformaticModule,
@@ -487,6 +489,7 @@ export function followLeaders(module: PlatformaticModule, producer: Producer): v
         const hasMoved = unstored.length > 0 &&
           unstored.every((message) => errorCodeOf(error, message) === NOT_LEADER);
         // The library clears its cached leaders only once per write, and may reload stale ones.
+        // So clear them after every attempt that failed only because leaders have moved.
         if (hasMoved) producer.clearMetadata();
         if (!hasMoved || unstored.length === messages.length) return callback(error, answer);
         // On success, pass on the first response, because `writtenPartitions` needs all partitions.
@@ -513,7 +516,7 @@ async function connectToLeader(
   return await producer.connections.get(leader);
 }
 
-/** Returns the `keyOf` each partition that a partly failed write did store. */
+/** Returns the partitions that a partly failed write did store, as `keyOf` keys. */
 export function writtenPartitions(error: unknown): ReadonlySet<string> {
   const { produced } = error as ProduceError;
   return new Set((produced?.offsets ?? []).map(keyOf));

@@ -1,6 +1,7 @@
 /**
- * Stops kafkajs from retrying, connecting and fetching after a close. `../session.ts` applies these
- * patches to each `Cluster`, the object that holds a producer's, consumer's or admin's connections.
+ * Stops kafkajs from retrying, connecting and fetching after a close. The patches apply to a
+ * `Cluster`, the object that holds a producer's, consumer's or admin's connections.
+ * `../consumer.ts` calls `fetchUntil`, and `../session.ts` calls the other functions.
  *
  * @module
  */

@@ -16,7 +16,10 @@ import { isUnknownTopic, textOf } from "../../../errors.ts";
 import type { KafkajsCluster } from "../cluster.ts";
 
 const RETRY_INTERVAL_MS = 200;
-/** How long a request is retried after its first failure. Commits and heartbeats differ. */
+/**
+ * How long a request is retried after its first failure. For a commit the time counts from the
+ * first attempt, and a heartbeat may be retried for longer. See `#sendWithRetries`.
+ */
 const RETRY_TIMEOUT_MS = 10_000;
 
 /** The requests that a kafkajs consumer sends to its coordinator. */
@@ -62,7 +65,7 @@ export class GroupCoordinator implements Omit<CoordinatorNode, "nodeId"> {
   readonly #findCoordinator: KafkajsCluster["findGroupCoordinator"];
   /** The result of the last successful lookup. */
   #node: CoordinatorNode | undefined;
-  /** True from an error that `suggestsMove` until the next successful lookup. */
+  /** Set by an error for which `suggestsMove` is true. The next successful lookup clears it. */
   #mayHaveMoved = false;
   #lookup: Promise<CoordinatorNode> | undefined;
   /** True if the last metadata refresh succeeded, which shows that some node is reachable. */
@@ -192,7 +195,10 @@ export class GroupCoordinator implements Omit<CoordinatorNode, "nodeId"> {
   }
 }
 
-/** Returns true if the node may be down, have handed over the group, or still be loading it. */
+/**
+ * Returns true for errors such as those from a node that is down, has handed over the group, or is
+ * still loading the group.
+ */
 function suggestsMove(error: unknown): boolean {
   return isRetriable(error) && !isUnknownTopic(error);
 }

@@ -40,7 +40,7 @@ export function refreshLeaderlessSooner({ brokerPool }: InnerCluster, hooks: Clu
   };
 }
 
-/** Omits leaderless partitions from offset queries, which kafkajs would fail entirely. */
+/** Omits leaderless partitions from offset queries, because one would fail the whole query. */
 export function skipLeaderless(cluster: KafkajsCluster): void {
   const findLeaders = cluster.findLeaderForPartitions.bind(cluster);
   cluster.findLeaderForPartitions = (topic, partitions) => {
@@ -58,9 +58,12 @@ export function skipLeaderless(cluster: KafkajsCluster): void {
 }
 
 /**
- * Patches a broker's `Metadata` requests. Given no topics, kafkajs requests all of them, and it
- * rejects a response in which any partition has no leader; both are corrected. With `topicIds`, a
- * newer request version that returns topic ids is sent if the node supports it.
+ * Patches a broker's `Metadata` requests:
+ *
+ * - Given no topics, kafkajs requests them all. The patch requests none unless `allTopics` is set.
+ * - kafkajs rejects a response in which any partition has no leader. The patch accepts it.
+ * - With `topicIds`, the patch sends a newer request version that returns topic ids, provided that
+ *   the node supports that version.
  */
 export function patchMetadata(broker: Broker, { allTopics, topicIds }: ClusterHooks): void {
   const { metadata } = broker;

@@ -4,7 +4,8 @@
  * - After its first response, kafkajs checks for unsent requests with a timer that keeps rearming
  *   itself with a negative delay. It fires a thousand times a second, and causes a runtime warning.
  *   Here it is set only while there are unsent requests.
- * - kafkajs polls for request timeouts ten times a second. `checkTimeouts` sleeps instead.
+ * - kafkajs polls for request timeouts ten times a second. `checkTimeouts` instead sleeps until the
+ *   next deadline.
  *
  * @module
  */

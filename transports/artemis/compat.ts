@@ -83,9 +83,9 @@ export function currentOptions<Options extends DeprecatedOptions>(options: Optio
 }
 
 /**
- * Throws if the deprecated `username` or `password` is combined with another source of the login.
- * Returns no replacement, because no current option sets only half of a login.
- * {@linkcode mergeDeprecatedLogin} applies the value instead.
+ * Throws if the deprecated `username` or `password` is combined with `credentials` or with the
+ * user's own connection. Returns no replacement, because no current option sets only half of a
+ * login. {@linkcode mergeDeprecatedLogin} applies the value instead.
  */
 function checkLoginPart(options: object, name: string): object {
   const conflict = ["credentials", "client", "connection"]

@@ -91,7 +91,7 @@ export class BrokerConnection {
 
   /**
    * @param dialler Required for `open`. Omit it for `adopt`.
-   * @param refusals Shared by all attempts to open the transport, so that it can time a refusal.
+   * @param refusals Shared by all attempts to open the transport, to measure how long refusals last.
    */
   constructor(
     context: TransportContext,

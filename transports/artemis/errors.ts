@@ -104,7 +104,10 @@ const CLIENT_RULES: readonly Rule[] = [
 /** The kind of each error that this module has classified. */
 const errorKinds: WeakMap<ConnectionError, ErrorKind> = new WeakMap();
 
-/** Converts an AMQP error to an `Error` with a `condition`, which is `""` if there is none. */
+/**
+ * Converts an AMQP error to an `Error` whose message is `condition: description`. The condition is
+ * also set as the property `condition`, which is `""` if the broker gave none.
+ */
 export function brokerError(error: AmqpError | undefined, fallbackMessage: string): Error {
   const parts = [error?.condition, error?.description].filter((part) => part);
   const text = parts.length === 0 ? fallbackMessage : parts.join(": ");

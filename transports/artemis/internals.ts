@@ -167,7 +167,10 @@ export function settleWith(delivery: AmqpDelivery, state: Typed): void {
   (delivery as unknown as { update(settled: boolean, state: Typed): void }).update(true, state);
 }
 
-/** Destroys a socket and stops rhea's timers for it. Without `abort_socket`, the timers run out. */
+/**
+ * Destroys a socket and stops rhea's timers for it. If rhea has no `abort_socket`, the timers keep
+ * running until they expire.
+ */
 export function destroySocket(connection: RheaConnection, socket: Socket): void {
   const inner = connection as InnerConnection;
   inner.abort_socket?.(socket);

@@ -90,9 +90,9 @@ export interface MessageOptions {
 }
 
 /**
- * Builds the AMQP message to publish. A copy inherits the original's foreign headers and route, and
- * the fields that the contract does not cover: group, priority, expiry and reply-to. It also keeps
- * the producer's values in the slots, because a queue's filter may read them.
+ * Builds the AMQP message to publish. A copy inherits the original's foreign headers, its route
+ * (`subject`), and the fields that the contract does not cover: group, priority, expiry and
+ * reply-to. It also keeps the producer's values in the slots, which a queue's filter may read.
  * Contract: X1, X3, X5, G9a, G50.
  *
  * @param nowMs The current Unix time, from which a delay is counted.
@@ -113,7 +113,7 @@ export function toMessage(
     ? bodySlots
     : { ...bodySlots, attempts };
   // Fast path for a new message without a delay. The encoder needs a UTF-8 body, and any body
-  // with slots is one. It returns undefined if a field is too long or not ASCII.
+  // with slots is UTF-8. `encoded` returns undefined if a field is too long or not ASCII.
   if (slots !== null && received === undefined && !isDelayed) {
     const bytes = encoded(plainMessage(slots, headers), body);
     if (bytes !== undefined) return bytes;
@@ -207,7 +207,7 @@ export function deliveryCount(received: Received): number {
 
 /**
  * Returns the metadata that would be lost if only the message's body and headers were published
- * again, apart from its expiry. The companion store saves this with a delayed message.
+ * again, apart from its expiry. The companion store saves this with a message that waits there.
  */
 export function beyondHeaders({ body: { body }, message, typed }: Received): AmqpMessage {
   const slots = projectionOf(body);
@@ -254,7 +254,7 @@ function identityFields(
   { urn, traceId, createdAtMs }: Projection,
 ): Pick<PlainMessage, "subject" | "correlation_id" | "creation_time"> {
   return {
-    // The broker gives JMS clients the subject as `JMSType`, not the annotation.
+    // For JMS clients, the broker takes `JMSType` from the subject, not from `x-opt-jms-type`.
     subject: urn,
     ...(traceId === null ? {} : { correlation_id: traceId }),
     // A timestamp is a 64-bit integer, and rhea cannot encode one that is not an exact number.

@@ -62,8 +62,8 @@ export interface ArtemisOptions extends DeprecatedOptions {
   /**
    * User and password, or a function that returns them before every connection attempt. Use a
    * function for rotated passwords and for tokens that expire. `username` defaults to `anonymous`.
-   * This option overrides a login in the URL, which emits the warning `setting`. With neither, the
-   * login is anonymous.
+   * If the URL has a login too, this option overrides it and the warning `setting` is emitted. With
+   * neither, the login is anonymous.
    *
    * @default {undefined}
    */

@@ -142,7 +142,7 @@ export class Publisher {
     }
     if (this.#isCheckingAddress) return;
     // The address may be a topic (multicast), to which a link would add anycast routing and so
-    // break its subscribers. If that is possible, query the broker before attaching.
+    // break its subscribers. If in doubt, query the broker before attaching.
     if (this.#attached === undefined && this.#topics.needsCheck(this.#address)) {
       return void this.#attachAfterCheck();
     }

@@ -67,7 +67,10 @@ const MAX_CONCURRENT_RECEIVES = 4;
 const MIN_TOP_UP_SHARE = 0.25;
 /** How long buffered messages that no receive wants are kept before they are requeued. */
 const SURPLUS_AFTER_MS = 250;
-/** Maximum wait for the broker to finish a drain. It also limits each round trip in `runsAlone`. */
+/**
+ * How long to wait for the broker to finish a drain, unless a receive allows longer. It also limits
+ * each wait for the broker's reply in `runsAlone`.
+ */
 const DRAIN_TIMEOUT_MS = 5_000;
 
 /** The dependencies that all of a transport's sources share. */

@@ -124,7 +124,8 @@ export function artemis(
       sourceOf: (queue) => /^(.+)::/s.exec(queue)?.[1],
       propertiesOf(delivery) {
         const received = nativeMessages.get(delivery);
-        // The message is becoming a timer. Warn if the queue's filter may discard it on release.
+        // The message is moving to the companion store, and will come back as a copy. Warn if the
+        // queue's filter may discard that copy.
         if (received) void openState?.filters.check((delivery as Delivery).queue);
         return received && encodeProperties(received);
       },
@@ -182,16 +183,17 @@ export function artemis(
     },
     async listen(state, book) {
       const { connection, context: { clock }, topics } = state;
-      // This worker also publishes the timers of the queue's address, and dead letters. `watch`
-      // makes the publisher check those addresses first, because they may be multicast.
+      // This worker may also publish due timers to the queue's address, and dead letters. Either
+      // address may be multicast, so `watch` makes the publisher check it before attaching a link.
       if (book.queue.includes("::")) topics.watch(book.queue);
       if (book.options.deadLetterQueue !== undefined) topics.watch(book.options.deadLetterQueue);
       // A snapshot, which tools use, delivers only as many messages as are ready at its start.
       const size = book.options.snapshot ? await sizeOf(connection, clock, book.queue) : undefined;
       const source = new ArtemisSource(book, state, size?.ready ?? Infinity);
       await source.open();
-      // Look up the broker's delivery limit in the background. The worker need not wait, because
-      // `SuspectDetector` checks the delivery counts of its first messages anyway.
+      // Look up the broker's delivery limit in the background. The worker needs it to recognize
+      // messages that crashes have brought near that limit. It can start without the limit, because
+      // `SuspectDetector` finds likely crashes among its first messages from their counts alone.
       if (book.options.maxAttempts !== undefined) void book.track(state.limits.learn(book.queue));
       return source;
     },
@@ -292,7 +294,8 @@ function createOpenState(
   const window = new PublishWindow<AmqpOutgoing>({
     closed,
     limits: BATCH_LIMITS,
-    // All messages share one ordering unit: after a failure, a call's unsent messages fail too.
+    // All messages share one ordering unit. If one is not confirmed, the later, unsent messages of
+    // the same call normally fail too, so that they do not overtake it.
     unitOf: () => "the whole queue",
     send(queue, batch, ended) {
       if (!senders.has(queue)) {

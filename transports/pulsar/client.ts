@@ -1,6 +1,9 @@
 /**
- * The interface that the WebSocket client and the native client share. An adapter opens producers and
- * consumers; reconnects, windows and settlements exist once, above it.
+ * The interface that hides which Pulsar client is in use: the broker's WebSocket service
+ * (`clients/websocket.ts`) or npm's native `pulsar-client` (`clients/native.ts`).
+ *
+ * An `Adapter` only opens producers and consumers. Reconnecting, flow control and settling are
+ * implemented once, on top of this interface.
  *
  * @module
  */
@@ -10,32 +13,32 @@ import type { PulsarOutgoing, PulsarReceived } from "./message.ts";
 import type { PulsarSubscriptionType } from "./policy.ts";
 import type { Topic } from "./connecting/topics.ts";
 
-/** Delay before a returned message is redelivered, in milliseconds. */
+/** Delay before a requeued message is redelivered. */
 export const REDELIVERY_DELAY_MS = 1_000;
 
 /** A producer or a consumer. */
 export interface Endpoint {
   /** Closes gracefully. It never rejects, and it may wait forever on a silent broker. */
   close(): Promise<void>;
-  /** Closes at once. */
+  /** Closes immediately. */
   destroy(): void;
 }
 
-/** The arguments of one dial. */
+/** The arguments of a _dial_: one attempt to open an endpoint. */
 export interface Dial {
-  /** Aborted when the dial is cancelled or its time is over. */
+  /** Aborted when the dial is cancelled or times out. */
   readonly signal: AbortSignal;
-  /** Reports that the open endpoint is lost. */
+  /** The adapter calls this if the endpoint's connection is lost after it has opened. */
   lost(cause: Error): void;
 }
 
-/** A message in the form that a client sends. It shares no memory with the caller. */
+/** A message in the form that the client sends. It shares no memory with the caller. */
 export interface Encoded {
   /** Approximate size, in bytes. */
   readonly length: number;
 }
 
-/** Gets the broker's answer to the message `id`: a confirmation, or the text of an error. */
+/** Receives the broker's answer to the message `id`. An absent `error` means a confirmation. */
 export type Answered = (id: number, error?: string, receipt?: Receipt) => void;
 
 /** Sends to one topic, in the order of the calls. */
@@ -45,19 +48,19 @@ export interface Producer extends Endpoint {
 
 /** Receives from one topic. When it closes, the broker redelivers its unacknowledged messages. */
 export interface Consumer extends Endpoint {
-  /** Messages that were permitted and have not arrived; negative when more have arrived. */
+  /** Number of messages requested and yet to arrive. Negative if more arrived than requested. */
   readonly permits: number;
-  /** Permits `count` more messages. */
+  /** Requests `count` more messages. */
   permit(count: number): void;
-  /** Acknowledges. The broker does not answer. */
+  /** Acknowledges a message. The broker sends no reply. */
   acknowledge(received: PulsarReceived): void;
-  /** Asks for a redelivery after {@linkcode REDELIVERY_DELAY_MS}. */
+  /** Requests a redelivery after {@linkcode REDELIVERY_DELAY_MS}. */
   negativeAcknowledge(received: PulsarReceived): void;
-  /** Resolves when what was in transit has arrived, or when the consumer closes. It never rejects. */
+  /** Resolves when the messages in transit have arrived, or the consumer closes. Never rejects. */
   roundTrip(): Promise<void>;
   /**
-   * Finds out whether a silence is a stall of the client, and ends it. Returns true when it was one. It
-   * never rejects. Absent in a client that does not stall.
+   * Checks whether the client has _stalled_, that is, delivers nothing although messages are
+   * waiting. If so, recovers and returns true. Never rejects. Absent if the client cannot stall.
    */
   unstall?(): Promise<boolean>;
 }
@@ -68,20 +71,21 @@ export interface ConsumerSetup {
   readonly subscription: string;
   readonly subscriptionType: PulsarSubscriptionType;
   readonly initialPosition: "earliest" | "latest";
+  /** Number of messages that the client prefetches. */
   readonly receiverQueueSize: number;
-  /** The beginning of its name in the statistics of the topic. */
+  /** The prefix of the consumer's name, which appears in the topic's statistics. */
   readonly name?: string | undefined;
-  /** Gets each message. */
+  /** Called with each message that arrives. */
   arrived(received: PulsarReceived): void;
 }
 
-/** One kind of client. */
+/** Opens producers and consumers with one kind of Pulsar client. */
 export interface Adapter {
-  /** Looks up a topic, to prove that the broker answers and accepts the login. */
+  /** Looks up a topic, to verify that the broker is reachable and accepts the credentials. */
   probe(topic: Topic, signal: AbortSignal): Promise<void>;
-  /** Asks for the number of partitions; 0 for a topic without partitions, and for a missing topic. */
+  /** Returns the number of partitions, or 0 if the topic is unpartitioned or does not exist. */
   partitions(topic: Topic): Promise<number>;
-  /** Encodes a message. Throws a `RangeError` when the message is too large. */
+  /** Encodes a message, whose answer will carry `id`. Throws a `RangeError` if it is too large. */
   encode(message: PulsarOutgoing, id: number): Encoded;
   openProducer(topic: Topic, answered: Answered, dial: Dial): Promise<Producer>;
   openConsumer(setup: ConsumerSetup, dial: Dial): Promise<Consumer>;

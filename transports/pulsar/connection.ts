@@ -1,6 +1,10 @@
 /**
- * The Pulsar connections of one transport. Each producer and each consumer has its own supervised connection;
- * this file probes the broker, reports their common state, and decides when a refusal is fatal.
+ * Manages the Pulsar connections of one transport.
+ *
+ * Each _endpoint_ (a producer or a consumer) has its own `SupervisedConnection`, which _dials_
+ * (opens) the endpoint and reconnects when it is lost. This file probes the broker at startup,
+ * reports one connected or disconnected state for all endpoints, and decides when a failed dial is
+ * fatal.
  *
  * @module
  */
@@ -27,31 +31,31 @@ import {
 import type { ResolvedOptions } from "./options.ts";
 import { Topic } from "./connecting/topics.ts";
 
-/** Timeout of one dial or probe, in milliseconds. */
+/** Timeout of a dial, and of the last probe. */
 const DIAL_TIMEOUT_MS = 15_000;
-/** Timeout of a probe while there is another host to try, in milliseconds. */
+/** Timeout of a probe while another host remains to be tried. */
 const HOST_TIMEOUT_MS = 5_000;
-/** The usual wait for the broker's answer to a close, in milliseconds. */
+/** Default wait for the broker to answer a graceful close. */
 const CLOSE_TIMEOUT_MS = 1_000;
-/** A starting broker refuses valid requests, so a refusal is fatal only after this many milliseconds. */
+/** A starting broker refuses valid requests, so a refusal must last this long to be fatal. */
 const REFUSAL_TIMEOUT_MS = 10_000;
-/** Most actions that are remembered as having worked; the oldest are forgotten. */
-const MAX_ACTIONS = 1_000;
-/** The probe looks this topic up. */
+/** Size limit of `#succeededActions`. The oldest entries are evicted. */
+const MAX_SUCCEEDED_ACTIONS = 1_000;
+/** The topic that the probe looks up. It need not exist. */
 const PROBE_TOPIC = "babelqueue-probe";
 
 /** The supervised connection of one producer or consumer. */
 export interface Connection<T extends Endpoint> {
-  /** The endpoint, while it is up. */
+  /** The endpoint, or undefined while it is disconnected. */
   readonly current: T | undefined;
-  /** Returns the endpoint, and dials when there is none. Rejects with a `ConnectionError`. */
+  /** Returns the endpoint, dialling first if necessary. Rejects with a `ConnectionError`. */
   open(): Promise<T>;
   /** Destroys the endpoint and reconnects. */
   drop(cause: Error): void;
   /**
-   * Closes gracefully; destroys the endpoint after a timeout, or when `signal` is aborted.
+   * Closes gracefully, but destroys the endpoint after a timeout or when `signal` aborts.
    *
-   * @param minTimeoutMs Lengthens the timeout.
+   * @param minTimeoutMs Replaces the default timeout if it is longer.
    */
   close(signal?: AbortSignal, minTimeoutMs?: number): Promise<void>;
 }
@@ -61,11 +65,14 @@ export class Connections {
   readonly adapter: Adapter;
   readonly options: ResolvedOptions;
   readonly context: TransportContext;
-  /** Refusals by action. They outlive a connection, because a failed subscribe closes its own. */
+  /**
+   * How long the broker has been refusing each action. This is not tracked per connection, because
+   * a failed subscribe closes its connection, and the next attempt creates a new one.
+   */
   readonly #refusals: Refusals;
-  /** Actions that have worked. */
-  readonly #worked: Map<string, true> = new BoundedMap(MAX_ACTIONS);
-  #connected = true;
+  /** The actions for which a dial has succeeded at least once. */
+  readonly #succeededActions: Map<string, true> = new BoundedMap(MAX_SUCCEEDED_ACTIONS);
+  #isConnected = true;
 
   constructor(adapter: Adapter, options: ResolvedOptions, context: TransportContext) {
     this.adapter = adapter;
@@ -74,64 +81,66 @@ export class Connections {
     this.#refusals = new Refusals(context.clock, REFUSAL_TIMEOUT_MS);
   }
 
-  /** Proves that the broker answers and accepts the token. A refused token is fatal. */
+  /** Verifies that the broker is reachable and accepts the token. A rejected token is fatal. */
   async probe(signal: AbortSignal): Promise<void> {
     const { serviceUrl, client, adminHosts } = this.options;
-    // The native client goes through its hosts by itself.
-    const hosts = serviceUrl === undefined && client === undefined ? adminHosts.count : 1;
-    for (let left = hosts - 1; left > 0; left--) {
+    // The native client fails over between its hosts by itself. Otherwise `adminHosts` moves to the
+    // next host after a timeout, so allow one probe per host.
+    const hostCount = serviceUrl === undefined && client === undefined ? adminHosts.count : 1;
+    for (let remaining = hostCount - 1; remaining > 0; remaining--) {
       try {
-        return await this.#probe(HOST_TIMEOUT_MS, signal);
+        return await this.#probeOnce(HOST_TIMEOUT_MS, signal);
       } catch (error) {
         if ((error as ConnectionError).fatal || signal.aborted) throw error;
       }
     }
-    await this.#probe(DIAL_TIMEOUT_MS, signal);
+    await this.#probeOnce(DIAL_TIMEOUT_MS, signal);
   }
 
-  async #probe(timeoutMs: number, signal: AbortSignal): Promise<void> {
+  async #probeOnce(timeoutMs: number, signal: AbortSignal): Promise<void> {
     const topic = Topic.of(PROBE_TOPIC, this.options);
-    await withTimeout(timeoutMs, this.context.clock, signal, async (over) => {
+    await withTimeout(timeoutMs, this.context.clock, signal, async (deadline) => {
       try {
-        await firstOf(this.adapter.probe(topic, over), over);
+        await firstOf(this.adapter.probe(topic, deadline), deadline);
       } catch (error) {
         const status = statusOf(error);
-        // The role may have other topics, a separate WebSocket proxy has no lookup, and a cluster redirects.
+        // These statuses are no fault: the role may be limited to other topics (403), a separate
+        // WebSocket proxy has no lookup (404), and a cluster redirects to the topic's owner (307).
         if (status === FORBIDDEN || status === NOT_FOUND || status === TEMPORARY_REDIRECT) return;
-        const cause = over.aborted ? new Error("no answer in time") : error;
+        const cause = deadline.aborted ? new Error("no answer in time") : error;
         throw connectionError("connect to Pulsar", cause, status === UNAUTHORIZED);
       }
     });
   }
 
   /**
-   * Creates a connection that is not dialled yet.
+   * Creates a connection without dialling it.
    *
-   * @param doing Its purpose in error messages, for instance `receive from 'orders'`.
-   * @param dial Opens the endpoint. The handshake is the broker's first answer.
-   * @param lost Called when an open endpoint is lost.
+   * @param action Completes "Cannot …" in error messages, for instance `receive from 'orders'`.
+   * @param openEndpoint Opens the endpoint. A completed handshake shows that the broker responds.
+   * @param onLost Called when an open endpoint is lost.
    */
   create<T extends Endpoint>(
-    doing: string,
-    dial: (dial: Dial) => Promise<T>,
-    lost: (cause: Error) => void,
+    action: string,
+    openEndpoint: (dial: Dial) => Promise<T>,
+    onLost: (cause: Error) => void,
   ): Connection<T> {
     const { clock, random } = this.context;
-    let closing = false;
+    let isClosing = false;
     const supervised = new SupervisedConnection<T>({
       clock,
       random,
       dialTimeoutMs: DIAL_TIMEOUT_MS,
-      dial: (signal, lost) => dial({ signal, lost }),
+      dial: (signal, lost) => openEndpoint({ signal, lost }),
       destroy: (endpoint) => endpoint.destroy(),
       emit: (event) => {
         if (event.code === "up") {
-          this.#refusals.forget(doing);
-          this.#worked.set(doing, true);
-          this.#report();
+          this.#refusals.forget(action);
+          this.#succeededActions.set(action, true);
+          this.#reportState();
         } else if (event.code === "lost") {
-          if (!closing) this.#report(connectionError(doing, event.error));
-          lost(event.error);
+          if (!isClosing) this.#reportState(connectionError(action, event.error));
+          onLost(event.error);
         }
       },
     });
@@ -139,17 +148,18 @@ export class Connections {
       get current(): T | undefined {
         return supervised.current;
       },
-      open: () => supervised.open().catch((error) => Promise.reject(this.#dialError(doing, error))),
+      open: () =>
+        supervised.open().catch((error) => Promise.reject(this.#classifyDialError(action, error))),
       drop: (cause) => supervised.drop(cause),
       close: async (signal, minTimeoutMs = 0) => {
-        closing = true;
+        isClosing = true;
         const closed = supervised.current?.close();
         if (closed !== undefined) {
           await withTimeout(
             Math.max(CLOSE_TIMEOUT_MS, minTimeoutMs),
             clock,
             signal,
-            (over) => firstOf(closed, over, () => {}),
+            (deadline) => firstOf(closed, deadline, () => {}),
           );
         }
         supervised.close();
@@ -158,22 +168,25 @@ export class Connections {
   }
 
   /** Emits `disconnected` at the first loss, and `connected` at the next successful dial. */
-  #report(error?: Error): void {
-    const connected = error === undefined;
-    if (connected === this.#connected) return;
-    this.#connected = connected;
+  #reportState(error?: Error): void {
+    const isConnected = error === undefined;
+    if (isConnected === this.#isConnected) return;
+    this.#isConnected = isConnected;
     this.context.emit(
       error === undefined ? { type: "connected" } : { type: "disconnected", error },
     );
   }
 
-  #dialError(doing: string, error: unknown): ConnectionError {
+  /** Wraps the error of a failed dial. Also records a refusal, which is fatal once it persists. */
+  #classifyDialError(action: string, error: unknown): ConnectionError {
     const status = statusOf(error);
-    // During a rotation the function may return the old token for a while.
-    const rotates = status === UNAUTHORIZED && typeof this.options.credentials === "function";
-    // A proxy without a broker behind it answers 404, and a deleted topic can be created again.
-    const returns = status === NOT_FOUND && this.#worked.has(doing);
-    const lasting = isRefusal(error) && !rotates && !returns && this.#refusals.record(doing);
-    return connectionError(doing, error, lasting);
+    // While a token is being rotated, the `credentials` function may still return the old one.
+    const mayBeRotating = status === UNAUTHORIZED && typeof this.options.credentials === "function";
+    // If the action has worked before, a 404 may be temporary: a proxy answers 404 while it has no
+    // broker behind it, and a deleted topic can be created again.
+    const mayReappear = status === NOT_FOUND && this.#succeededActions.has(action);
+    const isFatal = isRefusal(error) && !mayBeRotating && !mayReappear &&
+      this.#refusals.record(action);
+    return connectionError(action, error, isFatal);
   }
 }

@@ -1,5 +1,9 @@
 /**
- * Translates the errors of Pulsar: refused or transient, failed or uncertain.
+ * Classifies Pulsar's errors: whether a request is worth retrying, and whether a message whose
+ * publish failed may have been stored anyway.
+ *
+ * Errors are identified by HTTP status. The native adapter maps its client's errors to the same
+ * statuses that the WebSocket service uses.
  *
  * @module
  */
@@ -22,7 +26,7 @@ export const FORBIDDEN = 403;
 export const NOT_FOUND = 404;
 export const CONFLICT = 409;
 
-const MEANINGS: ReadonlyMap<number, string> = new Map([
+const STATUS_EXPLANATIONS: ReadonlyMap<number, string> = new Map([
   [400, "it does not accept a parameter of the request"],
   [UNAUTHORIZED, "it does not accept the token"],
   [FORBIDDEN, "the token's role may not do that"],
@@ -35,9 +39,9 @@ const MEANINGS: ReadonlyMap<number, string> = new Map([
   [503, "it is not available, or the topic is terminated or over its backlog quota"],
 ]);
 
-type Reason = "schema" | "quota" | "quotaHold" | "terminated" | "producers";
+type RefusalReason = "schema" | "quota" | "quotaHold" | "terminated" | "producers";
 
-const REASONS: Readonly<Record<Reason, string>> = {
+const REFUSAL_MESSAGES: Readonly<Record<RefusalReason, string>> = {
   schema: "the topic enforces a schema, and envelopes are published as plain bytes " +
     "(policy 'schemaValidationEnforced')",
   quota: "the backlog quota of the topic is exceeded",
@@ -50,91 +54,97 @@ const REASONS: Readonly<Record<Reason, string>> = {
 export class StatusError extends Error {
   readonly status: number;
 
-  /** @param detail The explanation of a status that has no known meaning. */
+  /** @param detail The explanation to use if `STATUS_EXPLANATIONS` has none for the status. */
   constructor(status: number, detail: string, options?: ErrorOptions) {
-    super(`the broker answered ${status}: ${MEANINGS.get(status) ?? detail}`, options);
+    super(`the broker answered ${status}: ${STATUS_EXPLANATIONS.get(status) ?? detail}`, options);
     this.status = status;
   }
 }
 
-/** The broker itself says that a topic, or a thing in it, does not exist. */
+/** A 404 in which the broker itself, not a proxy, reports a missing topic or resource. */
 export class AbsentError extends StatusError {
   constructor() {
     super(NOT_FOUND, "it does not exist");
   }
 }
 
-/** The topic takes no producer, for a reason that is known. */
+/** The topic refuses producers, for a known reason. */
 export class TopicRefusal extends Error {
-  /** True when a publish should wait for the reason to pass. */
+  /** True if a publish should wait for the refusal to clear, instead of failing. */
   readonly isTemporary: boolean;
 
-  constructor(reason: Reason, options?: ErrorOptions) {
-    super(REASONS[reason], options);
+  constructor(reason: RefusalReason, options?: ErrorOptions) {
+    super(REFUSAL_MESSAGES[reason], options);
     this.isTemporary = reason === "quotaHold" || reason === "producers";
     if (reason === "quota" || reason === "quotaHold") markFull(this);
   }
 }
 
-/** The status of an error, or of its cause. */
+/** Returns the status of a `StatusError`, even one that is wrapped in a `BabelQueueError`. */
 export function statusOf(error: unknown): number | undefined {
   if (error instanceof StatusError) return error.status;
   return error instanceof BabelQueueError ? statusOf(error.cause) : undefined;
 }
 
-/** True when a running broker gives the same answer to the next try. */
+/** True for the statuses 400 to 404, which a running broker would return again on a retry. */
 export function isRefusal(error: unknown): boolean {
   const status = statusOf(error) ?? 0;
   return status >= 400 && status <= NOT_FOUND;
 }
 
 /**
- * The error of a connection that cannot be used.
+ * Wraps the reason why a connection cannot be used.
  *
- * @param doing The action, for instance `receive from 'orders'`.
+ * @param action Completes "Cannot …", for instance `receive from 'orders'`.
  * @param cause The thrown value.
- * @param fatal True when another try cannot help. A fatal cause stays fatal.
+ * @param isFatal True if retrying cannot help. A fatal `cause` also makes the result fatal.
  */
 export function connectionError(
-  doing: string,
+  action: string,
   cause: unknown,
-  fatal: boolean = false,
+  isFatal: boolean = false,
 ): ConnectionError {
-  // `fetch` keeps the reason, for instance a refused certificate, in the cause of a TypeError.
+  // `fetch` throws a `TypeError` whose `cause` has the real reason, such as a rejected certificate.
   const reason = cause instanceof TypeError && messageOf(cause.cause ?? "") || messageOf(cause);
-  return permissionError(doing, cause) ??
-    new ConnectionError(`Cannot ${doing}: ${reason.replace(/^Cannot /, "cannot ")}`, {
+  return permissionError(action, cause) ??
+    new ConnectionError(`Cannot ${action}: ${reason.replace(/^Cannot /, "cannot ")}`, {
       cause,
-      fatal: fatal || (cause instanceof ConnectionError && cause.fatal),
+      fatal: isFatal || (cause instanceof ConnectionError && cause.fatal),
     });
 }
 
 /**
- * Errors after which the message is certainly not stored. Codes 3 and 7 are bad JSON and bad Base64. A quota, a
- * right and a missing topic are not among them: the client meets these when it reconnects, and then fails the
- * messages whose confirmation it has lost.
+ * Matches the errors after which the message is certainly not stored. The WebSocket service's codes
+ * 3 and 7 mean invalid JSON and invalid Base64.
+ *
+ * An exceeded quota, a missing permission and a missing topic are left out on purpose. The client
+ * runs into those when it reconnects, and then fails the messages whose confirmation it has lost,
+ * although the broker may have stored them.
  */
 const NOT_STORED =
   /^send-error:[37] |InvalidMessage|TopicTerminated|QueueIsFull|BufferIsFull|NotAllowed/i;
-/** The words of the topic's policy, of the native client, and of the client inside the WebSocket service. */
+/**
+ * Matches "too large" as worded by the topic's size policy, by the native client, and by the client
+ * inside the WebSocket service.
+ */
 const TOO_LARGE =
   /Exceed maximum message size|MessageTooBig|InvalidMessage.*(exceeds|larger than)/i;
 
-/** The outcome of a message that the broker answered with the error `text`. */
-export function publishFailure(doing: string, text: string): PublishOutcome {
-  if (TOO_LARGE.test(text)) return tooLargeOutcome(doing, text);
+/** Returns the outcome of a publish that the broker answered with the error `text`. */
+export function publishFailure(action: string, text: string): PublishOutcome {
+  if (TOO_LARGE.test(text)) return tooLargeOutcome(action, text);
   const cause = /QuotaExceeded|backlog quota/i.test(text)
     ? markFull(new Error(text))
     : new Error(text);
-  return (NOT_STORED.test(text) ? failedOutcome : uncertainOutcome)(doing, cause);
+  return (NOT_STORED.test(text) ? failedOutcome : uncertainOutcome)(action, cause);
 }
 
-/** The error of an action that this configuration or this role cannot do. */
-export function unsupported(doing: string, why: string): BabelQueueError {
-  return new BabelQueueError("unsupported", `Cannot ${doing}: ${why}`);
+/** Creates the error for an action that the configuration or the role does not allow. */
+export function unsupported(action: string, reason: string): BabelQueueError {
+  return new BabelQueueError("unsupported", `Cannot ${action}: ${reason}`);
 }
 
-/** True for an error of {@linkcode unsupported}. */
+/** True for an error created by {@linkcode unsupported}. */
 export function isUnsupported(error: unknown): boolean {
   return error instanceof BabelQueueError && error.code === "unsupported";
 }

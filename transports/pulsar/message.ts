@@ -1,5 +1,15 @@
 /**
- * Converts between envelopes and Pulsar messages, with pure functions.
+ * Pure functions that convert between this library's messages and Pulsar's.
+ *
+ * The envelope is the payload. A Pulsar message also has string _properties_, of two kinds:
+ *
+ * - _Reserved_ properties (`bq-job` and so on) belong to the wire contract. Most repeat a field of
+ *   the envelope.
+ * - All others are the user's _headers_.
+ *
+ * A retry republishes a _copy_ of the message, and Pulsar delivers that copy to every subscription
+ * of the topic. So the copy carries a _mark_, `<topic>/<subscription>` in the property
+ * `bq-copy-for`, and workers of the other subscriptions skip it.
  *
  * @module
  */
@@ -27,7 +37,7 @@ export type Properties = Readonly<Record<string, string>>;
 export interface PulsarOutgoing {
   readonly payload: Uint8Array;
   readonly properties: Properties;
-  /** Absent and empty are different. */
+  /** An empty key differs from no key. */
   readonly key: string | undefined;
   readonly deliverAfterMs: number | undefined;
 }
@@ -37,48 +47,48 @@ export interface PulsarReceived {
   readonly payload: Uint8Array;
   readonly properties: Properties;
   readonly key: string | undefined;
-  /** Counts negative acknowledgements and acknowledgement timeouts, but no lost connection. */
+  /** Counts negative acknowledgements and acknowledgement timeouts, but not lost connections. */
   readonly redeliveryCount: number;
-  /** The value that the client acknowledges. */
+  /** The opaque value with which the client acknowledges the message. */
   readonly id: unknown;
-  /** The content of its id, where the client tells it. */
+  /** The decoded message id (partition and position), if the client exposes it. */
   readonly stored?: MessageId | undefined;
-  /** Its place in a batch of another publisher. */
+  /** Set if another publisher sent the message as part of a batch. */
   readonly batch?: BatchMember | undefined;
 }
 
-/** A delivered message. */
+/** The handle that the transport keeps for each delivery, in order to settle it. */
 export interface Arrival {
   readonly received: PulsarReceived;
 }
 
-const JOB = "bq-job";
-const SCHEMA_VERSION = "bq-schema-version";
-const ATTEMPTS = "bq-attempts";
-const DELAY = "bq-delay";
-const COPY_FOR = "bq-copy-for";
+const JOB_PROPERTY = "bq-job";
+const VERSION_PROPERTY = "bq-schema-version";
+const ATTEMPTS_PROPERTY = "bq-attempts";
+const DELAY_PROPERTY = "bq-delay";
+const MARK_PROPERTY = "bq-copy-for";
 
-/** Properties that are the contract's own: never foreign headers. */
-const CONTRACT: ReadonlySet<string> = new Set([
-  JOB,
+/** The reserved properties. They are never read or written as headers. */
+const RESERVED: ReadonlySet<string> = new Set([
+  JOB_PROPERTY,
   "bq-trace-id",
   "bq-message-id",
-  SCHEMA_VERSION,
+  VERSION_PROPERTY,
   "bq-source-lang",
-  ATTEMPTS,
-  DELAY,
-  COPY_FOR,
+  ATTEMPTS_PROPERTY,
+  DELAY_PROPERTY,
+  MARK_PROPERTY,
 ]);
 
 const decoder = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
 
 /**
- * Makes the message for a body. A message that continues a delivery keeps the key, the foreign headers and
- * the `bq-job` of that delivery. Contract: P1, P3, P4, P12, G9a.
+ * Builds the Pulsar message for a publish. A message derived from a delivery, such as a retry copy,
+ * inherits that delivery's key, headers and `bq-job`. Contract: P1, P3, P4, P12, G9a.
  *
  * @param outgoing The body and its options.
- * @param received The native message of `outgoing.from`.
- * @param attempts The count beside the body, where it is not the body's own. Contract: P11.
+ * @param received The Pulsar message behind `outgoing.from`.
+ * @param attempts Overrides the body's count in the `bq-attempts` property. Contract: P11.
  * @throws {BabelQueueError} `unsupported` for a key that is not UTF-8.
  */
 export function toMessage(
@@ -87,110 +97,109 @@ export function toMessage(
   attempts?: number,
 ): PulsarOutgoing {
   const { body, canonical, delayMs = 0, verbatim } = outgoing;
-  const key = keyOf(outgoing, received);
+  const key = resolveKey(outgoing, received);
   const headers = outgoingHeaders(outgoing);
-  // Only a foreign header can be named `__proto__`.
+  // A header may be named `__proto__`, which needs an object without a prototype.
   const properties: Record<string, string> = headers === undefined ? {} : Object.create(null);
-  for (const name in headers) if (!CONTRACT.has(name)) properties[name] = headers[name]!;
-  const slots = verbatim && received !== undefined ? null : projectionOf(body, canonical);
-  if (slots !== null) project(slots, properties);
-  else if (received !== undefined) keep(received.properties, properties);
-  const job = received && own(received.properties, JOB);
-  if (job !== undefined) properties[JOB] = job;
-  if (attempts !== undefined) properties[ATTEMPTS] = String(attempts);
-  if (outgoing.timer?.copyFor !== undefined) properties[COPY_FOR] = outgoing.timer.copyFor;
+  for (const name in headers) if (!RESERVED.has(name)) properties[name] = headers[name]!;
+  // A verbatim copy, or one with an unreadable body, keeps the reserved properties it arrived with.
+  const projection = verbatim && received !== undefined ? null : projectionOf(body, canonical);
+  if (projection !== null) writeProjection(projection, properties);
+  else if (received !== undefined) copyReserved(received.properties, properties);
+  const job = received && getOwn(received.properties, JOB_PROPERTY);
+  if (job !== undefined) properties[JOB_PROPERTY] = job;
+  if (attempts !== undefined) properties[ATTEMPTS_PROPERTY] = String(attempts);
+  if (outgoing.timer?.copyFor !== undefined) properties[MARK_PROPERTY] = outgoing.timer.copyFor;
   const deliverAfterMs = delayMs > 0 ? Math.ceil(delayMs) : undefined;
-  if (deliverAfterMs !== undefined) properties[DELAY] = String(deliverAfterMs);
+  if (deliverAfterMs !== undefined) properties[DELAY_PROPERTY] = String(deliverAfterMs);
   return { payload: body, properties, key, deliverAfterMs };
 }
 
-/** The one subscription that a copy is meant for. */
+/** The subscription that a copy is meant for. */
 export interface Addressee {
   /** The full name of the topic, without a partition number. */
   readonly topic: string;
   readonly subscription: string;
 }
 
-/** Returns the value of the property that names a subscription. */
+/** Returns the mark that identifies a subscription. */
 export function markOf({ topic, subscription }: Addressee): string {
   return `${topic}/${subscription}`;
 }
 
-/** Marks a copy, because every subscription of its topic gets it. Contract: P11a. */
-export function addressed(copy: PulsarOutgoing, to: Addressee): PulsarOutgoing {
-  const properties = { ...copy.properties, [COPY_FOR]: markOf(to) };
+/** Marks a copy, so that only the subscription `to` handles it. Contract: P11a. */
+export function addressTo(copy: PulsarOutgoing, to: Addressee): PulsarOutgoing {
+  const properties = { ...copy.properties, [MARK_PROPERTY]: markOf(to) };
   return { ...copy, properties };
 }
 
 /**
- * Makes the message that a tool writes for a delivery. One that stays keeps its mark, and so does a redrive
- * to the topic that the mark names. Contract: P11a.
+ * Builds the message for a publish that derives from `received`, as when a tool redrives or
+ * restores it. A verbatim copy keeps its mark, and so does a redrive to the topic that the mark
+ * names. `everyGroup` drops the mark in both cases. Contract: P11a.
  *
- * @param markStart The start of the marks of the target.
+ * @param markPrefix The prefix shared by all marks of the target topic.
  */
-export function continued(
+export function toDerivedMessage(
   outgoing: Outgoing,
   received: PulsarReceived,
-  markStart: string,
+  markPrefix: string,
 ): PulsarOutgoing {
   const copy = toMessage(outgoing, received);
-  const mark = own(received.properties, COPY_FOR);
+  const mark = getOwn(received.properties, MARK_PROPERTY);
   if (mark === undefined || outgoing.everyGroup) return copy;
-  if (!outgoing.verbatim && !mark.startsWith(markStart)) return copy;
-  return { ...copy, properties: { ...copy.properties, [COPY_FOR]: mark } };
+  if (!outgoing.verbatim && !mark.startsWith(markPrefix)) return copy;
+  return { ...copy, properties: { ...copy.properties, [MARK_PROPERTY]: mark } };
 }
 
 /**
- * True for a copy that another subscription of this topic has made. A mark that names another topic means
- * nothing: a client that does not know it has carried it along. Contract: P11a.
+ * True for a copy that is marked for another subscription of this topic. A mark that names another
+ * topic is ignored: a client that knows nothing of marks has carried it over. Contract: P11a.
  */
 export function isForAnother({ properties }: PulsarReceived, self: Addressee): boolean {
-  const mark = properties[COPY_FOR];
+  const mark = properties[MARK_PROPERTY];
   return mark !== undefined && mark.startsWith(`${self.topic}/`) && mark !== markOf(self);
 }
 
 /** True for a message that was published with a delay. */
 export function hasDelay({ properties }: PulsarReceived): boolean {
-  return Number(own(properties, DELAY)) > 0;
+  return Number(getOwn(properties, DELAY_PROPERTY)) > 0;
 }
 
 /**
- * Makes the delivery of a message. It never throws. Contract: P1, P4, P10, P12a.
+ * Converts a received message to a delivery. Never throws. Contract: P1, P4, P10, P12a.
  *
  * @param queue The queue that it was received from.
- * @param received The native message.
- * @param inUnit True when the subscriber keeps the order of each key. All messages without a key are one unit.
+ * @param received The Pulsar message.
+ * @param hasOrderingUnit True if the subscriber keeps the order within each key. All messages
+ *   without a key then form one ordering unit.
  */
 export function toDelivery(
   queue: string,
   received: PulsarReceived,
-  inUnit: boolean = false,
+  hasOrderingUnit: boolean = false,
 ): Delivery {
   const { payload, properties, key, redeliveryCount } = received;
-  const route = own(properties, JOB);
-  const copyFor = own(properties, COPY_FOR);
+  const route = getOwn(properties, JOB_PROPERTY);
+  const copyFor = getOwn(properties, MARK_PROPERTY);
   return {
     queue,
     body: payload,
-    headers: foreignHeaders(properties),
-    schemaVersion: own(properties, SCHEMA_VERSION),
-    counting: pulsarCounting(own(properties, ATTEMPTS), redeliveryCount),
+    headers: userHeaders(properties),
+    schemaVersion: getOwn(properties, VERSION_PROPERTY),
+    counting: pulsarCounting(getOwn(properties, ATTEMPTS_PROPERTY), redeliveryCount),
     ...(route === undefined ? {} : { route }),
     ...(copyFor === undefined ? {} : { copyFor }),
     ...(key === undefined ? {} : { key }),
-    ...(inUnit ? { orderingUnit: key === undefined ? "" : `key ${key}` } : {}),
+    ...(hasOrderingUnit ? { orderingUnit: key === undefined ? "" : `key ${key}` } : {}),
   };
 }
 
-/**
- * The foreign headers among the properties of a message.
- *
- * @param properties The properties.
- */
-function foreignHeaders(properties: Properties): HeaderCarrier {
+/** Extracts the user's headers. Properties with an empty name or value are left out. */
+function userHeaders(properties: Properties): HeaderCarrier {
   let headers: Record<string, string> | undefined;
   for (const name in properties) {
-    if (name === "" || CONTRACT.has(name) || !Object.hasOwn(properties, name)) continue;
+    if (name === "" || RESERVED.has(name) || !Object.hasOwn(properties, name)) continue;
     const value = properties[name]!;
     if (value === "") continue;
     (headers ??= Object.create(null) as Record<string, string>)[name] = value;
@@ -199,18 +208,16 @@ function foreignHeaders(properties: Properties): HeaderCarrier {
 }
 
 /**
- * Describes a message for `peek`. A reader sees a delay only in the property `bq-delay`.
- *
- * @param received The native message.
- * @param ageMs The time since its publish, in milliseconds.
+ * Converts a message for `peek`. A Pulsar reader sees a delay only in the property `bq-delay`, so
+ * the message counts as delayed until `ageMs`, the time since its publish, reaches that delay.
  */
 export function toPeeked({ payload, properties, key }: PulsarReceived, ageMs: number): Peeked {
-  const state = Number(own(properties, DELAY)) > ageMs ? "delayed" : "ready";
-  const schemaVersion = own(properties, SCHEMA_VERSION);
-  const copyFor = own(properties, COPY_FOR);
+  const state = Number(getOwn(properties, DELAY_PROPERTY)) > ageMs ? "delayed" : "ready";
+  const schemaVersion = getOwn(properties, VERSION_PROPERTY);
+  const copyFor = getOwn(properties, MARK_PROPERTY);
   return {
     body: payload,
-    headers: foreignHeaders(properties),
+    headers: userHeaders(properties),
     schemaVersion,
     state,
     ...(copyFor !== undefined && { copyFor }),
@@ -219,50 +226,63 @@ export function toPeeked({ payload, properties, key }: PulsarReceived, ageMs: nu
 }
 
 /**
- * Returns what Pulsar stores beside body, headers and key. The dead-letter policy of a client names the source topic.
+ * Returns the metadata that tools need besides the body, headers and key. If a Pulsar client's own
+ * dead-letter policy moved the message, the property `REAL_TOPIC` names the topic it came from.
  *
- * @param queueOf Returns the queue of a topic's full name.
+ * @param queueOf Maps a full topic name to its queue name.
  */
 export function originalOf(
   { properties }: PulsarReceived,
   queueOf: (topic: string) => string,
 ): Original {
-  const topic = own(properties, "REAL_TOPIC");
+  const topic = getOwn(properties, "REAL_TOPIC");
   const error = "the dead-letter policy of a Pulsar client moved it: it reached maxRedeliverCount";
   return {
     cause: topic ? { reason: "maxRedeliverCount", error, queue: queueOf(topic) } : undefined,
     native: () =>
       Object.fromEntries(
-        Object.entries(properties).filter(([name]) => CONTRACT.has(name) && name !== DELAY),
+        Object.entries(properties).filter(([name]) =>
+          RESERVED.has(name) && name !== DELAY_PROPERTY
+        ),
       ),
   };
 }
 
-/** Makes the message that a line of an export continues. */
+/**
+ * For a message that is imported from an export, builds a stand-in for the Pulsar message that was
+ * exported. Only its `properties` are set, to what `originalOf(...).native()` returned.
+ */
 export function fromNative({ native }: Outgoing): PulsarReceived | undefined {
   return native === undefined ? undefined : { properties: native } as PulsarReceived;
 }
 
-function project(slots: Projection, properties: Record<string, string>): void {
-  const { urn, traceId, messageId, schemaVersion, lang, attempts } = slots;
-  properties[JOB] = urn;
+function writeProjection(projection: Projection, properties: Record<string, string>): void {
+  const { urn, traceId, messageId, schemaVersion, lang, attempts } = projection;
+  properties[JOB_PROPERTY] = urn;
   if (traceId !== null) properties["bq-trace-id"] = traceId;
   if (messageId !== "") properties["bq-message-id"] = messageId;
-  // Another version stays in the body only: as a property it would make workers gate the message.
-  if (schemaVersion === 1) properties[SCHEMA_VERSION] = "1";
+  // Any other version stays in the body only. As a property, it would make workers reject the
+  // message as having an unsupported version.
+  if (schemaVersion === 1) properties[VERSION_PROPERTY] = "1";
   if (lang !== "") properties["bq-source-lang"] = lang;
-  properties[ATTEMPTS] = String(attempts);
+  properties[ATTEMPTS_PROPERTY] = String(attempts);
 }
 
-/** An unreadable body keeps the contract properties that it arrived with. */
-function keep(arrived: Properties, properties: Record<string, string>): void {
-  for (const name of CONTRACT) {
-    const value = own(arrived, name);
-    if (value !== undefined && name !== DELAY && name !== COPY_FOR) properties[name] = value;
+/** Copies the reserved properties, except the delay and the mark, which belong to one publish. */
+function copyReserved(source: Properties, target: Record<string, string>): void {
+  for (const name of RESERVED) {
+    const value = getOwn(source, name);
+    if (value !== undefined && name !== DELAY_PROPERTY && name !== MARK_PROPERTY) {
+      target[name] = value;
+    }
   }
 }
 
-function keyOf({ key, from }: Outgoing, received: PulsarReceived | undefined): string | undefined {
+/** An undefined `key` inherits the key of `from`, and null means no key. Bytes must be UTF-8. */
+function resolveKey(
+  { key, from }: Outgoing,
+  received: PulsarReceived | undefined,
+): string | undefined {
   if (key === undefined) return from === undefined ? undefined : received?.key;
   if (key === null) return undefined;
   if (typeof key === "string") return key;
@@ -277,29 +297,29 @@ function keyOf({ key, from }: Outgoing, received: PulsarReceived | undefined): s
   }
 }
 
-function own(properties: Properties, name: string): string | undefined {
+function getOwn(properties: Properties, name: string): string | undefined {
   return Object.hasOwn(properties, name) ? properties[name] : undefined;
 }
 
-/** The largest `bq-attempts` property of Pulsar that is valid. Contract: P10. */
-const MAX_PULSAR_PROPERTY = 2_147_483_647;
+/** The largest valid value of the `bq-attempts` property. Contract: P10. */
+const MAX_ATTEMPTS_VALUE = 2_147_483_647;
 
 /**
- * Reads the two counts of Pulsar: a valid `bq-attempts` property stands in for the body's count, and
- * the broker's `RedeliveryCount` is a floor. Contract: P10.
+ * Reads the two attempt counts of a Pulsar message. A valid `bq-attempts` property replaces the
+ * body's count, and the broker's `RedeliveryCount` is a lower bound. Contract: P10.
  *
- * @param property The `bq-attempts` property as it came.
+ * @param property The `bq-attempts` property, as received.
  * @param redeliveryCount The broker's 0-based count.
- * @returns Both, as far as they are valid.
+ * @returns The counts that are valid.
  */
 export function pulsarCounting(property: unknown, redeliveryCount: unknown): Counting {
   const counting = nativeCounting(redeliveryCount, 0);
   if (typeof property !== "string" || !/^[0-9]+$/.test(property)) return counting;
   const replaces = Number(property);
-  return replaces > MAX_PULSAR_PROPERTY ? counting : { ...counting, replaces };
+  return replaces > MAX_ATTEMPTS_VALUE ? counting : { ...counting, replaces };
 }
 
-/** Returns the id of a message as text, where the client tells it. */
+/** Returns the message id as `partition:ledger:entry:batchIndex`, if the client exposes it. */
 export function idOf({ stored }: PulsarReceived): string | undefined {
   return stored &&
     [stored.partition, ...stored.position, stored.batch?.index ?? 0].join(":");

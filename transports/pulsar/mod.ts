@@ -1,5 +1,5 @@
 /**
- * Apache Pulsar as the broker of BabelQueue, over its WebSocket service or its native client.
+ * The Apache Pulsar transport for BabelQueue. It uses Pulsar's WebSocket service or native client.
  *
  * @example A worker
  * ```ts ignore

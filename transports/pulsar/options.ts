@@ -1,5 +1,5 @@
 /**
- * Options of the Pulsar transport, their checks and their defaults.
+ * Declares and validates the options of the Pulsar transport, and fills in their defaults.
  *
  * @module
  */
@@ -28,48 +28,51 @@ import type { PulsarSubscriptionType } from "./policy.ts";
 import type { TopicSpace } from "./connecting/topics.ts";
 
 /**
- * Options for the platform's `WebSocket` and `fetch`: for instance `client` on Deno, `tls` or `proxy` on Bun,
- * `dispatcher` on Node. With a `pulsar://` URL they also go to the `Client` of `pulsar-client`.
+ * Options for the platform's `WebSocket` and `fetch`, such as `client` on Deno, `tls` or `proxy` on
+ * Bun, and `dispatcher` on Node. With a `pulsar://` URL they are also passed to the `Client` of
+ * `pulsar-client`.
  */
 export interface PulsarClientOptions {
   /**
-   * More headers for every handshake and request.
+   * Extra headers for every WebSocket handshake and HTTP request.
    *
    * @default {undefined}
    */
   readonly headers?: Readonly<Record<string, string>>;
-  /** Any other option of the platform. */
+  /** Any other option that the platform accepts. */
   readonly [name: string]: unknown;
 }
 
 /** Options of {@linkcode pulsar}. */
 export interface PulsarOptions {
   /**
-   * The WebSocket service: `ws://host:8080`, or `wss://host:8443` for TLS. `pulsar://host:6650` and
-   * `pulsar+ssl://host:6651` load npm's `pulsar-client`, which you install. You can list several
-   * hosts, separated by commas; if one does not answer, the transport tries the next.
+   * The address of the WebSocket service: `ws://host:8080`, or `wss://host:8443` for TLS.
+   * `pulsar://host:6650` and `pulsar+ssl://host:6651` load npm's `pulsar-client`, which you must
+   * install. You can list several hosts, separated by commas; if one does not answer, the transport
+   * tries the next.
    *
    * @default {"ws://localhost:8080"}
    */
   // Contract: P19.
   readonly url?: string;
   /**
-   * An existing client of npm's `pulsar-client`, used instead of WebSockets. You own it and close
-   * it. It has its own address and login, and it reconnects by itself.
+   * An existing client from npm's `pulsar-client`, used instead of WebSockets. You own it and must
+   * close it. It has its own address and credentials, and it reconnects by itself.
    *
    * @default {undefined}
    */
   readonly client?: PulsarClient;
   /**
-   * Passed on to every `WebSocket` and `fetch`: for a private certificate authority, or a proxy. With a
-   * `pulsar://` URL also to the native client, for instance `tlsTrustCertsFilePath` or `authentication`.
+   * Passed to every `WebSocket` and `fetch`, for example to use a private certificate authority or
+   * a proxy. With a `pulsar://` URL they are also passed to the native client, which takes options
+   * such as `tlsTrustCertsFilePath` and `authentication`.
    *
    * @default {undefined}
    */
   readonly clientOptions?: PulsarClientOptions;
   /**
-   * A token (JWT) as `{ password }`, or a function that returns it before every connection attempt
-   * and every HTTP request. With `client` it is the login for `adminUrl`.
+   * A token (JWT) as `{ password }`, or a function that returns one. The function is called before
+   * every connection attempt and HTTP request. With `client`, the token is used for `adminUrl`.
    *
    * @default {undefined}
    */
@@ -82,26 +85,26 @@ export interface PulsarOptions {
    */
   readonly tokenIn?: "header" | "query";
   /**
-   * The HTTP interface of the broker, for `size`, `peek` and the checks of a topic. It may list
-   * several hosts.
+   * The address of the broker's admin API (HTTP), used for `size`, `peek` and topic checks. It may
+   * list several hosts.
    *
    * @default {the hosts and ports of `url`; none with the native client}
    */
   readonly adminUrl?: string;
   /**
-   * Tenant of bare queue names.
+   * The tenant for bare queue names, that is, names that do not start with `persistent://`.
    *
    * @default {"public"}
    */
   readonly tenant?: string;
   /**
-   * Namespace of bare queue names.
+   * The namespace for bare queue names.
    *
    * @default {"default"}
    */
   readonly namespace?: string;
   /**
-   * Prefix of the topic name, for bare queue names.
+   * Prepended to a bare queue name to form the topic name.
    *
    * @default {""}
    */
@@ -126,21 +129,22 @@ export interface PulsarOptions {
    */
   readonly initialPosition?: "earliest" | "latest";
   /**
-   * Messages that the broker prefetches for this worker, 0 to 1000. With 0 no message waits for a busy worker;
-   * more is faster. Partitioned topics, batches of other publishers and the native client use at least 1.
+   * Number of messages that Pulsar prefetches for this worker, from 0 to 1000. With 0, no message
+   * waits for a busy worker; higher values are faster. At least 1 is used with partitioned topics,
+   * batches from other publishers, and the native client.
    *
    * @default {the worker's `prefetch`, at most 1000; 0 for a prefetch of 1}
    */
   readonly receiverQueueSize?: number;
   /**
-   * Size of the largest frame that the broker accepts, in bytes: its `webSocketMaxTextFrameSize`.
+   * The largest frame that the broker accepts. Set it to the broker's `webSocketMaxTextFrameSize`.
    *
    * @default {1048576}
    */
   readonly maxFrameBytes?: number;
   /**
-   * Interval of the pings of a consumer, in milliseconds. A connection that is silent for about twice this
-   * time is lost, and a producer that is idle for that time is closed.
+   * Interval between a consumer's pings. A connection that is silent for about twice this long
+   * counts as lost, and a producer that is idle for twice this long is closed.
    *
    * @default {15000}
    */
@@ -149,13 +153,13 @@ export interface PulsarOptions {
 
 /** Options with every default filled in. */
 export interface ResolvedOptions extends TopicSpace {
-  /** The WebSocket URL, without a slash at its end. */
+  /** The WebSocket URL, without a trailing slash. */
   readonly url: string;
   /** The hosts of `url`. */
   readonly hosts: Hosts;
   /** The hosts of `adminUrl`. */
   readonly adminHosts: Hosts;
-  /** The URL of the binary protocol, for which the transport makes a native client. */
+  /** Set if the user gave a `pulsar://` URL, for which the transport creates a native client. */
   readonly serviceUrl: string | undefined;
   readonly client: PulsarClient | undefined;
   readonly clientOptions: PulsarClientOptions;
@@ -166,18 +170,18 @@ export interface ResolvedOptions extends TopicSpace {
   readonly subscription: string;
   readonly subscriptionType: PulsarSubscriptionType;
   readonly initialPosition: "earliest" | "latest";
-  /** Undefined when it follows the prefetch of each subscription. */
+  /** If undefined, the size is derived from each subscriber's `prefetch`. */
   readonly receiverQueueSize: number | undefined;
   readonly maxFrameBytes: number;
   readonly keepAliveMs: number;
 }
 
-const BINARY_SCHEMES = ["pulsar", "pulsar+ssl"];
+const NATIVE_SCHEMES = ["pulsar", "pulsar+ssl"];
 const WEBSOCKET_OPTIONS = ["tokenIn", "maxFrameBytes"] as const;
-const URL_SCHEMES = ["ws", "wss", ...BINARY_SCHEMES];
+const URL_SCHEMES = ["ws", "wss", ...NATIVE_SCHEMES];
 
-const CHECKS: { readonly [K in keyof Required<PulsarOptions>]: OptionCheck } = {
-  url: (name, value) => void originOf(name, value, ...URL_SCHEMES),
+const OPTION_CHECKS: { readonly [K in keyof Required<PulsarOptions>]: OptionCheck } = {
+  url: (name, value) => void parseOrigin(name, value, ...URL_SCHEMES),
   client(name, value) {
     const { createProducer, subscribe, getPartitionsForTopic } = (value ?? {}) as Partial<
       PulsarClient
@@ -192,9 +196,9 @@ const CHECKS: { readonly [K in keyof Required<PulsarOptions>]: OptionCheck } = {
   },
   credentials: (_, value) => void checkCredentials(value as CredentialsOption),
   tokenIn: oneOf("header", "query"),
-  adminUrl: (name, value) => void originOf(name, value, "http", "https"),
-  tenant: part,
-  namespace: part,
+  adminUrl: (name, value) => void parseOrigin(name, value, "http", "https"),
+  tenant: checkPathSegment,
+  namespace: checkPathSegment,
   prefix(name, value) {
     if (typeof value !== "string" || value.includes("/")) {
       refuseOption(name, value, "a string without a slash");
@@ -214,13 +218,13 @@ const CHECKS: { readonly [K in keyof Required<PulsarOptions>]: OptionCheck } = {
   keepAliveMs: duration(100),
 };
 
-function part(name: string, value: unknown): void {
+function checkPathSegment(name: string, value: unknown): void {
   plainName(name, value);
   if ((value as string).includes("/")) refuseOption(name, value, "a name without a slash");
 }
 
-/** The URL up to its port. */
-function originOf(option: string, value: unknown, ...schemes: readonly string[]): string {
+/** Validates a URL option and returns it as `scheme://host:port,host:port`. */
+function parseOrigin(option: string, value: unknown, ...schemes: readonly string[]): string {
   text(option, value);
   const url = cleanUrl(option, value as string);
   const form = schemes.map((scheme) => `${scheme}://host:port`).join(" or ");
@@ -244,43 +248,41 @@ function originOf(option: string, value: unknown, ...schemes: readonly string[])
   return `${scheme}://${addresses.join(",")}`;
 }
 
-function isBinary(url: string): boolean {
-  return BINARY_SCHEMES.some((scheme) => url.toLowerCase().startsWith(`${scheme}:`));
+function isNativeUrl(url: string): boolean {
+  return NATIVE_SCHEMES.some((scheme) => url.toLowerCase().startsWith(`${scheme}:`));
 }
 
 /**
- * Checks the options, reads the URL, and fills in the defaults.
+ * Validates the options, parses the URLs, and fills in the defaults.
  *
- * @param given The user's options.
- * @returns Every option, set.
- * @throws {BabelQueueError} `invalid_option`, naming option and bound.
+ * @throws {BabelQueueError} `invalid_option`, naming the option and the values that it allows.
  */
-export function resolveOptions(given: PulsarOptions): ResolvedOptions {
-  const options = checkOptions(given, CHECKS);
+export function resolveOptions(userOptions: PulsarOptions): ResolvedOptions {
+  const options = checkOptions(userOptions, OPTION_CHECKS);
   const { client, clientOptions = {}, credentials } = options;
-  if (client !== undefined) refuseBeside("'client'", options, ["url", ...WEBSOCKET_OPTIONS]);
-  const url = originOf("url", options.url ?? "ws://localhost:8080", ...URL_SCHEMES);
-  const serviceUrl = isBinary(url) ? url : undefined;
-  if (serviceUrl !== undefined) checkBinary(options);
-  const native = client !== undefined || serviceUrl !== undefined;
-  const adminUrl = options.adminUrl && originOf("adminUrl", options.adminUrl, "http", "https");
-  const sendsHeaders = serverPlatform() !== undefined;
-  if (options.tokenIn === "header" && !sendsHeaders) {
+  if (client !== undefined) refuseWith("'client'", options, ["url", ...WEBSOCKET_OPTIONS]);
+  const url = parseOrigin("url", options.url ?? "ws://localhost:8080", ...URL_SCHEMES);
+  const serviceUrl = isNativeUrl(url) ? url : undefined;
+  if (serviceUrl !== undefined) checkNativeUrlOptions(options);
+  const usesNativeClient = client !== undefined || serviceUrl !== undefined;
+  const adminUrl = options.adminUrl && parseOrigin("adminUrl", options.adminUrl, "http", "https");
+  const canSendHeaders = serverPlatform() !== undefined;
+  if (options.tokenIn === "header" && !canSendHeaders) {
     refuseOption("tokenIn", "header", "'query' on a platform whose WebSocket sends no headers");
   }
-  // Beside a native client, `peek` uses the WebSocket service on the port of the HTTP interface.
-  const socketUrl = native && adminUrl ? adminUrl.replace(/^http/, "ws") : url;
+  // Even with a native client, `peek` needs the WebSocket service, on the admin API's port.
+  const socketUrl = usesNativeClient && adminUrl ? adminUrl.replace(/^http/, "ws") : url;
   const hosts = new Hosts(socketUrl);
   return {
     url: socketUrl,
     hosts,
-    adminHosts: adminUrl && !native ? new Hosts(adminUrl) : hosts,
+    adminHosts: adminUrl && !usesNativeClient ? new Hosts(adminUrl) : hosts,
     serviceUrl,
     client,
     clientOptions,
     credentials,
-    tokenIn: options.tokenIn ?? (sendsHeaders ? "header" : "query"),
-    adminUrl: adminUrl ?? (native ? undefined : url.replace(/^ws/, "http")),
+    tokenIn: options.tokenIn ?? (canSendHeaders ? "header" : "query"),
+    adminUrl: adminUrl ?? (usesNativeClient ? undefined : url.replace(/^ws/, "http")),
     tenant: options.tenant ?? "public",
     namespace: options.namespace ?? "default",
     prefix: options.prefix ?? "",
@@ -293,9 +295,9 @@ export function resolveOptions(given: PulsarOptions): ResolvedOptions {
   };
 }
 
-/** Refuses what the native client would ignore. */
-function checkBinary(options: PulsarOptions): void {
-  refuseBeside("a pulsar:// URL", options, WEBSOCKET_OPTIONS);
+/** Rejects the options that would have no effect with a `pulsar://` URL. */
+function checkNativeUrlOptions(options: PulsarOptions): void {
+  refuseWith("a pulsar:// URL", options, WEBSOCKET_OPTIONS);
   if (options.clientOptions?.["serviceUrl"] === undefined) return;
   throw new BabelQueueError(
     "invalid_option",
@@ -304,27 +306,29 @@ function checkBinary(options: PulsarOptions): void {
   );
 }
 
-/** Refuses the WebSocket options beside a native client. */
-function refuseBeside(
-  what: string,
+/** Throws if any option in `names` is set. `nativeSetting` is what selected the native client. */
+function refuseWith(
+  nativeSetting: string,
   options: PulsarOptions,
   names: readonly (keyof PulsarOptions)[],
 ): void {
-  const beside = names.find((name) => options[name] !== undefined);
-  if (beside === undefined) return;
+  const conflicting = names.find((name) => options[name] !== undefined);
+  if (conflicting === undefined) return;
   throw new BabelQueueError(
     "invalid_option",
-    `Cannot set option '${beside}' together with ${what}: it applies to WebSockets only`,
+    `Cannot set option '${conflicting}' together with ${nativeSetting}: it applies to WebSockets only`,
   );
 }
 
-/** Returns the warning about an option of TLS beside a URL without TLS. Only the scheme turns TLS on. */
+/** Returns a warning if a TLS option is set but the URL has no TLS. Only its scheme enables TLS. */
 export function tlsWarningOf(options: ResolvedOptions): string | undefined {
   const { adminUrl, client, clientOptions, serviceUrl, url } = options;
   if (client !== undefined || /^(wss|pulsar\+ssl):/.test(serviceUrl ?? url)) return undefined;
-  // Bun's `tls` also applies to the requests to `adminUrl`.
-  const ofPlatform = adminUrl?.startsWith("https:") ? [] : ["tls"];
-  const name = [...ofPlatform, "ssl", "tlsTrustCertsFilePath"].find((one) => clientOptions[one]);
+  // Bun's `tls` option also applies to the admin API, so it is useful if `adminUrl` is HTTPS.
+  const platformOptions = adminUrl?.startsWith("https:") ? [] : ["tls"];
+  const name = [...platformOptions, "ssl", "tlsTrustCertsFilePath"].find((key) =>
+    clientOptions[key]
+  );
   if (name === undefined) return undefined;
   const scheme = serviceUrl === undefined ? "wss" : "pulsar+ssl";
   return `'clientOptions.${name}' does not turn TLS on: use a ${scheme}:// URL`;

@@ -1,12 +1,13 @@
 /**
- * The settlement policy of Apache Pulsar.
+ * Tells the worker how to retry, requeue and dead-letter messages on Apache Pulsar. Also has the
+ * helpers for topic names and subscription types that those rules need.
  *
  * @module
  */
 
 import type { SettlementPolicy } from "@bq/core/transport";
 
-/** The subscription types, in the client's spelling. */
+/** Pulsar's subscription types, spelled as in `pulsar-client`. */
 export type PulsarSubscriptionType = "Exclusive" | "Failover" | "Shared" | "KeyShared";
 
 /**
@@ -31,26 +32,29 @@ export function pulsarQueueName(topic: string): string {
   return withoutPartition(topic.slice(topic.lastIndexOf("/") + 1));
 }
 
-/** The records of every partition go to one topic of the same tenant and namespace. Contract: G34. */
+/**
+ * All partitions of a topic share one dead-letter topic, in the same tenant and namespace.
+ * Contract: G34.
+ */
 function pulsarDeadLetterQueue(queue: string, suffix: string = ".dlq"): string {
   return withoutPartition(queue) + suffix;
 }
 
-/** True for the types on which the broker delays and redelivers single messages. Contract: P3. */
+/** True if the broker can delay and redeliver individual messages on this type. Contract: P3. */
 export function isShared(type: PulsarSubscriptionType): boolean {
   return type === "Shared" || type === "KeyShared";
 }
 
-/** The name of a topic without the number of a partition. */
+/** Strips the partition suffix, if any, from a topic name. */
 export function withoutPartition(topic: string): string {
   return topic.replace(/-partition-[0-9]+$/, "");
 }
 
 /**
  * Returns the settlement policy of Pulsar. A retry publishes a copy to the same topic, then
- * acknowledges the original. A message with an unknown URN is requeued as such a copy too, so its
- * requeues are limited. Only Shared and Key_Shared subscriptions have delayed delivery; on the
- * others the worker delays the message locally.
+ * acknowledges the original. A message with an unknown URN is requeued the same way, so the number
+ * of its requeues is limited. Only Shared and Key_Shared subscriptions have delayed delivery; on
+ * the other types the worker waits out the delay itself.
  *
  * @param options `subscriptionType`: the type of the subscription.
  * @returns The frozen policy.
@@ -58,13 +62,13 @@ export function withoutPartition(topic: string): string {
  */
 // Contract: P11–P18.
 export function pulsarPolicy(options: PulsarPolicyOptions): SettlementPolicy {
-  const delays = isShared(options.subscriptionType);
+  const canDelay = isShared(options.subscriptionType);
   return Object.freeze({
-    broker: delays ? "pulsar" : "pulsar-ordered",
+    broker: canDelay ? "pulsar" : "pulsar-ordered",
     deadLetterQueue: pulsarDeadLetterQueue,
     originalQueue: "meta",
     retry: "possible",
-    retryDelay: Object.freeze({ kind: delays ? "native" : "local" }),
+    retryDelay: Object.freeze({ kind: canDelay ? "native" : "local" }),
     release: "counted",
     poison: Object.freeze({ deletable: true, off: "retry", optedOut: "drop" }),
     gatedOff: "drop",

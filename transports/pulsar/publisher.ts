@@ -2,17 +2,18 @@
  * Publishes to Pulsar, with one producer for each topic.
  *
  * 1. `Publisher` encodes the messages and passes them to a `PublishWindow`. That groups them into
- *    batches, limits how many are in flight, and ends each with one _outcome_ by its deadline:
+ *    batches, limits how many are in flight, and gives each message one _outcome_ by its deadline:
  *    confirmed, failed (not stored) or uncertain (perhaps stored).
- * 2. The topic's `TopicPublisher` holds them as _unsent_ while it _dials_, that is, opens a
+ * 2. The topic's `TopicPublisher` keeps the messages as _unsent_ while it _dials_, that is, opens a
  *    producer. Once sent, they are _unconfirmed_ until the broker answers.
  *
  * In two cases Pulsar confirms a message that nobody will read:
  *
  * - The topic has no subscription and no retention. `Publisher` warns of that.
- * - A partitioned topic was deleted, and the producer's reconnect has created its partitions again
- *   as orphans. The only sign is a receipt with a new _ledger_, Pulsar's segment of storage.
- *   `TopicPublisher` then checks the partition, and sends the message again if it is an orphan.
+ * - A partitioned topic was deleted, and the producer's reconnect has recreated its partitions as
+ *   _orphans_: separate topics that no consumer reads. The only sign is a confirmation with a new
+ *   _ledger_, Pulsar's segment of storage. `TopicPublisher` then checks the partition, and sends
+ *   the message again if it is an orphan.
  *
  * @module
  */
@@ -43,24 +44,22 @@ import { Partitions } from "./connecting/partitions.ts";
 import { Topic } from "./connecting/topics.ts";
 
 /** One topic may have 20 batches of 25 messages in flight, or about 8 MiB. */
-const LIMITS: BatchLimits = {
+const BATCH_LIMITS: BatchLimits = {
   maxItems: 25,
   maxOpen: 20,
   maxBytes: 1_048_576,
   maxOpenBytes: 8 * 1_048_576,
 };
-/** Above this number of producers, a new one closes an idle one. Each has its own socket. */
+/** Each producer has its own socket, so with this many open, adding one closes idle ones first. */
 const MAX_IDLE_PRODUCERS = 32;
-/** Checks for silence within one `keepAliveMs`. */
+/** Number of times per `keepAliveMs` that a producer's health is checked. */
 const CHECKS_PER_KEEP_ALIVE = 2;
-/**
- * While a dial hangs, the admin API is asked at this interval whether the topic refuses producers.
- */
-const SLOW_DIAL_MS = 1_000;
-/** Longest wait of a close for the checks of subscriptions, in milliseconds. */
+/** While a dial hangs, the admin API is polled at this interval for a reason. */
+const REFUSAL_POLL_MS = 1_000;
+/** How long `close` waits for pending subscription checks. */
 const CHECK_TIMEOUT_MS = 500;
-/** Most queues that are remembered as checked; the oldest are forgotten. */
-const MAX_CHECKED = 1_000;
+/** Maximum number of queues whose subscription check is remembered. The oldest are evicted. */
+const MAX_CHECKED_QUEUES = 1_000;
 
 const CONFIRMED: PublishOutcome = { status: "confirmed" };
 
@@ -73,144 +72,150 @@ interface EncodedMessage {
 
 type Pending = PendingPublish<EncodedMessage>;
 
-/** Publishes to any queue. */
+/** Publishes to any queue, through one `TopicPublisher` for each. */
 export class Publisher {
   readonly #connections: Connections;
-  readonly #topics: Map<string, TopicPublisher> = new Map();
-  readonly #closing: Set<Promise<void>> = new Set();
+  readonly #topicPublishers: Map<string, TopicPublisher> = new Map();
+  readonly #pendingCloses: Set<Promise<void>> = new Set();
   readonly #admin: Admin;
-  /** The check of each queue for a subscription. */
-  readonly #subscriptionChecks: Map<string, Promise<void>> = new BoundedMap(MAX_CHECKED);
-  /** The queues whose check has found no fault. They are checked again when their topic may be a new one. */
-  readonly #passedQueues: Map<string, true> = new BoundedMap(MAX_CHECKED);
-  /** Aborted at the end of `close`, which waits a moment for the checks. */
-  readonly #checking: AbortController = new AbortController();
+  /** By queue, the pending or finished check that its topic has a subscription or retention. */
+  readonly #subscriptionChecks: Map<string, Promise<void>> = new BoundedMap(MAX_CHECKED_QUEUES);
+  /** The queues that passed that check. They are checked again if the topic may be a new one. */
+  readonly #passedQueues: Map<string, true> = new BoundedMap(MAX_CHECKED_QUEUES);
+  /** Cancels the checks that are still pending at the end of `close`. */
+  readonly #cancelChecks: AbortController = new AbortController();
   readonly #window: PublishWindow<EncodedMessage>;
   #nextId = 0;
 
   constructor(connections: Connections, admin: Admin, closed: AbortSignal) {
     this.#connections = connections;
     this.#admin = admin;
-    const ordered = connections.options.subscriptionType !== "Shared";
+    const isOrdered = connections.options.subscriptionType !== "Shared";
     this.#window = new PublishWindow({
       closed,
-      limits: LIMITS,
+      limits: BATCH_LIMITS,
       bytesOf: ({ encoded }) => encoded.length,
-      // When a message is not confirmed, the unsent ones of the same `publish` call and key fail,
-      // so that they do not overtake it. On an ordered subscription, having no key counts as one
-      // key.
-      unitOf: ({ key }) => key ?? (ordered ? "" : undefined),
+      // If a message is not confirmed, the unsent messages with the same key in that `publish` call
+      // fail, so that they cannot overtake it. On an ordered subscription, all messages without a
+      // key count as having the same key.
+      unitOf: ({ key }) => key ?? (isOrdered ? "" : undefined),
       send: (queue, batch, ended) => {
-        if (this.#topics.get(queue)?.stale) this.#remove(queue);
-        return (this.#topics.get(queue) ?? this.#add(queue)).send(batch, ended);
+        if (this.#topicPublishers.get(queue)?.stale) this.#closeTopic(queue);
+        return (this.#topicPublishers.get(queue) ?? this.#addTopic(queue)).send(batch, ended);
       },
       // Names the cause in the error of a publish that times out.
-      obstacleOf: (queue) => closed.aborted ? undefined : this.#topics.get(queue)?.dialError,
+      obstacleOf: (queue) =>
+        closed.aborted ? undefined : this.#topicPublishers.get(queue)?.dialError,
       outcomeOf,
     });
   }
 
-  /** Notes that this transport creates the subscription of a queue, so that no publish warns of its absence. */
+  /** Suppresses the `noSubscription` warning, because this transport subscribes to the queue. */
   skipSubscriptionCheck(queue: string): void {
     if (!this.#subscriptionChecks.has(queue)) {
       this.#subscriptionChecks.set(queue, Promise.resolve());
     }
   }
 
-  /** Publishes in order. When `signal` is aborted, sent messages are uncertain and the others fail. */
+  /** Publishes in order. If `signal` aborts, sent messages are uncertain and unsent ones fail. */
   publish(
     queue: string,
     messages: readonly PulsarOutgoing[],
     signal: AbortSignal | undefined,
   ): Promise<readonly PublishOutcome[]> {
-    const written = messages.map((message): EncodedMessage | Error => {
+    const encodedOrErrors = messages.map((message): EncodedMessage | Error => {
       const id = this.#nextId++;
       try {
         return { id, key: message.key, encoded: this.#connections.adapter.encode(message, id) };
       } catch (error) {
-        const doing = `publish to '${queue}'`;
+        const action = `publish to '${queue}'`;
         const outcome = error instanceof RangeError
-          ? tooLargeOutcome(doing, error.message, error)
-          : failedOutcome(doing, error);
+          ? tooLargeOutcome(action, error.message, error)
+          : failedOutcome(action, error);
         return (outcome as { readonly error: Error }).error;
       }
     });
-    return this.#window.publish(queue, written, signal);
+    return this.#window.publish(queue, encodedOrErrors, signal);
   }
 
   /** Closes every producer. */
   async close(signal: AbortSignal | undefined): Promise<void> {
-    for (const queue of this.#topics.keys()) this.#remove(queue, signal);
-    // A program that publishes once and exits gets its warning too.
+    for (const queue of this.#topicPublishers.keys()) this.#closeTopic(queue, signal);
+    // Wait briefly for the checks, so that a program that publishes once and exits is warned too.
     const { clock } = this.#connections.context;
-    const checked = firstOf(Promise.all(this.#subscriptionChecks.values()), signal, () => []);
-    await Promise.all([...this.#closing, sleep(clock, CHECK_TIMEOUT_MS, checked)]);
-    this.#checking.abort();
+    const checksDone = firstOf(Promise.all(this.#subscriptionChecks.values()), signal, () => []);
+    await Promise.all([...this.#pendingCloses, sleep(clock, CHECK_TIMEOUT_MS, checksDone)]);
+    this.#cancelChecks.abort();
   }
 
-  /** Warns once when the broker may discard what is published. No publish waits for this. */
+  /** Warns, once, if the broker may discard the queue's messages. Publishes do not wait for it. */
   #checkSubscription(queue: string): void {
     if (this.#subscriptionChecks.has(queue)) return;
     const { options, context } = this.#connections;
     const topic = Topic.of(queue, options);
     const fault = noSubscription(topic);
     const message = `${fault.message}; ${fault.cure}`;
-    const check = this.#admin.keepsNothing(topic, this.#checking.signal).then((discards) => {
-      if (discards) context.emit({ type: "warning", code: "noSubscription", message });
+    const check = this.#admin.keepsNothing(topic, this.#cancelChecks.signal).then((mayDiscard) => {
+      if (mayDiscard) context.emit({ type: "warning", code: "noSubscription", message });
       else this.#passedQueues.set(queue, true);
     }, () => {});
     this.#subscriptionChecks.set(queue, check);
   }
 
-  #add(queue: string): TopicPublisher {
-    for (const [name, { idle }] of this.#topics) {
-      if (idle && this.#topics.size >= MAX_IDLE_PRODUCERS) this.#remove(name);
+  #addTopic(queue: string): TopicPublisher {
+    for (const [name, { idle }] of this.#topicPublishers) {
+      if (idle && this.#topicPublishers.size >= MAX_IDLE_PRODUCERS) this.#closeTopic(name);
     }
-    const topic = new TopicPublisher(queue, this.#connections, this.#admin, {
+    const publisher = new TopicPublisher(queue, this.#connections, this.#admin, {
       opened: () => this.#checkSubscription(queue),
       beganLedger: () => {
         if (this.#passedQueues.delete(queue) && this.#subscriptionChecks.delete(queue)) {
           this.#checkSubscription(queue);
         }
       },
-      expired: () => this.#remove(queue),
+      expired: () => this.#closeTopic(queue),
     });
-    this.#topics.set(queue, topic);
-    return topic;
+    this.#topicPublishers.set(queue, publisher);
+    return publisher;
   }
 
-  #remove(queue: string, signal?: AbortSignal): void {
-    const closed = this.#topics.get(queue)!.close(signal).finally(() =>
-      this.#closing.delete(closed)
+  #closeTopic(queue: string, signal?: AbortSignal): void {
+    const closed = this.#topicPublishers.get(queue)!.close(signal).finally(() =>
+      this.#pendingCloses.delete(closed)
     );
-    this.#closing.add(closed);
-    this.#topics.delete(queue);
+    this.#pendingCloses.add(closed);
+    this.#topicPublishers.delete(queue);
   }
 }
 
-/**
- * The outcome of an unconfirmed message. A `BabelQueueError`, as from a dial, needs no wrapping.
- */
-function outcomeOf(doing: string, cause: unknown, sent: boolean): PublishOutcome {
-  if (sent) return uncertainOutcome(doing, cause);
+/** The outcome of an unconfirmed message. A `BabelQueueError`, as from a dial, is not wrapped. */
+function outcomeOf(action: string, cause: unknown, wasSent: boolean): PublishOutcome {
+  if (wasSent) return uncertainOutcome(action, cause);
   return cause instanceof BabelQueueError
     ? { status: "failed", error: cause }
-    : failedOutcome(doing, cause);
+    : failedOutcome(action, cause);
 }
 
-/** What the publisher of one topic reports. */
+/** The events that a `TopicPublisher` reports to `Publisher`. */
 interface TopicListener {
   /** A producer is open, so the topic exists. */
   opened(): void;
-  /** A message is the first of its ledger. That is the only sign of a topic that was deleted and created again. */
+  /**
+   * A message was stored as the first entry of a ledger. The topic may have been deleted and
+   * created again, of which this is the only sign.
+   */
   beganLedger(): void;
   /** The producer is stale and should be closed. */
   expired(): void;
 }
 
-/** Publishes to one topic. A lost connection makes the sent messages uncertain; the others wait. */
+/**
+ * Publishes to one topic. A message moves from `#unsent` to `#unconfirmed`, and moves back only if
+ * the producer turns out to write to orphans. If the connection is lost, the unconfirmed messages
+ * become uncertain, and the unsent ones wait for the next producer.
+ */
 class TopicPublisher {
-  /** Why the topic takes no producer at the moment. */
+  /** Why no producer can be opened at the moment. Cleared when dialling ends. */
   dialError: ConnectionError | undefined;
   /** Completes "Cannot …" in error messages. */
   readonly #action: string;
@@ -222,15 +227,15 @@ class TopicPublisher {
   readonly #unsent: Set<Pending> = new Set();
   readonly #unconfirmed: Map<number, Pending> = new Map();
   readonly #closing: AbortController = new AbortController();
-  #dialling = false;
-  /** What is known of the partitions of the open producer. Absent for a queue that names one partition. */
+  #isDialling = false;
+  /** Detects orphans for the open producer. Unused if the queue names a single partition. */
   #partitions: Partitions | undefined;
-  /** The id of the last message that waited for the dial, and was sent right after it. */
+  /** The id of the last message that was sent right after a dial, or -1 if there was none. */
   #lastIdSentAtDial = -1;
-  /** How many rounds of `#watch` in a row have found unconfirmed messages and no new answer. */
+  /** Number of consecutive health checks that found unconfirmed messages and no new answer. */
   #silentChecks = 0;
-  /** Until this time of `Clock.elapsed`, an idle producer is trusted. */
-  #freshUntilMs = 0;
+  /** When an idle producer becomes stale, by `Clock.elapsed`. 0 means as soon as it is idle. */
+  #staleAtMs = 0;
 
   constructor(queue: string, connections: Connections, admin: Admin, listener: TopicListener) {
     this.#topic = Topic.of(queue, connections.options);
@@ -246,7 +251,7 @@ class TopicPublisher {
         this.#flush();
       },
     );
-    void this.#watch();
+    void this.#monitorHealth();
   }
 
   get idle(): boolean {
@@ -254,14 +259,15 @@ class TopicPublisher {
   }
 
   /**
-   * True when a new producer is safer than this one. A producer has no ping, so a long idle socket may be
-   * half-open; and after some errors, a deleted topic for one, a producer fails forever.
+   * True if the producer is idle and should be replaced. A producer has no ping, so its socket may
+   * be half-open after a long idle time. And after some errors, such as a deleted topic, a producer
+   * fails forever.
    */
   get stale(): boolean {
-    return this.idle && this.#connections.context.clock.elapsed() >= this.#freshUntilMs;
+    return this.idle && this.#connections.context.clock.elapsed() >= this.#staleAtMs;
   }
 
-  /** Sends a batch behind the earlier ones. It resolves when each message has its outcome. */
+  /** Sends a batch after the earlier ones. `ended` resolves when each message has its outcome. */
   async send(batch: readonly Pending[], ended: Promise<void>): Promise<void> {
     for (const pending of batch) this.#unsent.add(pending);
     this.#flush();
@@ -289,6 +295,7 @@ class TopicPublisher {
     }, dial);
   }
 
+  /** Sends all unsent messages, or starts dialling if there is no producer. */
   #flush(): void {
     if (this.#unsent.size === 0) return;
     const producer = this.#connection.current;
@@ -304,12 +311,12 @@ class TopicPublisher {
   }
 
   /**
-   * Dials while messages wait. `Connection` restores a lost producer, but does not retry a first
-   * dial.
+   * Dials with backoff for as long as messages are waiting. `Connection` reconnects a lost producer
+   * by itself, but does not retry a first dial.
    */
   async #dial(): Promise<void> {
-    if (this.#dialling) return;
-    this.#dialling = true;
+    if (this.#isDialling) return;
+    this.#isDialling = true;
     const { clock, random } = this.#connections.context;
     for (let failures = 0; this.#unsent.size > 0; failures++) {
       const dialEnded = new AbortController();
@@ -322,7 +329,7 @@ class TopicPublisher {
       if (error === undefined) break;
       if (error.fatal) this.#failUnsent(error);
       else {
-        // A publish may time out during the search for a better reason, and needs a cause by then.
+        // A publish may time out while `#findRefusal` is running, and needs some cause to report.
         this.dialError ??= error;
         const isRefused = await this.#findRefusal(this.#closing.signal, error);
         if (!isRefused) this.dialError = error;
@@ -332,28 +339,29 @@ class TopicPublisher {
       }
     }
     this.dialError = undefined;
-    this.#dialling = false;
+    this.#isDialling = false;
     if (this.#connection.current !== undefined) this.#listener.opened();
     for (const { message } of this.#unsent) this.#lastIdSentAtDial = message.id;
     this.#flush();
   }
 
-  /** A client keeps a dial open while the backlog quota is exceeded, and does not say so. */
+  /** While the backlog quota is exceeded, a client may let a dial hang without giving a reason. */
   async #findRefusalWhileDialling(dialEnded: AbortSignal): Promise<void> {
     while (!dialEnded.aborted) {
-      await this.#connections.context.clock.sleep(SLOW_DIAL_MS, dialEnded);
+      await this.#connections.context.clock.sleep(REFUSAL_POLL_MS, dialEnded);
       if (!dialEnded.aborted && this.#unsent.size > 0) await this.#findRefusal(dialEnded);
     }
   }
 
   /**
    * Finds out why the topic refuses a producer, such as an exceeded quota, and stores that in
-   * `dialError`. Returns false if it finds no reason. `error` is absent while the dial still hangs.
+   * `dialError`. Unless the refusal is temporary, it also fails the unsent messages. Returns false
+   * if it finds no reason. `error` is absent while the dial still hangs.
    */
   async #findRefusal(signal: AbortSignal, error?: ConnectionError): Promise<boolean> {
     const status = statusOf(error) ?? 0;
-    // A WebSocket handshake shows only an HTTP status. One such as 401 or 404 explains itself. From
-    // 409 up, a state or policy of the topic may be the cause, which the admin API can find.
+    // A failed WebSocket handshake shows only an HTTP status. A 401 or 404 explains itself. From
+    // 409 up, the topic's state or policy may be the cause, and the admin API can reveal that.
     const isUnexplained = error === undefined || status >= CONFLICT;
     let refusal: TopicRefusal | undefined;
     if (error?.cause instanceof TopicRefusal) refusal = error.cause;
@@ -379,7 +387,7 @@ class TopicPublisher {
     // A producer looks its partitions up when it opens, so its first messages cannot reach an
     // orphan.
     if (id <= this.#lastIdSentAtDial) partitions.trust(receipt.ledger);
-    // `verify` returns nothing for a known partition and ledger. For others it asks the broker.
+    // `verify` returns undefined for a known partition and ledger, and otherwise asks the broker.
     const verified = partitions.verify(receipt.partition, receipt.ledger);
     if (verified === undefined) return this.#setOutcome(id);
     void verified.then((belongsToTopic) => {
@@ -389,13 +397,15 @@ class TopicPublisher {
     });
   }
 
-  /** Gives the unconfirmed messages to a new producer, because this one writes to partitions that nobody reads. */
+  /** Replaces a producer that writes to orphans, and queues its unconfirmed messages again. */
   #resendOnNewProducer(): void {
     if (this.#closing.signal.aborted) return;
-    const all = [...this.#unconfirmed.values(), ...this.#unsent].filter(({ ended }) => !ended);
+    const unfinished = [...this.#unconfirmed.values(), ...this.#unsent].filter(({ ended }) =>
+      !ended
+    );
     this.#unconfirmed.clear();
     this.#unsent.clear();
-    for (const pending of all) this.#unsent.add(pending);
+    for (const pending of unfinished) this.#unsent.add(pending);
     this.#partitions = undefined;
     this.#connection.drop(new Error("the topic was deleted with its partitions"));
   }
@@ -406,14 +416,17 @@ class TopicPublisher {
     pending.end(error === undefined ? CONFIRMED : publishFailure(this.#action, error));
     if (!this.idle) return;
     const { context: { clock }, options: { keepAliveMs } } = this.#connections;
-    this.#freshUntilMs = error === undefined ? clock.elapsed() + 2 * keepAliveMs : 0;
+    this.#staleAtMs = error === undefined ? clock.elapsed() + 2 * keepAliveMs : 0;
   }
 
-  /** Drops a connection that does not answer, and closes a stale one before the broker does. */
-  async #watch(): Promise<void> {
+  /**
+   * Checks the producer's health until it closes. Drops a connection that has stopped answering,
+   * and has a stale producer closed before the broker closes it.
+   */
+  async #monitorHealth(): Promise<void> {
     const { context: { clock }, options: { keepAliveMs } } = this.#connections;
     const { signal } = this.#closing;
-    let previousOldest: number | undefined;
+    let previousOldestId: number | undefined;
     for (;;) {
       await clock.sleep(keepAliveMs / CHECKS_PER_KEEP_ALIVE, signal);
       if (signal.aborted) return;
@@ -421,14 +434,14 @@ class TopicPublisher {
       if (this.#unconfirmed.size > 0 && ++this.#silentChecks > 2 * CHECKS_PER_KEEP_ALIVE) {
         this.#connection.drop(new Error(`the broker was silent for ${2 * keepAliveMs} ms`));
       }
-      const [oldest] = this.#unconfirmed.keys();
-      const isStuck = oldest !== undefined && oldest === previousOldest;
+      const [oldestId] = this.#unconfirmed.keys();
+      const isStuck = oldestId !== undefined && oldestId === previousOldestId;
       if (isStuck) void this.#resendIfPartitionsShrank();
-      previousOldest = oldest;
+      previousOldestId = oldestId;
     }
   }
 
-  /** The `pulsar-client` package waits without end for a partition that its topic has lost. */
+  /** `pulsar-client` waits forever to send to a partition that the topic no longer has. */
   async #resendIfPartitionsShrank(): Promise<void> {
     const partitions = this.#partitions;
     if (await partitions?.haveShrunk() && partitions === this.#partitions) {

@@ -10,15 +10,16 @@
  * 3. The _book_, which lists the deliveries that the subscriber has yet to _settle_: acknowledge,
  *    requeue, or replace with a retry copy or a dead letter.
  *
- * In `receiving/`, `receives.ts` waits and sends permits, and `consumer_size.ts` sizes the receiver queue.
+ * The helpers are in `receiving/`. There, `receives.ts` waits for messages and sends permits, and
+ * `consumer_size.ts` sizes the receiver queue.
  *
- * The subscriber is usually a worker. A _fair_ worker lets tenants take turns. It cannot choose
- * among messages that wait here, so it gets few permits.
+ * The subscriber is usually a worker. A _fair_ worker shares its handlers evenly among tenants. It
+ * cannot choose among messages that are still buffered here, so it gets few permits.
  *
  * Pulsar does not count the redeliveries after a crash. So workers keep _crash notes_ in the
- * subscription's properties, through the admin API. Each enters its name there, and a name without
- * a consumer means a crash. A message that was in two crashes is a _suspect_. The worker runs it
- * alone, so that a further crash can be blamed on it.
+ * subscription's properties, through the admin API. Each worker enters its name there, and a name
+ * without a consumer means a crash. A message that was involved in two crashes is a _suspect_. The
+ * worker runs it alone, so that a further crash can be blamed on it.
  *
  * Order has two independent sources: the broker's subscription type (`ordered`), and a user's limit
  * of one running message for each key (`ordersKeys`), which the worker enforces even on `Shared`.
@@ -56,8 +57,8 @@ import { ConsumerSize } from "./receiving/consumer_size.ts";
 import { fairPermitsOf, Flow } from "./receiving/flow.ts";
 import { HandOver } from "./receiving/hand_over.ts";
 import {
-  addressed,
   type Addressee,
+  addressTo,
   type Arrival,
   hasDelay,
   isForAnother,
@@ -77,7 +78,7 @@ import { Requeues } from "./receiving/requeues.ts";
 import { queueOfTopic, Topic } from "./connecting/topics.ts";
 import { ReceiveBuffer } from "./receiving/receive_buffer.ts";
 
-/** While one receive waits, a second one asks for the handler slots that have become free. */
+/** While one receive waits, a second can request messages for handler slots that became free. */
 const MAX_CONCURRENT_RECEIVES = 2;
 /** How long a receive or a settlement waits for a read or write of the crash notes. */
 const NOTES_TIMEOUT_MS = 2_000;
@@ -94,9 +95,9 @@ export interface SourceSetup {
   readonly notes: CrashNotes;
   /** By queue, the `#workerName` of the source that closed last. */
   readonly lastClosed: Map<string, string>;
-  /** The queues whose topic has shown no partitions. */
+  /** The queues whose topic is known to need no watch on its partitions. */
   readonly unpartitioned: Set<string>;
-  /** The size of a snapshot, or Infinity. */
+  /** For a snapshot, the number of messages that were ready when it began. Otherwise `Infinity`. */
   readonly size: number;
   /** Counts the messages that wait on the broker. */
   countReady(): Promise<number>;
@@ -107,10 +108,10 @@ export interface SourceSetup {
   readonly warnings: QueueWarnings;
 }
 
-/** The source of one queue. It survives reconnects. */
+/** Receives from one queue for one subscriber. It stays usable across reconnects. */
 export class PulsarSource implements Source<Arrival> {
   readonly maxConcurrentReceives: number = MAX_CONCURRENT_RECEIVES;
-  /** True when the subscription type keeps an order, as all but `Shared` do. */
+  /** True if the subscription type preserves order, as all but `Shared` do. */
   readonly ordered: boolean;
   readonly #book: Book<Arrival>;
   readonly #setup: SourceSetup;
@@ -126,13 +127,13 @@ export class PulsarSource implements Source<Arrival> {
   readonly #topic: Topic;
   /** Identifies this source in the crash notes. The names of its consumers begin with it. */
   readonly #workerName: string;
-  /** Only for a worker with a dead-letter queue, where a message that keeps crashing can go. */
+  /** Set only for a worker with a dead-letter queue, to which a crashing message can be moved. */
   readonly #crashNotes: CrashNotes | undefined;
   readonly #consumerSize: ConsumerSize;
   readonly #requeues: Requeues;
   /**
-   * Republishes messages that are stuck in the buffer, so that other workers can take them. Only a
-   * worker that keeps no order has it.
+   * Republishes messages that are stuck in the buffer, so that other workers can take them. Set
+   * only for a worker that need not preserve order.
    */
   readonly #handOver: HandOver | undefined;
   /** Set while the worker's name is being entered in the crash notes. */
@@ -140,24 +141,25 @@ export class PulsarSource implements Source<Arrival> {
   readonly #subscriptionKeeper: SubscriptionKeeper;
   /** Makes the worker resubscribe when its partitioned topic was deleted or created again. */
   readonly #partitionWatch: PartitionWatch;
-  /** This topic and subscription, as `#addressToSelf` writes them on a copy. */
+  /** This topic and subscription, for `#addressToSelf`. */
   readonly #addressee: Addressee;
   readonly #batches: Batches;
   readonly #duplicateDetector: Repeats = new Repeats();
   /**
-   * At a stop on `Shared`, replaces the rest of each partly acknowledged batch with copies, so that
-   * its handled messages do not run again.
+   * When a `Shared` subscriber stops, replaces the rest of each partly acknowledged batch with
+   * copies, so that the batch's handled messages do not run again.
    */
   readonly #batchFinisher: BatchFinisher;
   readonly #receives: Receives;
   #lastUnitNumber = 0;
-  /** When the open consumer last acknowledged a message, by `Clock.elapsed`. */
+  /** Time of the open consumer's last acknowledgement, by `Clock.elapsed`. `-Infinity` if none. */
   #acknowledgedAtMs = -Infinity;
 
   constructor(book: Book<Arrival>, setup: SourceSetup) {
     const { connections, publisher } = setup;
     const { adapter, options, context: { clock } } = connections;
     const { queue, ended } = book;
+    // Despite its name, `keepsOrder` requests no ordering. Every worker sets it.
     const { keepsOrder: isWorker, prefetch, deadLetterQueue } = book.options;
     const topic = Topic.of(queue, options);
     const name = setup.notes.newName();
@@ -176,8 +178,8 @@ export class PulsarSource implements Source<Arrival> {
       clock,
       ended,
       this.ordered ? undefined : (rest, signal) => {
-        const copies = rest.map((one) =>
-          this.#addressToSelf({ ...one, deliverAfterMs: undefined })
+        const copies = rest.map((received) =>
+          this.#addressToSelf({ ...received, deliverAfterMs: undefined })
         );
         return publisher.publish(queue, copies, signal);
       },
@@ -190,7 +192,8 @@ export class PulsarSource implements Source<Arrival> {
       () => this.#subscriptionKeeper.ensureSubscription(queue),
     );
     this.#action = `receive from '${queue}'`;
-    // The buffer keeps the order by delivering one message of a key at a time.
+    // A worker keeps each key in order by itself. For any other subscriber the buffer does so, by
+    // delivering one message of a key at a time.
     const orderKeeper = !this.ordered ? "nobody" : isWorker ? "subscriber" : "buffer";
     const deliver = (received: PulsarReceived): Delivery =>
       this.#answerOrder.made(this.#deliver(received, orderKeeper === "subscriber"));
@@ -221,15 +224,15 @@ export class PulsarSource implements Source<Arrival> {
     });
     this.#requeues = new Requeues(book, this.#buffer, this.#connection, connections);
     const mayReorder = isWorker && !this.ordered && !book.options.ordersKeys;
-    this.#handOver = mayReorder ? this.#newHandOver() : undefined;
+    this.#handOver = mayReorder ? this.#createHandOver() : undefined;
   }
 
-  /** How many deliveries may wait in the worker behind an earlier one of their key. */
+  /** How many deliveries may wait in the worker for an earlier delivery with the same key. */
   get lookAhead(): number {
     return this.#flow.lookAhead;
   }
 
-  /** Opens the consumer. */
+  /** Opens the consumer. If order requires it, first waits until the previous consumer is gone. */
   async open(): Promise<void> {
     await awaitPredecessor(this.#book, this.#topic, this.#setup);
     await firstOf(this.#connection.open(), this.#book.ended);
@@ -237,8 +240,9 @@ export class PulsarSource implements Source<Arrival> {
   }
 
   /**
-   * Enters the worker's name in the crash notes. The first receive waits for that, and `subscribe`
-   * does not: a stopping worker abandons a pending `subscribe`, which would leave the name behind.
+   * Enters the worker's name in the crash notes. The first receive waits for this write.
+   * `subscribe` must not, because a stopping worker abandons a pending `subscribe`, and the name
+   * would then be left behind.
    */
   join(): void {
     const { stopped, options: { concurrency = 1 } } = this.#book;
@@ -247,14 +251,15 @@ export class PulsarSource implements Source<Arrival> {
       .then(() => void (this.#joining = undefined));
   }
 
+  /** Applies a new `window`: the number of unsettled messages that the worker wants. */
   resize(window: number): void {
     const permittedOrBuffered = (this.#connection.current?.permits ?? 0) + this.#buffer.length;
     this.#consumerSize.resize(window, permittedOrBuffered);
   }
 
   /**
-   * A dead worker can write nothing, so this counts a crash before a suspect runs alone. `settle`
-   * takes that back, and so does a call with `isAlone` false.
+   * Records a crash in advance, before a suspect runs alone, because a dead worker can write
+   * nothing. `settle` undoes that record, and so does a call with `isAlone` false.
    */
   async runsAlone(
     { delivery: { crashes }, handle }: BookEntry<Arrival>,
@@ -281,6 +286,8 @@ export class PulsarSource implements Source<Arrival> {
     if (this.#crashNotes && !this.#book.stopped.aborted) {
       this.#recordIfInherited(this.#crashNotes, received);
     }
+    // Skip a message that was settled before its batch was redelivered, and a copy that is meant
+    // for another subscription.
     const isAlreadySettled = this.#batches.arrived(received);
     if (isAlreadySettled || isForAnother(received, this.#addressee)) {
       this.#receives.skipped();
@@ -310,25 +317,30 @@ export class PulsarSource implements Source<Arrival> {
   }
 
   /**
-   * The next arrivals after another worker's crash are probably _inherited_ from it, and may crash
-   * this process too. So the buffer delivers nothing until their ids are in the crash notes.
+   * The next arrivals after another worker's crash are probably _inherited_ from that worker, and
+   * may crash this process too. So the buffer delivers nothing until their ids are in the notes.
    */
   #recordIfInherited(notes: CrashNotes, received: PulsarReceived): void {
-    // If so, only a key's first message starts at once. With a slow admin API, only it is listed.
+    // If keys run serially, only the first message of each key starts immediately. When the admin
+    // API is slow, only that message is listed.
     const runsKeysSerially = this.ordered && (this.#book.options.batchSize ?? 1) === 1;
-    // A redelivery makes the notes look for dead workers. More may arrive in the meantime.
+    // A redelivery makes the notes check for dead workers. More messages may arrive during that
+    // check, so afterwards list the whole buffer.
     const crashCheck = notes.arrived(received);
     const listed = crashCheck?.then(async () => {
       await Promise.all(
-        this.#buffer.messages.map((one) => notes.listIfFromCrashedWorker(one, runsKeysSerially)),
+        this.#buffer.messages.map((buffered) =>
+          notes.listIfFromCrashedWorker(buffered, runsKeysSerially)
+        ),
       );
     }) ?? notes.listIfFromCrashedWorker(received, runsKeysSerially);
     if (listed !== undefined) this.#buffer.hold(this.#awaitNotes(listed));
   }
 
   /**
-   * A `return` requeues the message itself; `unstarted` says that no handler has run. A `retry`
-   * replaces it with a copy that has a new count of attempts, and a `release` with the same body.
+   * A `return` requeues the message itself; `unstarted` means that no handler has run. A `retry`
+   * replaces the message with a copy that has a new attempt count, and a `release` with a copy that
+   * has the same body.
    */
   settle(
     entry: BookEntry<Arrival>,
@@ -341,15 +353,15 @@ export class PulsarSource implements Source<Arrival> {
       return this.#awaitNotes(this.#crashNotes.cancelSoloRun(delivery.crashes!)).then(() => result);
     }
     this.#crashNotes?.settled(received);
-    const result = this.#settle(entry, settlement);
+    const result = this.#applySettlement(entry, settlement);
     if (delivery.crashes === undefined) return result;
-    // This suspect is dealt with, so the next crash must not be blamed on it.
+    // The suspect has been settled, so the next crash must not be blamed on it.
     return Promise.resolve(result).finally(() =>
       this.#awaitNotes(this.#crashNotes!.clear(received))
     );
   }
 
-  #settle(
+  #applySettlement(
     entry: BookEntry<Arrival>,
     settlement: SourceSettlement,
   ): SettleResult | Promise<SettleResult> {
@@ -362,23 +374,23 @@ export class PulsarSource implements Source<Arrival> {
       case "retry": {
         const { body, attempts, delayMs } = settlement;
         const copy = toMessage({ body, from, delayMs }, received, attempts);
-        return this.#replace(entry, from.queue, this.#addressToSelf(copy));
+        return this.#publishThenAcknowledge(entry, from.queue, this.#addressToSelf(copy));
       }
       case "release": {
         const copy = toMessage({ body: from.body, from, delayMs: settlement.delayMs }, received);
-        return this.#replace(entry, from.queue, this.#addressToSelf(copy));
+        return this.#publishThenAcknowledge(entry, from.queue, this.#addressToSelf(copy));
       }
       case "deadLetter": {
         // A message that was rejected for its schema version keeps that version as a dead letter.
         // Contract: G25, P16.
         const outgoing = outgoingRecord(from, settlement);
-        const record = toMessage(outgoing, received);
+        const deadLetter = toMessage(outgoing, received);
         // When a dead letter is too large, the worker falls back to the original bytes
         // (`verbatim`). One more property could make those too large as well.
-        return this.#replace(
+        return this.#publishThenAcknowledge(
           entry,
           settlement.queue,
-          outgoing.verbatim ? record : this.#addressToSelf(record),
+          outgoing.verbatim ? deadLetter : this.#addressToSelf(deadLetter),
         );
       }
     }
@@ -402,7 +414,7 @@ export class PulsarSource implements Source<Arrival> {
   }
 
   /**
-   * Nothing to do: the broker requeues what a closed consumer left unacknowledged. Contract: P20.
+   * A no-op: the broker requeues a closed consumer's unacknowledged messages. Contract: P20.
    */
   giveBack(): void {}
 
@@ -432,19 +444,20 @@ export class PulsarSource implements Source<Arrival> {
 
   /**
    * A broker that is briefly frozen has not read the last acknowledgements, and loses them if the
-   * socket is destroyed. So it may take until `keepAliveMs` after the last one to answer the close.
+   * socket is destroyed. So wait for its answer to the close until `keepAliveMs` after the last
+   * acknowledgement.
    */
   #closeConsumer(): Promise<void> {
     const untilMs = this.#acknowledgedAtMs + this.#setup.connections.options.keepAliveMs;
     return this.#connection.close(this.#book.ended, untilMs - this.#clock.elapsed());
   }
 
-  /** Waits for work on the crash notes, but at most `ms`, because the admin API may be slow. */
-  async #awaitNotes(work: Promise<void>, ms: number = NOTES_TIMEOUT_MS): Promise<void> {
-    await sleep(this.#clock, ms, firstOf(work, this.#book.ended, () => {}));
+  /** Waits for work on the crash notes, but only up to a timeout: the admin API may be slow. */
+  async #awaitNotes(work: Promise<void>, timeoutMs: number = NOTES_TIMEOUT_MS): Promise<void> {
+    await sleep(this.#clock, timeoutMs, firstOf(work, this.#book.ended, () => {}));
   }
 
-  #newHandOver(): HandOver {
+  #createHandOver(): HandOver {
     const { admin, publisher } = this.#setup;
     const { queue, ended, options: { fair, prefetch } } = this.#book;
     return new HandOver({
@@ -455,10 +468,10 @@ export class PulsarSource implements Source<Arrival> {
       mayCopy: (received) => this.#mayCopy(received),
       hasIdleConsumer: (signal) => admin.hasIdleConsumer(this.#topic, this.#workerName, signal),
       countReady: async () => (await admin.cheapSize(this.#topic)).ready,
-      copy: (spare) =>
+      copy: (messages) =>
         publisher.publish(
           queue,
-          spare.map((one) => this.#addressToSelf({ ...one, deliverAfterMs: undefined })),
+          messages.map((message) => this.#addressToSelf({ ...message, deliverAfterMs: undefined })),
           ended,
         ),
       acknowledge: (received) => this.#acknowledge(received),
@@ -466,20 +479,22 @@ export class PulsarSource implements Source<Arrival> {
   }
 
   /**
-   * A copy would lose the counts of redeliveries and crashes. Batches are left to `#batchFinisher`.
+   * True if a copy may replace the message. A copy would lose its redelivery and crash counts, and
+   * batches are left to `#batchFinisher`.
    */
   #mayCopy(received: PulsarReceived): boolean {
     return received.redeliveryCount === 0 && !received.batch &&
       !this.#crashNotes?.crashesOf(received);
   }
 
+  /** Turns a message into a delivery as it leaves the buffer, and enters it in the book. */
   #deliver(received: PulsarReceived, hasOrderingUnit: boolean): Delivery {
     let delivery = toDelivery(this.#book.queue, received, hasOrderingUnit);
     const crashes = this.#crashNotes?.crashesOf(received) ?? 0;
     if (crashes > 0) delivery = { ...delivery, crashes };
-    // A worker resubscribes only after its deliveries with an ordering unit are settled, so that
-    // later messages of a key cannot overtake them. A unique unit has that effect, and makes no
-    // delivery wait for another.
+    // A worker resubscribes only after its deliveries with an `orderingUnit` are settled, so that
+    // later messages of a key cannot overtake them. Giving each delivery its own unit has that
+    // effect, without making any delivery wait for another.
     if (!this.ordered && this.#book.options.ordersKeys) {
       delivery = { ...delivery, orderingUnit: `message ${++this.#lastUnitNumber}` };
     }
@@ -509,11 +524,9 @@ export class PulsarSource implements Source<Arrival> {
     this.#buffer.waiters.clear(connectionError(this.#action, cause));
   }
 
-  /**
-   * Every subscription of a topic gets a copy. The others skip one that is addressed to this one.
-   */
+  /** Pulsar delivers a copy to every subscription of its topic. This makes the others skip it. */
   #addressToSelf(copy: PulsarOutgoing): PulsarOutgoing {
-    return addressed(copy, this.#addressee);
+    return addressTo(copy, this.#addressee);
   }
 
   #acknowledge(received: PulsarReceived): void {
@@ -523,8 +536,9 @@ export class PulsarSource implements Source<Arrival> {
   }
 
   /**
-   * A stopping worker allows more time for a settlement than for `close`. So a stop finishes partly
-   * acknowledged batches here, except for delivered messages, whose handlers may still be running.
+   * Acknowledges a delivery. During a stop, also finishes the partly acknowledged batches, because
+   * a stopping worker allows more time for a settlement than for `close`. Messages that were
+   * already delivered are left out, since their handlers may still be running.
    */
   #acknowledgeDelivery(received: PulsarReceived): "settled" | Promise<"settled"> {
     this.#acknowledge(received);
@@ -536,7 +550,7 @@ export class PulsarSource implements Source<Arrival> {
   /**
    * Writes a copy or a dead letter, then acknowledges the original. Contract: G36, P11, P13, P14.
    */
-  async #replace(
+  async #publishThenAcknowledge(
     entry: BookEntry<Arrival>,
     queue: string,
     message: PulsarOutgoing,
@@ -544,8 +558,8 @@ export class PulsarSource implements Source<Arrival> {
     const { publisher } = this.#setup;
     const isStillOurs = await this.#book.write(entry, queue, async (signal) => {
       if (queue === this.#book.queue) {
-        const checked = this.#partitionWatch.check(entry.handle.received);
-        if (checked !== undefined) await firstOf(checked, signal);
+        const partitionCheck = this.#partitionWatch.check(entry.handle.received);
+        if (partitionCheck !== undefined) await firstOf(partitionCheck, signal);
         return await publisher.publish(queue, [message], signal);
       }
       // A dead letter is kept only if its topic has a subscription. Create that first, and check
@@ -558,7 +572,7 @@ export class PulsarSource implements Source<Arrival> {
       }
       return outcomes;
     });
-    // When the consumer was lost meanwhile, the broker redelivers the original beside the copy.
+    // If the consumer was lost meanwhile, the broker redelivers the original as well as the copy.
     return isStillOurs ? this.#acknowledgeDelivery(entry.handle.received) : "expired";
   }
 }

@@ -1,5 +1,7 @@
 /**
- * The driver for Apache Pulsar. It ties publishing, subscriptions and the HTTP interface together.
+ * Defines `pulsar()`, the Apache Pulsar transport. This file only wires the parts into a `Driver`:
+ * `publisher.ts` publishes, `subscription.ts` receives and settles, and `clients/admin_api.ts`
+ * counts, browses and inspects topics.
  *
  * @module
  */
@@ -35,7 +37,13 @@ import { CrashNotes } from "./receiving/crash_notes.ts";
 import { diagnose } from "./admin/diagnose.ts";
 import { CONFLICT, connectionError, statusOf } from "./errors.ts";
 import { QueueWarnings } from "./receiving/queue_warnings.ts";
-import { type Arrival, continued, fromNative, type PulsarReceived, toMessage } from "./message.ts";
+import {
+  type Arrival,
+  fromNative,
+  type PulsarReceived,
+  toDerivedMessage,
+  toMessage,
+} from "./message.ts";
 import {
   type PulsarOptions,
   type ResolvedOptions,
@@ -53,31 +61,32 @@ import { markStartOf, toolSupport } from "./admin/tool_support.ts";
 import { Topic } from "./connecting/topics.ts";
 import { withOptionsOfUrl } from "./connecting/url_keys.ts";
 
-/** The transport made by {@linkcode pulsar}: it can browse and count its queues. */
+/** The transport that {@linkcode pulsar} returns. It can browse and count its queues. */
 export interface PulsarTransport extends Transport {
   /**
-   * Browses the backlog of the subscription and acknowledges nothing. Messages in flight appear as
+   * Browses the subscription's backlog without acknowledging anything. Messages in flight appear as
    * ready.
    *
-   * @throws {BabelQueueError} `unsupported` where the broker's HTTP interface refuses it.
+   * @throws {BabelQueueError} `unsupported` if the broker's admin API refuses the request.
    */
   peek(queue: string, options?: PeekOptions): AsyncIterable<Peeked>;
   /**
-   * Counts the backlog of the subscription. A batch of another publisher counts as one.
+   * Counts the subscription's backlog. A batch sent by another publisher counts as one message.
    *
-   * @throws {BabelQueueError} `unsupported` where the broker's HTTP interface refuses it.
+   * @throws {BabelQueueError} `unsupported` if the broker's admin API refuses the request.
    */
   size(queue: string, options?: SizeOptions | number): Promise<QueueSize>;
 }
 
 /**
- * Makes a transport on Apache Pulsar.
+ * Creates a transport for Apache Pulsar.
  *
- * The query of the URL takes `tenant`, `namespace`, `prefix`, `subscription`,
+ * The URL's query accepts `tenant`, `namespace`, `prefix`, `subscription`,
  * `subscription_type`, `admin_url` and `token`.
  *
- * @param options The URL of the WebSocket service, a `pulsar://` URL for npm's `pulsar-client`, or {@linkcode PulsarOptions}.
- * @param more More options, when `options` is a URL. They override its query.
+ * @param options The URL of the WebSocket service, a `pulsar://` URL for npm's `pulsar-client`, or
+ *   {@linkcode PulsarOptions}.
+ * @param more Further options, if `options` is a URL. They override the URL's query.
  * @returns The transport, for {@linkcode BabelQueue}.
  * @throws {BabelQueueError} `invalid_option` for an invalid option.
  *
@@ -95,9 +104,9 @@ export function pulsar(
   options: string | PulsarOptions = {},
   more?: Omit<PulsarOptions, "url"> | number,
 ): PulsarTransport {
-  const named = withOptionsOfUrl(urlAndOptions(options, more));
-  const resolved = resolveOptions(named);
-  const driver: Driver<Open, Arrival> = {
+  const userOptions = withOptionsOfUrl(urlAndOptions(options, more));
+  const resolved = resolveOptions(userOptions);
+  const driver: Driver<OpenTransport, Arrival> = {
     name: "pulsar",
     title: "Pulsar",
     capabilities: capabilitiesOf(resolved),
@@ -110,18 +119,22 @@ export function pulsar(
     checkName: (queue) => void Topic.of(queue, resolved),
     open: (context, { signal, closed }) => connect(resolved, context, signal, closed),
     publish({ publisher, receivedByDelivery }, queue, messages, signal) {
-      const written = messages.map((one) => {
-        const received = fromNative(one) ?? (one.from && receivedByDelivery.get(one.from));
-        return received ? continued(one, received, markStartOf(queue, resolved)) : toMessage(one);
+      const pulsarMessages = messages.map((message) => {
+        // A message derived from an export or a delivery inherits the original's properties.
+        const received = fromNative(message) ??
+          (message.from && receivedByDelivery.get(message.from));
+        return received
+          ? toDerivedMessage(message, received, markStartOf(queue, resolved))
+          : toMessage(message);
       });
-      return publisher.publish(queue, written, signal);
+      return publisher.publish(queue, pulsarMessages, signal);
     },
     listen,
-    admin: adminOf(resolved),
+    admin: createDriverAdmin(resolved),
     async close({ publisher, own, crashNotes, connections: { context } }, signal) {
-      const left = [...crashNotes.values()].map((notes) => notes.close(signal));
+      const notesClosed = [...crashNotes.values()].map((notes) => notes.close(signal));
       await publisher.close(signal);
-      await Promise.all(left);
+      await Promise.all(notesClosed);
       await closeClient(own, context, signal);
     },
   };
@@ -133,35 +146,37 @@ export function pulsar(
     },
     forTools: toolSupport(
       resolved,
-      named.subscription === undefined,
+      userOptions.subscription === undefined,
       () => use("inspect the topics").admin,
     ),
   })) as PulsarTransport;
 }
 
-/** Longest wait for the close of a native client, in milliseconds. */
+/** Maximum wait for a native client to close. */
 const CLIENT_CLOSE_TIMEOUT_MS = 1_000;
 
-/** The parts of an open transport. */
-interface Open {
+/** The state of an open transport. Its maps and sets are keyed by queue name. */
+interface OpenTransport {
   readonly connections: Connections;
   readonly publisher: Publisher;
   readonly admin: Admin;
   readonly expiryWarnings: ExpiryWarnings;
-  /** The client of a `pulsar://` URL. */
+  /** The native client that the transport created for a `pulsar://` URL, and must close. */
   readonly own: OwnClient | undefined;
-  /** The native message of each delivery, for a publish that continues it. */
+  /** The Pulsar message of each delivery. A publish with `from: delivery` inherits from it. */
   readonly receivedByDelivery: WeakMap<Delivery, PulsarReceived>;
-  /** By queue. With it a later subscription skips what an earlier one has settled of a batch. */
+  /** The settled messages of unfinished batches. A later consumer skips them on redelivery. */
   readonly settledMembers: Map<string, SettledMembers>;
-  /** By queue. */
+  /** Counts worker crashes, which Pulsar does not do itself. */
   readonly crashNotes: Map<string, CrashNotes>;
+  /** The name prefix of the consumer that closed last. Its successor may wait until it is gone. */
   readonly lastClosed: Map<string, string>;
+  /** The queues whose topic has shown no partitions. */
   readonly unpartitioned: Set<string>;
-  /** The queues whose retention was checked. A worker subscribes again after each pause. */
+  /** The queues whose policies were checked, since a worker subscribes again after each pause. */
   readonly checked: Set<string>;
   readonly otherSubscriptions: OtherSubscriptions;
-  /** The warnings that were emitted, each with its queue. */
+  /** The warnings already emitted for each queue. */
   readonly warned: Once;
   readonly closed: AbortSignal;
 }
@@ -186,12 +201,13 @@ function capabilitiesOf({ subscriptionType, adminUrl }: ResolvedOptions): Capabi
   });
 }
 
+/** Opens the transport. `signal` cancels this call; `closed` aborts when the transport closes. */
 async function connect(
   options: ResolvedOptions,
   context: TransportContext,
   signal: AbortSignal,
   closed: AbortSignal,
-): Promise<Open> {
+): Promise<OpenTransport> {
   const tlsWarning = tlsWarningOf(options);
   if (tlsWarning) context.emit({ type: "warning", code: "setting", message: tlsWarning });
   const expiryWarnings = new ExpiryWarnings(context, options.subscription);
@@ -202,11 +218,13 @@ async function connect(
     (message) => context.emit({ type: "warning", code: "transport", message }),
     expiryWarnings,
   );
-  const own = options.serviceUrl === undefined ? undefined : await loadClient(options, signal);
-  if (own !== undefined && typeof options.credentials === "function") {
+  const ownedClient = options.serviceUrl === undefined
+    ? undefined
+    : await loadClient(options, signal);
+  if (ownedClient !== undefined && typeof options.credentials === "function") {
     context.emit({ type: "warning", code: "setting", message: KEEPS_PROCESS });
   }
-  const client = own ?? options.client;
+  const client = ownedClient ?? options.client;
   const adapter = client === undefined
     ? new WebSocketAdapter(options, context, admin)
     : new NativeAdapter(client, admin, context);
@@ -214,7 +232,7 @@ async function connect(
   try {
     await connections.probe(signal);
   } catch (error) {
-    await closeClient(own, context, signal);
+    await closeClient(ownedClient, context, signal);
     throw error;
   }
   context.emit({ type: "connected" });
@@ -224,7 +242,7 @@ async function connect(
     publisher,
     admin,
     expiryWarnings,
-    own,
+    own: ownedClient,
     closed,
     receivedByDelivery: new WeakMap(),
     settledMembers: new Map(),
@@ -237,54 +255,62 @@ async function connect(
   };
 }
 
+/** Closes the native client if the transport created one. */
 async function closeClient(
-  own: OwnClient | undefined,
+  ownedClient: OwnClient | undefined,
   { clock }: TransportContext,
   signal: AbortSignal,
 ): Promise<void> {
-  if (own !== undefined) await sleep(clock, CLIENT_CLOSE_TIMEOUT_MS, firstOf(own.close(), signal));
+  if (ownedClient !== undefined) {
+    await sleep(clock, CLIENT_CLOSE_TIMEOUT_MS, firstOf(ownedClient.close(), signal));
+  }
 }
 
-async function listen(open: Open, book: Book<Arrival>): Promise<PulsarSource> {
-  const { connections: { options, context }, publisher, admin } = open;
+/** Subscribes to a queue. `book` has the subscriber's options and tracks unsettled deliveries. */
+async function listen(transport: OpenTransport, book: Book<Arrival>): Promise<PulsarSource> {
+  const { connections: { options, context }, publisher, admin } = transport;
   const topic = Topic.of(book.queue, options);
+  // A fair queue republishes waiting messages, which other subscriptions would receive again.
   if (book.options.fair && options.adminUrl !== undefined) {
-    await open.otherSubscriptions.check(book.queue, topic, book.ended);
+    await transport.otherSubscriptions.check(book.queue, topic, book.ended);
   }
   const countReady = async (): Promise<number> => (await admin.size(topic)).ready;
-  const settledMembers = open.settledMembers.get(book.queue) ?? new BoundedMap(MAX_BATCHES);
-  open.settledMembers.set(book.queue, settledMembers);
-  const notes = open.crashNotes.get(book.queue) ??
-    new CrashNotes(options, topic, context, open.expiryWarnings);
-  open.crashNotes.set(book.queue, notes);
+  const settledMembers = transport.settledMembers.get(book.queue) ?? new BoundedMap(MAX_BATCHES);
+  transport.settledMembers.set(book.queue, settledMembers);
+  const notes = transport.crashNotes.get(book.queue) ??
+    new CrashNotes(options, topic, context, transport.expiryWarnings);
+  transport.crashNotes.set(book.queue, notes);
   publisher.skipSubscriptionCheck(book.queue);
+  // A snapshot stops after the messages that are ready now. Other subscribers have no limit.
   const size = book.options.snapshot ? await countReady() : Infinity;
-  const warnings = new QueueWarnings(book.queue, context, open.warned);
-  const setup = { ...open, settledMembers, notes, size, countReady, warnings };
+  const warnings = new QueueWarnings(book.queue, context, transport.warned);
+  const setup = { ...transport, settledMembers, notes, size, countReady, warnings };
   const source = new PulsarSource(book, setup);
   try {
     await source.open();
-    const faults = open.checked.has(book.queue)
+    const faults = transport.checked.has(book.queue)
       ? []
       : await new Policies(admin).workerFaults(topic, options.subscriptionType);
     for (const { message } of faults) context.emit({ type: "warning", code: "retention", message });
-    open.checked.add(book.queue);
+    transport.checked.add(book.queue);
     source.join();
     if (options.subscriptionType === "KeyShared") void watchStuckKeys(book, topic, setup);
     return source;
   } catch (error) {
     await source.close();
     if (statusOf(error) !== CONFLICT) throw error;
-    // A second Exclusive worker waits for its turn, but a conflict of types is a configuration error.
-    const active = await admin.activeType(topic).catch(() => undefined);
-    if (active === undefined || active === options.subscriptionType) throw error;
-    const why = `consumers of type ${active} use the subscription '${options.subscription}', ` +
+    // A 409 is temporary if another worker has the Exclusive subscription, so this worker retries.
+    // But if the existing consumers use another subscription type, it is a fatal misconfiguration.
+    const activeType = await admin.activeType(topic).catch(() => undefined);
+    if (activeType === undefined || activeType === options.subscriptionType) throw error;
+    const reason =
+      `consumers of type ${activeType} use the subscription '${options.subscription}', ` +
       `and the option 'subscriptionType' is ${options.subscriptionType}`;
-    throw connectionError(`subscribe to '${book.queue}'`, new Error(why), true);
+    throw connectionError(`subscribe to '${book.queue}'`, new Error(reason), true);
   }
 }
 
-function adminOf(options: ResolvedOptions): DriverAdmin<Open> {
+function createDriverAdmin(options: ResolvedOptions): DriverAdmin<OpenTransport> {
   return {
     size: ({ admin }, queue, gaps, cheap) =>
       cheap
@@ -297,20 +323,20 @@ function adminOf(options: ResolvedOptions): DriverAdmin<Open> {
     async *queues({ admin }, signal) {
       const { prefix } = options;
       for (const name of (await firstOf(admin.topics(), signal)).names) {
-        const local = name.slice(name.lastIndexOf("/") + 1);
-        // The broker's own topics begin with two underscores.
-        if (local.startsWith(prefix) && local !== prefix && !local.startsWith("__")) {
-          yield local.slice(prefix.length);
+        const localName = name.slice(name.lastIndexOf("/") + 1);
+        // The broker's system topics begin with two underscores.
+        if (localName.startsWith(prefix) && localName !== prefix && !localName.startsWith("__")) {
+          yield localName.slice(prefix.length);
         }
       }
     },
-    diagnose: ({ admin, connections: { context: { clock } }, closed }, given) =>
-      diagnose({ admin, options, clock, closing: closed }, given),
+    diagnose: ({ admin, connections: { context: { clock } }, closed }, request) =>
+      diagnose({ admin, options, clock, closing: closed }, request),
   };
 }
 
 /**
- * Makes a transport from a URL, for the `bq` command. It takes the same URL as {@linkcode pulsar}.
+ * Creates a transport for the `bq` command. It takes the same URLs as {@linkcode pulsar}.
  *
  * @param url The URL.
  * @returns The transport, not yet connected.

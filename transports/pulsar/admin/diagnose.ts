@@ -1,5 +1,6 @@
 /**
- * Checks Pulsar topics for what loses or stalls messages. It only reads.
+ * Implements the transport's `diagnose` (`bq doctor`): read-only checks for anything in Pulsar's
+ * setup that would lose or stall messages.
  *
  * @module
  */
@@ -18,34 +19,37 @@ import type { ResolvedOptions } from "../options.ts";
 import { Policies } from "./policy_faults.ts";
 import { Topic } from "../connecting/topics.ts";
 
-/** The parts that the checks work with. */
+/** The dependencies of the checks. */
 export interface DiagnoseSetup {
   readonly admin: Admin;
   readonly options: ResolvedOptions;
   readonly clock: Clock;
+  /** Aborted when the transport closes. */
   readonly closing: AbortSignal;
 }
 
-/** Checks the clock, and the topic of each queue and of its dead-letter queue. */
+/** Checks for clock skew, then checks the topics of each queue and of its dead-letter queue. */
 export async function diagnose(
   setup: DiagnoseSetup,
   { queues, signal }: DiagnoseOptions,
 ): Promise<Finding[]> {
   const { admin, options, clock } = setup;
+  // The advice to show if a check cannot run.
   const needs =
     "set 'adminUrl' (admin_url= in the URL of a tool), and use a role that may read the namespace";
   const ok = "the clocks of the broker and of this machine agree";
   const findings = await runCheck({ check: "clock", ok, needs }, async () => {
-    const askedMs = clock.now();
-    return skewFaults((await admin.topics()).dateMs, askedMs, clock.now());
+    const requestedAtMs = clock.now();
+    return skewFaults((await admin.topics()).dateMs, requestedAtMs, clock.now());
   });
-  // Starting a worker does not help here: it subscribes only at its own first dead letter.
+  // The usual advice, to start a worker, does not help for a dead-letter topic: a worker subscribes
+  // to that topic only when it writes its first dead letter.
   const deadLetterCure =
     `create the subscription '${options.subscription}' on it, from the earliest position`;
   const policies = new Policies(admin);
-  for (const { queue, deadLetterQueue: dead } of queues) {
+  for (const { queue, deadLetterQueue: dlq } of queues) {
     signal?.throwIfAborted();
-    const missing: Fault = {
+    const missingTopic: Fault = {
       level: "warning",
       message: `the topic of '${queue}' does not exist`,
       cure: "check the name, the tenant and the namespace; start a worker before the first publish",
@@ -58,44 +62,45 @@ export async function diagnose(
           ok: `'${queue}' has the subscription '${options.subscription}'`,
           needs,
         },
-        async () => await topicFaults(setup, Topic.of(queue, options)) ?? [missing],
+        async () => await topicFaults(setup, Topic.of(queue, options)) ?? [missingTopic],
       ),
-      // A worker makes the topic and its subscription before it writes the first record.
+      // A worker creates the dead-letter topic and its subscription before the first dead letter.
+      // So a missing topic is a fault only if the broker would not allow that.
       ...await runCheck(
         {
           check: "deadLetterQueue",
           queue,
-          ok: `'${dead}' has its subscription, or the broker allows both to be created`,
+          ok: `'${dlq}' has its subscription, or the broker allows both to be created`,
           needs,
         },
         async () =>
-          await topicFaults(setup, Topic.of(dead, options), deadLetterCure) ??
-            await policies.creationFaults(Topic.of(dead, options)),
+          await topicFaults(setup, Topic.of(dlq, options), deadLetterCure) ??
+            await policies.creationFaults(Topic.of(dlq, options)),
       ),
       ...await runCheck(
         {
           check: "policies",
           queue,
           ok:
-            `no policy deletes the messages or the subscription of '${queue}', or of '${dead}' if that exists`,
+            `no policy deletes the messages or the subscription of '${queue}', or of '${dlq}' if that exists`,
           needs,
         },
         async () => {
-          const [work, deadLetters] = [Topic.of(queue, options), Topic.of(dead, options)];
-          if (await admin.subscriptions(work) === undefined) {
+          const [workTopic, dlqTopic] = [Topic.of(queue, options), Topic.of(dlq, options)];
+          if (await admin.subscriptions(workTopic) === undefined) {
             return [
               notChecked(
-                `the policies of '${work.name}', which does not exist`,
+                `the policies of '${workTopic.name}', which does not exist`,
                 "start a worker once",
               ),
             ];
           }
           const faults = [
-            ...await policies.deletionFaults(work),
-            ...await policies.delayFaults(work, options.subscriptionType),
+            ...await policies.deletionFaults(workTopic),
+            ...await policies.delayFaults(workTopic, options.subscriptionType),
           ];
-          if (await admin.subscriptions(deadLetters) === undefined) return faults;
-          return [...faults, ...await policies.deletionFaults(deadLetters)];
+          if (await admin.subscriptions(dlqTopic) === undefined) return faults;
+          return [...faults, ...await policies.deletionFaults(dlqTopic)];
         },
       ),
     );
@@ -103,22 +108,25 @@ export async function diagnose(
   return findings;
 }
 
-/** The faults of a topic; undefined when it does not exist. `cure` replaces the advice for a missing subscription. */
+/**
+ * Checks that a topic has the subscription and accepts messages. Returns undefined if the topic
+ * does not exist. `cure` replaces the default advice for a missing subscription.
+ */
 async function topicFaults(
   { admin, options, closing }: DiagnoseSetup,
   topic: Topic,
   cure?: string,
 ): Promise<Fault[] | undefined> {
-  const names = await admin.subscriptions(topic);
-  if (names === undefined) return undefined;
+  const subscriptions = await admin.subscriptions(topic);
+  if (subscriptions === undefined) return undefined;
   const faults: Fault[] = [];
   if (await admin.keepsNothing(topic, closing)) {
     faults.push({ ...noSubscription(topic), ...(cure && { cure }) });
-  } else if (!names.includes(options.subscription)) {
+  } else if (!subscriptions.includes(options.subscription)) {
     faults.push({
       level: "warning",
       message: `'${topic.name}' has no subscription '${options.subscription}'; it has ${
-        names.join(", ") || "none"
+        subscriptions.join(", ") || "none"
       }`,
       cure: `use the subscription of the workers, or ${cure ?? "start a worker once"}`,
     });

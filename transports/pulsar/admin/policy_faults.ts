@@ -1,5 +1,9 @@
 /**
- * Finds the policies with which Pulsar deletes a topic or a subscription, refuses to make one, or mishandles delays.
+ * Finds the Pulsar policies that delete messages, topics or subscriptions, prevent their creation,
+ * or break delayed delivery. `diagnose.ts` uses all of these checks, and a worker runs a subset
+ * when it first subscribes.
+ *
+ * Each problem is reported as a `Fault`, with a `cure` that tells the operator how to fix it.
  *
  * @module
  */
@@ -9,10 +13,10 @@ import type { Admin } from "../clients/admin_api.ts";
 import { isShared, type PulsarSubscriptionType } from "../policy.ts";
 import type { Topic } from "../connecting/topics.ts";
 
-/** Only the broker has this setting. */
-const RANGES_SETTING = "managedLedgerMaxUnackedRangesToPersist";
+/** This setting exists only on the broker. A namespace cannot override it. */
+const MAX_RANGES_SETTING = "managedLedgerMaxUnackedRangesToPersist";
 
-/** The policies of a namespace. Where one is absent, the broker's setting holds. */
+/** The policies of a namespace. If a policy is absent, the broker's setting applies. */
 interface NamespacePolicies {
   readonly subscription_expiration_time_minutes?: number;
   readonly max_topics_per_namespace?: number;
@@ -20,22 +24,22 @@ interface NamespacePolicies {
   readonly autoSubscriptionCreationOverride?: { readonly allowAutoSubscriptionCreation: boolean };
 }
 
-/** Reads the policies of namespaces and the settings of the broker, each once. */
+/** Checks the policies that apply to topics. Namespace policies and broker settings are cached. */
 export class Policies {
   readonly #admin: Admin;
-  readonly #answers: Map<string, Promise<unknown>> = new Map();
+  readonly #responsesByPath: Map<string, Promise<unknown>> = new Map();
 
   constructor(admin: Admin) {
     this.#admin = admin;
   }
 
-  /** Finds what deletes an existing topic, its subscription or its messages. */
+  /** Finds the policies that would delete an existing topic, its subscription or its messages. */
   async deletionFaults(topic: Topic): Promise<Fault[]> {
-    type Inactive = { deleteWhileInactive: boolean; inactiveTopicDeleteMode: string };
+    type InactivePolicy = { deleteWhileInactive: boolean; inactiveTopicDeleteMode: string };
     const [retention, inactive, expiry] = await Promise.all([
       this.#admin.retentionFaults(topic, true),
-      this.#admin.policy<Inactive>(topic, "inactiveTopicPolicies"),
-      this.#expiryFaults(topic),
+      this.#admin.policy<InactivePolicy>(topic, "inactiveTopicPolicies"),
+      this.#subscriptionExpiryFaults(topic),
     ]);
     const faults = [...retention];
     if (
@@ -52,45 +56,50 @@ export class Policies {
     return faults.concat(expiry);
   }
 
-  /** Finds what a worker warns of. It skips what it cannot read. */
+  /** Finds the faults that a worker warns about. Policies that cannot be read are skipped. */
   async workerFaults(topic: Topic, type: PulsarSubscriptionType): Promise<Fault[]> {
-    const found = await Promise.all([
+    const faults = await Promise.all([
       this.#admin.retentionFaults(topic),
-      this.#expiryFaults(topic).catch(() => []),
-      isShared(type) ? this.#noDelayFaults(topic).catch(() => []) : [],
+      this.#subscriptionExpiryFaults(topic).catch(() => []),
+      isShared(type) ? this.#delayDisabledFaults(topic).catch(() => []) : [],
     ]);
-    return found.flat().filter(({ unchecked }) => !unchecked);
+    return faults.flat().filter(({ unchecked }) => !unchecked);
   }
 
-  /** Finds what ends the delays of a transport of this type at once, and what pending delays make the broker repeat. */
+  /**
+   * Finds the reasons why the broker would ignore the delays of a transport whose subscription has
+   * this `type`, or would redeliver acknowledged messages because of pending delays.
+   */
   async delayFaults(topic: Topic, type: PulsarSubscriptionType): Promise<Fault[]> {
     if (!isShared(type)) return [];
-    const faults = await this.#noDelayFaults(topic);
-    const active = await this.#admin.activeType(topic);
-    if (active === "Failover" || active === "Exclusive") {
+    const faults = await this.#delayDisabledFaults(topic);
+    const activeType = await this.#admin.activeType(topic);
+    if (activeType === "Failover" || activeType === "Exclusive") {
       faults.push({
         level: "warning",
         message:
-          `the consumers of '${topic.name}' are of type ${active}, so the broker ignores every delay`,
+          `the consumers of '${topic.name}' are of type ${activeType}, so the broker ignores every delay`,
         cure:
-          `set 'subscriptionType' to ${active} in publishers and tools too, and delay with a companion`,
+          `set 'subscriptionType' to ${activeType} in publishers and tools too, and delay with a companion`,
       });
     }
+    // Messages that are acknowledged after a delayed one form separate ranges. The broker persists
+    // only a limited number of ranges, and forgets the rest when the topic moves to another broker.
     const ranges = await this.#admin.acknowledgedRanges(topic);
     if (ranges === 0) return faults;
     return faults.concat(
-      await this.#judge(undefined, RANGES_SETTING, (max) =>
+      await this.#checkSetting(undefined, MAX_RANGES_SETTING, (max) =>
         ranges > Number(max) && {
           level: "warning",
           message:
             `'${topic.name}' has ${ranges} ranges of acknowledged messages between delayed or ` +
             `unfinished ones, and the broker stores ${max}; it repeats the others when the topic moves`,
-          cure: `raise the broker's ${RANGES_SETTING}, or keep long delays in a companion`,
+          cure: `raise the broker's ${MAX_RANGES_SETTING}, or keep long delays in a companion`,
         }),
     );
   }
 
-  async #noDelayFaults(topic: Topic): Promise<Fault[]> {
+  async #delayDisabledFaults(topic: Topic): Promise<Fault[]> {
     const policy = await this.#admin.policy<{ active?: boolean }>(topic, "delayedDelivery");
     if (policy?.active !== false) return [];
     return [{
@@ -101,9 +110,9 @@ export class Policies {
     }];
   }
 
-  async #expiryFaults(topic: Topic): Promise<Fault[]> {
-    return await this.#judge(
-      (await this.#namespace(topic)).subscription_expiration_time_minutes,
+  async #subscriptionExpiryFaults(topic: Topic): Promise<Fault[]> {
+    return await this.#checkSetting(
+      (await this.#namespacePolicies(topic)).subscription_expiration_time_minutes,
       "subscriptionExpirationTimeMinutes",
       (minutes) =>
         Number(minutes) > 0 && {
@@ -115,70 +124,76 @@ export class Policies {
     );
   }
 
-  /** Finds what keeps a worker from making a missing topic and its subscription. */
+  /** Finds the policies that would keep a worker from creating a topic and its subscription. */
   async creationFaults(topic: Topic): Promise<Fault[]> {
-    const namespace = await this.#namespace(topic);
-    const refusal = (why: string): Fault => ({
+    const namespace = await this.#namespacePolicies(topic);
+    const cannotCreate = (reason: string): Fault => ({
       level: "error",
-      message: `'${topic.name}' does not exist, and ${why}`,
+      message: `'${topic.name}' does not exist, and ${reason}`,
       cure: "create the topic and its subscription",
     });
-    const topics = await this.#read<string[]>(`namespaces/${pathOf(topic)}/topics`) ?? [];
-    // The broker's own topics begin with two underscores, and do not count.
-    const { length } = topics.filter((name) => !/\/__[^/]*$/.test(name));
+    const topics = await this.#getCached<string[]>(`namespaces/${namespacePath(topic)}/topics`) ??
+      [];
+    // The broker's system topics begin with two underscores, and do not count towards the limit.
+    const { length: topicCount } = topics.filter((name) => !/\/__[^/]*$/.test(name));
     return [
-      ...await this.#judge(
+      ...await this.#checkSetting(
         namespace.autoTopicCreationOverride?.allowAutoTopicCreation,
         "allowAutoTopicCreation",
-        (allowed) => allowed === "false" && refusal("the broker creates no topic"),
+        (allowed) => allowed === "false" && cannotCreate("the broker creates no topic"),
       ),
-      ...await this.#judge(
+      ...await this.#checkSetting(
         namespace.autoSubscriptionCreationOverride?.allowAutoSubscriptionCreation,
         "allowAutoSubscriptionCreation",
-        (allowed) => allowed === "false" && refusal("the broker creates no subscription"),
+        (allowed) => allowed === "false" && cannotCreate("the broker creates no subscription"),
       ),
-      ...await this.#judge(
+      ...await this.#checkSetting(
         namespace.max_topics_per_namespace,
         "maxTopicsPerNamespace",
         (max) =>
-          Number(max) > 0 && length >= Number(max) &&
-          refusal(`its namespace has the most topics that it may have, ${max}`),
+          Number(max) > 0 && topicCount >= Number(max) &&
+          cannotCreate(`its namespace has the most topics that it may have, ${max}`),
       ),
     ];
   }
 
-  /** Judges the value of the namespace, else the broker's setting of that name. Only a superuser may read those. */
-  async #judge(
-    own: number | boolean | undefined,
+  /**
+   * Passes a setting's effective value to `toFault`: `namespaceValue` if it is set, and otherwise
+   * the broker's `setting`. Only a superuser may read the broker's settings. If the value cannot be
+   * read, the result is a "not checked" fault.
+   */
+  async #checkSetting(
+    namespaceValue: number | boolean | undefined,
     setting: string,
-    find: (value: string) => Fault | false,
+    toFault: (value: string) => Fault | false,
   ): Promise<Fault[]> {
     try {
-      const value = own ??
-        (await this.#read<Record<string, unknown>>("brokers/configuration/runtime"))?.[setting];
+      const value = namespaceValue ??
+        (await this.#getCached<Record<string, unknown>>("brokers/configuration/runtime"))
+          ?.[setting];
       if (value === undefined) throw new Error("the broker does not report it");
-      const fault = find(String(value));
+      const fault = toFault(String(value));
       return fault === false ? [] : [fault];
     } catch (error) {
-      const cure = setting === RANGES_SETTING
+      const cure = setting === MAX_RANGES_SETTING
         ? "run the check as a superuser"
         : "set that policy on the namespace, or run the check as a superuser";
       return [notChecked(`the broker's ${setting}; ${messageOf(error)}`, cure)];
     }
   }
 
-  async #namespace(topic: Topic): Promise<NamespacePolicies> {
-    return await this.#read<NamespacePolicies>(`namespaces/${pathOf(topic)}`) ?? {};
+  async #namespacePolicies(topic: Topic): Promise<NamespacePolicies> {
+    return await this.#getCached<NamespacePolicies>(`namespaces/${namespacePath(topic)}`) ?? {};
   }
 
-  #read<T>(path: string): Promise<T | undefined> {
-    if (!this.#answers.has(path)) {
-      this.#answers.set(path, this.#admin.resource(`read ${path}`, path));
+  #getCached<T>(path: string): Promise<T | undefined> {
+    if (!this.#responsesByPath.has(path)) {
+      this.#responsesByPath.set(path, this.#admin.resource(`read ${path}`, path));
     }
-    return this.#answers.get(path) as Promise<T | undefined>;
+    return this.#responsesByPath.get(path) as Promise<T | undefined>;
   }
 }
 
-function pathOf({ tenant, namespace }: Topic): string {
+function namespacePath({ tenant, namespace }: Topic): string {
   return [tenant, namespace].map(encodeURIComponent).join("/");
 }

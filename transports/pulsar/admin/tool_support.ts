@@ -1,5 +1,6 @@
 /**
- * What a tool must know of Pulsar: the service, the subscription, and who reads a topic.
+ * Describes a Pulsar transport to tools such as the `bq` command: its address, its subscription,
+ * and which subscriptions read a topic.
  *
  * @module
  */
@@ -11,21 +12,24 @@ import type { ResolvedOptions } from "../options.ts";
 import { withoutPartition } from "../policy.ts";
 import { Topic } from "../connecting/topics.ts";
 
-/** Returns the start of the marks of a queue's topic. */
+/**
+ * Returns `<topic>/`, the prefix of all _marks_ of a queue's topic. A mark restricts a retry copy
+ * to one subscription (see `message.ts`).
+ */
 export function markStartOf(queue: string, options: ResolvedOptions): string {
   return markOf({ topic: withoutPartition(Topic.of(queue, options).name), subscription: "" });
 }
 
 /**
- * Makes the answers for tools.
+ * Creates the transport's `ToolSupport`.
  *
- * @param isAssumed True when no option names the subscription.
- * @param admin Returns the HTTP interface of the open transport.
+ * @param isAssumed True if the user named no subscription, so that the default is in use.
+ * @param getAdmin Returns the admin API client of the open transport.
  */
 export function toolSupport(
   options: ResolvedOptions,
   isAssumed: boolean,
-  admin: () => Admin,
+  getAdmin: () => Admin,
 ): ToolSupport {
   const { tenant, namespace, prefix, subscription, client, adminUrl } = options;
   const url = client === undefined ? options.serviceUrl ?? options.url : adminUrl;
@@ -46,20 +50,26 @@ export function toolSupport(
     },
     ...(adminUrl !== undefined && {
       async useOf(queue, group = subscription) {
-        const readers = await admin().readers(Topic.of(queue, options));
-        return { exists: readers !== undefined, consumers: readers?.get(group)?.consumers ?? 0 };
+        const subscriptions = await getAdmin().readers(Topic.of(queue, options));
+        return {
+          exists: subscriptions !== undefined,
+          consumers: subscriptions?.get(group)?.consumers ?? 0,
+        };
       },
+      // Reports backlogs that the user would see only with another `subscription` option.
       async elsewhere(queues) {
-        const sentences: string[] = [];
+        const hints: string[] = [];
         for (const queue of queues) {
-          for (const [name, { backlog }] of await admin().readers(Topic.of(queue, options)) ?? []) {
+          for (
+            const [name, { backlog }] of await getAdmin().readers(Topic.of(queue, options)) ?? []
+          ) {
             if (name === subscription || backlog === 0) continue;
-            sentences.push(
+            hints.push(
               `'${queue}' has messages for another subscription: use subscription=${name}.`,
             );
           }
         }
-        return sentences;
+        return hints;
       },
     }),
   };

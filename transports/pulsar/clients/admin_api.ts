@@ -1,5 +1,12 @@
 /**
- * Size, peek and the checks of a topic, from the broker's HTTP interface.
+ * The client for Pulsar's admin API (HTTP). The transport uses it to count and browse messages, to
+ * read policies, and to detect problems that producers and consumers cannot see themselves.
+ *
+ * - _The subscription_ is the one named by the transport's `subscription` option.
+ * - An _entry_ is the broker's unit of storage and counting: one message, or one batch of them.
+ * - The _backlog_ is the entries that the subscription has not acknowledged.
+ * - A _permit_ is a consumer's request for one more message.
+ * - An unpartitioned topic is treated as its own single partition.
  *
  * @module
  */
@@ -29,25 +36,25 @@ import type { ResolvedOptions } from "../options.ts";
 import { type Cursor, cursorOf, type InternalStats, readBacklog } from "./reader.ts";
 import type { Topic } from "../connecting/topics.ts";
 
-/** Timeout of one request, in milliseconds. */
 const REQUEST_TIMEOUT_MS = 10_000;
-/** Messages of each partition that `size` reads to find the delayed ones. */
-const MAX_INSPECTED = 1_000;
-/** Unacknowledged messages among which one with a null value is looked for. Each costs a request. */
-const MAX_SEARCHED = 200;
+/** Maximum number of messages per partition that `size` reads in order to find delayed ones. */
+const MAX_READ_FOR_SIZE = 1_000;
+/** Maximum number of backlog entries that `nullValue` examines. Each costs one request. */
+const MAX_NULL_VALUE_SEARCH = 200;
 
 const NO_ADMIN_URL = "the option 'adminUrl' is not set";
 
-/** What the broker knows of one consumer, over all partitions. */
+/** The broker's statistics for one consumer, combined over all partitions. */
 export interface ConsumerStats {
-  /** Number of messages that the broker has sent to it. */
+  /** Number of messages that the broker has sent to the consumer. */
   readonly sent: number;
+  /** The most unused permits that the consumer has on any partition. */
   readonly permits: number;
-  /** True at its limit of unacknowledged messages. */
+  /** True if the consumer has reached its limit of unacknowledged messages. */
   readonly blocked: boolean;
 }
 
-/** A subscription at one moment. */
+/** The current state of the subscription. */
 export interface SubscriptionState {
   readonly properties: Readonly<Record<string, string>>;
   /** The names of its consumers. */
@@ -56,6 +63,7 @@ export interface SubscriptionState {
   readonly backlog: number;
 }
 
+/** The fields used from the broker's `stats` of one partition. */
 interface TopicStats {
   readonly replication?: object;
   readonly subscriptions?: Readonly<Record<string, SubscriptionStats>>;
@@ -65,7 +73,7 @@ interface TopicStats {
 }
 
 interface SubscriptionStats {
-  /** False for that of a reader. */
+  /** False for the temporary subscription of a Pulsar reader. */
   readonly isDurable?: boolean;
   readonly msgBacklog: number;
   readonly msgDelayed: number;
@@ -84,17 +92,18 @@ interface SubscriptionStats {
   }[];
 }
 
+/** Keyed by quota type: `message_age` limits the backlog's age, and the other type its size. */
 type BacklogQuotas = Record<string, { policy: string; limitSize: number; limitTime: number }>;
 
-/** Asks the broker about topics. A method throws `unsupported` when the broker refuses the request. */
+/** Queries the admin API. Methods throw `unsupported` if the broker refuses the request. */
 export class Admin {
   readonly #options: ResolvedOptions;
   readonly #clock: Clock;
   readonly #closing: AbortSignal;
   readonly #warn: (message: string) => void;
   readonly #expiryWarnings: ExpiryWarnings;
-  /** The topics whose count was reported as too low. */
-  readonly #undercounted: Once = new Once();
+  /** The topics for which `size` has already warned that its count may be too low. */
+  readonly #undercountedTopics: Once = new Once();
 
   constructor(
     options: ResolvedOptions,
@@ -110,87 +119,97 @@ export class Admin {
     this.#closing = closing;
   }
 
-  /** The number of partitions; 0 for a topic without partitions, and for a missing topic. */
+  /** Returns the number of partitions, or 0 if the topic is unpartitioned or does not exist. */
   async partitions(topic: Topic, signal?: AbortSignal): Promise<number> {
-    return (await this.#get<{ partitions: number }>(topic, "partitions", signal))?.partitions ?? 0;
+    return (await this.#getTopicJson<{ partitions: number }>(topic, "partitions", signal))
+      ?.partitions ?? 0;
   }
 
-  /** The statistics of a consumer; undefined when the broker does not know it. */
+  /** Returns a consumer's statistics, or undefined if the broker does not list the consumer. */
   async consumer(
     topic: Topic,
     partitioned: boolean,
     name: string,
     signal: AbortSignal,
   ): Promise<ConsumerStats | undefined> {
-    const found = (await this.#stats(topic, partitioned, signal))
-      .flatMap((stats) => this.#own(stats)?.consumers ?? [])
+    const matches = (await this.#getStats(topic, partitioned, signal))
+      .flatMap((stats) => this.#ourSubscription(stats)?.consumers ?? [])
       .filter(({ consumerName }) => consumerName === name);
-    if (found.length === 0) return undefined;
+    if (matches.length === 0) return undefined;
     return {
-      sent: found.reduce((sum, one) => sum + one.msgOutCounter, 0),
-      permits: Math.max(...found.map((one) => one.availablePermits)),
-      blocked: found.some((one) => one.blockedConsumerOnUnackedMsgs),
+      sent: matches.reduce((sum, consumer) => sum + consumer.msgOutCounter, 0),
+      permits: Math.max(...matches.map((consumer) => consumer.availablePermits)),
+      blocked: matches.some((consumer) => consumer.blockedConsumerOnUnackedMsgs),
     };
   }
 
   /**
-   * Finds the partitions whose replay queue has messages although every consumer is idle and asks for more.
+   * Finds the partitions that have messages waiting for redelivery, although every consumer is idle
+   * and has permits.
    *
-   * @returns A text for each, which changes when it delivers a message.
+   * @returns A fingerprint of each such partition, which changes when it delivers a message.
    */
   async stuckParts(topic: Topic, partitioned: boolean, signal: AbortSignal): Promise<string[]> {
-    return (await this.#stats(topic, partitioned, signal)).flatMap((part, index) => {
-      const own = this.#own(part);
-      if (!own?.msgInReplay || own.msgBacklog === 0 || own.unackedMessages > 0) return [];
-      const allAsk = own.consumers.every(({ availablePermits }) => availablePermits > 0);
-      return allAsk && own.consumers.length > 0 ? [`${index} ${own.msgOutCounter}`] : [];
+    return (await this.#getStats(topic, partitioned, signal)).flatMap((partition, index) => {
+      const ours = this.#ourSubscription(partition);
+      if (!ours?.msgInReplay || ours.msgBacklog === 0 || ours.unackedMessages > 0) return [];
+      const allHavePermits = ours.consumers.every(({ availablePermits }) => availablePermits > 0);
+      return allHavePermits && ours.consumers.length > 0 ? [`${index} ${ours.msgOutCounter}`] : [];
     });
   }
 
-  /** Returns the subscriptions of a topic by name; undefined when there is no such topic. */
+  /** Returns all subscriptions of a topic by name, or undefined if the topic does not exist. */
   async readers(
     topic: Topic,
   ): Promise<ReadonlyMap<string, { consumers: number; backlog: number }> | undefined> {
     const partitioned = await this.partitions(topic) > 0;
-    const parts = await this.#stats(topic, partitioned, this.#closing);
-    if (parts.length === 0 && !partitioned) return undefined;
+    const partitions = await this.#getStats(topic, partitioned, this.#closing);
+    if (partitions.length === 0 && !partitioned) return undefined;
     const readers = new Map<string, { consumers: number; backlog: number }>();
-    for (const [name, one] of parts.flatMap((part) => Object.entries(part.subscriptions ?? {}))) {
+    for (
+      const [name, stats] of partitions.flatMap((part) => Object.entries(part.subscriptions ?? {}))
+    ) {
       const { consumers = 0, backlog = 0 } = readers.get(name) ?? {};
       readers.set(name, {
-        consumers: Math.max(consumers, one.consumers.length),
-        backlog: backlog + one.msgBacklog,
+        consumers: Math.max(consumers, stats.consumers.length),
+        backlog: backlog + stats.msgBacklog,
       });
     }
     return readers;
   }
 
-  /** Returns the names of the other subscriptions of a topic, without those of readers and of the broker itself. */
+  /** Lists the topic's other subscriptions, except those of Pulsar readers and of compaction. */
   async otherSubscriptions(topic: Topic, signal: AbortSignal): Promise<string[]> {
-    const parts = await this.#stats(topic, await this.partitions(topic, signal) > 0, signal);
-    const names = parts.flatMap(({ subscriptions = {} }) => Object.entries(subscriptions))
+    const partitions = await this.#getStats(
+      topic,
+      await this.partitions(topic, signal) > 0,
+      signal,
+    );
+    const names = partitions.flatMap(({ subscriptions = {} }) => Object.entries(subscriptions))
       .filter(([name, { isDurable }]) => isDurable !== false && name !== "__compaction")
       .map(([name]) => name);
     return [...new Set(names)].filter((name) => name !== this.#options.subscription).sort();
   }
 
-  /** The most ranges of acknowledged messages that lie between unacknowledged ones in one partition. */
+  /** Counts the acknowledged ranges between unacknowledged messages, on the worst partition. */
   async acknowledgedRanges(topic: Topic): Promise<number> {
-    const parts = await this.#stats(topic, await this.partitions(topic) > 0, this.#closing);
+    const partitions = await this.#getStats(topic, await this.partitions(topic) > 0, this.#closing);
     return Math.max(
       0,
-      ...parts.map((part) => this.#own(part)?.nonContiguousDeletedMessagesRanges ?? 0),
+      ...partitions.map((part) =>
+        this.#ourSubscription(part)?.nonContiguousDeletedMessagesRanges ?? 0
+      ),
     );
   }
 
-  /** The first partition of a topic, or the topic itself. */
+  /** Returns the first partition, or the topic itself if it is unpartitioned. */
   async firstPartition(topic: Topic): Promise<Topic> {
-    return (await this.#parts(topic))[0]!;
+    return (await this.#listPartitions(topic))[0]!;
   }
 
-  /** Reads the subscription of a topic without partitions, or of one partition; undefined when it does not exist. */
-  async subscriptionState(part: Topic): Promise<SubscriptionState | undefined> {
-    const stats = await this.#subscription(part, "stats");
+  /** Reads the subscription's state on one partition. Returns undefined if it does not exist. */
+  async subscriptionState(partition: Topic): Promise<SubscriptionState | undefined> {
+    const stats = await this.#getSubscriptionStats(partition, "stats");
     return stats && {
       properties: stats.subscriptionProperties ?? {},
       consumers: stats.consumers.map(({ consumerName }) => consumerName),
@@ -199,9 +218,10 @@ export class Admin {
   }
 
   /**
-   * Replaces all properties of that subscription. The broker answers 500 to a write that overlaps another.
+   * Replaces all of the subscription's properties, and returns true.
    *
-   * @param mayOverlap True returns false for that answer, instead of throwing.
+   * @param mayOverlap The broker answers 500 to a write that overlaps another. If this is true,
+   *   the method then returns false instead of throwing.
    */
   async setProperties(
     topic: Topic,
@@ -210,50 +230,63 @@ export class Admin {
   ): Promise<boolean> {
     const subscription = encodeURIComponent(this.#options.subscription);
     const path = `/admin/v2/${topic.path}/subscription/${subscription}/properties`;
-    const write = (over: AbortSignal): Promise<void> => put(this.#options, path, properties, over);
+    const write = (signal: AbortSignal): Promise<void> =>
+      put(this.#options, path, properties, signal);
     return await withTimeout(REQUEST_TIMEOUT_MS, this.#clock, this.#closing, write).then(
       () => true,
       (error) => {
         if (mayOverlap && statusOf(error) === 500) return false;
-        throw failure(`write the properties of the subscription of '${topic.name}'`, error);
+        throw toAdminError(`write the properties of the subscription of '${topic.name}'`, error);
       },
     );
   }
 
   /**
-   * True when a consumer waits in vain, and nobody beside this subscription reads the topic.
+   * True if, on every partition, no message is ready and some consumer is waiting for one, and no
+   * other subscription or replication reads the topic.
    *
-   * @param except The beginning of the name of a consumer that does not count.
+   * @param ignoredPrefix Consumers whose names start with this do not count.
    */
-  async hasIdleConsumer(topic: Topic, except: string, signal: AbortSignal): Promise<boolean> {
-    const parts = await this.#stats(topic, await this.partitions(topic, signal) > 0, signal);
-    return parts.length > 0 && parts.every((stats) => {
-      const own = this.#own(stats);
-      const readers = Object.keys({ ...stats.subscriptions, ...stats.replication }).length;
-      return own !== undefined && readers === 1 &&
-        own.msgBacklog <= own.unackedMessages + own.msgDelayed &&
-        own.consumers.some((one) =>
-          one.availablePermits > 0 && !one.consumerName.startsWith(except)
+  async hasIdleConsumer(
+    topic: Topic,
+    ignoredPrefix: string,
+    signal: AbortSignal,
+  ): Promise<boolean> {
+    const partitions = await this.#getStats(
+      topic,
+      await this.partitions(topic, signal) > 0,
+      signal,
+    );
+    return partitions.length > 0 && partitions.every((stats) => {
+      const ours = this.#ourSubscription(stats);
+      const readerCount = Object.keys({ ...stats.subscriptions, ...stats.replication }).length;
+      return ours !== undefined && readerCount === 1 &&
+        ours.msgBacklog <= ours.unackedMessages + ours.msgDelayed &&
+        ours.consumers.some((consumer) =>
+          consumer.availablePermits > 0 && !consumer.consumerName.startsWith(ignoredPrefix)
         );
     });
   }
 
-  /** The oldest unacknowledged message with a null value whose id is not in `known`. It sees none in a batch. */
+  /**
+   * Finds the oldest unacknowledged message with a null value, which the WebSocket service cannot
+   * deliver. Skips `knownIds`, and cannot see inside batches.
+   */
   async nullValue(
     topic: Topic,
-    known: ReadonlySet<unknown>,
+    knownIds: ReadonlySet<unknown>,
     signal: AbortSignal,
   ): Promise<PulsarReceived | undefined> {
-    const backlog = `subscription/${encodeURIComponent(this.#options.subscription)}/position`;
-    for (let nth = 1; nth <= MAX_SEARCHED; nth++) {
-      const { headers } = await this.#request(topic, `${backlog}/${nth}`, signal) ?? {};
+    const backlogPath = `subscription/${encodeURIComponent(this.#options.subscription)}/position`;
+    for (let nth = 1; nth <= MAX_NULL_VALUE_SEARCH; nth++) {
+      const { headers } = await this.#requestTopic(topic, `${backlogPath}/${nth}`, signal) ?? {};
       if (headers === undefined) return undefined;
       const header = (name: string): string | undefined =>
         headers.get(`x-pulsar-${name}`) ?? undefined;
       const [position] = positionsIn(header("message-id"));
       if (header("null-value") !== "true" || position === undefined) continue;
       const id = writeId(position);
-      if (known.has(id) || Number(header("num-batch-message")) > 1) continue;
+      if (knownIds.has(id) || Number(header("num-batch-message")) > 1) continue;
       const properties = JSON.parse(header("property") ?? "{}");
       const key = header("partition-key");
       return { id, payload: new Uint8Array(), properties, key, redeliveryCount: 0 };
@@ -261,112 +294,136 @@ export class Admin {
     return undefined;
   }
 
-  /** The limit of the topic's own policy on a message, in bytes. */
+  /** Returns the message size limit of the topic's own policy, or `Infinity` if it has none. */
   async maxMessageBytes(topic: Topic, signal: AbortSignal): Promise<number> {
-    return await this.#get<number>(topic, "maxMessageSize", signal) || Infinity;
+    return await this.#getTopicJson<number>(topic, "maxMessageSize", signal) || Infinity;
   }
 
-  /** True when no subscription and no retention policy keeps the messages of the topic. */
+  /** True if the topic exists but has no subscription or retention policy to keep its messages. */
   async keepsNothing(topic: Topic, signal: AbortSignal): Promise<boolean> {
-    const parts = await this.#stats(topic, await this.partitions(topic, signal) > 0, signal);
-    if (parts.length === 0) return false;
-    if (parts.some(({ subscriptions = {} }) => Object.keys(subscriptions).length > 0)) return false;
+    const partitions = await this.#getStats(
+      topic,
+      await this.partitions(topic, signal) > 0,
+      signal,
+    );
+    if (partitions.length === 0) return false;
+    if (partitions.some(({ subscriptions = {} }) => Object.keys(subscriptions).length > 0)) {
+      return false;
+    }
     type Retention = { retentionTimeInMinutes: number; retentionSizeInMB: number };
-    const retention = await this.#applied<Retention>(topic, "retention", signal);
+    const retention = await this.#tryPolicy<Retention>(topic, "retention", signal);
     return !retention?.retentionTimeInMinutes && !retention?.retentionSizeInMB;
   }
 
   /**
-   * Finds the state or policy for which a topic takes no producer. It skips what it cannot read.
+   * Finds the state or policy that makes a topic refuse producers. Skips unreadable policies.
    *
-   * @param conflict True when the handshake was answered with 409.
+   * @param isConflict True if the handshake failed with 409, which points to the other producers or
+   *   to a schema. Otherwise the candidates are a backlog quota and a terminated topic.
    */
   async refusal(
     topic: Topic,
-    conflict: boolean,
+    isConflict: boolean,
     signal: AbortSignal,
   ): Promise<TopicRefusal | undefined> {
     const partitioned = await this.partitions(topic, signal) > 0;
-    const parts = await this.#stats(topic, partitioned, signal);
-    if (conflict) {
-      const max = await this.#applied<number>(topic, "maxProducers", signal) || Infinity;
-      const busy = parts.some(({ publishers = [] }) =>
-        publishers.length >= max || publishers.some(({ accessMode }) => accessMode !== "Shared")
+    const partitions = await this.#getStats(topic, partitioned, signal);
+    if (isConflict) {
+      const maxProducers = await this.#tryPolicy<number>(topic, "maxProducers", signal) || Infinity;
+      const isFullOrExclusive = partitions.some(({ publishers = [] }) =>
+        publishers.length >= maxProducers ||
+        publishers.some(({ accessMode }) => accessMode !== "Shared")
       );
-      if (busy) return new TopicRefusal("producers");
-      const enforced = await this.#applied<boolean>(topic, "schemaValidationEnforced", signal);
+      if (isFullOrExclusive) return new TopicRefusal("producers");
+      const enforced = await this.#tryPolicy<boolean>(topic, "schemaValidationEnforced", signal);
       return enforced ? new TopicRefusal("schema") : undefined;
     }
-    const quotas = await this.#applied<BacklogQuotas>(topic, "backlogQuotaMap", signal) ?? {};
+    const quotas = await this.#tryPolicy<BacklogQuotas>(topic, "backlogQuotaMap", signal) ?? {};
     for (const [type, { policy, limitSize, limitTime }] of Object.entries(quotas)) {
-      const exceeded = parts.some(({ backlogSize = 0, oldestBacklogMessageAgeSeconds = 0 }) =>
+      const isExceeded = partitions.some((
+        { backlogSize = 0, oldestBacklogMessageAgeSeconds = 0 },
+      ) =>
         type === "message_age"
           ? limitTime > 0 && oldestBacklogMessageAgeSeconds > limitTime
           : limitSize >= 0 && backlogSize > limitSize
       );
-      if (!exceeded || policy === "consumer_backlog_eviction") continue;
+      if (!isExceeded || policy === "consumer_backlog_eviction") continue;
       return new TopicRefusal(policy === "producer_exception" ? "quota" : "quotaHold");
     }
     const first = partitioned ? topic.partition(0) : topic;
-    const internal = await this.#get<{ state?: string }>(first, "internalStats", signal);
+    const internal = await this.#getTopicJson<{ state?: string }>(first, "internalStats", signal);
     return internal?.state === "Terminated" ? new TopicRefusal("terminated") : undefined;
   }
 
-  /** The type of the subscription, while it has consumers. */
+  /** Returns the subscription's type, spelled as in the options, if it has any consumers. */
   async activeType(topic: Topic): Promise<string | undefined> {
-    const [first] = await this.#parts(topic);
-    const stats = await this.#subscription(first!, "stats");
+    const [first] = await this.#listPartitions(topic);
+    const stats = await this.#getSubscriptionStats(first!, "stats");
     return stats?.consumers.length ? stats.type?.replace("_", "") : undefined;
   }
 
-  /** Counts the backlog of the subscription; without a subscription, the entries of the topic. */
-  async size(topic: Topic, gaps: boolean = false): Promise<QueueSize> {
+  /**
+   * Counts the subscription's backlog, or all entries of the topic if the subscription is missing.
+   *
+   * @param reportGaps Adds `unknown` and `missing` to the result, and counts the messages inside
+   *   batches as far as they were read.
+   */
+  async size(topic: Topic, reportGaps: boolean = false): Promise<QueueSize> {
     const size = { ready: 0, delayed: 0, inFlight: 0 };
     const unknown = new Set<"delayed" | "inFlight">();
-    for (const part of await this.#parts(topic)) {
-      const stats = await this.#subscription(part, "stats?getPreciseBacklog=true");
+    for (const partition of await this.#listPartitions(topic)) {
+      const stats = await this.#getSubscriptionStats(partition, "stats?getPreciseBacklog=true");
       const backlog = stats?.msgBacklog ??
-        (await this.#get<InternalStats>(part, "internalStats"))?.numberOfEntries;
+        (await this.#getTopicJson<InternalStats>(partition, "internalStats"))?.numberOfEntries;
       if (backlog === undefined) {
-        if (gaps && part === topic) return { ...size, missing: true };
+        // A missing partition is skipped, but a missing unpartitioned topic is reported.
+        if (reportGaps && partition === topic) return { ...size, missing: true };
         continue;
       }
       const inFlight = stats?.unackedMessages ?? 0;
       size.inFlight += inFlight;
       if (backlog <= inFlight) continue;
       if (stats && hidesInFlight(stats)) unknown.add("inFlight");
-      // The broker counts a delayed message only after it has read it for a consumer.
+      // The broker counts a message as delayed only once it has read it for a consumer. So read the
+      // start of the backlog to find the delayed messages.
       let hasBatches = false;
-      const states = await Array.fromAsync(this.#read([part], MAX_INSPECTED), ({ id, state }) => {
-        hasBatches ||= cursorOf(topic.name, id!).index > 0;
-        return state;
-      }).catch((error) => isUnsupported(error) ? [] : Promise.reject(error));
-      const sawAll = states.length > 0 && states.length < MAX_INSPECTED;
-      // The broker counts a batch as one message, and so does a snapshot. A tool gets the messages that were read.
-      const waiting = (gaps && hasBatches ? Math.max(backlog, states.length) : backlog) - inFlight;
-      if (gaps && hasBatches && !sawAll) this.#warnOfBatches(topic);
-      const seen = states.filter((state) => state === "delayed").length;
-      const delayed = Math.min(Math.max(seen, stats?.msgDelayed ?? 0), waiting);
+      const states = await Array.fromAsync(
+        this.#readMessages([partition], MAX_READ_FOR_SIZE),
+        ({ id, state }) => {
+          hasBatches ||= cursorOf(topic.name, id!).index > 0;
+          return state;
+        },
+      ).catch((error) => isUnsupported(error) ? [] : Promise.reject(error));
+      const hasReadAll = states.length > 0 && states.length < MAX_READ_FOR_SIZE;
+      // The broker counts a batch as one message, and a snapshot subscriber relies on that count.
+      // Tools, which set `reportGaps`, get the number of messages read if that is higher.
+      const waiting = (reportGaps && hasBatches ? Math.max(backlog, states.length) : backlog) -
+        inFlight;
+      if (reportGaps && hasBatches && !hasReadAll) this.#warnOfBatches(topic);
+      const delayedRead = states.filter((state) => state === "delayed").length;
+      const delayed = Math.min(Math.max(delayedRead, stats?.msgDelayed ?? 0), waiting);
       size.delayed += delayed;
       size.ready += waiting - delayed;
-      if (!sawAll && delayed < waiting) unknown.add("delayed");
+      if (!hasReadAll && delayed < waiting) unknown.add("delayed");
     }
-    return gaps ? { ...size, unknown: [...unknown] } : size;
+    return reportGaps ? { ...size, unknown: [...unknown] } : size;
   }
 
-  /** Counts from the broker's statistics alone, with the same requests for any number of partitions. */
+  /** Counts from statistics alone, with a number of requests that does not grow with partitions. */
   async cheapSize(topic: Topic): Promise<QueueSize> {
     const partitioned = await this.partitions(topic) > 0;
-    const parts = await this.#stats(topic, partitioned, this.#closing);
-    if (parts.length === 0) return { ready: 0, delayed: 0, inFlight: 0, missing: true };
-    const own = parts.flatMap((stats) => this.#own(stats) ?? []);
-    const sum = (count: "msgBacklog" | "msgDelayed" | "unackedMessages"): number =>
-      own.reduce((total, stats) => total + stats[count], 0);
-    const backlog = own.length > 0 ? sum("msgBacklog") : await this.#entries(topic, partitioned);
+    const partitions = await this.#getStats(topic, partitioned, this.#closing);
+    if (partitions.length === 0) return { ready: 0, delayed: 0, inFlight: 0, missing: true };
+    const ours = partitions.flatMap((stats) => this.#ourSubscription(stats) ?? []);
+    const sum = (field: "msgBacklog" | "msgDelayed" | "unackedMessages"): number =>
+      ours.reduce((total, stats) => total + stats[field], 0);
+    const backlog = ours.length > 0
+      ? sum("msgBacklog")
+      : await this.#countEntries(topic, partitioned);
     const inFlight = sum("unackedMessages");
     const waiting = Math.max(0, backlog - inFlight);
     const delayed = Math.min(sum("msgDelayed"), waiting);
-    const unknown = waiting > 0 && own.some(hidesInFlight) ? ["inFlight" as const] : [];
+    const unknown = waiting > 0 && ours.some(hidesInFlight) ? ["inFlight" as const] : [];
     const limitation = "Pulsar counts a batch as one message, and a delayed message as ready " +
       "until it has read it for a consumer";
     return {
@@ -378,9 +435,9 @@ export class Admin {
     };
   }
 
-  async #entries(topic: Topic, partitioned: boolean): Promise<number> {
+  async #countEntries(topic: Topic, partitioned: boolean): Promise<number> {
     type Stats = InternalStats & { partitions?: Record<string, InternalStats> };
-    const stats = await this.#get<Stats>(
+    const stats = await this.#getTopicJson<Stats>(
       topic,
       `${partitioned ? "partitioned-" : ""}internalStats`,
     );
@@ -389,56 +446,60 @@ export class Admin {
   }
 
   #warnOfBatches({ name }: Topic): void {
-    if (!this.#undercounted.first(name)) return;
+    if (!this.#undercountedTopics.first(name)) return;
     this.#warn(
       `'${name}' may have more messages than its count, as the broker counts a batch as one`,
     );
   }
 
-  /** Reads up to `max` messages of the backlog, and acknowledges none. */
+  /** Reads up to `max` messages of the backlog, without acknowledging any. */
   async *peek(topic: Topic, max: number, after?: Cursor): AsyncIterable<Peeked> {
     const onShort = (): void =>
       this.#warn(
         `browsing '${topic.name}' ends before its last entry; unless that is a marker of the ` +
           "broker, messages are missing",
       );
-    yield* this.#read(await this.#parts(topic), max, after, onShort);
+    yield* this.#readMessages(await this.#listPartitions(topic), max, after, onShort);
   }
 
-  /** The names of the subscriptions of a topic; undefined when the topic does not exist. */
+  /** Lists the names of a topic's subscriptions. Returns undefined if the topic does not exist. */
   subscriptions(topic: Topic): Promise<readonly string[] | undefined> {
-    return this.#get<string[]>(topic, "subscriptions");
+    return this.#getTopicJson<string[]>(topic, "subscriptions");
   }
 
-  /** The full names of the topics of the namespace, and the time of the broker in Unix milliseconds. */
+  /** Lists the full names of the namespace's topics. `dateMs` is the broker's Unix time. */
   async topics(): Promise<{ readonly names: readonly string[]; readonly dateMs: number }> {
     const { tenant, namespace } = this.#options;
     const path = `/admin/v2/persistent/${encodeURIComponent(tenant)}/${
       encodeURIComponent(namespace)
     }`;
-    const doing = `list the topics of '${tenant}/${namespace}'`;
-    if (this.#options.adminUrl === undefined) throw unsupported(doing, NO_ADMIN_URL);
+    const action = `list the topics of '${tenant}/${namespace}'`;
+    if (this.#options.adminUrl === undefined) throw unsupported(action, NO_ADMIN_URL);
     try {
       const [plain, partitioned] = [
-        await this.#fetch(path),
-        await this.#fetch(`${path}/partitioned`),
+        await this.#getWithTimeout(path),
+        await this.#getWithTimeout(`${path}/partitioned`),
       ];
-      const parents = new Set<string>(JSON.parse(partitioned.text));
-      const others = (JSON.parse(plain.text) as string[])
-        .filter((name) => !parents.has(name.replace(/-partition-\d+$/, "")));
+      const partitionedNames = new Set<string>(JSON.parse(partitioned.text));
+      // The plain list also has each partition as a topic of its own.
+      const unpartitionedNames = (JSON.parse(plain.text) as string[])
+        .filter((name) => !partitionedNames.has(name.replace(/-partition-\d+$/, "")));
       return {
-        names: [...parents, ...others],
+        names: [...partitionedNames, ...unpartitionedNames],
         dateMs: Date.parse(partitioned.headers.get("date") ?? ""),
       };
     } catch (error) {
-      throw failure(doing, error);
+      throw toAdminError(action, error);
     }
   }
 
-  /** Describes each policy that lets the broker drop messages. It skips policies that it cannot read, unless `strict`. */
-  async retentionFaults(topic: Topic, strict: boolean = false): Promise<readonly Fault[]> {
+  /**
+   * Finds the policies that let the broker drop messages. A policy that cannot be read is skipped,
+   * or throws if `isStrict` is true.
+   */
+  async retentionFaults(topic: Topic, isStrict: boolean = false): Promise<readonly Fault[]> {
     const read = <T>(policy: string): Promise<T | undefined> =>
-      strict ? this.policy<T>(topic, policy) : this.#applied<T>(topic, policy);
+      isStrict ? this.policy<T>(topic, policy) : this.#tryPolicy<T>(topic, policy);
     const [ttl = 0, quotas = {}, compaction = 0] = await Promise.all([
       read<number>("messageTTL"),
       read<BacklogQuotas>("backlogQuotaMap"),
@@ -467,84 +528,94 @@ export class Admin {
     ].filter((fault) => fault !== false);
   }
 
-  /** The policy of the topic, else of the namespace, else of the broker; undefined when none is set. */
+  /** Returns the effective policy: the topic's, else the namespace's, else the broker's, if any. */
   policy<T>(topic: Topic, policy: string): Promise<T | undefined> {
-    return this.#get<T>(topic, `${policy}?applied=true`);
+    return this.#getTopicJson<T>(topic, `${policy}?applied=true`);
   }
 
-  /** Gets any resource below `/admin/v2/`; undefined for an empty answer. */
-  async resource<T>(doing: string, path: string): Promise<T | undefined> {
-    if (this.#options.adminUrl === undefined) throw unsupported(doing, NO_ADMIN_URL);
+  /** Fetches a resource below `/admin/v2/`. `action` completes "Cannot …" in error messages. */
+  async resource<T>(action: string, path: string): Promise<T | undefined> {
+    if (this.#options.adminUrl === undefined) throw unsupported(action, NO_ADMIN_URL);
     try {
-      const { text } = await this.#fetch(`/admin/v2/${path}`);
+      const { text } = await this.#getWithTimeout(`/admin/v2/${path}`);
       return text === "" ? undefined : JSON.parse(text) ?? undefined;
     } catch (error) {
-      throw failure(doing, error);
+      throw toAdminError(action, error);
     }
   }
 
-  /** The partitions of a topic, or the topic itself. */
-  async #parts(topic: Topic): Promise<readonly Topic[]> {
+  /** Returns the partitions of a topic, or the topic itself if it is unpartitioned. */
+  async #listPartitions(topic: Topic): Promise<readonly Topic[]> {
     const length = await this.partitions(topic);
     return length === 0 ? [topic] : Array.from({ length }, (_, index) => topic.partition(index));
   }
 
-  /** The policy of the topic, else of the namespace, else of the broker; undefined when it cannot be read. */
-  #applied<T>(topic: Topic, policy: string, signal?: AbortSignal): Promise<T | undefined> {
-    return this.#get<T>(topic, `${policy}?applied=true`, signal).catch(() => undefined);
+  /** Like `policy`, but returns undefined if the policy cannot be read. */
+  #tryPolicy<T>(topic: Topic, policy: string, signal?: AbortSignal): Promise<T | undefined> {
+    return this.#getTopicJson<T>(topic, `${policy}?applied=true`, signal).catch(() => undefined);
   }
 
-  /** The statistics of each partition, or of the topic itself, in one request. */
-  async #stats(
+  /** Fetches the statistics of every partition in one request. Empty if the topic is missing. */
+  async #getStats(
     topic: Topic,
     partitioned: boolean,
     signal: AbortSignal,
   ): Promise<readonly TopicStats[]> {
     type Stats = TopicStats & { partitions?: Record<string, TopicStats> };
-    const stats = await this.#get<Stats>(
+    const stats = await this.#getTopicJson<Stats>(
       topic,
       partitioned ? "partitioned-stats" : "stats",
       signal,
     );
-    const parts = stats === undefined ? [] : Object.values(stats.partitions ?? [stats]);
-    this.#reportExpired(topic, parts);
-    return parts;
+    const partitions = stats === undefined ? [] : Object.values(stats.partitions ?? [stats]);
+    this.#reportExpired(topic, partitions);
+    return partitions;
   }
 
-  async #subscription(topic: Topic, resource: string): Promise<SubscriptionStats | undefined> {
-    const stats = await this.#get<TopicStats>(topic, resource) ?? {};
+  async #getSubscriptionStats(
+    topic: Topic,
+    resource: string,
+  ): Promise<SubscriptionStats | undefined> {
+    const stats = await this.#getTopicJson<TopicStats>(topic, resource) ?? {};
     this.#reportExpired(topic, [stats]);
-    return this.#own(stats);
+    return this.#ourSubscription(stats);
   }
 
-  #reportExpired(topic: Topic, parts: readonly TopicStats[]): void {
-    const count = parts.reduce((sum, part) => sum + (this.#own(part)?.totalMsgExpired ?? 0), 0);
+  #reportExpired(topic: Topic, partitions: readonly TopicStats[]): void {
+    const count = partitions.reduce(
+      (sum, part) => sum + (this.#ourSubscription(part)?.totalMsgExpired ?? 0),
+      0,
+    );
     this.#expiryWarnings.observe(topic, count);
   }
 
-  #own({ subscriptions = {} }: TopicStats): SubscriptionStats | undefined {
+  #ourSubscription({ subscriptions = {} }: TopicStats): SubscriptionStats | undefined {
     const name = this.#options.subscription;
     return Object.hasOwn(subscriptions, name) ? subscriptions[name] : undefined;
   }
 
-  async *#read(
-    parts: readonly Topic[],
+  /**
+   * Reads the backlog one partition after another, starting after the cursor `from`. `onShort` is
+   * called if a partition's reader goes quiet before the last entry.
+   */
+  async *#readMessages(
+    partitions: readonly Topic[],
     max: number,
     from?: Cursor,
     onShort?: () => void,
   ): AsyncIterable<Peeked> {
     const setup = { options: this.#options, clock: this.#clock, signal: this.#closing, onShort };
-    let left = max;
-    for (const [part, topic] of parts.entries()) {
-      if (left <= 0) return;
+    let remaining = max;
+    for (const [part, topic] of partitions.entries()) {
+      if (remaining <= 0) return;
       if (from !== undefined && part < from.part) continue;
       const after = part === from?.part ? from : undefined;
-      const stats = await this.#get<InternalStats>(topic, "internalStats");
+      const stats = await this.#getTopicJson<InternalStats>(topic, "internalStats");
       if (stats === undefined) continue;
       try {
         for await (const message of readBacklog({ ...setup, topic, stats, part, after })) {
           yield message;
-          if (--left <= 0) return;
+          if (--remaining <= 0) return;
         }
       } catch (error) {
         throw inspectionError(topic, error);
@@ -552,13 +623,13 @@ export class Admin {
     }
   }
 
-  /** Gets a resource of a topic; undefined when the topic does not exist. */
-  async #get<T>(
+  /** Fetches a topic's JSON resource. Returns undefined if it is missing or empty. */
+  async #getTopicJson<T>(
     topic: Topic,
     resource: string,
     signal: AbortSignal = this.#closing,
   ): Promise<T | undefined> {
-    const text = (await this.#request(topic, resource, signal))?.text;
+    const text = (await this.#requestTopic(topic, resource, signal))?.text;
     try {
       return text ? JSON.parse(text) : undefined;
     } catch (error) {
@@ -566,7 +637,7 @@ export class Admin {
     }
   }
 
-  async #request(
+  async #requestTopic(
     topic: Topic,
     resource: string,
     signal: AbortSignal,
@@ -576,24 +647,24 @@ export class Admin {
     }
     const path = `/admin/v2/${topic.path}/${resource}`;
     try {
-      return await this.#fetch(path, signal);
+      return await this.#getWithTimeout(path, signal);
     } catch (error) {
       if (error instanceof AbsentError) return undefined;
       throw inspectionError(topic, error);
     }
   }
 
-  #fetch(path: string, signal: AbortSignal = this.#closing): ReturnType<typeof get> {
+  #getWithTimeout(path: string, signal: AbortSignal = this.#closing): ReturnType<typeof get> {
     return withTimeout(
       REQUEST_TIMEOUT_MS,
       this.#clock,
       signal,
-      (over) => get(this.#options, path, over),
+      (deadline) => get(this.#options, path, deadline),
     );
   }
 }
 
-/** The fault of a topic for which {@linkcode Admin.keepsNothing} is true. */
+/** Returns the fault to report when {@linkcode Admin.keepsNothing} is true. */
 export function noSubscription(topic: Topic): Fault {
   const message = `'${topic.name}' has no subscription and no retention policy, so the broker ` +
     "may discard its messages";
@@ -601,16 +672,16 @@ export function noSubscription(topic: Topic): Fault {
 }
 
 function inspectionError(topic: Topic, error: unknown): Error {
-  return failure(`inspect '${topic.name}'`, error);
+  return toAdminError(`inspect '${topic.name}'`, error);
 }
 
-function failure(doing: string, error: unknown): Error {
+function toAdminError(action: string, error: unknown): Error {
   return isRefusal(error)
-    ? unsupported(doing, (error as Error).message)
-    : connectionError(doing, error);
+    ? unsupported(action, (error as Error).message)
+    : connectionError(action, error);
 }
 
-/** Only the shared types count unacknowledged messages. */
+/** True if messages may be in flight uncounted: only the shared types count unacknowledged ones. */
 function hidesInFlight({ consumers, type }: SubscriptionStats): boolean {
   return consumers.length > 0 && !type?.endsWith("Shared");
 }

@@ -1,6 +1,6 @@
 /**
  * Warns when a topic's statistics show that the broker has expired messages. A role that may only
- * produce and consume cannot read the TTL policy, so this is its only sign of the loss.
+ * produce and consume cannot read the TTL policy, so the statistics are its only sign of the loss.
  *
  * @module
  */
@@ -9,22 +9,22 @@ import { Once, type TransportContext } from "@bq/core/transport";
 import type { Topic } from "../connecting/topics.ts";
 import { withoutPartition } from "../policy.ts";
 
-/** The warnings of one transport. Each topic gets at most one, whatever its number of partitions. */
+/** Emits at most one warning per topic and transport, however many partitions the topic has. */
 export class ExpiryWarnings {
   readonly #context: TransportContext;
   readonly #subscription: string;
-  readonly #warned: Once = new Once();
+  readonly #warnedTopics: Once = new Once();
 
   constructor(context: TransportContext, subscription: string) {
     this.#context = context;
     this.#subscription = subscription;
   }
 
-  /** @param expiredCount The `totalMsgExpired` of the transport's subscription. */
+  /** Warns if `expiredCount`, the subscription's `totalMsgExpired`, is positive. */
   observe(topic: Topic, expiredCount: number): void {
     if (expiredCount <= 0) return;
     const name = withoutPartition(topic.name);
-    if (!this.#warned.first(name)) return;
+    if (!this.#warnedTopics.first(name)) return;
     const message = `at least ${expiredCount} of the messages of '${name}' have expired before ` +
       `the subscription '${this.#subscription}' acknowledged them; unless an operator expired ` +
       "them, a message TTL drops waiting and delayed messages: set the TTL of the topic to 0";

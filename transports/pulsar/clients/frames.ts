@@ -1,5 +1,5 @@
 /**
- * Messages as the WebSocket service carries them: JSON frames with a Base64 payload.
+ * Encodes and decodes the frames of Pulsar's WebSocket service: JSON with a Base64 payload.
  *
  * @module
  */
@@ -8,26 +8,29 @@ import { fromBase64, toBase64Text } from "@bq/core/transport";
 import type { BatchMember } from "./ids.ts";
 import type { Properties, PulsarOutgoing, PulsarReceived } from "../message.ts";
 
-/** A parsed frame of the broker. */
+/** A parsed frame from the broker. */
 export type Frame = Readonly<Record<string, unknown>>;
 
-/** The only command that the service answers. It also resets the service's idle timeout. */
+/** Used as a ping: the only command that the service answers. It also resets the idle timeout. */
 export const PING: string = '{"type":"isEndOfTopic"}';
 
-/** One UTF-16 unit takes at most this many bytes of UTF-8. */
-const MAX_BYTES_PER_UNIT = 3;
+/** One UTF-16 code unit takes at most this many bytes in UTF-8. */
+const MAX_BYTES_PER_CODE_UNIT = 3;
 
 /**
- * Writes the frame of a message. The broker repeats `id` in its answer.
+ * Encodes a message as a frame. The broker echoes `id` as the `context` of its answer.
  *
- * @throws {RangeError} when the frame has more than `maxBytes`: the broker would close the socket.
+ * @throws {RangeError} if the frame exceeds `maxBytes`, because the broker would close the socket.
  */
 export function frameOf(message: PulsarOutgoing, id: number, maxBytes: number): string {
   const { payload, properties, key, deliverAfterMs } = message;
-  const rest = JSON.stringify({ properties, key, deliverAfterMs }).slice(1);
-  const frame = `{"payload":"${toBase64Text(payload)}","context":"${id}",${rest}`;
-  if (frame.length * MAX_BYTES_PER_UNIT <= maxBytes) return frame;
-  const bytes = frame.length - rest.length + new TextEncoder().encode(rest).length;
+  // Drop the opening brace, so that these fields can be appended to the frame.
+  const trailingFields = JSON.stringify({ properties, key, deliverAfterMs }).slice(1);
+  const frame = `{"payload":"${toBase64Text(payload)}","context":"${id}",${trailingFields}`;
+  if (frame.length * MAX_BYTES_PER_CODE_UNIT <= maxBytes) return frame;
+  // The frame may be too large, so measure it exactly. All but `trailingFields` is ASCII.
+  const bytes = frame.length - trailingFields.length +
+    new TextEncoder().encode(trailingFields).length;
   if (bytes <= maxBytes) return frame;
   throw new RangeError(
     `a body of ${payload.length} bytes makes a frame of ${bytes} bytes, ` +
@@ -35,7 +38,7 @@ export function frameOf(message: PulsarOutgoing, id: number, maxBytes: number): 
   );
 }
 
-/** Reads the message of a frame. */
+/** Decodes the message in a frame. */
 export function receivedOf(frame: Frame, batch?: BatchMember): PulsarReceived {
   const { messageId, payload, properties, key, redeliveryCount } = frame;
   return {

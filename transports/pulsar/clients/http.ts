@@ -1,5 +1,6 @@
 /**
- * Requests to the broker's HTTP interface, and the token that they share with the WebSocket handshake.
+ * Sends requests to the broker's HTTP interface, which serves the admin API and topic lookups. Also
+ * provides the token and the request options, which the WebSocket handshake needs too.
  *
  * @module
  */
@@ -16,19 +17,22 @@ import {
 import type { ResolvedOptions } from "../options.ts";
 
 const MAX_REDIRECTS = 10;
-/** The broker answers 401 with this text to a valid token whose role lacks a permission. */
-const NOT_PERMITTED = /"reason":"Unauthorized to/;
-/** The broker gives a reason with a 404. A proxy that has no broker gives none, and a missing namespace is a fault. */
-const ABSENT = /"reason":"(?!Namespace|Tenant|Policies)/i;
+/** The broker answers 401 with this text, and not 403, if a valid token is missing a permission. */
+const NOT_PERMITTED_BODY = /"reason":"Unauthorized to/;
+/**
+ * Matches the body of a 404 that means "no such topic or resource". A proxy with no broker behind
+ * it also answers 404, but gives no reason. A missing namespace or tenant is a real error.
+ */
+const ABSENT_BODY = /"reason":"(?!Namespace|Tenant|Policies)/i;
 
-/** Asks the option `credentials` for the token. No error contains the token. */
+/** Gets the token from the `credentials` option. Errors never include the token. */
 export async function askToken(
   { credentials }: ResolvedOptions,
   signal: AbortSignal,
 ): Promise<string | undefined> {
   if (credentials === undefined) return undefined;
   const { username, password } = await firstOf(askCredentials(credentials, signal), signal);
-  // A token from a file ends with a line break.
+  // Trim the token, because one that was read from a file ends with a line break.
   const token = unwrap(password);
   if (username === undefined && /^[!-~]+$/.test(token)) return token;
   throw new ConnectionError(
@@ -37,18 +41,21 @@ export async function askToken(
   );
 }
 
-/** The options of `fetch` and of `WebSocket`: `clientOptions`, the token as a header, and `more` headers. */
+/** Builds the options for `fetch` and `WebSocket`: `clientOptions`, plus the token and headers. */
 export function requestOptions(
   { clientOptions }: ResolvedOptions,
   token: string | undefined,
-  more: Readonly<Record<string, string>> = {},
+  extraHeaders: Readonly<Record<string, string>> = {},
 ): Readonly<Record<string, unknown>> {
-  const login = token === undefined ? {} : { authorization: `Bearer ${token}` };
-  return { ...clientOptions, headers: { ...clientOptions.headers, ...login, ...more } };
+  const authHeader = token === undefined ? {} : { authorization: `Bearer ${token}` };
+  return {
+    ...clientOptions,
+    headers: { ...clientOptions.headers, ...authHeader, ...extraHeaders },
+  };
 }
 
 /**
- * Gets a JSON document; undefined for an empty answer.
+ * Fetches a JSON document. Returns undefined for an empty response.
  *
  * @throws {StatusError} when the broker answers with an error.
  */
@@ -63,7 +70,7 @@ export async function getJson<T>(
 }
 
 /**
- * Gets the body and the headers of a resource.
+ * Fetches the body and headers of a resource.
  *
  * @throws {StatusError} when the broker answers with an error.
  */
@@ -90,6 +97,7 @@ export async function put(
   await request(options, path, signal, MAX_REDIRECTS, JSON.stringify(value));
 }
 
+/** Sends a GET, or a PUT if there is a `body`, failing over between the hosts of `adminUrl`. */
 async function request(
   options: ResolvedOptions,
   path: string,
@@ -97,7 +105,8 @@ async function request(
   maxRedirects: number,
   body?: string,
 ): ReturnType<typeof get> {
-  // After a network fault, each half-open connection in the pool of `fetch` would cost a whole timeout.
+  // Do not let `fetch` pool connections. After a network failure, each half-open connection in the
+  // pool would cost a full timeout.
   const headers = { connection: "close", ...(body && { "content-type": "application/json" }) };
   const init = {
     ...requestOptions(options, await askToken(options, signal), headers),
@@ -106,21 +115,31 @@ async function request(
   const [scheme] = options.adminUrl!.split(":");
   return await options.adminHosts.ask(
     signal,
-    (address) => follow(new URL(path, `${scheme}://${address}`), { ...init, signal }, maxRedirects),
+    (address) =>
+      fetchWithRedirects(
+        new URL(path, `${scheme}://${address}`),
+        { ...init, signal },
+        maxRedirects,
+      ),
   );
 }
 
-async function follow(url: URL, init: RequestInit, maxRedirects: number): ReturnType<typeof get> {
+async function fetchWithRedirects(
+  url: URL,
+  init: RequestInit,
+  maxRedirects: number,
+): ReturnType<typeof get> {
   for (let redirects = 0;; redirects++) {
-    // A cluster redirects to the broker that owns the topic, and `fetch` would drop the token there.
+    // A cluster redirects to the broker that owns the topic. `fetch` would drop the token when it
+    // followed that redirect, so follow it here.
     const response = await fetch(url, { ...init, redirect: "manual" });
     const { ok, status, headers } = response;
     const text = await response.text();
     if (ok) return { text, headers };
     if (status !== TEMPORARY_REDIRECT || redirects === maxRedirects) {
-      const forbidden = status === UNAUTHORIZED && NOT_PERMITTED.test(text);
-      if (status === NOT_FOUND && ABSENT.test(text)) throw new AbsentError();
-      throw new StatusError(forbidden ? FORBIDDEN : status, "the HTTP request failed");
+      const isForbidden = status === UNAUTHORIZED && NOT_PERMITTED_BODY.test(text);
+      if (status === NOT_FOUND && ABSENT_BODY.test(text)) throw new AbsentError();
+      throw new StatusError(isForbidden ? FORBIDDEN : status, "the HTTP request failed");
     }
     const next = new URL(headers.get("location") ?? "", url);
     if (next.protocol !== url.protocol && next.protocol !== "https:") {

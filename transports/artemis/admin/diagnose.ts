@@ -3,7 +3,8 @@
  * address settings for anything that would lose or stall messages, and changes nothing.
  *
  * Each check returns _faults_: problems, each with a suggested fix (`cure`). `runCheck` turns them
- * into findings. It reports `ok` if there are none, and `needs` if the check could not run.
+ * into findings. It reports the text `ok` if there are no faults, and suggests the text `needs` as
+ * the fix if the check throws.
  *
  * @module
  */
@@ -117,7 +118,7 @@ export async function diagnose(
   return findings;
 }
 
-/** Reports a broker that gives up on a message before the worker has used all of its attempts. */
+/** Reports a delivery limit that is not above `maxAttempts`. A negative limit means none. */
 function limitFaults(queue: string, settings: AddressSettings, maxAttempts: number): Fault[] {
   const { maxDeliveryAttempts: limit = DEFAULT_DELIVERY_LIMIT, deadLetterAddress } = settings;
   if (limit < 0 || limit > maxAttempts) return [];

@@ -8,26 +8,23 @@ import type { Fault } from "@bq/core/transport";
 import type { AddressSettings, QueueSettings } from "../connecting/settings.ts";
 
 /**
- * Returns one fault for each such setting of a queue or of its address.
+ * Returns a fault for each setting of a queue, or of its address, that can lose messages.
  *
- * @param queueSettings Undefined if the queue does not exist yet. It is then judged by the
- *   address's defaults, with which the broker will create it.
+ * @param existing The queue's own settings, or undefined if it does not exist yet. The address's
+ *   defaults are then checked instead, because the broker will create the queue with them.
  */
 export function lossFaults(
   queue: string,
   address: AddressSettings,
-  queueSettings: QueueSettings | undefined,
+  existing: QueueSettings | undefined,
 ): Fault[] {
   const faults: Fault[] = [];
-  const report = (level: Fault["level"], behavior: string, cure: string): void =>
-    void faults.push({ level, message: `the broker ${behavior}`, cure });
+  const report = (level: Fault["level"], effect: string, cure: string): void =>
+    void faults.push({ level, message: `the broker ${effect}`, cure });
   // Returns a queue setting as a string, because its type varies by version. "" means unset.
   const setting = (name: string, fallback: unknown): string =>
-    String((queueSettings === undefined ? fallback : queueSettings[name]) ?? "").replace(
-      /^null$/,
-      "",
-    );
-  const recreateHint = queueSettings === undefined ? "" : ", and create the queue again without it";
+    String((existing === undefined ? fallback : existing[name]) ?? "").replace(/^null$/, "");
+  const recreateHint = existing === undefined ? "" : ", and create the queue again without it";
 
   const fullPolicies = {
     "address-full-policy": address.addressFullMessagePolicy,
@@ -46,10 +43,10 @@ export function lossFaults(
     "min-expiry-delay": address.minExpiryDelay,
   }).find(([, ms = -1]) => ms >= 0) ?? [];
   if (expirySetting !== undefined && !address.noExpiry) {
-    const behavior = address.expiryAddress
+    const effect = address.expiryAddress
       ? `moves messages of '${queue}' to '${address.expiryAddress}'`
       : `deletes messages of '${queue}'`;
-    report("warning", `${behavior} that wait for ${delayMs} ms`, `set ${expirySetting} to -1`);
+    report("warning", `${effect} that wait for ${delayMs} ms`, `set ${expirySetting} to -1`);
   }
   const { autoDeleteQueuesMessageCount: count = 0, autoDeleteQueues = true } = address;
   if (count !== 0 && setting("autoDelete", autoDeleteQueues) === "true") {
@@ -68,12 +65,10 @@ export function lossFaults(
   }
   const key = setting("lastValueKey", address.defaultLastValueKey);
   if (key !== "" || setting("lastValue", address.defaultLastValueQueue) === "true") {
-    const behavior = `keeps only the last message of '${queue}' for each '${
-      key || "_AMQ_LVQ_NAME"
-    }'`;
+    const effect = `keeps only the last message of '${queue}' for each '${key || "_AMQ_LVQ_NAME"}'`;
     report(
       "warning",
-      behavior,
+      effect,
       `remove default-last-value-key and default-last-value-queue${recreateHint}`,
     );
   }
@@ -85,13 +80,13 @@ export function lossFaults(
   }
   const filter = setting("filter", "");
   if (filter !== "") {
-    const behavior =
+    const effect =
       `gives '${queue}' only the messages that match ${filter}, and confirms the others too`;
-    report("warning", behavior, "remove the filter, or give the address a queue for the others");
+    report("warning", effect, "remove the filter, or give the address a queue for the others");
   }
   if ([address.configDeleteQueues, address.configDeleteAddresses].includes("FORCE")) {
-    const behavior = `deletes '${queue}' with its messages when it is taken out of broker.xml`;
-    report("warning", behavior, "set config-delete-queues and config-delete-addresses to OFF");
+    const effect = `deletes '${queue}' with its messages when it is taken out of broker.xml`;
+    report("warning", effect, "set config-delete-queues and config-delete-addresses to OFF");
   }
   return faults;
 }

@@ -1,5 +1,6 @@
 /**
- * Gives operator tools, such as a redrive, the broker's hosts and a queue's number of consumers.
+ * Reports to operator tools, such as a redrive, the broker's hosts, whether a queue exists, and how
+ * many consumers it has.
  *
  * @module
  */

@@ -126,7 +126,7 @@ export async function dial(
       connected,
     );
     socket.on("error", recordCause);
-    // A socket that is destroyed locally emits only `close`.
+    // A socket that is destroyed without an error emits only `close`.
     socket.on("close", markOver);
     return socket;
   };
@@ -187,7 +187,7 @@ export async function dial(
     const productRefusal = refusedBroker(action, connection);
     if (productRefusal !== undefined) throw productRefusal;
     state = "open";
-    // Replace rhea's idle timer, which also fires when it was only our event loop that was blocked.
+    // Replace rhea's idle timer, which mistakes a blocked event loop for a silent broker.
     stopIdleTimer(connection);
     void destroyWhenSilent(socket!, 2 * target.idleTimeoutMs);
     return { connection, destroy };

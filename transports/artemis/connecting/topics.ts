@@ -4,7 +4,8 @@
  *
  * When a link asks for a queue, Artemis adds the anycast routing type to the link's address. From
  * then on, a receiver that names no routing type no longer gets a subscription there. So
- * publishers, subscriptions and tools such as a redrive check a doubtful name here before using it.
+ * publishers and subscriptions check `address::queue` here before they attach a link. Publishers
+ * also check the plain addresses given to `watch`, and tools check the target of a move.
  *
  * The same checks refuse a short name (see `short_names.ts`) as the target of a tool or of a dead
  * letter.
@@ -53,7 +54,7 @@ export class Topics {
     this.#clock = clock;
   }
 
-  /** Makes `needsCheck` true from now on for the address of `queue`. */
+  /** Adds the address of `queue` to the plain addresses that are checked before a link sends. */
   watch(queue: string): void {
     this.#watched.add(addressOf(queue));
   }
@@ -172,7 +173,7 @@ function refusalOf(
 
 /** Refuses a queue that is missing from a topic, because Artemis would create it as anycast. */
 function refusalOfQueue(queue: string, address: Address): string | undefined {
-  // A full listing may have been cut off before the queue.
+  // A listing that has reached `MAX_QUEUES` may be incomplete, so the queue may still exist.
   const mayExist = hasQueue(address, queue) || address.queues.length >= MAX_QUEUES;
   if (mayExist || !address.isMulticastOnly) return undefined;
   const name = addressOf(queue);

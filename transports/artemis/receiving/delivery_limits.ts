@@ -12,7 +12,10 @@ import { deliveryLimitOf } from "../connecting/settings.ts";
 /** How long `learn` waits for the reply. Closing a subscription waits for `learn`. */
 const LEARN_TIMEOUT_MS = 2_000;
 
-/** Caches the limits. A queue is queried only once, because the broker logs each refused query. */
+/**
+ * Caches the limits. A failed query is not repeated, because the broker logs each refusal, unless
+ * the failure was a lost connection.
+ */
 export class DeliveryLimits {
   readonly #connection: BrokerConnection;
   readonly #context: TransportContext;

@@ -30,7 +30,7 @@ const CHANGED_FIELDS: readonly RegExp[] = [
 const ADDED_FIELDS =
   /^(JMSCorrelationID|JMSType|m\.x-opt-jms-type|bq_(app_id|source_lang|schema_version))$/;
 
-/** A `NOT` that may negate a whole expression, unlike that of `NOT NULL` or `NOT IN`. */
+/** A `NOT` that may negate a whole expression, unlike the `NOT` in `NOT NULL` or `NOT IN`. */
 const NEGATION = /\bNOT\b(?!\s+(NULL|IN|LIKE|BETWEEN)\b)/i;
 
 /** Returns the fields of a filter that may make it match a message but not its copy. */
@@ -97,7 +97,10 @@ export class Filters {
     this.#targets = targets;
   }
 
-  /** Warns once per queue of an unsafe filter, given the permission `manage`. It never rejects. */
+  /**
+   * Warns, once per queue, if the filter may discard copies. Without the permission `manage`, the
+   * filter cannot be read, so there is no warning. It never rejects.
+   */
   async check(queue: string): Promise<void> {
     if (this.#checked.has(queue)) return;
     this.#checked.add(queue);

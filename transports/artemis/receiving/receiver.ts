@@ -3,7 +3,7 @@
  * peek. The broker sends one message for each unit of _credit_ that the link gives it. To _drain_
  * the link is to have the broker send what it has available and cancel the remaining credit.
  *
- * `CountCorrector` makes up for the deliveries that Artemis does not count.
+ * `CountCorrector` corrects the delivery count of a retried message that Artemis did not count.
  *
  * @module
  */
@@ -179,7 +179,7 @@ export class Receiver {
   settle(arrival: Arrival, outcome: Outcome): void {
     this.#markSettled(arrival);
     if (this.#isEnded) return;
-    // rhea merges the settlements of adjacent deliveries into one frame with the first one's
+    // rhea can merge the settlements of two adjacent deliveries into one frame with the first one's
     // outcome, even if the outcomes differ. So flush whenever the outcome changes.
     if (outcome !== this.#lastOutcome) flushSettlements(this.#session);
     this.#lastOutcome = outcome;
@@ -237,7 +237,7 @@ export class Receiver {
       this.#link.close();
       this.#session.close();
       this.#session.on("session_close", () => this.#closed.resolve());
-      // Keep watching the connection until then, because its loss must also end the wait.
+      // Keep watching the connection until the broker confirms, because a loss also ends the wait.
       void this.#closed.promise.then(this.#unwatchConnection);
     }
     await firstOf(this.#closed.promise, signal, () => {});
@@ -297,8 +297,9 @@ interface Failure {
 /**
  * Artemis does not count the deliveries of a large message: its count is always 0. The size from
  * which that happens is configurable, so this class remembers each message that was requeued as
- * failed, and checks whether it comes back with a higher count. If not, it supplies the count and
- * lowers its estimate of that size. All subscriptions of a transport share one instance.
+ * failed, and checks whether it comes back with a higher count. If not, it supplies the count. If
+ * the message came back on the same link, it also lowers its estimate of that size. All
+ * subscriptions of a transport share one instance.
  *
  * A retry that the broker would not count must be published as a copy. Contract: X12.
  */

@@ -18,7 +18,7 @@ import type { Received } from "../wire/decode.ts";
  * All subscriptions of a transport share one instance.
  */
 export class SuspectDetector {
-  /** The queues on which that point has been reached, so that no new suspects are found. */
+  /** The queues whose counts are no longer attributed to crashes. They get no new suspects. */
   readonly #queuesPastCrashes: Set<string> = new Set();
   /** Later messages overtake a suspect, so it must be recognized if it returns after a requeue. */
   readonly #suspects: Set<string> = new Set();

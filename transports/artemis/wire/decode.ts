@@ -89,7 +89,7 @@ export class Received {
     return this.#skimmed ? this.#skimmed.deliveryCount : this.message.delivery_count;
   }
 
-  /** The metadata for a copy. It is decoded again at each access, so only copies pay for it. */
+  /** The metadata for a copy. It is decoded at each access, so other messages avoid that cost. */
   get typed(): TypedParts {
     if (this.#bytes === undefined || this.message.undecodable) return untypedPartsOf(this.message);
     const sections: Partial<Record<Section, readonly Typed[]>> = {};
@@ -123,7 +123,7 @@ export class Received {
   }
 }
 
-/** The fallback if there are no bytes to read the AMQP types from. */
+/** The fallback if there are no decodable bytes to read the AMQP types from. */
 function untypedPartsOf(message: AmqpMessage): TypedParts {
   const { message_annotations = {}, application_properties = {} } = message;
   const { message_id, correlation_id } = message;

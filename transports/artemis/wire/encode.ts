@@ -52,6 +52,7 @@ const [ABSENT_3, ABSENT] = [NULL + NULL + NULL, NULL] as const;
 export function encoded(message: PlainMessage, text: Uint8Array): Buffer | undefined {
   const head = encodeMetadata(message);
   const isLong = text.length > MAX_BYTE;
+  // The body is preceded by its type code and a size of four bytes or one.
   const bytes = Buffer.allocUnsafe(head.length + (isLong ? 5 : 2) + text.length);
   let offset = 0;
   for (; offset < head.length; offset++) {

@@ -32,7 +32,7 @@ export interface Skimmed {
   readonly body: Uint8Array;
   /** The broker's count of earlier deliveries, or 0 if the message has none. */
   readonly deliveryCount: number;
-  /** The application properties, or undefined if rhea must decode them, as for a non-string. */
+  /** The application properties, or undefined if rhea must decode them (see `readStringMap`). */
   readonly properties: AmqpMap | undefined;
 }
 
@@ -63,11 +63,12 @@ const SKIMMABLE: ReadonlySet<number> = new Set([
   ...[0x60, 0x61, UINT, 0x71, 0x72, 0x73, 0x80, 0x81, 0x82, 0x83, 0x98],
   ...[...TEXT, ...BYTES, 0xa3, 0xb3, ...LIST, ...MAP],
 ]);
-/** Lookup tables by code, for the skimmable types of fixed and of variable width. */
+/** The width of each skimmable fixed-width type, by code. Undefined for all other codes. */
 const FIXED_WIDTH: readonly (number | undefined)[] = Array.from(
   { length: 256 },
   (_, code) => SKIMMABLE.has(code) ? WIDTHS[code >> 4] : undefined,
 );
+/** By code, true for the skimmable types whose values start with a size. */
 const IS_SIZED: readonly boolean[] = Array.from(
   { length: 256 },
   (_, code) => SKIMMABLE.has(code) && code >= 0xa0,
@@ -202,7 +203,10 @@ function readString(bytes: Buffer, start: number, end: number): string | undefin
   return bytes.toString("utf8", start + prefixLength(code), end);
 }
 
-/** Maximum number of values in a message. A few bytes can declare an array of billions of nulls. */
+/**
+ * Maximum number of values in a message, because a few bytes can declare an array of billions of
+ * nulls. A message with more is not decoded, and its raw bytes become the body.
+ */
 const MAX_VALUES = 100_000;
 /** Maximum nesting of values in a message. */
 const MAX_DEPTH = 100;

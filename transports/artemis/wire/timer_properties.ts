@@ -1,7 +1,7 @@
 /**
  * Preserves a message's AMQP metadata while it waits as a timer in the companion, the store beside
  * the broker that holds delayed messages. The body and headers are not enough: a queue's filter can
- * read any field, and the broker discards a republished message that no longer matches.
+ * read that metadata, and the broker discards a republished message that no longer matches.
  *
  * The metadata is stored as an AMQP message with an empty body, in Base64.
  *

@@ -45,7 +45,7 @@ export class LogChanges {
     }
     const problem = `${label} ends at offset ${high}, below the group's ${offset}`;
     // Kafka deletes a topic's commits along with the topic. So if only one id has been seen, the
-    // group's offset refers to this same log, and the records before its end were already read.
+    // group's offset refers to this same log, and resuming at `low` would repeat handled records.
     if (this.#idsByTopic.get(topic)?.size === 1) {
       this.#warn(
         `${problem}, as after a truncation; the group goes on at that end and skips what was ` +

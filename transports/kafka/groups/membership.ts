@@ -3,7 +3,7 @@
  *
  * `join` starts a consumer, whose records go into `buffer`. If the consumer fails, its records are
  * dropped, and the owner calls `join` again to start a new one. There are two ways to commit:
- * `commit` batches and retries, while `send` makes one attempt, for an owner that retries itself.
+ * `commit` batches and retries, while `send` makes one attempt, and leaves retries to the owner.
  *
  * @module
  */
@@ -50,7 +50,10 @@ const RESPONSE_TIMEOUT_MS = 30_000;
 const PENDING_JOIN_WAIT_MS = 1_000;
 /** How long a cluster that has once accepted the member may refuse it before that is fatal. */
 const REFUSAL_TIMEOUT_MS = 30_000;
-/** How long reading the offsets may fail, as it briefly does while the group coordinator moves. */
+/**
+ * Reading the offsets fails briefly while the group coordinator moves. The failure is reported only
+ * once it has lasted this long.
+ */
 const OFFSET_READ_GRACE_MS = 3_000;
 
 /** The settings of a {@linkcode Membership}, and its owner's callbacks. */
@@ -199,6 +202,7 @@ export class Membership {
     received: ReceivedBatch,
     count: number = received.records.length,
   ): Promise<"settled" | "expired"> {
+    // `behind` returns the offset after those records.
     return this.#enqueueCommit(received, this.buffer.behind(received, count));
   }
 
@@ -352,8 +356,8 @@ export class Membership {
   }
 
   /**
-   * Retries failed commits after a pause. If a rebalance caused the failure, it waits for the next
-   * join instead, because that join decides whether the member still owns the partitions.
+   * Retries failed commits after a pause. If a rebalance caused the failure, the pause lasts until
+   * the next join or `REJOIN_WAIT_MS`, because that join decides who owns the partitions.
    */
   async #retryCommits(
     failedCommits: readonly PendingCommit[],

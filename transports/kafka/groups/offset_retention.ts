@@ -25,8 +25,8 @@ export function offsetRetentionMsOf(
 ): number | undefined {
   // The client may use a custom dead-letter suffix. `deadLetterQueue` is then `queue` plus that
   // suffix, and a `queue` that already ends with the suffix is itself a dead-letter queue.
-  const hasCustomSuffix = deadLetterQueue?.startsWith(queue) &&
+  const hasDeadLetterSuffix = deadLetterQueue?.startsWith(queue) &&
     queue.endsWith(deadLetterQueue.slice(queue.length));
   // Only tools read snapshots, and their dead-letter topic may have any name.
-  return snapshot || queue.endsWith(".dlq") || hasCustomSuffix ? HUNDRED_YEARS_MS : undefined;
+  return snapshot || queue.endsWith(".dlq") || hasDeadLetterSuffix ? HUNDRED_YEARS_MS : undefined;
 }

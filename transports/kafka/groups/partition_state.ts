@@ -13,7 +13,7 @@ import type { IncomingRecord, TopicPartition } from "../client.ts";
 import type { OffsetRange } from "./commit_note.ts";
 import type { Tenure } from "./tenure.ts";
 
-/** Consecutive in-flight records of one partition. Only the re-injector uses more than one. */
+/** Consecutive in-flight records of one partition. Only the re-injector batches several. */
 export interface ReceivedBatch {
   readonly partition: TopicPartition;
   /** Oldest first. Empty if the batch only stands for offsets that need no handling. */
@@ -39,7 +39,7 @@ export interface PartitionState extends TopicPartition {
   readonly waiting: IncomingRecord[];
   /** The next offset to fetch. Undefined until the first fetch returns. */
   position: bigint | undefined;
-  /** The offset that `ReceivedRecords` last offered for a commit, by `behind` or as skipped. */
+  /** The last offset that `ReceivedRecords.behind` returned or `skippedOffsets` reported. */
   settled: bigint | undefined;
   /** The batches in flight, in the order of their delivery. */
   readonly open: BatchWithPartitionState[];

@@ -127,7 +127,7 @@ export class ReceivedRecords {
     this.#readsAhead = readsAhead;
   }
 
-  /** Resolves when the next join completes, or when the membership ends. */
+  /** Resolves when the next join completes, or when `dropPartitions` is called. */
   get joined(): Promise<void> {
     return this.#nextJoin.promise;
   }
@@ -203,9 +203,7 @@ export class ReceivedRecords {
     const { size, notes } = this.#window!;
     for (const state of this.unread.filter((unread) => states.includes(unread))) {
       const tenure = state.tenure!;
-      const { offset = 0n, metadata = "" } = commits.find((commit) =>
-        keyOf(commit) === keyOf(state)
-      ) ??
+      const { offset = 0n, metadata = "" } = commits.find((c) => keyOf(c) === keyOf(state)) ??
         {};
       const note = readNote(offset, metadata);
       tenure.isRead = true;
@@ -218,15 +216,16 @@ export class ReceivedRecords {
   }
 
   /**
-   * Makes the next commit remove this worker's name from the notes, because the next owner would
-   * take it for a crash. Call it before a clean handover. Nothing is delivered until the next join.
+   * Call this before a clean handover. It makes the next commit remove this worker's name from the
+   * notes, because the next owner would otherwise assume a crash. If notes are in use, nothing is
+   * delivered until the next join.
    */
   resignAsHolder(): void {
     this.#hasResigned = true;
     for (const { tenure } of this.#rotation) tenure?.release();
   }
 
-  /** Releases the records that wait for their note, so that failing commits do not block them. */
+  /** Lets records proceed without their note, so that failing commits do not block them. */
   allowUnnoted(): void {
     for (const { tenure } of this.#rotation) tenure?.allow();
     this.#events.available();
@@ -282,8 +281,8 @@ export class ReceivedRecords {
   }
 
   /**
-   * Takes one record, visiting the partitions round-robin. Suspects come first, because the worker
-   * runs them in an isolation round, which it ends at the first record that is not a suspect.
+   * Takes one record, visiting the partitions round-robin. Suspects come first. The worker runs
+   * them one at a time, in an _isolation round_, and any other record would end that round.
    */
   next(): ReceivedBatch | undefined {
     const withSuspect = this.#mayHaveSuspects ? this.#findSuspectPartition() : undefined;
@@ -335,7 +334,7 @@ export class ReceivedRecords {
   /**
    * Returns the offset to commit once the first `count` records of a batch are settled, and stores
    * it in `state.settled`. Offsets that need no handling, such as aborted records, may follow the
-   * last fetched record. If this is that record, the result is past those offsets too.
+   * last fetched record. If that record is among those settled, the result is past those offsets.
    */
   behind(received: ReceivedBatch, count: number): bigint {
     const { state, records } = received as BatchWithPartitionState;
@@ -359,7 +358,10 @@ export class ReceivedRecords {
     this.#resumePartition(state);
   }
 
-  /** Drops the record that was just taken. It needs no handling, so it leaves the commit window. */
+  /**
+   * Drops the record that was just taken, which needs no handling. A crash would repeat no work for
+   * this record, so it does not count toward the commit window.
+   */
   skip(received: ReceivedBatch): void {
     const { state } = received as BatchWithPartitionState;
     removeOpen(received);
@@ -530,7 +532,7 @@ export class ReceivedRecords {
     else this.#reportSkippedOffsets(state);
   }
 
-  /** Drops the partitions' records, and reports any that were in flight or settled uncommitted. */
+  /** Drops the partitions' records, and reports those in flight or settled but uncommitted. */
   #dropRecords(states: Iterable<PartitionState>, reason: string): void {
     for (const state of states) {
       state.room?.resolve();

@@ -6,8 +6,9 @@
  * 1. Before its first delivery, a worker commits a note that names it as the _holder_. Each note
  *    also gives its _reach_: the offset below which the holder may have delivered records.
  * 2. The worker's last commit removes its name. So a holder left in the note means a crash.
- * 3. An unsettled record within the reach of two crashed workers is a _suspect_. Before a suspect
- *    runs alone, a note raises its own crash count, in case the worker dies during that run.
+ * 3. An unsettled record within the reach of two crashed workers is a _suspect_. A worker runs each
+ *    suspect alone, so that a further crash can be attributed to it. Before that run, a note raises
+ *    the suspect's crash count, in case the worker dies.
  * 4. Commits normally lag behind deliveries, so the record that caused a crash may lie beyond the
  *    noted reach. After two crashes close together, the next owner is therefore _careful_: it notes
  *    each record before delivering it, until it has delivered one commit window of records.
@@ -29,7 +30,10 @@ const FEW_ATTEMPTS = 2;
 export class Tenure {
   /** False until the inherited note has been read. Until then nothing is delivered or committed. */
   isRead = false;
-  /** The metadata of this member's last commit: `""` for none, undefined while it is uncertain. */
+  /**
+   * The metadata of this member's last commit, or `""` if there was none. Undefined from when a
+   * commit is sent until it succeeds or is abandoned.
+   */
   written: string | undefined = "";
   /** Whether notes name this worker as the holder: true from a `request` until `release`. */
   #isHolder = false;
@@ -47,7 +51,7 @@ export class Tenure {
   #crashedUntil: bigint | undefined;
   /** Unsettled records below this offset are suspects. */
   #suspectsUntil = 0n;
-  /** Crash counts by offset, which replace a suspect's default of 1. A 0 clears the suspect. */
+  /** Suspects' crash counts by offset. The default is 1, and 0 means no longer a suspect. */
   readonly #crashCounts: Map<bigint, number> = new Map();
   /** The offset of the suspect that is running alone, if any. */
   #soloOffset: bigint | undefined;

@@ -5,7 +5,7 @@
  * 2. `readBatches` verifies and decompresses the batches, and drops aborted transactions.
  *    `BatchReader` wraps it for a group member, and `peekBatches` for a peek.
  *
- * The clients' own decoders are not used. With the kafkajs decoder, "worker, empty handlers" in
+ * This replaces the clients' own decoders. With the kafkajs decoder, "worker, empty handlers" in
  * bench/kafka/kafka.bench.ts falls from 83,000 to 54,000 messages a second. It also verifies no
  * checksum, so a damaged record would be handled and committed. Both clients can deliver records of
  * aborted transactions, and both fail a whole fetch because of one unreadable batch.
@@ -113,6 +113,7 @@ export function readBatches(
 ): FetchedRecords {
   const records: IncomingRecord[] = [];
   let next = from.offset;
+  // Whether the most recently verified batch had the right format and checksum.
   let isIntact = false;
   const stopWithFault = (reason: string, crc = -1, lastOffset?: bigint): FetchedRecords => ({
     records,
@@ -248,7 +249,10 @@ export class BatchReader {
     this.#codecs = codecs;
   }
 
-  /** Decodes a partition's batches. `blocked` means that a fault prevented any progress. */
+  /**
+   * Decodes a partition's batches. `blocked` is true if the first batch is unreadable, so there is
+   * no point in fetching the partition again immediately.
+   */
   read(from: PartitionOffset, raw: RawRecords): FetchedRecords & { readonly blocked: boolean } {
     const key = keyOf(from);
     const knownFault = this.#faults.get(key);

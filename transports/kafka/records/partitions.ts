@@ -75,13 +75,11 @@ export const LEADERLESS = -1;
 
 /** Returns the warning for a topic's partitions that have no leader. */
 export function noLeaderText(topic: string, partitions: readonly number[]): string {
-  const subject = partitions.length === 1
+  const which = partitions.length === 1
     ? `partition ${partitions[0]}`
     : `partitions ${partitions.join(", ")}`;
   const them = partitions.length === 1 ? "it" : "them";
-  return `${subject} of '${topic}' ${
-    partitions.length === 1 ? "has" : "have"
-  } no leader: nothing ` +
+  return `${which} of '${topic}' ${partitions.length === 1 ? "has" : "have"} no leader: nothing ` +
     `is read from ${them} or written to ${them} until a broker leads ${them} again; the other ` +
     "partitions continue";
 }

@@ -1,7 +1,7 @@
 /**
  * Keeps a retry within the consumer group that failed. A retry is a copy of the record that returns
  * to the queue's topic, where every group reads it. So the copy's `bq-copy-for` header names the
- * group that it is for, and the other groups skip it. Contract: K23a.
+ * group that it is for, and this library's workers in other groups skip it. Contract: K23a.
  *
  * @module
  */

@@ -5,7 +5,7 @@
  *
  * - `Reinjection` does this work, as one member of the re-injectors' consumer group.
  * - `RetryReinjector` is the public class that runs a `Reinjection` on a connection of its own.
- * - `Reinjections` runs one inside a worker's transport for each queue that it subscribes to.
+ * - `Reinjections` runs one per subscribed queue inside a worker, unless `reinject` is false.
  *
  * @module
  */
@@ -163,6 +163,7 @@ export class RetryReinjector {
       try {
         await new Reinjection({ broker, queues, connection, publisher, context }).run(signal);
       } finally {
+        // The signal is already aborted, so `close` does not wait for pending writes.
         await publisher.close(AbortSignal.abort());
       }
     }, { clock, emit });
@@ -310,7 +311,7 @@ export class Reinjection {
       lost: () => {},
       warnOfTopicChange: (message) => this.#warn(message),
       failed: (error) => {
-        // A fatal error is a refusal by the broker, so the connection itself is not lost.
+        // A fatal error, such as a refusal by the broker, is not treated as a lost connection.
         if (!connectionError("serve the retry tiers", error).fatal) connection.lost(error);
         this.#onConsumerFailed();
       },

@@ -31,7 +31,7 @@ import {
 import type { ResolvedOptions } from "./options.ts";
 import { Topic } from "./connecting/topics.ts";
 
-/** Timeout of a dial, and of the last probe. */
+/** Timeout of a dial, and of a probe when no other host remains to be tried. */
 const DIAL_TIMEOUT_MS = 15_000;
 /** Timeout of a probe while another host remains to be tried. */
 const HOST_TIMEOUT_MS = 5_000;
@@ -66,8 +66,9 @@ export class Connections {
   readonly options: ResolvedOptions;
   readonly context: TransportContext;
   /**
-   * How long the broker has been refusing each action. This is not tracked per connection, because
-   * a failed subscribe closes its connection, and the next attempt creates a new one.
+   * How long the broker has been refusing each _action_, such as `receive from 'orders'`. This is
+   * not tracked per connection, because a failed subscribe closes its connection, and the next
+   * attempt creates a new one.
    */
   readonly #refusals: Refusals;
   /** The actions for which a dial has succeeded at least once. */
@@ -104,8 +105,9 @@ export class Connections {
         await firstOf(this.adapter.probe(topic, deadline), deadline);
       } catch (error) {
         const status = statusOf(error);
-        // These statuses are no fault: the role may be limited to other topics (403), a separate
-        // WebSocket proxy has no lookup (404), and a cluster redirects to the topic's owner (307).
+        // A working setup can answer with these statuses: the role may be limited to other topics
+        // (403), a separate WebSocket proxy has no lookup (404), and a cluster redirects to the
+        // topic's owner (307).
         if (status === FORBIDDEN || status === NOT_FOUND || status === TEMPORARY_REDIRECT) return;
         const cause = deadline.aborted ? new Error("no answer in time") : error;
         throw connectionError("connect to Pulsar", cause, status === UNAUTHORIZED);

@@ -2,8 +2,8 @@
  * Classifies Pulsar's errors: whether a request is worth retrying, and whether a message whose
  * publish failed may have been stored anyway.
  *
- * Errors are identified by HTTP status. The native adapter maps its client's errors to the same
- * statuses that the WebSocket service uses.
+ * A failed handshake or request is classified by its HTTP status. The native adapter maps the
+ * errors that it recognizes to the same statuses. A failed publish is classified by its error text.
  *
  * @module
  */

@@ -154,7 +154,8 @@ export function toDerivedMessage(
 
 /**
  * True for a copy that is marked for another subscription of this topic. A mark that names another
- * topic is ignored: a client that knows nothing of marks has carried it over. Contract: P11a.
+ * topic is ignored: the message is a dead letter, or a client that knows nothing of marks has moved
+ * it here. Contract: P11a.
  */
 export function isForAnother({ properties }: PulsarReceived, self: Addressee): boolean {
   const mark = properties[MARK_PROPERTY];

@@ -54,7 +54,7 @@ const BATCH_LIMITS: BatchLimits = {
 const MAX_IDLE_PRODUCERS = 32;
 /** Number of times per `keepAliveMs` that a producer's health is checked. */
 const CHECKS_PER_KEEP_ALIVE = 2;
-/** While a dial hangs, the admin API is polled at this interval for a reason. */
+/** How often a hanging dial queries the admin API for whether the topic refuses producers. */
 const REFUSAL_POLL_MS = 1_000;
 /** How long `close` waits for pending subscription checks. */
 const CHECK_TIMEOUT_MS = 500;
@@ -110,7 +110,7 @@ export class Publisher {
     });
   }
 
-  /** Suppresses the `noSubscription` warning, because this transport subscribes to the queue. */
+  /** Suppresses the `noSubscription` warning when this transport creates the subscription. */
   skipSubscriptionCheck(queue: string): void {
     if (!this.#subscriptionChecks.has(queue)) {
       this.#subscriptionChecks.set(queue, Promise.resolve());
@@ -188,7 +188,10 @@ export class Publisher {
   }
 }
 
-/** The outcome of an unconfirmed message. A `BabelQueueError`, as from a dial, is not wrapped. */
+/**
+ * Returns the outcome of a message that got no answer: uncertain if it was sent, and otherwise
+ * failed. A failure whose cause is a `BabelQueueError`, as from a dial, reports it unwrapped.
+ */
 function outcomeOf(action: string, cause: unknown, wasSent: boolean): PublishOutcome {
   if (wasSent) return uncertainOutcome(action, cause);
   return cause instanceof BabelQueueError
@@ -211,8 +214,8 @@ interface TopicListener {
 
 /**
  * Publishes to one topic. A message moves from `#unsent` to `#unconfirmed`, and moves back only if
- * the producer turns out to write to orphans. If the connection is lost, the unconfirmed messages
- * become uncertain, and the unsent ones wait for the next producer.
+ * the producer turns out to use partitions that the topic no longer has. If the connection is lost,
+ * the unconfirmed messages become uncertain, and the unsent ones wait for the next producer.
  */
 class TopicPublisher {
   /** Why no producer can be opened at the moment. Cleared when dialling ends. */
@@ -366,7 +369,7 @@ class TopicPublisher {
     let refusal: TopicRefusal | undefined;
     if (error?.cause instanceof TopicRefusal) refusal = error.cause;
     else if (isUnexplained) {
-      refusal = await this.#admin.refusal(this.#topic, /* conflict */ status === CONFLICT, signal)
+      refusal = await this.#admin.refusal(this.#topic, /* isConflict */ status === CONFLICT, signal)
         .catch(() => undefined);
     }
     if (refusal === undefined || signal.aborted) return false;
@@ -397,7 +400,7 @@ class TopicPublisher {
     });
   }
 
-  /** Replaces a producer that writes to orphans, and queues its unconfirmed messages again. */
+  /** Replaces a producer whose partitions were deleted, and resends its unconfirmed messages. */
   #resendOnNewProducer(): void {
     if (this.#closing.signal.aborted) return;
     const unfinished = [...this.#unconfirmed.values(), ...this.#unsent].filter(({ ended }) =>
@@ -421,7 +424,7 @@ class TopicPublisher {
 
   /**
    * Checks the producer's health until it closes. Drops a connection that has stopped answering,
-   * and has a stale producer closed before the broker closes it.
+   * and tells `Publisher` to close a stale producer before the broker does.
    */
   async #monitorHealth(): Promise<void> {
     const { context: { clock }, options: { keepAliveMs } } = this.#connections;

@@ -97,7 +97,10 @@ export interface SourceSetup {
   readonly lastClosed: Map<string, string>;
   /** The queues whose topic is known to need no watch on its partitions. */
   readonly unpartitioned: Set<string>;
-  /** For a snapshot, the number of messages that were ready when it began. Otherwise `Infinity`. */
+  /**
+   * The number of messages to receive. A _snapshot_ subscriber, such as a redrive, receives only as
+   * many as were ready when it subscribed. For other subscribers this is `Infinity`.
+   */
   readonly size: number;
   /** Counts the messages that wait on the broker. */
   countReady(): Promise<number>;
@@ -192,8 +195,8 @@ export class PulsarSource implements Source<Arrival> {
       () => this.#subscriptionKeeper.ensureSubscription(queue),
     );
     this.#action = `receive from '${queue}'`;
-    // A worker keeps each key in order by itself. For any other subscriber the buffer does so, by
-    // delivering one message of a key at a time.
+    // On an ordered subscription, a worker keeps each key in order by itself. For any other
+    // subscriber the buffer does so, by delivering one message of a key at a time.
     const orderKeeper = !this.ordered ? "nobody" : isWorker ? "subscriber" : "buffer";
     const deliver = (received: PulsarReceived): Delivery =>
       this.#answerOrder.made(this.#deliver(received, orderKeeper === "subscriber"));

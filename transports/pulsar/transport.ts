@@ -171,9 +171,9 @@ interface OpenTransport {
   readonly crashNotes: Map<string, CrashNotes>;
   /** The name prefix of the consumer that closed last. Its successor may wait until it is gone. */
   readonly lastClosed: Map<string, string>;
-  /** The queues whose topic has shown no partitions. */
+  /** The queues whose topic is known to need no watch on its partitions. */
   readonly unpartitioned: Set<string>;
-  /** The queues whose policies were checked, since a worker subscribes again after each pause. */
+  /** The queues whose policies were checked, so that resubscribing after a pause skips that. */
   readonly checked: Set<string>;
   readonly otherSubscriptions: OtherSubscriptions;
   /** The warnings already emitted for each queue. */
@@ -270,7 +270,8 @@ async function closeClient(
 async function listen(transport: OpenTransport, book: Book<Arrival>): Promise<PulsarSource> {
   const { connections: { options, context }, publisher, admin } = transport;
   const topic = Topic.of(book.queue, options);
-  // A fair queue republishes waiting messages, which other subscriptions would receive again.
+  // A fair queue republishes waiting messages, which the topic's other subscriptions would receive
+  // again. So check that there are none.
   if (book.options.fair && options.adminUrl !== undefined) {
     await transport.otherSubscriptions.check(book.queue, topic, book.ended);
   }
@@ -306,7 +307,7 @@ async function listen(transport: OpenTransport, book: Book<Arrival>): Promise<Pu
     const reason =
       `consumers of type ${activeType} use the subscription '${options.subscription}', ` +
       `and the option 'subscriptionType' is ${options.subscriptionType}`;
-    throw connectionError(`subscribe to '${book.queue}'`, new Error(reason), true);
+    throw connectionError(`subscribe to '${book.queue}'`, new Error(reason), /* isFatal */ true);
   }
 }
 

@@ -131,7 +131,7 @@ async function topicFaults(
       cure: `use the subscription of the workers, or ${cure ?? "start a worker once"}`,
     });
   }
-  const refusal = await admin.refusal(topic, false, closing);
+  const refusal = await admin.refusal(topic, /* isConflict */ false, closing);
   if (refusal === undefined) return faults;
   const message = `'${topic.name}' accepts no messages: ${refusal.message}`;
   return [...faults, {

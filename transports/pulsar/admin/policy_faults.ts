@@ -37,7 +37,7 @@ export class Policies {
   async deletionFaults(topic: Topic): Promise<Fault[]> {
     type InactivePolicy = { deleteWhileInactive: boolean; inactiveTopicDeleteMode: string };
     const [retention, inactive, expiry] = await Promise.all([
-      this.#admin.retentionFaults(topic, true),
+      this.#admin.retentionFaults(topic, /* isStrict */ true),
       this.#admin.policy<InactivePolicy>(topic, "inactiveTopicPolicies"),
       this.#subscriptionExpiryFaults(topic),
     ]);
@@ -83,8 +83,9 @@ export class Policies {
           `set 'subscriptionType' to ${activeType} in publishers and tools too, and delay with a companion`,
       });
     }
-    // Messages that are acknowledged after a delayed one form separate ranges. The broker persists
-    // only a limited number of ranges, and forgets the rest when the topic moves to another broker.
+    // Delayed messages stay unacknowledged, and so split the acknowledged messages into ranges. The
+    // broker persists only a limited number of ranges, and redelivers the messages of the others
+    // when the topic moves to another broker.
     const ranges = await this.#admin.acknowledgedRanges(topic);
     if (ranges === 0) return faults;
     return faults.concat(

@@ -395,8 +395,9 @@ export class Admin {
         },
       ).catch((error) => isUnsupported(error) ? [] : Promise.reject(error));
       const hasReadAll = states.length > 0 && states.length < MAX_READ_FOR_SIZE;
-      // The broker counts a batch as one message, and a snapshot subscriber relies on that count.
-      // Tools, which set `reportGaps`, get the number of messages read if that is higher.
+      // The broker counts a batch as one message. A snapshot subscriber needs that count, because
+      // it adds the rest of each batch itself on arrival. With `reportGaps`, which tools use, the
+      // number of messages read replaces the broker's count if it is higher.
       const waiting = (reportGaps && hasBatches ? Math.max(backlog, states.length) : backlog) -
         inFlight;
       if (reportGaps && hasBatches && !hasReadAll) this.#warnOfBatches(topic);
@@ -533,7 +534,11 @@ export class Admin {
     return this.#getTopicJson<T>(topic, `${policy}?applied=true`);
   }
 
-  /** Fetches a resource below `/admin/v2/`. `action` completes "Cannot …" in error messages. */
+  /**
+   * Fetches a resource below `/admin/v2/`. Returns undefined for an empty response.
+   *
+   * @param action Completes "Cannot …" in error messages.
+   */
   async resource<T>(action: string, path: string): Promise<T | undefined> {
     if (this.#options.adminUrl === undefined) throw unsupported(action, NO_ADMIN_URL);
     try {

@@ -1,42 +1,45 @@
 /**
- * Reads and writes message ids. An id is a Protocol Buffers message of integer fields.
+ * Decodes and encodes Pulsar message ids, which are Protocol Buffers messages of integer fields.
+ *
+ * Pulsar stores a partition as a sequence of _ledgers_, each a sequence of _entries_. An entry
+ * holds one message, a _batch_ of messages, or one _chunk_ of a large message.
  *
  * @module
  */
 
 import { toBase64Text } from "@bq/core/transport";
 
-/** The place of an entry in its partition. All messages of a batch share one entry. */
+/** The position of an entry in its partition. */
 export type Position = readonly [ledger: bigint, entry: bigint];
 
-/** The place of a message in a batch of another publisher. */
+/** A message's position within a batch. Only other publishers send batches. */
 export interface BatchMember {
-  /** The same for all messages of the batch. */
+  /** Identifies the batch, as `partition:ledger:entry`. */
   readonly entry: string;
   readonly index: number;
   readonly size: number;
 }
 
-/** The content of an id. */
+/** A decoded message id. */
 export interface MessageId {
   readonly partition: bigint;
   readonly position: Position;
   /** Undefined for a message that has an entry to itself. */
   readonly batch: BatchMember | undefined;
-  /** True when the message was put together from several entries. */
+  /** True if the message was reassembled from chunks. */
   readonly chunked: boolean;
 }
 
 /** Where the broker has stored a message. */
 export interface Receipt {
   readonly ledger: number;
-  /** 0 for the first one of a ledger, as in a topic that was just created. */
+  /** 0 for the first entry of a ledger, as in a topic that was just created. */
   readonly entry: number;
-  /** Negative in a topic without partitions. */
+  /** Negative for an unpartitioned topic. */
   readonly partition: number;
 }
 
-/** The tags of the fields. */
+/** The Protocol Buffers tags of an id's fields. */
 const LEDGER = 0x08n;
 const ENTRY = 0x10n;
 const PARTITION = 0x18n;
@@ -44,19 +47,20 @@ const BATCH_INDEX = 0x20n;
 const BATCH_SIZE = 0x30n;
 const FIRST_CHUNK = 0x3an;
 
-/** Reads an id. */
+/** Decodes an id. */
 export function readId(bytes: Uint8Array): MessageId {
-  const numbers: bigint[] = [];
+  // An id is a sequence of variable-length integers, in which tags and values alternate.
+  const varints: bigint[] = [];
   let [value, shift] = [0n, 0n];
   for (const byte of bytes) {
     value |= BigInt(byte & 0x7f) << shift;
     shift += 7n;
     if (byte >= 0x80) continue;
-    numbers.push(BigInt.asIntN(64, value));
+    varints.push(BigInt.asIntN(64, value));
     value = shift = 0n;
   }
   const field = (tag: bigint): bigint =>
-    numbers.find((_, at) => at % 2 === 1 && numbers[at - 1] === tag) ?? 0n;
+    varints.find((_, index) => index % 2 === 1 && varints[index - 1] === tag) ?? 0n;
   const position = [field(LEDGER), field(ENTRY)] as const;
   const size = Number(field(BATCH_SIZE));
   const batch = size > 1
@@ -65,28 +69,31 @@ export function readId(bytes: Uint8Array): MessageId {
   return { partition: field(PARTITION), position, batch, chunked: field(FIRST_CHUNK) > 0n };
 }
 
-/** Reads the id in a confirmation. Every message passes here, so it reads only the first three fields. */
+/**
+ * Decodes the id in a publish confirmation. This runs for every published message, so it reads only
+ * the first three fields, in order. A field that is missing becomes -1.
+ */
 export function readReceipt(base64: string): Receipt {
   const bytes = atob(base64);
-  let at = 0;
-  const field = (tag: number): number => {
-    if (bytes.charCodeAt(at++) !== tag) return -1;
+  let offset = 0;
+  const readField = (tag: number): number => {
+    if (bytes.charCodeAt(offset++) !== tag) return -1;
     let value = 0;
-    for (let factor = 1; at < bytes.length; factor *= 0x80) {
-      const byte = bytes.charCodeAt(at++);
+    for (let factor = 1; offset < bytes.length; factor *= 0x80) {
+      const byte = bytes.charCodeAt(offset++);
       value += (byte & 0x7f) * factor;
       if (byte < 0x80) break;
     }
     return value;
   };
-  const ledger = field(Number(LEDGER));
-  const entry = field(Number(ENTRY));
-  const partition = field(Number(PARTITION));
-  // A negative number is written as a very large one.
+  const ledger = readField(Number(LEDGER));
+  const entry = readField(Number(ENTRY));
+  const partition = readField(Number(PARTITION));
+  // Protocol Buffers encodes a negative number as a very large positive number.
   return { ledger, entry, partition: partition < 2 ** 31 ? partition : -1 };
 }
 
-/** Writes the id of an entry, in Base64 as the WebSocket service takes it. */
+/** Encodes an entry's id in Base64, the form that Pulsar's WebSocket service accepts. */
 export function writeId([ledger, entry]: Position): string {
   const bytes: number[] = [];
   for (const number of [LEDGER, ledger, ENTRY, entry]) {
@@ -97,7 +104,7 @@ export function writeId([ledger, entry]: Position): string {
   return toBase64Text(Uint8Array.from(bytes));
 }
 
-/** Finds the positions in a text of the HTTP interface, where they have the form `ledger:entry`. */
+/** Extracts every `ledger:entry` position from a string that the admin API returned. */
 export function positionsIn(text: string = ""): readonly Position[] {
   return Array.from(
     text.matchAll(/(-?[0-9]+):(-?[0-9]+)/g),

@@ -1,5 +1,5 @@
 /**
- * Loads npm's `pulsar-client` for a `pulsar://` URL, and makes its client.
+ * Loads the native addon `pulsar-client` from npm and creates its client, for a `pulsar://` URL.
  *
  * @module
  */
@@ -16,15 +16,15 @@ import { askToken } from "./http.ts";
 import type { PulsarClient } from "./native_types.ts";
 
 const PACKAGE = "pulsar-client";
-/** Timeout of a call of `credentials`, in milliseconds. The client's network thread waits for it. */
+/** Timeout of a call to `credentials`, during which the client's network thread is waiting. */
 const CREDENTIALS_TIMEOUT_MS = 5_000;
 
-/** The warning about a `credentials` function beside the native client. */
+/** The warning to emit when a `credentials` function is used with the native client. */
 export const KEEPS_PROCESS: string =
   `'${PACKAGE}' keeps a reference to a 'credentials' function, and so keeps the process alive ` +
   "after close(); end it with process.exit(), or use a ws:// URL";
 
-/** A client that the transport has made, and closes. */
+/** A client that the transport created and must close, unlike a client that the user passed in. */
 export interface OwnClient extends PulsarClient {
   close(): Promise<unknown>;
 }
@@ -43,20 +43,21 @@ function importAddon(name: string): Promise<{ readonly default: Addon }> {
 }
 
 /**
- * The function that the client calls for each login, and when the broker finds a token expired. It would wait
- * forever after a rejection, so it gets the last token then.
+ * Returns the token function that the client calls for each login, and when the broker finds that a
+ * token has expired. The client would hang forever if the function rejected, so after a failure or
+ * a timeout the function returns the previous token.
  */
-function supplier(options: ResolvedOptions, last: string): () => Promise<string> {
-  const ask = (over: AbortSignal) => askToken(options, over);
+function createTokenSupplier(options: ResolvedOptions, lastToken: string): () => Promise<string> {
+  const requestToken = (signal: AbortSignal) => askToken(options, signal);
   return () =>
-    withTimeout(CREDENTIALS_TIMEOUT_MS, systemClock, undefined, ask)
-      .then((token) => last = token!, () => last);
+    withTimeout(CREDENTIALS_TIMEOUT_MS, systemClock, undefined, requestToken)
+      .then((token) => lastToken = token!, () => lastToken);
 }
 
 /**
- * Makes the client for `serviceUrl`. It connects at its first use.
+ * Creates the client for `serviceUrl`. The client connects when it is first used.
  *
- * @throws {ConnectionError} `fatal`, when the package is missing or refuses its options.
+ * @throws {ConnectionError} `fatal`, if the package is missing or rejects the options.
  */
 export async function loadClient(
   options: ResolvedOptions,
@@ -64,14 +65,16 @@ export async function loadClient(
 ): Promise<OwnClient> {
   const { default: addon } = await importClient(PACKAGE, () => importAddon(PACKAGE), "1.17")
     .catch((error: Error) => {
-      const instead = "the WebSocket service at ws://host:8080 needs no package";
-      throw new ConnectionError(`${error.message}; ${instead}`, {
+      const alternative = "the WebSocket service at ws://host:8080 needs no package";
+      throw new ConnectionError(`${error.message}; ${alternative}`, {
         fatal: true,
         cause: error.cause,
       });
     });
-  const first = await askToken(options, signal);
-  const token = typeof options.credentials === "function" ? supplier(options, first!) : first;
+  const initialToken = await askToken(options, signal);
+  const token = typeof options.credentials === "function"
+    ? createTokenSupplier(options, initialToken!)
+    : initialToken;
   signal.throwIfAborted();
   try {
     return new addon.Client({

@@ -1,20 +1,20 @@
 /**
- * Keeps a consumer's permits from waiting for TCP on Deno, whose `WebSocket` cannot turn Nagle's
- * algorithm off.
+ * Works around Nagle's algorithm on Deno, whose `WebSocket` cannot turn it off.
  *
- * That algorithm sends a small segment only when the peer's TCP has confirmed the one before. An
- * answer carries that confirmation, but the service answers no acknowledgement. So a segment with
- * only acknowledgements delays the next permit by 40 ms, and the handlers run out of messages.
+ * The algorithm holds back a small TCP segment until the peer has sent an ACK for the previous one.
+ * A reply carries that ACK, but Pulsar's WebSocket service does not reply to message
+ * acknowledgements. So a segment that contains only acknowledgements delays the consumer's next
+ * _permit_ (a request for messages) by 40 ms, and the handlers run out of work.
  *
- * The acknowledgements of one turn of the event loop are a _burst_. Its first frame usually leaves
- * alone, and the rest in a second segment. So a ping, which the service answers at once, goes before
- * each burst and another after it. The rows `pulsar_stand_in` of
- * `bench/workloads/workloads.bench.ts` measure the effect.
+ * The acknowledgements of one event-loop turn form a _burst_. Its first frame is usually sent
+ * alone, and the rest follow in a second segment. So that both segments get a reply, the guard
+ * sends a ping before and after each burst. The service answers pings immediately. The
+ * `pulsar_stand_in` rows of `bench/workloads/workloads.bench.ts` measure the effect.
  *
  * @module
  */
 
-/** Deno has this global. An import of `node:timers` would fail on edge platforms. */
+/** A global on Deno. Importing it from `node:timers` would fail on edge platforms. */
 declare const setImmediate: (run: () => void) => unknown;
 
 /** Adds at most two pings to the frames that one consumer sends in a turn of the event loop. */
@@ -26,12 +26,12 @@ export class NagleGuard {
     this.#ping = ping;
   }
 
-  /** Notes that an acknowledgement, or a negative one, is about to be sent. */
+  /** Must be called before each acknowledgement is sent, including a negative one. */
   beforeAcknowledgement(): void {
     if (this.#isInBurst) return;
     this.#isInBurst = true;
     this.#ping();
-    // Microtasks run after each handler, so one would end the burst at nearly every acknowledgement.
+    // A microtask would end the burst too early, because microtasks run after each handler.
     // deno-lint-ignore house/time -- this waits for the end of the turn; a timer would take a millisecond
     setImmediate(() => this.#endBurst());
   }

@@ -1,5 +1,6 @@
 /**
- * The adapter for the native client, npm's `pulsar-client`.
+ * Implements the transport's `Adapter` interface on the native client, the npm addon
+ * `pulsar-client`. The other implementation, in `websocket.ts`, uses Pulsar's WebSocket service.
  *
  * @module
  */
@@ -33,8 +34,8 @@ interface NativeEncoded extends Encoded {
   readonly message: Parameters<PulsarClientProducer["send"]>[0];
 }
 
-/** The client's names of refusals, with the status that the WebSocket service gives for them. */
-const REFUSALS: readonly (readonly [RegExp, number])[] = [
+/** Maps the client's error names to the HTTP status that the WebSocket service would return. */
+const STATUS_BY_ERROR_NAME: readonly (readonly [RegExp, number])[] = [
   [/InvalidConfiguration|InvalidUrl|InvalidTopicName/, 400],
   [/AuthenticationError/, UNAUTHORIZED],
   [/AuthorizationError/, FORBIDDEN],
@@ -42,7 +43,7 @@ const REFUSALS: readonly (readonly [RegExp, number])[] = [
   [/ConsumerBusy/, 409],
 ];
 
-/** The client's names of the reasons for which a topic takes no producer. */
+/** Maps the client's error names to the reason why a topic refuses a producer. */
 const TOPIC_REFUSALS = [
   [/IncompatibleSchema/, "schema"],
   [/QuotaExceededException/, "quota"],
@@ -50,10 +51,10 @@ const TOPIC_REFUSALS = [
   [/TopicTerminated/, "terminated"],
   [/ProducerBusy|ProducerFenced/, "producers"],
 ] as const;
-/** Longest wait of a new producer for the size limit of its topic, in milliseconds. */
-const LIMIT_TIMEOUT_MS = 2_000;
+/** How long a new producer waits for the admin API to return the topic's message size limit. */
+const SIZE_LIMIT_TIMEOUT_MS = 2_000;
 
-/** Adapts a native client. It reconnects by itself, and does not report that. */
+/** Opens producers and consumers on a native client, which reconnects without reporting it. */
 export class NativeAdapter implements Adapter {
   readonly #client: PulsarClient;
   readonly #admin: Admin;
@@ -66,19 +67,19 @@ export class NativeAdapter implements Adapter {
   }
 
   async probe(topic: Topic): Promise<void> {
-    await this.#client.getPartitionsForTopic(topic.name).catch(withStatus);
+    await this.#client.getPartitionsForTopic(topic.name).catch(rethrowWithStatus);
   }
 
   async partitions(topic: Topic): Promise<number> {
     const names: readonly string[] = await this.#client.getPartitionsForTopic(topic.name).catch((
       error,
-    ) => /TopicNotFound/.test(messageOf(error)) ? [] : withStatus(error));
-    // A topic without partitions is listed under its own name.
+    ) => /TopicNotFound/.test(messageOf(error)) ? [] : rethrowWithStatus(error));
+    // An unpartitioned topic is listed under its own name.
     return names.includes(topic.name) ? 0 : names.length;
   }
 
   encode({ payload, properties, key, deliverAfterMs }: PulsarOutgoing, id: number): NativeEncoded {
-    // The addon takes a Buffer, and runs only on platforms that have that class.
+    // The addon requires a `Buffer`. Every platform that can run the addon has that class.
     const { Buffer } = globalThis as unknown as { Buffer: { from(bytes: Uint8Array): Uint8Array } };
     const message = {
       data: Buffer.from(payload),
@@ -90,12 +91,13 @@ export class NativeAdapter implements Adapter {
   }
 
   async openProducer(topic: Topic, answered: Answered, { signal }: Dial): Promise<Producer> {
-    // The client repeats a message that the topic's policy refuses until its timeout, and the others wait.
+    // If the topic's policy rejects a message as too large, the client resends it until the send
+    // times out, and other messages have to wait. So fetch the limit, and enforce it in `send`.
     const maxBytes = await withTimeout(
-      LIMIT_TIMEOUT_MS,
+      SIZE_LIMIT_TIMEOUT_MS,
       this.#context.clock,
       signal,
-      (over) => this.#admin.maxMessageBytes(topic, over),
+      (timeoutSignal) => this.#admin.maxMessageBytes(topic, timeoutSignal),
     ).catch(() => Infinity);
     const producer = await this.#client.createProducer({
       topic: topic.name,
@@ -105,22 +107,22 @@ export class NativeAdapter implements Adapter {
       hashingScheme: "JavaStringHash",
       messageRoutingMode: "RoundRobinDistribution",
     }).catch((cause) => {
-      const reason = TOPIC_REFUSALS.find(([name]) => name.test(messageOf(cause)))?.[1];
+      const reason = TOPIC_REFUSALS.find(([pattern]) => pattern.test(messageOf(cause)))?.[1];
       if (reason !== undefined) throw new TopicRefusal(reason, { cause });
-      return withStatus(cause);
+      return rethrowWithStatus(cause);
     });
     let closing: Promise<void> | undefined;
     const close = (): Promise<void> => closing ??= closeQuietly(producer);
     return {
       send({ id, message }: NativeEncoded): void {
-        const bytes = maxBytes === Infinity ? 0 : storedBytes(message);
+        const bytes = maxBytes === Infinity ? 0 : estimateStoredBytes(message);
         const sent = bytes <= maxBytes ? producer.send(message) : Promise.reject(
           new Error(
             `MessageTooBig: about ${bytes} bytes, limit ${maxBytes} (policy 'maxMessageSize')`,
           ),
         );
         sent.then(
-          (stored) => answered(id, undefined, receiptOf(String(stored))),
+          (messageId) => answered(id, undefined, parseReceipt(String(messageId))),
           (error) => answered(id, messageOf(error)),
         );
       },
@@ -139,7 +141,7 @@ export class NativeAdapter implements Adapter {
       receiverQueueSize: Math.max(1, setup.receiverQueueSize),
       nAckRedeliverTimeoutMs: REDELIVERY_DELAY_MS,
       ...(setup.name !== undefined && { consumerName: setup.name }),
-    }).catch(withStatus);
+    }).catch(rethrowWithStatus);
     return new NativeConsumer(consumer, setup.arrived, lost, {
       topic: setup.topic,
       context: this.#context,
@@ -148,22 +150,22 @@ export class NativeAdapter implements Adapter {
   }
 }
 
-/** The addon writes an id as `(ledger,entry,partition,index)`. */
-function receiptOf(id: string): Receipt | undefined {
+/** Parses a message id, which the addon formats as `(ledger,entry,partition,index)`. */
+function parseReceipt(id: string): Receipt | undefined {
   const [, ledger, entry, partition] = /\((\d+),(\d+),(-?\d+),/.exec(id) ?? [];
   if (ledger === undefined) return undefined;
   return { ledger: Number(ledger), entry: Number(entry), partition: Number(partition) };
 }
 
-/** Calls `receive` once for each permit. */
+/** A _permit_ is a request for one message. This consumer calls `receive` once for each permit. */
 class NativeConsumer implements Consumer {
   permits = 0;
   readonly #consumer: PulsarClientConsumer;
-  readonly #arrived: ConsumerSetup["arrived"];
-  readonly #lost: Dial["lost"];
+  readonly #onArrival: ConsumerSetup["arrived"];
+  readonly #onLost: Dial["lost"];
   readonly #closed: AbortController = new AbortController();
-  /** Two calls of `receive` at a time can end in either order. */
-  #receiving = false;
+  /** Allows one `receive` at a time, because concurrent calls could resolve in either order. */
+  #isReceiving = false;
   #closing: Promise<void> | undefined;
 
   constructor(
@@ -173,21 +175,21 @@ class NativeConsumer implements Consumer {
     outages: Omit<OutageSetup, "closed" | "isConnected">,
   ) {
     this.#consumer = consumer;
-    this.#arrived = arrived;
-    this.#lost = lost;
+    this.#onArrival = arrived;
+    this.#onLost = lost;
     const isConnected = consumer.isConnected?.bind(consumer);
     if (isConnected === undefined) return;
     const watch = new OutageWatch({ ...outages, closed: this.#closed.signal, isConnected });
-    watch.run().catch((error) => this.#failed(error));
+    watch.run().catch((error) => this.#reportLoss(error));
   }
 
   permit(count: number): void {
     this.permits += count;
-    if (!this.#receiving) this.#receive().catch((error) => this.#failed(error));
+    if (!this.#isReceiving) this.#receiveWhilePermitted().catch((error) => this.#reportLoss(error));
   }
 
   acknowledge({ id }: PulsarReceived): void {
-    this.#consumer.acknowledge(id as PulsarClientMessage).catch((error) => this.#failed(error));
+    this.#consumer.acknowledge(id as PulsarClientMessage).catch((error) => this.#reportLoss(error));
   }
 
   negativeAcknowledge({ id }: PulsarReceived): void {
@@ -208,37 +210,38 @@ class NativeConsumer implements Consumer {
     void this.close();
   }
 
-  async #receive(): Promise<void> {
-    this.#receiving = true;
+  async #receiveWhilePermitted(): Promise<void> {
+    this.#isReceiving = true;
     while (this.permits > 0) {
-      // With a timeout, each call would block one of the four threads of Node's pool.
+      // Pass no timeout, or each call would block one of the four threads in Node's thread pool.
       const message = await this.#consumer.receive();
       if (this.#closing !== undefined) return;
       this.permits--;
-      this.#arrived(receivedOf(message));
+      this.#onArrival(toReceived(message));
     }
-    this.#receiving = false;
+    this.#isReceiving = false;
   }
 
-  #failed(error: unknown): void {
-    if (this.#closing === undefined) this.#lost(asError(error));
+  #reportLoss(error: unknown): void {
+    if (this.#closing === undefined) this.#onLost(asError(error));
   }
 }
 
-/** The framing of a property, and of a message with the metadata that the client adds, in bytes. */
-const PROPERTY_OVERHEAD = 6;
-const MESSAGE_OVERHEAD = 64;
+/** Bytes of framing per property, and per message including the metadata that the client adds. */
+const PROPERTY_OVERHEAD_BYTES = 6;
+const MESSAGE_OVERHEAD_BYTES = 64;
 
-/** The size that a topic's policy counts: the payload and all metadata. */
-function storedBytes(
+/** Estimates the size that a topic's limit applies to: the payload plus all metadata. */
+function estimateStoredBytes(
   { data, properties = {}, partitionKey = "" }: NativeEncoded["message"],
 ): number {
   const entries = Object.entries(properties);
   const text = new TextEncoder().encode(partitionKey + entries.flat().join(""));
-  return data.length + text.length + entries.length * PROPERTY_OVERHEAD + MESSAGE_OVERHEAD;
+  return data.length + text.length + entries.length * PROPERTY_OVERHEAD_BYTES +
+    MESSAGE_OVERHEAD_BYTES;
 }
 
-function receivedOf(message: PulsarClientMessage): PulsarReceived {
+function toReceived(message: PulsarClientMessage): PulsarReceived {
   const id = message.getMessageId?.().serialize();
   const stored = id && readId(id);
   return {
@@ -252,13 +255,13 @@ function receivedOf(message: PulsarClientMessage): PulsarReceived {
   };
 }
 
-function withStatus(cause: unknown): never {
+function rethrowWithStatus(cause: unknown): never {
   const text = messageOf(cause);
-  const status = REFUSALS.find(([name]) => name.test(text))?.[1];
+  const status = STATUS_BY_ERROR_NAME.find(([pattern]) => pattern.test(text))?.[1];
   throw status === undefined ? cause : new StatusError(status, text, { cause });
 }
 
-/** A close fails when the connection is lost; the broker has dropped the endpoint then. */
+/** A close fails if the connection is lost, but the broker has then dropped the endpoint anyway. */
 async function closeQuietly(endpoint: { close(): Promise<unknown> }): Promise<void> {
   await endpoint.close().catch(() => {});
 }

@@ -1,9 +1,11 @@
 /**
- * Notices the outages of a native consumer, which reconnects by itself and does not report that.
+ * Detects outages of a consumer of the native Pulsar client. That client reconnects by itself and
+ * reports nothing, so this file polls the consumer's `isConnected()`.
  *
- * Its `isConnected()` is false as soon as one partition is away, although the others still deliver.
- * A new consumer could not subscribe until that partition is back. So the consumer of a topic with
- * several partitions is kept for as long as the cluster answers lookups.
+ * `isConnected()` is false as soon as one partition is unreachable, even if the others still
+ * deliver. Replacing the consumer would then be worse, because a new consumer cannot subscribe
+ * until that partition is back. So if a topic has several partitions, the watch only warns, for as
+ * long as the cluster still answers lookups.
  *
  * @module
  */
@@ -11,10 +13,12 @@
 import type { TransportContext } from "@bq/core/transport";
 import type { Topic } from "../connecting/topics.ts";
 
-/** Interval at which a consumer is asked whether it is connected, in milliseconds. */
 const CHECK_INTERVAL_MS = 5_000;
-/** So many failed checks in a row are reported. A topic that moves disconnects its consumers too, but briefly. */
-const OUTAGE_CHECKS = 3;
+/**
+ * This many consecutive failed checks count as an outage. A topic that moves to another broker also
+ * disconnects its consumers, but only briefly.
+ */
+const FAILED_CHECKS_FOR_OUTAGE = 3;
 
 /** The arguments of an {@linkcode OutageWatch}. */
 export interface OutageSetup {
@@ -23,57 +27,57 @@ export interface OutageSetup {
   /** Aborted when the consumer closes. */
   readonly closed: AbortSignal;
   isConnected(): boolean;
-  /** Asks the cluster for the number of partitions. */
+  /** Looks up the topic's number of partitions in the cluster. */
   partitions(): Promise<number>;
 }
 
-/** Watches one consumer. */
+/** Polls the connection state of one consumer. */
 export class OutageWatch {
   readonly #setup: OutageSetup;
-  /** Number of failed checks in a row. */
+  /** Consecutive failed checks. Decides when to warn. */
   #failedChecks = 0;
-  /** Number of those since a lookup last showed several partitions. */
-  #checksSinceAnswer = 0;
+  /** The same, but also reset when a lookup shows several partitions. Decides when to reject. */
+  #failedChecksSinceLookup = 0;
   #hasWarned = false;
 
   constructor(setup: OutageSetup) {
     this.#setup = setup;
   }
 
-  /** Rejects at an outage, and resolves when the consumer closes. */
+  /** Rejects when it detects an outage, and resolves when the consumer closes. */
   async run(): Promise<void> {
     const { context: { clock }, closed, isConnected } = this.#setup;
     for (;;) {
       await clock.sleep(CHECK_INTERVAL_MS, closed);
       if (closed.aborted) return;
       if (isConnected()) this.#reset();
-      else this.#countFailure();
+      else this.#onFailedCheck();
     }
   }
 
   #reset(): void {
     this.#failedChecks = 0;
-    this.#checksSinceAnswer = 0;
+    this.#failedChecksSinceLookup = 0;
     this.#hasWarned = false;
   }
 
-  #countFailure(): void {
+  #onFailedCheck(): void {
     this.#failedChecks++;
-    this.#checksSinceAnswer++;
-    if (this.#checksSinceAnswer >= OUTAGE_CHECKS) {
+    this.#failedChecksSinceLookup++;
+    if (this.#failedChecksSinceLookup >= FAILED_CHECKS_FOR_OUTAGE) {
       throw new Error("the client has lost its connection to the broker");
     }
-    // With a dead broker, a lookup stays open until the client's timeout. Waiting for it would
-    // delay the report of the outage.
-    void this.#lookUp();
+    // If the broker is down, the lookup hangs until the client's timeout. Awaiting it would delay
+    // the report of the outage.
+    void this.#checkForPartialOutage();
   }
 
-  async #lookUp(): Promise<void> {
+  async #checkForPartialOutage(): Promise<void> {
     const { topic, context, closed, partitions } = this.#setup;
-    const count = await partitions().catch(() => 0);
-    if (count <= 1 || closed.aborted) return;
-    this.#checksSinceAnswer = 0;
-    if (this.#failedChecks < OUTAGE_CHECKS || this.#hasWarned) return;
+    const partitionCount = await partitions().catch(() => 0);
+    if (partitionCount <= 1 || closed.aborted) return;
+    this.#failedChecksSinceLookup = 0;
+    if (this.#failedChecks < FAILED_CHECKS_FOR_OUTAGE || this.#hasWarned) return;
     this.#hasWarned = true;
     const message = `the client has lost its connection to some or all partitions of ` +
       `'${topic.name}'; it keeps reconnecting, and the worker goes on with those that it can reach`;

@@ -1,5 +1,5 @@
 /**
- * The structural interface of the native client, npm's `pulsar-client`.
+ * Declares the parts of the npm package `pulsar-client` that the transport uses.
  *
  * @module
  */
@@ -7,8 +7,8 @@
 import type { PulsarSubscriptionType } from "../policy.ts";
 
 /**
- * The methods of a `Client` of npm's `pulsar-client` that the transport uses. The interface is structural,
- * because that package is a native addon and most users do not need it.
+ * The `Client` methods of the npm package `pulsar-client` that the transport uses. The interface is
+ * structural, because that package is a native addon that most users do not need.
  */
 export interface PulsarClient {
   /** Creates a producer. */
@@ -28,7 +28,7 @@ export interface PulsarClient {
     readonly nAckRedeliverTimeoutMs?: number;
     readonly consumerName?: string;
   }): Promise<PulsarClientConsumer>;
-  /** Lists the partitions of a topic. The transport also uses it as a probe. */
+  /** Lists a topic's partitions. The transport also calls this to test the connection. */
   getPartitionsForTopic(topic: string): Promise<readonly string[]>;
 }
 
@@ -51,9 +51,9 @@ export interface PulsarClientConsumer {
   receive(): Promise<PulsarClientMessage>;
   /** Acknowledges a message. */
   acknowledge(message: PulsarClientMessage): Promise<unknown>;
-  /** Asks for a redelivery. */
+  /** Asks the broker to redeliver a message. */
   negativeAcknowledge(message: PulsarClientMessage): void;
-  /** False while the client reconnects. Without this method, a worker notices no outage. */
+  /** Returns false while the client reconnects. Without this method, outages go undetected. */
   isConnected?(): boolean;
   /** Closes the consumer. */
   close(): Promise<unknown>;
@@ -61,14 +61,14 @@ export interface PulsarClientConsumer {
 
 /** A message of a {@linkcode PulsarClient}. */
 export interface PulsarClientMessage {
-  /** The payload. */
+  /** Returns the payload. */
   getData(): Uint8Array;
-  /** The properties. */
+  /** Returns the properties. */
   getProperties(): { readonly [name: string]: string };
-  /** The key; empty when the message has none. */
+  /** Returns the key, or an empty string if the message has no key. */
   getPartitionKey(): string;
-  /** The broker's count of redeliveries. */
+  /** Returns the broker's count of redeliveries. */
   getRedeliveryCount(): number;
-  /** The id, which shows the position of the message in a batch. */
+  /** Returns the message id, which includes the message's position in a batch. */
   getMessageId?(): { serialize(): Uint8Array };
 }

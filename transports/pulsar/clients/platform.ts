@@ -1,29 +1,32 @@
 /**
- * The platform's `WebSocket`, with two things that the standard lacks: the status of a refused handshake,
- * and a way to destroy the socket. A standard `close()` waits for the peer, so a silent peer keeps the
- * process alive. Deno and Node need their internals for this; where those are missing, only `close()` runs.
+ * Wraps the platform's `WebSocket` for `socket.ts`, and adds two things that the standard omits:
+ *
+ * - The HTTP status of a refused handshake.
+ * - A way to destroy the socket. The standard `close()` waits for the peer, so an unresponsive peer
+ *   keeps the process alive. On Deno and Node this relies on runtime internals. If they are
+ *   missing, `terminate` does nothing, and only `close()` takes effect.
  *
  * @module
  */
 
-/** A WebSocket that is connecting. */
+/** A `WebSocket` with its platform-specific extras. */
 export interface PlatformSocket {
   readonly socket: WebSocket;
-  /** The HTTP status of a refused handshake, on Node. Other platforms write it into the error event. */
+  /** The HTTP status of a refused handshake, on Node. Other platforms put it in the error event. */
   status?: number | undefined;
-  /** Releases the TCP connection at once. */
+  /** Releases the TCP connection immediately. */
   terminate(): void;
 }
 
 type Options = Readonly<Record<string, unknown>>;
 type Callbacks = Record<string, ((...args: unknown[]) => unknown) | undefined>;
 
-/** The object that makes the HTTP requests of Node's `WebSocket`. */
+/** The part of undici, Node's HTTP client, that sends the handshake request of a `WebSocket`. */
 interface Dispatcher {
   dispatch(request: unknown, callbacks: Callbacks): boolean;
 }
 
-/** The name of the platform, if its `WebSocket` takes options such as headers. */
+/** Returns "Deno", "Bun" or "Node", whose `WebSocket` accepts options such as headers. */
 export function serverPlatform(): string | undefined {
   const { navigator } = globalThis as { navigator?: { userAgent?: string } };
   return /^(Deno|Bun|Node)\b/.exec(navigator?.userAgent ?? "")?.[1];
@@ -41,9 +44,9 @@ export function createSocket(url: string, options: Options): PlatformSocket {
   };
 }
 
-/** Puts a dispatcher before the real one, to see the response and its TCP socket. */
+/** Wraps undici's dispatcher, in order to capture the handshake's status and its TCP socket. */
 function createOnNode(url: string, options: Options): PlatformSocket {
-  // Node loads its HTTP client, and creates the global dispatcher, at the first use of this name.
+  // Reading `WebSocket` for the first time makes Node load undici and create the global dispatcher.
   const constructor = WebSocket;
   const [legacy, current] = [1, 2].map((version) =>
     (options["dispatcher"] ??
@@ -51,48 +54,51 @@ function createOnNode(url: string, options: Options): PlatformSocket {
         | Dispatcher
         | undefined
   );
-  let tcp: { destroy?(): void } | undefined;
+  let tcpSocket: { destroy?(): void } | undefined;
   const dispatcher: Dispatcher | undefined = legacy && {
     dispatch(request, callbacks): boolean {
-      observe(callbacks, ["onUpgrade", "onRequestUpgrade"], (args) => {
-        tcp = args.at(-1) as typeof tcp;
+      spyOnCallback(callbacks, ["onUpgrade", "onRequestUpgrade"], (args) => {
+        tcpSocket = args.at(-1) as typeof tcpSocket;
       });
-      observe(callbacks, ["onHeaders", "onResponseStart"], (args) => {
-        created.status = args.find((arg) => typeof arg === "number");
+      spyOnCallback(callbacks, ["onHeaders", "onResponseStart"], (args) => {
+        platformSocket.status = args.find((arg) => typeof arg === "number");
       });
-      // Each version of the dispatcher takes its own form of callbacks.
+      // Each dispatcher version expects its own callback names. `onHeaders` is a legacy name.
       return ("onHeaders" in callbacks ? legacy : current ?? legacy).dispatch(request, callbacks);
     },
   };
-  const created: PlatformSocket = {
+  const platformSocket: PlatformSocket = {
     socket: Reflect.construct(constructor, [url, { ...options, dispatcher }]),
-    terminate: () => tcp?.destroy?.(),
+    terminate: () => tcpSocket?.destroy?.(),
   };
-  return created;
+  return platformSocket;
 }
 
-/** Shows the arguments of a callback to `see`. The name of a callback depends on the version of Node. */
-function observe(
+/** Passes a callback's arguments to `listener` too. `names` has its name in each Node version. */
+function spyOnCallback(
   callbacks: Callbacks,
   names: readonly string[],
-  see: (args: unknown[]) => void,
+  listener: (args: unknown[]) => void,
 ): void {
   for (const name of names) {
     const original = callbacks[name];
     if (original === undefined) continue;
     callbacks[name] = (...args): unknown => {
-      see(args);
+      listener(args);
       return original.apply(callbacks, args);
     };
   }
 }
 
+/** Closes the socket's underlying resource, whose id Deno keeps under a private symbol. */
 function closeDenoResource(socket: WebSocket): void {
   const deno = Reflect.get(globalThis, "Deno") as unknown as {
     readonly internal: symbol;
     readonly [key: symbol]: { core?: { tryClose?(resource: number): void } } | undefined;
   };
-  const key = Object.getOwnPropertySymbols(socket).find((one) => one.description === "[[rid]]");
-  const resource: unknown = key && Reflect.get(socket, key);
-  if (typeof resource === "number") deno[deno.internal]?.core?.tryClose?.(resource);
+  const key = Object.getOwnPropertySymbols(socket).find((symbol) =>
+    symbol.description === "[[rid]]"
+  );
+  const resourceId: unknown = key && Reflect.get(socket, key);
+  if (typeof resourceId === "number") deno[deno.internal]?.core?.tryClose?.(resourceId);
 }

@@ -1,6 +1,9 @@
 /**
- * Reads the backlog of a subscription with a reader of the WebSocket service. A reader has its own
- * position, so the subscription does not change.
+ * Reads a subscription's backlog for `peek` and `size`, through a _reader_ of Pulsar's WebSocket
+ * service. A reader has its own position, so reading does not affect the subscription.
+ *
+ * A reader also sees acknowledged messages, and Pulsar does not notify it of the end of the topic.
+ * The topic's internal statistics therefore decide where to start, what to skip and where to stop.
  *
  * @module
  */
@@ -20,18 +23,18 @@ import { originalOf, toPeeked } from "../message.ts";
 import type { ResolvedOptions } from "../options.ts";
 import { queueOfTopic, type Topic } from "../connecting/topics.ts";
 
-/** Timeout of the handshake and of a ping, in milliseconds. */
+/** Timeout of the handshake, and of a ping. */
 const ANSWER_TIMEOUT_MS = 15_000;
-/** The last entry can be an internal marker that no reader gets, so a quiet time ends the read too. */
+/** The last entry may be an internal marker that no reader gets, so silence also ends a read. */
 const QUIET_TIMEOUT_MS = 5_000;
-/** Messages that the service sends ahead. */
+/** The number of messages that the service sends before it waits for an acknowledgement. */
 const READ_AHEAD = 100;
 
 /** The broker's `internalStats` of a topic. A position has the form `ledger:entry`. */
 export interface InternalStats {
   readonly numberOfEntries: number;
   readonly lastConfirmedEntry: string;
-  /** The keys are the names of subscriptions, URL-encoded. */
+  /** Each subscription's progress, by its URL-encoded name. */
   readonly cursors: Readonly<
     Record<string, {
       /** Everything up to this position is acknowledged. */
@@ -47,26 +50,26 @@ export interface ReadSetup {
   readonly options: ResolvedOptions;
   readonly clock: Clock;
   readonly signal: AbortSignal;
-  /** A topic without partitions, or one partition. */
+  /** An unpartitioned topic, or one partition. */
   readonly topic: Topic;
   readonly stats: InternalStats;
-  /** The number of the partition; 0 for a topic without partitions. */
+  /** The partition's index, or 0 for an unpartitioned topic. */
   readonly part: number;
-  /** The message behind which reading continues. */
+  /** If set, reading resumes after this message. */
   readonly after: Cursor | undefined;
-  /** Called when a quiet time has ended the read before the last entry. */
+  /** Called if silence ended the read before the last entry was reached. */
   readonly onShort?: (() => void) | undefined;
 }
 
-/** The place of a message. */
+/** Identifies the message after which `peek` resumes. Unrelated to the broker's `cursors`. */
 export interface Cursor {
   readonly part: number;
   readonly position: Position;
-  /** Its index in a batch; 0 for a message that has an entry to itself. */
+  /** The message's index in its batch, or 0 if it is not in a batch. */
   readonly index: number;
 }
 
-/** Reads the option `after`. */
+/** Parses the `after` option of `peek`, which has the form `partition_ledger_entry_index`. */
 export function cursorOf(queue: string, after: string): Cursor {
   const [part, ledger, entry, index] = readCursor(queue, after, /^(\d+)_(\d+)_(\d+)_(\d+)$/);
   return { part: Number(part), position: [BigInt(ledger!), BigInt(entry!)], index: Number(index) };
@@ -75,27 +78,30 @@ export function cursorOf(queue: string, after: string): Cursor {
 /** Streams the messages that the subscription has not acknowledged. */
 export async function* readBacklog(setup: ReadSetup): AsyncIterable<Peeked> {
   const { options, clock, stats, part, after } = setup;
-  const cursor = Object.entries(stats.cursors).find(([name]) =>
+  const progress = Object.entries(stats.cursors).find(([name]) =>
     decodeURIComponent(name.replaceAll("+", " ")) === options.subscription
   )?.[1];
-  const [last] = positionsIn(stats.lastConfirmedEntry);
-  let [start] = positionsIn(cursor?.markDeletePosition);
-  // The entry of the cursor is read again, because it may be a batch with more messages.
-  if (after !== undefined && (start === undefined || isBefore(start, after.position))) {
-    start = [after.position[0], after.position[1] - 1n];
+  const [lastEntry] = positionsIn(stats.lastConfirmedEntry);
+  let [startAfter] = positionsIn(progress?.markDeletePosition);
+  // Reread the entry of `after`, because it may be a batch that contains further messages.
+  if (after !== undefined && (startAfter === undefined || isBefore(startAfter, after.position))) {
+    startAfter = [after.position[0], after.position[1] - 1n];
   }
-  if (stats.numberOfEntries === 0 || last === undefined) return;
-  if (start !== undefined && !isBefore(start, last)) return;
-  const bounds = positionsIn(cursor?.individuallyDeletedMessages);
-  for await (const frame of framesAfter(start, setup)) {
+  if (stats.numberOfEntries === 0 || lastEntry === undefined) return;
+  if (startAfter !== undefined && !isBefore(startAfter, lastEntry)) return;
+  const ackedRangeBounds = positionsIn(progress?.individuallyDeletedMessages);
+  for await (const frame of readFramesAfter(startAfter, setup)) {
     const { position, batch } = readId(bytesOf(frame["messageId"]));
-    const endsEntry = batch === undefined || batch.index + 1 === batch.size;
-    // The bounds alternate: the start of an acknowledged range, its end, the next start.
-    const acknowledged = bounds.findIndex((bound) => !isBefore(bound, position)) % 2 === 1;
+    const isLastInEntry = batch === undefined || batch.index + 1 === batch.size;
+    // The bounds alternate between a range's exclusive start and its inclusive end. So the message
+    // is inside a range if the first bound at or after its position has an odd index.
+    const isAcknowledged = ackedRangeBounds.findIndex((bound) =>
+          !isBefore(bound, position)
+        ) % 2 === 1;
     const index = batch?.index ?? 0;
-    const isNew = after === undefined || isBefore(after.position, position) ||
+    const isAfterCursor = after === undefined || isBefore(after.position, position) ||
       (!isBefore(position, after.position) && index > after.index);
-    if (isNew && !acknowledged) {
+    if (isAfterCursor && !isAcknowledged) {
       const enqueuedAtMs = Date.parse(String(frame["publishTime"]));
       const id = [part, ...position, index].join("_");
       const received = receivedOf(frame);
@@ -105,19 +111,20 @@ export async function* readBacklog(setup: ReadSetup): AsyncIterable<Peeked> {
         originalOf(received, (topic) => queueOfTopic(topic, options)),
       );
     }
-    if (endsEntry && !isBefore(position, last)) return;
+    if (isLastInEntry && !isBefore(position, lastEntry)) return;
   }
   setup.onShort?.();
 }
 
-async function* framesAfter(
+/** Opens a reader, and yields its message frames until none arrives for `QUIET_TIMEOUT_MS`. */
+async function* readFramesAfter(
   start: Position | undefined,
   { options, clock, signal, topic }: ReadSetup,
 ): AsyncIterable<Frame> {
-  const arrived: (Frame | Error)[] = [];
+  const inbox: (Frame | Error)[] = [];
   let wake = (): void => {};
   const push = (item: Frame | Error): void => {
-    arrived.push(item);
+    inbox.push(item);
     wake();
   };
   const path = `reader/${topic.path}`;
@@ -131,34 +138,35 @@ async function* framesAfter(
     signal,
     (signal) => Socket.open(options, { path, query, signal, frame: push, lost: push }),
   );
-  // The transport can close while the caller does not iterate.
+  // The transport may close while this generator is suspended, when `finally` cannot run.
   const close = (): void => {
     socket.destroy();
     push(new Error("the transport is closed"));
   };
   signal.addEventListener("abort", close);
   const next = async (timeoutMs: number): Promise<Frame | Error | undefined> => {
-    if (arrived.length === 0) {
+    if (inbox.length === 0) {
       await sleep(clock, timeoutMs, new Promise<void>((resolve) => wake = resolve));
     }
-    return arrived.shift();
+    return inbox.shift();
   };
   try {
     for (;;) {
       let item = await next(QUIET_TIMEOUT_MS);
-      // Only a broker that answers has nothing more.
-      const pinged = item === undefined;
+      // Silence means that nothing is left only if the broker still answers a ping.
+      const wasQuiet = item === undefined;
       if (item === undefined) {
         socket.send(PING);
         item = await next(ANSWER_TIMEOUT_MS) ?? new Error("the broker has stopped responding");
       }
       if (item instanceof Error) throw item;
+      // A frame without a message id is the answer to a ping.
       if (typeof item["messageId"] !== "string") {
-        if (pinged) return;
+        if (wasQuiet) return;
         continue;
       }
       yield item;
-      // For a reader an acknowledgement is only flow control.
+      // A reader's acknowledgement serves only as flow control.
       socket.send(JSON.stringify({ messageId: item["messageId"] }));
     }
   } finally {

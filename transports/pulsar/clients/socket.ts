@@ -1,5 +1,6 @@
 /**
- * One WebSocket to the broker, from the handshake to the close.
+ * Manages one connection to Pulsar's WebSocket service, from the handshake to the close. Each
+ * producer, consumer and reader has its own connection.
  *
  * @module
  */
@@ -13,14 +14,14 @@ import { askToken, requestOptions } from "./http.ts";
 import { createSocket, type PlatformSocket } from "./platform.ts";
 
 const NORMAL_CLOSURE = 1_000;
-/** The status in the error event of Deno, Bun and workerd. */
-const STATUS = /\b(?:response|status|code|received|got)\D{0,3}([3-5][0-9]{2})\b/i;
+/** Finds the HTTP status in the text of an error event on Deno, Bun and workerd. */
+const STATUS_IN_ERROR = /\b(?:response|status|code|received|got)\D{0,3}([3-5][0-9]{2})\b/i;
 /**
- * Over TLS, Deno repeats a refused handshake with HTTP/2 and reports only that second error. The same
- * handshake as a `fetch` shows the status.
+ * Over TLS, Deno retries a refused handshake with HTTP/2, and reports only the second error, which
+ * matches this pattern. Repeating the handshake with `fetch` then reveals the original status.
  */
-const HIDDEN_STATUS = /h2 alpn/;
-const UPGRADE = {
+const DENO_HTTP2_ERROR = /h2 alpn/;
+const UPGRADE_HEADERS = {
   connection: "Upgrade",
   upgrade: "websocket",
   "sec-websocket-version": "13",
@@ -29,10 +30,10 @@ const UPGRADE = {
 
 /** The address of a socket, and its listeners. */
 export interface SocketSetup extends Dial {
-  /** The part after `/ws/v2/`. */
+  /** The URL path after `/ws/v2/`. */
   readonly path: string;
   readonly query?: Readonly<Record<string, string>>;
-  /** Gets each frame, possibly before `open` resolves. When it throws, the socket is lost. */
+  /** Called for each frame, possibly before `open` resolves. If it throws, `lost` is called. */
   frame(frame: Frame): void;
 }
 
@@ -42,19 +43,20 @@ export class Socket implements Endpoint {
   readonly #setup: SocketSetup;
   readonly #opened: PromiseWithResolvers<void> = Promise.withResolvers();
   readonly #closed: PromiseWithResolvers<void> = Promise.withResolvers();
+  /** Only moves forward. `lost` is called only for a failure in the state "open". */
   #state: "opening" | "open" | "closed" = "opening";
 
   /**
-   * Asks for the token and makes the handshake.
+   * Gets the token, and connects to the first host that responds.
    *
    * @throws {StatusError} when the broker refuses the handshake.
    */
   static async open(options: ResolvedOptions, setup: SocketSetup): Promise<Socket> {
     const token = await askToken(options, setup.signal);
     const [scheme] = options.url.split(":");
-    const open = (address: string) =>
+    const openAtHost = (address: string) =>
       Socket.#openAt(`${scheme}://${address}`, token, options, setup);
-    return await options.hosts.ask(setup.signal, open);
+    return await options.hosts.ask(setup.signal, openAtHost);
   }
 
   static async #openAt(
@@ -64,20 +66,23 @@ export class Socket implements Endpoint {
     setup: SocketSetup,
   ): Promise<Socket> {
     const query = new URLSearchParams(setup.query);
-    const inQuery = options.tokenIn === "query";
-    if (inQuery && token !== undefined) query.set("token", token);
+    const isTokenInQuery = options.tokenIn === "query";
+    if (isTokenInQuery && token !== undefined) query.set("token", token);
     const url = `${origin}/ws/v2/${setup.path}?${query}`;
-    const bearer = inQuery ? undefined : token;
-    const socket = new Socket(createSocket(url, requestOptions(options, bearer)), setup);
+    const headerToken = isTokenInQuery ? undefined : token;
+    const socket = new Socket(createSocket(url, requestOptions(options, headerToken)), setup);
     try {
       await firstOf(socket.#opened.promise, setup.signal);
     } catch (error) {
       socket.destroy();
-      if (!HIDDEN_STATUS.test(String(error))) throw error;
-      const init = { ...requestOptions(options, bearer, UPGRADE), signal: setup.signal };
+      if (!DENO_HTTP2_ERROR.test(String(error))) throw error;
+      const init = {
+        ...requestOptions(options, headerToken, UPGRADE_HEADERS),
+        signal: setup.signal,
+      };
       const response = await fetch(url.replace(/^ws/, "http"), init).catch(() => undefined);
       await response?.body?.cancel();
-      throw response && response.status >= 400 ? refusal(response.status) : error;
+      throw response && response.status >= 400 ? handshakeError(response.status) : error;
     }
     return socket;
   }
@@ -91,9 +96,9 @@ export class Socket implements Endpoint {
       this.#state = "open";
       this.#opened.resolve();
     });
-    socket.addEventListener("message", ({ data }) => this.#read(data));
+    socket.addEventListener("message", ({ data }) => this.#onMessage(data));
     // After a failed handshake Node 22 fires only `error`; the other platforms fire `close` too.
-    socket.addEventListener("error", (event) => this.#fail(this.#errorOf(event)));
+    socket.addEventListener("error", (event) => this.#fail(this.#toError(event)));
     socket.addEventListener("close", ({ code, reason }) => {
       this.#closed.resolve();
       this.#fail(new Error(reason || `the connection closed with code ${code}`));
@@ -109,7 +114,7 @@ export class Socket implements Endpoint {
     try {
       this.#platform.socket.close(NORMAL_CLOSURE);
     } catch {
-      // workerd throws when the socket is closed already.
+      // workerd throws if the socket is already closed.
     }
     return this.#closed.promise;
   }
@@ -119,7 +124,7 @@ export class Socket implements Endpoint {
     this.#platform.terminate();
   }
 
-  #read(data: string): void {
+  #onMessage(data: string): void {
     if (this.#state !== "open") return;
     try {
       this.#setup.frame(JSON.parse(data));
@@ -128,24 +133,24 @@ export class Socket implements Endpoint {
     }
   }
 
-  #errorOf(event: Event): Error {
-    // Bun quotes the URL, which may contain the token.
+  #toError(event: Event): Error {
+    // Bun's message quotes the URL, which may contain the token, so remove the path and query.
     const text = (event as { message?: string }).message?.replace(/\/ws\/v2\/\S*/g, "") ||
       "the connection failed";
-    const status = this.#platform.status ?? STATUS.exec(text)?.[1];
+    const status = this.#platform.status ?? STATUS_IN_ERROR.exec(text)?.[1];
     return this.#state === "opening" && status !== undefined
-      ? refusal(Number(status))
+      ? handshakeError(Number(status))
       : new Error(text);
   }
 
   #fail(error: Error): void {
-    const before = this.#state;
+    const previousState = this.#state;
     this.#state = "closed";
-    if (before === "opening") this.#opened.reject(error);
-    if (before === "open") this.#setup.lost(error);
+    if (previousState === "opening") this.#opened.reject(error);
+    if (previousState === "open") this.#setup.lost(error);
   }
 }
 
-function refusal(status: number): StatusError {
+function handshakeError(status: number): StatusError {
   return new StatusError(status, "it refuses the WebSocket");
 }

@@ -1,10 +1,15 @@
 /**
- * Finds and ends the stalls of a consumer inside the WebSocket service. Its socket stays healthy, so only
- * the topic's statistics show them. There are three:
+ * Detects and repairs _stalls_, in which a consumer inside Pulsar's WebSocket service stops passing
+ * on messages although it has _permits_ (requests for one message each). The socket stays healthy,
+ * so only the topic's statistics in the admin API reveal a stall. There are three kinds:
  *
- * - The service throws on a message with a null value, and stops reading.
- * - A consumer without a receiver queue loses its permit when the topic moves to another broker.
- * - A batch closes a consumer without a receiver queue.
+ * - The service throws on a message with a null value, and stops reading. The statistics then show
+ *   more messages sent than have arrived. The watch fetches the message through the admin API if it
+ *   can, and resumes the consumer.
+ * - A consumer without a _receiver queue_ (the service's prefetch buffer) loses its permit when the
+ *   topic moves to another broker. The statistics show no permits, and the watch resumes it.
+ * - A producer's batch closes a consumer that has no receiver queue. The consumer disappears from
+ *   the statistics, and the watch calls `missing`.
  *
  * @module
  */
@@ -14,22 +19,23 @@ import type { Admin, ConsumerStats } from "./admin_api.ts";
 import type { PulsarReceived } from "../message.ts";
 import type { Topic } from "../connecting/topics.ts";
 
-/** One look can meet a message in transit, so a second one follows after this many milliseconds. */
-const SECOND_LOOK_MS = 250;
-/** A topic that moves has no consumers for a moment, so the second look for a missing one comes later. */
-const MISSING_MS = 1_000;
-/** This many failed requests in a row mean that the statistics cannot be read. */
+/** A message in transit can look like a stall, so the statistics are reread after this delay. */
+const RECHECK_DELAY_MS = 250;
+/** The delay if the consumer is missing. It is longer, since a moving topic briefly lists none. */
+const MISSING_RECHECK_DELAY_MS = 1_000;
+/** After this many consecutive failed checks, the statistics count as unreadable. */
 const MAX_FAILURES = 3;
 
-/** The consumer, as far as its stalls are concerned. */
-export interface Watched {
+/** What the watch needs from a consumer. */
+export interface WatchedConsumer {
   readonly name: string;
   readonly closed: AbortSignal;
   readonly permits: number;
   /** Number of messages that have arrived. */
   readonly messages: number;
-  /** Number of those that were put together from chunks. */
+  /** How many of these messages were reassembled from chunks. */
   readonly chunked: number;
+  /** Pings the service, and resolves once the frames in transit have arrived. */
   roundTrip(): Promise<void>;
   /** Makes the service read again. */
   resume(): void;
@@ -37,125 +43,139 @@ export interface Watched {
 
 /** The arguments of a {@linkcode StallWatch}. */
 export interface StallSetup {
-  readonly consumer: Watched;
+  readonly consumer: WatchedConsumer;
   readonly topic: Topic;
   readonly admin: Admin;
   readonly context: TransportContext;
-  /** Gets a message that the service could not deliver. */
+  /** Receives a null-value message that the service could not deliver. */
   arrived(received: PulsarReceived): void;
-  /** Called when the broker no longer has the consumer. Absent where the service repairs that itself. */
+  /** Called if the broker no longer lists the consumer. Undefined if the service repairs that. */
   readonly missing: (() => void) | undefined;
-  /** Called when the service answers but the statistics cannot be read, so that no stall can be found. */
+  /** Called if the service responds but the statistics are unreadable, so stalls go undetected. */
   unreadable(error: unknown): void;
 }
 
-/** Watches one consumer. */
+/** Watches one consumer for stalls. */
 export class StallWatch {
   readonly #setup: StallSetup;
-  /** Ids of the messages with a null value that were handed to the worker. */
-  readonly #found: Set<unknown> = new Set();
-  /** Messages that the broker has sent to the service, and that are known never to arrive. */
-  #writtenOff = 0;
-  #chunked = 0;
-  /** The number of sent messages at the last resume. */
-  #resumedAt = -1;
-  #partitioned: boolean | undefined;
+  /** The ids of the null-value messages that were passed to the worker. */
+  readonly #deliveredNullValueIds: Set<unknown> = new Set();
+  /** How many messages the broker counts as sent, but that are known never to arrive. */
+  #explainedGap = 0;
+  #chunkedAtLastCheck = 0;
+  /** The broker's count of sent messages at the last resume, or -1 before the first resume. */
+  #sentAtLastResume = -1;
+  #isPartitioned: boolean | undefined;
   readonly #warned: Once = new Once();
-  #failures = 0;
+  #consecutiveFailures = 0;
   #checking: Promise<boolean> | undefined;
 
   constructor(setup: StallSetup) {
     this.#setup = setup;
   }
 
-  /** Checks after each interval in which the consumer waited in vain, until it closes. */
+  /** Checks after each interval in which no requested message arrived. Runs until the close. */
   async run(intervalMs: number): Promise<void> {
     const { consumer, context: { clock } } = this.#setup;
     while (!consumer.closed.aborted) {
-      const before = consumer.messages;
+      const messagesBefore = consumer.messages;
       await clock.sleep(intervalMs, consumer.closed);
-      while (this.#waits(before) && await this.check());
+      // `check` repairs one stall at a time, and another may follow immediately.
+      while (this.#isStillWaiting(messagesBefore) && await this.check());
     }
   }
 
-  /** Returns true when it has found a stall and acted on it. It never rejects. */
+  /**
+   * Returns true if it found a stall and acted on it. Concurrent calls share one check. Never
+   * rejects.
+   */
   check(): Promise<boolean> {
-    return this.#checking ??= this.#check().catch((error) => this.#failed(error)).finally(() => {
-      this.#checking = undefined;
-    });
+    return this.#checking ??= this.#detectAndRepair().catch((error) => this.#onCheckFailed(error))
+      .finally(() => {
+        this.#checking = undefined;
+      });
   }
 
-  /** A failed request proves no stall. A broker that is down answers no ping, and the keep-alive reports it. */
-  #failed(error: unknown): false {
+  /**
+   * A failed request does not prove a stall. `unreadable` is called only after the service answers
+   * a ping, because the consumer's keep-alive already reports a broker that is down.
+   */
+  #onCheckFailed(error: unknown): false {
     const { consumer, unreadable } = this.#setup;
-    if (++this.#failures === MAX_FAILURES && !consumer.closed.aborted) {
+    if (++this.#consecutiveFailures === MAX_FAILURES && !consumer.closed.aborted) {
       void consumer.roundTrip().then(() => consumer.closed.aborted || unreadable(error));
     }
     return false;
   }
 
-  async #check(): Promise<boolean> {
+  async #detectAndRepair(): Promise<boolean> {
     const { consumer, context: { clock }, missing } = this.#setup;
-    const before = consumer.messages;
-    if (!this.#waits(before)) return false;
-    const first = await this.#stats();
-    this.#failures = 0;
-    if (!this.#waits(before) || !this.#looksStalled(first)) return false;
-    await clock.sleep(first === undefined ? MISSING_MS : SECOND_LOOK_MS, consumer.closed);
-    const second = await this.#stats();
+    const messagesBefore = consumer.messages;
+    if (!this.#isStillWaiting(messagesBefore)) return false;
+    const first = await this.#fetchStats();
+    this.#consecutiveFailures = 0;
+    if (!this.#isStillWaiting(messagesBefore) || !this.#looksStalled(first)) return false;
+    await clock.sleep(
+      first === undefined ? MISSING_RECHECK_DELAY_MS : RECHECK_DELAY_MS,
+      consumer.closed,
+    );
+    const second = await this.#fetchStats();
     await consumer.roundTrip();
-    if (!this.#waits(before) || !this.#looksStalled(second)) return false;
+    if (!this.#isStillWaiting(messagesBefore) || !this.#looksStalled(second)) return false;
     if (first?.sent !== second?.sent) return false;
     if (second === undefined) missing?.();
     else await this.#resume(second);
     return true;
   }
 
-  #waits(messagesBefore: number): boolean {
+  #isStillWaiting(messagesBefore: number): boolean {
     const { closed, permits, messages } = this.#setup.consumer;
     return !closed.aborted && permits > 0 && messages === messagesBefore;
   }
 
-  async #stats(): Promise<ConsumerStats | undefined> {
+  /** Returns undefined if the broker does not list the consumer. */
+  async #fetchStats(): Promise<ConsumerStats | undefined> {
     const { admin, topic, consumer: { name, closed } } = this.#setup;
-    this.#partitioned ??= await admin.partitions(topic, closed) > 0;
-    return await admin.consumer(topic, this.#partitioned, name, closed);
+    this.#isPartitioned ??= await admin.partitions(topic, closed) > 0;
+    return await admin.consumer(topic, this.#isPartitioned, name, closed);
   }
 
+  /** Also updates `#explainedGap` and `#chunkedAtLastCheck`. */
   #looksStalled(stats: ConsumerStats | undefined): boolean {
     const { consumer: { messages, chunked }, missing } = this.#setup;
     if (stats === undefined) return missing !== undefined;
-    const kept = stats.sent - messages;
-    // The broker counts each chunk, and counts from 0 after the topic has moved.
-    if (chunked > this.#chunked || kept < this.#writtenOff) this.#writtenOff = kept;
-    this.#chunked = chunked;
-    if (kept > this.#writtenOff) return true;
-    // With a receiver queue, a second resume at the same count cannot help.
-    if (missing === undefined && stats.sent === this.#resumedAt) return false;
-    // At its limit of unacknowledged messages a consumer has no permits, and goes on by itself.
+    const gap = stats.sent - messages;
+    // Two harmless things change the gap: the broker counts each chunk as a message, and restarts
+    // its count when the topic moves. In both cases, take the current gap as the new baseline.
+    if (chunked > this.#chunkedAtLastCheck || gap < this.#explainedGap) this.#explainedGap = gap;
+    this.#chunkedAtLastCheck = chunked;
+    if (gap > this.#explainedGap) return true;
+    // With a receiver queue (`missing` is undefined), resuming twice at the same count cannot help.
+    if (missing === undefined && stats.sent === this.#sentAtLastResume) return false;
+    // A `blocked` consumer is at its limit of unacknowledged messages, and recovers by itself.
     return stats.permits <= 0 && !stats.blocked;
   }
 
   async #resume({ sent }: ConsumerStats): Promise<void> {
     const { consumer } = this.#setup;
-    if (sent - consumer.messages > this.#writtenOff) {
-      this.#writtenOff++;
+    if (sent - consumer.messages > this.#explainedGap) {
+      this.#explainedGap++;
       await this.#deliverNullValue();
     }
-    this.#resumedAt = sent;
+    this.#sentAtLastResume = sent;
     consumer.resume();
   }
 
-  /** Hands the message to the worker with an empty body, which is poison. Contract: P22. */
+  /** Delivers a null-value message with an empty body, which makes it poison. Contract: P22. */
   async #deliverNullValue(): Promise<void> {
     const { admin, topic, consumer: { closed }, context, arrived } = this.#setup;
-    // On a partitioned topic the service acknowledges only the ids that it has delivered.
-    const received = this.#partitioned
+    // On a partitioned topic, the service can acknowledge only messages that it delivered itself.
+    const received = this.#isPartitioned
       ? undefined
-      : await admin.nullValue(topic, this.#found, closed).catch(() => undefined);
+      : await admin.nullValue(topic, this.#deliveredNullValueIds, closed).catch(() => undefined);
     if (closed.aborted) return;
     if (received !== undefined) {
-      this.#found.add(received.id);
+      this.#deliveredNullValueIds.add(received.id);
       return arrived(received);
     }
     if (!this.#warned.first()) return;

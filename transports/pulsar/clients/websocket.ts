@@ -1,5 +1,10 @@
 /**
- * The adapter for Pulsar's WebSocket service: one socket for each producer and each consumer.
+ * Implements the transport's `Adapter` interface on Pulsar's WebSocket service, with one socket for
+ * each producer and each consumer.
+ *
+ * The service runs a Pulsar client on our behalf. That client prefetches into a _receiver queue_,
+ * and the service forwards one message for each _permit_ that we send. A consumer can _stall_
+ * inside the service while its socket stays healthy, so each consumer has a `StallWatch`.
  *
  * @module
  */
@@ -34,13 +39,13 @@ import { serverPlatform } from "./platform.ts";
 import { Socket } from "./socket.ts";
 import { StallWatch } from "./stalls.ts";
 
-/** Checks for a stall within one `keepAliveMs`. */
-const CHECKS_PER_KEEP_ALIVE = 3;
-/** The service collects acknowledgements, and sends them to the broker at this interval. */
+/** How often an idle consumer checks for a stall in each `keepAliveMs`. */
+const STALL_CHECKS_PER_KEEP_ALIVE = 3;
+/** The service collects acknowledgements, and flushes them to the broker at this interval. */
 const ACKNOWLEDGE_INTERVAL_MS = 100;
-/** That interval, and some time for the send itself. */
+/** How long `close` waits for a flush: the interval, plus some time for the flush itself. */
 const ACKNOWLEDGE_FLUSH_MS = 150;
-/** After this many milliseconds, a close no longer waits for an acknowledgement. */
+/** `close` waits for a flush only if the last acknowledgement is more recent than this. */
 const ACKNOWLEDGE_RECENT_MS = 500;
 
 /** Opens producers and consumers on the WebSocket service. */
@@ -48,10 +53,10 @@ export class WebSocketAdapter implements Adapter {
   readonly #options: ResolvedOptions;
   readonly #context: TransportContext;
   readonly #admin: Admin;
-  /** Topics that contain batches: their consumers need a receiver queue. */
-  readonly #batched: Set<string> = new Set();
-  /** Topics whose statistics were reported as unreadable. */
-  readonly #unwatched: Once = new Once();
+  /** Topics that seem to contain batches. Their consumers need a receiver queue. */
+  readonly #topicsWithBatches: Set<string> = new Set();
+  /** Limits the warning about unreadable statistics to one per topic. */
+  readonly #warnedOfUnreadableStats: Once = new Once();
 
   constructor(options: ResolvedOptions, context: TransportContext, admin: Admin) {
     this.#options = options;
@@ -60,6 +65,7 @@ export class WebSocketAdapter implements Adapter {
   }
 
   async probe(topic: Topic, signal: AbortSignal): Promise<void> {
+    // The 0 turns off redirects, because a redirect already proves that the broker responds.
     await getJson(this.#options, `/lookup/v2/topic/${topic.path}`, signal, 0);
   }
 
@@ -79,7 +85,8 @@ export class WebSocketAdapter implements Adapter {
       query: { messageRoutingMode: "RoundRobinPartition" },
       frame({ result, errorMsg = "", context, messageId }): void {
         const error = result === "ok" ? undefined : `${result} ${errorMsg}`;
-        // An error can overtake confirmations, so the order does not show which message it belongs to.
+        // An error can overtake confirmations, so only `context`, the id that was sent with the
+        // message, shows which message an answer belongs to.
         if (typeof context !== "string") {
           throw new Error(`an answer identifies no message: ${error}`);
         }
@@ -91,10 +98,11 @@ export class WebSocketAdapter implements Adapter {
 
   async openConsumer(setup: ConsumerSetup, dial: Dial): Promise<Consumer> {
     const { topic, receiverQueueSize } = setup;
-    const fair = receiverQueueSize === 0 && !this.#batched.has(topic.name)
+    const withoutQueue = receiverQueueSize === 0 && !this.#topicsWithBatches.has(topic.name)
       ? await this.#openWithoutQueue(setup, dial)
       : undefined;
-    return fair ?? await this.#open({ ...setup, receiverQueueSize: receiverQueueSize || 1 }, dial);
+    return withoutQueue ??
+      await this.#open({ ...setup, receiverQueueSize: receiverQueueSize || 1 }, dial);
   }
 
   async #open(setup: ConsumerSetup, dial: Dial): Promise<WebSocketConsumer> {
@@ -110,16 +118,17 @@ export class WebSocketAdapter implements Adapter {
       arrived,
       admin: this.#admin,
       context: this.#context,
-      missing: receiverQueueSize === 0 ? () => this.#closedByBatch(topic, dial) : undefined,
-      unreadable: (error) => this.#cannotWatch(topic, error),
+      missing: receiverQueueSize === 0 ? () => this.#onClosedByBatch(topic, dial) : undefined,
+      unreadable: (error) => this.#warnOfUnreadableStats(topic, error),
     });
-    void consumer.stalls.run(this.#options.keepAliveMs / CHECKS_PER_KEEP_ALIVE);
+    void consumer.stalls.run(this.#options.keepAliveMs / STALL_CHECKS_PER_KEEP_ALIVE);
     return consumer;
   }
 
   /**
-   * Opens a consumer that prefetches nothing. Returns undefined for a partitioned topic, which refuses such
-   * a consumer, and when the HTTP interface does not show the consumer, so that its stalls stay unseen.
+   * Opens a consumer that prefetches nothing. Returns undefined if the topic is partitioned, since
+   * such a topic refuses this kind of consumer. Also returns undefined if the admin API does not
+   * list the consumer, because its stalls could not be detected.
    */
   async #openWithoutQueue(setup: ConsumerSetup, dial: Dial): Promise<Consumer | undefined> {
     const { topic } = setup;
@@ -129,7 +138,7 @@ export class WebSocketAdapter implements Adapter {
       consumer = await this.#open(setup, dial);
       if (await this.#admin.consumer(topic, false, consumer.name, dial.signal)) return consumer;
     } catch (error) {
-      // A handshake gets 400 or 500 when the broker has just created the topic with partitions.
+      // The handshake fails with 400 or 500 if the broker has just created a partitioned topic.
       if (error instanceof StatusError && ![400, 500].includes(error.status)) throw error;
     }
     consumer?.destroy();
@@ -137,8 +146,8 @@ export class WebSocketAdapter implements Adapter {
     return undefined;
   }
 
-  #cannotWatch({ name }: Topic, error: unknown): void {
-    if (!this.#unwatched.first(name)) return;
+  #warnOfUnreadableStats({ name }: Topic, error: unknown): void {
+    if (!this.#warnedOfUnreadableStats.first(name)) return;
     this.#context.emit({
       type: "warning",
       code: "promiseLimited",
@@ -149,8 +158,8 @@ export class WebSocketAdapter implements Adapter {
     });
   }
 
-  #closedByBatch(topic: Topic, { lost }: Dial): void {
-    this.#batched.add(topic.name);
+  #onClosedByBatch(topic: Topic, { lost }: Dial): void {
+    this.#topicsWithBatches.add(topic.name);
     const message = `the broker closed the consumer of '${topic.name}', probably because another ` +
       "publisher sends batches; the worker continues with 'receiverQueueSize: 1'";
     this.#context.emit({ type: "warning", code: "batches", message });
@@ -164,17 +173,17 @@ class WebSocketConsumer implements Consumer {
   permits = 0;
   /** Number of messages that have arrived. */
   messages = 0;
-  /** Number of those that were put together from chunks. */
+  /** How many of these messages were reassembled from chunks. */
   chunked = 0;
   stalls!: StallWatch;
   readonly #setup: ConsumerSetup;
   readonly #clock: Clock;
   readonly #closed: AbortController = new AbortController();
-  /** The service answers pings in order. */
-  readonly #pings: (() => void)[] = [];
+  /** The callbacks of the unanswered pings, oldest first. The service answers pings in order. */
+  readonly #pendingPings: (() => void)[] = [];
   readonly #nagle: NagleGuard | undefined;
   #socket!: Socket;
-  #heard = true;
+  #hasFrameSinceKeepAlive = true;
   #acknowledgedAtMs = -Infinity;
 
   constructor(name: string, setup: ConsumerSetup, clock: Clock) {
@@ -202,19 +211,22 @@ class WebSocketConsumer implements Consumer {
         negativeAckRedeliveryDelay: String(REDELIVERY_DELAY_MS),
         consumerName: this.name,
       },
-      frame: (frame) => this.#read(frame),
+      frame: (frame) => this.#onFrame(frame),
     });
   }
 
-  /** Pings at every interval. A whole interval without a frame means that the socket is half-open. */
+  /** Pings once per interval. If no frame arrives for a whole interval, the socket is half-open. */
   async keepAlive(intervalMs: number, lost: Dial["lost"]): Promise<void> {
     for (;;) {
       await this.#clock.sleep(intervalMs, this.closed);
-      // After a blocked event loop, timers run before the frames that have arrived meanwhile.
-      if (!this.#heard) await this.#clock.sleep(intervalMs / 10, this.closed);
+      // After the event loop was blocked, timers fire before the frames that arrived meanwhile are
+      // read. Allow a little more time for those frames.
+      if (!this.#hasFrameSinceKeepAlive) await this.#clock.sleep(intervalMs / 10, this.closed);
       if (this.closed.aborted) return;
-      if (!this.#heard) return lost(new Error(`the broker was silent for ${intervalMs} ms`));
-      this.#heard = false;
+      if (!this.#hasFrameSinceKeepAlive) {
+        return lost(new Error(`the broker was silent for ${intervalMs} ms`));
+      }
+      this.#hasFrameSinceKeepAlive = false;
       void this.roundTrip();
     }
   }
@@ -233,7 +245,10 @@ class WebSocketConsumer implements Consumer {
     return this.stalls.check();
   }
 
-  /** The service starts to read when it gets permits and had none. So this takes them back and gives them again. */
+  /**
+   * Restarts a stalled consumer. The service starts reading when it had no permits and receives
+   * some, so this withdraws all permits and grants them again.
+   */
   resume(): void {
     const { permits } = this;
     if (permits <= 0) return;
@@ -253,14 +268,16 @@ class WebSocketConsumer implements Consumer {
   }
 
   /**
-   * The service loses acknowledgements if the consumer closes while it sends them to the broker. So
-   * a close waits for that send, counted from a ping whose answer shows that the service has read them.
+   * The service loses acknowledgements if the consumer closes while they are being flushed to the
+   * broker. So after a recent acknowledgement, this first pings, to be sure that the service has
+   * read every acknowledgement, and then waits long enough for a flush.
    */
   async close(): Promise<void> {
     const sinceAcknowledgedMs = this.#clock.elapsed() - this.#acknowledgedAtMs;
     if (sinceAcknowledgedMs < ACKNOWLEDGE_RECENT_MS) {
-      // After a pause, as for a garbage collection, the service would run an overdue send and the
-      // close together. The ping goes out only when the send is due, so such a pause delays its answer.
+      // If the service pauses, as for garbage collection, it would afterwards run the overdue flush
+      // and the close concurrently. Pinging only when the flush is due makes such a pause delay the
+      // answer, and therefore the close.
       const untilDueMs = ACKNOWLEDGE_INTERVAL_MS - sinceAcknowledgedMs;
       if (untilDueMs > 0) await this.#clock.sleep(untilDueMs, this.closed);
       await this.roundTrip();
@@ -275,14 +292,15 @@ class WebSocketConsumer implements Consumer {
     this.#socket.destroy();
   }
 
-  #ping(answered: () => void = () => {}): void {
-    this.#pings.push(answered);
+  #ping(onAnswer: () => void = () => {}): void {
+    this.#pendingPings.push(onAnswer);
     this.#socket.send(PING);
   }
 
-  #read(frame: Frame): void {
-    this.#heard = true;
-    if (typeof frame["messageId"] !== "string") return this.#pings.shift()?.();
+  #onFrame(frame: Frame): void {
+    this.#hasFrameSinceKeepAlive = true;
+    // A frame without a message id is the answer to a ping.
+    if (typeof frame["messageId"] !== "string") return this.#pendingPings.shift()?.();
     const stored = readId(bytesOf(frame["messageId"]));
     this.permits--;
     this.messages++;

@@ -1,18 +1,19 @@
 /**
- * The hosts of a URL. Each broker of a cluster serves every topic, so a request goes to the one that answered last.
+ * Fails over between the hosts of a Pulsar URL. Any broker of a cluster can serve any topic, so
+ * each request starts with the host that last responded.
  *
  * @module
  */
 
 import { StatusError } from "../errors.ts";
 
-/** From this status on, the fault is the broker's own. */
+/** A status of at least this value means that the fault lies with the broker. */
 const SERVER_ERROR = 500;
 
-/** A list of hosts, and the one whose turn it is. */
+/** The hosts of one URL, and which of them to try first. */
 export class Hosts {
   readonly #addresses: readonly string[];
-  #current = 0;
+  #preferredIndex = 0;
 
   /** @param url `scheme://host:port,host:port`, without a path. */
   constructor(url: string) {
@@ -25,31 +26,31 @@ export class Hosts {
   }
 
   /**
-   * Asks one host after the other until one answers, with success or with a status. After a timeout, and after
-   * a fault of the broker, the next call begins with the next host.
+   * Tries each host in turn until one responds, either successfully or with an error status. After
+   * a timeout or a server error, the next call starts with the next host.
    *
-   * @param ask Gets `host:port`.
-   * @throws The error of the last host that was asked.
+   * @param request Sends the request to the given `host:port`.
+   * @throws The error of the last host that was tried.
    */
-  async ask<T>(signal: AbortSignal, ask: (address: string) => Promise<T>): Promise<T> {
-    const first = this.#current;
+  async ask<T>(signal: AbortSignal, request: (address: string) => Promise<T>): Promise<T> {
+    const firstIndex = this.#preferredIndex;
     for (let tries = 1;; tries++) {
-      const index = (first + tries - 1) % this.count;
-      const pass = (): void => {
-        if (this.#current === index) this.#current = (index + 1) % this.count;
+      const index = (firstIndex + tries - 1) % this.count;
+      const preferNextHost = (): void => {
+        if (this.#preferredIndex === index) this.#preferredIndex = (index + 1) % this.count;
       };
-      // The caller may try again before this request has ended.
-      signal.addEventListener("abort", pass);
+      // Move on as soon as the signal aborts: the caller may retry before this request rejects.
+      signal.addEventListener("abort", preferNextHost);
       try {
-        const answer = await ask(this.#addresses[index]!);
-        this.#current = index;
+        const answer = await request(this.#addresses[index]!);
+        this.#preferredIndex = index;
         return answer;
       } catch (error) {
-        const answered = error instanceof StatusError;
-        if (!answered || error.status >= SERVER_ERROR) pass();
-        if (answered || signal.aborted || tries === this.count) throw error;
+        const hasResponded = error instanceof StatusError;
+        if (!hasResponded || error.status >= SERVER_ERROR) preferNextHost();
+        if (hasResponded || signal.aborted || tries === this.count) throw error;
       } finally {
-        signal.removeEventListener("abort", pass);
+        signal.removeEventListener("abort", preferNextHost);
       }
     }
   }

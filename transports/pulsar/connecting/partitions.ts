@@ -1,9 +1,12 @@
 /**
- * Tells whether a partition still belongs to its topic.
+ * Checks whether a partition still belongs to its topic, for the publisher and `PartitionWatch`.
  *
- * When a partitioned topic is deleted, both clients reconnect to its partitions without a word, and the broker
- * creates them again as topics of their own, which nobody reads. The only sign is a new ledger. The ids of ledgers
- * rise, so one look at the number of partitions covers every ledger up to the last one that was seen before it.
+ * When a partitioned topic is deleted, both the native and the WebSocket client silently reconnect
+ * to its partitions. The broker recreates them as standalone topics, which nobody reads. The only
+ * sign is that message ids show a new _ledger_, Pulsar's segment of storage.
+ *
+ * So a message with a new ledger waits for a _lookup_ of the topic's partition count. Ledger ids
+ * only increase, so one lookup _covers_ every ledger up to the highest one seen before it began.
  *
  * @module
  */
@@ -11,85 +14,93 @@
 import { type Clock, sleep } from "@bq/core/transport";
 import { isUnsupported } from "../errors.ts";
 
-/** Longest wait of a message for a look, in milliseconds. A later answer still counts for later messages. */
-const LOOK_TIMEOUT_MS = 2_000;
-/** A look that has failed is repeated after this many milliseconds. */
+/** How long a message waits for a lookup. A late answer still applies to later messages. */
+const LOOKUP_TIMEOUT_MS = 2_000;
+/** How long a failed lookup is reused for the ledgers that it covers. */
 const RETRY_AFTER_MS = 10_000;
 
-/** One look at the number of partitions. */
-interface Look {
-  /** The last ledger that it covers. */
+interface Lookup {
+  /** The highest ledger that the lookup covers. */
   readonly ledger: number;
-  /** The time until which it stands in for another look, by `Clock.elapsed`. */
+  /**
+   * Until when the lookup may be reused, by `Clock.elapsed`. `Infinity` while it is pending, and
+   * `-Infinity` once it has succeeded and its result is stored in `Partitions`.
+   */
   untilMs: number;
+  /** Resolves when the lookup succeeds, fails or times out. */
   readonly done: Promise<unknown>;
 }
 
 /** The partitions of a topic, as one producer or consumer knows them. */
 export class Partitions {
-  readonly #ask: () => Promise<number>;
+  readonly #fetchCount: () => Promise<number>;
   readonly #clock: Clock;
-  /** The number of partitions at the last answer, and the last ledger that it covers. */
+  /** The latest partition count. `Infinity`, which accepts every partition, if it is unknown. */
   #count = Infinity;
-  #ledger = -1;
-  /** The highest number of partitions that an answer has shown. */
-  #most = 0;
-  #look: Look | undefined;
-  /** True from a look that has run out of time until the next answer. No message waits meanwhile. */
-  #isSilent = false;
+  /** Ledgers up to this id need no further lookup. */
+  #verifiedLedger = -1;
+  #highestCount = 0;
+  #lookup: Lookup | undefined;
+  /** True from a lookup's timeout until the next answer. Meanwhile, messages do not wait. */
+  #isBrokerSilent = false;
 
-  /** @param ask Asks the broker for the number of partitions. */
-  constructor(ask: () => Promise<number>, clock: Clock) {
-    this.#ask = ask;
+  /** @param fetchCount Requests the topic's partition count from the broker. */
+  constructor(fetchCount: () => Promise<number>, clock: Clock) {
+    this.#fetchCount = fetchCount;
     this.#clock = clock;
   }
 
-  /** Notes a ledger that no message must wait for, because the client has just seen the partitions itself. */
+  /**
+   * Marks a ledger as verified, as when the client has just looked up the partitions itself. Also
+   * starts a first lookup, if there has been none.
+   */
   trust(ledger: number): void {
-    this.#ledger = Math.max(this.#ledger, ledger);
-    this.#look ??= this.#begin(ledger);
+    this.#verifiedLedger = Math.max(this.#verifiedLedger, ledger);
+    this.#lookup ??= this.#startLookup(ledger);
   }
 
-  /** Returns true when a new look shows fewer partitions than an earlier one. It never rejects. */
+  /** Returns true if a new lookup shows fewer partitions than an earlier one. Never rejects. */
   async haveShrunk(): Promise<boolean> {
-    if (this.#most > 0) await this.#begin(this.#ledger).done;
-    return this.#count < this.#most;
+    if (this.#highestCount > 0) await this.#startLookup(this.#verifiedLedger).done;
+    return this.#count < this.#highestCount;
   }
 
   /**
-   * Returns undefined for a partition that is known to belong to the topic, and otherwise whether it does. Where the
-   * broker does not tell, it does. The promise never rejects.
+   * Returns undefined if the partition is already known to belong to the topic. Otherwise returns a
+   * promise of whether it does, which never rejects. If the lookup fails, the result is true. If it
+   * times out, the last known count decides.
    */
   verify(partition: number, ledger: number): Promise<boolean> | undefined {
-    if (ledger <= this.#ledger && partition < this.#count) return undefined;
-    let look = this.#look;
+    if (ledger <= this.#verifiedLedger && partition < this.#count) return undefined;
+    let lookup = this.#lookup;
     if (
-      look === undefined || this.#clock.elapsed() >= look.untilMs ||
-      (ledger > look.ledger && !this.#isSilent)
+      lookup === undefined || this.#clock.elapsed() >= lookup.untilMs ||
+      (ledger > lookup.ledger && !this.#isBrokerSilent)
     ) {
-      look = this.#look = this.#begin(Math.max(ledger, this.#ledger));
+      lookup = this.#lookup = this.#startLookup(Math.max(ledger, this.#verifiedLedger));
     }
-    const done = this.#isSilent ? Promise.resolve() : look.done;
+    const done = this.#isBrokerSilent ? Promise.resolve() : lookup.done;
     return done.then(() => partition < this.#count);
   }
 
-  #begin(ledger: number): Look {
-    const answered = this.#ask().then((count) => {
-      this.#isSilent = false;
+  #startLookup(ledger: number): Lookup {
+    const answered = this.#fetchCount().then((count) => {
+      this.#isBrokerSilent = false;
       this.#count = count;
-      this.#most = Math.max(this.#most, count);
+      this.#highestCount = Math.max(this.#highestCount, count);
       this.trust(ledger);
-      look.untilMs = -Infinity;
+      lookup.untilMs = -Infinity;
     }, (error) => {
-      // The topic may have grown since the last answer.
+      // Forget the count, because the topic may have grown since the last answer.
       this.#count = Infinity;
+      // Without access to the admin API, retrying for this ledger cannot help.
       if (isUnsupported(error)) this.trust(ledger);
-      look.untilMs = this.#clock.elapsed() + RETRY_AFTER_MS;
+      lookup.untilMs = this.#clock.elapsed() + RETRY_AFTER_MS;
     });
-    const done = sleep(this.#clock, LOOK_TIMEOUT_MS, answered).then((isInTime) => {
-      if (!isInTime && look === this.#look) this.#isSilent = true;
+    const done = sleep(this.#clock, LOOKUP_TIMEOUT_MS, answered).then((isInTime) => {
+      if (!isInTime && lookup === this.#lookup) this.#isBrokerSilent = true;
     });
-    const look: Look = { ledger, untilMs: Infinity, done };
-    return look;
+    const lookup: Lookup = { ledger, untilMs: Infinity, done };
+    return lookup;
   }
 }

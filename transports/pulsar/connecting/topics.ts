@@ -6,21 +6,21 @@
 
 import { assertQueueName, BabelQueueError } from "@bq/core/transport";
 
-/** The place of topics whose queue has a bare name. */
+/** Where a queue's topic lives if the queue has a _bare_ name, such as `orders`. */
 export interface TopicSpace {
   readonly tenant: string;
   readonly namespace: string;
-  /** Put before a bare queue name. */
+  /** Prepended to a bare queue name. */
   readonly prefix: string;
 }
 
-const FULL = /^persistent:\/\/([^/]+)\/([^/]+)\/([^/]+)$/;
+const FULL_TOPIC_NAME = /^persistent:\/\/([^/]+)\/([^/]+)\/([^/]+)$/;
 
 /** A persistent topic. */
 export class Topic {
   readonly tenant: string;
   readonly namespace: string;
-  /** Its name within the namespace. */
+  /** The topic's name within its namespace. */
   readonly local: string;
 
   private constructor(tenant: string, namespace: string, local: string) {
@@ -30,47 +30,46 @@ export class Topic {
   }
 
   /**
-   * The topic of a queue. Contract: P2.
+   * Returns a queue's topic, by default `persistent://public/default/<queue>`. Contract: P2.
    *
-   * @param queue A bare name, or a full one of the form `persistent://tenant/namespace/name`.
-   * @param space The place of bare names.
+   * @param queue A bare name, or a full name of the form `persistent://tenant/namespace/name`.
+   * @param space The tenant, namespace and prefix to use for a bare name.
    * @throws {BabelQueueError} `invalid_option` for a name that no persistent topic can have.
    */
   static of(queue: string, space: TopicSpace): Topic {
     assertQueueName(queue);
-    const full = FULL.exec(queue);
-    if (full !== null) return new Topic(full[1]!, full[2]!, full[3]!);
-    const why = queue.startsWith("non-persistent://")
+    const match = FULL_TOPIC_NAME.exec(queue);
+    if (match !== null) return new Topic(match[1]!, match[2]!, match[3]!);
+    const problem = queue.startsWith("non-persistent://")
       ? "a non-persistent topic drops every message that no worker receives at once"
       : /\/|^\.\.?$/.test(queue)
       ? "a topic has a bare name, or one of the form persistent://tenant/namespace/name"
       : undefined;
-    if (why !== undefined) {
-      throw new BabelQueueError("invalid_option", `Cannot use the queue '${queue}': ${why}`);
+    if (problem !== undefined) {
+      throw new BabelQueueError("invalid_option", `Cannot use the queue '${queue}': ${problem}`);
     }
     return new Topic(space.tenant, space.namespace, space.prefix + queue);
   }
 
-  /** The full name. */
   get name(): string {
     return `persistent://${this.tenant}/${this.namespace}/${this.local}`;
   }
 
-  /** The path in URLs of the broker. */
+  /** The topic's path in the URLs of the admin API and the WebSocket service. */
   get path(): string {
     const parts = [this.tenant, this.namespace, this.local];
     return `persistent/${parts.map(encodeURIComponent).join("/")}`;
   }
 
-  /** One of its partitions. */
+  /** Returns one partition, which Pulsar names like a topic of its own. */
   partition(index: number): Topic {
     return new Topic(this.tenant, this.namespace, `${this.local}-partition-${index}`);
   }
 }
 
-/** Returns the name by which a transport knows a topic, or one of its partitions. */
+/** Maps a topic or partition to its queue name, which is bare if it lies in the given space. */
 export function queueOfTopic(name: string, { tenant, namespace, prefix }: TopicSpace): string {
   const topic = name.replace(/-partition-\d+$/, "");
-  const start = `persistent://${tenant}/${namespace}/${prefix}`;
-  return topic.startsWith(start) ? topic.slice(start.length) : topic;
+  const spacePrefix = `persistent://${tenant}/${namespace}/${prefix}`;
+  return topic.startsWith(spacePrefix) ? topic.slice(spacePrefix.length) : topic;
 }

@@ -1,5 +1,5 @@
 /**
- * The options that a URL can name.
+ * Maps the query parameters of a Pulsar URL to transport options.
  *
  * @module
  */
@@ -17,7 +17,7 @@ const KEYS: UrlKeys<PulsarOptions> = {
   token: (password) => ({ credentials: { password } }),
 };
 
-/** Returns the options, with those that their URL names. */
-export function withOptionsOfUrl(given: PulsarOptions): PulsarOptions {
-  return withUrlKeys(given, KEYS, []);
+/** Merges the options from the URL's query into `options`. Explicit options take precedence. */
+export function withOptionsOfUrl(options: PulsarOptions): PulsarOptions {
+  return withUrlKeys(options, KEYS, []);
 }

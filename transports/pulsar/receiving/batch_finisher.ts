@@ -1,6 +1,10 @@
 /**
- * Ends the partly settled batches of a subscription that stops, so that their handled messages do not run again.
- * Contract: P20a.
+ * Finishes partly acknowledged batches when a subscription stops. Contract: P20a.
+ *
+ * Another publisher may pack messages into a _batch_, which Pulsar redelivers whole unless one
+ * consumer acknowledges all of it. So that the handled messages do not run again, the finisher
+ * receives the rest of the batch, republishes those messages as copies, and acknowledges the
+ * originals. If that fails, the broker redelivers the batch.
  *
  * @module
  */
@@ -11,9 +15,9 @@ import type { Consumer } from "../client.ts";
 import type { Connection } from "../connection.ts";
 import type { PulsarReceived } from "../message.ts";
 
-/** Timeout for the rest of the batches and its copies, in milliseconds. */
+/** Timeout for receiving the rest of the batches and publishing the copies. */
 const FINISH_TIMEOUT_MS = 20_000;
-/** The rest of a batch counts as complete after this many milliseconds without a message. */
+/** If no message arrives for this long, the batches count as fully received. */
 const QUIET_MS = 2_000;
 
 /** Copies messages to the end of their topic. */
@@ -22,7 +26,7 @@ type Copy = (
   signal: AbortSignal,
 ) => Promise<readonly PublishOutcome[]>;
 
-/** Receives the rest of each begun batch, copies it and acknowledges it. After a failure the broker redelivers the batch. */
+/** Finishes the partly acknowledged batches of one subscription. */
 export class BatchFinisher {
   readonly #batches: Batches;
   readonly #clock: Clock;
@@ -31,7 +35,7 @@ export class BatchFinisher {
   #onArrival: (() => void) | undefined;
   #finishing: Promise<void> = Promise.resolve();
 
-  /** @param copy Undefined where a copy would change an order. */
+  /** @param copy Undefined on an ordered subscription, where copies would break the order. */
   constructor(batches: Batches, clock: Clock, ended: AbortSignal, copy: Copy | undefined) {
     this.#batches = batches;
     this.#clock = clock;
@@ -39,42 +43,46 @@ export class BatchFinisher {
     this.#copy = copy;
   }
 
-  /** Notes that a message has arrived. */
+  /** Must be called whenever a message arrives. */
   arrived(): void {
     this.#onArrival?.();
   }
 
-  /** Finishes the batches after the earlier calls. `which` selects the messages that are copied. */
+  /**
+   * Finishes the batches, after any earlier call has completed. With "undelivered", the messages
+   * that the subscriber already has are not copied.
+   */
   finish(connection: Connection<Consumer>, which: "all" | "undelivered"): Promise<void> {
     const batches = this.#batches;
-    const finish = async (over: AbortSignal): Promise<void> => {
+    const receiveAndCopy = async (signal: AbortSignal): Promise<void> => {
       const consumer = connection.current;
       if (consumer === undefined) return;
-      await this.#receiveRest(consumer, over);
+      await this.#receiveRest(consumer, signal);
       const rest = which === "all" ? batches.rest : batches.undelivered;
-      if (this.#copy === undefined || rest.length === 0 || over.aborted) return;
-      const outcomes = await this.#copy(rest, over);
+      if (this.#copy === undefined || rest.length === 0 || signal.aborted) return;
+      const outcomes = await this.#copy(rest, signal);
+      // If the consumer was lost meanwhile, the broker redelivers the originals.
       if (consumer !== connection.current) return;
-      for (const copied of rest.filter((_, at) => outcomes[at]!.status === "confirmed")) {
-        consumer.acknowledge(copied);
-        batches.acknowledged(copied);
+      for (const original of rest.filter((_, index) => outcomes[index]!.status === "confirmed")) {
+        consumer.acknowledge(original);
+        batches.acknowledged(original);
       }
     };
     return this.#finishing = this.#finishing.then(async () => {
       if (batches.awaited === 0 && batches.rest.length === 0) return;
-      await withTimeout(FINISH_TIMEOUT_MS, this.#clock, this.#ended, finish);
+      await withTimeout(FINISH_TIMEOUT_MS, this.#clock, this.#ended, receiveAndCopy);
     });
   }
 
-  async #receiveRest(consumer: Consumer, over: AbortSignal): Promise<void> {
-    while (this.#batches.awaited > 0 && !over.aborted) {
+  async #receiveRest(consumer: Consumer, signal: AbortSignal): Promise<void> {
+    while (this.#batches.awaited > 0 && !signal.aborted) {
       const arrival = new Promise<void>((resolve) => this.#onArrival = resolve);
-      const missing = this.#batches.awaited - consumer.permits;
-      if (missing > 0) consumer.permit(missing);
-      let quiet = true;
-      const heard = arrival.then(() => void (quiet = false));
-      await sleep(this.#clock, QUIET_MS, firstOf(heard, over, () => {}));
-      if (quiet) return this.#batches.expectNoMore();
+      const missingPermits = this.#batches.awaited - consumer.permits;
+      if (missingPermits > 0) consumer.permit(missingPermits);
+      let isQuiet = true;
+      const arrivalNoted = arrival.then(() => void (isQuiet = false));
+      await sleep(this.#clock, QUIET_MS, firstOf(arrivalNoted, signal, () => {}));
+      if (isQuiet) return this.#batches.expectNoMore();
     }
   }
 }

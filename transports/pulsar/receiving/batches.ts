@@ -1,6 +1,9 @@
 /**
- * Follows the batches of other publishers. The broker stores a batch as one entry, and redelivers all of
- * it unless one consumer acknowledges each of its messages.
+ * Tracks the batches that other publishers send. Pulsar stores a _batch_ of messages as one entry,
+ * and redelivers the whole entry unless one consumer acknowledges every message in it.
+ *
+ * The subscription uses this to skip redelivered messages that it has already acknowledged, and
+ * `BatchFinisher` uses it to find the messages that keep a batch from completing.
  *
  * @module
  */
@@ -8,50 +11,51 @@
 import { BoundedMap } from "@bq/core/transport";
 import type { PulsarReceived } from "../message.ts";
 
-/** Most unfinished batches that are remembered for a queue; the oldest are forgotten. */
+/** Maximum number of unfinished batches remembered per queue. The oldest are forgotten. */
 export const MAX_BATCHES = 1_000;
 
-/** The indexes of the settled messages of each unfinished batch. It outlives a consumer. */
+/** For each unfinished batch, the indexes of its acknowledged messages. Outlives a consumer. */
 export type SettledMembers = Map<string, Set<number>>;
 
 /** A batch as the current consumer has seen it. */
 interface OpenBatch {
   /** Number of messages that have not arrived. */
   awaited: number;
+  /** The messages that have arrived but are not acknowledged, by their index in the batch. */
   readonly unacknowledged: Map<number, PulsarReceived>;
 }
 
 /** The unfinished batches of one subscription. */
 export class Batches {
-  readonly #settled: SettledMembers;
+  readonly #acknowledgedIndexes: SettledMembers;
   readonly #open: Map<string, OpenBatch> = new BoundedMap(MAX_BATCHES);
   readonly #delivered: WeakSet<PulsarReceived> = new WeakSet();
 
   constructor(settled: SettledMembers) {
-    this.#settled = settled;
+    this.#acknowledgedIndexes = settled;
   }
 
-  /** Number of messages that have not arrived, in the batches that are partly settled. */
+  /** How many messages of partly acknowledged batches have yet to arrive. */
   get awaited(): number {
-    return this.#begun.reduce((sum, { awaited }) => sum + awaited, 0);
+    return this.#partlyAcknowledged.reduce((sum, { awaited }) => sum + awaited, 0);
   }
 
-  /** The messages that keep a partly settled batch on the broker. */
+  /** The messages of partly acknowledged batches that have arrived but are not acknowledged. */
   get rest(): readonly PulsarReceived[] {
-    return this.#begun.flatMap(({ unacknowledged }) => [...unacknowledged.values()]);
+    return this.#partlyAcknowledged.flatMap(({ unacknowledged }) => [...unacknowledged.values()]);
   }
 
-  /** The part of the rest that the subscriber has not got. */
+  /** The messages in `rest` that have not been delivered to the subscriber. */
   get undelivered(): readonly PulsarReceived[] {
     return this.rest.filter((received) => !this.#delivered.has(received));
   }
 
-  /** Notes that the subscriber has got a message. */
+  /** Records that a message was delivered to the subscriber. */
   delivered(received: PulsarReceived): void {
     this.#delivered.add(received);
   }
 
-  /** Notes a message. Returns true when it was settled before, and came again with its batch. */
+  /** Records an arrival. Returns true for an acknowledged message that came back with its batch. */
   arrived(received: PulsarReceived): boolean {
     if (received.batch === undefined) return false;
     const { entry, index, size } = received.batch;
@@ -59,10 +63,10 @@ export class Batches {
     this.#open.set(entry, batch);
     batch.awaited = size - index - 1;
     batch.unacknowledged.set(index, received);
-    return this.#settled.get(entry)?.has(index) ?? false;
+    return this.#acknowledgedIndexes.get(entry)?.has(index) ?? false;
   }
 
-  /** Notes an acknowledgement. */
+  /** Records an acknowledgement, and forgets the batch if it is now complete. */
   acknowledged({ batch: member }: PulsarReceived): void {
     const batch = member && this.#open.get(member.entry);
     if (member === undefined || batch === undefined) return;
@@ -70,23 +74,31 @@ export class Batches {
     batch.unacknowledged.delete(index);
     if (batch.awaited === 0 && batch.unacknowledged.size === 0) {
       this.#open.delete(entry);
-      this.#settled.delete(entry);
+      this.#acknowledgedIndexes.delete(entry);
       return;
     }
-    this.#settled.set(entry, (this.#settled.get(entry) ?? new Set<number>()).add(index));
+    this.#acknowledgedIndexes.set(
+      entry,
+      (this.#acknowledgedIndexes.get(entry) ?? new Set<number>()).add(index),
+    );
   }
 
-  /** Stops waiting for messages. A broker that acknowledges by index leaves the settled ones out. */
+  /**
+   * Stops expecting the missing messages. A broker that tracks acknowledgements by batch index
+   * leaves acknowledged messages out of a redelivery, so they never arrive.
+   */
   expectNoMore(): void {
-    for (const batch of this.#begun) batch.awaited = 0;
+    for (const batch of this.#partlyAcknowledged) batch.awaited = 0;
   }
 
-  /** Forgets what a lost consumer has seen. */
+  /** Forgets the arrivals of a lost consumer, but not which messages were acknowledged. */
   clear(): void {
     this.#open.clear();
   }
 
-  get #begun(): readonly OpenBatch[] {
-    return [...this.#open].filter(([entry]) => this.#settled.has(entry)).map(([, batch]) => batch);
+  get #partlyAcknowledged(): readonly OpenBatch[] {
+    return [...this.#open].filter(([entry]) => this.#acknowledgedIndexes.has(entry)).map((
+      [, batch],
+    ) => batch);
   }
 }

@@ -32,7 +32,7 @@ export class ConsumerSize {
   readonly receiverQueueSize: number;
   readonly #subscriber: Book<unknown>["options"];
   readonly #flow: Flow;
-  /** True if the receiver queue was sized for a wide window. Undefined if the window has no say. */
+  /** True if the receiver queue was sized for a wide window. Undefined if it ignores the window. */
   readonly #hasLargeReceiverQueue: boolean | undefined;
   #windowSize: number;
 
@@ -42,8 +42,8 @@ export class ConsumerSize {
     this.#flow = flow;
     this.#windowSize = window;
     // A native client refills its receiver queue across the network, so a small one slows quick
-    // handlers down. A wide window therefore gets a large one, unless messages may have to wait in
-    // the worker, as for a rate limit (`mayWait`).
+    // handlers down. A wide window therefore gets a large queue, unless messages may have to wait
+    // in the worker, as for a rate limit (`mayWait`).
     const sizesQueueByWindow = options.usesNativeClient && !options.ordered && !mayWait &&
       options.receiverQueueSize === undefined && prefetch < LARGE_RECEIVER_QUEUE;
     this.#hasLargeReceiverQueue = sizesQueueByWindow
@@ -60,8 +60,9 @@ export class ConsumerSize {
    */
   resize(window: number, permittedOrBuffered: number): void {
     const { prefetch, fair, recall } = this.#subscriber;
-    // A fair worker is allowed all the permits to which its limit can rise. If its consumer
-    // were replaced, the old one would hold on to its receiver queue until its last handler ends.
+    // A _fair_ worker, which lets tenants take turns, has a permit limit that can rise. Tolerate
+    // its maximum, because a replaced consumer would keep its receiver queue until its last handler
+    // finished.
     const maxFairPermits = fair ? fairPermitsOf(prefetch) + MAX_EXTRA_PERMITS : 0;
     const maxTolerated = Math.max(2 * window + WIDE_WINDOW_MARGIN, maxFairPermits);
     const hasShrunk = window < this.#windowSize;

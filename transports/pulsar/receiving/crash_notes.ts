@@ -1,18 +1,23 @@
 /**
- * Finds the messages that crash their workers. Pulsar redelivers the messages of a dead consumer without counting
- * that, so the workers keep notes in the properties of the subscription. Other clients ignore them.
+ * Finds the messages that crash their workers. Pulsar redelivers a dead consumer's messages without
+ * counting the redelivery. So workers keep their own _notes_ in the subscription's properties,
+ * through the admin API. Other clients ignore these properties.
  *
- * A message is found in three steps:
+ * 1. A worker registers its name while it has a consumer. A registered name without a consumer
+ *    therefore means that a worker has died.
+ * 2. The broker redelivers the dead worker's messages next. A worker that receives them lists them
+ *    as _inherited_, and runs them normally, because most crashes are not caused by a message.
+ * 3. If that worker dies too, the messages on its list become _suspects_. A suspect runs alone (a
+ *    _solo run_), and its crash count is raised beforehand. A worker that survives the run removes
+ *    the count, whereas a crash leaves it in place.
  *
- * 1. A worker enters its name (`WORKER`) while it has a consumer. So a name without a consumer is a dead worker.
- * 2. The broker delivers the messages of a dead worker next. The worker that gets them lists them (`INHERITED`), and
- *    runs them like any others, because most crashes are not the fault of a message.
- * 3. If that worker dies too, its list joins the suspects (`SUSPECTS`). Before a suspect runs alone, its count is
- *    raised (`CRASHES`). A worker that survives the run removes the count, and a crash leaves it.
+ * The broker can only replace all properties together, and the last write wins. So a worker may
+ * erase another worker's note, or restore a note that was removed. Every change therefore goes
+ * through a _sync_, which reads the properties, works out what they should be, and writes them. If
+ * other workers are connected, the sync then reads the properties again to verify its write.
  *
- * The broker can only replace all properties at once, and the last write wins. So one worker may erase the note of
- * another, or bring back one that was removed. Every change therefore goes through `#sync`, which reads the
- * properties, works out what they should be, and writes them. Beside other workers, it then reads them again.
+ * A transport's id has the form `bq-<hex>`. Each time it subscribes, it takes a new worker name,
+ * `<transport id>-<n>-`, which in turn is the prefix of that worker's consumer names.
  *
  * @module
  */
@@ -27,104 +32,101 @@ import type { ResolvedOptions } from "../options.ts";
 import type { Topic } from "../connecting/topics.ts";
 
 /**
- * Followed by the name of a worker. The value is how many messages it runs at a time and, once it is found dead,
- * when that was.
+ * `bq-worker.<worker name>` = `<concurrency> [<when it was found dead>]`. Times in the properties
+ * are Unix milliseconds.
  */
-const WORKER = "bq-worker.";
-/** Followed by the name of a transport. The value is the ids of the messages that it has got from a dead worker. */
-const INHERITED = "bq-inherited.";
-/** The value is the time at which the last suspect was added or cleared, and the ids of all suspects. */
-const SUSPECTS = "bq-suspects";
+const WORKER_PREFIX = "bq-worker.";
+/** `bq-inherited.<transport id>` = `<message id> <message id> …` */
+const INHERITED_PREFIX = "bq-inherited.";
+/** `bq-suspects` = `<when the list last changed> <message id> <message id> …` */
+const SUSPECTS_KEY = "bq-suspects";
+/** `bq-crashes.<message id>` = `<count> <when it was written> [<transport id of the solo run>]` */
+const CRASHES_PREFIX = "bq-crashes.";
 /**
- * Followed by the id of a message. The value is its crashes, when that was written, and the transport that runs it
- * alone.
+ * How long a worker's name stays in the properties after it was found dead. Its messages are spread
+ * over all other workers, so each of them must get a chance to notice the death.
  */
-const CRASHES = "bq-crashes.";
-/**
- * The messages of a dead worker are spread over all others, and each must learn of its death. So its name stays for
- * this many milliseconds after it was found.
- */
-const DEAD_FOR_MS = 10_000;
-/** A message that arrives this many milliseconds after a dead worker was found is not one of its messages. */
+const KEEP_DEAD_NAME_MS = 10_000;
+/** A message counts as inherited only if it arrives within this time after a death is noticed. */
 const INHERIT_FOR_MS = 60_000;
 /**
- * When a broker restarts, living workers lose their consumers too. So for this many milliseconds after it has lost
- * its own connection, a transport takes nobody for dead.
+ * When a broker restarts, live workers lose their consumers too. So a transport that has lost its
+ * own connection declares no worker dead for this long.
  */
-const RECONNECT_MS = 60_000;
-/** Shortest interval between two looks that redelivered messages cause, in milliseconds. */
-const LOOK_INTERVAL_MS = 1_000;
-/** Most messages with a count; the oldest are forgotten. */
+const RECONNECT_GRACE_MS = 60_000;
+/** Minimum interval between two syncs that are triggered by redeliveries. */
+const REDELIVERY_SYNC_INTERVAL_MS = 1_000;
+/** Maximum number of stored crash counts. The oldest are dropped. */
 const MAX_COUNTS = 100;
-/** Most ids in a list; the oldest are forgotten. */
+/** Maximum number of message ids in a list. The oldest are dropped. */
 const MAX_IDS = 2_000;
-/** A suspect that was acknowledged before the crash never comes. So an unchanged list ends after this many milliseconds. */
-const SUSPECTS_FOR_MS = 86_400_000;
 /**
- * Another worker may have read the properties before a write, and undo it with its own. So a write is checked after
- * as long as it took plus this many milliseconds, or at random up to twice that.
+ * A suspect that was acknowledged before the crash is never redelivered, and so never cleared. The
+ * suspect list therefore expires if it stays unchanged for this long.
  */
-const CHECK_AFTER_MS = 30;
-/** Most writes of one sync, while other workers keep undoing them. */
+const SUSPECTS_TTL_MS = 86_400_000;
+/**
+ * Another worker may have read the properties before our write, and then undo it with its own. So a
+ * write is verified after this delay plus the time that it took, times a random factor of 1 to 2.
+ */
+const VERIFY_DELAY_MS = 30;
+/** Maximum number of writes in one sync, if other workers keep undoing them. */
 const MAX_WRITES = 4;
-/** Most repeats in one sync of a write that the broker refuses, because it overlaps that of another worker. */
+/** Maximum retries per sync of a write that the broker refuses for overlapping another write. */
 const MAX_OVERLAPS = 4;
-/** A failed write is repeated at the first message that arrives this many milliseconds later. */
+/** A failed sync is retried when a message arrives at least this long afterwards. */
 const RETRY_AFTER_MS = 10_000;
-/** After a read that took this many milliseconds, a short stop may not have the time to remove its name. */
+/** If a read takes longer than this, a quick stop may have no time to remove the worker's name. */
 const SLOW_READ_MS = 300;
-/** Longest wait of a stop for a slow admin API, in milliseconds. */
+/** How long a stop waits at most for a slow admin API to remove the worker's name. */
 export const SLOW_LEAVE_TIMEOUT_MS = 10_000;
 
-/** The notes of one transport on one queue. They outlive a subscription. No method rejects. */
+/** One transport's notes on one queue. They outlive a resubscribe. No method rejects. */
 export class CrashNotes {
-  /** Its own, because the requests of the transport's end as soon as that begins to close. */
+  /** A separate client, because the transport's own aborts its requests when closing begins. */
   readonly #admin: Admin;
   readonly #closed: AbortController = new AbortController();
   readonly #topic: Topic;
   readonly #context: TransportContext;
-  readonly #self: string;
-  /** The names of its open subscriptions, each with the number of messages that it runs at a time. */
+  readonly #transportId: string;
+  /** This transport's registered worker names, each with its concurrency. */
   readonly #workers: Map<string, number> = new Map();
-  /** The partition that keeps the properties. */
-  #home: Topic | undefined;
-  #joins = 0;
-  /** The keys of the workers that were dead at the last look, so that each death is acted on once. */
-  #deadSeen: ReadonlySet<string> = new Set();
-  /** The number of the next messages that count as those of a dead worker, if they arrive before that time. */
-  #toInherit = 0;
+  /** Where the properties are stored: the first partition, or the topic if it is unpartitioned. */
+  #notesTopic: Topic | undefined;
+  #lastWorkerNumber = 0;
+  /** The property keys of the workers last found dead, so that each death is handled only once. */
+  #deadWorkerKeys: ReadonlySet<string> = new Set();
+  /** How many more messages count as inherited, provided they arrive by `#inheritUntilMs`. */
+  #remainingToInherit = 0;
   #inheritUntilMs = 0;
-  /** The ids of those messages, until they are settled. */
-  readonly #inherited: Set<string> = new Set();
-  /** The keys of the messages that have come since the last death. */
-  readonly #inheritedKeys: Set<string | undefined> = new Set();
-  /** True when the last read of the properties was slow. */
-  #isSlow = false;
-  /** True while the properties may hold a name of this transport, and its list of inherited messages. */
-  #hasStoredName = false;
-  #listsInherited = false;
-  /** The suspects and the counts at the last look, by id. */
+  /** The ids of the inherited messages that are not settled yet. */
+  readonly #inheritedIds: Set<string> = new Set();
+  /** The ordering keys of the messages inherited since the last death. */
+  readonly #inheritedMessageKeys: Set<string | undefined> = new Set();
+  #wasLastReadSlow = false;
+  /** Whether the properties may contain this transport's worker names, and its inherited list. */
+  #mayHaveStoredName = false;
+  #mayHaveStoredList = false;
+  /** The suspects and their crash counts as of the last sync, by message id. */
   #suspects: Set<string> = new Set();
-  #counts: ReadonlyMap<string, number> = new Map();
-  /** The id of the suspect that runs alone. */
-  #alone: string | undefined;
-  /** The counts that are not written yet, by id; undefined clears a suspect. */
-  readonly #changes: Map<string, string | undefined> = new Map();
-  /** The latest position that has arrived of each partition. */
-  readonly #latest: Map<bigint, Position> = new Map();
-  #lookedAtMs = -Infinity;
-  #lostAtMs = -Infinity;
-  /** The last sync. Each waits for the one before it. */
-  #syncing: Promise<void> = Promise.resolve();
-  /** The write that will list what is inherited or cleared now. A group of suspects shares one. */
-  #listing: Promise<void> | undefined;
-  /** When a failed write is due again. */
+  #crashCounts: ReadonlyMap<string, number> = new Map();
+  #soloRunId: string | undefined;
+  /** Unwritten `bq-crashes` values, by message id. Undefined clears the suspect and its count. */
+  readonly #pendingCounts: Map<string, string | undefined> = new Map();
+  /** The highest position that has arrived, by partition. */
+  readonly #highestPositions: Map<bigint, Position> = new Map();
+  #redeliverySyncAtMs = -Infinity;
+  #connectionLostAtMs = -Infinity;
+  /** The end of the queue of syncs, which run one at a time. */
+  #lastSync: Promise<void> = Promise.resolve();
+  /** A queued sync that has not started. Messages inherited or cleared meanwhile all share it. */
+  #sharedSync: Promise<void> | undefined;
+  /** When to retry a failed sync, or `Infinity` if no retry is needed. */
   #retryAtMs = Infinity;
   readonly #warned: Once = new Once();
-  /** True when the last look has shown a consumer of another transport. */
-  #hasCompany = false;
-  /** The consumers at the last look. */
-  #consumers: readonly string[] = [];
+  /** True if the last read showed a consumer that does not belong to this transport. */
+  #hasOtherConsumers = false;
+  #consumersAtLastRead: readonly string[] = [];
 
   constructor(
     options: ResolvedOptions,
@@ -135,354 +137,378 @@ export class CrashNotes {
     this.#admin = new Admin(options, context.clock, this.#closed.signal, () => {}, expiryWarnings);
     this.#topic = topic;
     this.#context = context;
-    this.#self = `bq-${toHex(context.bytes(6))}`;
+    this.#transportId = `bq-${toHex(context.bytes(6))}`;
   }
 
-  /** True while a death of this transport would make suspects. */
+  /** True if an inherited list may be stored, whose messages a crash would turn into suspects. */
   get listsInherited(): boolean {
-    return this.#listsInherited;
+    return this.#mayHaveStoredList;
   }
 
-  /** Returns a new name of a worker. The names of its consumers must begin with it. */
+  /** Returns a new worker name. The names of that worker's consumers must begin with it. */
   newName(): string {
-    return `${this.#self}-${++this.#joins}-`;
+    return `${this.#transportId}-${++this.#lastWorkerNumber}-`;
   }
 
-  /** Enters a worker whose consumer is open, and looks for dead ones. */
-  join(name: string, atATime: number): Promise<void> {
-    this.#workers.set(name, atATime);
+  /** Registers a worker, whose consumer must already be open, and checks for dead workers. */
+  join(name: string, concurrency: number): Promise<void> {
+    this.#workers.set(name, concurrency);
     return this.#sync();
   }
 
-  /**
-   * Removes the name of a worker. A name without a consumer would mean a crash, so this comes before the consumer
-   * closes.
-   */
+  /** Unregisters a worker. Call it before the consumer closes, or the stop looks like a crash. */
   leave(name: string): Promise<void> {
     return this.#workers.delete(name) ? this.#sync() : Promise.resolve();
   }
 
   /**
-   * Another worker may have read the properties before `leave`, and written the name back. So where there are
-   * others, the name is removed once more after the consumer has closed.
+   * Removes the name once more after the consumer has closed, if there are other workers. One of
+   * them may have read the properties before `leave`, and then written the name back.
    */
   confirmLeave(): Promise<void> {
-    return this.#hasCompany ? this.#sync(true) : Promise.resolve();
+    return this.#hasOtherConsumers ? this.#sync(true) : Promise.resolve();
   }
 
-  /** Waits for a removal of its names that has outlasted the consumers, and warns if a name may be left. */
+  /** Waits for a pending removal of this transport's names, and warns if a name may remain. */
   async close(signal: AbortSignal | undefined): Promise<void> {
-    if (this.#hasStoredName) {
-      const removed = firstOf(this.#syncing, signal, () => {});
+    if (this.#mayHaveStoredName) {
+      const removed = firstOf(this.#lastSync, signal, () => {});
       await sleep(this.#context.clock, SLOW_LEAVE_TIMEOUT_MS, removed);
     }
     this.#closed.abort(new Error("the transport is closed"));
-    if (!this.#hasStoredName) return;
+    if (!this.#mayHaveStoredName) return;
     const message = "the admin API has not confirmed that the name of this worker is removed " +
       `from the subscription of '${this.#topic.name}', so its stop may count as a crash`;
     this.#context.emit({ type: "warning", code: "transport", message });
   }
 
-  /** Notes that the topic was deleted, so that the properties have another place. */
+  /** Forgets the old topic after it was deleted. The new topic may have different partitions. */
   topicReplaced(): void {
-    this.#home = undefined;
-    this.#latest.clear();
+    this.#notesTopic = undefined;
+    this.#highestPositions.clear();
   }
 
-  /** Notes a lost connection, which is not a crash. */
+  /** Records a lost connection, which starts the grace period of `RECONNECT_GRACE_MS`. */
   connectionLost(): void {
-    this.#lostAtMs = this.#context.clock.elapsed();
+    this.#connectionLostAtMs = this.#context.clock.elapsed();
   }
 
   /**
-   * A message that comes behind a later one of its partition is a redelivery, perhaps from a worker that has died.
-   * So it causes a look at the properties, and must wait for the returned promise.
+   * Records an arrival. A message that arrives after a later message of its partition is a
+   * redelivery, perhaps from a dead worker, and so triggers a sync. If a promise is returned, the
+   * message must not be delivered until it resolves.
    */
   arrived({ stored }: PulsarReceived): Promise<void> | undefined {
     if (stored === undefined) return undefined;
-    // The last write has failed, and the admin API may still be down. So no message waits for the next try.
+    // Retry a failed sync. The admin API may still be down, so the message does not wait for it.
     if (this.#retryAtMs < Infinity && this.#context.clock.elapsed() >= this.#retryAtMs) {
       void this.#sync();
     }
-    const latest = this.#latest.get(stored.partition);
-    if (latest === undefined || !isBefore(stored.position, latest)) {
-      return void this.#latest.set(stored.partition, stored.position);
+    const highest = this.#highestPositions.get(stored.partition);
+    if (highest === undefined || !isBefore(stored.position, highest)) {
+      return void this.#highestPositions.set(stored.partition, stored.position);
     }
     const nowMs = this.#context.clock.elapsed();
-    if (nowMs - this.#lookedAtMs < LOOK_INTERVAL_MS) return undefined;
-    this.#lookedAtMs = nowMs;
+    if (nowMs - this.#redeliverySyncAtMs < REDELIVERY_SYNC_INTERVAL_MS) return undefined;
+    this.#redeliverySyncAtMs = nowMs;
     return this.#sync();
   }
 
   /**
-   * The broker does not say whose messages it redelivers. So after a death, as many of the next messages as the dead
-   * worker ran at a time are listed as its own. Each may end this worker too, so it must wait for the returned
-   * promise.
+   * Lists a message as inherited if a worker has just died. The broker does not reveal whose
+   * messages it redelivers, so this takes the next N messages, where N is the dead worker's
+   * concurrency. Each may crash this worker too, so it must wait for the returned promise.
    *
-   * With a slow admin API, the list may outlast a clean stop. So of a key that runs one message at a time, only the
-   * first is listed then: it starts at once, and a clean stop finishes it.
+   * With a slow admin API, a clean stop may fail to remove the list, and the listed messages that
+   * are unfinished would become suspects. So in that case, if each key runs one message at a time,
+   * only a key's first message is listed: it starts immediately, and a clean stop finishes it.
    */
   listIfFromCrashedWorker(
     received: PulsarReceived,
-    runsKeyInTurn: boolean,
+    runsKeysSerially: boolean,
   ): Promise<void> | undefined {
-    if (this.#toInherit === 0) return undefined;
+    if (this.#remainingToInherit === 0) return undefined;
     const id = idOf(received);
-    if (id === undefined || this.#inherited.has(id)) return undefined;
-    this.#toInherit--;
+    if (id === undefined || this.#inheritedIds.has(id)) return undefined;
+    this.#remainingToInherit--;
     if (this.#context.clock.elapsed() > this.#inheritUntilMs) return undefined;
-    if (this.#isSlow && runsKeyInTurn && this.#inheritedKeys.has(received.key)) return undefined;
-    this.#inheritedKeys.add(received.key);
-    this.#inherited.add(id);
-    return this.#listing ??= this.#sync();
+    if (this.#wasLastReadSlow && runsKeysSerially && this.#inheritedMessageKeys.has(received.key)) {
+      return undefined;
+    }
+    this.#inheritedMessageKeys.add(received.key);
+    this.#inheritedIds.add(id);
+    return this.#sharedSync ??= this.#sync();
   }
 
   /**
-   * Takes a settled message off this transport's list. An acknowledged one never comes again, so the stored list may
-   * keep it until the next write.
+   * Removes a settled message from the inherited list. An acknowledged message is never
+   * redelivered, so the stored list may keep its id until the next sync.
    */
   settled(received: PulsarReceived): void {
-    if (this.#inherited.size > 0) this.#inherited.delete(idOf(received)!);
+    if (this.#inheritedIds.size > 0) this.#inheritedIds.delete(idOf(received)!);
   }
 
-  /** Returns 1 for a suspect, plus its crashes while it ran alone, and 0 for any other message. */
+  /** Returns 0 for a normal message. For a suspect, returns 1 plus its crashes in solo runs. */
   crashesOf(received: PulsarReceived): number {
-    const id = this.#suspects.size + this.#counts.size > 0 ? idOf(received) : undefined;
-    return id === undefined ? 0 : this.#counts.get(id) ?? Number(this.#suspects.has(id));
+    const id = this.#suspects.size + this.#crashCounts.size > 0 ? idOf(received) : undefined;
+    return id === undefined ? 0 : this.#crashCounts.get(id) ?? Number(this.#suspects.has(id));
   }
 
-  /**
-   * A worker that dies can write nothing. So the crash is counted before the suspect runs, and `clear` takes it
-   * back.
-   */
+  /** Counts a crash before a solo run, since a dead worker cannot write. `clear` undoes that. */
   runsAlone(received: PulsarReceived, crashes: number): Promise<void> {
-    const id = this.#alone = idOf(received)!;
-    this.#changes.set(id, `${crashes + 1} ${this.#context.clock.now()} ${this.#self}`);
+    const id = this.#soloRunId = idOf(received)!;
+    this.#pendingCounts.set(id, `${crashes + 1} ${this.#context.clock.now()} ${this.#transportId}`);
     return this.#sync();
   }
 
-  /** Restores the count of a suspect that was to run alone, and has not started. */
+  /** Restores the crash count of a suspect whose solo run was announced but did not start. */
   cancelSoloRun(crashes: number): Promise<void> {
-    this.#changes.set(this.#alone!, `${crashes} ${this.#context.clock.now()}`);
-    this.#alone = undefined;
+    this.#pendingCounts.set(this.#soloRunId!, `${crashes} ${this.#context.clock.now()}`);
+    this.#soloRunId = undefined;
     return this.#sync();
   }
 
-  /** True for the suspect that runs alone. */
+  /** True if the message is the suspect of the current solo run. */
   isAlone(received: PulsarReceived): boolean {
-    return this.#alone !== undefined && this.#alone === idOf(received);
+    return this.#soloRunId !== undefined && this.#soloRunId === idOf(received);
   }
 
-  /** Forgets a suspect that has not ended this worker, or has got its record. */
+  /** Clears a suspect that did not crash this worker, or that was dead-lettered. */
   clear(received: PulsarReceived): Promise<void> {
     const id = idOf(received)!;
-    if (this.#alone === id) this.#alone = undefined;
+    if (this.#soloRunId === id) this.#soloRunId = undefined;
     this.#suspects.delete(id);
-    this.#changes.set(id, undefined);
-    return this.#listing ??= this.#sync();
+    this.#pendingCounts.set(id, undefined);
+    return this.#sharedSync ??= this.#sync();
   }
 
   /**
-   * Brings the properties up to date, after the syncs that are under way. A failure leaves the changes for the next
-   * one.
+   * Queues a sync. If it fails, the changes remain pending for the next sync.
    *
-   * @param isAfterClose True when a consumer of this transport has just closed.
+   * @param isAfterClose True if a consumer of this transport has just closed.
    */
   #sync(isAfterClose: boolean = false): Promise<void> {
     this.#retryAtMs = Infinity;
-    return this.#syncing = this.#syncing.then(() => this.#write(isAfterClose)).catch((error) => {
-      this.#retryAtMs = this.#context.clock.elapsed() + RETRY_AFTER_MS;
-      if (!isUnsupported(error)) return;
-      this.#hasStoredName = this.#listsInherited = false;
-      if (!this.#warned.first()) return;
-      const message =
-        `a message of '${this.#topic.name}' that crashes its worker is redelivered without a ` +
-        "limit, because the worker cannot store crash counts in the properties of the " +
-        `subscription: ${messageOf(error)}`;
-      this.#context.emit({
-        type: "warning",
-        code: "promiseLimited",
-        exception: "pulsarCrashLoop",
-        message,
-      });
-    });
+    return this.#lastSync = this.#lastSync.then(() => this.#runSync(isAfterClose)).catch(
+      (error) => {
+        this.#retryAtMs = this.#context.clock.elapsed() + RETRY_AFTER_MS;
+        if (!isUnsupported(error)) return;
+        this.#mayHaveStoredName = this.#mayHaveStoredList = false;
+        if (!this.#warned.first()) return;
+        const message =
+          `a message of '${this.#topic.name}' that crashes its worker is redelivered without a ` +
+          "limit, because the worker cannot store crash counts in the properties of the " +
+          `subscription: ${messageOf(error)}`;
+        this.#context.emit({
+          type: "warning",
+          code: "promiseLimited",
+          exception: "pulsarCrashLoop",
+          message,
+        });
+      },
+    );
   }
 
   /**
-   * Reads, revises and writes the properties. Beside other workers it repeats that until a read shows nothing to
-   * change.
+   * Reads, revises and writes the properties. If other workers are connected, it repeats these
+   * steps until a read shows that nothing needs to change.
    */
-  async #write(isAfterClose: boolean): Promise<void> {
+  async #runSync(isAfterClose: boolean): Promise<void> {
     const { clock, random } = this.#context;
-    this.#listing = undefined;
-    const changes = new Map(this.#changes);
-    const home = this.#home ??= await this.#admin.firstPartition(this.#topic);
-    // Workers often stop together. So one whose consumer has gone since `leave` is taken to have stopped, not
-    // crashed.
-    let seen = isAfterClose ? this.#consumers : [];
+    this.#sharedSync = undefined;
+    const changes = new Map(this.#pendingCounts);
+    const notesTopic = this.#notesTopic ??= await this.#admin.firstPartition(this.#topic);
+    // Workers often stop together. So after a close, a worker whose consumer has disappeared since
+    // the sync in `leave` is assumed to have stopped cleanly.
+    let previousConsumers = isAfterClose ? this.#consumersAtLastRead : [];
     let overlaps = 0;
     for (let writes = 0; writes < MAX_WRITES + overlaps; writes++) {
-      const sinceMs = clock.elapsed();
-      const state = await this.#admin.subscriptionState(home);
-      this.#isSlow = clock.elapsed() - sinceMs > SLOW_READ_MS;
+      const readStartMs = clock.elapsed();
+      const state = await this.#admin.subscriptionState(notesTopic);
+      this.#wasLastReadSlow = clock.elapsed() - readStartMs > SLOW_READ_MS;
       if (state === undefined) {
-        this.#hasStoredName = this.#listsInherited = false;
-        // The topic may be missing only for a moment, in which it showed no partitions either. So the partition that
-        // keeps the properties is looked up again.
-        this.#home = undefined;
+        this.#mayHaveStoredName = this.#mayHaveStoredList = false;
+        // The subscription was not found. The topic may be missing only briefly, and would then
+        // also have looked unpartitioned. So look up `#notesTopic` again next time.
+        this.#notesTopic = undefined;
         this.#retryAtMs = clock.elapsed() + RETRY_AFTER_MS;
         return;
       }
-      // A worker may have removed its name and closed just before the last write, which then brought the name back.
-      // So the names of consumers that have gone since the last read are removed.
-      const gone = seen.filter((name) => !state.consumers.includes(name));
-      const properties = this.#revised(state, changes, gone);
-      this.#consumers = state.consumers;
-      this.#hasCompany = state.consumers.some((name) => !name.startsWith(this.#self));
-      const before = Object.entries(state.properties);
-      const isSame = before.length === properties.size &&
-        before.every(([key, value]) => properties.get(key) === value);
+      // A worker may have removed its name and closed just before our last write, which then
+      // restored the name. So remove the names of consumers that have closed since the last read.
+      const closedConsumers = previousConsumers.filter((name) => !state.consumers.includes(name));
+      const properties = this.#reviseProperties(state, changes, closedConsumers);
+      this.#consumersAtLastRead = state.consumers;
+      this.#hasOtherConsumers = state.consumers.some((name) => !name.startsWith(this.#transportId));
+      const storedEntries = Object.entries(state.properties);
+      const isUnchanged = storedEntries.length === properties.size &&
+        storedEntries.every(([key, value]) => properties.get(key) === value);
       const hasName = this.#workers.size > 0;
-      const hasList = properties.has(INHERITED + this.#self);
-      // A write whose answer is late or lost may still be made.
-      this.#hasStoredName ||= hasName;
-      this.#listsInherited ||= hasList;
-      const isStored = isSame ||
+      const hasList = properties.has(INHERITED_PREFIX + this.#transportId);
+      // Set these before writing, because a write can take effect even if its response is lost.
+      this.#mayHaveStoredName ||= hasName;
+      this.#mayHaveStoredList ||= hasList;
+      const isStored = isUnchanged ||
         await this.#admin.setProperties(
-          home,
+          notesTopic,
           Object.fromEntries(properties),
           overlaps < MAX_OVERLAPS,
         );
       if (!isStored) {
+        // The broker refused the write, because it overlapped another worker's write.
         overlaps++;
-        await clock.sleep(CHECK_AFTER_MS * overlaps * random());
+        await clock.sleep(VERIFY_DELAY_MS * overlaps * random());
         continue;
       }
-      seen = state.consumers;
-      this.#hasStoredName = hasName;
-      this.#listsInherited = hasList;
-      if (isSame || !this.#hasCompany) break;
-      await clock.sleep((CHECK_AFTER_MS + clock.elapsed() - sinceMs) * (1 + random()));
+      previousConsumers = state.consumers;
+      this.#mayHaveStoredName = hasName;
+      this.#mayHaveStoredList = hasList;
+      if (isUnchanged || !this.#hasOtherConsumers) break;
+      await clock.sleep((VERIFY_DELAY_MS + clock.elapsed() - readStartMs) * (1 + random()));
     }
+    // A count that changed again during this sync stays pending.
     for (const [key, value] of changes) {
-      if (this.#changes.get(key) === value) this.#changes.delete(key);
+      if (this.#pendingCounts.get(key) === value) this.#pendingCounts.delete(key);
     }
   }
 
-  /** Learns from the properties, and returns what they should be. */
-  #revised(
+  /** Updates this object from the stored properties, and returns the properties to write. */
+  #reviseProperties(
     state: SubscriptionState,
     changes: ReadonlyMap<string, string | undefined>,
-    gone: readonly string[],
+    closedConsumers: readonly string[],
   ): Map<string, string> {
     const properties = new Map(Object.entries(state.properties));
-    const runners = this.#reviseCounts(properties, changes);
-    this.#removeNames(properties, gone);
-    if (this.#context.clock.elapsed() - this.#lostAtMs >= RECONNECT_MS) {
-      this.#findDead(properties, state, runners);
+    const soloRunners = this.#reviseCounts(properties, changes);
+    this.#removeNames(properties, closedConsumers);
+    if (this.#context.clock.elapsed() - this.#connectionLostAtMs >= RECONNECT_GRACE_MS) {
+      this.#findDeadWorkers(properties, state, soloRunners);
     }
     this.#reviseSuspects(properties, changes);
-    for (const [name, atATime] of this.#workers) properties.set(WORKER + name, String(atATime));
-    if (this.#workers.size > 0 && this.#inherited.size > 0) {
-      properties.set(INHERITED + this.#self, [...this.#inherited].slice(-MAX_IDS).join(" "));
+    for (const [name, concurrency] of this.#workers) {
+      properties.set(WORKER_PREFIX + name, String(concurrency));
+    }
+    if (this.#workers.size > 0 && this.#inheritedIds.size > 0) {
+      properties.set(
+        INHERITED_PREFIX + this.#transportId,
+        [...this.#inheritedIds].slice(-MAX_IDS).join(" "),
+      );
     }
     return properties;
   }
 
   /**
-   * Applies the changed counts and learns the others. Returns the transports that are noted as running a suspect
-   * alone.
+   * Applies `changes` to the stored crash counts, and refreshes `#crashCounts` from the result.
+   * Returns the ids of the transports that are recorded as being in a solo run.
    */
   #reviseCounts(
     properties: Map<string, string>,
     changes: ReadonlyMap<string, string | undefined>,
   ): string[] {
     for (const [id, value] of changes) {
-      if (value === undefined) properties.delete(CRASHES + id);
-      else properties.set(CRASHES + id, value);
+      if (value === undefined) properties.delete(CRASHES_PREFIX + id);
+      else properties.set(CRASHES_PREFIX + id, value);
     }
-    const counts = [...properties].filter(([key]) => key.startsWith(CRASHES)).map(
+    const counts = [...properties].filter(([key]) => key.startsWith(CRASHES_PREFIX)).map(
       ([key, value]) => {
         const [count, atMs, runner] = value.split(" ");
         return { key, count: Number(count) || 0, atMs: Number(atMs) || 0, runner };
       },
     ).sort((a, b) => b.atMs - a.atMs);
     for (const { key } of counts.splice(MAX_COUNTS)) properties.delete(key);
-    // A count is raised before the run. This transport still lives, so a run of its own was no crash.
-    this.#counts = new Map(
+    // A count is raised before the solo run. This transport is alive, so its own run did not crash.
+    this.#crashCounts = new Map(
       counts.map((
         { key, count, runner },
-      ) => [key.slice(CRASHES.length), runner === this.#self ? count - 1 : count]),
+      ) => [key.slice(CRASHES_PREFIX.length), runner === this.#transportId ? count - 1 : count]),
     );
     return counts.flatMap(({ runner }) => runner ?? []);
   }
 
   /**
-   * Removes the names that must not be taken for dead: this transport's own, and those of consumers that have just
-   * closed.
+   * Removes the worker names that must not be mistaken for dead: this transport's own names, and
+   * those of workers whose consumers have just closed.
    */
-  #removeNames(properties: Map<string, string>, gone: readonly string[]): void {
+  #removeNames(properties: Map<string, string>, closedConsumers: readonly string[]): void {
     for (const key of properties.keys()) {
-      const hasLeft = gone.some((name) => (WORKER + name).startsWith(key));
-      if (key.startsWith(WORKER + this.#self) || (key.startsWith(WORKER) && hasLeft)) {
+      const hasLeft = closedConsumers.some((name) => (WORKER_PREFIX + name).startsWith(key));
+      if (
+        key.startsWith(WORKER_PREFIX + this.#transportId) ||
+        (key.startsWith(WORKER_PREFIX) && hasLeft)
+      ) {
         properties.delete(key);
       }
     }
   }
 
-  /** Makes suspects of what the dead workers had inherited, and removes the cleared ones. */
+  /** Turns the inherited messages of dead workers into suspects, and drops cleared suspects. */
   #reviseSuspects(
     properties: Map<string, string>,
     changes: ReadonlyMap<string, string | undefined>,
   ): void {
     const nowMs = this.#context.clock.now();
-    const [atMs, ...before] = properties.get(SUSPECTS)?.split(" ") ?? [];
-    const suspects = this.#suspects = new Set(nowMs - Number(atMs) < SUSPECTS_FOR_MS ? before : []);
+    const [changedAtMs, ...storedIds] = properties.get(SUSPECTS_KEY)?.split(" ") ?? [];
+    const suspects = this.#suspects = new Set(
+      nowMs - Number(changedAtMs) < SUSPECTS_TTL_MS ? storedIds : [],
+    );
     for (const [key, ids] of properties) {
-      if (!key.startsWith(INHERITED)) continue;
-      const owner = `${WORKER}${key.slice(INHERITED.length)}-`;
-      const workers = [...properties.keys()].filter((one) => one.startsWith(owner));
-      if (workers.some((one) => !this.#deadSeen.has(one))) continue;
-      if (workers.length > 0) ids.split(" ").forEach((id) => suspects.add(id));
+      if (!key.startsWith(INHERITED_PREFIX)) continue;
+      const ownerKeyPrefix = `${WORKER_PREFIX}${key.slice(INHERITED_PREFIX.length)}-`;
+      const ownerKeys = [...properties.keys()].filter((workerKey) =>
+        workerKey.startsWith(ownerKeyPrefix)
+      );
+      // Keep the list while its transport has a live worker. If all its workers are dead, the list
+      // becomes suspects. If no name is registered at all, as after a clean stop, just drop it.
+      if (ownerKeys.some((workerKey) => !this.#deadWorkerKeys.has(workerKey))) continue;
+      if (ownerKeys.length > 0) ids.split(" ").forEach((id) => suspects.add(id));
       properties.delete(key);
     }
     for (const [id, count] of changes) if (count === undefined) suspects.delete(id);
     const ids = [...suspects].slice(-MAX_IDS).join(" ");
-    if (ids === "") properties.delete(SUSPECTS);
-    else if (ids !== before.join(" ")) properties.set(SUSPECTS, `${nowMs} ${ids}`);
+    if (ids === "") properties.delete(SUSPECTS_KEY);
+    else if (ids !== storedIds.join(" ")) properties.set(SUSPECTS_KEY, `${nowMs} ${ids}`);
   }
 
   /**
-   * Marks each name without a consumer as dead, and expects the messages of those that are newly so.
+   * Marks each worker name without a consumer as dead, and prepares to inherit the messages of the
+   * workers that are newly dead.
    *
-   * @param runners The transports that run a suspect alone. The count of that suspect explains such a death, so no
-   * other message is inherited from it.
+   * @param soloRunners The transports that are in a solo run. If one of them has died, the
+   *   suspect's crash count already explains the death, so nothing is inherited from it.
    */
-  #findDead(
+  #findDeadWorkers(
     properties: Map<string, string>,
     { consumers, backlog }: SubscriptionState,
-    runners: readonly string[],
+    soloRunners: readonly string[],
   ): void {
     const nowMs = this.#context.clock.now();
-    const dead = new Set<string>();
-    const most = this.#home?.name === this.#topic.name ? Math.min(backlog, MAX_IDS) : MAX_IDS;
+    const deadKeys = new Set<string>();
+    // `backlog` covers only `#notesTopic`, so it is an upper bound only for an unpartitioned topic.
+    const maxToInherit = this.#notesTopic?.name === this.#topic.name
+      ? Math.min(backlog, MAX_IDS)
+      : MAX_IDS;
     for (const [key, value] of properties) {
-      const name = key.slice(WORKER.length);
-      if (!key.startsWith(WORKER) || consumers.some((one) => one.startsWith(name))) continue;
-      const [atATime = 0, foundAtMs = nowMs] = value.split(" ").map(Number);
-      const isNews = Math.abs(nowMs - foundAtMs) < DEAD_FOR_MS && atATime > 0;
-      if (!isNews || runners.some((runner) => name.startsWith(runner))) {
+      const name = key.slice(WORKER_PREFIX.length);
+      if (
+        !key.startsWith(WORKER_PREFIX) || consumers.some((consumer) => consumer.startsWith(name))
+      ) continue;
+      const [concurrency = 0, foundAtMs = nowMs] = value.split(" ").map(Number);
+      const isRecentDeath = Math.abs(nowMs - foundAtMs) < KEEP_DEAD_NAME_MS && concurrency > 0;
+      if (!isRecentDeath || soloRunners.some((runner) => name.startsWith(runner))) {
         properties.delete(key);
         continue;
       }
-      properties.set(key, `${atATime} ${foundAtMs}`);
-      dead.add(key);
-      if (this.#deadSeen.has(key)) continue;
-      // Workers that die in a row have had the same messages. So the largest number counts, not the sum.
-      this.#toInherit = Math.min(Math.max(this.#toInherit, atATime), most);
-      this.#inheritedKeys.clear();
+      properties.set(key, `${concurrency} ${foundAtMs}`);
+      deadKeys.add(key);
+      if (this.#deadWorkerKeys.has(key)) continue;
+      // Workers that die one after another had the same messages, so take the maximum, not the sum.
+      this.#remainingToInherit = Math.min(
+        Math.max(this.#remainingToInherit, concurrency),
+        maxToInherit,
+      );
+      this.#inheritedMessageKeys.clear();
       this.#inheritUntilMs = this.#context.clock.elapsed() + INHERIT_FOR_MS;
     }
-    this.#deadSeen = dead;
+    this.#deadWorkerKeys = deadKeys;
   }
 }

@@ -1,64 +1,68 @@
 /**
- * Applies the worker's window to a consumer: its permits, and its receiver queue.
+ * Calculates the flow control of a Pulsar consumer: how many _permits_ to send, each of which
+ * requests one message, and the size of the _receiver queue_, into which the client prefetches.
+ *
+ * A _fair_ worker lets tenants take turns. Messages that wait in its consumer miss their turn,
+ * because the broker no longer counts them as ready. So a fair worker's permits are limited.
  *
  * @module
  */
 
-/** The largest receiver queue of the WebSocket service. */
+/** The largest receiver queue that Pulsar's WebSocket service allows. */
 export const MAX_RECEIVER_QUEUE = 1_000;
-/** The receiver queue of a native client while the window is open. Nothing but a close empties it, so it stays small. */
+/**
+ * The size of a native client's receiver queue while the worker prefetches many messages. It is
+ * still modest, because only closing the consumer returns the queued messages to the broker.
+ */
 export const LARGE_RECEIVER_QUEUE = 64;
-/** Most messages, and about the most bytes, that wait behind busy keys while others are received. */
+/** Limits on the _look-ahead_: the messages that wait for a busy key while others are received. */
 const MAX_LOOK_AHEAD = 1_000;
 const MAX_LOOK_AHEAD_BYTES = 64 * 1_024 * 1_024;
 
 /**
- * The receiver queue of a consumer without the option `receiverQueueSize`. It is fixed while the consumer is open, so
- * it follows the bound of the window. A prefetch of 1 means, as on other brokers, that no message waits for a busy worker.
+ * Returns the default `receiverQueueSize`. The size is fixed while the consumer is open, so it is
+ * based on `prefetch`, which is fixed too. As on other brokers, a prefetch of 1 means that no
+ * message waits for a busy worker.
  */
 export function receiverQueueOf(prefetch: number): number {
   return prefetch <= 1 ? 0 : Math.min(prefetch, MAX_RECEIVER_QUEUE);
 }
 
-/** A fair worker may have this many more permits open than its prefetch. */
+/** A fair worker may have this many outstanding permits in addition to its prefetch. */
 const FAIR_SPARE_PERMITS = 8;
-/** While it receives a backlog, it earns up to this many more, to cover the distance to the broker. */
+/** While it receives a backlog, a fair worker earns up to this many more, to hide the latency. */
 export const MAX_EXTRA_PERMITS = 128;
 
-/**
- * The open permits with which a fair worker begins, and the most messages that may stay in its consumer. They miss
- * their turn there, because the broker no longer counts them as ready.
- */
+/** A fair worker's initial permit limit, and how many messages may stay in its consumer. */
 export function fairPermitsOf(prefetch: number): number {
   return prefetch + FAIR_SPARE_PERMITS;
 }
 
-/** Counts the permits of one subscription: one for each message that a receive asks for. */
+/** Decides how many permits a subscription sends: one for each message that a receive wants. */
 export class Flow {
   readonly #maxPermits: number;
   #extraPermits = 0;
-  #largestBytes = 1;
+  #largestMessageBytes = 1;
 
   constructor(maxPermits: number = Infinity) {
     this.#maxPermits = maxPermits;
   }
 
-  /** Number of messages that may wait behind busy keys. */
+  /** The look-ahead limit in messages. The byte limit is estimated from the largest message. */
   get lookAhead(): number {
-    return Math.min(MAX_LOOK_AHEAD, Math.floor(MAX_LOOK_AHEAD_BYTES / this.#largestBytes));
+    return Math.min(MAX_LOOK_AHEAD, Math.floor(MAX_LOOK_AHEAD_BYTES / this.#largestMessageBytes));
   }
 
-  /** Notes the size of a message. */
+  /** Records the size of a message that has arrived. */
   arrived(bytes: number): void {
-    this.#largestBytes = Math.max(this.#largestBytes, bytes);
+    this.#largestMessageBytes = Math.max(this.#largestMessageBytes, bytes);
   }
 
-  /** Raises the bound on open permits by one. A call for each arrival doubles it in a round trip. */
+  /** Raises the permit limit by one. Calling this for each arrival doubles it per round trip. */
   raisePermitLimit(): void {
     this.#extraPermits = Math.min(this.#extraPermits + 1, MAX_EXTRA_PERMITS);
   }
 
-  /** Returns to the first bound. */
   resetPermitLimit(): void {
     this.#extraPermits = 0;
   }
@@ -66,20 +70,20 @@ export class Flow {
   /**
    * Returns the number of permits to send now.
    *
-   * @param window The messages that the receives wait for, and those that wait for a receive.
-   * @param permits Permits that are sent and not used.
-   * @param left Messages that are left of a snapshot, or Infinity.
+   * @param buffer How many messages the pending receives have `wanted`, and how many are buffered.
+   * @param outstandingPermits Permits that were sent, and whose messages have not arrived.
+   * @param remaining How many more messages a snapshot read may deliver, otherwise `Infinity`.
    */
   missing(
     { wanted, length }: { readonly wanted: number; readonly length: number },
-    permits: number,
-    left: number,
+    outstandingPermits: number,
+    remaining: number,
   ): number {
-    // While a receive waits, every message in the window has a busy key.
+    // If a receive is waiting, every buffered message must have a busy key, so request others.
     const blocked = wanted > 0 ? Math.min(length, this.lookAhead) : 0;
     const maxPermits = this.#maxPermits + this.#extraPermits;
-    const missing = Math.min(wanted + blocked, left, maxPermits) - length - permits;
-    // Many permits go out in few frames.
-    return 8 * missing > permits ? Math.max(0, missing) : 0;
+    const missing = Math.min(wanted + blocked, remaining, maxPermits) - length - outstandingPermits;
+    // To save frames, wait until the shortfall exceeds an eighth of the outstanding permits.
+    return 8 * missing > outstandingPermits ? Math.max(0, missing) : 0;
   }
 }

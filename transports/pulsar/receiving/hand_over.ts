@@ -1,10 +1,15 @@
 /**
- * Passes on the messages that wait in a `Shared` consumer while slow handlers keep it open: those of a consumer that
- * has stopped receiving, and the surplus that the remaining permits of a fair worker have brought.
+ * Hands buffered messages over to other workers while slow handlers keep a `Shared` consumer open.
  *
- * The broker takes a message back uncounted only when its consumer closes. Until then a copy can take its place. That
- * is harmless when nothing else waits, because the end of the topic is its head then, and no other subscription exists.
- * A fair queue has its topic to itself, and its workers soon reach the end of a short backlog.
+ * Pulsar takes a message back without counting a redelivery only when its consumer closes. Until
+ * then, the worker can publish a copy to the end of the topic and acknowledge the original. It does
+ * so in two cases:
+ *
+ * - The consumer has stopped receiving, and another consumer is idle. The topic must have no other
+ *   subscription and no ready messages, so that the copy is next in line and nobody else gets it.
+ * - A _fair_ worker, which lets tenants take turns, has a _surplus_: more buffered messages than
+ *   `maxKept`, brought in by its remaining permits. A fair queue has its topic to itself, and if
+ *   the backlog is short, the workers soon reach the copies.
  *
  * @module
  */
@@ -13,28 +18,31 @@ import { type Clock, firstOf, type PublishOutcome } from "@bq/core/transport";
 import type { PulsarReceived } from "../message.ts";
 import type { ReceiveBuffer } from "./receive_buffer.ts";
 
-/** Interval of the looks, in milliseconds. It doubles up to a bound. */
-const INTERVAL_MS = 250;
+/** The delay before the first check. It doubles after each check, up to the maximum. */
+const INITIAL_INTERVAL_MS = 250;
 const MAX_INTERVAL_MS = 1_000;
-/** A surplus keeps its place while more messages than this are ready. The worker's next sweep begins with it. */
+/**
+ * A surplus stays in the buffer while more messages than this are ready. It then comes first when
+ * the fair worker next _sweeps_, that is, receives the backlog in bulk.
+ */
 const SHORT_BACKLOG = 1_000;
 
-/** The consumer, as its hand-over sees it. */
+/** The parts of a subscription that {@linkcode HandOver} uses. */
 export interface HandOverSetup {
   readonly clock: Clock;
   readonly buffer: ReceiveBuffer;
   readonly connection: { readonly current: unknown };
-  /** More waiting messages than this are a surplus. */
+  /** How many buffered messages are tolerated. `Infinity` unless the worker is fair. */
   readonly maxKept: number;
   mayCopy(received: PulsarReceived): boolean;
-  /** True when another consumer waits in vain, and nobody else would get a copy. */
+  /** True if another consumer is idle, and no other subscription would get a copy. */
   hasIdleConsumer(signal: AbortSignal): Promise<boolean>;
   countReady(): Promise<number>;
   copy(messages: readonly PulsarReceived[]): Promise<readonly PublishOutcome[]>;
   acknowledge(received: PulsarReceived): void;
 }
 
-/** Replaces the waiting messages of one subscription with copies. */
+/** Replaces the buffered messages of one subscription with copies. */
 export class HandOver {
   readonly #setup: HandOverSetup;
   readonly #closing: AbortController = new AbortController();
@@ -45,18 +53,18 @@ export class HandOver {
     this.#setup = setup;
   }
 
-  /** Begins to look, if there is a surplus. */
+  /** Starts the periodic checks if there is a surplus. They continue while the surplus lasts. */
   start(): void {
     if (this.#hasSurplus) this.#running ??= this.#run();
   }
 
-  /** Notes that the consumer has stopped receiving, and looks until it closes. */
+  /** Records that the consumer has stopped receiving, and checks periodically until it closes. */
   stopped(): void {
     this.#isStopped = true;
     this.#running ??= this.#run();
   }
 
-  /** Waits for the copies that are on their way. It never rejects. */
+  /** Stops the checks, and waits for the copies that are being published. Never rejects. */
   async close(): Promise<void> {
     this.#closing.abort();
     await this.#running;
@@ -69,50 +77,54 @@ export class HandOver {
   async #run(): Promise<void> {
     const { clock, buffer } = this.#setup;
     const { signal } = this.#closing;
-    let waitMs = INTERVAL_MS;
+    let waitMs = INITIAL_INTERVAL_MS;
     try {
       do {
-        const earlier = new Set(buffer.messages);
+        const bufferedBefore = new Set(buffer.messages);
         await clock.sleep(waitMs, signal);
         if (signal.aborted) return;
         waitMs = Math.min(2 * waitMs, MAX_INTERVAL_MS);
-        if (await this.#isWanted(earlier) && !signal.aborted && !await this.#replace()) return;
+        // Give up if a copy was not confirmed.
+        if (
+          await this.#shouldHandOver(bufferedBefore) && !signal.aborted &&
+          !await this.#replaceWithCopies()
+        ) return;
       } while (this.#isStopped || this.#hasSurplus);
     } catch {
-      // The worker receives what is left, or the close requeues it.
+      // The worker can still receive the remaining messages, or the close requeues them.
     } finally {
       this.#running = undefined;
     }
   }
 
-  /** @param earlier The messages that waited at the last look. */
-  async #isWanted(earlier: ReadonlySet<PulsarReceived>): Promise<boolean> {
+  /** @param bufferedBefore The messages that were already buffered one interval ago. */
+  async #shouldHandOver(bufferedBefore: ReadonlySet<PulsarReceived>): Promise<boolean> {
     const { buffer, maxKept, mayCopy, countReady, hasIdleConsumer } = this.#setup;
     const { signal } = this.#closing;
     if (!buffer.messages.some(mayCopy)) return false;
-    const isStuck = (): boolean =>
-      buffer.messages.filter((one) => earlier.has(one)).length > maxKept;
-    if (!isStuck()) return this.#isStopped && await hasIdleConsumer(signal);
-    // Without a count, a later place is better than a wait for the longest job.
+    const isSurplusStuck = (): boolean =>
+      buffer.messages.filter((message) => bufferedBefore.has(message)).length > maxKept;
+    if (!isSurplusStuck()) return this.#isStopped && await hasIdleConsumer(signal);
+    // If counting fails, hand over anyway: moving back in line beats waiting for the longest job.
     const ready = await firstOf(countReady(), signal).catch(() => 0);
-    return ready <= SHORT_BACKLOG && isStuck();
+    return ready <= SHORT_BACKLOG && isSurplusStuck();
   }
 
-  /** Returns false when a copy was not confirmed. */
-  async #replace(): Promise<boolean> {
+  /** Returns false if a copy was not confirmed. Its original is then back in the buffer. */
+  async #replaceWithCopies(): Promise<boolean> {
     const { buffer, connection, mayCopy, copy, acknowledge } = this.#setup;
     const consumer = connection.current;
-    // A receive must not get an original while its copy is written.
-    const spare = buffer.drop(buffer.messages.filter(mayCopy));
-    const outcomes = await copy(spare).catch((): readonly PublishOutcome[] => []);
+    // Remove the originals first, so that no receive takes one while its copy is being published.
+    const originals = buffer.drop(buffer.messages.filter(mayCopy));
+    const outcomes = await copy(originals).catch((): readonly PublishOutcome[] => []);
     // The broker redelivers the messages of a lost consumer.
     if (consumer !== connection.current) return true;
-    const kept: PulsarReceived[] = [];
-    for (const [at, received] of spare.entries()) {
-      if (outcomes[at]?.status === "confirmed") acknowledge(received);
-      else kept.push(received);
+    const notCopied: PulsarReceived[] = [];
+    for (const [index, received] of originals.entries()) {
+      if (outcomes[index]?.status === "confirmed") acknowledge(received);
+      else notCopied.push(received);
     }
-    buffer.putBack(kept);
-    return kept.length === 0;
+    buffer.putBack(notCopied);
+    return notCopied.length === 0;
   }
 }

@@ -1,5 +1,6 @@
 /**
- * Keeps a fair queue off a topic with other subscriptions. Their consumers would get each released message again.
+ * Keeps a fair queue from using a topic that has other subscriptions. A fair worker sets messages
+ * aside and later _releases_ them by republishing, so other subscriptions would receive them twice.
  *
  * @module
  */
@@ -8,38 +9,46 @@ import { BabelQueueError, type TransportContext, withTimeout } from "@bq/core/tr
 import type { Admin } from "../clients/admin_api.ts";
 import type { Topic } from "../connecting/topics.ts";
 
-/** Longest wait of a subscribe for the list of subscriptions, in milliseconds. */
+/** How long a subscribe waits for the list of subscriptions. Without the list, it goes ahead. */
 const TIMEOUT_MS = 5_000;
 
-/** Looks at the topic each time that a fair worker subscribes. */
+/** Checks the topic each time a fair worker subscribes. */
 export class OtherSubscriptions {
   readonly #admin: Admin;
   readonly #context: TransportContext;
-  /** The queues on which a fair worker has begun. */
-  readonly #begun: Map<string, "alone" | "warned"> = new Map();
+  /** The queues on which a fair worker has started, and whether a warning was emitted since. */
+  readonly #startedQueues: Map<string, "alone" | "warned"> = new Map();
 
   constructor(admin: Admin, context: TransportContext) {
     this.#admin = admin;
     this.#context = context;
   }
 
-  /** Rejects at the first subscribe. A later one only warns, because a pause must not end a worker. */
+  /**
+   * Rejects if other subscriptions exist when the worker first subscribes. Later it only warns,
+   * because a worker subscribes again after a pause, and a pause must not make it fail.
+   */
   async check(queue: string, topic: Topic, ended: AbortSignal): Promise<void> {
-    const state = this.#begun.get(queue);
+    const state = this.#startedQueues.get(queue);
     if (state === "warned") return;
-    const list = (over: AbortSignal): Promise<string[]> =>
-      this.#admin.otherSubscriptions(topic, over);
-    const others = await withTimeout(TIMEOUT_MS, this.#context.clock, ended, list).catch(() => []);
-    if (others.length === 0) return void this.#begun.set(queue, "alone");
+    const listOthers = (signal: AbortSignal): Promise<string[]> =>
+      this.#admin.otherSubscriptions(topic, signal);
+    const others = await withTimeout(TIMEOUT_MS, this.#context.clock, ended, listOthers).catch(
+      () => [],
+    );
+    if (others.length === 0) return void this.#startedQueues.set(queue, "alone");
     const names = others.map((name) => `'${name}'`).join(", ");
-    const why = `the topic of '${queue}' has other subscriptions (${names}), ` +
+    const problem = `the topic of '${queue}' has other subscriptions (${names}), ` +
       "which would get each released message again";
     if (state === undefined) {
-      throw new BabelQueueError("invalid_option", `Cannot set option 'concurrency.fair': ${why}`);
+      throw new BabelQueueError(
+        "invalid_option",
+        `Cannot set option 'concurrency.fair': ${problem}`,
+      );
     }
-    this.#begun.set(queue, "warned");
+    this.#startedQueues.set(queue, "warned");
     const message =
-      `${why}; remove the option 'concurrency.fair', or this worker will fail at its next start`;
+      `${problem}; remove the option 'concurrency.fair', or this worker will fail at its next start`;
     this.#context.emit({ type: "warning", code: "setting", message });
   }
 }

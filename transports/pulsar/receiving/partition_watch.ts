@@ -1,6 +1,10 @@
 /**
- * Moves a worker to the new topic when its partitioned topic was deleted, or created again with other partitions.
- * Its client would go on reading the old partitions, to which new producers do not write.
+ * Makes a worker resubscribe when its partitioned topic is deleted, or its partition count changes.
+ * The client would otherwise keep reading the old partitions, to which new producers do not write.
+ *
+ * The watch polls the partition count once per `keepAliveMs`. It also checks when a message comes
+ * from a new _ledger_ (a storage segment), which may mean that the partition was recreated. The
+ * subscription's `recall` callback makes the worker close its consumer and subscribe again.
  *
  * @module
  */
@@ -13,52 +17,54 @@ import { isUnsupported } from "../errors.ts";
 import type { Arrival, PulsarReceived } from "../message.ts";
 import type { CrashNotes } from "./crash_notes.ts";
 
-/** The parts of its transport that a watch uses. */
+/** The parts of the transport that a watch uses. */
 interface WatchSetup {
   readonly connections: Connections;
   readonly notes: CrashNotes;
-  /** The queues whose topic has shown no partitions. */
+  /** The queues that need no polling: they have no partitions, or the count cannot be read. */
   readonly unpartitioned: Set<string>;
 }
 
-/** Watches the topic of one subscription: at a message of a new ledger, and once in each `keepAliveMs`. */
+/** Watches the topic of one subscription. */
 export class PartitionWatch {
   readonly #book: Book<Arrival>;
   readonly #topic: Topic;
   readonly #setup: WatchSetup;
-  readonly #subscribe: () => Promise<void>;
+  readonly #createSubscription: () => Promise<void>;
   readonly #partitions: Partitions;
-  /** The number of partitions that the consumer reads; 0 until that is known. */
-  #count = 0;
-  #moving: Promise<void> | undefined;
+  /** The number of partitions that the consumer reads. 0 if it is unknown, or there are none. */
+  #subscribedCount = 0;
+  /** Set once the topic is found to be deleted. Resolves when the new topic is prepared. */
+  #preparation: Promise<void> | undefined;
 
-  /** @param subscribe Creates the subscription on the new topic, at its first message. */
+  /** @param createSubscription Subscribes to the new topic, starting at its first message. */
   constructor(
     book: Book<Arrival>,
     topic: Topic,
     setup: WatchSetup,
-    subscribe: () => Promise<void>,
+    createSubscription: () => Promise<void>,
   ) {
     this.#book = book;
     this.#topic = topic;
     this.#setup = setup;
-    this.#subscribe = subscribe;
+    this.#createSubscription = createSubscription;
     const { adapter, context } = setup.connections;
     this.#partitions = new Partitions(() => adapter.partitions(topic), context.clock);
   }
 
-  /** Looks until the subscription stops, unless the topic has no partitions. It never rejects. */
+  /** Polls until the subscription stops, unless the topic is unpartitioned. Never rejects. */
   async run(): Promise<void> {
     const { queue, stopped, options: { recall } } = this.#book;
     const { unpartitioned, connections: { adapter, context, options } } = this.#setup;
     while (recall !== undefined && !stopped.aborted && !unpartitioned.has(queue)) {
       try {
         const count = await adapter.partitions(this.#topic);
-        this.#count ||= count;
-        if (count < this.#count) await this.#move();
-        // The client finds new partitions only after a minute, and those of a new topic keep nothing until then.
-        else if (count > this.#count && !stopped.aborted) recall();
-        if (this.#count === 0) return void unpartitioned.add(queue);
+        this.#subscribedCount ||= count;
+        if (count < this.#subscribedCount) await this.#moveToNewTopic();
+        // The client takes a minute to discover added partitions. If the topic is new, they have no
+        // subscription until then, and so retain no messages.
+        else if (count > this.#subscribedCount && !stopped.aborted) recall();
+        if (this.#subscribedCount === 0) return void unpartitioned.add(queue);
       } catch (error) {
         if (isUnsupported(error)) return void unpartitioned.add(queue);
       }
@@ -66,27 +72,33 @@ export class PartitionWatch {
     }
   }
 
-  /** Resolves when the topic under the name of the queue keeps a copy of this message. It never rejects. */
+  /**
+   * Checks that the topic still has all its partitions, and moves to the new topic if not. A copy
+   * of the message, such as a retry, can safely be published once the returned promise resolves, or
+   * immediately if the result is undefined. The promise never rejects.
+   */
   check({ stored }: PulsarReceived): Promise<void> | undefined {
-    if (this.#count === 0 || stored === undefined) return undefined;
-    return this.#moving ?? this.#partitions.verify(this.#count - 1, Number(stored.position[0]))
-      ?.then((isWhole) => isWhole ? undefined : this.#move());
+    if (this.#subscribedCount === 0 || stored === undefined) return undefined;
+    return this.#preparation ??
+      this.#partitions.verify(this.#subscribedCount - 1, Number(stored.position[0]))
+        ?.then((hasAllPartitions) => hasAllPartitions ? undefined : this.#moveToNewTopic());
   }
 
-  /** A worker with a long handler can ignore a recall, so each look repeats it. */
-  async #move(): Promise<void> {
-    await (this.#moving ??= this.#prepare());
+  /** A worker that is running a long handler may ignore a recall, so every poll repeats it. */
+  async #moveToNewTopic(): Promise<void> {
+    await (this.#preparation ??= this.#prepareNewTopic());
     this.#book.options.recall?.();
   }
 
-  async #prepare(): Promise<void> {
+  async #prepareNewTopic(): Promise<void> {
     const { notes, connections: { context } } = this.#setup;
-    const message = `the topic of '${this.#book.queue}' was deleted with its ${this.#count} ` +
+    const message =
+      `the topic of '${this.#book.queue}' was deleted with its ${this.#subscribedCount} ` +
       "partitions; the worker subscribes to the new topic of that name, and does not read what " +
       "other clients still write to the old partitions";
     context.emit({ type: "warning", code: "topic", message });
     notes.topicReplaced();
-    // The worker reports a failure when it subscribes itself.
-    await this.#subscribe().catch(() => {});
+    // Ignore a failure here. The worker reports it when it resubscribes.
+    await this.#createSubscription().catch(() => {});
   }
 }

@@ -15,19 +15,19 @@ import type { Connections } from "../connection.ts";
 import type { Arrival } from "../message.ts";
 import type { QueueWarnings } from "./queue_warnings.ts";
 
-/** How long a new consumer waits for the broker to drop the one that it replaces. */
+/** How long a new consumer waits for the broker to drop the consumer that it replaces. */
 const PREDECESSOR_TIMEOUT_MS = 5_000;
 const PREDECESSOR_POLL_MS = 25;
 
 interface PredecessorSetup {
   readonly admin: Admin;
   readonly connections: Connections;
-  /** By queue, the start of the name of the consumer that closed last. */
+  /** By queue, the name prefix of the consumer that closed last. */
   readonly lastClosed: ReadonlyMap<string, string>;
   readonly warnings: QueueWarnings;
 }
 
-/** Waits until the broker has dropped the queue's last consumer, and warns if that cannot be seen in time. */
+/** Waits until the broker has dropped the previous consumer. Warns if that cannot be confirmed. */
 export async function awaitPredecessor(
   book: Book<Arrival>,
   topic: Topic,
@@ -35,21 +35,21 @@ export async function awaitPredecessor(
 ): Promise<void> {
   const { options, context: { clock } } = connections;
   const { queue, ended, options: { ordersKeys, concurrency, batchSize = 1 } } = book;
-  const name = lastClosed.get(queue);
+  const namePrefix = lastClosed.get(queue);
   // `concurrency` counts messages here, and one handler takes `batchSize` of them.
   const hasOneHandler = concurrency === batchSize;
   const needsOrder = ordersKeys || hasOneHandler;
-  if (name === undefined || options.subscriptionType !== "Shared" || !needsOrder) return;
+  if (namePrefix === undefined || options.subscriptionType !== "Shared" || !needsOrder) return;
   const isStillConnected = async (): Promise<boolean> => {
     const state = await admin.subscriptionState(await admin.firstPartition(topic));
-    return state?.consumers.some((one) => one.startsWith(name)) ?? false;
+    return state?.consumers.some((consumer) => consumer.startsWith(namePrefix)) ?? false;
   };
-  const wait = async (signal: AbortSignal): Promise<void> => {
+  const pollUntilGone = async (signal: AbortSignal): Promise<void> => {
     while (!signal.aborted && await firstOf(isStillConnected(), signal)) {
       await clock.sleep(PREDECESSOR_POLL_MS, signal);
     }
   };
-  await withTimeout(PREDECESSOR_TIMEOUT_MS, clock, ended, wait).catch((error) => {
+  await withTimeout(PREDECESSOR_TIMEOUT_MS, clock, ended, pollUntilGone).catch((error) => {
     if (!book.stopped.aborted) warnings.requeuedMayBeOvertaken(error);
   });
 }

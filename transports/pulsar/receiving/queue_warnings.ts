@@ -1,5 +1,6 @@
 /**
- * Warns of the cases in which a Pulsar subscription cannot keep a promise.
+ * The warnings that a Pulsar subscription emits when it cannot keep one of the library's delivery
+ * guarantees (the _promises_ in `docs/reference/promises.md`).
  *
  * @module
  */
@@ -18,14 +19,14 @@ export class QueueWarnings {
   readonly #context: TransportContext;
   readonly #warned: Once;
 
-  /** @param warned The warnings that the transport has emitted, each with its queue. */
+  /** @param warned Shared by the whole transport, so that it outlives a subscription. */
   constructor(queue: string, context: TransportContext, warned: Once) {
     this.#queue = queue;
     this.#context = context;
     this.#warned = warned;
   }
 
-  /** A copy would change the order, so an ordered type cannot finish a batch at a stop. */
+  /** A stopping ordered subscription cannot finish a batch, since copies would break the order. */
   batchesMayRepeat(): void {
     this.#warn(
       "pulsarBatches",
@@ -44,7 +45,7 @@ export class QueueWarnings {
     );
   }
 
-  /** A publisher does not know the type of the subscription, so it cannot refuse the delay. */
+  /** Only a worker can report this, because a publisher does not know the subscription's type. */
   delayIgnored(type: PulsarSubscriptionType): void {
     if (!this.#warned.first(`delay ${this.#queue}`)) return;
     const message = `a message of '${this.#queue}' has a delay, which the broker ignores on a ` +

@@ -1,5 +1,8 @@
 /**
- * Matches the messages that have arrived with the `receive` calls that wait.
+ * Buffers the messages that Pulsar has pushed, and hands them to pending `receive` calls.
+ *
+ * On an ordered subscription, the buffer also tracks the delivered messages of each key until they
+ * are settled, so that a requeued message can be redelivered ahead of the later ones of its key.
  *
  * @module
  */
@@ -8,136 +11,138 @@ import { type Clock, type Delivery, Waiters } from "@bq/core/transport";
 import type { PulsarReceived } from "../message.ts";
 
 /**
- * Who keeps the order of a key. With `buffer` a key has at most one unsettled delivery, and with `subscriber` any
- * number.
+ * Who keeps the messages of a key in order. With `buffer`, a key is _busy_ while it has an
+ * unsettled delivery, and gets no other. With `subscriber`, a key may have any number of them.
  */
 export type OrderKeeper = "nobody" | "buffer" | "subscriber";
 
-/** Messages that wait for a receive, in order. All messages without a key are one ordering unit. */
+/** The messages that wait for a receive, in order. All messages without a key count as one key. */
 export class ReceiveBuffer {
-  /** The receives that wait. */
+  /** The pending `receive` calls. */
   readonly waiters: Waiters<Delivery>;
-  readonly #keeper: OrderKeeper;
+  readonly #orderKeeper: OrderKeeper;
   readonly #deliver: (received: PulsarReceived) => Delivery;
-  /** The unsettled messages of each key, the oldest first. */
+  /** Each key's delivered but unsettled messages, oldest first. Empty if no order is kept. */
   readonly #unsettled: Map<string | undefined, PulsarReceived[]> = new Map();
-  /** Keys whose messages were taken back, and are not delivered yet. */
-  readonly #paused: Set<string | undefined> = new Set();
+  /** Keys that are not delivered, from `takeBack` until `resume`. */
+  readonly #pausedKeys: Set<string | undefined> = new Set();
   #messages: PulsarReceived[] = [];
-  /** The number of reasons for which nothing is delivered. */
-  #holds = 0;
+  /** The number of `hold` calls still in effect. Nothing is delivered unless it is 0. */
+  #activeHolds = 0;
 
-  /** @param deliver Makes the delivery of a message, at the moment when it leaves the window. */
+  /** @param deliver Creates a message's delivery, at the moment when it leaves the buffer. */
   constructor(clock: Clock, keeper: OrderKeeper, deliver: (received: PulsarReceived) => Delivery) {
     this.waiters = new Waiters(clock, (max) => this.take(max));
-    this.#keeper = keeper;
+    this.#orderKeeper = keeper;
     this.#deliver = deliver;
   }
 
-  /** Number of waiting messages. */
   get length(): number {
     return this.#messages.length;
   }
 
-  /** The waiting messages, the oldest first. */
+  /** The buffered messages, oldest first. */
   get messages(): readonly PulsarReceived[] {
     return this.#messages;
   }
 
-  /** Number of messages that the receives wait for. */
+  /** The total number of messages that the pending receives have asked for. */
   get wanted(): number {
     return this.waiters.wanted;
   }
 
-  /** Adds a message. */
   push(received: PulsarReceived): void {
     this.#messages.push(received);
-    if (this.#isFree(received.key)) this.waiters.dispatch();
+    if (this.#mayDeliverKey(received.key)) this.waiters.dispatch();
   }
 
   /**
-   * Puts a delivered message and the later ones of its key back in their place, and pauses the key.
+   * Returns a delivered message, and the later unsettled messages of its key, to the front of the
+   * buffer. The key is then paused until `resume`.
    *
-   * @param again The message as it is delivered the next time.
+   * @param redelivery The form in which the message is delivered next time.
    * @returns The later messages.
    */
-  takeBack(received: PulsarReceived, again: PulsarReceived = received): readonly PulsarReceived[] {
-    const [first, ...later] = this.#remove(received, Infinity);
-    // It may have gone back with an earlier one already.
+  takeBack(
+    received: PulsarReceived,
+    redelivery: PulsarReceived = received,
+  ): readonly PulsarReceived[] {
+    const [first, ...later] = this.#removeUnsettled(received, Infinity);
+    // The message may already have been taken back along with an earlier message of its key.
     if (first === undefined) return [];
-    this.#messages = [again, ...later, ...this.#messages];
-    this.#paused.add(received.key);
+    this.#messages = [redelivery, ...later, ...this.#messages];
+    this.#pausedKeys.add(received.key);
     return later;
   }
 
-  /** Puts delivered messages that have no order back, in front of the others. */
+  /** Returns messages to the front of the buffer. Only for a subscription that keeps no order. */
   putBack(messages: readonly PulsarReceived[]): void {
     this.#messages = [...messages, ...this.#messages];
     this.waiters.dispatch();
   }
 
-  /** Forgets waiting messages. Returns those that were still here. */
+  /** Removes the given messages, and returns those that were still in the buffer. */
   drop(messages: readonly PulsarReceived[]): readonly PulsarReceived[] {
     const kept = new Set(this.#messages);
-    const dropped = messages.filter((one) => kept.delete(one));
+    const dropped = messages.filter((message) => kept.delete(message));
     this.#messages = [...kept];
     return dropped;
   }
 
   /** Delivers nothing until a promise resolves. */
   hold(until: Promise<unknown>): void {
-    this.#holds++;
+    this.#activeHolds++;
     void until.then(() => {
-      this.#holds--;
+      this.#activeHolds--;
       this.waiters.dispatch();
     });
   }
 
   /** Delivers the messages of a paused key again. */
   resume(key: string | undefined): void {
-    if (this.#paused.delete(key)) this.waiters.dispatch();
+    if (this.#pausedKeys.delete(key)) this.waiters.dispatch();
   }
 
-  /** Forgets a settled message. */
+  /** Forgets a settled message, which may free its key for the next message. */
   release(received: PulsarReceived): void {
-    if (this.#keeper === "nobody") return;
-    this.#remove(received, 1);
-    if (this.#keeper === "buffer") this.waiters.dispatch();
+    if (this.#orderKeeper === "nobody") return;
+    this.#removeUnsettled(received, 1);
+    if (this.#orderKeeper === "buffer") this.waiters.dispatch();
   }
 
-  /** Delivers up to `max` messages whose keys are free. */
+  /** Delivers up to `max` messages whose keys are neither paused nor busy. */
   take(max: number): readonly Delivery[] {
-    if (this.#holds > 0) return [];
-    if (this.#keeper === "nobody") return this.#messages.splice(0, max).map(this.#deliver);
+    if (this.#activeHolds > 0) return [];
+    if (this.#orderKeeper === "nobody") return this.#messages.splice(0, max).map(this.#deliver);
     const taken: Delivery[] = [];
     this.#messages = this.#messages.filter((received) => {
-      if (taken.length >= max || !this.#isFree(received.key)) return true;
-      const line = this.#unsettled.get(received.key) ?? [];
-      line.push(received);
-      this.#unsettled.set(received.key, line);
+      if (taken.length >= max || !this.#mayDeliverKey(received.key)) return true;
+      const unsettled = this.#unsettled.get(received.key) ?? [];
+      unsettled.push(received);
+      this.#unsettled.set(received.key, unsettled);
       taken.push(this.#deliver(received));
       return false;
     });
     return taken;
   }
 
-  /** Forgets the messages, and which keys are busy. */
   clear(): void {
     this.#messages = [];
     this.#unsettled.clear();
-    this.#paused.clear();
+    this.#pausedKeys.clear();
   }
 
-  #isFree(key: string | undefined): boolean {
-    return !this.#paused.has(key) && (this.#keeper !== "buffer" || !this.#unsettled.has(key));
+  #mayDeliverKey(key: string | undefined): boolean {
+    return !this.#pausedKeys.has(key) &&
+      (this.#orderKeeper !== "buffer" || !this.#unsettled.has(key));
   }
 
-  /** Removes `count` unsettled messages of a key, beginning with `first`. */
-  #remove(first: PulsarReceived, count: number): readonly PulsarReceived[] {
-    const line = this.#unsettled.get(first.key) ?? [];
-    const at = line.indexOf(first);
-    const removed = at < 0 ? [] : line.splice(at, count);
-    if (line.length === 0) this.#unsettled.delete(first.key);
+  /** Removes and returns up to `count` unsettled messages of a key, starting with `first`. */
+  #removeUnsettled(first: PulsarReceived, count: number): readonly PulsarReceived[] {
+    const unsettled = this.#unsettled.get(first.key) ?? [];
+    const index = unsettled.indexOf(first);
+    const removed = index < 0 ? [] : unsettled.splice(index, count);
+    if (unsettled.length === 0) this.#unsettled.delete(first.key);
     return removed;
   }
 }

@@ -1,9 +1,11 @@
 /**
- * Answers the receives of one Pulsar consumer from its buffer.
+ * Serves the `receive` calls of one Pulsar subscription from its buffer.
  *
- * The broker pushes one message for each _permit_, and never says that a topic is empty. So a
- * receive sends the missing permits and waits, and silence counts as an empty queue. A _snapshot_
- * reads only as many messages as were there when it began, and asks the admin API if some stay away.
+ * The broker pushes one message for each _permit_, and never reports that a topic is empty. So a
+ * receive sends the missing permits and waits, and silence counts as an empty queue.
+ *
+ * A _snapshot_ subscription reads only as many messages as the queue held when it began. If some of
+ * them do not arrive, it asks the admin API whether any are left.
  *
  * @module
  */
@@ -16,11 +18,11 @@ import type { Arrival, PulsarReceived } from "../message.ts";
 import type { Flow } from "./flow.ts";
 import type { ReceiveBuffer } from "./receive_buffer.ts";
 
-/** The broker does not report an empty queue, so a receive without a wait takes this many milliseconds. */
+/** Only silence shows that a queue is empty, so even a receive with `waitMs` 0 waits this long. */
 const MIN_WAIT_MS = 250;
-/** Interval at which an idle snapshot asks the broker whether messages are left, in milliseconds. */
-const SNAPSHOT_INTERVAL_MS = 2_000;
-/** How long a receive may outlast its wait because the client stalled or messages were skipped. */
+/** How often a waiting snapshot asks the broker whether messages are left. */
+const SNAPSHOT_POLL_MS = 2_000;
+/** How far a receive may overrun `waitMs` because the client stalled or messages were skipped. */
 const MAX_OVERTIME_MS = 10_000;
 
 /** The parts of a subscription that its receives use. */
@@ -33,7 +35,7 @@ interface ReceiveParts {
   /** Completes "Cannot …" in error messages. */
   readonly action: string;
   readonly usesNativeClient: boolean;
-  /** The size of a snapshot, or Infinity. */
+  /** The number of messages in the snapshot, or `Infinity` if this is not a snapshot. */
   readonly size: number;
   /** Counts the messages that wait on the broker. */
   countReady(): Promise<number>;
@@ -46,12 +48,11 @@ export class Receives {
   readonly #buffer: ReceiveBuffer;
   readonly #connection: Connection<Consumer>;
   readonly #clock: Clock;
-  /** Messages that are left of a snapshot. The number grows when one of them turns out to be a batch. */
-  #leftInSnapshot: number;
+  /** The snapshot's undelivered messages, or `Infinity`. Grows if one turns out to be a batch. */
+  #remainingInSnapshot: number;
   #arrivals = 0;
-  /** The number of arrivals that were acknowledged without a delivery. */
   #skipped = 0;
-  /** The value of `#arrivals` when a wait last ended empty, and the client had not stalled. */
+  /** `#arrivals` when a wait last returned nothing and found no stall. -1 for a new consumer. */
   #arrivalsAtLastEmptyWait = -1;
 
   constructor(parts: ReceiveParts) {
@@ -60,7 +61,7 @@ export class Receives {
     this.#buffer = parts.buffer;
     this.#connection = parts.connection;
     this.#clock = parts.context.clock;
-    this.#leftInSnapshot = parts.size;
+    this.#remainingInSnapshot = parts.size;
   }
 
   /** Counts a message that the broker has pushed. */
@@ -68,15 +69,16 @@ export class Receives {
     this.#arrivals++;
     this.#parts.flow.arrived(received.payload.length);
     // The size of a snapshot counts a batch as one message.
-    if (received.batch?.index === 0) this.#leftInSnapshot += received.batch.size - 1;
+    if (received.batch?.index === 0) this.#remainingInSnapshot += received.batch.size - 1;
   }
 
+  /** Counts a message that was acknowledged without being delivered. */
   skipped(): void {
     this.#skipped++;
   }
 
   delivered(): void {
-    this.#leftInSnapshot--;
+    this.#remainingInSnapshot--;
   }
 
   consumerLost(): void {
@@ -105,28 +107,29 @@ export class Receives {
    */
   async #endWaitWhenEmpty(receiveEnded: AbortSignal): Promise<void> {
     for (;;) {
-      await this.#clock.sleep(SNAPSHOT_INTERVAL_MS, receiveEnded);
+      await this.#clock.sleep(SNAPSHOT_POLL_MS, receiveEnded);
       if (receiveEnded.aborted) return;
-      // A failed count proves nothing.
+      // If counting fails, assume that a message is left.
       if (await this.#parts.countReady().catch(() => 1) > 0) continue;
-      // A message in transit is not in the count.
+      // The count excludes messages in transit, so give them time to arrive.
       await this.#connection.current?.roundTrip();
       if (receiveEnded.aborted) return;
-      // Only the WebSocket service shows by a round trip that nothing is on its way.
-      if (this.#parts.usesNativeClient && this.#leftInSnapshot > this.#skipped) {
+      // The native client has no ping, so messages may still be in transit after its `roundTrip`.
+      if (this.#parts.usesNativeClient && this.#remainingInSnapshot > this.#skipped) {
         const message =
-          `this run misses ${this.#leftInSnapshot - this.#skipped} of the messages of ` +
+          `this run misses ${this.#remainingInSnapshot - this.#skipped} of the messages of ` +
           `'${this.#book.queue}', because they did not arrive in time; unless another receiver ` +
           "has them, run it again";
         this.#parts.context.emit({ type: "warning", code: "transport", message });
       }
+      // Makes the pending receives return no messages.
       this.#buffer.waiters.clear();
     }
   }
 
   async #receive(max: number, waitMs: number): Promise<readonly Delivery[]> {
     const { stopped } = this.#book;
-    const wanted = Math.min(max, this.#leftInSnapshot);
+    const wanted = Math.min(max, this.#remainingInSnapshot);
     if (wanted <= 0) return [];
     const consumer = this.#connection.current ??
       await firstOf(this.#connection.open(), stopped, () => undefined);
@@ -140,8 +143,9 @@ export class Receives {
   }
 
   /**
-   * The subscriber takes an empty result for an empty queue, and may stop. So the wait is repeated
-   * if the client had stalled, or if all that arrived was skipped.
+   * The subscriber treats an empty result as an empty queue, and may stop. So the wait is repeated
+   * if the client had _stalled_, that is, passed nothing on although messages were waiting, or if
+   * every message that arrived was skipped.
    */
   async #waitForMessages(
     consumer: Consumer,
@@ -150,17 +154,18 @@ export class Receives {
   ): Promise<readonly Delivery[]> {
     const { stopped } = this.#book;
     const clock = this.#clock;
-    const untilMs = clock.elapsed() + waitMs + MAX_OVERTIME_MS;
-    const mayKeepWaiting = (): boolean => !stopped.aborted && clock.elapsed() < untilMs;
-    for (let ms = waitMs;; ms = Math.min(ms, 4 * MIN_WAIT_MS)) {
+    const deadlineMs = clock.elapsed() + waitMs + MAX_OVERTIME_MS;
+    const mayKeepWaiting = (): boolean => !stopped.aborted && clock.elapsed() < deadlineMs;
+    // Each repeated wait lasts at most a second.
+    for (let nextWaitMs = waitMs;; nextWaitMs = Math.min(nextWaitMs, 4 * MIN_WAIT_MS)) {
       const skippedBefore = this.#skipped;
-      const arrival = this.#buffer.waiters.wait(ms, max);
+      const arrival = this.#buffer.waiters.wait(nextWaitMs, max);
       this.sendPermits();
       const deliveries = await arrival;
       if (deliveries.length > 0 || !mayKeepWaiting()) return deliveries;
       this.#parts.flow.resetPermitLimit();
-      // A client can _stall_: it passes nothing on although messages are waiting. One check is
-      // enough until the next arrival, because the consumer checks a longer silence by itself.
+      // `unstall` repairs a stall, and returns true if it found one. One call is enough until the
+      // next arrival, because the consumer checks for itself during a longer silence.
       const arrivals = this.#arrivals;
       const hasSkipped = skippedBefore < this.#skipped;
       const isFirstEmptyWait = this.#arrivalsAtLastEmptyWait !== arrivals;
@@ -170,19 +175,23 @@ export class Receives {
       if (consumer !== this.#connection.current) {
         throw connectionError(this.#parts.action, new Error("the consumer was lost"));
       }
-      const late = this.#buffer.take(max);
-      if (late.length > 0) return late;
+      const lateDeliveries = this.#buffer.take(max);
+      if (lateDeliveries.length > 0) return lateDeliveries;
       if (mustWaitAgain) continue;
       this.#arrivalsAtLastEmptyWait = arrivals;
       return [];
     }
   }
 
-  /** Asks the broker for the messages that the waiting receives lack. */
+  /** Requests the messages that the pending receives still need. */
   sendPermits(): void {
     const consumer = this.#connection.current;
     if (consumer === undefined || this.#book.stopped.aborted) return;
-    const missing = this.#parts.flow.missing(this.#buffer, consumer.permits, this.#leftInSnapshot);
-    if (missing > 0) consumer.permit(missing);
+    const missingPermits = this.#parts.flow.missing(
+      this.#buffer,
+      consumer.permits,
+      this.#remainingInSnapshot,
+    );
+    if (missingPermits > 0) consumer.permit(missingPermits);
   }
 }

@@ -1,29 +1,37 @@
 /**
- * Notices a message that the broker sends to one consumer twice. When a topic moves, the client reconnects without
- * a sign, and gets all that is unacknowledged again. Pulsar 4.0 also repeats now and then on `Key_Shared`.
- * The second one cannot be dropped, because it looks like the replay after an operator has reset the cursor.
+ * Detects when Pulsar sends the same message to one consumer twice, so that the worker can warn.
+ *
+ * When a topic moves to another broker, the client silently reconnects and receives every
+ * unacknowledged message again. Pulsar 4.0 also repeats messages occasionally on `Key_Shared`. A
+ * duplicate cannot be dropped, because it looks like a replay after an operator resets the cursor.
  *
  * @module
  */
 
 import { idOf, type PulsarReceived } from "../message.ts";
 
-/** At least this many of the latest ids are remembered, and as many samples. */
-const REMEMBERED = 1_000;
-/** One of this many arrivals is a sample. A long replay displaces the latest ids before it reaches them. */
+/** Each `RecentIds` remembers at least this many ids. */
+const MIN_REMEMBERED_IDS = 1_000;
+/**
+ * A long replay evicts the latest ids before it reaches them. So one in this many ids is also kept
+ * as a sample, which is remembered for much longer.
+ */
 const SAMPLE_EVERY = 100;
 
-/** The arrivals of a consumer. */
+/** Remembers which messages one consumer has received. */
 export class Repeats {
   readonly #latest: RecentIds = new RecentIds();
   readonly #samples: RecentIds = new RecentIds();
   #count = 0;
 
-  /** Notes a message. Returns true when it has arrived before, unless a negative acknowledgement has asked for it. */
+  /** Records an arrival, and returns true if it is a duplicate that the worker did not request. */
   arrived(received: PulsarReceived): boolean {
-    const place = idOf(received);
-    if (place === undefined) return false;
-    const id = received.redeliveryCount === 0 ? place : `${place} ${received.redeliveryCount}`;
+    const messageId = idOf(received);
+    if (messageId === undefined) return false;
+    // A negative acknowledgement raises the redelivery count, so that redelivery is no duplicate.
+    const id = received.redeliveryCount === 0
+      ? messageId
+      : `${messageId} ${received.redeliveryCount}`;
     if (this.#latest.has(id) || this.#samples.has(id)) return true;
     this.#latest.add(id);
     if (this.#count++ % SAMPLE_EVERY === 0) this.#samples.add(id);
@@ -47,7 +55,7 @@ class RecentIds {
   }
 
   add(id: string): void {
-    if (this.#newer.add(id).size < REMEMBERED) return;
+    if (this.#newer.add(id).size < MIN_REMEMBERED_IDS) return;
     [this.#older, this.#newer] = [this.#newer, new Set()];
   }
 

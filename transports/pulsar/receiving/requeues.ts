@@ -1,8 +1,12 @@
 /**
  * Requeues the deliveries of one Pulsar consumer.
  *
- * The broker counts a negative acknowledgement, and lets later messages overtake. So most requeued messages stay in
- * the subscription's buffer, until the next receive takes them or the consumer closes.
+ * Pulsar counts a negative acknowledgement as a redelivery, and lets later messages overtake the
+ * message. So most requeued messages return to the subscription's local buffer instead, and stay
+ * there until a receive takes them or the consumer closes.
+ *
+ * On an ordered subscription, the later deliveries of the same key must not run first. They return
+ * to the buffer too, and `book.lose` reports them to the subscriber as _lost_.
  *
  * @module
  */
@@ -13,16 +17,17 @@ import type { Connection, Connections } from "../connection.ts";
 import type { Arrival, PulsarReceived } from "../message.ts";
 import type { ReceiveBuffer } from "./receive_buffer.ts";
 
-/** The requeues of one subscription. Those of one settle call take effect at {@linkcode Requeues.flush}. */
+/** The requeues of one subscription. Call {@linkcode Requeues.flush} after each settle call. */
 export class Requeues {
   readonly #book: Book<Arrival>;
   readonly #buffer: ReceiveBuffer;
   readonly #connection: Connection<Consumer>;
   readonly #connections: Connections;
-  readonly #ordered: boolean;
-  /** The unstarted messages of this settle call, where they have no order. */
-  readonly #returned: PulsarReceived[] = [];
-  readonly #afterSettles: (() => void)[] = [];
+  readonly #isOrdered: boolean;
+  /** On an unordered subscription, the messages that `flush` returns to the buffer. */
+  readonly #messagesToPutBack: PulsarReceived[] = [];
+  /** On an ordered subscription, the steps that `flush` runs. */
+  readonly #deferredSteps: (() => void)[] = [];
 
   constructor(
     book: Book<Arrival>,
@@ -34,66 +39,73 @@ export class Requeues {
     this.#buffer = buffer;
     this.#connection = connection;
     this.#connections = connections;
-    this.#ordered = connections.options.subscriptionType !== "Shared";
+    this.#isOrdered = connections.options.subscriptionType !== "Shared";
   }
 
-  /** Requeues a message that has not run, and does not count that. Contract: P20. */
+  /** Requeues a message that has not run, without counting a redelivery. Contract: P20. */
   requeueUncounted(received: PulsarReceived): "settled" {
-    if (!this.#ordered) this.#returned.push(received);
+    if (!this.#isOrdered) this.#messagesToPutBack.push(received);
     else {
-      // The later deliveries of its key may be in the same call. They are settled first, and so are not lost.
-      this.#afterSettles.push(() => {
-        if (this.#putBack(received)) this.#buffer.resume(received.key);
+      // The same settle call may include later deliveries of this key. Deferring lets them be
+      // settled first, so that they are not reported as lost.
+      this.#deferredSteps.push(() => {
+        if (this.#rewindKeyTo(received)) this.#buffer.resume(received.key);
       });
     }
     return "settled";
   }
 
-  /** Requeues a message that has run. It comes again after a delay. Contract: P17. */
+  /** Requeues a message that has run, for redelivery after a delay. Contract: P17. */
   requeueAfterDelay(received: PulsarReceived): "settled" {
     const consumer = this.#connection.current;
-    if (!this.#ordered) {
+    if (!this.#isOrdered) {
       consumer?.negativeAcknowledge(received);
       return "settled";
     }
-    // After a negative acknowledgement later messages of the key would pass this one, and on Exclusive and Failover
-    // the broker would also redeliver those of running handlers. So the subscription redelivers it, and counts
-    // that where the broker would.
+    // A negative acknowledgement would let later messages of the key overtake this one. On
+    // Exclusive and Failover, it would also redeliver the messages of running handlers. So
+    // redeliver from the buffer, and raise the redelivery count only where the broker would.
     const { options, context: { clock } } = this.#connections;
-    const counted = options.subscriptionType === "KeyShared" ? 1 : 0;
-    this.#takeBack(received, { ...received, redeliveryCount: received.redeliveryCount + counted });
+    const increment = options.subscriptionType === "KeyShared" ? 1 : 0;
+    this.#takeBackNowOrAtFlush(received, {
+      ...received,
+      redeliveryCount: received.redeliveryCount + increment,
+    });
     void clock.sleep(REDELIVERY_DELAY_MS, this.#book.ended).then(() => {
       if (this.#connection.current === consumer) this.#buffer.resume(received.key);
     });
     return "settled";
   }
 
-  /** Takes back a message that the worker leaves unsettled. */
+  /** Takes back a message that the worker leaves unsettled. On `Shared`, only during a stop. */
   forgotten(received: PulsarReceived): void {
-    if (this.#ordered) this.#takeBack(received);
-    else if (this.#book.stopped.aborted) this.#returned.push(received);
+    if (this.#isOrdered) this.#takeBackNowOrAtFlush(received);
+    else if (this.#book.stopped.aborted) this.#messagesToPutBack.push(received);
   }
 
-  /** Ends a settle call. */
+  /** Applies the requeues that were deferred during a settle call. */
   flush(): void {
-    for (const step of this.#afterSettles.splice(0)) step();
-    if (this.#returned.length > 0) this.#buffer.putBack(this.#returned.splice(0));
+    for (const step of this.#deferredSteps.splice(0)) step();
+    if (this.#messagesToPutBack.length > 0) this.#buffer.putBack(this.#messagesToPutBack.splice(0));
   }
 
-  /** Puts a message back in its place. The later deliveries of its key must not run before it, so they are lost. */
-  #takeBack(received: PulsarReceived, again?: PulsarReceived): void {
-    const takeBack = (): void => void this.#putBack(received, again);
-    // A worker that stops returns all deliveries of a key in one call. They are settled first, and so are not lost.
-    if (this.#book.stopped.aborted) this.#afterSettles.push(takeBack);
+  #takeBackNowOrAtFlush(received: PulsarReceived, redelivery?: PulsarReceived): void {
+    const takeBack = (): void => void this.#rewindKeyTo(received, redelivery);
+    // A stopping worker requeues all deliveries of a key in one call. Deferring lets them be
+    // settled first, so that they are not reported as lost.
+    if (this.#book.stopped.aborted) this.#deferredSteps.push(takeBack);
     else takeBack();
   }
 
-  /** Returns false when the message has gone back with an earlier one already. */
-  #putBack(received: PulsarReceived, again?: PulsarReceived): boolean {
-    const before = this.#buffer.length;
-    const later = new Set(this.#buffer.takeBack(received, again));
+  /**
+   * Returns a message and the later deliveries of its key to the buffer, and pauses the key. The
+   * result is false if the message was already taken back along with an earlier message.
+   */
+  #rewindKeyTo(received: PulsarReceived, redelivery?: PulsarReceived): boolean {
+    const lengthBefore = this.#buffer.length;
+    const later = new Set(this.#buffer.takeBack(received, redelivery));
     const cause = new Error("an earlier message of its key was requeued");
-    if (later.size > 0) this.#book.lose(cause, (one) => later.has(one.received));
-    return this.#buffer.length > before;
+    if (later.size > 0) this.#book.lose(cause, (arrival) => later.has(arrival.received));
+    return this.#buffer.length > lengthBefore;
   }
 }

@@ -1,5 +1,6 @@
 /**
- * Gives a work or dead-letter topic a subscription, also after somebody has deleted it. Without one the broker drops the records.
+ * Makes sure that a topic to which a worker writes has a subscription, because Pulsar otherwise
+ * drops the messages. This applies to dead-letter topics, and to a work topic that was recreated.
  *
  * @module
  */
@@ -10,11 +11,12 @@ import type { Connections } from "../connection.ts";
 import { CONFLICT, FORBIDDEN, isUnsupported, statusOf } from "../errors.ts";
 import { Topic } from "../connecting/topics.ts";
 
-/** A dead letter waits so long for the HTTP interface, and a silent one is then left alone for a while. In milliseconds. */
+/** How long a dead letter waits for the admin API to list the topic's subscriptions. */
 const LIST_TIMEOUT_MS = 1_000;
-const SILENT_MS = 60_000;
+/** After such a timeout, the admin API is not queried for this long. */
+const LIST_BACKOFF_MS = 60_000;
 
-/** One look for a subscription. It covers the records that were confirmed before it began. */
+/** One check that a subscription exists. It covers the dead letters confirmed before it began. */
 interface Check {
   hasBegun: boolean;
   readonly done: Promise<void>;
@@ -25,16 +27,15 @@ export class SubscriptionKeeper {
   readonly #connections: Connections;
   readonly #admin: Admin;
   readonly #ended: AbortSignal;
-  /** The creation of the subscription of each queue. */
-  readonly #retained: Map<string, Promise<void>> = new Map();
-  /** The latest check of each queue. */
-  readonly #checks: Map<string, Check> = new Map();
-  /** The queues to which the role may not subscribe. */
-  readonly #forbidden: Set<string> = new Set();
-  /** False once the HTTP interface has refused to list subscriptions. */
+  /** By queue, the pending or successful creation of its subscription. */
+  readonly #creations: Map<string, Promise<void>> = new Map();
+  readonly #latestChecks: Map<string, Check> = new Map();
+  /** The queues to which the token's role may not subscribe. */
+  readonly #forbiddenQueues: Set<string> = new Set();
+  /** False once the admin API has refused to list subscriptions. */
   #canList = true;
-  /** The time until which it is not asked, by `Clock.elapsed`. */
-  #silentUntilMs = -Infinity;
+  /** The admin API is not queried before this time, by `Clock.elapsed`. */
+  #backoffUntilMs = -Infinity;
 
   constructor(connections: Connections, admin: Admin, ended: AbortSignal) {
     this.#admin = admin;
@@ -42,55 +43,61 @@ export class SubscriptionKeeper {
     this.#ended = ended;
   }
 
-  /** Creates the subscription of a queue once. */
+  /** Creates a queue's subscription once. After a failure, the next call tries again. */
   ensureSubscription(queue: string): Promise<void> {
-    const created = this.#retained.get(queue) ?? this.#createSubscription(queue).catch((error) => {
-      this.#retained.delete(queue);
+    const created = this.#creations.get(queue) ?? this.#createSubscription(queue).catch((error) => {
+      this.#creations.delete(queue);
       throw error;
     });
-    this.#retained.set(queue, created);
+    this.#creations.set(queue, created);
     return created;
   }
 
   /**
-   * Makes sure that the subscription keeps a record that was just confirmed. The broker creates a deleted topic
-   * again without one, and tells no producer. Records that wait together share one check.
+   * Called after a dead letter is confirmed, to make sure that a subscription retains it. If the
+   * topic was deleted, the broker recreates it without a subscription and notifies no producer.
+   * Checks run one at a time per queue, and all calls that wait for the next check share it.
    */
   restoreSubscriptionIfDeleted(queue: string): Promise<void> {
-    const last = this.#checks.get(queue);
-    if (last?.hasBegun === false) return last.done;
+    const previous = this.#latestChecks.get(queue);
+    if (previous?.hasBegun === false) return previous.done;
     const begin = (): Promise<void> => {
       check.hasBegun = true;
-      return this.#restore(queue);
+      return this.#recreateIfMissing(queue);
     };
-    const check: Check = { hasBegun: false, done: Promise.resolve(last?.done).then(begin, begin) };
-    this.#checks.set(queue, check);
+    const check: Check = {
+      hasBegun: false,
+      done: Promise.resolve(previous?.done).then(begin, begin),
+    };
+    this.#latestChecks.set(queue, check);
     return check.done;
   }
 
-  async #restore(queue: string): Promise<void> {
-    if (this.#forbidden.has(queue)) return;
+  async #recreateIfMissing(queue: string): Promise<void> {
+    if (this.#forbiddenQueues.has(queue)) return;
     const exists = await this.#hasSubscription(queue);
     if (exists) return;
     await this.#createSubscription(queue);
+    // The subscription was created only as a precaution, so there is no deletion to report.
     if (exists === undefined) return;
     const message = `the dead-letter queue '${queue}' or its subscription was deleted; the ` +
       "worker has created the subscription again";
     this.#connections.context.emit({ type: "warning", code: "noSubscription", message });
   }
 
-  /** Undefined when the HTTP interface does not tell. */
+  /** Returns undefined if the admin API cannot answer. */
   async #hasSubscription(queue: string): Promise<boolean | undefined> {
     const { options, context: { clock } } = this.#connections;
-    if (!this.#canList || clock.elapsed() < this.#silentUntilMs) return undefined;
+    if (!this.#canList || clock.elapsed() < this.#backoffUntilMs) return undefined;
     try {
       const listing = this.#admin.subscriptions(Topic.of(queue, options));
       if (!await sleep(clock, LIST_TIMEOUT_MS, listing)) {
-        this.#silentUntilMs = clock.elapsed() + SILENT_MS;
+        this.#backoffUntilMs = clock.elapsed() + LIST_BACKOFF_MS;
         return undefined;
       }
       const names = await listing;
-      // A separate WebSocket proxy knows no topic.
+      // `names` is undefined for an unknown topic. That proves nothing, because a separate
+      // WebSocket proxy knows no topics.
       return names?.includes(options.subscription);
     } catch (error) {
       this.#canList = !isUnsupported(error);
@@ -98,6 +105,7 @@ export class SubscriptionKeeper {
     }
   }
 
+  /** Creates the subscription by opening a consumer and closing it again. */
   async #createSubscription(queue: string): Promise<void> {
     const connections = this.#connections;
     const { adapter, options, context } = connections;
@@ -119,7 +127,7 @@ export class SubscriptionKeeper {
       // A conflict with another consumer proves that the subscription exists.
       if (statusOf(error) === CONFLICT) return;
       if (statusOf(error) !== FORBIDDEN) throw error;
-      this.#forbidden.add(queue);
+      this.#forbiddenQueues.add(queue);
       const message = `the role may not subscribe to '${queue}'; the broker drops its dead ` +
         "letters unless it has a subscription or a retention policy";
       context.emit({ type: "warning", code: "retention", message });

@@ -61,10 +61,12 @@ for (const [name, optionsOf] of Object.entries(CLIENTS)) {
         const { bq, seen } = group.client(queue, { stallAfterMs: 100 }, transport);
         group.work(bq.handle(U, () => {}));
 
-        await seen.waitFor("stalled");
-        assert.equal(bq.health().ok, false);
+        // A slow join can also emit `stalled`, so wait for the failure itself first.
         const failure = new RegExp(`has assigned '${queue}' to no member.*'groupId'`);
-        assert.match(seen.of("receiveFailed").at(-1)!.error.message, failure);
+        await eventually(() =>
+          seen.of("receiveFailed").some(({ error }) => failure.test(error.message))
+        );
+        await eventually(() => seen.of("stalled").length > 0 && !bq.health().ok);
         await eventually(() =>
           seen.of("warning").some(({ code, message }) =>
             code === "reinject" && message.includes("'reinjectGroupId'")
